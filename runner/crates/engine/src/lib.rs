@@ -1,8 +1,9 @@
 //! A runner: claims due jobs, runs each in its sandbox, and writes its outcome.
 //!
 //! [`Runner::start`] creates the runner's parts, each of which owns its state, and spawns the
-//! loops. A job passes through four modules: [`claimer`] takes it from the store, [`executor`]
-//! gives it a slot, [`run_job`] runs it, and [`completer`] writes its outcome.
+//! loops. A job passes through four modules: `claim::claimer` takes it from the store,
+//! `run::executor` gives it a slot, `run::run_job` runs it, and `settle::completer` writes its
+//! outcome.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -71,7 +72,7 @@ pub enum OutboxDrainPolicy {
 /// A configured runner that has not been [started](Self::start) yet.
 pub struct Runner {
     settings: RunnerSettings,
-    events: Option<Arc<dyn JobRunObserver>>,
+    observer: Option<Arc<dyn JobRunObserver>>,
     reread_settings: Option<SettingsRereader>,
     warns_about_store: bool,
     outbox_policy: OutboxDrainPolicy,
@@ -84,7 +85,7 @@ impl Runner {
     pub fn new(settings: RunnerSettings) -> Self {
         Self {
             settings,
-            events: None,
+            observer: None,
             reread_settings: None,
             warns_about_store: true,
             outbox_policy: OutboxDrainPolicy::Never,
@@ -93,17 +94,17 @@ impl Runner {
         }
     }
 
-    /// Reports each run to `events`.
+    /// Reports each attempt to `observer`.
     #[must_use]
-    pub fn with_events(self, events: Option<Arc<dyn JobRunObserver>>) -> Self {
-        Self { events, ..self }
+    pub fn with_events(self, observer: Option<Arc<dyn JobRunObserver>>) -> Self {
+        Self { observer, ..self }
     }
 
     /// Makes the runner reread its reloadable settings at SIGHUP.
     #[must_use]
-    pub fn rereading_settings(self, reread: SettingsRereader) -> Self {
+    pub fn rereading_settings(self, reread_settings: SettingsRereader) -> Self {
         Self {
-            reread_settings: Some(reread),
+            reread_settings: Some(reread_settings),
             ..self
         }
     }
@@ -142,11 +143,11 @@ impl Runner {
         self.status.clone()
     }
 
-    /// Blocks until the runner has ended. Sends its parts to `parts_sender` once it claims jobs.
+    /// Blocks until the runner has ended. Sends its services to `services_sender` once it claims jobs.
     /// The runner stops when the sender of `stop` is dropped.
     fn run(
         self,
-        parts_sender: oneshot::Sender<RunnerServices>,
+        services_sender: oneshot::Sender<RunnerServices>,
         stop: oneshot::Receiver<()>,
     ) -> anyhow::Result<RunnerExit> {
         machine::tune_allocator();
@@ -158,7 +159,7 @@ impl Runner {
         let io_runtime = build_runtime("io", cores.clamp(1, IO_THREADS_MAX))?;
         let guest_runtime = build_runtime("guest", hourhand_sandbox::guest_threads())?;
         let exit =
-            io_runtime.block_on(self.serve(guest_runtime.handle().clone(), parts_sender, stop));
+            io_runtime.block_on(self.serve(guest_runtime.handle().clone(), services_sender, stop));
 
         // A guest that never ends must not keep the process alive: its job is released or left to
         // recovery.
@@ -171,16 +172,16 @@ impl Runner {
     async fn serve(
         self,
         guest_runtime: Handle,
-        parts_sender: oneshot::Sender<RunnerServices>,
+        services_sender: oneshot::Sender<RunnerServices>,
         stop: oneshot::Receiver<()>,
     ) -> anyhow::Result<RunnerExit> {
         let Self {
             settings,
-            events,
-            reread_settings: reread,
-            warns_about_store: warns,
+            observer,
+            reread_settings,
+            warns_about_store,
             outbox_policy,
-            exports_traces: traces,
+            exports_traces,
             status,
         } = self;
         let mut signals = StopSignalListener::new()?;
@@ -195,7 +196,7 @@ impl Runner {
         }
         log_start(&settings, &*store);
 
-        let manager = Arc::new(
+        let systemd = Arc::new(
             SystemdNotifier::from_env()
                 .context("cannot start the thread for the service manager")?,
         );
@@ -204,7 +205,13 @@ impl Runner {
 
         // Before the first claim there is nothing to settle or release, so a stop returns at once.
         let startup = starting::start(
-            &settings, operator, &*store, &manager, &status, &loops, warns,
+            &settings,
+            operator,
+            &*store,
+            &systemd,
+            &status,
+            &loops,
+            warns_about_store,
         );
         let started = tokio::select! {
             started = startup => started?,
@@ -212,47 +219,47 @@ impl Runner {
             () = &mut stop => return Ok(RunnerExit::Clean),
         };
         status.set_registry(&started.registry);
-        let parts = RunnerServices {
+        let services = RunnerServices {
             store: store.clone(),
             registry: started.registry.clone(),
             io: Handle::current(),
             loops: loops.clone(),
         };
 
-        let (tracer, trace_exporter) = if traces {
+        let (tracer, trace_exporter) = if exports_traces {
             traces::start(&settings, &status.spans).unzip()
         } else {
             (None, None)
         };
-        let (core, outcomes) = RunnerComponents::new(
+        let (components, outcomes) = RunnerComponents::new(
             &settings,
             started,
             store,
             guest_runtime,
-            JobObservers { events, tracer },
+            JobObservers { observer, tracer },
             &status,
             &loops,
         )?;
-        if warns {
-            core.heartbeat
-                .losses
-                .open_file(&settings, &*core.link.store);
+        if warns_about_store {
+            components
+                .heartbeat
+                .loss_recorder
+                .open_file(&settings, &*components.store_handle.store);
         }
 
         tokio::select! {
-            () = known::load_at_startup(&core.link, &core.executor.served) => {}
+            () = known::load_at_startup(&components.store_handle, &components.executor.served) => {}
             () = signals.wait_for_first() => return Ok(RunnerExit::Clean),
             () = &mut stop => return Ok(RunnerExit::Clean),
         }
 
         let (spool_sender, spool_receiver) =
             watch::channel(reload::spool_to_drain(&settings.spool));
-        let served = core.executor.served.clone();
-        let core = Arc::new(core);
+        let served = components.executor.served.clone();
+        let components = Arc::new(components);
         let drains_outboxes = outbox_policy != OutboxDrainPolicy::Never;
-        let yields_outboxes = outbox_policy == OutboxDrainPolicy::UnlessForeign;
         let mut drainers = drains_outboxes
-            .then(|| OutboxDrainerSet::new(&settings, &core, &loops, yields_outboxes));
+            .then(|| OutboxDrainerSet::new(&settings, &components, &loops, outbox_policy));
         let outboxes = match &mut drainers {
             Some(drainers) => drainers.sync_with_settings(&served.registry.operator().databases),
             None => Vec::new(),
@@ -260,25 +267,25 @@ impl Runner {
 
         let SpawnedLoops {
             mut serving,
-            mut completer,
-            idle_watch: idle,
-        } = core.start_loops(outcomes, spool_receiver, outboxes, &status, &loops);
+            mut outcome_writer,
+            idle_detector,
+        } = components.start_loops(outcomes, spool_receiver, outboxes, &status, &loops);
 
         if let Some(reloads) = served.reload_requests.clone() {
-            let keeper = ReleaseSynchronizer::new(
+            let synchronizer = ReleaseSynchronizer::new(
                 &settings,
-                core.link.clone(),
-                core.heartbeat.clone(),
+                components.store_handle.clone(),
+                components.heartbeat.clone(),
                 served.clone(),
             );
-            serving.spawn(keeper.run(reloads, loops.register("releases")));
+            serving.spawn(synchronizer.run(reloads, loops.register("releases")));
         }
 
-        let rotation = CredentialRotator::new(&settings, served.clone(), drainers);
+        let rotator = CredentialRotator::new(&settings, served.clone(), drainers);
         let reloader = SighupReloader {
             served,
-            reread,
-            rotation,
+            reread_settings,
+            rotator,
             spool: settings.spool.clone(),
             spool_sender,
             status: status.clone(),
@@ -286,20 +293,20 @@ impl Runner {
         serving.spawn(reloader.run(sighup, loops.register("hang-up")));
 
         serving.spawn(report_readiness(
-            core.service_status(&loops),
-            core.heartbeat.clone(),
-            manager.clone(),
+            components.service_status(&loops),
+            components.heartbeat.clone(),
+            systemd.clone(),
             status.clone(),
         ));
-        let _ = parts_sender.send(parts);
+        let _ = services_sender.send(services);
 
         let failed_loop = tokio::select! {
             () = signals.wait_for_first() => None,
             () = &mut stop => None,
-            () = idle.wait_until_idle(), if settings.until_idle => None,
+            () = idle_detector.wait_until_idle(), if settings.until_idle => None,
             name = loops.wait_for_panic() => Some(name),
             Some(_) = serving.join_next() => Some("serving"),
-            _ = &mut completer => Some("settle"),
+            _ = &mut outcome_writer => Some("settle"),
         };
         if let Some(name) = failed_loop {
             tracing::error!(
@@ -309,14 +316,14 @@ impl Runner {
         }
 
         status.claims.mark_stopping();
-        manager.notify_stopping(core.in_flight.counts().running);
-        let stopping = core.shutdown_sequence(settings.grace);
-        let exit = stopping.stop(completer, &mut signals).await;
+        systemd.notify_stopping(components.in_flight.counts().running);
+        let stopping = components.shutdown_sequence(settings.grace);
+        let exit = stopping.stop(outcome_writer, &mut signals).await;
 
         if let Some(exporter) = trace_exporter {
             exporter.flush().await;
         }
-        manager.flush();
+        systemd.flush();
 
         match failed_loop {
             None => Ok(exit),
@@ -361,17 +368,20 @@ fn log_start(settings: &RunnerSettings, store: &dyn Store) {
 async fn report_readiness(
     runner: SystemdStatusSources,
     heartbeat: Arc<HeartbeatSender>,
-    manager: Arc<SystemdNotifier>,
+    systemd: Arc<SystemdNotifier>,
     status: RunnerStatus,
 ) {
     tokio::select! {
         () = runner.served.registry.wait_for_startup() => {}
-        () = manager.run_watchdog(&runner, RunnerReadiness::Loading) => {}
+        () = systemd.run_watchdog(&runner, RunnerReadiness::Loading) => {}
     }
 
     // Heartbeat first, so that a job enqueued after the log line below finds its kind served.
     if let Err(error) = heartbeat.send(None).await {
-        runner.link.health.record_failure("heartbeat", &error);
+        runner
+            .store_handle
+            .health
+            .record_failure("heartbeat", &error);
     }
 
     let served = Arc::clone(&runner.served);
@@ -381,8 +391,8 @@ async fn report_readiness(
     let kinds: Vec<String> = kinds.iter().map(ToString::to_string).collect();
     tracing::info!(kinds = kinds.join(","), session = %heartbeat.session_id(), "the runner serves");
 
-    manager.notify_ready(&runner);
-    manager
+    systemd.notify_ready(&runner);
+    systemd
         .run_watchdog(&runner, RunnerReadiness::Serving)
         .await;
 }

@@ -79,7 +79,7 @@ struct OutboxDrainer {
     table: OutboxTable,
     name: Name,
     processor: OutboxBatchProcessor,
-    link: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     heartbeat: Arc<HeartbeatSender>,
     /// Set at the start and after a failure of the store: only a heartbeat shows whether data was lost meanwhile.
     needs_heartbeat: bool,
@@ -97,34 +97,36 @@ struct OutboxDrainer {
 impl OutboxDrainer {
     fn new(
         database: &Arc<DatabaseSettings>,
-        rules: &OutboxSettings,
+        outbox_settings: &OutboxSettings,
         settings: &RunnerSettings,
-        core: &RunnerComponents,
+        components: &RunnerComponents,
         stops_for_other_store: bool,
     ) -> Self {
         let RunnerComponents {
-            link, heartbeat, ..
-        } = core;
+            store_handle,
+            heartbeat,
+            ..
+        } = components;
         let name = database.name.clone();
 
         Self {
             table: OutboxTable::new(Arc::clone(database)),
             processor: OutboxBatchProcessor::new(
                 name.clone(),
-                rules.clone(),
+                outbox_settings.clone(),
                 settings.retention.finished,
                 stops_for_other_store,
             ),
-            link: Arc::clone(link),
+            store_handle: Arc::clone(store_handle),
             heartbeat: Arc::clone(heartbeat),
             needs_heartbeat: true,
             loss_detector: OutboxDataLossDetector::new(
                 Arc::clone(heartbeat),
                 settings.store.url.is_cluster(),
             ),
-            metrics: link.metrics.outboxes.watch(&name),
+            metrics: store_handle.metrics.outboxes.watch(&name),
             may_have_rows: Arc::new(AtomicBool::new(true)),
-            lane_watcher: Arc::clone(&heartbeat.next_due),
+            lane_watcher: Arc::clone(&heartbeat.lane_watcher),
             next_schema_check: monotonic(),
             next_count: monotonic(),
             next_delete: monotonic(),
@@ -135,8 +137,8 @@ impl OutboxDrainer {
 
     /// Reconnects with new settings. A suspected loss of data stays suspected.
     async fn apply_settings(&mut self, database: Arc<DatabaseSettings>) {
-        if let Some(rules) = &database.outbox {
-            self.processor.rules = rules.clone();
+        if let Some(outbox_settings) = &database.outbox {
+            self.processor.outbox_settings = outbox_settings.clone();
         }
         self.processor.reader.reset();
         self.next_schema_check = monotonic();
@@ -190,7 +192,7 @@ impl OutboxDrainer {
 
     /// Schedules a check of the side that has failed, and reports the error. Repeats aren't logged.
     fn handle_failure(&mut self, error: &OutboxDrainError, logged_reason: &mut Option<String>) {
-        let culprit = match error {
+        let failure_source = match error {
             OutboxDrainError::Database(_) => {
                 self.next_schema_check = monotonic();
                 OutboxFailureSource::Database
@@ -203,7 +205,7 @@ impl OutboxDrainer {
         };
 
         let reason = error.to_string();
-        self.metrics.record_drain_failure(culprit, &reason);
+        self.metrics.record_drain_failure(failure_source, &reason);
         if logged_reason.as_ref() != Some(&reason) {
             tracing::warn!(
                 database = self.name.as_str(),
@@ -216,7 +218,7 @@ impl OutboxDrainer {
 
     /// Polls the table, sends a batch, and deletes old rows. True if there may be more to do now.
     async fn drain_once(&mut self) -> Result<bool, OutboxDrainError> {
-        let began_at = StoreTimestamp::now(&self.link);
+        let began_at = StoreTimestamp::now(&self.store_handle);
         let is_publish_due = monotonic() >= self.next_count;
         let oldest_age = self
             .poll_table()
@@ -232,7 +234,7 @@ impl OutboxDrainer {
             self.send_heartbeat_after_outage().await?;
         }
         self.loss_detector
-            .check_for_loss(&self.link, &self.name)
+            .check_for_loss(&self.store_handle, &self.name)
             .await;
 
         if !self.loss_detector.suspects_loss() {
@@ -254,10 +256,10 @@ impl OutboxDrainer {
         let mut has_more_to_send = false;
         // Times of rows are compared with the store's clock, which the first heartbeat reads.
         if has_work
-            && self.link.clock().is_some()
-            && let Some(drain) = self.table.try_begin_drain().await?
+            && self.store_handle.clock().is_some()
+            && let Some(locked_table) = self.table.try_begin_drain().await?
         {
-            has_more_to_send = self.send_and_commit_batch(drain).await?;
+            has_more_to_send = self.send_and_commit_batch(locked_table).await?;
             if !has_more_to_send {
                 self.record_drained_until(began_at);
             }
@@ -270,7 +272,7 @@ impl OutboxDrainer {
     /// The store may be back with a loss of data, which a heartbeat shows. Also, a runner that is
     /// cut off from the store must not lock the table while it waits.
     async fn send_heartbeat_after_outage(&mut self) -> Result<(), StoreError> {
-        if self.needs_heartbeat || self.link.health.is_failing() {
+        if self.needs_heartbeat || self.store_handle.health.is_failing() {
             self.may_have_rows.store(true, SeqCst);
             self.heartbeat.send(None).await?;
             self.needs_heartbeat = false;
@@ -280,10 +282,10 @@ impl OutboxDrainer {
 
     /// Records that the store has all rows committed before `until`, which may end a hold.
     fn record_drained_until(&self, until: StoreTimestamp) {
-        let now = StoreTimestamp::now(&self.link);
+        let now = StoreTimestamp::now(&self.store_handle);
         let was_behind = self
-            .link
-            .outbox_holds
+            .store_handle
+            .outbox_gate
             .record_drained_until(&self.name, until, now);
         if was_behind {
             self.lane_watcher.wake_claimer();
@@ -292,14 +294,16 @@ impl OutboxDrainer {
 
     /// Stores the table's kinds and hold time, for runners that start while no drainer is live.
     async fn publish_hold_settings(&self) -> Result<(), StoreError> {
-        let rules = &self.processor.rules;
-        let json = serde_json::json!({"kinds": rules.kinds, "max_ms": rules.hold_ms}).to_string();
+        let outbox_settings = &self.processor.outbox_settings;
+        let json =
+            serde_json::json!({"kinds": outbox_settings.kinds, "max_ms": outbox_settings.hold_ms})
+                .to_string();
 
-        match own::read_one(&*self.link.store, OutboxWaitSettingsKey(&self.name)).await? {
+        match own::read_one(&*self.store_handle.store, OutboxWaitSettingsKey(&self.name)).await? {
             Some(stored) if stored == json => Ok(()),
             _ => {
                 own::write(
-                    &*self.link.store,
+                    &*self.store_handle.store,
                     OutboxWaitSettingsKey(&self.name),
                     json.as_bytes(),
                 )
@@ -329,16 +333,16 @@ impl OutboxDrainer {
     /// Sends a batch. True if more rows wait.
     async fn send_and_commit_batch(
         &mut self,
-        mut drain: LockedOutbox,
+        mut locked_table: LockedOutbox,
     ) -> Result<bool, OutboxDrainError> {
-        let link = &self.link;
-        let store_now = || StoreTimestamp::now(link);
+        let store_handle = &self.store_handle;
+        let store_now = || StoreTimestamp::now(store_handle);
         let result = self
             .processor
             .send_batch(
-                &*link.store,
+                &*store_handle.store,
                 &store_now,
-                &mut drain,
+                &mut locked_table,
                 self.loss_detector.suspicion,
             )
             .await;
@@ -350,11 +354,11 @@ impl OutboxDrainer {
                     // No row will come, so no job needs to wait for one.
                     self.record_drained_until(store_now());
                 }
-                drain.roll_back().await;
+                locked_table.roll_back().await;
                 return Err(error);
             }
         };
-        drain.commit().await?;
+        locked_table.commit().await?;
 
         self.loss_detector.clear_suspicion();
         if summary.counts.refused > 0 {
@@ -372,10 +376,12 @@ impl OutboxDrainer {
     ) -> Result<(), hourhand_sql::SqlDriverError> {
         let first_kept = OutboxRowId {
             seq: self.table.first_seq().await?.unwrap_or(i64::MAX),
-            created_ms: now.saturating_sub(self.processor.rules.keep).as_ms(),
+            created_ms: now
+                .saturating_sub(self.processor.outbox_settings.keep)
+                .as_ms(),
         };
 
-        let store = Arc::clone(&self.link.store);
+        let store = Arc::clone(&self.store_handle.store);
         let database = self.name.clone();
         tokio::spawn(async move { store.forget_row_results(&database, first_kept).await });
         Ok(())
@@ -386,7 +392,8 @@ impl OutboxDrainer {
         if monotonic() < self.next_delete {
             return Ok(false);
         }
-        self.next_delete = monotonic() + DELETE_INTERVAL_MAX.min(self.processor.rules.keep / 2);
+        self.next_delete =
+            monotonic() + DELETE_INTERVAL_MAX.min(self.processor.outbox_settings.keep / 2);
 
         // Rows that the store has lost must not be deleted before they are sent again.
         if self.loss_detector.suspects_loss() {
@@ -402,14 +409,14 @@ impl OutboxDrainer {
 
     /// Deletes a page of old rows. True if there may be more.
     async fn delete_old_rows(&mut self) -> Result<bool, hourhand_sql::SqlDriverError> {
-        let Some(mut drain) = self.table.try_begin_drain().await? else {
+        let Some(mut locked_table) = self.table.try_begin_drain().await? else {
             return Ok(false);
         };
 
-        let keep = self.processor.rules.keep;
-        let began_at = DatabaseTimestamp::turn_began(&drain);
-        let has_more = drain.delete_old(keep).await?;
-        drain.commit().await?;
+        let keep = self.processor.outbox_settings.keep;
+        let began_at = DatabaseTimestamp::turn_began(&locked_table);
+        let has_more = locked_table.delete_old(keep).await?;
+        locked_table.commit().await?;
 
         if !has_more && monotonic() >= self.next_result_cleanup {
             self.next_result_cleanup = monotonic() + keep / 4;

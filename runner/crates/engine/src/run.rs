@@ -5,6 +5,7 @@ mod deadline;
 pub(crate) mod events;
 pub(crate) mod executor;
 pub(crate) mod executor_pool;
+mod finished_attempt;
 mod guest_job;
 pub(crate) mod receipt;
 mod recording;

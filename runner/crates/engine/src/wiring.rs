@@ -57,11 +57,11 @@ use super::upkeep::spool_drainer::SpoolDrainer;
 
 /// The parts of a runner that have state. Each loop gets only those that it needs.
 pub(super) struct RunnerComponents {
-    pub(super) link: Arc<StoreHandle>,
+    pub(super) store_handle: Arc<StoreHandle>,
     session: Arc<RunnerSession>,
     session_lock: Arc<SessionFileLock>,
     pub(super) in_flight: Arc<InFlightJobs>,
-    next_due: Arc<DueLaneWatcher>,
+    lane_watcher: Arc<DueLaneWatcher>,
     pub(super) heartbeat: Arc<HeartbeatSender>,
     pub(super) executor: Arc<JobExecutor>,
     pub(super) shutdown: Arc<ShutdownSignal>,
@@ -73,18 +73,18 @@ pub(super) struct SpawnedLoops {
     /// The loops that run until the runner stops.
     pub(super) serving: JoinSet<()>,
     /// Ends when every outcome is written after the executor is closed.
-    pub(super) completer: JoinHandle<()>,
-    pub(super) idle_watch: IdleDetector,
+    pub(super) outcome_writer: JoinHandle<()>,
+    pub(super) idle_detector: IdleDetector,
 }
 
 /// The optional listeners to the start and the end of each attempt.
 pub(super) struct JobObservers {
-    pub(super) events: Option<Arc<dyn JobRunObserver>>,
+    pub(super) observer: Option<Arc<dyn JobRunObserver>>,
     pub(super) tracer: Option<AttemptTracer>,
 }
 
 impl RunnerComponents {
-    /// Creates the parts, and the channel on which the completer receives the executor's outcomes.
+    /// Creates the parts, and the channel on which the outcome writer receives the executor's outcomes.
     pub(super) fn new(
         settings: &RunnerSettings,
         started: RunnerStartupResult,
@@ -105,10 +105,10 @@ impl RunnerComponents {
             session_id,
             StoreContactTracker::new(settings.lease),
         ));
-        let lock = Arc::new(SessionFileLock::new(&settings.state_dir, &session.id));
-        lock.acquire(&identity);
+        let session_lock = Arc::new(SessionFileLock::new(&settings.state_dir, &session.id));
+        session_lock.acquire(&identity);
 
-        let link = Arc::new(StoreHandle::new(store.clone(), status));
+        let store_handle = Arc::new(StoreHandle::new(store.clone(), status));
         let served = Arc::new(ServedHandlers::new(registry, settings));
         let in_flight = Arc::new(InFlightJobs::new(settings.concurrency as usize));
 
@@ -125,15 +125,15 @@ impl RunnerComponents {
             });
         status.metrics.watch_sandbox(Arc::downgrade(&sandbox));
 
-        let next_due = Arc::new(DueLaneWatcher::new(served.clone()));
+        let lane_watcher = Arc::new(DueLaneWatcher::new(served.clone()));
         let shutdown = Arc::new(ShutdownSignal::new());
         let heartbeat_parts = HeartbeatDependencies {
-            link: link.clone(),
+            store_handle: store_handle.clone(),
             session: session.clone(),
             in_flight: in_flight.clone(),
-            next_due: next_due.clone(),
+            lane_watcher: lane_watcher.clone(),
             shutdown: shutdown.clone(),
-            reporter: status.reporter.clone(),
+            election: status.reporter.clone(),
         };
         let heartbeat = Arc::new(HeartbeatSender::new(settings, identity, heartbeat_parts));
 
@@ -157,13 +157,13 @@ impl RunnerComponents {
             in_flight: in_flight.clone(),
             outcomes,
             retention: RetentionPolicy::new(settings),
-            events: observers.events,
+            observer: observers.observer,
             tracer: observers.tracer,
             state_reader: HandlerStateReader {
                 store: store.clone(),
                 io: Handle::current(),
             },
-            link: link.clone(),
+            store_handle: store_handle.clone(),
             schedule_gate: ScheduledJobStartGate {
                 store,
                 io: Handle::current(),
@@ -171,7 +171,7 @@ impl RunnerComponents {
             },
             memory_pressure: MemoryPressure::default(),
             store_identity: heartbeat.subscribe_store_identity(),
-            sql_repeats: SqlRetryCounter::default(),
+            sql_retries: SqlRetryCounter::default(),
             dead_letters: DeadLetterLog::default(),
             pool: Arc::new(pool),
             last_recall_at: Mutex::new(None),
@@ -181,19 +181,19 @@ impl RunnerComponents {
             .start_timer(loops.register("timer"))
             .context("cannot start the timer")?;
 
-        let handlers = settings
+        let handlers_dir = settings
             .handlers_dir()
             .map(|dir| std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()));
         let components = Self {
-            link,
+            store_handle,
             session,
-            session_lock: lock,
+            session_lock,
             in_flight,
-            next_due,
+            lane_watcher,
             heartbeat,
             executor,
             shutdown,
-            handlers_dir: handlers,
+            handlers_dir,
         };
         Ok((components, outcome_receiver))
     }
@@ -213,7 +213,7 @@ impl RunnerComponents {
         self.spawn_upkeep_loops(&mut tasks, loops);
         self.spawn_fleet_loops(&mut tasks, status, loops);
         tasks.spawn(flush_logs(
-            self.link.clone(),
+            self.store_handle.clone(),
             self.in_flight.clone(),
             self.shutdown.clone(),
             loops.register("logs"),
@@ -221,7 +221,7 @@ impl RunnerComponents {
 
         let spool_has_jobs = Arc::new(AtomicBool::new(true));
         let drainer = SpoolDrainer::new(
-            self.link.clone(),
+            self.store_handle.clone(),
             self.heartbeat.clone(),
             self.shutdown.clone(),
             spool_has_jobs.clone(),
@@ -235,9 +235,9 @@ impl RunnerComponents {
             loops.register("store-name"),
         ));
 
-        let completer = OutcomeWriter::new(
-            self.link.clone(),
-            self.next_due.clone(),
+        let outcome_writer = OutcomeWriter::new(
+            self.store_handle.clone(),
+            self.lane_watcher.clone(),
             self.heartbeat.clone(),
             self.executor.clone(),
             self.shutdown.clone(),
@@ -245,12 +245,12 @@ impl RunnerComponents {
         );
         SpawnedLoops {
             serving: tasks,
-            completer: tokio::spawn(completer.run(outcomes)),
-            idle_watch: IdleDetector {
-                link: self.link.clone(),
+            outcome_writer: tokio::spawn(outcome_writer.run(outcomes)),
+            idle_detector: IdleDetector {
+                store_handle: self.store_handle.clone(),
                 session: self.session.clone(),
                 in_flight: self.in_flight.clone(),
-                next_due: self.next_due.clone(),
+                lane_watcher: self.lane_watcher.clone(),
                 sources_have_jobs: outboxes.into_iter().chain([spool_has_jobs]).collect(),
             },
         }
@@ -264,9 +264,9 @@ impl RunnerComponents {
         loops: &LoopMonitor,
     ) {
         let claimer = JobClaimer::new(
-            self.link.clone(),
+            self.store_handle.clone(),
             self.heartbeat.clone(),
-            self.next_due.clone(),
+            self.lane_watcher.clone(),
             self.executor.clone(),
             self.shutdown.clone(),
             status.claims.clone(),
@@ -275,14 +275,14 @@ impl RunnerComponents {
         tasks.spawn(claimer.run());
 
         tasks.spawn(listen_to_store(
-            self.link.clone(),
-            self.next_due.clone(),
+            self.store_handle.clone(),
+            self.lane_watcher.clone(),
             self.heartbeat.clone(),
             loops.register("wakes"),
         ));
         tasks.spawn(listen_to_handler_changes(
             self.executor.clone(),
-            self.next_due.clone(),
+            self.lane_watcher.clone(),
             self.heartbeat.clone(),
             status.metrics.clone(),
             loops.register("handlers"),
@@ -297,33 +297,33 @@ impl RunnerComponents {
         if self.handlers_dir.is_some() {
             tasks.spawn(record_reloads(
                 served.registry.clone(),
-                self.link.store.clone(),
+                self.store_handle.store.clone(),
                 self.executor.runner_name.clone(),
             ));
         }
 
-        let rescuer = LeaseRecoveryLoop::new(
-            self.link.clone(),
+        let lease_recovery = LeaseRecoveryLoop::new(
+            self.store_handle.clone(),
             self.heartbeat.clone(),
             self.executor.clone(),
             self.shutdown.clone(),
             loops.register("heartbeat"),
         );
-        tasks.spawn(rescuer.run());
+        tasks.spawn(lease_recovery.run());
 
         tasks.spawn(run_pruner(
-            self.link.clone(),
+            self.store_handle.clone(),
             self.in_flight.clone(),
             self.shutdown.clone(),
             loops.register("prune"),
         ));
         tasks.spawn(super::steps::sweep::sweep_orphaned_runs(
-            self.link.clone(),
+            self.store_handle.clone(),
             served.clone(),
         ));
         tasks.spawn(maintain_databases(
             served.clone(),
-            self.link.store.clone(),
+            self.store_handle.store.clone(),
             self.shutdown.clone(),
             loops.register("databases"),
         ));
@@ -337,36 +337,36 @@ impl RunnerComponents {
         loops: &LoopMonitor,
     ) {
         tasks.spawn(poll_fleet_runs(
-            self.link.clone(),
+            self.store_handle.clone(),
             self.heartbeat.share.clone(),
             self.shutdown.clone(),
             loops.register("share"),
         ));
         tasks.spawn(report_runs(
-            self.link.clone(),
+            self.store_handle.clone(),
             self.session.clone(),
             self.shutdown.clone(),
             loops.register("counts"),
         ));
 
-        let schedule_keeper = ScheduleMaintenanceLoop::new(
-            self.link.clone(),
+        let schedule_loop = ScheduleMaintenanceLoop::new(
+            self.store_handle.clone(),
             self.heartbeat.clone(),
             self.declared_schedules(),
             self.executor.retention.finished,
             self.shutdown.clone(),
             loops.register("schedules"),
         );
-        tasks.spawn(schedule_keeper.run());
+        tasks.spawn(schedule_loop.run());
 
-        let canary_keeper = CanaryController::new(
+        let canary_controller = CanaryController::new(
             &self.executor,
             &self.heartbeat,
             self.shutdown.clone(),
             status.reporter.clone(),
             loops.register("canaries"),
         );
-        tasks.spawn(canary_keeper.run());
+        tasks.spawn(canary_controller.run());
     }
 
     fn declared_schedules(&self) -> DeclaredScheduleSyncer {
@@ -387,7 +387,7 @@ impl RunnerComponents {
     /// The parts from which the status for the service manager is read.
     pub(super) fn service_status(&self, loops: &LoopMonitor) -> SystemdStatusSources {
         SystemdStatusSources {
-            link: self.link.clone(),
+            store_handle: self.store_handle.clone(),
             in_flight: self.in_flight.clone(),
             served: self.executor.served.clone(),
             shutdown: self.shutdown.clone(),
@@ -398,8 +398,8 @@ impl RunnerComponents {
     pub(super) fn shutdown_sequence(&self, grace: Duration) -> GracefulShutdown {
         GracefulShutdown {
             heartbeat: self.heartbeat.clone(),
-            link: self.link.clone(),
-            lock: self.session_lock.clone(),
+            store_handle: self.store_handle.clone(),
+            session_lock: self.session_lock.clone(),
             executor: self.executor.clone(),
             shutdown: self.shutdown.clone(),
             grace,

@@ -1,4 +1,5 @@
-//! Tracks the store's canaries, starts the ramps that manifests declare, judges running canaries, and settles [`OrphanedCanaryDetector`].
+//! Tracks the store's canaries, starts the ramps that manifests declare, judges running canaries,
+//! and restarts or ends those whose versions no runner has.
 //!
 //! Every runner tracks them. One runner that has a candidate judges for the fleet ([`AlertReporterElection`](hourhand_fleet::reporter::AlertReporterElection)).
 //! Changes are compare-and-swap, so two judges do no harm.
@@ -32,12 +33,12 @@ const JUDGE_INTERVAL: Duration = Duration::from_secs(2);
 const EXAMPLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct CanaryController {
-    link: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     served: Arc<ServedHandlers>,
     shadows: Arc<ShadowRunQueue>,
     shutdown: Arc<ShutdownSignal>,
     heartbeat: Arc<HeartbeatSender>,
-    reporter: Arc<AlertReporterElection>,
+    election: Arc<AlertReporterElection>,
     monitored: MonitoredLoop,
     /// The version of the record, as heartbeats report it.
     record_version: watch::Receiver<u64>,
@@ -51,19 +52,19 @@ impl CanaryController {
         executor: &JobExecutor,
         heartbeat: &Arc<HeartbeatSender>,
         shutdown: Arc<ShutdownSignal>,
-        reporter: Arc<AlertReporterElection>,
+        election: Arc<AlertReporterElection>,
         monitored: MonitoredLoop,
     ) -> Self {
         let served = Arc::clone(&executor.served);
         Self {
-            link: Arc::clone(&executor.link),
+            store_handle: Arc::clone(&executor.store_handle),
             shadows: Arc::clone(&executor.shadows),
             record_version: heartbeat.subscribe_canaries(),
             registry_generation: served.registry.subscribe(),
             served,
             shutdown,
             heartbeat: Arc::clone(heartbeat),
-            reporter,
+            election,
             monitored,
             warned_kinds: BTreeSet::new(),
         }
@@ -96,7 +97,7 @@ impl CanaryController {
             }
             drop(idle);
 
-            had_clock = self.link.now_ms().is_some();
+            had_clock = self.store_handle.now_ms().is_some();
             let blocked = self.monitored.blocked_on_os();
             let result = self
                 .update_canaries(&mut next_example_check, &mut orphans)
@@ -111,10 +112,10 @@ impl CanaryController {
             self.warn_about_missing_versions();
 
             match result {
-                Ok(()) => self.link.health.record_success("canaries"),
+                Ok(()) => self.store_handle.health.record_success("canaries"),
                 Err(error) => {
                     orphans.restart_waits();
-                    self.link.health.record_failure("canaries", &error);
+                    self.store_handle.health.record_failure("canaries", &error);
                 }
             }
         }
@@ -131,7 +132,7 @@ impl CanaryController {
         orphans: &mut OrphanedCanaryDetector,
     ) -> Result<(), StoreError> {
         if self.is_record_stale() {
-            known::refresh(&self.link, &self.served).await?;
+            known::refresh(&self.store_handle, &self.served).await?;
         }
         if self.shutdown.has_begun() {
             return Ok(());
@@ -140,7 +141,7 @@ impl CanaryController {
         self.start_declared_ramps().await?;
         self.resolve_orphans(orphans).await?;
         self.flush_shadow_results().await?;
-        if self.reporter.is_canary_judge() && self.served.canaries.get().canaries.any_running() {
+        if self.election.is_canary_judge() && self.served.canaries.get().canaries.any_running() {
             self.judge_running_canaries().await?;
         }
 
@@ -159,7 +160,7 @@ impl CanaryController {
 
     /// Every runner does this, because there is no judge once the candidate's file is removed.
     async fn remove_expired_examples(&self) -> Result<(), StoreError> {
-        let Some(now_ms) = self.link.now_ms() else {
+        let Some(now_ms) = self.store_handle.now_ms() else {
             return Ok(());
         };
 
@@ -167,7 +168,10 @@ impl CanaryController {
         let mut expired = Vec::new();
         for canary in cached.canaries.kinds.values() {
             for example in &canary.shadow.examples {
-                if example.has_expired(&*self.link.store, now_ms).await? {
+                if example
+                    .has_expired(&*self.store_handle.store, now_ms)
+                    .await?
+                {
                     expired.push(example);
                 }
             }
@@ -228,7 +232,7 @@ impl CanaryController {
             return Ok(());
         }
 
-        let live = runners::read_live(&*self.link.store).await?;
+        let live = runners::read_live(&*self.store_handle.store).await?;
         for orphan in orphans.find_orphans(&cached.canaries, &snapshot, &live, monotonic()) {
             self.change_record(|canaries, now_ms, version| {
                 orphan.restart_or_end(canaries, now_ms, version)
@@ -252,7 +256,7 @@ impl CanaryController {
             return Ok(());
         };
 
-        let minutes = self.link.store.runs_since(since).await?;
+        let minutes = self.store_handle.store.runs_since(since).await?;
         self.change_record(|canaries, now_ms, version| {
             for canary in canaries.kinds.values_mut() {
                 canary.judge(&minutes, now_ms, version);
@@ -289,7 +293,7 @@ impl CanaryController {
         &self,
         change: impl FnMut(&mut CanariesRecord, u64, u64),
     ) -> Result<(), StoreError> {
-        known::change_record(&self.link, &self.served, change).await
+        known::change_record(&self.store_handle, &self.served, change).await
     }
 
     /// Logs, once for each, the canaries whose versions this runner does not have.

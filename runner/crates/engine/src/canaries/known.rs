@@ -52,9 +52,12 @@ impl CanariesRecordCache {
 ///
 /// # Errors
 /// When the store is unavailable.
-pub(crate) async fn refresh(link: &StoreHandle, served: &ServedHandlers) -> Result<(), StoreError> {
+pub(crate) async fn refresh(
+    store_handle: &StoreHandle,
+    served: &ServedHandlers,
+) -> Result<(), StoreError> {
     let _guard = served.canaries.store_call_lock.lock().await;
-    let StoredCanaries { version, record } = link.store.canaries().await?;
+    let StoredCanaries { version, record } = store_handle.store.canaries().await?;
     let canaries = CanariesRecord::parse(&record);
     RunnerProblemKind::StoreCalls.set("reading the canaries", canaries.as_ref().err());
 
@@ -74,23 +77,23 @@ pub(crate) async fn refresh(link: &StoreHandle, served: &ServedHandlers) -> Resu
         }
     };
 
-    adopt_record(link, served, cached).await;
+    adopt_record(store_handle, served, cached).await;
     Ok(())
 }
 
 /// Reads the canaries before the first claim, so that no job runs on a version that a promotion has replaced. Waits while the
 /// store is unavailable.
-pub(crate) async fn load_at_startup(link: &StoreHandle, served: &ServedHandlers) {
+pub(crate) async fn load_at_startup(store_handle: &StoreHandle, served: &ServedHandlers) {
     let mut delay = RetryDelay::default();
-    while let Err(error) = refresh(link, served).await {
-        link.health.record_failure("canaries", &error);
+    while let Err(error) = refresh(store_handle, served).await {
+        store_handle.health.record_failure("canaries", &error);
         if !error.is_passing() {
             return;
         }
         tokio::time::sleep(delay.after_failure()).await;
     }
 
-    link.health.record_success("canaries");
+    store_handle.health.record_success("canaries");
 }
 
 /// Changes the record by compare-and-swap. `change` gets the store's time and the record's next version. It runs again after a
@@ -99,11 +102,11 @@ pub(crate) async fn load_at_startup(link: &StoreHandle, served: &ServedHandlers)
 /// # Errors
 /// When the store is unavailable.
 pub(crate) async fn change_record(
-    link: &StoreHandle,
+    store_handle: &StoreHandle,
     served: &ServedHandlers,
     mut change: impl FnMut(&mut CanariesRecord, u64, u64),
 ) -> Result<(), StoreError> {
-    let Some(now_ms) = link.now_ms() else {
+    let Some(now_ms) = store_handle.now_ms() else {
         return Ok(());
     };
 
@@ -117,18 +120,18 @@ pub(crate) async fn change_record(
         }
 
         let has_promoted = canaries.release_promoted(now_ms);
-        let written = link
+        let written = store_handle
             .store
             .change_canaries(before.version, &canaries.to_json())
             .await?;
         let Some(version) = written else {
             // Another writer has changed the record.
             drop(guard);
-            refresh(link, served).await?;
+            refresh(store_handle, served).await?;
             continue;
         };
 
-        report_new_events(link, &before.canaries, &canaries);
+        report_new_events(store_handle, &before.canaries, &canaries);
         let new_release = if has_promoted {
             canaries.releases.current().cloned()
         } else {
@@ -140,31 +143,41 @@ pub(crate) async fn change_record(
             canaries: Arc::new(canaries),
             is_unreadable: false,
         };
-        adopt_record(link, served, record).await;
+        adopt_record(store_handle, served, record).await;
         drop(guard);
 
         let old_release = before.canaries.releases.current();
-        record_release_switch(&*link.store, old_release, new_release.as_ref(), None).await;
+        record_release_switch(
+            &*store_handle.store,
+            old_release,
+            new_release.as_ref(),
+            None,
+        )
+        .await;
         return Ok(());
     }
     Ok(())
 }
 
 /// Counts and logs the latest event of each canary, if that event is new.
-fn report_new_events(link: &StoreHandle, before: &CanariesRecord, after: &CanariesRecord) {
+fn report_new_events(store_handle: &StoreHandle, before: &CanariesRecord, after: &CanariesRecord) {
     for (kind, canary) in &after.kinds {
         let previous_event = before.kinds.get(kind).and_then(|old| old.events.last());
         if let Some(event) = canary.events.last()
             && Some(event) != previous_event
         {
-            link.metrics.record_canary_decision(event.what);
+            store_handle.metrics.record_canary_decision(event.what);
             log_event(kind, event);
         }
     }
 }
 
-async fn adopt_record(link: &StoreHandle, served: &ServedHandlers, record: CachedCanariesRecord) {
-    link.metrics.set_canary_shares(&record.canaries);
+async fn adopt_record(
+    store_handle: &StoreHandle,
+    served: &ServedHandlers,
+    record: CachedCanariesRecord,
+) {
+    store_handle.metrics.set_canary_shares(&record.canaries);
     // The registry comes first: a heartbeat with the new version means that the snapshot follows it, and that the
     // candidate's file may go.
     served

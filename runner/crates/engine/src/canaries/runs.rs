@@ -105,7 +105,7 @@ pub(crate) fn count_canary_start(
     };
 
     let minute = now_us / US_PER_MINUTE;
-    let run_counts = &executor.link.run_counts;
+    let run_counts = &executor.store_handle.run_counts;
     run_counts.count_for_canary(minute, &counted_as.kind, &counted_as.name, count);
 }
 
@@ -117,7 +117,7 @@ pub(crate) async fn record_canary_end(
     report: &RunReport,
     duration_us: u64,
 ) {
-    let runs = &executor.link.run_counts.canary_runs;
+    let runs = &executor.store_handle.run_counts.canary_runs;
     let kind = job.job.kind.as_str();
     let is_retry = job.attempt > 1;
 
@@ -203,7 +203,7 @@ async fn first_attempt_start_ms(executor: &JobExecutor, job: &ActiveJob) -> Opti
 
 /// `None` if the store doesn't answer.
 async fn read_history(executor: &JobExecutor, job: &ActiveJob) -> Option<Vec<HistoryEvent>> {
-    let store = executor.link.store.clone();
+    let store = executor.store_handle.store.clone();
     let queue = job.job.queue.clone();
     let id = job.job.id.clone();
 

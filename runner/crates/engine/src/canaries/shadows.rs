@@ -82,7 +82,7 @@ impl ShadowRunQueue {
         };
         let ShadowRunWorker {
             results,
-            results_ready: arrived,
+            results_ready,
             waiting_bytes,
             ..
         } = worker.clone();
@@ -103,7 +103,7 @@ impl ShadowRunQueue {
             runs,
             waiting_bytes,
             results,
-            results_ready: arrived,
+            results_ready,
         })
     }
 
@@ -259,11 +259,11 @@ fn describe_difference(
 ) -> Option<String> {
     original.outputs.difference(&replayed.outputs)?;
 
-    let scrub = SecretScrubber::new(&[&shadowed.stable.grants, &shadowed.candidate.grants]);
+    let scrubber = SecretScrubber::new(&[&shadowed.stable.grants, &shadowed.candidate.grants]);
     let [clean_original, clean_replayed] =
-        scrub.redact_journals([original.clone(), replayed.clone()]);
+        scrubber.redact_journals([original.clone(), replayed.clone()]);
     if let Some(shown) = clean_original.outputs.difference(&clean_replayed.outputs) {
-        return Some(scrub.redact_and_truncate(shown, EXAMPLE_BYTES_MAX));
+        return Some(scrubber.redact_and_truncate(shown, EXAMPLE_BYTES_MAX));
     }
 
     // Each version has scrubbed its message by its own manifest, which is no difference between the runs.

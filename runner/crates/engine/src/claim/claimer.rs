@@ -40,10 +40,10 @@ const LANE_LIST_INTERVAL: Duration = Duration::from_secs(60);
 const LANE_LIST_PAUSE_FACTOR: u32 = 10;
 
 pub(crate) struct JobClaimer {
-    link: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     session: Arc<RunnerSession>,
     in_flight: Arc<InFlightJobs>,
-    next_due: Arc<DueLaneWatcher>,
+    lane_watcher: Arc<DueLaneWatcher>,
     heartbeat: Arc<HeartbeatSender>,
     executor: Arc<JobExecutor>,
     shutdown: Arc<ShutdownSignal>,
@@ -51,8 +51,8 @@ pub(crate) struct JobClaimer {
     monitored: MonitoredLoop,
     client: ClaimClient,
     retry_delay: RetryDelay,
-    /// The last claim got all the due jobs that it asked for. Nothing is prefetched during a
-    /// backlog, because a job that starts on time would delay one that is late.
+    /// The last claim got as many due jobs as it asked for. Nothing is prefetched during a backlog,
+    /// because a job that starts on time would delay one that is late.
     has_backlog: bool,
     last_list_read: Option<LaneListRead>,
     stall_log: ClaimStallLogger,
@@ -81,9 +81,9 @@ enum ClaimerWait {
 
 impl JobClaimer {
     pub(crate) fn new(
-        link: Arc<StoreHandle>,
+        store_handle: Arc<StoreHandle>,
         heartbeat: Arc<HeartbeatSender>,
-        next_due: Arc<DueLaneWatcher>,
+        lane_watcher: Arc<DueLaneWatcher>,
         executor: Arc<JobExecutor>,
         shutdown: Arc<ShutdownSignal>,
         health: Arc<ClaimHealth>,
@@ -91,15 +91,15 @@ impl JobClaimer {
     ) -> Self {
         Self {
             client: ClaimClient::new(
-                link.clone(),
+                store_handle.clone(),
                 executor.session.clone(),
                 heartbeat.clone(),
-                next_due.served.clone(),
+                lane_watcher.served.clone(),
             ),
-            link,
+            store_handle,
             session: executor.session.clone(),
             in_flight: executor.in_flight.clone(),
-            next_due,
+            lane_watcher,
             heartbeat,
             executor,
             shutdown,
@@ -136,7 +136,7 @@ impl JobClaimer {
 
                 tokio::select! {
                     () = tokio::time::sleep_until(wake_at.into()) => {}
-                    () = self.next_due.changed() => {}
+                    () = self.lane_watcher.changed() => {}
                 }
             }
             ClaimerWait::UntilSlotFree(due_at) => {
@@ -146,7 +146,7 @@ impl JobClaimer {
 
                 tokio::select! {
                     () = tokio::time::sleep_until(wake_at.into()) => {}
-                    () = self.next_due.changed() => {}
+                    () = self.lane_watcher.changed() => {}
                     () = self.in_flight.changed.notified() => {}
                 }
                 if was_full {
@@ -179,7 +179,7 @@ impl JobClaimer {
 
         let heartbeat = Arc::clone(&self.heartbeat);
         let idle = self.monitored.idle();
-        let restore_guard = heartbeat.rollback.block_restores().await;
+        let restore_guard = heartbeat.loss_recovery.block_restores().await;
         drop(idle);
 
         let mut capacity = self.in_flight.claim_capacity();
@@ -196,7 +196,7 @@ impl JobClaimer {
         } else {
             0
         };
-        let horizon_ms = match self.link.now_ms() {
+        let horizon_ms = match self.store_handle.now_ms() {
             Some(now_ms) => now_ms + look_ahead_ms,
             None => 0,
         };
@@ -233,7 +233,7 @@ impl JobClaimer {
         let (claimed, sent_at) = match reply {
             Ok(reply) => reply,
             Err(claim_error) => {
-                self.next_due.lanes().on_claim_failed(&request.lanes);
+                self.lane_watcher.lanes().on_claim_failed(&request.lanes);
                 drop(restore_guard);
                 return match claim_error {
                     ClaimError::NeedsHeartbeat => self.heartbeat_before_claim().await,
@@ -242,7 +242,7 @@ impl JobClaimer {
             }
         };
 
-        let clock = self.link.sync_clock(claimed.answered_us, sent_at);
+        let clock = self.store_handle.sync_clock(claimed.answered_us, sent_at);
         self.health.record_success(sent_at);
         self.accept_claimed_jobs(&request, claimed, clock, horizon_ms);
         ClaimerWait::NoWait
@@ -255,8 +255,8 @@ impl JobClaimer {
         horizon_ms: u64,
         look_ahead_ms: u64,
     ) -> Result<Vec<LaneClaim>, ClaimerWait> {
-        let next_due = Arc::clone(&self.next_due);
-        next_due
+        let lane_watcher = Arc::clone(&self.lane_watcher);
+        lane_watcher
             .lanes()
             .mark_due_lanes(horizon_ms, capacity.allows_suspect);
 
@@ -267,7 +267,11 @@ impl JobClaimer {
 
         let is_held_by_outbox = Cell::new(false);
         let kind_limit = |kind: &Name| {
-            if self.link.outbox_holds.blocks_kind(kind, || horizon_ms) {
+            if self
+                .store_handle
+                .outbox_gate
+                .blocks_kind(kind, || horizon_ms)
+            {
                 is_held_by_outbox.set(true);
                 return Some(0);
             }
@@ -276,8 +280,8 @@ impl JobClaimer {
         // The most jobs that one claim returns. A kind's limit at or above this need not be sent.
         let claim_max = capacity.due.min(BATCH_MAX) + capacity.prefetch.min(BATCH_MAX);
 
-        let mut lanes = next_due.lanes();
-        let webhook_limits = next_due.served.webhook_claim_limits(
+        let mut lanes = lane_watcher.lanes();
+        let webhook_limits = lane_watcher.served.webhook_claim_limits(
             lanes.claimable_kinds(),
             kind_limit,
             &self.in_flight,
@@ -296,7 +300,7 @@ impl JobClaimer {
             return Ok(selection.lanes);
         }
 
-        let has_suspects = next_due.lanes().has_suspects();
+        let has_suspects = lane_watcher.lanes().has_suspects();
         // With a limited share, due jobs are left to other runners on purpose.
         let is_skip_intended = is_held_by_outbox.get() || self.heartbeat.share.is_limited();
         let stall_cause = if selection.has_skipped_due_jobs && !is_skip_intended {
@@ -321,7 +325,7 @@ impl JobClaimer {
     fn report_no_capacity(&mut self) {
         let cause = if self.in_flight.is_full() {
             self.health.record_slots_full(self.in_flight.slots());
-            self.next_due
+            self.lane_watcher
                 .served
                 .obstacles
                 .record_slots_full(monotonic());
@@ -331,7 +335,7 @@ impl JobClaimer {
             ClaimStallCause::UnsettledOutcomes
         };
 
-        let has_due_jobs = self.next_due.lanes().has_due();
+        let has_due_jobs = self.lane_watcher.lanes().has_due();
         self.stall_log
             .warn_if_stalled(has_due_jobs.then_some(cause));
     }
@@ -342,7 +346,7 @@ impl JobClaimer {
         let share_limit = self.heartbeat.share.max_jobs(kind);
 
         if runner_limit == Some(0) {
-            self.next_due
+            self.lane_watcher
                 .served
                 .obstacles
                 .record_kind_at_limit(kind, monotonic());
@@ -352,8 +356,8 @@ impl JobClaimer {
 
     /// When to claim the next job that is not due yet.
     fn next_claim_at(&self, look_ahead_ms: u64) -> Option<Monotonic> {
-        let check_ms = self.next_due.lanes().next_check_ms()?;
-        let clock = self.link.clock()?;
+        let check_ms = self.lane_watcher.lanes().next_check_ms()?;
+        let clock = self.store_handle.clock()?;
         Some(clock.instant_of(check_ms.saturating_sub(look_ahead_ms)))
     }
 
@@ -366,7 +370,7 @@ impl JobClaimer {
         horizon_ms: u64,
     ) {
         self.log_damage(claimed.damaged);
-        self.next_due
+        self.lane_watcher
             .served
             .obstacles
             .on_claim_reply(&request.lanes, &claimed, monotonic);
@@ -374,7 +378,7 @@ impl JobClaimer {
             self.stall_log.reset();
         }
 
-        let mut lanes = self.next_due.lanes();
+        let mut lanes = self.lane_watcher.lanes();
         lanes.count_claimed_jobs(&request.lanes, &claimed.jobs);
         let allows_suspect = request.suspect && !claimed.jobs.iter().any(ClaimedJob::is_suspect);
         lanes.on_claim_reply(
@@ -414,19 +418,19 @@ impl JobClaimer {
         // End the claim last: a lease that is neither being claimed nor in flight is treated as one
         // whose claim reply was lost.
         self.session.end_claim();
-        self.link.health.record_success("lanes");
-        self.link.health.record_success("claim");
+        self.store_handle.health.record_success("lanes");
+        self.store_handle.health.record_success("claim");
         self.retry_delay.reset();
     }
 
     /// Rereads the store's list of lanes if handlers have changed, a signal or heartbeat suggests
     /// unknown lanes, or the periodic read is due.
     async fn refresh_lane_list(&mut self) -> Result<(), StoreError> {
-        let generation = self.next_due.served.registry.snapshot().generation;
+        let generation = self.lane_watcher.served.registry.snapshot().generation;
         if let Some(last_read) = &self.last_list_read
             && last_read.generation == generation
         {
-            let requested = self.next_due.requested_refresh();
+            let requested = self.lane_watcher.requested_refresh();
             let pause = if requested.recheck_all {
                 // Signals may have been lost, so only the list shows new lanes: reread it soon.
                 last_read.duration
@@ -442,7 +446,9 @@ impl JobClaimer {
         }
 
         let began_at = monotonic();
-        self.next_due.read_lane_list(&*self.link.store).await?;
+        self.lane_watcher
+            .read_lane_list(&*self.store_handle.store)
+            .await?;
         let ended_at = monotonic();
         self.last_list_read = Some(LaneListRead {
             ended_at,
@@ -459,7 +465,7 @@ impl JobClaimer {
         match self.heartbeat.send(Some(&self.monitored)).await {
             Ok(_) if self.client.trusted_beat().is_some() => ClaimerWait::NoWait,
             Ok(_) => {
-                // The rescuer must first find out which jobs other runners have taken over.
+                // The lease recovery must first find out which jobs other runners have taken over.
                 self.heartbeat.request();
                 ClaimerWait::Backoff(self.retry_delay.after_failure())
             }
@@ -505,15 +511,15 @@ impl JobClaimer {
 
     /// Marks claims as failing while they are held up by another store call that fails.
     fn report_store_error(&self) {
-        if let Some(error) = self.link.health.current_error() {
+        if let Some(error) = self.store_handle.health.current_error() {
             self.health.record_failure(&error);
         }
     }
 
     /// Reports the failed store call `verb`, ends the claim, and returns the backoff.
     fn back_off_after_error(&mut self, verb: &'static str, error: &StoreError) -> ClaimerWait {
-        self.link.health.record_failure(verb, error);
-        self.next_due.served.obstacles.on_claim_failed(error);
+        self.store_handle.health.record_failure(verb, error);
+        self.lane_watcher.served.obstacles.on_claim_failed(error);
         self.health.record_failure(error);
 
         let had_no_effect = matches!(

@@ -18,7 +18,7 @@ use crate::liveness::store_link::StoreHandle;
 use crate::shared::served::ServedHandlers;
 
 pub(super) struct ClaimClient {
-    link: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     session: Arc<RunnerSession>,
     heartbeat: Arc<HeartbeatSender>,
     served: Arc<ServedHandlers>,
@@ -36,13 +36,13 @@ pub(super) enum ClaimError {
 
 impl ClaimClient {
     pub(super) fn new(
-        link: Arc<StoreHandle>,
+        store_handle: Arc<StoreHandle>,
         session: Arc<RunnerSession>,
         heartbeat: Arc<HeartbeatSender>,
         served: Arc<ServedHandlers>,
     ) -> Self {
         Self {
-            link,
+            store_handle,
             session,
             heartbeat,
             served,
@@ -54,7 +54,7 @@ impl ClaimClient {
     /// The heartbeat counter that a claim may rely on. `None` while this runner may not own all its
     /// jobs in flight.
     pub(super) fn trusted_beat(&self) -> Option<u64> {
-        let beat = self.heartbeat.rollback.trusted_beat()?;
+        let beat = self.heartbeat.loss_recovery.trusted_beat()?;
         if self.session.contact.is_declared_lost() {
             return None;
         }
@@ -80,7 +80,9 @@ impl ClaimClient {
         self.give_keys(&misplaced).await;
 
         let elapsed = monotonic().duration_since(sent_at);
-        self.link.metrics.record_claim(elapsed, &claimed.jobs);
+        self.store_handle
+            .metrics
+            .record_claim(elapsed, &claimed.jobs);
         self.heartbeat.share.spend_credit(&claimed.jobs);
         self.key_limit_warnings
             .warn_once_per_kind(&request.lanes, &claimed.jobs);
@@ -140,7 +142,7 @@ impl ClaimClient {
         request.first_token = self.session.begin_claim(2 * BATCH_MAX as u64);
 
         let sent_at = monotonic();
-        let reply = self.link.store.claim(request).await;
+        let reply = self.store_handle.store.claim(request).await;
         let claimed = reply.map_err(ClaimError::Store)?;
 
         let round_trip = monotonic().duration_since(sent_at);
@@ -151,7 +153,7 @@ impl ClaimClient {
             self.session.end_claim();
             return Err(ClaimError::NeedsHeartbeat);
         }
-        self.heartbeat.rollback.record_claim_beat(claimed.beat);
+        self.heartbeat.loss_recovery.record_claim_beat(claimed.beat);
         Ok((claimed, sent_at))
     }
 
@@ -161,10 +163,10 @@ impl ClaimClient {
             return;
         }
 
-        let given = self.link.store.give_keys(jobs).await;
+        let given = self.store_handle.store.give_keys(jobs).await;
         let are_all_moved = matches!(given, Ok(count) if count == jobs.len() as u64);
         if !are_all_moved {
-            // The rescuer finds their leases, as it does after a lost claim reply, and releases them.
+            // The lease recovery finds their leases, as it does after a lost claim reply, and releases them.
             tracing::debug!(
                 jobs = jobs.len(),
                 ?given,

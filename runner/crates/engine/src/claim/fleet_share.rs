@@ -157,7 +157,7 @@ fn index_run_counts(minutes: &[KindMinuteCounts]) -> FleetRunCounts {
 
 /// Turns the runs of the fleet into credit, if this runner's share is limited.
 pub(crate) async fn poll_fleet_runs(
-    link: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     share: Arc<FleetShareLimiter>,
     shutdown: Arc<ShutdownSignal>,
     monitored: MonitoredLoop,
@@ -169,16 +169,16 @@ pub(crate) async fn poll_fleet_runs(
 
     let mut last_counts: Option<FleetRunCounts> = None;
     while !shutdown.is_finished() {
-        if let Some(now_ms) = link.now_ms() {
+        if let Some(now_ms) = store_handle.now_ms() {
             // Runners report their runs some seconds late.
             let previous_minute = (now_ms / 60_000).saturating_sub(1);
             let blocked = monitored.blocked_on_os();
-            let runs = link.store.runs_since(previous_minute).await;
+            let runs = store_handle.store.runs_since(previous_minute).await;
             drop(blocked);
 
             match runs {
                 Ok(runs) => {
-                    link.health.record_success("runs");
+                    store_handle.health.record_success("runs");
                     let counts = index_run_counts(&runs);
                     // Runs from before this runner started earn no credit.
                     if let Some(old_counts) = &last_counts {
@@ -186,7 +186,7 @@ pub(crate) async fn poll_fleet_runs(
                     }
                     last_counts = Some(counts);
                 }
-                Err(error) => link.health.record_failure("runs", &error),
+                Err(error) => store_handle.health.record_failure("runs", &error),
             }
         }
 
@@ -205,35 +205,51 @@ mod tests {
     fn a_limit_holds_for_kinds_that_an_unlimited_runner_serves_and_grows_with_the_runs_of_all() {
         let share = FleetShareLimiter::new(10);
         let own = session(&["a", "b"], 0);
-        let about = own.info.clone().expect("info");
-        let look = |other: &SessionSnapshot| {
+        let own_info = own.info.clone().expect("info");
+        let limits_beside = |other: &SessionSnapshot| {
             let other = SessionSnapshot {
                 session: SessionId("other".into()),
                 ..other.clone()
             };
-            share.update_shared_kinds(&own.session, &about, &[own.clone(), other], NOW);
+            share.update_shared_kinds(&own.session, &own_info, &[own.clone(), other], NOW);
             (share.max_jobs(&name("a")), share.max_jobs(&name("b")))
         };
 
         assert_eq!(share.max_jobs(&name("a")), Some(0), "nothing is known yet");
         let mut other = session(&["a"], 0);
-        assert_eq!(look(&other), (Some(0), None), "nobody else serves b");
+        assert_eq!(
+            limits_beside(&other),
+            (Some(0), None),
+            "nobody else serves b"
+        );
 
         share.earn_credit("a", 29);
         share.earn_credit("b", 1_000);
-        assert_eq!(look(&other), (Some(2), None));
+        assert_eq!(limits_beside(&other), (Some(2), None));
         share.earn_credit("a", 1);
-        assert_eq!(look(&other), (Some(3), None), "the rest is not lost");
+        assert_eq!(
+            limits_beside(&other),
+            (Some(3), None),
+            "the rest is not lost"
+        );
         share.earn_credit("a", 100_000);
-        assert_eq!(look(&other), (Some(10_000), None));
+        assert_eq!(limits_beside(&other), (Some(10_000), None));
         share.earn_credit("a", 10);
-        assert_eq!(look(&other), (Some(100), None), "little of it is saved");
+        assert_eq!(
+            limits_beside(&other),
+            (Some(100), None),
+            "little of it is saved"
+        );
 
         other.info.as_mut().expect("info").queues = vec![name("vip")];
-        assert_eq!(look(&other), (None, None), "it leaves other queues alone");
+        assert_eq!(
+            limits_beside(&other),
+            (None, None),
+            "it leaves other queues alone"
+        );
         other.info.as_mut().expect("info").queues = Vec::new();
         other.info.as_mut().expect("info").share = Some(50);
-        assert_eq!(look(&other), (None, None), "it is limited too");
+        assert_eq!(limits_beside(&other), (None, None), "it is limited too");
         assert_eq!(FleetShareLimiter::new(100).max_jobs(&name("a")), None);
     }
 }

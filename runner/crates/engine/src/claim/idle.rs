@@ -26,10 +26,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(crate) struct IdleDetector {
-    pub(crate) link: Arc<StoreHandle>,
+    pub(crate) store_handle: Arc<StoreHandle>,
     pub(crate) session: Arc<RunnerSession>,
     pub(crate) in_flight: Arc<InFlightJobs>,
-    pub(crate) next_due: Arc<DueLaneWatcher>,
+    pub(crate) lane_watcher: Arc<DueLaneWatcher>,
     /// For the spool and each outbox table that this runner drains: whether jobs may still come from there.
     pub(crate) sources_have_jobs: Vec<Arc<AtomicBool>>,
 }
@@ -38,7 +38,7 @@ impl IdleDetector {
     /// Resolves once no job that this runner serves is scheduled, ready or running anywhere, nor waits in a
     /// spool or an outbox table that it drains.
     pub(crate) async fn wait_until_idle(self) {
-        self.next_due.served.registry.wait_for_startup().await;
+        self.lane_watcher.served.registry.wait_for_startup().await;
 
         let mut last_full_check = monotonic();
         loop {
@@ -49,14 +49,14 @@ impl IdleDetector {
                 .sources_have_jobs
                 .iter()
                 .any(|has_jobs| has_jobs.load(SeqCst))
-                || !self.link.schedule_runs.has_caught_up.load(SeqCst);
+                || !self.store_handle.schedule_runs.has_caught_up.load(SeqCst);
             if !may_get_jobs && matches!(self.has_nothing_left(is_full_check).await, Ok(true)) {
                 tracing::info!("no jobs left");
                 return;
             }
 
             if is_full_check {
-                self.next_due.recheck_all_lanes();
+                self.lane_watcher.recheck_all_lanes();
                 last_full_check = monotonic();
             }
         }
@@ -68,8 +68,8 @@ impl IdleDetector {
     /// Jobs move between runners and lanes during the check. So leases are checked both before and
     /// after the lanes, and this runner must claim nothing meanwhile.
     async fn has_nothing_left(&self, ignores_schedules: bool) -> Result<bool, StoreError> {
-        let store = &*self.link.store;
-        let served = &self.next_due.served;
+        let store = &*self.store_handle.store;
+        let served = &self.lane_watcher.served;
         let token_at_start = self.session.next_token();
         let is_at_rest = || {
             !self.session.is_claiming()
@@ -81,7 +81,7 @@ impl IdleDetector {
             && is_at_rest()
             && !leases::any_in_served_lanes(store, served).await?
             && !self.has_startable_jobs().await?;
-        let has_work = || !only_schedules && !self.next_due.lanes().are_empty();
+        let has_work = || !only_schedules && !self.lane_watcher.lanes().are_empty();
         if !is_at_rest() || has_work() || leases::any_in_served_lanes(store, served).await? {
             return Ok(false);
         }
@@ -91,7 +91,7 @@ impl IdleDetector {
 
         if self.has_jobs_waiting().await? {
             // The claimer is unaware of these jobs: a signal is on its way, or was lost.
-            self.next_due.recheck_all_lanes();
+            self.lane_watcher.recheck_all_lanes();
             return Ok(false);
         }
         Ok(!leases::any_in_served_lanes(store, served).await? && is_at_rest())
@@ -99,7 +99,7 @@ impl IdleDetector {
 
     /// Whether a queue that is not paused has a job that [counts as work](Self::counts_as_work).
     async fn has_startable_jobs(&self) -> Result<bool, StoreError> {
-        let Some(now_ms) = self.link.now_ms() else {
+        let Some(now_ms) = self.store_handle.now_ms() else {
             return Ok(true);
         };
 
@@ -112,7 +112,7 @@ impl IdleDetector {
         let mut paused = HashSet::new();
 
         loop {
-            let page = self.link.store.list(&query).await?;
+            let page = self.store_handle.store.list(&query).await?;
             for view in &page.items {
                 let queue = &view.job.queue;
                 if !self.counts_as_work(view, now_ms) || paused.contains(queue) {
@@ -120,7 +120,7 @@ impl IdleDetector {
                 }
 
                 let counts = self
-                    .link
+                    .store_handle
                     .store
                     .counts_of(QueueSelection::One(queue))
                     .await?;
@@ -152,7 +152,7 @@ impl IdleDetector {
             return false;
         }
 
-        self.next_due.served.serves_lane(&Lane {
+        self.lane_watcher.served.serves_lane(&Lane {
             queue: job.queue.clone(),
             kind: job.kind.clone(),
         })
@@ -160,8 +160,8 @@ impl IdleDetector {
 
     /// Whether any job waits in the served lanes. Checks with claims that take nothing.
     async fn has_jobs_waiting(&self) -> Result<bool, StoreError> {
-        let mut lanes: Vec<Lane> = self.link.store.lanes().await?;
-        lanes.retain(|lane| self.next_due.served.serves_lane(lane));
+        let mut lanes: Vec<Lane> = self.store_handle.store.lanes().await?;
+        lanes.retain(|lane| self.lane_watcher.served.serves_lane(lane));
 
         for chunk in lanes.chunks(CLAIM_LANES_MAX) {
             let empty_claim = ClaimRequest {
@@ -178,7 +178,7 @@ impl IdleDetector {
                 beat: 0,
             };
 
-            let heads = self.link.store.claim(&empty_claim).await?.heads;
+            let heads = self.store_handle.store.claim(&empty_claim).await?.heads;
             if heads.iter().any(|head| *head != LaneNextDue::default()) {
                 return Ok(true);
             }

@@ -16,12 +16,12 @@ mod tests;
 
 /// Turns the store's signals into earlier claims and heartbeats.
 pub(crate) async fn listen_to_store(
-    link: Arc<StoreHandle>,
-    next_due: Arc<DueLaneWatcher>,
+    store_handle: Arc<StoreHandle>,
+    lane_watcher: Arc<DueLaneWatcher>,
     heartbeat: Arc<HeartbeatSender>,
     monitored: MonitoredLoop,
 ) {
-    let mut wakes = link.store.wakes();
+    let mut wakes = store_handle.store.wakes();
     loop {
         let idle = monitored.idle();
         let Some(wake) = wakes.recv().await else {
@@ -30,15 +30,15 @@ pub(crate) async fn listen_to_store(
         drop(idle);
 
         match wake {
-            WakeSignal::Due { lane, due_ms } => next_due.on_due_signal(&lane, due_ms),
-            WakeSignal::Heads(heads) => next_due.on_heads_signal(&heads),
+            WakeSignal::Due { lane, due_ms } => lane_watcher.on_due_signal(&lane, due_ms),
+            WakeSignal::Heads(heads) => lane_watcher.on_heads_signal(&heads),
             WakeSignal::Recall(session) if session == *heartbeat.session_id() => {
                 heartbeat.request()
             }
             WakeSignal::Recall(_) => {}
             WakeSignal::Missed => {
                 heartbeat.request();
-                next_due.recheck_all_lanes();
+                lane_watcher.recheck_all_lanes();
             }
         }
     }
@@ -48,7 +48,7 @@ pub(crate) async fn listen_to_store(
 /// jobs that may no longer start.
 pub(crate) async fn listen_to_handler_changes(
     executor: Arc<JobExecutor>,
-    next_due: Arc<DueLaneWatcher>,
+    lane_watcher: Arc<DueLaneWatcher>,
     heartbeat: Arc<HeartbeatSender>,
     metrics: Arc<RunnerMetrics>,
     monitored: MonitoredLoop,
@@ -80,7 +80,7 @@ pub(crate) async fn listen_to_handler_changes(
             }
         }
 
-        next_due.wake_claimer();
+        lane_watcher.wake_claimer();
         heartbeat.request();
     }
 }

@@ -33,11 +33,11 @@ struct StoreCheckpoint {
 }
 
 impl StoreCheckpoint {
-    fn from_heartbeat(pulse: &HeartbeatReply) -> Self {
+    fn from_heartbeat(reply: &HeartbeatReply) -> Self {
         Self {
-            identity: pulse.identity.clone(),
-            beat_ms: pulse.now_us / 1_000,
-            sequence: Some(pulse.mark),
+            identity: reply.identity.clone(),
+            beat_ms: reply.now_us / 1_000,
+            sequence: Some(reply.mark),
         }
     }
 
@@ -99,14 +99,14 @@ impl DataLossRecorder {
     }
 
     /// For the reply to the first heartbeat: the evidence that the store lost data before this runner started.
-    pub(crate) fn loss_before_start(&self, pulse: &HeartbeatReply) -> Option<&'static str> {
+    pub(crate) fn loss_before_start(&self, reply: &HeartbeatReply) -> Option<&'static str> {
         let state = self.state.lock();
         if !state.is_from_file {
             return None;
         }
 
         let saved = state.checkpoint.as_ref()?;
-        saved.loss_evidence(&StoreCheckpoint::from_heartbeat(pulse), pulse.away)
+        saved.loss_evidence(&StoreCheckpoint::from_heartbeat(reply), reply.away)
     }
 
     /// Records a loss since the last checkpoint in the background, and retries until the store takes the event.
@@ -130,9 +130,9 @@ impl DataLossRecorder {
     }
 
     /// Makes a heartbeat the checkpoint, and saves it in the background if that is due.
-    pub(crate) fn advance_checkpoint(self: &Arc<Self>, pulse: &HeartbeatReply) {
+    pub(crate) fn advance_checkpoint(self: &Arc<Self>, reply: &HeartbeatReply) {
         let mut state = self.state.lock();
-        state.checkpoint = Some(StoreCheckpoint::from_heartbeat(pulse));
+        state.checkpoint = Some(StoreCheckpoint::from_heartbeat(reply));
         state.is_from_file = false;
 
         if state.next_save.is_none_or(|due| due <= monotonic()) {

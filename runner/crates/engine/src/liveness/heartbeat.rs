@@ -42,15 +42,15 @@ pub(crate) struct HeartbeatScheduleInfo {
 pub(crate) struct HeartbeatSender {
     /// The fixed part of the runner's report about itself.
     pub(crate) static_info: RunnerInfo,
-    link: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     session: Arc<RunnerSession>,
     in_flight: Arc<InFlightJobs>,
-    pub(crate) next_due: Arc<DueLaneWatcher>,
+    pub(crate) lane_watcher: Arc<DueLaneWatcher>,
     shutdown: Arc<ShutdownSignal>,
-    reporter: Arc<AlertReporterElection>,
+    election: Arc<AlertReporterElection>,
     pub(crate) share: Arc<FleetShareLimiter>,
-    pub(crate) rollback: DataLossRecovery,
-    pub(crate) losses: Arc<DataLossRecorder>,
+    pub(crate) loss_recovery: DataLossRecovery,
+    pub(crate) loss_recorder: Arc<DataLossRecorder>,
     older_peers: LegacyHeartbeatAdapter,
     /// The store's identity. A store that has lost its identity gets a new one.
     store_identity: watch::Sender<String>,
@@ -66,12 +66,12 @@ pub(crate) struct HeartbeatSender {
 
 /// The runner's parts that heartbeats report on, or pass their replies to.
 pub(crate) struct HeartbeatDependencies {
-    pub(crate) link: Arc<StoreHandle>,
+    pub(crate) store_handle: Arc<StoreHandle>,
     pub(crate) session: Arc<RunnerSession>,
     pub(crate) in_flight: Arc<InFlightJobs>,
-    pub(crate) next_due: Arc<DueLaneWatcher>,
+    pub(crate) lane_watcher: Arc<DueLaneWatcher>,
     pub(crate) shutdown: Arc<ShutdownSignal>,
-    pub(crate) reporter: Arc<AlertReporterElection>,
+    pub(crate) election: Arc<AlertReporterElection>,
 }
 
 impl HeartbeatSender {
@@ -101,15 +101,15 @@ impl HeartbeatSender {
 
         Self {
             static_info,
-            link: parts.link,
+            store_handle: parts.store_handle,
             session: parts.session,
             in_flight: parts.in_flight,
-            next_due: parts.next_due,
+            lane_watcher: parts.lane_watcher,
             shutdown: parts.shutdown,
-            reporter: parts.reporter,
+            election: parts.election,
             share: Arc::new(FleetShareLimiter::new(settings.share)),
-            rollback: DataLossRecovery::default(),
-            losses: Arc::default(),
+            loss_recovery: DataLossRecovery::default(),
+            loss_recorder: Arc::default(),
             older_peers: LegacyHeartbeatAdapter::default(),
             store_identity: watch::Sender::new(store_identity),
             sending: tokio::sync::Mutex::default(),
@@ -137,79 +137,82 @@ impl HeartbeatSender {
         let _send_guard = self.sending.lock().await;
         drop(idle);
 
-        let store = &*self.link.store;
-        let holds = &self.link.outbox_holds;
+        let store = &*self.store_handle.store;
+        let outbox_gate = &self.store_handle.outbox_gate;
         let session = &self.session.id;
-        holds.load_tables_once(store).await?;
+        outbox_gate.load_tables_once(store).await?;
 
-        let watermark = self.rollback.watermark();
-        let lanes = self.next_due.lanes().next_lanes_for_heartbeat();
+        let watermark = self.loss_recovery.watermark();
+        let lanes = self.lane_watcher.lanes().next_lanes_for_heartbeat();
         let sent_at = monotonic();
         let (mut info, report) = self.build_report();
         self.older_peers.adapt(&mut info, &report);
 
-        let reply = store
+        let exchanged = store
             .exchange_reports(session, (&info, Some(&*report)), watermark.beat, &lanes)
             .await;
-        let (mut pulse, reports) = reply.inspect_err(|_| holds.on_store_failure())?;
+        let (mut reply, reports) = exchanged.inspect_err(|_| outbox_gate.on_store_failure())?;
 
         let round_trip = monotonic().duration_since(sent_at);
-        self.link.metrics.record_heartbeat(round_trip);
-        self.link.sync_clock(pulse.now_us, sent_at);
-        let store_now_ms = pulse.now_us / 1_000;
+        self.store_handle.metrics.record_heartbeat(round_trip);
+        self.store_handle.sync_clock(reply.now_us, sent_at);
+        let store_now_ms = reply.now_us / 1_000;
 
         // Update each part's view of the other runners.
-        self.reporter.elect(session, &pulse.sessions, store_now_ms);
+        self.election.elect(session, &reply.sessions, store_now_ms);
         let peers = peer_reports::parse(&reports);
-        let fleet = with_runnable_kinds(&pulse.sessions, &peers);
+        let fleet = with_runnable_kinds(&reply.sessions, &peers);
         self.share
             .update_shared_kinds(session, &info, &fleet, store_now_ms);
-        let steps_guard = &self.next_due.served.steps_guard;
-        steps_guard.on_heartbeat_reply(session, &pulse, &reports, &self.next_due);
+        let step_support = &self.lane_watcher.served.step_support;
+        step_support.on_heartbeat_reply(session, &reply, &reports, &self.lane_watcher);
         self.answered.notify_waiters();
 
-        let live_sessions = pulse
+        let live_sessions = reply
             .sessions
             .iter()
             .filter(|peer| is_live(peer, store_now_ms));
         self.older_peers.note(live_sessions, &reports);
-        let signals = self.link.store.clone();
-        self.next_due
-            .lanes()
-            .stagger
-            .update_fleet(signals, session, &info, &fleet, store_now_ms);
+        let signals = self.store_handle.store.clone();
+        self.lane_watcher.lanes().stagger.update_fleet(
+            signals,
+            session,
+            &info,
+            &fleet,
+            store_now_ms,
+        );
 
-        self.notify_subscribers(&pulse, store_now_ms);
+        self.notify_subscribers(&reply, store_now_ms);
         // Only the first reply sets the start time.
         let _ = self
             .started_ms
             .compare_exchange(0, store_now_ms, SeqCst, SeqCst);
 
-        self.restore_if_data_lost(watermark, &mut pulse, monitored)
+        self.restore_if_data_lost(watermark, &mut reply, monitored)
             .await?;
-        self.losses.advance_checkpoint(&pulse);
+        self.loss_recorder.advance_checkpoint(&reply);
 
-        for database in holds.on_heartbeat_reply(&pulse, &peers) {
+        for database in outbox_gate.on_heartbeat_reply(&reply, &peers) {
             // The setting may have been removed. A drainer writes the record again.
             drop(own::delete(store, OutboxWaitSettingsKey(&database)).await);
         }
 
         // This wakes the claimer, also for the jobs that were held.
-        self.next_due.on_heartbeat_reply(&lanes, &pulse);
-        Ok(pulse)
+        self.lane_watcher.on_heartbeat_reply(&lanes, &reply);
+        Ok(reply)
     }
 
     /// Passes a reply on to the loops for schedules and canaries.
-    fn notify_subscribers(&self, pulse: &HeartbeatReply, store_now_ms: u64) {
+    fn notify_subscribers(&self, reply: &HeartbeatReply, store_now_ms: u64) {
         // A period that ends in the future is from before the store's clock was set back.
-        let downtime = pulse.away.filter(|away| away.to_ms <= store_now_ms);
+        let downtime = reply.away.filter(|away| away.to_ms <= store_now_ms);
         self.schedules.send_replace(HeartbeatScheduleInfo {
             now_ms: store_now_ms,
-            wake_ms: pulse.schedules_ms,
+            wake_ms: reply.schedules_ms,
             downtime,
         });
 
-        send_if_changed(&self.canaries_version, pulse.canaries);
+        send_if_changed(&self.canaries_version, reply.canaries);
     }
 
     /// Compares a reply with the `watermark` from before its heartbeat. If the store has lost data,
@@ -217,12 +220,12 @@ impl HeartbeatSender {
     async fn restore_if_data_lost(
         &self,
         watermark: StoreWatermark,
-        pulse: &mut HeartbeatReply,
+        reply: &mut HeartbeatReply,
         monitored: Option<&MonitoredLoop>,
     ) -> Result<(), StoreError> {
-        let was_restoring = self.rollback.is_restore_pending();
-        if let Some(evidence) = self.losses.loss_before_start(pulse) {
-            self.rollback.record_earlier_loss(evidence);
+        let was_restoring = self.loss_recovery.is_restore_pending();
+        if let Some(evidence) = self.loss_recorder.loss_before_start(reply) {
+            self.loss_recovery.record_earlier_loss(evidence);
         }
 
         let on_declared_lost = || {
@@ -231,34 +234,40 @@ impl HeartbeatSender {
             self.session.contact.set_declared_lost(has_jobs);
         };
         let Some(evidence) = self
-            .rollback
-            .detect_loss(watermark, pulse, on_declared_lost)
+            .loss_recovery
+            .detect_loss(watermark, reply, on_declared_lost)
         else {
             return Ok(());
         };
 
-        self.link.outbox_holds.on_store_failure();
+        self.store_handle.outbox_gate.on_store_failure();
         if !was_restoring {
-            self.losses.record_loss(self.link.store.clone(), evidence);
+            self.loss_recorder
+                .record_loss(self.store_handle.store.clone(), evidence);
         }
         let identity = self
-            .rollback
-            .restore(&*self.link.store, &self.in_flight, evidence, monitored)
+            .loss_recovery
+            .restore(
+                &*self.store_handle.store,
+                &self.in_flight,
+                evidence,
+                monitored,
+            )
             .await?;
 
         // An emptied store had no identity at the heartbeat.
-        pulse.identity.clone_from(&identity);
+        reply.identity.clone_from(&identity);
         send_if_changed(&self.store_identity, identity);
 
         // The store may have lost lanes, and gained new ones.
-        self.next_due.recheck_all_lanes();
+        self.lane_watcher.recheck_all_lanes();
         Ok(())
     }
 
     /// Saves a checkpoint that covers all that the store has now, if this runner keeps one.
     pub(crate) async fn save_checkpoint(&self) {
-        if self.losses.has_file() && self.send(None).await.is_ok() {
-            self.losses.save().await;
+        if self.loss_recorder.has_file() && self.send(None).await.is_ok() {
+            self.loss_recorder.save().await;
         }
     }
 
@@ -271,8 +280,8 @@ impl HeartbeatSender {
     pub(crate) async fn requested(&self) {
         tokio::select! {
             () = self.requests.notified() => {}
-            () = self.next_due.served.release_changed() => {}
-            () = self.next_due.served.obstacles.new_limit.notified() => {}
+            () = self.lane_watcher.served.release_changed() => {}
+            () = self.lane_watcher.served.obstacles.new_limit.notified() => {}
         }
     }
 
@@ -322,7 +331,7 @@ impl HeartbeatSender {
     /// What the next heartbeat sends: the runner's state, and its detailed report as JSON.
     fn build_report(&self) -> (RunnerInfo, Box<RawValue>) {
         let counts = self.in_flight.counts();
-        let served = &self.next_due.served;
+        let served = &self.lane_watcher.served;
         // Read before the handlers' report: once `loading` is false, `kinds` must be complete.
         let loading = !served.registry.is_startup_complete();
 
@@ -332,18 +341,18 @@ impl HeartbeatSender {
         );
 
         let handlers = served.handler_report();
-        let now_ms = self.link.now_ms().unwrap_or(0);
+        let now_ms = self.store_handle.now_ms().unwrap_or(0);
         let report = RunnerReport {
             obstacles: served.obstacles.report(monotonic()),
             databases: served.database_waits(),
             origins: served
                 .origins
                 .waits(&served.registry.snapshot(), monotonic()),
-            outboxes: self.link.metrics.outboxes.reports(),
-            holds: self.link.outbox_holds.report(),
+            outboxes: self.store_handle.metrics.outboxes.reports(),
+            holds: self.store_handle.outbox_gate.report(),
             troubles: hourhand_core::troubles::current(),
             work: Some(
-                self.link
+                self.store_handle
                     .run_counts
                     .recent_work(now_ms / 60_000, self.in_flight.slots_by_kind(now_ms)),
             ),
@@ -360,7 +369,7 @@ impl HeartbeatSender {
             stopping: self.shutdown.has_begun(),
             broken: handlers.broken.clone(),
             candidates: served.candidates(),
-            reports: self.reporter.has_webhook(),
+            reports: self.election.has_webhook(),
             ..self.static_info.clone()
         };
         (info, report)

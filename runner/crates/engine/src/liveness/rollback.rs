@@ -68,11 +68,11 @@ impl DataLossRecovery {
     pub(crate) fn detect_loss(
         &self,
         before: StoreWatermark,
-        pulse: &HeartbeatReply,
+        reply: &HeartbeatReply,
         on_declared_lost: impl FnOnce(),
     ) -> Option<&'static str> {
         let mut state = self.state.lock();
-        let continuity = state.detector.check(before, pulse);
+        let continuity = state.detector.check(before, reply);
         match continuity {
             DataLossVerdict::RolledBack(evidence) => state.loss_evidence = Some(evidence),
             DataLossVerdict::Forgotten => on_declared_lost(),

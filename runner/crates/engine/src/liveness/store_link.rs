@@ -20,7 +20,7 @@ pub(crate) struct StoreHandle {
     pub(crate) job_end_signals: Arc<JobEndNotifier>,
     pub(crate) run_counts: RunCounts,
     pub(crate) schedule_runs: ScheduleLastRunRecorder,
-    pub(crate) outbox_holds: OutboxLagGate,
+    pub(crate) outbox_gate: OutboxLagGate,
     clock: Mutex<StoreClockEstimator>,
 }
 
@@ -33,7 +33,7 @@ impl StoreHandle {
             job_end_signals: Arc::clone(&status.job_ends),
             run_counts: RunCounts::default(),
             schedule_runs: ScheduleLastRunRecorder::default(),
-            outbox_holds: OutboxLagGate::default(),
+            outbox_gate: OutboxLagGate::default(),
             clock: Mutex::default(),
         }
     }

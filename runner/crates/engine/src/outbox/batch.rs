@@ -90,9 +90,9 @@ impl OutboxBatchReader {
     /// The rows of the next batch in order, each with all of its job, and whether more rows wait.
     pub(super) async fn read_batch(
         &mut self,
-        drain: &mut LockedOutbox,
+        locked_table: &mut LockedOutbox,
     ) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
-        let (mut rows, is_full) = self.read_first_rows(drain).await?;
+        let (mut rows, is_full) = self.read_first_rows(locked_table).await?;
         let named: Vec<OutboxRowWithJobId> = rows
             .iter()
             .filter_map(|row| self.parse_job_id(row))
@@ -116,7 +116,7 @@ impl OutboxBatchReader {
         let now = DatabaseTimestamp::row_read(last);
 
         self.begin_index_at(first_seq, &named, is_full);
-        self.extend_index(drain, last_seq).await?;
+        self.extend_index(locked_table, last_seq).await?;
 
         let mut later = RelatedOutboxRows::default();
         let cutoff_seq = self.add_rows_of_ids(&named, &mut later);
@@ -128,10 +128,13 @@ impl OutboxBatchReader {
             let is_related = later.seqs.remove(&row.seq);
             is_related || cutoff_seq.is_none_or(|cutoff| row.seq < cutoff)
         });
-        for mut row in drain.rows_by_seq(&Vec::from_iter(later.seqs)).await? {
+        for mut row in locked_table
+            .rows_by_seq(&Vec::from_iter(later.seqs))
+            .await?
+        {
             let is_sent_change = row.was_sent && row.action != "enqueue";
             if row.is_waiting || is_sent_change {
-                drain.read_full_job(&mut row, ROW_BYTES_MAX).await?;
+                locked_table.read_full_job(&mut row, ROW_BYTES_MAX).await?;
                 rows.push(row);
             }
         }
@@ -150,10 +153,7 @@ impl OutboxBatchReader {
         // An unknown row has committed late, maybe with its cancel. An earlier one waits again.
         let is_unknown = |row: &OutboxRowWithJobId| !self.by_id.contains_key(&(row.id, row.seq));
         if !is_backlog || first_seq < self.first_seq || named.iter().any(is_unknown) {
-            self.by_id = named
-                .iter()
-                .map(OutboxRowWithJobId::to_index_entry)
-                .collect();
+            self.by_id = named.iter().map(OutboxRowWithJobId::index_entry).collect();
             self.by_key.clear();
             self.last_indexed_seq = first_seq;
         }
@@ -163,12 +163,12 @@ impl OutboxBatchReader {
     /// Returns the first waiting rows, and whether they fill a batch.
     async fn read_first_rows(
         &self,
-        drain: &mut LockedOutbox,
+        locked_table: &mut LockedOutbox,
     ) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
         let mut rows = Vec::new();
         let mut bytes = 0;
-        for mut row in drain.waiting_rows(self.first_rows_max).await? {
-            drain.read_full_job(&mut row, ROW_BYTES_MAX).await?;
+        for mut row in locked_table.waiting_rows(self.first_rows_max).await? {
+            locked_table.read_full_job(&mut row, ROW_BYTES_MAX).await?;
             bytes += row.job.len();
             rows.push(row);
             if bytes > FIRST_BYTES_MAX {
@@ -211,7 +211,7 @@ impl OutboxBatchReader {
     /// Indexes the rows up to the end of the table, except waiting rows up to `last_read_seq`.
     async fn extend_index(
         &mut self,
-        drain: &mut LockedOutbox,
+        locked_table: &mut LockedOutbox,
         last_read_seq: i64,
     ) -> Result<(), SqlDriverError> {
         let is_full = |index: &Self| index.by_id.len().max(index.by_key.len()) >= INDEXED_MAX;
@@ -220,14 +220,14 @@ impl OutboxBatchReader {
             self.by_key.retain(|row, _| row.seq >= self.first_seq);
         }
 
-        let table_end = drain.last_seq().await?;
+        let table_end = locked_table.last_seq().await?;
         while self.last_indexed_seq < table_end && !is_full(self) {
-            let rows = drain
+            let rows = locked_table
                 .rows_after(self.last_indexed_seq, last_read_seq)
                 .await?;
             let page_end = rows.last().map_or(table_end, |row| row.seq);
             for mut row in rows {
-                drain.read_full_job(&mut row, ROW_BYTES_MAX).await?;
+                locked_table.read_full_job(&mut row, ROW_BYTES_MAX).await?;
                 self.index_row(&row);
             }
             self.last_indexed_seq = page_end;
@@ -238,7 +238,7 @@ impl OutboxBatchReader {
     fn index_row(&mut self, row: &OutboxRow) {
         let named = self.parse_job_id(row);
         self.by_id
-            .extend(named.as_ref().map(OutboxRowWithJobId::to_index_entry));
+            .extend(named.as_ref().map(OutboxRowWithJobId::index_entry));
 
         if let Some(keyed) = self.parse_ordering_key(row) {
             let entry = OrderingKeyIndexEntry {
@@ -334,7 +334,7 @@ impl OutboxBatchReader {
 }
 
 impl OutboxRowWithJobId {
-    fn to_index_entry(&self) -> ((IdOrKeyHash, i64), JobIdIndexEntry) {
+    fn index_entry(&self) -> ((IdOrKeyHash, i64), JobIdIndexEntry) {
         ((self.id, self.seq), self.entry)
     }
 }

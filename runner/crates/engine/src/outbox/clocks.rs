@@ -38,8 +38,8 @@ impl DatabaseTimestamp {
         Self(row.read_ms)
     }
 
-    pub(super) fn turn_began(drain: &LockedOutbox) -> Self {
-        Self(drain.began_ms)
+    pub(super) fn turn_began(locked_table: &LockedOutbox) -> Self {
+        Self(locked_table.began_ms)
     }
 
     pub(super) fn as_ms(self) -> u64 {
@@ -84,8 +84,8 @@ impl StoreTimestamp {
     }
 
     /// [`Self::MIN`] until the first heartbeat has read the store's clock.
-    pub(super) fn now(link: &StoreHandle) -> Self {
-        link.now_ms().map_or(Self::MIN, Self::from_ms)
+    pub(super) fn now(store_handle: &StoreHandle) -> Self {
+        store_handle.now_ms().map_or(Self::MIN, Self::from_ms)
     }
 
     pub(super) fn as_ms(self) -> u64 {

@@ -11,11 +11,12 @@ use hourhand_util::loop_monitor::LoopMonitor;
 use tokio::sync::watch;
 
 use super::OutboxDrainer;
+use crate::OutboxDrainPolicy;
 use crate::wiring::RunnerComponents;
 
 pub(crate) struct OutboxDrainerSet {
     settings: RunnerSettings,
-    core: Arc<RunnerComponents>,
+    components: Arc<RunnerComponents>,
     loops: LoopMonitor,
     stops_for_other_store: bool,
     /// A drainer ends when its sender is dropped.
@@ -25,15 +26,15 @@ pub(crate) struct OutboxDrainerSet {
 impl OutboxDrainerSet {
     pub(crate) fn new(
         settings: &RunnerSettings,
-        core: &Arc<RunnerComponents>,
+        components: &Arc<RunnerComponents>,
         loops: &LoopMonitor,
-        stops_for_other_store: bool,
+        policy: OutboxDrainPolicy,
     ) -> Self {
         Self {
             settings: settings.clone(),
-            core: core.clone(),
+            components: components.clone(),
             loops: loops.clone(),
-            stops_for_other_store,
+            stops_for_other_store: policy == OutboxDrainPolicy::UnlessForeign,
             running: BTreeMap::new(),
         }
     }
@@ -47,23 +48,26 @@ impl OutboxDrainerSet {
         let mut started = Vec::new();
 
         for (name, database) in databases {
-            let Some(rules) = &database.outbox else {
+            let Some(outbox_settings) = &database.outbox else {
                 continue;
             };
-            self.core.link.outbox_holds.add_own_table(name, rules);
+            self.components
+                .store_handle
+                .outbox_gate
+                .add_own_table(name, outbox_settings);
 
             let sender = before.remove(name).unwrap_or_else(|| {
                 let (sender, receiver) = watch::channel(Arc::clone(database));
                 let drainer = OutboxDrainer::new(
                     database,
-                    rules,
+                    outbox_settings,
                     &self.settings,
-                    &self.core,
+                    &self.components,
                     self.stops_for_other_store,
                 );
                 started.push(Arc::clone(&drainer.may_have_rows));
 
-                let shutdown = self.core.shutdown.clone();
+                let shutdown = self.components.shutdown.clone();
                 tokio::spawn(drainer.run(receiver, shutdown, self.loops.register("outbox")));
                 sender
             });
@@ -76,7 +80,10 @@ impl OutboxDrainerSet {
         }
 
         for removed in before.keys() {
-            self.core.link.outbox_holds.remove_own_table(removed);
+            self.components
+                .store_handle
+                .outbox_gate
+                .remove_own_table(removed);
         }
         started
     }

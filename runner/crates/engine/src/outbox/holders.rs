@@ -19,7 +19,7 @@ pub(super) async fn read_jobs_by_id(
     store: &dyn FindJobs,
     requests: &[OutboxRequest],
     results: &HashMap<OutboxRowId, OutboxRowResult>,
-    rules: &OutboxSettings,
+    outbox_settings: &OutboxSettings,
 ) -> Result<HashMap<JobId, Vec<JobView>>, StoreError> {
     let mut reads = Vec::new();
     for (id, rows) in group_by_id(requests) {
@@ -29,7 +29,7 @@ pub(super) async fn read_jobs_by_id(
         let is_plain = matches!(rows[..], [request] if is_plain_enqueue(request));
         if !is_decided && !is_plain {
             reads.push(async move {
-                let jobs = find_jobs_with_id(store, id, &rows, rules).await?;
+                let jobs = find_jobs_with_id(store, id, &rows, outbox_settings).await?;
                 Ok((id.clone(), jobs))
             });
         }
@@ -49,7 +49,7 @@ async fn find_jobs_with_id(
     store: &dyn FindJobs,
     id: &JobId,
     rows: &[&OutboxRequest],
-    rules: &OutboxSettings,
+    outbox_settings: &OutboxSettings,
 ) -> Result<Vec<JobView>, StoreError> {
     // Most jobs are in the queue of their kind, which spares a search of all queues.
     if let [request] = rows
@@ -58,7 +58,7 @@ async fn find_jobs_with_id(
         && let (Some(kind), None) = (&target.kind, &target.queue)
     {
         let found = store.find(Some(kind), id).await?;
-        let is_target = |view| can_change(request, target, view, rules);
+        let is_target = |view| can_change(request, target, view, outbox_settings);
         if found.iter().any(is_target) {
             return Ok(found);
         }

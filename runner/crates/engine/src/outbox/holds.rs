@@ -55,13 +55,13 @@ impl OutboxLagGateState {
     /// Merges the progress that live runners report. Returns the tables that have a live drainer.
     fn merge_peer_reports(
         &mut self,
-        pulse: &HeartbeatReply,
+        reply: &HeartbeatReply,
         reports: &PeerReports,
     ) -> BTreeSet<Name> {
-        let now_ms = pulse.now_us / 1_000;
+        let now_ms = reply.now_us / 1_000;
         let mut tables_with_drainer = self.own_tables.clone();
 
-        for session in &pulse.sessions {
+        for session in &reply.sessions {
             if !is_live(session, now_ms) {
                 continue;
             }
@@ -110,11 +110,11 @@ impl OutboxLagGate {
     }
 
     /// Adds a table that this runner drains, or changes its settings.
-    pub(super) fn add_own_table(&self, database: &Name, rules: &OutboxSettings) {
+    pub(super) fn add_own_table(&self, database: &Name, outbox_settings: &OutboxSettings) {
         let mut state = self.state.lock();
         let hold = state.tables.entry(database.clone()).or_default();
-        hold.kinds.clone_from(&rules.kinds);
-        hold.max_ms = rules.hold_ms;
+        hold.kinds.clone_from(&outbox_settings.kinds);
+        hold.max_ms = outbox_settings.hold_ms;
 
         state.own_tables.insert(database.clone());
         self.has_tables.store(true, SeqCst);
@@ -187,11 +187,11 @@ impl OutboxLagGate {
     /// Updates each table's hold. Returns the tables whose hold has just expired without a drainer.
     pub(crate) fn on_heartbeat_reply(
         &self,
-        pulse: &HeartbeatReply,
+        reply: &HeartbeatReply,
         reports: &PeerReports,
     ) -> Vec<Name> {
         let mut state = self.state.lock();
-        let now_ms = pulse.now_us / 1_000;
+        let now_ms = reply.now_us / 1_000;
         let elapsed_ms = match state.last_heartbeat_ms {
             0 => 0,
             last_ms => now_ms.saturating_sub(last_ms).min(HEARTBEAT_GAP_MS_MAX),
@@ -200,7 +200,7 @@ impl OutboxLagGate {
         // The store's clock can be set back.
         state.available_since_ms = Some(state.available_since_ms.unwrap_or(now_ms).min(now_ms));
 
-        let tables_with_drainer = state.merge_peer_reports(pulse, reports);
+        let tables_with_drainer = state.merge_peer_reports(reply, reports);
         let required_ms = state.required_drained_ms(now_ms);
 
         let mut abandoned = Vec::new();

@@ -43,7 +43,7 @@ struct StoredOutboxWatermark {
     lost_at: StoreTimestamp,
 }
 
-/// The values that a [`OutboxWatermark`] records for a batch. See [`StoredOutboxWatermark`].
+/// The values that the mark records for a batch. See [`StoredOutboxWatermark`].
 pub(super) struct SentOutboxBatch {
     /// When its turn began.
     pub(super) began_at: DatabaseTimestamp,
@@ -194,23 +194,25 @@ impl OutboxDataLossDetector {
     }
 
     /// Suspects a loss if a heartbeat has reported one, or if the store's mark has moved backwards.
-    pub(super) async fn check_for_loss(&mut self, link: &StoreHandle, database: &Name) {
-        let losses = self.heartbeat.rollback.restore_count();
+    pub(super) async fn check_for_loss(&mut self, store_handle: &StoreHandle, database: &Name) {
+        let losses = self.heartbeat.loss_recovery.restore_count();
         if self.reported_losses != losses {
             self.reported_losses = losses;
             let intact_until = match self.recent_marks {
                 Some([older, _]) => older,
                 None => DatabaseTimestamp::MAX,
             };
-            self.suspect_loss(link, intact_until);
+            self.suspect_loss(store_handle, intact_until);
         }
 
         if monotonic() < self.next_read {
             return;
         }
-        let mark =
-            tokio::time::timeout(READ_INTERVAL, OutboxWatermark::read(&*link.store, database))
-                .await;
+        let mark = tokio::time::timeout(
+            READ_INTERVAL,
+            OutboxWatermark::read(&*store_handle.store, database),
+        )
+        .await;
         self.next_read = monotonic() + self.read_interval;
         let Ok(Ok(mark)) = mark else {
             return;
@@ -219,11 +221,11 @@ impl OutboxDataLossDetector {
         let current = mark.entry.sent_at;
         let [older, newer] = self.recent_marks.unwrap_or([current; 2]);
         if current < newer {
-            self.suspect_loss(link, DatabaseTimestamp::MAX);
+            self.suspect_loss(store_handle, DatabaseTimestamp::MAX);
         }
 
         // During an outage, a loss may not have been reported yet.
-        let kept = if link.health.is_failing() {
+        let kept = if store_handle.health.is_failing() {
             older
         } else {
             newer
@@ -231,14 +233,14 @@ impl OutboxDataLossDetector {
         self.recent_marks = Some([kept, current]);
     }
 
-    fn suspect_loss(&mut self, link: &StoreHandle, intact_until: DatabaseTimestamp) {
+    fn suspect_loss(&mut self, store_handle: &StoreHandle, intact_until: DatabaseTimestamp) {
         let previous = self
             .suspicion
             .intact_until
             .unwrap_or(DatabaseTimestamp::MAX);
         self.suspicion = SuspectedDataLoss {
             intact_until: Some(previous.min(intact_until)),
-            lost_at: StoreTimestamp::now(link),
+            lost_at: StoreTimestamp::now(store_handle),
         };
     }
 

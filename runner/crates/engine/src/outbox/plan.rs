@@ -27,12 +27,12 @@ use super::request::{OutboxRequest, OutboxRowSendState, RequestedOutboxAction, i
 
 /// What became of a row, or why it is refused.
 pub(super) type OutboxRowOutcome = Result<OutboxRowResult, String>;
-/// The answers by the numbers of the rows.
+/// The outcomes by the numbers of the rows.
 pub(super) type OutboxRowOutcomes = HashMap<i64, OutboxRowOutcome>;
 
 /// The store's state before a batch, as far as the plan needs it.
 pub(super) struct OutboxPlanContext<'a> {
-    pub(super) rules: &'a OutboxSettings,
+    pub(super) outbox_settings: &'a OutboxSettings,
     /// The results that the store has recorded.
     pub(super) results: HashMap<OutboxRowId, OutboxRowResult>,
     /// The jobs that have the ids of the rows, in the queues that the rows may mean.
@@ -50,7 +50,7 @@ pub(super) struct OutboxBatchPlan<'a> {
     /// In the order of the rows.
     pub(super) commands: Vec<PlannedOutboxCommand<'a>>,
     /// For the rows that need no command.
-    pub(super) answers: OutboxRowOutcomes,
+    pub(super) outcomes: OutboxRowOutcomes,
 }
 
 /// The requests by id, each list in order.
@@ -78,8 +78,8 @@ pub(super) fn plan_batch<'a>(
                 OutboxRowDecision::Command(action) => planner
                     .commands
                     .push(PlannedOutboxCommand { request, action }),
-                OutboxRowDecision::Answer(answer) => {
-                    _ = plan.answers.insert(request.row.seq, answer)
+                OutboxRowDecision::Answer(outcome) => {
+                    _ = plan.outcomes.insert(request.row.seq, outcome)
                 }
             }
         }
@@ -147,7 +147,7 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
             holders,
             is_ordered: stored_keys.chain(new_keys).any(is_ordering_key),
             commands: Vec::new(),
-            targets: TargetJobFinder::new(holders, context.rules),
+            targets: TargetJobFinder::new(holders, context.outbox_settings),
             lost_jobs: PossiblyRunJobs::new(holders, context, joined_batches),
         }
     }

@@ -84,7 +84,7 @@ impl OutboxRequest {
         row: &OutboxRow,
         times: OutboxRowTimestamps,
         database: &Name,
-        rules: &OutboxSettings,
+        outbox_settings: &OutboxSettings,
     ) -> Result<Self, String> {
         if row.is_truncated {
             return Err(format!(
@@ -95,7 +95,7 @@ impl OutboxRequest {
         let age = row.age();
         let read_at = monotonic();
         let inserted_wall_ms = clock::wall_ms().saturating_sub(age.as_millis() as u64);
-        let (id, action) = parse_action(row, inserted_wall_ms, database, rules)?;
+        let (id, action) = parse_action(row, inserted_wall_ms, database, outbox_settings)?;
 
         Ok(Self {
             row: row.id(),
@@ -196,11 +196,11 @@ fn parse_action(
     row: &OutboxRow,
     inserted_wall_ms: u64,
     database: &Name,
-    rules: &OutboxSettings,
+    outbox_settings: &OutboxSettings,
 ) -> Result<(JobId, RequestedOutboxAction), String> {
     let parse_target = || {
         let target = job_in::parse_target(&row.job, inserted_wall_ms)?;
-        check_listed(rules, target.kind.as_ref(), target.queue.as_ref())?;
+        check_listed(outbox_settings, target.kind.as_ref(), target.queue.as_ref())?;
         Ok::<_, String>(target)
     };
 
@@ -211,7 +211,7 @@ fn parse_action(
                 inserted_wall_ms,
                 &outbox_source(database),
             )?);
-            check_listed(rules, Some(&job.kind), Some(&job.queue))?;
+            check_listed(outbox_settings, Some(&job.kind), Some(&job.queue))?;
 
             let has_explicit_id = job.id.is_some();
             let id = match &job.id {
@@ -269,13 +269,13 @@ fn generate_job_id(row: &OutboxRow) -> Result<JobId, String> {
 
 /// Checks that the setting `outbox` lists a kind and a queue.
 pub(super) fn check_listed(
-    rules: &OutboxSettings,
+    outbox_settings: &OutboxSettings,
     kind: Option<&Name>,
     queue: Option<&Name>,
 ) -> Result<(), String> {
     for (key, listed, name) in [
-        ("kind", &rules.kinds, kind),
-        ("queue", &rules.queues, queue),
+        ("kind", &outbox_settings.kinds, kind),
+        ("queue", &outbox_settings.queues, queue),
     ] {
         let Some(name) = name else { continue };
 

@@ -32,7 +32,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(2);
 pub(super) struct OutboxRequestSender<'a> {
     pub(super) store: &'a dyn ApplyOutboxRows,
     pub(super) database: &'a Name,
-    pub(super) rules: &'a OutboxSettings,
+    pub(super) outbox_settings: &'a OutboxSettings,
     pub(super) retention: Retention,
 }
 
@@ -46,13 +46,14 @@ impl OutboxRequestSender<'_> {
     ) -> Result<OutboxPlanContext<'_>, StoreError> {
         let rows: Vec<OutboxRowId> = requests.iter().map(|request| request.row).collect();
         let results = self.store.row_results(self.database, &rows).await?;
-        let holders = holders::read_jobs_by_id(self.store, requests, &results, self.rules).await?;
+        let holders =
+            holders::read_jobs_by_id(self.store, requests, &results, self.outbox_settings).await?;
 
         let has_lost_rows = requests
             .iter()
             .any(|request| is_lost_by_store(request, &results));
         Ok(OutboxPlanContext {
-            rules: self.rules,
+            outbox_settings: self.outbox_settings,
             results,
             holders,
             now,
@@ -63,48 +64,50 @@ impl OutboxRequestSender<'_> {
 
     pub(super) async fn send(
         &self,
-        drain: &mut LockedOutbox,
+        locked_table: &mut LockedOutbox,
         requests: &[OutboxRequest],
         context: &OutboxPlanContext<'_>,
     ) -> Result<OutboxRowOutcomes, OutboxDrainError> {
         let OutboxBatchPlan {
             commands,
-            mut answers,
+            mut outcomes,
         } = plan_batch(requests, context);
 
         let all = group_related_commands(commands.clone(), &context.holders);
-        let sent = self.send_until_answered(drain, all, &mut answers).await;
+        let sent = self
+            .send_until_answered(locked_table, all, &mut outcomes)
+            .await;
 
         // A full store gets only the urgent commands now. The whole batch is sent again later.
         if let Err(OutboxDrainError::Store(StoreError::Full(_))) = sent {
             let mut urgent = commands;
             urgent.retain(|command| is_urgent(command, context));
             self.send_until_answered(
-                drain,
+                locked_table,
                 group_related_commands(urgent, &context.holders),
-                &mut answers,
+                &mut outcomes,
             )
             .await?;
         }
-        sent.map(|()| answers)
+        sent.map(|()| outcomes)
     }
 
     /// Sends the commands, and those that are busy again, until each has an answer.
     async fn send_until_answered(
         &self,
-        drain: &mut LockedOutbox,
+        locked_table: &mut LockedOutbox,
         groups: Vec<AtomicCommandGroup<'_>>,
-        answers: &mut OutboxRowOutcomes,
+        outcomes: &mut OutboxRowOutcomes,
     ) -> Result<(), OutboxDrainError> {
         let mut busy = self
-            .send_once(drain, groups, Duration::ZERO, answers)
+            .send_once(locked_table, groups, Duration::ZERO, outcomes)
             .await?;
 
         let busy_since = monotonic();
         while !busy.is_empty() {
             tokio::time::sleep(BUSY_PAUSE).await;
             busy = self
-                .send_once(drain, busy, busy_since.elapsed(), answers)
+                .send_once(locked_table, busy, busy_since.elapsed(), outcomes)
                 .await?;
         }
         Ok(())
@@ -114,24 +117,24 @@ impl OutboxRequestSender<'_> {
     /// that are busy, because a runner has their job.
     async fn send_once<'a>(
         &self,
-        drain: &mut LockedOutbox,
+        locked_table: &mut LockedOutbox,
         groups: Vec<AtomicCommandGroup<'a>>,
         waited: Duration,
-        answers: &mut OutboxRowOutcomes,
+        outcomes: &mut OutboxRowOutcomes,
     ) -> Result<Vec<AtomicCommandGroup<'a>>, OutboxDrainError> {
         let mut busy = Vec::new();
         let mut unsent = pack_into_calls(groups);
         unsent.reverse();
 
         while let Some(call) = unsent.pop() {
-            drain.confirm_lock().await?;
+            locked_table.confirm_lock().await?;
             match self.store.apply_rows(&self.build_call(&call, waited)).await {
-                Ok(replies) => busy.extend(self.record_replies(call, replies, answers).await),
+                Ok(replies) => busy.extend(self.record_replies(call, replies, outcomes).await),
                 Err(error) => {
                     let reason = refusal_reason(error)?;
                     match bisect_call(call) {
                         Ok([first, second]) => unsent.extend([second, first]),
-                        Err(command) => _ = answers.insert(command.request.row.seq, Err(reason)),
+                        Err(command) => _ = outcomes.insert(command.request.row.seq, Err(reason)),
                     }
                 }
             }
@@ -156,7 +159,7 @@ impl OutboxRequestSender<'_> {
         &self,
         call: Vec<AtomicCommandGroup<'a>>,
         replies: Vec<OutboxRowReply>,
-        answers: &mut OutboxRowOutcomes,
+        outcomes: &mut OutboxRowOutcomes,
     ) -> Vec<AtomicCommandGroup<'a>> {
         let mut replies = replies.into_iter();
         let mut busy_groups = Vec::new();
@@ -164,7 +167,7 @@ impl OutboxRequestSender<'_> {
             let mut busy = Vec::new();
             for (command, reply) in group.into_iter().zip(&mut replies) {
                 match self.interpret_reply(&command, reply).await {
-                    Some(answer) => _ = answers.insert(command.request.row.seq, answer),
+                    Some(outcome) => _ = outcomes.insert(command.request.row.seq, outcome),
                     None => busy.push(command),
                 }
             }

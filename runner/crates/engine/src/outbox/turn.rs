@@ -23,7 +23,7 @@ use super::send::OutboxRequestSender;
 /// What a drainer keeps between its turns at one table.
 pub(super) struct OutboxBatchProcessor {
     pub(super) database: Name,
-    pub(super) rules: OutboxSettings,
+    pub(super) outbox_settings: OutboxSettings,
     pub(super) reader: OutboxBatchReader,
     retention: Retention,
     /// Whether sent rows that the store lacks belong to another store. Otherwise this store has lost them.
@@ -44,13 +44,13 @@ pub(super) type StoreClockFn<'a> = &'a (dyn Fn() -> StoreTimestamp + Sync);
 impl OutboxBatchProcessor {
     pub(super) fn new(
         database: Name,
-        rules: OutboxSettings,
+        outbox_settings: OutboxSettings,
         retention: Retention,
         stops_for_other_store: bool,
     ) -> Self {
         Self {
             database,
-            rules,
+            outbox_settings,
             reader: OutboxBatchReader::default(),
             retention,
             stops_for_other_store,
@@ -63,19 +63,19 @@ impl OutboxBatchProcessor {
         &mut self,
         store: &dyn ApplyOutboxRows,
         store_now: StoreClockFn<'_>,
-        drain: &mut LockedOutbox,
+        locked_table: &mut LockedOutbox,
         suspicion: SuspectedDataLoss,
     ) -> Result<OutboxBatchSummary, OutboxDrainError> {
-        let began_at = DatabaseTimestamp::turn_began(drain);
+        let began_at = DatabaseTimestamp::turn_began(locked_table);
         let first_offset = ClockOffset::measure(store_now(), began_at);
 
         let mark = OutboxWatermark::read(store, &self.database).await?;
         let intact_until = mark.intact_until(suspicion);
-        if let Some(summary) = self.rewind_lost_rows(drain, intact_until).await? {
+        if let Some(summary) = self.rewind_lost_rows(locked_table, intact_until).await? {
             return Ok(summary);
         }
 
-        let (rows, has_more) = self.reader.read_batch(drain).await?;
+        let (rows, has_more) = self.reader.read_batch(locked_table).await?;
         let oldest_insert = rows.iter().map(DatabaseTimestamp::row_inserted).min();
         let (Some(oldest_insert), Some(last)) = (oldest_insert, rows.last()) else {
             return Ok(OutboxBatchSummary::default());
@@ -90,14 +90,16 @@ impl OutboxBatchProcessor {
         let sender = OutboxRequestSender {
             store,
             database: &self.database,
-            rules: &self.rules,
+            outbox_settings: &self.outbox_settings,
             retention: self.retention,
         };
         let context = sender
             .read_plan_context(&parsed.requests, store_now(), mark.last_loss(suspicion))
             .await?;
-        let answers = sender.send(drain, &parsed.requests, &context).await?;
-        parsed.answers.extend(answers);
+        let outcomes = sender
+            .send(locked_table, &parsed.requests, &context)
+            .await?;
+        parsed.outcomes.extend(outcomes);
 
         // The store backdates a job by its age, so the time of a job that is made again includes the delay of the call.
         let lost_at = if context.has_lost_rows {
@@ -106,7 +108,7 @@ impl OutboxBatchProcessor {
             context.lost_at
         };
 
-        drain.confirm_lock().await?;
+        locked_table.confirm_lock().await?;
         let batch = SentOutboxBatch {
             began_at,
             offset,
@@ -115,21 +117,23 @@ impl OutboxBatchProcessor {
             lost_at,
         };
         let sent_at = mark.advance(store, batch).await?;
-        let counts = self.mark_rows(drain, &rows, &parsed, sent_at).await?;
+        let counts = self
+            .mark_rows(locked_table, &rows, &parsed, sent_at)
+            .await?;
         Ok(OutboxBatchSummary { counts, has_more })
     }
 
     /// Sets the rows sent after `intact_until` back to waiting. `None` if there are none.
     async fn rewind_lost_rows(
         &self,
-        drain: &mut LockedOutbox,
+        locked_table: &mut LockedOutbox,
         intact_until: DatabaseTimestamp,
     ) -> Result<Option<OutboxBatchSummary>, OutboxDrainError> {
-        if self.stops_for_other_store && drain.has_sent_after(intact_until.as_ms()).await? {
+        if self.stops_for_other_store && locked_table.has_sent_after(intact_until.as_ms()).await? {
             return Err(OutboxDrainError::OtherStore);
         }
 
-        let resent = drain.rewind(intact_until.as_ms()).await?;
+        let resent = locked_table.rewind(intact_until.as_ms()).await?;
         if resent == 0 {
             return Ok(None);
         }
@@ -170,9 +174,9 @@ impl OutboxBatchProcessor {
                 inserted_at: inserted_at.to_store_time(offset),
                 ordered_at: parsed.newest_insert.to_store_time(offset),
             };
-            match OutboxRequest::parse(row, times, &self.database, &self.rules) {
+            match OutboxRequest::parse(row, times, &self.database, &self.outbox_settings) {
                 Ok(request) => parsed.requests.push(request),
-                Err(reason) => _ = parsed.answers.insert(row.seq, Err(reason)),
+                Err(reason) => _ = parsed.outcomes.insert(row.seq, Err(reason)),
             }
         }
         parsed
@@ -182,7 +186,7 @@ impl OutboxBatchProcessor {
     /// they must be sent again with the rows that they follow.
     async fn mark_rows(
         &mut self,
-        drain: &mut LockedOutbox,
+        locked_table: &mut LockedOutbox,
         rows: &[OutboxRow],
         parsed: &ParsedOutboxRows,
         sent_at: DatabaseTimestamp,
@@ -197,11 +201,11 @@ impl OutboxBatchProcessor {
         let mut refused = Vec::new();
         let mut sent: BTreeMap<SentRowUpdate, Vec<i64>> = BTreeMap::new();
         for row in rows {
-            match &parsed.answers[&row.seq] {
+            match &parsed.outcomes[&row.seq] {
                 Err(reason) if row.is_waiting => refused.push((row.seq, reason)),
-                answer => {
+                outcome => {
                     let update = SentRowUpdate {
-                        result: result_to_write(row, answer),
+                        result: result_to_write(row, outcome),
                         needs_result: needs_result.contains(&row.seq),
                     };
                     sent.entry(update).or_default().push(row.seq);
@@ -211,10 +215,10 @@ impl OutboxBatchProcessor {
         }
 
         for (row, reason) in &refused {
-            drain.mark_refused(*row, reason).await?;
+            locked_table.mark_refused(*row, reason).await?;
         }
         for (update, seqs) in &sent {
-            drain
+            locked_table
                 .mark_sent(seqs, sent_at.as_ms(), update.result, update.needs_result)
                 .await?;
         }
@@ -275,13 +279,13 @@ struct SentRowUpdate {
 struct ParsedOutboxRows {
     requests: Vec<OutboxRequest>,
     /// At first only those of the invalid rows.
-    answers: OutboxRowOutcomes,
+    outcomes: OutboxRowOutcomes,
     newest_insert: DatabaseTimestamp,
 }
 
 /// The result to write into a sent row. It keeps its first result, unless it has an effect only now.
-fn result_to_write(row: &OutboxRow, answer: &OutboxRowOutcome) -> Option<OutboxRowResult> {
-    let result = *answer.as_ref().ok()?;
+fn result_to_write(row: &OutboxRow, outcome: &OutboxRowOutcome) -> Option<OutboxRowResult> {
+    let result = *outcome.as_ref().ok()?;
     let had_no_effect = row.result.is_some_and(|first| !first.has_effect());
     let has_effect_only_now = had_no_effect && result.has_effect();
 

@@ -57,8 +57,8 @@ pub(crate) fn spool_to_drain(settings: &SpoolSettings) -> Option<Spool> {
 /// The parts of a runner that change while it runs.
 pub(crate) struct SighupReloader {
     pub(crate) served: Arc<ServedHandlers>,
-    pub(crate) reread: Option<SettingsRereader>,
-    pub(crate) rotation: CredentialRotator,
+    pub(crate) reread_settings: Option<SettingsRereader>,
+    pub(crate) rotator: CredentialRotator,
     pub(crate) spool: SpoolSettings,
     pub(crate) spool_sender: watch::Sender<Option<Spool>>,
     pub(crate) status: RunnerStatus,
@@ -72,9 +72,9 @@ impl SighupReloader {
             let _idle = monitored.idle();
             tokio::select! {
                 Some(()) = async { sighup.as_mut()?.recv().await } => self.on_sighup(),
-                () = tokio::time::sleep(self.rotation.poll_interval()) => {}
+                () = tokio::time::sleep(self.rotator.poll_interval()) => {}
             }
-            self.rotation.poll_sources().await;
+            self.rotator.poll_sources().await;
         }
     }
 
@@ -91,11 +91,13 @@ impl SighupReloader {
 
     /// Applies the settings that can change without a restart. Invalid settings change nothing.
     fn reload_settings(&mut self) -> Result<(), String> {
-        let Some(reread) = &self.reread else {
+        let Some(reread_settings) = &self.reread_settings else {
             return Ok(());
         };
-        let (settings, mut changed) = reread.read().map_err(|problems| problems.0.join("; "))?;
-        let is_same_store = self.rotation.update_sources(&settings)?;
+        let (settings, mut changed) = reread_settings
+            .read()
+            .map_err(|problems| problems.0.join("; "))?;
+        let is_same_store = self.rotator.update_sources(&settings)?;
 
         let is_applied = |key: &str| key.starts_with("spool") || (key == "store" && is_same_store);
         changed.retain(|key| !is_applied(key));

@@ -147,13 +147,13 @@ impl CredentialRotator {
             store: store.url.clone(),
             operator: settings.operator.clone(),
         });
-        let accepted = store.url.expose().to_owned();
+        let accepted_store_url = store.url.expose().to_owned();
 
         Self {
             served,
             drainers,
             store,
-            accepted_store_url: accepted,
+            accepted_store_url,
             sources,
             last_read: None,
             is_steady: false,

@@ -38,7 +38,7 @@ pub(crate) async fn start(
     settings: &RunnerSettings,
     operator: Arc<ResolvedOperatorSettings>,
     store: &dyn Store,
-    manager: &SystemdNotifier,
+    systemd: &SystemdNotifier,
     status: &RunnerStatus,
     loops: &LoopMonitor,
     warns_about_store: bool,
@@ -59,7 +59,7 @@ pub(crate) async fn start(
     });
     let (sandbox, registry) = created.await.context("the start was interrupted")??;
 
-    let identity = wait_for_store(store, manager, &status.claims).await?;
+    let identity = wait_for_store(store, systemd, &status.claims).await?;
     if warns_about_store {
         log_store_warnings(store).await;
     }
@@ -113,7 +113,7 @@ fn registry_config(
 /// Waits until the store answers, and returns its identity.
 async fn wait_for_store(
     store: &dyn Store,
-    manager: &SystemdNotifier,
+    systemd: &SystemdNotifier,
     claims: &ClaimHealth,
 ) -> anyhow::Result<String> {
     let health = StoreHealth::default();
@@ -124,13 +124,13 @@ async fn wait_for_store(
             Ok(identity) => {
                 health.record_success("identity");
                 health.log_pending();
-                manager.notify_status("loading the handlers");
+                systemd.notify_status("loading the handlers");
                 return Ok(identity);
             }
             Err(error) if error.is_passing() => {
                 health.record_failure("identity", &error);
                 claims.record_failure(&error);
-                manager.notify_status("waiting for the store");
+                systemd.notify_status("waiting for the store");
             }
             Err(error) => return Err(error.into()),
         }

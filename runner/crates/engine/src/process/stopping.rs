@@ -33,9 +33,9 @@ const FORCED_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_secs(1);
 
 pub(crate) struct GracefulShutdown {
-    pub(crate) link: Arc<StoreHandle>,
+    pub(crate) store_handle: Arc<StoreHandle>,
     pub(crate) heartbeat: Arc<HeartbeatSender>,
-    pub(crate) lock: Arc<SessionFileLock>,
+    pub(crate) session_lock: Arc<SessionFileLock>,
     pub(crate) executor: Arc<JobExecutor>,
     pub(crate) shutdown: Arc<ShutdownSignal>,
     /// How long running jobs may go on.
@@ -54,8 +54,8 @@ impl GracefulShutdown {
         self.executor.dead_letters.log_last();
 
         match exit {
-            RunnerExit::Clean => self.lock.remove(),
-            RunnerExit::Unsettled => self.lock.leave_for_recovery(),
+            RunnerExit::Clean => self.session_lock.remove(),
+            RunnerExit::Unsettled => self.session_lock.leave_for_recovery(),
         }
         exit
     }
@@ -156,14 +156,18 @@ impl GracefulShutdown {
             }
         }
 
-        if !self.link.health.is_failing() {
-            let report = self.link.run_counts.report(&*self.link.store, &session.id);
+        if !self.store_handle.health.is_failing() {
+            let report = self
+                .store_handle
+                .run_counts
+                .report(&*self.store_handle.store, &session.id);
             let _ = tokio::time::timeout(LAST_REPORT_TIMEOUT, report).await;
             let _ =
                 tokio::time::timeout(LAST_REPORT_TIMEOUT, self.heartbeat.save_checkpoint()).await;
         }
 
-        let ended = tokio::time::timeout(timeout, self.link.store.end_session(&session.id)).await;
+        let ended =
+            tokio::time::timeout(timeout, self.store_handle.store.end_session(&session.id)).await;
         let error = match ended {
             Ok(Ok(())) => {
                 let _ = tokio::time::timeout(timeout, self.fold_last_runs()).await;
@@ -184,7 +188,7 @@ impl GracefulShutdown {
     /// checks it.
     async fn fold_last_runs(&self) {
         for _ in 0..LAST_FOLDS_MAX {
-            if !fold_runs(&self.link).await {
+            if !fold_runs(&self.store_handle).await {
                 return;
             }
         }
@@ -192,11 +196,17 @@ impl GracefulShutdown {
 
     /// Releases every lease of this session, which has no jobs in flight any more.
     async fn release_leases(&self) -> Result<(), StoreError> {
-        let leases = leases::list_all(&*self.link.store).await?;
+        let leases = leases::list_all(&*self.store_handle.store).await?;
         let own = leases
             .iter()
             .filter(|listed| listed.lease.session == self.executor.session.id);
-        leases::release_orphaned(&*self.link.store, &self.executor.retention, own, || {}).await
+        leases::release_orphaned(
+            &*self.store_handle.store,
+            &self.executor.retention,
+            own,
+            || {},
+        )
+        .await
     }
 }
 

@@ -48,7 +48,7 @@ pub(crate) struct SystemdNotifier {
 
 /// The parts of a runner that the status line and the watchdog are based on.
 pub(crate) struct SystemdStatusSources {
-    pub(crate) link: Arc<StoreHandle>,
+    pub(crate) store_handle: Arc<StoreHandle>,
     pub(crate) in_flight: Arc<InFlightJobs>,
     pub(crate) served: Arc<ServedHandlers>,
     pub(crate) shutdown: Arc<ShutdownSignal>,
@@ -150,7 +150,7 @@ impl SystemdNotifier {
 
 impl SystemdStatusSources {
     fn status_line(&self) -> String {
-        if self.link.health.is_failing() {
+        if self.store_handle.health.is_failing() {
             return "store unavailable, retrying".to_owned();
         }
 

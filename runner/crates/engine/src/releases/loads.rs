@@ -129,17 +129,17 @@ impl ReleaseLoader {
         let FetchedRelease {
             contents,
             files,
-            unreadable: left_out,
+            unreadable,
         } = fetched;
         self.cache.save_files(files);
         let registry = &self.served.registry;
         let prepared = registry.prepare_release(&contents, &|kind| self.served.allows_kind(kind));
 
-        let mut problems = Vec::from_iter(left_out.iter().map(|part| part.error.to_string()));
+        let mut problems = Vec::from_iter(unreadable.iter().map(|part| part.error.to_string()));
         problems.extend_from_slice(prepared.problems());
 
         // One entry without a module's name makes the whole set `None`.
-        let unfetched = left_out.iter().map(|part| part.name.clone());
+        let unfetched = unreadable.iter().map(|part| part.name.clone());
         let broken = prepared.failed_modules().iter().cloned().map(Some);
         let mut failed_modules = unfetched.chain(broken).collect();
 
@@ -152,7 +152,7 @@ impl ReleaseLoader {
         ReleaseLoadResult {
             prepared: Some(prepared),
             error: (!problems.is_empty()).then(|| problems.join("; ")),
-            has_gaps: !left_out.is_empty(),
+            has_gaps: !unreadable.is_empty(),
             failed_modules,
             warnings: None,
         }

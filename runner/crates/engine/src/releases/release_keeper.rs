@@ -34,7 +34,7 @@ enum ReleaseFileCheckDepth {
 }
 
 pub(crate) struct ReleaseSynchronizer {
-    link: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     heartbeat: Arc<HeartbeatSender>,
     loader: Arc<ReleaseLoader>,
     switcher: ReleaseSwitcher,
@@ -54,19 +54,19 @@ pub(crate) struct ReleaseSynchronizer {
 impl ReleaseSynchronizer {
     pub(crate) fn new(
         settings: &RunnerSettings,
-        link: Arc<StoreHandle>,
+        store_handle: Arc<StoreHandle>,
         heartbeat: Arc<HeartbeatSender>,
         served: Arc<ServedHandlers>,
     ) -> Self {
         let loader = Arc::new(ReleaseLoader {
-            store: Arc::clone(&link.store),
+            store: Arc::clone(&store_handle.store),
             served,
             cache: LocalReleaseCache::new(settings),
             settings: settings.deploy.clone(),
         });
 
         Self {
-            link,
+            store_handle,
             heartbeat,
             switcher: ReleaseSwitcher::new(Arc::clone(&loader)),
             loader,
@@ -95,8 +95,8 @@ impl ReleaseSynchronizer {
             let read_version = self.stored.as_ref().map(|stored| stored.version);
             if self.needs_reread || read_version != Some(version) {
                 match self.read_record().await {
-                    Ok(()) => self.link.health.record_success("releases"),
-                    Err(error) => self.link.health.record_failure("releases", &error),
+                    Ok(()) => self.store_handle.health.record_success("releases"),
+                    Err(error) => self.store_handle.health.record_failure("releases", &error),
                 }
             }
 
@@ -127,7 +127,7 @@ impl ReleaseSynchronizer {
             blocked = monitored.blocked_on_os();
 
             // After a loss, the store may give the same version to another record.
-            let losses = self.heartbeat.rollback.restore_count();
+            let losses = self.heartbeat.loss_recovery.restore_count();
             if losses != handled_losses {
                 handled_losses = losses;
                 self.request_full_check();
@@ -144,7 +144,7 @@ impl ReleaseSynchronizer {
     /// The release that a running CLI command has asked the runners to load.
     fn pending_release(&self) -> Option<&Release> {
         let pending = self.releases.loading()?;
-        let now_ms = self.link.now_ms();
+        let now_ms = self.store_handle.now_ms();
         let has_lease = now_ms.is_none_or(|now_ms| pending.is_lease_valid(now_ms));
 
         has_lease.then_some(&pending.release)
@@ -163,7 +163,7 @@ impl ReleaseSynchronizer {
 
     /// Reads the store's releases, schedules a check for lost ones, and updates the local cache.
     async fn read_record(&mut self) -> Result<(), StoreError> {
-        let stored = self.link.store.canaries().await?;
+        let stored = self.store_handle.store.canaries().await?;
         // A runner that lacks files writes the record without a change.
         let are_files_requested = self
             .stored
@@ -251,7 +251,7 @@ impl ReleaseSynchronizer {
 
     /// Writes the cached files that the store lacks. Returns their number.
     async fn restore_files(&self, check: ReleaseFileCheckDepth) -> Result<usize, StoreError> {
-        let store = &*self.link.store;
+        let store = &*self.store_handle.store;
         let list = self.releases.list.clone();
         let list_files = move |cache: &LocalReleaseCache| {
             list.iter()
@@ -296,7 +296,7 @@ impl ReleaseSynchronizer {
         };
 
         // After a conflict, the next heartbeat brings the other writer's version.
-        let store = &self.link.store;
+        let store = &self.store_handle.store;
         let new_version = store.change_canaries(stored.version, record).await?;
 
         self.record_to_restore = None;

@@ -11,6 +11,7 @@ use hourhand_handlers::route::HandlerVersionRoute;
 use hourhand_sandbox::{GuestJob, HostAccess, HostServices, JournalRecorder, RunReport};
 
 use super::executor::JobExecutor;
+use super::finished_attempt::FinishedAttempt;
 use super::guest_job::{effective_limits, inherit_batch_scope};
 use super::sql_run::SqlHandlerRun;
 use super::webhook_key;
@@ -23,19 +24,6 @@ pub(super) struct AttemptResources<'a> {
     handler: &'a Handler,
     sql: Option<SqlHandlerRun>,
     webhook: Option<Box<WebhookAttempt<'a>>>,
-}
-
-/// The report that decides a job's outcome.
-pub(super) enum FinishedAttempt {
-    /// The report comes from this attempt.
-    Ran(RunReport),
-    /// An earlier attempt has committed its writes, and left this report in a receipt.
-    FromReceipt(RunReport),
-    /// The application has not taken the job, so its history gets no start.
-    NotStarted(RunReport),
-    /// The job waits, and uses no attempt. Its history gets the run with this note, which decides
-    /// whether the run counts as a start.
-    Postponed(RunReport, String),
 }
 
 impl<'a> AttemptResources<'a> {
@@ -98,7 +86,7 @@ impl<'a> AttemptResources<'a> {
             grants: Arc::clone(&handler.grants),
             services: Some(services),
             http_mock: None,
-            sql: sql.as_ref().and_then(SqlHandlerRun::peer),
+            sql: sql.as_ref().and_then(SqlHandlerRun::sql_executor),
             recorder,
         };
 

@@ -56,7 +56,7 @@ pub(super) async fn read_job_life(
     executor: &JobExecutor,
     job: &ActiveJob,
 ) -> Option<JobLifecycleFlags> {
-    let store = executor.link.store.clone();
+    let store = executor.store_handle.store.clone();
     let job_ref = JobRef {
         queue: job.job.queue.clone(),
         id: lasting_name(&job.job.id, job.current_lease().record),

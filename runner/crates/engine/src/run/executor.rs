@@ -47,14 +47,14 @@ pub(crate) struct JobExecutor {
     pub(crate) in_flight: Arc<InFlightJobs>,
     pub(crate) outcomes: OutcomeSender,
     pub(crate) retention: RetentionPolicy,
-    pub(crate) events: Option<Arc<dyn JobRunObserver>>,
+    pub(crate) observer: Option<Arc<dyn JobRunObserver>>,
     pub(crate) tracer: Option<AttemptTracer>,
     pub(crate) state_reader: HandlerStateReader,
-    pub(crate) link: Arc<StoreHandle>,
+    pub(crate) store_handle: Arc<StoreHandle>,
     pub(crate) schedule_gate: ScheduledJobStartGate,
     pub(crate) memory_pressure: MemoryPressure,
     pub(crate) store_identity: watch::Receiver<String>,
-    pub(crate) sql_repeats: SqlRetryCounter,
+    pub(crate) sql_retries: SqlRetryCounter,
     pub(crate) dead_letters: DeadLetterLog,
     pub(crate) shadows: Arc<ShadowRunQueue>,
     pub(crate) pool: Arc<ExecutorPool<RunnableJob>>,
@@ -152,9 +152,9 @@ impl JobExecutor {
     }
 
     /// Logs the dead letters among settled jobs, which are still in flight. Does nothing if there
-    /// is an event listener, which shows them itself.
+    /// is an observer, which shows them itself.
     pub(crate) fn log_dead_letters(&self, settlements: &[Settlement], answers: &[SettleReply]) {
-        if self.events.is_none() {
+        if self.observer.is_none() {
             self.dead_letters
                 .log_settled(settlements, answers, &self.in_flight);
         }

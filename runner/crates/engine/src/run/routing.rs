@@ -43,7 +43,7 @@ fn route_among_loaded(
         stage: routing_stage(job),
         // Other jobs don't take the guard's lock.
         queue_has_old_runner: versions.has_steps()
-            && served.steps_guard.has_old_runner_for(&job.job.queue),
+            && served.step_support.has_old_runner_for(&job.job.queue),
     };
     Some(route(versions, &served.canaries.get().canaries, &facts))
 }

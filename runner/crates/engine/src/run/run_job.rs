@@ -13,9 +13,10 @@ use hourhand_handlers::route::{HandlerVersionRoute, RoutingWaitReason};
 use hourhand_sandbox::RunReport;
 use hourhand_store::{AttemptDetails, ClaimedJob, Settlement};
 
-use super::attempt_resources::{AttemptResources, FinishedAttempt};
+use super::attempt_resources::AttemptResources;
 use super::deadline::{self, JobExpiryStatus};
 use super::executor::{JobExecutor, RunnableJob};
+use super::finished_attempt::FinishedAttempt;
 use super::guest_job::build_guest_job;
 use super::recording;
 use super::retry_policy::{
@@ -33,7 +34,7 @@ use crate::steps::turn::{StepAttemptResult, StepRunDriver};
 /// Runs a job on a guest thread, and sends its outcome to be settled. A panic of the runner costs
 /// the job an attempt, never the slot.
 pub(crate) async fn run_in_slot(RunnableJob { executor, job }: RunnableJob) {
-    executor.link.schedule_runs.record_start(&job);
+    executor.store_handle.schedule_runs.record_start(&job);
 
     let refusal = match deadline::check_expiry(&executor, &job).await {
         JobExpiryStatus::InTime => {
@@ -53,8 +54,8 @@ pub(crate) async fn run_in_slot(RunnableJob { executor, job }: RunnableJob) {
         return;
     }
 
-    if let Some(events) = &executor.events {
-        events.on_run_start(&job, &job.log);
+    if let Some(observer) = &executor.observer {
+        observer.on_run_start(&job, &job.log);
     }
     let traced = executor.tracer.as_ref().and_then(|tracer| {
         let trace = tracer.begin(&job, job.store_now_ms())?;
@@ -70,8 +71,8 @@ pub(crate) async fn run_in_slot(RunnableJob { executor, job }: RunnableJob) {
     if let Some((tracer, trace)) = traced {
         tracer.end(trace, &job, &job.log, &settlement);
     }
-    if let Some(events) = &executor.events {
-        events.on_run_end(&settlement);
+    if let Some(observer) = &executor.observer {
+        observer.on_run_end(&settlement);
     }
     executor
         .schedule_gate
@@ -123,7 +124,7 @@ async fn end_expired_job(
     let ending = finish_without_new_work(executor, job, &handler, start_by_ms);
     if handler.has_steps {
         StepRunDriver::new(executor, job, &handler)
-            .advance_run(ending, true)
+            .advance_expired_run(ending)
             .await
     } else {
         ending.await.settlement
@@ -147,7 +148,7 @@ async fn finish_without_new_work(
             return released(executor, job);
         };
         // The handler could start only if there is neither a receipt nor a database error.
-        if run.peer().is_none() {
+        if run.sql_executor().is_none() {
             let empty_report = RunReport::before_start(SandboxOutcome::Released(String::new()));
             finished = Some(run.finish(empty_report).await);
         }
@@ -180,11 +181,11 @@ async fn finish_without_new_work(
         ..default_attempt_policy(job)
     };
     let outcome = decide_outcome(report.end, last_attempt, random_unit);
-    let metadata = run_metadata(executor, job, handler, started_at, started_boot_time);
+    let details = run_metadata(executor, job, handler, started_at, started_boot_time);
 
     let mut settlement = executor
         .retention
-        .settlement(job, Some(handler), outcome, Some(metadata));
+        .settlement(job, Some(handler), outcome, Some(details));
     settlement.effects = report.effects;
     StepAttemptResult {
         settlement,
@@ -204,8 +205,8 @@ async fn run_job(executor: &Arc<JobExecutor>, job: &Arc<ActiveJob>) -> Settlemen
     // The claim may have waited through an outage, after which an outbox table holds the kind.
     let now_ms = || job.store_now_ms();
     if executor
-        .link
-        .outbox_holds
+        .store_handle
+        .outbox_gate
         .blocks_kind(&job.job.kind, now_ms)
     {
         return executor.retention.release(job);
@@ -217,7 +218,7 @@ async fn run_job(executor: &Arc<JobExecutor>, job: &Arc<ActiveJob>) -> Settlemen
         }
         Some(Ok(route)) => run_attempt(executor, job, route).await.settlement,
         Some(Err(wait)) => {
-            let outcome = executor.served.steps_guard.postpone(job, wait);
+            let outcome = executor.served.step_support.postpone(job, wait);
             executor.settlement_without_run(job, outcome)
         }
         None => executor.retention.release(job),
@@ -230,13 +231,13 @@ async fn run_with_steps(
     job: &Arc<ActiveJob>,
     route: HandlerVersionRoute,
 ) -> Settlement {
-    let turn = StepRunDriver::new(executor, job, &route.handler);
+    let driver = StepRunDriver::new(executor, job, &route.handler);
     if job.job.event().is_some() {
-        return turn.deliver_event().await;
+        return driver.deliver_event().await;
     }
 
     let attempt = Box::pin(run_attempt(executor, job, route));
-    turn.advance_run(attempt, false).await
+    driver.advance_run(attempt).await
 }
 
 /// Runs one attempt on the version in `route`, and builds its settlement.
@@ -247,7 +248,7 @@ async fn run_attempt(
 ) -> StepAttemptResult {
     let handler = &route.handler;
     let mut guest_job = build_guest_job(job, handler);
-    let Some(provisions) = AttemptResources::acquire(executor, job, &route, &mut guest_job).await
+    let Some(resources) = AttemptResources::acquire(executor, job, &route, &mut guest_job).await
     else {
         return released(executor, job);
     };
@@ -261,7 +262,7 @@ async fn run_attempt(
 
     let started_at = monotonic();
     let started_boot_time = boot_time();
-    let report = provisions.run_handler(guest_job, recorder.clone()).await;
+    let report = resources.run_handler(guest_job, recorder.clone()).await;
     executor
         .memory_pressure
         .record_run_end(&job.job.kind, &report.end);
@@ -271,13 +272,13 @@ async fn run_attempt(
     let mut journal =
         recorder.map(|recorder| recorder.journal(&report, boot_time().since(started_boot_time)));
     // After a commit, a further attempt on the stable version would write again.
-    let retries_on_stable = route.is_trial && !provisions.has_committed();
+    let retries_on_stable = route.is_trial && !resources.has_committed();
     let mut wait_reason = match &report.end {
-        SandboxOutcome::NoRoom(reason) if !provisions.has_committed() => Some(reason.clone()),
+        SandboxOutcome::NoRoom(reason) if !resources.has_committed() => Some(reason.clone()),
         _ => None,
     };
 
-    let finished = provisions.finish(report).await;
+    let finished = resources.finish(report).await;
     let has_started = !matches!(finished, FinishedAttempt::NotStarted(_));
     let mut counted_as = route.canary_counter.as_ref();
     let mut report = match finished {
@@ -303,13 +304,13 @@ async fn run_attempt(
         SandboxOutcome::Completed(_) => completion_note(job, &report.end, attempt),
         _ => wait_reason,
     };
-    let metadata = AttemptDetails {
+    let details = AttemptDetails {
         note,
         ..run_metadata(executor, job, handler, started_at, started_boot_time)
     };
 
     if let Some(counted_as) = counted_as {
-        let duration_us = metadata.duration_us;
+        let duration_us = details.duration_us;
         Box::pin(runs::record_canary_end(
             executor,
             job,
@@ -335,7 +336,7 @@ async fn run_attempt(
 
     let mut settlement = executor
         .retention
-        .settlement(job, Some(handler), outcome, Some(metadata));
+        .settlement(job, Some(handler), outcome, Some(details));
     settlement.effects = report.effects;
     StepAttemptResult {
         settlement,
@@ -413,8 +414,8 @@ fn explain_timeout(end: SandboxOutcome, claimed: &ClaimedJob, handler: &Handler)
     }
 }
 
-/// The run's metadata, with times on the store's clock. The start is also given on the boot clock,
-/// because a run's duration includes time in which the machine slept.
+/// The attempt's details, with times on the store's clock. The start is also given on the boot
+/// clock, because an attempt's duration includes time in which the machine slept.
 pub(crate) fn run_metadata(
     executor: &JobExecutor,
     job: &ActiveJob,

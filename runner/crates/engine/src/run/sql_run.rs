@@ -1,5 +1,5 @@
-//! A run whose handler has databases: the lookup of its receipt before the handler starts, and the
-//! commit or rollback afterwards.
+//! An attempt whose handler has databases: the lookup of its receipt before the handler starts, and
+//! the commit or rollback afterwards.
 
 use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
@@ -22,8 +22,8 @@ use hourhand_sql::{
 use hourhand_store::checks::lasting_name;
 use parking_lot::Mutex;
 
-use super::attempt_resources::FinishedAttempt;
 use super::executor::JobExecutor;
+use super::finished_attempt::FinishedAttempt;
 use super::guest_job::{build_guest_job, effective_limits, inherit_batch_scope};
 use super::receipt::{
     ReceiptOutcome, batch_job_alias, job_receipt_key, receipt_label, step_receipt_key,
@@ -166,16 +166,16 @@ impl SqlHandlerRun {
         }
     }
 
-    /// The peer that executes the handler's statements. `None` if the handler must not start.
-    pub(super) fn peer(&self) -> Option<Arc<dyn SqlExecutor>> {
-        let peer = Arc::clone(self.attempt.as_ref().ok()?);
+    /// The executor of the handler's statements. `None` if the handler must not start.
+    pub(super) fn sql_executor(&self) -> Option<Arc<dyn SqlExecutor>> {
+        let sql_executor = Arc::clone(self.attempt.as_ref().ok()?);
         let Some(trace) = self.context.job.trace.get() else {
-            return Some(peer);
+            return Some(sql_executor);
         };
 
         let databases = Arc::clone(&self.context.executor.served.databases);
         Some(Arc::new(TracedSqlExecutor {
-            peer,
+            sql_executor,
             trace: Arc::clone(trace),
             databases,
         }))
@@ -190,7 +190,7 @@ impl SqlHandlerRun {
         };
         let verdict = self.charge_attempt_if_committed(verdict, &report.end);
         let repeats = executor
-            .sql_repeats
+            .sql_retries
             .count_verdict(job.lease.record, verdict.as_ref());
 
         let scrubbed = |message| {
@@ -459,7 +459,7 @@ pub(crate) async fn read_job_views(
     executor: &JobExecutor,
     job: &ActiveJob,
 ) -> Result<Vec<JobView>, String> {
-    let store = Arc::clone(&executor.link.store);
+    let store = Arc::clone(&executor.store_handle.store);
     let queue = job.job.queue.clone();
     // A newer job may have its id.
     let name = lasting_name(&job.job.id, job.current_lease().record);

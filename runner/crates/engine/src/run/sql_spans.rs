@@ -14,9 +14,9 @@ const OPERATIONS: [&str; 8] = [
     "CALL", "COMMIT", "DELETE", "INSERT", "MERGE", "SELECT", "UPDATE", "WITH",
 ];
 
-/// Passes statements on to `peer`, each within a span.
+/// Passes statements on to another executor, each within a span.
 pub(super) struct TracedSqlExecutor {
-    pub(super) peer: Arc<dyn SqlExecutor>,
+    pub(super) sql_executor: Arc<dyn SqlExecutor>,
     pub(super) trace: Arc<AttemptTrace>,
     pub(super) databases: Arc<DatabaseRegistry>,
 }
@@ -24,17 +24,17 @@ pub(super) struct TracedSqlExecutor {
 #[async_trait]
 impl SqlExecutor for TracedSqlExecutor {
     fn dialect(&self, grant: &DatabaseGrant) -> Option<SqlDialect> {
-        self.peer.dialect(grant)
+        self.sql_executor.dialect(grant)
     }
 
     async fn run(
         &self,
         grant: &DatabaseGrant,
         statement: Statement<'_>,
-        bounds: StatementLimits,
+        limits: StatementLimits,
     ) -> Result<ResultSet, SqlCallError> {
         let span = begin_span(&self.trace, &self.databases, grant, statement.text);
-        let result = self.peer.run(grant, statement, bounds).await;
+        let result = self.sql_executor.run(grant, statement, limits).await;
 
         // OpenTelemetry's conventions use the SQLSTATE only for PostgreSQL, which has no codes.
         let status = match &result {

@@ -142,7 +142,7 @@ mod tests {
         let counted = ("retry", Some("may have run: POST"));
         let turned_away = ("snoozed", Some("POST: may have run: "));
 
-        for (events, turn, snooze_s) in [
+        for (events, isolation, snooze_s) in [
             (vec![], None, 1),
             (vec![turned_away], None, 2),
             (
@@ -172,7 +172,7 @@ mod tests {
         ] {
             let failures =
                 WebhookFailureHistory::from_history(&Vec::from_iter(events.iter().map(event)));
-            assert_eq!(failures.isolation, turn, "{events:?}");
+            assert_eq!(failures.isolation, isolation, "{events:?}");
             assert_eq!(failures.rejections > 0, events.last() == Some(&turned_away));
             assert_eq!(failures.next_snooze().as_secs(), snooze_s, "{events:?}");
         }

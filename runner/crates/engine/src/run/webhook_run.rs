@@ -10,8 +10,8 @@ use hourhand_handlers::route::HandlerVersionRoute;
 use hourhand_sandbox::grants::OriginPattern;
 use hourhand_sandbox::{ProbeResult, RunReport, WebhookDelivery};
 
-use super::attempt_resources::FinishedAttempt;
 use super::executor::JobExecutor;
+use super::finished_attempt::FinishedAttempt;
 use super::guest_job::effective_limits;
 use super::webhook_rule::{
     ISOLATION_WAIT_NOTE, WebhookAttemptVerdict, WebhookFailureHistory, judge_delivery,
@@ -54,30 +54,30 @@ impl<'a> WebhookAttempt<'a> {
         let origin = webhook_origin(stable)?;
         let has_other_endpoint = stable.version != handler.version
             && endpoint_settings(stable) != endpoint_settings(handler);
-        let earlier = WebhookFailureHistory::from_history(history);
+        let earlier_failures = WebhookFailureHistory::from_history(history);
 
-        let turn = match earlier.isolation {
-            Some(turn) => origins.isolation_locks(origin).acquire(turn).await,
+        let isolation_guard = match earlier_failures.isolation {
+            Some(period) => origins.isolation_locks(origin).acquire(period).await,
             None => None,
         };
 
         let request = origins.begin_request(origin, &job.job.kind, &stable.name);
-        let needs_probe = request.needs_probe || earlier.isolation.is_some();
-        let mut run = Box::new(Self {
+        let needs_probe = request.needs_probe || earlier_failures.isolation.is_some();
+        let mut attempt = Box::new(Self {
             origins,
             origin: origin.clone(),
             request: Some(request),
             has_other_endpoint,
-            earlier_failures: earlier,
+            earlier_failures,
             is_repeat_after_good_probe: false,
             hold_reason: None,
-            isolation_guard: turn,
+            isolation_guard,
         });
 
-        if needs_probe && !has_other_endpoint && !run.lacks_isolation_lock() {
-            run.probe(executor, handler, &stable.name).await;
+        if needs_probe && !has_other_endpoint && !attempt.lacks_isolation_lock() {
+            attempt.probe(executor, handler, &stable.name).await;
         }
-        Some(run)
+        Some(attempt)
     }
 
     /// Checks whether the receiver is up, and holds the job back if it is not.

@@ -43,7 +43,7 @@ const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 const SKIPPING_MAX: usize = 10;
 
 pub(crate) struct ScheduleMaintenanceLoop {
-    link: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     heartbeat: Arc<HeartbeatSender>,
     declared: DeclaredScheduleSyncer,
     /// For the jobs that it cancels.
@@ -60,7 +60,7 @@ pub(crate) struct ScheduleMaintenanceLoop {
 
 impl ScheduleMaintenanceLoop {
     pub(crate) fn new(
-        link: Arc<StoreHandle>,
+        store_handle: Arc<StoreHandle>,
         heartbeat: Arc<HeartbeatSender>,
         declared: DeclaredScheduleSyncer,
         retention: Retention,
@@ -68,7 +68,7 @@ impl ScheduleMaintenanceLoop {
         monitored: MonitoredLoop,
     ) -> Self {
         Self {
-            link,
+            store_handle,
             heartbeat,
             declared,
             retention,
@@ -88,7 +88,7 @@ impl ScheduleMaintenanceLoop {
             let idle = self.monitored.idle();
             tokio::select! {
                 changed = heartbeats.changed() => if changed.is_err() { return },
-                () = self.link.schedule_runs.run_ended.notified() => tokio::time::sleep(LAST_RUN_WRITE_DELAY).await,
+                () = self.store_handle.schedule_runs.run_ended.notified() => tokio::time::sleep(LAST_RUN_WRITE_DELAY).await,
                 () = self.declared.wait_for_change() => self.declared.read_files().await,
             }
             drop(idle);
@@ -98,14 +98,17 @@ impl ScheduleMaintenanceLoop {
             }
 
             match self.maintain_schedules().await {
-                Ok(()) => self.link.health.record_success("schedules"),
+                Ok(()) => self.store_handle.health.record_success("schedules"),
                 Err(error) if error.is_passing() => {
-                    self.link.health.record_failure("schedules", &error)
+                    self.store_handle.health.record_failure("schedules", &error)
                 }
                 // For example, the Redis user may lack access to schedules. Jobs don't depend on this.
                 Err(error) => {
-                    self.link.health.record_success("schedules");
-                    self.link.schedule_runs.has_caught_up.store(true, Relaxed);
+                    self.store_handle.health.record_success("schedules");
+                    self.store_handle
+                        .schedule_runs
+                        .has_caught_up
+                        .store(true, Relaxed);
                     self.refused_until = Some(monotonic() + REFUSAL_BACKOFF);
                     tracing::warn!(%error, "the store refuses to look after schedules");
                     RunnerProblemKind::StoreCalls.recur("firing schedules", error);
@@ -116,16 +119,19 @@ impl ScheduleMaintenanceLoop {
 
     /// Writes the last runs, advances the due schedules, and syncs the declared ones.
     async fn maintain_schedules(&mut self) -> Result<(), StoreError> {
-        let store = self.link.store.clone();
+        let store = self.store_handle.store.clone();
         let _blocked = self.monitored.blocked_on_os();
-        self.link.schedule_runs.flush_last_runs(&*store).await?;
+        self.store_handle
+            .schedule_runs
+            .flush_last_runs(&*store)
+            .await?;
 
         let heartbeat = *self.heartbeat.subscribe_schedules().borrow();
         if self.shutdown.has_begun() || heartbeat.now_ms == 0 {
             return Ok(());
         }
 
-        let restore_count = self.heartbeat.rollback.restore_count();
+        let restore_count = self.heartbeat.loss_recovery.restore_count();
         if self.needs_resync(restore_count, heartbeat.now_ms) {
             self.restore_count = restore_count;
             self.latest_ms = heartbeat.now_ms;
@@ -158,7 +164,10 @@ impl ScheduleMaintenanceLoop {
 
         self.declared.sync_to_store(&*store, heartbeat).await?;
         if self.declared.is_synced() {
-            self.link.schedule_runs.has_caught_up.store(true, Relaxed);
+            self.store_handle
+                .schedule_runs
+                .has_caught_up
+                .store(true, Relaxed);
         }
         Ok(())
     }
@@ -194,7 +203,7 @@ impl ScheduleMaintenanceLoop {
                     }
                     Err(error) if error.is_passing() => return Err(error),
                     Err(error) => {
-                        self.link.schedule_runs.log_refused(&error);
+                        self.store_handle.schedule_runs.log_refused(&error);
                         // A runner of a later version would have updated it by now.
                         let is_stuck = stored
                             .wake_ms

@@ -30,7 +30,7 @@ use crate::shared::shutdown::ShutdownSignal;
 /// A lane is blocked once the store has refused this many of its outcomes.
 const REFUSED_MAX: usize = 10;
 
-/// The completer's end of the channel of outcomes.
+/// The outcome writer's end of the channel of outcomes.
 pub(crate) type OutcomeReceiver = mpsc::UnboundedReceiver<PendingOutcome>;
 
 /// The sending end of the channel of outcomes.
@@ -42,7 +42,7 @@ impl OutcomeSender {
         (Self(Mutex::new(Some(sender))), receiver)
     }
 
-    /// Queues an outcome for the completer. `job` is `Some` if the job ran.
+    /// Queues an outcome for the outcome writer. `job` is `Some` if the job ran.
     pub(crate) fn send(&self, mut settlement: Settlement, job: Option<Arc<ActiveJob>>) {
         mark_generated_ids(&mut settlement);
 
@@ -59,7 +59,7 @@ impl OutcomeSender {
         }
     }
 
-    /// No more outcomes will come: the completer ends when all are written.
+    /// No more outcomes will come: the outcome writer ends when all are written.
     pub(crate) fn close(&self) {
         self.0.lock().take();
     }
@@ -73,8 +73,8 @@ enum LogWriteResult {
 }
 
 pub(crate) struct OutcomeWriter {
-    link: Arc<StoreHandle>,
-    next_due: Arc<DueLaneWatcher>,
+    store_handle: Arc<StoreHandle>,
+    lane_watcher: Arc<DueLaneWatcher>,
     heartbeat: Arc<HeartbeatSender>,
     executor: Arc<JobExecutor>,
     shutdown: Arc<ShutdownSignal>,
@@ -87,16 +87,16 @@ pub(crate) struct OutcomeWriter {
 
 impl OutcomeWriter {
     pub(crate) fn new(
-        link: Arc<StoreHandle>,
-        next_due: Arc<DueLaneWatcher>,
+        store_handle: Arc<StoreHandle>,
+        lane_watcher: Arc<DueLaneWatcher>,
         heartbeat: Arc<HeartbeatSender>,
         executor: Arc<JobExecutor>,
         shutdown: Arc<ShutdownSignal>,
         monitored: MonitoredLoop,
     ) -> Self {
         Self {
-            link,
-            next_due,
+            store_handle,
+            lane_watcher,
             heartbeat,
             executor,
             shutdown,
@@ -134,13 +134,13 @@ impl OutcomeWriter {
                 && refused.is_empty()
             {
                 pending.requeue_refused(&lane);
-                self.next_due.lanes().unblock(&lane.clone().served());
+                self.lane_watcher.lanes().unblock(&lane.clone().served());
             }
             for settlement in refused {
                 self.queue_refused(&mut pending, settlement);
             }
             if !pending.has_refused() {
-                self.link.health.record_success("settle_alone");
+                self.store_handle.health.record_success("settle_alone");
             }
         }
     }
@@ -156,7 +156,7 @@ impl OutcomeWriter {
             return;
         }
 
-        let is_newly_blocked = self.next_due.lanes().block(&lane.clone().served());
+        let is_newly_blocked = self.lane_watcher.lanes().block(&lane.clone().served());
         if is_newly_blocked {
             tracing::error!(
                 queue = %lane.queue,
@@ -231,11 +231,11 @@ impl OutcomeWriter {
             }
 
             self.monitored.step();
-            let restore_count = self.heartbeat.rollback.restore_count();
+            let restore_count = self.heartbeat.loss_recovery.restore_count();
             match self.settle(&mut settlements).await {
                 Ok(answers) => {
-                    self.link.health.record_success("settle");
-                    self.link
+                    self.store_handle.health.record_success("settle");
+                    self.store_handle
                         .job_end_signals
                         .notify(jobs.iter().map(|job| &job.job.id));
                     self.log_conflicts(&settlements, &answers);
@@ -243,7 +243,9 @@ impl OutcomeWriter {
                     let stale = stale_settlements(settlements, &answers);
                     if stale.is_empty() || !self.was_restored_since(restore_count).await {
                         // Normal after a reclaim: nothing was changed, and the store counts them.
-                        self.link.health.count_rejected_outcomes(stale.len() as u64);
+                        self.store_handle
+                            .health
+                            .count_rejected_outcomes(stale.len() as u64);
                         self.executor.in_flight.remove_settled(lease_tokens(&stale));
                         return Vec::new();
                     }
@@ -260,7 +262,7 @@ impl OutcomeWriter {
                         continue;
                     }
 
-                    // A retry would not help. Drop the job from those in flight: the rescuer then
+                    // A retry would not help. Drop the job from those in flight: the lease recovery then
                     // releases its lease.
                     tracing::error!(%message, "the store does not accept an outcome");
                     self.executor.session.record_lost_claim();
@@ -271,7 +273,9 @@ impl OutcomeWriter {
                 }
                 Err(error @ StoreError::Refused(_)) if settlements.len() == 1 => {
                     // Only an operator can repair this. Other outcomes must not wait for it.
-                    self.link.health.record_failure("settle_alone", &error);
+                    self.store_handle
+                        .health
+                        .record_failure("settle_alone", &error);
                     return settlements;
                 }
                 Err(StoreError::Invalid(_) | StoreError::Refused(_)) => {
@@ -284,7 +288,7 @@ impl OutcomeWriter {
                     return refused;
                 }
                 Err(error) => {
-                    self.link.health.record_failure("settle", &error);
+                    self.store_handle.health.record_failure("settle", &error);
                     tokio::time::sleep(delay.after_failure()).await;
                 }
             }
@@ -295,12 +299,12 @@ impl OutcomeWriter {
     /// before a restore can begin.
     async fn settle(&self, settlements: &mut [Settlement]) -> Result<Vec<SettleReply>, StoreError> {
         let idle = self.monitored.idle();
-        let _restore_guard = self.heartbeat.rollback.block_restores().await;
+        let _restore_guard = self.heartbeat.loss_recovery.block_restores().await;
         drop(idle);
 
         self.executor.in_flight.update_records(settlements);
         let blocked = self.monitored.blocked_on_os();
-        let answers = self.link.store.settle(settlements).await;
+        let answers = self.store_handle.store.settle(settlements).await;
         drop(blocked);
         let answers = answers?;
 
@@ -318,8 +322,10 @@ impl OutcomeWriter {
 
     /// Counts outcomes for the metrics, the charts and the schedules.
     fn count_settled(&self, settlements: &[Settlement], answers: &[SettleReply]) {
-        self.link.metrics.record_settlements(settlements, answers);
-        let Some(now_ms) = self.link.now_ms() else {
+        self.store_handle
+            .metrics
+            .record_settlements(settlements, answers);
+        let Some(now_ms) = self.store_handle.now_ms() else {
             return;
         };
 
@@ -328,10 +334,10 @@ impl OutcomeWriter {
             job.is_some_and(|job| job.attempt > 1)
         };
         let minute = now_ms / 60_000;
-        self.link
+        self.store_handle
             .run_counts
             .count_settled(settlements, answers, minute, has_failed_before);
-        self.link
+        self.store_handle
             .schedule_runs
             .record_settled(settlements, answers, now_ms);
     }
@@ -339,7 +345,7 @@ impl OutcomeWriter {
     /// Writes the final log and progress of each job. Returns false if the write failed. Outcomes
     /// don't wait for a success, but a retry of the outcomes retries the logs too.
     async fn write_logs(&self, jobs: &[Arc<ActiveJob>]) -> bool {
-        let restore_count = self.heartbeat.rollback.restore_count();
+        let restore_count = self.heartbeat.loss_recovery.restore_count();
         match self.write_logs_once(jobs).await {
             // The lease may have been restored since.
             Ok(LogWriteResult::StaleLease) if self.was_restored_since(restore_count).await => {
@@ -355,19 +361,20 @@ impl OutcomeWriter {
         for batch in calls(journals, |write| write.journal.len()) {
             self.monitored.step();
             let blocked = self.monitored.blocked_on_os();
-            let written = self.link.store.write_journals(&batch).await;
+            let written = self.store_handle.store.write_journals(&batch).await;
             drop(blocked);
 
             let lasting_error = written.as_ref().err().filter(|error| !error.is_passing());
             RunnerProblemKind::StoreCalls.set("journals", lasting_error);
 
             match written {
-                Ok(_) => self.link.health.record_success("write_journals"),
-                Err(error) if error.is_passing() => {
-                    self.link.health.record_failure("write_journals", &error)
-                }
+                Ok(_) => self.store_handle.health.record_success("write_journals"),
+                Err(error) if error.is_passing() => self
+                    .store_handle
+                    .health
+                    .record_failure("write_journals", &error),
                 Err(error) => {
-                    self.link.health.record_success("write_journals");
+                    self.store_handle.health.record_success("write_journals");
                     if let Some(left_out) = self.refusal_log_throttle.admit(monotonic()) {
                         tracing::warn!(
                             %error,
@@ -391,17 +398,18 @@ impl OutcomeWriter {
         for batch in calls(logs, |log| log.text.len()) {
             self.monitored.step();
             let blocked = self.monitored.blocked_on_os();
-            let written = self.link.store.write_logs(&batch).await;
+            let written = self.store_handle.store.write_logs(&batch).await;
             drop(blocked);
 
-            let answers = written
-                .inspect_err(|error| self.link.health.record_failure("write_logs", error))?;
+            let answers = written.inspect_err(|error| {
+                self.store_handle.health.record_failure("write_logs", error)
+            })?;
             if answers.contains(&SettleReply::Stale) {
                 result = LogWriteResult::StaleLease;
             }
         }
 
-        self.link.health.record_success("write_logs");
+        self.store_handle.health.record_success("write_logs");
         Ok(result)
     }
 
@@ -409,17 +417,17 @@ impl OutcomeWriter {
     /// Sends a heartbeat to find out, and retries it until the store answers.
     async fn was_restored_since(&self, restore_count: u64) -> bool {
         let mut delay = RetryDelay::default();
-        while self.heartbeat.rollback.restore_count() == restore_count {
+        while self.heartbeat.loss_recovery.restore_count() == restore_count {
             self.monitored.step();
             match self.heartbeat.send(Some(&self.monitored)).await {
                 Ok(_) => break,
                 Err(error) => {
-                    self.link.health.record_failure("heartbeat", &error);
+                    self.store_handle.health.record_failure("heartbeat", &error);
                     tokio::time::sleep(delay.after_failure()).await;
                 }
             }
         }
-        self.heartbeat.rollback.restore_count() != restore_count
+        self.heartbeat.loss_recovery.restore_count() != restore_count
     }
 
     /// Turns the outcome into a dead letter: the store can never accept the jobs and state that the
@@ -438,7 +446,7 @@ impl OutcomeWriter {
             MESSAGE_BYTES_MAX,
         );
 
-        let handler = self.next_due.served.handler(&kind);
+        let handler = self.lane_watcher.served.handler(&kind);
         settlement.retention = self
             .executor
             .retention

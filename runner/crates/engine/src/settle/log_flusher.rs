@@ -17,7 +17,7 @@ const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Writes changed logs periodically, until shutdown is complete.
 pub(crate) async fn flush_logs(
-    link: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     in_flight: Arc<InFlightJobs>,
     shutdown: Arc<ShutdownSignal>,
     monitored: MonitoredLoop,
@@ -54,18 +54,18 @@ pub(crate) async fn flush_logs(
         for batch in calls(logs, |log| log.text.len()) {
             monitored.step();
             let blocked = monitored.blocked_on_os();
-            let written = link.store.write_logs(&batch).await;
+            let written = store_handle.store.write_logs(&batch).await;
             drop(blocked);
 
             match written {
                 Ok(_) => {
-                    link.health.record_success("write_logs");
+                    store_handle.health.record_success("write_logs");
                     for log in &batch {
                         flushed.insert(log.lease.token, versions[&log.lease.token]);
                     }
                 }
                 Err(error) => {
-                    link.health.record_failure("write_logs", &error);
+                    store_handle.health.record_failure("write_logs", &error);
                     if error.is_passing() {
                         break;
                     }

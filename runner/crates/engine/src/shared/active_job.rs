@@ -59,7 +59,7 @@ impl ActiveJob {
         clock: StoreClock,
         claimed_ms: u64,
         log_bytes: usize,
-        state: HandlerStateReader,
+        state_reader: HandlerStateReader,
     ) -> Self {
         Self {
             taken_ms: claimed_ms.max(claimed.due_ms),
@@ -71,7 +71,7 @@ impl ActiveJob {
             log: Arc::new(JobLog::new(log_bytes)),
             progress: Mutex::default(),
             progress_version: AtomicU64::new(0),
-            state_reader: state,
+            state_reader,
             journal: Mutex::default(),
             trace: OnceLock::new(),
             steps: OnceLock::new(),
@@ -119,7 +119,7 @@ impl ActiveJob {
         self.outcome_bytes.store(bytes, Ordering::SeqCst);
     }
 
-    /// Attaches the attempt's journal, which the completer writes before the outcome.
+    /// Attaches the attempt's journal, which the outcome writer writes before the outcome.
     pub(crate) fn set_journal(&self, journal: Bytes) {
         *self.journal.lock() = Some(journal);
     }

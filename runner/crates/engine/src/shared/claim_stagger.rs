@@ -170,22 +170,22 @@ mod tests {
     fn fleet(count: usize, change: impl Fn(usize, &mut RunnerInfo)) -> Vec<ClaimStagger> {
         let all: Vec<SessionSnapshot> = (0..count)
             .map(|number| {
-                let mut seen = SessionSnapshot {
+                let mut snapshot = SessionSnapshot {
                     session: id(number),
                     ..session(&["k"], 500)
                 };
-                change(number, seen.info.as_mut().expect("it tells"));
-                seen
+                change(number, snapshot.info.as_mut().expect("it tells"));
+                snapshot
             })
             .collect();
 
         let view_from = |number: usize| {
             let mut stagger = ClaimStagger::default();
-            let about = all[number].info.as_ref().expect("it tells");
+            let own_info = all[number].info.as_ref().expect("it tells");
             stagger.update_fleet(
                 Arc::new(FakeWakeSignals::default()),
                 &id(number),
-                about,
+                own_info,
                 &all,
                 NOW,
             );

@@ -27,7 +27,7 @@ impl ServedHandlers {
             let cause = DatabaseWaitCause {
                 state: DatabaseState::Unavailable,
                 database: waiting.database,
-                message: capped(waiting.trouble.message, MESSAGE_BYTES_MAX),
+                message: capped(waiting.outage.message, MESSAGE_BYTES_MAX),
             };
             waits.entry(cause).or_default().insert(waiting.kind);
         }

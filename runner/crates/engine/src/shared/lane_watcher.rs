@@ -95,13 +95,13 @@ impl DueLaneWatcher {
     }
 
     /// Handles the reply to a heartbeat that checked these lanes.
-    pub(crate) fn on_heartbeat_reply(&self, lanes: &[Lane], pulse: &HeartbeatReply) {
-        if let Some(next_ms) = pulse.next_due_ms {
+    pub(crate) fn on_heartbeat_reply(&self, lanes: &[Lane], reply: &HeartbeatReply) {
+        if let Some(next_ms) = reply.next_due_ms {
             self.lanes().on_heartbeat_reply(lanes, next_ms);
         }
 
-        let old_lane_count = self.listed_lane_count.swap(pulse.lanes, Relaxed);
-        if old_lane_count != pulse.lanes {
+        let old_lane_count = self.listed_lane_count.swap(reply.lanes, Relaxed);
+        if old_lane_count != reply.lanes {
             self.needs_lane_list.store(true, Relaxed);
         }
 

@@ -406,9 +406,9 @@ impl LaneScheduler {
 }
 
 impl KindLanes {
-    fn new(terms: KindClaimSettings) -> Self {
+    fn new(settings: KindClaimSettings) -> Self {
         Self {
-            settings: terms,
+            settings,
             lanes: HashMap::new(),
             due: VecDeque::new(),
             unchecked: VecDeque::new(),

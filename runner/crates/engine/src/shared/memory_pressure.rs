@@ -195,10 +195,10 @@ mod tests {
         let mut state = MemoryPressureState::default();
         let start = monotonic();
         let at = |ms| start + Duration::from_millis(ms);
-        let memory = |left: u64, unused| {
+        let memory = |left: u64, is_runner_idle| {
             move || MemoryHeadroom {
                 jobs: left / 60,
-                is_runner_idle: unused,
+                is_runner_idle,
             }
         };
         let big = name("big");

@@ -262,22 +262,23 @@ impl UnreportedRunCounts {
 
 /// Folds the counts of all runners into the history. Returns whether it wrote a step. After a
 /// failure, the next call catches up, as long as the store still has the minutes.
-pub(crate) async fn fold_runs(link: &StoreHandle) -> bool {
-    let Some(now_ms) = link.now_ms() else {
+pub(crate) async fn fold_runs(store_handle: &StoreHandle) -> bool {
+    let Some(now_ms) = store_handle.now_ms() else {
         return false;
     };
 
     let first_open_minute = (now_ms / 60_000).saturating_sub(MINUTES_OPEN);
     // The store's clock may have been set back.
-    let since_minute = link
+    let since_minute = store_handle
         .run_counts
         .first_unfolded_minute
         .load(Relaxed)
         .min(first_open_minute);
 
-    match run_history::roll_up_minutes(&*link.store, since_minute).await {
+    match run_history::roll_up_minutes(&*store_handle.store, since_minute).await {
         Ok(has_written) => {
-            link.run_counts
+            store_handle
+                .run_counts
                 .first_unfolded_minute
                 .store(first_open_minute, Relaxed);
             has_written
@@ -291,7 +292,7 @@ pub(crate) async fn fold_runs(link: &StoreHandle) -> bool {
 
 /// Reports new counts and folds them, until shutdown is complete. An idle runner only reads, once for each fold.
 pub(crate) async fn report_runs(
-    link: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     session: Arc<RunnerSession>,
     shutdown: Arc<ShutdownSignal>,
     monitored: MonitoredLoop,
@@ -300,7 +301,7 @@ pub(crate) async fn report_runs(
     while !shutdown.is_finished() {
         let idle = monitored.idle();
         let until_fold = fold_at.saturating_duration_since(monotonic());
-        let arrival = tokio::time::timeout(until_fold, link.run_counts.arrived.notified());
+        let arrival = tokio::time::timeout(until_fold, store_handle.run_counts.arrived.notified());
         let has_new_counts = arrival.await.is_ok();
         if has_new_counts {
             tokio::time::sleep(REPORT_INTERVAL).await;
@@ -308,10 +309,13 @@ pub(crate) async fn report_runs(
         drop(idle);
 
         let _blocked = monitored.blocked_on_os();
-        link.run_counts.report(&*link.store, &session.id).await;
+        store_handle
+            .run_counts
+            .report(&*store_handle.store, &session.id)
+            .await;
 
         if monotonic() >= fold_at {
-            fold_runs(&link).await;
+            fold_runs(&store_handle).await;
             fold_at = monotonic() + FOLD_INTERVAL;
         }
     }

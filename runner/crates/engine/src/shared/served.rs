@@ -28,7 +28,7 @@ pub(crate) struct ServedHandlers {
     pub(crate) namespace: Name,
     pub(crate) databases: Arc<DatabaseRegistry>,
     pub(crate) origins: WebhookOrigins,
-    pub(crate) steps_guard: crate::steps::guard::StepSupportMonitor,
+    pub(crate) step_support: crate::steps::guard::StepSupportMonitor,
     /// Notified at SIGHUP, if the handlers come from the store.
     pub(crate) reload_requests: Option<Arc<Notify>>,
     pub(crate) obstacles: obstacles::ClaimObstacleTracker,
@@ -47,7 +47,7 @@ impl ServedHandlers {
             namespace: settings.store.namespace.clone(),
             databases: Arc::default(),
             origins: WebhookOrigins::default(),
-            steps_guard: Default::default(),
+            step_support: Default::default(),
             reload_requests: settings.deploy.is_from_store().then(Arc::default),
             obstacles: obstacles::ClaimObstacleTracker::default(),
             reporting: report::HandlerReportCache::new(settings.deploy.is_from_store()),

@@ -36,11 +36,11 @@ impl StepSupportMonitor {
     pub(crate) fn on_heartbeat_reply(
         &self,
         own_session: &SessionId,
-        pulse: &HeartbeatReply,
+        reply: &HeartbeatReply,
         reports: &ReportsBySession,
         lane_watcher: &DueLaneWatcher,
     ) {
-        let now_ms = pulse.now_us / 1_000;
+        let now_ms = reply.now_us / 1_000;
         let handlers = lane_watcher.served.handler_report();
         let has_steps = |kind: &Name| {
             handlers
@@ -52,7 +52,7 @@ impl StepSupportMonitor {
         };
 
         let mut with_steps = self.sessions_with_steps.lock();
-        let (unchanged, unchecked): (Vec<_>, Vec<_>) = pulse
+        let (unchanged, unchecked): (Vec<_>, Vec<_>) = reply
             .sessions
             .iter()
             .filter(|snapshot| is_live(snapshot, now_ms))

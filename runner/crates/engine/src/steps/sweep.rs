@@ -48,10 +48,13 @@ type PendingDeletionMarks = HashMap<String, PendingDeletionMark>;
 
 /// Makes a pass when this runner becomes the sweeper, and then hourly. Without runs, a pass is one
 /// read.
-pub(crate) async fn sweep_orphaned_runs(link: Arc<StoreHandle>, served: Arc<ServedHandlers>) {
-    let mut is_sweeper = served.steps_guard.is_sweeper.subscribe();
+pub(crate) async fn sweep_orphaned_runs(
+    store_handle: Arc<StoreHandle>,
+    served: Arc<ServedHandlers>,
+) {
+    let mut is_sweeper = served.step_support.is_sweeper.subscribe();
     while is_sweeper.wait_for(|is_sweeper| *is_sweeper).await.is_ok() {
-        let pause_ms = match sweep_once(&link).await {
+        let pause_ms = match sweep_once(&store_handle).await {
             Ok(()) => SWEEP_INTERVAL_MS,
             Err(error) => {
                 if !error.is_passing() {
@@ -64,13 +67,13 @@ pub(crate) async fn sweep_orphaned_runs(link: Arc<StoreHandle>, served: Arc<Serv
     }
 }
 
-async fn sweep_once(link: &StoreHandle) -> Result<(), StoreError> {
-    let store = &*link.store;
+async fn sweep_once(store_handle: &StoreHandle) -> Result<(), StoreError> {
+    let store = &*store_handle.store;
     let (mut orphans, mut marks) = find_orphans_and_marks(store).await?;
     exclude_renamed_runs(store, &mut orphans).await?;
 
     for (run, orphan) in &orphans {
-        mark_or_delete_entries(link, run, orphan, &mut marks).await?;
+        mark_or_delete_entries(store_handle, run, orphan, &mut marks).await?;
     }
 
     // The remaining marks belong to no orphan.
@@ -120,16 +123,16 @@ async fn find_orphans_and_marks(
 /// Marks each entry of an orphan, or deletes the entry if its mark is old enough. Takes the
 /// entries' marks out of `marks`.
 async fn mark_or_delete_entries(
-    link: &StoreHandle,
+    store_handle: &StoreHandle,
     run: &RunKey,
     orphan: &OrphanedRun,
     marks: &mut PendingDeletionMarks,
 ) -> Result<(), StoreError> {
-    let store = &*link.store;
+    let store = &*store_handle.store;
     let bucket = bucket();
 
     for (key, version) in &orphan.entries {
-        let Some(now_ms) = link.now_ms() else {
+        let Some(now_ms) = store_handle.now_ms() else {
             continue;
         };
         let mark_key = format!("!{key}");

@@ -58,8 +58,25 @@ impl StepRunDriver {
         }
     }
 
-    /// Makes the run's next step with `attempt`, unless it still waits. A run that `has_expired` doesn't wait.
-    pub(crate) async fn advance_run(
+    /// Makes the run's next step with `attempt`, unless it still waits.
+    pub(crate) fn advance_run(
+        self,
+        attempt: impl Future<Output = StepAttemptResult>,
+    ) -> impl Future<Output = Settlement> {
+        let has_expired = false;
+        self.advance(attempt, has_expired)
+    }
+
+    /// Like [`Self::advance_run`], but an expired run doesn't wait.
+    pub(crate) fn advance_expired_run(
+        self,
+        attempt: impl Future<Output = StepAttemptResult>,
+    ) -> impl Future<Output = Settlement> {
+        let has_expired = true;
+        self.advance(attempt, has_expired)
+    }
+
+    async fn advance(
         self,
         attempt: impl Future<Output = StepAttemptResult>,
         has_expired: bool,
@@ -365,11 +382,11 @@ impl StepRunDriver {
     }
 
     pub(super) fn store(&self) -> &dyn Store {
-        &*self.executor.link.store
+        &*self.executor.store_handle.store
     }
 
     pub(super) fn now_ms(&self) -> u64 {
-        self.job.taken_ms.max(self.job.clock.now_us() / 1_000)
+        self.job.taken_ms.max(self.job.store_now_ms())
     }
 
     /// Calls the store from the I/O threads: the guests' threads may all be computing when it answers.

@@ -25,7 +25,7 @@ const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 
 /// Prunes until shutdown is complete.
 pub(crate) async fn run_pruner(
-    link: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     in_flight: Arc<InFlightJobs>,
     shutdown: Arc<ShutdownSignal>,
     monitored: MonitoredLoop,
@@ -39,12 +39,12 @@ pub(crate) async fn run_pruner(
         if in_flight.take_was_used() || next_prune <= monotonic() {
             next_prune = monotonic();
             let blocked = monitored.blocked_on_os();
-            let pruned = link.store.prune().await;
+            let pruned = store_handle.store.prune().await;
             drop(blocked);
 
             match pruned {
                 Ok(pruned) => {
-                    link.health.record_success("prune");
+                    store_handle.health.record_success("prune");
                     log_dropped(&mut dropped, &pruned);
 
                     let until_expiry = pruned.again_ms.map(Duration::from_millis);
@@ -55,7 +55,7 @@ pub(crate) async fn run_pruner(
                         pause = BACKLOG_PAUSE;
                     }
                 }
-                Err(error) => link.health.record_failure("prune", &error),
+                Err(error) => store_handle.health.record_failure("prune", &error),
             }
         }
 

@@ -25,7 +25,7 @@ mod detector;
 use detector::{FleetActivity, LostSessionDetector};
 
 pub(crate) struct LeaseRecoveryLoop {
-    link: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     session: Arc<RunnerSession>,
     in_flight: Arc<InFlightJobs>,
     heartbeat: Arc<HeartbeatSender>,
@@ -53,7 +53,7 @@ struct RunnerStateBeforeLeaseScan {
 
 impl LeaseRecoveryLoop {
     pub(crate) fn new(
-        link: Arc<StoreHandle>,
+        store_handle: Arc<StoreHandle>,
         heartbeat: Arc<HeartbeatSender>,
         executor: Arc<JobExecutor>,
         shutdown: Arc<ShutdownSignal>,
@@ -66,7 +66,7 @@ impl LeaseRecoveryLoop {
         let detector = LostSessionDetector::new(session.contact.lease());
 
         Self {
-            link,
+            store_handle,
             session,
             in_flight: Arc::clone(&executor.in_flight),
             heartbeat,
@@ -87,17 +87,17 @@ impl LeaseRecoveryLoop {
             let started = monotonic();
             let activity = match self.heartbeat_and_reconcile().await {
                 Ok(activity) => {
-                    self.link.health.record_success("heartbeat");
+                    self.store_handle.health.record_success("heartbeat");
                     activity
                 }
                 Err(error) => {
-                    self.link.health.record_failure("heartbeat", &error);
+                    self.store_handle.health.record_failure("heartbeat", &error);
                     self.detector.restart_watches();
                     // Without a reply, assume that there are leases.
                     FleetActivity::HasLeases
                 }
             };
-            self.link.health.log_pending();
+            self.store_handle.health.log_pending();
             self.executor.dead_letters.log_pending();
 
             let next = started + self.detector.plan_next_check(activity);
@@ -116,30 +116,30 @@ impl LeaseRecoveryLoop {
         self.log_lost_contact(was_expired);
 
         let before = self.snapshot_runner();
-        let pulse = self.heartbeat.send(Some(&self.monitored)).await?;
+        let reply = self.heartbeat.send(Some(&self.monitored)).await?;
         self.monitored.step();
         if !was_expired && !self.session.contact.is_declared_lost() {
             self.confirm_contact(sent_at);
         }
 
-        self.answer_recalls(&pulse.recalls);
-        if pulse.leased {
-            self.scan_leases(&pulse).await?;
+        self.answer_recalls(&reply.recalls);
+        if reply.leased {
+            self.scan_leases(&reply).await?;
         } else {
             // There are no leases, so a scan at the time of the heartbeat would have found none.
-            self.reconcile_leases(&pulse, before, Vec::new()).await?;
+            self.reconcile_leases(&reply, before, Vec::new()).await?;
         }
 
         if was_expired || self.session.contact.is_declared_lost() {
             self.session.distrust_claims();
             // Scan again, so that jobs which other runners took over are stopped before calls and
             // claims resume.
-            self.scan_leases(&pulse).await?;
+            self.scan_leases(&reply).await?;
             self.session.contact.set_declared_lost(false);
             self.confirm_contact(sent_at);
         }
 
-        if pulse.leased {
+        if reply.leased {
             Ok(FleetActivity::HasLeases)
         } else {
             Ok(FleetActivity::Idle)
@@ -167,26 +167,26 @@ impl LeaseRecoveryLoop {
 
     fn snapshot_runner(&self) -> RunnerStateBeforeLeaseScan {
         // Read the counters first, so that a concurrent restore or lost claim counts as later than the snapshot.
-        let restored = self.heartbeat.rollback.restore_count();
+        let restore_count = self.heartbeat.loss_recovery.restore_count();
         let lost_claims = self.session.lost_claims();
         RunnerStateBeforeLeaseScan {
             active_tokens: self.in_flight.active_tokens(),
-            restore_count: restored,
+            restore_count,
             lost_claims,
         }
     }
 
-    async fn scan_leases(&mut self, pulse: &HeartbeatReply) -> Result<(), StoreError> {
+    async fn scan_leases(&mut self, reply: &HeartbeatReply) -> Result<(), StoreError> {
         let before = self.snapshot_runner();
-        let leases = leases::list_all(&*self.link.store).await?;
+        let leases = leases::list_all(&*self.store_handle.store).await?;
         self.monitored.step();
-        self.reconcile_leases(pulse, before, leases).await
+        self.reconcile_leases(reply, before, leases).await
     }
 
     /// Acts on the list of leases: gives up jobs that were taken over, releases orphaned leases, and reclaims the jobs of lost sessions.
     async fn reconcile_leases(
         &mut self,
-        pulse: &HeartbeatReply,
+        reply: &HeartbeatReply,
         before: RunnerStateBeforeLeaseScan,
         leases: Vec<ListedLease>,
     ) -> Result<(), StoreError> {
@@ -196,7 +196,7 @@ impl LeaseRecoveryLoop {
         let holders = leases.iter().map(|listed| listed.lease.session.clone());
         let lost_sessions =
             self.detector
-                .observe(boot_time(), &self.session.id, &pulse.sessions, holders);
+                .observe(boot_time(), &self.session.id, &reply.sessions, holders);
         if self.release_orphaned_leases(&leases).await? {
             self.session.mark_claims_audited(lost_claims);
         }
@@ -204,11 +204,11 @@ impl LeaseRecoveryLoop {
         for session in lost_sessions {
             self.monitored.step();
             // The runner may be back by now: the store compares the beat in the same step.
-            let snapshot = pulse.sessions.iter().find(|other| other.session == session);
+            let snapshot = reply.sessions.iter().find(|other| other.session == session);
             let beat = Some(snapshot.map_or(0, |snapshot| snapshot.beat));
             let retention = self.executor.retention.dead;
 
-            let StoreHandle { store, metrics, .. } = &*self.link;
+            let StoreHandle { store, metrics, .. } = &*self.store_handle;
             let event = leases::reclaim_session(
                 &**store, &session, beat, &leases, retention, "lost", metrics,
             )
@@ -237,7 +237,7 @@ impl LeaseRecoveryLoop {
                 without_lease.remove(&lease.token);
             }
         }
-        if self.heartbeat.rollback.restore_count() != before.restore_count {
+        if self.heartbeat.loss_recovery.restore_count() != before.restore_count {
             without_lease.clear();
         }
 
@@ -271,7 +271,7 @@ impl LeaseRecoveryLoop {
             .into_iter()
             .filter(|listed| before.contains(&listed.lease.token));
 
-        let store = &*self.link.store;
+        let store = &*self.store_handle.store;
         let on_progress = || self.monitored.step();
         leases::release_orphaned(store, &self.executor.retention, confirmed, on_progress).await?;
         Ok(before.is_empty() && self.leases_without_job.is_empty())

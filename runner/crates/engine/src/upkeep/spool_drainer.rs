@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const DRAIN_FOR: Duration = Duration::from_secs(1);
 
 pub(crate) struct SpoolDrainer {
-    link: Arc<StoreHandle>,
+    store_handle: Arc<StoreHandle>,
     heartbeat: Arc<HeartbeatSender>,
     shutdown: Arc<ShutdownSignal>,
     monitored: MonitoredLoop,
@@ -37,14 +37,14 @@ pub(crate) struct SpoolDrainer {
 
 impl SpoolDrainer {
     pub(crate) fn new(
-        link: Arc<StoreHandle>,
+        store_handle: Arc<StoreHandle>,
         heartbeat: Arc<HeartbeatSender>,
         shutdown: Arc<ShutdownSignal>,
         may_have_jobs: Arc<AtomicBool>,
         monitored: MonitoredLoop,
     ) -> Self {
         Self {
-            link,
+            store_handle,
             heartbeat,
             shutdown,
             monitored,
@@ -56,7 +56,7 @@ impl SpoolDrainer {
 
     /// Drains the configured spool until shutdown is complete.
     pub(crate) async fn run(mut self, mut configured: watch::Receiver<Option<Spool>>) {
-        let client = Client::new(Arc::clone(&self.link.store));
+        let client = Client::new(Arc::clone(&self.store_handle.store));
         while !self.shutdown.is_finished() {
             self.monitored.step();
             let spool = configured.borrow_and_update().clone().filter(Spool::exists);
@@ -70,7 +70,7 @@ impl SpoolDrainer {
                 self.may_have_jobs.store(false, SeqCst);
                 self.logged_spool_error = None;
                 RunnerProblemKind::Spool.end_all();
-                self.link.health.record_success("drain");
+                self.store_handle.health.record_success("drain");
             }
 
             let changed = async {
@@ -98,7 +98,7 @@ impl SpoolDrainer {
             }
         };
         self.may_have_jobs.store(drained.left, SeqCst);
-        self.link
+        self.store_handle
             .metrics
             .record_rejected_spooled_jobs(drained.set_aside);
 
@@ -113,7 +113,7 @@ impl SpoolDrainer {
         RunnerProblemKind::Spool.set("sending", refused.as_ref());
         self.logged_spool_error = None;
         self.logged_refusal = refused;
-        self.link.health.record_success("drain");
+        self.store_handle.health.record_success("drain");
 
         if drained.sent > 0 {
             tracing::info!(jobs = drained.sent, "enqueued jobs from the spool");
@@ -135,7 +135,7 @@ impl SpoolDrainer {
         self.may_have_jobs.store(!needs_operator, SeqCst);
 
         match error {
-            DrainError::Store(error) => self.link.health.record_failure("drain", &error),
+            DrainError::Store(error) => self.store_handle.health.record_failure("drain", &error),
             DrainError::Spool(error) if self.logged_spool_error.as_ref() != Some(&error) => {
                 tracing::warn!(%error, "cannot drain the spool, retrying");
                 RunnerProblemKind::Spool.begin("sending", &error);
@@ -147,7 +147,7 @@ impl SpoolDrainer {
 
     /// Jobs that the store has refused for good stay in the spool until an operator deletes them.
     async fn report_quarantined(&self, spool: Spool) {
-        let store = self.link.store.describe();
+        let store = self.store_handle.store.describe();
         let Ok(Ok(rest)) = tokio::task::spawn_blocking(move || spool.rest(&store)).await else {
             return;
         };

@@ -46,36 +46,36 @@ async fn start_listener(store: &Arc<dyn Store>, handlers: &Path) -> Arc<DueLaneW
 
     let settings = RunnerSettings::resolve(&SettingLayers::default(), &MachineInfo::read())
         .expect("the defaults");
-    let next_due = Arc::new(DueLaneWatcher::new(Arc::new(ServedHandlers::new(
+    let lane_watcher = Arc::new(DueLaneWatcher::new(Arc::new(ServedHandlers::new(
         registry, &settings,
     ))));
-    assert_eq!(next_due.served.kinds(), [name("k")]);
+    assert_eq!(lane_watcher.served.kinds(), [name("k")]);
 
     let status = RunnerStatus::default();
-    let link = Arc::new(StoreHandle::new(store.clone(), &status));
+    let store_handle = Arc::new(StoreHandle::new(store.clone(), &status));
     let identity = store.identity().await.expect("a new store");
     let session = RunnerSession::new(
         SessionId("s".into()),
         StoreContactTracker::new(settings.lease),
     );
     let parts = HeartbeatDependencies {
-        link: link.clone(),
+        store_handle: store_handle.clone(),
         session: Arc::new(session),
         in_flight: Arc::new(InFlightJobs::new(1)),
-        next_due: next_due.clone(),
+        lane_watcher: lane_watcher.clone(),
         shutdown: Arc::new(ShutdownSignal::new()),
-        reporter: status.reporter.clone(),
+        election: status.reporter.clone(),
     };
     let heartbeat = HeartbeatSender::new(&settings, identity, parts);
 
     let monitored = LoopMonitor::default().register("wakes");
     tokio::spawn(listen_to_store(
-        link,
-        next_due.clone(),
+        store_handle,
+        lane_watcher.clone(),
         Arc::new(heartbeat),
         monitored,
     ));
-    next_due
+    lane_watcher
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -88,20 +88,23 @@ async fn the_signal_of_a_new_job_wakes_the_claimer_with_its_due_time() {
         SqliteOptions::default(),
     );
     let store: Arc<dyn Store> = Arc::new(store.expect("a path"));
-    let next_due = start_listener(&store, handlers.path()).await;
+    let lane_watcher = start_listener(&store, handlers.path()).await;
 
-    timeout(HANG_TIMEOUT, next_due.changed())
+    timeout(HANG_TIMEOUT, lane_watcher.changed())
         .await
         .expect("a subscription begins with `Missed`");
-    let requested = next_due.requested_refresh();
+    let requested = lane_watcher.requested_refresh();
     assert_eq!(
         (requested.reread_list, requested.recheck_all),
         (true, true),
         "all lanes are to be checked"
     );
 
-    next_due.read_lane_list(&*store).await.expect("the lanes");
-    assert_eq!(next_due.lanes().next_check_ms(), None);
+    lane_watcher
+        .read_lane_list(&*store)
+        .await
+        .expect("the lanes");
+    assert_eq!(lane_watcher.lanes().next_check_ms(), None);
 
     let job = NewJob {
         queue: name("other"),
@@ -109,8 +112,8 @@ async fn the_signal_of_a_new_job_wakes_the_claimer_with_its_due_time() {
         ..NewJob::new(name("k"))
     };
     let due_ms = store.enqueue(&[job]).await.expect("taken")[0].due_ms;
-    timeout(HANG_TIMEOUT, next_due.changed())
+    timeout(HANG_TIMEOUT, lane_watcher.changed())
         .await
         .expect("the claimer is woken");
-    assert_eq!(next_due.lanes().next_check_ms(), Some(due_ms));
+    assert_eq!(lane_watcher.lanes().next_check_ms(), Some(due_ms));
 }

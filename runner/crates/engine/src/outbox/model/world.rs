@@ -22,6 +22,13 @@ use crate::outbox::clocks::StoreTimestamp;
 use crate::outbox::mark::SuspectedDataLoss;
 use crate::outbox::turn::OutboxBatchProcessor;
 
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct JobPayloadAndState {
+    payload: Vec<u8>,
+    state: &'static str,
+    has_ordering_key: bool,
+}
+
 pub(super) struct OutboxSimulation<'a> {
     stores: &'a mut RestorableTestStore,
     store: Arc<dyn Store>,
@@ -121,24 +128,24 @@ impl<'a> OutboxSimulation<'a> {
             refused: Mutex::default(),
         };
 
-        let mut drain = self.lock_table().await;
+        let mut locked_table = self.lock_table().await;
         let result = self
             .processor
-            .send_batch(&store, &store_now, &mut drain, self.suspicion)
+            .send_batch(&store, &store_now, &mut locked_table, self.suspicion)
             .await;
         if result
             .as_ref()
             .is_ok_and(|summary| summary.counts.resent > 0)
         {
-            drain.commit().await.expect("a commit");
+            locked_table.commit().await.expect("a commit");
             return Box::pin(self.take_turn(calls)).await;
         } else if calls < u64::MAX {
-            drain.roll_back().await;
+            locked_table.roll_back().await;
             self.checker
                 .record_unmarked_refusals(&store.refused.into_inner());
             return true;
         }
-        drain.commit().await.expect("a commit");
+        locked_table.commit().await.expect("a commit");
 
         let reports = self.results();
         let judged = self.checker.record_reports(&reports, self.worker.get_mut());
@@ -149,8 +156,8 @@ impl<'a> OutboxSimulation<'a> {
     /// While another test starts a program, its child has a copy of this table's file lock.
     async fn lock_table(&self) -> LockedOutbox {
         for _ in 0..120_000 {
-            if let Some(drain) = self.table.try_begin_drain().await.expect("the table") {
-                return drain;
+            if let Some(locked_table) = self.table.try_begin_drain().await.expect("the table") {
+                return locked_table;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -241,14 +248,18 @@ impl<'a> OutboxSimulation<'a> {
             .collect()
     }
 
-    /// The payload and the state of each job, and whether it has an ordering key.
-    pub(super) async fn jobs(&self) -> Vec<(Vec<u8>, &'static str, bool)> {
+    /// All jobs in the store, sorted so that two simulations can be compared.
+    pub(super) async fn jobs(&self) -> Vec<JobPayloadAndState> {
         let outline = |view: JobView| {
-            let is_ordered = matches!(view.job.key(), Some(ConcurrencyKey::Ordering(_)));
+            let has_ordering_key = matches!(view.job.key(), Some(ConcurrencyKey::Ordering(_)));
             // The clocks of table and store may differ by some milliseconds.
             let is_due = view.state == JobState::Scheduled && view.due_ms < wall_ms() + 60_000;
             let state = if is_due { JobState::Ready } else { view.state };
-            (view.job.payload.to_vec(), state.as_str(), is_ordered)
+            JobPayloadAndState {
+                payload: view.job.payload.to_vec(),
+                state: state.as_str(),
+                has_ordering_key,
+            }
         };
 
         let mut jobs: Vec<_> = self
@@ -341,13 +352,14 @@ fn parse_report(text: &str, action: SimulatedRowAction) -> Option<ReportedRowSta
 }
 
 fn new_drainer(batch_rows: usize) -> OutboxBatchProcessor {
-    let rules = OutboxSettings {
+    let outbox_settings = OutboxSettings {
         kinds: vec![KIND.to_owned()],
         queues: vec![KIND.to_owned()],
         keep: Duration::from_secs(3_600),
         hold_ms: 0,
     };
-    let mut turns = OutboxBatchProcessor::new(name("shop"), rules, Retention::FINISHED, false);
-    turns.reader = OutboxBatchReader::with_batch_size(batch_rows);
-    turns
+    let mut processor =
+        OutboxBatchProcessor::new(name("shop"), outbox_settings, Retention::FINISHED, false);
+    processor.reader = OutboxBatchReader::with_batch_size(batch_rows);
+    processor
 }

@@ -21,7 +21,7 @@ pub(super) enum TargetJobLookupResult {
 /// The jobs of one id.
 pub(super) struct TargetJobFinder<'a> {
     holders: &'a [JobView],
-    rules: &'a OutboxSettings,
+    outbox_settings: &'a OutboxSettings,
     /// One job of the earlier rows for each of their queues and kinds.
     new_jobs: Vec<&'a NewJob>,
     /// The queues whose last row is a cancel.
@@ -29,10 +29,10 @@ pub(super) struct TargetJobFinder<'a> {
 }
 
 impl<'a> TargetJobFinder<'a> {
-    pub(super) fn new(holders: &'a [JobView], rules: &'a OutboxSettings) -> Self {
+    pub(super) fn new(holders: &'a [JobView], outbox_settings: &'a OutboxSettings) -> Self {
         Self {
             holders,
-            rules,
+            outbox_settings,
             new_jobs: Vec::new(),
             cancelled_queues: HashSet::new(),
         }
@@ -63,13 +63,13 @@ impl<'a> TargetJobFinder<'a> {
             .holders
             .iter()
             .filter(is_match)
-            .partition(|view| check_job_listed(self.rules, view).is_ok());
+            .partition(|view| check_job_listed(self.outbox_settings, view).is_ok());
         let mut new_jobs = self.new_jobs.clone();
         new_jobs.retain(|job| matches_target(target, &job.kind, &job.queue));
 
         let changeable = listed
             .iter()
-            .filter(|view| can_change(request, target, view, self.rules));
+            .filter(|view| can_change(request, target, view, self.outbox_settings));
         let mut open_queues: BTreeSet<&Name> = changeable.map(|view| &view.job.queue).collect();
         open_queues.extend(new_jobs.iter().map(|job| &job.queue));
         open_queues.retain(|queue| !self.cancelled_queues.contains(*queue));
@@ -116,7 +116,7 @@ impl<'a> TargetJobFinder<'a> {
         unlisted: &[&JobView],
     ) -> TargetJobLookupResult {
         let unfinished = unlisted.iter().find(|view| !view.state.is_finished());
-        match unfinished.map(|view| check_job_listed(self.rules, view)) {
+        match unfinished.map(|view| check_job_listed(self.outbox_settings, view)) {
             Some(Err(reason)) if request.is_new() => TargetJobLookupResult::Refused(reason),
             _ => TargetJobLookupResult::NoJob,
         }
@@ -128,10 +128,10 @@ pub(in crate::outbox) fn can_change(
     request: &OutboxRequest,
     target: &CancelOrRescheduleTarget,
     view: &JobView,
-    rules: &OutboxSettings,
+    outbox_settings: &OutboxSettings,
 ) -> bool {
     matches_target(target, &view.job.kind, &view.job.queue)
-        && check_job_listed(rules, view).is_ok()
+        && check_job_listed(outbox_settings, view).is_ok()
         && !view.state.is_finished()
         && !overrides_change(view, request)
 }
@@ -141,6 +141,6 @@ fn matches_target(target: &CancelOrRescheduleTarget, kind: &Name, queue: &Name) 
         && target.queue.as_ref().is_none_or(|wanted| wanted == queue)
 }
 
-fn check_job_listed(rules: &OutboxSettings, view: &JobView) -> Result<(), String> {
-    check_listed(rules, Some(&view.job.kind), Some(&view.job.queue))
+fn check_job_listed(outbox_settings: &OutboxSettings, view: &JobView) -> Result<(), String> {
+    check_listed(outbox_settings, Some(&view.job.kind), Some(&view.job.queue))
 }

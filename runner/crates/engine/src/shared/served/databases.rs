@@ -13,7 +13,7 @@ use crate::shared::in_flight::InFlightJobs;
 pub(crate) struct KindAwaitingDatabase {
     pub(crate) kind: Name,
     pub(crate) database: Name,
-    pub(crate) trouble: DatabaseOutage,
+    pub(crate) outage: DatabaseOutage,
 }
 
 impl ServedHandlers {
@@ -58,11 +58,11 @@ impl ServedHandlers {
             .filter(|(kind, _)| self.allows_kind(kind))
         {
             for (database, access) in self.granted_databases(handler) {
-                if let Some(trouble) = database.outage(access) {
+                if let Some(outage) = database.outage(access) {
                     waiting.push(KindAwaitingDatabase {
                         kind: kind.clone(),
                         database: database.name().clone(),
-                        trouble,
+                        outage,
                     });
                     break;
                 }
@@ -136,10 +136,10 @@ mod tests {
 
     #[test]
     fn more_jobs_than_connections_are_claimed_only_while_those_come_back_quickly() {
-        let at = |pace, reserved| {
+        let at = |recent_returns, reserved| {
             let usage = PoolUsage {
                 max: 10,
-                recent_returns: pace,
+                recent_returns,
                 ..PoolUsage::default()
             };
             pool_capacity(usage, reserved, 128)

@@ -31,24 +31,24 @@ impl HandlerFileProblems {
         snapshot: &HandlersSnapshot,
         is_wanted: impl Fn(&Name) -> bool,
     ) -> Self {
-        let mut reports = Self::default();
+        let mut problems = Self::default();
 
         for file in &snapshot.files {
             if file.status == HandlerFileStatus::Broken {
-                reports.add_broken(file, snapshot, &is_wanted);
+                problems.add_broken(file, snapshot, &is_wanted);
             }
         }
         for ignored in &snapshot.ignored {
-            reports.ignored.push(IgnoredHandlerFile {
+            problems.ignored.push(IgnoredHandlerFile {
                 file: file_name(&ignored.file),
                 reason: capped(ignored.reason.clone(), ERROR_BYTES_MAX),
             });
         }
 
-        reports.broken.truncate(FILES_MAX);
-        reports.refused.truncate(FILES_MAX);
-        reports.ignored.truncate(FILES_MAX);
-        reports
+        problems.broken.truncate(FILES_MAX);
+        problems.refused.truncate(FILES_MAX);
+        problems.ignored.truncate(FILES_MAX);
+        problems
     }
 
     /// Adds a file that doesn't load to the list that matches its effect on the served kinds.

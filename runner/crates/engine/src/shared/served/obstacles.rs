@@ -253,25 +253,25 @@ impl ClaimObstacleTracker {
     /// The current obstacles, for a heartbeat. Forgets the old ones.
     pub(crate) fn report(&self, now: Monotonic) -> JobStartObstacles {
         let ClaimObstacleState {
-            claim_error: error,
+            claim_error,
             fleet,
-            no_room_at: no_room,
-            full_at: full,
+            no_room_at,
+            full_at,
         } = &mut *self.state.lock();
 
         let is_recent = |at: Monotonic| now < at + OBSTACLE_TTL;
-        no_room.retain(|_, at| is_recent(*at));
+        no_room_at.retain(|_, at| is_recent(*at));
         fleet
             .retain(|_, usage| usage.running > 0 || now < usage.last_claim_at + usage.window() * 2);
 
         JobStartObstacles {
-            claims: error.clone(),
+            claims: claim_error.clone(),
             fleet: fleet
                 .iter()
                 .map(|(kind, usage)| (kind.clone(), usage.report(now)))
                 .collect(),
-            was_full: full.is_some_and(is_recent),
-            no_room: no_room.keys().cloned().collect(),
+            was_full: full_at.is_some_and(is_recent),
+            no_room: no_room_at.keys().cloned().collect(),
         }
     }
 }

@@ -282,25 +282,25 @@ mod tests {
             "{at_ms}"
         );
 
-        let mut scene = LostSessionSimulation::new(1_000);
+        let mut simulation = LostSessionSimulation::new(1_000);
         for at_ms in (0..30_000).step_by(160) {
-            let lost = scene.check_at(at_ms, &[("a", at_ms, 30_000)], &["unregistered"]);
+            let lost = simulation.check_at(at_ms, &[("a", at_ms, 30_000)], &["unregistered"]);
             assert_eq!(lost, [], "the others have 30 s");
         }
     }
 
     #[test]
     fn a_session_stays_alive_while_its_counter_changes_in_either_direction() {
-        let mut scene = LostSessionSimulation::new(LEASE_MS);
+        let mut simulation = LostSessionSimulation::new(LEASE_MS);
         for step in 0..40u64 {
             let beat = if step % 5 == 0 { step } else { step / 5 * 5 };
             assert_eq!(
-                scene.check_at(step * 800, &[("a", beat + 1, LEASE_MS)], &["a"]),
+                simulation.check_at(step * 800, &[("a", beat + 1, LEASE_MS)], &["a"]),
                 []
             );
         }
         assert_eq!(
-            scene.check_at(32_800, &[("a", 1, LEASE_MS)], &[]),
+            simulation.check_at(32_800, &[("a", 1, LEASE_MS)], &[]),
             [],
             "a store that lost data is no proof"
         );
@@ -308,36 +308,40 @@ mod tests {
 
     #[test]
     fn an_outage_and_a_gap_restart_the_watch() {
-        let mut scene = LostSessionSimulation::new(LEASE_MS);
+        let mut simulation = LostSessionSimulation::new(LEASE_MS);
         let a = [("a", 7, LEASE_MS)];
         for at_ms in (0..=4_800).step_by(800) {
-            scene.check_at(at_ms, &a, &[]);
+            simulation.check_at(at_ms, &a, &[]);
         }
 
-        scene.detector.restart_watches();
-        assert_eq!(scene.check_at(5_600, &a, &[]), [], "the store was away");
+        simulation.detector.restart_watches();
         assert_eq!(
-            scene.check_at(13_600, &a, &[]),
+            simulation.check_at(5_600, &a, &[]),
+            [],
+            "the store was away"
+        );
+        assert_eq!(
+            simulation.check_at(13_600, &a, &[]),
             [],
             "this process was stopped, or its machine slept, for 8 s"
         );
 
         for at_ms in (14_400..18_600).step_by(800) {
-            assert_eq!(scene.check_at(at_ms, &a, &[]), []);
+            assert_eq!(simulation.check_at(at_ms, &a, &[]), []);
         }
-        assert_eq!(scene.check_at(19_200, &a, &[]), [id("a")]);
+        assert_eq!(simulation.check_at(19_200, &a, &[]), [id("a")]);
     }
 
     #[test]
     fn over_a_slow_link_a_short_lease_ends_too_and_an_outage_restarts_the_watch() {
-        let mut scene = LostSessionSimulation::new(LEASE_MS);
+        let mut simulation = LostSessionSimulation::new(LEASE_MS);
         let a = [("a", 7, 1_000)];
         let lost_at = (0..20)
-            .map(|look| look * 700)
-            .find(|at_ms| !scene.check_at(*at_ms, &a, &["a"]).is_empty());
+            .map(|check| check * 700)
+            .find(|at_ms| !simulation.check_at(*at_ms, &a, &["a"]).is_empty());
         assert!(lost_at.is_some_and(|at_ms| at_ms <= 8_000), "{lost_at:?}");
         assert_eq!(
-            scene.check_at(20_000, &a, &["a"]),
+            simulation.check_at(20_000, &a, &["a"]),
             [],
             "no heartbeat could arrive for long"
         );
@@ -345,20 +349,22 @@ mod tests {
 
     #[test]
     fn an_idle_observer_checks_at_the_interval_of_its_own_lease() {
-        let mut scene = LostSessionSimulation::new(LEASE_MS);
-        scene.check_at(0, &[("a", 7, 1_000)], &[]);
+        let mut simulation = LostSessionSimulation::new(LEASE_MS);
+        simulation.check_at(0, &[("a", 7, 1_000)], &[]);
         assert_eq!(
-            scene.detector.plan_next_check(FleetActivity::Idle),
+            simulation.detector.plan_next_check(FleetActivity::Idle),
             Duration::from_secs(1)
         );
         assert_eq!(
-            scene.detector.plan_next_check(FleetActivity::HasLeases),
+            simulation
+                .detector
+                .plan_next_check(FleetActivity::HasLeases),
             heartbeat_interval(Duration::from_secs(1))
         );
 
-        scene.detector.plan_next_check(FleetActivity::Idle);
+        simulation.detector.plan_next_check(FleetActivity::Idle);
         assert_eq!(
-            scene.check_at(1_000, &[("a", 7, 1_000)], &[]),
+            simulation.check_at(1_000, &[("a", 7, 1_000)], &[]),
             [id("a")],
             "and still sees who is gone"
         );
@@ -366,9 +372,12 @@ mod tests {
 
     #[test]
     fn a_runner_never_takes_itself_for_lost() {
-        let mut scene = LostSessionSimulation::new(LEASE_MS);
+        let mut simulation = LostSessionSimulation::new(LEASE_MS);
         for at_ms in (0..20_000).step_by(800) {
-            assert_eq!(scene.check_at(at_ms, &[("me", 1, LEASE_MS)], &["me"]), []);
+            assert_eq!(
+                simulation.check_at(at_ms, &[("me", 1, LEASE_MS)], &["me"]),
+                []
+            );
         }
     }
 }
