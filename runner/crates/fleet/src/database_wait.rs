@@ -12,7 +12,7 @@ use crate::delay::DelayCause;
 pub const MESSAGE_BYTES_MAX: usize = 500;
 
 spelled! {
-    /// Why a runner cannot use a database now. The worse state comes first.
+    /// Why a runner cannot use a database or a webhook's server now. The worse state comes first.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum DatabaseState: Serialize, Deserialize {
         /// It is down, rejects the login, takes no writes, or lacks the table for receipts.

@@ -1,6 +1,6 @@
 //! The fleet's list of events: what has happened, and who did it. The verdict, the charts, a command and a page read it.
 //!
-//! Each event is one [record](FleetEvent). The latest event about a subject has a key that follows from the subject, so all
+//! Each event is one [record](FleetEventRecord). The latest event about a subject has a key that follows from the subject, so all
 //! processes count their repeats in it. It moves to another key when the next event about that subject begins. There is no
 //! compare-and-set: two repeats at the same moment can count as one.
 

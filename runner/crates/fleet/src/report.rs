@@ -338,7 +338,7 @@ struct CompactRunnerReport {
     format: u32,
     /// The versions of the kinds, separated by commas. An empty one repeats the one before.
     versions: String,
-    /// The kinds whose source is not the [usual](Report::usual_source) one.
+    /// The kinds whose source is not the [usual](RunnerReport::usual_source) one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     sources: BTreeMap<Name, ServingVersionSource>,
     #[serde(flatten)]

@@ -1,10 +1,10 @@
-//! Keeps the counts of runs for a week, in steps of ten minutes.
+//! Keeps the counts of attempts for a week, in intervals of ten minutes.
 //!
-//! A store keeps its counts by minute for about an hour. Runners fold them into steps, which are entries of a reserved bucket
-//! of state. A step is computed from the store's minutes, never added to, so any runner may write it any number of times. The
-//! entries are a ring: a step replaces the one of a week before, and nothing needs pruning.
+//! A store keeps its counts by minute for about an hour. Runners fold them into intervals, which are entries of a reserved bucket
+//! of state. An interval is computed from the store's minutes, never added to, so any runner may write it any number of times. The
+//! entries are a ring: an interval replaces the one of a week before, and nothing needs pruning.
 //!
-//! An entry has the step's first minute in one line, then a line for each kind, as in the text of a [`StoredMinuteCounts`].
+//! An entry has the interval's first minute in one line, then a line for each kind, as in the text of a [`StoredMinuteCounts`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use hourhand_store::{HandlerStateStore, KindMinuteCounts, Store, StoreError};
 /// Entries that one call reads.
 const READ_BATCH_SIZE: usize = 72;
 
-/// The stored steps, by their first minute. A step without runs has no entry.
+/// The stored intervals, by their first minute. An interval without attempts has no entry.
 #[derive(Debug, Default)]
 pub struct RunCountHistory(BTreeMap<u64, String>);
 
@@ -47,12 +47,12 @@ impl RunCountHistory {
         }
     }
 
-    /// The first minute of the oldest step.
+    /// The first minute of the oldest interval.
     pub fn oldest_minute(&self) -> Option<u64> {
         self.0.keys().next().copied()
     }
 
-    /// The counts of the step that begins at this minute.
+    /// The counts of the interval that begins at this minute.
     pub fn step_counts(&self, minute: u64) -> Vec<KindMinuteCounts> {
         match self.0.get(&minute) {
             Some(text) => StoredMinuteCounts::read(minute, text).into_kinds(),
@@ -61,12 +61,12 @@ impl RunCountHistory {
     }
 }
 
-/// The first minute of a minute's step.
+/// The first minute of a minute's interval.
 pub fn step_start(minute: u64) -> u64 {
     minute - minute % STEP_MINUTES
 }
 
-/// The number of all outcomes. Of two readings of a step, the one with more is the better: minutes first grow, then expire.
+/// The number of all outcomes. Of two readings of an interval, the one with more is the better: minutes first grow, then expire.
 pub fn total_outcomes(kinds: &[KindMinuteCounts]) -> u64 {
     kinds
         .iter()
@@ -74,37 +74,37 @@ pub fn total_outcomes(kinds: &[KindMinuteCounts]) -> u64 {
         .fold(0, u64::saturating_add)
 }
 
-/// Sums counts by step and kind.
+/// Sums counts by interval and kind.
 pub fn sum_by_step(minutes: &[KindMinuteCounts]) -> BTreeMap<u64, Vec<KindMinuteCounts>> {
     let mut sums = BTreeMap::new();
     for counts in minutes.iter().filter(|counts| !counts.is_of_canary()) {
-        let step = step_start(counts.minute);
-        sums.entry((step, &counts.kind))
-            .or_insert_with(|| KindMinuteCounts::new(step, &counts.kind, ""))
+        let interval = step_start(counts.minute);
+        sums.entry((interval, &counts.kind))
+            .or_insert_with(|| KindMinuteCounts::new(interval, &counts.kind, ""))
             .add(counts);
     }
 
-    let mut steps: BTreeMap<u64, Vec<KindMinuteCounts>> = BTreeMap::new();
+    let mut intervals: BTreeMap<u64, Vec<KindMinuteCounts>> = BTreeMap::new();
     for sum in sums.into_values() {
-        steps.entry(sum.minute).or_default().push(sum);
+        intervals.entry(sum.minute).or_default().push(sum);
     }
-    steps
+    intervals
 }
 
-/// Writes the steps from that of this minute on, where the store's minutes have more than the entry. Returns whether it wrote
-/// any. Without runs it only reads the minutes.
+/// Writes the intervals from that of this minute on, where the store's minutes have more than the entry. Returns whether it wrote
+/// any. Without attempts it only reads the minutes.
 pub async fn roll_up_minutes(store: &dyn Store, since_minute: u64) -> Result<bool, StoreError> {
-    let steps = sum_by_step(&store.runs_since(step_start(since_minute)).await?);
-    if steps.is_empty() {
+    let intervals = sum_by_step(&store.runs_since(step_start(since_minute)).await?);
+    if intervals.is_empty() {
         return Ok(false);
     }
 
-    let keys: Vec<ChartIntervalKey> = steps.keys().copied().map(ChartIntervalKey).collect();
+    let keys: Vec<ChartIntervalKey> = intervals.keys().copied().map(ChartIntervalKey).collect();
     let mut stored = RunCountHistory::default();
     stored.extend(own::read(store, &keys).await?);
 
     let mut wrote = false;
-    for (minute, kinds) in steps {
+    for (minute, kinds) in intervals {
         let is_more_complete = total_outcomes(&kinds) > total_outcomes(&stored.step_counts(minute));
         if is_more_complete {
             let text = encode_step(minute, kinds);
@@ -115,7 +115,7 @@ pub async fn roll_up_minutes(store: &dyn Store, since_minute: u64) -> Result<boo
     Ok(wrote)
 }
 
-/// The text of a step. If not all kinds fit, those with most failures stay, then those with most runs.
+/// The text of an interval. If not all kinds fit, those with most failures stay, then those with most attempts.
 fn encode_step(minute: u64, mut kinds: Vec<KindMinuteCounts>) -> String {
     kinds.sort_by_key(|kind| Reverse((kind.failed(), kind.runs())));
 
