@@ -4,7 +4,7 @@
 //! white space and repeated keys. Unknown and repeated keys are errors. `null` means "not given", but a payload of `null`
 //! is the text `null`. A value of another type is accepted if it has one meaning, such as a number as an id.
 
-use hourhand_core::job::{ConcurrencyKey as JobKey, DueTime, IdReservation, NewJob};
+use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::event;
 use hourhand_core::words;
@@ -85,11 +85,8 @@ fn set_options(job: &mut NewJob, fields: &RawJsonObject<'_>) -> Result<(), Strin
         job.priority = parse_text_with("priority", raw, str::parse)?;
     }
     if let Some(raw) = fields.get("timeout") {
-        job.timeout_ms = Some(parse_text_with(
-            "timeout",
-            raw,
-            units::parse_duration_ms_rounded,
-        )?);
+        let timeout_ms = parse_text_with("timeout", raw, units::parse_duration_ms_rounded)?;
+        job.timeout_ms = Some(timeout_ms);
     }
     if let Some(raw) = fields.get("max_attempts") {
         let invalid = || {
@@ -164,10 +161,8 @@ fn with_event(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, Str
 /// Adds the job's key, its batch, and the settings of its id.
 fn with_keys(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, String> {
     if let Some(raw) = fields.get("ordering_key") {
-        job = job.with_only_key(JobKey::Ordering(&parse_string_or_integer(
-            "ordering_key",
-            raw,
-        )?))?;
+        let key = parse_string_or_integer("ordering_key", raw)?;
+        job = job.with_only_key(ConcurrencyKey::Ordering(&key))?;
     }
     if let Some(raw) = fields.get("limit_key") {
         if fields.get("ordering_key").is_some() {
@@ -175,17 +170,16 @@ fn with_keys(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, Stri
                 "limit_key: expected either ordering_key or limit_key, got both".to_owned(),
             );
         }
-        job = job.with_only_key(JobKey::Limit(&parse_string_or_integer("limit_key", raw)?))?;
+        let key = parse_string_or_integer("limit_key", raw)?;
+        job = job.with_only_key(ConcurrencyKey::Limit(&key))?;
     }
 
     if let Some(raw) = fields.get("after_batch") {
         if job.key().is_some() {
             return Err("after_batch: expected no ordering_key or limit_key beside it".to_owned());
         }
-        job = job.with_key(JobKey::AfterBatch(&parse_string_or_integer(
-            "after_batch",
-            raw,
-        )?));
+        let batch = parse_string_or_integer("after_batch", raw)?;
+        job = job.with_key(ConcurrencyKey::AfterBatch(&batch));
     }
     if let Some(raw) = fields.get("batch") {
         job = job.in_batch(&parse_string_or_integer("batch", raw)?);
@@ -200,11 +194,8 @@ fn with_keys(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, Stri
         job = job.id_until(parse_text_with("id_until", raw, parse_id_until)?);
     }
     if let Some(raw) = fields.get("at_latest") {
-        job = job.at_latest(parse_text_with(
-            "at_latest",
-            raw,
-            units::parse_duration_ms_rounded,
-        )?);
+        let max_delay_ms = parse_text_with("at_latest", raw, units::parse_duration_ms_rounded)?;
+        job = job.at_latest(max_delay_ms);
     }
     Ok(job)
 }
