@@ -7,7 +7,7 @@ use hourhand_sandbox::JobLimits;
 use hourhand_sandbox::grants::{
     CertificateGrant, DirGrant, EnqueueGrant, Grants, HttpGrant, SecretGrant, StateGrant,
 };
-use hourhand_store::{self as queue, FleetLimits};
+use hourhand_store::{FleetLimits, ThroughputLimits};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -102,8 +102,8 @@ impl From<&FleetLimitSettings> for FleetLimitsOut {
     }
 }
 
-impl From<queue::ThroughputLimits> for ThroughputLimitsOut {
-    fn from(limits: queue::ThroughputLimits) -> Self {
+impl From<ThroughputLimits> for ThroughputLimitsOut {
+    fn from(limits: ThroughputLimits) -> Self {
         Self {
             concurrency: limits.concurrency,
             starts_per_second: limits.rate.map(|rate| 1e6 / rate.interval_us as f64),

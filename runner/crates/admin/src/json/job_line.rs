@@ -1,4 +1,4 @@
-//! A stored job as a line of NDJSON, from which [`job_in`](super::job_in) makes a new job.
+//! A stored job as a line of NDJSON, from which [`hourhand_input::job_in`] makes a new job.
 
 use std::collections::BTreeMap;
 

@@ -73,8 +73,8 @@ pub fn wait_reasons(
 
     let ready_since_ms = view.due_ms.max(view.job.enqueued_ms);
     let mut cause = why_waiting(&lane, Some(ready_since_ms), live);
-    if let Some((backlog, runs)) = overdue_lane {
-        cause = cause.refine_for_overdue(&backlog, runs);
+    if let Some((backlog, attempts)) = overdue_lane {
+        cause = cause.refine_for_overdue(&backlog, attempts);
     }
 
     // Busy slots and exhausted limits only matter to a job that could start now.
@@ -213,9 +213,9 @@ fn describe_lane_wait(Lane { queue, kind }: &Lane, cause: LaneWaitReason<'_>) ->
         LaneWaitReason::Turn(slots) => {
             format!("its turn on {}, with free slots", runner_names(&slots))
         }
-        LaneWaitReason::Failing(runs) => format!(
+        LaneWaitReason::Failing(attempts) => format!(
             "its turn: {} % of the attempts of kind {kind} fail",
-            runs.failure_percent()
+            attempts.failure_percent()
         ),
         LaneWaitReason::TooSlow => {
             "its turn: jobs became due faster than its runners start them".to_owned()

@@ -156,8 +156,8 @@ async fn change_chunk<'a>(
     }
 
     let jobs: Vec<JobRef> = targets.iter().map(|target| target.job.clone()).collect();
-    let verdicts = match store.change(&jobs, change, by).await {
-        Ok(verdicts) => verdicts,
+    let outcomes = match store.change(&jobs, change, by).await {
+        Ok(outcomes) => outcomes,
         Err(error) => {
             if matches!(error, StoreError::Unreachable(_)) {
                 for target in targets {
@@ -170,7 +170,7 @@ async fn change_chunk<'a>(
     };
 
     let mut result = Ok(());
-    for (target, verdict) in targets.into_iter().zip(verdicts) {
+    for (target, outcome) in targets.into_iter().zip(outcomes) {
         let JobToChange {
             answer_index,
             id,
@@ -178,12 +178,12 @@ async fn change_chunk<'a>(
         } = target;
 
         // Once the store has failed, don't wait for runners, but still report the changes.
-        if result.is_err() && verdict == JobChangeOutcome::Asked {
+        if result.is_err() && outcome == JobChangeOutcome::Asked {
             answers[answer_index] = JobChangeOut::stop_requested(id, job, None);
             continue;
         }
 
-        match answer_for_verdict(store, change, by, id, job.clone(), verdict).await {
+        match answer_for_verdict(store, change, by, id, job.clone(), outcome).await {
             Ok(answer) => answers[answer_index] = answer,
             Err(error) => {
                 answers[answer_index] = match change {
@@ -282,7 +282,7 @@ async fn answer_for_missing_job<'a>(
     })
 }
 
-/// Turns the store's verdict into an answer. If the store has asked a runner to stop or release the
+/// Turns the store's outcome into an answer. If the store has asked a runner to stop or release the
 /// job, waits for that runner.
 async fn answer_for_verdict<'a>(
     store: &dyn OperatorStore,
@@ -290,18 +290,18 @@ async fn answer_for_verdict<'a>(
     by: &str,
     id: &'a JobId,
     job: JobRef,
-    verdict: JobChangeOutcome,
+    outcome: JobChangeOutcome,
 ) -> Result<JobChangeOut<'a>, StoreError> {
-    let verdict = match (verdict, change) {
+    let outcome = match (outcome, change) {
         (JobChangeOutcome::Asked, JobChange::Cancel(_)) => {
             actions::report_job(&job, "asked to stop");
             return wait_until_stopped(store, id, job).await;
         }
         (JobChangeOutcome::Asked, _) => change_job_once_released(store, &job, change, by).await?,
-        (verdict, _) => verdict,
+        (outcome, _) => outcome,
     };
 
-    let mut answer = match verdict {
+    let mut answer = match outcome {
         JobChangeOutcome::Done => {
             actions::report_job(&job, change.done());
             let mut answer =
@@ -414,12 +414,12 @@ async fn amend_once_released(
     let began = clock::monotonic();
 
     loop {
-        let verdict = store
+        let outcome = store
             .amend(job, amendment, by)
             .await
             .map_err(|error| ActionError::from_store_write(error, id.as_str(), "edited"))?;
 
-        match verdict {
+        match outcome {
             JobChangeOutcome::Done => return Ok(()),
             JobChangeOutcome::Asked
                 if clock::monotonic().duration_since(began) < RELEASE_TIMEOUT =>
@@ -498,15 +498,15 @@ pub async fn change_jobs_once_released(
     by: &str,
 ) -> Result<Vec<JobChangeOutcome>, StoreError> {
     let began = clock::monotonic();
-    let mut verdicts = store.change(jobs, change, by).await?;
+    let mut outcomes = store.change(jobs, change, by).await?;
 
     if matches!(change, JobChange::Cancel(_)) {
-        return Ok(verdicts);
+        return Ok(outcomes);
     }
 
     while clock::monotonic().duration_since(began) < RELEASE_TIMEOUT {
         let prefetched: Vec<usize> = (0..jobs.len())
-            .filter(|&index| verdicts[index] == JobChangeOutcome::Asked)
+            .filter(|&index| outcomes[index] == JobChangeOutcome::Asked)
             .collect();
         if prefetched.is_empty() {
             break;
@@ -517,12 +517,12 @@ pub async fn change_jobs_once_released(
             .iter()
             .map(|&index| jobs[index].clone())
             .collect();
-        let new_verdicts = store.change(&retried_jobs, change, by).await?;
-        for (index, verdict) in prefetched.into_iter().zip(new_verdicts) {
-            verdicts[index] = verdict;
+        let new_outcomes = store.change(&retried_jobs, change, by).await?;
+        for (index, outcome) in prefetched.into_iter().zip(new_outcomes) {
+            outcomes[index] = outcome;
         }
     }
-    Ok(verdicts)
+    Ok(outcomes)
 }
 
 /// Changes one job. If a runner has prefetched it, retries until the runner has released it.
@@ -532,8 +532,8 @@ async fn change_job_once_released(
     change: JobChange,
     by: &str,
 ) -> Result<JobChangeOutcome, StoreError> {
-    let verdicts = change_jobs_once_released(store, std::slice::from_ref(job), change, by).await?;
-    Ok(verdicts
+    let outcomes = change_jobs_once_released(store, std::slice::from_ref(job), change, by).await?;
+    Ok(outcomes
         .first()
         .copied()
         .unwrap_or(JobChangeOutcome::NotFound))

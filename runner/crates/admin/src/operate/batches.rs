@@ -109,7 +109,7 @@ impl<'a> ScopedBatchStore<'a> {
     /// # Errors
     /// When there is no such batch, it is in use, or the store fails.
     pub async fn delete(&self, name: &str) -> Result<(), ActionError> {
-        let unsure = |error| {
+        let write_error = |error| {
             ActionError::from_store_write(
                 error,
                 &truncate_middle(format!("batch {name}")),
@@ -121,7 +121,7 @@ impl<'a> ScopedBatchStore<'a> {
             .store
             .delete_batch(&stored_name)
             .await
-            .map_err(unsure)?;
+            .map_err(write_error)?;
 
         let reason = match outcome {
             DeleteBatchOutcome::Done => return Ok(()),

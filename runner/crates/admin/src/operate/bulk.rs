@@ -26,7 +26,7 @@ use super::{actions, removal};
 
 pub mod order;
 
-/// How many jobs that [held their keys](Listed::held_key) a retry keeps in memory.
+/// How many jobs that [held their keys](BulkChangeTarget::held_key) a retry keeps in memory.
 const KEY_HOLDERS_MAX: usize = 100_000;
 
 spelled! {
@@ -167,15 +167,15 @@ impl BulkChangeCounts {
     /// The warning for the jobs that were left out.
     pub fn warning(self) -> Option<String> {
         let Self {
-            superseded: outdated,
+            superseded,
             expired,
             ..
         } = self;
 
         let mut texts = Vec::new();
-        if outdated > 0 {
+        if superseded > 0 {
             texts.push(format!(
-                "{outdated} left out, because newer jobs have taken their ids: retry one by its name, such as ID~NUMBER"
+                "{superseded} left out, because newer jobs have taken their ids: retry one by its name, such as ID~NUMBER"
             ));
         }
         if expired > 0 {
@@ -186,8 +186,8 @@ impl BulkChangeCounts {
         (!texts.is_empty()).then(|| texts.join("; "))
     }
 
-    fn count_verdict(&mut self, change: JobChange, verdict: JobChangeOutcome) {
-        match verdict {
+    fn count_verdict(&mut self, change: JobChange, outcome: JobChangeOutcome) {
+        match outcome {
             JobChangeOutcome::Done => self.done += 1,
             JobChangeOutcome::Asked if matches!(change, JobChange::Cancel(_)) => {
                 self.stop_requested += 1
@@ -199,8 +199,8 @@ impl BulkChangeCounts {
 }
 
 /// Whether a job of a list was retried although a newer job has taken its id. Lists name such a job `ID~NUMBER`.
-pub fn is_superseded(job: &JobRef, change: JobChange, verdict: JobChangeOutcome) -> bool {
-    requeues(change) && verdict == JobChangeOutcome::Done && lasting_record(&job.id).is_some()
+pub fn is_superseded(job: &JobRef, change: JobChange, outcome: JobChangeOutcome) -> bool {
+    requeues(change) && outcome == JobChangeOutcome::Done && lasting_record(&job.id).is_some()
 }
 
 /// The warning for jobs that were chosen one by one: for those retried although newer jobs have their ids, and for those that
@@ -319,7 +319,8 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
     /// A first pass walks to the end of the list and saves the cursors. A second pass reads the pages
     /// again, backwards. These jobs stay in memory between the passes:
     /// - the first page, which has no cursor, and would shift as more jobs end;
-    /// - the jobs that [held their keys](Listed::held_key), whose turn may be on an older page.
+    /// - the jobs that [held their keys](BulkChangeTarget::held_key), which may sort into an older
+    ///   page.
     async fn change_oldest_first(&mut self) -> Result<(), ActionError> {
         let first_page = self.read_page(None).await?;
         let mut next_cursor = first_page.cursor;
@@ -361,8 +362,8 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
             page.retain(|new| !new.held_key && jobs.iter().all(|known| known.job != new.job));
             jobs.extend(page);
 
-            let last_turn = jobs.iter().map(|job| job.turn).max().unwrap_or_default();
-            let later_holder_count = key_holders.partition_point(|job| job.turn > last_turn);
+            let last_sort_key = jobs.iter().map(|job| job.turn).max().unwrap_or_default();
+            let later_holder_count = key_holders.partition_point(|job| job.turn > last_sort_key);
             let due_holders = key_holders.split_off(later_holder_count);
             jobs.extend(self.retain_still_selected(due_holders).await?);
             jobs.sort_by_key(|job| job.turn);
@@ -443,20 +444,20 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
             self.counts.superseded += drop_superseded(&mut jobs, change);
             self.counts.expired += drop_expired(self.store, &mut jobs, change).await?;
 
-            let unsure = |error| {
+            let write_error = |error| {
                 ActionError::from_store_write(
                     error,
                     &format!("up to {} more", jobs.len()),
                     change.done(),
                 )
             };
-            let verdicts = change_in_one_call(self.store, &jobs, change, self.by)
+            let outcomes = change_in_one_call(self.store, &jobs, change, self.by)
                 .await
-                .map_err(unsure)?;
+                .map_err(write_error)?;
 
             let affected_before = self.counts.done + self.counts.stop_requested;
-            for verdict in verdicts {
-                self.counts.count_verdict(change, verdict);
+            for outcome in outcomes {
+                self.counts.count_verdict(change, outcome);
             }
             let affected = self.counts.done + self.counts.stop_requested - affected_before;
             actions::report_many(affected, self.describe_change());

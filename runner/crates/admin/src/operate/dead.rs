@@ -16,7 +16,7 @@ const CODE_CHARS_MAX: usize = 5;
 /// A word of this length with a digit inside is an id.
 const ID_CHARS_MIN: usize = 8;
 
-/// Dead letters that are counted together.
+/// How many dead letters a group has, and when the first and the last of them died.
 #[derive(Debug)]
 pub struct DeadLetterGroup {
     pub count: u64,
@@ -88,7 +88,7 @@ fn error_key(message: &str) -> String {
     let line = headline(message).replace("HTTP/1.1", "HTTP");
     let is_word_char = |c: char| c.is_ascii_alphanumeric() || c == '-';
 
-    let mut key = String::new();
+    let mut masked = String::new();
     let mut previous_word = "";
     let mut rest = line.as_str();
     while !rest.is_empty() {
@@ -99,22 +99,22 @@ fn error_key(message: &str) -> String {
             .unwrap_or(after_gap.len());
         let (word, after_word) = after_gap.split_at(word_len);
 
-        key += gap;
+        masked += gap;
         let has_digit = word.contains(|c: char| c.is_ascii_digit());
         if !has_digit || is_error_code(previous_word, gap, word) {
-            key += word;
+            masked += word;
         } else if word.chars().all(|c| c.is_ascii_hexdigit() || c == '-') {
-            key.push('#');
+            masked.push('#');
         } else {
             let parts: Vec<_> = word.split('-').map(mask_id).collect();
-            key += &parts.join("-");
+            masked += &parts.join("-");
         }
 
         previous_word = word;
         rest = after_word;
     }
 
-    key.chars().take(KEY_CHARS_MAX).collect()
+    masked.chars().take(KEY_CHARS_MAX).collect()
 }
 
 /// Whether a word with a digit is an error code. Only its context shows that: `HTTP 402` has a code,

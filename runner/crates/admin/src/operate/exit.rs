@@ -107,8 +107,8 @@ impl From<ActionError> for JobChangeError {
 }
 
 impl From<JobChangeError> for ActionError {
-    fn from(refusal: JobChangeError) -> Self {
-        refusal.error
+    fn from(change_error: JobChangeError) -> Self {
+        change_error.error
     }
 }
 

@@ -177,8 +177,8 @@ pub async fn read_wait_reasons(
     };
     let overdue_lane = match backlogs.0.get(&lane) {
         Some(backlog) if backlog.overdue.jobs > 0 => {
-            let runs = recent_runs_if_failing(store, &lane.kind, &runners, now_ms).await?;
-            Some((*backlog, runs))
+            let attempts = recent_runs_if_failing(store, &lane.kind, &runners, now_ms).await?;
+            Some((*backlog, attempts))
         }
         _ => None,
     };
@@ -307,7 +307,8 @@ async fn unfinished_earlier_job(
     Ok(None)
 }
 
-/// The word that `job show` prints for a job in this state. The verdicts of a store call a blocked job `ready`.
+/// The word that `job show` prints for a job in this state. The outcome of a change reports a
+/// blocked job as `ready`.
 pub async fn state_word(
     store: &dyn FindJobs,
     queue: &Name,

@@ -53,8 +53,9 @@ pub async fn read_counts_and_runners(
 pub async fn pause(store: &dyn OperatorStore, queue: &Name) -> Result<bool, ActionError> {
     let was_paused = is_paused(store, queue).await?;
 
-    let unsure = |error| ActionError::from_store_write(error, &format!("queue {queue}"), "paused");
-    store.pause(queue).await.map_err(unsure)?;
+    let write_error =
+        |error| ActionError::from_store_write(error, &format!("queue {queue}"), "paused");
+    store.pause(queue).await.map_err(write_error)?;
 
     if was_paused != Some(true) {
         actions::report(format!("queue {queue} paused"));
@@ -71,8 +72,9 @@ pub async fn resume(store: &dyn OperatorStore, queue: &Name) -> Result<(), Actio
         .await?
         .ok_or_else(|| no_such_queue(queue))?;
 
-    let unsure = |error| ActionError::from_store_write(error, &format!("queue {queue}"), "resumed");
-    store.resume(queue).await.map_err(unsure)?;
+    let write_error =
+        |error| ActionError::from_store_write(error, &format!("queue {queue}"), "resumed");
+    store.resume(queue).await.map_err(write_error)?;
 
     if was_paused {
         actions::report(format!("queue {queue} resumed"));

@@ -1,8 +1,8 @@
 //! The steps of a deploy, a rollback or any other change of the releases: [`begin`], then [`advance`]
 //! until it is done, with [`upload_part`] for the missing files; or [`abandon`].
 //!
-//! Only one change can be pending. It holds the *slot*, a lock with a lease. Each step renews that
-//! lease, so the command must make a step every few seconds.
+//! Only one change can be pending. It holds the deploy lock, which has a lease. Each step renews
+//! that lease, so the command must make a step every few seconds.
 //!
 //! The steps keep no state outside the store, so the HTTP API can offer them too. Each is short, and
 //! safe to repeat after a lost reply.
@@ -110,8 +110,8 @@ impl DeployInProgress {
 }
 
 impl From<ReleaseChangeError> for ActionError {
-    fn from(refused: ReleaseChangeError) -> Self {
-        match refused {
+    fn from(error: ReleaseChangeError) -> Self {
+        match error {
             ReleaseChangeError::NotFound(reason) => Self::not_found(reason),
             ReleaseChangeError::Conflict(reason) => Self::conflict(reason),
         }
@@ -139,7 +139,7 @@ impl BeginDeployRequest {
     }
 }
 
-/// Takes the slot for a change, after all checks that need no upload. `by` names the operator.
+/// Takes the deploy lock for a change, after all checks that need no upload. `by` names the operator.
 ///
 /// # Errors
 /// When the change is invalid or too large, or another command is making one. Then nothing is written.
@@ -288,8 +288,8 @@ fn first_line(text: &str) -> String {
         .collect()
 }
 
-/// The other change that holds the slot, if the request must wait for it. A change that returns to
-/// an earlier version doesn't wait for a deploy, and takes its slot.
+/// The other change that holds the deploy lock, if the request must wait for it. A change that returns to
+/// an earlier version doesn't wait for a deploy, and takes over its lock.
 fn deploy_to_wait_for(
     releases: &ReleaseHistory,
     request: &BeginDeployRequest,
@@ -398,7 +398,7 @@ fn make_room(
 /// Writes a part of a file that [`advance`] has named: [`files::PUT_BYTES_MAX`] bytes at a multiple of that, or the rest.
 ///
 /// # Errors
-/// When the change has lost the slot, or the part is of no such file.
+/// When the change has lost the deploy lock, or the part is of no such file.
 pub async fn upload_part(
     store: &dyn Store,
     id: u64,
@@ -418,7 +418,7 @@ pub async fn upload_part(
         })
 }
 
-/// Frees the slot and the room of an unfinished upload, so that the current release goes on serving. If the switch is made
+/// Frees the deploy lock and the room of an unfinished upload, so that the current release goes on serving. If the switch is made
 /// already, returns the number of the release that this change has made.
 ///
 /// # Errors
@@ -482,7 +482,7 @@ async fn update_record<T>(
     Err(write_contention_error())
 }
 
-/// Checks that a change still has the slot, renews its lease, and applies `change`. Returns the releases.
+/// Checks that a change still has the deploy lock, renews its lease, and applies `change`. Returns the releases.
 async fn renew_lease(
     store: &dyn Store,
     id: u64,
@@ -509,7 +509,7 @@ async fn renew_lease(
 }
 
 /// The pending change, if it has this id. An expired lease still counts until another command takes
-/// the slot.
+/// the deploy lock.
 fn own_pending_change(
     releases: &mut ReleaseHistory,
     id: u64,

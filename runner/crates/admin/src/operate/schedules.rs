@@ -72,13 +72,13 @@ pub struct SchedulesSnapshot {
 pub async fn read_all(store: &dyn AuxiliaryDataStore) -> Result<SchedulesSnapshot, StoreError> {
     let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
     let mut schedules = Vec::new();
-    let mut errors = Vec::new();
+    let mut unreadable = Vec::new();
 
     for stored in Page::all(|cursor| store.schedules(cursor)).await? {
         match ScheduleRecord::from_stored(&stored) {
             Ok(record) if record.is_removed() => {}
             Ok(record) => schedules.push((stored.name, record)),
-            Err(error) => errors.push((stored.name, error)),
+            Err(error) => unreadable.push((stored.name, error)),
         }
     }
 
@@ -86,7 +86,7 @@ pub async fn read_all(store: &dyn AuxiliaryDataStore) -> Result<SchedulesSnapsho
     schedules.dedup_by(|(a, _), (b, _)| a == b);
     Ok(SchedulesSnapshot {
         schedules,
-        unreadable: errors,
+        unreadable,
         now_ms,
     })
 }
@@ -517,9 +517,12 @@ async fn update_schedule<T>(
             (Err(error), None) => return Err(error),
         };
 
-        let unsure =
+        let write_error =
             |error| ActionError::from_store_write(error, &format!("schedule {name}"), "changed");
-        let outcomes = store.change_schedules(&[write]).await.map_err(unsure)?;
+        let outcomes = store
+            .change_schedules(&[write])
+            .await
+            .map_err(write_error)?;
         let reason = match outcomes.first() {
             Some(ScheduleChangeOutcome::Done) => return Ok(answer),
             Some(ScheduleChangeOutcome::Held) => {

@@ -22,10 +22,10 @@ pub async fn reschedule(
     let change = JobChange::Reschedule(due);
     deadline::ensure_can_start(store, job, Some(change), None).await?;
 
-    let verdict = change_job_once_released(store, job, change, by)
+    let outcome = change_job_once_released(store, job, change, by)
         .await
         .map_err(|error| ActionError::from_store_write(error, id.as_str(), "rescheduled"))?;
-    match verdict {
+    match outcome {
         JobChangeOutcome::Done => actions::report_job(job, "rescheduled"),
         JobChangeOutcome::Asked => {
             let error = ActionError::conflict(format!("{id}: its runner did not release it"));

@@ -101,12 +101,12 @@ pub fn split_into_store_calls(
     for job in jobs {
         let mut round = 0;
         if is_reschedule && let Some(key) = &job.dependencies.ordering_key {
-            let (key_round, key_turn) = latest_by_key.entry(key).or_insert((0, job.turn));
-            if *key_turn != job.turn {
-                *key_round += 1;
-                *key_turn = job.turn;
+            let (latest_round, latest_sort_key) = latest_by_key.entry(key).or_insert((0, job.turn));
+            if *latest_sort_key != job.turn {
+                *latest_round += 1;
+                *latest_sort_key = job.turn;
             }
-            round = *key_round;
+            round = *latest_round;
         }
 
         rounds.resize_with(rounds.len().max(round + 1), Vec::new);

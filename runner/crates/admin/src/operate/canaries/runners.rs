@@ -24,11 +24,11 @@ const SQL_SHADOW_WARNING: &str = "a shadow sends no statement to the database, s
 /// When the store is unavailable.
 pub async fn wait_until_runners_follow(
     store: &dyn Store,
-    decided: &StoredCanaryDecision,
+    decision: &StoredCanaryDecision,
 ) -> Result<Vec<String>, StoreError> {
     let deadline = monotonic() + FOLLOW_TIMEOUT;
     let mut live = runners::read_live(store).await?;
-    while live.iter().any(|runner| is_lagging(runner, decided)) && monotonic() < deadline {
+    while live.iter().any(|runner| is_lagging(runner, decision)) && monotonic() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
         live = runners::read_live(store).await?;
     }
@@ -36,9 +36,9 @@ pub async fn wait_until_runners_follow(
     let mut lagging = Vec::new();
     let mut unaffected = Vec::new();
     for runner in &live {
-        if is_lagging(runner, decided) {
+        if is_lagging(runner, decision) {
             lagging.push(&runner.info.name);
-        } else if is_unaffected(runner, decided) {
+        } else if is_unaffected(runner, decision) {
             unaffected.push(&runner.info.name);
         }
     }
@@ -53,57 +53,57 @@ pub async fn wait_until_runners_follow(
     }
     if !unaffected.is_empty() {
         warnings.push(unaffected_runners_warning(
-            decided,
+            decision,
             &list_first_few(&unaffected),
         ));
     }
 
     let changes_sql = live
         .iter()
-        .filter_map(|runner| runner.trial(&decided.kinds))
+        .filter_map(|runner| runner.trial(&decision.kinds))
         .any(|trial| trial.changes_sql);
-    if decided.state == Some(CanaryState::Shadow) && changes_sql {
+    if decision.state == Some(CanaryState::Shadow) && changes_sql {
         warnings.push(SQL_SHADOW_WARNING.to_owned());
     }
     Ok(warnings)
 }
 
 /// Whether the runner serves the module, and has not applied the decision yet.
-fn is_lagging(runner: &LiveRunner, decided: &StoredCanaryDecision) -> bool {
-    if runner.stable_version(&decided.kinds).is_none() {
+fn is_lagging(runner: &LiveRunner, decision: &StoredCanaryDecision) -> bool {
+    if runner.stable_version(&decision.kinds).is_none() {
         return false;
     }
 
     let has_older_record = runner
         .report
         .as_ref()
-        .is_some_and(|report| report.follows < decided.record_version);
-    let is_promoted = decided.state == Some(CanaryState::Promoted);
-    has_older_record || is_promoted && runner.has_trial(&decided.kinds, &decided.versions)
+        .is_some_and(|report| report.follows < decision.record_version);
+    let is_promoted = decision.state == Some(CanaryState::Promoted);
+    has_older_record || is_promoted && runner.has_trial(&decision.kinds, &decision.versions)
 }
 
 /// Whether the runner serves the module, but with versions on which the decision has no effect.
-fn is_unaffected(runner: &LiveRunner, decided: &StoredCanaryDecision) -> bool {
-    let Some(serving) = runner.stable_version(&decided.kinds) else {
+fn is_unaffected(runner: &LiveRunner, decision: &StoredCanaryDecision) -> bool {
+    let Some(serving) = runner.stable_version(&decision.kinds) else {
         return false;
     };
 
-    let versions = &decided.versions;
-    match decided.state {
+    let versions = &decision.versions;
+    match decision.state {
         Some(CanaryState::Promoted) => !versions.is_candidate(&serving.version),
         Some(CanaryState::Running | CanaryState::Shadow) => {
-            !runner.has_trial(&decided.kinds, versions)
+            !runner.has_trial(&decision.kinds, versions)
         }
         Some(CanaryState::Aborted) | None => versions.is_candidate(&serving.version),
     }
 }
 
-fn unaffected_runners_warning(decided: &StoredCanaryDecision, names: &str) -> String {
-    let candidate = decided.versions.candidate_name();
-    let stable = decided.versions.stable_name();
-    let kind = &decided.kind;
+fn unaffected_runners_warning(decision: &StoredCanaryDecision, names: &str) -> String {
+    let candidate = decision.versions.candidate_name();
+    let stable = decision.versions.stable_name();
+    let kind = &decision.kind;
 
-    match decided.state {
+    match decision.state {
         Some(CanaryState::Aborted) | None => format!(
             "{candidate} goes on serving as the stable version on {names}. To go back, run: hourhand handler rollback {kind}"
         ),

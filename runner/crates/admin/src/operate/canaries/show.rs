@@ -273,19 +273,20 @@ impl CanaryOut {
             ..
         } = versions.clone();
 
-        let sides = canary.step_totals(minutes);
-        let version_counts = |side: usize, version: &String| {
+        let totals = canary.step_totals(minutes);
+        let version_counts = |version_index: usize, version: &String| {
             let CriterionRunCounts {
                 bad: failed,
                 total: runs,
-            } = sides.bad_and_total_runs(CanaryCriterion::Failed)[side];
-            let snoozed = sides.bad_and_total_runs(CanaryCriterion::Snoozed)[side].bad;
-            let unfinished = sides.bad_and_total_runs(CanaryCriterion::Unfinished)[side].bad;
-            let slow = sides.bad_and_total_runs(CanaryCriterion::Slow)[side].bad;
-            let fat = sides.bad_and_total_runs(CanaryCriterion::HighMemory)[side].bad;
+            } = totals.bad_and_total_runs(CanaryCriterion::Failed)[version_index];
+            let snoozed = totals.bad_and_total_runs(CanaryCriterion::Snoozed)[version_index].bad;
+            let unfinished =
+                totals.bad_and_total_runs(CanaryCriterion::Unfinished)[version_index].bad;
+            let slow = totals.bad_and_total_runs(CanaryCriterion::Slow)[version_index].bad;
+            let fat = totals.bad_and_total_runs(CanaryCriterion::HighMemory)[version_index].bad;
             CanaryVersionCountsOut {
                 version: version.clone(),
-                is_candidate: side == CANDIDATE,
+                is_candidate: version_index == CANDIDATE,
                 runs,
                 failed,
                 snoozed,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use hourhand_fleet::liveness::LIVENESS_TIMEOUT_MS;
 use hourhand_fleet::release_event::record_release_switch;
-use hourhand_fleet::report::{self, ReleaseReport};
+use hourhand_fleet::report::{self, ReleaseLoadProgress, ReleaseReport};
 use hourhand_handlers::canary::{Canary, CanaryRamp};
 use hourhand_handlers::release::{FileHash, HandlerSetsById, Release, ReleaseAction, files};
 use hourhand_store::{QueueSelection, Store};
@@ -111,13 +111,13 @@ pub enum RunnerDeployState {
 /// Does the next part of a change, and reports how far it is.
 ///
 /// # Errors
-/// When the change has lost the slot, or another release has come meanwhile.
+/// When the change has lost the deploy lock, or another release has come meanwhile.
 pub async fn advance(
     store: &dyn Store,
     id: u64,
-    request: &AdvanceDeployRequest,
+    options: &AdvanceDeployRequest,
 ) -> Result<DeployProgress, ActionError> {
-    let mut percents = request.canaries.values();
+    let mut percents = options.canaries.values();
     if let Some(percent) = percents.find(|percent| !(1..=100).contains(*percent)) {
         return Err(ActionError::usage(format!(
             "canaries: expected a percentage from 1 to 100, got {percent}"
@@ -164,7 +164,7 @@ pub async fn advance(
     }
 
     let stage = match overall_stage(&runners, RunnerDeployState::Ready, DeployStage::Loading) {
-        DeployStage::Done if runners.is_empty() && !request.checked => DeployStage::NoRunner,
+        DeployStage::Done if runners.is_empty() && !options.checked => DeployStage::NoRunner,
         stage => stage,
     };
     if stage != DeployStage::Done {
@@ -173,7 +173,7 @@ pub async fn advance(
 
     let sets = files::read_sets(store, &Vec::from_iter(releases.all())).await?;
     let warnings = warnings::for_deploy(store, &releases, &pending.release, &sets).await?;
-    if request.hold || pending.dry_run {
+    if options.hold || pending.dry_run {
         return Ok(DeployProgress {
             warnings,
             ..DeployProgress::new(DeployStage::Ready, runners)
@@ -191,7 +191,7 @@ pub async fn advance(
         &pending.release,
         &sets,
         highest_served_number,
-        request,
+        options,
     )
     .await?;
 
@@ -210,7 +210,7 @@ async fn make_current(
     pending: &Release,
     sets: &HandlerSetsById,
     highest_served_number: u64,
-    request: &AdvanceDeployRequest,
+    options: &AdvanceDeployRequest,
 ) -> Result<u64, ActionError> {
     let (previous, current) = update_record(store, |record| {
         let previous = record.canaries.releases.current().cloned();
@@ -224,7 +224,7 @@ async fn make_current(
             record
                 .canaries
                 .switch_to_pending(sets, record.now_ms, highest_served_number)?;
-            start_canaries(record, pending, &request.canaries);
+            start_canaries(record, pending, &options.canaries);
         }
 
         let current = record.canaries.releases.current().unwrap_or(pending);
@@ -335,15 +335,11 @@ fn runner_progress(
 
     let mut notes = status.notes.clone();
     let (state, reason) = match next.map(|(_, progress)| progress) {
-        Some(report::ReleaseLoadProgress::Part(_)) if goes_back => (RunnerDeployState::Ready, None),
-        Some(report::ReleaseLoadProgress::Failed(_))
-            if goes_back && serves_none && !has_switched =>
-        {
+        Some(ReleaseLoadProgress::Part(_)) if goes_back => (RunnerDeployState::Ready, None),
+        Some(ReleaseLoadProgress::Failed(_)) if goes_back && serves_none && !has_switched => {
             (RunnerDeployState::Ready, None)
         }
-        Some(report::ReleaseLoadProgress::Failed(error))
-            if goes_back && (serves_none || serves_part) =>
-        {
+        Some(ReleaseLoadProgress::Failed(error)) if goes_back && (serves_none || serves_part) => {
             let how_much = if serves_none {
                 "nothing"
             } else {
@@ -353,12 +349,12 @@ fn runner_progress(
             notes.push("schedules may stay as they were until a runner serves the whole release: see `hourhand cron list`".into());
             (RunnerDeployState::Serving, None)
         }
-        Some(
-            report::ReleaseLoadProgress::Failed(error) | report::ReleaseLoadProgress::Part(error),
-        ) => (RunnerDeployState::Failed, Some(error.clone())),
+        Some(ReleaseLoadProgress::Failed(error) | ReleaseLoadProgress::Part(error)) => {
+            (RunnerDeployState::Failed, Some(error.clone()))
+        }
         _ if serves_all => (RunnerDeployState::Serving, None),
-        Some(report::ReleaseLoadProgress::Ready) => (RunnerDeployState::Ready, None),
-        Some(report::ReleaseLoadProgress::Loading) | None => (RunnerDeployState::Loading, None),
+        Some(ReleaseLoadProgress::Ready) => (RunnerDeployState::Ready, None),
+        Some(ReleaseLoadProgress::Loading) | None => (RunnerDeployState::Loading, None),
     };
 
     let notes = match state {
@@ -379,18 +375,18 @@ fn runner_progress(
     }
 }
 
+/// `Failed` if any runner has failed, `Done` if all have reached `goal`, and `meanwhile` otherwise.
 fn overall_stage(
     runners: &[RunnerDeployProgress],
     goal: RunnerDeployState,
     meanwhile: DeployStage,
 ) -> DeployStage {
-    let mut states = runners.iter().map(|runner| runner.state);
-    if states
-        .clone()
-        .any(|state| state == RunnerDeployState::Failed)
-    {
+    let has_failed = runners
+        .iter()
+        .any(|runner| runner.state == RunnerDeployState::Failed);
+    if has_failed {
         DeployStage::Failed
-    } else if states.all(|state| state == goal) {
+    } else if runners.iter().all(|runner| runner.state == goal) {
         DeployStage::Done
     } else {
         meanwhile

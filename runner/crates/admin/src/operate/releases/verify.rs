@@ -1,5 +1,5 @@
 //! Verifies the files of the pending release: removes unused files, finds the missing ones, and
-//! checks all hashes. Only the holder of the slot removes files.
+//! checks all hashes. Only the holder of the deploy lock removes files.
 
 use std::time::Duration;
 
@@ -109,7 +109,7 @@ pub(super) async fn check_next_files(
             _ => catalog.remove(&hash),
         };
 
-        // A later holder of the slot may need this file.
+        // A later holder of the deploy lock may need this file.
         renew_lease(store, id, |_| ()).await?;
         let file = FileHashAndSize {
             hash,
@@ -188,7 +188,7 @@ pub(super) async fn remove_upload(store: &dyn Store, id: u64) -> Result<(), Acti
     uploaded.retain(|hash, _| !used.contains_key(hash));
 
     for (hash, listed) in uploaded {
-        // A later holder of the slot may need this file.
+        // A later holder of the deploy lock may need this file.
         let mut record = VersionedReleasesRecord::read(store).await?;
         own_pending_change(&mut record.canaries.releases, id)?;
 
