@@ -147,8 +147,8 @@ impl ApiState {
 
     /// Uses another spool, or none.
     pub fn set_spool(&self, spool: Option<Spool>) {
-        if let Some(opened) = &*self.opened.read() {
-            opened.client.set_spool(spool);
+        if let Some(backend) = &*self.opened.read() {
+            backend.client.set_spool(spool);
         }
     }
 
@@ -157,7 +157,7 @@ impl ApiState {
     /// # Errors
     /// While the runner starts.
     pub fn store(&self) -> Result<Arc<OpenedStore>, ApiError> {
-        let opened = self.opened.read().clone();
-        opened.ok_or_else(|| ApiError::unavailable("the runner starts, and has no store yet"))
+        let backend = self.opened.read().clone();
+        backend.ok_or_else(|| ApiError::unavailable("the runner starts, and has no store yet"))
     }
 }

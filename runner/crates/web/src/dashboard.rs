@@ -1,7 +1,7 @@
 //! The dashboard: pages for people, beside the HTTP API.
 //!
 //! [`visit`] checks each request and has the table of pages. Pages are complete without a script;
-//! with it, the overview stays live ([`liveness`]). What a page shows and does goes through the same
+//! with it, the overview stays live ([`pages::live`]). Pages read and change jobs through the same
 //! functions as the API and the commands.
 
 use std::sync::Arc;
@@ -17,6 +17,7 @@ mod form;
 mod overview_snapshot;
 mod pages;
 mod parts;
+mod security_headers;
 mod visit;
 
 /// Limits the viewers of live pages. Further viewers get no updates.

@@ -106,7 +106,7 @@ impl BulkRequest {
             || filter.search.names_a_runner();
         let follows_retries =
             action == BulkAction::Cancel && covers_waiting_states && !filters_by_failure;
-        let was_there = Box::new(move |view: &JobView| {
+        let matched_at_cutoff = Box::new(move |view: &JobView| {
             is_unchanged_since(view, &states, until_ms)
                 || follows_retries && was_retrying(view, &states, until_ms)
         });
@@ -117,7 +117,7 @@ impl BulkRequest {
             filter,
             until_ms,
             confirmed_jobs: 0,
-            matched_at_cutoff: was_there,
+            matched_at_cutoff,
         })
     }
 }
@@ -170,7 +170,7 @@ impl BulkOperation {
     }
 
     /// Runs the operation until it ends or its token is revoked, and publishes the outcome.
-    async fn supervise(&self, api: &ApiState, opened: &OpenedStore, order: BulkRequest) {
+    async fn supervise(&self, api: &ApiState, backend: &OpenedStore, request: BulkRequest) {
         let revoked = async {
             while api.is_token_still_valid(&self.started_by).await {
                 sleep(TOKEN_CHECK_INTERVAL).await;
@@ -178,13 +178,13 @@ impl BulkOperation {
         };
         let changes = async {
             tokio::select! {
-                outcome = self.run(&*opened.store, order) => outcome,
+                outcome = self.run(&*backend.store, request) => outcome,
                 () = revoked => Err(ApiError::forbidden("its token was revoked")),
             }
         };
         // This task outlives its request, so it records the fleet's event itself.
         let outcome =
-            actions::run_and_record(&*opened.store, &self.started_by.operator_name(), changes)
+            actions::run_and_record(&*backend.store, &self.started_by.operator_name(), changes)
                 .await;
 
         let BulkChangeCounts { done, .. } = self.counts();
@@ -194,25 +194,21 @@ impl BulkOperation {
             change = self.change.done(),
             "jobs were changed over HTTP"
         );
-        opened.view.forget().await;
+        backend.view.forget().await;
         self.outcome.send_replace(Some(outcome));
     }
 
     /// Changes all selected jobs. For a bound caller, it goes through one queue after the other.
-    async fn run(&self, store: &dyn OperatorStore, order: BulkRequest) -> Result<(), ApiError> {
+    async fn run(&self, store: &dyn OperatorStore, request: BulkRequest) -> Result<(), ApiError> {
         let BulkRequest {
-            filter:
-                JobFilter {
-                    query,
-                    search: mut wanted,
-                },
-            matched_at_cutoff: was_there,
+            filter: JobFilter { query, mut search },
+            matched_at_cutoff,
             ..
-        } = order;
-        wanted.without_payloads = !self.started_by.may_read_payloads;
+        } = request;
+        search.without_payloads = !self.started_by.may_read_payloads;
         let is_selected = |view: &mut JobView| {
             redact_job(view, &self.started_by);
-            self.started_by.may_access(&view.job.queue, &view.job.kind) && was_there(view)
+            self.started_by.may_access(&view.job.queue, &view.job.kind) && matched_at_cutoff(view)
         };
 
         let mut total = BulkChangeCounts::default();
@@ -230,7 +226,7 @@ impl BulkOperation {
                 self.change,
                 &self.started_by.source(),
                 queue_query,
-                &wanted,
+                &search,
                 is_selected,
                 on_progress,
             )
@@ -258,16 +254,16 @@ impl BulkOperations {
         &self,
         api: &Arc<ApiState>,
         caller: ApiCaller,
-        order: BulkRequest,
+        request: BulkRequest,
     ) -> Result<Arc<BulkOperation>, ApiError> {
-        let opened = api.store()?;
+        let backend = api.store()?;
         let mut operations = self.0.lock();
 
         let is_repeated = |earlier: &&Arc<BulkOperation>| {
             let has_failed = matches!(earlier.outcome(), Some(Err(_)));
             earlier.started_by.is_same_token(&caller)
-                && earlier.description == order.description
-                && earlier.until_ms == order.until_ms
+                && earlier.description == request.description
+                && earlier.until_ms == request.until_ms
                 && !has_failed
         };
         if let Some(earlier) = operations.iter().find(is_repeated) {
@@ -284,10 +280,10 @@ impl BulkOperations {
         let bulk = Arc::new(BulkOperation {
             id: getrandom::u64()
                 .map_err(|error| ApiError::unavailable(format!("no random numbers: {error}")))?,
-            change: order.change,
-            description: order.description.clone(),
-            until_ms: order.until_ms,
-            confirmed_jobs: order.confirmed_jobs,
+            change: request.change,
+            description: request.description.clone(),
+            until_ms: request.until_ms,
+            confirmed_jobs: request.confirmed_jobs,
             started_by: caller,
             began_ms: wall_ms(),
             counts: Mutex::default(),
@@ -303,7 +299,7 @@ impl BulkOperations {
 
         let started = Arc::clone(&bulk);
         let api = Arc::clone(api);
-        tokio::spawn(async move { bulk.supervise(&api, &opened, order).await });
+        tokio::spawn(async move { bulk.supervise(&api, &backend, request).await });
         Ok(started)
     }
 

@@ -210,16 +210,16 @@ impl ApiCall {
 pub(super) async fn handle_request(
     api: Arc<ApiState>,
     route: &'static ApiRoute,
-    name: Option<String>,
+    path_param: Option<String>,
     request: Request<Body>,
 ) -> Response<Body> {
-    let began = monotonic();
-    let answering = check_and_run_route(Arc::clone(&api), route, name, request);
+    let started_at = monotonic();
+    let answering = check_and_run_route(Arc::clone(&api), route, path_param, request);
     let result = match timeout(REQUEST_TIMEOUT, answering).await {
         Ok(result) => result,
         Err(_) => Err(ApiError::timed_out()),
     };
-    let response = result.unwrap_or_else(|problem| problem.to_response());
+    let response = result.unwrap_or_else(|error| error.to_response());
 
     let is_accepted = response.status().is_success() || response.status() == StatusCode::GONE;
     if route.needs == AccessRequirement::Role(TokenRole::Enqueue) && !is_accepted {
@@ -230,7 +230,7 @@ pub(super) async fn handle_request(
     }
 
     let status = response.status().as_u16();
-    let took = monotonic().saturating_duration_since(began);
+    let took = monotonic().saturating_duration_since(started_at);
     tracing::debug!(
         method = %route.method,
         route = route.path,
@@ -244,10 +244,10 @@ pub(super) async fn handle_request(
 async fn check_and_run_route(
     api: Arc<ApiState>,
     route: &'static ApiRoute,
-    name: Option<String>,
+    path_param: Option<String>,
     request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
-    let began = monotonic();
+    let started_at = monotonic();
     let (parts, mut body) = request.into_parts();
 
     let read = async {
@@ -264,14 +264,14 @@ async fn check_and_run_route(
             api: Arc::clone(&api),
             caller,
             headers: parts.headers,
-            path_param: name,
+            path_param,
             query,
             body,
             body_memory: memory,
             request_permit: Arc::new(Mutex::new(permit)),
             waiter: None,
             disconnect: parts.extensions.get().cloned(),
-            started_at: began,
+            started_at,
         })
     };
     let call = read.await;
@@ -286,8 +286,8 @@ async fn check_and_run_route(
             let permit = permit.lock().take();
             answer.into_response(&api, permit)
         }
-        Err(problem) => {
-            let mut response = problem.redacted_if_bound(is_bound).to_response();
+        Err(error) => {
+            let mut response = error.redacted_if_bound(is_bound).to_response();
             // An error holds its permit until it is sent too, or the API could stop before that.
             response.extensions_mut().insert(permit);
             Ok(response)
@@ -304,13 +304,13 @@ async fn run_recorded(route: &ApiRoute, call: ApiCall) -> Result<HttpAnswer, Api
     if route.method.is_safe() || is_frequent {
         return (route.run)(call).await;
     }
-    let Ok(opened) = call.store() else {
+    let Ok(backend) = call.store() else {
         return (route.run)(call).await;
     };
 
     let operator = call.caller()?.operator_name();
     Box::pin(actions::run_and_record(
-        &*opened.store,
+        &*backend.store,
         &operator,
         (route.run)(call),
     ))
@@ -334,16 +334,16 @@ async fn admit(
 }
 
 async fn authenticate(api: &ApiState, headers: &HeaderMap) -> Result<ApiCaller, ApiError> {
-    let opened = api.store().ok();
+    let backend = api.store().ok();
     api.tokens
-        .authenticate(headers, opened.map(|opened| opened.store.clone() as _))
+        .authenticate(headers, backend.map(|backend| backend.store.clone() as _))
         .await
 }
 
 /// Checks the caller's rate limit, role and bounds, and takes a request permit.
 pub(crate) fn authorize(
     api: &ApiState,
-    needs: AccessRequirement,
+    access: AccessRequirement,
     caller: Result<ApiCaller, ApiError>,
 ) -> Result<(ApiCaller, OwnedSemaphorePermit), ApiError> {
     // All invalid tokens share one rate limit, which slows down guessing.
@@ -354,11 +354,11 @@ pub(crate) fn authorize(
     }
 
     let caller = caller?;
-    let is_allowed_as_deployer = needs.accepts_deploy_role() && caller.has_role(TokenRole::Deploy);
+    let is_allowed_as_deployer = access.accepts_deploy_role() && caller.has_role(TokenRole::Deploy);
     if !is_allowed_as_deployer {
-        caller.check_role(needs.role())?;
+        caller.check_role(access.role())?;
     }
-    if needs.requires_all_queues() && caller.is_bound() {
+    if access.requires_all_queues() && caller.is_bound() {
         return Err(ApiError::forbidden(
             "this answer is about all queues, and the token is bound to some",
         ));

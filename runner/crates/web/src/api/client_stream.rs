@@ -66,8 +66,8 @@ impl<S> WriteTimeoutStream<S> {
 
 impl<S: AsyncRead + Unpin> WriteTimeoutStream<S> {
     /// Peeks for the end of the stream. With `half_close`, hyper reads nothing while a route runs,
-    /// but it flushes whenever it wakes, so `poll_flush` calls this. After an upgrade of hyper,
-    /// check that a long poll still ends when its client disconnects.
+    /// but it flushes whenever it wakes, so `poll_flush` calls this. If an upgrade of hyper changes
+    /// that, the half-closed long poll in tests/e2e/web/results.rs fails.
     fn detect_disconnect(&mut self, context: &mut Context<'_>) {
         if self.connected.is_none() || self.peeked_byte.is_some() {
             return;

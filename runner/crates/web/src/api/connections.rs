@@ -66,7 +66,7 @@ pub async fn serve(
     let ApiService {
         api,
         router,
-        requests,
+        requests: route_runtime,
     } = service;
     let mut stop = std::pin::pin!(stop);
     let listener = tokio::select! {
@@ -87,7 +87,7 @@ pub async fn serve(
     );
 
     let certificate = certificate.map(Arc::new);
-    let dispatch = RequestDispatcher::new(router, requests);
+    let dispatcher = RequestDispatcher::new(router, route_runtime);
     let mut slots = ConnectionSlots::new();
     loop {
         let accepted = tokio::select! {
@@ -108,7 +108,7 @@ pub async fn serve(
         let Some((slot, expired)) = slots.acquire() else {
             continue;
         };
-        let served = serve_connection(stream, certificate.clone(), slot, dispatch.clone());
+        let served = serve_connection(stream, certificate.clone(), slot, dispatcher.clone());
         tokio::spawn(async move {
             tokio::select! {
                 () = served => {}
@@ -137,7 +137,7 @@ async fn serve_connection(
     stream: Box<dyn AsyncByteStream>,
     certificate: Option<Arc<ServerCertificate>>,
     slot: ConnectionSlot,
-    dispatch: RequestDispatcher,
+    dispatcher: RequestDispatcher,
 ) {
     let stream: Box<dyn AsyncByteStream> = match certificate {
         None => stream,
@@ -152,7 +152,7 @@ async fn serve_connection(
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(disconnect.clone());
         let busy = slot.mark_busy();
-        let answer = dispatch.clone().answer(request.map(Body::new));
+        let answer = dispatcher.clone().answer(request.map(Body::new));
 
         // The body owns the guard, so that a streamed answer keeps its connection busy.
         let keep_busy = move |error: axum::Error| {

@@ -29,12 +29,12 @@ pub(super) struct RequestDispatcher {
 }
 
 impl RequestDispatcher {
-    pub(super) fn new(router: Router, requests: Handle) -> Self {
-        let handed_over = Arc::new(Semaphore::new(QUEUED_REQUESTS_MAX));
+    pub(super) fn new(router: Router, route_runtime: Handle) -> Self {
+        let queue_permits = Arc::new(Semaphore::new(QUEUED_REQUESTS_MAX));
         Self {
             routes: TowerToHyperService::new(router),
-            route_runtime: requests,
-            queue_permits: handed_over,
+            route_runtime,
+            queue_permits,
         }
     }
 
@@ -78,7 +78,7 @@ mod tests {
 
     #[tokio::test]
     async fn probes_are_answered_while_a_route_blocks_its_thread() {
-        let requests = Builder::new_multi_thread()
+        let route_runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .build()
             .expect("a thread");
@@ -88,9 +88,9 @@ mod tests {
         let router = Router::new()
             .route("/blocks", get(blocks))
             .route("/healthz", get(async || ()));
-        let dispatch = RequestDispatcher::new(router, requests.handle().clone());
+        let dispatcher = RequestDispatcher::new(router, route_runtime.handle().clone());
         let ask = |path| {
-            dispatch
+            dispatcher
                 .clone()
                 .answer(Request::get(path).body(Body::empty()).expect("a request"))
         };
@@ -110,6 +110,6 @@ mod tests {
 
         barrier.wait();
         assert_eq!(blocked.await.status(), StatusCode::OK);
-        requests.shutdown_background();
+        route_runtime.shutdown_background();
     }
 }

@@ -183,7 +183,7 @@ impl IdempotentRequest {
         // Not the token's secret: a token that replaces another one must recognize its requests.
         let key = format!("{}\n{key}", caller.name);
         let contents: serde_json::Value = jobs.iter().map(canonical_job).collect();
-        let keyed = Self {
+        let hashes = Self {
             key_hash: hash_prefix(KEY_HASH_BYTES, &key),
             jobs_hash: hash_prefix(JOBS_HASH_BYTES, contents.to_string()),
             witness_index: jobs.iter().position(|job| job.id.is_none()).unwrap_or(0),
@@ -198,7 +198,7 @@ impl IdempotentRequest {
                 job.id = Some(JobId::new(&id).expect("it is short and plain"));
             }
         }
-        Ok(Some(keyed))
+        Ok(Some(hashes))
     }
 
     /// Stores the request's hashes in one of its jobs.
@@ -251,12 +251,12 @@ impl IdempotentRequest {
         let mut is_accepted = created > 0;
         let mut owns_id = vec![false; jobs.len()];
         for (index, (job, answer)) in jobs.iter().zip(answers).enumerate() {
-            let is_witness = index == self.witness_index;
+            let is_compared_job = index == self.witness_index;
             owns_id[index] = is_created(answer);
 
             if let AcceptedJob::Stored(answer) = answer
                 && (answer.disposition == EnqueueDisposition::Conflict
-                    || (answer.disposition == EnqueueDisposition::Kept && is_witness))
+                    || (answer.disposition == EnqueueDisposition::Kept && is_compared_job))
             {
                 let is_duplicate_in_request = jobs[..index]
                     .iter()
@@ -289,7 +289,7 @@ impl IdempotentRequest {
                     IdempotencyMatch::Unknown => continue,
                 }
             }
-            is_accepted |= is_witness;
+            is_accepted |= is_compared_job;
         }
 
         if is_accepted && earlier.is_none() {

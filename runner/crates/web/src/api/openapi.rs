@@ -146,12 +146,12 @@ fn operation_object(
 }
 
 /// Documents which tokens may call an operation.
-fn add_security(operation: &mut Value, needs: AccessRequirement) {
-    if needs.requires_all_queues() {
+fn add_security(operation: &mut Value, access: AccessRequirement) {
+    if access.requires_all_queues() {
         operation["x-all-queues"] = json!(true);
     }
-    operation["x-role"] = json!(needs.role().to_string());
-    if needs.accepts_deploy_role() {
+    operation["x-role"] = json!(access.role().to_string());
+    if access.accepts_deploy_role() {
         operation["x-other-role"] = json!(TokenRole::Deploy);
     }
     operation["security"] = json!([{"token": []}]);

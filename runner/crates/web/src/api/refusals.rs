@@ -41,9 +41,9 @@ async fn record_until_drained(api: Arc<ApiState>, status: StatusCode) {
 
     loop {
         tokio::time::sleep(RECORD_INTERVAL).await;
-        let Ok(opened) = api.store() else { continue };
+        let Ok(backend) = api.store() else { continue };
         let times = api.refusals.0.lock()[&status];
-        let recorded = events::record(&*opened.store, event.clone().with_count(times)).await;
+        let recorded = events::record(&*backend.store, event.clone().with_count(times)).await;
         if recorded.is_err() {
             continue;
         }

@@ -380,10 +380,10 @@ pub(crate) fn router(api: &Arc<ApiState>) -> Router {
         let run = move |path: PathParams, request: Request<Body>| async move {
             match path {
                 Ok(params) => {
-                    let name = params
+                    let path_param = params
                         .and_then(|Path(params)| params.into_iter().next())
                         .map(|(_, value)| value);
-                    handle_request(api, route, name, request).await
+                    handle_request(api, route, path_param, request).await
                 }
                 Err(error) => ApiError::bad_request(error.body_text()).to_response(),
             }

@@ -9,7 +9,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Response, StatusCode};
 use sha2::{Digest, Sha256};
 
-use super::visit::with_security_headers;
+use super::security_headers::with_security_headers;
 
 struct StaticAsset {
     name: &'static str,

@@ -11,9 +11,7 @@ use axum::routing::{get, post};
 use hourhand_admin::operate::actions;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::JobRef;
-use http::header::{
-    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
-};
+use http::header::ACCEPT;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use maud::{Markup, html};
@@ -27,6 +25,7 @@ use super::pages::{
     overview, runner, schedule, schedules, sign_in,
 };
 use super::parts::frame::{self, NavigationBadges};
+use super::security_headers::with_security_headers;
 use super::{DashboardState, assets};
 use crate::api::access::sign_in::BrowserSession;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
@@ -35,10 +34,6 @@ use crate::api::call::{HttpAnswer, authorize};
 use crate::api::query::QueryParams;
 use crate::api::routes::AccessRequirement;
 use crate::api::{ApiError, OpenedStore, REQUEST_TIMEOUT};
-
-/// The content security policy: no resources from other origins, and no inline scripts or styles.
-const CSP: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
-                      form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
 /// A request from a browser that is signed in.
 pub(super) struct DashboardRequest {
@@ -62,12 +57,12 @@ struct DashboardRoute {
 
 macro_rules! pages {
     (@act) => { None };
-    (@act $act:path) => { Some(|visit| Box::pin($act(visit))) };
+    (@act $act:path) => { Some(|request| Box::pin($act(request))) };
     ($($path:literal $query:expr, $show:path $(, $act:path)?;)*) => {
         static PAGES: &[DashboardRoute] = &[$(DashboardRoute {
             path: $path,
             query: $query,
-            show: |visit| Box::pin($show(visit)),
+            show: |request| Box::pin($show(request)),
             submit: pages!(@act $($act)?),
         }),*];
     };
@@ -126,12 +121,12 @@ pub(super) fn router(dashboard: &Arc<DashboardState>, mut router: Router) -> Rou
 async fn not_found(request: Request<Body>) -> Response<Body> {
     let detail =
         "there is no such page, and no such route: GET /openapi.json lists those of the API";
-    let problem = ApiError::new(StatusCode::NOT_FOUND, detail);
+    let error = ApiError::new(StatusCode::NOT_FOUND, detail);
 
     if wants_html(request.headers()) {
-        with_security_headers(frame::error_page(request.uri().path(), None, &problem))
+        with_security_headers(frame::error_page(request.uri().path(), None, &error))
     } else {
-        problem.to_response()
+        error.to_response()
     }
 }
 
@@ -154,18 +149,6 @@ fn wants_html(headers: &HeaderMap) -> bool {
         .is_some_and(|text| text.contains("text/html"))
 }
 
-/// Adds the security headers, and forbids caching unless the response allows it.
-pub(super) fn with_security_headers(mut response: Response<Body>) -> Response<Body> {
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(CSP));
-    headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
-    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers
-        .entry(CACHE_CONTROL)
-        .or_insert(HeaderValue::from_static("no-store"));
-    response
-}
-
 async fn handle_request(
     dashboard: Arc<DashboardState>,
     page: &'static DashboardRoute,
@@ -179,7 +162,7 @@ async fn handle_request(
     };
     discard_body(body).await;
 
-    let response = result.unwrap_or_else(|problem| frame::error_page(page.path, None, &problem));
+    let response = result.unwrap_or_else(|error| frame::error_page(page.path, None, &error));
     with_security_headers(response)
 }
 
@@ -199,21 +182,21 @@ async fn check_and_run_page(
 
     let viewer = match api.authenticate_browser(&parts.headers).await {
         Ok(viewer) => viewer,
-        Err(problem) if problem.status == StatusCode::UNAUTHORIZED => {
+        Err(error) if error.status == StatusCode::UNAUTHORIZED => {
             return Ok(sign_in::unauthenticated_response(
                 &parts.headers,
                 &parts.uri,
-                &problem,
+                &error,
             ));
         }
-        Err(problem) => return Err(problem),
+        Err(error) => return Err(error),
     };
-    let needs = if is_post {
+    let access = if is_post {
         page.access_to_submit()
     } else {
         AccessRequirement::Role(TokenRole::Read)
     };
-    let (caller, permit) = authorize(&api, needs, Ok(viewer.caller.clone()))?;
+    let (caller, permit) = authorize(&api, access, Ok(viewer.caller.clone()))?;
 
     let (form, _memory) = if is_post {
         let content_type = "application/x-www-form-urlencoded";
@@ -224,10 +207,10 @@ async fn check_and_run_page(
     };
     let query = page.parse_query(&parts.uri)?;
     let badges = match api.store() {
-        Ok(opened) => NavigationBadges::new(&*opened.verdicts.latest().await, &caller),
+        Ok(backend) => NavigationBadges::new(&*backend.verdicts.latest().await, &caller),
         Err(_) => NavigationBadges::default(),
     };
-    let visit = DashboardRequest {
+    let request = DashboardRequest {
         dashboard,
         viewer: viewer.clone(),
         query,
@@ -237,20 +220,20 @@ async fn check_and_run_page(
     };
 
     let answered = match page.submit {
-        Some(act) if is_post => match viewer.check_csrf_token(visit.field("form")) {
+        Some(act) if is_post => match viewer.check_csrf_token(request.field("form")) {
             Ok(()) => {
-                actions::run_and_record(&*api.store()?.store, &caller.operator_name(), act(visit))
+                actions::run_and_record(&*api.store()?.store, &caller.operator_name(), act(request))
                     .await
             }
-            Err(problem) => Err(problem),
+            Err(error) => Err(error),
         },
-        _ => (page.show)(visit).await,
+        _ => (page.show)(request).await,
     };
     match answered {
         Ok(answer) => answer.into_response(&api, Some(permit)),
-        Err(problem) => {
-            let problem = problem.redacted_if_bound(caller.is_bound());
-            Ok(frame::error_page(page.path, Some(&caller), &problem))
+        Err(error) => {
+            let error = error.redacted_if_bound(caller.is_bound());
+            Ok(frame::error_page(page.path, Some(&caller), &error))
         }
     }
 }

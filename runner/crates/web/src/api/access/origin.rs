@@ -134,7 +134,7 @@ mod tests {
             for (name, value) in headers {
                 map.insert(*name, HeaderValue::from_static(value));
             }
-            check.check(&map).map_err(|problem| problem.status.as_u16())
+            check.check(&map).map_err(|error| error.status.as_u16())
         };
 
         for host in [

@@ -1,6 +1,6 @@
 //! How a browser signs in: with a link, whose code it exchanges once for a cookie.
 //!
-//! A cookie names a token and ends with it, and has its rights. It is signed with the token's own
+//! A cookie names a token, has its rights, and expires with it. It is signed with the token's own
 //! [`key`], so every runner of the store accepts it. The token `local` and tokens of version 0.2
 //! have no key in the store. Their cookies are signed with the token of this machine's user, and
 //! work on this machine alone.
@@ -127,12 +127,12 @@ impl LocalSignInLinks {
 
 /// `POST /v1/sign-in`.
 pub(crate) async fn create_link(call: ApiCall) -> Result<HttpAnswer, ApiError> {
-    let opened = call.store()?;
+    let backend = call.store()?;
     let caller = call.caller()?;
 
     let cookie = token_signed_cookie(caller, &call.headers);
     let code = if let Some(cookie) = &cookie
-        && let Some(code) = stored::add(&*opened.store, &caller.name, cookie).await
+        && let Some(code) = stored::add(&*backend.store, &caller.name, cookie).await
     {
         code
     } else {
@@ -143,7 +143,7 @@ pub(crate) async fn create_link(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let out = SignInLinkOut {
         path: sign_in_path(&code),
         valid_seconds: LINK_LIFETIME.as_secs(),
-        store: store_fingerprint(&*opened.store),
+        store: store_fingerprint(&*backend.store),
     };
     HttpAnswer::json(StatusCode::OK, &out)
 }
@@ -201,10 +201,10 @@ impl ApiState {
 
     /// The value of the cookie for a token that was typed.
     pub(crate) async fn exchange_token(&self, headers: &HeaderMap) -> Result<String, ApiError> {
-        let opened = self.store()?;
+        let backend = self.store()?;
         let caller = self
             .tokens
-            .authenticate(headers, Some(opened.store.clone()))
+            .authenticate(headers, Some(backend.store.clone()))
             .await;
         self.check_sign_in_rate(caller.as_ref().map_or("", |caller| &caller.name))?;
 
@@ -240,7 +240,7 @@ impl ApiState {
         let cookie =
             session_cookie(headers).ok_or_else(|| refused("this browser is not signed in"))?;
         // Without a store there are no signatures.
-        let opened = self.store()?;
+        let backend = self.store()?;
 
         let (text, signature) = cookie.rsplit_once(':').unwrap_or_default();
         let Some((name, secret_hash)) = parse_unexpired_cookie(text) else {
@@ -256,7 +256,7 @@ impl ApiState {
 
         let caller = self
             .tokens
-            .authenticate_by_hash(name, secret_hash.to_owned(), Some(opened.store.clone()))
+            .authenticate_by_hash(name, secret_hash.to_owned(), Some(backend.store.clone()))
             .await?;
         let is_signed_by_token = || match &caller.public_key {
             Some(public_key) => key::is_valid_signature(public_key, text, signature),
@@ -267,11 +267,8 @@ impl ApiState {
         }
 
         // Only this browser has the cookie, and no page can read it.
-        let form_key = hex::encode(Sha256::digest(format!("form:{cookie}")));
-        Ok(BrowserSession {
-            caller,
-            csrf_token: form_key,
-        })
+        let csrf_token = hex::encode(Sha256::digest(format!("form:{cookie}")));
+        Ok(BrowserSession { caller, csrf_token })
     }
 
     /// This machine's signature of a cookie; `None` without a token of this machine's user.
@@ -286,17 +283,19 @@ impl ApiState {
 
     /// Whether the token of this caller is still valid. While the store is unavailable, it is.
     pub(crate) async fn is_token_still_valid(&self, caller: &ApiCaller) -> bool {
-        let Ok(opened) = self.store() else {
+        let Ok(backend) = self.store() else {
             return true;
         };
 
         let secret_hash = caller.secret_hash.clone();
-        let lookup =
-            self.tokens
-                .authenticate_by_hash(&caller.name, secret_hash, Some(opened.store.clone()));
+        let lookup = self.tokens.authenticate_by_hash(
+            &caller.name,
+            secret_hash,
+            Some(backend.store.clone()),
+        );
         match lookup.await {
             Ok(_) => true,
-            Err(problem) => problem.status != StatusCode::UNAUTHORIZED,
+            Err(error) => error.status != StatusCode::UNAUTHORIZED,
         }
     }
 }

@@ -178,8 +178,7 @@ impl TokenAuthenticator {
     }
 
     fn read_file_or_empty(&self) -> String {
-        let token = self.file.read().unwrap_or_default().token;
-        token
+        self.file.read().unwrap_or_default().token
     }
 
     fn matches_local_token(&self, secret_hash: &str) -> bool {

@@ -12,9 +12,9 @@ use crate::api::call::{ApiCall, HttpAnswer};
 
 pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let caller = call.caller()?;
-    let opened = call.store()?;
+    let backend = call.store()?;
 
-    let batches = ScopedBatchStore::new(&*opened.store, caller.batch_scope().as_ref());
+    let batches = ScopedBatchStore::new(&*backend.store, caller.batch_scope().as_ref());
     let Page { mut items, cursor } = batches
         .page(call.page_limit()?, call.query.parsed("cursor")?)
         .await?;
@@ -29,10 +29,10 @@ pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
 
 pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let caller = call.caller()?;
-    let opened = call.store()?;
+    let backend = call.store()?;
     let name: String = call.parse_path_param()?;
 
-    let mut batch = ScopedBatchStore::new(&*opened.store, caller.batch_scope().as_ref())
+    let mut batch = ScopedBatchStore::new(&*backend.store, caller.batch_scope().as_ref())
         .find(&name)
         .await?;
     redact_batch(&mut batch, caller);
@@ -41,10 +41,10 @@ pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
 
 pub(crate) async fn delete(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let caller = call.caller()?;
-    let opened = call.store()?;
+    let backend = call.store()?;
     let name: String = call.parse_path_param()?;
 
-    ScopedBatchStore::new(&*opened.store, caller.batch_scope().as_ref())
+    ScopedBatchStore::new(&*backend.store, caller.batch_scope().as_ref())
         .delete(&name)
         .await?;
     HttpAnswer::json(StatusCode::OK, &BatchDeletedOut::new(&name))

@@ -44,20 +44,20 @@ pub(crate) struct BulkProgressOut {
 }
 
 pub(crate) async fn change_jobs(mut call: ApiCall) -> Result<HttpAnswer, ApiError> {
-    let opened = call.store()?;
+    let backend = call.store()?;
     let caller = call.caller()?.clone();
     let params = &call.query;
 
     let action = params.text("action").unwrap_or_default().parse();
     let action = action.map_err(|error| ApiError::bad_request(format!("action: {error}")))?;
-    let filter = JobFilter::from_params(params, &*opened.store).await?;
+    let filter = JobFilter::from_params(params, &*backend.store).await?;
     if filter.query.states.is_empty() {
         return Err(ApiError::bad_request(
             "expected state or retrying=true: nothing selects the jobs",
         ));
     }
     let wait_until = result::wait_deadline(&call)?.unwrap_or(call.started_at + DEFAULT_WAIT);
-    let until_ms = parse_cutoff_ms(params, &*opened.store).await?;
+    let until_ms = parse_cutoff_ms(params, &*backend.store).await?;
 
     let order = BulkRequest::new(&call.api, &caller, action, filter, params, until_ms)?;
     let bulk = call.api.bulk_operations.start(&call.api, caller, order)?;

@@ -60,9 +60,9 @@ pub(crate) async fn restart(call: ApiCall) -> Result<HttpAnswer, ApiError> {
 async fn handle_decision(call: ApiCall, decision: CanaryDecision) -> Result<HttpAnswer, ApiError> {
     let kind: Name = call.parse_path_param()?;
     let CanaryDecisionIn { mark } = parse_json_body(&call)?;
-    let opened = call.store()?;
+    let backend = call.store()?;
 
-    let notes = decide_canary(&*opened.store, call.caller()?, &kind, &decision, &mark).await?;
+    let notes = decide_canary(&*backend.store, call.caller()?, &kind, &decision, &mark).await?;
     HttpAnswer::json(StatusCode::OK, &CanaryDecisionOut { kind, notes })
 }
 

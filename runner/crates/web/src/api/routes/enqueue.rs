@@ -31,9 +31,9 @@ struct EnqueueBody {
 }
 
 pub(crate) async fn enqueue(mut call: ApiCall) -> Result<HttpAnswer, ApiError> {
-    let until = result::wait_deadline(&call)?;
+    let wait_until = result::wait_deadline(&call)?;
     let body = parse_body(&call.body, &call.caller()?.source())?;
-    if until.is_some() {
+    if wait_until.is_some() {
         call.caller()?.check_role(TokenRole::Result)?;
         if body.is_array {
             return Err(ApiError::bad_request(
@@ -43,7 +43,7 @@ pub(crate) async fn enqueue(mut call: ApiCall) -> Result<HttpAnswer, ApiError> {
     }
 
     let is_unsafe_to_repeat = body.jobs.iter().any(frees_id_early);
-    let answer = enqueue_and_answer(&mut call, body, until).await?;
+    let answer = enqueue_and_answer(&mut call, body, wait_until).await?;
     if is_unsafe_to_repeat {
         return Ok(idempotency::warn_if_key_is_ineffective(
             &call.headers,
@@ -53,14 +53,14 @@ pub(crate) async fn enqueue(mut call: ApiCall) -> Result<HttpAnswer, ApiError> {
     Ok(answer)
 }
 
-/// Enqueues the jobs. With `until`, also waits for the single job to end.
+/// Enqueues the jobs. With `wait_until`, also waits for the single job to end.
 async fn enqueue_and_answer(
     call: &mut ApiCall,
     body: EnqueueBody,
-    until: Option<Monotonic>,
+    wait_until: Option<Monotonic>,
 ) -> Result<HttpAnswer, ApiError> {
     let caller = call.caller()?;
-    let is_awaited = until.is_some();
+    let is_awaited = wait_until.is_some();
     let (jobs, answers) =
         enqueue_as_caller(&call.api, caller, &call.headers, body.jobs, is_awaited).await?;
     if body.is_array {
@@ -84,15 +84,15 @@ async fn enqueue_and_answer(
             _ => StatusCode::OK,
         },
     };
-    let Some(until) = until else {
+    let Some(wait_until) = wait_until else {
         return HttpAnswer::json(status, &EnqueuedOut::from(answer));
     };
 
     if let AcceptedJob::Stored(stored) = answer {
-        let job = JobPoller::after_enqueue(job, stored);
-        let is_repeat = job.is_repeat;
+        let poller = JobPoller::after_enqueue(job, stored);
+        let is_repeat = poller.is_repeat;
         drop(jobs);
-        match result::wait_for_end(call, job, until).await {
+        match result::wait_for_end(call, poller, wait_until).await {
             // The job is enqueued, and the caller needs its id.
             Err(problem) if problem.status.is_server_error() => {}
             // Without `kept`, the sender would take the result of the earlier event for its own.
@@ -161,13 +161,13 @@ pub(crate) async fn enqueue_as_caller(
         }
     }
 
-    let opened = api.store()?;
+    let backend = api.store()?;
     if let Some(idempotent) = &idempotent {
         idempotent
-            .check_key_not_reused(&api.idempotency_keys, &*opened.store, &jobs)
+            .check_key_not_reused(&api.idempotency_keys, &*backend.store, &jobs)
             .await?;
     }
-    let mut answers = match (opened.client.enqueue_checked(&jobs).await, &jobs[..]) {
+    let mut answers = match (backend.client.enqueue_checked(&jobs).await, &jobs[..]) {
         (Ok(answers), _) => answers,
         (Err(error), [job]) => return Err(explain_error(error, job).into()),
         (Err(error), _) => return Err(explain_error_for_jobs(error, "the jobs", &jobs).into()),
@@ -175,7 +175,7 @@ pub(crate) async fn enqueue_as_caller(
 
     if let Some(idempotent) = idempotent {
         idempotent
-            .confirm(&api.idempotency_keys, &*opened.store, &jobs, &mut answers)
+            .confirm(&api.idempotency_keys, &*backend.store, &jobs, &mut answers)
             .await?;
     }
     Ok((jobs, answers))

@@ -14,7 +14,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
 }
 
 pub(crate) async fn acknowledge(call: ApiCall) -> Result<HttpAnswer, ApiError> {
-    let opened = call.store()?;
+    let backend = call.store()?;
     let caller = call.caller()?;
     if caller.is_bound() {
         let detail = "events are about all queues: use a token that is bound to no queues";
@@ -22,7 +22,7 @@ pub(crate) async fn acknowledge(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     }
 
     let id: String = call.parse_path_param()?;
-    let event = actions::acknowledge_event(&*opened.store, &id, &caller.operator_name()).await?;
-    opened.view.forget().await;
+    let event = actions::acknowledge_event(&*backend.store, &id, &caller.operator_name()).await?;
+    backend.view.forget().await;
     HttpAnswer::json(StatusCode::OK, &FleetEventOut::from(event))
 }

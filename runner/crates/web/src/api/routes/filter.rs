@@ -42,7 +42,7 @@ impl JobFilter {
             query.states = WAITING_STATES.to_vec();
         }
 
-        let wanted = JobSearchFilter {
+        let search = JobSearchFilter {
             error_group: group,
             retrying,
             runner: params.parsed("runner")?,
@@ -51,7 +51,7 @@ impl JobFilter {
         };
         Ok(Self {
             query,
-            search: wanted.with_text(params.text("q")),
+            search: search.with_text(params.text("q")),
         })
     }
 

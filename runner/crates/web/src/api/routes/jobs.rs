@@ -26,9 +26,9 @@ pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
 }
 
 pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
-    let opened = call.store()?;
-    let view = find_requested_job(&call, &*opened.store).await?;
-    answer_with_job(&call, &*opened.store, view).await
+    let backend = call.store()?;
+    let view = find_requested_job(&call, &*backend.store).await?;
+    answer_with_job(&call, &*backend.store, view).await
 }
 
 async fn answer_with_job(
@@ -54,14 +54,14 @@ pub(crate) async fn logs(call: ApiCall) -> Result<HttpAnswer, ApiError> {
         return Err(ApiError::forbidden("this token may not read logs"));
     }
 
-    let opened = call.store()?;
-    let view = find_requested_job(&call, &*opened.store).await?;
-    let steps = redacted_steps(&*opened.store, &view, call.caller()?).await?;
+    let backend = call.store()?;
+    let view = find_requested_job(&call, &*backend.store).await?;
+    let steps = redacted_steps(&*backend.store, &view, call.caller()?).await?;
     let job = JobRef {
         queue: view.job.queue,
         id: view.job.id,
     };
-    let logs = opened.store.logs(&job).await?;
+    let logs = backend.store.logs(&job).await?;
 
     let items = logs
         .iter()
@@ -85,11 +85,12 @@ pub(crate) async fn delete(call: ApiCall) -> Result<HttpAnswer, ApiError> {
 }
 
 async fn apply_change(call: ApiCall, change: JobChange) -> Result<HttpAnswer, ApiError> {
-    let opened = call.store()?;
+    let backend = call.store()?;
     let resolved = resolve_unspooled_job(&call).await;
     let (queue, id) = add_state_to_not_found(&call, resolved).await?;
 
-    let answer = change_job_as(call.caller()?, &*opened.store, change, &id, queue.as_ref()).await?;
+    let answer =
+        change_job_as(call.caller()?, &*backend.store, change, &id, queue.as_ref()).await?;
     call.api.status.job_ends.notify(std::slice::from_ref(&id));
     HttpAnswer::json(StatusCode::OK, &answer)
 }
@@ -151,18 +152,18 @@ fn parse_due(call: &ApiCall) -> Result<DueTime, ApiError> {
 
 pub(crate) async fn reschedule(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let due = parse_due(&call)?;
-    let opened = call.store()?;
+    let backend = call.store()?;
 
     let rescheduled = async {
         let (queue, id) = resolve_unspooled_job(&call).await?;
-        let job = find::locate_job(&*opened.store, queue.as_ref(), &id).await?;
-        let view = act::reschedule(&*opened.store, &job, due, &call.caller()?.source()).await?;
+        let job = find::locate_job(&*backend.store, queue.as_ref(), &id).await?;
+        let view = act::reschedule(&*backend.store, &job, due, &call.caller()?.source()).await?;
         Ok((view, id))
     };
     let (view, id) = add_state_to_not_found(&call, rescheduled.await).await?;
 
     match view {
-        Some(view) => answer_with_job(&call, &*opened.store, view).await,
+        Some(view) => answer_with_job(&call, &*backend.store, view).await,
         None => {
             let ended = ApiError::new(
                 StatusCode::NOT_FOUND,
@@ -178,10 +179,10 @@ pub(crate) async fn edit(call: ApiCall) -> Result<HttpAnswer, ApiError> {
         job_in::parse_edit(&call.body, clock::wall_ms()).map_err(ApiError::bad_request)?;
     let requeues = edit.requeue;
 
-    let opened = call.store()?;
+    let backend = call.store()?;
     let (queue, id) = resolve_unspooled_job(&call).await?;
-    let job = find::locate_job(&*opened.store, queue.as_ref(), &id).await?;
-    let edited = edit_job_as(call.caller()?, &*opened.store, &job, edit, deadline).await?;
+    let job = find::locate_job(&*backend.store, queue.as_ref(), &id).await?;
+    let edited = edit_job_as(call.caller()?, &*backend.store, &job, edit, deadline).await?;
 
     let answer = HttpAnswer::json(StatusCode::OK, &edited)?;
     if requeues {
@@ -254,13 +255,16 @@ async fn add_state_to_not_found<T>(
     let removed = removed_jobs(&*call.store()?.store, queue.as_ref(), &job_id(call)?).await?;
     let visible = removed
         .iter()
-        .find(|kept| caller.may_use_queue(&kept.queue));
-    Err(not_found.with_cause("not_found", visible.map(|kept| kept.state.as_str())))
+        .find(|reservation| caller.may_use_queue(&reservation.queue));
+    Err(not_found.with_cause(
+        "not_found",
+        visible.map(|reservation| reservation.state.as_str()),
+    ))
 }
 
 /// As [`resolve_queue_and_id`], but 503 while the job waits in this runner's spool.
 async fn resolve_unspooled_job(call: &ApiCall) -> Result<(Option<Name>, JobId), ApiError> {
-    let opened = call.store()?;
+    let backend = call.store()?;
     let caller = call.caller()?;
     let ids = [job_id(call)?];
     let queue = call.query.parsed::<Name>("queue")?;
@@ -270,8 +274,8 @@ async fn resolve_unspooled_job(call: &ApiCall) -> Result<(Option<Name>, JobId), 
     };
 
     check_not_spooled(
-        &*opened.store,
-        opened.client.spool(),
+        &*backend.store,
+        backend.client.spool(),
         &ids,
         queue.as_ref(),
         is_visible,
@@ -281,7 +285,7 @@ async fn resolve_unspooled_job(call: &ApiCall) -> Result<(Option<Name>, JobId), 
         SpoolCheckError::Store(error) => error.into(),
         SpoolCheckError::StillSpooled { .. } => ApiError::unavailable(error.to_string()),
     })?;
-    resolve_queue_and_id(call, &*opened.store).await
+    resolve_queue_and_id(call, &*backend.store).await
 }
 
 /// The job's id, and the queue in which to look: `None` for all, which only callers without bounds

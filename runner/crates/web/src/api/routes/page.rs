@@ -32,14 +32,11 @@ pub(crate) async fn answer_with_job_page(
 ) -> Result<HttpAnswer, ApiError> {
     let caller = call.caller()?;
     let limit = call.page_limit()?;
-    let JobFilter {
-        query,
-        search: wanted,
-    } = JobFilter::from_params(params, &*call.store()?.store).await?;
+    let JobFilter { query, search } = JobFilter::from_params(params, &*call.store()?.store).await?;
     let query = ListQuery { limit, ..query };
 
     let JobSearchPage { items, cursor, .. } =
-        search_visible_jobs(&call.api, caller, query, &wanted).await?;
+        search_visible_jobs(&call.api, caller, query, &search).await?;
     let items = items.iter().map(|view| job_json(view, caller)).collect();
     HttpAnswer::json(StatusCode::OK, &ListPageOut { items, cursor })
 }
@@ -52,15 +49,15 @@ pub(crate) async fn search_visible_jobs(
     api: &ApiState,
     caller: &ApiCaller,
     query: ListQuery,
-    wanted: &JobSearchFilter,
+    search: &JobSearchFilter,
 ) -> Result<JobSearchPage, ApiError> {
-    check_filter(caller, &query, wanted)?;
-    let wanted = &JobSearchFilter {
+    check_filter(caller, &query, search)?;
+    let search = &JobSearchFilter {
         without_payloads: !caller.may_read_payloads,
-        ..wanted.clone()
+        ..search.clone()
     };
 
-    let opened = api.store()?;
+    let backend = api.store()?;
     let _permit = api.list_permits.acquire().await;
     let redact_and_keep = |view: &mut JobView| {
         redact_job(view, caller);
@@ -70,12 +67,12 @@ pub(crate) async fn search_visible_jobs(
     match (&caller.queues, &query.queue) {
         (Some(queues), None) => {
             let found =
-                search_queues(&*opened.store, queues, query, wanted, redact_and_keep).await?;
+                search_queues(&*backend.store, queues, query, search, redact_and_keep).await?;
             found.ok_or_else(|| {
                 ApiError::bad_request("invalid cursor: expected the one of the previous page")
             })
         }
-        _ => Ok(search_jobs(&*opened.store, query, wanted, redact_and_keep).await?),
+        _ => Ok(search_jobs(&*backend.store, query, search, redact_and_keep).await?),
     }
 }
 
@@ -85,14 +82,14 @@ pub(crate) async fn search_visible_jobs(
 pub(crate) fn check_filter(
     caller: &ApiCaller,
     query: &ListQuery,
-    wanted: &JobSearchFilter,
+    search: &JobSearchFilter,
 ) -> Result<(), ApiError> {
-    if !caller.may_read_payloads && (query.error.is_some() || wanted.error_group.is_some()) {
+    if !caller.may_read_payloads && (query.error.is_some() || search.error_group.is_some()) {
         return Err(ApiError::forbidden(
             "texts of errors may quote payloads, and this token may not read those",
         ));
     }
-    if caller.is_bound() && wanted.names_a_runner() {
+    if caller.is_bound() && search.names_a_runner() {
         return Err(ApiError::forbidden(
             "a token that is bound to queues may not filter by runner",
         ));

@@ -40,28 +40,30 @@ pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
 }
 
 pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
-    let opened = call.store()?;
+    let backend = call.store()?;
     let queue = requested_queue(&call)?;
 
     let (counts, runners) =
-        read_counts_and_runners(&*opened.store, QueueSelection::One(&queue)).await?;
+        read_counts_and_runners(&*backend.store, QueueSelection::One(&queue)).await?;
     let found = counts.queues.first().ok_or_else(|| no_such_queue(&queue))?;
     let out = details(found, &runners.sessions, counts.now_ms);
     HttpAnswer::json(StatusCode::OK, &out)
 }
 
 pub(crate) async fn pause(call: ApiCall) -> Result<HttpAnswer, ApiError> {
-    let opened = call.store()?;
+    let backend = call.store()?;
     let queue = requested_queue(&call)?;
-    queues::pause(&*opened.store, &queue).await?;
-    log_and_answer(&call, &queue, true)
+    queues::pause(&*backend.store, &queue).await?;
+    let paused = true;
+    log_and_answer(&call, &queue, paused)
 }
 
 pub(crate) async fn resume(call: ApiCall) -> Result<HttpAnswer, ApiError> {
-    let opened = call.store()?;
+    let backend = call.store()?;
     let queue = requested_queue(&call)?;
-    queues::resume(&*opened.store, &queue).await?;
-    log_and_answer(&call, &queue, false)
+    queues::resume(&*backend.store, &queue).await?;
+    let paused = false;
+    log_and_answer(&call, &queue, paused)
 }
 
 fn log_and_answer(call: &ApiCall, queue: &Name, paused: bool) -> Result<HttpAnswer, ApiError> {

@@ -20,10 +20,15 @@ pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
 pub(crate) async fn begin(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let request: BeginDeployRequest = parse_json_body(&call)?;
     let caller = call.caller()?;
-    let opened = call.store()?;
+    let backend = call.store()?;
 
-    let begun =
-        releases::begin(&*opened.store, &request, &caller.source(), &call.api.deploy).await?;
+    let begun = releases::begin(
+        &*backend.store,
+        &request,
+        &caller.source(),
+        &call.api.deploy,
+    )
+    .await?;
     if matches!(begun, BeginDeployResponse::Taken(_)) {
         tracing::info!(token = %caller.name, "a deploy or a rollback has begun over HTTP");
     }
@@ -52,8 +57,8 @@ pub(crate) async fn upload_part(call: ApiCall) -> Result<HttpAnswer, ApiError> {
 }
 
 pub(crate) async fn advance(call: ApiCall) -> Result<HttpAnswer, ApiError> {
-    let terms: AdvanceDeployRequest = parse_json_body(&call)?;
-    let progress = releases::advance(&*call.store()?.store, deploy_id(&call)?, &terms).await?;
+    let options: AdvanceDeployRequest = parse_json_body(&call)?;
+    let progress = releases::advance(&*call.store()?.store, deploy_id(&call)?, &options).await?;
     HttpAnswer::json(StatusCode::OK, &progress)
 }
 

@@ -31,13 +31,13 @@ const BYTES_PER_POLL: usize = 64 << 10;
 
 pub(crate) async fn show(mut call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let until = wait_deadline(&call)?.unwrap_or(call.started_at);
-    let opened = call.store()?;
+    let backend = call.store()?;
 
-    let view = match find_requested_job(&call, &*opened.store).await {
+    let view = match find_requested_job(&call, &*backend.store).await {
         Err(not_found) if not_found.status == StatusCode::NOT_FOUND => {
             let queue = call.query.parsed("queue")?;
             let id = job_id(&call)?;
-            let gone = removed_job_error(&call, &*opened.store, queue.as_ref(), &id).await?;
+            let gone = removed_job_error(&call, &*backend.store, queue.as_ref(), &id).await?;
             return Err(gone.unwrap_or(not_found));
         }
         view => view?,
@@ -46,9 +46,9 @@ pub(crate) async fn show(mut call: ApiCall) -> Result<HttpAnswer, ApiError> {
         return answer_with_result(&call, view).await;
     }
 
-    let job = JobPoller::from_view(&view);
+    let poller = JobPoller::from_view(&view);
     drop(view);
-    wait_for_end(&mut call, job, until).await
+    wait_for_end(&mut call, poller, until).await
 }
 
 /// Until when the request waits, if it has the parameter `wait`.
@@ -66,24 +66,25 @@ pub(super) fn wait_deadline(call: &ApiCall) -> Result<Option<Monotonic>, ApiErro
 /// many requests wait, or the client has closed its side.
 pub(super) async fn wait_for_end(
     call: &mut ApiCall,
-    mut job: JobPoller,
+    mut poller: JobPoller,
     until: Monotonic,
 ) -> Result<HttpAnswer, ApiError> {
     let mut may_wait = call.try_begin_waiting();
-    let opened = call.store()?;
-    let mut ended = call.api.status.job_ends.subscribe(&job.job.id);
+    let backend = call.store()?;
+    let mut ended = call.api.status.job_ends.subscribe(&poller.job.id);
     let mut stopping = call.api.stopping.subscribe();
 
     loop {
-        let Some(view) = job.read(&*opened.store).await? else {
-            let id = &job.job.id;
+        let Some(view) = poller.read(&*backend.store).await? else {
+            let id = &poller.job.id;
             let gone = || {
                 ApiError::new(
                     StatusCode::GONE,
                     format!("{id} was deleted, or has ended without a record"),
                 )
             };
-            let error = removed_job_error(call, &*opened.store, Some(&job.job.queue), id).await?;
+            let error =
+                removed_job_error(call, &*backend.store, Some(&poller.job.queue), id).await?;
             return Err(error.unwrap_or_else(gone));
         };
         check_job_visible(&view, call.caller()?)?;
@@ -105,7 +106,7 @@ pub(super) async fn wait_for_end(
         let min_pause = SHARED_POLL_INTERVAL * (long_polls * read_cost) as u32;
         drop(view);
 
-        let next_poll = until.min(monotonic() + job.next_poll_interval().max(min_pause));
+        let next_poll = until.min(monotonic() + poller.next_poll_interval().max(min_pause));
         let disconnected = call.disconnect.as_mut().map(|signal| signal.0.changed());
         tokio::select! {
             () = sleep_until(next_poll.into()) => {}
@@ -162,9 +163,9 @@ async fn removed_job_error(
 
     let visible = removed
         .iter()
-        .find(|kept| caller.may_use_queue(&kept.queue));
-    Ok(visible.map(|kept| {
-        ApiError::new(StatusCode::GONE, describe_removed_job(id, kept))
-            .with_cause("not_found", Some(kept.state.as_str()))
+        .find(|reservation| caller.may_use_queue(&reservation.queue));
+    Ok(visible.map(|reservation| {
+        ApiError::new(StatusCode::GONE, describe_removed_job(id, reservation))
+            .with_cause("not_found", Some(reservation.state.as_str()))
     }))
 }

@@ -81,12 +81,12 @@ pub(crate) async fn add(call: ApiCall) -> Result<HttpAnswer, ApiError> {
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
 
     let caller = call.caller()?;
-    let opened = call.store()?;
+    let backend = call.store()?;
     let schedule = scope_to_caller(caller, schedule)?;
     let guard = |existing: &ScheduleRecord| {
         bounds_guard(caller, &name)(existing).map_err(|_| name_taken_error(&name))
     };
-    let added = schedules::add(&*opened.store, &name, &schedule, &caller.source(), &guard).await?;
+    let added = schedules::add(&*backend.store, &name, &schedule, &caller.source(), &guard).await?;
 
     let mut warnings = schedule.warnings(clock::wall_ms());
     warnings.extend(added.takeover_warning);
@@ -170,11 +170,11 @@ pub(crate) async fn trigger(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let name = requested_schedule(&call).await?;
     let caller = call.caller()?;
     let force = call.query.parsed("force")?.unwrap_or(false);
-    let opened = call.store()?;
+    let backend = call.store()?;
     let guard = bounds_guard(caller, &name);
 
     let enqueued =
-        schedules::trigger(&*opened.store, &name, force, &caller.source(), &guard).await?;
+        schedules::trigger(&*backend.store, &name, force, &caller.source(), &guard).await?;
     tracing::info!(
         token = %caller.name,
         schedule = %name,

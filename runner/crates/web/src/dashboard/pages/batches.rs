@@ -61,16 +61,16 @@ const TABS: [BatchJobsTab; 4] = [
     },
 ];
 
-pub(crate) async fn show_list(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    let opened = visit.store()?;
-    let caller = visit.caller();
-    let prefix = visit.query.text("prefix").unwrap_or_default();
-    let start_cursor: Option<String> = visit.query.parsed("cursor")?;
-    let now_ms = opened.view.look().await?.counts.now_ms;
+pub(crate) async fn show_list(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    let backend = request.store()?;
+    let caller = request.caller();
+    let prefix = request.query.text("prefix").unwrap_or_default();
+    let start_cursor: Option<String> = request.query.parsed("cursor")?;
+    let now_ms = backend.view.look().await?.counts.now_ms;
 
-    let _permit = visit.dashboard.api.list_permits.acquire().await;
-    let reach = ScopedBatchStore::new(&*opened.store, caller.batch_scope().as_ref());
-    let Page { mut items, cursor } = reach
+    let _permit = request.dashboard.api.list_permits.acquire().await;
+    let batches = ScopedBatchStore::new(&*backend.store, caller.batch_scope().as_ref());
+    let Page { mut items, cursor } = batches
         .search(prefix, PAGE_SIZE, start_cursor.clone())
         .await?;
     sort_and_dedup(&mut items);
@@ -127,7 +127,7 @@ pub(crate) async fn show_list(visit: DashboardRequest) -> Result<HttpAnswer, Api
         }
     };
 
-    Ok(PageLayout::new("Batches", "/batches").render(&visit, &content))
+    Ok(PageLayout::new("Batches", "/batches").render(&request, &content))
 }
 
 fn batch_row(batch: &BatchSnapshot, now_ms: u64) -> Markup {
@@ -192,17 +192,17 @@ fn last_job_links(batch: &BatchSnapshot, max: usize) -> Markup {
     }
 }
 
-pub(crate) async fn show_batch(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    let opened = visit.store()?;
-    let caller = visit.caller();
-    let name = visit
+pub(crate) async fn show_batch(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    let backend = request.store()?;
+    let caller = request.caller();
+    let name = request
         .query
         .text("name")
         .ok_or_else(|| ApiError::bad_request("name: expected that of a batch, got none"))?;
-    let now_ms = opened.view.look().await?.counts.now_ms;
+    let now_ms = backend.view.look().await?.counts.now_ms;
 
     // The jobs of a forgotten batch link here too, and may still be found.
-    let mut batch = ScopedBatchStore::new(&*opened.store, caller.batch_scope().as_ref())
+    let mut batch = ScopedBatchStore::new(&*backend.store, caller.batch_scope().as_ref())
         .get(name)
         .await?;
     let has_last_job = batch
@@ -220,13 +220,13 @@ pub(crate) async fn show_batch(visit: DashboardRequest) -> Result<HttpAnswer, Ap
         Some(batch) if batch.dead > 0 => "dead",
         _ => "completed",
     };
-    let chosen = visit.query.text("jobs").unwrap_or(default_tab);
+    let chosen = request.query.text("jobs").unwrap_or(default_tab);
     let timeout = if reloads {
         LIVE_SEARCH_TIMEOUT
     } else {
         SEARCH_TIME_BUDGET
     };
-    let found = search_batch_jobs(&visit, name, chosen, timeout).await?;
+    let found = search_batch_jobs(&request, name, chosen, timeout).await?;
 
     let content = html! {
         div.job {
@@ -268,13 +268,8 @@ pub(crate) async fn show_batch(visit: DashboardRequest) -> Result<HttpAnswer, Ap
     };
 
     let title = format!("Batch {name}");
-    let frame = PageLayout {
-        title: &title,
-        nav_path: "/batches",
-        reloads,
-        ..PageLayout::default()
-    };
-    Ok(frame.render(&visit, &content))
+    let layout = PageLayout::new(&title, "/batches").with_reloads_if(reloads);
+    Ok(layout.render(&request, &content))
 }
 
 fn progress_summary(batch: &BatchSnapshot, has_last_job: bool) -> Markup {
@@ -308,7 +303,7 @@ fn progress_summary(batch: &BatchSnapshot, has_last_job: bool) -> Markup {
 
 /// The members and last jobs of batches with this name, as far as a search finds them.
 async fn search_batch_jobs(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     name: &str,
     tab: &str,
     timeout: Duration,
@@ -321,7 +316,7 @@ async fn search_batch_jobs(
 
     let query = ListQuery {
         limit: PAGE_SIZE,
-        cursor: visit.query.parsed("cursor")?,
+        cursor: request.query.parsed("cursor")?,
         ..ListQuery::default()
     };
     let query = query
@@ -329,15 +324,15 @@ async fn search_batch_jobs(
         .map_err(ApiError::bad_request)?;
 
     let batch = ScopedBatchStore::new(
-        &*visit.store()?.store,
-        visit.caller().batch_scope().as_ref(),
+        &*request.store()?.store,
+        request.caller().batch_scope().as_ref(),
     )
     .stored_name(name);
-    let wanted = JobSearchFilter {
+    let search = JobSearchFilter {
         batch: Some(batch),
         keeps_payloads: false,
         time_budget: timeout,
         ..JobSearchFilter::default()
     };
-    search_visible_jobs(&visit.dashboard.api, visit.caller(), query, &wanted).await
+    search_visible_jobs(&request.dashboard.api, request.caller(), query, &search).await
 }

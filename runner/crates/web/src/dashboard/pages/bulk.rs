@@ -16,37 +16,37 @@ use crate::dashboard::visit::DashboardRequest;
 
 /// Starts an operation, and redirects to its progress on the page with this path and query.
 pub(super) fn start(
-    visit: &DashboardRequest,
-    order: BulkRequest,
+    request: &DashboardRequest,
+    bulk_request: BulkRequest,
     path: &str,
     query: &QueryParams,
 ) -> Result<HttpAnswer, ApiError> {
-    let api = &visit.dashboard.api;
-    let confirmed = visit
+    let api = &request.dashboard.api;
+    let confirmed_jobs = request
         .field("count")
         .and_then(|count| count.parse().ok())
         .unwrap_or_default();
-    let order = BulkRequest {
-        confirmed_jobs: confirmed,
-        ..order
+    let bulk_request = BulkRequest {
+        confirmed_jobs,
+        ..bulk_request
     };
 
     let bulk = api
         .bulk_operations
-        .start(api, visit.caller().clone(), order)?;
+        .start(api, request.caller().clone(), bulk_request)?;
     Ok(redirect_to(&progress_url(&bulk, path, query)))
 }
 
 /// Stops the operation that the form names.
 pub(super) fn stop(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     path: &str,
     query: &QueryParams,
 ) -> Result<HttpAnswer, ApiError> {
-    let Some(bulk) = find_operation(visit, visit.field("bulk")) else {
+    let Some(bulk) = find_operation(request, request.field("bulk")) else {
         let detail =
             "this change runs on a runner that this page can’t reach, or has ended: try again";
-        return visit
+        return request
             .redirect_to_another_runner()
             .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, detail));
     };
@@ -56,28 +56,28 @@ pub(super) fn stop(
 }
 
 /// Sends the browser to another runner, if the address names a change that this process lacks.
-pub(super) fn redirect_if_on_another_runner(visit: &DashboardRequest) -> Option<HttpAnswer> {
-    if is_on_another_runner(visit) {
-        visit.redirect_to_another_runner()
+pub(super) fn redirect_if_on_another_runner(request: &DashboardRequest) -> Option<HttpAnswer> {
+    if is_on_another_runner(request) {
+        request.redirect_to_another_runner()
     } else {
         None
     }
 }
 
-fn is_on_another_runner(visit: &DashboardRequest) -> bool {
-    visit
+fn is_on_another_runner(request: &DashboardRequest) -> bool {
+    request
         .query
         .text("bulk")
-        .is_some_and(|id| find_operation(visit, Some(id)).is_none())
+        .is_some_and(|id| find_operation(request, Some(id)).is_none())
 }
 
-fn find_operation(visit: &DashboardRequest, id: Option<&str>) -> Option<Arc<BulkOperation>> {
+fn find_operation(request: &DashboardRequest, id: Option<&str>) -> Option<Arc<BulkOperation>> {
     let id: u64 = id?.parse().ok()?;
-    let visible = visit
+    let visible = request
         .dashboard
         .api
         .bulk_operations
-        .visible_to(visit.caller());
+        .visible_to(request.caller());
     visible.into_iter().find(|bulk| bulk.id == id)
 }
 
@@ -87,21 +87,21 @@ fn progress_url(bulk: &BulkOperation, path: &str, query: &QueryParams) -> String
 
 /// The progress of these operations. `action` is the URL to which their stop buttons post.
 pub(super) fn progress_sections(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     bulks: &[Arc<BulkOperation>],
     action: &str,
 ) -> Markup {
     html! {
         div #bulks {
-            @for bulk in bulks { (progress_section(visit, bulk, action)) }
-            @if is_on_another_runner(visit) {
+            @for bulk in bulks { (progress_section(request, bulk, action)) }
+            @if is_on_another_runner(request) {
                 p.dim { "The progress of this change is on a runner that this page can’t reach." }
             }
         }
     }
 }
 
-fn progress_section(visit: &DashboardRequest, bulk: &BulkOperation, action: &str) -> Markup {
+fn progress_section(request: &DashboardRequest, bulk: &BulkOperation, action: &str) -> Markup {
     let outcome = bulk.outcome();
     let counts = bulk.counts();
     let verb = bulk.change.done();
@@ -124,9 +124,9 @@ fn progress_section(visit: &DashboardRequest, bulk: &BulkOperation, action: &str
         section.bulk id=(format!("bulk-{}", bulk.id)) {
             div.head {
                 h2 { (bulk.description) ": " (state) } " "
-                @if outcome.is_none() && visit.may_change() {
+                @if outcome.is_none() && request.may_change() {
                     form method="post" action=(action) {
-                        (visit.csrf_input())
+                        (request.csrf_input())
                         input type="hidden" name="bulk" value=(bulk.id);
                         button.small name="action" value="stop" { "Stop" }
                     }

@@ -102,26 +102,26 @@ struct ChartsRequest<'a> {
     now_minute: u64,
 }
 
-pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    visit.check_unbound()?;
-    let opened = visit.store()?;
-    let (verdict, snapshot) = opened.verdicts.read().await?;
-    let hour = opened.view.last_hour().await?;
-    let request = ChartsRequest::new(&visit, hour.minute)?;
-    let kinds = selected_kinds(&visit, &*opened.store).await?;
+pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    request.check_unbound()?;
+    let backend = request.store()?;
+    let (verdict, snapshot) = backend.verdicts.read().await?;
+    let hour = backend.view.last_hour().await?;
+    let params = ChartsRequest::new(&request, hour.minute)?;
+    let kinds = selected_kinds(&request, &*backend.store).await?;
 
-    let mut cache = Arc::clone(&visit.dashboard.history_cache.0)
+    let mut cache = Arc::clone(&request.dashboard.history_cache.0)
         .lock_owned()
         .await;
-    let needs_history = request.range.name != HOUR.name;
+    let needs_history = params.range.name != HOUR.name;
     if needs_history && cache.expires_at.is_none_or(|at| at <= monotonic()) {
         *cache = CachedRunHistory {
             expires_at: Some(monotonic() + HISTORY_CACHE_TTL),
-            history: RunCountHistory::read(&*opened.store).await?,
+            history: RunCountHistory::read(&*backend.store).await?,
         };
     }
 
-    let window = request.window;
+    let window = params.window;
     // A full week takes long enough to delay other requests of this thread.
     let summing = tokio::task::spawn_blocking(move || {
         RunCountTotals::new(window, &hour, &cache.history, kinds.as_ref())
@@ -130,18 +130,18 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
         .await
         .map_err(|_| ApiError::unavailable("cannot sum the counts of runs"))?;
 
-    let marks = ChartEventMarkers::new(&verdict.events, window.from..window.until);
-    let content = request.render(sums, &snapshot, &marks);
-    Ok(PageLayout::new("Charts", "/charts").render(&visit, &content))
+    let markers = ChartEventMarkers::new(&verdict.events, window.from..window.until);
+    let content = params.render(sums, &snapshot, &markers);
+    Ok(PageLayout::new("Charts", "/charts").render(&request, &content))
 }
 
 /// The kinds that match the parameters `kind` and `queue`; `None` for all.
 async fn selected_kinds(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     store: &dyn Store,
 ) -> Result<Option<BTreeSet<String>>, ApiError> {
-    let named_kind = visit.query.parsed::<Name>("kind")?;
-    let Some(queue) = visit.query.parsed::<Name>("queue")? else {
+    let named_kind = request.query.parsed::<Name>("kind")?;
+    let Some(queue) = request.query.parsed::<Name>("queue")? else {
         return Ok(named_kind.map(|kind| BTreeSet::from([kind.to_string()])));
     };
 
@@ -156,14 +156,14 @@ async fn selected_kinds(
 }
 
 impl<'a> ChartsRequest<'a> {
-    fn new(visit: &'a DashboardRequest, now: u64) -> Result<Self, ApiError> {
-        let name = visit.query.text("range").unwrap_or(DAY.name);
+    fn new(request: &'a DashboardRequest, now_minute: u64) -> Result<Self, ApiError> {
+        let name = request.query.text("range").unwrap_or(DAY.name);
         let range = RANGES.into_iter().find(|range| range.name == name);
         let range = range.ok_or_else(|| {
             ApiError::bad_request(format!("range: expected 1h, 6h, 24h or 7d, got {name:?}"))
         })?;
 
-        let until = match visit.query.text("until") {
+        let until = match request.query.text("until") {
             None => u64::MAX,
             Some(_) if range.name == HOUR.name => {
                 return Err(ApiError::bad_request(
@@ -175,7 +175,7 @@ impl<'a> ChartsRequest<'a> {
                 .div_ceil(60_000),
         };
         let until = until
-            .min(now + 1)
+            .min(now_minute + 1)
             .max(range.minutes)
             .next_multiple_of(range.bar_minutes);
         let window = ChartTimeWindow {
@@ -184,13 +184,13 @@ impl<'a> ChartsRequest<'a> {
             bar_minutes: range.bar_minutes,
         };
 
-        let text = |name| visit.query.text(name).unwrap_or_default();
+        let text = |name| request.query.text(name).unwrap_or_default();
         Ok(Self {
             kind: text("kind"),
             queue: text("queue"),
             range,
             window,
-            now_minute: now,
+            now_minute,
         })
     }
 
@@ -221,7 +221,7 @@ impl<'a> ChartsRequest<'a> {
         &self,
         mut sums: RunCountTotals,
         snapshot: &StoreSnapshot,
-        marks: &ChartEventMarkers<'_>,
+        markers: &ChartEventMarkers<'_>,
     ) -> Markup {
         let ChartTimeWindow { from, until, .. } = self.window;
         let range = self.range;
@@ -268,9 +268,9 @@ impl<'a> ChartsRequest<'a> {
             }
             @if !self.queue.is_empty() { (self.shared_kinds_note(&sums, snapshot)) }
             section.charts.pairs aria-label=(range.label) {
-                (range_charts(std::mem::take(&mut sums.bars), range.ticks, range.bar_label, marks))
+                (range_charts(std::mem::take(&mut sums.bars), range.ticks, range.bar_label, markers))
             }
-            (marks.legend(snapshot.counts.now_ms))
+            (markers.legend(snapshot.counts.now_ms))
             p.dim.more {
                 @if can_zoom_in { "Click a bar for the six hours around it. " }
                 @if has_no_data { "Shaded at the left: no data. " }

@@ -69,33 +69,33 @@ struct DeadLetterGroups {
     stopped_at_ms: Option<u64>,
 }
 
-pub(crate) async fn show(mut visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    if !visit.caller().may_read_payloads {
+pub(crate) async fn show(mut request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    if !request.caller().may_read_payloads {
         // Texts of errors may quote payloads.
-        let params = visit.query.with(&[("state", "dead"), ("bulk", "")]);
+        let params = request.query.with(&[("state", "dead"), ("bulk", "")]);
         return Ok(redirect_to(&link("/jobs", &params.pairs())));
     }
-    if let Some(redirect) = bulk::redirect_if_on_another_runner(&visit) {
+    if let Some(redirect) = bulk::redirect_if_on_another_runner(&request) {
         return Ok(redirect);
     }
 
-    visit.query = trim_params(&visit.query);
-    let mut bulks = visit
+    request.query = trim_params(&request.query);
+    let mut bulks = request
         .dashboard
         .api
         .bulk_operations
-        .visible_to(visit.caller());
+        .visible_to(request.caller());
     bulks.retain(|bulk| bulk.change.only_if_dead());
-    // Before all reads: the page stops to reload only with numbers from after the end.
+    // Checked before all reads, so that the page's last reload has the numbers from after the end.
     let is_under_way = bulks.iter().any(|bulk| bulk.is_running());
 
-    let opened = visit.store()?;
-    let snapshot = opened.view.look().await?;
-    visit.badges.dead = count_dead_letters(&snapshot.counts, visit.caller());
-    let names = KindAndQueueSuggestions::new(visit.caller(), &snapshot.counts, &visit.query);
+    let backend = request.store()?;
+    let snapshot = backend.view.look().await?;
+    request.badges.dead = count_dead_letters(&snapshot.counts, request.caller());
+    let names = KindAndQueueSuggestions::new(request.caller(), &snapshot.counts, &request.query);
     let now_ms = snapshot.counts.now_ms;
     let groups = if names.can_list() {
-        scan_dead_letters(&visit, &opened).await?
+        scan_dead_letters(&request, &backend).await?
     } else {
         DeadLetterGroups::default()
     };
@@ -103,11 +103,11 @@ pub(crate) async fn show(mut visit: DashboardRequest) -> Result<HttpAnswer, ApiE
     let mut sorted: Vec<_> = groups.groups.iter().collect();
     sorted.sort_by_key(|&(kind_and_error, group)| (Reverse(group.stats.count), kind_and_error));
     let more = sorted.len().saturating_sub(GROUPS_SHOWN);
-    let filter = visit.query.text("queue").or(visit.query.text("kind"));
+    let filter = request.query.text("queue").or(request.query.text("kind"));
 
     let content = html! {
         h1 {
-            @match (filter, visit.badges.dead) {
+            @match (filter, request.badges.dead) {
                 (Some(filter), _) => { "Dead letters of " code { (filter) } }
                 (None, 0) => "Dead letters",
                 (None, dead) => (counted(dead, "dead letter")),
@@ -122,7 +122,7 @@ pub(crate) async fn show(mut visit: DashboardRequest) -> Result<HttpAnswer, ApiE
         }
         @if filter.is_some() { p { a href=(link("/dead", &[])) { "Show all" } } }
         (names.did_you_mean_links("/dead"))
-        (bulk::progress_sections(&visit, &bulks, &page_url(&visit)))
+        (bulk::progress_sections(&request, &bulks, &page_url(&request)))
         @if let Some(reached_ms) = groups.stopped_at_ms {
             p {
                 "These are the newest " (format_count(groups.scanned)) ", back to "
@@ -146,7 +146,7 @@ pub(crate) async fn show(mut visit: DashboardRequest) -> Result<HttpAnswer, ApiE
                     }
                     tbody {
                         @for (index, ((kind, error), group)) in sorted.into_iter().take(GROUPS_SHOWN).enumerate() {
-                            (group_row(&visit, index, kind, error, group, &groups, now_ms))
+                            (group_row(&request, index, kind, error, group, &groups, now_ms))
                         }
                     }
                 }
@@ -155,46 +155,41 @@ pub(crate) async fn show(mut visit: DashboardRequest) -> Result<HttpAnswer, ApiE
         }
     };
 
-    let frame = PageLayout {
-        title: "Dead letters",
-        nav_path: "/dead",
-        reloads: is_under_way,
-        ..PageLayout::default()
-    };
-    Ok(frame.render(&visit, &content))
+    let layout = PageLayout::new("Dead letters", "/dead").with_reloads_if(is_under_way);
+    Ok(layout.render(&request, &content))
 }
 
 /// The address of the page with its filter.
-fn page_url(visit: &DashboardRequest) -> String {
-    link("/dead", &visit.query.with(&[("bulk", "")]).pairs())
+fn page_url(request: &DashboardRequest) -> String {
+    link("/dead", &request.query.with(&[("bulk", "")]).pairs())
 }
 
 /// Groups the newest dead letters, for a bounded time.
 async fn scan_dead_letters(
-    visit: &DashboardRequest,
-    opened: &OpenedStore,
+    request: &DashboardRequest,
+    backend: &OpenedStore,
 ) -> Result<DeadLetterGroups, ApiError> {
-    let filter = dead_letter_query(visit, |name| visit.query.text(name))?;
-    let _permit = visit.dashboard.api.list_permits.acquire().await;
+    let filter = dead_letter_query(request, |name| request.query.text(name))?;
+    let _permit = request.dashboard.api.list_permits.acquire().await;
     let mut groups = DeadLetterGroups {
-        until_ms: cutoff_ms(&*opened.store).await?,
+        until_ms: cutoff_ms(&*backend.store).await?,
         ..DeadLetterGroups::default()
     };
 
     let began = monotonic();
-    for queue in visit.caller().queues_to_list(filter.queue.as_ref()) {
+    for queue in request.caller().queues_to_list(filter.queue.as_ref()) {
         let mut query = ListQuery {
             queue,
             limit: SCAN_PAGE_SIZE,
             ..filter.clone()
         };
         loop {
-            let page = opened.store.list(&query).await?;
-            let held = related::keys_held_by(&*opened.store, &page.items).await;
+            let page = backend.store.list(&query).await?;
+            let held = related::keys_held_by(&*backend.store, &page.items).await;
             let mut reached_ms = None;
             for view in page.items {
                 reached_ms = Some(ended_ms(&view));
-                if !visit.caller().may_access(&view.job.queue, &view.job.kind) {
+                if !request.caller().may_access(&view.job.queue, &view.job.kind) {
                     continue;
                 }
                 groups.scanned += 1;
@@ -258,7 +253,7 @@ impl DeadLetterGroups {
 
 /// The dead letters that the parameters or the fields of a form select.
 fn dead_letter_query<'a>(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     value_of: impl Fn(&'static str) -> Option<&'a str>,
 ) -> Result<ListQuery, ApiError> {
     let parse = |name: &'static str| match value_of(name) {
@@ -271,7 +266,7 @@ fn dead_letter_query<'a>(
     let queue = parse("queue")?;
     let kind = parse("kind")?;
     if let Some(queue) = &queue {
-        visit.caller().check_queue(queue)?;
+        request.caller().check_queue(queue)?;
     }
 
     Ok(ListQuery {
@@ -284,7 +279,7 @@ fn dead_letter_query<'a>(
 }
 
 fn group_row(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     index: usize,
     kind: &Name,
     error: &str,
@@ -293,7 +288,7 @@ fn group_row(
     now_ms: u64,
 ) -> Markup {
     let DeadLetterGroupRow { stats, example } = group;
-    let queue = visit.query.text("queue").unwrap_or_default();
+    let queue = request.query.text("queue").unwrap_or_default();
     let count = format_count(stats.count);
     let id = format!("ask-{index}");
 
@@ -340,9 +335,9 @@ fn group_row(
                 (truncated_link(&job_url("/job", &example.job), example.job.id.as_str()))
             }
             td.act {
-                @if visit.may_change() {
-                    form method="post" action=(page_url(visit)) {
-                        (visit.csrf_input())
+                @if request.may_change() {
+                    form method="post" action=(page_url(request)) {
+                        (request.csrf_input())
                         input type="hidden" name="kind" value=(kind);
                         input type="hidden" name="queue" value=(queue);
                         input type="hidden" name="group" value=(error);
@@ -379,16 +374,16 @@ fn group_row(
 }
 
 /// Starts to retry or delete a group of dead letters, or stops such an operation.
-pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
     let (action, change_until): (_, fn(u64) -> JobChange) =
-        match visit.field("action").unwrap_or_default() {
+        match request.field("action").unwrap_or_default() {
             "retry" => (BulkAction::Retry, JobChange::RequeueDead),
             "delete" => (BulkAction::Delete, JobChange::DeleteDead),
-            "stop" => return bulk::stop(&visit, "/dead", &visit.query),
+            "stop" => return bulk::stop(&request, "/dead", &request.query),
             other => return Err(ApiError::bad_request(format!("unknown action {other:?}"))),
         };
-    let query = dead_letter_query(&visit, |name| visit.field(name))?;
-    let group = visit.field("group").filter(|group| !group.is_empty());
+    let query = dead_letter_query(&request, |name| request.field(name))?;
+    let group = request.field("group").filter(|group| !group.is_empty());
     let group = group
         .ok_or_else(|| ApiError::bad_request("expected the error of the dead letters"))?
         .to_owned();
@@ -406,7 +401,11 @@ pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError>
     let description =
         action.imperative_text(&format!("dead letters of {kind}{queue} with “{error}”"));
 
-    let parse_ms = |name| visit.field(name).and_then(|text| text.parse::<u64>().ok());
+    let parse_ms = |name| {
+        request
+            .field(name)
+            .and_then(|text| text.parse::<u64>().ok())
+    };
     let (Some(until_ms), Some(last_ms)) = (parse_ms("until"), parse_ms("last")) else {
         return Err(ApiError::new(
             StatusCode::CONFLICT,
@@ -416,7 +415,7 @@ pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError>
     // The store checks `until_ms` as it changes a job. `last_ms` also spares a job that the page
     // missed although the store has an earlier time for it: its write was under way, or the clock
     // of its shard is behind.
-    let was_there = Box::new(move |view: &JobView| ended_ms(view) <= last_ms);
+    let matched_at_cutoff = Box::new(move |view: &JobView| ended_ms(view) <= last_ms);
     let filter = JobFilter {
         query,
         search: JobSearchFilter {
@@ -425,13 +424,13 @@ pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError>
         },
     };
 
-    let order = BulkRequest {
+    let bulk_request = BulkRequest {
         change: change_until(until_ms),
         description,
         filter,
         until_ms,
         confirmed_jobs: 0,
-        matched_at_cutoff: was_there,
+        matched_at_cutoff,
     };
-    bulk::start(&visit, order, "/dead", &visit.query)
+    bulk::start(&request, bulk_request, "/dead", &request.query)
 }

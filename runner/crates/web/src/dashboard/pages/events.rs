@@ -16,13 +16,13 @@ use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::text::{counted, link, time};
 use crate::dashboard::visit::DashboardRequest;
 
-pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    visit.check_unbound()?;
-    let chosen: Option<FleetEventType> = visit.query.parsed("sort")?;
-    let opened = visit.store()?;
-    let (verdict, snapshot) = opened.verdicts.read().await?;
+pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    request.check_unbound()?;
+    let chosen: Option<FleetEventType> = request.query.parsed("sort")?;
+    let backend = request.store()?;
+    let (verdict, snapshot) = backend.verdicts.read().await?;
 
-    let mut events = events::list(&*opened.store).await?;
+    let mut events = events::list(&*backend.store).await?;
     events.retain(|event| chosen.is_none_or(|sort| sort == event.sort));
     events.sort_by_key(|event| !event.needs_acknowledgement());
 
@@ -50,25 +50,25 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
                             }
                         }
                     }
-                    tbody { @for event in &events { (event_row(&visit, event, snapshot.counts.now_ms)) } }
+                    tbody { @for event in &events { (event_row(&request, event, snapshot.counts.now_ms)) } }
                 }
             }
         }
     };
 
-    Ok(PageLayout::new("Events", "/events").render(&visit, &content))
+    Ok(PageLayout::new("Events", "/events").render(&request, &content))
 }
 
-pub(crate) async fn acknowledge(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    visit.check_unbound()?;
-    let opened = visit.store()?;
-    let id = visit
+pub(crate) async fn acknowledge(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    request.check_unbound()?;
+    let backend = request.store()?;
+    let id = request
         .field("event")
         .ok_or_else(|| ApiError::bad_request("expected the id of an event"))?;
 
     let event =
-        actions::acknowledge_event(&*opened.store, id, &visit.caller().operator_name()).await?;
-    opened.view.forget().await;
+        actions::acknowledge_event(&*backend.store, id, &request.caller().operator_name()).await?;
+    backend.view.forget().await;
     Ok(redirect_to(&link(
         "/events",
         &[("sort", event.sort.as_str())],
@@ -116,7 +116,7 @@ fn alerts_section(verdict: &FleetHealthVerdict, snapshot: &StoreSnapshot) -> Mar
     }
 }
 
-fn event_row(visit: &DashboardRequest, event: &FleetEventRecord, now_ms: u64) -> Markup {
+fn event_row(request: &DashboardRequest, event: &FleetEventRecord, now_ms: u64) -> Markup {
     let can_be_acknowledged = matches!(
         event.sort,
         FleetEventType::DataLost | FleetEventType::RunnerLost
@@ -137,9 +137,9 @@ fn event_row(visit: &DashboardRequest, event: &FleetEventRecord, now_ms: u64) ->
                 }
                 @if let Some(by) = &event.acknowledged_by {
                     p.dim { "Acknowledged by " (by) "." }
-                } @else if visit.may_change() && can_be_acknowledged {
+                } @else if request.may_change() && can_be_acknowledged {
                     form method="post" action=(link("/events", &[])) {
-                        (visit.csrf_input())
+                        (request.csrf_input())
                         input type="hidden" name="event" value=(event.id);
                         button.small.main[event.needs_acknowledgement()] { "Acknowledge" }
                     }

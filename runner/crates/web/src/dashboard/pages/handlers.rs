@@ -1,4 +1,4 @@
-//! Handlers: what serves each kind, what that may do, how its versions fare, and what doesn't load.
+//! The page of handlers: each kind's versions, grants and attempts, and the modules that don't load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(crate) const QUERY: &[&str] = &["decided"];
 /// Kinds on the page.
 const KINDS_MAX: usize = 500;
 
-/// The runs of one kind, by version.
+/// The attempts of one kind, by handler version.
 type RunCountsByVersion<'a> = BTreeMap<&'a str, RunAndFailureCounts>;
 
 #[derive(Default)]
@@ -42,14 +42,14 @@ struct RunAndFailureCounts {
     failed: u64,
 }
 
-pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    visit.check_unbound()?;
-    let (verdict, snapshot) = visit.store()?.verdicts.read().await?;
+pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    request.check_unbound()?;
+    let (verdict, snapshot) = request.store()?.verdicts.read().await?;
     let now_ms = snapshot.counts.now_ms;
-    let local = visit.dashboard.api.status.handlers();
+    let local = request.dashboard.api.status.handlers();
     let live = live_runners(&snapshot.sessions, &snapshot.reports, now_ms);
 
-    let store = &*visit.store()?.store;
+    let store = &*request.store()?.store;
     let canaries = canaries::list_canaries(store).await?;
     let is_open = |canary: &&CanaryOut| match canary.state {
         CanaryState::Running | CanaryState::Shadow => true,
@@ -71,7 +71,7 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
         .collect();
     let just_decided = canaries
         .iter()
-        .find(|canary| visit.query.text("decided") == Some(canary.kind.as_str()));
+        .find(|canary| request.query.text("decided") == Some(canary.kind.as_str()));
 
     let content = html! {
         h1 { "Handlers" }
@@ -82,7 +82,7 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
             p { "Release " b { (release) } " serves on " (describe_runners(runners, live.len())) "." }
         }
         @if let Some(listing) = listing.as_ref().filter(|_| !served.is_empty()) {
-            (versions::current_release_summary(&visit, listing, now_ms))
+            (versions::current_release_summary(&request, listing, now_ms))
         }
         @if !verdict.differences.is_empty() {
             section #differences {
@@ -97,7 +97,7 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
             section #canaries {
                 h2 { "Canaries" }
                 ul.canaries {
-                    @for canary in open { (versions::canary_item(&visit, canary, releases, now_ms)) }
+                    @for canary in open { (versions::canary_item(&request, canary, releases, now_ms)) }
                     @for (module, candidate) in &idle {
                         li {
                             h3 { (module) ": not started" }
@@ -116,7 +116,7 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
             section #earlier {
                 h2 { "Earlier canaries" }
                 ul.canaries {
-                    @for canary in decided { (versions::canary_item(&visit, canary, releases, now_ms)) }
+                    @for canary in decided { (versions::canary_item(&request, canary, releases, now_ms)) }
                 }
             }
         }
@@ -132,7 +132,7 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
         }
     };
 
-    Ok(PageLayout::new("Handlers", "/handlers").render(&visit, &content))
+    Ok(PageLayout::new("Handlers", "/handlers").render(&request, &content))
 }
 
 fn broken_modules_section(
@@ -182,7 +182,7 @@ fn served_kinds_section(
     now_ms: u64,
 ) -> Markup {
     let kinds = runners_by_kind(live);
-    let runs = run_counts_by_kind(hour);
+    let attempts = run_counts_by_kind(hour);
     let more = kinds.len().saturating_sub(KINDS_MAX);
     let active_file = |kind: &Name| {
         local_handlers(local)
@@ -206,13 +206,13 @@ fn served_kinds_section(
                         }
                     }
                     tbody {
-                        @for (kind, sides) in kinds.iter().take(KINDS_MAX) {
+                        @for (kind, runners_by_version) in kinds.iter().take(KINDS_MAX) {
                             @let file = active_file(kind);
                             (kind_row(
                                 kind,
                                 file,
-                                runs.get(kind.as_str()),
-                                sides,
+                                attempts.get(kind.as_str()),
+                                runners_by_version,
                                 live,
                                 releases,
                                 now_ms,
@@ -260,14 +260,14 @@ fn full_error<'a>(local: Option<&'a HandlersSnapshot>, kind: &str) -> Option<&'a
 }
 
 fn run_counts_by_kind(hour: &LastHourCounts) -> BTreeMap<&str, RunCountsByVersion<'_>> {
-    let mut runs: BTreeMap<&str, RunCountsByVersion<'_>> = BTreeMap::new();
+    let mut attempts: BTreeMap<&str, RunCountsByVersion<'_>> = BTreeMap::new();
     for counts in hour.counts.iter().filter(|counts| counts.runs() > 0) {
-        let by_version = runs.entry(&counts.kind).or_default();
+        let by_version = attempts.entry(&counts.kind).or_default();
         let sum = by_version.entry(&counts.handler).or_default();
         sum.total += counts.runs();
         sum.failed += counts.failed();
     }
-    runs
+    attempts
 }
 
 /// The runners that serve each release.
@@ -295,7 +295,7 @@ fn describe_runners(runners: &[&String], live_count: usize) -> String {
 fn kind_row(
     kind: &Name,
     file: Option<&HandlerStatus>,
-    runs: Option<&RunCountsByVersion<'_>>,
+    attempts: Option<&RunCountsByVersion<'_>>,
     runners_by_version: &RunnerNamesByVersion,
     live: &[LiveRunner],
     releases: &[ReleaseOut],
@@ -329,15 +329,15 @@ fn kind_row(
                 }
             }
             td data-label="last hour" {
-                @if let Some(runs) = runs {
+                @if let Some(attempts) = attempts {
                     ul {
-                        @for (version, RunAndFailureCounts { total, failed }) in runs {
+                        @for (version, RunAndFailureCounts { total, failed }) in attempts {
                             li {
                                 (counted(*total, "run")) ", "
                                 span.(if *failed > 0 { "bad" } else { "dim" }) {
                                     (format_count(*failed)) " failed"
                                 } " "
-                                @if runs.len() > 1 || !runners_by_version.keys().any(|serving| serving.starts_with(version)) {
+                                @if attempts.len() > 1 || !runners_by_version.keys().any(|serving| serving.starts_with(version)) {
                                     span.dim {
                                         "with " (releases::version_label(releases, kind, version))
                                     }

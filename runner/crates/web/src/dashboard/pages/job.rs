@@ -1,7 +1,7 @@
 //! The page of one job: its timeline, attempts, logs, payload and result, and its actions.
 
 use bytes::Bytes;
-use hourhand_admin::json::job_out::{duration_us as ran_for, finished_us};
+use hourhand_admin::json::job_out::{duration_us, finished_us};
 use hourhand_admin::operate::act;
 use hourhand_admin::operate::find::{self, read_wait_reasons};
 use hourhand_admin::operate::steps::{read_steps, retry_or_reschedule_advice};
@@ -38,51 +38,53 @@ pub(crate) const DOWNLOAD_PARAMS: &[&str] = &["queue", "id", "view"];
 /// The longest payload that the page offers to edit, in bytes.
 const EDITABLE_BYTES_MAX: usize = 256 << 10;
 
-pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    render_job_page(&visit, None, None).await
+pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    render_job_page(&request, None, None).await
 }
 
 /// The job that the query names, as it is stored.
 async fn load_job(
-    visit: &DashboardRequest,
-    opened: &OpenedStore,
+    request: &DashboardRequest,
+    backend: &OpenedStore,
 ) -> Result<(JobRef, JobView), ApiError> {
-    let job_ref = visit.requested_job()?;
-    let view = find::find_job(&*opened.store, Some(&job_ref.queue), &job_ref.id).await?;
-    check_job_visible(&view, visit.caller())?;
+    let job_ref = request.requested_job()?;
+    let view = find::find_job(&*backend.store, Some(&job_ref.queue), &job_ref.id).await?;
+    check_job_visible(&view, request.caller())?;
     Ok((job_ref, view))
 }
 
 /// `notice` reports a finished action. `form_error` is that of a submitted due time.
 async fn render_job_page(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     notice: Option<&str>,
     form_error: Option<FormError>,
 ) -> Result<HttpAnswer, ApiError> {
-    let opened = visit.store()?;
-    let (job_ref, mut view) = load_job(visit, &opened).await?;
+    let backend = request.store()?;
+    let (job_ref, mut view) = load_job(request, &backend).await?;
 
     // Before the name is redacted.
     let runner = view.runner.clone();
-    let steps = redacted_steps(&*opened.store, &view, visit.caller()).await?;
-    redact_job(&mut view, visit.caller());
-    let (mut waits, now_ms) = read_wait_reasons(&*opened.store, &view).await?;
-    redact_waits(&mut waits, visit.caller());
-    let logs = if visit.caller().may_read_payloads {
-        opened.store.marked_logs(&job_ref).await?
+    let steps = redacted_steps(&*backend.store, &view, request.caller()).await?;
+    redact_job(&mut view, request.caller());
+    let (mut waits, now_ms) = read_wait_reasons(&*backend.store, &view).await?;
+    redact_waits(&mut waits, request.caller());
+    let logs = if request.caller().may_read_payloads {
+        backend.store.marked_logs(&job_ref).await?
     } else {
         Vec::new()
     };
 
     let is_finished = view.state.is_finished();
-    let snapshot = opened.view.look().await?;
+    let snapshot = backend.view.look().await?;
     let is_lost = view.state == JobState::Running && !is_runner_live(&snapshot, runner.as_ref());
     let is_waiting = matches!(view.state, JobState::Scheduled | JobState::Ready);
-    let superseded = find::superseded_warning(&*opened.store, &job_ref).await;
-    let held = related::keys_held_by(&*opened.store, std::slice::from_ref(&view)).await;
+    let superseded = find::superseded_warning(&*backend.store, &job_ref).await;
+    let held = related::keys_held_by(&*backend.store, std::slice::from_ref(&view)).await;
     // The line above has the due time, in the zone of the viewer.
     waits.retain(|wait| wait.reason != DelayCause::DueTime);
-    let fields = FormFieldRenderer::new(visit, form_error);
+    let fields = FormFieldRenderer::new(request, form_error);
+    // The logs of a run are shown with its steps.
+    let shows_attempt_logs = steps.is_empty() && request.caller().may_read_payloads;
 
     let content = html! {
         div.job {
@@ -105,9 +107,9 @@ async fn render_job_page(
                     }
                 }
             }
-            @if visit.may_change() { (action_buttons(visit, &job_ref, &view)) }
+            @if request.may_change() { (action_buttons(request, &job_ref, &view)) }
         }
-        @if visit.may_change() && is_waiting { (due_form(visit, &job_ref, &view, &fields)) }
+        @if request.may_change() && is_waiting { (due_form(request, &job_ref, &view, &fields)) }
         @if let Some(notice) = notice { p.said role="status" { (notice) } }
         @if let Some(progress) = &view.progress {
             div.progress #progress {
@@ -124,18 +126,12 @@ async fn render_job_page(
             (steps::render(&steps, &logs, now_ms))
         }
         div.pair {
+            div { (attempts::render(&view, shows_attempt_logs.then_some(&logs))) }
             div {
-                @if steps.is_empty() {
-                    (attempts::render(&view, &logs, visit.caller().may_read_payloads))
-                } @else {
-                    (attempts::render(&view, &[], false))
-                }
-            }
-            div {
-                @if visit.caller().may_read_payloads {
-                    (content::render(visit, &job_ref, "payload", &view.job.payload))
+                @if request.caller().may_read_payloads {
+                    (content::render(request, &job_ref, "payload", &view.job.payload))
                     @if let Some(result) = &view.result {
-                        (content::render(visit, &job_ref, "result", result))
+                        (content::render(request, &job_ref, "result", result))
                     }
                 } @else {
                     section {
@@ -152,11 +148,8 @@ async fn render_job_page(
 
     let title = format!("{} {}", view.job.kind, job_ref.id);
     let reloads = !is_finished && !fields.has_error();
-    let frame = PageLayout {
-        reloads,
-        ..PageLayout::new(&title, "/jobs")
-    };
-    Ok(fields.with_error_status(frame.render(visit, &content)))
+    let layout = PageLayout::new(&title, "/jobs").with_reloads_if(reloads);
+    Ok(fields.with_error_status(layout.render(request, &content)))
 }
 
 fn is_runner_live(snapshot: &StoreSnapshot, name: Option<&String>) -> bool {
@@ -179,7 +172,7 @@ fn state_details(view: &JobView, now_ms: u64) -> Markup {
         };
         return html! {
             @if view.state == JobState::Completed {
-                @if let Some(us) = ran_for(view) { "in " (format_micros(us)) ", " }
+                @if let Some(us) = duration_us(view) { "in " (format_micros(us)) ", " }
                 @if let Some(us) = view.lateness_us { "started " (format_micros(us)) " late, " }
             } @else {
                 "after " (attempts) ", "
@@ -199,7 +192,7 @@ fn state_details(view: &JobView, now_ms: u64) -> Markup {
     }
 }
 
-fn action_buttons(visit: &DashboardRequest, job_ref: &JobRef, view: &JobView) -> Markup {
+fn action_buttons(request: &DashboardRequest, job_ref: &JobRef, view: &JobView) -> Markup {
     let (retry_label, edit) = match view.state {
         JobState::Dead => ("Retry", "Edit and retry…"),
         JobState::Completed | JobState::Cancelled => ("Run again", "Edit and run again…"),
@@ -213,7 +206,7 @@ fn action_buttons(visit: &DashboardRequest, job_ref: &JobRef, view: &JobView) ->
 
     html! {
         form.row method="post" action=(job_url("/job", job_ref)) {
-            (visit.csrf_input())
+            (request.csrf_input())
             (ShownItemFingerprint::for_job_page(view).hidden_input())
             @if view.state.is_finished() {
                 button.main[view.state == JobState::Dead] name="action" value="retry" { (retry_label) }
@@ -274,7 +267,7 @@ fn action_buttons(visit: &DashboardRequest, job_ref: &JobRef, view: &JobView) ->
 /// The form for another due time. It opens over the page, and after a wrong input it is a part of
 /// the page.
 fn due_form(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     job_ref: &JobRef,
     view: &JobView,
     fields: &FormFieldRenderer<'_>,
@@ -282,7 +275,7 @@ fn due_form(
     let is_open = fields.has_error();
     html! {
         form method="post" action=(job_url("/job", job_ref)) {
-            (visit.csrf_input())
+            (request.csrf_input())
             (ShownItemFingerprint::for_job_page(view).hidden_input())
             div.fields #ask-due popover[!is_open] role=(if is_open { "group" } else { "dialog" })
                 aria-labelledby="ask-due-title" {
@@ -366,14 +359,14 @@ fn facts_section(view: &JobView, now_ms: u64) -> Markup {
 }
 
 /// Applies the form's action to the job, unless the job has changed since the page was loaded.
-pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    let opened = visit.store()?;
-    let job_ref = visit.requested_job()?;
-    let (_, view) = load_job(&visit, &opened).await?;
+pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    let backend = request.store()?;
+    let job_ref = request.requested_job()?;
+    let (_, view) = load_job(&request, &backend).await?;
 
     let mut shown = view.clone();
-    redact_job(&mut shown, visit.caller());
-    if !visit.has_fingerprint(&ShownItemFingerprint::for_job_page(&shown)) {
+    redact_job(&mut shown, request.caller());
+    if !request.has_fingerprint(&ShownItemFingerprint::for_job_page(&shown)) {
         let id = &job_ref.id;
         let state = view.state_word();
         let detail = format!(
@@ -382,14 +375,14 @@ pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError>
         return Err(ApiError::new(http::StatusCode::CONFLICT, detail));
     }
 
-    let change = match visit.field("action").unwrap_or_default() {
+    let change = match request.field("action").unwrap_or_default() {
         "retry" => JobChange::Requeue,
-        "cancel" => JobChange::Cancel(visit.dashboard.api.retention.finished),
+        "cancel" => JobChange::Cancel(request.dashboard.api.retention.finished),
         "delete" => JobChange::Delete,
-        "run-now" => return run_now(&visit, &opened, &job_ref, &view).await,
-        "reschedule" => return reschedule_from_form(&visit, &job_ref).await,
+        "run-now" => return run_now(&request, &backend, &job_ref, &view).await,
+        "reschedule" => return reschedule_from_form(&request, &job_ref).await,
         action @ ("save" | "edit") => {
-            let text = visit
+            let text = request
                 .field("payload")
                 .ok_or_else(|| ApiError::bad_request("expected a payload, got none"))?;
             let payload = Some(restore_line_ends(text, &view.job.payload).into());
@@ -398,72 +391,72 @@ pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError>
                 meta: Vec::new(),
                 requeue: action == "edit",
             };
-            edit_job_as(visit.caller(), &*opened.store, &job_ref, edit, None).await?;
+            edit_job_as(request.caller(), &*backend.store, &job_ref, edit, None).await?;
             return Ok(redirect_to(&job_url("/job", &job_ref)));
         }
         other => return Err(ApiError::bad_request(format!("unknown action {other:?}"))),
     };
 
     let answer = change_job_as(
-        visit.caller(),
-        &*opened.store,
+        request.caller(),
+        &*backend.store,
         change,
         &job_ref.id,
         Some(&job_ref.queue),
     )
     .await?;
     if change == JobChange::Delete {
-        return Ok(notice_page(&visit, "The job is deleted", &answer.message));
+        return Ok(notice_page(&request, "The job is deleted", &answer.message));
     }
-    render_job_page(&visit, Some(&answer.message), None).await
+    render_job_page(&request, Some(&answer.message), None).await
 }
 
 async fn run_now(
-    visit: &DashboardRequest,
-    opened: &OpenedStore,
+    request: &DashboardRequest,
+    backend: &OpenedStore,
     job_ref: &JobRef,
     view: &JobView,
 ) -> Result<HttpAnswer, ApiError> {
     // A new due time would put a job that has become due behind the others.
     if view.state != JobState::Ready {
-        reschedule(visit, job_ref, DueTime::NOW).await?;
+        reschedule(request, job_ref, DueTime::NOW).await?;
     }
 
-    let steps = read_steps(&*opened.store, view).await?;
+    let steps = read_steps(&*backend.store, view).await?;
     let caveat = retry_or_reschedule_advice(&steps).map(|text| format!(", but {text}"));
     let notice = format!("The job is due now{}.", caveat.unwrap_or_default());
-    render_job_page(visit, Some(&notice), None).await
+    render_job_page(request, Some(&notice), None).await
 }
 
 /// Sets the submitted due time, or shows the page again with the error in that field.
 async fn reschedule_from_form(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     job_ref: &JobRef,
 ) -> Result<HttpAnswer, ApiError> {
     let missing = || FormError::invalid_input("due", "expected a delay or a time, got none");
-    let due = match fields::parse_due(visit).and_then(|due| due.ok_or_else(missing)) {
+    let due = match fields::parse_due(request).and_then(|due| due.ok_or_else(missing)) {
         Ok(due) => due,
-        Err(error) => return render_job_page(visit, None, Some(error)).await,
+        Err(error) => return render_job_page(request, None, Some(error)).await,
     };
 
-    reschedule(visit, job_ref, due).await?;
+    reschedule(request, job_ref, due).await?;
     Ok(redirect_to(&job_url("/job", job_ref)))
 }
 
 async fn reschedule(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     job_ref: &JobRef,
     due: DueTime,
 ) -> Result<(), ApiError> {
     act::reschedule(
-        &*visit.store()?.store,
+        &*request.store()?.store,
         job_ref,
         due,
-        &visit.caller().source(),
+        &request.caller().source(),
     )
     .await?;
     tracing::info!(
-        token = %visit.caller().name,
+        token = %request.caller().name,
         id = %job_ref.id,
         done = "rescheduled",
         "a job was changed over HTTP"
@@ -493,33 +486,33 @@ fn restore_line_ends(text: &str, stored: &[u8]) -> String {
     }
 }
 
-pub(crate) async fn download_payload(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    download(&visit, "payload", |view| Some(view.job.payload.clone())).await
+pub(crate) async fn download_payload(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    download(&request, "payload", |view| Some(view.job.payload.clone())).await
 }
 
-pub(crate) async fn download_result(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    download(&visit, "result", |view| view.result.clone()).await
+pub(crate) async fn download_result(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    download(&request, "result", |view| view.result.clone()).await
 }
 
 /// The bytes as a download, or as a picture if they are one.
 async fn download(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     part_name: &str,
     select: impl Fn(&JobView) -> Option<Bytes>,
 ) -> Result<HttpAnswer, ApiError> {
-    if !visit.caller().may_read_payloads {
+    if !request.caller().may_read_payloads {
         return Err(ApiError::forbidden(
             "this token may not see payloads, results and logs",
         ));
     }
 
-    let (_, mut view) = load_job(visit, &*visit.store()?).await?;
-    redact_job(&mut view, visit.caller());
+    let (_, mut view) = load_job(request, &*request.store()?).await?;
+    redact_job(&mut view, request.caller());
     let bytes = select(&view)
         .ok_or_else(|| ApiError::new(http::StatusCode::NOT_FOUND, "the job has no result"))?;
 
     let image_type =
-        content::safe_image_type(&bytes).filter(|_| visit.query.text("view") == Some("picture"));
+        content::safe_image_type(&bytes).filter(|_| request.query.text("view") == Some("picture"));
     let mut answer = HttpAnswer::text(
         image_type.unwrap_or("application/octet-stream"),
         String::new(),

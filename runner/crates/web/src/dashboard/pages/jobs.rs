@@ -128,7 +128,7 @@ pub(crate) fn search_progress_note(found: &JobSearchPage, now_ms: u64) -> Markup
 
 /// A request for the list of jobs or of retries.
 struct JobListPage {
-    visit: DashboardRequest,
+    request: DashboardRequest,
     path: &'static str,
     /// The parameters of the filter, which links keep.
     params: QueryParams,
@@ -177,28 +177,28 @@ fn section_params<'a>(cursor: &'a str, states: &'a str) -> Vec<(&'static str, &'
     params
 }
 
-pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    JobListPage::new(visit, "/jobs").show().await
+pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    JobListPage::new(request, "/jobs").show().await
 }
 
-pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    JobListPage::new(visit, "/jobs").act().await
+pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    JobListPage::new(request, "/jobs").act().await
 }
 
-pub(crate) async fn show_retries(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    JobListPage::new(visit, "/retries").show().await
+pub(crate) async fn show_retries(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    JobListPage::new(request, "/retries").show().await
 }
 
-pub(crate) async fn act_on_retries(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    JobListPage::new(visit, "/retries").act().await
+pub(crate) async fn act_on_retries(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    JobListPage::new(request, "/retries").act().await
 }
 
 impl JobListPage {
-    fn new(visit: DashboardRequest, path: &'static str) -> Self {
+    fn new(request: DashboardRequest, path: &'static str) -> Self {
         let params =
-            names::trim_params(&visit.query).with(&[("cursor", ""), ("all", ""), ("bulk", "")]);
+            names::trim_params(&request.query).with(&[("cursor", ""), ("all", ""), ("bulk", "")]);
         Self {
-            visit,
+            request,
             path,
             params,
         }
@@ -220,14 +220,14 @@ impl JobListPage {
     async fn filter(&self, changed: &[(&str, &str)]) -> Result<JobFilter, ApiError> {
         let retrying = if self.is_retries_page() { "true" } else { "" };
         let params = self.params.with(changed).with(&[("retrying", retrying)]);
-        JobFilter::from_params(&params, &*self.visit.store()?.store).await
+        JobFilter::from_params(&params, &*self.request.store()?.store).await
     }
 
     async fn show(self) -> Result<HttpAnswer, ApiError> {
-        if let Some(action) = self.visit.query.parsed("all")? {
+        if let Some(action) = self.request.query.parsed("all")? {
             return all::show_confirmation(&self, action).await;
         }
-        if let Some(redirect) = bulk::redirect_if_on_another_runner(&self.visit) {
+        if let Some(redirect) = bulk::redirect_if_on_another_runner(&self.request) {
             return Ok(redirect);
         }
         self.render("").await
@@ -235,30 +235,30 @@ impl JobListPage {
 
     /// Applies the form's action to all jobs of the filter, or to the selected ones.
     async fn act(self) -> Result<HttpAnswer, ApiError> {
-        if let Some(action) = self.visit.query.parsed("all")? {
+        if let Some(action) = self.request.query.parsed("all")? {
             return all::start(&self, action).await;
         }
 
-        let action = match self.visit.field("action").unwrap_or("none") {
+        let action = match self.request.field("action").unwrap_or("none") {
             // The first button of the form: Enter in a check box presses it.
             "none" => return self.render("").await,
-            "stop" => return bulk::stop(&self.visit, self.path, &self.params),
+            "stop" => return bulk::stop(&self.request, self.path, &self.params),
             action => action
                 .parse()
                 .map_err(|error| ApiError::bad_request(format!("action: {error}")))?,
         };
 
-        let notice = selected::change_selected_jobs(&self.visit, action).await?;
-        self.visit.store()?.view.forget().await;
+        let notice = selected::change_selected_jobs(&self.request, action).await?;
+        self.request.store()?.view.forget().await;
         self.render(&notice).await
     }
 
     async fn render(&self, notice: &str) -> Result<HttpAnswer, ApiError> {
-        let visit = &self.visit;
-        let opened = visit.store()?;
-        let snapshot = opened.view.look().await?;
+        let request = &self.request;
+        let backend = request.store()?;
+        let snapshot = backend.view.look().await?;
         let names =
-            names::KindAndQueueSuggestions::new(visit.caller(), &snapshot.counts, &self.params);
+            names::KindAndQueueSuggestions::new(request.caller(), &snapshot.counts, &self.params);
 
         let filter = if names.can_list() {
             Some(self.filter(&[]).await?)
@@ -270,16 +270,16 @@ impl JobListPage {
         } else {
             Vec::new()
         };
-        let now_ms = opened.store.counts_of(QueueSelection::None).await?.now_ms;
+        let now_ms = backend.store.counts_of(QueueSelection::None).await?.now_ms;
         let is_empty = sections.iter().all(JobListSection::is_exhausted_and_empty);
 
-        let mut bulks = visit
+        let mut bulks = request
             .dashboard
             .api
             .bulk_operations
-            .visible_to(visit.caller());
+            .visible_to(request.caller());
         bulks.retain(|bulk| {
-            bulk.is_running() || visit.query.text("bulk") == Some(&bulk.id.to_string())
+            bulk.is_running() || request.query.text("bulk") == Some(&bulk.id.to_string())
         });
         // A search for a text or a runner reads every job: it is repeated only for a change that is
         // under way.
@@ -293,7 +293,8 @@ impl JobListPage {
         } else {
             "Jobs"
         };
-        let page_url = self.url_with(&[("cursor", visit.query.text("cursor").unwrap_or_default())]);
+        let page_url =
+            self.url_with(&[("cursor", request.query.text("cursor").unwrap_or_default())]);
         let content = html! {
             div.head.of-list {
                 h1 { (title) }
@@ -301,7 +302,7 @@ impl JobListPage {
                     span { span #live-word { "As of" } " " (clock_time(now_ms)) }
                     @if reloads { button #live-pause type="button" hidden { "Pause updates" } }
                 }
-                @if visit.may_change() && !self.is_retries_page() {
+                @if request.may_change() && !self.is_retries_page() {
                     a.button
                         href=(link("/new-job", &[("kind", self.param("kind")), ("queue", self.param("queue"))])) {
                         "New job…"
@@ -314,14 +315,14 @@ impl JobListPage {
             (filters::form(self))
             (names.datalists())
             @if !self.is_retries_page() { (filters::state_tabs(self, filter.as_ref(), &snapshot.counts)) }
-            (bulk::progress_sections(visit, &bulks, &page_url))
+            (bulk::progress_sections(request, &bulks, &page_url))
             p.said role="status" data-keep { (notice) }
             div #offers { (names.did_you_mean_links(self.path)) }
             div #list {
                 @if let Some(filter) = filter.as_ref().filter(|_| !is_empty) {
                     form method="post" action=(page_url) data-pick {
-                        (visit.csrf_input())
-                        @if visit.may_change() {
+                        (request.csrf_input())
+                        @if request.may_change() {
                             (selected::buttons(self, &all::action_links(self, filter)))
                         }
                         (table::sectioned_table(self, &sections, now_ms))
@@ -332,13 +333,8 @@ impl JobListPage {
             }
         };
 
-        let frame = PageLayout {
-            title,
-            nav_path: self.path,
-            reloads,
-            ..PageLayout::default()
-        };
-        Ok(frame.render(visit, &content))
+        let layout = PageLayout::new(title, self.path).with_reloads_if(reloads);
+        Ok(layout.render(request, &content))
     }
 
     fn empty_notice(&self) -> Markup {
@@ -365,7 +361,7 @@ impl JobListPage {
 
     async fn load_sections(&self) -> Result<Vec<JobListSection>, ApiError> {
         let text = self.param("q");
-        let cursor = self.visit.query.text("cursor").unwrap_or_default();
+        let cursor = self.request.query.text("cursor").unwrap_or_default();
         let is_first_jobs_page = cursor.is_empty() && !self.is_retries_page();
         let id_matches = if is_first_jobs_page {
             self.find_by_id(text).await?
@@ -423,17 +419,17 @@ impl JobListPage {
         let params = section_params(cursor, spec.states);
         let JobFilter {
             mut query,
-            search: mut wanted,
+            mut search,
         } = self.filter(&params).await?;
         query.limit = spec.limit;
-        wanted.keeps_payloads = false;
-        wanted.time_budget = timeout;
+        search.keeps_payloads = false;
+        search.time_budget = timeout;
 
-        let api = &self.visit.dashboard.api;
+        let api = &self.request.dashboard.api;
         Ok(JobListSection {
             title: spec.title,
             states: spec.states,
-            found: search_visible_jobs(api, self.visit.caller(), query, &wanted).await?,
+            found: search_visible_jobs(api, self.request.caller(), query, &search).await?,
         })
     }
 
@@ -444,8 +440,13 @@ impl JobListPage {
             return Ok(Vec::new());
         };
 
-        let caller = self.visit.caller();
-        let mut items = self.visit.store()?.store.find(queue.as_ref(), &id).await?;
+        let caller = self.request.caller();
+        let mut items = self
+            .request
+            .store()?
+            .store
+            .find(queue.as_ref(), &id)
+            .await?;
         items.retain(|view| caller.may_access(&view.job.queue, &view.job.kind));
         for view in &mut items {
             redact_job(view, caller);

@@ -32,24 +32,24 @@ const QUEUES_MAX: usize = 20;
 /// Most queues and kinds in which a key is looked up.
 const LOOKUPS_MAX: usize = 2_000;
 
-pub(crate) async fn show_list(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    let opened = visit.store()?;
-    let params = trim_params(&visit.query);
-    let key = key_param(&visit)?;
-    let snapshot = opened.view.look().await?;
-    let names = KindAndQueueSuggestions::new(visit.caller(), &snapshot.counts, &params);
+pub(crate) async fn show_list(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    let backend = request.store()?;
+    let params = trim_params(&request.query);
+    let key = key_param(&request)?;
+    let snapshot = backend.view.look().await?;
+    let names = KindAndQueueSuggestions::new(request.caller(), &snapshot.counts, &params);
     let queue = match params.text("queue") {
-        Some(text) if names.can_list() => Some(visit.parse_allowed_queue(text)?),
+        Some(text) if names.can_list() => Some(request.parse_allowed_queue(text)?),
         _ => None,
     };
 
-    let _permit = visit.dashboard.api.list_permits.acquire().await;
+    let _permit = request.dashboard.api.list_permits.acquire().await;
     let results = match key {
         _ if !names.can_list() => html! { p.dim { "No queue has this name." } },
         Some(key) => {
             search_results(
-                visit.caller(),
-                &opened,
+                request.caller(),
+                &backend,
                 &snapshot.counts,
                 queue.as_ref(),
                 key,
@@ -58,8 +58,8 @@ pub(crate) async fn show_list(visit: DashboardRequest) -> Result<HttpAnswer, Api
         }
         None => {
             backlog_sections(
-                visit.caller(),
-                &opened,
+                request.caller(),
+                &backend,
                 queue.as_ref(),
                 snapshot.counts.now_ms,
             )
@@ -85,11 +85,11 @@ pub(crate) async fn show_list(visit: DashboardRequest) -> Result<HttpAnswer, Api
         (results)
     };
 
-    Ok(PageLayout::new("Keys", "/keys").render(&visit, &content))
+    Ok(PageLayout::new("Keys", "/keys").render(&request, &content))
 }
 
-fn key_param(visit: &DashboardRequest) -> Result<Option<&str>, ApiError> {
-    match visit.query.text("key") {
+fn key_param(request: &DashboardRequest) -> Result<Option<&str>, ApiError> {
+    match request.query.text("key") {
         Some(key) if key.len() > KEY_BYTES_MAX || key.contains(char::is_control) => {
             Err(ApiError::bad_request(format!(
                 "key: expected 1 to {KEY_BYTES_MAX} bytes without control characters"
@@ -111,7 +111,7 @@ fn may_see(caller: &ApiCaller, name: &ConcurrencyKeyRef) -> bool {
 /// A table of the ordering keys and limit keys with this name.
 async fn search_results(
     caller: &ApiCaller,
-    opened: &OpenedStore,
+    backend: &OpenedStore,
     counts: &NamespaceCounts,
     queue: Option<&Name>,
     key: &str,
@@ -135,7 +135,7 @@ async fn search_results(
         .take(LOOKUPS_MAX)
         .collect();
 
-    let keys = by_backlog(opened.store.keys(&names).await?);
+    let keys = by_backlog(backend.store.keys(&names).await?);
     Ok(html! {
         @if keys.is_empty() { (unused_key_notice(queue, key)) } @else { (keys_table(caller, &keys, counts.now_ms)) }
         @if names.len() == LOOKUPS_MAX { p.more.dim { "Only some queues were searched: name one." } }
@@ -156,7 +156,7 @@ struct KeyBacklogs {
 /// Reads the keys that the caller may see in the first of these queues. `None` stands for all.
 async fn read_backlogs(
     caller: &ApiCaller,
-    opened: &OpenedStore,
+    backend: &OpenedStore,
     queues: &[Option<&Name>],
 ) -> Result<KeyBacklogs, ApiError> {
     let mut held = Vec::new();
@@ -165,9 +165,9 @@ async fn read_backlogs(
     let mut skipped_below = 1;
 
     for queue in queues.iter().copied().take(QUEUES_MAX) {
-        let found = opened.store.held_keys_of(queue).await?;
+        let found = backend.store.held_keys_of(queue).await?;
         // The held keys may have the longest backlogs too.
-        let longest = opened
+        let longest = backend
             .store
             .longest_keys(queue, ROWS_MAX + 1 + found.keys.len())
             .await?;
@@ -202,7 +202,7 @@ async fn read_backlogs(
 /// Tables of the keys that a dead letter holds, and of the longest backlogs.
 async fn backlog_sections(
     caller: &ApiCaller,
-    opened: &OpenedStore,
+    backend: &OpenedStore,
     queue: Option<&Name>,
     now_ms: u64,
 ) -> Result<Markup, ApiError> {
@@ -215,7 +215,7 @@ async fn backlog_sections(
         others,
         more_held,
         skipped_below,
-    } = read_backlogs(caller, opened, &queues).await?;
+    } = read_backlogs(caller, backend, &queues).await?;
 
     Ok(html! {
         @if queues.len() > QUEUES_MAX {
@@ -389,25 +389,25 @@ fn unused_key_notice(queue: Option<&Name>, key: &str) -> Markup {
     }
 }
 
-pub(crate) async fn show_key(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    let opened = visit.store()?;
-    let caller = visit.caller();
-    let queue = visit.parse_allowed_queue(visit.query.text("queue").unwrap_or_default())?;
-    let key = key_param(&visit)?
+pub(crate) async fn show_key(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    let backend = request.store()?;
+    let caller = request.caller();
+    let queue = request.parse_allowed_queue(request.query.text("queue").unwrap_or_default())?;
+    let key = key_param(&request)?
         .ok_or_else(|| ApiError::bad_request("key: expected its name, got none"))?;
     let name = ConcurrencyKeyRef {
         queue,
-        kind: visit.query.parsed("kind")?,
+        kind: request.query.parsed("kind")?,
         key: key.to_owned(),
     };
     if let Some(kind) = &name.kind {
         caller.check_kind(kind)?;
     }
 
-    let now_ms = opened.view.look().await?.counts.now_ms;
-    let _permit = visit.dashboard.api.list_permits.acquire().await;
-    let status = opened.store.keys(std::slice::from_ref(&name)).await?.pop();
-    let mut views = opened.store.key_jobs(&name, ROWS_MAX + 1).await?;
+    let now_ms = backend.view.look().await?.counts.now_ms;
+    let _permit = request.dashboard.api.list_permits.acquire().await;
+    let status = backend.store.keys(std::slice::from_ref(&name)).await?.pop();
+    let mut views = backend.store.key_jobs(&name, ROWS_MAX + 1).await?;
     let has_more = views.len() > ROWS_MAX;
     views.truncate(ROWS_MAX);
     views.retain(|view| caller.may_access(&view.job.queue, &view.job.kind));
@@ -460,5 +460,5 @@ pub(crate) async fn show_key(visit: DashboardRequest) -> Result<HttpAnswer, ApiE
     };
 
     let title = format!("{key_type} {key}");
-    Ok(PageLayout::new(&title, "/keys").render(&visit, &content))
+    Ok(PageLayout::new(&title, "/keys").render(&request, &content))
 }

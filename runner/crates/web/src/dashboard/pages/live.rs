@@ -19,7 +19,7 @@ use crate::api::ApiError;
 use crate::api::access::sign_in::BrowserSession;
 use crate::api::access::tokens::TokenRole;
 use crate::dashboard::DashboardState;
-use crate::dashboard::visit::with_security_headers;
+use crate::dashboard::security_headers::with_security_headers;
 
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -39,9 +39,9 @@ pub(crate) async fn stream(
     request: Request<Body>,
 ) -> Response<Body> {
     let (head, _) = request.into_parts();
-    let signed_in = match authorize_viewer(&dashboard, &head.headers).await {
-        Ok(signed_in) => signed_in,
-        Err(problem) => return with_security_headers(problem.to_response()),
+    let session = match authorize_viewer(&dashboard, &head.headers).await {
+        Ok(session) => session,
+        Err(error) => return with_security_headers(error.to_response()),
     };
     let Ok(permit) = Arc::clone(&dashboard.viewer_permits).try_acquire_owned() else {
         let detail = "too many pages are live: this one stays as it is until it is loaded again";
@@ -51,7 +51,7 @@ pub(crate) async fn stream(
     let viewer = LivePageViewer {
         dashboard,
         headers: head.headers,
-        session: signed_in,
+        session,
         is_first_message: true,
         _permit: permit,
     };
@@ -96,21 +96,21 @@ async fn authorize_viewer(
 
 /// The next message; `None` once the sign-in has ended.
 async fn render_update(viewer: &mut LivePageViewer) -> Option<String> {
-    let opened = viewer.dashboard.api.store().ok()?;
-    let verdict = opened.verdicts.latest().await;
+    let backend = viewer.dashboard.api.store().ok()?;
+    let verdict = backend.verdicts.latest().await;
 
     // Without the store, the token can't be checked. The update then only reports the outage.
     if verdict.reading.is_some() {
         match authorize_viewer(&viewer.dashboard, &viewer.headers).await {
-            Ok(signed_in) => viewer.session = signed_in,
-            Err(problem) if problem.status.is_client_error() => return None,
+            Ok(session) => viewer.session = session,
+            Err(error) if error.status.is_client_error() => return None,
             // An empty comment keeps the stream open.
             Err(_) => return Some(":\n\n".to_owned()),
         }
     }
 
-    let outlook = viewer.dashboard.overview_cache.get_or_build(&verdict);
-    let html = live_fragments(&verdict, outlook.as_deref(), &viewer.session);
+    let overview = viewer.dashboard.overview_cache.get_or_build(&verdict);
+    let html = live_fragments(&verdict, overview.as_deref(), &viewer.session);
     Some(server_sent_event(&html.into_string()))
 }
 

@@ -30,20 +30,20 @@ pub(crate) const QUERY: &[&str] = &["kind", "queue"];
 /// The length of the random value that distinguishes one loaded form from another.
 const NONCE_LEN: usize = 20;
 
-pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    visit.caller().check_role(TokenRole::Enqueue)?;
-    render_form(&visit, None, "").await
+pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    request.caller().check_role(TokenRole::Enqueue)?;
+    render_form(&request, None, "").await
 }
 
 /// `warning` says why the job of the form would not start.
 async fn render_form(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     form_error: Option<FormError>,
     warning: &str,
 ) -> Result<HttpAnswer, ApiError> {
-    let fields = FormFieldRenderer::new(visit, form_error);
+    let fields = FormFieldRenderer::new(request, form_error);
     // The nonce stays after an error, because the job may have been enqueued all the same.
-    let nonce = match trimmed_field(visit, "once") {
+    let nonce = match trimmed_field(request, "once") {
         Some(nonce) => nonce.to_owned(),
         None => random_text(NONCE_LEN)?,
     };
@@ -52,7 +52,7 @@ async fn render_form(
     let content = html! {
         h1 { "New job" }
         form.fields method="post" action=(link("/new-job", &[])) {
-            (visit.csrf_input())
+            (request.csrf_input())
             input type="hidden" name="once" value=(nonce);
             (fields.form_error())
             @if !warning.is_empty() {
@@ -77,37 +77,37 @@ async fn render_form(
         }
     };
 
-    let page = PageLayout::new("New job", "/jobs").render(visit, &content);
+    let page = PageLayout::new("New job", "/jobs").render(request, &content);
     Ok(fields.with_error_status(page))
 }
 
 /// Enqueues the form's job. If the job would not start, first asks the user to confirm a warning.
-pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    if let Ok(job) = job_from_form(&visit) {
-        let warning = reasons_jobs_would_wait(&visit, &job.kind, &job.queue)
+pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    if let Ok(job) = job_from_form(&request) {
+        let warning = reasons_jobs_would_wait(&request, &job.kind, &job.queue)
             .await
             .join(", and ");
-        let is_confirmed = visit.field("despite") == Some(&warning);
+        let is_confirmed = request.field("despite") == Some(&warning);
         if !warning.is_empty() && !is_confirmed {
-            return render_form(&visit, None, &warning).await;
+            return render_form(&request, None, &warning).await;
         }
     }
 
-    match enqueue(&visit).await {
+    match enqueue(&request).await {
         Ok(answer) => Ok(answer),
-        Err(form_error) => render_form(&visit, Some(form_error), "").await,
+        Err(form_error) => render_form(&request, Some(form_error), "").await,
     }
 }
 
-async fn enqueue(visit: &DashboardRequest) -> Result<HttpAnswer, FormError> {
-    let job = job_from_form(visit)?;
-    let api = &visit.dashboard.api;
-    let caller = visit.caller();
+async fn enqueue(request: &DashboardRequest) -> Result<HttpAnswer, FormError> {
+    let job = job_from_form(request)?;
+    let api = &request.dashboard.api;
+    let caller = request.caller();
     let is_awaited = false;
     let (jobs, mut answers) = enqueue::enqueue_as_caller(
         api,
         caller,
-        &idempotency_header(visit),
+        &idempotency_header(request),
         vec![job],
         is_awaited,
     )
@@ -115,10 +115,10 @@ async fn enqueue(visit: &DashboardRequest) -> Result<HttpAnswer, FormError> {
 
     let (Some(job), Some(AcceptedJob::Stored(stored))) = (jobs.first(), answers.pop()) else {
         let text = "The store doesn’t answer. The runner has kept the job, and enqueues it when the store is back.";
-        return Ok(notice_page(visit, "The job waits in the spool", text));
+        return Ok(notice_page(request, "The job waits in the spool", text));
     };
     if stored.disposition == EnqueueDisposition::Conflict {
-        let error = enqueue::id_taken_error(&*visit.store()?.store, caller, job, &stored).await;
+        let error = enqueue::id_taken_error(&*request.store()?.store, caller, job, &stored).await;
         return Err(FormError::in_field("id", error));
     }
 
@@ -129,24 +129,24 @@ async fn enqueue(visit: &DashboardRequest) -> Result<HttpAnswer, FormError> {
     Ok(redirect_to(&job_url("/job", &job_ref)))
 }
 
-fn job_from_form(visit: &DashboardRequest) -> Result<NewJob, FormError> {
-    let kind = parse_field(visit, "kind")?.ok_or_else(|| {
+fn job_from_form(request: &DashboardRequest) -> Result<NewJob, FormError> {
+    let kind = parse_field(request, "kind")?.ok_or_else(|| {
         FormError::invalid_input("kind", "expected the kind of the job, got none")
     })?;
     let mut job = NewJob {
-        source: visit.caller().source(),
+        source: request.caller().source(),
         ..NewJob::new(kind)
     };
-    job.queue = parse_field(visit, "queue")?.unwrap_or(job.queue);
-    fields::check_bounds(visit, &job.queue, &job.kind)?;
+    job.queue = parse_field(request, "queue")?.unwrap_or(job.queue);
+    fields::check_bounds(request, &job.queue, &job.kind)?;
 
-    job.payload = fields::read_payload(visit).into();
+    job.payload = fields::read_payload(request).into();
     job.validate()
         .map_err(|error| FormError::invalid_input("payload", error))?;
 
-    job.due = fields::parse_due(visit)?.unwrap_or(DueTime::NOW);
-    job.id = parse_field(visit, "id")?;
-    job.priority = parse_field(visit, "priority")?.unwrap_or_default();
+    job.due = fields::parse_due(request)?.unwrap_or(DueTime::NOW);
+    job.id = parse_field(request, "id")?;
+    job.priority = parse_field(request, "priority")?.unwrap_or_default();
     if job.id.is_some() {
         job.on_conflict = OnConflict::Reject;
     }
@@ -154,10 +154,10 @@ fn job_from_form(visit: &DashboardRequest) -> Result<NewJob, FormError> {
 }
 
 fn parse_field<T: FromStr<Err: Display>>(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     name: &'static str,
 ) -> Result<Option<T>, FormError> {
-    trimmed_field(visit, name)
+    trimmed_field(request, name)
         .map(|text| {
             text.parse()
                 .map_err(|error| FormError::invalid_input(name, error))
@@ -166,9 +166,9 @@ fn parse_field<T: FromStr<Err: Display>>(
 }
 
 /// The idempotency key. A form that is sent twice makes one job, unless it was changed in between.
-fn idempotency_header(visit: &DashboardRequest) -> HeaderMap {
-    let sent =
-        ["once", "kind", "queue", "payload", "due", "id", "priority"].map(|name| visit.field(name));
+fn idempotency_header(request: &DashboardRequest) -> HeaderMap {
+    let sent = ["once", "kind", "queue", "payload", "due", "id", "priority"]
+        .map(|name| request.field(name));
     let hash = hex::encode(Sha256::digest(format!("{sent:?}")));
 
     let mut headers = HeaderMap::new();

@@ -26,23 +26,23 @@ use crate::dashboard::visit::DashboardRequest;
 
 const PREVIEWED_TIMES: usize = 5;
 
-pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    visit.caller().check_role(TokenRole::Admin)?;
-    Ok(render_form(&visit, None, None).await)
+pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    request.caller().check_role(TokenRole::Admin)?;
+    Ok(render_form(&request, None, None).await)
 }
 
 async fn render_form(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     form_error: Option<FormError>,
     preview: Option<Markup>,
 ) -> HttpAnswer {
-    let fields = FormFieldRenderer::new(visit, form_error);
+    let fields = FormFieldRenderer::new(request, form_error);
     let kind = fields.kind_input("Empty: the name of the schedule.").await;
 
     let content = html! {
         h1 { "New schedule" }
         form.fields method="post" action=(link("/new-schedule", &[])) {
-            (visit.csrf_input())
+            (request.csrf_input())
             (fields.form_error())
             // Enter presses the first button of a form.
             button.sr tabindex="-1" aria-hidden="true" {}
@@ -102,21 +102,21 @@ async fn render_form(
         }
     };
 
-    let page = PageLayout::new("New schedule", "/schedules").render(visit, &content);
+    let page = PageLayout::new("New schedule", "/schedules").render(request, &content);
     fields.with_error_status(page)
 }
 
-pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    match preview_or_add(&visit).await {
+pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    match preview_or_add(&request).await {
         Ok(answer) => Ok(answer),
-        Err(form_error) => Ok(render_form(&visit, Some(form_error), None).await),
+        Err(form_error) => Ok(render_form(&request, Some(form_error), None).await),
     }
 }
 
 /// Adds the schedule if the user has confirmed exactly this one. Otherwise shows its preview.
-async fn preview_or_add(visit: &DashboardRequest) -> Result<HttpAnswer, FormError> {
-    let (name, schedule) = schedule_from_form(visit)?;
-    let opened = visit.store()?;
+async fn preview_or_add(request: &DashboardRequest) -> Result<HttpAnswer, FormError> {
+    let (name, schedule) = schedule_from_form(request)?;
+    let backend = request.store()?;
     let now_ms = clock::wall_ms();
 
     let times = schedule
@@ -132,13 +132,13 @@ async fn preview_or_add(visit: &DashboardRequest) -> Result<HttpAnswer, FormErro
         .map_err(|error| FormError::invalid_input(field_at_fault, error))?;
 
     let fingerprint = schedule_fingerprint(&name, &schedule);
-    let is_add = visit.field("action") == Some("add");
-    if is_add && visit.has_fingerprint(&fingerprint) {
-        add_without_replacing(visit, &*opened.store, &name, &schedule).await?;
+    let is_add = request.field("action") == Some("add");
+    if is_add && request.has_fingerprint(&fingerprint) {
+        add_without_replacing(request, &*backend.store, &name, &schedule).await?;
         return Ok(redirect_to(&link("/schedule", &[("name", name.as_str())])));
     }
 
-    let stored = opened
+    let stored = backend
         .store
         .schedules_named(std::slice::from_ref(&name))
         .await?;
@@ -149,7 +149,7 @@ async fn preview_or_add(visit: &DashboardRequest) -> Result<HttpAnswer, FormErro
         return Err(FormError::in_field("name", name_taken_error(&name)));
     }
 
-    let warnings = render_warnings(visit, &schedule, now_ms).await;
+    let warnings = render_warnings(request, &schedule, now_ms).await;
     let preview = html! {
         section.preview.whole #preview {
             @if is_add {
@@ -170,11 +170,11 @@ async fn preview_or_add(visit: &DashboardRequest) -> Result<HttpAnswer, FormErro
             p { button.main name="action" value="add" { "Add this schedule" } }
         }
     };
-    Ok(render_form(visit, None, Some(preview)).await)
+    Ok(render_form(request, None, Some(preview)).await)
 }
 
 async fn add_without_replacing(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     store: &dyn Store,
     name: &Name,
     schedule: &Schedule,
@@ -190,7 +190,7 @@ async fn add_without_replacing(
         }
     };
 
-    let added = schedules::add(store, name, schedule, &visit.caller().source(), &guard).await;
+    let added = schedules::add(store, name, schedule, &request.caller().source(), &guard).await;
     let result = match added {
         Err(error) if error.code == ExitCode::Conflict => {
             return Err(FormError::in_field("name", error));
@@ -198,7 +198,7 @@ async fn add_without_replacing(
         added => added?.result.as_str(),
     };
     tracing::info!(
-        token = %visit.caller().name,
+        token = %request.caller().name,
         schedule = %name,
         result,
         "a schedule was changed over HTTP"
@@ -206,18 +206,18 @@ async fn add_without_replacing(
     Ok(())
 }
 
-fn schedule_from_form(visit: &DashboardRequest) -> Result<(Name, Schedule), FormError> {
-    let name = Name::new(trimmed_field(visit, "name").unwrap_or_default())
+fn schedule_from_form(request: &DashboardRequest) -> Result<(Name, Schedule), FormError> {
+    let name = Name::new(trimmed_field(request, "name").unwrap_or_default())
         .map_err(|error| FormError::invalid_input("name", error))?;
 
     let mut input = UnparsedSchedule::from_parts(
-        UnparsedSchedule::KEYS.map(|key| (key, trimmed_field(visit, key).map(str::to_owned))),
+        UnparsedSchedule::KEYS.map(|key| (key, trimmed_field(request, key).map(str::to_owned))),
     );
-    input.parts.insert("payload", fields::read_payload(visit));
+    input.parts.insert("payload", fields::read_payload(request));
     let schedule = input
         .parse(&name)
         .map_err(|error| FormError::invalid_input(error.key, error.message))?;
 
-    fields::check_bounds(visit, &schedule.queue, &schedule.kind)?;
-    Ok((name, scope_to_caller(visit.caller(), schedule)?))
+    fields::check_bounds(request, &schedule.queue, &schedule.kind)?;
+    Ok((name, scope_to_caller(request.caller(), schedule)?))
 }

@@ -40,28 +40,23 @@ const RUNNERS_MAX: usize = 200;
 /// Kinds in one cell.
 const KINDS_SHOWN: usize = 12;
 
-pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    let verdict = visit.store()?.verdicts.latest().await;
-    let problems = VisibleFleetProblems::new(&verdict, visit.caller());
-    let outlook = visit.dashboard.overview_cache.get_or_build(&verdict);
+pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    let verdict = request.store()?.verdicts.latest().await;
+    let problems = VisibleFleetProblems::new(&verdict, request.caller());
+    let overview = request.dashboard.overview_cache.get_or_build(&verdict);
 
-    let has_no_queues = outlook
+    let has_no_queues = overview
         .as_ref()
-        .is_some_and(|outlook| outlook.snapshot.counts.queues.is_empty());
-    if has_no_queues && verdict.problems.is_empty() && !visit.caller().is_bound() {
-        let frame = PageLayout {
-            title: "No jobs yet",
-            nav_path: "/",
-            reloads: true,
-            ..PageLayout::default()
-        };
-        return Ok(frame.render(&visit, &first_steps(&visit.dashboard.store_flags)));
+        .is_some_and(|overview| overview.snapshot.counts.queues.is_empty());
+    if has_no_queues && verdict.problems.is_empty() && !request.caller().is_bound() {
+        let layout = PageLayout::new("No jobs yet", "/").with_reloads();
+        return Ok(layout.render(&request, &first_steps(&request.dashboard.store_flags)));
     }
 
-    let view = outlook.as_deref().map(|outlook| OverviewTables {
-        overview: outlook,
+    let renderer = overview.as_deref().map(|overview| OverviewTables {
+        overview,
         problems: &problems,
-        viewer: &visit.viewer,
+        viewer: &request.viewer,
     });
     let content = html! {
         p.as-of {
@@ -69,17 +64,14 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
             button #live-pause type="button" hidden { "Pause updates" }
         }
         (problems.render())
-        (last_hour_charts(&verdict, visit.caller()))
-        div.beside { (tables(view.as_ref())) }
+        (last_hour_charts(&verdict, request.caller()))
+        div.beside { (tables(renderer.as_ref())) }
     };
 
     let page_title = problems.title();
-    let frame = PageLayout {
-        is_live: true,
-        ..PageLayout::new(&page_title, "/")
-    };
-    let mut answer = frame.render(&visit, &content);
-    if outlook.is_none() {
+    let layout = PageLayout::new(&page_title, "/").with_streamed_updates();
+    let mut answer = layout.render(&request, &content);
+    if overview.is_none() {
         answer.status = StatusCode::SERVICE_UNAVAILABLE;
     }
     Ok(answer)
@@ -88,13 +80,13 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
 /// The elements of the overview that a live update replaces.
 pub(crate) fn live_fragments(
     verdict: &FleetHealthVerdict,
-    outlook: Option<&OverviewSnapshot>,
+    overview: Option<&OverviewSnapshot>,
     viewer: &BrowserSession,
 ) -> Markup {
     let caller = &viewer.caller;
     let problems = VisibleFleetProblems::new(verdict, caller);
-    let view = outlook.map(|outlook| OverviewTables {
-        overview: outlook,
+    let renderer = overview.map(|overview| OverviewTables {
+        overview,
         problems: &problems,
         viewer,
     });
@@ -107,7 +99,7 @@ pub(crate) fn live_fragments(
         (snapshot_time(verdict))
         (problems.render())
         (last_hour_charts(verdict, caller))
-        (tables(view.as_ref()))
+        (tables(renderer.as_ref()))
     }
 }
 
@@ -136,7 +128,7 @@ fn last_hour_charts(verdict: &FleetHealthVerdict, caller: &ApiCaller) -> Markup 
         .first()
         .is_none_or(|problem| problem.state != HealthState::Unknown);
     let until_minute = verdict.last_hour.minute + 1;
-    let marks = ChartEventMarkers::new(
+    let markers = ChartEventMarkers::new(
         &verdict.events,
         until_minute.saturating_sub(charts::MINUTES)..until_minute,
     );
@@ -144,44 +136,44 @@ fn last_hour_charts(verdict: &FleetHealthVerdict, caller: &ApiCaller) -> Markup 
     html! {
         @if !caller.is_bound() {
             section.charts #charts aria-label="The last 60 minutes" {
-                @if is_known { (charts::overview_charts(&verdict.last_hour, &throttled_kinds, &marks)) }
+                @if is_known { (charts::overview_charts(&verdict.last_hour, &throttled_kinds, &markers)) }
             }
-            (marks.legend(until_minute * 60_000))
+            (markers.legend(until_minute * 60_000))
         }
     }
 }
 
 /// The tables of queues and runners, or placeholders while the store is unavailable.
-fn tables(view: Option<&OverviewTables<'_>>) -> Markup {
-    match view {
-        Some(view) => html! { (view.queues_table()) (view.runners_table()) },
+fn tables(renderer: Option<&OverviewTables<'_>>) -> Markup {
+    match renderer {
+        Some(renderer) => html! { (renderer.queues_table()) (renderer.runners_table()) },
         None => html! { section #queues {} section #runners {} },
     }
 }
 
 /// Pauses or resumes a queue.
-pub(crate) async fn pause_or_resume(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    let opened = visit.store()?;
-    let queue = visit.parse_allowed_queue(visit.field("queue").unwrap_or_default())?;
-    let pauses = match visit.field("action") {
+pub(crate) async fn pause_or_resume(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    let backend = request.store()?;
+    let queue = request.parse_allowed_queue(request.field("queue").unwrap_or_default())?;
+    let pauses = match request.field("action") {
         Some("pause") => true,
         Some("resume") => false,
         _ => return Err(ApiError::bad_request("expected the action pause or resume")),
     };
 
     if pauses {
-        queues::pause(&*opened.store, &queue).await?;
+        queues::pause(&*backend.store, &queue).await?;
     } else {
-        queues::resume(&*opened.store, &queue).await?;
+        queues::resume(&*backend.store, &queue).await?;
     }
 
     tracing::info!(
-        token = %visit.caller().name,
+        token = %request.caller().name,
         %queue,
         paused = pauses,
         "a queue was changed over HTTP"
     );
-    opened.view.forget().await;
+    backend.view.forget().await;
     Ok(redirect_to(&format!("/#queue-{queue}")))
 }
 
@@ -404,8 +396,8 @@ pub(super) fn heartbeat_status(session: &SessionSnapshot, now_ms: u64) -> (&'sta
     }
 }
 
-pub(super) fn failed_runs(runs: AttemptCounts) -> Markup {
-    html! { span.bad[runs.failed > 0] { (format_count(runs.failed)) " of " (format_count(runs.all)) } }
+pub(super) fn failed_runs(attempts: AttemptCounts) -> Markup {
+    html! { span.bad[attempts.failed > 0] { (format_count(attempts.failed)) " of " (format_count(attempts.all)) } }
 }
 
 fn runner_row(

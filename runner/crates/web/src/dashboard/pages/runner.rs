@@ -23,14 +23,14 @@ use crate::dashboard::visit::DashboardRequest;
 /// Jobs in each list.
 const JOBS_SHOWN: usize = 20;
 
-pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    visit.check_unbound()?;
-    let name = visit
+pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    request.check_unbound()?;
+    let name = request
         .query
         .text("name")
         .ok_or_else(|| ApiError::bad_request("name: expected that of a runner"))?;
 
-    let snapshot = visit.store()?.view.look().await?;
+    let snapshot = request.store()?.view.look().await?;
     let has_name =
         |session: &&SessionSnapshot| session.info.as_ref().is_some_and(|info| info.name == name);
     let sessions: Vec<_> = snapshot.sessions.iter().filter(has_name).collect();
@@ -57,15 +57,12 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
         @if sessions.is_empty() { p.late { "No runner with this name is registered now." } }
         @for session in sessions { (session_facts(session, &snapshot)) }
         @for (title, path, filter) in lists {
-            section { h2 { (title) } (job_list_preview(&visit, path, &filter, now_ms).await?) }
+            section { h2 { (title) } (job_list_preview(&request, path, &filter, now_ms).await?) }
         }
     };
 
-    let frame = PageLayout {
-        title: &format!("Runner {name}"),
-        ..PageLayout::default()
-    };
-    Ok(frame.render(&visit, &content))
+    let title = format!("Runner {name}");
+    Ok(PageLayout::without_nav_entry(&title).render(&request, &content))
 }
 
 fn session_facts(session: &SessionSnapshot, snapshot: &StoreSnapshot) -> Markup {
@@ -103,8 +100,8 @@ fn session_facts(session: &SessionSnapshot, snapshot: &StoreSnapshot) -> Markup 
                 dt { "Failed in " (RECENT_MINUTES) " min" }
                 dd {
                     (failed_runs(work.runs)) " attempts"
-                    @for (kind, runs) in &work.failing {
-                        p { b { (kind) } ": " (failed_runs(*runs)) }
+                    @for (kind, attempts) in &work.failing {
+                        p { b { (kind) } ": " (failed_runs(*attempts)) }
                     }
                 }
             }
@@ -117,27 +114,28 @@ fn session_facts(session: &SessionSnapshot, snapshot: &StoreSnapshot) -> Markup 
 
 /// The start of the list at this path, with a link to the rest.
 async fn job_list_preview(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     path: &str,
     filter: &[(&str, &str)],
     now_ms: u64,
 ) -> Result<Markup, ApiError> {
     let retrying = if path == "/retries" { "true" } else { "" };
-    let params = visit.query.with(filter).with(&[("retrying", retrying)]);
+    let params = request.query.with(filter).with(&[("retrying", retrying)]);
     let JobFilter {
         mut query,
-        search: mut wanted,
-    } = JobFilter::from_params(&params, &*visit.store()?.store).await?;
+        mut search,
+    } = JobFilter::from_params(&params, &*request.store()?.store).await?;
     query.limit = JOBS_SHOWN;
-    wanted.keeps_payloads = false;
+    search.keeps_payloads = false;
 
-    let found = search_visible_jobs(&visit.dashboard.api, visit.caller(), query, &wanted).await?;
+    let found =
+        search_visible_jobs(&request.dashboard.api, request.caller(), query, &search).await?;
     let (shown, rest) = found.items.split_at(found.items.len().min(JOBS_SHOWN));
     Ok(html! {
         @if shown.is_empty() {
             p.dim { "None found." }
         } @else {
-            (table::plain_job_table(visit.caller(), shown, now_ms))
+            (table::plain_job_table(request.caller(), shown, now_ms))
         }
         @if found.cursor.is_some() || !rest.is_empty() {
             p.row.more {

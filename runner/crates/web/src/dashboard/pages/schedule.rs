@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
-use hourhand_admin::json::job_out::duration_us as ran_for;
+use hourhand_admin::json::job_out::duration_us;
 use hourhand_admin::json::schedule_out::{ScheduleDetailsOut, ScheduleSlotOut};
 use hourhand_admin::operate::schedules::listed::ScheduleListing;
 use hourhand_core::job::JobView;
@@ -32,13 +32,13 @@ use crate::dashboard::visit::DashboardRequest;
 /// How many past times the page looks up.
 const PAST_RUNS_SHOWN: usize = 10;
 
-pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    let Some(name) = visit.query.parsed::<Name>("name")? else {
-        return schedules::show(visit).await;
+pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    let Some(name) = request.query.parsed::<Name>("name")? else {
+        return schedules::show(request).await;
     };
-    let listed = ScheduleListing::read_named(&*visit.store()?.store, &name).await?;
-    let listed = visible_schedules(visit.caller(), listed);
-    let frame = PageLayout::new(name.as_str(), "/schedules");
+    let listed = ScheduleListing::read_named(&*request.store()?.store, &name).await?;
+    let listed = visible_schedules(request.caller(), listed);
+    let layout = PageLayout::new(name.as_str(), "/schedules");
 
     let is_broken = listed
         .broken
@@ -46,7 +46,7 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
         .any(|broken| broken.name == name.as_str());
     if listed.schedules.is_empty() && is_broken {
         let content = html! { h1 { (name) } (broken_list(&listed.broken)) };
-        return Ok(frame.render(&visit, &content));
+        return Ok(layout.render(&request, &content));
     }
 
     let record = listed.record(&name)?;
@@ -54,10 +54,10 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
     let schedule = &record.schedule;
     let times = schedule.times().ok();
     let runs = match &times {
-        Some(times) => last_runs_section(&visit, &name, record, times, now_ms).await?,
+        Some(times) => last_runs_section(&request, &name, record, times, now_ms).await?,
         None => Markup::default(),
     };
-    let warnings = render_warnings(&visit, schedule, now_ms).await;
+    let warnings = render_warnings(&request, schedule, now_ms).await;
     let coming = ScheduleDetailsOut::new(&name, record, now_ms).next;
 
     let content = html! {
@@ -69,8 +69,8 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
                 }
                 (warnings)
             }
-            @if visit.may_change() {
-                (action_form(&visit, &link("/schedule", &[("name", name.as_str())]), &name, record))
+            @if request.may_change() {
+                (action_form(&request, &link("/schedule", &[("name", name.as_str())]), &name, record))
             }
         }
         (broken_list(&listed.broken))
@@ -86,7 +86,7 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
                     }
                 }
                 (settings_section(record, times.as_ref()))
-                @if visit.caller().may_read_payloads && !schedule.payload.is_empty() {
+                @if request.caller().may_read_payloads && !schedule.payload.is_empty() {
                     section {
                         h2 { "Payload" }
                         pre.box tabindex="0" role="region" aria-label="Payload" {
@@ -97,7 +97,7 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
             }
         }
     };
-    Ok(frame.render(&visit, &content))
+    Ok(layout.render(&request, &content))
 }
 
 /// Times as clocks show them in the zone of their schedule.
@@ -107,25 +107,25 @@ pub(super) fn next_times_list(slots: &[ScheduleSlotOut]) -> Markup {
 
 /// The warnings of `cron add`.
 pub(super) async fn render_warnings(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     schedule: &Schedule,
     now_ms: u64,
 ) -> Markup {
     let mut warnings = schedule.warnings(now_ms);
-    warnings.extend(reasons_jobs_would_wait(visit, &schedule.kind, &schedule.queue).await);
+    warnings.extend(reasons_jobs_would_wait(request, &schedule.kind, &schedule.queue).await);
     html! { @for warning in warnings { p.late { "Warning: " (warning) "." } } }
 }
 
 /// Why jobs of this kind and queue would not start.
 pub(super) async fn reasons_jobs_would_wait(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     kind: &Name,
     queue: &Name,
 ) -> Vec<String> {
-    let Ok(opened) = visit.store() else {
+    let Ok(backend) = request.store() else {
         return Vec::new();
     };
-    let Ok(snapshot) = opened.view.look().await else {
+    let Ok(snapshot) = backend.view.look().await else {
         return Vec::new();
     };
 
@@ -138,7 +138,7 @@ pub(super) async fn reasons_jobs_would_wait(
     if is_paused {
         warnings.push(format!("queue {queue} is paused, so its jobs wait"));
     }
-    if !visit.caller().is_bound()
+    if !request.caller().is_bound()
         && !is_lane_served(kind, queue, &snapshot.sessions, snapshot.counts.now_ms)
     {
         warnings.push(format!(
@@ -208,28 +208,32 @@ fn past_slots(record: &ScheduleRecord, times: &ScheduleTimes, now_ms: u64) -> BT
 /// The jobs of the last times, newest first. Their ids follow from the times, so no list is
 /// searched.
 async fn last_runs_section(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     name: &Name,
     record: &ScheduleRecord,
     times: &ScheduleTimes,
     now_ms: u64,
 ) -> Result<Markup, ApiError> {
-    let opened = visit.store()?;
+    let backend = request.store()?;
     let Schedule { queue, kind, .. } = &record.schedule;
     let ids: Vec<_> = past_slots(record, times, now_ms)
         .into_iter()
         .rev()
         .filter_map(|slot| Some((slot, slot_id(name, slot)?)))
         .collect();
-    let found = try_join_all(ids.iter().map(|(_, id)| opened.store.find(Some(queue), id))).await?;
+    let found = try_join_all(
+        ids.iter()
+            .map(|(_, id)| backend.store.find(Some(queue), id)),
+    )
+    .await?;
 
     let mut rows = Vec::new();
     for ((slot, _), mut views) in ids.iter().zip(found) {
         if let Some(mut view) = views.pop()
-            && check_job_visible(&view, visit.caller()).is_ok()
+            && check_job_visible(&view, request.caller()).is_ok()
         {
-            redact_job(&mut view, visit.caller());
-            rows.push(run_row(visit, &times.format_local(*slot), &view));
+            redact_job(&mut view, request.caller());
+            rows.push(run_row(request, &times.format_local(*slot), &view));
         }
     }
 
@@ -264,7 +268,7 @@ async fn last_runs_section(
     })
 }
 
-fn run_row(visit: &DashboardRequest, time: &str, view: &JobView) -> Markup {
+fn run_row(request: &DashboardRequest, time: &str, view: &JobView) -> Markup {
     let job_ref = JobRef {
         queue: view.job.queue.clone(),
         id: view.job.id.clone(),
@@ -273,8 +277,8 @@ fn run_row(visit: &DashboardRequest, time: &str, view: &JobView) -> Markup {
         tr {
             td.when { a href=(job_url("/job", &job_ref)) { (time) } }
             td { (job_state_badge(view)) }
-            td.n { @if let Some(us) = ran_for(view) { (format_micros(us)) } }
-            td.long { @if let Some(error) = last_error(view, visit.caller()) { (error) } }
+            td.n { @if let Some(us) = duration_us(view) { (format_micros(us)) } }
+            td.long { @if let Some(error) = last_error(view, request.caller()) { (error) } }
         }
     }
 }

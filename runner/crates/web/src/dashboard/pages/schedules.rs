@@ -29,11 +29,15 @@ const SCHEDULES_SHOWN: usize = 500;
 /// Broken schedules on a page.
 const BROKEN_SHOWN: usize = 20;
 
-pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    let search_text = visit.query.text("name").unwrap_or_default().to_lowercase();
+pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    let search_text = request
+        .query
+        .text("name")
+        .unwrap_or_default()
+        .to_lowercase();
     let listed = visible_schedules(
-        visit.caller(),
-        ScheduleListing::read_all(&*visit.store()?.store).await?,
+        request.caller(),
+        ScheduleListing::read_all(&*request.store()?.store).await?,
     );
     let ScheduleListing {
         schedules: all,
@@ -56,12 +60,12 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
         .copied()
         .cloned()
         .collect();
-    let shown = refresh_next_times(&*visit.store()?.store, shown, now_ms).await?;
+    let shown = refresh_next_times(&*request.store()?.store, shown, now_ms).await?;
 
     let content = html! {
         div.head {
             h1 { "Schedules" @if found.len() > 1 { " (" (format_count(found.len() as u64)) ")" } }
-            @if visit.may_change() {
+            @if request.may_change() {
                 a.button href=(link("/new-schedule", &[])) { "New schedule…" }
             }
         }
@@ -90,7 +94,7 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
                         th scope="col" { span.sr { "Actions" } }
                     }
                 }
-                tbody { @for (name, record) in &shown { (schedule_row(&visit, name, record, now_ms)) } }
+                tbody { @for (name, record) in &shown { (schedule_row(&request, name, record, now_ms)) } }
             }
             @if found.len() > SCHEDULES_SHOWN {
                 p.dim { "And " (format_count((found.len() - SCHEDULES_SHOWN) as u64)) " more: filter them." }
@@ -98,7 +102,7 @@ pub(crate) async fn show(visit: DashboardRequest) -> Result<HttpAnswer, ApiError
         }
     };
 
-    Ok(PageLayout::new("Schedules", "/schedules").render(&visit, &content))
+    Ok(PageLayout::new("Schedules", "/schedules").render(&request, &content))
 }
 
 /// The broken schedules, each with its error.
@@ -121,7 +125,7 @@ pub(super) fn broken_list(broken: &[BrokenSchedule]) -> Markup {
 }
 
 fn schedule_row(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     name: &Name,
     record: &ScheduleRecord,
     now_ms: u64,
@@ -143,7 +147,7 @@ fn schedule_row(
             td.when data-label="next" { (next_run_label(record, times.as_ref(), now_ms)) }
             td data-label="last run" { (last_run_label(name, record, times.as_ref(), now_ms)) }
             td.act {
-                @if visit.may_change() { (action_form(visit, &link("/schedules", &[]), name, record)) }
+                @if request.may_change() { (action_form(request, &link("/schedules", &[]), name, record)) }
             }
         }
     }
@@ -237,7 +241,7 @@ pub(super) fn schedule_fingerprint(name: &Name, schedule: &Schedule) -> ShownIte
 
 /// The buttons of a schedule on the page at this address.
 pub(super) fn action_form(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     address: &str,
     name: &Name,
     record: &ScheduleRecord,
@@ -247,7 +251,7 @@ pub(super) fn action_form(
 
     html! {
         form method="post" action=(address) {
-            (visit.csrf_input())
+            (request.csrf_input())
             (schedule_fingerprint(name, &record.schedule).hidden_input())
             input type="hidden" name="schedule" value=(name);
             // Without its times, a schedule can only be removed.
@@ -277,16 +281,19 @@ pub(super) fn action_form(
 }
 
 /// Triggers, pauses, resumes or removes a schedule, unless it changed since the page was loaded.
-pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    let opened = visit.store()?;
-    let store = &*opened.store;
-    let name = visit.field("schedule").unwrap_or_default().parse::<Name>();
+pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    let backend = request.store()?;
+    let store = &*backend.store;
+    let name = request
+        .field("schedule")
+        .unwrap_or_default()
+        .parse::<Name>();
     let name = name.map_err(|error| ApiError::bad_request(error.to_string()))?;
 
     let (record, _) = schedules::find(store, &name).await?;
     let guard = |record: &ScheduleRecord| {
-        bounds_guard(visit.caller(), &name)(record)?;
-        if visit.has_fingerprint(&schedule_fingerprint(&name, &record.schedule)) {
+        bounds_guard(request.caller(), &name)(record)?;
+        if request.has_fingerprint(&schedule_fingerprint(&name, &record.schedule)) {
             return Ok(());
         }
         Err(ActionError::conflict(format!(
@@ -295,12 +302,12 @@ pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError>
     };
     guard(&record)?;
 
-    let action = visit.field("action").unwrap_or_default();
+    let action = request.field("action").unwrap_or_default();
     match action {
         "trigger" => {
             let force = false;
             let enqueued =
-                schedules::trigger(store, &name, force, &visit.caller().source(), &guard).await?;
+                schedules::trigger(store, &name, force, &request.caller().source(), &guard).await?;
             let job = JobRef {
                 queue: record.schedule.queue,
                 id: enqueued.id,
@@ -311,20 +318,20 @@ pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError>
             schedules::set_paused(store, &name, action == "pause", &guard).await?
         }
         "remove" => {
-            let retention = visit.dashboard.api.retention.finished;
-            schedules::remove(store, &name, &visit.caller().source(), retention, &guard).await?;
+            let retention = request.dashboard.api.retention.finished;
+            schedules::remove(store, &name, &request.caller().source(), retention, &guard).await?;
         }
         other => return Err(ApiError::bad_request(format!("unknown action {other:?}"))),
     }
     tracing::info!(
-        token = %visit.caller().name,
+        token = %request.caller().name,
         schedule = %name,
         action,
         "a schedule was changed over HTTP"
     );
 
     // Only the buttons of a schedule's own page have a name in their address.
-    match visit.query.text("name") {
+    match request.query.text("name") {
         Some(name) if action != "remove" => Ok(redirect_to(&link("/schedule", &[("name", name)]))),
         _ => Ok(redirect_to("/schedules")),
     }

@@ -21,7 +21,8 @@ use crate::dashboard::address::{
 };
 use crate::dashboard::assets::asset_url;
 use crate::dashboard::parts::frame;
-use crate::dashboard::visit::{is_page, with_security_headers};
+use crate::dashboard::security_headers::with_security_headers;
+use crate::dashboard::visit::is_page;
 
 const PATH: &str = "/sign-in";
 /// Longest address that is kept over a sign-in, in bytes. Escaped, it must fit the limits of

@@ -101,8 +101,10 @@ pub(crate) fn from_history(view: &JobView) -> Vec<JobAttempt<'_>> {
 }
 
 /// The list, newest first. `logs` are those of
-/// [`marked_logs`](hourhand_store::JobLogs::marked_logs).
-pub(crate) fn render(view: &JobView, logs: &[AttemptLog], sees_logs: bool) -> Markup {
+/// [`marked_logs`](hourhand_store::JobLogs::marked_logs), or `None` if the list shows no logs.
+pub(crate) fn render(view: &JobView, logs: Option<&[AttemptLog]>) -> Markup {
+    let shows_logs = logs.is_some();
+    let logs = logs.unwrap_or_default();
     let attempts = from_history(view);
     let current_life = logs.iter().map(|log| log.life).max().unwrap_or(1);
 
@@ -119,7 +121,7 @@ pub(crate) fn render(view: &JobView, logs: &[AttemptLog], sees_logs: bool) -> Ma
         rows.push(html! {
             li id=(format!("attempt-{}-{key}", attempt.number)) {
                 (attempt_summary(attempt, view.lateness_us.filter(|_| is_last)))
-                (log_details(own_log, attempt.number, is_last, sees_logs))
+                (log_details(own_log, attempt.number, is_last, shows_logs))
             }
         });
 
@@ -201,9 +203,9 @@ fn attempt_summary(attempt: &JobAttempt<'_>, start_delay_us: Option<u64>) -> Mar
     }
 }
 
-fn log_details(log: Option<&AttemptLog>, number: u32, open: bool, sees_logs: bool) -> Markup {
+fn log_details(log: Option<&AttemptLog>, number: u32, open: bool, shows_logs: bool) -> Markup {
     let Some(log) = log.filter(|log| !log.text.is_empty()) else {
-        return html! { @if sees_logs && open { p.dim { "No log." } } };
+        return html! { @if shows_logs && open { p.dim { "No log." } } };
     };
     let lines = log.text.lines().count();
     html! {

@@ -1,4 +1,4 @@
-//! Charts of runs, drawn as SVG: bars and lines without a script.
+//! Charts of attempts, drawn as SVG: bars and lines without a script.
 
 use hourhand_store::records::minutes::BUCKETS;
 use hourhand_store::store_view::LastHourCounts;
@@ -30,7 +30,7 @@ const DURATION_GRID_LINES: [(&str, f64); 4] = [
 const LAST_MINUTE_CAPTION: &str = "Last full minute: ";
 const TOTAL_CAPTION: &str = "Whole range: ";
 
-/// What ran in the time of one bar.
+/// The attempts in the time of one bar.
 #[derive(Default)]
 pub(crate) struct ChartBar {
     /// Its `minute` is the first of the bar.
@@ -49,7 +49,6 @@ pub(crate) struct ChartData {
     ticks: usize,
     /// The powers of ten on the logarithmic axis of a line chart.
     decades: f64,
-    /// The marks of events.
     event_markers: Markup,
 }
 
@@ -99,14 +98,14 @@ const DURATION: HistogramAccessor = |counts| &counts.run;
 pub(crate) fn overview_charts(
     hour: &LastHourCounts,
     throttled_kinds: &[&str],
-    marks: &ChartEventMarkers<'_>,
+    markers: &ChartEventMarkers<'_>,
 ) -> Markup {
-    let plot = ChartData::for_last_hour(hour, &[], marks);
-    let unthrottled = ChartData::for_last_hour(hour, throttled_kinds, marks);
+    let data = ChartData::for_last_hour(hour, &[], markers);
+    let unthrottled = ChartData::for_last_hour(hour, throttled_kinds, markers);
 
     // The captions prefer the last full minute, because the current one has only begun.
-    let last_full = plot.bars.len() - 2;
-    let last = &plot.bars[last_full].counts;
+    let last_full = data.bars.len() - 2;
+    let last = &data.bars[last_full].counts;
     let mut candidates = unthrottled.bars[last_full..]
         .iter()
         .chain(unthrottled.bars.iter().rev())
@@ -122,14 +121,14 @@ pub(crate) fn overview_charts(
     };
     let failures = html! { (LAST_MINUTE_CAPTION) b { (format_count(last.failed())) } };
     html! {
-        (plot.bar_chart(
+        (data.bar_chart(
             "chart-jobs",
             "Attempts per minute",
             &outcomes_caption(LAST_MINUTE_CAPTION, last),
             &[COMPLETED, STEPS, EVENTS, FAILED],
         ))
         (unthrottled.quantile_chart("chart-delay", delay_title, DELAY, delay, LATE_US))
-        (plot.bar_chart("chart-failed", "Failed attempts per minute", &failures, &[FAILED]))
+        (data.bar_chart("chart-failed", "Failed attempts per minute", &failures, &[FAILED]))
     }
 }
 
@@ -138,30 +137,30 @@ pub(crate) fn range_charts(
     bars: Vec<ChartBar>,
     ticks: usize,
     per: &str,
-    marks: &ChartEventMarkers<'_>,
+    markers: &ChartEventMarkers<'_>,
 ) -> Markup {
     let mut sum = KindMinuteCounts::default();
     for bar in &bars {
         sum.add(&bar.counts);
     }
-    let plot = ChartData {
+    let data = ChartData {
         bars,
         ticks,
         decades: 7.5,
-        event_markers: marks.to_svg(),
+        event_markers: markers.to_svg(),
     };
 
     let failures = html! { (TOTAL_CAPTION) b { (format_count(sum.failed())) } };
     html! {
-        (plot.bar_chart(
+        (data.bar_chart(
             "chart-jobs",
             &format!("Attempts per {per}"),
             &outcomes_caption(TOTAL_CAPTION, &sum),
             &[COMPLETED, STEPS, EVENTS, FAILED],
         ))
-        (plot.bar_chart("chart-failed", &format!("Failed attempts per {per}"), &failures, &[FAILED]))
-        (plot.quantile_chart("chart-delay", "Start delay", DELAY, &sum, u64::MAX))
-        (plot.quantile_chart("chart-duration", "Duration", DURATION, &sum, u64::MAX))
+        (data.bar_chart("chart-failed", &format!("Failed attempts per {per}"), &failures, &[FAILED]))
+        (data.quantile_chart("chart-delay", "Start delay", DELAY, &sum, u64::MAX))
+        (data.quantile_chart("chart-duration", "Duration", DURATION, &sum, u64::MAX))
     }
 }
 
@@ -219,6 +218,11 @@ impl ChartData {
             decades: 6.0,
             event_markers: markers.to_svg(),
         }
+    }
+
+    /// Whether times are shown as minutes ago, as on the overview.
+    fn has_relative_times(&self) -> bool {
+        self.ticks == 0
     }
 
     fn bar_chart(
@@ -368,7 +372,7 @@ impl ChartData {
             html! {
                 rect.spot.gap[bar.gap.is_some()] x=(index * BAR_WIDTH) y="0" width=(BAR_WIDTH) height="100" {
                     title {
-                        @if self.ticks == 0 {
+                        @if self.has_relative_times() {
                             (self.bar_time_label(index))
                         } @else {
                             "From " (short_time(bar.counts.minute))
@@ -383,7 +387,7 @@ impl ChartData {
                 }
             }
         };
-        let (role, time) = if self.ticks == 0 {
+        let (role, time) = if self.has_relative_times() {
             ("img", " in the last 60 minutes")
         } else {
             ("group", "")
@@ -418,7 +422,7 @@ impl ChartData {
                         text x="0" y=(format!("{depth:.1}%")) dy="-4" { (mark) }
                     }
                 }
-                div.ends.ticks[self.ticks > 0] aria-hidden="true" {
+                div.ends.ticks[!self.has_relative_times()] aria-hidden="true" {
                     @match self.bars.len().checked_div(self.ticks) {
                         Some(bars_per_tick) => {
                             @for bar in self.bars.iter().step_by(bars_per_tick) {
@@ -434,10 +438,13 @@ impl ChartData {
 
     /// The time of a bar in words.
     fn bar_time_label(&self, index: usize) -> String {
-        match (self.ticks, self.bars.len() - 1 - index) {
-            (0, 0) => "this minute".to_owned(),
-            (0, ago) => format!("{ago} min ago"),
-            _ => format!("from {}", day_and_clock(self.bars[index].counts.minute)),
+        if !self.has_relative_times() {
+            return format!("from {}", day_and_clock(self.bars[index].counts.minute));
+        }
+
+        match self.bars.len() - 1 - index {
+            0 => "this minute".to_owned(),
+            ago => format!("{ago} min ago"),
         }
     }
 
@@ -521,13 +528,13 @@ mod tests {
             minute: 1_000,
             counts: vec![older, counts],
         };
-        let plot = ChartData::for_last_hour(&hour, &[], &ChartEventMarkers::new(&[], 0..1));
+        let data = ChartData::for_last_hour(&hour, &[], &ChartEventMarkers::new(&[], 0..1));
 
         assert_eq!(
-            [0, 1, 59].map(|place| plot.bars[place].counts.outcomes[0]),
+            [0, 1, 59].map(|place| data.bars[place].counts.outcomes[0]),
             [7, 0, 7]
         );
-        let path = plot.svg_path(|counts| quantile_us(DELAY(counts), 0.99));
+        let path = data.svg_path(|counts| quantile_us(DELAY(counts), 0.99));
         assert_eq!(path, "M0 76.7H5H10M590 76.7H595H600");
         let page = overview_charts(&hour, &[], &ChartEventMarkers::new(&[], 0..1)).0;
         assert!(page.contains("14 in all, most with 7 59 min ago"), "{page}");

@@ -47,7 +47,7 @@ spelled! {
 }
 
 /// Shows the payload or the result of a job. `part` is `payload` or `result`.
-pub(crate) fn render(visit: &DashboardRequest, job: &JobRef, part: &str, bytes: &[u8]) -> Markup {
+pub(crate) fn render(request: &DashboardRequest, job: &JobRef, part: &str, bytes: &[u8]) -> Markup {
     let title = if part == "payload" {
         "Payload"
     } else {
@@ -74,7 +74,7 @@ pub(crate) fn render(visit: &DashboardRequest, job: &JobRef, part: &str, bytes: 
             @if bytes.is_empty() {
                 p.dim { "Empty" }
             } @else {
-                (format_tabs(bytes, part, &page_url, &download_url, visit.query.text(part)))
+                (format_tabs(bytes, part, &page_url, &download_url, request.query.text(part)))
             }
             // The browser drops the first line end.
             @if let Some(text) = copyable {

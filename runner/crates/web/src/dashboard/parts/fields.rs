@@ -55,15 +55,15 @@ impl<T: Into<ApiError>> From<T> for FormError {
 
 /// Renders fields with the values of the submitted form, or else with those of the URL.
 pub(crate) struct FormFieldRenderer<'a> {
-    visit: &'a DashboardRequest,
+    request: &'a DashboardRequest,
     error: Option<FormError>,
 }
 
 impl<'a> FormFieldRenderer<'a> {
-    pub(crate) fn new(visit: &'a DashboardRequest, error: Option<FormError>) -> Self {
-        let is_bound = visit.caller().is_bound();
+    pub(crate) fn new(request: &'a DashboardRequest, error: Option<FormError>) -> Self {
+        let is_bound = request.caller().is_bound();
         Self {
-            visit,
+            request,
             error: error.map(|error| FormError {
                 problem: error.problem.redacted_if_bound(is_bound),
                 ..error
@@ -126,10 +126,10 @@ impl<'a> FormFieldRenderer<'a> {
     /// The field `kind`. It suggests the kinds that runners serve, as far as the viewer may use
     /// them.
     pub(crate) async fn kind_input(&self, hint: &str) -> Markup {
-        let caller = self.visit.caller();
+        let caller = self.request.caller();
         let mut kinds = BTreeSet::<Name>::new();
-        if let Ok(opened) = self.visit.store()
-            && let Ok(snapshot) = opened.view.look().await
+        if let Ok(backend) = self.request.store()
+            && let Ok(snapshot) = backend.view.look().await
         {
             if !caller.is_bound() {
                 let runners = serving_runners(&snapshot.sessions, snapshot.counts.now_ms);
@@ -202,9 +202,9 @@ impl<'a> FormFieldRenderer<'a> {
     }
 
     fn value(&self, name: &'static str) -> &str {
-        self.visit
+        self.request
             .field(name)
-            .or_else(|| self.visit.query.text(name))
+            .or_else(|| self.request.query.text(name))
             .unwrap_or_default()
     }
 
@@ -216,18 +216,18 @@ impl<'a> FormFieldRenderer<'a> {
 
 /// What was typed into a field, without spaces around it; `None` if it is empty.
 pub(crate) fn trimmed_field<'a>(
-    visit: &'a DashboardRequest,
+    request: &'a DashboardRequest,
     name: &'static str,
 ) -> Option<&'a str> {
-    visit
+    request
         .field(name)
         .map(str::trim)
         .filter(|text| !text.is_empty())
 }
 
 /// Browsers send each line end as CR LF.
-pub(crate) fn read_payload(visit: &DashboardRequest) -> String {
-    visit
+pub(crate) fn read_payload(request: &DashboardRequest) -> String {
+    request
         .field("payload")
         .unwrap_or_default()
         .replace("\r\n", "\n")
@@ -235,8 +235,8 @@ pub(crate) fn read_payload(visit: &DashboardRequest) -> String {
 
 /// A delay, or a time with its offset. A page shows times in the browser's zone or in UTC, so a
 /// time without one is wrong.
-pub(crate) fn parse_due(visit: &DashboardRequest) -> Result<Option<DueTime>, FormError> {
-    let Some(text) = trimmed_field(visit, "due") else {
+pub(crate) fn parse_due(request: &DashboardRequest) -> Result<Option<DueTime>, FormError> {
+    let Some(text) = trimmed_field(request, "due") else {
         return Ok(None);
     };
 
@@ -253,11 +253,11 @@ pub(crate) fn parse_due(visit: &DashboardRequest) -> Result<Option<DueTime>, For
 
 /// Checks the fields `queue` and `kind` against the viewer's bounds.
 pub(crate) fn check_bounds(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     queue: &Name,
     kind: &Name,
 ) -> Result<(), FormError> {
-    let caller = visit.caller();
+    let caller = request.caller();
     caller
         .check_kind(kind)
         .map_err(|problem| FormError::in_field("kind", problem))?;

@@ -24,13 +24,21 @@ const HTML: &str = "text/html; charset=utf-8";
 /// The title, navigation entry and update mode of a page.
 #[derive(Default)]
 pub(crate) struct PageLayout<'a> {
-    pub(crate) title: &'a str,
+    title: &'a str,
     /// The path of the page in the navigation.
-    pub(crate) nav_path: &'a str,
-    /// Whether the overview's parts are sent again as they change.
-    pub(crate) is_live: bool,
-    /// Whether the script loads the page again every two seconds.
-    pub(crate) reloads: bool,
+    nav_path: &'a str,
+    updates: PageUpdateMode,
+}
+
+/// How the script keeps an open page current.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum PageUpdateMode {
+    #[default]
+    Never,
+    /// The server sends the overview's parts again as they change.
+    Streamed,
+    /// The script loads the page again every two seconds.
+    Reloaded,
 }
 
 /// The viewer and the other values that the header and the footer show.
@@ -51,16 +59,39 @@ impl<'a> PageLayout<'a> {
         }
     }
 
+    /// The layout of a page that has no entry in the navigation.
+    pub(crate) fn without_nav_entry(title: &'a str) -> Self {
+        Self::new(title, "")
+    }
+
+    pub(crate) fn with_streamed_updates(self) -> Self {
+        Self {
+            updates: PageUpdateMode::Streamed,
+            ..self
+        }
+    }
+
+    pub(crate) fn with_reloads(self) -> Self {
+        Self {
+            updates: PageUpdateMode::Reloaded,
+            ..self
+        }
+    }
+
+    pub(crate) fn with_reloads_if(self, reloads: bool) -> Self {
+        if reloads { self.with_reloads() } else { self }
+    }
+
     /// The whole page with this content.
-    pub(crate) fn render(self, visit: &DashboardRequest, content: &Markup) -> HttpAnswer {
-        let store = match visit.store() {
-            Ok(opened) if !visit.caller().is_bound() => Some(opened.store.describe()),
+    pub(crate) fn render(self, request: &DashboardRequest, content: &Markup) -> HttpAnswer {
+        let store = match request.store() {
+            Ok(backend) if !request.caller().is_bound() => Some(backend.store.describe()),
             _ => None,
         };
         let context = HeaderAndFooterData {
-            caller: Some(visit.caller()),
-            badges: visit.badges,
-            search: visit.query.text("q").unwrap_or_default(),
+            caller: Some(request.caller()),
+            badges: request.badges,
+            search: request.query.text("q").unwrap_or_default(),
             store,
         };
 
@@ -69,30 +100,33 @@ impl<'a> PageLayout<'a> {
 }
 
 fn html_document(
-    frame: &PageLayout<'_>,
+    layout: &PageLayout<'_>,
     context: &HeaderAndFooterData<'_>,
     content: &Markup,
 ) -> Markup {
+    let is_streamed = layout.updates == PageUpdateMode::Streamed;
+    let reloads = layout.updates == PageUpdateMode::Reloaded;
+
     html! {
         (DOCTYPE)
         html lang="en" {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                (title_element(frame.title))
+                (title_element(layout.title))
                 link rel="icon" href=(asset_url("icon.svg")) type="image/svg+xml";
                 link rel="stylesheet" href=(asset_url("style.css"));
                 script src=(asset_url("script.js")) defer {}
             }
-            body data-live=[frame.is_live.then(|| link("/live", &[]))]
-                data-reload=[frame.reloads.then_some("2")] {
+            body data-live=[is_streamed.then(|| link("/live", &[]))]
+                data-reload=[reloads.then_some("2")] {
                 a.skip href="#main" { "Skip to the content" }
                 header.top {
                     a.brand href=(link("/", &[])) {
                         img src=(asset_url("icon.svg")) alt="" width="24" height="24";
                         span { "Hourhand" }
                     }
-                    @if let Some(caller) = context.caller { (navigation(frame, context, caller)) }
+                    @if let Some(caller) = context.caller { (navigation(layout, context, caller)) }
                 }
                 main #main tabindex="-1" { (content) }
                 footer.foot {
@@ -105,7 +139,7 @@ fn html_document(
 }
 
 fn navigation(
-    frame: &PageLayout<'_>,
+    layout: &PageLayout<'_>,
     context: &HeaderAndFooterData<'_>,
     caller: &ApiCaller,
 ) -> Markup {
@@ -121,7 +155,7 @@ fn navigation(
     };
     let nav_link = |path: &str, content: Markup| {
         html! {
-            a href=(link(path, &[])) aria-current=[(frame.nav_path == path).then_some("page")] {
+            a href=(link(path, &[])) aria-current=[(layout.nav_path == path).then_some("page")] {
                 (content)
             }
         }
@@ -186,7 +220,7 @@ impl NavigationBadges {
         let dead = verdict
             .reading
             .as_ref()
-            .map_or(0, |seen| count_dead_letters(&seen.counts, caller));
+            .map_or(0, |snapshot| count_dead_letters(&snapshot.counts, caller));
         let retrying = verdict.retries.count(|queue| caller.may_use_queue(queue));
         Self { retrying, dead }
     }
@@ -212,12 +246,8 @@ pub(crate) fn count_dead_letters(counts: &NamespaceCounts, caller: &ApiCaller) -
 }
 
 /// A page that reports the result of an action.
-pub(crate) fn notice_page(visit: &DashboardRequest, title: &str, text: &str) -> HttpAnswer {
-    let frame = PageLayout {
-        title,
-        ..PageLayout::default()
-    };
-    frame.render(visit, &message_section(title, text))
+pub(crate) fn notice_page(request: &DashboardRequest, title: &str, text: &str) -> HttpAnswer {
+    PageLayout::without_nav_entry(title).render(request, &message_section(title, text))
 }
 
 fn message_section(title: &str, text: &str) -> Markup {
@@ -237,9 +267,9 @@ fn message_section(title: &str, text: &str) -> Markup {
 pub(crate) fn error_page(
     path: &str,
     caller: Option<&ApiCaller>,
-    problem: &ApiError,
+    error: &ApiError,
 ) -> Response<Body> {
-    let title = match problem.status {
+    let title = match error.status {
         StatusCode::NOT_FOUND => "Not found",
         StatusCode::FORBIDDEN => "Your token may not do this",
         StatusCode::CONFLICT => "This can’t be done now",
@@ -247,8 +277,8 @@ pub(crate) fn error_page(
         _ => "This request is wrong",
     };
 
-    let content = message_section(title, &problem.detail);
-    standalone_page(path, problem.status, title, caller, &content)
+    let content = message_section(title, &error.detail);
+    standalone_page(path, error.status, title, caller, &content)
 }
 
 /// The page for a browser that is not signed in, at this path. After the sign-in, it goes on to the
@@ -311,11 +341,8 @@ fn standalone_page(
         search: "",
         store: None,
     };
-    let frame = PageLayout {
-        title,
-        ..PageLayout::default()
-    };
-    let page = html_document(&frame, &context, content);
+    let layout = PageLayout::without_nav_entry(title);
+    let page = html_document(&layout, &context, content);
 
     let mut response = Response::new(Body::from(rebase_links(path, &page)));
     *response.status_mut() = status;

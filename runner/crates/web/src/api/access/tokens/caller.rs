@@ -40,7 +40,7 @@ impl ApiCaller {
     }
 
     pub(super) fn from_record(name: &Name, record: TokenRecord) -> Self {
-        let payloads = record.rights.reads_payloads();
+        let may_read_payloads = record.rights.reads_payloads();
         let TokenRights {
             roles,
             queues,
@@ -56,7 +56,7 @@ impl ApiCaller {
             roles,
             queues: as_bounds(queues),
             kinds: as_bounds(kinds),
-            may_read_payloads: payloads,
+            may_read_payloads,
         }
     }
 

@@ -1,4 +1,4 @@
-//! Sums the counts of runs for a window of time: by bar, and by kind.
+//! Sums the counts of attempts for a window of time: by bar, and by kind.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -23,11 +23,11 @@ const EVENTS_SHOWN: usize = 5;
 
 /// Decides about a canary, or rolls a release back. An administrator may roll back too, as that
 /// brings no new code.
-pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    let opened = visit.store()?;
-    let store = &*opened.store;
-    let caller = visit.caller();
-    let field = |name| visit.field(name).unwrap_or_default();
+pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+    let backend = request.store()?;
+    let store = &*backend.store;
+    let caller = request.caller();
+    let field = |name| request.field(name).unwrap_or_default();
 
     let decision = match field("action") {
         "promote" => Some(CanaryDecision::Promote),
@@ -51,9 +51,9 @@ pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError>
             .parse()
             .map_err(|_| ApiError::bad_request("expected the number of a release"))?;
         tracing::info!(token = %caller.name, "a deploy or a rollback has begun over HTTP");
-        roll_back(store, from, &caller.source(), &visit.dashboard.api.deploy).await?
+        roll_back(store, from, &caller.source(), &request.dashboard.api.deploy).await?
     };
-    opened.view.forget().await;
+    backend.view.forget().await;
 
     if notes.is_empty() {
         return Ok(redirect_to(&link(
@@ -62,7 +62,7 @@ pub(crate) async fn act(visit: DashboardRequest) -> Result<HttpAnswer, ApiError>
         )));
     }
     Ok(notice_page(
-        &visit,
+        &request,
         "Done, with notes about some runners",
         &notes.join("; "),
     ))
@@ -88,7 +88,7 @@ pub(super) fn decision_notice(canary: &CanaryOut) -> String {
 
 /// The current release, with a button or a command to roll it back.
 pub(super) fn current_release_summary(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     listing: &ReleaseListOut,
     now_ms: u64,
 ) -> Markup {
@@ -113,9 +113,9 @@ pub(super) fn current_release_summary(
             (switch_time(current, now_ms)) "."
         }
         @if let Some(to) = listing.rollback_to {
-            @if visit.may_change() || visit.caller().has_role(TokenRole::Deploy) {
+            @if request.may_change() || request.caller().has_role(TokenRole::Deploy) {
                 form.more method="post" action=(link("/handlers", &[])) {
-                    (visit.csrf_input())
+                    (request.csrf_input())
                     input type="hidden" name="release" value=(current.number);
                     (button_with_confirmation(
                         "rollback",
@@ -137,7 +137,7 @@ pub(super) fn current_release_summary(
 
 /// How a new version does, with the last decisions about it.
 pub(super) fn canary_item(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     canary: &CanaryOut,
     releases: &[ReleaseOut],
     now_ms: u64,
@@ -189,7 +189,7 @@ pub(super) fn canary_item(
                     }
                 }
             }
-            (decision_buttons(visit, canary))
+            (decision_buttons(request, canary))
         }
     }
 }
@@ -243,7 +243,7 @@ struct CanaryDecisionButton {
 }
 
 /// The possible decisions: as buttons, or as commands if the token may not make them.
-fn decision_buttons(visit: &DashboardRequest, canary: &CanaryOut) -> Markup {
+fn decision_buttons(request: &DashboardRequest, canary: &CanaryOut) -> Markup {
     let CanaryOut {
         kind,
         mark,
@@ -289,12 +289,12 @@ fn decision_buttons(visit: &DashboardRequest, canary: &CanaryOut) -> Markup {
     };
     let (permitted, forbidden): (Vec<_>, Vec<_>) = offered
         .into_iter()
-        .partition(|button| may_decide(visit.caller(), &button.decision, mark));
+        .partition(|button| may_decide(request.caller(), &button.decision, mark));
 
     html! {
         @if !permitted.is_empty() {
             form.row method="post" action=(link("/handlers", &[])) {
-                (visit.csrf_input())
+                (request.csrf_input())
                 input type="hidden" name="kind" value=(kind);
                 input type="hidden" name="mark" value=(mark);
                 @for CanaryDecisionButton { action, label, consequence, .. } in &permitted {

@@ -49,8 +49,8 @@ async fn bulk_request(
     action: BulkAction,
     until_ms: u64,
 ) -> Result<BulkRequest, ApiError> {
-    let api = &list.visit.dashboard.api;
-    let caller = list.visit.caller();
+    let api = &list.request.dashboard.api;
+    let caller = list.request.caller();
     caller.check_role(TokenRole::Admin)?;
 
     let mut filter = list.filter(&[]).await?;
@@ -64,10 +64,10 @@ pub(super) async fn show_confirmation(
     list: &JobListPage,
     action: BulkAction,
 ) -> Result<HttpAnswer, ApiError> {
-    let visit = &list.visit;
-    let until_ms = cutoff_ms(&*visit.store()?.store).await?;
-    let order = bulk_request(list, action, until_ms).await?;
-    let MatchingJobCount { count, is_exact } = count_jobs(list, &order).await?;
+    let request = &list.request;
+    let until_ms = cutoff_ms(&*request.store()?.store).await?;
+    let planned = bulk_request(list, action, until_ms).await?;
+    let MatchingJobCount { count, is_exact } = count_jobs(list, &planned).await?;
 
     let how_many = match (count, is_exact) {
         (_, true) => format_jobs(count),
@@ -84,8 +84,8 @@ pub(super) async fn show_confirmation(
     let content = html! {
         section.plain {
             h1 { (title) }
-            p { "Filter: " b { (order.filter.describe(&list.params)) } "." }
-            @if order.filter.query.states.contains(&JobState::Ready) {
+            p { "Filter: " b { (planned.filter.describe(&list.params)) } "." }
+            @if planned.filter.query.states.contains(&JobState::Ready) {
                 p {
                     "Ready and blocked jobs go together: when a job goes, the next one of its key or batch becomes ready."
                 }
@@ -109,8 +109,8 @@ pub(super) async fn show_confirmation(
                 }
             }
             form.row method="post" action=(list.url_with(&[("all", action.as_str())])) {
-                (visit.csrf_input())
-                input type="hidden" name="until" value=(order.until_ms);
+                (request.csrf_input())
+                input type="hidden" name="until" value=(planned.until_ms);
                 @if is_exact { input type="hidden" name="count" value=(count); }
                 @if !is_empty {
                     button class=(if action == BulkAction::Delete { "bad" } else { "main" }) {
@@ -122,30 +122,33 @@ pub(super) async fn show_confirmation(
         }
     };
 
-    Ok(PageLayout::new(&title, list.path).render(visit, &content))
+    Ok(PageLayout::new(&title, list.path).render(request, &content))
 }
 
 /// Counts the jobs one by one. After a timeout, falls back on the queues' counters if possible.
-async fn count_jobs(list: &JobListPage, order: &BulkRequest) -> Result<MatchingJobCount, ApiError> {
-    let api = &list.visit.dashboard.api;
-    let caller = list.visit.caller();
+async fn count_jobs(
+    list: &JobListPage,
+    request: &BulkRequest,
+) -> Result<MatchingJobCount, ApiError> {
+    let api = &list.request.dashboard.api;
+    let caller = list.request.caller();
     let mut query = ListQuery {
         limit: COUNT_PAGE_SIZE,
-        ..order.filter.query.clone()
+        ..request.filter.query.clone()
     };
-    let wanted = JobSearchFilter {
+    let search = JobSearchFilter {
         keeps_payloads: false,
-        ..order.filter.search.clone()
+        ..request.filter.search.clone()
     };
 
     let began = monotonic();
     let mut count = 0;
     while monotonic().saturating_duration_since(began) < COUNT_TIMEOUT {
-        let page = search_visible_jobs(api, caller, query.clone(), &wanted).await?;
+        let page = search_visible_jobs(api, caller, query.clone(), &search).await?;
         let matching = page
             .items
             .iter()
-            .filter(|view| (order.matched_at_cutoff)(view));
+            .filter(|view| (request.matched_at_cutoff)(view));
         count += matching.count() as u64;
         query.cursor = page.cursor;
         if query.cursor.is_none() {
@@ -157,7 +160,7 @@ async fn count_jobs(list: &JobListPage, order: &BulkRequest) -> Result<MatchingJ
     }
 
     let counts = api.store()?.store.counts_of(QueueSelection::Busy).await?;
-    let exact = filters::count_from_counters(caller, &query, &wanted, &counts);
+    let exact = filters::count_from_counters(caller, &query, &search, &counts);
     Ok(MatchingJobCount {
         count: exact.unwrap_or(count),
         is_exact: exact.is_some(),
@@ -165,9 +168,12 @@ async fn count_jobs(list: &JobListPage, order: &BulkRequest) -> Result<MatchingJ
 }
 
 pub(super) async fn start(list: &JobListPage, action: BulkAction) -> Result<HttpAnswer, ApiError> {
-    let until_ms = list.visit.field("until").and_then(|text| text.parse().ok());
+    let until_ms = list
+        .request
+        .field("until")
+        .and_then(|text| text.parse().ok());
     let too_old = || ApiError::new(StatusCode::CONFLICT, "this page is too old: load it again");
 
-    let order = bulk_request(list, action, until_ms.ok_or_else(too_old)?).await?;
-    bulk::start(&list.visit, order, list.path, &list.params)
+    let request = bulk_request(list, action, until_ms.ok_or_else(too_old)?).await?;
+    bulk::start(&list.request, request, list.path, &list.params)
 }

@@ -57,13 +57,13 @@ pub(super) fn form(list: &JobListPage) -> Markup {
                     }
                 }
             }
-            @if list.visit.caller().may_read_payloads {
+            @if list.request.caller().may_read_payloads {
                 div {
                     label for="f-error" { "Error contains" }
                     input #f-error name="error" value=(list.param("error"));
                 }
             }
-            @if !list.visit.caller().is_bound() {
+            @if !list.request.caller().is_bound() {
                 div {
                     label for="f-runner" { "Runner" }
                     input #f-runner name="runner" value=(list.param("runner"));
@@ -97,7 +97,7 @@ pub(super) fn state_tabs(
         let mut query = filter.query.clone();
         query.states.clear();
         let query = query.in_states([state]).ok()?;
-        count_from_counters(list.visit.caller(), &query, &filter.search, counts)
+        count_from_counters(list.request.caller(), &query, &filter.search, counts)
     };
     let tab = |state: &str, content: Markup| {
         let is_current = (list.param("state") == state).then_some("true");
@@ -121,13 +121,13 @@ pub(super) fn state_tabs(
 pub(super) fn count_from_counters(
     caller: &ApiCaller,
     query: &ListQuery,
-    wanted: &JobSearchFilter,
+    search: &JobSearchFilter,
     counts: &NamespaceCounts,
 ) -> Option<u64> {
     let needs_jobs = query.error.is_some()
         || query.since_ms.is_some()
-        || wanted.retrying
-        || !wanted.matches_most_jobs();
+        || search.retrying
+        || !search.matches_most_jobs();
     let needs_idle_queues = query
         .states
         .iter()

@@ -44,16 +44,16 @@ pub(super) fn buttons(list: &JobListPage, for_all: &Markup) -> Markup {
 
 /// Changes the jobs that the form selects, and returns a summary for the page.
 pub(super) async fn change_selected_jobs(
-    visit: &DashboardRequest,
+    request: &DashboardRequest,
     action: BulkAction,
 ) -> Result<String, ApiError> {
-    let change = action.change(visit.dashboard.api.retention.finished);
-    let chosen = visit.fields("job").map(|queue_and_id| {
+    let change = action.change(request.dashboard.api.retention.finished);
+    let chosen = request.fields("job").map(|queue_and_id| {
         let (queue, id) = queue_and_id.split_once('/').unwrap_or((queue_and_id, ""));
-        visit.parse_allowed_job(queue, id)
+        request.parse_allowed_job(queue, id)
     });
     let chosen: Vec<JobRef> = chosen.collect::<Result<_, _>>()?;
-    let opened = visit.store()?;
+    let backend = request.store()?;
 
     let mut finished = Vec::new();
     let mut waiting = Vec::new();
@@ -61,12 +61,12 @@ pub(super) async fn change_selected_jobs(
     let mut already_due = 0;
     let mut gone = 0;
     for job in chosen {
-        let found = opened.store.find(Some(&job.queue), &job.id).await?;
+        let found = backend.store.find(Some(&job.queue), &job.id).await?;
         let visible = found
             .iter()
-            .find(|view| visit.caller().may_access(&view.job.queue, &view.job.kind));
+            .find(|view| request.caller().may_access(&view.job.queue, &view.job.kind));
         match visible {
-            Some(view) if !visit.has_fingerprint(&ShownItemFingerprint::for_list_row(view)) => {
+            Some(view) if !request.has_fingerprint(&ShownItemFingerprint::for_list_row(view)) => {
                 outdated += 1
             }
             // A new due time would put it behind the others.
@@ -86,7 +86,7 @@ pub(super) async fn change_selected_jobs(
     }
     jobs.sort_by_key(|job| job.turn);
 
-    let mut summary = change_and_summarize(visit, &opened, &jobs, change, gone).await?;
+    let mut summary = change_and_summarize(request, &backend, &jobs, change, gone).await?;
     if already_due > 0 {
         summary += &format!(", {already_due} skipped, because they are due already");
     }
@@ -99,30 +99,30 @@ pub(super) async fn change_selected_jobs(
 
 /// Changes jobs, and returns a summary. That also covers `gone` other jobs, which no longer exist.
 async fn change_and_summarize(
-    visit: &DashboardRequest,
-    opened: &OpenedStore,
+    request: &DashboardRequest,
+    backend: &OpenedStore,
     jobs: &[BulkChangeTarget],
     change: JobChange,
     mut gone: u64,
 ) -> Result<String, ApiError> {
     let mut done = 0;
-    let mut asked = 0;
+    let mut stop_requested = 0;
     let mut conflicts = 0;
     let mut superseded = 0;
     let mut expired = 0;
 
     for mut chunk in split_into_store_calls(jobs, change) {
-        expired += drop_expired(&*opened.store, &mut chunk, change).await?;
-        let verdicts =
-            change_in_one_call(&*opened.store, &chunk, change, &visit.caller().source()).await?;
-        for (BulkChangeTarget { job, .. }, verdict) in chunk.into_iter().zip(verdicts) {
-            superseded += u64::from(is_superseded(job, change, verdict));
-            match verdict {
+        expired += drop_expired(&*backend.store, &mut chunk, change).await?;
+        let outcomes =
+            change_in_one_call(&*backend.store, &chunk, change, &request.caller().source()).await?;
+        for (BulkChangeTarget { job, .. }, outcome) in chunk.into_iter().zip(outcomes) {
+            superseded += u64::from(is_superseded(job, change, outcome));
+            match outcome {
                 JobChangeOutcome::Done => {
                     actions::report_job(job, change.done());
                     done += 1;
                 }
-                JobChangeOutcome::Asked => asked += 1,
+                JobChangeOutcome::Asked => stop_requested += 1,
                 JobChangeOutcome::NotFound => gone += 1,
                 JobChangeOutcome::Conflict(_) => conflicts += 1,
             }
@@ -131,7 +131,7 @@ async fn change_and_summarize(
 
     let verb = change.done();
     tracing::info!(
-        token = %visit.caller().name,
+        token = %request.caller().name,
         done,
         change = verb,
         "jobs were changed over HTTP"
@@ -147,7 +147,7 @@ async fn change_and_summarize(
         }
     };
     add(
-        asked,
+        stop_requested,
         "are with a runner, which was asked: look again in a moment",
     );
     add(conflicts, "skipped, because their state doesn’t allow it");

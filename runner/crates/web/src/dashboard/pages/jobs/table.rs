@@ -22,7 +22,7 @@ pub(super) fn sectioned_table(
     sections: &[JobListSection],
     now_ms: u64,
 ) -> Markup {
-    let may_change = list.visit.may_change();
+    let may_change = list.request.may_change();
     let columns = COLUMNS + u8::from(may_change);
     let across = |content: Markup| html! { tr.across { td colspan=(columns) { (content) } } };
     let time_heading = if list.is_retries_page() {
@@ -33,12 +33,12 @@ pub(super) fn sectioned_table(
 
     html! {
         table.cards.jobs {
-            (table_head(list.visit.caller(), may_change, time_heading))
+            (table_head(list.request.caller(), may_change, time_heading))
             @for section in sections {
                 tbody {
                     @if !section.title.is_empty() { (across(html! { h2 { (section.title) } })) }
                     @for view in &section.found.items {
-                        (job_row(list.visit.caller(), view, may_change, now_ms))
+                        (job_row(list.request.caller(), view, may_change, now_ms))
                     }
                     @if let Some(more) = list.section_footer(section, now_ms) { (across(more)) }
                 }
