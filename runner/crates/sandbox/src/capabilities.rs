@@ -30,7 +30,7 @@ use crate::limits::host_usage::HeldHostResources;
 
 pub(crate) use linkers::HostLinkers;
 
-/// Host calls of one attempt, without those of the log. One more stops it with reason `denied`.
+/// Host calls of one attempt, without those of the log. One more traps the guest.
 pub const HOST_CALLS_MAX: u64 = 10_000_000;
 
 /// The guest has made too many host calls.
@@ -67,8 +67,8 @@ pub(crate) struct CapabilityState {
 }
 
 impl CapabilityState {
-    pub(crate) fn new(outside: Arc<IoGateway>, mut http: GuestHttpState, job: &GuestJob) -> Self {
-        let may_enqueue = outside.grants.enqueue.is_some();
+    pub(crate) fn new(gateway: Arc<IoGateway>, mut http: GuestHttpState, job: &GuestJob) -> Self {
+        let may_enqueue = gateway.grants.enqueue.is_some();
         let jobs = may_enqueue.then(|| Box::new(EnqueuedJobs::for_parent(job)));
 
         let steps = steps::StepCursor::for_job(job);
@@ -77,7 +77,7 @@ impl CapabilityState {
         }
 
         Self {
-            gateway: outside,
+            gateway,
             host_calls: 0,
             last_denial: None,
             last_limit_refusal: None,

@@ -50,13 +50,12 @@ pub use capabilities::jobs::{EnqueueRefusedError, RunId, recheck_enqueued_jobs};
 pub use capabilities::steps::{NewStep, RunSteps};
 pub use journal::{Journal, JournalError, JournalRecorder, RecordedOutputs};
 pub use limits::kernel::has_pagemap_scan;
+pub use module::check::INTERFACE_VERSION;
 pub use module::compile::set_compiler_binary;
 pub use module::compile_process::{COMMAND as COMPILE_COMMAND, run_compile_process};
 pub use module::format::HandlerFileFormat;
 pub use module::handler_metadata::{BuildTimeEnvRead, HandlerMetadata, RequestedGrants};
-pub use module::inspect::{
-    INTERFACE_VERSION, ModuleInspection, check_sections, inspect, read_handler_metadata,
-};
+pub use module::inspect::{ModuleInspection, check_sections, inspect, read_handler_metadata};
 pub use module::load::{CompilationInfo, HandlerModule, ModuleLoadError, sha256_of};
 pub use module::module_info::{ModuleRole, WasmEncoding};
 pub use module::script::{SCRIPT_BYTES_MAX, SqlScript, SqlScriptCheckError, check_script};
@@ -177,18 +176,18 @@ impl Sandbox {
     pub fn new(config: SandboxConfig) -> Result<Arc<Self>, SandboxError> {
         check_memory_settings(&config)?;
         let (engine, settings) = engine::build(&config)?;
-        let pooled = settings.allocation != InstanceAllocation::OnDemand;
+        let is_pooled = settings.allocation != InstanceAllocation::OnDemand;
 
         let http = Arc::new(http::SharedHttpClient::new(config.io_runtime.clone()));
-        let ticker_http = Arc::clone(&http);
+        let ticker_gate = Arc::clone(&http);
         let ticker = EpochTicker::start(&engine, &config.loops, move || {
-            ticker_http.stop_if_expired()
+            ticker_gate.stop_if_expired()
         })?;
         engine::check_interruption(&engine)?;
 
         let cache_dir = config.cache_dir.as_deref();
         let cache = cache_dir.and_then(|dir| open_cache_or_warn(dir, &engine));
-        let loader = ModuleLoader::new(&engine, settings, cache, &config, pooled)
+        let loader = ModuleLoader::new(&engine, settings, cache, &config, is_pooled)
             .map_err(SandboxError::Engine)?;
 
         Ok(Arc::new(Self {
@@ -208,7 +207,7 @@ impl Sandbox {
                 network: http::HttpTransport::new(config.resolver.clone(), config.proxy.clone()),
             },
             loader,
-            is_pooled: pooled,
+            is_pooled,
             memory_bytes_max: config.memory_bytes_max,
         }))
     }

@@ -63,11 +63,11 @@ impl SecretScrubber {
         }
 
         let has_pointers = !pointers.is_empty();
-        let marks = RwLock::new(SecretMatcher::new(&secrets, has_pointers));
+        let matcher = RwLock::new(SecretMatcher::new(&secrets, has_pointers));
         Self(Some(Arc::new(ScrubRules {
             secrets,
             pointers,
-            matcher: marks,
+            matcher,
         })))
     }
 
@@ -232,13 +232,13 @@ impl SecretScrubber {
             readable: true,
             injections: Vec::new(),
         };
-        let hidden = pointers
+        let hidden_pointers = pointers
             .iter()
             .map(|pointer| (*pointer).to_owned())
             .collect();
         Self::new(&[&Grants {
             secrets: secrets.iter().map(grant).collect(),
-            hidden_pointers: hidden,
+            hidden_pointers,
             ..Grants::default()
         }])
     }

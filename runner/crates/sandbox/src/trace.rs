@@ -193,7 +193,7 @@ impl AttemptTrace {
 
     /// Takes the spans of the calls, and the number of calls without one. It scrubs them only now, because the scrubber
     /// learns values until the attempt ends.
-    pub fn take_call_spans(&self, scrub: &SecretScrubber) -> CallSpans {
+    pub fn take_call_spans(&self, scrubber: &SecretScrubber) -> CallSpans {
         let CallSpans {
             mut spans,
             left_out,
@@ -204,7 +204,7 @@ impl AttemptTrace {
             }
             for (_, value) in &mut span.attributes {
                 if let SpanAttributeValue::Text(text) = value {
-                    *text = scrub.redact_and_truncate(std::mem::take(text), TEXT_BYTES_MAX);
+                    *text = scrubber.redact_and_truncate(std::mem::take(text), TEXT_BYTES_MAX);
                 }
             }
         }

@@ -34,7 +34,7 @@ pub(super) fn install(store: &mut Store<GuestState>) {
 /// After a tick, stops the guest or lets other jobs use the thread. Between two ticks it only reads a counter.
 ///
 /// # Errors
-/// [`Trap::Interrupt`] when the run is stopped or past its deadline.
+/// [`Trap::Interrupt`] when the attempt is stopped or past its deadline.
 pub(crate) async fn pass(state: &mut GuestState) -> Result<()> {
     if state.tick_guard.is_slice_over() {
         check_stop_and_deadline(state)?;

@@ -1,4 +1,4 @@
-//! Classifies the end of a run: maps the results of wasmtime and the guest to a [`SandboxOutcome`].
+//! Classifies the end of an attempt: maps the results of wasmtime and the guest to a [`SandboxOutcome`].
 //!
 //! The order of the checks matters: first what the host did, then what the guest reported, then what its trap suggests.
 //! Decisions use the types of errors, not their texts: a backtrace contains names that the module chose.
@@ -43,7 +43,6 @@ pub(crate) enum GuestCallEnd {
     HostPanic(String),
 }
 
-/// Maps the reason of a stop to the end of the run.
 pub(crate) fn end_from_stop(reason: AttemptStopReason) -> SandboxOutcome {
     match reason {
         AttemptStopReason::Cancel => SandboxOutcome::Cancelled,
@@ -54,7 +53,8 @@ pub(crate) fn end_from_stop(reason: AttemptStopReason) -> SandboxOutcome {
     }
 }
 
-/// The end of a run whose guest has ended. Its message is scrubbed, and has at most [`MESSAGE_BYTES_MAX`].
+/// The outcome of a guest that has ended. Its message is scrubbed, and has at most
+/// [`MESSAGE_BYTES_MAX`].
 pub(crate) fn run_end(
     ended: GuestCallEnd,
     state: &GuestState,
@@ -62,7 +62,7 @@ pub(crate) fn run_end(
 ) -> SandboxOutcome {
     state.log.end();
 
-    let mut end = match ended {
+    let mut outcome = match ended {
         GuestCallEnd::Returned(Ok(Ok(result))) => end_from_result(result, limits),
         // An interpreter turns the denied growth into an exception of the handler.
         GuestCallEnd::Returned(Ok(Err(Failure::Retry(retry))))
@@ -97,7 +97,7 @@ pub(crate) fn run_end(
     if let SandboxOutcome::Failed {
         reason, message, ..
     }
-    | SandboxOutcome::Permanent { reason, message } = &mut end
+    | SandboxOutcome::Permanent { reason, message } = &mut outcome
     {
         let may_follow_refusal = matches!(
             reason,
@@ -114,7 +114,7 @@ pub(crate) fn run_end(
         let scrubber = state.log.scrubber();
         *message = scrubber.redact_and_truncate(std::mem::take(message), MESSAGE_BYTES_MAX);
     }
-    end
+    outcome
 }
 
 /// Refused calls explain why a guest then fails by itself. Only a missing grant changes the reason.

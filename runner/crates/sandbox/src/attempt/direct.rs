@@ -157,8 +157,8 @@ impl CoreModuleHandler {
         };
 
         let result = heap.reader(store.as_context()).read_at(result_address)?;
-        if let Some(after_handle) = &self.post_return {
-            typed_export::<u32, ()>(store, instance, after_handle)?
+        if let Some(post_return) = &self.post_return {
+            typed_export::<u32, ()>(store, instance, post_return)?
                 .call_async(store, result_address)
                 .await?;
         }

@@ -34,7 +34,7 @@ const RESOURCES_MAX: usize = 1_000;
 /// The lower limit for guests with directories, because each open file uses one of the runner's file descriptors.
 const RESOURCES_MAX_WITH_DIRS: usize = 128;
 
-/// The data of a job's store.
+/// The data in the wasmtime store of one attempt.
 pub(crate) struct GuestState {
     /// WASI, with the table of the resources that the host holds for the guest.
     pub(crate) wasi: WasiP1Ctx,
@@ -54,7 +54,7 @@ pub(crate) struct GuestState {
     pub(crate) cancel_grace_end: Option<Monotonic>,
     pub(super) module: HandlerModule,
     pub(crate) command: Option<WasiCommandIo>,
-    /// The seeded random generator of a plain program, if its run is recorded or replayed.
+    /// The seeded random generator of a plain program, if its attempt is recorded or replayed.
     pub(crate) rng: Option<SeededRng>,
     /// The heap of a directly run handler. Set only while the handler may call the host.
     pub(crate) heap: Option<Arc<GuestHeap>>,
@@ -125,7 +125,7 @@ impl GuestState {
     /// `wasi` comes from [`wasi_builder`], with the directories added.
     pub(crate) fn new(
         module: &HandlerModule,
-        bounds: AttemptLimiters,
+        limiters: AttemptLimiters,
         mut wasi: WasiP1Ctx,
         capabilities: CapabilityState,
         command: Option<WasiCommandIo>,
@@ -133,12 +133,12 @@ impl GuestState {
         let AttemptLimiters {
             memory,
             usage,
-            open_files: opened,
+            open_files,
             deadline,
-            tick_guard: ticking,
+            tick_guard,
             stop,
             log,
-        } = bounds;
+        } = limiters;
 
         let has_dirs = !capabilities.grants().dirs.is_empty();
         let resources_max = if has_dirs {
@@ -152,10 +152,10 @@ impl GuestState {
             wasi,
             memory,
             usage,
-            open_files: opened,
+            open_files,
             listings: BTreeMap::new(),
             deadline,
-            tick_guard: ticking,
+            tick_guard,
             preempted: PreemptionFlag::default(),
             stop,
             log,

@@ -60,8 +60,8 @@ impl JobLog {
     }
 
     /// Sets the scrubber of the attempt, before the guest starts.
-    pub(crate) fn set_scrubber(&self, scrub: SecretScrubber) {
-        self.scrubber.get_or_init(|| scrub);
+    pub(crate) fn set_scrubber(&self, scrubber: SecretScrubber) {
+        self.scrubber.get_or_init(|| scrubber);
     }
 
     /// Notes that the guest writes no more.
@@ -125,7 +125,7 @@ impl JobLog {
         head = without_colours(head);
         tail = without_colours(tail);
 
-        let Some(scrub) = self.scrubber.get().filter(|scrub| scrub.is_active()) else {
+        let Some(scrubber) = self.scrubber.get().filter(|scrubber| scrubber.is_active()) else {
             return LogHeadAndTail {
                 head,
                 tail,
@@ -137,13 +137,13 @@ impl JobLog {
             let last_newline = tail.iter().rposition(|byte| *byte == b'\n');
             tail.truncate(last_newline.map_or(0, |index| index + 1));
         }
-        scrub.redact_output(&mut head);
-        scrub.redact_output(&mut tail);
+        scrubber.redact_output(&mut head);
+        scrubber.redact_output(&mut tail);
 
         if cut_bytes > 0 {
             // Either side of the cut may have a piece of a value, so the cut grows by the size of one.
-            let from_head = head.len().min(scrub.value_bytes_max());
-            let from_tail = tail.len().min(scrub.value_bytes_max());
+            let from_head = head.len().min(scrubber.value_bytes_max());
+            let from_tail = tail.len().min(scrubber.value_bytes_max());
             head.truncate(head.len() - from_head);
             tail.drain(..from_tail);
             cut_bytes += (from_head + from_tail) as u64;

@@ -71,7 +71,7 @@ pub(super) fn wasi_linker(
 
 /// Replaces the functions that read and write files with ones that copy in pieces.
 fn override_transfers(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
-    for (name, transfer) in [
+    for (name, operation) in [
         ("fd_read", FileIoOperation::Read),
         ("fd_write", FileIoOperation::Write),
     ] {
@@ -85,12 +85,12 @@ fn override_transfers(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
                     count,
                     result_address,
                 };
-                Box::new(transfer.run(caller, args))
+                Box::new(operation.run(caller, args))
             },
         )?;
     }
 
-    for (name, transfer) in [
+    for (name, operation) in [
         ("fd_pread", FileIoOperation::ReadAt as fn(u64) -> _),
         ("fd_pwrite", FileIoOperation::WriteAt),
     ] {
@@ -104,7 +104,7 @@ fn override_transfers(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
                     count,
                     result_address,
                 };
-                Box::new(transfer(offset).run(caller, args))
+                Box::new(operation(offset).run(caller, args))
             },
         )?;
     }

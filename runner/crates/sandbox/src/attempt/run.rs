@@ -28,8 +28,10 @@ use super::log::JobLog;
 use super::stop::{AttemptStopReason, StopSignal};
 use super::{preview1, script, webhook};
 use crate::capabilities::CapabilityState;
-use crate::capabilities::files::calls::{FileThreadPool, FileThreadPools, OpenFiles};
-use crate::capabilities::files::{self as dirs, calls as file_calls};
+use crate::capabilities::files::calls::{
+    FileThreadPool, FileThreadPools, OpenFiles, with_thread_pool,
+};
+use crate::capabilities::files::preopen_dirs;
 use crate::capabilities::gateway::IoGateway;
 use crate::capabilities::http::webhook::{CONNECT_TIMEOUT, WebhookDelivery};
 use crate::capabilities::http::{GuestHttpState, HttpTransport, SharedHttpClient};
@@ -75,7 +77,7 @@ pub struct GuestJob {
     pub facts: Vec<(String, String)>,
     /// The payload.
     pub payload: Bytes,
-    /// Identifies the run. The guest does not see it.
+    /// Identifies the attempt. The guest does not see it.
     pub run_id: RunId,
     /// `None` for a handler without steps.
     pub steps: Option<RunSteps>,
@@ -89,26 +91,26 @@ impl GuestJob {
     pub const KEY_FACT: &str = "key";
 }
 
-/// The result of a run.
+/// The result of an attempt.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RunReport {
-    /// How the run ended.
+    /// How the attempt ended.
     pub end: SandboxOutcome,
     /// The highest use of memory, in bytes.
     pub memory_bytes_peak: u64,
     /// Jobs and state that are committed with its completion. `None` for every other end.
     pub effects: Option<Box<HandlerEffects>>,
-    /// What became of a webhook's request. `None` if the run shows nothing about a server.
+    /// What became of a webhook's request. `None` if the attempt shows nothing about a server.
     pub delivery: Option<WebhookDelivery>,
     /// With a step, a completion is the end of that step, and its result is the step's value.
     pub step: Option<Box<NewStep>>,
 }
 
 impl RunReport {
-    /// The report of a run that ends before its handler starts.
-    pub fn before_start(end: SandboxOutcome) -> Self {
+    /// The report of an attempt that ends before its handler starts.
+    pub fn before_start(outcome: SandboxOutcome) -> Self {
         Self {
-            end,
+            end: outcome,
             memory_bytes_peak: 0,
             effects: None,
             delivery: None,
@@ -120,7 +122,7 @@ impl RunReport {
 /// What the handler returned, or the trap that ended it.
 pub(super) type GuestCallResult = wasmtime::Result<HandlerResult>;
 
-/// The engine, and all else that the runs of a process share.
+/// The engine, and all else that the attempts of a process share.
 pub(crate) struct SharedSandboxResources {
     pub(crate) engine: Engine,
     /// Memory and open files of all jobs.
@@ -177,17 +179,17 @@ impl Sandbox {
             Duration::ZERO
         };
         let deadline = clock::monotonic() + connect_time + timeout;
-        let ticking = shared.ticker.register_guest();
+        let tick_guard = shared.ticker.register_guest();
 
         let is_replay = recorder
             .as_ref()
             .is_some_and(|recorder| recorder.is_replay());
-        let (slots, meter) = if is_replay {
+        let (cpu_slots, memory_budget) = if is_replay {
             (&shared.background_cpu_slots, &shared.background_memory)
         } else {
             (&shared.cpu_slots, &shared.memory)
         };
-        let memory = JobMemoryLimiter::new(Arc::clone(meter), limits.memory_bytes);
+        let memory = JobMemoryLimiter::new(Arc::clone(memory_budget), limits.memory_bytes);
 
         let command = match module.entry() {
             HandlerEntryPoint::Handler(_)
@@ -214,7 +216,7 @@ impl Sandbox {
                     wasi = wasi_with_dirs;
                     file_threads = Some(threads);
                 }
-                Err(end) => return RunReport::before_start(end),
+                Err(outcome) => return RunReport::before_start(outcome),
             }
         }
 
@@ -222,28 +224,28 @@ impl Sandbox {
         let capabilities = CapabilityState::new(gateway, http, &job);
         let needs_accounting = host_usage::needs_accounting(module, &capabilities);
         let usage = HostResourceUsage::new(Arc::clone(&shared.files), needs_accounting);
-        let opened = file_threads.clone().map(OpenFiles::new);
-        let bounds = AttemptLimiters {
+        let open_files = file_threads.clone().map(OpenFiles::new);
+        let limiters = AttemptLimiters {
             memory,
             usage,
-            open_files: opened,
+            open_files,
             deadline,
-            tick_guard: ticking,
+            tick_guard,
             stop: stop.clone(),
             log,
         };
 
-        let mut state = GuestState::new(module, bounds, wasi.build_p1(), capabilities, command);
+        let mut state = GuestState::new(module, limiters, wasi.build_p1(), capabilities, command);
         state.rng = recorder.as_ref().map(|recorder| recorder.rng("program"));
         let preempted = state.preempted.clone();
         let mut store = new_store(&shared.engine, state, limits);
 
         let deadline_ms = wall_deadline_ms(timeout, recorder.as_deref());
-        let guest = slots.schedule(
+        let guest = cpu_slots.schedule(
             preempted,
             call_entry_point(&mut store, module, &job, limits, deadline_ms),
         );
-        let guest = file_calls::with_thread_pool(file_threads.as_deref(), guest);
+        let guest = with_thread_pool(file_threads.as_deref(), guest);
         let ended =
             wait_for_end(AssertUnwindSafe(guest).catch_unwind(), hard_deadline, &stop).await;
 
@@ -272,8 +274,8 @@ fn build_report(ended: GuestCallEnd, state: &mut GuestState, limits: &JobLimits)
     let delivery = state.capabilities.http.delivery;
 
     let (ended, step) = state.capabilities.end_step(ended);
-    let mut end = classify::run_end(ended, state, limits);
-    if let SandboxOutcome::Completed(result) = &mut end
+    let mut outcome = classify::run_end(ended, state, limits);
+    if let SandboxOutcome::Completed(result) = &mut outcome
         && let Some(new_step) = &step
         && let Some(value) = &new_step.step.value
     {
@@ -281,20 +283,20 @@ fn build_report(ended: GuestCallEnd, state: &mut GuestState, limits: &JobLimits)
     }
 
     // A cancelled job counts as completed only if `is-cancelled` never returned true to the guest.
-    let is_completed = matches!(end, SandboxOutcome::Completed(_));
+    let is_completed = matches!(outcome, SandboxOutcome::Completed(_));
     let stop = &state.stop;
     if stop.has_guest_seen_cancel()
         || (stop.reason() == Some(AttemptStopReason::Cancel) && !is_completed)
     {
-        end = SandboxOutcome::Cancelled;
+        outcome = SandboxOutcome::Cancelled;
     }
 
-    let effects = match end {
+    let effects = match outcome {
         SandboxOutcome::Completed(_) => state.capabilities.take_effects(),
         _ => None,
     };
     RunReport {
-        end,
+        end: outcome,
         memory_bytes_peak,
         effects,
         delivery,
@@ -331,7 +333,7 @@ fn begin_scrubbing(module: &HandlerModule, job: &GuestJob, access: &mut HostAcce
 /// Opens the directories of a guest, and starts the threads for its file calls.
 ///
 /// # Errors
-/// The end of the run, if either step fails.
+/// The end of the attempt, if either step fails.
 async fn open_dirs(
     shared: &SharedSandboxResources,
     module: &HandlerModule,
@@ -368,8 +370,7 @@ async fn open_dirs(
     }
 
     let grants = Arc::clone(grants);
-    let opening =
-        threads.run_blocking(move || dirs::preopen_dirs(&mut wasi, &grants).map(|()| wasi));
+    let opening = threads.run_blocking(move || preopen_dirs(&mut wasi, &grants).map(|()| wasi));
     tokio::select! {
         biased;
         opened = timeout_at(deadline, opening) => match opened {

@@ -47,11 +47,11 @@ pub(super) async fn run(
     let grant = grant.clone();
 
     let known_dialect = sql::dialect(guest, &grant).or_else(|| script::configured_dialect(&grant));
-    let (dialect, steps) = match script.statements_for(known_dialect, grant.access) {
-        Ok(steps) => steps,
+    let (dialect, parsed_statements) = match script.statements_for(known_dialect, grant.access) {
+        Ok(parsed_statements) => parsed_statements,
         Err(reason) => return retry(format!("{}: {reason}", file(guest))),
     };
-    let parameters = match binding::bind_parameters(steps, dialect, job) {
+    let parameters = match binding::bind_parameters(parsed_statements, dialect, job) {
         Ok(parameters) => parameters,
         Err(message) => return Ok(Err(Failure::Decode(format!("{}: {message}", file(guest))))),
     };
@@ -59,30 +59,32 @@ pub(super) async fn run(
     let is_in_utc = ReservedMetadata::new(&job.meta)
         .scheduled_for()
         .is_some_and(|time| time.ends_with("+00:00") || time.ends_with('Z'));
-    for warning in script::warnings(steps, known_dialect, &grant, !is_in_utc) {
+    for warning in script::warnings(parsed_statements, known_dialect, &grant, !is_in_utc) {
         guest.log.warn(&format!("{}: {warning}", file(guest)));
     }
 
-    let statements: Vec<_> = steps
+    let statements: Vec<_> = parsed_statements
         .iter()
         .zip(&parameters)
-        .map(|(step, parameters)| Statement {
+        .map(|(parsed, parameters)| Statement {
             parameters,
-            ..step.statement()
+            ..parsed.statement()
         })
         .collect();
     // Rows that are the purpose of the job, or the only trace of deleted ones, must not get lost.
     let needs_rows = grant.access == DatabaseAccess::Read
-        || steps.last().is_some_and(|last| last.returns_changes);
+        || parsed_statements
+            .last()
+            .is_some_and(|last| last.returns_changes);
 
     let mut changed = 0_u64;
     let mut last_rows = ResultSet::default();
-    for (index, (step, statement)) in steps.iter().zip(&statements).enumerate() {
+    for (index, (parsed, statement)) in parsed_statements.iter().zip(&statements).enumerate() {
         // Free the previous rows before the next ones arrive.
         drop(last_rows);
 
         let is_last = index + 1 == statements.len();
-        let excess = if !is_last {
+        let oversize = if !is_last {
             OversizePolicy::AlwaysDropRows
         } else if needs_rows {
             OversizePolicy::Fail
@@ -94,12 +96,12 @@ pub(super) async fn run(
             ..*statement
         };
 
-        last_rows = match sql::run(guest, grant.name.as_str(), statement, excess).await {
+        last_rows = match sql::run(guest, grant.name.as_str(), statement, oversize).await {
             Ok(rows) => rows,
             Err(StatementError::Trap(trap)) => return Err(trap),
             Err(error) => {
-                let message = message_with_names(&error, step, dialect);
-                return retry(format!("{}:{}: {message}", file(guest), step.line));
+                let message = message_with_names(&error, parsed, dialect);
+                return retry(format!("{}:{}: {message}", file(guest), parsed.line));
             }
         };
         changed = changed.saturating_add(last_rows.changed);
@@ -128,18 +130,19 @@ impl SqlScript {
     /// Why the rest cannot be prepared, as after the loss of the connection.
     pub async fn prepare(
         &self,
-        preparer: &mut StatementChecker,
+        checker: &mut StatementChecker,
         access: DatabaseAccess,
     ) -> Result<Vec<StatementPrepareFailure>, SqlScriptCheckError> {
-        let (dialect, steps) = self
-            .statements_for(Some(preparer.dialect), access)
+        let (dialect, parsed_statements) = self
+            .statements_for(Some(checker.dialect), access)
             .map_err(SqlScriptCheckError)?;
-        let statements = Vec::from_iter(steps.iter().map(SqlScriptStatement::statement));
+        let statements =
+            Vec::from_iter(parsed_statements.iter().map(SqlScriptStatement::statement));
 
         let mut errors = Vec::new();
-        for (index, step) in steps.iter().enumerate() {
+        for (index, parsed) in parsed_statements.iter().enumerate() {
             let earlier = &statements[..index];
-            match preparer.prepare(statements[index], earlier, access).await {
+            match checker.prepare(statements[index], earlier, access).await {
                 Ok(()) => {}
                 Err(
                     error @ (SqlDriverError::ConnectionLost(_) | SqlDriverError::Unavailable(_)),
@@ -149,8 +152,8 @@ impl SqlScript {
                 Err(error) => {
                     let text = format!(
                         "{}: {}",
-                        step.line,
-                        message_with_names(&error, step, dialect)
+                        parsed.line,
+                        message_with_names(&error, parsed, dialect)
                     );
                     errors.push(StatementPrepareFailure { error, text });
                 }
@@ -163,13 +166,13 @@ impl SqlScript {
 /// The message with the file's `:name`s in place of numbers and placeholders, which a file cannot have.
 fn message_with_names(
     error: &impl ToString,
-    step: &SqlScriptStatement,
+    parsed: &SqlScriptStatement,
     dialect: SqlDialect,
 ) -> String {
     let mut message = error.to_string().replace("$n::", ":name::");
     let is_parameter_in_ddl = message.contains("syntax")
-        && !step.names.is_empty()
-        && step.statement().starts_with(dialect, "create alter drop");
+        && !parsed.names.is_empty()
+        && parsed.statement().starts_with(dialect, "create alter drop");
     if is_parameter_in_ddl {
         message += ": a :name is sent as a parameter, which DDL does not take";
     }
@@ -181,8 +184,8 @@ fn message_with_names(
         message = message.replace(advice, "a key of the payload, such as :id");
     }
 
-    for (number, name) in (1..).zip(&step.names) {
-        let name = &step.text[name.clone()];
+    for (number, name) in (1..).zip(&parsed.names) {
+        let name = &parsed.text[name.clone()];
         message = message
             .replace(&format!("(parameter {number})"), &format!("({name})"))
             .replace(&format!("parameter {number} "), &format!("{name} "))

@@ -1,7 +1,7 @@
-//! The signal that stops a run before its end.
+//! The signal that stops an attempt before its end.
 //!
 //! A guest that has called `is-cancelled` gets a second to end by itself. Any other guest is stopped at once. Once
-//! `is-cancelled` has returned true, the run ends as cancelled whatever the guest returns, because its result may be
+//! `is-cancelled` has returned true, the attempt ends as cancelled whatever the guest returns, because its result may be
 //! incomplete.
 
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use tokio::sync::Notify;
 
-/// Why a run is stopped.
+/// Why an attempt is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AttemptStopReason {
     /// The job was cancelled: ends as [`SandboxOutcome::Cancelled`](hourhand_core::outcome::SandboxOutcome::Cancelled).
@@ -49,7 +49,7 @@ impl StopSignal {
         Self::default()
     }
 
-    /// Stops the run. Only the first reason counts.
+    /// Stops the attempt. Only the first reason counts.
     pub fn stop(&self, reason: AttemptStopReason) {
         let code = match reason {
             AttemptStopReason::Cancel => CANCEL,
@@ -67,7 +67,7 @@ impl StopSignal {
         }
     }
 
-    /// Why the run is stopped, if it is.
+    /// Why the attempt is stopped, if it is.
     pub fn reason(&self) -> Option<AttemptStopReason> {
         match self.0.reason.load(Ordering::Acquire) {
             CANCEL => Some(AttemptStopReason::Cancel),
@@ -89,7 +89,7 @@ impl StopSignal {
         cancelled
     }
 
-    /// Whether the run is cancelled and the guest has called `is-cancelled`. Such a guest gets a grace period.
+    /// Whether the attempt is cancelled and the guest has called `is-cancelled`. Such a guest gets a grace period.
     pub(crate) fn has_cancel_grace(&self) -> bool {
         self.reason() == Some(AttemptStopReason::Cancel)
             && self.0.guest_view.load(Ordering::Acquire) != UNSET
@@ -100,7 +100,7 @@ impl StopSignal {
         self.0.guest_view.load(Ordering::Acquire) == GUEST_SAW_CANCEL
     }
 
-    /// Resolves when the run is stopped.
+    /// Resolves when the attempt is stopped.
     pub async fn stopped(&self) -> AttemptStopReason {
         loop {
             let changed = self.0.changed.notified();

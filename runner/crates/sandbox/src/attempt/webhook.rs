@@ -81,7 +81,7 @@ pub(super) async fn run(
 
     let text = String::from_utf8_lossy(&received.bytes).into_owned();
     let text = guest.log.scrubber().redact_and_truncate(text, SHOWN_BYTES);
-    let lacks = if lacks_required_header {
+    let missing_header_note = if lacks_required_header {
         " without a valid Hourhand-Outcome"
     } else {
         ""
@@ -92,7 +92,7 @@ pub(super) async fn run(
         ""
     };
     let mut message = format!(
-        "POST {}: status {}{lacks}{advice}",
+        "POST {}: status {}{missing_header_note}{advice}",
         webhook.url,
         status.as_u16()
     );

@@ -22,7 +22,7 @@ pub struct HostServiceError(pub String);
 
 hourhand_core::error_into_string!(HostServiceError);
 
-/// The runner's services for a run. They execute on the I/O threads, because guests may occupy all others.
+/// The runner's services for an attempt. They execute on the I/O threads, because guests may occupy all others.
 #[async_trait]
 pub trait HostServices: Send + Sync {
     /// Reads entries of a bucket of state, in the order of `keys`.
@@ -58,7 +58,7 @@ pub trait HttpMock: Send + Sync {
     ) -> Result<http::Response<Bytes>, HostServiceError>;
 }
 
-/// What one run can reach.
+/// What one attempt can reach.
 #[derive(Clone, Default)]
 pub struct HostAccess {
     /// The grants of the handler.
@@ -69,7 +69,7 @@ pub struct HostAccess {
     pub http_mock: Option<Arc<dyn HttpMock>>,
     /// Answers statements. Without one, no database is available.
     pub sql: Option<Arc<dyn hourhand_sql::SqlExecutor>>,
-    /// Records the run's inputs, or replays those of an earlier run. A replay has no side effects.
+    /// Records the attempt's inputs, or replays those of an earlier run. A replay has no side effects.
     pub recorder: Option<Arc<JournalRecorder>>,
 }
 
@@ -141,12 +141,12 @@ pub(super) struct ReplayServices {
 }
 
 impl IoGateway {
-    /// The gateway of a run with this access. A replay may write no files.
+    /// The gateway of an attempt with this access. A replay may write no files.
     pub(crate) fn new(access: HostAccess, network: &Arc<HttpTransport>) -> Arc<Self> {
         let HostAccess {
             mut grants,
             services,
-            http_mock: http_answers,
+            http_mock,
             sql,
             recorder,
         } = access;
@@ -161,7 +161,7 @@ impl IoGateway {
                 GatewayMode::Replay(ReplayServices { recorder, services })
             }
             recorder => {
-                let http = match http_answers {
+                let http = match http_mock {
                     Some(mock) => HttpBackend::Mock(mock),
                     None => HttpBackend::Network(Arc::clone(network)),
                 };
@@ -184,7 +184,7 @@ impl IoGateway {
         }
     }
 
-    /// The kind of a database, if this run can reach it.
+    /// The kind of a database, if this attempt can reach it.
     pub(super) fn sql_dialect(
         &self,
         grant: &hourhand_sql::DatabaseGrant,

@@ -112,8 +112,8 @@ pub(super) enum StepGate {
 
 impl GuestHttpState {
     pub(crate) fn new(
-        client: &Arc<SharedHttpClient>,
-        outside: &Arc<IoGateway>,
+        lease_gate: &Arc<SharedHttpClient>,
+        gateway: &Arc<IoGateway>,
         module: &HandlerModule,
         deadline: Monotonic,
         log: &Arc<JobLog>,
@@ -122,9 +122,9 @@ impl GuestHttpState {
         context.set_field_size_limit(FIELDS_BYTES_MAX);
 
         let hooks = HttpHooks {
-            client: Arc::clone(client),
-            io_runtime: (!outside.grants.dirs.is_empty()).then(|| client.io_runtime()),
-            outside: Arc::clone(outside),
+            client: Arc::clone(lease_gate),
+            io_runtime: (!gateway.grants.dirs.is_empty()).then(|| lease_gate.io_runtime()),
+            outside: Arc::clone(gateway),
             module: module.clone(),
             deadline,
             log: Arc::clone(log),

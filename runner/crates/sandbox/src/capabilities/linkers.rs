@@ -6,7 +6,7 @@ use wasmtime::{Caller, Result, StoreContextMut};
 use crate::attempt::bindings::hourhand::job::types::Refusal;
 use crate::attempt::direct::{FromGuest, HostFunctionAbi, ToGuest};
 use crate::attempt::guest::GuestState;
-use crate::module::inspect::INTERFACE_VERSION;
+use crate::module::check::INTERFACE_VERSION;
 
 /// The imports of components, and those of core modules that run directly.
 pub(crate) struct HostLinkers {
@@ -29,7 +29,7 @@ impl HostLinkers {
         name: &'static str,
         function: impl for<'a> HostFunction<'a, A, R>,
     ) -> Result<()> {
-        let names = HostFunctionName {
+        let full_name = HostFunctionName {
             interface,
             function: name,
         };
@@ -39,22 +39,22 @@ impl HostLinkers {
             name,
             move |mut store, arguments| {
                 Box::new(async move {
-                    call_host_function(store.data_mut(), names, function, arguments).await
+                    call_host_function(store.data_mut(), full_name, function, arguments).await
                 })
             },
         )?;
 
-        let (core, ty) = HostFunctionAbi::look_up(self.direct.engine(), &interface, name)?;
+        let (abi, ty) = HostFunctionAbi::look_up(self.direct.engine(), &interface, name)?;
         self.direct.func_new_async(
             &interface,
             name,
             ty,
             move |mut caller, arguments, results| {
                 Box::new(async move {
-                    let lifted = core.read_arguments(&caller, arguments)?;
+                    let lifted = abi.read_arguments(&caller, arguments)?;
                     let reply =
-                        call_host_function(caller.data_mut(), names, function, lifted).await?;
-                    core.write_results(caller, arguments, results, &reply).await
+                        call_host_function(caller.data_mut(), full_name, function, lifted).await?;
+                    abi.write_results(caller, arguments, results, &reply).await
                 })
             },
         )?;
@@ -77,14 +77,14 @@ impl HostLinkers {
             .instance(&interface)?
             .func_wrap(name, for_component)?;
 
-        let (core, ty) = HostFunctionAbi::look_up(self.direct.engine(), &interface, name)?;
+        let (abi, ty) = HostFunctionAbi::look_up(self.direct.engine(), &interface, name)?;
         self.direct.func_new(
             &interface,
             name,
             ty,
             move |mut caller: Caller<'_, _>, arguments, results| {
-                let lifted = core.read_arguments(&caller, arguments)?;
-                core.write_flat_result(results, &function(caller.data_mut(), lifted)?)
+                let lifted = abi.read_arguments(&caller, arguments)?;
+                abi.write_flat_result(results, &function(caller.data_mut(), lifted)?)
             },
         )?;
         Ok(())
@@ -97,11 +97,11 @@ fn versioned_interface(interface: &str) -> String {
 
 async fn call_host_function<A, R: HostCallReply>(
     guest: &mut GuestState,
-    names: HostFunctionName,
+    full_name: HostFunctionName,
     function: impl for<'a> HostFunction<'a, A, R>,
     arguments: A,
 ) -> Result<R::Results> {
-    guest.capabilities.admit_call(names)?;
+    guest.capabilities.admit_call(full_name)?;
     function(guest, arguments).await.finish(guest)
 }
 

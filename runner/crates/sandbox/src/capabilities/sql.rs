@@ -1,6 +1,6 @@
 //! The application's databases: the interface `sql` of `wit/job.wit`.
 //!
-//! Connections and transactions belong to the run's [`SqlExecutor`](hourhand_sql::SqlExecutor).
+//! Connections and transactions belong to the attempt's [`SqlExecutor`](hourhand_sql::SqlExecutor).
 
 pub(crate) mod grant;
 mod host;

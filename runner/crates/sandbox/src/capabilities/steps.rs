@@ -63,7 +63,7 @@ pub struct NewStep {
     pub catches: bool,
 }
 
-/// How far an attempt has come.
+/// An attempt's position among the stored steps of its run, and the new step that it has begun.
 pub(super) struct StepCursor {
     run: RunSteps,
     queue: String,
@@ -102,22 +102,22 @@ pub(super) fn link(linkers: &mut HostLinkers) -> Result<()> {
 
 /// Returns the stored result of a finished step, or else the key with which the handler runs it.
 async fn begin_step(guest: &mut GuestState, (name, catches): (String, bool)) -> Result<wit::Begun> {
-    let position = step_cursor(guest)?;
+    let cursor = step_cursor(guest)?;
     let step = requested_step(StepKind::Step, name.clone(), None);
-    if let Some(done) = position.find_or_begin(step.clone())? {
+    if let Some(done) = cursor.find_or_begin(step.clone())? {
         return Ok(match &done.error {
             Some(message) => wit::Begun::Failed(message.clone()),
             None => wit::Begun::Value(value_json(done)),
         });
     }
 
-    if let Some(new) = &mut position.new_step {
+    if let Some(new) = &mut cursor.new_step {
         new.catches = catches;
     }
 
     // The key doesn't use the step's number: another version may add a step between two attempts.
-    let uses = position.replay.count_uses(&step);
-    let key = sha256_of(format!("{} {uses} {name}", position.run.key).as_bytes());
+    let uses = cursor.replay.count_uses(&step);
+    let key = sha256_of(format!("{} {uses} {name}", cursor.run.key).as_bytes());
 
     guest.capabilities.http.hooks.step_gate = StepGate::Open;
     Ok(wit::Begun::Run(key[..STEP_KEY_DIGITS].to_owned()))
@@ -125,8 +125,8 @@ async fn begin_step(guest: &mut GuestState, (name, catches): (String, bool)) -> 
 
 /// Stores the value of the open step, and ends the attempt.
 fn complete_step(guest: &mut GuestState, (value,): (String,)) -> Result<()> {
-    let position = step_cursor(guest)?;
-    let new = position
+    let cursor = step_cursor(guest)?;
+    let new = cursor
         .new_step
         .as_mut()
         .ok_or_else(|| refusal_trap("no step is open: call begin before end"))?;
@@ -139,7 +139,7 @@ fn complete_step(guest: &mut GuestState, (value,): (String,)) -> Result<()> {
 
     new.step.value = serde_json::from_str(&value)
         .map_err(|_| refusal_trap(format!("the value is not JSON: {value}")))?;
-    position.check_size()?;
+    cursor.check_size()?;
     Err(StepEndTrap::Completed.into())
 }
 
@@ -158,8 +158,8 @@ fn sleep(guest: &mut GuestState, (name, duration_ms): (String, u64)) -> Result<(
 
 /// The failure reason of the step that was replayed last, and whether that step was refused.
 async fn caught_failure(guest: &mut GuestState, (): ()) -> Result<(String, bool)> {
-    let position = step_cursor(guest)?;
-    let step = position.last_found.map(|index| &position.run.done[index]);
+    let cursor = step_cursor(guest)?;
+    let step = cursor.last_found.map(|index| &cursor.run.done[index]);
 
     // Version 0.4 stores no reason.
     let reason = step
@@ -169,16 +169,16 @@ async fn caught_failure(guest: &mut GuestState, (): ()) -> Result<(String, bool)
 }
 
 async fn is_marker_changed(guest: &mut GuestState, (name,): (String,)) -> Result<bool> {
-    let position = step_cursor(guest)?;
+    let cursor = step_cursor(guest)?;
     check_name(&name).map_err(refusal_trap)?;
-    if position.new_step.is_some() {
+    if cursor.new_step.is_some() {
         return Err(refusal_trap(format!(
             "the marker \"{name}\" is inside another step, whose code is not replayed: ask for it before that step"
         )));
     }
 
-    let is_changed = position.replay.evaluate_marker(&name);
-    if position.replay.marker_count() > STEPS_MAX {
+    let is_changed = cursor.replay.evaluate_marker(&name);
+    if cursor.replay.marker_count() > STEPS_MAX {
         return Err(refusal_trap(format!(
             "too many markers: expected at most {STEPS_MAX} names. A loop needs only one"
         )));
@@ -236,31 +236,31 @@ async fn wait_any(
 /// # Errors
 /// The trap that ends the attempt. A refusal is for the handler.
 pub(super) fn admit_enqueue(guest: &mut GuestState, job: &NewJob) -> Result<Option<Refusal>> {
-    let Some(position) = guest.capabilities.steps.as_deref_mut() else {
+    let Some(cursor) = guest.capabilities.steps.as_deref_mut() else {
         return Ok(None);
     };
     let queue = job.queue.as_ref().unwrap_or(&job.kind);
-    let has_own_id = *queue == position.queue && job.id.as_ref() == Some(&position.id);
+    let has_own_id = *queue == cursor.queue && job.id.as_ref() == Some(&cursor.id);
 
-    if position.new_step.is_some() {
+    if cursor.new_step.is_some() {
         let reason =
             "the run keeps its own id until it ends: enqueue that id outside a step, and return";
         return Ok(has_own_id.then(|| Refusal::Invalid(reason.to_owned())));
     }
-    if !has_own_id || position.has_handed_over {
+    if !has_own_id || cursor.has_handed_over {
         return Err(refusal_trap(outside_step_message("an enqueue or a send")));
     }
-    if position.run.has_expired {
+    if cursor.run.has_expired {
         return Err(refusal_trap("the run has expired"));
     }
-    if position.id_until == Some(IdReservation::Started) {
+    if cursor.id_until == Some(IdReservation::Started) {
         return Err(refusal_trap(
             "a run with id_until \"started\" has freed its id, and can't hand it over: enqueue another id in a step",
         ));
     }
 
-    position.replay.admit_hand_over().map_err(refusal_trap)?;
-    position.has_handed_over = true;
+    cursor.replay.admit_hand_over().map_err(refusal_trap)?;
+    cursor.has_handed_over = true;
     Ok(None)
 }
 
@@ -309,8 +309,8 @@ fn step_cursor(guest: &mut GuestState) -> Result<&mut StepCursor> {
         return Err(refusal_trap(outside_step_message(HTTP_REQUEST_EFFECT)));
     }
 
-    let position = guest.capabilities.steps.as_deref_mut();
-    position.ok_or_else(|| {
+    let cursor = guest.capabilities.steps.as_deref_mut();
+    cursor.ok_or_else(|| {
         refusal_trap("this handler has no steps: set steps to true in its declaration")
     })
 }
@@ -405,24 +405,24 @@ impl StepCursor {
 impl CapabilityState {
     /// Turns the trap of a step into the handler's return, and takes the attempt's new step.
     pub(crate) fn end_step(&mut self, ended: GuestCallEnd) -> (GuestCallEnd, Option<Box<NewStep>>) {
-        let mut new = self.steps.take().and_then(|position| position.new_step);
+        let mut new_step = self.steps.take().and_then(|cursor| cursor.new_step);
         let GuestCallEnd::Returned(called) = ended else {
-            return (ended, new);
+            return (ended, new_step);
         };
 
         let end = if self.http.hooks.step_gate == StepGate::Violated {
             StepEndTrap::Refused(outside_step_message(HTTP_REQUEST_EFFECT))
-        } else if new.is_some() && is_success(&called) {
+        } else if new_step.is_some() && is_success(&called) {
             StepEndTrap::Refused(
                 "the handler ended while this step was open: await each step".to_owned(),
             )
         } else {
             let Err(trap) = called else {
-                return (GuestCallEnd::Returned(called), new);
+                return (GuestCallEnd::Returned(called), new_step);
             };
             match trap.downcast::<StepEndTrap>() {
                 Ok(end) => end,
-                Err(other_trap) => return (GuestCallEnd::Returned(Err(other_trap)), new),
+                Err(other_trap) => return (GuestCallEnd::Returned(Err(other_trap)), new_step),
             }
         };
 
@@ -430,13 +430,13 @@ impl CapabilityState {
             StepEndTrap::Completed => Ok(Vec::new()),
             StepEndTrap::Failed(failure) => Err(failure),
             StepEndTrap::Refused(reason) => {
-                if let Some(new) = &mut new {
-                    new.catches = false;
+                if let Some(new_step) = &mut new_step {
+                    new_step.catches = false;
                 }
                 Err(Failure::Permanent(reason))
             }
         };
-        (GuestCallEnd::Returned(Ok(returned)), new)
+        (GuestCallEnd::Returned(Ok(returned)), new_step)
     }
 }
 

@@ -50,37 +50,37 @@ impl<'a> GrantNarrower<'a> {
     pub fn limit(
         &mut self,
         key: &str,
-        asked: Option<u64>,
+        requested: Option<u64>,
         default: u64,
         cap: Option<u64>,
         format_value: fn(u64) -> String,
     ) -> u64 {
         let max = cap.unwrap_or(u64::MAX);
-        if let Some(asked) = asked
-            && asked > max
+        if let Some(requested) = requested
+            && requested > max
         {
             self.note(&format!(
                 "{key}: {} is more than the operator's limit of {}, which applies (see [ceiling] in \
                  hourhand.toml)",
-                format_value(asked),
+                format_value(requested),
                 format_value(max)
             ));
         }
 
-        asked.unwrap_or(default).min(max)
+        requested.unwrap_or(default).min(max)
     }
 
     /// Like `limit`, for `u32`.
     pub fn limit_u32(
         &mut self,
         key: &str,
-        asked: Option<u32>,
+        requested: Option<u32>,
         default: u32,
         cap: Option<u32>,
     ) -> u32 {
-        let asked = asked.map(u64::from);
+        let requested = requested.map(u64::from);
         let cap = cap.map(u64::from);
-        self.limit(key, asked, default.into(), cap, |n| n.to_string()) as u32
+        self.limit(key, requested, default.into(), cap, |n| n.to_string()) as u32
     }
 
     /// The entries that the manifest grants, the operator allows and the module requests. Adds notes for entries that
@@ -90,7 +90,7 @@ impl<'a> GrantNarrower<'a> {
         key: &str,
         granted: &[T],
         allowed: Option<&[T]>,
-        asked: Option<&[T]>,
+        requested: Option<&[T]>,
         covers: fn(&T, &T) -> bool,
         describe: fn(&T) -> String,
     ) -> Vec<T> {
@@ -110,13 +110,13 @@ impl<'a> GrantNarrower<'a> {
             entries = intersect_grants(&entries, allowed, covers);
         }
 
-        if let Some(asked) = asked {
-            for entry in asked {
+        if let Some(requested) = requested {
+            for entry in requested {
                 if intersect_grants(granted, std::slice::from_ref(entry), covers).is_empty() {
                     self.note_ungranted(&format!("allow.{key}"), &describe(entry));
                 }
             }
-            entries = intersect_grants(&entries, asked, covers);
+            entries = intersect_grants(&entries, requested, covers);
         }
         entries
     }

@@ -52,8 +52,8 @@ impl JournalRecorder {
         Some(Arc::new(recorder))
     }
 
-    /// Prepares a replay of `journal`. `scrub` has the rules by which its requests were redacted.
-    pub fn replay(journal: &Journal, scrub: SecretScrubber) -> Arc<Self> {
+    /// Prepares a replay of `journal`. `scrubber` has the rules by which its requests were redacted.
+    pub fn replay(journal: &Journal, scrubber: SecretScrubber) -> Arc<Self> {
         let RecordedInputs {
             seed,
             deadline_ms,
@@ -75,7 +75,7 @@ impl JournalRecorder {
             state: Mutex::new(state),
             sql: Mutex::new(SqlLog::replay(&journal.outputs.statements, sql)),
             is_replay: true,
-            scrubber: scrub.into(),
+            scrubber: scrubber.into(),
             ..Self::new(
                 journal.module.clone(),
                 journal.job.clone(),
@@ -109,8 +109,8 @@ impl JournalRecorder {
     }
 
     /// Lets the scrubber of the attempt learn from the bodies, rows and state that are recorded. A replay keeps its own.
-    pub(crate) fn share_scrubber(&self, scrub: &SecretScrubber) {
-        self.scrubber.get_or_init(|| scrub.clone());
+    pub(crate) fn share_scrubber(&self, scrubber: &SecretScrubber) {
+        self.scrubber.get_or_init(|| scrubber.clone());
     }
 
     pub(crate) fn scrubber(&self) -> &SecretScrubber {

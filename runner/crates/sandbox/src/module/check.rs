@@ -3,9 +3,11 @@
 //! Each check covers one kind of file that people put into the handlers directory, before anything is compiled. Files
 //! that are not WebAssembly are refused in `file_type`.
 
-use super::inspect::INTERFACE_VERSION;
 use super::module_info::{ModuleRole, WasmEncoding, WasmModuleInfo};
 use crate::ModuleLoadError;
+
+/// The version of `hourhand:job` that this runner serves.
+pub const INTERFACE_VERSION: &str = "0.1.0";
 
 pub(crate) const HOW_TO_BUILD: &str =
     "build it with hourhand-sdk, crate-type cdylib: cargo build --release --target wasm32-wasip1";

@@ -46,9 +46,9 @@ impl CompiledCodeProvider {
         settings: CodegenSettings,
         cache: Option<CodeCache>,
         config: &SandboxConfig,
-        pooled: bool,
+        is_pooled: bool,
     ) -> Self {
-        let bounds = CompileLimits {
+        let limits = CompileLimits {
             time_max: config.compile_time_max,
             memory_bytes_max: config.compile_memory_bytes_max,
         };
@@ -56,9 +56,9 @@ impl CompiledCodeProvider {
             engine: engine.clone(),
             cache,
             interpreters: Mutex::default(),
-            compiler: Mutex::new(WasmCompiler::new(engine, settings, bounds)),
-            compile_time_max: bounds.time_max,
-            is_pooled: pooled,
+            compiler: Mutex::new(WasmCompiler::new(engine, settings, limits)),
+            compile_time_max: limits.time_max,
+            is_pooled,
         }
     }
 
@@ -67,11 +67,11 @@ impl CompiledCodeProvider {
         if self.is_cached(sha256) {
             return true;
         }
-        let Some(separated) = SplitInterpreterComponent::parse(bytes) else {
+        let Some(component) = SplitInterpreterComponent::parse(bytes) else {
             return false;
         };
 
-        let interpreter_sha256 = sha256_of(&separated.without_data());
+        let interpreter_sha256 = sha256_of(&component.without_data());
         self.loaded_interpreter(&interpreter_sha256).is_some()
             || self.is_cached(&interpreter_sha256)
     }
@@ -98,10 +98,10 @@ impl CompiledCodeProvider {
         sha256: &str,
     ) -> Result<LinkableCode, ModuleLoadError> {
         if !self.is_cached(sha256)
-            && let Some(separated) = SplitInterpreterComponent::parse(bytes)
+            && let Some(component) = SplitInterpreterComponent::parse(bytes)
         {
             let started_at = clock::monotonic();
-            let result = self.for_interpreter(&separated);
+            let result = self.for_interpreter(&component);
 
             // The whole module may compile, or gives an error with the offsets of its file.
             let should_try_whole = matches!(result, Err(ModuleLoadError::Compile(_)))
@@ -118,7 +118,7 @@ impl CompiledCodeProvider {
             || CompilerInput::from_module(bytes, info, role),
             check_fit,
         )?;
-        let build = CompilationInfo {
+        let compilation = CompilationInfo {
             compile_ms,
             ..check_fit(&code)?
         };
@@ -127,21 +127,21 @@ impl CompiledCodeProvider {
         Ok(LinkableCode {
             code,
             image: None,
-            build,
+            build: compilation,
         })
     }
 
     /// The code of a component's interpreter, with the image of its memory.
     pub(crate) fn for_interpreter(
         &self,
-        separated: &SplitInterpreterComponent<'_>,
+        component: &SplitInterpreterComponent<'_>,
     ) -> Result<LinkableCode, ModuleLoadError> {
-        let interpreter = separated.without_data();
-        let build = self.check_resources(Some(ResourcesRequired {
+        let interpreter = component.without_data();
+        let compilation = self.check_resources(Some(ResourcesRequired {
             num_memories: 1,
             max_initial_memory_size: None,
-            num_tables: separated.table_sizes.len() as u32,
-            max_initial_table_size: separated.table_sizes.iter().copied().max(),
+            num_tables: component.table_sizes.len() as u32,
+            max_initial_table_size: component.table_sizes.iter().copied().max(),
         }))?;
 
         let sha256 = sha256_of(&interpreter);
@@ -156,7 +156,7 @@ impl CompiledCodeProvider {
                 &interpreter,
                 &sha256,
                 || CompilerInput::from_interpreter(&interpreter),
-                |_| Ok(build.clone()),
+                |_| Ok(compilation.clone()),
             )?,
         };
 
@@ -168,7 +168,7 @@ impl CompiledCodeProvider {
 
         // This needs no compile process: the only code of an image is our own.
         let image =
-            wasmtime::Module::new(&self.engine, separated.memory_image()).map_err(memory_error)?;
+            wasmtime::Module::new(&self.engine, component.memory_image()).map_err(memory_error)?;
         image
             .initialize_copy_on_write_image()
             .map_err(memory_error)?;
@@ -177,7 +177,7 @@ impl CompiledCodeProvider {
             image: Some(image),
             build: CompilationInfo {
                 compile_ms,
-                ..build
+                ..compilation
             },
         })
     }

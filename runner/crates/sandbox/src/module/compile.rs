@@ -27,7 +27,7 @@ use wasmtime::Engine;
 
 use super::cache;
 use super::code::{CompiledCode, CompilerInput};
-use super::compile_process::{COMMAND, CompileTask};
+use super::compile_process::{COMMAND, CompileTask, lower_priority, thread_count};
 use crate::ModuleLoadError;
 use crate::limits::engine::CodegenSettings;
 
@@ -49,7 +49,6 @@ const FILL_BYTES_PER_MS_MAX: u64 = 2 << 20;
 /// The shortest interval between two checks of the container's memory, in milliseconds.
 const MEMORY_POLL_MS_MIN: u64 = 5;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
-const THREADS_MAX: usize = 4;
 
 /// The binary of the compile process.
 static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
@@ -254,7 +253,7 @@ impl WasmCompiler {
 
         let last_line = stderr
             .lines()
-            .rfind(|last_line| !last_line.trim().is_empty())
+            .rfind(|line| !line.trim().is_empty())
             .unwrap_or("it wrote no message");
         let text = match status.signal() {
             Some(libc::SIGABRT) if stderr.contains("memory allocation") => {
@@ -367,18 +366,6 @@ fn spare_memory_bytes() -> Result<u64, ModuleLoadError> {
         "the compiler was stopped just below the memory limit of {whole_mib}: raise the limit of this container or \
          service"
     )))
-}
-
-pub(crate) fn thread_count() -> usize {
-    std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX))
-}
-
-/// Gives this thread, and those that it starts, a low priority: a large module must not delay jobs.
-pub(crate) fn lower_priority() {
-    const NICENESS: libc::c_int = 10;
-    // SAFETY: 0 means the calling thread (Linux counts niceness by thread); nothing is read or written. If it fails,
-    // the thread keeps its priority.
-    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
 }
 
 /// Reads at most `max` bytes. A broken pipe ends the read; the exit status gives the reason.

@@ -11,7 +11,7 @@ use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
 use super::code::CompilerInput;
-use super::{cache, check, compile, module_info};
+use super::{cache, check, module_info};
 use crate::ModuleLoadError;
 use crate::limits::engine::{self, CodegenSettings, InstanceAllocation};
 
@@ -26,6 +26,7 @@ const EXIT_USAGE: u8 = 2;
 const EXTRA_ADDRESS_SPACE_BYTES: u64 = 4 << 30;
 /// The CPU time allowed in addition to the timeout multiplied by the number of threads.
 const EXTRA_CPU_TIME: Duration = Duration::from_secs(10);
+const THREADS_MAX: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct CompileTask {
@@ -112,7 +113,7 @@ pub fn run_compile_process(args: &[OsString]) -> ExitCode {
 fn compile_stdin(task: &CompileTask) -> Result<Vec<u8>, ModuleLoadError> {
     // Build rayon's global pool before the module is parsed.
     rayon::ThreadPoolBuilder::new()
-        .num_threads(compile::thread_count())
+        .num_threads(thread_count())
         .build_global()
         .map_err(|error| {
             ModuleLoadError::Transient(format!("no threads to compile it ({error})"))
@@ -142,9 +143,21 @@ fn compile_stdin(task: &CompileTask) -> Result<Vec<u8>, ModuleLoadError> {
         .map_err(|error| ModuleLoadError::Compile(format!("{error:#}")))
 }
 
+pub(crate) fn thread_count() -> usize {
+    std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX))
+}
+
+/// Gives this thread, and those that it starts, a low priority: a large module must not delay jobs.
+pub(crate) fn lower_priority() {
+    const NICENESS: libc::c_int = 10;
+    // SAFETY: 0 means the calling thread (Linux counts niceness by thread); nothing is read or
+    // written. If it fails, the thread keeps its priority.
+    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
+}
+
 /// Lowers the priority of this process, lets it die with the runner, and limits its resources.
 fn limit_this_process(task: &CompileTask) -> io::Result<()> {
-    compile::lower_priority();
+    lower_priority();
     for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP] {
         // SAFETY: ignoring a signal installs no handler. A service manager sends signals to all processes of a service:
         // the runner decides when this one ends.
@@ -160,7 +173,7 @@ fn limit_this_process(task: &CompileTask) -> io::Result<()> {
         return Err(io::Error::other("the runner that started it is gone"));
     }
 
-    let cpu_time = task.time_max * compile::thread_count() as u32 + EXTRA_CPU_TIME;
+    let cpu_time = task.time_max * thread_count() as u32 + EXTRA_CPU_TIME;
     let address_space_bytes = task
         .memory_bytes_max
         .saturating_add(EXTRA_ADDRESS_SPACE_BYTES);

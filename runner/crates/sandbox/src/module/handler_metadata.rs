@@ -177,16 +177,16 @@ pub(crate) fn check_unique_kinds(declared: &[HandlerMetadata]) -> Result<(), Mod
     Ok(())
 }
 
-fn validate_handler(line: RawHandlerMetadata) -> Result<HandlerMetadata, String> {
-    let kind = Name::new(&line.kind).map_err(|error| error.to_string())?;
-    if let Some(ms) = line.timeout_ms
+fn validate_handler(unchecked: RawHandlerMetadata) -> Result<HandlerMetadata, String> {
+    let kind = Name::new(&unchecked.kind).map_err(|error| error.to_string())?;
+    if let Some(ms) = unchecked.timeout_ms
         && !(1..=TIMEOUT_MS_MAX).contains(&ms)
     {
         return Err(format!(
             "timeout_ms of {kind}: expected 1 to {TIMEOUT_MS_MAX}, got {ms}"
         ));
     }
-    if let Some(attempts) = line.max_attempts
+    if let Some(attempts) = unchecked.max_attempts
         && !(1..=MAX_ATTEMPTS_MAX).contains(&attempts)
     {
         return Err(format!(
@@ -194,28 +194,31 @@ fn validate_handler(line: RawHandlerMetadata) -> Result<HandlerMetadata, String>
         ));
     }
 
-    let backoff = line
+    let backoff = unchecked
         .backoff
         .as_ref()
         .map(|raw| validate_backoff(&kind, raw))
         .transpose()?;
-    let requested = validate_requests(&kind, &line)?;
+    let requested = validate_requests(&kind, &unchecked)?;
 
     Ok(HandlerMetadata {
-        cron: line.cron.map(|cron| (cron, line.tz)),
+        cron: unchecked.cron.map(|cron| (cron, unchecked.tz)),
         kind,
-        timeout_ms: line.timeout_ms,
-        max_attempts: line.max_attempts,
+        timeout_ms: unchecked.timeout_ms,
+        max_attempts: unchecked.max_attempts,
         backoff,
-        keep_results: line.keep_results,
-        steps: line.steps,
+        keep_results: unchecked.keep_results,
+        steps: unchecked.steps,
         requested,
-        early_env: line.early_env,
+        early_env: unchecked.early_env,
     })
 }
 
-fn validate_requests(kind: &Name, line: &RawHandlerMetadata) -> Result<RequestedGrants, String> {
-    if let Some(bytes) = line.memory_bytes
+fn validate_requests(
+    kind: &Name,
+    unchecked: &RawHandlerMetadata,
+) -> Result<RequestedGrants, String> {
+    if let Some(bytes) = unchecked.memory_bytes
         && !MEMORY_BYTES.contains(&bytes)
     {
         let min = MEMORY_BYTES.start();
@@ -226,10 +229,10 @@ fn validate_requests(kind: &Name, line: &RawHandlerMetadata) -> Result<Requested
     }
 
     let lists = [
-        ("http", &line.http),
-        ("env", &line.env),
-        ("secrets", &line.secrets),
-        ("enqueue", &line.enqueue),
+        ("http", &unchecked.http),
+        ("env", &unchecked.env),
+        ("secrets", &unchecked.secrets),
+        ("enqueue", &unchecked.enqueue),
     ];
     for (key, list) in lists {
         let entries = list.as_ref().map_or(0, Vec::len);
@@ -241,12 +244,17 @@ fn validate_requests(kind: &Name, line: &RawHandlerMetadata) -> Result<Requested
     }
 
     Ok(RequestedGrants {
-        memory_bytes: line.memory_bytes,
-        http: parse_list(kind, "http", line.http.as_deref(), OriginPattern::parse)?,
-        env: parse_list(kind, "env", line.env.as_deref(), validate_name)?,
-        secrets: parse_list(kind, "secrets", line.secrets.as_deref(), validate_name)?,
-        state: line.state,
-        enqueue: parse_list(kind, "enqueue", line.enqueue.as_deref(), kind_pattern)?,
+        memory_bytes: unchecked.memory_bytes,
+        http: parse_list(
+            kind,
+            "http",
+            unchecked.http.as_deref(),
+            OriginPattern::parse,
+        )?,
+        env: parse_list(kind, "env", unchecked.env.as_deref(), validate_name)?,
+        secrets: parse_list(kind, "secrets", unchecked.secrets.as_deref(), validate_name)?,
+        state: unchecked.state,
+        enqueue: parse_list(kind, "enqueue", unchecked.enqueue.as_deref(), kind_pattern)?,
     })
 }
 
@@ -274,12 +282,12 @@ fn validate_name(text: &str) -> Result<String, String> {
         .map_err(|error| error.to_string())
 }
 
-fn validate_backoff(kind: &Name, line: &RawBackoffSettings) -> Result<Backoff, String> {
+fn validate_backoff(kind: &Name, unchecked: &RawBackoffSettings) -> Result<Backoff, String> {
     let default = Backoff::default();
     let backoff = Backoff {
-        base_ms: line.base_ms.unwrap_or(default.base_ms),
-        max_ms: line.max_ms.unwrap_or(default.max_ms),
-        jitter: line.jitter.unwrap_or(default.jitter),
+        base_ms: unchecked.base_ms.unwrap_or(default.base_ms),
+        max_ms: unchecked.max_ms.unwrap_or(default.max_ms),
+        jitter: unchecked.jitter.unwrap_or(default.jitter),
     };
 
     if !(0.0..=1.0).contains(&backoff.jitter) {

@@ -92,10 +92,10 @@ impl<'a> SplitInterpreterComponent<'a> {
             totals.add(index, modules.get(index)?)?;
         }
 
-        let [(owner, memory)] = totals.memories[..] else {
+        let [(memory_owner, memory)] = totals.memories[..] else {
             return None;
         };
-        let data = data_segments(&modules[owner])?;
+        let data = data_segments(&modules[memory_owner])?;
         let data_bytes: usize = data.iter().map(|(_, bytes)| bytes.len()).sum();
         let image_bytes = end_of_data(&data)?;
 
@@ -113,7 +113,7 @@ impl<'a> SplitInterpreterComponent<'a> {
             bytes,
             sections,
             modules,
-            memory_owner: owner,
+            memory_owner,
             memory,
             pages_imported: totals.pages_imported,
             data,

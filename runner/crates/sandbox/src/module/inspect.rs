@@ -11,9 +11,6 @@ use super::{check, file_type, return_checks, sections, size_limits};
 use crate::limits::engine;
 use crate::{HandlerFileFormat, HandlerMetadata, ModuleLoadError, SandboxConfig};
 
-/// The version of `hourhand:job` that this runner serves.
-pub const INTERFACE_VERSION: &str = "0.1.0";
-
 /// The description of a module file.
 #[derive(Debug, Clone)]
 pub struct ModuleInspection {

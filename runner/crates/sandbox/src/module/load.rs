@@ -245,13 +245,13 @@ impl ModuleLoader {
         settings: CodegenSettings,
         cache: Option<CodeCache>,
         config: &SandboxConfig,
-        pooled: bool,
+        is_pooled: bool,
     ) -> Result<Self, String> {
         let text = |error: wasmtime::Error| format!("{error:#}");
         Ok(Self {
             linkers: imports::build_linkers(engine).map_err(text)?,
             program_linker: preview1::program_linker(engine).map_err(text)?,
-            code: CompiledCodeProvider::new(engine, settings, cache, config, pooled),
+            code: CompiledCodeProvider::new(engine, settings, cache, config, is_pooled),
             memory_bytes_max: config.memory_bytes_max,
             memory_bytes_total: config.memory_bytes_total,
         })
@@ -276,8 +276,8 @@ impl ModuleLoader {
         let declared = info.declared.clone()?;
 
         let sha256 = sha256_of(bytes);
-        let ready = self.code.for_module(bytes, &info, role, &sha256)?;
-        let entry = self.link(&ready, role)?;
+        let linkable = self.code.for_module(bytes, &info, role, &sha256)?;
+        let entry = self.link(&linkable, role)?;
 
         let imports_http = info
             .imports
@@ -285,11 +285,11 @@ impl ModuleLoader {
             .any(|import| import.starts_with("wasi:http/"));
         Ok(HandlerModule(Arc::new(LoadedModuleData {
             entry,
-            _code: Some(ready.code),
+            _code: Some(linkable.code),
             name: name.to_owned(),
             declared,
             sha256,
-            build: ready.build,
+            build: linkable.build,
             memory_needed: info.memory_bytes_initial.into(),
             files_needed: AtomicU64::new(0),
             imports_http,

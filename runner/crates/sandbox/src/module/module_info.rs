@@ -75,7 +75,7 @@ impl WasmModuleInfo {
     }
 }
 
-/// The form by the header alone: the rest may be invalid.
+/// The encoding by the header alone: the rest may be invalid.
 pub(crate) fn encoding_from_header(bytes: &[u8]) -> Option<WasmEncoding> {
     match bytes.get(..8)? {
         b"\0asm\x01\0\0\0" => Some(WasmEncoding::Core),

@@ -57,19 +57,19 @@ struct ScriptParseError {
 }
 
 impl ScriptParseError {
-    fn new(fault: SqlSyntaxError, text: &str) -> Self {
+    fn new(syntax_error: SqlSyntaxError, text: &str) -> Self {
         let message = format!(
             "line {}: {}",
-            line_number(text, fault.offset),
-            fault.message
+            line_number(text, syntax_error.offset),
+            syntax_error.message
         );
-        let error = if fault.is_truncated {
+        let error = if syntax_error.is_truncated {
             ModuleLoadError::Incomplete(message)
         } else {
             ModuleLoadError::Refused(message)
         };
         Self {
-            offset: fault.offset,
+            offset: syntax_error.offset,
             error: error.sanitised(),
         }
     }
@@ -184,7 +184,7 @@ impl JobFieldParameter {
     pub(crate) fn name(self) -> String {
         let name = JOB_FIELDS
             .iter()
-            .find(|(_, fact)| *fact == self)
+            .find(|(_, field)| *field == self)
             .map_or("", |(name, _)| name);
         format!(":{JOB_FIELD_PREFIX}{name}")
     }
@@ -226,7 +226,7 @@ impl SqlScript {
         let parse_in = |dialect| ScriptInDialect {
             dialect,
             parsed: parse_statements(dialect, &text)
-                .map_err(|fault| ScriptParseError::new(fault, &text)),
+                .map_err(|syntax_error| ScriptParseError::new(syntax_error, &text)),
         };
         Ok(Self(SqlDialect::ALL.map(parse_in)))
     }
@@ -245,8 +245,9 @@ impl SqlScript {
                 continue;
             }
             match &candidate.parsed {
-                Ok(steps) => match first_access_refusal(steps, candidate.dialect, access) {
-                    None => return Ok((candidate.dialect, steps)),
+                Ok(statements) => match first_access_refusal(statements, candidate.dialect, access)
+                {
+                    None => return Ok((candidate.dialect, statements)),
                     refusal => access_refusal = access_refusal.or(refusal),
                 },
                 Err(error) => parse_error = Some(ScriptParseError::furthest(parse_error, error)),
@@ -261,9 +262,9 @@ impl SqlScript {
     /// The warning for a deploy, if it can lose rows in the database of this grant. Blocking, like [`Self::review`].
     pub fn copy_warning(&self, grant: &DatabaseGrant) -> Option<String> {
         let dialect = configured_dialect(grant);
-        let (_, steps) = self.statements_for(dialect, grant.access).ok()?;
+        let (_, statements) = self.statements_for(dialect, grant.access).ok()?;
 
-        copy_warning(steps, dialect, grant.access)
+        copy_warning(statements, dialect, grant.access)
     }
 
     /// Checks it for the database of this grant, and returns its warnings. Blocking: it may read the file with the URL.
@@ -272,28 +273,28 @@ impl SqlScript {
     /// Why its jobs would fail before their first statement.
     pub fn review(&self, grant: &DatabaseGrant) -> Result<Vec<String>, SqlScriptCheckError> {
         let dialect = configured_dialect(grant);
-        let (_, steps) = self
+        let (_, statements) = self
             .statements_for(dialect, grant.access)
             .map_err(SqlScriptCheckError)?;
 
         // The schedule is unknown here, so it may have an offset from UTC.
         let has_offset = true;
-        Ok(warnings(steps, dialect, grant, has_offset))
+        Ok(warnings(statements, dialect, grant, has_offset))
     }
 }
 
 /// The line and reason of the first statement that cannot run with this access.
 fn first_access_refusal(
-    steps: &[SqlScriptStatement],
+    statements: &[SqlScriptStatement],
     dialect: SqlDialect,
     access: DatabaseAccess,
 ) -> Option<String> {
-    for step in steps {
-        let cached = &step.refusals[access as usize];
+    for parsed in statements {
+        let cached = &parsed.refusals[access as usize];
         if let Some(reason) =
-            cached.get_or_init(|| check_access(step, steps, dialect, access).err())
+            cached.get_or_init(|| check_access(parsed, statements, dialect, access).err())
         {
-            return Some(format!("line {}: {reason}", step.line));
+            return Some(format!("line {}: {reason}", parsed.line));
         }
     }
     None
@@ -301,12 +302,12 @@ fn first_access_refusal(
 
 /// Checks that a statement of this file can run with this access.
 fn check_access(
-    step: &SqlScriptStatement,
+    parsed: &SqlScriptStatement,
     file: &[SqlScriptStatement],
     dialect: SqlDialect,
     access: DatabaseAccess,
 ) -> Result<(), String> {
-    let statement = step.statement();
+    let statement = parsed.statement();
     statement.check(dialect, access)?;
 
     let isolation =
@@ -314,8 +315,11 @@ fn check_access(
     Ok(statement.check_isolation(dialect, access, isolation)?)
 }
 
-fn borrow_statements(steps: &[SqlScriptStatement]) -> Vec<Statement<'_>> {
-    steps.iter().map(SqlScriptStatement::statement).collect()
+fn borrow_statements(statements: &[SqlScriptStatement]) -> Vec<Statement<'_>> {
+    statements
+        .iter()
+        .map(SqlScriptStatement::statement)
+        .collect()
 }
 
 /// The dialect by the operator's settings, if they have the database.
@@ -325,18 +329,18 @@ pub(crate) fn configured_dialect(grant: &DatabaseGrant) -> Option<SqlDialect> {
 
 /// The warnings of a file, each with its line. `has_offset` is false if the schedule is in UTC.
 pub(crate) fn warnings(
-    steps: &[SqlScriptStatement],
+    statements: &[SqlScriptStatement],
     dialect: Option<SqlDialect>,
     grant: &DatabaseGrant,
     has_offset: bool,
 ) -> Vec<String> {
-    let mut warnings = time_warnings(steps, dialect, grant, has_offset);
-    warnings.extend(copy_warning(steps, dialect, grant.access));
+    let mut warnings = time_warnings(statements, dialect, grant, has_offset);
+    warnings.extend(copy_warning(statements, dialect, grant.access));
     warnings
 }
 
 fn copy_warning(
-    steps: &[SqlScriptStatement],
+    statements: &[SqlScriptStatement],
     dialect: Option<SqlDialect>,
     access: DatabaseAccess,
 ) -> Option<String> {
@@ -346,15 +350,15 @@ fn copy_warning(
         return None;
     }
 
-    steps.iter().find_map(|step| {
-        let warning = step.copy_warning.as_ref()?;
-        Some(format!("line {}: {warning}", step.line))
+    statements.iter().find_map(|parsed| {
+        let warning = parsed.copy_warning.as_ref()?;
+        Some(format!("line {}: {warning}", parsed.line))
     })
 }
 
 /// A warning for each time in RFC 3339 that may select the wrong rows.
 fn time_warnings(
-    steps: &[SqlScriptStatement],
+    statements: &[SqlScriptStatement],
     dialect: Option<SqlDialect>,
     grant: &DatabaseGrant,
     has_offset: bool,
@@ -364,12 +368,14 @@ fn time_warnings(
         .as_ref()
         .and_then(|settings| settings.time_zone.as_ref());
 
-    let warning = |(line, moment): (usize, JobTimestampKind)| {
+    let warning = |(line, timestamp_kind): (usize, JobTimestampKind)| {
         let pitfall = match dialect {
             Some(SqlDialect::Sqlite) => {
                 "in an expression SQLite compares it as text, so that it is later than every time of the same day"
             }
-            Some(SqlDialect::Postgres) if moment == JobTimestampKind::Scheduled && has_offset => {
+            Some(SqlDialect::Postgres)
+                if timestamp_kind == JobTimestampKind::Scheduled && has_offset =>
+            {
                 "a timestamp without a zone drops its offset"
             }
             Some(SqlDialect::Mysql) if zone.is_some_and(|zone| *zone != SessionTimeZone::utc()) => {
@@ -384,15 +390,20 @@ fn time_warnings(
             TimestampFormat::Utc,
             TimestampFormat::Milliseconds,
         ]
-        .map(|form| JobFieldParameter::Time(moment, form).name());
+        .map(|time_format| JobFieldParameter::Time(timestamp_kind, time_format).name());
         Some(format!(
             "line {line}: {raw} is text in RFC 3339, and {pitfall}: use {utc}, or {ms} for milliseconds"
         ))
     };
 
-    steps
+    statements
         .iter()
-        .flat_map(|step| step.raw_times.iter().map(|moment| (step.line, *moment)))
+        .flat_map(|parsed| {
+            parsed
+                .raw_times
+                .iter()
+                .map(|timestamp_kind| (parsed.line, *timestamp_kind))
+        })
         .filter_map(warning)
         .collect()
 }
@@ -432,12 +443,12 @@ fn parse_statements(
     text: &str,
 ) -> Result<Vec<SqlScriptStatement>, SqlSyntaxError> {
     let mut splitter = SqlStatementSplitter::new(dialect, text);
-    let mut steps = Vec::new();
+    let mut statements = Vec::new();
     let mut name_count = 0;
 
     while let Some((sql, tokens)) = splitter.next_statement()? {
         let first = &tokens[0];
-        if steps.len() == STATEMENTS_MAX {
+        if statements.len() == STATEMENTS_MAX {
             let remedy = "split it into several handlers";
             return refused(
                 first,
@@ -458,14 +469,14 @@ fn parse_statements(
         if dialect == SqlDialect::Postgres {
             check_parameter_positions(&tokens)?;
         }
-        steps.push(parse_statement(
+        statements.push(parse_statement(
             line_number(text, first.offset),
             sql,
             &tokens,
         )?);
     }
 
-    if steps.is_empty() {
+    if statements.is_empty() {
         return Err(SqlSyntaxError {
             offset: 0,
             message: "expected an SQL statement, and the file has none".to_owned(),
@@ -473,10 +484,10 @@ fn parse_statements(
         });
     }
 
-    if let Some(warning) = find_unlocked_copy(&borrow_statements(&steps)) {
-        steps[warning.statement_index].copy_warning = Some(warning.message);
+    if let Some(warning) = find_unlocked_copy(&borrow_statements(&statements)) {
+        statements[warning.statement_index].copy_warning = Some(warning.message);
     }
-    Ok(steps)
+    Ok(statements)
 }
 
 /// Refuses transaction control, commands of a database's client, and text that is no statement.
@@ -545,7 +556,7 @@ fn parse_statement(
     text: &str,
     tokens: &[SqlToken<'_>],
 ) -> Result<SqlScriptStatement, SqlSyntaxError> {
-    let mut step = SqlScriptStatement {
+    let mut statement = SqlScriptStatement {
         line,
         text: text.to_owned(),
         names: Vec::new(),
@@ -562,19 +573,21 @@ fn parse_statement(
         }
 
         let source = parameter_source(name)?;
-        if let SqlParameterSource::Job(JobFieldParameter::Time(moment, TimestampFormat::Rfc3339)) =
-            source
+        if let SqlParameterSource::Job(JobFieldParameter::Time(
+            timestamp_kind,
+            TimestampFormat::Rfc3339,
+        )) = source
             && !is_converted_time(tokens, index)
-            && !step.raw_times.contains(&moment)
+            && !statement.raw_times.contains(&timestamp_kind)
         {
-            step.raw_times.push(moment);
+            statement.raw_times.push(timestamp_kind);
         }
 
         let start = name.offset - tokens[0].offset;
-        step.names.push(start..start + name.text.len());
-        step.sources.push(source);
+        statement.names.push(start..start + name.text.len());
+        statement.sources.push(source);
     }
-    Ok(step)
+    Ok(statement)
 }
 
 /// Whether the `:name` at `index` has a cast, or is the argument of a date function of SQLite.
@@ -603,12 +616,12 @@ fn parameter_source(name: &SqlToken<'_>) -> Result<SqlParameterSource, SqlSyntax
         );
     }
 
-    let Some(fact) = keys.strip_prefix(JOB_FIELD_PREFIX) else {
+    let Some(field) = keys.strip_prefix(JOB_FIELD_PREFIX) else {
         return Ok(SqlParameterSource::Payload(keys.to_owned()));
     };
-    let Some((_, fact)) = JOB_FIELDS.iter().find(|(known, _)| *known == fact) else {
-        let known = JOB_FIELDS.map(|(_, fact)| fact.name()).join(", ");
+    let Some((_, field)) = JOB_FIELDS.iter().find(|(known, _)| *known == field) else {
+        let known = JOB_FIELDS.map(|(_, field)| field.name()).join(", ");
         return refused(name, format!("expected one of {known}, got {}", name.text));
     };
-    Ok(SqlParameterSource::Job(*fact))
+    Ok(SqlParameterSource::Job(*field))
 }

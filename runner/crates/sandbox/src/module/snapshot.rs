@@ -65,13 +65,13 @@ pub(crate) fn prepare<'a>(
     }
 
     let engine = SplitInterpreterComponent::parse(bytes).ok_or_else(wrong_shape)?;
-    let ready = sandbox.loader.code.for_interpreter(&engine)?;
+    let linkable = sandbox.loader.code.for_interpreter(&engine)?;
     sandbox.trim_cache();
     let LinkableCode {
         code,
         image: Some(image),
         ..
-    } = ready
+    } = linkable
     else {
         return Err(wrong_shape().into());
     };
@@ -79,7 +79,7 @@ pub(crate) fn prepare<'a>(
         return Err(wrong_shape().into());
     };
 
-    let _ticking = sandbox.shared.ticker.register_guest();
+    let _tick_guard = sandbox.shared.ticker.register_guest();
     let memory_bytes_max = sandbox.memory_bytes_max;
     let mut store = limited_store(component.engine(), memory_bytes_max, time_max);
     let instance = build_time_linker(component, &image, log)
@@ -164,7 +164,8 @@ fn explain_trap(error: &wasmtime::Error, memory_bytes_max: u64) -> SnapshotError
     })
 }
 
-/// A linker with the image, which sends every function that the component imports to [`answer`].
+/// A linker with the image, which sends every function that the component imports to
+/// [`answer_host_call`].
 fn build_time_linker(
     component: &Component,
     image: &wasmtime::Module,

@@ -21,8 +21,8 @@ pub(super) fn decodings(text: &[u8]) -> impl Iterator<Item = DecodedText<'_>> {
         bytes: Cow::Borrowed(text),
         original_offsets: Vec::new(),
     };
-    let layers = successors(Some(plain), |reading| {
-        reading.decoded(b'\\', decode_backslash_escape)
+    let layers = successors(Some(plain), |layer| {
+        layer.decoded(b'\\', decode_backslash_escape)
     });
     layers
         .take(1 + LAYERS_MAX)

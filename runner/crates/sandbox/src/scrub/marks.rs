@@ -106,13 +106,13 @@ impl SecretMatcher {
     }
 
     fn from_patterns(values: Vec<SecretPattern>) -> Self {
-        let mut marks = Self {
+        let mut matcher = Self {
             values: Vec::new(),
             first_bytes: [false; 256],
             lines: None,
         };
-        marks.add(values.into_iter());
-        marks
+        matcher.add(values.into_iter());
+        matcher
     }
 
     /// Adds values that `record_without` names.

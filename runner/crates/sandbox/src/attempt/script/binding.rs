@@ -29,7 +29,7 @@ type RawJsonObject<'a> = BTreeMap<String, &'a RawValue>;
 /// # Errors
 /// What the payload lacks, or where it has a list that `IN` cannot take.
 pub(super) fn bind_parameters(
-    steps: &[SqlScriptStatement],
+    parsed_statements: &[SqlScriptStatement],
     dialect: SqlDialect,
     job: &GuestJob,
 ) -> Result<Vec<Vec<SqlValue>>, String> {
@@ -40,7 +40,7 @@ pub(super) fn bind_parameters(
     let mut total_bytes = 0;
     let mut value_of = |source| {
         let value = match source {
-            &SqlParameterSource::Job(fact) => job_field_value(fact, job)?,
+            &SqlParameterSource::Job(field) => job_field_value(field, job)?,
             SqlParameterSource::Payload(keys) => payload
                 .value_at(keys)
                 .map_err(|reason| format!("for :{keys}, {reason}"))?,
@@ -55,15 +55,15 @@ pub(super) fn bind_parameters(
     };
 
     let mut per_statement = Vec::new();
-    for step in steps {
-        let parameters = step
+    for parsed in parsed_statements {
+        let parameters = parsed
             .sources
             .iter()
             .map(&mut value_of)
             .collect::<Result<Vec<_>, _>>()?;
         let statement = Statement {
             parameters: &parameters,
-            ..step.statement()
+            ..parsed.statement()
         };
         statement.check_lists(dialect)?;
         per_statement.push(parameters);
@@ -71,21 +71,21 @@ pub(super) fn bind_parameters(
     Ok(per_statement)
 }
 
-fn job_field_value(fact: JobFieldParameter, job: &GuestJob) -> Result<SqlValue, String> {
-    let (text, form) = match fact {
+fn job_field_value(field: JobFieldParameter, job: &GuestJob) -> Result<SqlValue, String> {
+    let (text, time_format) = match field {
         JobFieldParameter::JobId => return Ok(SqlValue::Text(job.id.clone())),
         JobFieldParameter::Attempt => return Ok(SqlValue::Integer(job.attempt.into())),
-        JobFieldParameter::Time(JobTimestampKind::Enqueued, form) => {
-            (Some(rfc3339(job.enqueued_ms)), form)
+        JobFieldParameter::Time(JobTimestampKind::Enqueued, time_format) => {
+            (Some(rfc3339(job.enqueued_ms)), time_format)
         }
-        JobFieldParameter::Time(JobTimestampKind::Scheduled, form) => {
+        JobFieldParameter::Time(JobTimestampKind::Scheduled, time_format) => {
             let scheduled_for = ReservedMetadata::new(&job.meta)
                 .scheduled_for()
                 .map(str::to_owned);
-            (scheduled_for, form)
+            (scheduled_for, time_format)
         }
     };
-    if form == TimestampFormat::Rfc3339 {
+    if time_format == TimestampFormat::Rfc3339 {
         return Ok(text.map_or(SqlValue::Null, SqlValue::Text));
     }
 
@@ -98,11 +98,11 @@ fn job_field_value(fact: JobFieldParameter, job: &GuestJob) -> Result<SqlValue, 
     let Some((time, day)) = parsed else {
         return Err(format!(
             "{} needs a job of a schedule: give another job the time with --meta {META_SCHEDULED_FOR}=2026-12-01T09:00:00Z",
-            fact.name()
+            field.name()
         ));
     };
 
-    Ok(match form {
+    Ok(match time_format {
         TimestampFormat::Milliseconds => SqlValue::Milliseconds(time.as_millisecond()),
         TimestampFormat::Day => SqlValue::Time(day.to_string()),
         // As Django and Rails write it, so that equal times are equal texts in SQLite.
@@ -210,10 +210,10 @@ mod tests {
 
     fn bind_job(text: &str, job: &GuestJob) -> Result<Vec<SqlValue>, String> {
         let script = crate::SqlScript::parse(text.as_bytes()).unwrap();
-        let (dialect, steps) = script
+        let (dialect, statements) = script
             .statements_for(None, hourhand_sql::DatabaseAccess::Write)
             .unwrap();
-        bind_parameters(steps, dialect, job).map(|all| all.concat())
+        bind_parameters(statements, dialect, job).map(|all| all.concat())
     }
 
     #[test]
@@ -245,12 +245,12 @@ mod tests {
 
     #[test]
     fn job_fields_need_no_json_payload() {
-        let facts = bind_payload(
+        let values = bind_payload(
             "select :hourhand.job_id, :hourhand.scheduled_for",
             "no JSON",
         );
         assert_eq!(
-            facts,
+            values,
             Ok(vec![SqlValue::Text("j".to_owned()), SqlValue::Null])
         );
     }

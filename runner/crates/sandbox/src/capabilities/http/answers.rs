@@ -52,9 +52,9 @@ pub(super) async fn replay_response(
     }
 }
 
-/// Reads the whole request and returns the response from `answers`.
+/// Reads the whole request and returns the mock's response.
 pub(super) async fn mock_response(
-    answers: &dyn HttpMock,
+    mock: &dyn HttpMock,
     job: &JobHttpContext,
     target: &RequestTarget,
     request: Request<GuestRequestBody>,
@@ -70,7 +70,7 @@ pub(super) async fn mock_response(
     head.uri = absolute_uri(&head.uri, target)?;
     let body = read_whole_body(body, job).await?;
 
-    let response = answers
+    let response = mock
         .answer(Request::from_parts(head, body))
         .await
         .map_err(|error| HttpRequestError::new(Error::DestinationNotFound, &error.to_string()))?;

@@ -10,6 +10,8 @@ use tokio::sync::watch;
 
 use super::request_error::HttpRequestError;
 
+/// Stops the HTTP requests of all jobs once the runner's lease may have expired. Also holds the
+/// runtime for their I/O.
 pub(crate) struct SharedHttpClient {
     io: Option<Handle>,
     permission: watch::Sender<RequestPermission>,
@@ -59,10 +61,10 @@ impl SharedHttpClient {
         });
     }
 
-    /// Does a step of a request, unless requests are stopped before or meanwhile.
+    /// Awaits a part of a request, unless requests are stopped before or meanwhile.
     pub(super) async fn unless_stopped<F: Future>(
         &self,
-        mut step: Pin<&mut F>,
+        mut future: Pin<&mut F>,
     ) -> Result<F::Output, HttpRequestError> {
         let mut stopped = pin!(async {
             // The sender lives as long as `self`, so that there is always a result.
@@ -76,7 +78,7 @@ impl SharedHttpClient {
         poll_fn(|cx| {
             // Reads the clock, because the machine may just have resumed from suspend.
             if boot_time() < self.permission.borrow().until {
-                if let Poll::Ready(output) = step.as_mut().poll(cx) {
+                if let Poll::Ready(output) = future.as_mut().poll(cx) {
                     return Poll::Ready(Ok(output));
                 }
                 ready!(stopped.as_mut().poll(cx));

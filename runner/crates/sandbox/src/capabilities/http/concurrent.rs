@@ -56,19 +56,20 @@ impl ConcurrentRequests {
     fn start_phase(
         &mut self,
         number: u32,
-        timeout: Option<RequestDeadline>,
-        step: RequestPhase,
+        deadline: Option<RequestDeadline>,
+        phase: RequestPhase,
         piece: Vec<u8>,
     ) {
         let state = Box::pin(async move {
             let mut next = None;
-            let event = with_deadline(timeout, pin!(advance_request(step, piece, &mut next))).await;
+            let event =
+                with_deadline(deadline, pin!(advance_request(phase, piece, &mut next))).await;
             (event.unwrap_or_else(Event::Failed), next)
         });
 
         self.running.push(OpenRequest {
             number,
-            timeout,
+            timeout: deadline,
             state,
         });
     }
@@ -98,15 +99,17 @@ impl ConcurrentRequests {
             }
 
             let OpenRequest {
-                number, timeout, ..
+                number,
+                timeout: deadline,
+                ..
             } = self.running.remove(index);
             match next {
                 Some(RequestPhase::Sending(state)) => self.writable.push(OpenRequest {
                     number,
-                    timeout,
+                    timeout: deadline,
                     state,
                 }),
-                Some(receiving) => self.start_phase(number, timeout, receiving, Vec::new()),
+                Some(receiving) => self.start_phase(number, deadline, receiving, Vec::new()),
                 None => {}
             }
             return Poll::Ready((number, event));
@@ -121,13 +124,13 @@ impl ConcurrentRequests {
 }
 
 async fn advance_request(
-    step: RequestPhase,
+    phase: RequestPhase,
     piece: Vec<u8>,
     next: &mut Option<RequestPhase>,
 ) -> Result<Event, Fault> {
-    match step {
-        RequestPhase::Sending(sending) => {
-            match sending.advance(piece, HeaderEncoding::Latin1, next).await? {
+    match phase {
+        RequestPhase::Sending(writer) => {
+            match writer.advance(piece, HeaderEncoding::Latin1, next).await? {
                 Some(response) => Ok(Event::Response(response)),
                 None => Ok(Event::Writable),
             }
@@ -149,7 +152,7 @@ async fn start_request(
     (request,): (Request,),
 ) -> wasmtime::Result<Result<u32, Fault>> {
     let max = open_requests_max(guest);
-    let timeout = request_deadline(&request);
+    let deadline = request_deadline(&request);
     let http = &mut guest.capabilities.http;
     if http.concurrent.open_count() >= max as usize {
         return Ok(Err(Fault::Limit(format!(
@@ -157,7 +160,7 @@ async fn start_request(
         ))));
     }
 
-    let (sending, first_piece) =
+    let (writer, first_piece) =
         match RequestWriter::begin(&mut http.hooks, request, HeaderEncoding::Latin1) {
             Ok(begun) => begun,
             Err(fault) => return Ok(Err(fault)),
@@ -166,7 +169,7 @@ async fn start_request(
     let requests = &mut http.concurrent;
     requests.last_number += 1;
     let number = requests.last_number;
-    requests.start_phase(number, timeout, RequestPhase::Sending(sending), first_piece);
+    requests.start_phase(number, deadline, RequestPhase::Sending(writer), first_piece);
     Ok(Ok(number))
 }
 
@@ -186,15 +189,15 @@ async fn write_body(
     };
 
     let OpenRequest {
-        timeout,
-        state: sending,
+        timeout: deadline,
+        state: writer,
         ..
     } = requests.writable.remove(index);
-    if let Err(fault) = sending.check(&piece) {
+    if let Err(fault) = writer.check(&piece) {
         return Ok(Err(fault));
     }
 
-    requests.start_phase(number, timeout, RequestPhase::Sending(sending), piece);
+    requests.start_phase(number, deadline, RequestPhase::Sending(writer), piece);
     Ok(Ok(()))
 }
 

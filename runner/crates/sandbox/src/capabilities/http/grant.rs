@@ -138,25 +138,25 @@ impl HttpRule {
     }
 
     /// What this rule of a manifest grants under the operator's `ceiling`, with the operator's `private` networks.
-    /// `asked` is the module's own list.
+    /// `requested` is the module's own list.
     pub fn grant(
         &self,
         ceiling: &Self,
         private: &[IpNet],
-        asked: Option<&[OriginPattern]>,
-        narrowing: &mut GrantNarrower<'_>,
+        requested: Option<&[OriginPattern]>,
+        narrower: &mut GrantNarrower<'_>,
     ) -> HttpGrant {
         let allowed = ceiling.targets.as_deref();
-        let mut allow = narrowing.narrow_list(
+        let mut allow = narrower.narrow_list(
             "http",
             self.targets(),
             allowed,
-            asked,
+            requested,
             OriginPattern::covers,
             OriginPattern::to_string,
         );
 
-        let named = named_by_all(self.targets(), [allowed, asked]);
+        let named = named_by_all(self.targets(), [allowed, requested]);
         let is_covered = |list: &[OriginPattern], entry: &OriginPattern| {
             list.iter().any(|other| other.covers(entry))
         };
@@ -182,40 +182,40 @@ impl HttpRule {
             allow,
             public_only,
             private: private.to_vec(),
-            requests_max: narrowing.limit_u32(
+            requests_max: narrower.limit_u32(
                 &key("requests"),
                 self.requests,
                 default.requests_max,
                 ceiling.requests,
             ),
-            connections_max: narrowing.limit_u32(
+            connections_max: narrower.limit_u32(
                 &key("connections"),
                 self.connections,
                 default.connections_max,
                 ceiling.connections,
             ),
-            sent_bytes_max: narrowing.limit(
+            sent_bytes_max: narrower.limit(
                 &key("sent"),
                 self.sent_bytes,
                 default.sent_bytes_max,
                 ceiling.sent_bytes,
                 format_size_bytes,
             ),
-            received_bytes_max: narrowing.limit(
+            received_bytes_max: narrower.limit(
                 &key("received"),
                 self.received_bytes,
                 default.received_bytes_max,
                 ceiling.received_bytes,
                 format_size_bytes,
             ),
-            timeout_ms: narrowing.limit(
+            timeout_ms: narrower.limit(
                 &key("timeout"),
                 self.timeout_ms,
                 default.timeout_ms,
                 ceiling.timeout_ms,
                 format_duration_ms,
             ),
-            keep_alive_ms: narrowing.limit(
+            keep_alive_ms: narrower.limit(
                 &key("keep_alive"),
                 self.keep_alive_ms,
                 default.keep_alive_ms,

@@ -70,12 +70,12 @@ async fn send_request(
         http.current.timeout = request_deadline(&request);
     }
 
-    let (sending, first_piece) =
+    let (writer, first_piece) =
         match RequestWriter::begin(&mut http.hooks, request, HeaderEncoding::Utf8) {
             Ok(begun) => begun,
             Err(fault) => return Ok(Err(fault)),
         };
-    http.current.phase = Some(RequestPhase::Sending(sending));
+    http.current.phase = Some(RequestPhase::Sending(writer));
 
     // Counts the connection now, because the call may take long.
     guest.usage.request_recount();
@@ -89,17 +89,17 @@ async fn write_body(
 ) -> wasmtime::Result<HttpSendResult> {
     let http = &mut guest.capabilities.http;
     let CurrentRequest {
-        phase: step,
-        timeout,
+        phase,
+        timeout: deadline,
     } = &mut http.current;
-    let Some(RequestPhase::Sending(sending)) = step.take() else {
+    let Some(RequestPhase::Sending(writer)) = phase.take() else {
         return Ok(Err(Fault::Invalid(
             "no request waits for its body".to_owned(),
         )));
     };
 
-    let answer = pin!(sending.advance(piece, HeaderEncoding::Utf8, step));
-    let timed = pin!(with_deadline(*timeout, answer));
+    let answer = pin!(writer.advance(piece, HeaderEncoding::Utf8, phase));
+    let timed = pin!(with_deadline(*deadline, answer));
     Ok(with_io_runtime(http.hooks.io_runtime.as_ref(), timed).await)
 }
 

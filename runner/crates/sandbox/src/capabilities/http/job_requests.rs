@@ -62,18 +62,18 @@ pub(super) struct RequestTimeouts {
 
 impl JobHttpContext {
     pub(super) fn new(
-        client: Arc<SharedHttpClient>,
-        outside: Arc<IoGateway>,
+        lease_gate: Arc<SharedHttpClient>,
+        gateway: Arc<IoGateway>,
         manifest: String,
         deadline: Monotonic,
         log: Arc<JobLog>,
     ) -> Self {
-        let connections_max = outside.grants.http.connections_max.max(1) as usize;
+        let connections_max = gateway.grants.http.connections_max.max(1) as usize;
         let connections = Arc::new(Semaphore::new(connections_max));
 
         Self {
-            client,
-            gateway: outside,
+            client: lease_gate,
+            gateway,
             manifest,
             deadline,
             log,

@@ -290,15 +290,15 @@ impl HttpExchangeRecorder {
     pub(super) fn replay_response(&self) -> ReplayedResponse {
         let mut http = self.recorder.http.lock();
         let sent = RecordedBytes::from_bytes(&http.bodies[self.index].sent);
-        let scrub = self.recorder.scrubber();
-        let request = scrub.redact_request(RecordedRequest {
+        let scrubber = self.recorder.scrubber();
+        let request = scrubber.redact_request(RecordedRequest {
             body: sent,
             ..http.requests[self.index].clone()
         });
 
         // The recorded URL may lack marks: an earlier version wrote it, or the manifest hides more.
         let has_same_target = |recorded: &RecordedRequest| {
-            recorded.method == request.method && scrub.redacted(&recorded.url) == request.url
+            recorded.method == request.method && scrubber.redacted(&recorded.url) == request.url
         };
         let index = http
             .find_unused(|recorded| has_same_target(recorded) && recorded.body == request.body)

@@ -117,7 +117,7 @@ impl HttpTransport {
             Some(bytes) => bytes > 0,
             None => !body.is_end_stream(),
         };
-        let traits = ConnectionReuseCheck::for_request(&head, has_body);
+        let reuse_check = ConnectionReuseCheck::for_request(&head, has_body);
         let upload = NetworkRequestBody::new(body, job, exchange);
 
         let idle = match length {
@@ -142,8 +142,8 @@ impl HttpTransport {
             return Err(job.receive_limit_error());
         }
 
-        connection.had_body = traits.has_body;
-        let idle_max = traits.idle_max(&response);
+        connection.had_body = reuse_check.has_body;
+        let idle_max = reuse_check.idle_max(&response);
         let is_empty = response.body().is_end_stream();
         let gzip = if accepts_gzip && !is_empty {
             GzipDecoder::from_headers(response.headers_mut())

@@ -42,9 +42,9 @@ impl Sandbox {
             return None;
         }
 
-        let client = &self.shared.http;
+        let lease_gate = &self.shared.http;
         let head = webhook.request_head(0).header("hourhand-probe", "1");
-        let body = GuestRequestBody::from_bytes(Bytes::new(), client.io_runtime());
+        let body = GuestRequestBody::from_bytes(Bytes::new(), lease_gate.io_runtime());
         let request = head.body(body).ok()?;
 
         let access = HostAccess {
@@ -52,31 +52,31 @@ impl Sandbox {
             ..HostAccess::default()
         };
         let requests = JobHttpContext::new(
-            Arc::clone(client),
+            Arc::clone(lease_gate),
             IoGateway::new(access, &self.shared.network),
             grants.manifest_file_for(module.name()),
             clock::monotonic() + PROBE_TIMEOUT,
             Arc::new(JobLog::new(0)),
         );
 
-        Some(match send::send(Arc::new(requests), request, None).await {
-            Ok(response)
-                if OutcomeHeader::from_response(response.status(), response.headers())
-                    .is_some() =>
-            {
-                ProbeResult::Up
-            }
-            Ok(response) if is_proxy_timeout(response.status()) => {
-                ProbeResult::Unanswered("a proxy's timeout has ended the probe".to_owned())
-            }
-            Ok(response) if matches!(response.status().as_u16(), 502 | 503) => {
-                let status = response.status().as_u16();
-                ProbeResult::Rejected(format!("status {status} without a valid Hourhand-Outcome"))
-            }
+        let response = match send::send(Arc::new(requests), request, None).await {
+            Ok(response) => response,
             Err(error) if error.is_unsent || matches!(error.code, Error::ConnectionReadTimeout) => {
-                ProbeResult::Unanswered(error.reason)
+                return Some(ProbeResult::Unanswered(error.reason));
             }
-            Ok(_) | Err(_) => ProbeResult::Inconclusive,
+            Err(_) => return Some(ProbeResult::Inconclusive),
+        };
+
+        let status = response.status();
+        let has_outcome = OutcomeHeader::from_response(status, response.headers()).is_some();
+        Some(if has_outcome {
+            ProbeResult::Up
+        } else if is_proxy_timeout(status) {
+            ProbeResult::Unanswered("a proxy's timeout has ended the probe".to_owned())
+        } else if let status @ (502 | 503) = status.as_u16() {
+            ProbeResult::Rejected(format!("status {status} without a valid Hourhand-Outcome"))
+        } else {
+            ProbeResult::Inconclusive
         })
     }
 }

@@ -158,8 +158,10 @@ impl ResponseBody {
             return Ok(future.await);
         };
 
-        let client = &self.reporter.job.client;
-        let waited = client.unless_stopped(pin!(download.drive(future))).await;
+        let lease_gate = &self.reporter.job.client;
+        let waited = lease_gate
+            .unless_stopped(pin!(download.drive(future)))
+            .await;
         waited.inspect_err(|error| self.reporter.report_failure(error))
     }
 
@@ -257,9 +259,9 @@ impl ExternalCall for HttpRequestCall<'_> {
         }
 
         match &live.http {
-            HttpBackend::Mock(answers) => {
+            HttpBackend::Mock(mock) => {
                 let response =
-                    Box::pin(answers::mock_response(&**answers, job, target, request)).await?;
+                    Box::pin(answers::mock_response(&**mock, job, target, request)).await?;
                 Ok(response.map(|body| ResponseBodySource::Memory(body, BodyEnd::Complete)))
             }
             HttpBackend::Network(network) => {

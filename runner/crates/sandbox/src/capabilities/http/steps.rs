@@ -219,17 +219,17 @@ impl ResponseReader {
     }
 }
 
-/// Waits for a step until the request's timeout.
+/// Awaits `future` until the request's deadline.
 pub(super) async fn with_deadline<T>(
     deadline: Option<RequestDeadline>,
-    step: Pin<&mut impl Future<Output = Result<T, Fault>>>,
+    future: Pin<&mut impl Future<Output = Result<T, Fault>>>,
 ) -> Result<T, Fault> {
     let Some(RequestDeadline { at, duration }) = deadline else {
-        return step.await;
+        return future.await;
     };
 
     let late = || Fault::TimedOut(format!("not done within {} ms", duration.as_millis()));
-    tokio::time::timeout_at(at.into(), step)
+    tokio::time::timeout_at(at.into(), future)
         .await
         .unwrap_or_else(|_| Err(late()))
 }

@@ -65,10 +65,10 @@ fn handler_context(
         ..HostAccess::default()
     };
     let deadline = clock::monotonic() + Duration::from_secs(60);
-    let client = Arc::new(SharedHttpClient::new(None));
+    let lease_gate = Arc::new(SharedHttpClient::new(None));
     let log = Arc::new(JobLog::new(64 << 10));
     Arc::new(JobHttpContext::new(
-        client,
+        lease_gate,
         IoGateway::new(access, network),
         format!("{handler}.toml"),
         deadline,
@@ -77,15 +77,15 @@ fn handler_context(
 }
 
 fn start_post(
-    calls: &Arc<JobHttpContext>,
+    job: &Arc<JobHttpContext>,
     port: u16,
     body: WasiBody,
 ) -> oneshot::Receiver<WasiResponseResult> {
-    start_request(calls, "POST", &format!("http://127.0.0.1:{port}/"), body)
+    start_request(job, "POST", &format!("http://127.0.0.1:{port}/"), body)
 }
 
 fn start_request(
-    calls: &Arc<JobHttpContext>,
+    job: &Arc<JobHttpContext>,
     method: &str,
     url: &str,
     body: WasiBody,
@@ -95,7 +95,7 @@ fn start_request(
         .body(GuestRequestBody::new(body, Handle::current()))
         .unwrap();
     let (answered, answer) = oneshot::channel();
-    tokio::spawn(relay_request(Arc::clone(calls), request, None, answered));
+    tokio::spawn(relay_request(Arc::clone(job), request, None, answered));
     answer
 }
 
@@ -117,10 +117,10 @@ async fn read_head(stream: &mut TcpStream) -> String {
 #[tokio::test]
 async fn a_connection_beyond_the_limit_waits_until_another_is_closed() {
     let (listener, port) = listener().await;
-    let calls = job_context(port, |grant| grant.connections_max = 1);
-    let first = start_post(&calls, port, empty_body());
+    let job = job_context(port, |grant| grant.connections_max = 1);
+    let first = start_post(&job, port, empty_body());
     let (mut one, _) = listener.accept().await.unwrap();
-    let second = start_post(&calls, port, empty_body());
+    let second = start_post(&job, port, empty_body());
     read_head(&mut one).await;
     one.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\na")
         .await
@@ -151,18 +151,18 @@ async fn waiting_for_a_connection_fails_at_the_job_timeout() {
     let (listener, port) = listener().await;
     let deadline = clock::monotonic() + Duration::from_millis(100);
     let base = job_context(port, |grant| grant.connections_max = 1);
-    let client = Arc::clone(&base.client);
+    let lease_gate = Arc::clone(&base.client);
     let log = Arc::new(JobLog::new(1_000));
-    let calls = Arc::new(JobHttpContext::new(
-        client,
+    let job = Arc::new(JobHttpContext::new(
+        lease_gate,
         Arc::clone(&base.gateway),
         String::new(),
         deadline,
         Arc::clone(&log),
     ));
 
-    let permit = calls.acquire_connection().await.ok().expect("free");
-    let answer = start_post(&calls, port, empty_body()).await.unwrap();
+    let permit = job.acquire_connection().await.ok().expect("free");
+    let answer = start_post(&job, port, empty_body()).await.unwrap();
     assert!(
         matches!(answer, Err(Error::ConnectionLimitReached)),
         "{answer:?}"
@@ -344,9 +344,9 @@ async fn a_get_with_an_empty_body_has_no_framing_headers() {
 #[tokio::test]
 async fn a_late_body_of_a_get_is_logged_and_not_sent() {
     let (listener, port) = listener().await;
-    let calls = job_context(port, |_| {});
+    let job = job_context(port, |_| {});
     let (mut host, body) = guest_body();
-    let answer = start_request(&calls, "GET", &format!("http://127.0.0.1:{port}/"), body);
+    let answer = start_request(&job, "GET", &format!("http://127.0.0.1:{port}/"), body);
 
     let (mut stream, _) = listener.accept().await.unwrap();
     assert_eq!(framing_headers(&read_head(&mut stream).await), [""; 0]);
@@ -355,10 +355,10 @@ async fn a_late_body_of_a_get_is_logged_and_not_sent() {
         .await
         .unwrap();
     assert_eq!(answer.await.unwrap().unwrap().status(), 204);
-    assert_eq!(calls.log().text(), "");
+    assert_eq!(job.log().text(), "");
 
     write_all(&mut host, 1).await;
-    while !calls
+    while !job
         .log()
         .text()
         .contains("the body of a GET has to begin within 250 ms")
@@ -403,7 +403,7 @@ async fn dropping_a_request_closes_its_connection() {
 #[tokio::test]
 async fn ambiguous_framing_is_refused() {
     let (listener, port) = listener().await;
-    let calls = job_context(port, |_| {});
+    let job = job_context(port, |_| {});
     for headers in [
         &[("content-length", "1"), ("content-length", "2")][..],
         &[("transfer-encoding", "chunked")],
@@ -417,7 +417,7 @@ async fn ambiguous_framing_is_refused() {
             .unwrap();
 
         let (answered, answer) = oneshot::channel();
-        relay_request(Arc::clone(&calls), request, None, answered).await;
+        relay_request(Arc::clone(&job), request, None, answered).await;
         assert!(matches!(
             answer.await.unwrap(),
             Err(Error::HttpProtocolError)
@@ -428,7 +428,7 @@ async fn ambiguous_framing_is_refused() {
 
 #[test]
 fn the_smallest_timeout_applies_and_zero_is_refused() {
-    let calls = job_context(1, |grant| grant.timeout_ms = 5_000);
+    let job = job_context(1, |grant| grant.timeout_ms = 5_000);
     let timeouts_for = |ms: Option<u64>| {
         let timeout = ms.map(Duration::from_millis);
         let options = RequestOptions {
@@ -436,7 +436,7 @@ fn the_smallest_timeout_applies_and_zero_is_refused() {
             first_byte_timeout: timeout,
             between_bytes_timeout: None,
         };
-        calls.timeouts(Some(options)).map_err(|error| error.reason)
+        job.timeouts(Some(options)).map_err(|error| error.reason)
     };
 
     let five = Duration::from_secs(5);

@@ -71,13 +71,13 @@ mod tests {
 
     #[test]
     fn a_replay_follows_the_stored_order_until_it_waits_differently() {
-        let turns = |timeouts: [Option<u64>; 3], running: u32| {
+        let wake_causes = |timeouts: [Option<u64>; 3], running: u32| {
             let mut log =
                 HttpWaitLog::replay(serde_json::from_str("[[5,null],[null,2],[null,2]]").unwrap());
             timeouts.map(|ms| log.next_expected_end(ms, |number| number == running))
         };
         assert_eq!(
-            turns([Some(5), None, None], 2),
+            wake_causes([Some(5), None, None], 2),
             [
                 ExpectedWaitEnd::Timeout,
                 ExpectedWaitEnd::Request(2),
@@ -85,13 +85,16 @@ mod tests {
             ]
         );
         assert_eq!(
-            turns([Some(5), None, None], 1),
+            wake_causes([Some(5), None, None], 1),
             [
                 ExpectedWaitEnd::Timeout,
                 ExpectedWaitEnd::Any,
                 ExpectedWaitEnd::Any
             ]
         );
-        assert_eq!(turns([Some(900), None, None], 2), [ExpectedWaitEnd::Any; 3]);
+        assert_eq!(
+            wake_causes([Some(900), None, None], 2),
+            [ExpectedWaitEnd::Any; 3]
+        );
     }
 }

@@ -244,10 +244,10 @@ impl WebhookGrant {
     }
 
     fn signature(&self, id: &str, body: &[u8]) -> WebhookSignature {
-        let seconds = clock::wall_ms() / 1_000;
+        let unix_seconds = clock::wall_ms() / 1_000;
         let sign = |key: Vec<u8>| {
             let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &key));
-            mac.update(format!("{id}.{seconds}.").as_bytes());
+            mac.update(format!("{id}.{unix_seconds}.").as_bytes());
             mac.update(body);
             format!("v1,{}", BASE64_STANDARD.encode(mac.sign()))
         };
@@ -259,7 +259,7 @@ impl WebhookGrant {
             .map(sign)
             .collect();
         WebhookSignature {
-            unix_seconds: seconds,
+            unix_seconds,
             list: signatures.join(" "),
         }
     }
@@ -348,7 +348,7 @@ impl WebhookRequest<'_> {
         let mut bytes = Vec::new();
         let timeout = job.time_left().min(self.timeout);
         let reading = read_body(&mut body, &mut bytes, bytes_max);
-        let cut = match tokio::time::timeout(timeout, reading).await {
+        let truncation_reason = match tokio::time::timeout(timeout, reading).await {
             Ok(result) => result.err(),
             Err(_) => Some("it did not end within the job's timeout".to_owned()),
         };
@@ -358,7 +358,7 @@ impl WebhookRequest<'_> {
             head,
             WebhookResponseBody {
                 bytes,
-                truncation_reason: cut,
+                truncation_reason,
             },
         )))
     }

@@ -91,28 +91,28 @@ impl EnqueueRule {
         Some(rule)
     }
 
-    /// What this rule of a manifest grants under the operator's `ceiling`. `asked` is the module's own list.
+    /// What this rule of a manifest grants under the operator's `ceiling`. `requested` is the module's own list.
     pub fn grant(
         &self,
         ceiling: &Self,
-        asked: Option<&[String]>,
-        narrowing: &mut GrantNarrower<'_>,
+        requested: Option<&[String]>,
+        narrower: &mut GrantNarrower<'_>,
     ) -> Option<EnqueueGrant> {
         let granted = self.kinds.as_deref().unwrap_or_default();
         let allowed = ceiling.kinds.as_deref();
         let covers = |a: &String, b: &String| kind_covers(a, b);
-        let kinds = narrowing.narrow_list("enqueue", granted, allowed, asked, covers, |kind| {
+        let kinds = narrower.narrow_list("enqueue", granted, allowed, requested, covers, |kind| {
             format!("enqueuing {kind}")
         });
         if kinds.is_empty() {
             return None;
         }
 
-        let jobs = narrowing.limit_u32("allow.enqueue.jobs", self.jobs, JOBS_DEFAULT, ceiling.jobs);
+        let jobs = narrower.limit_u32("allow.enqueue.jobs", self.jobs, JOBS_DEFAULT, ceiling.jobs);
         Some(EnqueueGrant {
             kinds,
             jobs_max: jobs.min(CHILDREN_MAX as u32),
-            depth_max: narrowing.limit_u32(
+            depth_max: narrower.limit_u32(
                 "allow.enqueue.depth",
                 self.depth,
                 DEPTH_DEFAULT,

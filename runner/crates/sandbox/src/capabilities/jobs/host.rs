@@ -1,4 +1,4 @@
-//! The host function `enqueue`. It checks a job against the manifest, and buffers it until the run completes.
+//! The host function `enqueue`. It checks a job against the manifest, and buffers it until the attempt completes.
 
 use std::collections::BTreeSet;
 
@@ -61,7 +61,7 @@ pub(crate) async fn enqueue(
         None => buffer_job(guest, job),
     };
 
-    // This keeps a denial, which gives a dead letter its reason.
+    // Records a denial, which gives a dead letter its reason.
     let (answer,) = answer.finish(guest)?;
     Ok(answer)
 }
@@ -135,7 +135,7 @@ fn to_guest_request(job: NewJob) -> jobs::NewJob {
     }
 }
 
-/// The jobs that a run has enqueued so far.
+/// The jobs that an attempt has enqueued so far.
 pub(crate) struct EnqueuedJobs {
     jobs: Vec<NewJob>,
     /// The distinct lanes (queue and kind) of the jobs.
@@ -305,7 +305,7 @@ impl EnqueuedJobs {
         &self,
         grant: &EnqueueGrant,
         depth: u32,
-        payload: usize,
+        payload_bytes: usize,
         manifest: &str,
     ) -> Result<(), Refusal> {
         if depth > grant.depth_max {
@@ -323,11 +323,11 @@ impl EnqueuedJobs {
             )));
         }
 
-        if self.payload_bytes + payload > CHILDREN_BYTES_MAX {
+        if self.payload_bytes + payload_bytes > CHILDREN_BYTES_MAX {
             return Err(Refusal::Limit(format!(
                 "an attempt may enqueue at most {CHILDREN_BYTES_MAX} bytes of payload; with this job of \
-                 {payload} bytes it would be {}",
-                self.payload_bytes + payload
+                 {payload_bytes} bytes it would be {}",
+                self.payload_bytes + payload_bytes
             )));
         }
         Ok(())
@@ -335,8 +335,8 @@ impl EnqueuedJobs {
 
     /// Generates the id of the next job.
     fn generate_id(&mut self) -> Result<JobId, InvalidNameError> {
-        let run_id = &self.parent.run_id;
-        let prefix = self.id_prefix.get_or_insert_with(|| run_id.id_prefix());
+        let attempt_id = &self.parent.run_id;
+        let prefix = self.id_prefix.get_or_insert_with(|| attempt_id.id_prefix());
         JobId::new(&format!("{prefix}-{}", self.jobs.len()))
     }
 
@@ -372,7 +372,7 @@ fn validate_child(child: &NewJob) -> Result<(), String> {
     check_due_time(child.due, clock::wall_ms())
 }
 
-/// Rejects a due time that the store would reject when the run completes. The store uses its own clock, so this check
+/// Rejects a due time that the store would reject when the attempt completes. The store uses its own clock, so this check
 /// allows for a day of clock skew.
 fn check_due_time(due: DueTime, now_ms: u64) -> Result<(), String> {
     const DAY_MS: u64 = 86_400_000;

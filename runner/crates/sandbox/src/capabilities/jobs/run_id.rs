@@ -6,11 +6,11 @@ use sha2::{Digest, Sha256};
 
 /// The characters of generated ids.
 const ALPHABET: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
-/// Characters that identify a run in the ids of its jobs: 62 bits.
+/// Characters that identify an attempt in the ids of its jobs: 62 bits.
 const RUN_CHARACTERS: usize = 12;
 
-/// Identifies one run of one job. The ids of jobs that it enqueues contain it, so that a repeated write cannot enqueue
-/// them twice. The default is for a run without a store.
+/// Identifies one attempt of one job. The ids of jobs that it enqueues contain it, so that a repeated write cannot enqueue
+/// them twice. The default is for an attempt without a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RunId {
     /// The number of the job's record in the store.
@@ -22,7 +22,7 @@ pub struct RunId {
 }
 
 impl RunId {
-    /// The prefix of the ids generated for this run's jobs.
+    /// The prefix of the ids generated for this attempt's jobs.
     pub fn id_prefix(&self) -> String {
         let hash = Sha256::new()
             .chain_update(self.record.to_le_bytes())
@@ -30,10 +30,10 @@ impl RunId {
             .chain_update(self.session.as_bytes())
             .finalize();
 
-        let run: String = hash[..RUN_CHARACTERS]
+        let attempt: String = hash[..RUN_CHARACTERS]
             .iter()
             .map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]))
             .collect();
-        format!("{}-{run}", self.record)
+        format!("{}-{attempt}", self.record)
     }
 }

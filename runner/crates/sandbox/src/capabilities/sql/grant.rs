@@ -65,7 +65,7 @@ impl SqlRule {
     pub fn grant(
         &self,
         ceiling: &Self,
-        narrowing: &mut GrantNarrower<'_>,
+        narrower: &mut GrantNarrower<'_>,
     ) -> Vec<(&Name, DatabaseAccess)> {
         let mut granted = Vec::new();
         for (name, &access) in self.databases.iter().flatten() {
@@ -75,11 +75,11 @@ impl SqlRule {
             };
 
             match access_max {
-                None => narrowing.note(&format!(
+                None => narrower.note(&format!(
                     "allow.sql: {name} is not allowed by [ceiling.allow] sql"
                 )),
                 Some(access_max) if access_max < access => {
-                    narrowing.note(&format!(
+                    narrower.note(&format!(
                         "allow.sql: \"{access}\" for {name} is not allowed by [ceiling.allow] sql, which leaves \"read\""
                     ));
                     granted.push((name, DatabaseAccess::Read));

@@ -53,7 +53,7 @@ pub(crate) enum StatementError {
     Limit(String),
     #[error("{0}")]
     Invalid(String),
-    /// This run has no database, or its journal has no answer.
+    /// This attempt has no database, or its journal has no answer.
     #[error("{0}")]
     Unavailable(String),
     #[error("{0}")]
@@ -118,7 +118,7 @@ fn guest_rows(rows: ResultSet) -> wit::Rows {
     }
 }
 
-/// The kind of a database, if this run can reach it.
+/// The kind of a database, if this attempt can reach it.
 pub(crate) fn dialect(guest: &GuestState, grant: &DatabaseGrant) -> Option<SqlDialect> {
     guest.capabilities.gateway.sql_dialect(grant)
 }
@@ -128,9 +128,9 @@ pub(crate) async fn run(
     guest: &mut GuestState,
     database: &str,
     statement: Statement<'_>,
-    excess: OversizePolicy,
+    oversize: OversizePolicy,
 ) -> Result<ResultSet, StatementError> {
-    let answer = send_statement(guest, database, statement, excess).await;
+    let answer = send_statement(guest, database, statement, oversize).await;
 
     // A refusal explains why the attempt fails, if it does.
     match &answer {
@@ -149,10 +149,10 @@ async fn send_statement(
     guest: &mut GuestState,
     database: &str,
     statement: Statement<'_>,
-    excess: OversizePolicy,
+    oversize: OversizePolicy,
 ) -> Result<ResultSet, StatementError> {
-    let outside = Arc::clone(&guest.capabilities.gateway);
-    let grants = &outside.grants.sql;
+    let gateway = Arc::clone(&guest.capabilities.gateway);
+    let grants = &gateway.grants.sql;
     let Some(grant) = grants.iter().find(|grant| grant.name.as_str() == database) else {
         return Err(StatementError::Denied(denial_message(
             database,
@@ -170,11 +170,11 @@ async fn send_statement(
         bounds: StatementLimits {
             deadline: guest.deadline,
             bytes_max,
-            oversize: excess,
+            oversize,
         },
         journal_index: None,
     };
-    let rows = outside.call(&mut call, statement).await??;
+    let rows = gateway.call(&mut call, statement).await??;
 
     reserve_reply_buffer(guest, log::rows_bytes(&rows) as u64).map_err(StatementError::Trap)?;
     Ok(rows)
@@ -209,7 +209,7 @@ impl<'a> ExternalCall for SqlStatementCall<'a> {
     type Answer = StatementResult;
     type Error = StatementError;
 
-    /// The peer counts statements.
+    /// The executor counts statements.
     fn admit(&mut self, _: &Statement<'a>) -> Result<(), StatementError> {
         Ok(())
     }
@@ -228,11 +228,11 @@ impl<'a> ExternalCall for SqlStatementCall<'a> {
         statement: Statement<'a>,
         live: &LiveServices,
     ) -> Result<StatementResult, StatementError> {
-        let Some(peer) = &live.sql else {
+        let Some(executor) = &live.sql else {
             let reason = format!("the database {} is not available here", self.grant.name);
             return Err(StatementError::Unavailable(reason));
         };
-        Ok(peer.run(self.grant, statement, self.bounds).await)
+        Ok(executor.run(self.grant, statement, self.bounds).await)
     }
 
     fn record_answer(&mut self, answer: &StatementResult, recorder: &JournalRecorder) {

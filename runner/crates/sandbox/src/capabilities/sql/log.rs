@@ -347,12 +347,13 @@ pub(super) fn replay(
 ) -> Result<Option<StatementResult>, String> {
     let index = index.ok_or("this run has sent more than a journal can have")?;
     let mut log = recorder.sql.lock();
-    let scrub = recorder.scrubber();
-    let statement = scrub.redacted_statement(log.statements[index].clone());
+    let scrubber = recorder.scrubber();
+    let statement = scrubber.redacted_statement(log.statements[index].clone());
 
     // The recorded text may lack marks, if the manifest hides more by now.
     let has_same_text = |(recorded, _): &(RecordedStatement, _)| {
-        recorded.database == statement.database && scrub.redacted(&recorded.text) == statement.text
+        recorded.database == statement.database
+            && scrubber.redacted(&recorded.text) == statement.text
     };
     let exact_match = log.recorded.iter().position(|entry @ (recorded, _)| {
         recorded.parameters == statement.parameters && has_same_text(entry)

@@ -89,33 +89,30 @@ impl StateRule {
         Some(rule)
     }
 
-    /// What this rule of a manifest grants under the operator's `ceiling`. `asked` is the module's own setting.
+    /// What this rule of a manifest grants under the operator's `ceiling`. `requested` is the module's own setting.
     pub fn grant(
         &self,
         ceiling: &Self,
-        asked: Option<bool>,
-        narrowing: &mut GrantNarrower<'_>,
+        requested: Option<bool>,
+        narrower: &mut GrantNarrower<'_>,
     ) -> Option<StateGrant> {
         if self.allowed != Some(true) {
-            if asked == Some(true) {
-                narrowing.note_ungranted("allow.state", "state");
+            if requested == Some(true) {
+                narrower.note_ungranted("allow.state", "state");
             }
             return None;
         }
         if ceiling.allowed == Some(false) {
-            narrowing.note("allow.state: [ceiling.allow] state forbids it");
+            narrower.note("allow.state: [ceiling.allow] state forbids it");
             return None;
         }
-        if asked == Some(false) {
+        if requested == Some(false) {
             return None;
         }
 
-        let bucket = self
-            .bucket
-            .clone()
-            .unwrap_or_else(|| narrowing.kind.clone());
+        let bucket = self.bucket.clone().unwrap_or_else(|| narrower.kind.clone());
         if is_reserved(&bucket) {
-            narrowing.note(&format!(
+            narrower.note(&format!(
                 "allow.state: the bucket {bucket} is reserved, like all that begin with `{RESERVED_PREFIX}`: name another one"
             ));
             return None;
@@ -124,14 +121,14 @@ impl StateRule {
         let number = |n: u64| n.to_string();
         Some(StateGrant {
             bucket,
-            entries_max: narrowing.limit(
+            entries_max: narrower.limit(
                 "allow.state.entries",
                 self.entries,
                 ENTRIES_DEFAULT,
                 ceiling.entries,
                 number,
             ),
-            bytes_max: narrowing.limit(
+            bytes_max: narrower.limit(
                 "allow.state.bytes",
                 self.bytes,
                 BYTES_DEFAULT,

@@ -1,4 +1,4 @@
-//! The host functions of state. Entries are read on demand, changed in memory, and committed when the run completes.
+//! The host functions of state. Entries are read on demand, changed in memory, and committed when the attempt completes.
 //!
 //! An increment is not a read: any number of jobs may add to one entry at the same time. The value that it returns is
 //! only approximate.
@@ -30,23 +30,23 @@ pub(crate) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
 }
 
 async fn get(guest: &mut GuestState, (key,): (String,)) -> Result<Option<Vec<u8>>, Refusal> {
-    let (buffer, outside) = granted_buffer(guest)?;
-    buffer.get(&key, outside).await
+    let (buffer, gateway) = granted_buffer(guest)?;
+    buffer.get(&key, gateway).await
 }
 
 async fn set(guest: &mut GuestState, (key, value): (String, Vec<u8>)) -> Result<(), Refusal> {
-    let (buffer, outside) = granted_buffer(guest)?;
-    buffer.set(&key, value, outside).await
+    let (buffer, gateway) = granted_buffer(guest)?;
+    buffer.set(&key, value, gateway).await
 }
 
 async fn delete(guest: &mut GuestState, (key,): (String,)) -> Result<(), Refusal> {
-    let (buffer, outside) = granted_buffer(guest)?;
-    buffer.delete(&key, outside).await
+    let (buffer, gateway) = granted_buffer(guest)?;
+    buffer.delete(&key, gateway).await
 }
 
 async fn increment(guest: &mut GuestState, (key, amount): (String, i64)) -> Result<i64, Refusal> {
-    let (buffer, outside) = granted_buffer(guest)?;
-    buffer.increment(&key, amount, outside).await
+    let (buffer, gateway) = granted_buffer(guest)?;
+    buffer.increment(&key, amount, gateway).await
 }
 
 /// The attempt's buffer, if its manifest grants state.
@@ -83,16 +83,16 @@ struct BucketSize {
     bytes: u64,
 }
 
-/// An entry that the run has read or changed.
+/// An entry that the attempt has read or changed.
 struct BufferedStateEntry {
     stored: Option<StateValue>,
-    /// The run has seen the value: it must be unchanged when the run commits.
+    /// The attempt has seen the value: it must be unchanged when the attempt commits.
     was_read: bool,
     change: Option<StateChange>,
 }
 
 impl BufferedStateEntry {
-    /// The size of the value after the run, in bytes; `None` for no entry.
+    /// The size of the value after the attempt, in bytes; `None` for no entry.
     fn final_value_bytes(&self) -> Option<usize> {
         match &self.change {
             None => self.stored.as_ref().map(|stored| stored.value.len()),
@@ -130,13 +130,13 @@ impl StateBuffer {
         }
     }
 
-    /// The value of an entry, with the changes of this run.
+    /// The value of an entry, with the changes of this attempt.
     pub(super) async fn get(
         &mut self,
         key: &str,
-        outside: &IoGateway,
+        gateway: &IoGateway,
     ) -> Result<Option<Vec<u8>>, Refusal> {
-        let entry = self.load_entry(key, outside).await?;
+        let entry = self.load_entry(key, gateway).await?;
         let value = match &entry.change {
             // These don't depend on the stored value, so they don't count as a read.
             Some(StateChange::Set(value)) => return Ok(Some(value.to_vec())),
@@ -156,7 +156,7 @@ impl StateBuffer {
         &mut self,
         key: &str,
         value: Vec<u8>,
-        outside: &IoGateway,
+        gateway: &IoGateway,
     ) -> Result<(), Refusal> {
         if value.len() > STATE_VALUE_BYTES_MAX {
             // The key is not checked yet, and may have megabytes.
@@ -167,12 +167,12 @@ impl StateBuffer {
             )));
         }
 
-        self.load_entry(key, outside).await?;
+        self.load_entry(key, gateway).await?;
         self.apply_change(key, StateChange::Set(Bytes::from(value)))
     }
 
-    pub(super) async fn delete(&mut self, key: &str, outside: &IoGateway) -> Result<(), Refusal> {
-        self.load_entry(key, outside).await?;
+    pub(super) async fn delete(&mut self, key: &str, gateway: &IoGateway) -> Result<(), Refusal> {
+        self.load_entry(key, gateway).await?;
         self.apply_change(key, StateChange::Delete)
     }
 
@@ -181,9 +181,9 @@ impl StateBuffer {
         &mut self,
         key: &str,
         amount: i64,
-        outside: &IoGateway,
+        gateway: &IoGateway,
     ) -> Result<i64, Refusal> {
-        let entry = self.load_entry(key, outside).await?;
+        let entry = self.load_entry(key, gateway).await?;
         let set = |number: i64| StateChange::Set(Bytes::from(number.to_string()));
         let (number, change) = match &entry.change {
             // The guest gets the sum, but the entry isn't marked as read, so concurrent increments don't conflict.
@@ -214,7 +214,7 @@ impl StateBuffer {
         self.bytes
     }
 
-    /// The read versions to check and the changes to write when the run completes.
+    /// The read versions to check and the changes to write when the attempt completes.
     pub(crate) fn into_effects(self) -> StateEffects {
         let mut reads = Vec::new();
         let mut changes = Vec::new();
@@ -241,11 +241,11 @@ impl StateBuffer {
     async fn load_entry(
         &mut self,
         key: &str,
-        outside: &IoGateway,
+        gateway: &IoGateway,
     ) -> Result<&mut BufferedStateEntry, Refusal> {
         if !self.entries.contains_key(key) {
             self.check_key(key)?;
-            let stored = self.fetch(key, outside).await?;
+            let stored = self.fetch(key, gateway).await?;
             let entry = BufferedStateEntry {
                 stored,
                 was_read: false,
@@ -286,7 +286,7 @@ impl StateBuffer {
     async fn fetch(
         &mut self,
         key: &str,
-        outside: &IoGateway,
+        gateway: &IoGateway,
     ) -> Result<Option<StateValue>, Refusal> {
         let mut read = ReadStateCall {
             bucket: &self.grant.bucket,
@@ -297,7 +297,7 @@ impl StateBuffer {
             mut values,
             entries,
             bytes,
-        } = outside.call(&mut read, ()).await?;
+        } = gateway.call(&mut read, ()).await?;
 
         self.bucket_size = BucketSize { entries, bytes };
         Ok(values.pop().flatten())
@@ -354,7 +354,7 @@ impl StateBuffer {
         check("bytes", before.bytes, after.bytes, self.grant.bytes_max)
     }
 
-    /// The size of the whole bucket after this run, as far as that is known.
+    /// The size of the whole bucket after this attempt, as far as that is known.
     fn final_bucket_size(&self) -> BucketSize {
         let mut entries = self.bucket_size.entries as i64;
         let mut bytes = self.bucket_size.bytes as i64;
@@ -379,9 +379,9 @@ impl StateBuffer {
     }
 }
 
-fn add_to_stored(key: &str, found: Option<&StateValue>, amount: i64) -> Result<i64, Refusal> {
-    match found {
-        Some(found) => add_to_value(key, &found.value, amount),
+fn add_to_stored(key: &str, stored: Option<&StateValue>, amount: i64) -> Result<i64, Refusal> {
+    match stored {
+        Some(stored) => add_to_value(key, &stored.value, amount),
         None => Ok(amount),
     }
 }

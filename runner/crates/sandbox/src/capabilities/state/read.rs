@@ -58,8 +58,8 @@ impl ExternalCall for ReadStateCall<'_> {
             .map_err(|error| Refusal::Unavailable(error.to_string()))
     }
 
-    fn record_answer(&mut self, found: &StateSnapshot, recorder: &JournalRecorder) {
-        let value = found.values.first().and_then(Option::as_ref);
+    fn record_answer(&mut self, snapshot: &StateSnapshot, recorder: &JournalRecorder) {
+        let value = snapshot.values.first().and_then(Option::as_ref);
         recorder.count_bytes(value.map_or(0, |value| value.value.len()));
         if let Some(value) = value {
             recorder.scrubber().learn_hidden_values(&value.value);
@@ -69,18 +69,18 @@ impl ExternalCall for ReadStateCall<'_> {
             key: self.key[0].clone(),
             value: value.map(|value| RecordedBytes::from_bytes(&value.value)),
             version: value.map_or(0, |value| value.version),
-            entries: found.entries,
-            bytes: found.bytes,
+            entries: snapshot.entries,
+            bytes: snapshot.bytes,
         });
     }
 
     async fn replay(&mut self, (): (), replay: &ReplayServices) -> Result<StateSnapshot, Refusal> {
         let Some(recorded) = take_recorded_entry(&replay.recorder, &self.key[0]) else {
-            let found = replay
+            let snapshot = replay
                 .read_state(self.bucket, &self.key)
                 .await
                 .ok_or_else(no_store_refusal)?;
-            return found.map_err(Refusal::Unavailable);
+            return snapshot.map_err(Refusal::Unavailable);
         };
 
         let value = recorded.value.map(|value| StateValue {
@@ -98,14 +98,14 @@ impl ExternalCall for ReadStateCall<'_> {
 /// Takes an entry out of the journal. Keys that differ only in hidden values have the same marks, so their order decides.
 fn take_recorded_entry(recorder: &JournalRecorder, key: &str) -> Option<RecordedStateEntry> {
     let mut entries = recorder.state.lock();
-    let scrub = recorder.scrubber();
-    let marked = scrub.redacted(key);
+    let scrubber = recorder.scrubber();
+    let redacted_key = scrubber.redacted(key);
 
     let exact_match = entries.iter().position(|entry| entry.key == key);
     let index = exact_match.or_else(|| {
         entries
             .iter()
-            .position(|entry| scrub.redacted(&entry.key) == marked)
+            .position(|entry| scrubber.redacted(&entry.key) == redacted_key)
     })?;
     Some(entries.remove(index))
 }

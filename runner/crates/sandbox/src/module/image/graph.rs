@@ -20,7 +20,7 @@ pub(super) enum WasmIndexSpace {
 /// A definition, whichever imports and exports lead to it.
 ///
 /// Its `Debug` text is the name of an import in cached code. After a change to the variants here or
-/// in [`WasmIndexSpace`], raise [`super::RULE`].
+/// in [`WasmIndexSpace`], raise [`super::LINK_VERSION`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum WasmDefinitionId {
     Memory,
@@ -131,13 +131,13 @@ impl<'a> ComponentLinkGraph<'a> {
         args: &[wasmparser::InstantiationArg<'_>],
         section_index: usize,
     ) -> Option<HashMap<&'a str, WasmDefinitionId>> {
-        let initials = variables(&sections)
+        let initial_values = variables(&sections)
             .iter()
             .map(|(position, _)| WasmDefinitionId::Initial(module, *position))
             .collect();
         let mut instance = CoreModuleInstance {
             sections,
-            initial_values: initials,
+            initial_values,
             imports: Default::default(),
             section_index,
             is_main: false,

@@ -132,22 +132,7 @@ impl<'a> InterpreterStaticLinker<'a> {
                     }
                 }
             }
-            id::ALIASES => {
-                let mut aliases = encoder::ComponentAliasSection::new();
-                for alias in read_items(section.data)? {
-                    match alias {
-                        // Core items get new aliases at their first use.
-                        ComponentAlias::CoreInstanceExport { .. } => {}
-                        ComponentAlias::InstanceExport { kind, .. }
-                            if kind != ComponentExternalKind::Module =>
-                        {
-                            aliases.alias(RoundtripReencoder.component_alias(alias).ok()?);
-                        }
-                        _ => return None,
-                    }
-                }
-                self.component.section(&aliases);
-            }
+            id::ALIASES => self.add_aliases(section.data)?,
             id::FUNCTIONS => {
                 for function in read_items(section.data)? {
                     self.add_canonical_function(function)?;
@@ -160,6 +145,26 @@ impl<'a> InterpreterStaticLinker<'a> {
                 self.component.section(section);
             }
         }
+        Some(())
+    }
+
+    /// Copies the aliases of a section. `None` if one of them cannot be linked.
+    fn add_aliases(&mut self, section: &[u8]) -> Option<()> {
+        let mut aliases = encoder::ComponentAliasSection::new();
+        for alias in read_items(section)? {
+            match alias {
+                // Core items get new aliases at their first use.
+                ComponentAlias::CoreInstanceExport { .. } => {}
+                ComponentAlias::InstanceExport { kind, .. }
+                    if kind != ComponentExternalKind::Module =>
+                {
+                    aliases.alias(RoundtripReencoder.component_alias(alias).ok()?);
+                }
+                _ => return None,
+            }
+        }
+
+        self.component.section(&aliases);
         Some(())
     }
 

@@ -34,33 +34,33 @@ pub(super) fn merge_instances(
 
     // Imports come first in each index space.
     out.import(WasmDefinitionId::Memory, memory.into());
-    let mut renumberings = Vec::new();
+    let mut renumberers = Vec::new();
     let mut next_type = 0;
     for &number in members {
         let instance = &graph.instances[number];
-        let mut renumbering = WasmIndexRenumberer {
+        let mut renumberer = WasmIndexRenumberer {
             first_type: next_type,
             ..WasmIndexRenumberer::default()
         };
         next_type += type_count(instance)?;
-        out.add_imports(instance, members, &mut renumbering, &mut indexes)?;
-        renumberings.push(renumbering);
+        out.add_imports(instance, members, &mut renumberer, &mut indexes)?;
+        renumberers.push(renumberer);
     }
 
     // An instance imports only from earlier ones, whose definitions have their indexes by then.
-    for (&number, renumbering) in members.iter().zip(&mut renumberings) {
+    for (&number, renumberer) in members.iter().zip(&mut renumberers) {
         for space in SPACES {
             let new_indexes = indexes.add_definitions(&graph.instances[number], number, space)?;
-            renumbering.indexes.push(new_indexes);
+            renumberer.indexes.push(new_indexes);
         }
     }
 
     let mut constants = BTreeMap::new();
-    for (&number, mut renumbering) in members.iter().zip(renumberings) {
-        renumbering.first_element = out.elements.len();
-        renumbering.constants = constants;
-        out.add_instance(&graph.instances[number], &mut renumbering, &indexes.by_item)?;
-        constants = renumbering.constants;
+    for (&number, mut renumberer) in members.iter().zip(renumberers) {
+        renumberer.first_element = out.elements.len();
+        renumberer.constants = constants;
+        out.add_instance(&graph.instances[number], &mut renumberer, &indexes.by_item)?;
+        constants = renumberer.constants;
     }
 
     for item in wanted {
@@ -172,14 +172,14 @@ impl MergedModuleSections {
         &mut self,
         instance: &CoreModuleInstance<'_>,
         members: &[usize],
-        renumbering: &mut WasmIndexRenumberer,
+        renumberer: &mut WasmIndexRenumberer,
         indexes: &mut MergedIndexAllocator,
     ) -> Option<()> {
         for space in SPACES {
             for &(item, ty) in &instance.imports[space as usize] {
                 let is_internal = matches!(item, WasmDefinitionId::Defined(number, ..) if members.contains(&number));
                 if !is_internal && indexes.insert(item, space) {
-                    self.import(item, renumbering.entity_type(ty).ok()?);
+                    self.import(item, renumberer.entity_type(ty).ok()?);
                 }
             }
         }
@@ -195,36 +195,36 @@ impl MergedModuleSections {
     fn add_instance(
         &mut self,
         instance: &CoreModuleInstance<'_>,
-        renumbering: &mut WasmIndexRenumberer,
+        renumberer: &mut WasmIndexRenumberer,
         indexes: &BTreeMap<WasmDefinitionId, u32>,
     ) -> Option<()> {
         for section in &instance.sections {
             let data = section.data;
             match section.id {
-                id::CORE_TYPES => renumbering
+                id::CORE_TYPES => renumberer
                     .parse_type_section(&mut self.types, section_reader(data)?)
                     .ok()?,
-                id::CORE_FUNCTIONS => renumbering
+                id::CORE_FUNCTIONS => renumberer
                     .parse_function_section(&mut self.functions, section_reader(data)?)
                     .ok()?,
-                id::TABLES => renumbering
+                id::TABLES => renumberer
                     .parse_table_section(&mut self.tables, section_reader(data)?)
                     .ok()?,
-                id::GLOBALS => self.add_globals(data, instance, renumbering, indexes)?,
+                id::GLOBALS => self.add_globals(data, instance, renumberer, indexes)?,
                 id::START => {
                     let old_index = BinaryReader::new(data, 0).read().ok()?;
-                    let function_index = renumbering.function_index(old_index).ok()?;
+                    let function_index = renumberer.function_index(old_index).ok()?;
                     self.start = Some(encoder::StartSection { function_index });
                 }
-                id::ELEMENTS => renumbering
+                id::ELEMENTS => renumberer
                     .parse_element_section(&mut self.elements, section_reader(data)?)
                     .ok()?,
-                id::CODE => renumbering
+                id::CODE => renumberer
                     .parse_code_section(&mut self.code, section_reader(data)?)
                     .ok()?,
                 id::CUSTOM => self.add_names(
                     data,
-                    &renumbering.indexes[WasmIndexSpace::Functions as usize],
+                    &renumberer.indexes[WasmIndexSpace::Functions as usize],
                 ),
                 id::IMPORTS | id::MEMORIES | id::CORE_EXPORTS => {}
                 _ => return None,
@@ -238,24 +238,24 @@ impl MergedModuleSections {
         &mut self,
         section: &[u8],
         instance: &CoreModuleInstance<'_>,
-        renumbering: &mut WasmIndexRenumberer,
+        renumberer: &mut WasmIndexRenumberer,
         indexes: &BTreeMap<WasmDefinitionId, u32>,
     ) -> Option<()> {
         let first_defined = instance.imports[WasmIndexSpace::Globals as usize].len() as u32;
 
         for (position, global) in (0..).zip(read_items::<wasmparser::Global<'_>>(section)?) {
-            let mut value = renumbering.inline_globals(&global.init_expr).ok()?;
+            let mut value = renumberer.inline_globals(&global.init_expr).ok()?;
             let is_own = |item: &&WasmDefinitionId| matches!(item, WasmDefinitionId::Initial(_, other) if *other == position);
             if let Some(initial) = instance.initial_values.iter().find(is_own) {
                 value.clear();
                 Instruction::GlobalGet(indexes[initial]).encode(&mut value);
             }
 
-            let ty = renumbering.global_type(global.ty).ok()?;
+            let ty = renumberer.global_type(global.ty).ok()?;
             self.globals.global(ty, &ConstExpr::raw(value.clone()));
 
-            let new_index = renumbering.global_index(first_defined + position).ok()?;
-            renumbering.constants.insert(new_index, value);
+            let new_index = renumberer.global_index(first_defined + position).ok()?;
+            renumberer.constants.insert(new_index, value);
         }
         Some(())
     }

@@ -58,9 +58,13 @@ fn statements_end_where_the_client_of_each_database_ends_them() {
         let text = statements.iter().fold(text.to_owned(), |text, statement| {
             text.replacen("{}", statement, 1)
         });
-        let steps = parsed_as(dialect, text.as_bytes());
+        let parsed_statements = parsed_as(dialect, text.as_bytes());
         assert_eq!(
-            Vec::from_iter(steps.iter().map(|step| step.text.as_str())),
+            Vec::from_iter(
+                parsed_statements
+                    .iter()
+                    .map(|statement| statement.text.as_str())
+            ),
             statements
         );
     }
@@ -97,16 +101,16 @@ fn names_are_found_only_outside_quotes_comments_casts_and_slices() {
         ),
         ("(select 'é’', case when a then 1 end)", ""),
     ] {
-        let [step] = &parsed(text)[..] else {
+        let [statement] = &parsed(text)[..] else {
             panic!("{text}: several statements")
         };
-        let names: Vec<&str> = step
+        let names: Vec<&str> = statement
             .names
             .iter()
-            .map(|name| &step.text[name.clone()])
+            .map(|name| &statement.text[name.clone()])
             .collect();
         assert_eq!(
-            (step.text.as_str(), names.join(" ").as_str()),
+            (statement.text.as_str(), names.join(" ").as_str()),
             (text, expected)
         );
     }
@@ -138,10 +142,10 @@ fn statements_keep_their_text_and_line_however_the_file_is_saved() {
         windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
         windows.into_bytes(),
     ] {
-        let steps = parsed_as(Postgres, &bytes);
-        let found: Vec<_> = steps
+        let parsed_statements = parsed_as(Postgres, &bytes);
+        let found: Vec<_> = parsed_statements
             .iter()
-            .map(|step| (step.line, step.text.as_str()))
+            .map(|statement| (statement.line, statement.text.as_str()))
             .collect();
         assert_eq!(
             found,

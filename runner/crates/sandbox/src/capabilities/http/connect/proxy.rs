@@ -249,19 +249,19 @@ mod tests {
 
     #[test]
     fn no_proxy_has_names_with_those_below_them_and_networks() {
-        let except =
+        let bypass =
             ProxyBypassList::parse("A.test, .b.test,*.c.test,192.0.2.0/25,2001:db8::1").unwrap();
         assert!(
             ["a.test", "x.y.a.test", "b.test", "x.c.test"]
                 .iter()
-                .all(|name| except.has_name(name))
+                .all(|name| bypass.has_name(name))
         );
         assert!(
             !["xa.test", "test", "a.test.org"]
                 .iter()
-                .any(|name| except.has_name(name))
+                .any(|name| bypass.has_name(name))
         );
-        let has = |address: &&str| except.has_address(address.parse().unwrap());
+        let has = |address: &&str| bypass.has_address(address.parse().unwrap());
         assert!(
             ["192.0.2.127", "2001:db8::1", "127.0.0.1", "::1"]
                 .iter()

@@ -34,9 +34,9 @@ async fn serve_once(listener: &TcpListener, response: &str) {
 #[tokio::test]
 async fn an_unread_response_keeps_its_connection_permit_unless_it_is_empty() {
     let (listener, port) = listener().await;
-    let calls = job_context(port, |grant| grant.connections_max = 1);
+    let job = job_context(port, |grant| grant.connections_max = 1);
     let url = format!("http://127.0.0.1:{port}/");
-    let get = || start_request(&calls, "GET", &url, empty_body());
+    let get = || start_request(&job, "GET", &url, empty_body());
 
     // A response that is kept but has no body to read.
     let empty = get();
@@ -75,11 +75,11 @@ async fn an_unread_response_keeps_its_connection_permit_unless_it_is_empty() {
 async fn heads_count_as_received() {
     let (listener, port) = listener().await;
     // A name of one byte, a value of three and 64 more are 68.
-    let calls = job_context(port, |grant| grant.received_bytes_max = 2 * 68);
+    let job = job_context(port, |grant| grant.received_bytes_max = 2 * 68);
     let url = format!("http://127.0.0.1:{port}/");
     let mut ends = Vec::new();
     for _ in 0..3 {
-        let asked = start_request(&calls, "GET", &url, empty_body());
+        let asked = start_request(&job, "GET", &url, empty_body());
         serve_once(&listener, "HTTP/1.1 204 No Content\r\nx: abc\r\n\r\n").await;
         ends.push(
             asked
@@ -108,9 +108,9 @@ async fn trailers_count_as_received() {
     let head = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\ntrailer: x\r\n\r\n";
     let head_bytes = ("transfer-encodingchunked".len() + 64 + "trailerx".len() + 64) as u64;
     for (spare, fits) in [(68, true), (67, false)] {
-        let calls = job_context(port, |grant| grant.received_bytes_max = head_bytes + spare);
+        let job = job_context(port, |grant| grant.received_bytes_max = head_bytes + spare);
         let asked = start_request(
-            &calls,
+            &job,
             "GET",
             &format!("http://127.0.0.1:{port}/"),
             empty_body(),
@@ -222,7 +222,7 @@ async fn the_look_up_the_connection_and_tls_share_one_timeout() {
         hourhand_core::tls::config().await.is_ok(),
         "this machine has certificates, which take a moment to read"
     );
-    let calls = handler_context("test", &network, port, |grant| {
+    let job = handler_context("test", &network, port, |grant| {
         grant.allow = vec![OriginPattern {
             scheme: Scheme::Https,
             host: "slow.test".to_owned(),
@@ -232,7 +232,7 @@ async fn the_look_up_the_connection_and_tls_share_one_timeout() {
     });
 
     let mut answer = start_request(
-        &calls,
+        &job,
         "GET",
         &format!("https://slow.test:{port}/"),
         empty_body(),
@@ -255,10 +255,10 @@ async fn the_look_up_the_connection_and_tls_share_one_timeout() {
 #[tokio::test]
 async fn trace_and_connect_are_refused() {
     let (listener, port) = listener().await;
-    let calls = job_context(port, |_| {});
+    let job = job_context(port, |_| {});
     for method in ["TRACE", "CONNECT"] {
         let answer = start_request(
-            &calls,
+            &job,
             method,
             &format!("http://127.0.0.1:{port}/"),
             empty_body(),
@@ -276,7 +276,7 @@ async fn trace_and_connect_are_refused() {
 #[test]
 fn a_denial_lists_at_most_ten_allowed_targets() {
     let named = |allowed: u16| {
-        let calls = job_context(1, |grant| {
+        let job = job_context(1, |grant| {
             let origin = |n| OriginPattern {
                 scheme: Scheme::Http,
                 host: format!("h{n}.test"),
@@ -285,7 +285,7 @@ fn a_denial_lists_at_most_ten_allowed_targets() {
             grant.allow = (1..=allowed).map(origin).collect();
         });
         let target = RequestTarget::from_uri(&"https://other.test/".parse().unwrap()).unwrap();
-        calls.not_allowed_error(&target).reason
+        job.not_allowed_error(&target).reason
     };
 
     assert!(
@@ -302,25 +302,21 @@ fn a_denial_lists_at_most_ten_allowed_targets() {
 
 #[test]
 fn too_many_requests_in_progress_are_refused_with_bounded_logging() {
-    let calls = job_context(1, |_| {});
-    assert!(calls.refuse_early(&Method::GET, 255).is_none());
+    let job = job_context(1, |_| {});
+    assert!(job.refuse_early(&Method::GET, 255).is_none());
     for _ in 0..20 {
-        let refused = calls.refuse_early(&Method::GET, 256);
+        let refused = job.refuse_early(&Method::GET, 256);
         assert!(
             matches!(refused, Some(Error::ConnectionLimitReached)),
             "{refused:?}"
         );
     }
     assert_eq!(
-        calls
-            .log()
-            .text()
-            .matches("256 requests in progress")
-            .count(),
+        job.log().text().matches("256 requests in progress").count(),
         16
     );
     assert!(
-        calls.refuse_early(&Method::GET, 255).is_none(),
+        job.refuse_early(&Method::GET, 255).is_none(),
         "there is room again"
     );
 }
