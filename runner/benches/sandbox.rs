@@ -54,7 +54,7 @@ async fn run_many(sandbox: Arc<Sandbox>, module: HandlerModule, jobs: u64) {
             .run(&module, job.clone(), &limits, StopSignal::new(), log)
             .await;
         assert!(
-            matches!(report.end, SandboxOutcome::Completed(_)),
+            matches!(report.outcome, SandboxOutcome::Completed(_)),
             "{report:?}"
         );
     }

@@ -16,8 +16,8 @@ use hourhand::outcome::Outcome;
 use hourhand::queue::redis::{RedisOptions, RedisStore};
 use hourhand::queue::sqlite::{Durability, SqliteOptions, SqliteStore};
 use hourhand::queue::{
-    AttemptDetails, BATCH_MAX, ClaimRequest, ClaimedJob, IdRetention, Lane, LaneClaim, Retention,
-    SessionId, Settlement, Store,
+    AttemptDetails, BATCH_MAX, ClaimRequest, ClaimedJob, IdRetention, Lane, LaneClaimRequest,
+    Retention, SessionId, Settlement, Store,
 };
 use hourhand_harness::servers::redis_server::RedisServer;
 use tokio::runtime::Runtime;
@@ -75,7 +75,7 @@ impl<S: Store> Bed<S> {
     fn claim(&mut self) -> Vec<ClaimedJob> {
         let request = ClaimRequest {
             session: self.session.clone(),
-            lanes: vec![LaneClaim::new(self.lane.clone(), 5)],
+            lanes: vec![LaneClaimRequest::new(self.lane.clone(), 5)],
             due_max: BATCH,
             ahead_max: 0,
             look_ahead_ms: 0,

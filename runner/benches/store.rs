@@ -14,8 +14,8 @@ use hourhand::outcome::Outcome;
 use hourhand::queue::redis::{RedisOptions, RedisStore};
 use hourhand::queue::sqlite::{Durability, SqliteOptions, SqliteStore};
 use hourhand::queue::{
-    AttemptDetails, BATCH_MAX, ClaimRequest, IdRetention, Lane, LaneClaim, Retention, SessionId,
-    Settlement, Store,
+    AttemptDetails, BATCH_MAX, ClaimRequest, IdRetention, Lane, LaneClaimRequest, Retention,
+    SessionId, Settlement, Store,
 };
 use hourhand_harness::servers::redis_server::RedisServer;
 
@@ -189,7 +189,7 @@ async fn claim_and_settle(store: &impl Store, count: usize, batch: usize) {
     while done < count {
         let request = ClaimRequest {
             session: session.clone(),
-            lanes: vec![LaneClaim::new(lane.clone(), 5)],
+            lanes: vec![LaneClaimRequest::new(lane.clone(), 5)],
             due_max: batch.min(count - done),
             ahead_max: 0,
             look_ahead_ms: 0,

@@ -107,7 +107,7 @@ impl Sagas {
             let Some(view) = store.find(None, &id).await.unwrap().pop() else {
                 return Vec::new();
             };
-            let run = hourhand_store::run::StoredRun::of(&*store, &view.job);
+            let run = hourhand_store::run::StoredWorkflowRun::of(&*store, &view.job);
             run.await.unwrap().steps
         })
     }

@@ -21,7 +21,7 @@ use hourhand_commands::jobs::state::{self, HandlerStateCommand};
 use hourhand_commands::jobs::stats;
 use hourhand_commands::runners::alerts::{self, AlertsCommand};
 use hourhand_commands::runners::api::{self, ApiRequestArgs};
-use hourhand_commands::runners::events::{self, EventsArgs};
+use hourhand_commands::runners::events::{self, FleetEventsArgs};
 use hourhand_commands::runners::runner::{self, RunnerCommand};
 use hourhand_commands::runners::token::{self, TokenCommand};
 use hourhand_commands::runners::{dashboard, observe, run, watch};
@@ -34,7 +34,7 @@ use hourhand_tools::deploy::{self, DeployArgs};
 use hourhand_tools::dev::{self, args::DevArgs};
 use hourhand_tools::handler::{self, HandlerCommand};
 use hourhand_tools::init::{self, InitArgs};
-use hourhand_tools::plan::{self, PlanArgs};
+use hourhand_tools::plan::{self, CapacityPlanArgs};
 
 use super::{CliArgs, block_on, definition};
 
@@ -153,7 +153,7 @@ pub(super) enum CliCommand {
     /// Queues that need attention come first.
     Stats,
     /// List what has happened in the fleet: lost data, releases, alerts and the actions of operators; or ack an event
-    Events(EventsArgs),
+    Events(FleetEventsArgs),
     /// Check the store, its server, the databases and their outbox tables, and with --smoke whether jobs run on time
     ///
     /// The exit code is 1 if an error is not repaired, or if the smoke job failed.
@@ -161,7 +161,7 @@ pub(super) enum CliCommand {
     /// Measure the store and a runner on this machine, in a namespace that is deleted afterwards
     Bench(Box<BenchArgs>),
     /// Estimate the memory, cores and runners that a number of jobs a day needs
-    Plan(PlanArgs),
+    Plan(CapacityPlanArgs),
     /// Copy everything from one store to another
     #[command(subcommand)]
     Store(StoreCommand),

@@ -2,7 +2,7 @@
 
 use hourhand_config::SettingLayers;
 use hourhand_config::machine::MachineInfo;
-use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, Manifest, ResolvedOperatorSettings};
+use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, Manifest, RuntimeOperatorSettings};
 use hourhand_handlers::schedules_file;
 use hourhand_sandbox::{
     HandlerMetadata, SCRIPT_BYTES_MAX, check_script, check_sections, read_handler_metadata,
@@ -38,9 +38,9 @@ const TOML: Target = Target {
 
 /// Combines a manifest with a module's handlers, for an operator who has the secrets that it names.
 fn applied(declared: &[HandlerMetadata], manifest: &Manifest) -> Result<(), String> {
-    let operator = ResolvedOperatorSettings {
+    let operator = RuntimeOperatorSettings {
         uses_placeholders: true,
-        ..ResolvedOperatorSettings::default()
+        ..RuntimeOperatorSettings::default()
     };
     let kinds = manifest::served_kinds("k", declared, Some(manifest))
         .map_err(|problems| problems.to_string())?;

@@ -8,7 +8,7 @@ use hourhand_redis::{RawJobData, read_view};
 use hourhand_sandbox::{Journal, JournalRecorder, SecretScrubber};
 use hourhand_store::maintain::copy::SequenceNumberMap;
 use hourhand_store::records::minutes::StoredMinuteCounts;
-use hourhand_store::{SessionId, SessionSnapshot, StoredSchedule, StoredToken};
+use hourhand_store::{SessionId, SessionSnapshot, StoredApiToken, StoredSchedule};
 
 use crate::{NOW_MS, Target, USUAL, text};
 
@@ -125,7 +125,7 @@ pub(crate) const CANARIES: Target = Target {
 
 pub(crate) const TOKENS: Target = Target {
     parse: |input| {
-        readable(hourhand_web::api::is_readable_token(&StoredToken {
+        readable(hourhand_web::api::is_readable_token(&StoredApiToken {
             name: name(),
             record: text(input)?.to_owned(),
         }))

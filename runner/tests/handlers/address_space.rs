@@ -45,7 +45,7 @@ fn run_echo(concurrency: u32, pooled: bool) {
         }
         for job in jobs {
             assert_eq!(
-                job.await.unwrap().end,
+                job.await.unwrap().outcome,
                 SandboxOutcome::Completed(Bytes::from_static(b"x"))
             );
         }

@@ -11,8 +11,8 @@ use hourhand::effects::{JobProgress, StateSnapshot};
 use hourhand::names::Name;
 use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::{
-    AttemptStopReason, HandlerModule, HostAccess, HostServiceError, HostServices, JobLog,
-    StopSignal,
+    AttemptGrantsAndServices, AttemptStopReason, HandlerModule, HostServiceError, HostServices,
+    JobLog, StopSignal,
 };
 use wasi_preview1_component_adapter_provider::WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER;
 use wasm_encoder::{BlockType, HeapType, Instruction as I, ValType};
@@ -314,7 +314,7 @@ fn module(way: Way, imports: &[Import], frames: i32, steps: &[Step]) -> HandlerM
     };
     let module = sandbox().load("test", &bytes).expect("loads");
     assert_eq!(
-        module.build().tables == 0,
+        module.compilation().tables == 0,
         way == Way::Direct,
         "{way:?}: the wrapper has tables"
     );
@@ -340,7 +340,7 @@ fn assert_interruptible(way: Way, imports: &[Import], frames: i32, steps: &[Step
                     log(),
                 )
                 .await
-                .end;
+                .outcome;
             assert!(
                 matches!(
                     end,
@@ -362,7 +362,7 @@ fn assert_interruptible(way: Way, imports: &[Import], frames: i32, steps: &[Step
                 std::future::pending().await
             };
             let end = tokio::select! {
-                report = sandbox.run(&module, job(), &limits, stop.clone(), Arc::clone(&log)) => report.end,
+                report = sandbox.run(&module, job(), &limits, stop.clone(), Arc::clone(&log)) => report.outcome,
                 never = stop_it => never,
             };
             assert_eq!(end, released(), "{way:?} {name}");
@@ -513,9 +513,9 @@ fn no_import_of_a_component_begins_after_a_stop() {
     in_a_guest_runtime(async {
         for (index, (name, _)) in steps.iter().enumerate() {
             let (stop, log) = (StopSignal::new(), Arc::new(JobLog::new(1_000)));
-            let access = HostAccess {
+            let access = AttemptGrantsAndServices {
                 services: Some(Arc::new(StopAtProgress(stop.clone()))),
-                ..HostAccess::default()
+                ..AttemptGrantsAndServices::default()
             };
             let report = sandbox
                 .run_with(
@@ -527,7 +527,7 @@ fn no_import_of_a_component_begins_after_a_stop() {
                     log,
                 )
                 .await;
-            assert_eq!(report.end, released(), "{name}");
+            assert_eq!(report.outcome, released(), "{name}");
         }
     });
 }

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::Grants;
 use hourhand_sandbox::{
-    AttemptStopReason, GuestJob, HandlerFileFormat, HandlerModule, HostAccess, JobLimits, JobLog,
-    ModuleRole, RunReport, StopSignal, WasmEncoding, inspect,
+    AttemptGrantsAndServices, AttemptStopReason, GuestJob, HandlerFileFormat, HandlerModule,
+    HandlerOrWasiCommand, JobLimits, JobLog, SandboxAttemptReport, StopSignal, WasmEncoding,
+    inspect,
 };
 use wasi_preview1_component_adapter_provider::{
     WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME, WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
@@ -31,7 +32,7 @@ fn command() -> &'static HandlerModule {
     })
 }
 
-async fn run_job(job: GuestJob, limits: &JobLimits) -> (RunReport, String) {
+async fn run_job(job: GuestJob, limits: &JobLimits) -> (SandboxAttemptReport, String) {
     let log = Arc::new(JobLog::new(limits.log_bytes));
     let report = sandbox_of_examples()
         .run(command(), job, limits, StopSignal::new(), Arc::clone(&log))
@@ -39,13 +40,13 @@ async fn run_job(job: GuestJob, limits: &JobLimits) -> (RunReport, String) {
     (report, log.text())
 }
 
-async fn perform(payload: &str, limits: &JobLimits) -> (RunReport, String) {
+async fn perform(payload: &str, limits: &JobLimits) -> (SandboxAttemptReport, String) {
     run_job(job(payload.to_owned()), limits).await
 }
 
 #[track_caller]
-fn result(report: &RunReport) -> &str {
-    match &report.end {
+fn result(report: &SandboxAttemptReport) -> &str {
+    match &report.outcome {
         SandboxOutcome::Completed(result) => std::str::from_utf8(result).unwrap(),
         other => panic!("not completed: {other:?}"),
     }
@@ -60,7 +61,10 @@ fn a_payload_goes_through_stdin_and_stdout_byte_for_byte() {
             (0..1 << 20).map(|n| (n / 7) as u8).collect(),
         ] {
             let (report, log) = run_job(job(payload.clone()), &limits(60_000)).await;
-            assert_eq!(report.end, SandboxOutcome::Completed(Bytes::from(payload)));
+            assert_eq!(
+                report.outcome,
+                SandboxOutcome::Completed(Bytes::from(payload))
+            );
             assert_eq!(log, "", "stdout is the result, not the log");
             assert!(report.memory_bytes_peak > 0);
         }
@@ -116,7 +120,7 @@ fn exit_code_decides_the_outcome_and_last_output_the_message() {
             ),
         ] {
             assert_eq!(
-                perform(asked, &limits(60_000)).await.0.end,
+                perform(asked, &limits(60_000)).await.0.outcome,
                 wanted,
                 "{asked}"
             );
@@ -136,7 +140,7 @@ fn exit_code_decides_the_outcome_and_last_output_the_message() {
             ..job(vec![b'x'; 1 << 20])
         };
         assert_eq!(
-            run_job(early("0"), &limits(60_000)).await.0.end,
+            run_job(early("0"), &limits(60_000)).await.0.outcome,
             SandboxOutcome::Completed(Bytes::new())
         );
         assert_failed(
@@ -191,9 +195,9 @@ fn command_gets_job_metadata_and_granted_variables_in_its_environment() {
                 .into(),
             ..Grants::default()
         };
-        let offer = HostAccess {
+        let offer = AttemptGrantsAndServices {
             grants: Arc::new(grants),
-            ..HostAccess::default()
+            ..AttemptGrantsAndServices::default()
         };
         let log = Arc::new(JobLog::new(100));
         let report = sandbox_of_examples()
@@ -271,7 +275,7 @@ fn limits_and_stops_hold_as_for_handlers() {
                 tokio::time::sleep(Duration::from_millis(30)).await;
                 given.stop(AttemptStopReason::Cancel);
             });
-            assert_eq!(report.end, SandboxOutcome::Cancelled, "{asked}");
+            assert_eq!(report.outcome, SandboxOutcome::Cancelled, "{asked}");
         }
         let limits = JobLimits {
             memory_bytes: 32 << 20,
@@ -353,10 +357,10 @@ fn a_command_component_runs_as_it_is_and_one_of_another_wasi_is_named() {
             None,
         );
         assert_eq!(
-            (inspection.form, inspection.role),
-            (Some(form), Some(ModuleRole::Command))
+            (inspection.encoding, inspection.role),
+            (Some(form), Some(HandlerOrWasiCommand::Command))
         );
-        let build = inspection.build.expect("it loads");
+        let build = inspection.compilation.expect("it loads");
         assert!(
             build.memories >= 1 && build.compile_ms.is_some(),
             "{build:?}"

@@ -59,19 +59,19 @@ fn compile_elsewhere() {
     let bytes = echo().build();
     let first = start();
     let module = first.load("k", &bytes).unwrap();
-    assert!(module.build().compile_ms.is_some(), "compiled");
+    assert!(module.compilation().compile_ms.is_some(), "compiled");
     in_a_guest_runtime(async {
         let log = Arc::new(JobLog::new(10));
         let report = first
             .run(&module, job("x"), &limits(60_000), StopSignal::new(), log)
             .await;
-        assert_eq!(report.end, SandboxOutcome::Completed("x".into()));
+        assert_eq!(report.outcome, SandboxOutcome::Completed("x".into()));
     });
     assert!(
         start()
             .load("k", &bytes)
             .unwrap()
-            .build()
+            .compilation()
             .compile_ms
             .is_none(),
         "from the cache"

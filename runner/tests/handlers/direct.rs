@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use hourhand::outcome::SandboxOutcome;
 use hourhand_sandbox::{
-    AttemptStopReason, GuestJob, HandlerModule, HostAccess, JobLog, JournalRecorder, RunReport,
-    SecretScrubber, StopSignal,
+    AttemptGrantsAndServices, AttemptStopReason, GuestJob, HandlerModule, JobLog, JournalRecorder,
+    SandboxAttemptReport, SecretScrubber, StopSignal,
 };
 use wasm_encoder::{Instruction as I, ValType};
 
@@ -25,12 +25,12 @@ fn run_recorded(
     module: &HandlerModule,
     job: &GuestJob,
     recorder: Option<Arc<JournalRecorder>>,
-) -> (RunReport, String) {
+) -> (SandboxAttemptReport, String) {
     let (log, access) = (
         Arc::new(JobLog::new(10_000)),
-        HostAccess {
+        AttemptGrantsAndServices {
             recorder,
-            ..HostAccess::default()
+            ..AttemptGrantsAndServices::default()
         },
     );
     let (sandbox, limits) = (sandbox(), limits(20_000));
@@ -59,7 +59,7 @@ fn handlers_of_the_sdk_are_wrapped_only_for_files() {
             sandbox_of_examples()
                 .load(name, &example(name))
                 .expect("loads")
-                .build()
+                .compilation()
                 .tables,
             tables,
             "{name}"
@@ -123,8 +123,8 @@ fn same_both_ways(
         job,
         Some(JournalRecorder::replay(&journal, SecretScrubber::default())),
     );
-    assert_eq!((&again.end, &log_again), (&report.end, &log));
-    (report.end, log)
+    assert_eq!((&again.outcome, &log_again), (&report.outcome, &log));
+    (report.outcome, log)
 }
 
 #[test]
@@ -163,12 +163,12 @@ fn module_built_without_the_sdk_may_pass_arguments_that_only_the_adapter_accepts
             &[ValType::I32, ValType::I64, ValType::I32],
         );
         assert_eq!(
-            load(&module).build().tables,
+            load(&module).compilation().tables,
             0,
             "as a module of the SDK it runs directly"
         );
         let (report, _) = run_recorded(&load(&module.without_sdk()), &job(""), None);
-        assert_eq!(report.end, SandboxOutcome::Completed("".into()));
+        assert_eq!(report.outcome, SandboxOutcome::Completed("".into()));
     }
 }
 
@@ -196,5 +196,5 @@ fn one_large_print_can_be_stopped() {
         stop.stop(AttemptStopReason::Cancel);
     };
     let (report, ()) = in_a_guest_runtime(async { tokio::join!(run, cancel) });
-    assert_eq!(report.end, SandboxOutcome::Cancelled);
+    assert_eq!(report.outcome, SandboxOutcome::Cancelled);
 }

@@ -23,7 +23,10 @@ fn a_payload_comes_back_byte_for_byte_and_empty_is_no_result() {
                     Arc::new(JobLog::new(64)),
                 )
                 .await;
-            assert_eq!(report.end, SandboxOutcome::Completed(Bytes::from(payload)));
+            assert_eq!(
+                report.outcome,
+                SandboxOutcome::Completed(Bytes::from(payload))
+            );
             assert!(report.memory_bytes_peak >= 2 << 16);
         }
     });
@@ -39,7 +42,7 @@ fn returned_failure_decides_the_outcome() {
         for (case, reason) in [(1, FailureReason::Permanent), (3, FailureReason::Decode)] {
             let message = text.to_owned();
             assert_eq!(
-                run(&said(case), &limits).await.end,
+                run(&said(case), &limits).await.outcome,
                 SandboxOutcome::Permanent { reason, message }
             );
         }
@@ -48,7 +51,7 @@ fn returned_failure_decides_the_outcome() {
         body.extend([put(0, 1), put(8, 2), put(16, 1), put(20, 0)].concat());
         body.push(I::I32Const(hourhand_test_guests::RESULT));
         assert_eq!(
-            run(&guest(body), &limits).await.end,
+            run(&guest(body), &limits).await.outcome,
             SandboxOutcome::Snoozed(1_000)
         );
         // retry(after 90 s)
@@ -71,7 +74,7 @@ fn returned_failure_decides_the_outcome() {
             ]
             .concat(),
         );
-        let end = run(&guest(body).text("no"), &limits).await.end;
+        let end = run(&guest(body).text("no"), &limits).await.outcome;
         let wanted = SandboxOutcome::Failed {
             reason: FailureReason::Error,
             message: "no".to_owned(),
@@ -85,7 +88,7 @@ fn returned_failure_decides_the_outcome() {
 fn exit_zero_completes_and_any_other_code_is_shown() {
     in_a_guest_runtime(async {
         assert_eq!(
-            run(&exit(0), &limits(60_000)).await.end,
+            run(&exit(0), &limits(60_000)).await.outcome,
             SandboxOutcome::Completed(Bytes::new())
         );
         assert_failed(
@@ -122,7 +125,7 @@ fn a_panic_report_reaches_the_record_with_its_place() {
         let long = "main.rs:".to_owned() + &"x".repeat(60_000);
         let end = run(&report(long.len() as i32).text(&long), &limits(60_000)).await;
         assert_failed(&end, FailureReason::Panic, "(cut)");
-        let SandboxOutcome::Failed { message, .. } = end.end else {
+        let SandboxOutcome::Failed { message, .. } = end.outcome else {
             unreachable!()
         };
         assert!(message.len() <= 4096);
@@ -202,7 +205,10 @@ fn a_trap_between_two_successes_changes_nothing() {
                     log(),
                 )
                 .await;
-            assert_eq!(report.end, SandboxOutcome::Completed(Bytes::from(payload)));
+            assert_eq!(
+                report.outcome,
+                SandboxOutcome::Completed(Bytes::from(payload))
+            );
         }
     });
 }
@@ -250,7 +256,7 @@ fn each_job_starts_with_zeroed_memory() {
                 )
                 .await;
             assert_eq!(
-                report.end,
+                report.outcome,
                 SandboxOutcome::Completed(Bytes::new()),
                 "memory was not zero at the start"
             );
@@ -266,7 +272,7 @@ fn printing_too_much_never_fails_and_keeps_both_ends() {
             &limits(60_000),
         )
         .await;
-        assert_eq!(report.end, SandboxOutcome::Completed(Bytes::new()));
+        assert_eq!(report.outcome, SandboxOutcome::Completed(Bytes::new()));
         assert_eq!(log.text(), "hello\\x1b[2J \u{1F600}\n".repeat(3));
         assert!(log.version() >= 3);
 
@@ -277,7 +283,7 @@ fn printing_too_much_never_fails_and_keeps_both_ends() {
         // 64 MiB, through the adapter's pieces of 4 KiB.
         let (report, log) =
             run_logged(&print(2, &[b'y'; 65_536 - 2_048], 1_058).pages(4), &limits).await;
-        assert_eq!(report.end, SandboxOutcome::Completed(Bytes::new()));
+        assert_eq!(report.outcome, SandboxOutcome::Completed(Bytes::new()));
         let text = log.text();
         assert!(
             text.len() < 1_100 && text.contains("bytes cut"),
@@ -304,7 +310,7 @@ fn log_lines_carry_their_level_and_stand_on_lines_of_their_own() {
             &[],
         );
         let (report, log) = run_logged(&logging, &limits(60_000)).await;
-        assert_eq!(report.end, SandboxOutcome::Completed(Bytes::new()));
+        assert_eq!(report.outcome, SandboxOutcome::Completed(Bytes::new()));
         assert_eq!(log.text(), "WARN paid!\n");
     });
 }

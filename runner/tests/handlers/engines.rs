@@ -106,7 +106,7 @@ async fn result(sandbox: &Arc<Sandbox>, module: &HandlerModule) -> String {
     match sandbox
         .run(module, job(""), &limits(60_000), StopSignal::new(), log)
         .await
-        .end
+        .outcome
     {
         SandboxOutcome::Completed(result) => String::from_utf8(result.to_vec()).unwrap(),
         other => panic!("{other:?}"),
@@ -140,10 +140,16 @@ async fn versions_that_differ_in_their_data_are_compiled_once_and_share_nothing_
         assert!(sandbox.has_cached_code(&second, &sha256_of(&second)));
         let two = sandbox.load("k", &second).unwrap();
         assert_eq!(
-            (one.build().compile_ms.is_some(), two.build().compile_ms),
+            (
+                one.compilation().compile_ms.is_some(),
+                two.compilation().compile_ms
+            ),
             (true, None)
         );
-        assert_eq!((two.build().memories, two.memory_needed()), (1, 9 << 16));
+        assert_eq!(
+            (two.compilation().memories, two.memory_needed()),
+            (1, 9 << 16)
+        );
         for _ in 0..3 {
             assert_eq!(result(&sandbox, &one).await, "b first text1");
             assert_eq!(result(&sandbox, &two).await, "pne more try3");
@@ -154,7 +160,7 @@ async fn versions_that_differ_in_their_data_are_compiled_once_and_share_nothing_
         restarted
             .load("k", &version(1, "a third text", 3))
             .unwrap()
-            .build()
+            .compilation()
             .compile_ms,
         None
     );
@@ -169,9 +175,9 @@ async fn versions_that_differ_in_their_data_are_compiled_once_and_share_nothing_
         1 << 20,
         Some(&dir.path().join("code")),
     );
-    assert_eq!(inspection.build.unwrap().compile_ms, None);
+    assert_eq!(inspection.compilation.unwrap().compile_ms, None);
     let other_code = restarted.load("k", &version(2, "a first text", 2)).unwrap();
-    assert!(other_code.build().compile_ms.is_some());
+    assert!(other_code.compilation().compile_ms.is_some());
     assert_eq!(result(&restarted, &other_code).await, "c first text1");
 }
 
@@ -186,7 +192,7 @@ async fn a_large_component_of_another_shape_is_compiled_whole() {
     let module = sandbox.load("k", &two_memories).unwrap();
     assert_eq!(
         (
-            module.build().memories,
+            module.compilation().memories,
             result(&sandbox, &module).await.as_str()
         ),
         (2, "b first text1")
@@ -231,7 +237,7 @@ async fn engine_caches_the_prepared_program_and_reports_preparation_errors() {
             .load("k", &made(&engine, &program, PATIENCE).unwrap())
             .unwrap();
         assert_eq!(
-            module.build().compile_ms,
+            module.compilation().compile_ms,
             None,
             "the engine was compiled for the snapshot"
         );

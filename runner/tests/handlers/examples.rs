@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use hourhand::outcome::{FailureReason, SandboxOutcome};
-use hourhand_sandbox::{GuestJob, HandlerModule, JobLimits, JobLog, RunReport, StopSignal};
+use hourhand_sandbox::{
+    GuestJob, HandlerModule, JobLimits, JobLog, SandboxAttemptReport, StopSignal,
+};
 
 use hourhand_test_guests::*;
 
@@ -29,7 +31,7 @@ async fn run_example(
     kind: &str,
     payload: &'static str,
     limits: &JobLimits,
-) -> (RunReport, Arc<JobLog>) {
+) -> (SandboxAttemptReport, Arc<JobLog>) {
     let module = example(file);
     assert!(
         module
@@ -51,7 +53,7 @@ async fn run_example(
     )
 }
 
-async fn fault(kind: &str, payload: &'static str) -> RunReport {
+async fn fault(kind: &str, payload: &'static str) -> SandboxAttemptReport {
     run_example("faults", kind, payload, &limits(60_000))
         .await
         .0
@@ -90,10 +92,10 @@ fn faults_of_rust_handlers_report_their_reason_and_message() {
             );
         }
         assert_eq!(
-            fault("exit0", "null").await.end,
+            fault("exit0", "null").await.outcome,
             SandboxOutcome::Completed(Bytes::new())
         );
-        let permanent = fault("permanent", "null").await.end;
+        let permanent = fault("permanent", "null").await.outcome;
         assert!(
             matches!(
                 &permanent,
@@ -104,7 +106,7 @@ fn faults_of_rust_handlers_report_their_reason_and_message() {
             ),
             "{permanent:?}"
         );
-        let decode = fault("flaky", "[").await.end;
+        let decode = fault("flaky", "[").await.outcome;
         assert!(
             matches!(
                 &decode,
@@ -130,7 +132,7 @@ fn limits_meet_rust_handlers() {
             .await
             .0;
         assert!(
-            matches!(grown.end, SandboxOutcome::Completed(_)),
+            matches!(grown.outcome, SandboxOutcome::Completed(_)),
             "{grown:?}"
         );
         for payload in [r#"{"mib":65}"#, r#"{"mib":4096}"#] {
@@ -141,7 +143,7 @@ fn limits_meet_rust_handlers() {
         assert_failed(&report, FailureReason::Stack, "stack overflow");
         let (report, log) = run_example("shout", "shout", r#"{"bytes":100000000}"#, &limits).await;
         assert!(
-            matches!(report.end, SandboxOutcome::Completed(_)),
+            matches!(report.outcome, SandboxOutcome::Completed(_)),
             "{report:?}"
         );
         assert!(log.text().contains("bytes cut"));
@@ -153,11 +155,11 @@ fn a_handler_sees_nothing_of_the_machine_and_nothing_of_the_job_before() {
     in_a_guest_runtime(async {
         for _ in 0..3 {
             assert_eq!(
-                fault("seen", "null").await.end,
+                fault("seen", "null").await.outcome,
                 SandboxOutcome::Completed(Bytes::from("1"))
             );
         }
-        let SandboxOutcome::Completed(report) = fault("probe", "null").await.end else {
+        let SandboxOutcome::Completed(report) = fault("probe", "null").await.outcome else {
             panic!("no report")
         };
         let report: serde_json::Value = serde_json::from_slice(&report).unwrap();
@@ -182,7 +184,7 @@ fn two_jobs_get_different_random_numbers() {
             let report = run_example("nonce", "nonce", "null", &limits(60_000))
                 .await
                 .0;
-            let SandboxOutcome::Completed(result) = report.end else {
+            let SandboxOutcome::Completed(result) = report.outcome else {
                 panic!("{report:?}")
             };
             let result: serde_json::Value = serde_json::from_slice(&result).unwrap();

@@ -60,7 +60,7 @@ fn run_for(
             StopSignal::new(),
             Arc::clone(&log),
         ));
-    (report.end, log.text())
+    (report.outcome, log.text())
 }
 
 /// Runs a job that completes with JSON.

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use hourhand::clock;
 use hourhand::outcome::{FailureReason, SandboxOutcome};
-use hourhand_sandbox::grants::{DirGrant, Grants, HttpGrant, OriginPattern, Scheme};
+use hourhand_sandbox::grants::{DirGrant, Grants, HttpGrant, HttpScheme, OriginPattern};
 use hourhand_sandbox::{
-    GuestJob, HandlerModule, HostAccess, JobLimits, JobLog, Sandbox, SandboxConfig, StopSignal,
+    AttemptGrantsAndServices, GuestJob, HandlerModule, JobLimits, JobLog, Sandbox, SandboxConfig,
+    StopSignal,
 };
 use serde_json::json;
 use wasm_encoder::{BlockType, Instruction as I, ValType};
@@ -81,13 +82,13 @@ fn host_allocations_count_against_the_job_memory_limit() {
             ..limits(60_000)
         };
         assert_eq!(
-            run(&hoarder(100, 0), &eight).await.end,
+            run(&hoarder(100, 0), &eight).await.outcome,
             SandboxOutcome::Completed("".into())
         );
         let report = run(&hoarder(900, 0), &eight).await;
         assert_failed(&report, FailureReason::Memory, "memory limit 8 MiB");
         let report = run(&hoarder(900, 0), &limits(60_000)).await;
-        assert_eq!(report.end, SandboxOutcome::Completed("".into()));
+        assert_eq!(report.outcome, SandboxOutcome::Completed("".into()));
         let wanted = 900 * FIELD as u64;
         assert!(
             report.memory_bytes_peak > wanted,
@@ -146,11 +147,11 @@ fn the_pollables_of_a_stream_count_as_handles_and_as_one_object() {
     in_a_guest_runtime(async {
         let minute = limits(60_000);
         assert_eq!(
-            run(&subscriber(9_000, false), &minute).await.end,
+            run(&subscriber(9_000, false), &minute).await.outcome,
             SandboxOutcome::Completed("".into())
         );
         assert_eq!(
-            run(&subscriber(11_000, true), &minute).await.end,
+            run(&subscriber(11_000, true), &minute).await.outcome,
             SandboxOutcome::Completed("".into())
         );
         assert_failed(
@@ -198,7 +199,7 @@ fn host_allocations_of_all_jobs_stay_within_the_runner_memory_limit() {
                     sandbox
                         .run(&echo, job("x"), &minute, StopSignal::new(), log())
                         .await
-                        .end,
+                        .outcome,
                     SandboxOutcome::Completed("x".into())
                 );
                 let before = resident_bytes();
@@ -210,7 +211,7 @@ fn host_allocations_of_all_jobs_stay_within_the_runner_memory_limit() {
                             sandbox
                                 .run(&hoarder, job(""), &limits, StopSignal::new(), log())
                                 .await
-                                .end
+                                .outcome
                         })
                     })
                     .collect();
@@ -255,9 +256,9 @@ async fn read(
         }],
         ..Grants::default()
     };
-    let offer = HostAccess {
+    let offer = AttemptGrantsAndServices {
         grants: Arc::new(grants),
-        ..HostAccess::default()
+        ..AttemptGrantsAndServices::default()
     };
     let payload = json!([{ "read": format!("/data/{name}") }]).to_string();
     let job = GuestJob {
@@ -267,7 +268,7 @@ async fn read(
     sandbox
         .run_with(files, job, limits, offer, StopSignal::new(), log())
         .await
-        .end
+        .outcome
 }
 
 #[test]
@@ -287,12 +288,12 @@ fn a_program_removes_all_that_it_finds_and_writes_much_at_once() {
                 guest: "/data".to_owned(),
                 writable: true,
             }];
-            let offer = HostAccess {
+            let offer = AttemptGrantsAndServices {
                 grants: Arc::new(Grants {
                     dirs,
                     ..Grants::default()
                 }),
-                ..HostAccess::default()
+                ..AttemptGrantsAndServices::default()
             };
             sandbox_of_examples()
                 .run_with(
@@ -304,7 +305,7 @@ fn a_program_removes_all_that_it_finds_and_writes_much_at_once() {
                     log(),
                 )
                 .await
-                .end
+                .outcome
         };
         assert_eq!(
             ask("do drain /data").await,
@@ -342,7 +343,7 @@ fn a_handler_with_folders_sends_requests_like_others() {
                 .parse()
                 .unwrap();
             let origin = OriginPattern {
-                scheme: Scheme::Http,
+                scheme: HttpScheme::Http,
                 host: "127.0.0.1".to_owned(),
                 port,
             };
@@ -359,9 +360,9 @@ fn a_handler_with_folders_sends_requests_like_others() {
                 },
                 ..Grants::default()
             };
-            let offer = HostAccess {
+            let offer = AttemptGrantsAndServices {
                 grants: Arc::new(grants),
-                ..HostAccess::default()
+                ..AttemptGrantsAndServices::default()
             };
             let asked = GuestJob {
                 kind: "fetch".to_owned(),
@@ -382,7 +383,7 @@ fn a_handler_with_folders_sends_requests_like_others() {
                     StopSignal::new(),
                     log(),
                 ))
-                .end;
+                .outcome;
             let SandboxOutcome::Completed(answers) = end else {
                 panic!("{end:?}")
             };

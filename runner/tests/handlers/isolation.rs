@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::{DirGrant, Grants};
 use hourhand_sandbox::{
-    GuestJob, HandlerModule, HostAccess, JobLimits, JobLog, Sandbox, StopSignal,
+    AttemptGrantsAndServices, GuestJob, HandlerModule, JobLimits, JobLog, Sandbox, StopSignal,
 };
 use serde_json::{Value, json};
 
@@ -49,9 +49,9 @@ async fn run(
         ..GuestJob::default()
     };
     let log = Arc::new(JobLog::new(1_000));
-    let offer = HostAccess {
+    let offer = AttemptGrantsAndServices {
         grants: Arc::new(grants),
-        ..HostAccess::default()
+        ..AttemptGrantsAndServices::default()
     };
     sandbox
         .run_with(
@@ -63,7 +63,7 @@ async fn run(
             log,
         )
         .await
-        .end
+        .outcome
 }
 
 fn found(end: SandboxOutcome) -> Value {

@@ -86,7 +86,7 @@ fn a_guest_that_goes_on_for_ever_ends_at_its_time_out_however_it_does_it() {
             let took = clock::monotonic().duration_since(started);
             assert_failed(&report, FailureReason::Timeout, "300 ms");
             assert_eq!(
-                other.end,
+                other.outcome,
                 SandboxOutcome::Completed(Bytes::from("x")),
                 "beside a guest that {what}"
             );
@@ -113,7 +113,7 @@ fn spinning_guests_on_every_thread_stop_neither_timers_nor_other_jobs() {
         for _ in 0..5 {
             tokio::time::sleep(Duration::from_millis(5)).await;
             assert_eq!(
-                start(&echo, 60_000).await.unwrap().end,
+                start(&echo, 60_000).await.unwrap().outcome,
                 SandboxOutcome::Completed(Bytes::from("x"))
             );
         }
@@ -124,7 +124,7 @@ fn spinning_guests_on_every_thread_stop_neither_timers_nor_other_jobs() {
         );
         stop.stop(AttemptStopReason::Cancel);
         for spinner in spinners {
-            assert_eq!(spinner.await.unwrap().end, SandboxOutcome::Cancelled);
+            assert_eq!(spinner.await.unwrap().outcome, SandboxOutcome::Cancelled);
         }
     });
 }
@@ -147,7 +147,7 @@ fn a_stop_reaches_a_guest_that_computes_and_one_that_sleeps() {
                     tokio::time::sleep(Duration::from_millis(30)).await;
                     given.stop(why);
                 });
-                match (report.end, wanted) {
+                match (report.outcome, wanted) {
                     (SandboxOutcome::Cancelled, None) => {}
                     (SandboxOutcome::Released(text), Some(words)) if text.contains(words) => {}
                     (other, _) => panic!("{why:?}: {other:?}"),
@@ -166,7 +166,7 @@ fn a_stop_reaches_a_guest_that_computes_and_one_that_sleeps() {
             )
             .await;
         assert_eq!(
-            report.end,
+            report.outcome,
             SandboxOutcome::Cancelled,
             "stopped before it began"
         );
@@ -182,7 +182,7 @@ fn memory_over_the_limit_reads_as_memory() {
         };
         // 2 pages are there: 1006 more are 63 MiB, 1038 more are 65 MiB.
         let fits = run(&grow(1_006), &limits).await;
-        assert_eq!(fits.end, SandboxOutcome::Completed(Bytes::new()));
+        assert_eq!(fits.outcome, SandboxOutcome::Completed(Bytes::new()));
         assert_eq!(fits.memory_bytes_peak, 63 << 20);
         for pages in [1_038, 65_533, i32::MAX, -1] {
             assert_failed(
@@ -265,7 +265,7 @@ fn the_limit_is_for_all_memories_and_tables_together() {
         };
         let both = run(&grow_both(30), &limits).await;
         assert_eq!(
-            (both.end, both.memory_bytes_peak),
+            (both.outcome, both.memory_bytes_peak),
             (SandboxOutcome::Completed(Bytes::new()), 63 << 16)
         );
         assert_failed(
@@ -292,7 +292,7 @@ fn the_limit_is_for_all_memories_and_tables_together() {
             guest(body).tables(1)
         };
         assert_eq!(
-            run(&grow_table(50_000), &limits).await.end,
+            run(&grow_table(50_000), &limits).await.outcome,
             SandboxOutcome::Completed(Bytes::new())
         );
         for elements in [600_000, -1] {
@@ -317,7 +317,7 @@ fn a_denied_growth_explains_a_failure_but_is_none_by_itself() {
         );
         body.extend(ok(0, 0));
         assert_eq!(
-            run(&guest(body), &limits(60_000)).await.end,
+            run(&guest(body), &limits(60_000)).await.outcome,
             SandboxOutcome::Completed(Bytes::new())
         );
     });
@@ -367,7 +367,7 @@ fn the_runner_s_memory_cap_ends_the_job_that_comes_too_late_as_no_room() {
             )
             .await;
         assert!(
-            matches!(&late.end, SandboxOutcome::NoRoom(text) if text.contains("memory")),
+            matches!(&late.outcome, SandboxOutcome::NoRoom(text) if text.contains("memory")),
             "{late:?}"
         );
         assert!(
@@ -375,7 +375,7 @@ fn the_runner_s_memory_cap_ends_the_job_that_comes_too_late_as_no_room() {
             "what it wanted is expected the next time"
         );
         stop.stop(AttemptStopReason::Cancel);
-        assert_eq!(holding.await.unwrap().end, SandboxOutcome::Cancelled);
+        assert_eq!(holding.await.unwrap().outcome, SandboxOutcome::Cancelled);
         assert_eq!(sandbox.memory_in_use(), 0);
         let alone = sandbox
             .run(
@@ -386,7 +386,7 @@ fn the_runner_s_memory_cap_ends_the_job_that_comes_too_late_as_no_room() {
                 Arc::new(JobLog::new(10)),
             )
             .await;
-        assert_eq!(alone.end, SandboxOutcome::Completed(Bytes::new()));
+        assert_eq!(alone.outcome, SandboxOutcome::Completed(Bytes::new()));
     });
 }
 
@@ -404,7 +404,7 @@ fn a_job_that_the_runner_s_memory_cannot_hold_says_whose_limit_that_is() {
         let end = sandbox
             .run(&greedy, job(""), &limits(60_000), StopSignal::new(), log)
             .await
-            .end;
+            .outcome;
         let said = "memory limit 16 MiB for all jobs of this runner (--memory-total)";
         assert!(
             matches!(&end, SandboxOutcome::Failed { reason: FailureReason::Memory, message, .. } if message == said),
@@ -453,13 +453,13 @@ fn a_full_pool_is_no_room_and_no_failure() {
             }
         };
         assert!(
-            matches!(&released.end, SandboxOutcome::NoRoom(text) if text.contains("pool")),
+            matches!(&released.outcome, SandboxOutcome::NoRoom(text) if text.contains("pool")),
             "{released:?}"
         );
         stop.stop(AttemptStopReason::Release);
         for run in running {
             assert!(matches!(
-                run.await.unwrap().end,
+                run.await.unwrap().outcome,
                 SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_)
             ));
         }
@@ -487,7 +487,7 @@ fn a_result_over_the_limit_reads_as_output() {
             ..limits(60_000)
         };
         assert!(matches!(
-            run(&guest(ok(0, 1_000)), &limits).await.end,
+            run(&guest(ok(0, 1_000)), &limits).await.outcome,
             SandboxOutcome::Completed(_)
         ));
         assert_failed(

@@ -528,7 +528,7 @@ async fn a_core_module_that_imports_wasi_0_2_by_itself_runs_whatever_its_patch_v
         let mut body = vec![I::I32Const(TEXT), I::Call(0), I::I64Store(at(0))];
         body.extend(ok(TEXT, 8));
         let module = guest(body).import(clock, "now", &[], &[ValType::I64]);
-        match run(&module, &limits(60_000)).await.end {
+        match run(&module, &limits(60_000)).await.outcome {
             SandboxOutcome::Completed(now) => assert!(now.iter().any(|byte| *byte != 0), "{clock}"),
             other => panic!("{clock}: {other:?}"),
         }
@@ -543,7 +543,7 @@ fn inspect_reports_form_interface_and_imports() {
         .build();
     let inspection = inspect("k", &with_wasi);
     assert_eq!(inspection.refusal, None);
-    assert_eq!(inspection.form, Some(WasmEncoding::Core));
+    assert_eq!(inspection.encoding, Some(WasmEncoding::Core));
     assert_eq!(inspection.interface.as_deref(), Some("0.1.0"));
     assert_eq!(inspection.imports, ["wasi_snapshot_preview1.fd_write"]);
     assert_eq!(inspection.declared[0].kind.as_str(), "a");
@@ -569,7 +569,7 @@ fn a_module_that_is_refused_is_webassembly_all_the_same() {
     ] {
         let inspection = inspect("k", &bytes);
         assert!(inspection.refusal.is_some());
-        assert_eq!(inspection.form, form, "{:?}", inspection.refusal);
+        assert_eq!(inspection.encoding, form, "{:?}", inspection.refusal);
     }
     let inspection = inspect("k", &echo().handlers("{").build());
     assert_eq!(inspection.interface.as_deref(), Some("0.1.0"));
@@ -819,7 +819,7 @@ fn every_loadable_module_runs_even_at_concurrency_one() {
                         log,
                     )
                     .await
-                    .end;
+                    .outcome;
                 assert_eq!(
                     end,
                     SandboxOutcome::Completed("".into()),

@@ -186,7 +186,7 @@ fn odd_modules_are_refused_or_end_and_their_neighbours_notice_nothing() {
             match sandbox()
                 .run(&module, job("x"), &limits, StopSignal::new(), log)
                 .await
-                .end
+                .outcome
             {
                 SandboxOutcome::Completed(_) => completed += 1,
                 SandboxOutcome::NoRoom(why) => {
@@ -219,7 +219,7 @@ async fn neighbours(echo: HandlerModule, done: Arc<AtomicBool>) -> u64 {
         let end = sandbox()
             .run(&echo, job("hello"), &limits(20_000), StopSignal::new(), log)
             .await
-            .end;
+            .outcome;
         assert_eq!(
             end,
             SandboxOutcome::Completed("hello".into()),

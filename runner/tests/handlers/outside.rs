@@ -15,8 +15,8 @@ use hourhand_sandbox::grants::{
     DirGrant, EnqueueGrant, Grants, HttpGrant, OriginPattern, SecretGrant, SecretText, StateGrant,
 };
 use hourhand_sandbox::{
-    GuestJob, HandlerModule, HostAccess, HostServiceError, HostServices, JobLog, Journal,
-    JournalRecorder, SecretScrubber, StopSignal,
+    AttemptGrantsAndServices, GuestJob, HandlerModule, HostServiceError, HostServices, JobLog,
+    Journal, JournalRecorder, SecretScrubber, StopSignal,
 };
 use hourhand_sql::{
     DatabaseAccess, DatabaseGrant, ResultSet, SqlCallError, SqlExecutor, Statement, StatementLimits,
@@ -205,7 +205,7 @@ impl Outside {
         job: &GuestJob,
         recorder: Arc<JournalRecorder>,
     ) -> (Journal, Vec<Reached>) {
-        let access = HostAccess {
+        let access = AttemptGrantsAndServices {
             grants: Arc::new(self.grants()),
             services: Some(self.calls.clone()),
             http_mock: None,
@@ -227,10 +227,10 @@ impl Outside {
             log,
         ));
         assert!(
-            matches!(report.end, SandboxOutcome::Completed(_)),
+            matches!(report.outcome, SandboxOutcome::Completed(_)),
             "{}: {:?}",
             module.name(),
-            report.end
+            report.outcome
         );
         let mut reached = std::mem::take(&mut *self.calls.0.lock());
         reached.extend((self.web.connections() > connections).then_some(Reached::Server));

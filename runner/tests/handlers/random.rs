@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::{
-    HandlerModule, HostAccess, JobLog, JournalRecorder, RunReport, SecretScrubber, StopSignal,
+    AttemptGrantsAndServices, HandlerModule, JobLog, JournalRecorder, SandboxAttemptReport,
+    SecretScrubber, StopSignal,
 };
 use wasm_encoder::{Instruction as I, ValType};
 
@@ -67,12 +68,15 @@ fn asking((interface, name): (&'static str, &'static str), length: i64) -> Guest
     )
 }
 
-fn run_with(module: &HandlerModule, recorder: Option<Arc<JournalRecorder>>) -> RunReport {
+fn run_with(
+    module: &HandlerModule,
+    recorder: Option<Arc<JournalRecorder>>,
+) -> SandboxAttemptReport {
     let (log, access) = (
         Arc::new(JobLog::new(1_000)),
-        HostAccess {
+        AttemptGrantsAndServices {
             recorder,
-            ..HostAccess::default()
+            ..AttemptGrantsAndServices::default()
         },
     );
     in_a_guest_runtime(sandbox().run_with(
@@ -86,9 +90,9 @@ fn run_with(module: &HandlerModule, recorder: Option<Arc<JournalRecorder>>) -> R
 }
 
 #[track_caller]
-fn random_result(report: RunReport) -> Bytes {
-    let SandboxOutcome::Completed(bytes) = report.end else {
-        panic!("{:?}", report.end)
+fn random_result(report: SandboxAttemptReport) -> Bytes {
+    let SandboxOutcome::Completed(bytes) = report.outcome else {
+        panic!("{:?}", report.outcome)
     };
     assert_eq!(bytes.len(), LENGTH as usize);
     let blocks: std::collections::BTreeSet<_> =

@@ -15,8 +15,9 @@ use hourhand::names::Name;
 use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::{EnqueueGrant, Grants, SecretGrant, SecretText, StateGrant};
 use hourhand_sandbox::{
-    AttemptStopReason, GuestJob, HOST_CALLS_MAX, HandlerModule, HostAccess, HostServiceError,
-    HostServices, JobLimits, JobLog, RunId, RunReport, StopSignal,
+    AttemptGrantsAndServices, AttemptId, AttemptStopReason, GuestJob, HOST_CALLS_MAX,
+    HandlerModule, HostServiceError, HostServices, JobLimits, JobLog, SandboxAttemptReport,
+    StopSignal,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -144,11 +145,11 @@ fn fixture(entries: &[(&str, &'static str)]) -> Fixture {
 }
 
 impl Fixture {
-    fn run(&self, script: &Value) -> RunReport {
+    fn run(&self, script: &Value) -> SandboxAttemptReport {
         in_a_guest_runtime(self.start(script))
     }
 
-    async fn start(&self, script: &Value) -> RunReport {
+    async fn start(&self, script: &Value) -> SandboxAttemptReport {
         let job = GuestJob {
             id: "j1".to_owned(),
             kind: "reach".to_owned(),
@@ -158,7 +159,7 @@ impl Fixture {
             meta: self.meta.clone(),
             facts: vec![("traceparent".to_owned(), "00-1".to_owned())],
             payload: script.to_string().into(),
-            run_id: RunId {
+            attempt_id: AttemptId {
                 record: 9,
                 session: Arc::from("s"),
                 token: 4,
@@ -170,10 +171,10 @@ impl Fixture {
             ..JobLimits::default()
         };
         let services: Arc<dyn HostServices> = Arc::<Runner>::clone(&self.runner);
-        let offer = HostAccess {
+        let offer = AttemptGrantsAndServices {
             grants: Arc::new(self.grants.clone()),
             services: Some(services),
-            ..HostAccess::default()
+            ..AttemptGrantsAndServices::default()
         };
         sandbox_of_examples()
             .run_with(
@@ -199,8 +200,8 @@ fn in_a_guest_runtime<F: Future>(body: F) -> F::Output {
 
 /// The answers of a job that completed, and its effects.
 #[track_caller]
-fn completed(report: RunReport) -> (Vec<Value>, Option<HandlerEffects>) {
-    match report.end {
+fn completed(report: SandboxAttemptReport) -> (Vec<Value>, Option<HandlerEffects>) {
+    match report.outcome {
         SandboxOutcome::Completed(result) => (
             serde_json::from_slice(&result).unwrap(),
             report.effects.map(|effects| *effects),
@@ -210,9 +211,9 @@ fn completed(report: RunReport) -> (Vec<Value>, Option<HandlerEffects>) {
 }
 
 #[track_caller]
-fn failed(report: &RunReport) -> (FailureReason, &str) {
+fn failed(report: &SandboxAttemptReport) -> (FailureReason, &str) {
     assert_eq!(report.effects, None, "what failed leaves nothing");
-    match &report.end {
+    match &report.outcome {
         SandboxOutcome::Failed {
             reason, message, ..
         }
@@ -474,7 +475,11 @@ fn unresponsive_store_does_not_extend_the_job_timeout() {
 }
 
 /// Runs a script that reports progress first, and then stops the run.
-fn stopped_once_it_runs(fixture: &Fixture, steps: &[Value], why: AttemptStopReason) -> RunReport {
+fn stopped_once_it_runs(
+    fixture: &Fixture,
+    steps: &[Value],
+    why: AttemptStopReason,
+) -> SandboxAttemptReport {
     let first = json!({"do": "progress", "percent": 1, "message": "runs"});
     // The stop may come before the next step. A guest that asks must have asked by then.
     let asks = steps.iter().any(|step| step["do"] == "until_cancelled");
@@ -511,7 +516,7 @@ fn handler_that_polls_for_cancellation_ends_as_cancelled_with_any_result() {
             let asks = json!({"do": "until_cancelled", "nap_ms": nap_ms});
             let report = stopped_once_it_runs(&fixture, &[asks, end], AttemptStopReason::Cancel);
             assert_eq!(
-                (report.end, report.effects),
+                (report.outcome, report.effects),
                 (SandboxOutcome::Cancelled, None)
             );
             assert_eq!(fixture.log.text(), "INFO told\n", "it ended by itself");
@@ -525,7 +530,7 @@ fn a_guest_that_asked_and_does_not_end_is_stopped_all_the_same() {
         let fixture = fixture(&[]);
         let steps = [json!({"do": "until_cancelled", "nap_ms": 5}), rest];
         let report = stopped_once_it_runs(&fixture, &steps, AttemptStopReason::Cancel);
-        assert_eq!(report.end, SandboxOutcome::Cancelled);
+        assert_eq!(report.outcome, SandboxOutcome::Cancelled);
         assert_eq!(fixture.log.text(), "INFO told\n");
     }
 }
@@ -534,7 +539,7 @@ fn a_guest_that_asked_and_does_not_end_is_stopped_all_the_same() {
 fn handler_that_ignores_cancellation_is_interrupted() {
     for rest in [json!({"do": "spin"}), json!({"do": "sleep", "ms": 590_000})] {
         let report = stopped_once_it_runs(&fixture(&[]), &[rest], AttemptStopReason::Cancel);
-        assert_eq!(report.end, SandboxOutcome::Cancelled);
+        assert_eq!(report.outcome, SandboxOutcome::Cancelled);
     }
 }
 
@@ -543,9 +548,9 @@ fn runner_shutdown_releases_a_handler_that_polls_for_cancellation() {
     let asks = json!({"do": "until_cancelled", "nap_ms": 5});
     let report = stopped_once_it_runs(&fixture(&[]), &[asks], AttemptStopReason::Release);
     assert!(
-        matches!(report.end, SandboxOutcome::Released(_)),
+        matches!(report.outcome, SandboxOutcome::Released(_)),
         "{:?}",
-        report.end
+        report.outcome
     );
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand::names::Name;
-use hourhand_handlers::manifest::ResolvedOperatorSettings;
+use hourhand_handlers::manifest::RuntimeOperatorSettings;
 use hourhand_handlers::{
-    HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlersSnapshot, ModuleFileReport,
-    check_file,
+    HandlerCheckReport, HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig,
+    HandlersSnapshot, check_file,
 };
 use hourhand_sandbox::JobLimits;
 
@@ -23,11 +23,11 @@ pub(crate) mod reloads;
 pub(crate) mod restarts;
 
 /// The result of `handler check`, without operator limits.
-fn looked_at(path: &Path, bytes: &[u8]) -> ModuleFileReport {
+fn looked_at(path: &Path, bytes: &[u8]) -> HandlerCheckReport {
     check_file(
         path,
         bytes,
-        &ResolvedOperatorSettings::default(),
+        &RuntimeOperatorSettings::default(),
         JobLimits::default().memory_bytes,
         None,
     )

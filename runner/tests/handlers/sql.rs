@@ -8,8 +8,8 @@ use hourhand::names::Name;
 use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::{Grants, SecretGrant, SecretText};
 use hourhand_sandbox::{
-    HandlerModule, HostAccess, JobLimits, JobLog, Journal, JournalError, JournalRecorder,
-    SecretScrubber, StopSignal,
+    AttemptGrantsAndServices, HandlerModule, JobLimits, JobLog, Journal, JournalError,
+    JournalRecorder, SecretScrubber, StopSignal,
 };
 use hourhand_sql::{
     DatabaseAccess, DatabaseGrant, DbError, ResultSet, SqlCallError, SqlExecutor, SqlValue,
@@ -113,7 +113,7 @@ fn both_ways() -> [HandlerModule; 2] {
     let modules = [wrapped, direct.finish()]
         .map(|bytes| sandbox_of_examples().load("steps", &bytes).expect("loads"));
     assert_eq!(
-        modules.each_ref().map(|module| module.build().tables),
+        modules.each_ref().map(|module| module.compilation().tables),
         [2, 1],
         "the wrapper has a table"
     );
@@ -168,11 +168,11 @@ impl Run {
             ),
             None => JournalRecorder::record("test", &job).expect("a recorder"),
         };
-        let access = HostAccess {
+        let access = AttemptGrantsAndServices {
             grants: Arc::new(grants()),
             sql: Some(Arc::new(Database)),
             recorder: Some(Arc::clone(&recorder)),
-            ..HostAccess::default()
+            ..AttemptGrantsAndServices::default()
         };
         let (sandbox, log) = (sandbox_of_examples(), Arc::new(JobLog::new(10_000)));
         let run = sandbox.run_with(
@@ -186,7 +186,7 @@ impl Run {
         let report = in_a_guest_runtime(run);
         Self {
             journal: recorder.journal(&report, Duration::ZERO),
-            end: report.end,
+            end: report.outcome,
             log: log.text(),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::process::{Output, Stdio};
 
-use hourhand::queue::ListQuery;
+use hourhand::queue::JobListQuery;
 use serde_json::{Value, json};
 
 use super::copying_again::{
@@ -70,9 +70,9 @@ fn jobs_from_a_killed_copy_are_updated_from_the_source(on: StoreKind) {
     let mut child = command.stdout(Stdio::null()).spawn().expect("a copy");
     let first = eventually("a job has arrived", SOON, || {
         runtime
-            .block_on(target.list(&ListQuery {
+            .block_on(target.list(&JobListQuery {
                 limit: 1,
-                ..ListQuery::default()
+                ..JobListQuery::default()
             }))
             .expect("jobs")
             .items

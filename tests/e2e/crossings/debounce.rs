@@ -7,8 +7,8 @@ use hourhand::job::{DueTime, JobState, JobView, NewJob, OnConflict, facts};
 use hourhand::names::{JobId, Name};
 use hourhand::outcome::Outcome;
 use hourhand::queue::{
-    ClaimRequest, EnqueueDisposition, IdRetention, JobRef, Lane, LaneClaim, Retention, RunnerInfo,
-    SessionId, Settlement, Store,
+    ClaimRequest, EnqueueDisposition, IdRetention, JobRef, Lane, LaneClaimRequest, Retention,
+    RunnerInfo, SessionId, Settlement, Store,
 };
 use tokio::runtime::Runtime;
 
@@ -96,7 +96,7 @@ impl Site {
         beat();
         let request = ClaimRequest {
             session: session.clone(),
-            lanes: vec![LaneClaim::new(
+            lanes: vec![LaneClaimRequest::new(
                 Lane {
                     queue: kind.clone(),
                     kind,

@@ -6,7 +6,7 @@ use hourhand::job::{ConcurrencyKey, NewJob};
 use hourhand::names::Name;
 use hourhand_admin::operate::bulk::change_all;
 use hourhand_admin::operate::search::{JobSearchFilter, WAITING_STATES};
-use hourhand_store::{JobChange, ListQuery, Retention};
+use hourhand_store::{JobChange, JobListQuery, Retention};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
@@ -72,9 +72,9 @@ fn a_bulk_removal_that_stops_half_way_has_unblocked_nothing(on: StoreKind) {
         let mut left = fill(&here, &backing);
         let store = backing.open();
         while left > 0 {
-            let waiting = ListQuery {
+            let waiting = JobListQuery {
                 states: WAITING_STATES.to_vec(),
-                ..ListQuery::default()
+                ..JobListQuery::default()
             };
             let (counts, ended) = io.block_on(change_all(
                 &*store,
@@ -119,9 +119,9 @@ fn a_bulk_delete_leaves_a_retry_until_the_later_job_of_its_id_is_gone() {
     backing.enqueue(&vec![NewJob::new(Name::new("other").unwrap()); 250]);
     here.ok(&["enqueue", "ship", "--id", "x", "--queue", "q"]);
 
-    let waiting = ListQuery {
+    let waiting = JobListQuery {
         states: WAITING_STATES.to_vec(),
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     let store = backing.open();
     io.block_on(change_all(

@@ -1,7 +1,7 @@
 //! The rule by which candidates are judged, in simulated ramps. `make canaries` runs them at full size.
 
 use hourhand::names::Name;
-use hourhand::queue::minutes::{CanaryRunEvent, KindMinuteCounts};
+use hourhand::queue::minutes::{CanaryAttemptEvent, KindMinuteCounts};
 use hourhand_handlers::canary::{Canary, CanaryRamp, CanarySide, CanaryState, CanaryVersions};
 
 use hourhand_harness::scenario::dice::Dice;
@@ -63,17 +63,17 @@ impl Version {
         let wakes = self.wakes + if snoozes { 4 } else { 0 };
         let polls = self.polls > 0 && !snoozes && dice.below(1_000) < self.polls;
         let runs = 1 + wakes + self.conflicts + self.releases + u64::from(polls);
-        (0..runs).for_each(|_| counts.of_canary(CanaryRunEvent::Begun { delay_us: 0 }));
-        (0..wakes + self.conflicts).for_each(|_| counts.of_canary(CanaryRunEvent::TakenBack));
-        (0..self.releases).for_each(|_| counts.of_canary(CanaryRunEvent::Released));
+        (0..runs).for_each(|_| counts.of_canary(CanaryAttemptEvent::Begun { delay_us: 0 }));
+        (0..wakes + self.conflicts).for_each(|_| counts.of_canary(CanaryAttemptEvent::TakenBack));
+        (0..self.releases).for_each(|_| counts.of_canary(CanaryAttemptEvent::Released));
         if snoozes || polls {
-            counts.of_canary(CanaryRunEvent::Snoozed);
+            counts.of_canary(CanaryAttemptEvent::Snoozed);
         }
         if snoozes || dice.below(1_000) < self.hangs {
             return;
         }
         if polls {
-            counts.of_canary(CanaryRunEvent::EndedAfterSnooze);
+            counts.of_canary(CanaryAttemptEvent::EndedAfterSnooze);
         }
         // Most runs take about as long as usual, and one in twenty up to three times as long.
         let times = if dice.percent(5) {
@@ -89,14 +89,14 @@ impl Version {
         let duration_us = self.duration_us * times / 100;
         let memory_bytes = self.memory_bytes * (90 + dice.below(20)) / 100;
         if dice.below(1_000) >= self.fails {
-            return counts.of_canary(CanaryRunEvent::Completed {
+            return counts.of_canary(CanaryAttemptEvent::Completed {
                 duration_us,
                 memory_bytes,
             });
         }
-        counts.of_canary(CanaryRunEvent::Failed);
+        counts.of_canary(CanaryAttemptEvent::Failed);
         if stable.is_some_and(|stable| dice.below(1_000) < stable.fails) {
-            counts.of_canary(CanaryRunEvent::FailedAgain);
+            counts.of_canary(CanaryAttemptEvent::FailedAgain);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::process::Stdio;
 use std::sync::Arc;
 
-use hourhand_handlers::manifest::ResolvedOperatorSettings;
+use hourhand_handlers::manifest::RuntimeOperatorSettings;
 use hourhand_handlers::release::{
     self, FileHash, HandlerSetUpload, HandlerSetsById, ReleaseChangeRequest, ReleaseFetcher,
     ReleaseHistory,
@@ -346,9 +346,9 @@ async fn no_pattern_gets_the_kinds_of_a_manifest_that_is_lost() {
         keys: &[],
         bytes_max: 1 << 20,
     };
-    let operator = Arc::new(ResolvedOperatorSettings {
+    let operator = Arc::new(RuntimeOperatorSettings {
         uses_placeholders: true,
-        ..ResolvedOperatorSettings::default()
+        ..RuntimeOperatorSettings::default()
     });
     let config = HandlerRegistryConfig {
         operator,

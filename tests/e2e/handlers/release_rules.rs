@@ -7,9 +7,9 @@ use std::os::unix::fs::symlink;
 use hourhand::names::Name;
 use hourhand_handlers::canary::{CanariesRecord, Canary, CanaryRamp, CanaryState};
 use hourhand_handlers::release::{
-    FileHash, FileHashAndSize, HandlerSetIndex, HandlerSetUpload, HandlerSetsById, MODULES_MAX,
-    ModuleIndexEntry, PendingRelease, PrivateKey, PublicKey, RELEASES_KEPT, ReleaseAction,
-    ReleaseChangeError, ReleaseChangeRequest, check_signature,
+    DeployPrivateKey, DeployPublicKey, FileHash, FileHashAndSize, HandlerSetIndex,
+    HandlerSetUpload, HandlerSetsById, MODULES_MAX, ModuleIndexEntry, PendingRelease,
+    RELEASES_KEPT, ReleaseAction, ReleaseChangeError, ReleaseChangeRequest, check_signature,
 };
 use hourhand_sandbox::HandlerFileFormat;
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ impl Expected {
 pub(super) struct World {
     pub(super) record: CanariesRecord,
     pub(super) sets: HandlerSetsById,
-    pub(super) key: PrivateKey,
+    pub(super) key: DeployPrivateKey,
     history: Vec<(Expected, bool)>,
     now_ms: u64,
 }
@@ -247,7 +247,8 @@ impl World {
     }
 
     pub(super) fn new() -> Self {
-        let key = PrivateKey::from_pem(&PrivateKey::generate().expect("a key")).expect("its PEM");
+        let key = DeployPrivateKey::from_pem(&DeployPrivateKey::generate().expect("a key"))
+            .expect("its PEM");
         let mut world = Self {
             record: CanariesRecord::default(),
             sets: HandlerSetsById::new(),
@@ -596,23 +597,24 @@ fn keys_are_those_of_openssl_and_a_signature_fits_one_set() {
     let secret = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
     let pem =
         |label: &str| format!("-----BEGIN {label}-----\r\n{secret}\r\n-----END {label}-----\r\n");
-    let key = PrivateKey::from_pem(&pem("PRIVATE KEY")).expect("a key");
-    let public: PublicKey = "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE="
+    let key = DeployPrivateKey::from_pem(&pem("PRIVATE KEY")).expect("a key");
+    let public: DeployPublicKey = "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE="
         .parse()
         .expect("a key");
     assert_eq!(key.public(), public);
     assert_eq!(public.to_string().parse(), Ok(public.clone()));
     assert!(
-        PrivateKey::from_pem(&pem("ENCRYPTED PRIVATE KEY"))
+        DeployPrivateKey::from_pem(&pem("ENCRYPTED PRIVATE KEY"))
             .is_err_and(|why| !why.to_string().contains(secret))
     );
     assert!(
         secret
-            .parse::<PublicKey>()
+            .parse::<DeployPublicKey>()
             .is_err_and(|why| why.ends_with("got a private key"))
     );
 
-    let other = PrivateKey::from_pem(&PrivateKey::generate().expect("a key")).expect("its PEM");
+    let other =
+        DeployPrivateKey::from_pem(&DeployPrivateKey::generate().expect("a key")).expect("its PEM");
     let (set, other_set, keys) = (
         FileHash::from_contents(b"1"),
         FileHash::from_contents(b"2"),

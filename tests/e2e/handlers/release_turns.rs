@@ -5,7 +5,7 @@ use std::fs;
 use hourhand::names::Name;
 use hourhand_handlers::canary::{CanariesRecord, Canary, CanaryRamp, CanaryState, PromotionStatus};
 use hourhand_handlers::release::{
-    FileHash, PrivateKey, RELEASES_KEPT, ReleaseCanaryCandidate, ReleaseChangeError,
+    DeployPrivateKey, FileHash, RELEASES_KEPT, ReleaseCanaryCandidate, ReleaseChangeError,
     ReleaseChangeRequest,
 };
 use serde_json::{Value, json};
@@ -134,7 +134,8 @@ fn pins_hold_until_unpin_and_rollbacks_never_go_forward() {
     is_refused(world.make(&ROLLBACK), "held by a pin: b");
 
     // A new key must cover the pin.
-    world.key = PrivateKey::from_pem(&PrivateKey::generate().expect("a key")).expect("its PEM");
+    world.key =
+        DeployPrivateKey::from_pem(&DeployPrivateKey::generate().expect("a key")).expect("its PEM");
     is_refused(world.deploy(3, 3), "handler unpin b");
     assert!(
         world
@@ -161,7 +162,8 @@ fn pins_hold_until_unpin_and_rollbacks_never_go_forward() {
             release: 1,
         })
         .expect("a pin");
-    world.key = PrivateKey::from_pem(&PrivateKey::generate().expect("a key")).expect("its PEM");
+    world.key =
+        DeployPrivateKey::from_pem(&DeployPrivateKey::generate().expect("a key")).expect("its PEM");
     world.sets.clear();
     for module in [a(), b()] {
         let ReleaseChangeRequest::Deploy { index, .. } = world.change_of(&[("a", 4)].into(), false)

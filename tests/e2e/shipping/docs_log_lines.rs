@@ -7,7 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 
 /// Calls with a text for the log, and the files in which they count. The notes about manifests are logged as they are.
 const CALLS: [(&str, &str); 7] = [
@@ -245,8 +245,10 @@ fn every_line_passes_or_names_its_problem() {
     for row in tables.flat_map(|table| table.lines().skip(2)) {
         for word in row.split('|').nth(3).unwrap_or_default().split(',') {
             let word = word.trim_matches([' ', '`']);
-            let is_problem =
-                troubles.contains(word) || DelayCause::ALL.map(DelayCause::as_str).contains(&word);
+            let is_problem = troubles.contains(word)
+                || DelayOrProblemCause::ALL
+                    .map(DelayOrProblemCause::as_str)
+                    .contains(&word);
             assert!(
                 is_problem || ["passes", "advice"].contains(&word),
                 "expected a cause, a trouble, `passes` or `advice` in the third column of\n{row}"

@@ -82,8 +82,8 @@ fn an_expired_run_keeps_its_id_and_may_still_return(store: StoreKind) {
 impl Sagas {
     /// As if the deadline had passed just after the delivery of this event.
     fn requeue_expired_with(&self, id: &str, event: &str) {
-        use hourhand_core::steps::event::EventRef;
-        use hourhand_core::steps::stored::{RunEntryHeader, RunKey, bucket};
+        use hourhand_core::steps::event::WorkflowEventRef;
+        use hourhand_core::steps::stored::{WorkflowRunKey, WorkflowStateEntryHeader, bucket};
         use hourhand_store::{JobAmendment, JobRef};
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let store = self.store.open();
@@ -96,8 +96,8 @@ impl Sagas {
             store
                 .set_state(
                     &bucket(),
-                    &RunKey::of(&job).event(&EventRef::without_id(event)),
-                    &RunEntryHeader::of(&job).with(b""),
+                    &WorkflowRunKey::of(&job).event(&WorkflowEventRef::without_id(event)),
+                    &WorkflowStateEntryHeader::of(&job).with(b""),
                 )
                 .await
                 .unwrap();

@@ -7,7 +7,7 @@ use super::{Sagas, saga};
 use crate::databases::shop::with;
 use hourhand_core::steps::{STEPS_MAX, Step};
 use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
-use hourhand_store::run::StoredRun;
+use hourhand_store::run::StoredWorkflowRun;
 
 on_both_stores! {
     a_retry_of_the_run_retries_its_dead_children
@@ -146,7 +146,7 @@ fn store_finished_steps(sagas: &Sagas, count: usize) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let store = sagas.store.open();
         let views = store.find(None, &"run".parse().unwrap()).await.unwrap();
-        let mut run = StoredRun::of(&*store, &views[0].job).await.unwrap();
+        let mut run = StoredWorkflowRun::of(&*store, &views[0].job).await.unwrap();
         run.steps = vec![step; count];
         assert!(store.change_state(&run.into_effects()).await.unwrap());
     });

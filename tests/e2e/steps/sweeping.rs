@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use hourhand_core::steps::stored::{RunEntryHeader, bucket};
+use hourhand_core::steps::stored::{WorkflowStateEntryHeader, bucket};
 use hourhand_store::Page;
 use serde_json::json;
 use tokio::runtime::Runtime;
@@ -51,7 +51,10 @@ fn pass(sagas: &Sagas) -> String {
         } else {
             ""
         };
-        Some(format!("{}{mark}", RunEntryHeader::split(value)?.0.id))
+        Some(format!(
+            "{}{mark}",
+            WorkflowStateEntryHeader::split(value)?.0.id
+        ))
     }));
     ids.sort();
     ids.join(" ")
@@ -114,8 +117,8 @@ fn the_sweep_deletes_only_the_entries_of_ended_runs(store: StoreKind) {
     run("enqueue saga [] --id renamed");
     // As after a copy, the record in its head finds no job.
     for (key, value) in entries(&sagas) {
-        if let Some((mut head, body)) =
-            RunEntryHeader::split(&value).filter(|(head, _)| head.id.as_str() == "renamed")
+        if let Some((mut head, body)) = WorkflowStateEntryHeader::split(&value)
+            .filter(|(head, _)| head.id.as_str() == "renamed")
         {
             head.record = 0;
             set(&sagas, &key, &head.with(body));

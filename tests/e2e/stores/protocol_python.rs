@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use hourhand_core::job::NewJob;
 use hourhand_core::names::{JobId, Name};
 use hourhand_redis::{RedisOptions, RedisStore};
-use hourhand_store::{ClaimRequest, EnqueueDisposition, Lane, LaneClaim, SessionId};
+use hourhand_store::{ClaimRequest, EnqueueDisposition, Lane, LaneClaimRequest, SessionId};
 
 use hourhand_harness::servers::redis_server::RedisServer;
 
@@ -62,7 +62,7 @@ fn example() -> String {
 async fn claim(store: &RedisStore, kind: &str) -> Vec<hourhand_store::ClaimedJob> {
     let request = ClaimRequest {
         session: SessionId("s".into()),
-        lanes: vec![LaneClaim::new(
+        lanes: vec![LaneClaimRequest::new(
             Lane {
                 queue: name(kind),
                 kind: name(kind),

@@ -8,8 +8,8 @@ use std::time::Duration;
 use hourhand::job::{ConcurrencyKey, DueTime, NewJob, Priority};
 use hourhand::outcome::{FailureReason, Outcome};
 use hourhand::queue::{
-    AttemptDetails, ClaimRequest, IdRetention, Lane, LaneClaim, Retention, SessionId, Settlement,
-    Store,
+    AttemptDetails, ClaimRequest, IdRetention, Lane, LaneClaimRequest, Retention, SessionId,
+    Settlement, Store,
 };
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -102,7 +102,7 @@ impl Site {
         for some in outcomes.into_iter().collect::<Vec<_>>().chunks(100) {
             let request = ClaimRequest {
                 session: SessionId("test".into()),
-                lanes: vec![LaneClaim::new(lane.clone(), 5)],
+                lanes: vec![LaneClaimRequest::new(lane.clone(), 5)],
                 due_max: some.len(),
                 ahead_max: 0,
                 look_ahead_ms: 0,

@@ -5,7 +5,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::{
-    GuestJob, HandlerModule, JobLimits, JobLog, RunReport, Sandbox, SandboxConfig, StopSignal,
+    GuestJob, HandlerModule, JobLimits, JobLog, Sandbox, SandboxAttemptReport, SandboxConfig,
+    StopSignal,
 };
 
 use super::Guest;
@@ -57,7 +58,7 @@ pub fn job(payload: impl Into<Bytes>) -> GuestJob {
         meta: vec![("a".to_owned(), "b".to_owned())],
         facts: Vec::new(),
         payload: payload.into(),
-        run_id: hourhand_sandbox::RunId::default(),
+        attempt_id: hourhand_sandbox::AttemptId::default(),
         steps: None,
     }
 }
@@ -69,7 +70,7 @@ pub fn limits(timeout_ms: u64) -> JobLimits {
     }
 }
 
-pub async fn run_logged(guest: &Guest, limits: &JobLimits) -> (RunReport, Arc<JobLog>) {
+pub async fn run_logged(guest: &Guest, limits: &JobLimits) -> (SandboxAttemptReport, Arc<JobLog>) {
     let log = Arc::new(JobLog::new(limits.log_bytes));
     let module = load(guest);
     let report = sandbox()
@@ -84,13 +85,13 @@ pub async fn run_logged(guest: &Guest, limits: &JobLimits) -> (RunReport, Arc<Jo
     (report, log)
 }
 
-pub async fn run(guest: &Guest, limits: &JobLimits) -> RunReport {
+pub async fn run(guest: &Guest, limits: &JobLimits) -> SandboxAttemptReport {
     run_logged(guest, limits).await.0
 }
 
 #[track_caller]
-pub fn assert_failed(report: &RunReport, wanted: FailureReason, words: &str) {
-    match &report.end {
+pub fn assert_failed(report: &SandboxAttemptReport, wanted: FailureReason, words: &str) {
+    match &report.outcome {
         SandboxOutcome::Failed {
             reason,
             message,

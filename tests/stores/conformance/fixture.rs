@@ -11,8 +11,8 @@ use hourhand_core::job::{JobState, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    AttemptDetails, ClaimReply, ClaimRequest, ClaimedJob, IdRetention, JobRef, Lane, LaneClaim,
-    Lease, ListQuery, Retention, RunnerInfo, SessionId, SettleReply, Settlement, Store,
+    AttemptDetails, ClaimReply, ClaimRequest, ClaimedJob, IdRetention, JobListQuery, JobRef, Lane,
+    LaneClaimRequest, Lease, Retention, RunnerInfo, SessionId, SettleReply, Settlement, Store,
 };
 
 /// The namespace of a fixture's first store.
@@ -172,7 +172,7 @@ pub async fn state(store: &dyn Store, id: &JobId) -> JobState {
 }
 
 /// All jobs that a query wants, page after page.
-pub async fn list_all(store: &dyn Store, query: &ListQuery) -> Vec<JobView> {
+pub async fn list_all(store: &dyn Store, query: &JobListQuery) -> Vec<JobView> {
     let mut query = query.clone();
     let mut items = Vec::new();
     loop {
@@ -192,10 +192,10 @@ pub async fn list_all(store: &dyn Store, query: &ListQuery) -> Vec<JobView> {
 
 /// The number of jobs in each state, by their records.
 pub async fn tally(store: &dyn Store, queue: &str) -> std::collections::HashMap<JobState, u64> {
-    let query = ListQuery {
+    let query = JobListQuery {
         queue: Some(name(queue)),
         limit: 1_000,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     let mut tally = std::collections::HashMap::new();
     for view in list_all(store, &query).await {
@@ -224,7 +224,7 @@ impl<'a> Hand<'a> {
     pub fn request(&mut self, kinds: &[&str], due_max: usize) -> ClaimRequest {
         let lanes = kinds
             .iter()
-            .map(|kind| LaneClaim::new(lane(kind), 5))
+            .map(|kind| LaneClaimRequest::new(lane(kind), 5))
             .collect();
         ClaimRequest {
             session: self.session.clone(),

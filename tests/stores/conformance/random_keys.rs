@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, Priority};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, FleetLimits, JobChange, JobRef, LaneClaim, ListQuery, Store,
+    ClaimRequest, ClaimedJob, FleetLimits, JobChange, JobListQuery, JobRef, LaneClaimRequest, Store,
 };
 
 use crate::fixture::*;
@@ -40,10 +40,10 @@ pub async fn random_steps_exceed_no_limit_and_leave_nothing<B: Fixture>(fixture:
     assert_eq!(fixture.audit().await, Vec::<String>::new());
     for job in list_all(
         store,
-        &ListQuery {
+        &JobListQuery {
             states: vec![JobState::Dead],
             limit: 1_000,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         },
     )
     .await
@@ -116,9 +116,9 @@ impl Run<'_> {
             11 => {
                 let jobs = list_all(
                     store,
-                    &ListQuery {
+                    &JobListQuery {
                         limit: 1_000,
-                        ..ListQuery::default()
+                        ..JobListQuery::default()
                     },
                 )
                 .await;
@@ -172,9 +172,9 @@ impl Run<'_> {
                 queue: name("a"),
                 kind: name(kind),
             };
-            LaneClaim {
+            LaneClaimRequest {
                 fleet: Some(fleet),
-                ..LaneClaim::new(lane, 4)
+                ..LaneClaimRequest::new(lane, 4)
             }
         });
         let request = ClaimRequest {

@@ -9,7 +9,7 @@ use hourhand_core::job::{DueTime, JobState, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::{
-    BatchStore, FleetLimits, Retention, RunnerSessions, SettleReply, StartRateLimit,
+    BatchStore, FleetLimits, Retention, RunnerSessionStore, SettleReply, StartRateLimit,
     ThroughputLimits,
 };
 

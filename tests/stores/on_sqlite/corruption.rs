@@ -243,7 +243,7 @@ async fn each_is_found_and_mended(wounds: &[Wound]) {
         );
         let listed = list_all(
             store,
-            &hourhand_store::ListQuery {
+            &hourhand_store::JobListQuery {
                 limit: 100,
                 ..Default::default()
             },
@@ -332,7 +332,7 @@ async fn a_job_that_was_nowhere_goes_on_as_it_was() {
     let fixture = SqliteFixture::start().await;
     let store = fixture.store();
     populate(store).await;
-    let query = hourhand_store::ListQuery {
+    let query = hourhand_store::JobListQuery {
         limit: 100,
         ..Default::default()
     };

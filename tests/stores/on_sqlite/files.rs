@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
-use hourhand_store::{ListQuery, Store, StoreError, WakeSignal};
+use hourhand_store::{JobListQuery, Store, StoreError, WakeSignal};
 use rusqlite::Connection;
 
 use crate::child::{Child, run, say};
@@ -15,9 +15,9 @@ use conformance::fixture::{Hand, job, name};
 async fn errors(store: &impl Store) -> Vec<StoreError> {
     let mut hand = Hand::new(store, "s");
     let request = hand.request(&["a"], 10);
-    let page = ListQuery {
+    let page = JobListQuery {
         limit: 100,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     let answers = [
         store.enqueue(&[job("a")]).await.map(drop),
@@ -312,9 +312,9 @@ async fn corrupt_file_returns_a_damage_error() {
         let store = quick_store(&bad);
         let mut errors = errors(&store).await;
         errors.extend(Hand::new(&store, "t").store.prune().await.err());
-        let query = ListQuery {
+        let query = JobListQuery {
             limit: 1_000,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         };
         errors.extend(store.list(&query).await.err());
         assert!(!errors.is_empty(), "case {case} shows");

@@ -6,7 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use hourhand_core::job::{JobState, NewJob};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{ClaimedJob, ListQuery, SettleReply, Store, StoreError, WakeSignal};
+use hourhand_store::{ClaimedJob, JobListQuery, SettleReply, Store, StoreError, WakeSignal};
 use tokio::sync::mpsc::Receiver;
 
 use crate::support::{PATIENCE, assert_whole, store, tell};
@@ -77,9 +77,9 @@ async fn fill(disk: &Disk) {
         assert!(matches!(error, StoreError::Full(_)), "{error:?}");
     }
     let page = store
-        .list(&ListQuery {
+        .list(&JobListQuery {
             limit: 10,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         })
         .await
         .expect("reads go on");

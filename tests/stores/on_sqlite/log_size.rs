@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use hourhand_core::job::NewJob;
-use hourhand_store::ListQuery;
+use hourhand_store::JobListQuery;
 
 use crate::support::{assert_whole, beside, bytes_of, quick_store, stranger, tell};
 use conformance::fixture::job;
@@ -64,9 +64,9 @@ async fn reads_that_never_pause_do_not_let_the_log_grow() {
             tokio::spawn(async move {
                 let mut reads = 0;
                 while !stop.load(Relaxed) {
-                    let query = ListQuery {
+                    let query = JobListQuery {
                         limit: 1_000,
-                        ..ListQuery::default()
+                        ..JobListQuery::default()
                     };
                     store.list(&query).await.expect("listed");
                     reads += 1;

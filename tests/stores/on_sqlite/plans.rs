@@ -5,7 +5,7 @@ use std::path::Path;
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
 use hourhand_core::job::{DueTime, JobState, NewJob};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{BATCH_MAX, JobRef, ListQuery, LogWrite, Retention, Settlement, Store};
+use hourhand_store::{BATCH_MAX, JobListQuery, JobRef, LogWrite, Retention, Settlement, Store};
 
 use crate::support::{quick_store, stranger, tell};
 use crate::traces::{Cost, costs, total, trace};
@@ -105,9 +105,9 @@ async fn every_verb(store: &dyn Store) {
 
 async fn operators_verbs(store: &dyn Store) {
     let refs: Vec<JobRef> = store
-        .list(&ListQuery {
+        .list(&JobListQuery {
             limit: 20,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         })
         .await
         .expect("listed")
@@ -137,11 +137,11 @@ async fn operators_verbs(store: &dyn Store) {
         JobState::Completed,
         JobState::Dead,
     ] {
-        let query = ListQuery {
+        let query = JobListQuery {
             states: vec![state],
             queue: Some(name("a")),
             limit: 10,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         };
         store.list(&query).await.expect("listed");
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hourhand_core::clock::monotonic;
 use hourhand_core::outcome::Outcome;
 use hourhand_sqlite::SqliteOptions;
-use hourhand_store::{ListQuery, SettleReply, StoreError};
+use hourhand_store::{JobListQuery, SettleReply, StoreError};
 
 use crate::support::{assert_whole, store, store_with, stranger, tell};
 use conformance::fixture::{Hand, job, settlement};
@@ -55,9 +55,9 @@ async fn calls_wait_for_a_stranger_that_holds_the_write_lock_and_reads_go_on() {
         while began.elapsed() < Duration::from_secs(4) {
             let start = monotonic();
             let page = store
-                .list(&ListQuery {
+                .list(&JobListQuery {
                     limit: 100,
-                    ..ListQuery::default()
+                    ..JobListQuery::default()
                 })
                 .await
                 .expect("listed");

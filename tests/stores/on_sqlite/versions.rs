@@ -4,7 +4,8 @@ use hourhand_core::effects::{HandlerEffects, JobProgress, StateChange, StateEffe
 use hourhand_core::job::JobState;
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    EnqueueDisposition, KindMinuteCounts, LogWrite, SessionId, SettleReply, Settlement, StoredToken,
+    EnqueueDisposition, KindMinuteCounts, LogWrite, SessionId, SettleReply, Settlement,
+    StoredApiToken,
 };
 use rusqlite::Connection;
 
@@ -128,7 +129,7 @@ async fn open_and_go_on(version: usize) {
         .query_row("PRAGMA user_version", [], |row| row.get(0))
         .expect("a version");
     assert_eq!(version, 11);
-    let token = StoredToken {
+    let token = StoredApiToken {
         name: name("shop"),
         record: "{}".to_owned(),
     };

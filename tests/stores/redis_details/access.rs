@@ -10,7 +10,7 @@ use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
     EnqueueDisposition, JobChangeOutcome, JobRef, JournalWrite, KindMinuteCounts, Retention,
-    SessionId, SettleReply, Settlement, StoreError, StoredToken, WakeSignal,
+    SessionId, SettleReply, Settlement, StoreError, StoredApiToken, WakeSignal,
 };
 
 use crate::faults::{PATIENCE, claim_of, completed, connect, connect_with, job, name, runner};
@@ -340,7 +340,7 @@ async fn a_user_who_may_only_use_jobs_has_no_access_to_tokens_and_counts_of_runs
         .expect("a user");
     let store = connect(&format!("redis://jobs:pw@127.0.0.1:{}", server.port()));
     store.enqueue(&[job("a")]).await.expect("enqueued");
-    let token = StoredToken {
+    let token = StoredApiToken {
         name: name("mine"),
         record: "{}".to_owned(),
     };

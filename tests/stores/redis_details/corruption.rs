@@ -2,7 +2,7 @@
 //! independent of the doctor, finds nothing.
 
 use hourhand_core::job::JobState;
-use hourhand_store::{DoctorFinding, Severity};
+use hourhand_store::{DoctorFinding, FindingSeverity};
 
 use redis::{Commands, Connection};
 
@@ -344,7 +344,7 @@ async fn each_is_found_and_mended(wounds: &[Wound]) {
         );
         let listed = list_all(
             store,
-            &hourhand_store::ListQuery {
+            &hourhand_store::JobListQuery {
                 limit: 100,
                 ..Default::default()
             },
@@ -419,7 +419,8 @@ async fn foreign_keys_are_reported_and_left_alone() {
     for repair in [false, true, true] {
         let found = store.doctor(repair).await.expect("the doctor looks");
         let told = |f: &DoctorFinding| {
-            (f.check, f.severity, f.repaired.is_none()) == ("unknown-name", Severity::Warning, true)
+            (f.check, f.severity, f.repaired.is_none())
+                == ("unknown-name", FindingSeverity::Warning, true)
         };
         assert!(found.len() == 3 && found.iter().all(told), "{found:#?}");
         assert!(fixture.contents().await == before, "nothing has changed");
@@ -431,7 +432,7 @@ async fn a_job_that_was_nowhere_goes_on_as_it_was() {
     let fixture = RedisFixture::start().await;
     let store = fixture.store();
     populate(store).await;
-    let query = hourhand_store::ListQuery {
+    let query = hourhand_store::JobListQuery {
         limit: 100,
         ..Default::default()
     };

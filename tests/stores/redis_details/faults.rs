@@ -15,7 +15,7 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, EnqueueDisposition, IdRetention, Lane, LaneClaim, Retention,
+    ClaimRequest, ClaimedJob, EnqueueDisposition, IdRetention, Lane, LaneClaimRequest, Retention,
     SessionId, SettleReply, Settlement, Store, StoreError, WakeSignal,
 };
 
@@ -56,7 +56,7 @@ pub(crate) fn claim_of(
 ) -> ClaimRequest {
     ClaimRequest {
         session: SessionId(session.into()),
-        lanes: vec![LaneClaim::new(
+        lanes: vec![LaneClaimRequest::new(
             Lane {
                 queue: name(kind),
                 kind: name(kind),

@@ -7,8 +7,8 @@ use hourhand_core::job::{DueTime, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
-    IdRetention, JobRef, KindMinuteCounts, ListQuery, Retention, SessionId, SettleReply,
-    Settlement, Severity, Store, StoreError, StoredJournal, StoredToken,
+    FindingSeverity, IdRetention, JobListQuery, JobRef, KindMinuteCounts, Retention, SessionId,
+    SettleReply, Settlement, Store, StoreError, StoredApiToken, StoredJournal,
 };
 
 use redis::Commands;
@@ -52,9 +52,9 @@ async fn a_page_over_hundreds_of_lanes_costs_few_calls() {
         hand.settle_all(&settlements).await;
     }
 
-    let mut query = ListQuery {
+    let mut query = JobListQuery {
         limit: 10,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     store.list(&query).await.expect("the scripts are known now");
     let before = calls(&fixture);
@@ -91,7 +91,7 @@ async fn jobs_that_are_read_in_vain_do_not_shorten_a_page() {
     enqueue_all(store, &jobs).await;
     let mut hand = Hand::new(store, "s");
     let lanes = ["rare", "common"].map(|kind| {
-        hourhand_store::LaneClaim::new(
+        hourhand_store::LaneClaimRequest::new(
             hourhand_store::Lane {
                 queue: name("mixed"),
                 kind: name(kind),
@@ -106,11 +106,11 @@ async fn jobs_that_are_read_in_vain_do_not_shorten_a_page() {
     let claimed = hand.send(request).await.jobs;
     let settlements: Vec<Settlement> = claimed.iter().map(|c| settlement(c, dead())).collect();
     hand.settle_all(&settlements).await;
-    let query = ListQuery {
+    let query = JobListQuery {
         kind: Some(name("rare")),
         states: vec![hourhand_core::job::JobState::Dead],
         limit: 4,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     let page = store.list(&query).await.expect("a page");
     assert_eq!(
@@ -119,7 +119,7 @@ async fn jobs_that_are_read_in_vain_do_not_shorten_a_page() {
         "the others of the queue were passed over"
     );
     let rest = store
-        .list(&ListQuery {
+        .list(&JobListQuery {
             cursor: page.cursor,
             ..query
         })
@@ -147,7 +147,7 @@ async fn finished_jobs_are_found_where_the_first_programs_have_them() {
         queue: name("mixed"),
         kind: name("pay"),
     };
-    let lanes = vec![hourhand_store::LaneClaim::new(lane, 1)];
+    let lanes = vec![hourhand_store::LaneClaimRequest::new(lane, 1)];
     let request = hourhand_store::ClaimRequest {
         lanes: lanes.clone(),
         ..hand.request(&[], 5)
@@ -176,10 +176,10 @@ async fn finished_jobs_are_found_where_the_first_programs_have_them() {
         let _: () = client.hdel(key("sizes"), now).expect("removed");
     }
     assert_eq!(store.doctor(false).await, Ok(vec![]));
-    let all = ListQuery {
+    let all = JobListQuery {
         kind: Some(name("pay")),
         limit: 10,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     assert_eq!(
         (
@@ -584,9 +584,9 @@ async fn a_commit_is_written_although_there_is_no_memory_left() {
 async fn every_verb(store: &RedisStore) -> Vec<(&'static str, Option<StoreError>)> {
     let (session, a, k) = (SessionId("s".into()), name("a"), job_ref("a", "waits"));
     let mut hand = Hand::new(store, "s");
-    let list = ListQuery {
+    let list = JobListQuery {
         limit: 10,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     let jobs = std::slice::from_ref(&k);
     vec![
@@ -735,7 +735,11 @@ async fn scan_among_foreign_keys_is_bounded_and_reports_the_cutoff() {
     });
     let found = hasty.doctor(false).await.expect("the doctor looks");
     let words: Vec<_> = found.iter().map(|f| (f.check, f.severity)).collect();
-    assert_eq!(words, [("not-looked-at", Severity::Warning)], "{found:#?}");
+    assert_eq!(
+        words,
+        [("not-looked-at", FindingSeverity::Warning)],
+        "{found:#?}"
+    );
     // Listed lanes and jobs are checked in any case, with everything that belongs to them.
     let _: () = client.set(key("due:b:b:h"), "foreign").expect("set");
     let _: u32 = client
@@ -775,7 +779,7 @@ async fn an_erased_namespace_leaves_no_key() {
     let (store, other) = (fixture.store(), fixture.open("fixture2").await);
     for store in [store, &other] {
         enqueue_one(store, &job("a")).await;
-        let token = StoredToken {
+        let token = StoredApiToken {
             name: name("shop"),
             record: "{}".to_owned(),
         };
@@ -846,7 +850,7 @@ async fn foreign_data_in_the_place_of_tokens_is_named_and_moved_aside() {
         .client()
         .set("fixture:tokens", "foreign")
         .expect("set");
-    let token = StoredToken {
+    let token = StoredApiToken {
         name: name("shop"),
         record: "{}".to_owned(),
     };

@@ -12,8 +12,8 @@ use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
-    AttemptDetails, BATCH_MAX, ClaimRequest, IdRetention, JobRef, Lane, LaneClaim, ListQuery,
-    Retention, SessionId, Settlement,
+    AttemptDetails, BATCH_MAX, ClaimRequest, IdRetention, JobListQuery, JobRef, Lane,
+    LaneClaimRequest, Retention, SessionId, Settlement,
 };
 
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -98,7 +98,7 @@ async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
     for round in 0..rounds {
         let request = ClaimRequest {
             session: session.clone(),
-            lanes: vec![LaneClaim::new(lane.clone(), 5)],
+            lanes: vec![LaneClaimRequest::new(lane.clone(), 5)],
             due_max: BATCH_MAX,
             ahead_max: 0,
             look_ahead_ms: 0,
@@ -177,11 +177,11 @@ async fn a_million_scheduled_jobs_slow_no_script() {
     work(&store, &kind, 40).await;
     let queue = Some(kind.clone());
     let listed = store
-        .list(&ListQuery {
+        .list(&JobListQuery {
             queue: queue.clone(),
             states: vec![JobState::Scheduled],
             limit: 1_000,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         })
         .await
         .expect("listed");
@@ -254,7 +254,7 @@ async fn measure_redis_cpu_time_per_job() {
     for round in 0..jobs / batch {
         let request = ClaimRequest {
             session: SessionId("worker".into()),
-            lanes: vec![LaneClaim::new(lane.clone(), 5)],
+            lanes: vec![LaneClaimRequest::new(lane.clone(), 5)],
             due_max: batch as usize,
             ahead_max: 0,
             look_ahead_ms: 0,

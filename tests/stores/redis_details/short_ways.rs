@@ -3,7 +3,7 @@
 
 use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob, Priority};
 use hourhand_core::outcome::Outcome;
-use hourhand_redis::{RedisOptions, RedisStore, ScriptEdit};
+use hourhand_redis::{LuaScriptMutation, RedisOptions, RedisStore};
 use hourhand_store::{ClaimRequest, ClaimedJob, Retention, Settlement};
 
 use conformance::fixture::*;
@@ -22,15 +22,15 @@ const TIMES: [u64; 6] = [
 /// With 40 steps, one seed in 8,000 claims too few jobs.
 const STEPS: usize = 50;
 
-pub(crate) fn edit(file: &str, find: &str, replace: &str) -> ScriptEdit {
-    ScriptEdit {
+pub(crate) fn edit(file: &str, find: &str, replace: &str) -> LuaScriptMutation {
+    LuaScriptMutation {
         file: file.to_owned(),
         find: find.to_owned(),
         replace: replace.to_owned(),
     }
 }
 
-pub(crate) fn without_short_ways() -> Vec<ScriptEdit> {
+pub(crate) fn without_short_ways() -> Vec<LuaScriptMutation> {
     let leave = |file| {
         edit(
             file,
@@ -44,7 +44,7 @@ pub(crate) fn without_short_ways() -> Vec<ScriptEdit> {
 }
 
 /// A store at a fixed time, with these changes of its scripts.
-pub(crate) fn at(fixture: &RedisFixture, time: u64, edits: Vec<ScriptEdit>) -> RedisStore {
+pub(crate) fn at(fixture: &RedisFixture, time: u64, edits: Vec<LuaScriptMutation>) -> RedisStore {
     let clock = format!("{{ '{time}', '123456' }}");
     let mut script_edits = [faults(), edits].concat();
     script_edits.extend(

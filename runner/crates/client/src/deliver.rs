@@ -88,7 +88,7 @@ impl EnqueueStore for Arc<dyn Store> {
 
 /// A job to be sent.
 #[derive(Debug, Clone)]
-pub(super) struct PendingJob {
+pub(super) struct JobToSend {
     /// The job; it has an id.
     pub(super) job: NewJob,
     /// Whether an earlier call may have stored the job.
@@ -99,10 +99,10 @@ pub(super) struct PendingJob {
 }
 
 /// Prepares jobs that are sent for the first time.
-pub(super) fn to_pending_jobs(jobs: &[NewJob]) -> Vec<PendingJob> {
+pub(super) fn prepare_first_send(jobs: &[NewJob]) -> Vec<JobToSend> {
     let mut pending = Vec::with_capacity(jobs.len());
     for (index, job) in jobs.iter().enumerate() {
-        pending.push(PendingJob {
+        pending.push(JobToSend {
             job: job.clone(),
             may_be_stored: false,
             later_sources: sources_with_same_id(job, &jobs[index + 1..]),
@@ -165,7 +165,7 @@ impl ReplyDeadline {
 /// that leaves open whether the store has taken them, marks all of them as possibly stored.
 pub(super) async fn deliver(
     store: &dyn EnqueueStore,
-    pending: &mut [PendingJob],
+    pending: &mut [JobToSend],
     deadline: ReplyDeadline,
 ) -> Result<Vec<EnqueueReply>, StoreError> {
     let call = async {
@@ -188,7 +188,7 @@ pub(super) async fn deliver(
 /// Restores the due times of spooled jobs with an ordering key that the store may have taken late.
 async fn backdate_ordered_jobs(
     store: &dyn EnqueueStore,
-    pending: &[PendingJob],
+    pending: &[JobToSend],
 ) -> Result<(), StoreError> {
     let ordered: Vec<&NewJob> = pending
         .iter()
@@ -210,13 +210,13 @@ async fn backdate_ordered_jobs(
 /// Enqueues the jobs. One that an earlier call has stored is kept, and is reported as created.
 async fn enqueue_without_duplicates(
     store: &dyn EnqueueStore,
-    pending: &[PendingJob],
+    pending: &[JobToSend],
 ) -> Result<Vec<EnqueueReply>, StoreError> {
     let lookups: Vec<_> = pending
         .iter()
-        .map(|item| find_prior_delivery(store, item))
+        .map(|item| find_earlier_enqueue(store, item))
         .collect();
-    let prior_deliveries: Vec<PriorDelivery> = stream::iter(lookups)
+    let prior_deliveries: Vec<EarlierEnqueueOutcome> = stream::iter(lookups)
         .buffered(CONCURRENT_LOOKUPS_MAX)
         .try_collect()
         .await?;
@@ -225,10 +225,10 @@ async fn enqueue_without_duplicates(
     for (job, prior) in jobs.iter_mut().zip(&prior_deliveries) {
         match prior {
             // The store answers as for any repeat, and waits for replicas.
-            PriorDelivery::Stored => job.on_conflict = OnConflict::Keep,
+            EarlierEnqueueOutcome::Stored => job.on_conflict = OnConflict::Keep,
             // A finished job with this id may be this very job.
-            PriorDelivery::MayHaveRun => job.on_conflict = OnConflict::Reject,
-            PriorDelivery::NotStored => {}
+            EarlierEnqueueOutcome::MayHaveRun => job.on_conflict = OnConflict::Reject,
+            EarlierEnqueueOutcome::NotStored => {}
         }
     }
 
@@ -240,7 +240,7 @@ async fn enqueue_without_duplicates(
     }
 
     for (reply, prior) in replies.iter_mut().zip(prior_deliveries) {
-        if prior == PriorDelivery::Stored {
+        if prior == EarlierEnqueueOutcome::Stored {
             reply.disposition = EnqueueDisposition::Created;
         }
     }
@@ -249,7 +249,7 @@ async fn enqueue_without_duplicates(
 
 /// Whether an earlier call has stored a job that is about to be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum PriorDelivery {
+enum EarlierEnqueueOutcome {
     /// The store has the job, or a later one that has replaced it.
     Stored,
     /// No unfinished job has the id, so this job may have run and finished.
@@ -260,10 +260,10 @@ enum PriorDelivery {
 
 /// Looks for a job that an earlier call may have stored, or for a later job that it must not
 /// replace. A job with `keep` needs no lookup, because the store recognises a repeat by its id.
-async fn find_prior_delivery(
+async fn find_earlier_enqueue(
     store: &dyn EnqueueStore,
-    item: &PendingJob,
-) -> Result<PriorDelivery, StoreError> {
+    item: &JobToSend,
+) -> Result<EarlierEnqueueOutcome, StoreError> {
     let job = &item.job;
     let needs_lookup = match job.on_conflict {
         OnConflict::Keep => false,
@@ -274,17 +274,17 @@ async fn find_prior_delivery(
     };
     let id = match &job.id {
         Some(id) if needs_lookup => id,
-        _ => return Ok(PriorDelivery::NotStored),
+        _ => return Ok(EarlierEnqueueOutcome::NotStored),
     };
 
     // The source identifies a job, because `prepare` has added a unique mark to it.
     let is_this_or_later =
         |source: &String| *source == job.source || item.later_sources.contains(source);
     match store.find(&job.queue, id).await? {
-        Some(holder) if is_this_or_later(&holder.job.source) => Ok(PriorDelivery::Stored),
-        Some(holder) if !holder.state.is_finished() => Ok(PriorDelivery::NotStored),
-        _ if item.may_be_stored => Ok(PriorDelivery::MayHaveRun),
-        _ => Ok(PriorDelivery::NotStored),
+        Some(holder) if is_this_or_later(&holder.job.source) => Ok(EarlierEnqueueOutcome::Stored),
+        Some(holder) if !holder.state.is_finished() => Ok(EarlierEnqueueOutcome::NotStored),
+        _ if item.may_be_stored => Ok(EarlierEnqueueOutcome::MayHaveRun),
+        _ => Ok(EarlierEnqueueOutcome::NotStored),
     }
 }
 

@@ -10,7 +10,7 @@ use hourhand_core::names::Name;
 use hourhand_sqlite::spool::{Spool, SpoolDrainLock, SpoolError, SpoolRowKey, WaitingSpoolRow};
 use hourhand_store::{BATCH_MAX, EnqueueDisposition, EnqueueReply, StoreError};
 
-use super::deliver::{EnqueueStore, PendingJob, ReplyDeadline, deliver};
+use super::deliver::{EnqueueStore, JobToSend, ReplyDeadline, deliver};
 use super::{conflict, run_blocking};
 
 /// How long a store may take for a batch when no caller waits.
@@ -86,7 +86,7 @@ pub(super) async fn drain(
         reply_timeout,
         cursor: 0,
         summary: SpoolDrainSummary::default(),
-        refusals: RefusedQueues::default(),
+        refusals: QueuesSkippedBySpoolDrain::default(),
     };
     drain.run().await?;
 
@@ -108,19 +108,19 @@ struct SpoolDrain<'a> {
     /// The position in the spool up to which all jobs are sent or skipped.
     cursor: u64,
     summary: SpoolDrainSummary,
-    refusals: RefusedQueues,
+    refusals: QueuesSkippedBySpoolDrain,
 }
 
 /// The queues that a drain skips, because the store has temporarily refused one of their jobs.
 #[derive(Default)]
-struct RefusedQueues {
+struct QueuesSkippedBySpoolDrain {
     queues: HashSet<Name>,
     /// How many queues were added since the store last took a job.
     consecutive_count: usize,
     last_error: Option<StoreError>,
 }
 
-impl RefusedQueues {
+impl QueuesSkippedBySpoolDrain {
     fn blocks(&self, job: &NewJob) -> bool {
         self.queues.contains(&job.queue)
     }
@@ -140,7 +140,7 @@ impl RefusedQueues {
 
 /// The rows of a batch that are done, and those that the store refused, with the reason.
 #[derive(Default)]
-struct DrainBatchResult {
+struct SpoolBatchResult {
     done: Vec<SpoolRowKey>,
     refused: Vec<(SpoolRowKey, String)>,
 }
@@ -206,7 +206,7 @@ impl SpoolDrain<'_> {
     /// Sends a batch, and records the result in the spool, even if the store has failed.
     async fn send_batch(&mut self, batch: Vec<WaitingSpoolRow>) -> Result<(), DrainError> {
         let last_position = batch.last().map_or(0, |last| last.key.place());
-        let mut result = DrainBatchResult::default();
+        let mut result = SpoolBatchResult::default();
         let (keys, mut pending) = self.select_sendable(batch, &mut result);
 
         // Some jobs must not simply be sent twice. They are marked first, because this process may
@@ -231,7 +231,7 @@ impl SpoolDrain<'_> {
             .collect();
         self.set_may_be_stored(rows_not_taken, false).await?;
 
-        let DrainBatchResult { done, refused } = result;
+        let SpoolBatchResult { done, refused } = result;
         self.summary.sent += done.len() as u64;
         self.summary.set_aside += refused.len() as u64;
         self.with_spool(move |spool, drain_lock| spool.settle(drain_lock, &done, &refused))
@@ -244,8 +244,8 @@ impl SpoolDrain<'_> {
     fn select_sendable(
         &self,
         batch: Vec<WaitingSpoolRow>,
-        result: &mut DrainBatchResult,
-    ) -> (Vec<SpoolRowKey>, Vec<PendingJob>) {
+        result: &mut SpoolBatchResult,
+    ) -> (Vec<SpoolRowKey>, Vec<JobToSend>) {
         let mut keys = Vec::with_capacity(batch.len());
         let mut pending = Vec::with_capacity(batch.len());
 
@@ -255,7 +255,7 @@ impl SpoolDrain<'_> {
                 Ok(job) if self.refusals.blocks(&job) => {}
                 Ok(job) => {
                     keys.push(row.key);
-                    pending.push(PendingJob {
+                    pending.push(JobToSend {
                         job,
                         may_be_stored: row.unsure,
                         later_sources: row.later,
@@ -288,8 +288,8 @@ impl SpoolDrain<'_> {
     async fn deliver(
         &mut self,
         keys: &[SpoolRowKey],
-        pending: &mut [PendingJob],
-        result: &mut DrainBatchResult,
+        pending: &mut [JobToSend],
+        result: &mut SpoolBatchResult,
     ) -> Result<(), StoreError> {
         if pending.is_empty() {
             return Ok(());
@@ -305,7 +305,7 @@ impl SpoolDrain<'_> {
             Ok(replies) => {
                 self.refusals.consecutive_count = 0;
                 for ((key, item), reply) in keys.iter().zip(pending.iter()).zip(replies) {
-                    record_answer(self.store, key.clone(), item, &reply, result).await;
+                    record_reply(self.store, key.clone(), item, &reply, result).await;
                 }
                 Ok(())
             }
@@ -329,8 +329,8 @@ impl SpoolDrain<'_> {
     async fn deliver_one_by_one(
         &mut self,
         keys: &[SpoolRowKey],
-        pending: &mut [PendingJob],
-        result: &mut DrainBatchResult,
+        pending: &mut [JobToSend],
+        result: &mut SpoolBatchResult,
     ) -> Result<(), StoreError> {
         for (index, (key, item)) in keys.iter().zip(pending).enumerate() {
             if index > 0 && self.is_out_of_time() {
@@ -377,7 +377,7 @@ fn min_batch_size(page: &[WaitingSpoolRow]) -> usize {
 /// `on_conflict` is not `keep`.
 fn rows_needing_mark(
     keys: &[SpoolRowKey],
-    pending: &[PendingJob],
+    pending: &[JobToSend],
 ) -> impl Iterator<Item = SpoolRowKey> {
     keys.iter()
         .zip(pending)
@@ -386,12 +386,12 @@ fn rows_needing_mark(
 }
 
 /// Adds a row to `result` as done or as refused, according to the store's answer for its job.
-async fn record_answer(
+async fn record_reply(
     store: &dyn EnqueueStore,
     key: SpoolRowKey,
-    item: &PendingJob,
+    item: &JobToSend,
     reply: &EnqueueReply,
-    result: &mut DrainBatchResult,
+    result: &mut SpoolBatchResult,
 ) {
     let job = &item.job;
     if reply.disposition != EnqueueDisposition::Conflict {

@@ -21,7 +21,7 @@ use hourhand_store::checks::check_batch;
 use hourhand_store::{EnqueueDisposition, EnqueueReply, Store, StoreError};
 use parking_lot::RwLock;
 
-use self::deliver::{EnqueueStore, ReplyDeadline, deliver, to_pending_jobs};
+use self::deliver::{EnqueueStore, ReplyDeadline, deliver, prepare_first_send};
 use self::drain::SpoolDrainScope;
 
 pub mod conflict;
@@ -260,7 +260,7 @@ impl Client {
     /// Repeats the call until the store answers or time runs out.
     async fn send_with_retries(&self, jobs: &[NewJob]) -> Result<StoreSendOutcome, StoreError> {
         let deadline = ReplyDeadline::from_now(ANSWER_WITHIN);
-        let mut pending = to_pending_jobs(jobs);
+        let mut pending = prepare_first_send(jobs);
 
         loop {
             let error = match deliver(&*self.store, &mut pending, deadline).await {

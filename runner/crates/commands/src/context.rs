@@ -11,14 +11,14 @@ use hourhand_config::machine::MachineInfo;
 use hourhand_config::{NAMESPACE_DEFAULT, SettingLayers, SpoolSettings, StoreSettings, setup};
 use hourhand_store::{Store, StoreError};
 
-use super::print::output::{CommandOutput, print_note};
+use super::print::output::{StdoutPrinter, print_note};
 
 /// The settings, the output and the machine of a command.
 pub struct CommandContext {
     /// Settings from flags, variables and the file.
     pub layers: SettingLayers,
     /// The output.
-    pub out: CommandOutput,
+    pub out: StdoutPrinter,
     /// Facts about this machine.
     pub machine: MachineInfo,
 }
@@ -48,7 +48,7 @@ impl CommandContext {
 
         Ok(Self {
             layers,
-            out: CommandOutput::stdout(json),
+            out: StdoutPrinter::stdout(json),
             machine: MachineInfo::read(),
         })
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_config::RunnerSettings;
 use hourhand_core::names::Name;
-use hourhand_engine::{JobRunObserver, Runner, RunnerHandle};
+use hourhand_engine::{AttemptObserver, Runner, RunnerHandle};
 use hourhand_handlers::{HandlerFileStatus, HandlerRegistry};
 
 use super::runners::run::runner_exit_code;
@@ -27,10 +27,10 @@ impl InProcessRunner {
         purpose: &'static str,
         settings: RunnerSettings,
         kind: Option<&Name>,
-        observer: Option<Arc<dyn JobRunObserver>>,
+        observer: Option<Arc<dyn AttemptObserver>>,
     ) -> Result<Self, ActionError> {
         let runner = Runner::new(settings)
-            .with_events(observer)
+            .with_observer(observer)
             .without_warnings()
             .start();
         let runner = runner.map_err(|error| {

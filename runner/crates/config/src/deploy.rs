@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use hourhand_core::words;
-use hourhand_handlers::release::PublicKey;
+use hourhand_handlers::release::DeployPublicKey;
 use hourhand_util::units;
 
 use crate::reader::SettingsReader;
@@ -29,7 +29,7 @@ pub struct DeploySettings {
     /// Where the handlers come from.
     pub source: HandlerSource,
     /// If there are any, only releases signed with one of these keys are loaded.
-    pub keys: Vec<PublicKey>,
+    pub keys: Vec<DeployPublicKey>,
     /// The maximum size of all releases together.
     pub bytes_max: u64,
 }
@@ -109,7 +109,7 @@ fn parse_source(text: &str) -> Result<HandlerSource, String> {
     .ok_or_else(|| format!("expected directory or store, got {text:?}"))
 }
 
-fn parse_public_keys(text: &str) -> Result<Vec<PublicKey>, String> {
+fn parse_public_keys(text: &str) -> Result<Vec<DeployPublicKey>, String> {
     if text.trim().is_empty() {
         return Err("expected public keys, got nothing: leave it out to accept releases without a signature"
             .to_owned());

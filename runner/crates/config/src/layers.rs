@@ -268,12 +268,12 @@ fn parse_settings_file(
             DATABASES_TABLE => {
                 operator.databases = operator::read_databases(item, dir).unwrap_or_default();
             }
-            _ if document.is_full() => {}
+            _ if document.has_max_problems() => {}
             _ => document.report_at_key(key, &unknown_key_message(name)),
         }
     }
 
-    let mut problems = document.problems();
+    let mut problems = document.take_problems();
     for problem in operator.exposed_url_problems() {
         problems.push(format!("{file_name}: {problem}"));
     }

@@ -80,7 +80,7 @@ pub struct RunnerSettings {
     /// Whether file events start a scan.
     pub handlers_events: bool,
     /// How long to wait for the manifest of a new module, or for the module of a new manifest; the default if `None`.
-    pub handlers_follow: Option<Duration>,
+    pub handlers_pairing_timeout: Option<Duration>,
     /// Name of this runner in records and lists. It need not be unique.
     pub name: String,
     /// Name of this machine.
@@ -149,7 +149,7 @@ impl RunnerSettings {
                 parse_duration_within(text, 1..=3_600)
             }),
             handlers_events: reader.get_or_default("handlers_events", parse_switch),
-            handlers_follow: None,
+            handlers_pairing_timeout: None,
             alerts: alerts::read(&mut reader, &name, proxy.clone()),
             proxy,
             name,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use hourhand_client::{Spool, SpoolOptions};
-use hourhand_handlers::manifest::{OperatorSettings, ResolvedOperatorSettings};
+use hourhand_handlers::manifest::{OperatorSettings, RuntimeOperatorSettings};
 use hourhand_redis::{ClusterStore, RedisOptions, RedisStore};
 pub use hourhand_sqlite::copy_if_older;
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
@@ -100,7 +100,7 @@ pub fn build_spool(settings: &SpoolSettings) -> Spool {
 /// All secrets that cannot be read.
 pub fn resolve_operator(
     settings: &OperatorSettings,
-) -> Result<ResolvedOperatorSettings, ValidationErrors> {
+) -> Result<RuntimeOperatorSettings, ValidationErrors> {
     let operator = settings.resolve(env_variable, secret_source::read_file)?;
     Ok(operator.with_canonical_dirs(|dir| std::fs::canonicalize(dir)))
 }
@@ -115,7 +115,7 @@ fn env_variable(name: &str) -> Option<String> {
 /// All secrets and URLs that cannot be read.
 pub fn operator_for_runner(
     settings: &OperatorSettings,
-) -> Result<ResolvedOperatorSettings, ValidationErrors> {
+) -> Result<RuntimeOperatorSettings, ValidationErrors> {
     let operator = resolve_operator(settings);
     let mut problems = operator.as_ref().err().cloned().unwrap_or_default();
 
@@ -128,7 +128,7 @@ pub fn operator_for_runner(
     }
 
     problems.into_result(())?;
-    Ok(ResolvedOperatorSettings {
+    Ok(RuntimeOperatorSettings {
         databases,
         ..operator?
     })
@@ -140,16 +140,16 @@ pub fn operator_for_runner(
 /// All secrets that cannot be read.
 pub fn operator_for_tests(
     settings: &OperatorSettings,
-) -> Result<ResolvedOperatorSettings, ValidationErrors> {
-    Ok(ResolvedOperatorSettings {
+) -> Result<RuntimeOperatorSettings, ValidationErrors> {
+    Ok(RuntimeOperatorSettings {
         is_offline: true,
         ..resolve_operator(settings)?
     })
 }
 
 /// Like [`resolve_operator`], for replays, which work without the secrets that this machine lacks.
-pub fn operator_for_replays(settings: &OperatorSettings) -> ResolvedOperatorSettings {
-    ResolvedOperatorSettings {
+pub fn operator_for_replays(settings: &OperatorSettings) -> RuntimeOperatorSettings {
+    RuntimeOperatorSettings {
         uses_placeholders: true,
         ..operator_with_known_secrets(settings)
     }
@@ -157,7 +157,7 @@ pub fn operator_for_replays(settings: &OperatorSettings) -> ResolvedOperatorSett
 
 /// Like [`resolve_operator`], but skips unreadable secrets. The others are read, so that a malformed one is
 /// found.
-pub fn operator_with_known_secrets(settings: &OperatorSettings) -> ResolvedOperatorSettings {
+pub fn operator_with_known_secrets(settings: &OperatorSettings) -> RuntimeOperatorSettings {
     // A named pipe would block.
     let read_regular_file = |path: &Path| {
         if path.is_file() {
@@ -172,7 +172,7 @@ pub fn operator_with_known_secrets(settings: &OperatorSettings) -> ResolvedOpera
 }
 
 /// Like [`resolve_operator`], but without secrets, for a command that runs no jobs.
-pub fn operator_without_secrets(settings: &OperatorSettings) -> ResolvedOperatorSettings {
+pub fn operator_without_secrets(settings: &OperatorSettings) -> RuntimeOperatorSettings {
     settings
         .without_secrets(env_variable)
         .with_canonical_dirs(|dir| std::fs::canonicalize(dir))

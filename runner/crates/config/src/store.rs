@@ -292,7 +292,7 @@ impl StoreSettings {
         let mut reader = SettingsReader::new(layers);
         let namespace = reader.get_or_default("namespace", parse_namespace);
         let durability = reader.get_or_default("durability", parse_durability);
-        let id_memory = read_id_memory(&mut reader);
+        let id_memory = read_id_retention(&mut reader);
 
         let mut parse_url = |flag: &str, text: &str| match StoreUrl::from_setting(text) {
             Ok(url) => Some(url),
@@ -349,7 +349,7 @@ pub(super) fn read(reader: &mut SettingsReader<'_>) -> StoreSettings {
         namespace: reader.get_or_default("namespace", parse_namespace),
         durability: reader.get_or_default("durability", parse_durability),
         wait_replicas: reader.get_or_default("wait_replicas", parse_replicas),
-        id_memory: read_id_memory(reader),
+        id_memory: read_id_retention(reader),
         lease: None,
     };
 
@@ -390,7 +390,7 @@ fn unsupported_setting_problem(
     ))
 }
 
-fn read_id_memory(reader: &mut SettingsReader<'_>) -> IdRetention {
+fn read_id_retention(reader: &mut SettingsReader<'_>) -> IdRetention {
     IdRetention {
         age_ms: reader.get_or_default("id_memory_age", units::parse_duration_ms),
         bytes: reader.get_or_default("id_memory_bytes", units::parse_size_bytes),

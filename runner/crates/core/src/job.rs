@@ -21,7 +21,7 @@ pub mod notes;
 pub mod reserved;
 mod view;
 
-pub use batch_scope::BatchScope;
+pub use batch_scope::TokenBatchNameSuffix;
 pub use facts::{META_EXPIRES, META_LIMIT_KEY, META_ORDERING_KEY, awaited};
 pub use id_until::IdReservation;
 pub use id_until::id_until;
@@ -375,5 +375,5 @@ pub struct Job {
 #[doc(hidden)]
 pub use self::{
     BlockedByKey as Blocked, ConcurrencyKey as Key, DueTime as Due, IdReservation as IdUntil,
-    JobState as State, StoredProgress as ProgressSeen,
+    JobState as State, StoredProgress as ProgressSeen, TokenBatchNameSuffix as BatchScope,
 };

@@ -13,7 +13,7 @@ use std::ops::{Not, Range};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use self::event::EventRef;
+use self::event::WorkflowEventRef;
 use crate::names::{JobId, Name, quote_truncated};
 use crate::outcome::FailureReason;
 use crate::spelled;
@@ -108,7 +108,7 @@ pub struct Step {
     pub other_names: Vec<String>,
     /// The event of a wait, if it has an id or another name. [`Self::event`] covers all waits.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub received: Option<EventRef>,
+    pub received: Option<WorkflowEventRef>,
     /// The reason of the failure that a step has caught.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<FailureReason>,
@@ -182,7 +182,10 @@ impl Step {
     pub fn holds_failure(&self) -> bool {
         match self.kind {
             StepKind::Step => self.error.is_some() && !self.reopened,
-            StepKind::Call => self.answers().iter().any(answers::ChildOutcome::is_error),
+            StepKind::Call => self
+                .child_outcomes()
+                .iter()
+                .any(answers::ChildOutcome::is_error),
             StepKind::Sleep | StepKind::Wait => false,
         }
     }
@@ -212,19 +215,19 @@ impl Step {
     }
 
     /// The event that has ended a wait.
-    pub fn event(&self) -> Option<EventRef> {
+    pub fn event(&self) -> Option<WorkflowEventRef> {
         // Only a wait that has received an event has this timestamp.
         self.sent_ms?;
 
         match &self.received {
             Some(event) => Some(event.clone()),
-            None => Some(EventRef::without_id(&self.name)),
+            None => Some(WorkflowEventRef::without_id(&self.name)),
         }
     }
 
     /// Ends a wait with an event.
-    pub fn end_with_event(&mut self, event: EventRef, value: RawJson, sent_ms: u64) {
-        let is_implied_by_name = event == EventRef::without_id(&self.name);
+    pub fn end_with_event(&mut self, event: WorkflowEventRef, value: RawJson, sent_ms: u64) {
+        let is_implied_by_name = event == WorkflowEventRef::without_id(&self.name);
         self.received = (!is_implied_by_name).then_some(event);
         self.value = Some(value);
         self.sent_ms = Some(sent_ms);

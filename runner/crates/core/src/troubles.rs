@@ -21,7 +21,7 @@ const REPORT_AFTER: Duration = Duration::from_secs(10);
 /// minute.
 const EXPIRE_AFTER: Duration = Duration::from_secs(120);
 
-static ACTIVE_FAILURES: Mutex<ActiveFailures> = Mutex::new(ActiveFailures(Vec::new()));
+static ACTIVE_FAILURES: Mutex<ActiveRunnerFailures> = Mutex::new(ActiveRunnerFailures(Vec::new()));
 
 spelled! {
     /// What a runner has trouble with. The word is the name of the problem.
@@ -90,23 +90,23 @@ pub fn current() -> BTreeMap<String, String> {
 }
 
 /// The latest failure comes last.
-struct ActiveFailures(Vec<ComponentFailure>);
+struct ActiveRunnerFailures(Vec<ActiveRunnerFailure>);
 
-struct ComponentFailure {
+struct ActiveRunnerFailure {
     kind: RunnerProblemKind,
     part: String,
     error: String,
     /// `None` for a failure that lasts until it is ended explicitly.
-    recurrence: Option<FailureRecurrence>,
+    recurrence: Option<FirstAndLatestFailureTime>,
 }
 
 #[derive(Clone, Copy)]
-struct FailureRecurrence {
+struct FirstAndLatestFailureTime {
     first: Monotonic,
     latest: Monotonic,
 }
 
-impl ComponentFailure {
+impl ActiveRunnerFailure {
     fn has_expired(&self, now: Monotonic) -> bool {
         self.recurrence
             .is_some_and(|times| now >= times.latest + EXPIRE_AFTER)
@@ -118,8 +118,8 @@ impl ComponentFailure {
     }
 }
 
-impl ActiveFailures {
-    fn remove(&mut self, kind: RunnerProblemKind, part: &str) -> Option<ComponentFailure> {
+impl ActiveRunnerFailures {
+    fn remove(&mut self, kind: RunnerProblemKind, part: &str) -> Option<ActiveRunnerFailure> {
         let index = self
             .0
             .iter()
@@ -137,13 +137,13 @@ impl ActiveFailures {
         let previous = self
             .remove(kind, part)
             .and_then(|failure| failure.recurrence);
-        let recurrence = recurs_at.map(|now| FailureRecurrence {
+        let recurrence = recurs_at.map(|now| FirstAndLatestFailureTime {
             first: previous.map_or(now, |previous| previous.first),
             latest: now,
         });
 
         let error = capped(format!("{part}: {error}"), ERROR_BYTES_MAX);
-        self.0.push(ComponentFailure {
+        self.0.push(ActiveRunnerFailure {
             kind,
             part: part.to_owned(),
             error,
@@ -167,8 +167,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trouble_lasts_until_each_of_its_parts_works() {
-        let mut list = ActiveFailures(Vec::new());
+    fn a_problem_lasts_until_each_of_its_parts_works() {
+        let mut list = ActiveRunnerFailures(Vec::new());
         let later = monotonic() + 100 * EXPIRE_AFTER;
 
         list.record(RunnerProblemKind::Receipts, "shop", &"denied", None);
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn a_recurring_failure_counts_only_while_it_goes_on() {
-        let mut list = ActiveFailures(Vec::new());
+        let mut list = ActiveRunnerFailures(Vec::new());
         let start = monotonic();
         let steps = [
             (0, true),

@@ -28,7 +28,7 @@ use self::process::starting;
 use self::process::stopping::StopSignalListener;
 use self::process::systemd::{RunnerReadiness, SystemdNotifier, SystemdStatusSources};
 use self::releases::release_keeper::ReleaseSynchronizer;
-use self::wiring::{JobObservers, RunnerComponents, SpawnedLoops};
+use self::wiring::{AttemptObserverAndTracer, RunnerComponents, SpawnedLoops};
 
 mod canaries;
 mod claim;
@@ -46,8 +46,8 @@ mod wiring;
 
 pub use process::handle::{RunnerHandle, RunnerServices};
 pub use process::reload::SettingsRereader;
-pub use run::events::JobRunObserver;
-pub use run::retry_policy::{AttemptPolicy, backoff_fact, decide_outcome};
+pub use run::events::AttemptObserver;
+pub use run::retry_policy::{AttemptRetrySettings, backoff_fact, decide_outcome};
 
 const IO_THREADS_MAX: usize = 4;
 
@@ -62,7 +62,7 @@ pub enum RunnerExit {
 
 /// Whether a runner drains the outbox tables of its databases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OutboxDrainPolicy {
+pub enum WhenToDrainOutboxTables {
     Never,
     /// It leaves alone a table with rows that were sent to another store.
     UnlessForeign,
@@ -72,10 +72,10 @@ pub enum OutboxDrainPolicy {
 /// A configured runner that has not been [started](Self::start) yet.
 pub struct Runner {
     settings: RunnerSettings,
-    observer: Option<Arc<dyn JobRunObserver>>,
+    observer: Option<Arc<dyn AttemptObserver>>,
     reread_settings: Option<SettingsRereader>,
     warns_about_store: bool,
-    outbox_policy: OutboxDrainPolicy,
+    outbox_policy: WhenToDrainOutboxTables,
     exports_traces: bool,
     status: RunnerStatus,
 }
@@ -88,7 +88,7 @@ impl Runner {
             observer: None,
             reread_settings: None,
             warns_about_store: true,
-            outbox_policy: OutboxDrainPolicy::Never,
+            outbox_policy: WhenToDrainOutboxTables::Never,
             exports_traces: false,
             status: RunnerStatus::default(),
         }
@@ -96,7 +96,7 @@ impl Runner {
 
     /// Reports each attempt to `observer`.
     #[must_use]
-    pub fn with_events(self, observer: Option<Arc<dyn JobRunObserver>>) -> Self {
+    pub fn with_observer(self, observer: Option<Arc<dyn AttemptObserver>>) -> Self {
         Self { observer, ..self }
     }
 
@@ -112,7 +112,7 @@ impl Runner {
     /// Whether the runner drains the outbox tables of its databases. A runner with a throwaway
     /// store must not take their rows.
     #[must_use]
-    pub fn draining_outboxes(self, outbox_policy: OutboxDrainPolicy) -> Self {
+    pub fn draining_outboxes(self, outbox_policy: WhenToDrainOutboxTables) -> Self {
         Self {
             outbox_policy,
             ..self
@@ -122,7 +122,7 @@ impl Runner {
     /// Makes the runner export traces if the environment names a collector. Benchmarks and checks
     /// leave this off.
     #[must_use]
-    pub fn tracing(self) -> Self {
+    pub fn exporting_traces(self) -> Self {
         Self {
             exports_traces: true,
             ..self
@@ -236,7 +236,7 @@ impl Runner {
             started,
             store,
             guest_runtime,
-            JobObservers { observer, tracer },
+            AttemptObserverAndTracer { observer, tracer },
             &status,
             &loops,
         )?;
@@ -257,7 +257,7 @@ impl Runner {
             watch::channel(reload::spool_to_drain(&settings.spool));
         let served = components.executor.served.clone();
         let components = Arc::new(components);
-        let drains_outboxes = outbox_policy != OutboxDrainPolicy::Never;
+        let drains_outboxes = outbox_policy != WhenToDrainOutboxTables::Never;
         let mut drainers = drains_outboxes
             .then(|| OutboxDrainerSet::new(&settings, &components, &loops, outbox_policy));
         let outboxes = match &mut drainers {
@@ -293,7 +293,7 @@ impl Runner {
         serving.spawn(reloader.run(sighup, loops.register("hang-up")));
 
         serving.spawn(report_readiness(
-            components.service_status(&loops),
+            components.systemd_status_sources(&loops),
             components.heartbeat.clone(),
             systemd.clone(),
             status.clone(),

@@ -32,13 +32,13 @@ use hourhand_config::RunnerSettings;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outbox::OutboxRowId;
-use hourhand_fleet::outbox_report::OutboxFailureSource;
+use hourhand_fleet::outbox_report::OutboxDrainFailureSource;
 use hourhand_sql::DatabaseSettings;
-use hourhand_sql::outbox::{LockedOutbox, OutboxRowState, OutboxSettings, OutboxTable};
+use hourhand_sql::outbox::{LockedOutboxTable, OutboxRowState, OutboxSettings, OutboxTable};
 use hourhand_store::StoreError;
 use hourhand_store::records::own::{self, OutboxWaitSettingsKey};
 use hourhand_telemetry::metrics::OutboxTableMonitor;
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use tokio::sync::watch;
 
 use self::clocks::{DatabaseTimestamp, StoreTimestamp};
@@ -152,7 +152,7 @@ impl OutboxDrainer {
         mut self,
         mut settings: watch::Receiver<Arc<DatabaseSettings>>,
         shutdown: Arc<ShutdownSignal>,
-        monitored: MonitoredLoop,
+        monitored: LoopProgressReporter,
     ) {
         let mut retry_delay = RetryDelay::default();
         let mut logged_reason = None;
@@ -195,13 +195,13 @@ impl OutboxDrainer {
         let failure_source = match error {
             OutboxDrainError::Database(_) => {
                 self.next_schema_check = monotonic();
-                OutboxFailureSource::Database
+                OutboxDrainFailureSource::Database
             }
             OutboxDrainError::Store(_) => {
                 self.needs_heartbeat = true;
-                OutboxFailureSource::Store
+                OutboxDrainFailureSource::Store
             }
-            OutboxDrainError::OtherStore => OutboxFailureSource::Store,
+            OutboxDrainError::OtherStore => OutboxDrainFailureSource::Store,
         };
 
         let reason = error.to_string();
@@ -333,7 +333,7 @@ impl OutboxDrainer {
     /// Sends a batch. True if more rows wait.
     async fn send_and_commit_batch(
         &mut self,
-        mut locked_table: LockedOutbox,
+        mut locked_table: LockedOutboxTable,
     ) -> Result<bool, OutboxDrainError> {
         let store_handle = &self.store_handle;
         let store_now = || StoreTimestamp::now(store_handle);

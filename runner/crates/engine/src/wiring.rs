@@ -30,22 +30,22 @@ use super::liveness::store_link::StoreHandle;
 use super::process::starting::{self, RunnerStartupResult};
 use super::process::stopping::GracefulShutdown;
 use super::process::systemd::SystemdStatusSources;
-use super::run::events::JobRunObserver;
+use super::run::events::AttemptObserver;
 use super::run::executor::JobExecutor;
 use super::run::executor_pool::ExecutorPool;
 use super::run::sql_run::SqlRetryCounter;
-use super::run::start_check::ScheduledJobStartGate;
+use super::run::start_check::CronJobStartGate;
 use super::schedules::declared_schedules::{DeclaredScheduleSyncer, RELEASES_HOME};
 use super::schedules::schedule_keeper::ScheduleMaintenanceLoop;
 use super::settle::completer::{OutcomeReceiver, OutcomeSender, OutcomeWriter};
-use super::settle::dead_letters::DeadLetterLog;
+use super::settle::dead_letters::ThrottledDeadLetterLogger;
 use super::settle::log_flusher::flush_logs;
-use super::shared::active_job::HandlerStateReader;
+use super::shared::active_job::KeyValueStateReader;
 use super::shared::in_flight::InFlightJobs;
 use super::shared::lane_watcher::DueLaneWatcher;
 use super::shared::memory_pressure::MemoryPressure;
 use super::shared::retention_policy::RetentionPolicy;
-use super::shared::run_counts::report_runs;
+use super::shared::run_counts::report_attempt_counts;
 use super::shared::served::ServedHandlers;
 use super::shared::shutdown::ShutdownSignal;
 use super::upkeep::databases::maintain_databases;
@@ -78,8 +78,8 @@ pub(super) struct SpawnedLoops {
 }
 
 /// The optional listeners to the start and the end of each attempt.
-pub(super) struct JobObservers {
-    pub(super) observer: Option<Arc<dyn JobRunObserver>>,
+pub(super) struct AttemptObserverAndTracer {
+    pub(super) observer: Option<Arc<dyn AttemptObserver>>,
     pub(super) tracer: Option<AttemptTracer>,
 }
 
@@ -90,7 +90,7 @@ impl RunnerComponents {
         started: RunnerStartupResult,
         store: Arc<dyn Store>,
         guest_runtime: Handle,
-        observers: JobObservers,
+        observers: AttemptObserverAndTracer,
         status: &RunnerStatus,
         loops: &LoopMonitor,
     ) -> anyhow::Result<(Self, OutcomeReceiver)> {
@@ -159,12 +159,12 @@ impl RunnerComponents {
             retention: RetentionPolicy::new(settings),
             observer: observers.observer,
             tracer: observers.tracer,
-            state_reader: HandlerStateReader {
+            state_reader: KeyValueStateReader {
                 store: store.clone(),
                 io: Handle::current(),
             },
             store_handle: store_handle.clone(),
-            schedule_gate: ScheduledJobStartGate {
+            schedule_gate: CronJobStartGate {
                 store,
                 io: Handle::current(),
                 heartbeat: heartbeat.clone(),
@@ -172,7 +172,7 @@ impl RunnerComponents {
             memory_pressure: MemoryPressure::default(),
             store_identity: heartbeat.subscribe_store_identity(),
             sql_retries: SqlRetryCounter::default(),
-            dead_letters: DeadLetterLog::default(),
+            dead_letters: ThrottledDeadLetterLogger::default(),
             pool: Arc::new(pool),
             last_recall_at: Mutex::new(None),
             timer: Mutex::new(None),
@@ -342,7 +342,7 @@ impl RunnerComponents {
             self.shutdown.clone(),
             loops.register("share"),
         ));
-        tasks.spawn(report_runs(
+        tasks.spawn(report_attempt_counts(
             self.store_handle.clone(),
             self.session.clone(),
             self.shutdown.clone(),
@@ -385,7 +385,7 @@ impl RunnerComponents {
     }
 
     /// The parts from which the status for the service manager is read.
-    pub(super) fn service_status(&self, loops: &LoopMonitor) -> SystemdStatusSources {
+    pub(super) fn systemd_status_sources(&self, loops: &LoopMonitor) -> SystemdStatusSources {
         SystemdStatusSources {
             store_handle: self.store_handle.clone(),
             in_flight: self.in_flight.clone(),

@@ -6,7 +6,7 @@ use hourhand_util::schema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::delay::DelayCause;
+use crate::delay::DelayOrProblemCause;
 
 /// Longest cause in a heartbeat, in bytes: all runners read it once a second.
 pub const MESSAGE_BYTES_MAX: usize = 500;
@@ -14,7 +14,7 @@ pub const MESSAGE_BYTES_MAX: usize = 500;
 spelled! {
     /// Why a runner cannot use a database or a webhook's server now. The worse state comes first.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-    pub enum DatabaseState: Serialize, Deserialize {
+    pub enum DependencyDownOrBusy: Serialize, Deserialize {
         /// It is down, rejects the login, takes no writes, or lacks the table for receipts.
         Unavailable = "unavailable",
         /// All of the runner's connections are in use.
@@ -22,12 +22,12 @@ spelled! {
     }
 }
 
-impl DatabaseState {
+impl DependencyDownOrBusy {
     /// The reason of jobs that wait for a database in this state.
-    pub fn delay_cause(self) -> DelayCause {
+    pub fn delay_cause(self) -> DelayOrProblemCause {
         match self {
-            Self::Unavailable => DelayCause::UnavailableDatabase,
-            Self::Busy => DelayCause::BusyDatabase,
+            Self::Unavailable => DelayOrProblemCause::UnavailableDatabase,
+            Self::Busy => DelayOrProblemCause::BusyDatabase,
         }
     }
 }
@@ -35,13 +35,13 @@ impl DatabaseState {
 /// A database that kinds of one runner wait for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub struct DatabaseWait {
+pub struct KindsWaitingForDatabase {
     /// Its name in the settings.
     #[schemars(with = "schema::NameSchema")]
     pub database: Name,
     /// `busy` means that all of the runner's connections are in use.
-    #[schemars(with = "String", extend("enum" = DatabaseState::ALL))]
-    pub state: DatabaseState,
+    #[schemars(with = "String", extend("enum" = DependencyDownOrBusy::ALL))]
+    pub state: DependencyDownOrBusy,
     /// The kinds that wait.
     #[schemars(with = "Vec<schema::NameSchema>")]
     pub kinds: Vec<Name>,
@@ -49,9 +49,9 @@ pub struct DatabaseWait {
     pub message: String,
 }
 
-impl DatabaseWait {
+impl KindsWaitingForDatabase {
     /// Whether the database is unavailable, and not just busy.
     pub fn is_unavailable(&self) -> bool {
-        self.state == DatabaseState::Unavailable
+        self.state == DependencyDownOrBusy::Unavailable
     }
 }

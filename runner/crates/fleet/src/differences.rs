@@ -1,5 +1,5 @@
 //! Where the live runners differ in what they serve. Commands, the API, the dashboard, metrics and alerts all ask
-//! [`differences`].
+//! [`find_version_differences`].
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ const UNKNOWN_VERSION: &str = "unknown";
 spelled! {
     /// The sorts of difference.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-    pub enum FleetDifferenceType: Serialize {
+    pub enum VersionDifferenceType: Serialize {
         /// Runners don't serve the current release.
         Release = "release",
         /// Runners serve a kind on different versions.
@@ -39,8 +39,8 @@ spelled! {
 #[schemars(rename = "Difference")]
 pub struct VersionDifference {
     /// The sort of difference.
-    #[schemars(with = "String", extend("enum" = FleetDifferenceType::ALL))]
-    pub what: FleetDifferenceType,
+    #[schemars(with = "String", extend("enum" = VersionDifferenceType::ALL))]
+    pub what: VersionDifferenceType,
     /// Empty for `release` and `unknown`.
     #[schemars(with = "Vec<schema::NameSchema>")]
     pub kinds: Vec<Name>,
@@ -60,12 +60,12 @@ impl VersionDifference {
     pub fn is_fault(&self) -> bool {
         !matches!(
             self.what,
-            FleetDifferenceType::Intended | FleetDifferenceType::Unknown
+            VersionDifferenceType::Intended | VersionDifferenceType::Unknown
         )
     }
 
     fn new(
-        what: FleetDifferenceType,
+        what: VersionDifferenceType,
         kinds: Vec<Name>,
         runners: RunnerNamesByVersion,
         reason: Option<String>,
@@ -86,7 +86,7 @@ impl VersionDifference {
 }
 
 /// A runner that reports its versions.
-struct ReportingRunner<'a> {
+struct RunnerInfoAndReport<'a> {
     info: &'a RunnerInfo,
     report: &'a RunnerReport,
 }
@@ -94,7 +94,7 @@ struct ReportingRunner<'a> {
 /// How the runners differ on one kind. Kinds with equal mismatches share a [`VersionDifference`].
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct KindVersionMismatch {
-    what: FleetDifferenceType,
+    what: VersionDifferenceType,
     runners: RunnerNamesByVersion,
     reason: Option<String>,
 }
@@ -107,9 +107,9 @@ impl KindVersionMismatch {
         let has_one_version = serving.iter().all(|(version, _)| *version == first_version);
         let what = match (has_one_version, &refusal) {
             (true, None) => return None,
-            (true, Some(_)) => FleetDifferenceType::Refused,
-            (false, None) if !jobs_are_split(serving) => FleetDifferenceType::Intended,
-            (false, _) => FleetDifferenceType::Versions,
+            (true, Some(_)) => VersionDifferenceType::Refused,
+            (false, None) if !jobs_are_split(serving) => VersionDifferenceType::Intended,
+            (false, _) => VersionDifferenceType::Versions,
         };
 
         let mut runners = RunnerNamesByVersion::new();
@@ -126,8 +126,8 @@ impl KindVersionMismatch {
 
     fn into_difference(self, kinds: Vec<Name>) -> VersionDifference {
         let state = match self.what {
-            FleetDifferenceType::Refused => "still on an earlier version",
-            FleetDifferenceType::Intended => {
+            VersionDifferenceType::Refused => "still on an earlier version",
+            VersionDifferenceType::Intended => {
                 "on different versions, on runners with --share or with separate queues"
             }
             _ => "on different versions",
@@ -143,7 +143,7 @@ impl KindVersionMismatch {
 }
 
 /// Where these runners differ, faults first. Those that still load their first handlers don't count.
-pub fn differences(live: &[LiveRunner]) -> Vec<VersionDifference> {
+pub fn find_version_differences(live: &[LiveRunner]) -> Vec<VersionDifference> {
     let current_release = live
         .iter()
         .filter_map(|runner| runner.report.as_ref()?.release.as_ref()?.current)
@@ -163,8 +163,8 @@ pub fn differences(live: &[LiveRunner]) -> Vec<VersionDifference> {
             continue;
         }
         match report {
-            Some(report) if is_behind(report) => behind.push(ReportingRunner { info, report }),
-            Some(report) => up_to_date.push(ReportingRunner { info, report }),
+            Some(report) if is_behind(report) => behind.push(RunnerInfoAndReport { info, report }),
+            Some(report) => up_to_date.push(RunnerInfoAndReport { info, report }),
             None => without_report.push(info.name.clone()),
         }
     }
@@ -191,7 +191,7 @@ fn unknown_versions_difference(runner_names: Vec<String>) -> VersionDifference {
     );
     let by_version = RunnerNamesByVersion::from([(UNKNOWN_VERSION.into(), runner_names)]);
     VersionDifference::new(
-        FleetDifferenceType::Unknown,
+        VersionDifferenceType::Unknown,
         Vec::new(),
         by_version,
         None,
@@ -252,11 +252,11 @@ pub fn describe_other_versions(
 }
 
 /// The difference of the runners that don't serve the `current` release.
-fn release_difference(behind: &[ReportingRunner<'_>], current: u64) -> VersionDifference {
+fn release_difference(behind: &[RunnerInfoAndReport<'_>], current: u64) -> VersionDifference {
     let mut by_release = RunnerNamesByVersion::new();
     let mut reason = None;
 
-    for ReportingRunner { info, report } in behind {
+    for RunnerInfoAndReport { info, report } in behind {
         let Some(release) = &report.release else {
             continue;
         };
@@ -282,7 +282,7 @@ fn release_difference(behind: &[ReportingRunner<'_>], current: u64) -> VersionDi
         list_versions_with_runners(&by_release)
     );
     VersionDifference::new(
-        FleetDifferenceType::Release,
+        VersionDifferenceType::Release,
         Vec::new(),
         by_release,
         reason,
@@ -291,10 +291,10 @@ fn release_difference(behind: &[ReportingRunner<'_>], current: u64) -> VersionDi
 }
 
 /// The differences of kinds that run on several versions, or have a file that doesn't load.
-fn kind_differences(reporting: &[ReportingRunner<'_>]) -> Vec<VersionDifference> {
+fn kind_differences(reporting: &[RunnerInfoAndReport<'_>]) -> Vec<VersionDifference> {
     let mut versions: BTreeMap<&Name, Vec<(&str, &RunnerInfo)>> = BTreeMap::new();
     let mut refusals: BTreeMap<&Name, Vec<(&RunnerInfo, &RejectedHandlerFile)>> = BTreeMap::new();
-    for ReportingRunner { info, report } in reporting {
+    for RunnerInfoAndReport { info, report } in reporting {
         for (kind, serving) in &report.versions {
             versions
                 .entry(kind)
@@ -413,7 +413,7 @@ pub fn list_first_few(items: &[impl ToString]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::ReleaseReport;
+    use crate::report::ReportedReleaseProgress;
     use crate::samples::{name, runner_on};
 
     fn report(runner: &mut LiveRunner) -> &mut RunnerReport {
@@ -426,7 +426,7 @@ mod tests {
             let mut live = [runner_on("a", "1+m"), runner_on("b", version)];
             live[0].info.queues = vec![name("orders")];
             change(&mut live[1]);
-            differences(&live)
+            find_version_differences(&live)
                 .iter()
                 .map(|difference| difference.what)
                 .collect::<Vec<_>>()
@@ -441,21 +441,21 @@ mod tests {
         };
 
         assert_eq!(sorts("1+m", |_| ()), []);
-        assert_eq!(sorts("1+n", |_| ()), [FleetDifferenceType::Versions]);
-        assert_eq!(sorts("1+m", refuses), [FleetDifferenceType::Refused]);
-        assert_eq!(sorts("2+m", refuses), [FleetDifferenceType::Versions]);
+        assert_eq!(sorts("1+n", |_| ()), [VersionDifferenceType::Versions]);
+        assert_eq!(sorts("1+m", refuses), [VersionDifferenceType::Refused]);
+        assert_eq!(sorts("2+m", refuses), [VersionDifferenceType::Versions]);
         assert_eq!(sorts("2+m", |runner| runner.info.loading = true), []);
         assert_eq!(
             sorts("2+m", |runner| runner.info.share = Some(5)),
-            [FleetDifferenceType::Intended]
+            [VersionDifferenceType::Intended]
         );
         assert_eq!(
             sorts("2+m", |runner| runner.info.queues = vec![name("staging")]),
-            [FleetDifferenceType::Intended]
+            [VersionDifferenceType::Intended]
         );
         assert_eq!(
             sorts("1+m", |runner| runner.report = None),
-            [FleetDifferenceType::Unknown]
+            [VersionDifferenceType::Unknown]
         );
     }
 
@@ -463,20 +463,20 @@ mod tests {
     fn a_runner_that_is_behind_is_named_once_with_its_reason() {
         let mut live = [runner_on("a", "2+m"), runner_on("b", "1+m")];
         let current = Some(2);
-        report(&mut live[0]).release = Some(ReleaseReport {
+        report(&mut live[0]).release = Some(ReportedReleaseProgress {
             serves: current,
             current,
             ..Default::default()
         });
         let next = Some((2, ReleaseLoadProgress::Failed("no memory".into())));
-        report(&mut live[1]).release = Some(ReleaseReport {
+        report(&mut live[1]).release = Some(ReportedReleaseProgress {
             serves: Some(1),
             current,
             next,
             ..Default::default()
         });
 
-        let messages: Vec<String> = differences(&live)
+        let messages: Vec<String> = find_version_differences(&live)
             .into_iter()
             .map(|difference| difference.message)
             .collect();

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 spelled! {
     /// What an alert is about.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum AlertSubject: Serialize, Deserialize {
+    pub enum AlertCategory: Serialize, Deserialize {
         /// Jobs are due, and have not started.
         Overdue = "overdue",
         /// No claim of a runner succeeds.
@@ -41,7 +41,7 @@ spelled! {
 /// alert's text is left out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenAlert {
-    pub alert: AlertSubject,
+    pub alert: AlertCategory,
     pub urgent: bool,
     pub runner: String,
     pub cause: Option<String>,

@@ -10,7 +10,7 @@ use hourhand_util::phrases::human_duration;
 use hourhand_util::units::count_with_noun;
 use serde::{Deserialize, Serialize};
 
-use crate::delay::DelayCause;
+use crate::delay::DelayOrProblemCause;
 
 /// The dashboard and the doctor call a table stuck after this time. Alerts have `alert_after`.
 pub const STUCK_AFTER: Duration = Duration::from_secs(5);
@@ -18,7 +18,7 @@ pub const STUCK_AFTER: Duration = Duration::from_secs(5);
 /// What keeps a runner from draining an outbox table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum OutboxFailureSource {
+pub enum OutboxDrainFailureSource {
     /// The application's database.
     Database,
     /// Hourhand's store.
@@ -27,17 +27,17 @@ pub enum OutboxFailureSource {
 
 /// An outbox table, as one runner has last seen it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OutboxReport {
+pub struct OutboxTableHealthReport {
     pub is_readable: bool,
     /// The age of the oldest waiting row, or 0. If the table is not readable, the time since the last read.
     pub waited_ms: u64,
     /// The refused rows; `None` until they are counted, and while the table is not readable.
     pub refused: Option<u64>,
     /// Why the runner cannot read or drain the table, and what to do.
-    pub obstacle: Option<(OutboxFailureSource, String)>,
+    pub obstacle: Option<(OutboxDrainFailureSource, String)>,
 }
 
-impl OutboxReport {
+impl OutboxTableHealthReport {
     pub fn waited(&self) -> Duration {
         Duration::from_millis(self.waited_ms)
     }
@@ -48,21 +48,23 @@ impl OutboxReport {
     }
 
     /// Why its rows wait, if they do.
-    pub fn delay_cause(&self) -> DelayCause {
+    pub fn delay_cause(&self) -> DelayOrProblemCause {
         match self.obstacle {
-            Some((OutboxFailureSource::Store, _)) => DelayCause::UnavailableStore,
-            None if self.is_readable => DelayCause::TooSlow,
-            Some((OutboxFailureSource::Database, _)) | None => DelayCause::UnavailableDatabase,
+            Some((OutboxDrainFailureSource::Store, _)) => DelayOrProblemCause::UnavailableStore,
+            None if self.is_readable => DelayOrProblemCause::TooSlow,
+            Some((OutboxDrainFailureSource::Database, _)) | None => {
+                DelayOrProblemCause::UnavailableDatabase
+            }
         }
     }
 
     /// Why its rows wait, as a text for people.
     pub fn reason(&self) -> String {
         match &self.obstacle {
-            Some((OutboxFailureSource::Store, reason)) => {
+            Some((OutboxDrainFailureSource::Store, reason)) => {
                 format!("the store takes no jobs: {reason}")
             }
-            Some((OutboxFailureSource::Database, reason)) => reason.clone(),
+            Some((OutboxDrainFailureSource::Database, reason)) => reason.clone(),
             None if self.is_readable => {
                 "the runner that drains it is too slow, or waits for an answer".to_owned()
             }
@@ -108,7 +110,7 @@ impl OutboxReport {
 /// How a runner holds back jobs for an outbox table. Times are in milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct OutboxJobHold {
+pub struct ClaimPauseForOutboxLag {
     /// The setting `outbox.kinds`.
     pub kinds: Vec<String>,
     /// The setting `outbox.hold`.
@@ -121,7 +123,7 @@ pub struct OutboxJobHold {
     pub used_ms: u64,
 }
 
-impl OutboxJobHold {
+impl ClaimPauseForOutboxLag {
     /// Whether jobs of a kind wait if the table is behind.
     pub fn covers(&self, kind: &Name) -> bool {
         let has_time_left = self.used_ms < self.max_ms;
@@ -152,13 +154,15 @@ mod tests {
     #[test]
     fn merged_reports_prefer_the_runner_that_is_least_behind() {
         let report =
-            |is_readable, waited_ms, refused, culprit: Option<OutboxFailureSource>| OutboxReport {
-                is_readable,
-                waited_ms,
-                refused,
-                obstacle: culprit.map(|culprit| (culprit, "why".to_owned())),
+            |is_readable, waited_ms, refused, culprit: Option<OutboxDrainFailureSource>| {
+                OutboxTableHealthReport {
+                    is_readable,
+                    waited_ms,
+                    refused,
+                    obstacle: culprit.map(|culprit| (culprit, "why".to_owned())),
+                }
             };
-        let fleet = |reports: [&OutboxReport; 2]| {
+        let fleet = |reports: [&OutboxTableHealthReport; 2]| {
             let runners = reports.map(|report| {
                 runner(
                     &[],
@@ -173,9 +177,9 @@ mod tests {
                 .expect("a report")
         };
 
-        let unreadable = report(false, 5, None, Some(OutboxFailureSource::Database));
+        let unreadable = report(false, 5, None, Some(OutboxDrainFailureSource::Database));
         let waiting = report(true, 90, Some(1), None);
-        let failing = report(true, 91, Some(2), Some(OutboxFailureSource::Store));
+        let failing = report(true, 91, Some(2), Some(OutboxDrainFailureSource::Store));
 
         assert_eq!(
             [
@@ -186,7 +190,7 @@ mod tests {
         );
         assert_eq!(
             fleet([&failing, &waiting]),
-            report(true, 90, Some(2), Some(OutboxFailureSource::Store))
+            report(true, 90, Some(2), Some(OutboxDrainFailureSource::Store))
         );
         assert_eq!(
             fleet([&report(false, 60_000, None, None), &unreadable]),

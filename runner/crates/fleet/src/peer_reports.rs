@@ -6,16 +6,16 @@ use hourhand_core::names::Name;
 use hourhand_store::{ReportsBySession, SessionId, SessionSnapshot};
 use serde::Deserialize;
 
-use crate::database_wait::DatabaseWait;
-use crate::outbox_report::{OutboxJobHold, OutboxReport};
+use crate::database_wait::KindsWaitingForDatabase;
+use crate::outbox_report::{ClaimPauseForOutboxLag, OutboxTableHealthReport};
 
 /// Some fields of a [`RunnerReport`](crate::report::RunnerReport).
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct PeerReport {
-    pub databases: Vec<DatabaseWait>,
-    pub outboxes: BTreeMap<Name, OutboxReport>,
-    pub holds: BTreeMap<Name, OutboxJobHold>,
+    pub databases: Vec<KindsWaitingForDatabase>,
+    pub outboxes: BTreeMap<Name, OutboxTableHealthReport>,
+    pub holds: BTreeMap<Name, ClaimPauseForOutboxLag>,
 }
 
 pub type PeerReports = BTreeMap<SessionId, PeerReport>;
@@ -52,15 +52,15 @@ pub fn with_runnable_kinds(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::database_wait::DatabaseState;
+    use crate::database_wait::DependencyDownOrBusy;
     use crate::report::RunnerReport;
     use crate::samples::{database_wait, name, session};
 
     #[test]
     fn only_an_unavailable_database_takes_kinds_from_a_runner() {
         let databases = vec![
-            database_wait("shop", DatabaseState::Unavailable, &["a"]),
-            database_wait("logs", DatabaseState::Busy, &["b"]),
+            database_wait("shop", DependencyDownOrBusy::Unavailable, &["a"]),
+            database_wait("logs", DependencyDownOrBusy::Busy, &["b"]),
         ];
         let down = session(&["a", "b", "c"], 0);
         let report = RunnerReport {

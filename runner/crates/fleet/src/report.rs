@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_handlers::CanaryTrial;
+use hourhand_handlers::ModuleOnCanaryTrial;
 use hourhand_handlers::canary::CanaryVersions;
 use hourhand_handlers::which_serves::ServingVersionSource;
 use hourhand_store::{ReportsBySession, RunnerInfo, SessionId, SessionSnapshot};
@@ -15,10 +15,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::database_wait::DatabaseWait;
+use crate::database_wait::KindsWaitingForDatabase;
 use crate::liveness::is_live;
-use crate::origin_wait::WebhookOriginWait;
-use crate::outbox_report::{OutboxJobHold, OutboxReport};
+use crate::origin_wait::KindsWaitingForWebhookServer;
+use crate::outbox_report::{ClaimPauseForOutboxLag, OutboxTableHealthReport};
 use crate::work::RunnerWorkload;
 
 /// What one runner serves. A heartbeat has it as a [`CompactRunnerReport`].
@@ -29,7 +29,7 @@ pub struct RunnerReport {
     pub versions: BTreeMap<Name, ReportedKindVersion>,
     /// The candidates that it has loaded, one for each module.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub trials: Vec<CanaryTrial>,
+    pub trials: Vec<ModuleOnCanaryTrial>,
     /// The first few files that don't load, although another version of their module serves.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<RejectedHandlerFile>,
@@ -41,7 +41,7 @@ pub struct RunnerReport {
     pub schedules: Vec<RejectedSchedule>,
     /// `Some` exactly if it takes its handlers from the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub release: Option<ReleaseReport>,
+    pub release: Option<ReportedReleaseProgress>,
     /// The first few notes on what the handlers of its release ask for and don't get.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
@@ -58,16 +58,16 @@ pub struct RunnerReport {
     pub obstacles: JobStartObstacles,
     /// The databases that its kinds wait for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub databases: Vec<DatabaseWait>,
+    pub databases: Vec<KindsWaitingForDatabase>,
     /// The servers that its webhooks wait for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub origins: Vec<WebhookOriginWait>,
+    pub origins: Vec<KindsWaitingForWebhookServer>,
     /// The outbox tables that it drains, by database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub outboxes: BTreeMap<Name, OutboxReport>,
+    pub outboxes: BTreeMap<Name, OutboxTableHealthReport>,
     /// The outbox tables that it drains or waits for, by database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub holds: BTreeMap<Name, OutboxJobHold>,
+    pub holds: BTreeMap<Name, ClaimPauseForOutboxLag>,
     /// Its recent attempts and its slots. Runners of 0.3 report none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub work: Option<RunnerWorkload>,
@@ -83,7 +83,7 @@ pub struct JobStartObstacles {
     pub claims: Option<String>,
     /// Its part in the limits of `[fleet]`, for the kinds that it has claimed lately.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub fleet: BTreeMap<Name, ReportedLimitUsage>,
+    pub fleet: BTreeMap<Name, ReportedFleetLimitUsage>,
     /// Whether all its slots have just been busy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_full: bool,
@@ -100,7 +100,7 @@ impl JobStartObstacles {
 
 /// How much one runner uses of a kind's limits over all runners.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReportedLimitUsage {
+pub struct ReportedFleetLimitUsage {
     /// The kind's `concurrency`.
     pub places: Option<u32>,
     /// The jobs of the kind that run on this runner.
@@ -158,7 +158,7 @@ pub struct RejectedSchedule {
 
 /// How far a runner has followed the releases in the store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReleaseReport {
+pub struct ReportedReleaseProgress {
     /// The number of the release that it serves.
     pub serves: Option<u64>,
     /// In place of that, the number of the release of which it serves only some modules.
@@ -206,7 +206,7 @@ pub struct LiveRunner {
 
 impl LiveRunner {
     /// Its candidate for the module with these kinds. A runner of 0.2 reports neither manifests nor the module's name.
-    pub fn trial(&self, kinds: &[Name]) -> Option<CanaryTrial> {
+    pub fn trial(&self, kinds: &[Name]) -> Option<ModuleOnCanaryTrial> {
         if let Some(report) = &self.report {
             return report
                 .trials
@@ -222,7 +222,7 @@ impl LiveRunner {
             .find(|reported| kinds.contains(&reported.kind))?
             .clone();
         let versions = CanaryVersions::from_modules(reported.stable, reported.candidate);
-        Some(CanaryTrial {
+        Some(ModuleOnCanaryTrial {
             module: String::new(),
             kinds: kinds.to_vec(),
             versions,
@@ -277,17 +277,17 @@ impl LiveRunner {
     }
 
     /// The databases that its kinds wait for.
-    pub fn database_waits(&self) -> impl Iterator<Item = &DatabaseWait> {
+    pub fn database_waits(&self) -> impl Iterator<Item = &KindsWaitingForDatabase> {
         self.report.iter().flat_map(|report| &report.databases)
     }
 
     /// The servers that its webhooks wait for.
-    pub fn origin_waits(&self) -> impl Iterator<Item = &WebhookOriginWait> {
+    pub fn origin_waits(&self) -> impl Iterator<Item = &KindsWaitingForWebhookServer> {
         self.report.iter().flat_map(|report| &report.origins)
     }
 
     /// Its outbox tables, by database.
-    pub fn outboxes(&self) -> impl Iterator<Item = (&Name, &OutboxReport)> {
+    pub fn outboxes(&self) -> impl Iterator<Item = (&Name, &OutboxTableHealthReport)> {
         self.report.iter().flat_map(|report| &report.outboxes)
     }
 }
@@ -317,8 +317,8 @@ pub fn live_runners(
 }
 
 /// One report for each outbox table that any of these runners has.
-pub fn merged_outbox_reports(runners: &[LiveRunner]) -> BTreeMap<Name, OutboxReport> {
-    let mut by_database = BTreeMap::<Name, OutboxReport>::new();
+pub fn merged_outbox_reports(runners: &[LiveRunner]) -> BTreeMap<Name, OutboxTableHealthReport> {
+    let mut by_database = BTreeMap::<Name, OutboxTableHealthReport>::new();
     for (database, report) in runners.iter().flat_map(LiveRunner::outboxes) {
         by_database
             .entry(database.clone())
@@ -415,22 +415,22 @@ mod tests {
     use hourhand_store::work::session::said;
 
     use super::*;
-    use crate::database_wait::DatabaseState;
-    use crate::outbox_report::OutboxFailureSource;
+    use crate::database_wait::DependencyDownOrBusy;
+    use crate::outbox_report::OutboxDrainFailureSource;
     use crate::samples::{database_wait, name, session};
 
     #[test]
     fn databases_and_outboxes_survive_a_heartbeat_of_0_3() {
-        let obstacle = Some((OutboxFailureSource::Store, "full".to_owned()));
-        let outbox = OutboxReport {
+        let obstacle = Some((OutboxDrainFailureSource::Store, "full".to_owned()));
+        let outbox = OutboxTableHealthReport {
             is_readable: true,
             waited_ms: 9,
             refused: Some(2),
             obstacle,
         };
         let databases = vec![
-            database_wait("shop", DatabaseState::Unavailable, &["a"]),
-            database_wait("logs", DatabaseState::Busy, &["b"]),
+            database_wait("shop", DependencyDownOrBusy::Unavailable, &["a"]),
+            database_wait("logs", DependencyDownOrBusy::Busy, &["b"]),
         ];
         let report = RunnerReport {
             databases,
@@ -486,11 +486,11 @@ mod tests {
             serving("b", "1+2", ServingVersionSource::Release),
             serving("c", "3+none", ServingVersionSource::Release),
         ];
-        let release = ReleaseReport {
+        let release = ReportedReleaseProgress {
             next: Some((7, ReleaseLoadProgress::Failed("no".into()))),
             ..Default::default()
         };
-        let outbox = OutboxReport {
+        let outbox = OutboxTableHealthReport {
             is_readable: true,
             waited_ms: 9,
             refused: Some(2),
@@ -499,7 +499,7 @@ mod tests {
         let full = RunnerReport {
             versions: versions.into(),
             release: Some(release),
-            databases: vec![database_wait("shop", DatabaseState::Busy, &["a"])],
+            databases: vec![database_wait("shop", DependencyDownOrBusy::Busy, &["a"])],
             outboxes: [(name("shop"), outbox)].into(),
             ..RunnerReport::default()
         };

@@ -7,7 +7,7 @@ use crate::liveness::is_live;
 
 /// This runner's candidacy, which its heartbeats carry, and the result of the latest election.
 #[derive(Debug, Default)]
-pub struct AlertReporterElection(Mutex<ElectedRunnerRoles>);
+pub struct RunnerRoleElection(Mutex<ElectedRunnerRoles>);
 
 #[derive(Debug, Default)]
 struct ElectedRunnerRoles {
@@ -64,7 +64,7 @@ impl<'a> ElectionRank<'a> {
     }
 }
 
-impl AlertReporterElection {
+impl RunnerRoleElection {
     /// Declares that this runner watches the store, and can be elected to report its problems.
     pub fn enter_election(&self, has_webhook: bool) {
         self.0.lock().has_webhook = Some(has_webhook);
@@ -116,7 +116,7 @@ mod tests {
         };
         let chosen = |sessions: &[SessionSnapshot]| {
             let is_chosen = |runner: &&SessionSnapshot| {
-                let reporter = AlertReporterElection::default();
+                let reporter = RunnerRoleElection::default();
                 reporter.elect(&runner.session, sessions, NOW);
                 reporter.is_reporter()
             };

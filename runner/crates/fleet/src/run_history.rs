@@ -21,9 +21,9 @@ const READ_BATCH_SIZE: usize = 72;
 
 /// The stored intervals, by their first minute. An interval without attempts has no entry.
 #[derive(Debug, Default)]
-pub struct RunCountHistory(BTreeMap<u64, String>);
+pub struct WeekOfAttemptCounts(BTreeMap<u64, String>);
 
-impl RunCountHistory {
+impl WeekOfAttemptCounts {
     pub async fn read(store: &dyn HandlerStateStore) -> Result<Self, StoreError> {
         let keys: Vec<ChartIntervalKey> = (0..STEPS_KEPT)
             .map(|slot| ChartIntervalKey(slot * STEP_MINUTES))
@@ -53,7 +53,7 @@ impl RunCountHistory {
     }
 
     /// The counts of the interval that begins at this minute.
-    pub fn step_counts(&self, minute: u64) -> Vec<KindMinuteCounts> {
+    pub fn interval_counts(&self, minute: u64) -> Vec<KindMinuteCounts> {
         match self.0.get(&minute) {
             Some(text) => StoredMinuteCounts::read(minute, text).into_kinds(),
             None => Vec::new(),
@@ -62,7 +62,7 @@ impl RunCountHistory {
 }
 
 /// The first minute of a minute's interval.
-pub fn step_start(minute: u64) -> u64 {
+pub fn interval_start(minute: u64) -> u64 {
     minute - minute % STEP_MINUTES
 }
 
@@ -75,10 +75,10 @@ pub fn total_outcomes(kinds: &[KindMinuteCounts]) -> u64 {
 }
 
 /// Sums counts by interval and kind.
-pub fn sum_by_step(minutes: &[KindMinuteCounts]) -> BTreeMap<u64, Vec<KindMinuteCounts>> {
+pub fn sum_by_interval(minutes: &[KindMinuteCounts]) -> BTreeMap<u64, Vec<KindMinuteCounts>> {
     let mut sums = BTreeMap::new();
     for counts in minutes.iter().filter(|counts| !counts.is_of_canary()) {
-        let interval = step_start(counts.minute);
+        let interval = interval_start(counts.minute);
         sums.entry((interval, &counts.kind))
             .or_insert_with(|| KindMinuteCounts::new(interval, &counts.kind, ""))
             .add(counts);
@@ -94,20 +94,21 @@ pub fn sum_by_step(minutes: &[KindMinuteCounts]) -> BTreeMap<u64, Vec<KindMinute
 /// Writes the intervals from that of this minute on, where the store's minutes have more than the entry. Returns whether it wrote
 /// any. Without attempts it only reads the minutes.
 pub async fn roll_up_minutes(store: &dyn Store, since_minute: u64) -> Result<bool, StoreError> {
-    let intervals = sum_by_step(&store.runs_since(step_start(since_minute)).await?);
+    let intervals = sum_by_interval(&store.runs_since(interval_start(since_minute)).await?);
     if intervals.is_empty() {
         return Ok(false);
     }
 
     let keys: Vec<ChartIntervalKey> = intervals.keys().copied().map(ChartIntervalKey).collect();
-    let mut stored = RunCountHistory::default();
+    let mut stored = WeekOfAttemptCounts::default();
     stored.extend(own::read(store, &keys).await?);
 
     let mut wrote = false;
     for (minute, kinds) in intervals {
-        let is_more_complete = total_outcomes(&kinds) > total_outcomes(&stored.step_counts(minute));
+        let is_more_complete =
+            total_outcomes(&kinds) > total_outcomes(&stored.interval_counts(minute));
         if is_more_complete {
-            let text = encode_step(minute, kinds);
+            let text = encode_interval(minute, kinds);
             own::write(store, ChartIntervalKey(minute), text.as_bytes()).await?;
             wrote = true;
         }
@@ -116,7 +117,7 @@ pub async fn roll_up_minutes(store: &dyn Store, since_minute: u64) -> Result<boo
 }
 
 /// The text of an interval. If not all kinds fit, those with most failures stay, then those with most attempts.
-fn encode_step(minute: u64, mut kinds: Vec<KindMinuteCounts>) -> String {
+fn encode_interval(minute: u64, mut kinds: Vec<KindMinuteCounts>) -> String {
     kinds.sort_by_key(|kind| Reverse((kind.failed(), kind.runs())));
 
     let mut text = String::new();

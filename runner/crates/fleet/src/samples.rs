@@ -9,7 +9,7 @@ use hourhand_core::outcome::{AttemptFailure, FailureReason, HistoryEvent};
 use hourhand_handlers::which_serves::ServingVersionSource;
 use hourhand_store::{NamespaceCounts, QueueCounts, RunnerInfo, SessionId, SessionSnapshot};
 
-use crate::database_wait::{DatabaseState, DatabaseWait};
+use crate::database_wait::{DependencyDownOrBusy, KindsWaitingForDatabase};
 use crate::report::{LiveRunner, ReportedKindVersion, RunnerReport};
 
 pub const NOW: u64 = 1_796_115_600_000;
@@ -138,9 +138,13 @@ pub fn runner(kinds: &[&str], report: RunnerReport) -> LiveRunner {
     }
 }
 
-pub fn database_wait(database: &str, state: DatabaseState, kinds: &[&str]) -> DatabaseWait {
+pub fn database_wait(
+    database: &str,
+    state: DependencyDownOrBusy,
+    kinds: &[&str],
+) -> KindsWaitingForDatabase {
     let kinds = kinds.iter().map(|kind| name(kind)).collect();
-    DatabaseWait {
+    KindsWaitingForDatabase {
         database: name(database),
         state,
         kinds,

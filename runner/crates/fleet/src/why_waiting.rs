@@ -8,9 +8,9 @@ use hourhand_handlers::patterns::{COVERED_KINDS_MAX, covers};
 use hourhand_store::{BrokenModule, Lane, LaneBacklog};
 use hourhand_util::phrases::human_duration;
 
-use crate::delay::DelayCause;
+use crate::delay::DelayOrProblemCause;
 use crate::liveness::serves_lane;
-use crate::report::{JobStartObstacles, LiveRunner, ReportedLimitUsage};
+use crate::report::{JobStartObstacles, LiveRunner, ReportedFleetLimitUsage};
 use crate::work::{AttemptCounts, KindSlotUsage};
 
 mod dependencies;
@@ -34,7 +34,7 @@ pub enum LaneWaitReason<'a> {
     BrokenModule(&'a str, &'a BrokenModule),
     /// A database, a webhook's server or an outbox table holds back the jobs. The text follows the
     /// words "waits for".
-    Dependency(DelayCause, String),
+    Dependency(DelayOrProblemCause, String),
     /// The claims of all its runners fail, the first with this error.
     FailingClaims(&'a str),
     /// The kind is at a fleet-wide limit, other than a rate alone.
@@ -47,11 +47,11 @@ pub enum LaneWaitReason<'a> {
         percent: u32,
     },
     /// All slots are busy.
-    SlotsFull(LaneSlotUsage<'a>),
+    SlotsFull(SlotUsageOfLaneRunners<'a>),
     /// A limit of each runner is used up: the manifest's `concurrency`, or memory.
-    RunnerLimit(LaneSlotUsage<'a>),
+    RunnerLimit(SlotUsageOfLaneRunners<'a>),
     /// Nothing that the runners report: the jobs start in their turn.
-    Turn(LaneSlotUsage<'a>),
+    Turn(SlotUsageOfLaneRunners<'a>),
     /// The jobs are late, and most of these recent attempts failed.
     Failing(AttemptCounts),
     /// The jobs are late, with no other cause.
@@ -59,14 +59,14 @@ pub enum LaneWaitReason<'a> {
 }
 
 /// The slots of the runners that take a lane's jobs.
-pub struct LaneSlotUsage<'a> {
+pub struct SlotUsageOfLaneRunners<'a> {
     /// At least one.
     pub runners: Vec<&'a LiveRunner>,
     pub busy: u64,
     pub total: u64,
 }
 
-impl<'a> LaneSlotUsage<'a> {
+impl<'a> SlotUsageOfLaneRunners<'a> {
     /// The kind that uses the most of these slots, if the runners report it.
     pub fn main_kind(&self) -> Option<(&'a Name, KindSlotUsage)> {
         let mut kinds: BTreeMap<&Name, KindSlotUsage> = BTreeMap::new();
@@ -94,22 +94,22 @@ impl<'a> LaneSlotUsage<'a> {
 
 impl LaneWaitReason<'_> {
     /// The cause as it appears in JSON.
-    pub fn delay_cause(&self) -> DelayCause {
+    pub fn delay_cause(&self) -> DelayOrProblemCause {
         match self {
-            Self::NoRunner => DelayCause::NoRunner,
+            Self::NoRunner => DelayOrProblemCause::NoRunner,
             Self::OtherQueues(_) | Self::NoHandler(_) | Self::TooManyKinds(_) => {
-                DelayCause::NoHandler
+                DelayOrProblemCause::NoHandler
             }
-            Self::BrokenModule(..) => DelayCause::BrokenModule,
+            Self::BrokenModule(..) => DelayOrProblemCause::BrokenModule,
             Self::Dependency(delay, _) => *delay,
-            Self::FailingClaims(_) => DelayCause::FailingClaims,
-            Self::FleetLimit => DelayCause::FleetLimit,
-            Self::Rate { .. } => DelayCause::Rate,
-            Self::SlotsFull(_) => DelayCause::FullRunners,
-            Self::RunnerLimit(_) => DelayCause::Limit,
-            Self::Turn(_) => DelayCause::Turn,
-            Self::Failing(_) => DelayCause::Failing,
-            Self::TooSlow => DelayCause::TooSlow,
+            Self::FailingClaims(_) => DelayOrProblemCause::FailingClaims,
+            Self::FleetLimit => DelayOrProblemCause::FleetLimit,
+            Self::Rate { .. } => DelayOrProblemCause::Rate,
+            Self::SlotsFull(_) => DelayOrProblemCause::FullRunners,
+            Self::RunnerLimit(_) => DelayOrProblemCause::Limit,
+            Self::Turn(_) => DelayOrProblemCause::Turn,
+            Self::Failing(_) => DelayOrProblemCause::Failing,
+            Self::TooSlow => DelayOrProblemCause::TooSlow,
         }
     }
 
@@ -117,7 +117,7 @@ impl LaneWaitReason<'_> {
     /// backlog and its recent attempts decide.
     pub fn refine_for_overdue(self, backlog: &LaneBacklog, runs: AttemptCounts) -> Self {
         // The next job of a key has long been due, and starts a moment after the one before it ends.
-        let is_just_unblocked = |slots: &LaneSlotUsage<'_>| {
+        let is_just_unblocked = |slots: &SlotUsageOfLaneRunners<'_>| {
             backlog.blocked.jobs > 0 && backlog.overdue.jobs <= slots.total - slots.busy
         };
 
@@ -135,7 +135,9 @@ impl LaneWaitReason<'_> {
     pub fn is_unserved(&self) -> bool {
         matches!(
             self.delay_cause(),
-            DelayCause::NoRunner | DelayCause::NoHandler | DelayCause::BrokenModule
+            DelayOrProblemCause::NoRunner
+                | DelayOrProblemCause::NoHandler
+                | DelayOrProblemCause::BrokenModule
         )
     }
 }
@@ -188,7 +190,7 @@ pub fn why_waiting<'a>(
     }
 
     if let Some(text) = waits_for_outbox(kind, &runners) {
-        return LaneWaitReason::Dependency(DelayCause::Outbox, text);
+        return LaneWaitReason::Dependency(DelayOrProblemCause::Outbox, text);
     }
     if let Some(reason) = fleet_limit_reason(lane, due_ms, live) {
         return reason;
@@ -205,7 +207,7 @@ pub fn why_waiting<'a>(
         .iter()
         .map(|runner| u64::from(runner.info.concurrency))
         .sum();
-    let slots = LaneSlotUsage {
+    let slots = SlotUsageOfLaneRunners {
         runners,
         busy,
         total,
@@ -253,7 +255,7 @@ fn why_unserved<'a>(Lane { kind, .. }: &Lane, live: &'a [LiveRunner]) -> LaneWai
 struct FleetLimitReport<'a> {
     takes_lane: bool,
     obstacles: &'a JobStartObstacles,
-    usage: &'a ReportedLimitUsage,
+    usage: &'a ReportedFleetLimitUsage,
 }
 
 /// The fleet-wide limit that holds back the lane's jobs, if one does.

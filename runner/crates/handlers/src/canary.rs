@@ -21,14 +21,14 @@ mod shadow;
 mod tally;
 mod versions;
 
-pub use criteria::{CanaryCriterion, CriterionRunCounts};
+pub use criteria::{BadAndTotalAttempts, CanaryCriterion};
 pub use event::{CanaryEvent, CanaryEventType};
 pub use examples::ShadowDifferenceExample;
-pub use judge::CanaryJudgement;
+pub use judge::CanaryChangeAfterJudging;
 pub use promotions::PromotionStatus;
 pub use record::CanariesRecord;
 pub use shadow::ShadowRunStats;
-pub use tally::{CanaryRunTally, StableAndCandidateTallies};
+pub use tally::{CanaryAttemptTally, StableAndCandidateTallies};
 pub use versions::CanaryVersions;
 
 /// The maximum number of steps in a ramp.

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 
-use crate::directory::entry::HandlersDirEntry;
+use crate::directory::entry::HandlerFilesTracker;
 use crate::directory::module_file::ModuleFileTracker;
 use crate::files::loader::ModuleLoadRequest;
 use crate::files::path_state::{FileFingerprint, PathState};
-use crate::files::scan::ScannedHandlerFiles;
+use crate::files::scan::ScannedFilesOfOneModule;
 use crate::versions::candidate::is_candidate;
-use crate::versions::promoted_version::PromotedVersion;
+use crate::versions::promoted_version::PromotedVersionLoadState;
 use crate::versions::promotions::ModulePromotionHistory;
 use crate::versions::restore::VersionRestoreRequest;
 
@@ -30,23 +30,23 @@ mod without_effect;
 
 /// The entries of the directory, one for each name.
 #[derive(Debug)]
-pub(crate) struct HandlersDirState {
+pub(crate) struct HandlersDirTracker {
     module_bytes_max: u64,
     /// How long to wait for the second file when only the module or only its manifest has changed.
     pairing_timeout: Duration,
     /// Whether the last served version keeps serving while a new one is compiled for the first time.
     serves_last_while_compiling: bool,
     /// Each entry with the path of its module file, which changes with the format.
-    by_stem: BTreeMap<String, (PathBuf, HandlersDirEntry)>,
+    by_stem: BTreeMap<String, (PathBuf, HandlerFilesTracker)>,
     /// Whether the first scan has happened. Startup waits only for the entries of that scan.
     is_scanned: bool,
     /// Modules that have served and were deleted. The history has yet to record their removal.
     removed: Vec<PathBuf>,
     /// The promotions of names without files. They hold again if the same module comes back, as in a deploy that deletes first.
-    promotions_without_files: BTreeMap<String, PromotedVersion>,
+    promotions_without_files: BTreeMap<String, PromotedVersionLoadState>,
 }
 
-impl HandlersDirState {
+impl HandlersDirTracker {
     pub(crate) fn new(
         module_bytes_max: u64,
         pairing_timeout: Duration,
@@ -63,23 +63,25 @@ impl HandlersDirState {
         }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&PathBuf, &HandlersDirEntry)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&PathBuf, &HandlerFilesTracker)> {
         self.by_stem.values().map(|(path, entry)| (path, entry))
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&PathBuf, &mut HandlersDirEntry)> {
+    pub(crate) fn iter_mut(
+        &mut self,
+    ) -> impl Iterator<Item = (&PathBuf, &mut HandlerFilesTracker)> {
         self.by_stem
             .values_mut()
             .map(|(path, entry)| (&*path, entry))
     }
 
     /// The entry of a name that has a module file or a pin.
-    pub(crate) fn get(&self, stem: &str) -> Option<&HandlersDirEntry> {
+    pub(crate) fn get(&self, stem: &str) -> Option<&HandlerFilesTracker> {
         self.by_stem.get(stem).map(|(_, entry)| entry)
     }
 
     /// The entry with the name of this module file.
-    pub(crate) fn get_mut(&mut self, path: &Path) -> Option<&mut HandlersDirEntry> {
+    pub(crate) fn get_mut(&mut self, path: &Path) -> Option<&mut HandlerFilesTracker> {
         self.by_stem
             .get_mut(&file_check::stem_of(path))
             .map(|(_, entry)| entry)
@@ -101,7 +103,7 @@ impl HandlersDirState {
     /// Applies the result of a scan. Returns the modules to load.
     pub(crate) fn apply_scan(
         &mut self,
-        scan: Vec<ScannedHandlerFiles>,
+        scan: Vec<ScannedFilesOfOneModule>,
         now: Monotonic,
         wall_ms: u64,
     ) -> Vec<ModuleLoadRequest> {
@@ -122,9 +124,9 @@ impl HandlersDirState {
     }
 
     /// Applies the scanned files of one name to its entry, which is created if necessary.
-    fn update_entry(&mut self, scanned: &ScannedHandlerFiles, now: Monotonic, wall_ms: u64) {
+    fn update_entry(&mut self, scanned: &ScannedFilesOfOneModule, now: Monotonic, wall_ms: u64) {
         let new_entry = || {
-            let mut entry = HandlersDirEntry::new(scanned.stem.clone(), now);
+            let mut entry = HandlerFilesTracker::new(scanned.stem.clone(), now);
             entry.promoted = self
                 .promotions_without_files
                 .remove(&scanned.stem)
@@ -149,7 +151,7 @@ impl HandlersDirState {
 
     /// Removes the entries that scans have missed for long enough, but keeps their promotions.
     fn remove_deleted_entries(&mut self, present: &BTreeSet<String>, now: Monotonic) {
-        let is_deleted = |stem: &String, (path, entry): &mut (PathBuf, HandlersDirEntry)| {
+        let is_deleted = |stem: &String, (path, entry): &mut (PathBuf, HandlerFilesTracker)| {
             !present.contains(stem) && entry.record_missing(path, now)
         };
 

@@ -35,7 +35,7 @@ pub mod survey;
 pub mod versions;
 pub mod which_serves;
 
-pub use directory::file_check::{ModuleFileReport, check_file};
+pub use directory::file_check::{HandlerCheckReport, check_file};
 pub use files::module_path::is_webhook;
 pub use files::writers::is_open_for_writing;
 pub use hourhand_sandbox::sha256_of;
@@ -44,8 +44,8 @@ pub use registry::{
     RegistryStartError,
 };
 pub use snapshot::{
-    CanaryTrial, CandidateHandler, Handler, HandlerFileStatus, HandlerStatus, HandlersSnapshot,
-    IgnoredFile, KindHandlerVersions, VersionPinStatus,
+    CandidateHandler, Handler, HandlerFileStatus, HandlerStatus, HandlersSnapshot, IgnoredFile,
+    KindHandlerVersions, ModuleOnCanaryTrial, VersionPinStatus,
 };
 pub use versions::candidate::served_stem;
 pub use versions::kept_versions::{CachedModuleVersion, HandlerVersionCache, VERSIONS_KEPT};

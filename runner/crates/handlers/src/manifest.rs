@@ -24,11 +24,12 @@ use hourhand_core::job::{MAX_ATTEMPTS_MAX, TIMEOUT_MS_MAX};
 use hourhand_core::names::Name;
 use hourhand_sandbox::MEMORY_BYTES;
 use hourhand_sandbox::grants::{
-    DirGrant, EnqueueRule, HttpRule, OriginPattern, SecretHeader, SqlRule, StateRule,
+    DirGrant, EnqueueAllowSettings, HttpAllowSettings, OriginPattern, SecretHeader,
+    SqlAllowSettings, StateAllowSettings,
 };
 use hourhand_store::Retention;
 use hourhand_util::document;
-use hourhand_util::document::{TomlDocument, TomlTableReader, TomlValue};
+use hourhand_util::document::{LocatedTomlValue, TomlDocument, TomlTableReader};
 use hourhand_util::problems::ValidationErrors;
 use hourhand_util::{secret_source, units};
 
@@ -38,7 +39,7 @@ pub use effective::{
     EffectiveHandlerSettings, effective_settings, effective_settings_by_kind, served_kinds,
 };
 pub use fleet::FleetLimitSettings;
-pub use operator::{OperatorLimits, OperatorSettings, ResolvedOperatorSettings};
+pub use operator::{OperatorLimits, OperatorSettings, RuntimeOperatorSettings};
 pub use rollout::RecordingMode;
 pub use webhook::WebhookSettings;
 
@@ -135,17 +136,17 @@ pub struct RetryOverrides {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ManifestGrants {
     /// Targets and limits of HTTP requests.
-    pub http: HttpRule,
+    pub http: HttpAllowSettings,
     /// Environment variables.
     pub env: Vec<RequestedEnvVar>,
     /// Secrets of the operator.
     pub secrets: Vec<RequestedSecret>,
     /// State that outlives jobs.
-    pub state: StateRule,
+    pub state: StateAllowSettings,
     /// Jobs to enqueue.
-    pub enqueue: EnqueueRule,
+    pub enqueue: EnqueueAllowSettings,
     /// Databases.
-    pub sql: SqlRule,
+    pub sql: SqlAllowSettings,
     /// Directories.
     pub dirs: Vec<DirGrant>,
 }
@@ -228,10 +229,10 @@ pub fn parse(file_name: &str, text: &str) -> Result<Manifest, ValidationErrors> 
     };
     keys.report_unknown_keys();
 
-    document.problems().into_result(manifest)
+    document.take_problems().into_result(manifest)
 }
 
-fn read_kinds(item: TomlValue<'_>, is_webhook: bool) -> Option<(Vec<Name>, String)> {
+fn read_kinds(item: LocatedTomlValue<'_>, is_webhook: bool) -> Option<(Vec<Name>, String)> {
     let kinds = item.list("a list of kinds", |kind| {
         kind.parsed("a kind in quotes", |text| {
             crate::patterns::parse(text, is_webhook)
@@ -263,24 +264,24 @@ fn is_printable_ascii(byte: u8) -> bool {
 }
 
 /// Reads the name of an environment variable.
-fn read_variable_name(item: TomlValue<'_>) -> Option<String> {
+fn read_variable_name(item: LocatedTomlValue<'_>) -> Option<String> {
     let text = item.text("the name of a variable in quotes")?;
     secret_source::parse_variable_name(&item, text)
 }
 
-pub(crate) fn read_timeout(item: TomlValue<'_>) -> Option<u64> {
+pub(crate) fn read_timeout(item: LocatedTomlValue<'_>) -> Option<u64> {
     item.duration_ms(1..=TIMEOUT_MS_MAX)
 }
 
-pub(crate) fn read_memory_limit(item: TomlValue<'_>) -> Option<u64> {
+pub(crate) fn read_memory_limit(item: LocatedTomlValue<'_>) -> Option<u64> {
     item.size_bytes(MEMORY_BYTES)
 }
 
-pub(crate) fn read_output_limit(item: TomlValue<'_>) -> Option<u64> {
+pub(crate) fn read_output_limit(item: LocatedTomlValue<'_>) -> Option<u64> {
     item.size_bytes(OUTPUT_BYTES)
 }
 
-pub(crate) fn read_log_limit(item: TomlValue<'_>) -> Option<u64> {
+pub(crate) fn read_log_limit(item: LocatedTomlValue<'_>) -> Option<u64> {
     item.size_bytes(LOG_BYTES)
 }
 
@@ -291,7 +292,7 @@ struct RetentionSection {
     keep_results: Option<bool>,
 }
 
-fn read_retention(item: TomlValue<'_>) -> Option<RetentionSection> {
+fn read_retention(item: LocatedTomlValue<'_>) -> Option<RetentionSection> {
     let keys = item.table_reader("a table, as in [retention]")?;
     let age = |key| keys.take(key, |item| item.limit(units::parse_duration_ms));
     let count = |key| keys.take(key, |item| item.limit(units::parse_whole_number));
@@ -315,7 +316,7 @@ fn read_retention(item: TomlValue<'_>) -> Option<RetentionSection> {
     Some(retention)
 }
 
-fn read_retry(item: TomlValue<'_>) -> Option<RetryOverrides> {
+fn read_retry(item: LocatedTomlValue<'_>) -> Option<RetryOverrides> {
     let keys = item.table_reader("a table, as in [retry]")?;
     let delay_ms = |key| keys.take(key, |item| item.duration_ms(0..=BACKOFF_MS_MAX));
 

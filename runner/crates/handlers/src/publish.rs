@@ -8,18 +8,18 @@ use hourhand_core::names::Name;
 use hourhand_sandbox::Sandbox;
 use hourhand_util::problems::ValidationErrors;
 
-use super::manifest::{self, ResolvedOperatorSettings};
+use super::manifest::{self, RuntimeOperatorSettings};
 use super::snapshot::one_line;
-use super::which_serves::{ServingDecision, ServingVersionSource};
+use super::which_serves::{KindToModuleAssignment, ServingVersionSource};
 use super::{
-    CanaryTrial, CandidateHandler, Handler, HandlerFileStatus, HandlerStatus, HandlersSnapshot,
-    IgnoredFile, KindHandlerVersions, SHORT_HASH_LEN, VersionPinStatus,
+    CandidateHandler, Handler, HandlerFileStatus, HandlerStatus, HandlersSnapshot, IgnoredFile,
+    KindHandlerVersions, ModuleOnCanaryTrial, SHORT_HASH_LEN, VersionPinStatus,
 };
 use crate::canary::CanaryVersions;
 use crate::directory::file_check::{self, stem_of};
 use crate::versions::candidate::{is_candidate, missing_stable_message, served_stem, stable_stem};
-use crate::versions::history_file::{VersionHistoryChange, VersionHistoryUpdate};
-use crate::versions::version::{LoadedHandlerVersion, VersionKey};
+use crate::versions::history_file::{HistoryFileWriteRequest, VersionHistoryChange};
+use crate::versions::version::{HandlerVersionHashes, LoadedHandlerVersion};
 
 /// Builds the handlers of the version in a file, or returns why it can't.
 pub(crate) type BuildHandlersFn<'a> =
@@ -27,10 +27,10 @@ pub(crate) type BuildHandlersFn<'a> =
 
 /// The versions that are to serve, and the files that don't.
 #[derive(Debug, Clone)]
-pub(crate) struct ServingVersionsChoice {
+pub(crate) struct HandlersSnapshotInput {
     /// The version of each name, candidates included, in the order of `decision`.
-    pub(crate) chosen: Vec<Option<ChosenHandlerVersion>>,
-    pub(crate) decision: ServingDecision,
+    pub(crate) chosen: Vec<Option<ModuleVersionToServe>>,
+    pub(crate) decision: KindToModuleAssignment,
     pub(crate) broken: Vec<HandlerStatus>,
     pub(crate) ignored: Vec<IgnoredFile>,
     /// The kinds of the modules that don't serve, as far as they are known.
@@ -39,7 +39,7 @@ pub(crate) struct ServingVersionsChoice {
 
 /// The version of one name.
 #[derive(Debug, Clone)]
-pub(crate) struct ChosenHandlerVersion {
+pub(crate) struct ModuleVersionToServe {
     pub(crate) path: PathBuf,
     pub(crate) version: LoadedHandlerVersion,
     pub(crate) source: ServingVersionSource,
@@ -48,17 +48,17 @@ pub(crate) struct ChosenHandlerVersion {
 
 /// The last snapshot, and the replaced handlers that are still draining.
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotPublisher {
+pub(crate) struct HandlersSnapshotBuilder {
     last_snapshot: HandlersSnapshot,
     draining: Vec<DrainingHandler>,
     /// The serving version of each name.
     pub(crate) serving: BTreeMap<String, ServingVersion>,
     /// Pending updates of the history.
-    pub(crate) history_updates: Vec<VersionHistoryUpdate>,
+    pub(crate) history_updates: Vec<HistoryFileWriteRequest>,
     /// The kinds in the store that a pattern covers.
     pub(crate) pattern_kinds: BTreeSet<Name>,
     /// The last version in which each kind had steps.
-    pub(crate) with_steps: BTreeMap<Name, LastVersionWithSteps>,
+    pub(crate) last_with_steps: BTreeMap<Name, LastVersionWithSteps>,
 }
 
 /// The version on which open runs continue after their kind has lost its steps.
@@ -102,7 +102,7 @@ impl LastVersionWithSteps {
 /// A serving version. Only running jobs hold other references to its handlers, so the reference count shows when it has drained.
 #[derive(Debug)]
 pub(crate) struct ServingVersion {
-    chosen: ChosenHandlerVersion,
+    chosen: ModuleVersionToServe,
     handlers: Vec<Arc<Handler>>,
 }
 
@@ -114,7 +114,7 @@ struct DrainingHandler {
 }
 
 impl ServingVersion {
-    fn new(chosen: ChosenHandlerVersion) -> Self {
+    fn new(chosen: ModuleVersionToServe) -> Self {
         let handlers = chosen
             .version
             .handlers
@@ -126,7 +126,7 @@ impl ServingVersion {
 
     /// Builds the handlers again, because secrets or databases may have changed since the version was loaded.
     fn with_rebuilt_handlers(
-        mut chosen: ChosenHandlerVersion,
+        mut chosen: ModuleVersionToServe,
         build_handlers: BuildHandlersFn<'_>,
     ) -> Result<Self, String> {
         build_handlers(&chosen.path, &mut chosen.version)?;
@@ -159,12 +159,12 @@ impl ServingVersion {
     }
 }
 
-impl SnapshotPublisher {
+impl HandlersSnapshotBuilder {
     /// Builds the next snapshot; `None` if nothing has changed. During startup, a module that still
     /// loads may have any kind, so patterns cover none.
     pub(crate) fn next_snapshot(
         &mut self,
-        choice: &ServingVersionsChoice,
+        choice: &HandlersSnapshotInput,
         build_handlers: BuildHandlersFn<'_>,
         is_startup_complete: bool,
         wall_ms: u64,
@@ -226,7 +226,7 @@ impl SnapshotPublisher {
     /// Records the serving version of each name.
     fn update_serving(
         &mut self,
-        choice: &ServingVersionsChoice,
+        choice: &HandlersSnapshotInput,
         build_handlers: BuildHandlersFn<'_>,
     ) {
         let mut previously_serving = std::mem::take(&mut self.serving);
@@ -237,7 +237,7 @@ impl SnapshotPublisher {
                 // The same contents, loaded twice, are one version.
                 Some(previous) if previous.chosen.version.has_same_contents(&chosen.version) => {
                     ServingVersion {
-                        chosen: ChosenHandlerVersion {
+                        chosen: ModuleVersionToServe {
                             version: previous.chosen.version,
                             ..chosen.clone()
                         },
@@ -261,7 +261,7 @@ impl SnapshotPublisher {
     }
 
     /// Queues the history entry of a version that begins to serve.
-    fn queue_history_update(&mut self, chosen: &ChosenHandlerVersion) {
+    fn queue_history_update(&mut self, chosen: &ModuleVersionToServe) {
         let change = match chosen.source {
             ServingVersionSource::Pin => VersionHistoryChange::Pinned(chosen.version.clone()),
             ServingVersionSource::Directory | ServingVersionSource::Promoted => {
@@ -271,11 +271,11 @@ impl SnapshotPublisher {
         };
 
         self.history_updates
-            .push(VersionHistoryUpdate::new(&chosen.path, change));
+            .push(HistoryFileWriteRequest::new(&chosen.path, change));
     }
 
     /// Adds the handler of each kind, and the status of every handler that could serve one.
-    fn add_handlers(&self, choice: &ServingVersionsChoice, next: &mut HandlersSnapshot) {
+    fn add_handlers(&self, choice: &HandlersSnapshotInput, next: &mut HandlersSnapshot) {
         let path_at = |index: usize| choice.chosen[index].as_ref().map(|chosen| &chosen.path);
 
         for (stem, serving) in &self.serving {
@@ -370,11 +370,11 @@ impl SnapshotPublisher {
                 continue;
             };
 
-            let known = self.with_steps.get(kind);
+            let known = self.last_with_steps.get(kind);
             if known.is_none_or(|known| !known.version.has_same_contents(&chosen.version)) {
                 let with_steps =
                     LastVersionWithSteps::new(chosen.path.clone(), chosen.version.clone());
-                self.with_steps.insert(kind.clone(), with_steps);
+                self.last_with_steps.insert(kind.clone(), with_steps);
             }
         }
     }
@@ -385,7 +385,7 @@ impl SnapshotPublisher {
         next: &mut HandlersSnapshot,
         build_handlers: BuildHandlersFn<'_>,
     ) {
-        for (kind, with_steps) in &mut self.with_steps {
+        for (kind, with_steps) in &mut self.last_with_steps {
             if let Some(versions) = next.kinds.get_mut(kind)
                 && !versions.stable.has_steps
             {
@@ -473,7 +473,7 @@ struct CandidateAndStable<'a> {
     name: &'a str,
     candidate: &'a ServingVersion,
     /// `None` if no stable version serves.
-    stable: Option<&'a ChosenHandlerVersion>,
+    stable: Option<&'a ModuleVersionToServe>,
     /// The new snapshot, which has the stable handlers already.
     snapshot: &'a HandlersSnapshot,
 }
@@ -493,7 +493,7 @@ impl CandidateAndStable<'_> {
     }
 
     /// Describes how the candidate differs from the stable version, for its canary.
-    fn trial(&self, versions: CanaryVersions) -> CanaryTrial {
+    fn trial(&self, versions: CanaryVersions) -> ModuleOnCanaryTrial {
         let mut drops_steps = Vec::new();
         for (_, handler) in self.snapshot.handlers() {
             let has_stable_steps = handler.has_steps && handler.name == self.name;
@@ -503,7 +503,7 @@ impl CandidateAndStable<'_> {
         }
 
         let is_sql = self.candidate.chosen.version.module.script().is_some();
-        CanaryTrial {
+        ModuleOnCanaryTrial {
             module: self.name.to_owned(),
             kinds: self.shared_kinds().cloned().collect(),
             changes_sql: is_sql && versions.stable != versions.candidate,
@@ -517,7 +517,7 @@ impl CandidateAndStable<'_> {
     fn admit_to_trial(
         &self,
         handler: &Arc<Handler>,
-        trial: Option<&Arc<CanaryTrial>>,
+        trial: Option<&Arc<ModuleOnCanaryTrial>>,
         status: &mut HandlerStatus,
     ) -> Option<CandidateHandler> {
         let Self { stem, name, .. } = self;
@@ -579,17 +579,17 @@ impl CandidateAndStable<'_> {
 
 /// The error of a listed file. It is logged once, however many kinds the file has.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct HandlerFileError<'a> {
+struct LoggedFileErrorKey<'a> {
     file: &'a Path,
     error: &'a str,
     has_lost_kind: bool,
 }
 
-fn file_errors(statuses: &[HandlerStatus]) -> BTreeSet<HandlerFileError<'_>> {
+fn file_errors(statuses: &[HandlerStatus]) -> BTreeSet<LoggedFileErrorKey<'_>> {
     let mut errors = BTreeSet::new();
     for status in statuses {
         if let Some(error) = &status.error {
-            errors.insert(HandlerFileError {
+            errors.insert(LoggedFileErrorKey {
                 file: &status.file,
                 error,
                 has_lost_kind: status.has_lost_kind,
@@ -600,10 +600,10 @@ fn file_errors(statuses: &[HandlerStatus]) -> BTreeSet<HandlerFileError<'_>> {
     errors
 }
 
-fn log_replaced(chosen: &ChosenHandlerVersion, old: &VersionKey) {
+fn log_replaced(chosen: &ModuleVersionToServe, old: &HandlerVersionHashes) {
     let new = chosen.version.key();
     // Where only the manifest differs, both modules have one hash.
-    let display_name = |version: &VersionKey| {
+    let display_name = |version: &HandlerVersionHashes| {
         if new.sha256 == old.sha256 {
             version.full_name()
         } else {
@@ -634,7 +634,7 @@ pub(crate) fn build_handlers(
     path: &Path,
     version: &mut LoadedHandlerVersion,
     sandbox: &Sandbox,
-    operator: &ResolvedOperatorSettings,
+    operator: &RuntimeOperatorSettings,
 ) -> Result<(), String> {
     let to_message = |problems: ValidationErrors| one_line(&problems.to_string());
     let manifest = version.manifest.as_ref().map(|parsed| &parsed.manifest);

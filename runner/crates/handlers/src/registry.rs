@@ -19,22 +19,22 @@ use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_sandbox::{HandlerFileFormat, Sandbox};
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 
 use super::HandlersSnapshot;
-use super::directory::HandlersDirState;
-use super::publish::{ServingVersionsChoice, SnapshotPublisher, build_handlers};
+use super::directory::HandlersDirTracker;
+use super::publish::{HandlersSnapshotBuilder, HandlersSnapshotInput, build_handlers};
 use super::schedules_file::{ParsedSchedulesFile, SchedulesFileTracker};
 use crate::canary::CanariesRecord;
 use crate::directory::manifest_file;
 use crate::directory::when_to_load::SCAN_PAUSE;
-use crate::files::loader::{self, ModuleLoadRequest, VersionStoreTask};
-use crate::files::scan::{HandlersDirScanner, ScannedHandlerFiles};
+use crate::files::loader::{self, ModuleLoadRequest, VersionCacheTask};
+use crate::files::scan::{HandlersDirScanner, ScannedFilesOfOneModule};
 use crate::files::watch::HandlersDirWatch;
-use crate::manifest::ResolvedOperatorSettings;
+use crate::manifest::RuntimeOperatorSettings;
 use crate::patterns::COVERED_KINDS_MAX;
-use crate::release::load::{PreparedRelease, ReleaseContents, prepare};
+use crate::release::load::{CompiledRelease, ReleaseContents, prepare};
 use crate::versions::history_file::was_webhook;
 
 mod config;
@@ -79,28 +79,28 @@ struct RegistryThreadsGuard {
     shared: Arc<HandlerRegistryState>,
     wake_scanner: SyncSender<()>,
     /// To the thread that writes the history.
-    version_tasks: mpsc::Sender<VersionStoreTask>,
+    version_tasks: mpsc::Sender<VersionCacheTask>,
 }
 
 /// The channels from the scan thread to the loader threads. The receivers are gone only when this process is about to end.
-struct LoaderChannels {
+struct ModuleLoaderSenders {
     loads: mpsc::Sender<ModuleLoadRequest>,
-    version_tasks: mpsc::Sender<VersionStoreTask>,
+    version_tasks: mpsc::Sender<VersionCacheTask>,
 }
 
 /// The state shared by all threads and the `HandlerRegistry` handle.
 pub(crate) struct HandlerRegistryState {
     pub(crate) config: HandlerRegistryConfig,
     /// The operator settings of `config`, with the current secrets and databases.
-    operator: ArcSwap<ResolvedOperatorSettings>,
+    operator: ArcSwap<RuntimeOperatorSettings>,
     pub(crate) sandbox: Arc<Sandbox>,
-    pub(crate) directory: Mutex<HandlersDirState>,
+    pub(crate) directory: Mutex<HandlersDirTracker>,
     pub(crate) stopping: AtomicBool,
     /// The store's canaries, once they are known.
     canaries: Mutex<Option<Arc<CanariesRecord>>>,
     /// The release that serves; `None` in a registry of a directory.
-    release: Option<Mutex<Option<ServingVersionsChoice>>>,
-    publisher: Mutex<SnapshotPublisher>,
+    release: Option<Mutex<Option<HandlersSnapshotInput>>>,
+    snapshot_builder: Mutex<HandlersSnapshotBuilder>,
     /// The kinds whose kept versions were searched for one with steps.
     searched_for_steps: Mutex<BTreeSet<Name>>,
     snapshot: ArcSwap<HandlersSnapshot>,
@@ -143,7 +143,7 @@ impl HandlerRegistry {
         let (loads, to_load) = mpsc::channel();
         let (compiler, to_compile) = mpsc::channel();
         let (version_tasks, tasks) = mpsc::channel();
-        let loaders = LoaderChannels {
+        let loaders = ModuleLoaderSenders {
             loads,
             version_tasks: version_tasks.clone(),
         };
@@ -206,7 +206,7 @@ impl HandlerRegistry {
         &self,
         contents: &ReleaseContents,
         is_wanted: &dyn Fn(&Name) -> bool,
-    ) -> PreparedRelease {
+    ) -> CompiledRelease {
         let shared = &self.0.shared;
         let snapshot = self.snapshot();
         let loaded: Vec<_> = snapshot
@@ -226,7 +226,7 @@ impl HandlerRegistry {
     }
 
     /// Puts a release into service: modules, candidates and schedules at once. Does nothing in a registry of a directory.
-    pub fn serve_release(&self, prepared: &PreparedRelease) {
+    pub fn serve_release(&self, prepared: &CompiledRelease) {
         let shared = &self.0.shared;
         let Some(release) = &shared.release else {
             return;
@@ -270,7 +270,7 @@ impl HandlerRegistry {
         }
 
         let served = known.into_iter().chain(new).take(COVERED_KINDS_MAX);
-        self.0.shared.publisher.lock().pattern_kinds = served.cloned().collect();
+        self.0.shared.snapshot_builder.lock().pattern_kinds = served.cloned().collect();
         self.0.shared.publish();
     }
 
@@ -280,20 +280,20 @@ impl HandlerRegistry {
         let (done, answer) = tokio::sync::oneshot::channel();
         self.0.shared.send_history_updates(&self.0.version_tasks);
         // Without a thread, the sender is dropped.
-        drop(self.0.version_tasks.send(VersionStoreTask::Flush(done)));
+        drop(self.0.version_tasks.send(VersionCacheTask::Flush(done)));
         let _ = answer.await;
     }
 
     /// The operator's settings that handlers have now.
-    pub fn operator(&self) -> Arc<ResolvedOperatorSettings> {
+    pub fn operator(&self) -> Arc<RuntimeOperatorSettings> {
         self.0.shared.operator.load_full()
     }
 
     /// Why a handler that serves now could not serve with these settings.
-    pub fn conflict_with_operator(&self, operator: &ResolvedOperatorSettings) -> Option<String> {
+    pub fn conflict_with_operator(&self, operator: &RuntimeOperatorSettings) -> Option<String> {
         let shared = &self.0.shared;
         shared
-            .publisher
+            .snapshot_builder
             .lock()
             .rebuild_serving(&|path, version| {
                 build_handlers(path, version, &shared.sandbox, operator)
@@ -307,16 +307,16 @@ impl HandlerRegistry {
     /// A [conflict](Self::conflict_with_operator) with a serving handler. Nothing changes then.
     pub fn set_operator(
         &self,
-        operator: ResolvedOperatorSettings,
+        operator: RuntimeOperatorSettings,
     ) -> Result<(), OperatorConflictError> {
         let shared = &self.0.shared;
-        let mut builder = shared.publisher.lock();
+        let mut builder = shared.snapshot_builder.lock();
         builder.serving = builder
             .rebuild_serving(&|path, version| {
                 build_handlers(path, version, &shared.sandbox, &operator)
             })
             .map_err(OperatorConflictError)?;
-        for with_steps in builder.with_steps.values_mut() {
+        for with_steps in builder.last_with_steps.values_mut() {
             with_steps.invalidate_handler();
         }
 
@@ -380,7 +380,7 @@ impl HandlerRegistryState {
     fn new(config: HandlerRegistryConfig, sandbox: Arc<Sandbox>) -> Self {
         Self {
             scanner: HandlersDirScanner::default(),
-            directory: Mutex::new(HandlersDirState::new(
+            directory: Mutex::new(HandlersDirTracker::new(
                 config.module_bytes_max,
                 config.pairing_timeout,
                 config.serves_last_while_compiling,
@@ -391,7 +391,7 @@ impl HandlerRegistryState {
             stopping: AtomicBool::new(false),
             canaries: Mutex::default(),
             release: None,
-            publisher: Mutex::default(),
+            snapshot_builder: Mutex::default(),
             searched_for_steps: Mutex::default(),
             snapshot: ArcSwap::default(),
             generation: tokio::sync::watch::Sender::new(0),
@@ -407,7 +407,7 @@ impl HandlerRegistryState {
         self: &Arc<Self>,
         wake_scanner: &SyncSender<()>,
         name: &'static str,
-        body: impl Fn(&Self, &MonitoredLoop, &SyncSender<()>) + Send + 'static,
+        body: impl Fn(&Self, &LoopProgressReporter, &SyncSender<()>) + Send + 'static,
     ) -> Result<(), RegistryStartError> {
         let shared = Arc::clone(self);
         let wake_scanner = wake_scanner.clone();
@@ -437,10 +437,10 @@ impl HandlerRegistryState {
     /// The scan thread: scans at intervals, when it is woken, and when a file is due for a recheck.
     fn watch_directory(
         &self,
-        monitored: &MonitoredLoop,
+        monitored: &LoopProgressReporter,
         wake_scanner: &SyncSender<()>,
         wakeups: &Receiver<()>,
-        loaders: &LoaderChannels,
+        loaders: &ModuleLoaderSenders,
     ) {
         let mut watch = HandlersDirWatch::new(
             &self.config,
@@ -525,9 +525,9 @@ impl HandlerRegistryState {
     /// Applies the result of a scan: queues loads, reads manifests, and publishes the changes.
     fn apply_scan(
         &self,
-        scanned: Vec<ScannedHandlerFiles>,
-        loaders: &LoaderChannels,
-        monitored: Option<&MonitoredLoop>,
+        scanned: Vec<ScannedFilesOfOneModule>,
+        loaders: &ModuleLoaderSenders,
+        monitored: Option<&LoopProgressReporter>,
     ) {
         let now = clock::monotonic();
         let mut directory = self.directory.lock();
@@ -542,11 +542,11 @@ impl HandlerRegistryState {
         for request in restores {
             let _ = loaders
                 .version_tasks
-                .send(VersionStoreTask::Restore(request));
+                .send(VersionCacheTask::Restore(request));
         }
 
         for (path, fingerprint) in manifests {
-            let blocked = monitored.map(MonitoredLoop::blocked_on_os);
+            let blocked = monitored.map(LoopProgressReporter::blocked_on_os);
             let read = manifest_file::read_if_unchanged(&path, &fingerprint);
             drop(blocked);
             if let Some(entry) = self.directory.lock().get_mut(&path) {
@@ -559,7 +559,7 @@ impl HandlerRegistryState {
             }
         }
 
-        let blocked = monitored.map(MonitoredLoop::blocked_on_os);
+        let blocked = monitored.map(LoopProgressReporter::blocked_on_os);
         let schedules = self.schedules_file.lock().poll(
             &self.config.dir,
             &self.scanner.writers,
@@ -575,15 +575,15 @@ impl HandlerRegistryState {
     }
 
     /// Hands the pending updates of the history to the thread that writes them.
-    fn send_history_updates(&self, version_tasks: &mpsc::Sender<VersionStoreTask>) {
-        for update in self.publisher.lock().history_updates.drain(..) {
-            let _ = version_tasks.send(VersionStoreTask::UpdateHistory(update));
+    fn send_history_updates(&self, version_tasks: &mpsc::Sender<VersionCacheTask>) {
+        for update in self.snapshot_builder.lock().history_updates.drain(..) {
+            let _ = version_tasks.send(VersionCacheTask::UpdateHistory(update));
         }
     }
 
     /// Replaces the snapshot, if it has changed.
     pub(crate) fn publish(&self) {
-        let mut builder = self.publisher.lock();
+        let mut builder = self.snapshot_builder.lock();
         let now = clock::monotonic();
         let wall_ms = clock::wall_ms();
         let build = |path: &_, version: &mut _| {

@@ -24,14 +24,16 @@ pub use changes::ReleaseDiff;
 pub use contents::{
     FetchedRelease, LocalFileLookup, ReleaseFetchError, ReleaseFetcher, UnreadableReleasePart,
 };
-pub use load::{ModuleFiles, PreparedRelease, ReleaseContents, check_contents};
+pub use load::{CompiledRelease, ReleaseContents, ReleaseModuleFiles, check_contents};
 pub use record::{
-    ModuleVersionLocation, NamedFilesByHash, PendingRelease, RELEASES_KEPT, Release, ReleaseAction,
-    ReleaseCanaryCandidate, ReleaseHistory, SLOT_LEASE_MS,
+    ModuleSourceSetIds, NamedFilesByHash, PENDING_RELEASE_LEASE_MS, PendingRelease, RELEASES_KEPT,
+    Release, ReleaseAction, ReleaseCanaryCandidate, ReleaseHistory,
 };
 pub use set::{
     FileHash, FileHashAndSize, HandlerSetIndex, HandlerSetsById, INDEX_BYTES_MAX,
     InvalidReleaseError, MODULES_MAX, ModuleIndexEntry,
 };
-pub use signature::{DeploySignature, PrivateKey, PublicKey, SignatureError, check_signature};
+pub use signature::{
+    DeployPrivateKey, DeployPublicKey, DeploySignature, DeploySignatureError, check_signature,
+};
 pub use upload::HandlerSetUpload;

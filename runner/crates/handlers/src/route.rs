@@ -19,14 +19,14 @@ pub struct JobToRoute<'a> {
     /// Its attempt, from 1.
     pub attempt: u32,
     /// Its role in a run of a handler with steps.
-    pub stage: JobRunStage,
+    pub workflow_role: JobWorkflowRole,
     /// Whether a live runner without support for steps takes jobs of its queue.
     pub queue_has_old_runner: bool,
 }
 
 /// The role of a job in a run of a handler with steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum JobRunStage {
+pub enum JobWorkflowRole {
     /// It has stored no step. Only a handler with steps makes a run of it.
     New,
     /// It is a run that has stored a step.
@@ -82,11 +82,11 @@ pub fn route(
     let chosen = route_by_canary(versions, canaries, job);
     let has_steps = chosen.handler.has_steps;
 
-    match job.stage {
-        JobRunStage::New if has_steps && job.queue_has_old_runner => {
+    match job.workflow_role {
+        JobWorkflowRole::New if has_steps && job.queue_has_old_runner => {
             Err(RoutingWaitReason::OldRunner)
         }
-        JobRunStage::OpenRun if !has_steps => {
+        JobWorkflowRole::OpenRun if !has_steps => {
             let with_steps = if versions.stable.has_steps {
                 Some(&versions.stable)
             } else {
@@ -95,7 +95,7 @@ pub fn route(
             let with_steps = with_steps.ok_or(RoutingWaitReason::NoVersionWithSteps)?;
             Ok(HandlerVersionRoute::direct_to(with_steps, versions))
         }
-        JobRunStage::New | JobRunStage::OpenRun | JobRunStage::Event => Ok(chosen),
+        JobWorkflowRole::New | JobWorkflowRole::OpenRun | JobWorkflowRole::Event => Ok(chosen),
     }
 }
 

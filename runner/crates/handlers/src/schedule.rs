@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hourhand_core::job::facts::{
     META_OVERLAP, META_SCHEDULE, META_SCHEDULED_FOR, ReservedMetadata,
 };
-use hourhand_core::job::{BatchScope, DELAY_MS_MAX, DueTime, NewJob};
+use hourhand_core::job::{DELAY_MS_MAX, DueTime, NewJob, TokenBatchNameSuffix};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::spelled;
 use hourhand_core::words;
@@ -25,16 +25,16 @@ mod slots;
 mod spent;
 mod times;
 
-pub use follow::{RescheduledSlots, SlotJobState};
+pub use follow::{RescheduledSlots, ScheduleSlotJobState};
 pub use input::{ScheduleFieldError, UnparsedSchedule};
 pub use overlap::OverlapLockHolder;
 pub use record::{
-    CLOCK_TOLERANCE_MS, DeclarationRank, LastScheduledRun, ScheduleDeclaringRunner,
+    CLOCK_TOLERANCE_MS, LastScheduledRun, ScheduleDeclarationRank, ScheduleDeclaringRunner,
     ScheduleFileDeclaration, ScheduleOrigin, ScheduleRecord,
 };
 pub use settings::ScheduledJobSettings;
 pub use slots::unattended_period;
-pub use spent::SpentSlotPeriods;
+pub use spent::SpentSchedulePeriods;
 pub use times::{ScheduleTimes, zone_data_version};
 
 /// The file in a directory of handlers that has schedules.
@@ -85,7 +85,7 @@ pub struct Schedule {
     pub until_ms: Option<u64>,
     /// The scope of the bound token that has defined it. Its jobs use that token's batches, and an operator can take its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scope: Option<BatchScope>,
+    pub scope: Option<TokenBatchNameSuffix>,
     /// The other settings of its jobs.
     #[serde(default, skip_serializing_if = "ScheduledJobSettings::is_default")]
     pub job: ScheduledJobSettings,

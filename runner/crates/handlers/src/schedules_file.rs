@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_util::document::{PROBLEMS_MAX, TomlDocument, TomlTableReader, TomlValue};
+use hourhand_util::document::{LocatedTomlValue, PROBLEMS_MAX, TomlDocument, TomlTableReader};
 use hourhand_util::text;
 use serde_json::Value;
 use toml::de::DeValue;
@@ -217,7 +217,7 @@ pub fn parse(text: &str) -> ParsedSchedulesFile {
         }
 
         let room = PROBLEMS_MAX - file.errors.len();
-        for error in document.problems().0.into_iter().take(room) {
+        for error in document.take_problems().0.into_iter().take(room) {
             file.errors.push((key.get_ref().to_string(), error));
         }
     }
@@ -225,7 +225,7 @@ pub fn parse(text: &str) -> ParsedSchedulesFile {
     file
 }
 
-fn read_schedule(name: &Name, item: &TomlValue<'_>) -> Option<Schedule> {
+fn read_schedule(name: &Name, item: &LocatedTomlValue<'_>) -> Option<Schedule> {
     let keys = item.table_reader("a table for each schedule, as in [nightly]")?;
     if let Some(key) = UnparsedSchedule::REJECTED_KEYS
         .into_iter()
@@ -265,7 +265,7 @@ fn read_schedule(name: &Name, item: &TomlValue<'_>) -> Option<Schedule> {
 }
 
 /// Reads the value of `key` as the text that a command would give for it.
-fn read_part_as_text(key: &str, item: &TomlValue<'_>) -> Option<String> {
+fn read_part_as_text(key: &str, item: &LocatedTomlValue<'_>) -> Option<String> {
     match (key, item.value()) {
         ("payload", _) | ("max_attempts" | "ordering_key" | "limit_key", DeValue::Integer(_)) => {
             read_payload(item)
@@ -276,7 +276,11 @@ fn read_part_as_text(key: &str, item: &TomlValue<'_>) -> Option<String> {
 }
 
 /// Reports the error at the line of its key, or at the table if that key is missing.
-fn report_error(error: &ScheduleFieldError, keys: &TomlTableReader<'_>, table: &TomlValue<'_>) {
+fn report_error(
+    error: &ScheduleFieldError,
+    keys: &TomlTableReader<'_>,
+    table: &LocatedTomlValue<'_>,
+) {
     if keys.contains(error.key) {
         keys.take(error.key, |item| item.report_error::<()>(&error.message));
     } else {
@@ -284,8 +288,8 @@ fn report_error(error: &ScheduleFieldError, keys: &TomlTableReader<'_>, table: &
     }
 }
 
-fn read_meta(item: &TomlValue<'_>) -> Option<Vec<(String, String)>> {
-    let pair = |key: &str, value: TomlValue<'_>| {
+fn read_meta(item: &LocatedTomlValue<'_>) -> Option<Vec<(String, String)>> {
+    let pair = |key: &str, value: LocatedTomlValue<'_>| {
         Some((key.to_owned(), value.text("a text in quotes")?.to_owned()))
     };
     let pairs = item.table_reader("a table of texts")?.read_entries(pair);
@@ -295,7 +299,7 @@ fn read_meta(item: &TomlValue<'_>) -> Option<Vec<(String, String)>> {
 }
 
 /// Reads a payload: a string is used as it is, and any other value is converted to JSON.
-fn read_payload(item: &TomlValue<'_>) -> Option<String> {
+fn read_payload(item: &LocatedTomlValue<'_>) -> Option<String> {
     match item.value() {
         DeValue::String(text) => Some(text.to_string()),
         value => toml_to_json(value)

@@ -16,7 +16,7 @@ use crate::canary::{CanaryRamp, CanaryVersions};
 use crate::directory::file_check::stem_of;
 use crate::schedule::Schedule;
 use crate::versions::candidate::served_stem;
-use crate::versions::version::{LoadedHandlerVersion, VersionKey};
+use crate::versions::version::{HandlerVersionHashes, LoadedHandlerVersion};
 use crate::which_serves::ServingVersionSource;
 
 use super::manifest::{
@@ -33,7 +33,7 @@ pub struct Handler {
     /// The name of its module: `charge` of `charge.wasm`, and of `charge.next.wasm`.
     pub name: String,
     /// Its module and manifest.
-    pub version: VersionKey,
+    pub version: HandlerVersionHashes,
     /// The first 12 hex digits of [`sha256`](Self::sha256), as records of runs keep them.
     pub hash: String,
     /// The hash of the module: 64 hex digits.
@@ -138,7 +138,7 @@ pub struct HandlerStatus {
     /// The hash of the module, once it was read.
     pub sha256: Option<String>,
     /// Its module and manifest; `None` for a version that never loaded.
-    pub version: Option<VersionKey>,
+    pub version: Option<HandlerVersionHashes>,
     /// Where the version comes from; `None` for one that never loaded, or is draining.
     pub source: Option<ServingVersionSource>,
     /// Whether it serves.
@@ -183,7 +183,7 @@ impl HandlerStatus {
             has_lost_kind: false,
             has_steps: handler.has_steps,
             limits: handler.limits.clone(),
-            build: Some(handler.module.build().clone()),
+            build: Some(handler.module.compilation().clone()),
             pin: None,
             grants: Arc::clone(&handler.grants),
             concurrency: handler.concurrency,
@@ -270,7 +270,7 @@ pub struct VersionPinStatus {
 
 /// A module whose candidate may run jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CanaryTrial {
+pub struct ModuleOnCanaryTrial {
     /// The name of the module.
     pub module: String,
     /// The kinds that both versions have.
@@ -313,7 +313,7 @@ pub struct CandidateHandler {
     /// The candidate.
     pub handler: Arc<Handler>,
     /// The trial.
-    pub trial: Arc<CanaryTrial>,
+    pub trial: Arc<ModuleOnCanaryTrial>,
 }
 
 impl KindHandlerVersions {

@@ -13,7 +13,8 @@ use hourhand_sandbox::HandlerFileFormat;
 
 use super::manifest::MANIFEST_BYTES_MAX;
 use super::which_serves::{
-    AvailableModuleVersions, ServingDecision, ServingVersionSource, VersionAvailability, decide,
+    AvailableModuleVersions, KindToModuleAssignment, ServingVersionSource, VersionAvailability,
+    decide,
 };
 use super::{CachedModuleVersion, HandlerVersionCache, MODULE_BYTES_MAX, sha256_of};
 use crate::canary::CanariesRecord;
@@ -21,12 +22,12 @@ use crate::directory::{file_check, manifest_file};
 use crate::files::path_state::PathState;
 use crate::files::{module_path, read};
 use crate::versions::candidate::{candidate_stem, is_candidate, manifest_path_of, served_stem};
-use crate::versions::history::DeploymentHistory;
+use crate::versions::history::ModuleVersionHistory;
 use crate::versions::history_file::was_webhook;
-use crate::versions::pins::{self, StoredHandlerVersion, StoredManifest, VersionPin};
+use crate::versions::pins::{self, ModuleBytesAndManifest, SavedManifestText, VersionPin};
 use crate::versions::promotions::VersionsInDirectory;
 use crate::versions::rolled_back::RolledBackVersions;
-use crate::versions::version::{ManifestKey, VersionDescriptor, VersionKey};
+use crate::versions::version::{HandlerVersionHashes, HandlerVersionMetadata, ManifestIdentity};
 
 /// A handlers directory at one moment.
 #[derive(Debug)]
@@ -53,9 +54,9 @@ pub struct SurveyedModuleVersions {
     /// Whether a candidate was promoted over the version in the directory.
     has_promotion: bool,
     /// The promoted version, if it is still kept.
-    promoted: Option<(InspectedHandlerVersion, StoredHandlerVersion)>,
+    promoted: Option<(InspectedHandlerVersion, ModuleBytesAndManifest)>,
     /// Promotions that the store has withdrawn, and that no runner has taken back yet.
-    withdrawn: Vec<VersionKey>,
+    withdrawn: Vec<HandlerVersionHashes>,
     /// The version that served last.
     last_served: Option<InspectedHandlerVersion>,
     /// Whether the module was removed after it last served.
@@ -66,7 +67,7 @@ pub struct SurveyedModuleVersions {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InspectedHandlerVersion {
     /// The hashes that identify the version.
-    pub version: VersionKey,
+    pub version: HandlerVersionHashes,
     /// The text of its manifest.
     manifest: Option<String>,
     /// The format of its module.
@@ -194,7 +195,7 @@ impl HandlersDirSurvey {
         let has_own_manifest =
             manifest_path_of(&candidate_file) == candidate_file.with_extension("toml");
         let candidate = stored_candidate.as_ref().and_then(|stored| {
-            Some(VersionDescriptor {
+            Some(HandlerVersionMetadata {
                 has_own_manifest,
                 ..self.inspect_version(&next_stem, stored).descriptor()?
             })
@@ -230,9 +231,9 @@ impl HandlersDirSurvey {
     fn read_promoted(
         &self,
         stem: &str,
-        promoted: &VersionDescriptor,
-        candidate: Option<StoredHandlerVersion>,
-    ) -> Option<(InspectedHandlerVersion, StoredHandlerVersion)> {
+        promoted: &HandlerVersionMetadata,
+        candidate: Option<ModuleBytesAndManifest>,
+    ) -> Option<(InspectedHandlerVersion, ModuleBytesAndManifest)> {
         let bytes = match candidate {
             Some(candidate) if sha256_of(&candidate.bytes) == promoted.sha256 => candidate.bytes,
             _ => self
@@ -241,11 +242,11 @@ impl HandlersDirSurvey {
                 .read_stable_or_candidate(stem, &promoted.sha256)?,
         };
         let manifest = match &promoted.manifest {
-            Some(text) => StoredManifest::Text(text.clone()),
-            None => StoredManifest::None,
+            Some(text) => SavedManifestText::Text(text.clone()),
+            None => SavedManifestText::None,
         };
 
-        let stored = StoredHandlerVersion { bytes, manifest };
+        let stored = ModuleBytesAndManifest { bytes, manifest };
         Some((self.inspect_version(stem, &stored), stored))
     }
 
@@ -265,44 +266,44 @@ impl HandlersDirSurvey {
     ///
     /// # Errors
     /// When the module cannot be read, or is too large.
-    pub fn read_from_directory(&self, stem: &str) -> io::Result<StoredHandlerVersion> {
+    pub fn read_from_directory(&self, stem: &str) -> io::Result<ModuleBytesAndManifest> {
         let bytes = read::whole_file(&self.module_file(stem), MODULE_BYTES_MAX)?;
-        Ok(StoredHandlerVersion {
+        Ok(ModuleBytesAndManifest {
             bytes,
             manifest: self.manifest_in_directory(stem),
         })
     }
 
     /// The manifest in the directory. One that cannot be read is `Unknown`: [`inspect_version`](Self::inspect_version) returns the error.
-    fn manifest_in_directory(&self, stem: &str) -> StoredManifest {
+    fn manifest_in_directory(&self, stem: &str) -> SavedManifestText {
         let toml = manifest_path_of(&self.module_file(stem));
         if PathState::at(&toml) == PathState::Missing {
-            return StoredManifest::None;
+            return SavedManifestText::None;
         }
 
         let Ok(bytes) = read::whole_file(&toml, MANIFEST_BYTES_MAX) else {
-            return StoredManifest::Unknown;
+            return SavedManifestText::Unknown;
         };
         hourhand_util::text::decode_text(&bytes)
-            .map_or(StoredManifest::Unknown, StoredManifest::Text)
+            .map_or(SavedManifestText::Unknown, SavedManifestText::Text)
     }
 
     /// Describes a stored version. If its manifest is unknown, the one in the directory applies.
     pub fn inspect_version(
         &self,
         stem: &str,
-        stored: &StoredHandlerVersion,
+        stored: &ModuleBytesAndManifest,
     ) -> InspectedHandlerVersion {
         let manifest = match stored.applied_manifest() {
-            StoredManifest::Unknown => self.manifest_in_directory(stem),
+            SavedManifestText::Unknown => self.manifest_in_directory(stem),
             own => own,
         };
         let parsed = match &manifest {
-            StoredManifest::None => Ok(None),
-            StoredManifest::Text(text) => {
+            SavedManifestText::None => Ok(None),
+            SavedManifestText::Text(text) => {
                 manifest_file::parse(&format!("{stem}.toml"), text.clone()).map(Some)
             }
-            StoredManifest::Unknown => {
+            SavedManifestText::Unknown => {
                 manifest_file::manifest_beside(&self.module_file(stem)).map(|_| None)
             }
         };
@@ -317,11 +318,11 @@ impl HandlersDirSurvey {
             });
 
         let (key, manifest) = match manifest {
-            StoredManifest::None => (ManifestKey::None, None),
-            StoredManifest::Text(text) => (ManifestKey::from_text(Some(&text)), Some(text)),
-            StoredManifest::Unknown => (ManifestKey::Directory, None),
+            SavedManifestText::None => (ManifestIdentity::None, None),
+            SavedManifestText::Text(text) => (ManifestIdentity::from_text(Some(&text)), Some(text)),
+            SavedManifestText::Unknown => (ManifestIdentity::Directory, None),
         };
-        let version = VersionKey {
+        let version = HandlerVersionHashes {
             sha256: sha256_of(&stored.bytes),
             manifest: key,
         };
@@ -353,7 +354,7 @@ impl HandlersDirSurvey {
     }
 
     /// Which versions serve.
-    pub fn decide(&self) -> ServingDecision {
+    pub fn decide(&self) -> KindToModuleAssignment {
         let available: Vec<_> = self
             .modules
             .iter()
@@ -368,7 +369,7 @@ impl HandlersDirSurvey {
         &self,
         index: usize,
         pinned: Option<&InspectedHandlerVersion>,
-    ) -> ServingDecision {
+    ) -> KindToModuleAssignment {
         let mut available: Vec<_> = self
             .modules
             .iter()
@@ -411,7 +412,7 @@ impl HandlersDirSurvey {
     pub fn kept_versions_and_history(
         &self,
         module: &SurveyedModuleVersions,
-    ) -> io::Result<(Vec<CachedModuleVersion>, DeploymentHistory)> {
+    ) -> io::Result<(Vec<CachedModuleVersion>, ModuleVersionHistory)> {
         let Some(versions) = &self.versions else {
             return Ok(Default::default());
         };
@@ -502,7 +503,7 @@ impl SurveyedModuleVersions {
     }
 
     /// The candidate that was promoted over the version in the directory, with its files.
-    pub fn promoted(&self) -> Option<&(InspectedHandlerVersion, StoredHandlerVersion)> {
+    pub fn promoted(&self) -> Option<&(InspectedHandlerVersion, ModuleBytesAndManifest)> {
         self.promoted.as_ref()
     }
 
@@ -567,8 +568,8 @@ impl SurveyedModuleVersions {
 
 impl InspectedHandlerVersion {
     /// Describes it as a version with the stable file's manifest; `None` if it can't serve.
-    fn descriptor(&self) -> Option<VersionDescriptor> {
-        Some(VersionDescriptor {
+    fn descriptor(&self) -> Option<HandlerVersionMetadata> {
+        Some(HandlerVersionMetadata {
             sha256: self.version.sha256.clone(),
             manifest: self.manifest.clone(),
             has_own_manifest: false,

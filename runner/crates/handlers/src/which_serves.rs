@@ -109,7 +109,7 @@ impl ServingVersionSource {
 
 /// Which version of each name serves, and which name serves each kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ServingDecision {
+pub struct KindToModuleAssignment {
     /// The source of each name's serving version, in the order of [`decide`]'s argument. `None` where nothing serves.
     pub sources: Vec<Option<ServingVersionSource>>,
     /// For each kind, the indexes of the names that have it or most likely will, by precedence. The first one serves the
@@ -117,7 +117,7 @@ pub struct ServingDecision {
     pub by_kind: BTreeMap<Name, Vec<usize>>,
 }
 
-impl ServingDecision {
+impl KindToModuleAssignment {
     /// The index of the name that serves a kind.
     pub fn serving_module_index(&self, kind: &Name) -> Option<usize> {
         let first = *self.by_kind.get(kind)?.first()?;
@@ -126,8 +126,8 @@ impl ServingDecision {
 }
 
 /// Chooses the serving version of each module, and the serving module of each kind.
-pub fn decide(modules: &[AvailableModuleVersions<'_>]) -> ServingDecision {
-    let mut decision = ServingDecision::default();
+pub fn decide(modules: &[AvailableModuleVersions<'_>]) -> KindToModuleAssignment {
+    let mut decision = KindToModuleAssignment::default();
     let mut with_unknown_kinds = BTreeMap::new();
 
     for (index, module) in modules.iter().enumerate() {
@@ -288,7 +288,7 @@ mod tests {
             directory: VersionAvailability::Usable(kinds),
             ..AvailableModuleVersions::empty(stem)
         };
-        let server = |decision: &ServingDecision, kind| {
+        let server = |decision: &KindToModuleAssignment, kind| {
             decision.serving_module_index(&Name::new(kind).unwrap())
         };
 

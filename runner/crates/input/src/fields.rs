@@ -11,7 +11,7 @@ const EXCERPT_CHARS_MAX: usize = 60;
 const SYNTAX_ERROR_BYTES_MAX: usize = 200;
 
 /// The keys that an object may have.
-type AllowedKeys = &'static [&'static str];
+type AllowedJsonKeys = &'static [&'static str];
 
 /// The start of a value, for messages.
 pub(super) fn excerpt(raw: &str) -> String {
@@ -29,7 +29,7 @@ pub(super) struct RawJsonObject<'a> {
 
 impl<'a> RawJsonObject<'a> {
     /// Splits the object in `text`, which may have only these keys.
-    pub(super) fn parse(text: &'a [u8], keys: AllowedKeys) -> Result<Self, String> {
+    pub(super) fn parse(text: &'a [u8], keys: AllowedJsonKeys) -> Result<Self, String> {
         let text = std::str::from_utf8(text).map_err(|error| {
             let position = error.valid_up_to() + 1;
             format!("not UTF-8 at byte {position}: expected one JSON object")
@@ -72,7 +72,7 @@ impl<'a> RawJsonObject<'a> {
 }
 
 struct RawJsonObjectVisitor {
-    keys: AllowedKeys,
+    keys: AllowedJsonKeys,
 }
 
 impl<'de> Visitor<'de> for RawJsonObjectVisitor {
@@ -87,7 +87,7 @@ impl<'de> Visitor<'de> for RawJsonObjectVisitor {
         let mut object = RawJsonObject::default();
         let mut key_error = None;
 
-        while let Some(key) = map.next_key_seed(ObjectKeyVisitor { keys: self.keys })? {
+        while let Some(key) = map.next_key_seed(JsonKeyVisitor { keys: self.keys })? {
             let raw: &'de RawValue = map.next_value()?;
             // Keep reading after a wrong key, because a syntax error takes precedence.
             if key_error.is_some() {
@@ -95,11 +95,11 @@ impl<'de> Visitor<'de> for RawJsonObjectVisitor {
             }
 
             match key {
-                ParsedObjectKey::Known(key) if object.get_including_null(key).is_some() => {
+                KnownOrUnknownJsonKey::Known(key) if object.get_including_null(key).is_some() => {
                     key_error = Some(format!("{key}: expected once, got it twice"));
                 }
-                ParsedObjectKey::Known(key) => object.entries.push((key, raw)),
-                ParsedObjectKey::Unknown(key) => {
+                KnownOrUnknownJsonKey::Known(key) => object.entries.push((key, raw)),
+                KnownOrUnknownJsonKey::Unknown(key) => {
                     let allowed = self.keys.join(", ");
                     key_error = Some(format!("unknown key {key:?}: expected one of {allowed}"));
                 }
@@ -164,38 +164,38 @@ pub fn syntax_hint(text: &[u8]) -> &'static str {
 }
 
 /// A key. A known one needs no allocation.
-enum ParsedObjectKey {
+enum KnownOrUnknownJsonKey {
     Known(&'static str),
     Unknown(String),
 }
 
 /// Reads a key, and looks it up among the allowed ones.
-struct ObjectKeyVisitor {
-    keys: AllowedKeys,
+struct JsonKeyVisitor {
+    keys: AllowedJsonKeys,
 }
 
-impl<'de> DeserializeSeed<'de> for ObjectKeyVisitor {
-    type Value = ParsedObjectKey;
+impl<'de> DeserializeSeed<'de> for JsonKeyVisitor {
+    type Value = KnownOrUnknownJsonKey;
 
     fn deserialize<D: Deserializer<'de>>(
         self,
         deserializer: D,
-    ) -> Result<ParsedObjectKey, D::Error> {
+    ) -> Result<KnownOrUnknownJsonKey, D::Error> {
         deserializer.deserialize_str(self)
     }
 }
 
-impl Visitor<'_> for ObjectKeyVisitor {
-    type Value = ParsedObjectKey;
+impl Visitor<'_> for JsonKeyVisitor {
+    type Value = KnownOrUnknownJsonKey;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a key")
     }
 
-    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<ParsedObjectKey, E> {
+    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<KnownOrUnknownJsonKey, E> {
         match self.keys.iter().find(|key| **key == text) {
-            Some(key) => Ok(ParsedObjectKey::Known(key)),
-            None => Ok(ParsedObjectKey::Unknown(excerpt(text))),
+            Some(key) => Ok(KnownOrUnknownJsonKey::Known(key)),
+            None => Ok(KnownOrUnknownJsonKey::Unknown(excerpt(text))),
         }
     }
 }

@@ -54,7 +54,7 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, JobInputE
     set_options(&mut job, &fields)?;
     job.due = parse_due_time(&fields, now_ms)?.unwrap_or(DueTime::NOW);
     job = with_expiry(job, &fields, now_ms)?;
-    job = with_keys(job, &fields)?;
+    job = with_key_batch_and_id_options(job, &fields)?;
     job = with_deadline(job, &fields, now_ms)?;
     job.payload = parse_payload(
         fields.get_including_null("payload"),
@@ -159,7 +159,10 @@ fn with_event(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, Str
 }
 
 /// Adds the job's key, its batch, and the settings of its id.
-fn with_keys(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, String> {
+fn with_key_batch_and_id_options(
+    mut job: NewJob,
+    fields: &RawJsonObject<'_>,
+) -> Result<NewJob, String> {
     if let Some(raw) = fields.get("ordering_key") {
         let key = parse_string_or_integer("ordering_key", raw)?;
         job = job.with_only_key(ConcurrencyKey::Ordering(&key))?;
@@ -246,7 +249,7 @@ pub fn parse_id(text: &[u8]) -> Option<JobId> {
     }
 
     // The id of an event's job is derived from the event and its run.
-    let event = event::EventRef {
+    let event = event::WorkflowEventRef {
         name: valid_id("event")?.to_string(),
         id: valid_id("event_id").map(|id| id.to_string()),
     };

@@ -2,7 +2,7 @@
 //! ends.
 //!
 //! [`watch`] runs in each runner and in `hourhand watch`. Each runner reports the failures of its own
-//! claims. One elected runner ([`AlertReporterElection`](hourhand_fleet::reporter::AlertReporterElection)) reports the problems
+//! claims. One elected runner ([`RunnerRoleElection`](hourhand_fleet::reporter::RunnerRoleElection)) reports the problems
 //! in the store, and so does each `watch`.
 //!
 //! Alerts have no payload, no result and no text of a handler.
@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use hourhand_config::AlertSettings;
 use hourhand_config::alerts::{AlertFormat, AlertWebhook};
 use hourhand_core::clock::wall_ms;
-use hourhand_fleet::open_alert::AlertSubject;
+use hourhand_fleet::open_alert::AlertCategory;
 use hourhand_sandbox::HttpProxy;
 use hourhand_store::store_view::StoreStatsCache;
 use hourhand_telemetry::status::RunnerStatus;
@@ -30,8 +30,8 @@ mod outboxes;
 mod overdue;
 mod persistent;
 mod post;
+mod publisher;
 mod queues;
-mod sink;
 mod versions;
 mod watcher;
 
@@ -102,7 +102,7 @@ pub async fn send_test_alert(
     let message = AlertMessage {
         status: AlertStatus::Info,
         urgent: false,
-        ..AlertMessage::new(AlertSubject::Test, key, text, &common)
+        ..AlertMessage::new(AlertCategory::Test, key, text, &common)
     };
 
     let calls = AlertWebhookClient::for_each_url(webhooks, proxy.as_ref())

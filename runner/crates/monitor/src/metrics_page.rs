@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::outbox::OutboxRowResult;
-use hourhand_fleet::outbox_report::OutboxReport;
+use hourhand_fleet::outbox_report::OutboxTableHealthReport;
 use hourhand_handlers::canary::CanaryEventType;
 use hourhand_sandbox::HttpConnectionStats;
 use hourhand_store::records::minutes::{OTHERS, OUTCOMES, STEP_OUTCOMES};
-use hourhand_telemetry::metrics::recorded::RecordedMetrics;
-use hourhand_telemetry::metrics::{DatabaseMetricsSample, OutboxMetrics, RunnerSlotCounts};
+use hourhand_telemetry::metrics::recorded::RunnerCountersAndHistograms;
+use hourhand_telemetry::metrics::{DatabaseMetricsSample, OutboxTableMetrics, RunnerSlotCounts};
 use hourhand_telemetry::status::RunnerStatus;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
@@ -45,10 +45,10 @@ pub const CONTENT_TYPE: &str = prometheus_text::CONTENT_TYPE;
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Renders the metrics of one runner. Create it once: it remembers which queues have series.
-pub struct MetricsPage {
+pub struct MetricsPageRenderer {
     status: RunnerStatus,
     verdicts: HealthVerdictCache,
-    samples: Arc<Mutex<VerdictMetricsCache>>,
+    verdict_metrics: Arc<Mutex<VerdictMetricsCache>>,
 }
 
 /// Makes one sample of each verdict, however many pages show it.
@@ -87,13 +87,13 @@ impl VerdictMetricsCache {
     }
 }
 
-impl MetricsPage {
+impl MetricsPageRenderer {
     /// For the runner with this status, and the verdicts of its store.
     pub fn new(status: RunnerStatus, verdicts: HealthVerdictCache) -> Self {
         Self {
             status,
             verdicts,
-            samples: Arc::default(),
+            verdict_metrics: Arc::default(),
         }
     }
 
@@ -113,7 +113,7 @@ impl MetricsPage {
                 dropped: spans.dropped.load(Relaxed),
             }),
             since_claim: self.status.claims.time_since_success(),
-            sample,
+            verdict: sample,
         };
         snapshot.render()
     }
@@ -129,7 +129,7 @@ impl MetricsPage {
             });
         };
 
-        let samples = Arc::clone(&self.samples);
+        let samples = Arc::clone(&self.verdict_metrics);
         // With a hundred thousand queues, sampling would block the async runtime.
         tokio::task::spawn_blocking(move || samples.lock().get_or_sample(&verdict))
             .await
@@ -140,15 +140,15 @@ impl MetricsPage {
 /// All values of one response.
 #[derive(Debug)]
 struct MetricsSnapshot {
-    recorded: RecordedMetrics,
+    recorded: RunnerCountersAndHistograms,
     slots: Option<RunnerSlotCounts>,
     connections: Option<HttpConnectionStats>,
     databases: Vec<DatabaseMetricsSample>,
-    outboxes: Vec<OutboxMetrics>,
+    outboxes: Vec<OutboxTableMetrics>,
     /// `None` without a collector.
     spans: Option<TraceSpanCounts>,
     since_claim: Duration,
-    sample: Arc<VerdictMetrics>,
+    verdict: Arc<VerdictMetrics>,
 }
 
 #[derive(Debug, Default)]
@@ -178,15 +178,15 @@ impl Collector for MetricsSnapshot {
             spans.map(|(outcome, spans)| ([("outcome", outcome)], spans)),
         )?;
 
-        self.sample.problems.encode(&mut metrics)?;
-        let is_up = u64::from(self.sample.is_store_up);
+        self.verdict.problems.encode(&mut metrics)?;
+        let is_up = u64::from(self.verdict.is_store_up);
         metrics.gauge(
             "hourhand_store_up",
             "0 if the store returns an error or is silent for 3 s, else 1. At 0, the other metrics of the \
              store are missing",
             is_up,
         )?;
-        match &self.sample.store {
+        match &self.verdict.store {
             Some(store) => encode_store(store, &mut metrics),
             None => Ok(()),
         }
@@ -206,7 +206,7 @@ impl MetricsSnapshot {
 
     /// The latency of this runner's claims and heartbeats.
     fn encode_claims(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
-        let RecordedMetrics {
+        let RunnerCountersAndHistograms {
             claim_latency,
             heartbeat_latency,
             due_together,
@@ -240,7 +240,7 @@ impl MetricsSnapshot {
 
     /// The start delays, durations and outcomes of jobs.
     fn encode_jobs(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
-        let RecordedMetrics {
+        let RunnerCountersAndHistograms {
             kinds, reclaimed, ..
         } = &self.recorded;
 
@@ -438,7 +438,7 @@ impl MetricsSnapshot {
 
     /// The loads of modules, and the canaries.
     fn encode_handlers(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
-        let RecordedMetrics {
+        let RunnerCountersAndHistograms {
             modules_loaded,
             modules_failed,
             ..

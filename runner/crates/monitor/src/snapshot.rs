@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_fleet::events::FleetEventRecord;
 use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::report::LiveRunner;
-use hourhand_fleet::schedules::skipping::BlockedSchedule;
-use hourhand_store::store_view::{LastHourCounts, StoreSnapshot};
+use hourhand_fleet::schedules::skipping::ScheduleBlockedByOverlap;
+use hourhand_store::store_view::{LastHourCounts, StoreStatsSnapshot};
 use hourhand_store::{
-    ConcurrencyKeyStatus, DoctorFinding, Lane, QueueCounts, StoreError, WaitingJobsByLane,
+    ConcurrencyKeyStatus, DoctorFinding, Lane, QueueCounts, StoreError, WaitingJobCountsByLane,
 };
 
 pub(crate) mod reader;
@@ -21,15 +21,15 @@ mod retry_search;
 use retries::RetryingJobs;
 
 pub(crate) struct FleetSnapshot {
-    pub reading: Arc<StoreSnapshot>,
-    pub waiting: Arc<WaitingJobsByLane>,
+    pub reading: Arc<StoreStatsSnapshot>,
+    pub waiting: Arc<WaitingJobCountsByLane>,
     pub runners: Vec<LiveRunner>,
     pub last_hour: Arc<LastHourCounts>,
     /// The ordering keys that dead letters hold.
     pub held_keys: Vec<ConcurrencyKeyStatus>,
     /// The latest comes first.
     pub events: Vec<FleetEventRecord>,
-    pub skipping_schedules: Vec<BlockedSchedule>,
+    pub skipping_schedules: Vec<ScheduleBlockedByOverlap>,
     pub retries: Arc<RetryingJobs>,
     /// The schedules that will fire again. They are read only if a lane has no runner.
     pub schedules: Vec<(Name, Lane)>,
@@ -47,7 +47,7 @@ pub(crate) struct UnreadableSnapshotPart {
     pub name: &'static str,
     pub error: StoreError,
     /// The causes that can't be judged without it.
-    pub causes: &'static [DelayCause],
+    pub causes: &'static [DelayOrProblemCause],
 }
 
 impl FleetSnapshot {

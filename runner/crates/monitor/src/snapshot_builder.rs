@@ -6,18 +6,20 @@ use std::time::Duration;
 
 use hourhand_core::names::JobId;
 use hourhand_core::outcome::FailureReason;
-use hourhand_fleet::database_wait::DatabaseState;
+use hourhand_fleet::database_wait::DependencyDownOrBusy;
 use hourhand_fleet::events::FleetEventRecord;
-use hourhand_fleet::origin_wait::WebhookOriginWait;
-use hourhand_fleet::report::{ReportedKindVersion, ReportedLimitUsage, RunnerReport, live_runners};
+use hourhand_fleet::origin_wait::KindsWaitingForWebhookServer;
+use hourhand_fleet::report::{
+    ReportedFleetLimitUsage, ReportedKindVersion, RunnerReport, live_runners,
+};
 use hourhand_fleet::samples::{NOW, counts, name, session};
 use hourhand_fleet::work::{AttemptCounts, KindSlotUsage};
 use hourhand_handlers::which_serves::ServingVersionSource;
 use hourhand_store::records::minutes::bucket_of;
-use hourhand_store::store_view::{LastHourCounts, StoreSnapshot};
+use hourhand_store::store_view::{LastHourCounts, StoreStatsSnapshot};
 use hourhand_store::{
-    JobCountSince, KindMinuteCounts, Lane, LaneBacklog, NamespaceCounts, QueueCounts, RunnerInfo,
-    SessionId, SessionSnapshot,
+    JobCountWithOldestTime, KindMinuteCounts, Lane, LaneBacklog, NamespaceCounts, QueueCounts,
+    RunnerInfo, SessionId, SessionSnapshot,
 };
 
 use crate::snapshot::FleetSnapshot;
@@ -57,7 +59,7 @@ impl TestSnapshotBuilder {
             kinds: vec![name("k")],
             ..QueueCounts::none(name("q"))
         };
-        let reading = StoreSnapshot {
+        let reading = StoreStatsSnapshot {
             counts: NamespaceCounts {
                 queues: vec![queue],
                 ..counts()
@@ -116,7 +118,7 @@ impl TestSnapshotBuilder {
         self
     }
 
-    pub(crate) fn edit_reading(self, change: impl FnOnce(&mut StoreSnapshot)) -> Self {
+    pub(crate) fn edit_reading(self, change: impl FnOnce(&mut StoreStatsSnapshot)) -> Self {
         self.with(|snapshot| change(Arc::get_mut(&mut snapshot.reading).unwrap()))
     }
 
@@ -191,15 +193,15 @@ impl TestSnapshotBuilder {
         })
     }
 
-    pub(crate) fn using_limit(self, used: ReportedLimitUsage) -> Self {
+    pub(crate) fn using_limit(self, used: ReportedFleetLimitUsage) -> Self {
         self.edit_report(|report| report.obstacles.fleet = [(name("k"), used)].into())
     }
 
     pub(crate) fn application_down(self) -> Self {
         self.edit_report(|report| {
-            report.origins.push(WebhookOriginWait {
+            report.origins.push(KindsWaitingForWebhookServer {
                 origin: "http://app".to_owned(),
-                state: DatabaseState::Unavailable,
+                state: DependencyDownOrBusy::Unavailable,
                 kinds: vec![name("k")],
                 message: "connection refused".to_owned(),
             })
@@ -237,7 +239,7 @@ impl TestSnapshotBuilder {
     }
 
     pub(crate) fn overdue_of(self, kind: &str, jobs: u64, late_ms: u64) -> Self {
-        let overdue = JobCountSince::new(jobs, Some(NOW - late_ms));
+        let overdue = JobCountWithOldestTime::new(jobs, Some(NOW - late_ms));
         self.backlog(
             kind,
             LaneBacklog {
@@ -248,7 +250,7 @@ impl TestSnapshotBuilder {
     }
 
     pub(crate) fn blocked(self, jobs: u64) -> Self {
-        let blocked = JobCountSince::new(jobs, Some(NOW - 9_000));
+        let blocked = JobCountWithOldestTime::new(jobs, Some(NOW - 9_000));
         self.backlog(
             "k",
             LaneBacklog {
@@ -259,7 +261,7 @@ impl TestSnapshotBuilder {
     }
 
     pub(crate) fn dead(self, jobs: u64) -> Self {
-        let new_dead = JobCountSince::new(jobs, Some(NOW - 9_000));
+        let new_dead = JobCountWithOldestTime::new(jobs, Some(NOW - 9_000));
         self.backlog(
             "k",
             LaneBacklog {

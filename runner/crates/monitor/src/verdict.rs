@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayCause;
-use hourhand_fleet::differences::{VersionDifference, differences};
+use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::differences::{VersionDifference, find_version_differences};
 use hourhand_fleet::events::FleetEventRecord;
 use hourhand_fleet::report::LiveRunner;
 use hourhand_store::StoreError;
-use hourhand_store::store_view::{LastHourCounts, StoreSnapshot};
+use hourhand_store::store_view::{LastHourCounts, StoreStatsSnapshot};
 
 use crate::snapshot::FleetSnapshot;
 use crate::snapshot::retries::RetryingJobs;
@@ -32,7 +32,7 @@ mod troubles;
 pub(crate) mod unserved;
 
 pub use failures::EXPIRED_MIN;
-pub use problem::{FleetProblem, HealthState};
+pub use problem::{FleetProblem, FleetProblemCategory};
 pub use store::unavailable_store_problem;
 
 /// Most problems that a command prints.
@@ -44,7 +44,7 @@ pub struct FleetHealthVerdict {
     /// The worst come first.
     pub problems: Vec<FleetProblem>,
     /// `None` if the store doesn't answer, which is then the only problem.
-    pub reading: Option<Arc<StoreSnapshot>>,
+    pub reading: Option<Arc<StoreStatsSnapshot>>,
     pub runners: Vec<LiveRunner>,
     pub last_hour: Arc<LastHourCounts>,
     /// Where the live runners differ, also on purpose.
@@ -53,13 +53,13 @@ pub struct FleetHealthVerdict {
     pub events: Vec<FleetEventRecord>,
     pub retries: Arc<RetryingJobs>,
     /// The causes whose problems may be missing, because their data is unavailable at the moment.
-    pub(crate) unjudged_causes: Vec<DelayCause>,
+    pub(crate) unjudged_causes: Vec<DelayOrProblemCause>,
 }
 
 /// Finds all problems in a snapshot, including jobs that wait on purpose.
 pub(crate) fn judge(snapshot: FleetSnapshot) -> FleetHealthVerdict {
     let histories = kind_history::group_by_kind(&snapshot);
-    let differences = differences(&snapshot.runners);
+    let differences = find_version_differences(&snapshot.runners);
 
     let mut problems = queues::problems(&snapshot, &histories);
     problems.extend(unserved::problems(&snapshot, &problems));
@@ -78,7 +78,10 @@ pub(crate) fn judge(snapshot: FleetSnapshot) -> FleetHealthVerdict {
         unjudged_causes.extend(part.causes);
     }
     if !unserved::are_handlers_known(&snapshot) {
-        unjudged_causes.extend([DelayCause::NoHandler, DelayCause::UnservedSchedule]);
+        unjudged_causes.extend([
+            DelayOrProblemCause::NoHandler,
+            DelayOrProblemCause::UnservedSchedule,
+        ]);
     }
 
     FleetHealthVerdict {
@@ -97,12 +100,16 @@ pub(crate) fn judge(snapshot: FleetSnapshot) -> FleetHealthVerdict {
 fn severity_rank(problem: &FleetProblem) -> impl Ord + use<> {
     let severity = match (problem.state, problem.cause) {
         // A store that refuses or loses jobs is the cause of much else.
-        (_, DelayCause::RefusingStore | DelayCause::DataLost) => HealthState::Unknown,
+        (_, DelayOrProblemCause::RefusingStore | DelayOrProblemCause::DataLost) => {
+            FleetProblemCategory::Unknown
+        }
         // These jobs aren't due yet.
-        (HealthState::Held, DelayCause::NoHandler) => HealthState::Broken,
+        (FleetProblemCategory::Held, DelayOrProblemCause::NoHandler) => {
+            FleetProblemCategory::Broken
+        }
         (state, _) => state,
     };
-    let is_past = problem.cause == DelayCause::DeadLetters;
+    let is_past = problem.cause == DelayOrProblemCause::DeadLetters;
 
     (
         severity,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_store::store_view::{StoreSnapshot, StoreStatsCache};
+use hourhand_store::store_view::{StoreStatsCache, StoreStatsSnapshot};
 use hourhand_store::{QueueSelection, Store, StoreError};
 use hourhand_telemetry::status::ClaimHealth;
 use parking_lot::Mutex;
@@ -48,7 +48,7 @@ struct StoreOutage {
 }
 
 /// A verdict of a store that has answered, and its reading.
-type VerdictWithStoreSnapshot = (Arc<FleetHealthVerdict>, Arc<StoreSnapshot>);
+type VerdictWithStoreSnapshot = (Arc<FleetHealthVerdict>, Arc<StoreStatsSnapshot>);
 
 struct CachedVerdict {
     verdict: Arc<FleetHealthVerdict>,

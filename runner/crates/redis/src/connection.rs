@@ -28,10 +28,10 @@ pub(crate) mod cluster_address;
 pub(crate) mod connect;
 pub(crate) mod connect_error;
 mod database;
-mod direct;
 pub(crate) mod errors;
 mod foreign_data;
 pub(crate) mod login;
+mod low_latency;
 pub(crate) mod primary;
 pub(crate) mod replicas;
 pub(crate) mod sentinel_address;
@@ -41,8 +41,8 @@ pub(crate) mod traffic;
 pub(crate) mod url;
 
 pub(super) use calls::{KEYS_MAX, NO_ARGUMENTS, ResendPolicy};
-use direct::DirectConnection;
-pub(super) use direct::IdempotentScriptCall;
+pub(super) use low_latency::IdempotentScriptCall;
+use low_latency::LowLatencyConnection;
 
 /// How to reach the server.
 #[derive(Clone)]
@@ -79,9 +79,9 @@ pub(super) struct SharedConnection {
     keys: Arc<RedisKeyNames>,
     call_timeout: Duration,
     connect_timeout: Duration,
-    state: Arc<Mutex<ConnectionState>>,
+    state: Arc<Mutex<CurrentConnection>>,
     /// A second connection, for one small call at a time.
-    direct: Arc<DirectConnection>,
+    low_latency: Arc<LowLatencyConnection>,
     /// Notifies watchers of each reconnect, with the new connection's number.
     reconnects: watch::Sender<u64>,
     /// The other connection's number at the last call of [`Self::disconnect_along_with`].
@@ -97,7 +97,7 @@ pub(super) struct SharedConnection {
 
 /// The live connection and its number. A caller that saw an old one fail must not drop a newer one.
 #[derive(Default)]
-struct ConnectionState {
+struct CurrentConnection {
     number: u64,
     connection: Option<(MultiplexedConnection, Arc<TrafficMonitor>)>,
     /// The primary's address from the last lookup.
@@ -127,7 +127,7 @@ impl SharedConnection {
             call_timeout,
             connect_timeout,
             state: Arc::default(),
-            direct: Arc::default(),
+            low_latency: Arc::default(),
             reconnects: watch::Sender::new(0),
             followed_reconnect: AtomicU64::new(0),
             suspect_up_to: AtomicU64::new(0),
@@ -252,7 +252,7 @@ impl SharedConnection {
     }
 
     /// The open connection, unless it may be dead.
-    fn usable_connection(&self, state: &mut ConnectionState) -> Option<ConnectionHandle> {
+    fn usable_connection(&self, state: &mut CurrentConnection) -> Option<ConnectionHandle> {
         if state.number <= self.suspect_up_to.load(Relaxed) {
             return None;
         }
@@ -301,7 +301,7 @@ impl SharedConnection {
 
     /// Periodically asks a sentinel whether the primary has changed, and drops the connection if
     /// so. The check runs in the background, so no call waits for it.
-    fn check_for_failover(&self, state: &mut ConnectionState) {
+    fn check_for_failover(&self, state: &mut CurrentConnection) {
         let (ConnectionTarget::Discovered(finder), Some(server)) =
             (&self.target, &state.primary_address)
         else {
@@ -419,7 +419,7 @@ impl Drop for CancelledCallGuard<'_> {
     }
 }
 
-impl ConnectionState {
+impl CurrentConnection {
     /// Stores a new connection. Logs a change of the primary if `label` is given.
     fn replace_connection(&mut self, opened: &OpenedConnection, label: Option<&String>) {
         self.number += 1;

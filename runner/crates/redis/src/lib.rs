@@ -29,8 +29,8 @@ use self::format::keys::{RANDOM_TOKEN_LEN, RedisKeyNames, ServerMode};
 pub use self::format::record::{RawJobData, read_view};
 use self::format::reply::into_text;
 use self::format::scripts::LuaScripts;
-pub use self::format::scripts::{ScriptEdit, script_texts};
-use self::shards::ShardPlacementGuard;
+pub use self::format::scripts::{LuaScriptMutation, script_texts};
+use self::shards::ShardWritePreconditions;
 pub use self::shards::{ClusterStore, SHARDS_MAX, ShardStatus, ShardingOverview};
 use self::work::prune;
 
@@ -67,7 +67,7 @@ pub struct RedisOptions {
     pub is_second: bool,
     /// Faults to put into the scripts, for tests/mutants.
     #[doc(hidden)]
-    pub script_edits: Vec<ScriptEdit>,
+    pub script_edits: Vec<LuaScriptMutation>,
 }
 
 impl Default for RedisOptions {
@@ -101,14 +101,14 @@ pub struct RedisStore {
     namespace: Name,
     /// Time limit of the doctor's scan of the whole database.
     key_scan_timeout: Duration,
-    id_memory: IdRetention,
-    lease: Option<Duration>,
+    id_retention: IdRetention,
+    lease_duration: Option<Duration>,
     keyed_lanes: Arc<KeyedLaneSet>,
     /// In a cluster: lets the scripts that create jobs check first that this is still the right
     /// shard.
-    guard: Option<Arc<ShardPlacementGuard>>,
+    guard: Option<Arc<ShardWritePreconditions>>,
     /// Whether each claim publishes the next due times of its lanes to all runners.
-    publishes_heads: Arc<AtomicBool>,
+    publishes_due_times: Arc<AtomicBool>,
     /// Progress of the current round of pruning.
     prune_round: Arc<tokio::sync::Mutex<prune::PruneRound>>,
     /// When the journals were last pruned.
@@ -205,11 +205,11 @@ impl RedisStore {
             scripts,
             namespace: namespace.clone(),
             key_scan_timeout: options.names_within,
-            id_memory: options.id_memory,
-            lease: options.lease,
+            id_retention: options.id_memory,
+            lease_duration: options.lease,
             keyed_lanes: Arc::default(),
-            guard: shard.map(|_| Arc::new(ShardPlacementGuard::permissive())),
-            publishes_heads: Arc::default(),
+            guard: shard.map(|_| Arc::new(ShardWritePreconditions::permissive())),
+            publishes_due_times: Arc::default(),
             prune_round: Arc::default(),
             journals_pruned_at: Arc::default(),
         })
@@ -258,4 +258,7 @@ impl Deref for RedisStore {
 
 // The names that released programs use.
 #[doc(hidden)]
-pub use self::{RawJobData as Raw, ShardStatus as ShardSeen, ShardingOverview as Sharding};
+pub use self::{
+    LuaScriptMutation as ScriptEdit, RawJobData as Raw, ShardStatus as ShardSeen,
+    ShardingOverview as Sharding,
+};

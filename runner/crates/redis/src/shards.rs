@@ -22,19 +22,19 @@ use tokio::sync::watch;
 
 use self::map::ShardMap;
 pub use self::map_sync::{ShardStatus, ShardingOverview};
-pub(super) use self::placing::ShardPlacementGuard;
+pub(super) use self::placing::ShardWritePreconditions;
 use self::search::OnMissingShardMap;
 use super::{RedisOptions, RedisStore, RedisUrl, is_cluster, load_scripts};
 use crate::connection::slot::SHARD_TAGS;
 
 mod claim;
 mod enqueue;
-mod heads;
 mod home;
 mod jobs;
 mod map;
 mod map_sync;
 mod moving;
+mod next_due;
 mod outbox;
 mod outbox_rows;
 mod placing;
@@ -71,7 +71,7 @@ struct ClusterStoreState {
     has_restored_map: AtomicBool,
     /// Kinds whose jobs may use state.
     kinds_with_state: Mutex<HashSet<Name>>,
-    sessions: Mutex<HashMap<SessionId, sessions::SessionHeartbeatState>>,
+    sessions: Mutex<HashMap<SessionId, sessions::SessionShardLossTracker>>,
     /// For each queue that is being purged: the purge mark of each shard other than shard 0.
     purge_marks: Mutex<HashMap<Name, BTreeMap<usize, u64>>>,
     prune_round: Mutex<upkeep::ClusterPruneRound>,
@@ -81,7 +81,7 @@ struct Shard {
     store: RedisStore,
     /// The shard's copy of the map has at least this version.
     min_map_version: AtomicU64,
-    heads: Mutex<heads::NextDueTimeCache>,
+    next_due_cache: Mutex<next_due::NextDueTimeCache>,
     /// Held while its outbox is relayed. A second caller would only send the same entries.
     relay_lock: tokio::sync::Mutex<()>,
     /// Whether the last relay of this shard's outbox failed.
@@ -119,7 +119,7 @@ impl ClusterStore {
             shards.push(Shard {
                 store: RedisStore::open(url, namespace, &options, scripts, Some(shard))?,
                 min_map_version: AtomicU64::new(0),
-                heads: Mutex::default(),
+                next_due_cache: Mutex::default(),
                 relay_lock: tokio::sync::Mutex::default(),
                 has_relay_failed: AtomicBool::new(false),
             });
@@ -145,8 +145,8 @@ impl ClusterStore {
     }
 
     /// The cached next due times of a shard's lanes.
-    fn head_cache(&self, shard: usize) -> &Mutex<heads::NextDueTimeCache> {
-        &self.0.shards[shard].heads
+    fn next_due_cache(&self, shard: usize) -> &Mutex<next_due::NextDueTimeCache> {
+        &self.0.shards[shard].next_due_cache
     }
 
     fn home_shard(&self) -> &RedisStore {

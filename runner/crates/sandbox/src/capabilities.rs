@@ -2,7 +2,7 @@
 //!
 //! - `grant.rs` reads its keys of the manifest, and applies the operator's ceiling.
 //! - `host.rs` has its host functions and their limits. [`HostLinkers`] links them for every kind of handler.
-//! - Its calls to the outside go through [`IoGateway::call`].
+//! - Its calls to the outside go through [`RecordReplayGateway::call`].
 
 mod crypto;
 pub(crate) mod files;
@@ -19,11 +19,11 @@ use std::sync::Arc;
 
 use hourhand_core::effects::HandlerEffects;
 
-use self::gateway::IoGateway;
-use self::http::{GuestHttpState, StepGate};
-use self::jobs::EnqueuedJobs;
+use self::gateway::RecordReplayGateway;
+use self::http::{GuestHttpState, HttpOutsideStepCheck};
+use self::jobs::ChildJobBuffer;
 use self::linkers::HostFunctionName;
-use self::state::StateBuffer;
+use self::state::HandlerStateBuffer;
 use crate::GuestJob;
 use crate::grants::Grants;
 use crate::limits::host_usage::HeldHostResources;
@@ -50,8 +50,8 @@ pub(crate) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
 }
 
 /// What the capabilities keep for one attempt.
-pub(crate) struct CapabilityState {
-    gateway: Arc<IoGateway>,
+pub(crate) struct AttemptCapabilityData {
+    gateway: Arc<RecordReplayGateway>,
     host_calls: u64,
     /// The last refusal for lack of a grant.
     last_denial: Option<String>,
@@ -59,21 +59,25 @@ pub(crate) struct CapabilityState {
     pub(crate) last_limit_refusal: Option<String>,
     pub(crate) http: GuestHttpState,
     /// `None` without a grant.
-    jobs: Option<Box<EnqueuedJobs>>,
+    jobs: Option<Box<ChildJobBuffer>>,
     /// `None` until the first access.
-    state: Option<Box<StateBuffer>>,
+    state: Option<Box<HandlerStateBuffer>>,
     /// `None` for a handler without steps.
-    steps: Option<Box<steps::StepCursor>>,
+    steps: Option<Box<steps::WorkflowStepCursor>>,
 }
 
-impl CapabilityState {
-    pub(crate) fn new(gateway: Arc<IoGateway>, mut http: GuestHttpState, job: &GuestJob) -> Self {
+impl AttemptCapabilityData {
+    pub(crate) fn new(
+        gateway: Arc<RecordReplayGateway>,
+        mut http: GuestHttpState,
+        job: &GuestJob,
+    ) -> Self {
         let may_enqueue = gateway.grants.enqueue.is_some();
-        let jobs = may_enqueue.then(|| Box::new(EnqueuedJobs::for_parent(job)));
+        let jobs = may_enqueue.then(|| Box::new(ChildJobBuffer::for_parent(job)));
 
-        let steps = steps::StepCursor::for_job(job);
+        let steps = steps::WorkflowStepCursor::for_job(job);
         if steps.is_some() {
-            http.hooks.step_gate = StepGate::Closed;
+            http.hooks.step_check = HttpOutsideStepCheck::Forbidden;
         }
 
         Self {

@@ -9,12 +9,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use crate::capabilities::http::connect::certificate::ClientCertificate;
-pub use crate::capabilities::http::grant::{HttpGrant, HttpRule, private_networks};
-pub use crate::capabilities::http::origin::{OriginPattern, Scheme};
-pub use crate::capabilities::http::webhook::{WebhookGrant, WebhookUrl};
-pub use crate::capabilities::jobs::grant::{EnqueueGrant, EnqueueRule, kind_covers, kind_patterns};
-pub use crate::capabilities::sql::grant::{SqlRule, database_name};
-pub use crate::capabilities::state::grant::{StateGrant, StateRule};
+pub use crate::capabilities::http::grant::{HttpAllowSettings, HttpGrant, private_networks};
+pub use crate::capabilities::http::origin::{HttpScheme, OriginPattern};
+pub use crate::capabilities::http::webhook::{WebhookEndpointSettings, WebhookUrl};
+pub use crate::capabilities::jobs::grant::{
+    EnqueueAllowSettings, EnqueueGrant, kind_covers, kind_patterns,
+};
+pub use crate::capabilities::sql::grant::{SqlAllowSettings, database_name};
+pub use crate::capabilities::state::grant::{StateAllowSettings, StateGrant};
 pub use narrowing::{GrantNarrower, intersect_grants};
 
 /// All grants of one handler.
@@ -41,7 +43,7 @@ pub struct Grants {
     /// JSON pointers to the values that the handler may read, but not show in its texts: `record_without`.
     pub hidden_pointers: Vec<String>,
     /// Where a webhook handler posts its jobs; `None` for other handlers.
-    pub webhook: Option<Arc<WebhookGrant>>,
+    pub webhook: Option<Arc<WebhookEndpointSettings>>,
     /// The file name of the manifest that applies; `None` if there is none.
     pub manifest: Option<String>,
 }

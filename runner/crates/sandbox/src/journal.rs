@@ -8,9 +8,9 @@ use bytes::Bytes;
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-use super::{GuestJob, RunId, RunSteps};
+use super::{AttemptId, GuestJob, WorkflowRunHistory};
 use crate::capabilities::http::log::RecordedResponse;
-use crate::capabilities::http::waits::RecordedWait;
+use crate::capabilities::http::waits::RecordedHttpWait;
 use crate::capabilities::sql::log::RecordedSqlResult;
 use crate::capabilities::state::RecordedStateEntry;
 
@@ -88,9 +88,9 @@ pub struct RecordedJob {
     pub meta: Vec<(String, String)>,
     pub facts: Vec<(String, String)>,
     pub payload: RecordedBytes,
-    /// The parts of the job's [`RunId`], from which the ids of enqueued jobs are derived.
+    /// The parts of the job's [`AttemptId`], from which the ids of enqueued jobs are derived.
     pub run: (u64, String, u64),
-    /// The parts of its [`RunSteps`]. A handler without steps has no key.
+    /// The parts of its [`WorkflowRunHistory`]. A handler without steps has no key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     run_key: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -112,7 +112,7 @@ pub struct RecordedInputs {
     answers: Vec<RecordedResponse>,
     /// The order of the responses to concurrent requests, and of the timers between them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    waits: Vec<RecordedWait>,
+    waits: Vec<RecordedHttpWait>,
     /// The state entries that the run read, each as of its first access.
     state: Vec<RecordedStateEntry>,
     /// The answers to the run's statements, in the order of [`RecordedOutputs::statements`].
@@ -185,12 +185,12 @@ impl Journal {
             meta: job.meta,
             facts: job.facts,
             payload: job.payload.bytes(),
-            run_id: RunId {
+            attempt_id: AttemptId {
                 record,
                 session: session.into(),
                 token,
             },
-            steps: job.run_key.map(|key| RunSteps {
+            steps: job.run_key.map(|key| WorkflowRunHistory {
                 key,
                 done: done.collect(),
                 has_expired: false,
@@ -202,11 +202,11 @@ impl Journal {
 
 impl RecordedJob {
     fn from_job(job: &GuestJob) -> Self {
-        let RunId {
+        let AttemptId {
             record,
             session,
             token,
-        } = &job.run_id;
+        } = &job.attempt_id;
         let done = job.steps.iter().flat_map(|run| run.done.iter());
 
         Self {

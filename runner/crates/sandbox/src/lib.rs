@@ -26,7 +26,7 @@ use self::attempt::run::SharedSandboxResources;
 use self::capabilities::files::calls::FileThreadPools;
 use self::capabilities::http;
 use self::limits::cpu_slots::CpuSlots;
-use self::limits::engine::InstanceAllocation;
+use self::limits::engine::WasmInstancePoolingMode;
 use self::limits::limiter::SharedResourceBudget;
 use self::limits::ticker::EpochTicker;
 use self::limits::{engine, kernel};
@@ -34,20 +34,22 @@ use self::module::cache::CodeCache;
 use self::module::load::{HandlerEntryPoint, ModuleLoader};
 
 pub use attempt::log::JobLog;
-pub use attempt::run::{GuestJob, RunReport};
+pub use attempt::run::{GuestJob, SandboxAttemptReport};
 pub use attempt::script::StatementPrepareFailure;
 pub use attempt::stop::{AttemptStopReason, StopSignal};
 pub use attempt::webhook::retry_after_ms;
 pub use capabilities::HOST_CALLS_MAX;
-pub use capabilities::gateway::{HostAccess, HostServiceError, HostServices, HttpMock};
-pub use capabilities::http::probe::ProbeResult;
-pub use capabilities::http::webhook::WebhookDelivery;
+pub use capabilities::gateway::{
+    AttemptGrantsAndServices, HostServiceError, HostServices, HttpMock,
+};
+pub use capabilities::http::probe::WebhookProbeResult;
+pub use capabilities::http::webhook::WebhookDeliveryStatus;
 pub use capabilities::http::{
     DnsResolver, HttpConnectionStats, HttpProxy, HttpSendError, HttpSettingError, ProxyBypassList,
     RunnerHttpClient,
 };
-pub use capabilities::jobs::{EnqueueRefusedError, RunId, recheck_enqueued_jobs};
-pub use capabilities::steps::{NewStep, RunSteps};
+pub use capabilities::jobs::{AttemptId, EnqueueRefusedError, recheck_enqueued_jobs};
+pub use capabilities::steps::{AttemptedWorkflowStep, WorkflowRunHistory};
 pub use journal::{Journal, JournalError, JournalRecorder, RecordedOutputs};
 pub use limits::kernel::has_pagemap_scan;
 pub use module::check::INTERFACE_VERSION;
@@ -57,12 +59,12 @@ pub use module::format::HandlerFileFormat;
 pub use module::handler_metadata::{BuildTimeEnvRead, HandlerMetadata, RequestedGrants};
 pub use module::inspect::{ModuleInspection, check_sections, inspect, read_handler_metadata};
 pub use module::load::{CompilationInfo, HandlerModule, ModuleLoadError, sha256_of};
-pub use module::module_info::{ModuleRole, WasmEncoding};
+pub use module::module_info::{HandlerOrWasiCommand, WasmEncoding};
 pub use module::script::{SCRIPT_BYTES_MAX, SqlScript, SqlScriptCheckError, check_script};
-pub use module::snapshot::{PreparedInterpreter, SnapshotError};
+pub use module::snapshot::{InterpreterSnapshotError, PreparedInterpreter};
 pub use scrub::SecretScrubber;
 pub use trace::{
-    AttemptTrace, CallSpans, OpenSpanGuard, SpanAttributeValue, TraceContext, TraceSpan,
+    AttemptTrace, HttpAndSqlSpans, OpenSpanGuard, SpanAttributeValue, TraceContext, TraceSpan,
 };
 
 /// The maximum number of concurrent background runs (replays), in addition to the runs of jobs.
@@ -143,7 +145,7 @@ impl Default for SandboxConfig {
 
 /// Why the sandbox cannot start.
 #[derive(Debug, thiserror::Error)]
-pub enum SandboxError {
+pub enum SandboxSetupError {
     /// The engine or one of its threads could not be made.
     #[error("the sandbox could not be set up: {0}")]
     Engine(String),
@@ -172,13 +174,13 @@ impl Sandbox {
     /// Builds the engine and its pool, and checks that an endless loop is stopped.
     ///
     /// # Errors
-    /// [`SandboxError`] when a setting is out of range or the machine lacks a resource.
-    pub fn new(config: SandboxConfig) -> Result<Arc<Self>, SandboxError> {
+    /// [`SandboxSetupError`] when a setting is out of range or the machine lacks a resource.
+    pub fn new(config: SandboxConfig) -> Result<Arc<Self>, SandboxSetupError> {
         check_memory_settings(&config)?;
         let (engine, settings) = engine::build(&config)?;
-        let is_pooled = settings.allocation != InstanceAllocation::OnDemand;
+        let is_pooled = settings.allocation != WasmInstancePoolingMode::OnDemand;
 
-        let http = Arc::new(http::SharedHttpClient::new(config.io_runtime.clone()));
+        let http = Arc::new(http::HttpLeaseGate::new(config.io_runtime.clone()));
         let ticker_gate = Arc::clone(&http);
         let ticker = EpochTicker::start(&engine, &config.loops, move || {
             ticker_gate.stop_if_expired()
@@ -188,23 +190,23 @@ impl Sandbox {
         let cache_dir = config.cache_dir.as_deref();
         let cache = cache_dir.and_then(|dir| open_cache_or_warn(dir, &engine));
         let loader = ModuleLoader::new(&engine, settings, cache, &config, is_pooled)
-            .map_err(SandboxError::Engine)?;
+            .map_err(SandboxSetupError::Engine)?;
 
         Ok(Arc::new(Self {
             shared: SharedSandboxResources {
                 engine,
-                memory: Arc::new(SharedResourceBudget::new(config.memory_bytes_total)),
+                memory_budget: Arc::new(SharedResourceBudget::new(config.memory_bytes_total)),
                 file_thread_pools: FileThreadPools::default(),
-                files: Arc::new(SharedResourceBudget::new(kernel::job_files_max())),
+                file_budget: Arc::new(SharedResourceBudget::new(kernel::job_files_max())),
                 cpu_slots: CpuSlots::new(guest_threads()),
                 background_cpu_slots: CpuSlots::new(1),
-                background_memory: Arc::new(SharedResourceBudget::for_background_runs(
+                background_memory_budget: Arc::new(SharedResourceBudget::for_background_runs(
                     config.memory_bytes_total / BACKGROUND_MEMORY_DIVISOR,
                     config.memory_bytes_total,
                 )),
                 ticker,
-                http,
-                network: http::HttpTransport::new(config.resolver.clone(), config.proxy.clone()),
+                http_lease_gate: http,
+                network: http::PooledHttpClient::new(config.resolver.clone(), config.proxy.clone()),
             },
             loader,
             is_pooled,
@@ -239,7 +241,7 @@ impl Sandbox {
                 Ok(HandlerModule::native(
                     name,
                     bytes,
-                    HandlerEntryPoint::Script(script),
+                    HandlerEntryPoint::SqlScript(script),
                 ))
             }
             HandlerFileFormat::Webhook => Ok(HandlerModule::native(
@@ -259,14 +261,14 @@ impl Sandbox {
     /// receives the program's log lines. Blocking.
     ///
     /// # Errors
-    /// [`SnapshotError`] when the engine does not load, or the program fails or takes longer than `time_max`.
+    /// [`InterpreterSnapshotError`] when the engine does not load, or the program fails or takes longer than `time_max`.
     pub fn prepare_snapshot<'a>(
         &self,
         engine: &'a [u8],
         program: &[u8],
         time_max: Duration,
         log: fn(&str),
-    ) -> Result<PreparedInterpreter<'a>, SnapshotError> {
+    ) -> Result<PreparedInterpreter<'a>, InterpreterSnapshotError> {
         module::snapshot::prepare(self, engine, program, time_max, log)
     }
 
@@ -278,7 +280,7 @@ impl Sandbox {
     /// Allows HTTP requests until `until`. After that deadline, other runners may have reclaimed the jobs. The deadline
     /// is in boot time because this machine may be suspended when it passes.
     pub fn allow_requests_until(&self, until: BootTime) {
-        self.shared.http.allow_until(until);
+        self.shared.http_lease_gate.allow_until(until);
     }
 
     /// Whether a preempted, CPU-bound guest holds a CPU slot now.
@@ -293,17 +295,17 @@ impl Sandbox {
 
     /// Memory that running jobs use, in bytes.
     pub fn memory_in_use(&self) -> u64 {
-        self.shared.memory.in_use()
+        self.shared.memory_budget.in_use()
     }
 
     /// The memory limit of all running jobs together, in bytes.
     pub fn memory_cap(&self) -> u64 {
-        self.shared.memory.cap()
+        self.shared.memory_budget.cap()
     }
 
     /// Files that running jobs may still open.
     pub fn files_left(&self) -> u64 {
-        let files = &self.shared.files;
+        let files = &self.shared.file_budget;
         files.cap().saturating_sub(files.in_use())
     }
 
@@ -332,13 +334,13 @@ fn open_cache_or_warn(dir: &Path, engine: &wasmtime::Engine) -> Option<CodeCache
     }
 }
 
-fn check_memory_settings(config: &SandboxConfig) -> Result<(), SandboxError> {
+fn check_memory_settings(config: &SandboxConfig) -> Result<(), SandboxSetupError> {
     for (setting, bytes) in [
         ("memory of a handler", config.memory_bytes_max),
         ("memory of all jobs", config.memory_bytes_total),
     ] {
         if bytes < *MEMORY_BYTES.start() {
-            return Err(SandboxError::Setting(format!(
+            return Err(SandboxSetupError::Setting(format!(
                 "{setting}: expected 64 KiB or more, got {}",
                 exact_size(bytes)
             )));
@@ -347,7 +349,7 @@ fn check_memory_settings(config: &SandboxConfig) -> Result<(), SandboxError> {
 
     if config.memory_bytes_max > *MEMORY_BYTES.end() {
         let got = exact_size(config.memory_bytes_max);
-        return Err(SandboxError::Setting(format!(
+        return Err(SandboxSetupError::Setting(format!(
             "memory of a handler: expected at most 4 GiB, got {got}"
         )));
     }

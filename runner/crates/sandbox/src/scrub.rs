@@ -47,7 +47,7 @@ impl SecretScrubber {
         let tokens = handlers
             .iter()
             .flat_map(|grants| &grants.webhook)
-            .flat_map(|webhook| webhook.url.tokens());
+            .flat_map(|webhook| webhook.url.query_secrets());
         let granted = handlers
             .iter()
             .flat_map(|grants| grants.secrets.iter().chain(&grants.former_secrets));

@@ -123,12 +123,12 @@ pub struct AttemptTrace {
     pub start_ns: u64,
     /// The same moment. Later times count from here, so that a step of the wall clock changes no duration.
     began: Monotonic,
-    calls: Mutex<CallSpans>,
+    calls: Mutex<HttpAndSqlSpans>,
 }
 
 /// The spans of an attempt's requests and statements.
 #[derive(Debug, Default)]
-pub struct CallSpans {
+pub struct HttpAndSqlSpans {
     pub spans: Vec<TraceSpan>,
     /// The number of calls beyond `CALLS_MAX`, which have no span.
     pub left_out: u64,
@@ -162,7 +162,7 @@ impl AttemptTrace {
             return None;
         }
 
-        let CallSpans { spans, left_out } = &mut *self.calls.lock();
+        let HttpAndSqlSpans { spans, left_out } = &mut *self.calls.lock();
         let index = spans.len();
         if index >= CALLS_MAX {
             *left_out += 1;
@@ -193,8 +193,8 @@ impl AttemptTrace {
 
     /// Takes the spans of the calls, and the number of calls without one. It scrubs them only now, because the scrubber
     /// learns values until the attempt ends.
-    pub fn take_call_spans(&self, scrubber: &SecretScrubber) -> CallSpans {
-        let CallSpans {
+    pub fn take_call_spans(&self, scrubber: &SecretScrubber) -> HttpAndSqlSpans {
+        let HttpAndSqlSpans {
             mut spans,
             left_out,
         } = std::mem::take(&mut *self.calls.lock());
@@ -208,7 +208,7 @@ impl AttemptTrace {
                 }
             }
         }
-        CallSpans { spans, left_out }
+        HttpAndSqlSpans { spans, left_out }
     }
 }
 

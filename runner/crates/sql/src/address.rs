@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use hourhand_core::spelled;
 
-use self::parse::QueryEncoding;
+use self::parse::UrlQueryStringEncoding;
 use crate::DatabaseSettingError;
 
 spelled! {
@@ -31,15 +31,15 @@ spelled! {
 #[derive(Debug, Clone, PartialEq)]
 pub enum DatabaseUrl {
     /// `postgres://` or `postgresql://`.
-    Postgres(DatabaseServer),
+    Postgres(ServerConnectOptions),
     /// `mysql://` or `mariadb://`.
-    Mysql(DatabaseServer),
+    Mysql(ServerConnectOptions),
     /// `sqlite:PATH`.
     Sqlite(PathBuf),
 }
 
 /// Where a database is, without credentials.
-pub struct DatabaseLocation<'a> {
+pub struct DatabaseHostAndName<'a> {
     /// A host name, or the path of a socket.
     pub host: String,
     pub port: Option<u16>,
@@ -48,7 +48,7 @@ pub struct DatabaseLocation<'a> {
 
 /// A database server, and the login. `Display` shows where it listens.
 #[derive(Debug, Clone, PartialEq)]
-pub struct DatabaseServer {
+pub struct ServerConnectOptions {
     pub(crate) host: ServerHost,
     pub(crate) port: u16,
     pub(crate) user: String,
@@ -56,13 +56,13 @@ pub struct DatabaseServer {
     pub(crate) database: Option<String>,
     pub(crate) tls: TlsOptions,
     /// For MySQL, these keep their defaults.
-    pub(crate) postgres: PostgresOptions,
+    pub(crate) postgres: PostgresUrlOptions,
     pub(crate) connect_timeout: Option<Duration>,
     /// The remaining hosts, if the URL lists several.
-    pub(crate) other_hosts: Vec<DatabaseServer>,
+    pub(crate) other_hosts: Vec<ServerConnectOptions>,
 }
 
-impl DatabaseServer {
+impl ServerConnectOptions {
     /// The hosts to try, in groups: a connection goes to the first group in which one answers.
     pub(crate) fn host_groups(&self) -> Vec<Vec<Self>> {
         let targets = match self.postgres.target {
@@ -83,7 +83,7 @@ impl DatabaseServer {
     /// This host with another target, and without the other hosts of its list.
     fn single_host(&self, target: TargetSessionAttrs) -> Self {
         Self {
-            postgres: PostgresOptions {
+            postgres: PostgresUrlOptions {
                 target,
                 ..self.postgres.clone()
             },
@@ -93,12 +93,12 @@ impl DatabaseServer {
     }
 
     /// The host name or socket path, the port, and the name of the database.
-    pub fn location(&self) -> DatabaseLocation<'_> {
+    pub fn location(&self) -> DatabaseHostAndName<'_> {
         let (host, port) = match &self.host {
             ServerHost::Tcp(host) => (host.clone(), Some(self.port)),
             ServerHost::Socket(path) => (path.display().to_string(), None),
         };
-        DatabaseLocation {
+        DatabaseHostAndName {
             host,
             port,
             database: self.database.as_deref(),
@@ -160,7 +160,7 @@ impl SslMode {
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct PostgresOptions {
+pub(crate) struct PostgresUrlOptions {
     pub(crate) application_name: Option<String>,
     pub(crate) channel_binding: ChannelBinding,
     /// Arguments for the server's process, such as `-c search_path=shop`.
@@ -241,9 +241,9 @@ impl DatabaseUrl {
             .find_map(|pdo| scheme.strip_prefix(pdo))
             .unwrap_or(scheme);
         let encoding = if has_driver || after_jdbc.is_some() {
-            QueryEncoding::WebForm
+            UrlQueryStringEncoding::WebForm
         } else {
-            QueryEncoding::Percent
+            UrlQueryStringEncoding::Percent
         };
 
         let url = match (scheme, rest.strip_prefix("//")) {
@@ -278,7 +278,7 @@ impl DatabaseUrl {
     }
 
     /// Its server, or the first of a list. `None` for a file.
-    pub fn server(&self) -> Option<&DatabaseServer> {
+    pub fn server(&self) -> Option<&ServerConnectOptions> {
         match self {
             Self::Postgres(server) | Self::Mysql(server) => Some(server),
             Self::Sqlite(_) => None,
@@ -326,7 +326,7 @@ impl fmt::Display for DatabaseUrl {
     }
 }
 
-impl fmt::Display for DatabaseServer {
+impl fmt::Display for ServerConnectOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.host {
             ServerHost::Tcp(host) if host.contains(':') => write!(f, "[{host}]:{}", self.port),

@@ -11,11 +11,13 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use tokio::sync::Mutex;
 
 use crate::database::{Database, DatabaseRegistry, with_timeout};
-use crate::driver::SessionOptions;
-use crate::pool::{PoolSlot, PoolUsage};
+use crate::driver::AttemptConnectionOptions;
+use crate::pool::{ConnectionPoolSlot, PoolUsage};
 use crate::receipts::{self, Receipt};
 use crate::transaction::AttemptTransaction;
-use crate::{DatabaseAccess, DatabaseGrant, DatabaseVerdict, IsolationLevel, ServerNoticeLog};
+use crate::{
+    DatabaseAccess, DatabaseAttemptVerdict, DatabaseGrant, IsolationLevel, ServerNoticeLog,
+};
 
 /// A timeout doesn't count as an attempt if the job has waited for connections for longer than its
 /// timeout divided by this number.
@@ -28,11 +30,11 @@ const START_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Why a job's history cannot be read from the store now.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct JobHistoryError(pub String);
+pub struct JobHistoryReadError(pub String);
 
 /// The job that an attempt writes a receipt for.
 #[async_trait]
-pub trait ReceiptJob: Send + Sync {
+pub trait JobWithReceipt: Send + Sync {
     /// The job's receipt.
     fn receipt(&self) -> Receipt<'_>;
 
@@ -46,7 +48,7 @@ pub trait ReceiptJob: Send + Sync {
     ///
     /// # Errors
     /// When the store cannot be asked.
-    async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, JobHistoryError>;
+    async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, JobHistoryReadError>;
 }
 
 /// One attempt of a job, as its databases see it.
@@ -55,7 +57,7 @@ pub struct DatabaseAttempt {
     /// The attempt's position in the queues of the pools. The lowest rank is served first.
     rank: u64,
     /// `None` in a rehearsal.
-    job: Option<Arc<dyn ReceiptJob>>,
+    job: Option<Arc<dyn JobWithReceipt>>,
     notice_log: ServerNoticeLog,
     has_committed: AtomicBool,
     state: Mutex<DatabaseAttemptState>,
@@ -68,25 +70,25 @@ struct DatabaseAttemptState {
     /// The database of a step's `write` grant, until the step has a transaction there.
     unconnected_database: Option<Arc<Database>>,
     /// The connection of statements that commit by themselves. For a module, it is here for one statement.
-    session: Option<PoolSlot>,
+    session: Option<ConnectionPoolSlot>,
     /// The keyword, such as `SET`, with which a module's last statement has changed its session.
     session_keyword: Option<String>,
     is_one_statement: bool,
-    /// See [`SessionOptions::counts_only_changed_rows`].
-    counts_as_client: bool,
+    /// See [`AttemptConnectionOptions::counts_only_changed_rows`].
+    counts_only_changed_rows: bool,
     /// The level that the handler has chosen for its transaction.
     isolation: IsolationLevel,
     statement_count: u32,
     /// Whether a database has answered a statement.
     has_answers: bool,
-    verdict: Option<DatabaseVerdict>,
+    verdict: Option<DatabaseAttemptVerdict>,
     /// The database of a statement that has no answer yet.
     unanswered: Option<(Arc<Database>, DatabaseAccess)>,
-    pool_wait: Option<ConnectionWait>,
+    pool_wait: Option<TimeWaitedForPool>,
 }
 
 /// The time that an attempt has spent waiting for connections.
-struct ConnectionWait {
+struct TimeWaitedForPool {
     /// The database of the latest wait.
     database: Arc<Database>,
     /// The start of a wait that has not ended.
@@ -95,7 +97,7 @@ struct ConnectionWait {
     completed: Duration,
 }
 
-impl ConnectionWait {
+impl TimeWaitedForPool {
     fn total(&self) -> Duration {
         match self.waiting_since {
             Some(since) => self.completed + since.elapsed(),
@@ -130,10 +132,10 @@ impl DatabaseAttempt {
     pub async fn start(
         databases: &Arc<DatabaseRegistry>,
         grants: &[DatabaseGrant],
-        job: Arc<dyn ReceiptJob>,
+        job: Arc<dyn JobWithReceipt>,
         notice_log: ServerNoticeLog,
         may_have_run: bool,
-    ) -> Result<Self, DatabaseVerdict> {
+    ) -> Result<Self, DatabaseAttemptVerdict> {
         let is_step = job.is_step();
         let attempt = Self {
             job: Some(job),
@@ -147,7 +149,7 @@ impl DatabaseAttempt {
             };
             let database = databases.get(settings);
             if let Some(outage) = database.outage(grant.access) {
-                return Err(DatabaseVerdict::wait_out(&database, &outage));
+                return Err(DatabaseAttemptVerdict::wait_out(&database, &outage));
             }
             if grant.access != DatabaseAccess::Write {
                 continue;
@@ -222,10 +224,10 @@ impl DatabaseAttempt {
         }
 
         match state.verdict.take()? {
-            DatabaseVerdict::AlreadyCommitted(_) => None,
-            DatabaseVerdict::Wait(reason)
-            | DatabaseVerdict::Retry(reason)
-            | DatabaseVerdict::Failed(reason) => Some(reason),
+            DatabaseAttemptVerdict::AlreadyCommitted(_) => None,
+            DatabaseAttemptVerdict::Wait(reason)
+            | DatabaseAttemptVerdict::Retry(reason)
+            | DatabaseAttemptVerdict::Failed(reason) => Some(reason),
         }
     }
 
@@ -233,7 +235,7 @@ impl DatabaseAttempt {
     ///
     /// # Errors
     /// Why the job does not complete with this outcome.
-    pub async fn commit(&self, outcome: &[u8]) -> Result<(), DatabaseVerdict> {
+    pub async fn commit(&self, outcome: &[u8]) -> Result<(), DatabaseAttemptVerdict> {
         let mut state = std::mem::take(&mut *self.state.lock().await);
         state.end_session().await;
 
@@ -259,21 +261,24 @@ impl DatabaseAttempt {
         &self,
         transaction: &mut AttemptTransaction,
         outcome: &[u8],
-    ) -> Result<(), DatabaseVerdict> {
+    ) -> Result<(), DatabaseAttemptVerdict> {
         self.check_lease()?;
 
         // A later attempt must be able to read the outcome as one value.
         let value_bytes = outcome.len() + size_of::<crate::SqlValue>();
         if value_bytes > receipts::OUTCOME_BYTES_MAX {
             let reason = receipts::outcome_too_large(outcome.len());
-            return Err(DatabaseVerdict::failed(&transaction.database, reason));
+            return Err(DatabaseAttemptVerdict::failed(
+                &transaction.database,
+                reason,
+            ));
         }
 
         transaction.commit(outcome).await
     }
 
     /// Rolls back after the run was stopped from outside.
-    pub async fn stop(&self) -> Option<DatabaseVerdict> {
+    pub async fn stop(&self) -> Option<DatabaseAttemptVerdict> {
         let mut state = self.state.lock().await;
         state.end_session().await;
         for transaction in &mut state.transactions {
@@ -284,7 +289,7 @@ impl DatabaseAttempt {
 
     /// Rolls back after the handler has failed or snoozed. Returns the verdict that overrides the
     /// handler's outcome, if any. `timeout` is the job's timeout, if the handler has exceeded it.
-    pub async fn fail(&self, timeout: Option<Duration>) -> Option<DatabaseVerdict> {
+    pub async fn fail(&self, timeout: Option<Duration>) -> Option<DatabaseAttemptVerdict> {
         let unanswered = self.state.lock().await.unanswered.take();
         let timed_out_statement = unanswered.filter(|_| timeout.is_some());
 
@@ -333,7 +338,7 @@ impl DatabaseAttempt {
             && let Some((database, access)) = timed_out_statement
             && let Some(outage) = database.check_and_report(access).await
         {
-            return Some(DatabaseVerdict::wait_out(&database, &outage));
+            return Some(DatabaseAttemptVerdict::wait_out(&database, &outage));
         }
 
         self.excuse_timeout(&pool_wait?, timeout?, has_answers)
@@ -342,10 +347,10 @@ impl DatabaseAttempt {
     /// The verdict for a timeout, if waiting for connections has taken much of the job's time.
     fn excuse_timeout(
         &self,
-        wait: &ConnectionWait,
+        wait: &TimeWaitedForPool,
         timeout: Duration,
         has_answers: bool,
-    ) -> Option<DatabaseVerdict> {
+    ) -> Option<DatabaseAttemptVerdict> {
         if wait.total() <= timeout / POOL_WAIT_DIVISOR {
             return None;
         }
@@ -355,15 +360,15 @@ impl DatabaseAttempt {
         let is_step = self.job.as_ref().is_some_and(|job| job.is_step());
         let reason = wait.database.busy_message();
         if has_answers || is_step {
-            Some(DatabaseVerdict::Retry(reason))
+            Some(DatabaseAttemptVerdict::Retry(reason))
         } else {
-            Some(DatabaseVerdict::Wait(reason))
+            Some(DatabaseAttemptVerdict::Wait(reason))
         }
     }
 
-    fn check_lease(&self) -> Result<(), DatabaseVerdict> {
+    fn check_lease(&self) -> Result<(), DatabaseAttemptVerdict> {
         match &self.job {
-            Some(job) if !job.is_leased() => Err(DatabaseVerdict::Wait(
+            Some(job) if !job.is_leased() => Err(DatabaseAttemptVerdict::Wait(
                 "the runner had lost its lease".to_owned(),
             )),
             _ => Ok(()),
@@ -375,7 +380,7 @@ impl DatabaseAttempt {
         &self,
         database: Arc<Database>,
         pool_timeout: Option<Duration>,
-    ) -> Result<AttemptTransaction, DatabaseVerdict> {
+    ) -> Result<AttemptTransaction, DatabaseAttemptVerdict> {
         let slot = self
             .acquire_connection(
                 &database,
@@ -394,16 +399,16 @@ impl DatabaseAttempt {
         access: DatabaseAccess,
         pool_timeout: Option<Duration>,
         state: &mut DatabaseAttemptState,
-    ) -> Result<PoolSlot, DatabaseVerdict> {
+    ) -> Result<ConnectionPoolSlot, DatabaseAttemptVerdict> {
         loop {
             let mut slot = self.wait_for_pool(database, pool_timeout, state).await?;
             if let Some(outage) = database.outage(access) {
-                return Err(DatabaseVerdict::wait_out(database, &outage));
+                return Err(DatabaseAttemptVerdict::wait_out(database, &outage));
             }
 
-            slot.options = SessionOptions {
+            slot.options = AttemptConnectionOptions {
                 notice_log: self.notice_log.clone(),
-                counts_only_changed_rows: state.counts_as_client,
+                counts_only_changed_rows: state.counts_only_changed_rows,
                 isolation: IsolationLevel::default(),
                 is_one_statement: state.is_one_statement,
                 is_trial: self.job.is_none(),
@@ -411,7 +416,9 @@ impl DatabaseAttempt {
             match database.connect(&mut slot).await {
                 Ok(_) => return Ok(slot),
                 Err(outage) if database.shrink_pool(&outage) => {}
-                Err(outage) => return Err(DatabaseVerdict::report_outage(database, &outage)),
+                Err(outage) => {
+                    return Err(DatabaseAttemptVerdict::report_outage(database, &outage));
+                }
             }
         }
     }
@@ -422,13 +429,13 @@ impl DatabaseAttempt {
         database: &Arc<Database>,
         timeout: Option<Duration>,
         state: &mut DatabaseAttemptState,
-    ) -> Result<PoolSlot, DatabaseVerdict> {
+    ) -> Result<ConnectionPoolSlot, DatabaseAttemptVerdict> {
         let started = monotonic();
         let earlier_waits = state
             .pool_wait
             .take()
             .map_or(Duration::ZERO, |wait| wait.completed);
-        let wait = state.pool_wait.insert(ConnectionWait {
+        let wait = state.pool_wait.insert(TimeWaitedForPool {
             database: Arc::clone(database),
             waiting_since: Some(started),
             completed: earlier_waits,
@@ -437,7 +444,7 @@ impl DatabaseAttempt {
         let slot = match timeout {
             Some(timeout) => tokio::time::timeout(timeout, database.acquire_slot(self.rank))
                 .await
-                .map_err(|_| DatabaseVerdict::Wait(database.busy_message()))?,
+                .map_err(|_| DatabaseAttemptVerdict::Wait(database.busy_message()))?,
             None => database.acquire_slot(self.rank).await,
         };
 

@@ -9,10 +9,11 @@ use hourhand_core::names::Name;
 use parking_lot::Mutex;
 
 use crate::driver::{self, CONNECT_TIMEOUT, DriverQuery};
-use crate::pool::{ConnectionPool, PoolSlot, PoolUsage};
+use crate::pool::{ConnectionPool, ConnectionPoolSlot, PoolUsage};
 use crate::{
-    DatabaseAccess, DatabaseOutage, DatabaseSettings, DatabaseUrl, DatabaseVerdict, OversizePolicy,
-    ResultSet, SqlDialect, SqlDriverError, SqlValue, StatementLimits, TransactionAccessMode,
+    DatabaseAccess, DatabaseAttemptVerdict, DatabaseOutage, DatabaseSettings, DatabaseUrl,
+    OversizeResultPolicy, ResultSet, SqlDialect, SqlDriverError, SqlValue, StatementLimits,
+    TransactionAccessMode,
 };
 
 /// The connections to a server, unless the operator sets another number. A SQLite file has one writer at a time.
@@ -82,7 +83,7 @@ impl DatabaseRegistry {
 /// One database, with its connection pool and its health.
 pub struct Database {
     settings: Arc<DatabaseSettings>,
-    address: Result<Arc<DatabaseUrl>, DatabaseOutage>,
+    url: Result<Arc<DatabaseUrl>, DatabaseOutage>,
     pool: Arc<ConnectionPool>,
     health: Mutex<DatabaseHealth>,
     /// The index of the host that answered last, in the URL's list.
@@ -97,12 +98,12 @@ struct DatabaseHealth {
     /// The highest access that a handler needs. An outage of a higher access is ignored.
     required_access: Option<DatabaseAccess>,
     outage: Option<DatabaseOutage>,
-    backoff: Option<RecheckBackoff>,
+    backoff: Option<OutageRecheckBackoff>,
     logged: Option<LoggedOutage>,
 }
 
 #[derive(Clone, Copy)]
-struct RecheckBackoff {
+struct OutageRecheckBackoff {
     last_failure: Monotonic,
     /// The delay before the next check.
     delay: Duration,
@@ -129,7 +130,7 @@ impl Database {
 
         Self {
             settings,
-            address: url,
+            url,
             pool,
             health: Mutex::default(),
             last_host_index: AtomicUsize::new(0),
@@ -172,7 +173,7 @@ impl Database {
     /// # Errors
     /// When that cannot be read.
     pub fn url(&self) -> Result<Arc<DatabaseUrl>, DatabaseOutage> {
-        self.address.clone()
+        self.url.clone()
     }
 
     /// What an operator must know about the server, and what to do. `None` before the first connection.
@@ -237,7 +238,7 @@ impl Database {
 
     /// Whether the server accepts a login, after a statement has timed out. If the server does not
     /// respond, returns the attempt's verdict. Bypasses the pool, whose connections may all hang.
-    pub(crate) async fn accepts_login(self: &Arc<Self>) -> Result<bool, DatabaseVerdict> {
+    pub(crate) async fn accepts_login(self: &Arc<Self>) -> Result<bool, DatabaseAttemptVerdict> {
         let connecting =
             async { driver::connect(&*self.url()?, &self.settings, &self.last_host_index).await };
 
@@ -250,7 +251,7 @@ impl Database {
             Err(_) => {
                 let outage = DatabaseOutage::total(no_answer_within(LOGIN_PROBE_TIMEOUT));
                 self.report_outage(&outage);
-                Err(DatabaseVerdict::Retry(format!(
+                Err(DatabaseAttemptVerdict::Retry(format!(
                     "database {} is unavailable: {outage}",
                     self.name()
                 )))
@@ -288,12 +289,15 @@ impl Database {
         with_timeout(slot.run_standalone(query, is_read_only)).await
     }
 
-    pub(crate) async fn acquire_slot(&self, rank: u64) -> PoolSlot {
+    pub(crate) async fn acquire_slot(&self, rank: u64) -> ConnectionPoolSlot {
         self.pool.acquire(rank).await
     }
 
     /// Gives the slot a clean connection. True if the connection is new, and not from the pool.
-    pub(crate) async fn connect(&self, slot: &mut PoolSlot) -> Result<bool, DatabaseOutage> {
+    pub(crate) async fn connect(
+        &self,
+        slot: &mut ConnectionPoolSlot,
+    ) -> Result<bool, DatabaseOutage> {
         if slot.try_reuse().await {
             return Ok(false);
         }
@@ -373,7 +377,7 @@ impl DatabaseHealth {
             Some(backoff) => RECHECK_DELAY_MAX.min(2 * backoff.delay),
             None => RECHECK_DELAY_MIN,
         };
-        self.backoff = Some(RecheckBackoff {
+        self.backoff = Some(OutageRecheckBackoff {
             last_failure: monotonic(),
             delay,
         });
@@ -420,7 +424,7 @@ async fn recheck_until_available(database: Weak<Database>) {
 
 /// Reads, runs the driver's checks, and commits an empty transaction if `access` can write.
 async fn probe_access(
-    slot: &mut PoolSlot,
+    slot: &mut ConnectionPoolSlot,
     access: DatabaseAccess,
     receipts: bool,
 ) -> Result<(), SqlDriverError> {
@@ -447,7 +451,7 @@ async fn probe_access(
 
 /// Runs one of the runner's own statements in a read-only transaction.
 pub(crate) async fn read_internal(
-    slot: &mut PoolSlot,
+    slot: &mut ConnectionPoolSlot,
     text: &str,
     parameters: &[SqlValue],
 ) -> Result<ResultSet, SqlDriverError> {
@@ -457,7 +461,7 @@ pub(crate) async fn read_internal(
 
 /// Runs and commits one of the runner's own statements.
 pub(crate) async fn write_internal(
-    slot: &mut PoolSlot,
+    slot: &mut ConnectionPoolSlot,
     text: &str,
     parameters: &[SqlValue],
 ) -> Result<ResultSet, SqlDriverError> {
@@ -478,7 +482,7 @@ pub(crate) fn internal_limits() -> StatementLimits {
     StatementLimits {
         deadline: monotonic() + INTERNAL_STATEMENT_TIMEOUT,
         bytes_max: crate::receipts::OUTCOME_BYTES_MAX,
-        oversize: OversizePolicy::Fail,
+        oversize: OversizeResultPolicy::Fail,
     }
 }
 

@@ -27,7 +27,7 @@ pub struct DriverQuery<'a> {
 
 /// The options of the attempt that is using a connection.
 #[derive(Clone, Default)]
-pub struct SessionOptions {
+pub struct AttemptConnectionOptions {
     /// Gets the server's notices and warnings.
     pub notice_log: ServerNoticeLog,
     /// Whether MySQL's `ROW_COUNT()` must leave out rows that keep their values, as in its own client.
@@ -49,7 +49,7 @@ pub trait DriverConnection: Send {
     fn is_usable(&mut self) -> bool;
 
     /// Sets the options for the next call. The pool calls this before each statement.
-    fn set_options(&mut self, _: &SessionOptions) {}
+    fn set_options(&mut self, _: &AttemptConnectionOptions) {}
 
     /// Whether a pooler may give each transaction another session of the server.
     fn is_pooled(&self) -> bool {

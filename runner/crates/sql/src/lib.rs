@@ -8,39 +8,41 @@ mod database;
 pub mod driver;
 mod error;
 mod grant;
-mod listener;
 mod mask;
 mod mysql;
+mod notice_log;
 pub mod outbox;
 mod pool;
 mod postgres;
-mod preparer;
 pub mod receipts;
 pub mod rules;
 mod settings;
 mod sqlite;
 mod statement;
+mod statement_checker;
 mod time_text;
 mod tls;
 mod transaction;
 mod value;
 mod verdict;
 
-pub use address::{DatabaseLocation, DatabaseServer, DatabaseUrl, SqlDialect};
-pub use attempt::{DatabaseAttempt, JobHistoryError, ReceiptJob};
+pub use address::{DatabaseHostAndName, DatabaseUrl, ServerConnectOptions, SqlDialect};
+pub use attempt::{DatabaseAttempt, JobHistoryReadError, JobWithReceipt};
 pub use database::{Database, DatabaseRegistry};
 pub use error::{
     DatabaseOutage, DatabaseSettingError, DbError, RefusedStatementError, SqlCallError,
     SqlDriverError,
 };
 pub use grant::{DatabaseAccess, DatabaseGrant, SqlExecutor, TransactionAccessMode};
-pub use listener::{NoticeLevel, ServerNoticeLog};
+pub use notice_log::{NoticeLevel, ServerNoticeLog};
 pub use pool::PoolUsage;
-pub use preparer::StatementChecker;
 pub use settings::{DatabaseSettings, SessionTimeZone, UrlSource};
 pub use statement::{
-    IsolationLevel, SqlToken, Statement, TransactionControl, UnlockedCopyWarning,
+    InsertSelectRaceWarning, IsolationLevel, SavepointRollbackEffect, SqlToken, Statement,
     find_unlocked_copy, tokens,
 };
-pub use value::{ANSWER_BYTES_MAX, OversizePolicy, ROWS_MAX, ResultSet, SqlValue, StatementLimits};
-pub use verdict::DatabaseVerdict;
+pub use statement_checker::StatementPrepareChecker;
+pub use value::{
+    ANSWER_BYTES_MAX, OversizeResultPolicy, ROWS_MAX, ResultSet, SqlValue, StatementLimits,
+};
+pub use verdict::DatabaseAttemptVerdict;

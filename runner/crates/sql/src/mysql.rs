@@ -28,12 +28,14 @@ use self::errors::{
     DUPLICATE_ENTRY, NO_SAVEPOINT, classify_outcome_error, classify_receipt_error,
     classify_setup_error, past_deadline, transaction_ended,
 };
-use self::setup::{CommitMode, MysqlServerInfo};
-use self::state::{ConnectionHealth, MysqlSessionState, RowCountMode, SessionCleanup, SessionMode};
+use self::setup::{AutocommitMode, MysqlServerInfo};
+use self::state::{
+    ConnectionHealth, KeepOrResetSession, MysqlSessionState, MysqlTransactionMode, RowCountMode,
+};
 pub(crate) use self::statement_kind::fits_in_transaction;
 pub(crate) use self::times::is_rfc3339_text;
-use crate::address::DatabaseServer;
-use crate::driver::{CONNECT_TIMEOUT, DriverConnection, DriverQuery, SessionOptions};
+use crate::address::ServerConnectOptions;
+use crate::driver::{AttemptConnectionOptions, CONNECT_TIMEOUT, DriverConnection, DriverQuery};
 use crate::receipts::{self, Receipt, ReceiptKey};
 use crate::{
     ANSWER_BYTES_MAX, DatabaseOutage, DatabaseSettings, IsolationLevel, NoticeLevel, ResultSet,
@@ -52,13 +54,13 @@ const TRIAL_SETTING: &str = "/*!80029 , xa_detach_on_prepare = off */";
 struct MysqlConnection {
     /// `None` after it was closed.
     conn: Option<Conn>,
-    server: DatabaseServer,
+    server: ServerConnectOptions,
     /// Distinguishes the session from one with the same id on another server, after a restart or
     /// behind a load balancer.
     fingerprint: Vec<String>,
     server_info: MysqlServerInfo,
     idle_timeout: Duration,
-    options: SessionOptions,
+    options: AttemptConnectionOptions,
     row_count_mode: RowCountMode,
     session: MysqlSessionState,
     health: ConnectionHealth,
@@ -69,7 +71,7 @@ struct MysqlConnection {
 }
 
 pub(crate) async fn connect(
-    server: &DatabaseServer,
+    server: &ServerConnectOptions,
     settings: &DatabaseSettings,
 ) -> Result<Box<dyn DriverConnection>, DatabaseOutage> {
     let mut conn = login::login(server, RowCountMode::Matched).await?;
@@ -85,7 +87,7 @@ pub(crate) async fn connect(
         conn: Some(conn),
         server: server.clone(),
         idle_timeout: settings.idle_timeout,
-        options: SessionOptions::default(),
+        options: AttemptConnectionOptions::default(),
         row_count_mode: RowCountMode::Matched,
         session: MysqlSessionState::default(),
         health: ConnectionHealth::Usable,
@@ -149,7 +151,7 @@ impl MysqlConnection {
 
     /// Begins a call that needs an open transaction. Without one, its statement would commit.
     fn begin_call_in_transaction(&mut self) -> Result<(), SqlDriverError> {
-        if self.session.mode != SessionMode::Transaction {
+        if self.session.transaction_mode != MysqlTransactionMode::Transaction {
             return Err(closed_error());
         }
         self.begin_call()
@@ -160,7 +162,7 @@ impl MysqlConnection {
     async fn end_call<T>(
         &mut self,
         result: Option<Result<T, SqlDriverError>>,
-        cleanup: SessionCleanup,
+        cleanup: KeepOrResetSession,
     ) -> Result<T, SqlDriverError> {
         let is_timed_out = result.is_none();
         let result = result.unwrap_or_else(|| Err(past_deadline()));
@@ -179,14 +181,14 @@ impl MysqlConnection {
             self.health.degrade_to(ConnectionHealth::MustClose);
         }
 
-        let is_transaction_over = self.session.mode != SessionMode::Autocommit
+        let is_transaction_over = self.session.transaction_mode != MysqlTransactionMode::Autocommit
             && matches!(
                 result,
                 Err(SqlDriverError::Conflict(_) | SqlDriverError::HasReceipt)
             );
         if self.health != ConnectionHealth::Usable {
             self.disconnect().await;
-        } else if cleanup == SessionCleanup::Reset || is_transaction_over {
+        } else if cleanup == KeepOrResetSession::Reset || is_transaction_over {
             self.reset_or_disconnect().await?;
         }
 
@@ -246,7 +248,7 @@ impl MysqlConnection {
             let xid = hex_literal(&receipts::random_key());
             let begin = format!(" {TRIAL_SETTING}{isolation}; xa start {xid}; savepoint hourhand");
             let result = self
-                .set_up_session(deadline, CommitMode::Explicit, &begin)
+                .set_up_session(deadline, AutocommitMode::Explicit, &begin)
                 .await;
             // A compatible server may lack XA, and then gets an ordinary transaction.
             if result.is_ok() {
@@ -258,7 +260,7 @@ impl MysqlConnection {
         let Some(receipt) = receipt else {
             let begin = format!("{isolation}; start transaction; savepoint hourhand");
             return self
-                .set_up_session(deadline, CommitMode::Explicit, &begin)
+                .set_up_session(deadline, AutocommitMode::Explicit, &begin)
                 .await
                 .map_err(classify_setup_error);
         };
@@ -269,7 +271,7 @@ impl MysqlConnection {
         );
         loop {
             match self
-                .set_up_session(deadline, CommitMode::Explicit, &begin)
+                .set_up_session(deadline, AutocommitMode::Explicit, &begin)
                 .await
             {
                 // If an attempt rolls back while two others wait for its key, these deadlock.
@@ -352,7 +354,7 @@ impl MysqlConnection {
 }
 
 /// Ends a session from a second connection. The server would notice a closed socket only when it has an answer.
-async fn kill_session(server: DatabaseServer, id: u32, fingerprint: Vec<String>) {
+async fn kill_session(server: ServerConnectOptions, id: u32, fingerprint: Vec<String>) {
     let Ok(mut conn) = login::login(&server, RowCountMode::Matched).await else {
         return;
     };
@@ -369,7 +371,7 @@ impl DriverConnection for MysqlConnection {
         !self.is_in_call && self.conn.is_some()
     }
 
-    fn set_options(&mut self, options: &SessionOptions) {
+    fn set_options(&mut self, options: &AttemptConnectionOptions) {
         self.options.clone_from(options);
     }
 
@@ -389,17 +391,17 @@ impl DriverConnection for MysqlConnection {
         self.begin_call()?;
 
         let work = async {
-            if self.session.mode != SessionMode::Autocommit {
+            if self.session.transaction_mode != MysqlTransactionMode::Autocommit {
                 self.session.is_read_only = is_read_only;
-                self.set_up_session(query.limits.deadline, CommitMode::Autocommit, "")
+                self.set_up_session(query.limits.deadline, AutocommitMode::Autocommit, "")
                     .await?;
-                self.session.mode = SessionMode::Autocommit;
+                self.session.transaction_mode = MysqlTransactionMode::Autocommit;
             }
             self.run_statement(query).await
         };
 
         let result = timeout_at(query.limits.deadline.into(), work).await.ok();
-        self.end_call(result, SessionCleanup::Keep).await
+        self.end_call(result, KeepOrResetSession::Keep).await
     }
 
     async fn run_standalone(
@@ -411,7 +413,7 @@ impl DriverConnection for MysqlConnection {
         self.session.is_read_only = is_read_only;
 
         let work = async {
-            self.set_up_session(query.limits.deadline, CommitMode::Explicit, "")
+            self.set_up_session(query.limits.deadline, AutocommitMode::Explicit, "")
                 .await?;
             let rows = self.run_statement(query).await?;
             self.log_warnings("").await?;
@@ -425,7 +427,7 @@ impl DriverConnection for MysqlConnection {
         {
             result = Some(Err(error));
         }
-        self.end_call(result, SessionCleanup::Reset).await
+        self.end_call(result, KeepOrResetSession::Reset).await
     }
 
     async fn prepare(
@@ -436,24 +438,24 @@ impl DriverConnection for MysqlConnection {
         self.begin_call()?;
         self.session.is_read_only = is_read_only;
         let result = self.prepare_without_running(query).await;
-        self.end_call(Some(result), SessionCleanup::Reset).await
+        self.end_call(Some(result), KeepOrResetSession::Reset).await
     }
 
     async fn poll(&mut self, query: DriverQuery<'_>) -> Result<Option<i64>, SqlDriverError> {
         self.begin_call()?;
 
         let work = async {
-            if self.session.mode != SessionMode::Polling {
+            if self.session.transaction_mode != MysqlTransactionMode::Polling {
                 self.send("set autocommit = 1, time_zone = '+00:00'")
                     .await?;
-                self.session.mode = SessionMode::Polling;
+                self.session.transaction_mode = MysqlTransactionMode::Polling;
             }
             let values = query_strings(self.conn()?, query.text).await?;
             Ok(values.first().and_then(|text| text.parse().ok()))
         };
 
         let result = timeout_at(query.limits.deadline.into(), work).await.ok();
-        self.end_call(result, SessionCleanup::Keep).await
+        self.end_call(result, KeepOrResetSession::Keep).await
     }
 
     async fn begin(
@@ -467,9 +469,9 @@ impl DriverConnection for MysqlConnection {
         let opened = timeout_at(deadline.into(), self.open_transaction(receipt, deadline))
             .await
             .ok();
-        self.end_call(opened, SessionCleanup::Keep).await?;
+        self.end_call(opened, KeepOrResetSession::Keep).await?;
 
-        self.session.mode = SessionMode::Transaction;
+        self.session.transaction_mode = MysqlTransactionMode::Transaction;
         self.run(first).await
     }
 
@@ -478,7 +480,7 @@ impl DriverConnection for MysqlConnection {
         let result = timeout_at(query.limits.deadline.into(), self.run_statement(query))
             .await
             .ok();
-        self.end_call(result, SessionCleanup::Keep).await
+        self.end_call(result, KeepOrResetSession::Keep).await
     }
 
     async fn commit(
@@ -496,7 +498,7 @@ impl DriverConnection for MysqlConnection {
         };
 
         let result = work.await;
-        self.end_call(Some(result), SessionCleanup::Reset).await
+        self.end_call(Some(result), KeepOrResetSession::Reset).await
     }
 
     async fn rollback(&mut self) -> Result<(), SqlDriverError> {
@@ -511,7 +513,7 @@ impl DriverConnection for MysqlConnection {
 
             // Only the warning of a rollback shows a write to a table without transactions. The
             // rollback fails if a procedure has ended the savepoint.
-            if self.session.mode == SessionMode::Transaction
+            if self.session.transaction_mode == MysqlTransactionMode::Transaction
                 && self.send("rollback to hourhand").await.is_ok()
                 && self.conn()?.get_warnings() > 0
             {
@@ -525,7 +527,7 @@ impl DriverConnection for MysqlConnection {
         };
 
         let result = work.await;
-        self.end_call(Some(result), SessionCleanup::Reset).await
+        self.end_call(Some(result), KeepOrResetSession::Reset).await
     }
 
     async fn check(&mut self, receipts: bool) -> Result<(), SqlDriverError> {
@@ -539,7 +541,7 @@ impl DriverConnection for MysqlConnection {
                 }
                 other => other,
             });
-        self.end_call(Some(result), SessionCleanup::Reset).await
+        self.end_call(Some(result), KeepOrResetSession::Reset).await
     }
 
     async fn close(mut self: Box<Self>) {

@@ -13,12 +13,12 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 
-pub use self::drain::LockedOutbox;
+pub use self::drain::LockedOutboxTable;
 pub use self::statements::schema;
 use self::statements::{OutboxSqlBuilder, READ_ONLY};
 use crate::database::{Database, internal_limits, internal_query, read_internal, with_timeout};
 use crate::driver::DriverQuery;
-use crate::pool::PoolSlot;
+use crate::pool::ConnectionPoolSlot;
 use crate::{
     DatabaseOutage, DatabaseSettings, ResultSet, SqlDriverError, SqlValue, StatementLimits,
 };
@@ -143,7 +143,7 @@ impl OutboxTable {
         slot.disconnect().await;
     }
 
-    async fn connect(&self) -> Result<OutboxSession, SqlDriverError> {
+    async fn connect(&self) -> Result<OutboxTableConnection, SqlDriverError> {
         let mut slot = self.database.acquire_slot(0).await;
         self.database
             .connect(&mut slot)
@@ -154,7 +154,7 @@ impl OutboxTable {
             .database
             .dialect()
             .map_err(SqlDriverError::Unavailable)?;
-        Ok(OutboxSession {
+        Ok(OutboxTableConnection {
             slot,
             sql: OutboxSqlBuilder { dialect },
             has_result_column: self.has_result_column.load(Relaxed),
@@ -288,21 +288,21 @@ impl OutboxTable {
     }
 
     /// Takes the lock for sending rows. `None` if another runner holds it.
-    pub async fn try_begin_drain(&self) -> Result<Option<LockedOutbox>, SqlDriverError> {
-        LockedOutbox::begin(self.connect().await?, self.settings()).await
+    pub async fn try_begin_drain(&self) -> Result<Option<LockedOutboxTable>, SqlDriverError> {
+        LockedOutboxTable::begin(self.connect().await?, self.settings()).await
     }
 }
 
 /// One use of the connection. Dropping it with an open transaction closes the connection.
-struct OutboxSession {
-    slot: PoolSlot,
+struct OutboxTableConnection {
+    slot: ConnectionPoolSlot,
     sql: OutboxSqlBuilder,
     has_result_column: bool,
     /// When the last statement of the open transaction was sent. `None` if no transaction is open.
     last_statement_at: Option<Monotonic>,
 }
 
-impl OutboxSession {
+impl OutboxTableConnection {
     /// Reads, in the transaction if one is open.
     async fn read(&mut self, text: &str) -> Result<ResultSet, SqlDriverError> {
         match self.last_statement_at {

@@ -9,7 +9,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::driver::{CONNECT_TIMEOUT, DriverConnection, DriverQuery, SessionOptions};
+use crate::driver::{AttemptConnectionOptions, CONNECT_TIMEOUT, DriverConnection, DriverQuery};
 use crate::receipts::Receipt;
 use crate::{DatabaseOutage, ResultSet, SqlDriverError};
 
@@ -47,30 +47,30 @@ struct PoolState {
     /// The first failure to connect since a connection last came back.
     connect_failure: Option<(DatabaseOutage, Monotonic)>,
     open: usize,
-    /// The [`PoolSlot`]s that exist.
+    /// The [`ConnectionPoolSlot`]s that exist.
     busy: usize,
     /// Unused connections, and since when. The last one is used first, so that surplus ones grow old.
     idle: Vec<(Box<dyn DriverConnection>, Monotonic)>,
-    waiting: BTreeMap<WaitQueueKey, oneshot::Sender<PoolSlot>>,
+    waiting: BTreeMap<PoolWaiterRank, oneshot::Sender<ConnectionPoolSlot>>,
     wait_counter: u64,
     /// When connections have come back, the earliest first.
     returns: VecDeque<Monotonic>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct WaitQueueKey {
+struct PoolWaiterRank {
     rank: u64,
     /// Makes the key unique.
     sequence: u64,
 }
 
 /// Removes a waiter from the queue when its future is dropped.
-struct WaitQueueGuard<'a> {
+struct PoolWaiterGuard<'a> {
     pool: &'a ConnectionPool,
-    key: WaitQueueKey,
+    key: PoolWaiterRank,
 }
 
-impl Drop for WaitQueueGuard<'_> {
+impl Drop for PoolWaiterGuard<'_> {
     fn drop(&mut self) {
         self.pool.state.lock().waiting.remove(&self.key);
     }
@@ -165,17 +165,17 @@ impl ConnectionPool {
     }
 
     /// Waits for the right to use one connection. The lowest rank is served first.
-    pub(crate) async fn acquire(self: &Arc<Self>, rank: u64) -> PoolSlot {
+    pub(crate) async fn acquire(self: &Arc<Self>, rank: u64) -> ConnectionPoolSlot {
         let (sender, receiver) = oneshot::channel();
         let _waiting = {
             let mut state = self.state.lock();
             state.wait_counter += 1;
-            let key = WaitQueueKey {
+            let key = PoolWaiterRank {
                 rank,
                 sequence: state.wait_counter,
             };
             state.waiting.insert(key, sender);
-            WaitQueueGuard { pool: self, key }
+            PoolWaiterGuard { pool: self, key }
         };
 
         self.serve_waiters();
@@ -198,7 +198,7 @@ impl ConnectionPool {
             state.busy += 1;
             drop(state);
             // If the receiver is gone, the dropped slot goes to the next waiter.
-            drop(sender.send(PoolSlot::empty(Arc::clone(self))));
+            drop(sender.send(ConnectionPoolSlot::empty(Arc::clone(self))));
         }
     }
 
@@ -223,21 +223,21 @@ async fn close(connection: Box<dyn DriverConnection>) {
 }
 
 /// The right to use one connection. Dropping it returns a clean connection to the pool, and closes any other.
-pub(crate) struct PoolSlot {
+pub(crate) struct ConnectionPoolSlot {
     pool: Arc<ConnectionPool>,
     connection: Option<Box<dyn DriverConnection>>,
     /// No call is running, and no transaction or session is open.
     is_clean: bool,
-    pub(crate) options: SessionOptions,
+    pub(crate) options: AttemptConnectionOptions,
 }
 
-impl PoolSlot {
+impl ConnectionPoolSlot {
     fn empty(pool: Arc<ConnectionPool>) -> Self {
         Self {
             pool,
             connection: None,
             is_clean: true,
-            options: SessionOptions::default(),
+            options: AttemptConnectionOptions::default(),
         }
     }
 
@@ -385,7 +385,7 @@ impl PoolSlot {
     }
 }
 
-impl Drop for PoolSlot {
+impl Drop for ConnectionPoolSlot {
     fn drop(&mut self) {
         let is_reusable = self.is_clean && self.is_usable();
         let pool = Arc::clone(&self.pool);

@@ -23,17 +23,17 @@ use postgres_protocol::message::frontend;
 use self::literals::{ParameterTypeCache, is_type_error};
 use self::login::BackendCancelHandle;
 use self::pipeline::{
-    PipelineReply, PipelineStep, PipelineStepRole, PostgresSession, TransactionStatus,
+    PipelineReply, PostgresPipelineClient, SqlPipelineStep, SqlPipelineStepRole, TransactionStatus,
 };
-use self::steps::{PROBE, ServerProbeResult, SettingScope};
+use self::steps::{PROBE, PostgresServerInfo, PostgresSettingScope};
 use self::types::TypeCatalogCache;
-use crate::address::DatabaseServer;
-use crate::driver::{CONNECT_TIMEOUT, DriverConnection, DriverQuery, SessionOptions};
+use crate::address::ServerConnectOptions;
+use crate::driver::{AttemptConnectionOptions, CONNECT_TIMEOUT, DriverConnection, DriverQuery};
 use crate::error::SYNTAX_ERROR;
 use crate::receipts::{self, Receipt};
 use crate::{
-    ANSWER_BYTES_MAX, DatabaseOutage, DatabaseSettings, IsolationLevel, OversizePolicy, ResultSet,
-    SessionTimeZone, SqlDialect, SqlDriverError, SqlValue, Statement, StatementLimits,
+    ANSWER_BYTES_MAX, DatabaseOutage, DatabaseSettings, IsolationLevel, OversizeResultPolicy,
+    ResultSet, SessionTimeZone, SqlDialect, SqlDriverError, SqlValue, Statement, StatementLimits,
     TransactionAccessMode,
 };
 
@@ -41,7 +41,7 @@ use crate::{
 const NON_TRANSACTIONAL_KEYWORDS: &str = "vacuum analyze call do create drop alter reindex cluster";
 
 struct PostgresConnection {
-    session: PostgresSession,
+    session: PostgresPipelineClient,
     backend: BackendCancelHandle,
     type_catalog: TypeCatalogCache,
     parameter_type_cache: ParameterTypeCache,
@@ -70,23 +70,23 @@ struct PostgresConnection {
 
 /// Whether the pipeline that begins a transaction may also commit it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum CommitTiming {
+enum PipelineCommitTiming {
     /// The transaction has only one statement.
     AsSoonAsPossible,
     Later,
 }
 
 pub(crate) async fn connect(
-    server: &DatabaseServer,
+    server: &ServerConnectOptions,
     settings: &DatabaseSettings,
 ) -> Result<Box<dyn DriverConnection>, DatabaseOutage> {
     let connect_error =
         |reason: String| DatabaseOutage::total(format!("cannot connect to {server}: {reason}"));
     let (wire, backend) = login::log_in(server).await.map_err(connect_error)?;
-    let mut session = PostgresSession::new(wire);
+    let mut session = PostgresPipelineClient::new(wire);
 
     // This also shows whether a pooler can reach its server.
-    let step = PipelineStep::unnamed(PipelineStepRole::Statement, PROBE, &[]);
+    let step = SqlPipelineStep::unnamed(SqlPipelineStepRole::Statement, PROBE, &[]);
     let reply = session
         .run_pipeline(&[step], Some(probe_limits()))
         .await
@@ -94,7 +94,7 @@ pub(crate) async fn connect(
     if let Some(failure) = reply.failure {
         return Err(connect_error(failure.error.to_string()));
     }
-    let probe = ServerProbeResult::parse(&reply.rows.values, backend.process_id);
+    let probe = PostgresServerInfo::parse(&reply.rows.values, backend.process_id);
 
     // Every proxy invents the process id, also one that keeps sessions. So the URL overrides this.
     let is_pooled = server
@@ -149,7 +149,7 @@ fn probe_limits() -> StatementLimits {
     StatementLimits {
         deadline: monotonic() + CONNECT_TIMEOUT,
         bytes_max: ANSWER_BYTES_MAX,
-        oversize: OversizePolicy::Fail,
+        oversize: OversizeResultPolicy::Fail,
     }
 }
 
@@ -206,7 +206,7 @@ impl PostgresConnection {
     fn record_reset(&mut self, reply: &mut PipelineReply) {
         let reset_failure = reply
             .failure
-            .take_if(|failure| failure.role == PipelineStepRole::Reset);
+            .take_if(|failure| failure.role == SqlPipelineStepRole::Reset);
         self.is_retired |= reset_failure.is_some();
 
         // After an earlier failure, the server has skipped the reset.
@@ -217,20 +217,23 @@ impl PostgresConnection {
     async fn statement_step<'a>(
         &mut self,
         query: DriverQuery<'a>,
-    ) -> Result<PipelineStep<'a>, SqlDriverError> {
+    ) -> Result<SqlPipelineStep<'a>, SqlDriverError> {
         let types = self.parameter_types(query).await?;
         if !query.parameters.iter().any(values::is_list) {
-            return Ok(PipelineStep::unnamed(
-                PipelineStepRole::Statement,
+            return Ok(SqlPipelineStep::unnamed(
+                SqlPipelineStepRole::Statement,
                 query.text,
                 query.parameters,
             )
             .with_types(types));
         }
 
-        let described =
-            PipelineStep::unnamed(PipelineStepRole::DescribeOnly, query.text, query.parameters)
-                .with_types(types.clone());
+        let described = SqlPipelineStep::unnamed(
+            SqlPipelineStepRole::DescribeOnly,
+            query.text,
+            query.parameters,
+        )
+        .with_types(types.clone());
         let reply = self.session.run_pipeline(&[described], None).await?;
         let resolved = self.check_statement_reply(reply, query)?.parameter_types;
         let adapted = self
@@ -240,7 +243,7 @@ impl PostgresConnection {
         check_sendable(query.text, &adapted)?;
 
         Ok(
-            PipelineStep::unnamed(PipelineStepRole::Statement, query.text, adapted)
+            SqlPipelineStep::unnamed(SqlPipelineStepRole::Statement, query.text, adapted)
                 .with_types(types),
         )
     }
@@ -267,7 +270,7 @@ impl PostgresConnection {
         receipt: Option<Receipt<'_>>,
         limits: StatementLimits,
     ) -> Result<(), SqlDriverError> {
-        let mut steps = self.begin_steps(mode, SettingScope::Transaction, limits.deadline);
+        let mut steps = self.begin_steps(mode, PostgresSettingScope::Transaction, limits.deadline);
         steps.extend(receipt.map(|receipt| self.insert_receipt_step(receipt, limits.deadline)));
         let reply = self.session.run_pipeline(&steps, None).await?;
         self.check_reply(reply).map(drop)
@@ -278,7 +281,7 @@ impl PostgresConnection {
     async fn begin_with_statement(
         &mut self,
         mode: TransactionAccessMode,
-        commit_timing: CommitTiming,
+        commit_timing: PipelineCommitTiming,
         receipt: Option<Receipt<'_>>,
         query: DriverQuery<'_>,
     ) -> Result<ResultSet, SqlDriverError> {
@@ -288,20 +291,27 @@ impl PostgresConnection {
         }
 
         check_sendable(query.text, query.parameters)?;
-        let commits = commit_timing == CommitTiming::AsSoonAsPossible
+        let commits = commit_timing == PipelineCommitTiming::AsSoonAsPossible
             && (mode == TransactionAccessMode::ReadOnly || returns_nothing(query.text));
 
         let mut reply = loop {
-            let mut steps =
-                self.begin_steps(mode, SettingScope::Transaction, query.limits.deadline);
+            let mut steps = self.begin_steps(
+                mode,
+                PostgresSettingScope::Transaction,
+                query.limits.deadline,
+            );
             steps.extend(
                 receipt.map(|receipt| self.insert_receipt_step(receipt, query.limits.deadline)),
             );
             // Only here is a handler's statement named, because nothing is lost if the pipeline must be repeated.
             steps.push(
-                PipelineStep::unnamed(PipelineStepRole::Statement, query.text, query.parameters)
-                    .with_types(self.parameter_type_cache.get_or_guess(query))
-                    .named_if_possible(&mut self.session.prepared),
+                SqlPipelineStep::unnamed(
+                    SqlPipelineStepRole::Statement,
+                    query.text,
+                    query.parameters,
+                )
+                .with_types(self.parameter_type_cache.get_or_guess(query))
+                .named_if_possible(&mut self.session.prepared),
             );
             if commits {
                 steps.extend(self.commit_steps(None));
@@ -312,7 +322,7 @@ impl PostgresConnection {
                 .run_pipeline(&steps, Some(query.limits))
                 .await?;
             let has_stale_statement = reply.failure.as_ref().is_some_and(|failure| {
-                failure.may_be_stale && failure.role != PipelineStepRole::Reset
+                failure.may_be_stale && failure.role != SqlPipelineStepRole::Reset
             });
             if !has_stale_statement {
                 break reply;
@@ -380,11 +390,11 @@ impl PostgresConnection {
 
         let mut steps = self.begin_steps(
             TransactionAccessMode::ReadWrite,
-            SettingScope::Session,
+            PostgresSettingScope::Session,
             query.limits.deadline,
         );
-        steps.push(PipelineStep::unnamed(
-            PipelineStepRole::Commit,
+        steps.push(SqlPipelineStep::unnamed(
+            SqlPipelineStepRole::Commit,
             "commit",
             &[],
         ));
@@ -424,9 +434,9 @@ impl PostgresConnection {
         mode: TransactionAccessMode,
         limits: StatementLimits,
     ) -> Result<(), SqlDriverError> {
-        let mut steps = self.begin_steps(mode, SettingScope::Session, limits.deadline);
-        steps.push(PipelineStep::unnamed(
-            PipelineStepRole::Commit,
+        let mut steps = self.begin_steps(mode, PostgresSettingScope::Session, limits.deadline);
+        steps.push(SqlPipelineStep::unnamed(
+            SqlPipelineStepRole::Commit,
             "commit",
             &[],
         ));
@@ -449,7 +459,7 @@ impl DriverConnection for PostgresConnection {
             && !self.session.wire.is_closed_by_server()
     }
 
-    fn set_options(&mut self, options: &SessionOptions) {
+    fn set_options(&mut self, options: &AttemptConnectionOptions) {
         self.session.notice_log.clone_from(&options.notice_log);
         self.is_one_statement = options.is_one_statement;
         self.isolation = options.isolation;
@@ -480,10 +490,10 @@ impl DriverConnection for PostgresConnection {
         if is_read_only {
             steps.insert(
                 0,
-                PipelineStep::unnamed(PipelineStepRole::Internal, "begin read only", &[]),
+                SqlPipelineStep::unnamed(SqlPipelineStepRole::Internal, "begin read only", &[]),
             );
-            steps.push(PipelineStep::unnamed(
-                PipelineStepRole::Commit,
+            steps.push(SqlPipelineStep::unnamed(
+                SqlPipelineStepRole::Commit,
                 "commit",
                 &[],
             ));
@@ -494,7 +504,7 @@ impl DriverConnection for PostgresConnection {
             .run_pipeline(&steps, Some(query.limits))
             .await?;
         if self.session.status != TransactionStatus::Idle {
-            let rollback = PipelineStep::unnamed(PipelineStepRole::Reset, "rollback", &[]);
+            let rollback = SqlPipelineStep::unnamed(SqlPipelineStepRole::Reset, "rollback", &[]);
             self.session.run_pipeline(&[rollback], None).await?;
         }
         self.finish_statement(reply, query).await
@@ -509,7 +519,7 @@ impl DriverConnection for PostgresConnection {
             self.run_outside_transaction(query).await
         } else {
             let mode = TransactionAccessMode::read_only_if(is_read_only);
-            self.begin_with_statement(mode, CommitTiming::AsSoonAsPossible, None, query)
+            self.begin_with_statement(mode, PipelineCommitTiming::AsSoonAsPossible, None, query)
                 .await
         };
 
@@ -525,17 +535,26 @@ impl DriverConnection for PostgresConnection {
         query: DriverQuery<'_>,
         is_read_only: bool,
     ) -> Result<(), SqlDriverError> {
-        let described =
-            || PipelineStep::unnamed(PipelineStepRole::DescribeOnly, query.text, query.parameters);
+        let described = || {
+            SqlPipelineStep::unnamed(
+                SqlPipelineStepRole::DescribeOnly,
+                query.text,
+                query.parameters,
+            )
+        };
         let mode = TransactionAccessMode::read_only_if(is_read_only);
-        let mut steps = self.begin_steps(mode, SettingScope::Transaction, query.limits.deadline);
+        let mut steps = self.begin_steps(
+            mode,
+            PostgresSettingScope::Transaction,
+            query.limits.deadline,
+        );
         steps.extend([
-            PipelineStep::unnamed(
-                PipelineStepRole::Internal,
+            SqlPipelineStep::unnamed(
+                SqlPipelineStepRole::Internal,
                 "set local lock_timeout = '250ms'",
                 &[],
             ),
-            PipelineStep::unnamed(PipelineStepRole::Internal, "savepoint hourhand", &[]),
+            SqlPipelineStep::unnamed(SqlPipelineStepRole::Internal, "savepoint hourhand", &[]),
             described(),
         ]);
         let Some(failure) = self.session.run_pipeline(&steps, None).await?.failure else {
@@ -543,8 +562,8 @@ impl DriverConnection for PostgresConnection {
         };
 
         if is_type_error(&failure) {
-            let undo = PipelineStep::unnamed(
-                PipelineStepRole::Internal,
+            let undo = SqlPipelineStep::unnamed(
+                SqlPipelineStepRole::Internal,
                 "rollback to savepoint hourhand",
                 &[],
             );
@@ -581,7 +600,7 @@ impl DriverConnection for PostgresConnection {
             return Ok(rows.first_integer());
         }
 
-        let step = PipelineStep::unnamed(PipelineStepRole::Statement, query.text, &[]);
+        let step = SqlPipelineStep::unnamed(SqlPipelineStepRole::Statement, query.text, &[]);
         let reply = self
             .session
             .run_pipeline(&[step], Some(query.limits))
@@ -596,7 +615,7 @@ impl DriverConnection for PostgresConnection {
     ) -> Result<ResultSet, SqlDriverError> {
         let mode = TransactionAccessMode::ReadWrite;
         let result = self
-            .begin_with_statement(mode, CommitTiming::Later, receipt, first)
+            .begin_with_statement(mode, PipelineCommitTiming::Later, receipt, first)
             .await;
         self.roll_back_on_error(result).await
     }
@@ -622,7 +641,7 @@ impl DriverConnection for PostgresConnection {
         let has_outcome_failed = reply
             .failure
             .as_ref()
-            .is_some_and(|failure| failure.role == PipelineStepRole::Outcome);
+            .is_some_and(|failure| failure.role == SqlPipelineStepRole::Outcome);
         let result = self.check_reply(reply).map(drop);
         let result = self.roll_back_on_error(result).await;
 
@@ -642,7 +661,7 @@ impl DriverConnection for PostgresConnection {
             "set constraints all immediate",
             "rollback to savepoint hourhand",
         ]
-        .map(|text| PipelineStep::unnamed(PipelineStepRole::Internal, text, &[]));
+        .map(|text| SqlPipelineStep::unnamed(SqlPipelineStepRole::Internal, text, &[]));
 
         let reply = self.session.run_pipeline(&steps, None).await?;
         self.check_reply(reply).map(drop)
@@ -659,7 +678,7 @@ impl DriverConnection for PostgresConnection {
         if self.session.status != TransactionStatus::Idle {
             steps.insert(
                 0,
-                PipelineStep::unnamed(PipelineStepRole::Reset, "rollback", &[]),
+                SqlPipelineStep::unnamed(SqlPipelineStepRole::Reset, "rollback", &[]),
             );
         }
         let mut reply = self.session.run_pipeline(&steps, None).await?;
@@ -670,7 +689,7 @@ impl DriverConnection for PostgresConnection {
     async fn check(&mut self, receipts: bool) -> Result<(), SqlDriverError> {
         let mut steps = self.begin_steps(
             TransactionAccessMode::ReadWrite,
-            SettingScope::Transaction,
+            PostgresSettingScope::Transaction,
             probe_limits().deadline,
         );
         if receipts {
@@ -691,7 +710,12 @@ impl DriverConnection for PostgresConnection {
         Err(match self.classify(failure) {
             SqlDriverError::Unavailable(outage) => SqlDriverError::Unavailable(outage),
             _ if self.session.is_read_only => self.retire_as_read_only(),
-            error if matches!(role, PipelineStepRole::Receipt | PipelineStepRole::Outcome) => {
+            error
+                if matches!(
+                    role,
+                    SqlPipelineStepRole::Receipt | SqlPipelineStepRole::Outcome
+                ) =>
+            {
                 SqlDriverError::Unavailable(receipts::unusable_table(error))
             }
             error => SqlDriverError::Unavailable(DatabaseOutage::total(error.to_string())),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    Database, DatabaseAccess, DatabaseOutage, DatabaseRegistry, DatabaseVerdict, SqlDialect,
+    Database, DatabaseAccess, DatabaseAttemptVerdict, DatabaseOutage, DatabaseRegistry, SqlDialect,
     SqlDriverError, SqlValue, TransactionAccessMode,
 };
 
@@ -120,13 +120,13 @@ pub async fn first_key(
     database: &Arc<Database>,
     alias: &ReceiptKey,
     current: Receipt<'_>,
-) -> Result<ReceiptKey, DatabaseVerdict> {
+) -> Result<ReceiptKey, DatabaseAttemptVerdict> {
     if let Some(outage) = database.outage(DatabaseAccess::Write) {
-        return Err(DatabaseVerdict::wait_out(database, &outage));
+        return Err(DatabaseAttemptVerdict::wait_out(database, &outage));
     }
     let dialect = database
         .dialect()
-        .map_err(|outage| DatabaseVerdict::report_outage(database, &outage))?;
+        .map_err(|outage| DatabaseAttemptVerdict::report_outage(database, &outage))?;
 
     let insert = match dialect {
         SqlDialect::Postgres => "values ($1, $2, $3) on conflict do nothing",
@@ -139,7 +139,7 @@ pub async fn first_key(
         SqlValue::Text(current.job.to_owned()),
         SqlValue::Bytes(current.key.to_vec()),
     ];
-    let to_verdict = |error| DatabaseVerdict::from_receipt_error(database, error);
+    let to_verdict = |error| DatabaseAttemptVerdict::from_receipt_error(database, error);
     database
         .query(databases, &insert, &row, TransactionAccessMode::ReadWrite)
         .await
@@ -167,7 +167,7 @@ pub struct ReceiptRow {
 }
 
 /// Lists and deletes the receipts that are older than `keep_receipts`.
-pub struct ExpiredReceipts<'a> {
+pub struct OldReceiptPruner<'a> {
     databases: &'a DatabaseRegistry,
     database: &'a Database,
     dialect: SqlDialect,
@@ -175,7 +175,7 @@ pub struct ExpiredReceipts<'a> {
     expiry_condition: String,
 }
 
-impl<'a> ExpiredReceipts<'a> {
+impl<'a> OldReceiptPruner<'a> {
     /// A pruner for one database.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 mod errors;
 mod functions;
-mod guard;
+mod hooks;
 mod session;
 mod times;
 mod values;
@@ -16,18 +16,18 @@ use hourhand_core::clock::monotonic;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use self::guard::SqliteHookState;
-pub(crate) use self::guard::{check_support, fits_in_transaction, sets_pragma};
-use self::session::{SHORT_LOCK_WAIT, SqliteSession};
+use self::hooks::SqliteHookState;
+pub(crate) use self::hooks::{check_support, fits_in_transaction, sets_pragma};
+use self::session::{BlockingSqliteConnection, SHORT_LOCK_WAIT};
 use crate::driver::{CONNECT_TIMEOUT, DriverConnection, DriverQuery};
 use crate::receipts::Receipt;
 use crate::{DatabaseOutage, DatabaseSettings, ResultSet, SessionTimeZone, SqlDriverError};
 
-type SqliteThreadTask = Box<dyn FnOnce(&mut SqliteSession) + Send>;
+type SqliteThreadTask = Box<dyn FnOnce(&mut BlockingSqliteConnection) + Send>;
 
 struct SqliteConnection {
     calls: mpsc::Sender<SqliteThreadTask>,
-    guard: Arc<Mutex<SqliteHookState>>,
+    hook_state: Arc<Mutex<SqliteHookState>>,
     is_usable: bool,
     /// Closes when the thread has closed the file.
     thread_ended: Option<oneshot::Receiver<()>>,
@@ -56,7 +56,7 @@ pub(crate) async fn connect(
     let work = move || {
         // Dropping this sender signals that the file is closed.
         let _ended_sender = ended_sender;
-        match SqliteSession::open(&path, thread_hook_state) {
+        match BlockingSqliteConnection::open(&path, thread_hook_state) {
             Ok(session) => {
                 let _ = opened_sender.send(Ok(()));
                 serve_calls(session, &inbox, idle_timeout);
@@ -74,7 +74,7 @@ pub(crate) async fn connect(
         .map_err(|_| DatabaseOutage::total(THREAD_ENDED))??;
     Ok(Box::new(SqliteConnection {
         calls,
-        guard: hook_state,
+        hook_state,
         is_usable: true,
         thread_ended: Some(ended),
     }))
@@ -84,7 +84,7 @@ const THREAD_ENDED: &str = "the thread of the connection has ended";
 
 /// Answers calls until the connection is dropped. Closing the file rolls back.
 fn serve_calls(
-    mut session: SqliteSession,
+    mut session: BlockingSqliteConnection,
     inbox: &mpsc::Receiver<SqliteThreadTask>,
     idle_timeout: Duration,
 ) {
@@ -111,7 +111,7 @@ impl SqliteConnection {
     /// Runs `work` on the connection's thread, and waits for its result.
     async fn on_thread<T: Send + 'static>(
         &mut self,
-        work: impl FnOnce(&mut SqliteSession) -> Result<T, SqlDriverError> + Send + 'static,
+        work: impl FnOnce(&mut BlockingSqliteConnection) -> Result<T, SqlDriverError> + Send + 'static,
     ) -> Result<T, SqlDriverError> {
         let (reply, answer) = oneshot::channel();
 
@@ -133,7 +133,7 @@ impl SqliteConnection {
     async fn query_on_thread<T: Send + 'static>(
         &mut self,
         query: DriverQuery<'_>,
-        work: impl FnOnce(&mut SqliteSession, DriverQuery<'_>) -> Result<T, SqlDriverError>
+        work: impl FnOnce(&mut BlockingSqliteConnection, DriverQuery<'_>) -> Result<T, SqlDriverError>
         + Send
         + 'static,
     ) -> Result<T, SqlDriverError> {
@@ -155,7 +155,7 @@ impl SqliteConnection {
 
 impl Drop for SqliteConnection {
     fn drop(&mut self) {
-        self.guard.lock().is_closed = true;
+        self.hook_state.lock().is_closed = true;
     }
 }
 
@@ -212,7 +212,8 @@ impl DriverConnection for SqliteConnection {
     }
 
     async fn run(&mut self, query: DriverQuery<'_>) -> Result<ResultSet, SqlDriverError> {
-        self.query_on_thread(query, SqliteSession::run).await
+        self.query_on_thread(query, BlockingSqliteConnection::run)
+            .await
     }
 
     async fn commit(

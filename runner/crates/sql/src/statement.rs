@@ -4,17 +4,17 @@ mod bind;
 mod decimals;
 mod isolation;
 mod lists;
-mod outline;
 mod placeholders;
 mod redact;
 mod requirements;
+mod tokenized;
 mod tokens;
 
 use std::ops::Range;
 
 pub(crate) use self::bind::BoundStatement;
-pub use self::isolation::{IsolationLevel, UnlockedCopyWarning, find_unlocked_copy};
-pub(crate) use self::outline::{SurroundingTokens, TokenizedStatement};
+pub use self::isolation::{InsertSelectRaceWarning, IsolationLevel, find_unlocked_copy};
+pub(crate) use self::tokenized::{SurroundingTokens, TokenizedStatement};
 pub use self::tokens::{SqlToken, tokens};
 use crate::{DatabaseAccess, RefusedStatementError, SqlDialect, SqlValue};
 
@@ -49,13 +49,13 @@ impl<'a> Statement<'a> {
     ///
     /// # Errors
     /// When the statement would begin or end a transaction, which only the runner does.
-    pub fn transaction_control(
+    pub fn check_transaction_control(
         &self,
         dialect: SqlDialect,
         access: DatabaseAccess,
-    ) -> Result<TransactionControl, RefusedStatementError> {
+    ) -> Result<SavepointRollbackEffect, RefusedStatementError> {
         if self.starts_with(dialect, "update select insert delete") {
-            return Ok(TransactionControl::None);
+            return Ok(SavepointRollbackEffect::None);
         }
 
         let words: Vec<String> = first_words(dialect, self.text)
@@ -68,16 +68,16 @@ impl<'a> Statement<'a> {
             ["ROLLBACK", "TO", ..] | ["ROLLBACK", "WORK" | "TRANSACTION", "TO"]
                 if access == DatabaseAccess::Write =>
             {
-                return Ok(TransactionControl::RollbackToSavepoint);
+                return Ok(SavepointRollbackEffect::RollbackToSavepoint);
             }
-            ["BEGIN", "NOT", "ATOMIC"] => return Ok(TransactionControl::None),
+            ["BEGIN", "NOT", "ATOMIC"] => return Ok(SavepointRollbackEffect::None),
             [
                 word @ ("BEGIN" | "START" | "COMMIT" | "END" | "ROLLBACK" | "ABORT" | "XA"),
                 ..,
             ]
             | [word @ "PREPARE", "TRANSACTION", ..] => word,
             [word @ ("SAVEPOINT" | "RELEASE"), ..] if access != DatabaseAccess::Write => word,
-            _ => return Ok(TransactionControl::None),
+            _ => return Ok(SavepointRollbackEffect::None),
         };
 
         let rule = match access {
@@ -96,7 +96,7 @@ impl<'a> Statement<'a> {
 
 /// Whether a statement rolls back to a savepoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TransactionControl {
+pub enum SavepointRollbackEffect {
     /// It undoes nothing.
     None,
     /// It undoes what came after a savepoint, a failed statement too.
@@ -125,24 +125,28 @@ mod tests {
     #[test]
     fn the_end_of_a_transaction_is_found_behind_the_comments_of_each_dialect() {
         use SqlDialect::{Mysql, Postgres, Sqlite};
-        let savepoint = Some(TransactionControl::RollbackToSavepoint);
+        let savepoint = Some(SavepointRollbackEffect::RollbackToSavepoint);
         for (dialect, text, expected) in [
             (Postgres, " ;\n-- a\rcommit and chain", None),
             (Postgres, "/* /* */ select */ End", None),
             (Postgres, "/*/ */ prepare/**/transaction 'x'", None),
             (Postgres, "rollback work to a", savepoint),
             (Postgres, "rollback -- to a", None),
-            (Postgres, "/* commit", Some(TransactionControl::None)),
+            (Postgres, "/* commit", Some(SavepointRollbackEffect::None)),
             (Mysql, "/* /* */ commit", None),
             (Mysql, "# a\n/*!50000 commit */", None),
             (Mysql, "/*M!100000 */ xa end 'x'", None),
-            (Mysql, "select 'commit'", Some(TransactionControl::None)),
+            (
+                Mysql,
+                "select 'commit'",
+                Some(SavepointRollbackEffect::None),
+            ),
             (Sqlite, "\u{feff}ROLLBACK TO a", savepoint),
-            (Sqlite, "committee", Some(TransactionControl::None)),
+            (Sqlite, "committee", Some(SavepointRollbackEffect::None)),
         ] {
             assert_eq!(
                 Statement::new(text)
-                    .transaction_control(dialect, DatabaseAccess::Write)
+                    .check_transaction_control(dialect, DatabaseAccess::Write)
                     .ok(),
                 expected,
                 "{text}"

@@ -8,11 +8,12 @@ use crate::database::{
     Database, internal_query, read_internal, with_timeout, with_timeout_after, write_internal,
 };
 use crate::driver::DriverQuery;
-use crate::pool::PoolSlot;
+use crate::pool::ConnectionPoolSlot;
 use crate::rules::commit_after_failure;
 use crate::verdict::StatementError;
 use crate::{
-    DatabaseVerdict, ReceiptJob, ResultSet, SqlDriverError, SqlValue, StatementLimits, receipts,
+    DatabaseAttemptVerdict, JobWithReceipt, ResultSet, SqlDriverError, SqlValue, StatementLimits,
+    receipts,
 };
 
 /// How often beginning is tried. A connection of the pool may be stale, and a receipt may be deleted while it is read.
@@ -20,9 +21,9 @@ const BEGIN_TRIES_MAX: usize = 5;
 
 pub(crate) struct AttemptTransaction {
     pub(crate) database: Arc<Database>,
-    pub(crate) slot: PoolSlot,
+    pub(crate) slot: ConnectionPoolSlot,
     /// `None` without receipts.
-    job: Option<Arc<dyn ReceiptJob>>,
+    job: Option<Arc<dyn JobWithReceipt>>,
     /// Whether this attempt has inserted the receipt, which proves that no other had committed one.
     is_receipt_absent: bool,
     /// Since when the open transaction waits for its next statement. `None` if none is open, or a statement runs.
@@ -38,8 +39,8 @@ pub(crate) struct AttemptTransaction {
 impl AttemptTransaction {
     pub(crate) fn new(
         database: Arc<Database>,
-        slot: PoolSlot,
-        job: Option<Arc<dyn ReceiptJob>>,
+        slot: ConnectionPoolSlot,
+        job: Option<Arc<dyn JobWithReceipt>>,
     ) -> Self {
         let job = job.filter(|_| database.settings().receipts);
         Self {
@@ -82,7 +83,7 @@ impl AttemptTransaction {
         &mut self,
         text: &str,
         limits: StatementLimits,
-    ) -> Result<(), DatabaseVerdict> {
+    ) -> Result<(), DatabaseAttemptVerdict> {
         let query = DriverQuery {
             text,
             parameters: &[],
@@ -100,7 +101,7 @@ impl AttemptTransaction {
         for _ in 0..BEGIN_TRIES_MAX {
             let connected = self.database.connect(&mut self.slot).await;
             let is_new_connection = connected
-                .map_err(|outage| DatabaseVerdict::report_outage(&self.database, &outage))?;
+                .map_err(|outage| DatabaseAttemptVerdict::report_outage(&self.database, &outage))?;
 
             let receipt = self.job.as_ref().map(|job| job.receipt());
             error = match self.slot.begin(receipt, first).await {
@@ -126,11 +127,11 @@ impl AttemptTransaction {
     }
 
     /// Ends the attempt with the job's receipt. Returns `Ok` if that is gone, or belongs to a completed run.
-    async fn read_receipt(&mut self) -> Result<(), DatabaseVerdict> {
+    async fn read_receipt(&mut self) -> Result<(), DatabaseAttemptVerdict> {
         let (Some(job), Ok(dialect)) = (&self.job, self.database.dialect()) else {
             return Ok(());
         };
-        let to_verdict = |error| DatabaseVerdict::from_receipt_error(&self.database, error);
+        let to_verdict = |error| DatabaseAttemptVerdict::from_receipt_error(&self.database, error);
 
         let select = receipts::select_outcome_sql(dialect);
         let mut parameters = vec![SqlValue::Bytes(job.receipt().key.to_vec())];
@@ -147,9 +148,9 @@ impl AttemptTransaction {
         let is_requeued = job
             .has_completed_with(&outcome)
             .await
-            .map_err(|error| DatabaseVerdict::Wait(error.to_string()))?;
+            .map_err(|error| DatabaseAttemptVerdict::Wait(error.to_string()))?;
         if !is_requeued {
-            return Err(DatabaseVerdict::AlreadyCommitted(outcome));
+            return Err(DatabaseAttemptVerdict::AlreadyCommitted(outcome));
         }
 
         // An operator wants the completed job to run again, so its old receipt is deleted.
@@ -162,7 +163,7 @@ impl AttemptTransaction {
     }
 
     /// Ends the attempt with the job's receipt, if there is one. Waits for any other attempt whose transaction is open.
-    pub(crate) async fn check_for_receipt(&mut self) -> Result<(), DatabaseVerdict> {
+    pub(crate) async fn check_for_receipt(&mut self) -> Result<(), DatabaseAttemptVerdict> {
         if self.job.is_none() || self.is_receipt_absent {
             return Ok(());
         }
@@ -173,7 +174,7 @@ impl AttemptTransaction {
     }
 
     /// Begins without a statement of the handler.
-    async fn begin_with_receipt(&mut self) -> Result<(), DatabaseVerdict> {
+    async fn begin_with_receipt(&mut self) -> Result<(), DatabaseAttemptVerdict> {
         let query = internal_query("select 1", &[]);
         let begin = async { Ok(self.begin(query).await) };
 
@@ -183,12 +184,15 @@ impl AttemptTransaction {
             Ok(Err(StatementError::ForHandler(error))) => error,
             Err(timeout_error) => timeout_error,
         };
-        Err(DatabaseVerdict::from_receipt_error(&self.database, error))
+        Err(DatabaseAttemptVerdict::from_receipt_error(
+            &self.database,
+            error,
+        ))
     }
 
     /// Commits, with the outcome in the receipt. A job without statements also gets a receipt, for
     /// the keys of its follow-up jobs.
-    pub(crate) async fn commit(&mut self, outcome: &[u8]) -> Result<(), DatabaseVerdict> {
+    pub(crate) async fn commit(&mut self, outcome: &[u8]) -> Result<(), DatabaseAttemptVerdict> {
         self.check_may_commit()?;
         if !self.is_open() && self.job.is_some() {
             self.begin_with_receipt().await?;
@@ -209,14 +213,15 @@ impl AttemptTransaction {
         }
         Err(match StatementError::classify(&self.database, error) {
             StatementError::EndsAttempt(verdict) => verdict,
-            StatementError::ForHandler(error) => {
-                DatabaseVerdict::failed(&self.database, format!("the commit failed: {error}"))
-            }
+            StatementError::ForHandler(error) => DatabaseAttemptVerdict::failed(
+                &self.database,
+                format!("the commit failed: {error}"),
+            ),
         })
     }
 
     /// For a rehearsal: fails as a commit would, and stays open.
-    pub(crate) async fn check_commit(&mut self) -> Result<(), DatabaseVerdict> {
+    pub(crate) async fn check_commit(&mut self) -> Result<(), DatabaseAttemptVerdict> {
         self.check_may_commit()?;
         if !self.is_open() {
             return Ok(());
@@ -224,7 +229,10 @@ impl AttemptTransaction {
 
         let answer = with_timeout_after(self.deadline, self.slot.check_commit()).await;
         answer.map_err(|error| {
-            DatabaseVerdict::failed(&self.database, format!("the commit would fail: {error}"))
+            DatabaseAttemptVerdict::failed(
+                &self.database,
+                format!("the commit would fail: {error}"),
+            )
         })
     }
 
@@ -247,9 +255,9 @@ impl AttemptTransaction {
     }
 
     /// Fails if the handler has ignored a failed statement, or was idle for too long.
-    fn check_may_commit(&self) -> Result<(), DatabaseVerdict> {
+    fn check_may_commit(&self) -> Result<(), DatabaseAttemptVerdict> {
         if let Some(error) = &self.statement_error {
-            return Err(DatabaseVerdict::failed(
+            return Err(DatabaseAttemptVerdict::failed(
                 &self.database,
                 commit_after_failure(error),
             ));
@@ -258,7 +266,7 @@ impl AttemptTransaction {
     }
 
     /// Fails if the transaction was idle for too long. The server has ended it then, or soon will.
-    fn check_idle(&self) -> Result<(), DatabaseVerdict> {
+    fn check_idle(&self) -> Result<(), DatabaseAttemptVerdict> {
         let Some(idle_since) = self.idle_since else {
             return Ok(());
         };
@@ -274,7 +282,7 @@ impl AttemptTransaction {
             idle.as_millis(),
             idle_timeout.as_millis()
         );
-        Err(DatabaseVerdict::failed(&self.database, reason))
+        Err(DatabaseAttemptVerdict::failed(&self.database, reason))
     }
 
     /// Ends the transaction, and a statement that was left running.

@@ -105,7 +105,7 @@ pub struct ResultSet {
     pub changed: u64,
     /// The id that MySQL or SQLite generated for an inserted row.
     pub last_id: Option<u64>,
-    /// Whether all values are left out, by [`OversizePolicy::DropRows`].
+    /// Whether all values are left out, by [`OversizeResultPolicy::DropRows`].
     pub is_dropped: bool,
 }
 
@@ -133,12 +133,12 @@ pub struct StatementLimits {
     /// The largest answer: the sum of [`SqlValue::memory_bytes`].
     pub bytes_max: usize,
     /// What happens to a larger one.
-    pub oversize: OversizePolicy,
+    pub oversize: OversizeResultPolicy,
 }
 
 /// What happens to an answer over the limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OversizePolicy {
+pub enum OversizeResultPolicy {
     /// The statement fails.
     Fail,
     /// The statement runs to its end, and has no rows.
@@ -157,9 +157,11 @@ impl StatementLimits {
         bytes: usize,
     ) -> Result<bool, SqlDriverError> {
         match self.oversize {
-            OversizePolicy::Fail => self.check_size(rows, bytes)?,
-            OversizePolicy::DropRows if rows <= ROWS_MAX && bytes <= self.bytes_max => {}
-            OversizePolicy::DropRows | OversizePolicy::AlwaysDropRows => answer.drop_values(),
+            OversizeResultPolicy::Fail => self.check_size(rows, bytes)?,
+            OversizeResultPolicy::DropRows if rows <= ROWS_MAX && bytes <= self.bytes_max => {}
+            OversizeResultPolicy::DropRows | OversizeResultPolicy::AlwaysDropRows => {
+                answer.drop_values()
+            }
         }
         Ok(!answer.is_dropped)
     }

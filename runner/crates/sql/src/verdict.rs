@@ -6,7 +6,7 @@ use crate::{Database, DatabaseOutage, DbError, SqlDriverError};
 
 /// An outcome of an attempt that overrides the handler's.
 #[derive(Debug, Clone, PartialEq)]
-pub enum DatabaseVerdict {
+pub enum DatabaseAttemptVerdict {
     /// An attempt has committed. Its outcome is empty if the receipt has none.
     AlreadyCommitted(Vec<u8>),
     /// The job is not at fault. It waits, and this doesn't count as an attempt.
@@ -17,7 +17,7 @@ pub enum DatabaseVerdict {
     Failed(String),
 }
 
-impl DatabaseVerdict {
+impl DatabaseAttemptVerdict {
     /// Marks the database as unavailable, so that this job and its other jobs wait.
     pub(crate) fn report_outage(database: &Arc<Database>, outage: &DatabaseOutage) -> Self {
         database.report_outage(outage);
@@ -52,7 +52,7 @@ pub(crate) enum StatementError {
     /// The statement itself has failed, and the handler gets the error.
     ForHandler(SqlDriverError),
     /// The attempt cannot continue.
-    EndsAttempt(DatabaseVerdict),
+    EndsAttempt(DatabaseAttemptVerdict),
 }
 
 impl StatementError {
@@ -66,14 +66,16 @@ impl StatementError {
         let name = database.name();
         let verdict = match error {
             SqlDriverError::Unavailable(outage) => {
-                DatabaseVerdict::report_outage(database, &outage)
+                DatabaseAttemptVerdict::report_outage(database, &outage)
             }
             // The server's message is left out, because it may quote a parameter.
-            SqlDriverError::Conflict(DbError { sqlstate, .. }) => DatabaseVerdict::Retry(format!(
-                "database {name}: a deadlock or a conflict with another transaction (SQLSTATE {sqlstate})"
-            )),
+            SqlDriverError::Conflict(DbError { sqlstate, .. }) => {
+                DatabaseAttemptVerdict::Retry(format!(
+                    "database {name}: a deadlock or a conflict with another transaction (SQLSTATE {sqlstate})"
+                ))
+            }
             SqlDriverError::ConnectionLost(_) | SqlDriverError::HasReceipt => {
-                DatabaseVerdict::Retry(format!("database {name}: {error}"))
+                DatabaseAttemptVerdict::Retry(format!("database {name}: {error}"))
             }
             SqlDriverError::Failed(_) | SqlDriverError::Limit(_) | SqlDriverError::Invalid(_) => {
                 return Self::ForHandler(error);
@@ -84,8 +86,8 @@ impl StatementError {
     }
 }
 
-impl From<DatabaseVerdict> for StatementError {
-    fn from(verdict: DatabaseVerdict) -> Self {
+impl From<DatabaseAttemptVerdict> for StatementError {
+    fn from(verdict: DatabaseAttemptVerdict) -> Self {
         Self::EndsAttempt(verdict)
     }
 }

@@ -71,7 +71,7 @@ impl FromStr for Durability {
 /// A deliberate fault in the SQL, for tests/mutants.
 #[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SqlEdit {
+pub struct SqlFaultInjection {
     /// The text to replace, in the first statement that has it.
     pub find: String,
     /// The new text.
@@ -95,7 +95,7 @@ pub struct SqliteOptions {
     pub clock: Arc<dyn HostClock>,
     /// Faults to put into the SQL, for tests/mutants.
     #[doc(hidden)]
-    pub sql_edits: Vec<SqlEdit>,
+    pub sql_edits: Vec<SqlFaultInjection>,
 }
 
 impl Default for SqliteOptions {
@@ -117,7 +117,7 @@ impl Default for SqliteOptions {
 pub struct SqliteStore {
     database: Arc<StoreDatabase>,
     /// The progress of the current pruning pass over all lanes.
-    prune_round: Arc<parking_lot::Mutex<prune::PrunePassProgress>>,
+    prune_pass: Arc<parking_lot::Mutex<prune::PrunePassProgress>>,
 }
 
 /// The path in a store URL: `sqlite://jobs.db` is in the working directory, `sqlite:///var/lib/jobs.db` is absolute.
@@ -146,7 +146,7 @@ impl SqliteStore {
         let database = StoreDatabase::new(path.to_owned(), namespace.clone(), options);
         Ok(Self {
             database: Arc::new(database),
-            prune_round: Arc::default(),
+            prune_pass: Arc::default(),
         })
     }
 }
@@ -198,3 +198,7 @@ impl Deref for SqliteStore {
         self
     }
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::SqlFaultInjection as SqlEdit;

@@ -64,16 +64,16 @@ pub enum StoredHistoryEvent {
 
 /// Identifies one lease of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeaseOwner {
+pub struct LeaseSessionAndToken {
     pub session: String,
     pub token: u64,
 }
 
 /// The progress that a job has reported last, with the lease of that attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReportedProgress {
+pub struct JobProgressWithLease {
     /// The lease under which the progress was reported.
-    pub by: LeaseOwner,
+    pub by: LeaseSessionAndToken,
     /// The progress itself.
     pub seen: StoredProgress,
 }
@@ -89,7 +89,7 @@ pub struct JobHistory {
     pub crashes: u32,
     pub due_ms: u64,
     /// The last lease that was settled; `None` before the first, and after a reclaim.
-    pub settled: Option<LeaseOwner>,
+    pub settled: Option<LeaseSessionAndToken>,
     pub result: Bytes,
     pub events: Vec<StoredHistoryEvent>,
 }
@@ -97,7 +97,7 @@ pub struct JobHistory {
 /// The lease of a job that a runner has.
 #[derive(Debug, Clone)]
 pub struct LeaseDetails {
-    pub owner: LeaseOwner,
+    pub owner: LeaseSessionAndToken,
     pub attempt: u32,
     pub max_attempts: u32,
     pub crashes: u32,
@@ -118,18 +118,18 @@ pub struct StoredJob<'a> {
     pub lease: Option<LeaseDetails>,
     /// The name of the runner that has the lease.
     pub runner: &'a str,
-    pub reported: Option<ReportedProgress>,
+    pub reported: Option<JobProgressWithLease>,
 }
 
-impl ReportedProgress {
+impl JobProgressWithLease {
     /// The progress to show: that of the running attempt, or else of the last one. Two attempts may
     /// have the same number, so the lease identifies the attempt. A reclaim clears the lease; then
     /// only the attempt numbers are compared.
     pub fn shown(
         self,
         attempt: u32,
-        running: Option<&LeaseOwner>,
-        settled: Option<&LeaseOwner>,
+        running: Option<&LeaseSessionAndToken>,
+        settled: Option<&LeaseSessionAndToken>,
     ) -> Option<StoredProgress> {
         let is_current_lease = match running.or(settled) {
             Some(owner) => self.by == *owner,
@@ -150,12 +150,12 @@ pub fn read_event(bytes: &[u8]) -> Option<StoredHistoryEvent> {
     let (letter, rest) = text.split_at_checked(1)?;
 
     match letter {
-        "R" => parse_run_event(rest),
+        "R" => parse_attempt_event(rest),
         _ => parse_other_event(rest),
     }
 }
 
-fn parse_run_event(text: &str) -> Option<StoredHistoryEvent> {
+fn parse_attempt_event(text: &str) -> Option<StoredHistoryEvent> {
     let parts: Vec<&str> = text.splitn(9, SEPARATOR).collect();
     let [
         attempt,
@@ -375,7 +375,7 @@ fn apply_history(view: &mut JobView, history: &JobHistory) {
     for event in &history.events {
         match event {
             StoredHistoryEvent::Run { summary, .. } => {
-                apply_run_event(view, event);
+                apply_attempt_event(view, event);
                 last_summary = summary.as_ref();
             }
             StoredHistoryEvent::Other { .. } => apply_other_event(view, event),
@@ -399,7 +399,7 @@ fn apply_history(view: &mut JobView, history: &JobHistory) {
 }
 
 /// Shows an attempt as the view's last one, and adds its start and its end to the view's history.
-fn apply_run_event(view: &mut JobView, event: &StoredHistoryEvent) {
+fn apply_attempt_event(view: &mut JobView, event: &StoredHistoryEvent) {
     let StoredHistoryEvent::Run {
         attempt,
         started_us,
@@ -595,6 +595,6 @@ pub fn plain(text: &str) -> Cow<'_, str> {
 // The names that released programs use.
 #[doc(hidden)]
 pub use self::{
-    JobHistory as History, LeaseDetails as LeaseFacts, LeaseOwner as Owner,
-    StoredHistoryEvent as Event,
+    JobHistory as History, JobProgressWithLease as ReportedProgress, LeaseDetails as LeaseFacts,
+    LeaseSessionAndToken as Owner, StoredHistoryEvent as Event,
 };

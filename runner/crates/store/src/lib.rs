@@ -15,24 +15,24 @@ pub use self::error::{StoreError, StoreErrorCause};
 pub use self::lane::{Lane, served_kind};
 pub use self::maintain::copy::{CopySource, ExportedItem, ImportOutcome};
 pub use self::maintain::examination::StoreDiagnostics;
-pub use self::maintain::finding::{DoctorFinding, QuarantinedEntry, Severity};
+pub use self::maintain::finding::{DoctorFinding, FindingSeverity, QuarantinedEntry};
 pub use self::maintain::{ExamineStore, ExportJobs, ImportJobs, MaintenanceStore, RepairStore};
 pub use self::operate::batches::{
     BatchQuery, BatchSnapshot, BatchState, DeleteBatchOutcome, LAST_JOBS_SHOWN,
 };
 pub use self::operate::change::JobChange;
 pub use self::operate::counts::{
-    BacklogsByLane, JobCountSince, LISTED_MAX, LaneBacklog, LaneCounts, NamespaceCounts,
-    QueueCounts, QueueSelection, WaitingJobsByLane,
+    BacklogsByLane, JobCountWithOldestTime, LISTED_MAX, LaneBacklog, NamespaceCounts,
+    QueueAndLaneCounts, QueueCounts, QueueSelection, WaitingJobCountsByLane,
 };
 pub use self::operate::edit::{JobAmendment, PayloadEdit};
 pub use self::operate::keys::{
     ConcurrencyKeyRef, ConcurrencyKeyStatus, HELD_KEYS_MAX, InspectJobKeys, KeyWaitReason,
 };
-pub use self::operate::listing::{ListQuery, Page};
-pub use self::operate::verdict::{JobChangeOutcome, JobLifecycleFlags, JobRef, PurgeProgress};
+pub use self::operate::listing::{JobListQuery, Page};
+pub use self::operate::verdict::{JobChangeOutcome, JobRanOrRequeuedFlags, JobRef, PurgeProgress};
 pub use self::operate::{
-    BatchStore, ChangeJobs, CountJobs, FindJobs, ManageQueues, OperatorStore, ReservedJobIds,
+    BatchStore, ChangeJobs, CountJobs, FindJobs, JobIdReservationStore, ManageQueues, OperatorStore,
 };
 pub use self::records::canaries::StoredCanaries;
 pub use self::records::journals::{JournalWrite, StoredJournal};
@@ -40,14 +40,14 @@ pub use self::records::minutes::{KindMinuteCounts, MINUTES_KEPT, quantile_us};
 pub use self::records::schedules::{
     FleetDowntime, ScheduleChange, ScheduleChangeOutcome, ScheduleContent, StoredSchedule,
 };
-pub use self::records::tokens::{StoredToken, TOKENS_MAX};
+pub use self::records::tokens::{StoredApiToken, TOKENS_MAX};
 pub use self::records::{
     ApiTokenStore, AuxiliaryDataStore, CanaryStore, HandlerStateStore, JournalStore,
     MinuteCountStore, ScheduleStore,
 };
 pub use self::work::claim::{
     CLAIM_LANES_MAX, ClaimReply, ClaimRequest, ClaimedJob, FleetLimits, JobKeyAssignment,
-    LaneClaim, LaneNextDue, Lease, StartRateLimit, ThroughputLimits,
+    LaneClaimRequest, LaneNextDue, Lease, StartRateLimit, ThroughputLimits,
 };
 pub use self::work::enqueued::{EnqueueDisposition, EnqueueReply};
 pub use self::work::logs::{AttemptLog, LogWrite};
@@ -62,8 +62,8 @@ pub use self::work::session::{
 pub use self::work::settlement::{AttemptDetails, SettleReply, Settlement};
 pub use self::work::wake::WakeSignal;
 pub use self::work::{
-    ClaimJobs, EnqueueJobs, JobLifecycleStore, JobLogs, PruneJobs, ReclaimJobs, RestoreJobs,
-    RunnerSessions, SettleJobs, WakeSignals,
+    ClaimJobs, EnqueueJobs, JobLifecycleStore, JobLogStore, PruneJobs, ReclaimJobs, RestoreJobs,
+    RunnerSessionStore, SettleJobs, WakeSignalSource,
 };
 
 pub mod batch;

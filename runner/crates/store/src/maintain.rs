@@ -7,7 +7,8 @@ pub mod finding;
 use async_trait::async_trait;
 
 use self::copy::{
-    CopyNotes, CopySeries, CopySourceInfo, ExportedJob, ImportWrite, MARK, prepend_to_list_note,
+    CopyBookkeepingStore, CopySeries, CopySourceInfo, ExportedJob, ImportWrite, MARK,
+    prepend_to_list_note,
 };
 use crate::{
     CopySource, CountJobs, DoctorFinding, ExportedItem, ImportOutcome, JobRef, Page,
@@ -56,7 +57,7 @@ pub trait RepairStore: Send + Sync {
 
 /// The source of a copy to another store.
 #[async_trait]
-pub trait ExportJobs: CopyNotes {
+pub trait ExportJobs: CopyBookkeepingStore {
     /// This store and namespace as the source of a copy. Changes nothing.
     async fn export_source(&self) -> Result<CopySourceInfo, StoreError>;
 
@@ -78,7 +79,7 @@ pub trait ExportJobs: CopyNotes {
 
 /// The target of a copy from another store.
 #[async_trait]
-pub trait ImportJobs: CopyNotes {
+pub trait ImportJobs: CopyBookkeepingStore {
     /// Records that a copy with this mark to this store begins. It continues the series of copies
     /// that one of the source's `earlier_marks` belongs to, or starts a new series.
     async fn import_begin(

@@ -14,33 +14,33 @@ use hourhand_core::names::{JobId, Name};
 
 use crate::{
     BacklogsByLane, BatchQuery, BatchSnapshot, DeleteBatchOutcome, InspectJobKeys, JobAmendment,
-    JobChange, JobChangeOutcome, JobLifecycleFlags, JobRef, LaneCounts, ListQuery, NamespaceCounts,
-    Page, PayloadEdit, PurgeProgress, QueueSelection, ReservedJobId, Retention, RunnerSessions,
-    StoreError,
+    JobChange, JobChangeOutcome, JobListQuery, JobRanOrRequeuedFlags, JobRef, NamespaceCounts,
+    Page, PayloadEdit, PurgeProgress, QueueAndLaneCounts, QueueSelection, ReservedJobId, Retention,
+    RunnerSessionStore, StoreError,
 };
 
 /// The role of a store for operators: it finds, counts and changes jobs, and lists runners.
 pub trait OperatorStore:
     FindJobs
-    + ReservedJobIds
+    + JobIdReservationStore
     + ChangeJobs
     + ManageQueues
     + BatchStore
     + InspectJobKeys
     + CountJobs
-    + RunnerSessions
+    + RunnerSessionStore
 {
 }
 
 impl<
     T: FindJobs
-        + ReservedJobIds
+        + JobIdReservationStore
         + ChangeJobs
         + ManageQueues
         + BatchStore
         + InspectJobKeys
         + CountJobs
-        + RunnerSessions,
+        + RunnerSessionStore,
 > OperatorStore for T
 {
 }
@@ -54,15 +54,15 @@ pub trait FindJobs: Send + Sync {
     async fn find(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<JobView>, StoreError>;
 
     /// A page of jobs.
-    async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError>;
+    async fn list(&self, query: &JobListQuery) -> Result<Page<JobView>, StoreError>;
 
     /// Whether a job has ever run or been requeued; `None` if the job does not exist.
-    async fn life(&self, job: &JobRef) -> Result<Option<JobLifecycleFlags>, StoreError>;
+    async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError>;
 }
 
 /// The ids that are still reserved by finished jobs.
 #[async_trait]
-pub trait ReservedJobIds: Send + Sync {
+pub trait JobIdReservationStore: Send + Sync {
     /// The finished jobs that still reserve this id, in a queue or in all queues. Enqueueing a job
     /// with this id keeps the old job or is a conflict, unless the new job asks to replace or
     /// reschedule.
@@ -246,9 +246,12 @@ pub trait CountJobs: Send + Sync {
 
     /// Like [`counts_by_lane`](Self::counts_by_lane), with the number of waiting jobs in each lane.
     /// The default implementation, for custom stores, leaves those numbers out.
-    async fn count_lanes(&self, queues: QueueSelection<'_>) -> Result<LaneCounts, StoreError> {
+    async fn count_lanes(
+        &self,
+        queues: QueueSelection<'_>,
+    ) -> Result<QueueAndLaneCounts, StoreError> {
         let (counts, backlogs) = self.counts_by_lane(queues).await?;
-        Ok(LaneCounts {
+        Ok(QueueAndLaneCounts {
             counts,
             backlogs,
             waiting: Default::default(),
@@ -261,4 +264,4 @@ pub trait CountJobs: Send + Sync {
 
 // The names that released programs use.
 #[doc(hidden)]
-pub use self::{BatchStore as Batches, OperatorStore as Operate, ReservedJobIds as JobIds};
+pub use self::{BatchStore as Batches, JobIdReservationStore as JobIds, OperatorStore as Operate};

@@ -13,7 +13,8 @@ use hourhand_core::names::Name;
 
 use crate::{
     CountJobs, JobRef, JournalWrite, KindMinuteCounts, Page, ScheduleChange, ScheduleChangeOutcome,
-    SessionId, SettleReply, StoreError, StoredCanaries, StoredJournal, StoredSchedule, StoredToken,
+    SessionId, SettleReply, StoreError, StoredApiToken, StoredCanaries, StoredJournal,
+    StoredSchedule,
 };
 
 /// The role of a store for all data other than jobs.
@@ -83,11 +84,11 @@ pub trait HandlerStateStore: Send + Sync {
 #[async_trait]
 pub trait ApiTokenStore: Send + Sync {
     /// All tokens, in order of name.
-    async fn tokens(&self) -> Result<Vec<StoredToken>, StoreError>;
+    async fn tokens(&self) -> Result<Vec<StoredApiToken>, StoreError>;
 
     /// Adds a token. False if another one has its name. Safe to repeat. More than
     /// [`TOKENS_MAX`](crate::TOKENS_MAX) are refused.
-    async fn add_token(&self, token: &StoredToken) -> Result<bool, StoreError>;
+    async fn add_token(&self, token: &StoredApiToken) -> Result<bool, StoreError>;
 
     /// Deletes the token with this name. False if there was none.
     async fn revoke_token(&self, name: &Name) -> Result<bool, StoreError>;

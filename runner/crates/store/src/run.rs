@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use hourhand_core::effects::{STATE_VALUE_BYTES_MAX, StateChange, StateEffects, StateValue};
 use hourhand_core::job::{Job, JobView};
-use hourhand_core::steps::event::EventRef;
+use hourhand_core::steps::event::WorkflowEventRef;
 use hourhand_core::steps::inbox::EventInbox;
-use hourhand_core::steps::stored::{RunEntryHeader, RunKey, bucket};
+use hourhand_core::steps::stored::{WorkflowRunKey, WorkflowStateEntryHeader, bucket};
 use hourhand_core::steps::{RawJson, Step, StepKind};
 use serde::de::DeserializeOwned;
 
@@ -20,11 +20,11 @@ const DELETED_EVENTS_MAX: usize = 100;
 
 /// The stored steps and events of a run that has not completed, with its uncommitted changes.
 #[derive(Debug)]
-pub struct StoredRun {
-    pub key: RunKey,
-    /// See [`RunKey::for_inbox`].
-    pub inbox_key: RunKey,
-    pub head: RunEntryHeader,
+pub struct StoredWorkflowRun {
+    pub key: WorkflowRunKey,
+    /// See [`WorkflowRunKey::for_inbox`].
+    pub inbox_key: WorkflowRunKey,
+    pub head: WorkflowStateEntryHeader,
     pub steps: Vec<Step>,
     pub inbox: EventInbox,
     pages: Vec<Option<StateValue>>,
@@ -38,13 +38,13 @@ pub struct StoredRun {
 
 /// An event that no step has read yet.
 #[derive(Debug)]
-pub struct StoredEvent {
+pub struct UnreadWorkflowEvent {
     /// When its job was enqueued, in milliseconds since 1970.
     pub sent_ms: u64,
     pub payload: Vec<u8>,
 }
 
-impl StoredRun {
+impl StoredWorkflowRun {
     /// Reads the run of a job.
     ///
     /// # Errors
@@ -52,9 +52,9 @@ impl StoredRun {
     pub async fn of(store: &dyn HandlerStateStore, job: &Job) -> Result<Self, StoreError> {
         Self::read(
             store,
-            RunKey::of(job),
-            RunKey::for_inbox(job),
-            RunEntryHeader::of(job),
+            WorkflowRunKey::of(job),
+            WorkflowRunKey::for_inbox(job),
+            WorkflowStateEntryHeader::of(job),
         )
         .await
     }
@@ -65,9 +65,9 @@ impl StoredRun {
     /// As [`Self::of`].
     pub async fn read(
         store: &dyn HandlerStateStore,
-        key: RunKey,
-        inbox_key: RunKey,
-        head: RunEntryHeader,
+        key: WorkflowRunKey,
+        inbox_key: WorkflowRunKey,
+        head: WorkflowStateEntryHeader,
     ) -> Result<Self, StoreError> {
         let mut keys = key.pages();
         keys.push(inbox_key.event_list_key());
@@ -149,8 +149,8 @@ impl StoredRun {
         &mut self,
         store: &dyn HandlerStateStore,
         wait: &Step,
-    ) -> Result<Option<(EventRef, StoredEvent)>, StoreError> {
-        let key_without_id = |name| self.inbox_key.event(&EventRef::without_id(name));
+    ) -> Result<Option<(WorkflowEventRef, UnreadWorkflowEvent)>, StoreError> {
+        let key_without_id = |name| self.inbox_key.event(&WorkflowEventRef::without_id(name));
         let mut keys = Vec::from_iter(wait.event_names().map(key_without_id));
         keys.push(self.inbox_key.event_list_key());
         let mut values = store.read_state(&bucket(), &keys).await?.values;
@@ -186,7 +186,7 @@ impl StoredRun {
         &mut self,
         store: &dyn HandlerStateStore,
         names: &[String],
-    ) -> Result<Vec<Option<StoredEvent>>, StoreError> {
+    ) -> Result<Vec<Option<UnreadWorkflowEvent>>, StoreError> {
         let keys = Vec::from_iter(names.iter().map(|name| self.key.call_event_key(name)));
         let values = store.read_state(&bucket(), &keys).await?.values;
 
@@ -210,7 +210,7 @@ impl StoredRun {
     pub async fn unread_value(
         &mut self,
         store: &dyn HandlerStateStore,
-        event: &EventRef,
+        event: &WorkflowEventRef,
     ) -> Result<Option<RawJson>, StoreError> {
         let key = self.inbox_key.event(event);
         let entry = read_entry(store, &key).await?;
@@ -221,7 +221,7 @@ impl StoredRun {
     }
 
     /// Buffers the write of an event's payload.
-    pub fn put_event(&mut self, event: &EventRef, sent_ms: u64, payload: &[u8]) {
+    pub fn put_event(&mut self, event: &WorkflowEventRef, sent_ms: u64, payload: &[u8]) {
         let entry = self.head.encode_event(sent_ms, payload);
         self.changes
             .insert(self.inbox_key.event(event), StateChange::Set(entry));
@@ -309,7 +309,7 @@ impl StoredRun {
         &mut self,
         key: String,
         entry: &StateValue,
-    ) -> Result<StoredEvent, StoreError> {
+    ) -> Result<UnreadWorkflowEvent, StoreError> {
         self.expected_versions.insert(key.clone(), entry.version);
         self.changes.insert(key, StateChange::Delete);
         decode_event(entry)
@@ -337,15 +337,15 @@ impl StoredRun {
 /// When the store fails.
 pub async fn find_job(
     store: &dyn FindJobs,
-    key: &RunKey,
-    header: &RunEntryHeader,
+    key: &WorkflowRunKey,
+    header: &WorkflowStateEntryHeader,
 ) -> Result<Option<JobView>, StoreError> {
     let has_key = |view: &JobView| {
         let job = Job {
             id: header.id.clone(),
             ..view.job.clone()
         };
-        RunKey::of(&job) == *key || RunKey::for_inbox(&job) == *key
+        WorkflowRunKey::of(&job) == *key || WorkflowRunKey::for_inbox(&job) == *key
     };
 
     for name in [header.id.clone(), lasting_name(&header.id, header.record)] {
@@ -357,7 +357,7 @@ pub async fn find_job(
     Ok(None)
 }
 
-/// Reads an entry that [`RunEntryHeader::encode_json`] has made.
+/// Reads an entry that [`WorkflowStateEntryHeader::encode_json`] has made.
 ///
 /// # Errors
 /// When the store fails, or the entry is damaged.
@@ -379,8 +379,8 @@ async fn read_entry(
     Ok(found.values.pop().flatten())
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(RunEntryHeader, T), StoreError> {
-    let (header, json) = RunEntryHeader::split(bytes).ok_or_else(unreadable_error)?;
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(WorkflowStateEntryHeader, T), StoreError> {
+    let (header, json) = WorkflowStateEntryHeader::split(bytes).ok_or_else(unreadable_error)?;
     let value = serde_json::from_slice(json).map_err(|_| unreadable_error())?;
     Ok((header, value))
 }
@@ -390,9 +390,10 @@ fn decode_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
     Ok(body)
 }
 
-fn decode_event(entry: &StateValue) -> Result<StoredEvent, StoreError> {
-    let (header, payload) = RunEntryHeader::split(&entry.value).ok_or_else(unreadable_error)?;
-    Ok(StoredEvent {
+fn decode_event(entry: &StateValue) -> Result<UnreadWorkflowEvent, StoreError> {
+    let (header, payload) =
+        WorkflowStateEntryHeader::split(&entry.value).ok_or_else(unreadable_error)?;
+    Ok(UnreadWorkflowEvent {
         sent_ms: header.sent_ms.unwrap_or(0),
         payload: payload.to_vec(),
     })
@@ -410,4 +411,4 @@ fn unreadable_error() -> StoreError {
 
 // The names that released programs use.
 #[doc(hidden)]
-pub use self::StoredRun as Run;
+pub use self::{StoredWorkflowRun as Run, UnreadWorkflowEvent as StoredEvent};

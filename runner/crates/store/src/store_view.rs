@@ -12,7 +12,8 @@ use tokio::sync::Mutex;
 
 use crate::{
     BacklogsByLane, KindMinuteCounts, NamespaceCounts, OperatorStore, QueueSelection,
-    RegisteredSessions, ReportsBySession, SessionSnapshot, Store, StoreError, WaitingJobsByLane,
+    RegisteredSessions, ReportsBySession, SessionSnapshot, Store, StoreError,
+    WaitingJobCountsByLane,
 };
 
 /// The shortest time between two readings.
@@ -29,7 +30,7 @@ const MINUTES_OPEN: u64 = 3;
 
 /// The counts and runners of a store at one moment.
 #[derive(Debug)]
-pub struct StoreSnapshot {
+pub struct StoreStatsSnapshot {
     /// Counts of the queues that are in use.
     pub counts: NamespaceCounts,
     /// The jobs of their lanes that may need attention.
@@ -44,11 +45,11 @@ pub struct StoreSnapshot {
 
 /// A reading, with the waiting jobs of the same moment.
 #[derive(Debug)]
-pub struct StoreSnapshotWithLanes {
+pub struct StoreStatsWithLanes {
     /// The counts and the runners.
-    pub snapshot: Arc<StoreSnapshot>,
+    pub snapshot: Arc<StoreStatsSnapshot>,
     /// The waiting jobs of each lane.
-    pub waiting: Arc<WaitingJobsByLane>,
+    pub waiting: Arc<WaitingJobCountsByLane>,
 }
 
 /// The run counts of the last 60 minutes.
@@ -61,7 +62,7 @@ pub struct LastHourCounts {
 }
 
 /// The result of a read from the store, with its expiry.
-struct CachedResult<T> {
+struct CachedStoreRead<T> {
     expires_at: Monotonic,
     result: Result<Arc<T>, StoreError>,
 }
@@ -69,14 +70,14 @@ struct CachedResult<T> {
 /// The readings of the last hour.
 #[derive(Default)]
 struct LastHourCache {
-    last: Option<CachedResult<LastHourCounts>>,
+    last: Option<CachedStoreRead<LastHourCounts>>,
     last_success: Arc<LastHourCounts>,
 }
 
 /// Caches a store's counts and runners for several viewers.
 pub struct StoreStatsCache {
     store: Arc<dyn Store>,
-    snapshot_cache: Mutex<Option<CachedResult<StoreSnapshotWithLanes>>>,
+    snapshot_cache: Mutex<Option<CachedStoreRead<StoreStatsWithLanes>>>,
     hour_cache: Mutex<LastHourCache>,
 }
 
@@ -99,7 +100,7 @@ impl StoreStatsCache {
     ///
     /// # Errors
     /// When the store failed at the last reading.
-    pub async fn look(&self) -> Result<Arc<StoreSnapshot>, StoreError> {
+    pub async fn look(&self) -> Result<Arc<StoreStatsSnapshot>, StoreError> {
         Ok(Arc::clone(&self.snapshot_with_lanes().await?.snapshot))
     }
 
@@ -107,7 +108,7 @@ impl StoreStatsCache {
     ///
     /// # Errors
     /// When the store failed at the last reading.
-    pub async fn snapshot_with_lanes(&self) -> Result<Arc<StoreSnapshotWithLanes>, StoreError> {
+    pub async fn snapshot_with_lanes(&self) -> Result<Arc<StoreStatsWithLanes>, StoreError> {
         let mut cache = self.snapshot_cache.lock().await;
         if let Some(cached) = &*cache
             && monotonic() < cached.expires_at
@@ -126,7 +127,7 @@ impl StoreStatsCache {
         let interval =
             (read_duration * INTERVAL_FACTOR).clamp(MIN_READ_INTERVAL, MAX_READ_INTERVAL);
 
-        *cache = Some(CachedResult {
+        *cache = Some(CachedStoreRead {
             expires_at: monotonic() + interval,
             result: result.clone(),
         });
@@ -154,7 +155,7 @@ impl StoreStatsCache {
         if let Ok(hour) = &result {
             cache.last_success = Arc::clone(hour);
         }
-        cache.last = Some(CachedResult {
+        cache.last = Some(CachedStoreRead {
             expires_at: monotonic() + MIN_READ_INTERVAL,
             result: result.clone(),
         });
@@ -193,18 +194,18 @@ impl StoreStatsCache {
 async fn read_snapshot(
     store: &dyn OperatorStore,
     began: Monotonic,
-) -> Result<StoreSnapshotWithLanes, StoreError> {
+) -> Result<StoreStatsWithLanes, StoreError> {
     let RegisteredSessions { sessions, reports } = store.registered().await?;
     let lanes = store.count_lanes(QueueSelection::Busy).await?;
 
-    let snapshot = StoreSnapshot {
+    let snapshot = StoreStatsSnapshot {
         counts: lanes.counts,
         backlogs: lanes.backlogs,
         sessions,
         reports,
         took: monotonic().saturating_duration_since(began),
     };
-    Ok(StoreSnapshotWithLanes {
+    Ok(StoreStatsWithLanes {
         snapshot: Arc::new(snapshot),
         waiting: Arc::new(lanes.waiting),
     })
@@ -212,4 +213,6 @@ async fn read_snapshot(
 
 // The names that released programs use.
 #[doc(hidden)]
-pub use self::{LastHourCounts as LastHour, StoreSnapshot as Seen, StoreStatsCache as StoreView};
+pub use self::{
+    LastHourCounts as LastHour, StoreStatsCache as StoreView, StoreStatsSnapshot as Seen,
+};

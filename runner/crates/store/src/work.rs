@@ -30,12 +30,12 @@ pub trait JobLifecycleStore:
     EnqueueJobs
     + ClaimJobs
     + SettleJobs
-    + JobLogs
-    + RunnerSessions
+    + JobLogStore
+    + RunnerSessionStore
     + ReclaimJobs
     + RestoreJobs
     + PruneJobs
-    + WakeSignals
+    + WakeSignalSource
     + CountJobs
 {
 }
@@ -44,12 +44,12 @@ impl<
     T: EnqueueJobs
         + ClaimJobs
         + SettleJobs
-        + JobLogs
-        + RunnerSessions
+        + JobLogStore
+        + RunnerSessionStore
         + ReclaimJobs
         + RestoreJobs
         + PruneJobs
-        + WakeSignals
+        + WakeSignalSource
         + CountJobs,
 > JobLifecycleStore for T
 {
@@ -95,7 +95,7 @@ pub trait SettleJobs: Send + Sync {
 
 /// Writes and reads the logs of jobs.
 #[async_trait]
-pub trait JobLogs: Send + Sync {
+pub trait JobLogStore: Send + Sync {
     /// Writes logs and progress of running jobs, and answers for each in order.
     async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<SettleReply>, StoreError>;
 
@@ -114,7 +114,7 @@ pub trait JobLogs: Send + Sync {
 
 /// Keeps the sessions of runners.
 #[async_trait]
-pub trait RunnerSessions: Send + Sync {
+pub trait RunnerSessionStore: Send + Sync {
     /// Records that a session is alive, and returns what has changed. An idle runner calls it every
     /// second.
     ///
@@ -223,7 +223,7 @@ pub trait PruneJobs: Send + Sync {
 }
 
 /// Signals to runners.
-pub trait WakeSignals: Send + Sync {
+pub trait WakeSignalSource: Send + Sync {
     /// Subscribes to signals about jobs that become claimable earlier than a runner expects.
     /// [`WakeSignal::Missed`] follows whenever signals may have been lost. The subscription ends when the
     /// receiver is dropped.
@@ -242,4 +242,7 @@ pub trait WakeSignals: Send + Sync {
 
 // The names that released programs use.
 #[doc(hidden)]
-pub use self::JobLifecycleStore as Work;
+pub use self::{
+    JobLifecycleStore as Work, JobLogStore as JobLogs, RunnerSessionStore as RunnerSessions,
+    WakeSignalSource as WakeSignals,
+};

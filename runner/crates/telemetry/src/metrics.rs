@@ -22,8 +22,10 @@ mod outboxes;
 pub mod recorded;
 
 pub use loads::{ModuleLoadCounter, ModuleLoadCounts};
-pub use outboxes::{DrainedRowCounts, OutboxMetrics, OutboxMonitorRegistry, OutboxTableMonitor};
-use recorded::{EnqueueRejectionReason, RecordedMetrics};
+pub use outboxes::{
+    DrainedOutboxRowCounts, OutboxMonitorRegistry, OutboxTableMetrics, OutboxTableMonitor,
+};
+use recorded::{EnqueueRejectionReason, RunnerCountersAndHistograms};
 
 /// The maximum number of canaries with a series of their own.
 const CANARIES_MAX: usize = 100;
@@ -32,7 +34,7 @@ const CANARIES_MAX: usize = 100;
 #[derive(Default)]
 pub struct RunnerMetrics {
     /// One lock is enough: each loop takes it only once for each call of the store.
-    recorded: Mutex<RecordedMetrics>,
+    recorded: Mutex<RunnerCountersAndHistograms>,
     slots: OnceLock<Box<dyn Fn() -> RunnerSlotCounts + Send + Sync>>,
     /// It counts the connections of handlers. Weak, so that it ends with the runner.
     sandbox: OnceLock<Weak<Sandbox>>,
@@ -63,7 +65,7 @@ pub struct RunnerSlotCounts {
 
 impl RunnerMetrics {
     /// A copy of the counters and histograms.
-    pub fn snapshot(&self) -> RecordedMetrics {
+    pub fn snapshot(&self) -> RunnerCountersAndHistograms {
         self.recorded.lock().clone()
     }
 

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use hourhand_config::SpoolSettings;
-use hourhand_fleet::reporter::AlertReporterElection;
+use hourhand_fleet::reporter::RunnerRoleElection;
 use hourhand_handlers::{HandlerRegistry, HandlersSnapshot};
 use hourhand_store::Store;
 use tokio::sync::watch;
@@ -27,7 +27,7 @@ pub struct RunnerStatus {
     /// What it has measured.
     pub metrics: Arc<RunnerMetrics>,
     /// Whether it reports what is wrong with the store.
-    pub reporter: Arc<AlertReporterElection>,
+    pub reporter: Arc<RunnerRoleElection>,
     /// Signals the ends of jobs to requests that wait for them.
     pub job_ends: Arc<JobEndNotifier>,
     /// The numbers of exported and dropped spans, if it exports traces.

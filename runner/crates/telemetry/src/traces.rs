@@ -12,7 +12,7 @@ use hourhand_config::RunnerSettings;
 use hourhand_core::job::{Job, facts};
 use hourhand_core::outcome::Outcome;
 use hourhand_sandbox::{
-    AttemptTrace, CallSpans, JobLog, RunnerHttpClient, SpanAttributeValue, TraceSpan,
+    AttemptTrace, HttpAndSqlSpans, JobLog, RunnerHttpClient, SpanAttributeValue, TraceSpan,
 };
 use hourhand_store::{ClaimedJob, Settlement};
 use tokio::task::JoinHandle;
@@ -197,7 +197,7 @@ impl AttemptTracer {
         }
 
         let job = &claimed.job;
-        let CallSpans {
+        let HttpAndSqlSpans {
             spans: calls,
             left_out,
         } = trace.take_call_spans(&log.scrubber());

@@ -14,7 +14,7 @@ use hourhand_commands::stop::ShutdownSignals;
 use hourhand_store::maintain::examination::DiagnosticValues;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use self::figures::RoundMeasurements;
+use self::figures::BenchmarkRoundFigures;
 pub(super) use self::figures::{
     BenchmarkPartSummary, figure_label, format_figure, format_integer, serialize_rounded,
 };
@@ -216,7 +216,7 @@ impl BenchmarkRun {
                 BenchmarkPart::Reload => reload::measure(self).await,
                 BenchmarkPart::Cost | BenchmarkPart::All => cost::measure(self).await,
             };
-            let rounds: Vec<RoundMeasurements> = rounds.map_err(|mut error| {
+            let rounds: Vec<BenchmarkRoundFigures> = rounds.map_err(|mut error| {
                 error.message = format!("{}: {}", part.name(), error.message);
                 error
             })?;

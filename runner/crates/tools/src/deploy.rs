@@ -63,7 +63,7 @@ struct DeployDirectoryArgs {
     #[arg(long, conflicts_with_all = ["candidate", "canary"], hide_short_help = true)]
     beside_directories: bool,
     #[command(flatten)]
-    switch: ReleaseSwitchArgs,
+    switch: DeployUrlAndTimeoutArgs,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Args)]
@@ -74,7 +74,7 @@ struct DeployTargetArgs {
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Args)]
-struct ReleaseSwitchArgs {
+struct DeployUrlAndTimeoutArgs {
     #[command(flatten)]
     target: DeployTargetArgs,
     /// How long to wait until every live runner serves the release [default: 10m]
@@ -87,9 +87,9 @@ enum DeployCommand {
     /// List the releases, and the modules of the current one
     List(DeployTargetArgs),
     /// Let the versions of the canary run all jobs
-    Promote(ReleaseSwitchArgs),
+    Promote(DeployUrlAndTimeoutArgs),
     /// End the canary, so that the stable versions run all jobs
-    Abort(ReleaseSwitchArgs),
+    Abort(DeployUrlAndTimeoutArgs),
     /// Roll all runners back to the last release with other versions. If there is a canary, only end that
     Rollback {
         /// Go to the release with this number instead
@@ -99,7 +99,7 @@ enum DeployCommand {
         #[arg(long, value_name = "N")]
         from: Option<u64>,
         #[command(flatten)]
-        switch: ReleaseSwitchArgs,
+        switch: DeployUrlAndTimeoutArgs,
     },
     /// Write a new private key for --sign, and print its public key for deploy_keys
     Key {
@@ -231,13 +231,13 @@ async fn deploy_directory(
     let outcome = drive_deploy(context, &backend, request).await?;
     outcome.print(&mut context.out);
     if is_candidate && !args.review.dry_run {
-        print_trial_hint(args.canary);
+        print_candidate_hint(args.canary);
     }
     Ok(())
 }
 
 /// Prints which jobs the new candidates get, and how to end their trial.
-fn print_trial_hint(canary_percent: Option<u8>) {
+fn print_candidate_hint(canary_percent: Option<u8>) {
     let jobs = match canary_percent {
         Some(percent) => format!("{percent} % of their jobs"),
         None => {
@@ -257,7 +257,7 @@ pub(crate) async fn apply_on_store(
     context: &CommandContext,
     change: ReleaseChangeRequest,
 ) -> Result<DeployOutcome, ActionError> {
-    ReleaseSwitchArgs::default()
+    DeployUrlAndTimeoutArgs::default()
         .apply_change(context, change)
         .await
 }
@@ -272,7 +272,7 @@ impl DeployTargetArgs {
     }
 }
 
-impl ReleaseSwitchArgs {
+impl DeployUrlAndTimeoutArgs {
     /// Applies a change that needs no upload, and waits until every live runner serves it.
     async fn apply_change(
         &self,

@@ -25,7 +25,7 @@ use hourhand_commands::print::output::print_note;
 use hourhand_commands::runners::dashboard::ANY_PORT;
 use hourhand_commands::runners::run::{runner_exit_code, start_background_threads};
 use hourhand_config::RunnerSettings;
-use hourhand_engine::{JobRunObserver, OutboxDrainPolicy, Runner, RunnerExit, RunnerHandle};
+use hourhand_engine::{AttemptObserver, Runner, RunnerExit, RunnerHandle, WhenToDrainOutboxTables};
 use hourhand_handlers::{HandlerFileStatus, HandlersSnapshot, is_webhook};
 use hourhand_sandbox::JobLog;
 use hourhand_store::{ClaimedJob, Settlement};
@@ -80,17 +80,17 @@ pub fn run(context: &mut CommandContext, args: &DevArgs) -> Result<ExitCode, Act
     // Ctrl-C should end `dev` quickly, even while a job runs.
     settings.grace = settings.grace.min(GRACE);
     // `dev` installs module and manifest together, so a short wait is enough.
-    settings.handlers_follow = Some(MANIFEST_WAIT);
+    settings.handlers_pairing_timeout = Some(MANIFEST_WAIT);
     settings.state_dir = dev_dir.join("state");
 
     let outbox_policy = if args.take_outbox {
-        OutboxDrainPolicy::Always
+        WhenToDrainOutboxTables::Always
     } else if projects.iter().all(HandlerProject::is_webhook) {
-        OutboxDrainPolicy::UnlessForeign
+        WhenToDrainOutboxTables::UnlessForeign
     } else {
-        OutboxDrainPolicy::Never
+        WhenToDrainOutboxTables::Never
     };
-    let drains_outboxes = outbox_policy != OutboxDrainPolicy::Never;
+    let drains_outboxes = outbox_policy != WhenToDrainOutboxTables::Never;
     print_usage_hints(&projects, &settings, drains_outboxes);
 
     // Alerts and the usual port are for unattended runners.
@@ -111,8 +111,8 @@ pub fn run(context: &mut CommandContext, args: &DevArgs) -> Result<ExitCode, Act
 
     let forwarder = Arc::new(AttemptEventForwarder(event_sender.clone()));
     let runner = Runner::new(settings.clone())
-        .with_events(Some(forwarder))
-        .tracing()
+        .with_observer(Some(forwarder))
+        .exporting_traces()
         .draining_outboxes(outbox_policy);
     let shows_link = true;
     let _background_services =
@@ -147,7 +147,7 @@ pub fn run(context: &mut CommandContext, args: &DevArgs) -> Result<ExitCode, Act
     let mut printer = DevEventPrinter::new(&mut context.out);
     print_until_runner_ends(&mut printer, &event_receiver, &last_output);
 
-    build_canceller.stop();
+    build_canceller.cancel();
     let build_thread_result = build_thread.join();
     // Prints the events that were sent during shutdown.
     while let Ok(event) = event_receiver.try_recv() {
@@ -329,7 +329,7 @@ fn handler_statuses(snapshot: &HandlersSnapshot) -> Vec<HandlerLoadStatus> {
 #[derive(Debug)]
 struct AttemptEventForwarder(Sender<DevSessionEvent>);
 
-impl JobRunObserver for AttemptEventForwarder {
+impl AttemptObserver for AttemptEventForwarder {
     fn on_run_start(&self, job: &ClaimedJob, log: &Arc<JobLog>) {
         let attempt = StartedAttempt {
             lease_token: job.lease.token,

@@ -22,7 +22,7 @@ mod versions;
 use canary::CanaryArgs;
 use new::NewHandlerArgs;
 use run::RunHandlerArgs;
-use snapshot::HandlerSnapshotArgs;
+use snapshot::WasmSnapshotArgs;
 use test::TestHandlerArgs;
 
 /// Commands of `handler`.
@@ -71,7 +71,7 @@ pub enum HandlerCommand {
         file: PathBuf,
     },
     /// Make a module from an engine and the program on stdin, for builds of TypeScript and Python
-    Snapshot(HandlerSnapshotArgs),
+    Snapshot(WasmSnapshotArgs),
 }
 
 /// Runs `handler`.

@@ -10,7 +10,7 @@ use hourhand_util::units;
 use serde::Serialize;
 
 use self::capacity::{
-    CapacityRequirement, DeploymentSettings, MeasuredJobCosts, PlannedWorkload, estimate_capacity,
+    CapacityPlanSettings, CapacityRequirement, MeasuredJobCosts, PlannedWorkload, estimate_capacity,
 };
 use super::bench::{self, BenchmarkPartSummary, JobDataSizes};
 
@@ -22,7 +22,7 @@ mod capacity;
     after_help = "The command measures for about 20 seconds what a job costs here, in a namespace that is deleted afterwards. So run it on \
                   machines like those that will do the work, and not on a server in production."
 )]
-pub struct PlanArgs {
+pub struct CapacityPlanArgs {
     /// Jobs a day
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000_000_000))]
     jobs_per_day: u64,
@@ -76,7 +76,7 @@ struct CapacityPlanOut<'a> {
 /// Measures the cost of a job, and prints what the load needs.
 pub fn run(
     context: &mut CommandContext,
-    args: &PlanArgs,
+    args: &CapacityPlanArgs,
     config: Option<&str>,
 ) -> Result<ExitCode, ActionError> {
     let settings = RunnerSettings::resolve(&context.layers, &context.machine)?;
@@ -105,7 +105,7 @@ pub fn run(
     let measurement = bench::measure_job_cost(context, sizes, load.peak_per_second(), config)?;
     let costs = job_costs(&measurement);
 
-    let plan_settings = DeploymentSettings {
+    let plan_settings = CapacityPlanSettings {
         finished_retention: settings.retention.finished,
         dead_retention: settings.retention.dead,
         id_memory: settings.store.id_memory,
@@ -141,7 +141,7 @@ pub fn run(
 }
 
 /// Rejects a load that is contradictory, or that would need unlimited space.
-fn validate_args(args: &PlanArgs, settings: &RunnerSettings) -> Result<(), ActionError> {
+fn validate_args(args: &CapacityPlanArgs, settings: &RunnerSettings) -> Result<(), ActionError> {
     let is_forever = |kept: Retention| kept.age_ms.or(kept.count).or(kept.bytes).is_none();
 
     if args.retention.is_none() && is_forever(settings.retention.finished) {

@@ -35,7 +35,7 @@ pub struct TomlDocument<'a> {
 
 /// One value and its location in the file.
 #[derive(Clone, Copy)]
-pub struct TomlValue<'a> {
+pub struct LocatedTomlValue<'a> {
     document: &'a TomlDocument<'a>,
     path: &'a str,
     offset: usize,
@@ -108,8 +108,8 @@ impl<'a> TomlDocument<'a> {
         path: &'a str,
         key: &Spanned<DeString<'_>>,
         value: &'a Spanned<DeValue<'a>>,
-    ) -> TomlValue<'a> {
-        TomlValue {
+    ) -> LocatedTomlValue<'a> {
+        LocatedTomlValue {
             document: self,
             path,
             offset: key.span().start,
@@ -118,14 +118,14 @@ impl<'a> TomlDocument<'a> {
     }
 
     /// Takes the errors reported so far, in the order of the file.
-    pub fn problems(&self) -> ValidationErrors {
+    pub fn take_problems(&self) -> ValidationErrors {
         let mut problems = self.problems.take();
         problems.sort_by_key(|(offset, _)| *offset);
         ValidationErrors(problems.into_iter().map(|(_, message)| message).collect())
     }
 
     /// Whether it has [`PROBLEMS_MAX`] errors. Further ones are dropped.
-    pub fn is_full(&self) -> bool {
+    pub fn has_max_problems(&self) -> bool {
         self.problems.borrow().len() >= PROBLEMS_MAX
     }
 
@@ -139,7 +139,7 @@ impl<'a> TomlDocument<'a> {
     }
 
     fn add_problem(&self, offset: usize, message: &str) {
-        if self.is_full() {
+        if self.has_max_problems() {
             return;
         }
 
@@ -182,13 +182,13 @@ impl<'a> TomlTableReader<'a> {
     pub fn take<T>(
         &self,
         key: &'static str,
-        read: impl FnOnce(TomlValue<'_>) -> Option<T>,
+        read: impl FnOnce(LocatedTomlValue<'_>) -> Option<T>,
     ) -> Option<T> {
         self.known_keys.borrow_mut().push(key);
         let (spanned_key, value) = self.table.iter().find(|(name, _)| name.get_ref() == key)?;
 
         let path = self.path_of(key);
-        read(TomlValue {
+        read(LocatedTomlValue {
             document: self.document,
             path: &path,
             offset: spanned_key.span().start,
@@ -197,7 +197,10 @@ impl<'a> TomlTableReader<'a> {
     }
 
     /// Reads all entries of a table whose keys are names. `read` reports errors in an entry.
-    pub fn read_entries<T>(self, mut read: impl FnMut(&str, TomlValue<'_>) -> Option<T>) -> Vec<T> {
+    pub fn read_entries<T>(
+        self,
+        mut read: impl FnMut(&str, LocatedTomlValue<'_>) -> Option<T>,
+    ) -> Vec<T> {
         if self.table.len() > ENTRIES_MAX {
             // Report the error at the first key, because the table itself may have no line.
             let key_offsets = self.table.keys().map(|key| key.span().start);
@@ -209,7 +212,7 @@ impl<'a> TomlTableReader<'a> {
 
         let entries = self.table.iter().filter_map(|(key, value)| {
             let path = self.path_of(key.get_ref());
-            let item = TomlValue {
+            let item = LocatedTomlValue {
                 document: self.document,
                 path: &path,
                 offset: key.span().start,
@@ -259,7 +262,7 @@ impl<'a> TomlTableReader<'a> {
     }
 }
 
-impl<'a> TomlValue<'a> {
+impl<'a> LocatedTomlValue<'a> {
     /// Reports an error in this value. Always returns `None`, for the caller to pass on.
     pub fn report_error<T>(&self, message: &str) -> Option<T> {
         self.document.report(self.offset, self.path, message);
@@ -443,7 +446,7 @@ impl<'a> TomlValue<'a> {
     pub fn list<T>(
         &self,
         expected: &str,
-        mut read: impl FnMut(TomlValue<'_>) -> Option<T>,
+        mut read: impl FnMut(LocatedTomlValue<'_>) -> Option<T>,
     ) -> Option<Vec<T>> {
         let DeValue::Array(items) = self.value else {
             return self.report_wrong_type(expected);
@@ -453,7 +456,7 @@ impl<'a> TomlValue<'a> {
         }
 
         let read_item = |item: &'a Spanned<DeValue<'a>>| {
-            read(TomlValue {
+            read(LocatedTomlValue {
                 document: self.document,
                 path: self.path,
                 offset: item.span().start,

@@ -44,7 +44,7 @@ const NO_FAULT: u8 = 0;
 
 /// The state of one loop at a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LoopProgress {
+pub enum LoopLivenessSample {
     /// Its step count. The loop is stuck if the count is the same at the next check.
     Steps(u64),
     /// It has nothing to do, and need not make progress.
@@ -65,7 +65,7 @@ pub enum InjectedLoopFault {
 
 impl LoopMonitor {
     /// Adds a loop.
-    pub fn register(&self, name: &'static str) -> MonitoredLoop {
+    pub fn register(&self, name: &'static str) -> LoopProgressReporter {
         let entry = Arc::new(RegisteredLoop {
             name,
             steps: 0.into(),
@@ -74,14 +74,14 @@ impl LoopMonitor {
         });
         self.0.loops.lock().push(Arc::clone(&entry));
 
-        MonitoredLoop {
+        LoopProgressReporter {
             monitor: self.clone(),
             entry,
         }
     }
 
     /// The name and current state of each loop.
-    pub fn progress(&self) -> Vec<(&'static str, LoopProgress)> {
+    pub fn progress(&self) -> Vec<(&'static str, LoopLivenessSample)> {
         let loops = self.0.loops.lock();
         loops
             .iter()
@@ -117,12 +117,12 @@ impl LoopMonitor {
 }
 
 impl RegisteredLoop {
-    fn progress(&self) -> LoopProgress {
+    fn progress(&self) -> LoopLivenessSample {
         let steps = self.steps.load(Relaxed);
         match self.state.load(Relaxed) {
-            IDLE => LoopProgress::Idle,
-            BLOCKED => LoopProgress::Blocked(steps),
-            _ => LoopProgress::Steps(steps),
+            IDLE => LoopLivenessSample::Idle,
+            BLOCKED => LoopLivenessSample::Blocked(steps),
+            _ => LoopLivenessSample::Steps(steps),
         }
     }
 
@@ -153,35 +153,35 @@ impl RegisteredLoop {
 /// The handle through which a loop reports its progress. Dropping it unregisters the loop, and
 /// reports a panic if one caused the drop.
 #[derive(Debug)]
-pub struct MonitoredLoop {
+pub struct LoopProgressReporter {
     monitor: LoopMonitor,
     entry: Arc<RegisteredLoop>,
 }
 
-impl MonitoredLoop {
+impl LoopProgressReporter {
     /// The loop took a step.
     pub fn step(&self) {
         self.entry.step();
     }
 
     /// The loop has nothing to do until the returned guard is dropped.
-    pub fn idle(&self) -> LoopPauseGuard<'_> {
+    pub fn idle(&self) -> LoopIdleOrBlockedGuard<'_> {
         self.entry.step();
         self.pause(IDLE)
     }
 
     /// The loop is blocked on the machine until the returned guard is dropped.
-    pub fn blocked_on_os(&self) -> LoopPauseGuard<'_> {
+    pub fn blocked_on_os(&self) -> LoopIdleOrBlockedGuard<'_> {
         self.pause(BLOCKED)
     }
 
-    fn pause(&self, state: u8) -> LoopPauseGuard<'_> {
+    fn pause(&self, state: u8) -> LoopIdleOrBlockedGuard<'_> {
         self.entry.state.store(state, Relaxed);
-        LoopPauseGuard(&self.entry)
+        LoopIdleOrBlockedGuard(&self.entry)
     }
 }
 
-impl Drop for MonitoredLoop {
+impl Drop for LoopProgressReporter {
     fn drop(&mut self) {
         let LoopMonitor(registry) = &self.monitor;
         registry
@@ -195,10 +195,10 @@ impl Drop for MonitoredLoop {
     }
 }
 
-/// Keeps a loop marked as idle or blocked. See [`MonitoredLoop::idle`].
-pub struct LoopPauseGuard<'a>(&'a RegisteredLoop);
+/// Keeps a loop marked as idle or blocked. See [`LoopProgressReporter::idle`].
+pub struct LoopIdleOrBlockedGuard<'a>(&'a RegisteredLoop);
 
-impl Drop for LoopPauseGuard<'_> {
+impl Drop for LoopIdleOrBlockedGuard<'_> {
     fn drop(&mut self) {
         self.0.steps.fetch_add(1, Relaxed);
         self.0.state.store(RUNNING, Relaxed);
@@ -208,7 +208,7 @@ impl Drop for LoopPauseGuard<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use LoopProgress::{Blocked, Idle, Steps};
+    use LoopLivenessSample::{Blocked, Idle, Steps};
 
     #[test]
     fn a_loop_reports_its_progress_until_it_is_dropped() {

@@ -7,7 +7,7 @@ const FALLBACK_TOTAL_BYTES: u64 = 1 << 30;
 
 /// The memory limit of a cgroup that this process is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CgroupLimit {
+pub struct CgroupMemoryLimit {
     /// The limit, in bytes.
     pub bytes: u64,
     /// The part of it that no process uses now. Cached files count as free, because the kernel can drop them.
@@ -31,11 +31,11 @@ pub fn total_bytes() -> u64 {
 }
 
 /// The limit that leaves the least memory free now.
-pub fn tightest_limit() -> Option<CgroupLimit> {
+pub fn tightest_limit() -> Option<CgroupMemoryLimit> {
     let limits = own_limit_files().into_iter().filter_map(|file| {
         let bytes = read_limit(&file)?;
         let stat = read_to_string(file.with_file_name("memory.stat")).unwrap_or_default();
-        Some(CgroupLimit {
+        Some(CgroupMemoryLimit {
             bytes,
             free_bytes: bytes.saturating_sub(used_bytes(&stat)),
         })

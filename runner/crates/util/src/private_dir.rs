@@ -23,7 +23,7 @@ static PRIVATE_VOLUMES: AtomicBool = AtomicBool::new(false);
 
 /// Whether a directory is the private one, or only lies above it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum DirectoryRole {
+enum PrivateDirOrAncestor {
     Private,
     Ancestor,
 }
@@ -55,7 +55,7 @@ pub fn create(dir: &Path) -> io::Result<PathBuf> {
 /// When it is missing, belongs to another user, or other users may write it or a directory above it.
 pub fn check(dir: &Path) -> io::Result<PathBuf> {
     let canonical = fs::canonicalize(dir)?;
-    check_permissions(&canonical, DirectoryRole::Private, current_uid())?;
+    check_permissions(&canonical, PrivateDirOrAncestor::Private, current_uid())?;
     Ok(canonical)
 }
 
@@ -70,9 +70,9 @@ pub fn check_creatable(dir: &Path) -> io::Result<()> {
         is_requested_dir,
     } = nearest_writable_dir(dir)?;
     let role = if is_requested_dir {
-        DirectoryRole::Private
+        PrivateDirOrAncestor::Private
     } else {
-        DirectoryRole::Ancestor
+        PrivateDirOrAncestor::Ancestor
     };
     let runner_uid = if current_uid() == ROOT_UID {
         fs::metadata(&nearest)?.uid()
@@ -116,7 +116,7 @@ pub fn nearest_writable_dir(dir: &Path) -> io::Result<NearestExistingDir> {
 }
 
 /// Rejects the canonical path `dir` if a user other than `uid` could replace the files in it.
-fn check_permissions(dir: &Path, role: DirectoryRole, uid: u32) -> io::Result<()> {
+fn check_permissions(dir: &Path, role: PrivateDirOrAncestor, uid: u32) -> io::Result<()> {
     if has_private_volumes() {
         return Ok(());
     }
@@ -124,7 +124,7 @@ fn check_permissions(dir: &Path, role: DirectoryRole, uid: u32) -> io::Result<()
     let metadata = fs::metadata(dir)?;
     let owner = metadata.uid();
     let mode = metadata.mode() & 0o777;
-    let must_be_private = role == DirectoryRole::Private;
+    let must_be_private = role == PrivateDirOrAncestor::Private;
     let is_private = owner == uid && mode & OTHERS_WRITE == 0;
     if must_be_private && !is_private {
         return Err(permission_denied(format!(

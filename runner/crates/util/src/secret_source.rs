@@ -5,7 +5,7 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use crate::document::TomlValue;
+use crate::document::LocatedTomlValue;
 use crate::{file, text};
 
 const EXPECTED_PATH: &str =
@@ -48,7 +48,7 @@ pub enum SecretSource {
 
 impl SecretSource {
     /// Parses a table with `env` or `file`.
-    pub fn parse(item: TomlValue<'_>) -> Option<Self> {
+    pub fn parse(item: LocatedTomlValue<'_>) -> Option<Self> {
         const EXPECTED: &str = "{ env = \"VARIABLE\" } or { file = \"/path\" }";
 
         let keys = item.table_reader(EXPECTED)?;
@@ -141,7 +141,7 @@ fn without_line_end(mut text: String) -> String {
 }
 
 /// Validates the name of an environment variable.
-pub fn parse_variable_name(item: &TomlValue<'_>, text: &str) -> Option<String> {
+pub fn parse_variable_name(item: &LocatedTomlValue<'_>, text: &str) -> Option<String> {
     let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     let is_valid = !text.is_empty()
         && text.len() <= NAME_BYTES_MAX

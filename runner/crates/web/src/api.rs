@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use hourhand_client::{Client, Spool};
 use hourhand_config::{DeploySettings, HttpSettings, RetentionSettings};
-use hourhand_monitor::metrics_page::MetricsPage;
+use hourhand_monitor::metrics_page::MetricsPageRenderer;
 use hourhand_monitor::verdict_cache::HealthVerdictCache;
 use hourhand_store::Store;
 use hourhand_store::store_view::StoreStatsCache;
@@ -40,7 +40,7 @@ mod tls;
 #[doc(hidden)]
 pub use access::tokens::is_readable_token;
 pub use access::tokens::{LocalToken, LocalTokenFile};
-pub use connections::{ApiService, loopback_if_unspecified, serve};
+pub use connections::{ApiRouterAndRuntime, loopback_if_unspecified, serve};
 pub use problem::ApiError;
 pub(crate) use routes::router;
 pub use tls::{ServerCertificate, TlsFilesError};
@@ -48,7 +48,7 @@ pub use tls::{ServerCertificate, TlsFilesError};
 /// Limits concurrent requests. Further ones are rejected.
 const REQUESTS_MAX: usize = 256;
 /// Limits long polls, which don't count as requests. Further ones are answered without waiting.
-const WAITING_MAX: usize = 256;
+const LONG_POLLS_MAX: usize = 256;
 /// Limits how many job lists are built at once. Further ones wait.
 const CONCURRENT_LISTS_MAX: usize = 4;
 /// The memory for all request bodies, and the same again for all unsent responses, in KiB.
@@ -60,15 +60,15 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct ApiState {
     pub status: RunnerStatus,
     /// The parts that need the store, once the runner has opened it.
-    opened: RwLock<Option<Arc<OpenedStore>>>,
+    backend: RwLock<Option<Arc<StoreWithCaches>>>,
     tokens: Arc<tokens::TokenAuthenticator>,
-    sign_in_links: sign_in::LocalSignInLinks,
+    sign_in_links: sign_in::InMemorySignInLinks,
     pub origin: origin::RequestOriginCheck,
     rate_limiter: limits::RequestRateLimiter,
     request_permits: Arc<Semaphore>,
-    waiting_permits: Arc<Semaphore>,
+    long_poll_permits: Arc<Semaphore>,
     /// Counts the long polls of each token name: each poll holds a reference.
-    waiters_by_token: Mutex<HashMap<Arc<str>, Arc<()>>>,
+    long_polls_by_token: Mutex<HashMap<Arc<str>, Arc<()>>>,
     /// Ends all long polls.
     stopping: watch::Sender<bool>,
     idempotency_keys: idempotency::RecentIdempotencyKeys,
@@ -79,7 +79,7 @@ pub struct ApiState {
     response_memory: Arc<Semaphore>,
     /// Limits how many job lists are built at once, as each can have megabytes of payloads.
     pub(crate) list_permits: Semaphore,
-    pub(crate) bulk_operations: bulks::BulkOperations,
+    pub(crate) bulk_operations: bulks::BulkOperationRegistry,
     /// Whether this process terminates TLS itself.
     pub(crate) has_tls: bool,
     pub retention: RetentionSettings,
@@ -87,12 +87,12 @@ pub struct ApiState {
 }
 
 /// The store, as routes use it.
-pub struct OpenedStore {
+pub struct StoreWithCaches {
     pub store: Arc<dyn Store>,
-    pub view: Arc<StoreStatsCache>,
-    pub(crate) verdicts: HealthVerdictCache,
+    pub stats_cache: Arc<StoreStatsCache>,
+    pub(crate) health_cache: HealthVerdictCache,
     client: Client,
-    metrics: MetricsPage,
+    metrics: MetricsPageRenderer,
 }
 
 impl ApiState {
@@ -107,21 +107,21 @@ impl ApiState {
     ) -> Self {
         Self {
             status,
-            opened: RwLock::new(None),
+            backend: RwLock::new(None),
             tokens: Arc::new(tokens::TokenAuthenticator::new(local)),
-            sign_in_links: sign_in::LocalSignInLinks::default(),
+            sign_in_links: sign_in::InMemorySignInLinks::default(),
             origin: origin::RequestOriginCheck::new(host, &settings.hosts),
             rate_limiter: limits::RequestRateLimiter::new(settings.rate),
             request_permits: Arc::new(Semaphore::new(REQUESTS_MAX)),
-            waiting_permits: Arc::new(Semaphore::new(WAITING_MAX)),
-            waiters_by_token: Mutex::default(),
+            long_poll_permits: Arc::new(Semaphore::new(LONG_POLLS_MAX)),
+            long_polls_by_token: Mutex::default(),
             stopping: watch::Sender::new(false),
             idempotency_keys: idempotency::RecentIdempotencyKeys::default(),
             refusals: refusals::RefusedEnqueueCounts::default(),
             request_memory: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
             response_memory: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
             list_permits: Semaphore::new(CONCURRENT_LISTS_MAX),
-            bulk_operations: bulks::BulkOperations::default(),
+            bulk_operations: bulks::BulkOperationRegistry::default(),
             has_tls: settings.tls.is_some(),
             retention,
             deploy,
@@ -135,11 +135,11 @@ impl ApiState {
 
         let verdicts =
             HealthVerdictCache::new(Arc::clone(&view), Some(Arc::clone(&self.status.claims)));
-        let metrics = MetricsPage::new(self.status.clone(), verdicts.clone());
-        *self.opened.write() = Some(Arc::new(OpenedStore {
+        let metrics = MetricsPageRenderer::new(self.status.clone(), verdicts.clone());
+        *self.backend.write() = Some(Arc::new(StoreWithCaches {
             store,
-            view,
-            verdicts,
+            stats_cache: view,
+            health_cache: verdicts,
             client,
             metrics,
         }));
@@ -147,7 +147,7 @@ impl ApiState {
 
     /// Uses another spool, or none.
     pub fn set_spool(&self, spool: Option<Spool>) {
-        if let Some(backend) = &*self.opened.read() {
+        if let Some(backend) = &*self.backend.read() {
             backend.client.set_spool(spool);
         }
     }
@@ -156,8 +156,8 @@ impl ApiState {
     ///
     /// # Errors
     /// While the runner starts.
-    pub fn store(&self) -> Result<Arc<OpenedStore>, ApiError> {
-        let backend = self.opened.read().clone();
+    pub fn store(&self) -> Result<Arc<StoreWithCaches>, ApiError> {
+        let backend = self.backend.read().clone();
         backend.ok_or_else(|| ApiError::unavailable("the runner starts, and has no store yet"))
     }
 }

@@ -27,7 +27,7 @@ const VIEWERS_MAX: usize = 100;
 struct DashboardState {
     api: Arc<ApiState>,
     overview_cache: overview_snapshot::OverviewCache,
-    history_cache: pages::charts::RunHistoryCache,
+    history_cache: pages::charts::AttemptCountHistoryCache,
     viewer_permits: Arc<Semaphore>,
     /// The flags with which commands use this store.
     store_flags: String,
@@ -39,7 +39,7 @@ pub fn router(api: &Arc<ApiState>, store_flags: String) -> Router {
     let dashboard = DashboardState {
         api: Arc::clone(api),
         overview_cache: overview_snapshot::OverviewCache::default(),
-        history_cache: pages::charts::RunHistoryCache::default(),
+        history_cache: pages::charts::AttemptCountHistoryCache::default(),
         viewer_permits: Arc::new(Semaphore::new(VIEWERS_MAX)),
         store_flags,
     };

@@ -12,7 +12,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_core::steps::{Step, StepKind};
-use hourhand_sandbox::{GuestJob, RunSteps};
+use hourhand_sandbox::{GuestJob, WorkflowRunHistory};
 use hourhand_sandbox::{HandlerModule, JobLog, StopSignal};
 use wasm_encoder::{Instruction as I, ValType};
 use wit_parser::abi::{AbiVariant, WasmType};
@@ -122,9 +122,9 @@ async fn module_must_fail(what: &str, hostile: &[u8]) {
             ..Step::default()
         })
         .into();
-    let steps = what.contains(STEPS).then(|| RunSteps {
+    let steps = what.contains(STEPS).then(|| WorkflowRunHistory {
         done,
-        ..RunSteps::default()
+        ..WorkflowRunHistory::default()
     });
     let report = sandbox()
         .run(
@@ -135,7 +135,7 @@ async fn module_must_fail(what: &str, hostile: &[u8]) {
             log(),
         )
         .await;
-    match &report.end {
+    match &report.outcome {
         SandboxOutcome::Failed {
             reason, message, ..
         } => {
@@ -156,7 +156,7 @@ async fn module_must_fail(what: &str, hostile: &[u8]) {
         .run(&GOOD, job("y"), &limits(60_000), StopSignal::new(), log())
         .await;
     assert_eq!(
-        report.end,
+        report.outcome,
         SandboxOutcome::Completed(Bytes::from("y")),
         "after {what}"
     );
@@ -396,9 +396,9 @@ async fn must_end(what: &str, hostile: &Guest) {
         reason: FailureReason::Trap | FailureReason::Output,
         message,
         ..
-    } = &report.end
+    } = &report.outcome
     else {
-        panic!("{what}: {:?}", report.end);
+        panic!("{what}: {:?}", report.outcome);
     };
     assert!(
         !message.is_empty() && !message.contains("the sandbox itself"),

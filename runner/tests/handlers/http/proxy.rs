@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use hourhand_sandbox::grants::Grants;
 use hourhand_sandbox::{
-    GuestJob, HostAccess, HttpProxy, JobLimits, JobLog, ProxyBypassList, Sandbox, SandboxConfig,
-    StopSignal,
+    AttemptGrantsAndServices, GuestJob, HttpProxy, JobLimits, JobLog, ProxyBypassList, Sandbox,
+    SandboxConfig, StopSignal,
 };
 use serde_json::json;
 
@@ -46,9 +46,9 @@ async fn get(proxy: HttpProxy, grants: Grants, urls: &[&str]) -> Ran {
     };
     let (limits, access) = (
         JobLimits::default(),
-        HostAccess {
+        AttemptGrantsAndServices {
             grants: Arc::new(grants),
-            ..HostAccess::default()
+            ..AttemptGrantsAndServices::default()
         },
     );
     let log = Arc::new(JobLog::new(limits.log_bytes));
@@ -62,7 +62,7 @@ async fn get(proxy: HttpProxy, grants: Grants, urls: &[&str]) -> Ran {
             Arc::clone(&log),
         )
         .await
-        .end;
+        .outcome;
     Ran {
         end,
         log: log.text(),

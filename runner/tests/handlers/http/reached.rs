@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_sandbox::grants::{SecretGrant, SecretHeader, SecretText};
-use hourhand_sandbox::{HostAccess, HostServiceError, HttpMock};
+use hourhand_sandbox::{AttemptGrantsAndServices, HostServiceError, HttpMock};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -242,10 +242,10 @@ async fn http_fixtures_answer_only_allowed_requests() {
     let fixture = Arc::new(Fixture::default());
     let answers: Arc<dyn HttpMock> = fixture.clone();
     let grants = Arc::new(grants(&["https://api.test"], &[]));
-    let offer = HostAccess {
+    let offer = AttemptGrantsAndServices {
         grants,
         http_mock: Some(answers),
-        ..HostAccess::default()
+        ..AttemptGrantsAndServices::default()
     };
     let asks = json!([
         {"method": "PUT", "url": "https://API.test/x?y", "body": "abc"}, {"url": "https://api.test/none"},

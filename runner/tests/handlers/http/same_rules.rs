@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_sandbox::{HostAccess, HostServiceError, HttpMock};
+use hourhand_sandbox::{AttemptGrantsAndServices, HostServiceError, HttpMock};
 use hourhand_sdk::testing::{Answer, TestHost};
 use serde_json::{Value, json};
 
@@ -42,10 +42,10 @@ impl HttpMock for Always {
 async fn both_say_the_same(asks: Vec<(Value, bool)>) {
     let mut grants = grants(&["http://*.example", "http://[::1]:8080"], &["::1/128"]);
     grants.http.requests_max = 1_000;
-    let offer = HostAccess {
+    let offer = AttemptGrantsAndServices {
         grants: Arc::new(grants),
         http_mock: Some(Arc::new(Always)),
-        ..HostAccess::default()
+        ..AttemptGrantsAndServices::default()
     };
     let all: Vec<&Value> = asks.iter().map(|(ask, _)| ask).collect();
     let ran = start_with(offer, &json!(all), 20_000).end().await;

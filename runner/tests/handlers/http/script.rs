@@ -7,7 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use hourhand_sandbox::grants::Grants;
-use hourhand_sandbox::{GuestJob, HandlerModule, HostAccess, JobLimits, JobLog, StopSignal};
+use hourhand_sandbox::{
+    AttemptGrantsAndServices, GuestJob, HandlerModule, JobLimits, JobLog, StopSignal,
+};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -35,9 +37,9 @@ pub(super) async fn run(module: &HandlerModule, grants: &Grants, asks: &Value) -
         payload: asks.to_string().into(),
         ..GuestJob::default()
     };
-    let access = HostAccess {
+    let access = AttemptGrantsAndServices {
         grants: Arc::new(grants.clone()),
-        ..HostAccess::default()
+        ..AttemptGrantsAndServices::default()
     };
     let (limits, log) = (
         JobLimits {
@@ -57,7 +59,7 @@ pub(super) async fn run(module: &HandlerModule, grants: &Grants, asks: &Value) -
         )
         .await;
     Ran {
-        end: report.end,
+        end: report.outcome,
         log: log.text(),
     }
 }

@@ -8,10 +8,10 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use async_trait::async_trait;
 use hourhand::outcome::SandboxOutcome;
-use hourhand_sandbox::grants::{Grants, HttpGrant, OriginPattern, Scheme};
+use hourhand_sandbox::grants::{Grants, HttpGrant, HttpScheme, OriginPattern};
 use hourhand_sandbox::{
-    DnsResolver, GuestJob, HandlerModule, HostAccess, JobLimits, JobLog, Sandbox, SandboxConfig,
-    StopSignal,
+    AttemptGrantsAndServices, DnsResolver, GuestJob, HandlerModule, JobLimits, JobLog, Sandbox,
+    SandboxConfig, StopSignal,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -94,9 +94,9 @@ fn guests_fetch() -> std::path::PathBuf {
 pub(crate) fn origin(text: &str) -> OriginPattern {
     let (scheme, rest) = text.split_once("://").expect("a scheme");
     let scheme = if scheme == "https" {
-        Scheme::Https
+        HttpScheme::Https
     } else {
-        Scheme::Http
+        HttpScheme::Http
     };
     let (host, port) = match rest.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => (host, port.parse().expect("a port")),
@@ -172,16 +172,20 @@ impl Running {
 /// Starts a run that sends these requests.
 pub(crate) fn start(grants: &Grants, asks: &Value, timeout_ms: u64) -> Running {
     start_with(
-        HostAccess {
+        AttemptGrantsAndServices {
             grants: Arc::new(grants.clone()),
-            ..HostAccess::default()
+            ..AttemptGrantsAndServices::default()
         },
         asks,
         timeout_ms,
     )
 }
 
-pub(crate) fn start_with(offer: HostAccess, asks: &Value, timeout_ms: u64) -> Running {
+pub(crate) fn start_with(
+    offer: AttemptGrantsAndServices,
+    asks: &Value,
+    timeout_ms: u64,
+) -> Running {
     let job = GuestJob {
         kind: "fetch".to_owned(),
         payload: asks.to_string().into(),
@@ -197,7 +201,7 @@ pub(crate) fn start_with(offer: HostAccess, asks: &Value, timeout_ms: u64) -> Ru
         sandbox()
             .run_with(&module, job, &limits, offer, until, kept)
             .await
-            .end
+            .outcome
     });
     Running { stop, task, log }
 }

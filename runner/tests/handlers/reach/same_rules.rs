@@ -244,7 +244,7 @@ fn reserved_metadata_is_refused_alike() {
         .chain(words)
         .chain(times)
         .collect();
-    let shown = facts::FACTS
+    let shown = facts::RESERVED_KEYS
         .iter()
         .filter(|fact| fact.access != facts::MetaKeyAccess::Hidden);
     let cases = shown

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use hourhand::names::Name;
 use hourhand_handlers::versions::pins;
-use hourhand_handlers::versions::pins::{StoredHandlerVersion, StoredManifest};
+use hourhand_handlers::versions::pins::{ModuleBytesAndManifest, SavedManifestText};
 use hourhand_handlers::{
     HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlerVersionCache,
     HandlersSnapshot, VERSIONS_KEPT,
@@ -35,9 +35,9 @@ fn pin_by_hand(dir: &Path, stem: &str, hash: &str) {
 
 /// As `handler pin` does it.
 fn pin_to(dir: &Path, stem: &str, module: &[u8]) {
-    let version = StoredHandlerVersion {
+    let version = ModuleBytesAndManifest {
         bytes: module.to_vec(),
-        manifest: StoredManifest::None,
+        manifest: SavedManifestText::None,
     };
     pins::write(dir, stem, &version).unwrap();
 }

@@ -48,7 +48,7 @@ fn replace_sixty_times() {
                 }
             };
             assert_eq!(
-                tokio::spawn(run).await.unwrap().end,
+                tokio::spawn(run).await.unwrap().outcome,
                 SandboxOutcome::Completed(text.into())
             );
             if version == 9 {

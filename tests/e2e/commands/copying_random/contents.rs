@@ -6,7 +6,7 @@ use std::fmt;
 use hourhand::job::facts::{META_SCHEDULE, value};
 use hourhand::job::{ConcurrencyKey, JobState, JobView};
 use hourhand::names::{JobId, Name};
-use hourhand::queue::{BatchQuery, BatchSnapshot, JobRef, ListQuery, ReservedJobId, Store};
+use hourhand::queue::{BatchQuery, BatchSnapshot, JobListQuery, JobRef, ReservedJobId, Store};
 use hourhand_handlers::canary::CanariesRecord;
 use hourhand_handlers::schedule::ScheduleRecord;
 
@@ -185,9 +185,9 @@ impl Contents {
 
     /// Reads the jobs and the batches again.
     pub async fn read_jobs(&mut self, store: &dyn Store) {
-        let mut query = ListQuery {
+        let mut query = JobListQuery {
             limit: 1_000,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         };
         let mut views = Vec::new();
         loop {

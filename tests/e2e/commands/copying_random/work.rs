@@ -7,8 +7,8 @@ use hourhand::job::{
 use hourhand::names::JobId;
 use hourhand::outcome::{FailureReason, Outcome};
 use hourhand::queue::{
-    AttemptDetails, ClaimRequest, EnqueueDisposition, IdRetention, JobChange, Lane, LaneClaim,
-    PayloadEdit, Retention, SessionId, SettleReply, Settlement, StoredToken,
+    AttemptDetails, ClaimRequest, EnqueueDisposition, IdRetention, JobChange, Lane,
+    LaneClaimRequest, PayloadEdit, Retention, SessionId, SettleReply, Settlement, StoredApiToken,
 };
 use hourhand_handlers::canary::{self, CanariesRecord, Canary, CanaryRamp, CanaryVersions};
 use serde_json::json;
@@ -224,7 +224,7 @@ impl World {
         };
         let request = ClaimRequest {
             session: session.clone(),
-            lanes: vec![LaneClaim::new(lane, 100)],
+            lanes: vec![LaneClaimRequest::new(lane, 100)],
             due_max: self.dice.of(1..=4) as usize,
             ahead_max: 0,
             // A job that follows another one of its id is postponed beyond the test.
@@ -366,7 +366,7 @@ impl World {
                 json!({"roles": ["admin"], "sha256": hash, "created_ms": 1, "created_by": "test"})
                     .to_string();
             store
-                .add_token(&StoredToken {
+                .add_token(&StoredApiToken {
                     name: token,
                     record,
                 })

@@ -1,11 +1,11 @@
 //! The Lua files that are written from other sources, and the other copies of the table of facts.
 
 use hourhand_core::job::META_BYTES_MAX;
-use hourhand_core::job::facts::{FACTS, HIDDEN_BYTES_MAX, MetaKeyAccess, PREFIX};
+use hourhand_core::job::facts::{HIDDEN_BYTES_MAX, MetaKeyAccess, PREFIX, RESERVED_KEYS};
 
 #[test]
 fn lua_has_the_hidden_facts_of_the_table() {
-    let hidden = FACTS
+    let hidden = RESERVED_KEYS
         .iter()
         .filter(|fact| fact.access == MetaKeyAccess::Hidden);
     let entries: Vec<String> = hidden
@@ -25,9 +25,9 @@ fn lua_has_the_hidden_facts_of_the_table() {
 /// The test host in Rust is compared with the runner itself.
 #[test]
 fn the_test_hosts_drop_the_facts_that_no_job_inherits() {
-    let dropped = FACTS
+    let dropped = RESERVED_KEYS
         .iter()
-        .filter(|fact| fact.access != MetaKeyAccess::Hidden && !fact.survives.inheritance);
+        .filter(|fact| fact.access != MetaKeyAccess::Hidden && !fact.kept_by.inheritance);
     let names: Vec<&str> = dropped
         .map(|fact| fact.key.trim_start_matches(PREFIX))
         .collect();

@@ -1,6 +1,6 @@
 //! docs/reference/metrics.md, from the code that answers `GET /metrics`.
 
-use hourhand_monitor::metrics_page::MetricsPage;
+use hourhand_monitor::metrics_page::MetricsPageRenderer;
 
 use super::markdown::{codes, paragraph, sentence, table};
 
@@ -109,7 +109,7 @@ impl<'a> Metric<'a> {
 
 #[test]
 fn the_page_has_every_metric() {
-    let text = MetricsPage::specimen(PLACEHOLDER);
+    let text = MetricsPageRenderer::specimen(PLACEHOLDER);
     let metrics: Vec<Metric> = text.split("# HELP ").skip(1).map(Metric::read).collect();
     // A runner writes the metrics of the store last.
     let store = metrics

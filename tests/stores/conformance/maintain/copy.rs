@@ -4,9 +4,11 @@ use std::collections::HashMap;
 
 use hourhand_core::job::{DueTime, JobState, JobView, NewJob, Priority};
 use hourhand_core::outcome::FailureReason;
-use hourhand_store::maintain::copy::{ExportedJob, IMPORT_BYTES_MAX, ImportWrite, RememberedId};
+use hourhand_store::maintain::copy::{
+    ExportedJob, ExportedJobIdReservation, IMPORT_BYTES_MAX, ImportWrite,
+};
 use hourhand_store::{
-    AttemptLog, CopySource, EnqueueDisposition, ExportedItem, ImportOutcome, JobRef, ListQuery,
+    AttemptLog, CopySource, EnqueueDisposition, ExportedItem, ImportOutcome, JobListQuery, JobRef,
     Store, StoreError,
 };
 
@@ -72,9 +74,9 @@ pub async fn copy(from: &dyn Store, to: &dyn Store) -> HashMap<ImportOutcome, us
 async fn all(store: &dyn Store) -> Vec<JobView> {
     list_all(
         store,
-        &ListQuery {
+        &JobListQuery {
             limit: 1_000,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         },
     )
     .await
@@ -147,7 +149,7 @@ async fn populate_and_stop(store: &dyn Store) {
     .await;
     let mut other = Hand::new(store, "s2");
     let mut request = other.request(&[], 1);
-    request.lanes = vec![hourhand_store::LaneClaim::new(
+    request.lanes = vec![hourhand_store::LaneClaimRequest::new(
         hourhand_store::Lane {
             queue: name("other"),
             kind: name("made"),
@@ -572,7 +574,7 @@ pub async fn an_import_against_the_rules_is_refused<B: Fixture>(fixture: B) {
         backup: false,
         back: None,
     };
-    let remembered = RememberedId {
+    let remembered = ExportedJobIdReservation {
         queue: name("a"),
         id: id("x"),
         state: JobState::Completed,

@@ -4,7 +4,7 @@
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    CopySource, ExportedItem, IdRetention, ImportOutcome, JobRef, ListQuery, Settlement,
+    CopySource, ExportedItem, IdRetention, ImportOutcome, JobListQuery, JobRef, Settlement,
 };
 
 use crate::fixture::*;
@@ -214,9 +214,9 @@ pub async fn replaced_source_is_detected_by_its_jobs<B: Fixture>(fixture: B) {
     assert_eq!(
         list_all(
             &to,
-            &ListQuery {
+            &JobListQuery {
                 limit: 10,
-                ..ListQuery::default()
+                ..JobListQuery::default()
             }
         )
         .await

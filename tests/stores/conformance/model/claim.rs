@@ -5,7 +5,9 @@ mod shares;
 
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::Priority;
-use hourhand_store::{ClaimReply, ClaimRequest, ClaimedJob, FleetLimits, LaneClaim, LaneNextDue};
+use hourhand_store::{
+    ClaimReply, ClaimRequest, ClaimedJob, FleetLimits, LaneClaimRequest, LaneNextDue,
+};
 
 use self::shares::{Eligible, Picked, Rooms};
 use super::gates::Gate;
@@ -21,7 +23,7 @@ const LOOK_MS: u64 = 1_000;
 #[derive(Debug)]
 struct Candidate<'a> {
     key: Key,
-    of: &'a LaneClaim,
+    of: &'a LaneClaimRequest,
     start_ms: u64,
     order: u64,
     priority: Priority,
@@ -38,14 +40,14 @@ impl Candidate<'_> {
 }
 
 /// The part of a request that asks for this job. A lane for keys goes with the other lane, unless the request names it.
-fn asking_for<'a>(open: &[&'a LaneClaim], job: &ModelJob) -> Option<&'a LaneClaim> {
+fn asking_for<'a>(open: &[&'a LaneClaimRequest], job: &ModelJob) -> Option<&'a LaneClaimRequest> {
     [job.stored_lane(), job.lane()]
         .iter()
         .find_map(|lane| open.iter().find(|of| of.lane == *lane))
         .copied()
 }
 
-fn kind_gate(of: &LaneClaim) -> Gate {
+fn kind_gate(of: &LaneClaimRequest) -> Gate {
     Gate::Kind(of.lane.served_kind().into_owned())
 }
 
@@ -75,7 +77,7 @@ impl Model {
     ) -> Result<()> {
         let (now_us, now_ms) = (claimed.now_us, claimed.now_us / 1_000);
         ensure!(claimed.damaged == 0, "{} damaged entries", claimed.damaged);
-        let open: Vec<&LaneClaim> = request
+        let open: Vec<&LaneClaimRequest> = request
             .lanes
             .iter()
             .filter(|of| !self.paused.contains(&of.lane.queue))
@@ -112,7 +114,7 @@ impl Model {
     }
 
     /// The limits of a claim apply at once. Those of keys also apply to a paused queue, whose counts show them.
-    fn adopt_limits(&mut self, lanes: &[LaneClaim], now_us: u64) {
+    fn adopt_limits(&mut self, lanes: &[LaneClaimRequest], now_us: u64) {
         for of in lanes {
             let (lane, limits) = (of.lane.clone().served(), of.fleet.unwrap_or_default());
             let mut rates = vec![(
@@ -141,7 +143,7 @@ impl Model {
     }
 
     /// In the order in which the jobs of a lane and priority start, with or without a key.
-    fn candidates<'a>(&self, open: &[&'a LaneClaim]) -> Vec<Candidate<'a>> {
+    fn candidates<'a>(&self, open: &[&'a LaneClaimRequest]) -> Vec<Candidate<'a>> {
         let mut all = Vec::new();
         for (key, job, standing) in self.standings() {
             let (Some(of), Some(start_ms)) = (asking_for(open, job), standing.start_ms()) else {
@@ -164,7 +166,7 @@ impl Model {
     }
 
     /// How many more jobs of a kind its concurrency allows, and how many its rate allows.
-    fn fleet_room(&self, of: &LaneClaim, now_us: u64) -> (usize, usize) {
+    fn fleet_room(&self, of: &LaneClaimRequest, now_us: u64) -> (usize, usize) {
         let limits = of.fleet.unwrap_or_default().kind;
         let places =
             |most: u32| (most as usize).saturating_sub(self.places_of(&of.lane.served_kind()));
@@ -179,7 +181,7 @@ impl Model {
     fn check_choice(
         &mut self,
         request: &ClaimRequest,
-        open: &[&LaneClaim],
+        open: &[&LaneClaimRequest],
         claimed: &ClaimReply,
         postponed: &[Key],
     ) -> Result<()> {
@@ -263,7 +265,7 @@ impl Model {
     fn check_claimed(
         &self,
         request: &ClaimRequest,
-        open: &[&LaneClaim],
+        open: &[&LaneClaimRequest],
         got: &ClaimedJob,
         token: u64,
     ) -> Result<()> {
@@ -308,7 +310,7 @@ impl Model {
     }
 
     /// Leases a job. An expired job will not start, so it counts against no rate and no limit of its kind.
-    fn take(&mut self, open: &[&LaneClaim], got: &ClaimedJob, now_us: u64) {
+    fn take(&mut self, open: &[&LaneClaimRequest], got: &ClaimedJob, now_us: u64) {
         let key = self.key_of(got);
         let Some(job) = self.jobs.get_mut(&key) else {
             return;
@@ -341,7 +343,7 @@ impl Model {
     fn check_heads(
         &self,
         request: &ClaimRequest,
-        open: &[&LaneClaim],
+        open: &[&LaneClaimRequest],
         claimed: &ClaimReply,
     ) -> Result<()> {
         ensure!(

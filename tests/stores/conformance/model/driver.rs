@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::JobState;
 use hourhand_harness::seeds::SEED_VARIABLE;
-use hourhand_store::{BatchQuery, JobRef, Lane, ListQuery, Store};
+use hourhand_store::{BatchQuery, JobListQuery, JobRef, Lane, Store};
 
 use super::actors::{Actors, Mix};
 use super::generate::next;
@@ -186,9 +186,9 @@ impl<'a, B: Fixture> World<'a, B> {
         for side in &mut self.sides {
             let store = &side.handles[(step as usize / 8) % side.handles.len()];
             let before = store.counts().await?.now_ms;
-            let query = ListQuery {
+            let query = JobListQuery {
                 limit: [7, 50, 1_000][step as usize % 3],
-                ..ListQuery::default()
+                ..JobListQuery::default()
             };
             let views = list_all(store, &query).await;
             let counts = store.counts().await?;
@@ -258,10 +258,10 @@ async fn look_after(
             None => {
                 list_all(
                     store,
-                    &ListQuery {
+                    &JobListQuery {
                         queue: Some(queue.clone()),
                         limit: look::INDEX_LIMIT,
-                        ..ListQuery::default()
+                        ..JobListQuery::default()
                     },
                 )
                 .await
@@ -302,12 +302,12 @@ async fn look_after(
 
 /// The jobs of a finished index.
 async fn index(store: &dyn Store, lane: &Lane, state: JobState) -> BTreeSet<Key> {
-    let query = ListQuery {
+    let query = JobListQuery {
         queue: Some(lane.queue.clone()),
         kind: Some(lane.kind.clone()),
         states: vec![state],
         limit: look::INDEX_LIMIT,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     list_all(store, &query)
         .await

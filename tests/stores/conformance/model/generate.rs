@@ -9,8 +9,8 @@ use hourhand_core::effects::JobProgress;
 use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    BATCH_MAX, ClaimRequest, ClaimedJob, JobRef, Lane, LaneClaim, ListQuery, ListedLease, LogWrite,
-    Retention,
+    BATCH_MAX, ClaimRequest, ClaimedJob, JobListQuery, JobRef, Lane, LaneClaimRequest, ListedLease,
+    LogWrite, Retention,
 };
 
 use super::actors::Actors;
@@ -196,7 +196,7 @@ fn claim(random: &mut Random, model: &Model, actors: &Actors) -> ClaimRequest {
     for _ in 0..count {
         let lane = known.swap_remove(random.below(known.len()));
         let max_attempts = if lane.kind.as_str() == KINDS[0] { 2 } else { 5 };
-        let mut claim = LaneClaim::new(lane, max_attempts);
+        let mut claim = LaneClaimRequest::new(lane, max_attempts);
         if let Some(at) = KINDS
             .iter()
             .position(|kind| special && claim.lane.kind.as_str() == *kind)
@@ -297,10 +297,10 @@ fn offers(random: &mut Random, actors: &Actors) -> Vec<ClaimedJob> {
     offers
 }
 
-fn query(random: &mut Random, actors: &Actors, now_ms: u64) -> ListQuery {
-    let mut query = ListQuery {
+fn query(random: &mut Random, actors: &Actors, now_ms: u64) -> JobListQuery {
+    let mut query = JobListQuery {
         limit: random.pick(&[1, 3, 10, 1_000]),
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     query.queue = random.once_in(3).then(|| queue(random));
     query.kind = random.once_in(3).then(|| name(random.pick(&KINDS)));
@@ -345,11 +345,11 @@ fn refused(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> 
             due_max: BATCH_MAX + 1,
             ..claim(random, model, actors)
         }),
-        3 => Op::List(ListQuery {
+        3 => Op::List(JobListQuery {
             limit: random.pick(&[0, 1_001]),
             ..query(random, actors, now_ms)
         }),
-        4 => Op::List(ListQuery {
+        4 => Op::List(JobListQuery {
             cursor: Some("no cursor".to_owned()),
             ..query(random, actors, now_ms)
         }),

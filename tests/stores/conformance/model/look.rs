@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    AttemptLog, Lane, ListQuery, ListedLease, NamespaceCounts, QueueCounts, SessionSnapshot,
+    AttemptLog, JobListQuery, Lane, ListedLease, NamespaceCounts, QueueCounts, SessionSnapshot,
 };
 
 use super::job::ModelJob;
@@ -135,7 +135,12 @@ impl Model {
     }
 
     /// Compares a whole list: the wanted jobs, no others, in order.
-    pub(super) fn list(&mut self, query: &ListQuery, views: &[JobView], now: Window) -> Result<()> {
+    pub(super) fn list(
+        &mut self,
+        query: &JobListQuery,
+        views: &[JobView],
+        now: Window,
+    ) -> Result<()> {
         let mut left: BTreeMap<Key, bool> = BTreeMap::new();
         let starts = self.starts();
         for (key, job) in &self.jobs {
@@ -286,7 +291,12 @@ impl Model {
 }
 
 /// Whether a query wants a job; `None` when the exact moment or the store's own words decide.
-fn wanted(job: &ModelJob, may_start: Option<bool>, query: &ListQuery, now: Window) -> Option<bool> {
+fn wanted(
+    job: &ModelJob,
+    may_start: Option<bool>,
+    query: &JobListQuery,
+    now: Window,
+) -> Option<bool> {
     let of_lane = query
         .queue
         .as_ref()

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use hourhand_core::job::{DueTime, JobState};
 use hourhand_core::names::Name;
 use hourhand_store::{
-    JobChangeOutcome, JobLifecycleFlags, JobRef, PayloadEdit, RecallAction, Retention,
+    JobChangeOutcome, JobRanOrRequeuedFlags, JobRef, PayloadEdit, RecallAction, Retention,
 };
 
 use super::enqueue::{due_window, time_of_day};
@@ -175,7 +175,7 @@ impl Model {
         }
     }
 
-    pub(super) fn check_life(&self, key: &Key, seen: Option<JobLifecycleFlags>) -> Result<()> {
+    pub(super) fn check_life(&self, key: &Key, seen: Option<JobRanOrRequeuedFlags>) -> Result<()> {
         let expected = self.jobs.get(key).map(|job| {
             // A completed job need not keep this mark: it can come back only by another requeue.
             let is_completed = job
@@ -183,7 +183,7 @@ impl Model {
                 .is_some_and(|end| end.state == JobState::Completed);
             let was_requeued =
                 job.was_requeued && (!is_completed || seen.is_some_and(|seen| seen.was_requeued));
-            JobLifecycleFlags {
+            JobRanOrRequeuedFlags {
                 has_run: job.has_run,
                 was_requeued,
             }

@@ -9,8 +9,8 @@ use hourhand_core::job::{DueTime, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
     AttemptLog, ClaimReply, ClaimRequest, ClaimedJob, DeleteBatchOutcome, EnqueueReply,
-    HeartbeatReply, JobChangeOutcome, JobKeyAssignment, JobLifecycleFlags, JobRef,
-    JobRestoreOutcome, Lane, ListQuery, ListedLease, LogWrite, PayloadEdit, PruneProgress,
+    HeartbeatReply, JobChangeOutcome, JobKeyAssignment, JobListQuery, JobRanOrRequeuedFlags,
+    JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, PayloadEdit, PruneProgress,
     ReclaimCounts, Retention, ScheduleChange, ScheduleChangeOutcome, SessionId, SettleReply,
     Settlement, Store, StoreError, StoredSchedule,
 };
@@ -50,7 +50,7 @@ pub(super) enum Op {
     /// Repeated until nothing more is removed.
     Prune,
     Find(Option<Name>, JobId),
-    List(ListQuery),
+    List(JobListQuery),
     Logs(JobRef),
     ReadState(Name, Vec<String>),
     SetState(Name, String, Bytes),
@@ -125,7 +125,7 @@ pub(super) enum Answer {
     /// With all leases, as they were a moment later.
     Offered(Vec<JobRestoreOutcome>, Vec<ListedLease>),
     Verdicts(Vec<JobChangeOutcome>),
-    Life(Option<JobLifecycleFlags>),
+    Life(Option<JobRanOrRequeuedFlags>),
     BatchDeleted(DeleteBatchOutcome),
     /// With all schedules, as they were a moment later.
     Changed(Vec<ScheduleChangeOutcome>, Vec<StoredSchedule>),
@@ -256,7 +256,7 @@ async fn prune(store: &dyn Store) -> Result<PruneProgress, StoreError> {
 }
 
 /// Only the first page if it is refused, otherwise all.
-async fn list(store: &dyn Store, query: &ListQuery) -> Result<Answer, StoreError> {
+async fn list(store: &dyn Store, query: &JobListQuery) -> Result<Answer, StoreError> {
     store.list(query).await?;
     Ok(Answer::Views(list_all(store, query).await))
 }

@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use hourhand_core::job::{
-    BatchScope, ConcurrencyKey, DueTime, JobState, JobView, NewJob, OnConflict, PAYLOAD_BYTES_MAX,
+    ConcurrencyKey, DueTime, JobState, JobView, NewJob, OnConflict, PAYLOAD_BYTES_MAX,
+    TokenBatchNameSuffix,
 };
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::lasting_name;
 use hourhand_store::{
-    FleetLimits, JobChangeOutcome, JobKeyAssignment, JobLifecycleFlags, JobRef, PayloadEdit,
+    FleetLimits, JobChangeOutcome, JobKeyAssignment, JobRanOrRequeuedFlags, JobRef, PayloadEdit,
     RecallAction, Retention, SettleReply, Store, StoreError,
 };
 
@@ -283,7 +284,7 @@ pub async fn an_edit_finds_a_job_whose_id_a_newer_one_has<B: Fixture>(fixture: B
     assert_eq!(view(store, &id("1")).await.job.payload, "");
     assert_eq!(
         store.life(&place).await,
-        Ok(Some(JobLifecycleFlags {
+        Ok(Some(JobRanOrRequeuedFlags {
             has_run: true,
             was_requeued: false
         }))
@@ -316,7 +317,7 @@ pub async fn an_edit_puts_a_job_into_the_scope_of_its_editor<B: Fixture>(fixture
     {
         let mut expected = view(store, &id).await.job;
         for hash in [1, 2, 2] {
-            let scope = BatchScope::new(&[hash; 32]);
+            let scope = TokenBatchNameSuffix::new(&[hash; 32]);
             scope.put(&mut expected.meta);
             let change = PayloadEdit {
                 scope: Some(scope),
@@ -351,7 +352,7 @@ pub async fn an_edit_against_the_rules_changes_nothing<B: Fixture>(fixture: B) {
     )
     .await;
     let scoped = PayloadEdit {
-        scope: Some(BatchScope::new(&[1; 32])),
+        scope: Some(TokenBatchNameSuffix::new(&[1; 32])),
         ..to("new")
     };
     for (text, change, by, why) in [
@@ -446,7 +447,7 @@ pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_o
         assert_eq!(ask().await, JobChangeOutcome::Done);
         assert_eq!(
             store.life(&place).await,
-            Ok(Some(JobLifecycleFlags::default())),
+            Ok(Some(JobRanOrRequeuedFlags::default())),
             "a prefetched job has not started"
         );
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use hourhand_core::job::facts::{
-    FACTS, META_AFTER_BATCH, MetaValueType, ReservedMetaKey, value, visible_bytes,
+    META_AFTER_BATCH, MetaValueType, RESERVED_KEYS, ReservedMetaKeyDefinition, value, visible_bytes,
 };
 use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{DueTime, Job, META_BYTES_MAX, NewJob, OnConflict};
@@ -37,7 +37,7 @@ const VERBS: [Verb; 8] = [
 ];
 
 /// A value that keeps no job from starting. `unique` differs for each job.
-fn sample(fact: &ReservedMetaKey, unique: &str) -> String {
+fn sample(fact: &ReservedMetaKeyDefinition, unique: &str) -> String {
     let text = match fact.value_type {
         MetaValueType::Key
         | MetaValueType::Batch
@@ -59,7 +59,7 @@ fn sample(fact: &ReservedMetaKey, unique: &str) -> String {
 }
 
 /// A job with this fact, whose other metadata fills all the room that the fact leaves it.
-fn job_with(fact: &ReservedMetaKey, kind: &str) -> NewJob {
+fn job_with(fact: &ReservedMetaKeyDefinition, kind: &str) -> NewJob {
     let mut job = job_with_id(kind, "1");
     job.meta.push((fact.key.to_owned(), sample(fact, kind)));
 
@@ -142,10 +142,10 @@ async fn apply(store: &dyn Store, verb: Verb, job: &JobRef) {
 pub async fn every_fact_survives_the_verbs_that_the_table_names<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut cases = Vec::new();
-    for (number, fact) in FACTS
+    for (number, fact) in RESERVED_KEYS
         .iter()
         .enumerate()
-        .filter(|(_, fact)| fact.survives.changes)
+        .filter(|(_, fact)| fact.kept_by.changes)
     {
         for verb in VERBS {
             let kind = format!("{verb:?}-{number}");
@@ -153,7 +153,7 @@ pub async fn every_fact_survives_the_verbs_that_the_table_names<B: Fixture>(fixt
             enqueue_one(store, &job).await;
             apply(store, verb, &job_ref(&kind, "1")).await;
 
-            let survives = verb != Verb::Replace || fact.survives.replace;
+            let survives = verb != Verb::Replace || fact.kept_by.replace;
             let expected = survives.then(|| sample(fact, &kind));
             let meta = stored(store, &kind).await.meta;
             assert_eq!(
@@ -201,7 +201,7 @@ pub async fn the_facts_of_a_view_come_from_its_events<B: Fixture>(fixture: B) {
 
     let completed = view(store, &id("1")).await;
     assert_eq!(completed.warnings(), 3);
-    let of_view = || FACTS.iter().filter(|fact| !fact.survives.changes);
+    let of_view = || RESERVED_KEYS.iter().filter(|fact| !fact.kept_by.changes);
     for fact in of_view() {
         let text = value(&completed.job.meta, fact.key).expect(fact.key);
         assert_eq!(fact.value_type.check(text), Ok(()));

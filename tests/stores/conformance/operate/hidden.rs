@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use hourhand_core::job::facts::{self, META_COMPLETED, META_UNSURE, value};
-use hourhand_core::job::{BatchScope, Job, META_BYTES_MAX, NewJob, OnConflict, Priority};
+use hourhand_core::job::{Job, META_BYTES_MAX, NewJob, OnConflict, Priority, TokenBatchNameSuffix};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{ClaimedJob, ExportedItem, JobChangeOutcome, PayloadEdit, SettleReply, Store};
 
@@ -183,7 +183,7 @@ pub async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_b
 pub async fn the_facts_leave_an_edit_all_the_room_for_metadata<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let edit = PayloadEdit {
-        scope: Some(BatchScope::new(&[1; 32])),
+        scope: Some(TokenBatchNameSuffix::new(&[1; 32])),
         ..PayloadEdit::default()
     };
     let scope = edit.meta_pair().expect("a pair");

@@ -136,7 +136,7 @@ pub async fn a_job_whose_id_a_newer_one_has_is_found_by_its_record<B: Fixture>(f
     );
     let mut all: Vec<String> = list_all(
         store,
-        &hourhand_store::ListQuery {
+        &hourhand_store::JobListQuery {
             limit: 10,
             ..Default::default()
         },

@@ -3,18 +3,18 @@
 use std::collections::HashSet;
 
 use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
-use hourhand_store::{JobChangeOutcome, ListQuery, Settlement, Store, StoreError};
+use hourhand_store::{JobChangeOutcome, JobListQuery, Settlement, Store, StoreError};
 
 use crate::fixture::*;
 
-fn query(limit: usize) -> ListQuery {
-    ListQuery {
+fn query(limit: usize) -> JobListQuery {
+    JobListQuery {
         limit,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     }
 }
 
-async fn ids(store: &dyn Store, query: &ListQuery) -> Vec<String> {
+async fn ids(store: &dyn Store, query: &JobListQuery) -> Vec<String> {
     list_all(store, query)
         .await
         .iter()
@@ -82,7 +82,7 @@ pub async fn filters_exclude_nonmatching_jobs<B: Fixture>(fixture: B) {
     for state in JobState::ALL {
         let some = list_all(
             store,
-            &ListQuery {
+            &JobListQuery {
                 states: vec![state],
                 ..query(4)
             },
@@ -113,7 +113,7 @@ pub async fn filters_exclude_nonmatching_jobs<B: Fixture>(fixture: B) {
     }
     let of_b = list_all(
         store,
-        &ListQuery {
+        &JobListQuery {
             queue: Some(name("b")),
             ..query(5)
         },
@@ -122,7 +122,7 @@ pub async fn filters_exclude_nonmatching_jobs<B: Fixture>(fixture: B) {
     assert!(of_b.len() == 16 && of_b.iter().all(|view| view.job.queue == name("b")));
     let of_kind = list_all(
         store,
-        &ListQuery {
+        &JobListQuery {
             kind: Some(name("a")),
             ..query(5)
         },
@@ -131,7 +131,7 @@ pub async fn filters_exclude_nonmatching_jobs<B: Fixture>(fixture: B) {
     assert_eq!(of_kind.len(), 47 - 16);
     let failed = list_all(
         store,
-        &ListQuery {
+        &JobListQuery {
             error: Some("no such".to_owned()),
             ..query(5)
         },
@@ -140,7 +140,7 @@ pub async fn filters_exclude_nonmatching_jobs<B: Fixture>(fixture: B) {
     assert!(failed.len() == 4 && failed.iter().all(|view| view.state == JobState::Dead));
     let by_reason = list_all(
         store,
-        &ListQuery {
+        &JobListQuery {
             error: Some("permanent".to_owned()),
             ..query(5)
         },
@@ -151,7 +151,7 @@ pub async fn filters_exclude_nonmatching_jobs<B: Fixture>(fixture: B) {
     assert_eq!(
         list_all(
             store,
-            &ListQuery {
+            &JobListQuery {
                 since_ms: Some(now + 60_000),
                 ..query(5)
             }
@@ -163,7 +163,7 @@ pub async fn filters_exclude_nonmatching_jobs<B: Fixture>(fixture: B) {
     assert_eq!(
         list_all(
             store,
-            &ListQuery {
+            &JobListQuery {
                 since_ms: Some(now - 600_000),
                 ..query(5)
             }
@@ -175,7 +175,7 @@ pub async fn filters_exclude_nonmatching_jobs<B: Fixture>(fixture: B) {
     assert_eq!(
         ids(
             store,
-            &ListQuery {
+            &JobListQuery {
                 queue: Some(name("nowhere")),
                 ..query(5)
             }
@@ -193,7 +193,7 @@ pub async fn waiting_jobs_are_listed_by_due_time_and_finished_ones_newest_first<
     populate(store).await;
     let waiting = list_all(
         store,
-        &ListQuery {
+        &JobListQuery {
             states: vec![JobState::Scheduled],
             ..query(3)
         },
@@ -203,7 +203,7 @@ pub async fn waiting_jobs_are_listed_by_due_time_and_finished_ones_newest_first<
         waiting.windows(2).all(|w| w[0].due_ms <= w[1].due_ms),
         "over queues, kinds and priorities"
     );
-    let finished = ListQuery {
+    let finished = JobListQuery {
         states: vec![JobState::Completed, JobState::Dead, JobState::Cancelled],
         ..query(3)
     };
@@ -227,7 +227,7 @@ pub async fn a_listing_misses_nothing_that_stays<B: Fixture>(fixture: B) {
         })
         .collect();
     enqueue_all(store, &jobs).await;
-    let mut page_query = ListQuery {
+    let mut page_query = JobListQuery {
         queue: Some(name("a")),
         ..query(7)
     };
@@ -294,7 +294,7 @@ pub async fn lanes_of_any_size_are_listed_in_one_order<B: Fixture>(fixture: B) {
     for limit in [9, 100, 1_000] {
         let listed = list_all(
             store,
-            &ListQuery {
+            &JobListQuery {
                 states: vec![JobState::Scheduled],
                 ..query(limit)
             },
@@ -322,7 +322,7 @@ pub async fn a_bad_cursor_or_limit_is_refused<B: Fixture>(fixture: B) {
         .chain(huge)
     {
         let asked = store
-            .list(&ListQuery {
+            .list(&JobListQuery {
                 cursor: Some(bad.to_owned()),
                 ..query(5)
             })

@@ -2,12 +2,12 @@
 
 use hourhand_core::names::Name;
 use hourhand_store::maintain::copy::{self, CopySeries};
-use hourhand_store::{CopySource, Store, StoreError, StoredToken, TOKENS_MAX};
+use hourhand_store::{CopySource, Store, StoreError, StoredApiToken, TOKENS_MAX};
 
 use crate::fixture::*;
 
-fn token(text: &str, record: &str) -> StoredToken {
-    StoredToken {
+fn token(text: &str, record: &str) -> StoredApiToken {
+    StoredApiToken {
         name: name(text),
         record: record.to_owned(),
     }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
 use hourhand_core::names::JobId;
 use hourhand_store::{
-    BATCH_MAX, CLAIM_LANES_MAX, ClaimRequest, Lane, LaneClaim, SessionId, Store, StoreError,
+    BATCH_MAX, CLAIM_LANES_MAX, ClaimRequest, Lane, LaneClaimRequest, SessionId, Store, StoreError,
 };
 
 use crate::fixture::*;
@@ -215,7 +215,7 @@ pub async fn kinds_take_turns_whatever_their_queues<B: Fixture>(fixture: B) {
     enqueue_all(store, &vec![job("narrow"); 50]).await;
     let mut hand = Hand::new(store, "s");
     let lane_of = |queue: &String, kind| {
-        LaneClaim::new(
+        LaneClaimRequest::new(
             Lane {
                 queue: name(queue),
                 kind: name(kind),
@@ -223,7 +223,8 @@ pub async fn kinds_take_turns_whatever_their_queues<B: Fixture>(fixture: B) {
             5,
         )
     };
-    let mut lanes: Vec<LaneClaim> = queues.iter().map(|queue| lane_of(queue, "wide")).collect();
+    let mut lanes: Vec<LaneClaimRequest> =
+        queues.iter().map(|queue| lane_of(queue, "wide")).collect();
     lanes.push(lane_of(&"narrow".to_owned(), "narrow"));
     for (ask, narrow, each) in [(40, 20, 2), (2, 1, 0), (40, 20, 2), (100, 9, 9)] {
         let request = ClaimRequest {
@@ -320,7 +321,7 @@ pub async fn of_a_bounded_kind_no_more_are_claimed_and_no_more_are_waited_for<B:
     let mut request = hand.request(&["bounded", "free"], 10);
     request.lanes.insert(
         0,
-        LaneClaim::new(
+        LaneClaimRequest::new(
             Lane {
                 queue: name("side"),
                 kind: name("bounded"),
@@ -512,7 +513,7 @@ pub async fn tokens_count_up_from_the_first<B: Fixture>(fixture: B) {
 pub async fn a_claim_against_the_rules_is_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
-    let many = LaneClaim::new(lane("a"), 1);
+    let many = LaneClaimRequest::new(lane("a"), 1);
     let bad = [
         ClaimRequest {
             due_max: BATCH_MAX + 1,
@@ -556,7 +557,7 @@ pub async fn sixty_four_lanes_fit_one_claim<B: Fixture>(fixture: B) {
     let lanes = kinds
         .iter()
         .map(|kind| {
-            LaneClaim::new(
+            LaneClaimRequest::new(
                 Lane {
                     queue: name(kind),
                     kind: name(kind),

@@ -4,7 +4,8 @@ use hourhand_core::effects::{CHILDREN_MAX, HandlerEffects};
 use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob, OnConflict, Priority};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimedJob, JobChangeOutcome, ListQuery, SettleReply, Settlement, Store, StoreError, WakeSignal,
+    ClaimedJob, JobChangeOutcome, JobListQuery, SettleReply, Settlement, Store, StoreError,
+    WakeSignal,
 };
 
 use crate::fixture::*;
@@ -622,10 +623,10 @@ pub async fn a_batch_mixes_settlements_with_and_without_effects<B: Fixture>(fixt
     for (id, expected) in ids.iter().zip(expected) {
         assert_eq!(state(store, id).await, expected);
     }
-    let query = ListQuery {
+    let query = JobListQuery {
         queue: Some(name("child")),
         limit: 10,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     let made: Vec<String> = list_all(store, &query)
         .await

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, FleetLimits, JobChange, JobCountSince, JobKeyAssignment, Lane,
-    LaneBacklog, LaneClaim, ListQuery, QueueSelection, Retention, SettleReply, StartRateLimit,
-    ThroughputLimits,
+    ClaimRequest, ClaimedJob, FleetLimits, JobChange, JobCountWithOldestTime, JobKeyAssignment,
+    JobListQuery, Lane, LaneBacklog, LaneClaimRequest, QueueSelection, Retention, SettleReply,
+    StartRateLimit, ThroughputLimits,
 };
 
 use crate::fixture::*;
@@ -27,9 +27,9 @@ pub fn ids(jobs: &[ClaimedJob]) -> Vec<&str> {
 
 /// Claims up to ten jobs of a kind with these limits.
 pub async fn claim_with(hand: &mut Hand<'_>, kind: &str, fleet: FleetLimits) -> Vec<ClaimedJob> {
-    let lanes = vec![LaneClaim {
+    let lanes = vec![LaneClaimRequest {
         fleet: Some(fleet),
-        ..LaneClaim::new(lane(kind), 5)
+        ..LaneClaimRequest::new(lane(kind), 5)
     }];
     let request = ClaimRequest {
         lanes,
@@ -89,7 +89,7 @@ pub async fn jobs_of_an_ordering_key_run_one_at_a_time_in_order<B: Fixture>(fixt
         assert_eq!(ids(&claimed), [next]);
         running = claimed.remove(0);
     }
-    let lanes = vec![LaneClaim::new(
+    let lanes = vec![LaneClaimRequest::new(
         hourhand_store::Lane {
             queue: name("a"),
             kind: name("b"),
@@ -232,8 +232,8 @@ pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fix
         assert_eq!(
             (overdue, blocked, new_dead.jobs),
             (
-                JobCountSince::default(),
-                JobCountSince::new(1, Some(due_ms)),
+                JobCountWithOldestTime::default(),
+                JobCountWithOldestTime::new(1, Some(due_ms)),
                 1
             )
         );
@@ -387,9 +387,9 @@ pub async fn limits_of_a_kind_hold_over_all_queues<B: Fixture>(fixture: B) {
         kind: at_once(2),
         ..FleetLimits::default()
     };
-    let other = LaneClaim {
+    let other = LaneClaimRequest {
         fleet: Some(limits),
-        ..LaneClaim::new(
+        ..LaneClaimRequest::new(
             hourhand_store::Lane {
                 queue: name("other"),
                 kind: name("a"),
@@ -456,9 +456,9 @@ pub async fn a_rate_spreads_starts<B: Fixture>(fixture: B) {
     {
         let mut starts = Vec::new();
         while starts.len() < most {
-            let lanes = vec![LaneClaim {
+            let lanes = vec![LaneClaimRequest {
                 fleet: Some(limits),
-                ..LaneClaim::new(lane(kind), 5)
+                ..LaneClaimRequest::new(lane(kind), 5)
             }];
             let request = ClaimRequest {
                 lanes,
@@ -617,9 +617,9 @@ pub async fn blocked_job_names_its_blocker<B: Fixture>(fixture: B) {
         (vec!["ready"], vec![]),
         (vec!["scheduled", "BLOCKED"], vec!["two", "later"]),
     ] {
-        let query = ListQuery {
+        let query = JobListQuery {
             limit: 10,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         }
         .in_states(words)
         .expect("states");
@@ -632,7 +632,7 @@ pub async fn blocked_job_names_its_blocker<B: Fixture>(fixture: B) {
             expected
         );
     }
-    assert!(ListQuery::default().in_states(["locked"]).is_err());
+    assert!(JobListQuery::default().in_states(["locked"]).is_err());
 }
 
 pub async fn a_claimed_job_may_get_a_key<B: Fixture>(fixture: B) {
@@ -725,9 +725,9 @@ pub async fn a_lost_job_gets_its_key_back<B: Fixture>(fixture: B) {
     };
     let mut hand = Hand::new(store, "s");
     hand.beat().await;
-    let lanes = ["a", "b"].map(|kind| LaneClaim {
+    let lanes = ["a", "b"].map(|kind| LaneClaimRequest {
         fleet: Some(limits),
-        ..LaneClaim::new(lane(kind), 5)
+        ..LaneClaimRequest::new(lane(kind), 5)
     });
     let request = ClaimRequest {
         lanes: lanes.to_vec(),

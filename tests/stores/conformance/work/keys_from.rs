@@ -2,7 +2,7 @@
 
 use hourhand_core::job::{IdReservation, JobState, NewJob, OnConflict};
 use hourhand_store::{
-    ClaimRequest, EnqueueDisposition, JobChangeOutcome, JobKeyAssignment, LaneClaim,
+    ClaimRequest, EnqueueDisposition, JobChangeOutcome, JobKeyAssignment, LaneClaimRequest,
 };
 
 use crate::fixture::*;
@@ -16,11 +16,11 @@ pub async fn a_job_that_is_claimed_for_its_key_has_not_started<B: Fixture>(fixtu
     .id_until(IdReservation::Started);
     enqueue_one(store, &job).await;
     let mut hand = Hand::new(store, "lost");
-    let for_keys = LaneClaim {
+    let for_keys = LaneClaimRequest {
         kind_max: Some(0),
-        ..LaneClaim::new(lane("a").for_keys(), 5)
+        ..LaneClaimRequest::new(lane("a").for_keys(), 5)
     };
-    let lanes = vec![LaneClaim::new(lane("a"), 5), for_keys];
+    let lanes = vec![LaneClaimRequest::new(lane("a"), 5), for_keys];
     let request = ClaimRequest {
         lanes: lanes.clone(),
         ..hand.request(&[], 10)

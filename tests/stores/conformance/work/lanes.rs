@@ -1,7 +1,7 @@
 //! Many names, as with one queue for each customer. Idle queues cost nothing, and can still be found.
 
 use hourhand_core::job::{JobState, NewJob};
-use hourhand_store::{LISTED_MAX, ListQuery, QueueSelection, Store};
+use hourhand_store::{JobListQuery, LISTED_MAX, QueueSelection, Store};
 
 use crate::fixture::*;
 use crate::work::reclaim::reclaim_all;
@@ -55,8 +55,8 @@ pub async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: Fixture>
     );
     let mut hand = Hand::new(store, "s");
     for first in (0..QUEUES).step_by(50) {
-        let lanes =
-            (first..QUEUES.min(first + 50)).map(|n| hourhand_store::LaneClaim::new(lane_of(n), 5));
+        let lanes = (first..QUEUES.min(first + 50))
+            .map(|n| hourhand_store::LaneClaimRequest::new(lane_of(n), 5));
         let request = hourhand_store::ClaimRequest {
             lanes: lanes.collect(),
             ..hand.request(&[], 50)
@@ -124,10 +124,10 @@ pub async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: Fixture>
             .expect("counts");
         assert_eq!((one.queues.len(), one.queues[0].enqueued_total), (1, 1));
     }
-    let query = ListQuery {
+    let query = JobListQuery {
         states: vec![JobState::Completed],
         limit: 250,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     assert_eq!(list_all(store, &query).await.len(), QUEUES - 1);
     assert_eq!(store.doctor(false).await, Ok(vec![]));
@@ -150,7 +150,7 @@ pub async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: Fixture>
         "a job that was brought back"
     );
     let request = hourhand_store::ClaimRequest {
-        lanes: vec![hourhand_store::LaneClaim::new(lane_of(rested), 5)],
+        lanes: vec![hourhand_store::LaneClaimRequest::new(lane_of(rested), 5)],
         ..hand.request(&[], 5)
     };
     assert_eq!(hand.send(request).await.jobs.len(), 1);

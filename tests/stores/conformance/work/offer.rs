@@ -299,7 +299,7 @@ pub async fn a_lost_job_is_made_again_as_it_was<B: Fixture>(fixture: B) {
         queue: name("q"),
         kind: name("a"),
     };
-    let lanes = [lanes, vec![hourhand_store::LaneClaim::new(of_q, 5)]].concat();
+    let lanes = [lanes, vec![hourhand_store::LaneClaimRequest::new(of_q, 5)]].concat();
     for job in hand.claim(&["b"], 5).await {
         let end = match job.job.id.as_str() {
             "tried" => retry(0),

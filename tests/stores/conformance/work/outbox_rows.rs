@@ -6,8 +6,8 @@ use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::Store;
 use hourhand_store::work::outbox_rows::{
-    IdCollisionRule, LeaseWaitPolicy, OutboxRowAction, OutboxRowBatch, OutboxRowCommand,
-    OutboxRowReply, OutboxTargetJob,
+    IdCollisionRule, OutboxRowAction, OutboxRowBatch, OutboxRowLeaseWait, OutboxRowReply,
+    OutboxRowToApply, OutboxTargetJob,
 };
 
 use crate::fixture::*;
@@ -19,21 +19,21 @@ fn row(seq: i64) -> OutboxRowId {
     }
 }
 
-fn command(seq: i64, action: OutboxRowAction) -> OutboxRowCommand {
-    OutboxRowCommand {
+fn command(seq: i64, action: OutboxRowAction) -> OutboxRowToApply {
+    OutboxRowToApply {
         row: row(seq),
         action,
-        waits_for: LeaseWaitPolicy::Prefetch,
+        waits_for: OutboxRowLeaseWait::Prefetch,
     }
 }
 
-fn enqueue_by(seq: i64, mut job: NewJob, id_rule: IdCollisionRule) -> OutboxRowCommand {
+fn enqueue_by(seq: i64, mut job: NewJob, id_rule: IdCollisionRule) -> OutboxRowToApply {
     job.meta
         .push((META_OUTBOX_ROW.to_owned(), row(seq).to_string()));
     command(seq, OutboxRowAction::Enqueue(Box::new(job), id_rule))
 }
 
-fn enqueue(seq: i64, id: &str, on_conflict: OnConflict) -> OutboxRowCommand {
+fn enqueue(seq: i64, id: &str, on_conflict: OnConflict) -> OutboxRowToApply {
     let job = NewJob {
         on_conflict,
         ..job_with_id("a", id)
@@ -49,11 +49,11 @@ fn target(id: &str) -> OutboxTargetJob {
     }
 }
 
-fn cancel(seq: i64, id: &str) -> OutboxRowCommand {
+fn cancel(seq: i64, id: &str) -> OutboxRowToApply {
     command(seq, OutboxRowAction::Cancel(target(id)))
 }
 
-fn reschedule(seq: i64, id: &str, due: DueTime) -> OutboxRowCommand {
+fn reschedule(seq: i64, id: &str, due: DueTime) -> OutboxRowToApply {
     let action = OutboxRowAction::Reschedule {
         target: target(id),
         due,
@@ -63,7 +63,7 @@ fn reschedule(seq: i64, id: &str, due: DueTime) -> OutboxRowCommand {
 }
 
 /// The answers, separated by spaces.
-async fn apply(store: &dyn Store, rows: &[OutboxRowCommand]) -> String {
+async fn apply(store: &dyn Store, rows: &[OutboxRowToApply]) -> String {
     let call = OutboxRowBatch {
         database: name("shop"),
         retention: KEEP,
@@ -277,7 +277,7 @@ pub async fn the_last_job_of_a_batch_waits_for_a_busy_row<B: Fixture>(fixture: B
         enqueue_by(1, member, IdCollisionRule::Usual),
         enqueue_by(2, last_job, IdCollisionRule::Usual),
     ];
-    rows[0].waits_for = LeaseWaitPolicy::AnyLease;
+    rows[0].waits_for = OutboxRowLeaseWait::AnyLease;
     assert_eq!(apply(store, &rows).await, "busy busy");
 
     hand.settle(&running, Outcome::Completed { result: None })

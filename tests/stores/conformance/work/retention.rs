@@ -3,8 +3,8 @@
 use hourhand_core::job::{JobState, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    EnqueueDisposition, IdRetention, JobChangeOutcome, JobRef, ListQuery, PruneProgress, Retention,
-    Settlement, Store,
+    EnqueueDisposition, IdRetention, JobChangeOutcome, JobListQuery, JobRef, PruneProgress,
+    Retention, Settlement, Store,
 };
 
 use crate::fixture::*;
@@ -42,10 +42,10 @@ async fn finish_all(store: &dyn Store, jobs: &[NewJob], outcome: Outcome, retent
 }
 
 async fn listed(store: &dyn Store, state: JobState) -> Vec<String> {
-    let query = ListQuery {
+    let query = JobListQuery {
         states: vec![state],
         limit: 1_000,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     list_all(store, &query)
         .await
@@ -98,10 +98,10 @@ pub async fn a_count_keeps_the_newest<B: Fixture>(fixture: B) {
     for _ in 0..20 {
         finish_all(store, &[job("b")], completed(b""), three).await;
     }
-    let query = ListQuery {
+    let query = JobListQuery {
         queue: Some(name("a")),
         limit: 10,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     let kept: Vec<String> = list_all(store, &query)
         .await

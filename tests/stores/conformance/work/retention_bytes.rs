@@ -4,7 +4,7 @@ use hourhand_core::effects::HandlerEffects;
 use hourhand_core::job::{JobState, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimedJob, JobChangeOutcome, JournalWrite, ListQuery, LogWrite, PayloadEdit, Retention,
+    ClaimedJob, JobChangeOutcome, JobListQuery, JournalWrite, LogWrite, PayloadEdit, Retention,
     SettleReply, Settlement, Store, StoredJournal,
 };
 
@@ -49,11 +49,11 @@ async fn claimed(hand: &mut Hand<'_>, job: &NewJob) -> ClaimedJob {
 
 /// The ids of a kind's jobs in a state, sorted.
 async fn kept(store: &dyn Store, kind: &str, state: JobState) -> Vec<String> {
-    let query = ListQuery {
+    let query = JobListQuery {
         kind: Some(name(kind)),
         states: vec![state],
         limit: 1_000,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     let mut ids: Vec<String> = list_all(store, &query)
         .await

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use hourhand_core::job::{JobState, JobView, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, JobChangeOutcome, JobRef, Lane, LaneClaim, ListQuery, Retention, Settlement,
-    Store,
+    ClaimRequest, JobChangeOutcome, JobListQuery, JobRef, Lane, LaneClaimRequest, Retention,
+    Settlement, Store,
 };
 
 use crate::fixture::*;
@@ -45,7 +45,7 @@ async fn die(store: &dyn Store, queue: &str, kind: &str, count: usize, retention
     let mut hand = Hand::new(store, "finisher");
     for _ in 0..count {
         let request = ClaimRequest {
-            lanes: vec![LaneClaim::new(lane.clone(), 1)],
+            lanes: vec![LaneClaimRequest::new(lane.clone(), 1)],
             ..hand.request(&[], 1)
         };
         let claimed = hand.send(request).await.jobs;
@@ -74,12 +74,12 @@ pub async fn a_limit_of_one_kind_takes_nothing_of_the_others_in_its_queue<B: Fix
     )
     .await;
     let of = async |kind: Option<&str>| {
-        let query = ListQuery {
+        let query = JobListQuery {
             queue: Some(name("orders")),
             kind: kind.map(name),
             states: vec![JobState::Dead],
             limit: 2,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         };
         list_all(store, &query).await.len()
     };
@@ -95,10 +95,10 @@ pub async fn a_limit_of_one_kind_takes_nothing_of_the_others_in_its_queue<B: Fix
         (of(None).await, dead_and_dropped(store).await["orders"]),
         (6, (6, 7))
     );
-    let pay = ListQuery {
+    let pay = JobListQuery {
         kind: Some(name("pay")),
         limit: 10,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     let ids: Vec<JobRef> = list_all(store, &pay).await.iter().map(ref_of).collect();
     assert_eq!(

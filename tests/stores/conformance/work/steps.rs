@@ -7,7 +7,7 @@ use hourhand_core::job::{
     ConcurrencyKey, DueTime, JobState, META_BYTES_MAX, NewJob, OnConflict, facts,
 };
 use hourhand_core::outcome::Outcome;
-use hourhand_core::steps::stored::{RunKey, bucket, note_with_summary};
+use hourhand_core::steps::stored::{WorkflowRunKey, bucket, note_with_summary};
 use hourhand_core::steps::{STEPS_MAX, Step};
 use hourhand_store::{
     ClaimedJob, JobChange, JobChangeOutcome, LogWrite, PayloadEdit, SettleReply, Settlement, Store,
@@ -248,10 +248,10 @@ pub async fn a_run_stays_the_same_until_it_completes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let meta = vec![("m".to_owned(), "x".repeat(META_BYTES_MAX - 1))];
     let mut hand = begin(store, |job| NewJob { meta, ..job }).await;
-    let key = RunKey::of(&view(store, &id("1")).await.job);
+    let key = WorkflowRunKey::of(&view(store, &id("1")).await.job);
     let stepped_us = async || {
         let job = view(store, &id("1")).await.job;
-        assert_eq!(RunKey::of(&job), key);
+        assert_eq!(WorkflowRunKey::of(&job), key);
         value(&job.meta, facts::META_STEPPED)
             .filter(|_| job.has_stepped())
             .map(str::to_owned)
@@ -316,7 +316,7 @@ pub async fn a_replace_begins_another_run<B: Fixture>(fixture: B) {
         enqueue_one(store, &new).await;
         let new = view(store, &id("1")).await.job;
         assert!(
-            !new.has_stepped() && RunKey::of(&new) != RunKey::of(&old),
+            !new.has_stepped() && WorkflowRunKey::of(&new) != WorkflowRunKey::of(&old),
             "{new:?}"
         );
     }

@@ -2,7 +2,7 @@
 
 use hourhand_core::job::{IdReservation, JobState};
 use hourhand_store::checks::{RECORDS, lasting_name};
-use hourhand_store::{JobChangeOutcome, ListQuery};
+use hourhand_store::{JobChangeOutcome, JobListQuery};
 
 use super::shards::Three;
 use conformance::fixture::*;
@@ -31,9 +31,9 @@ async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
     let [first, second] = [0, 1].map(|n| lasting_name(&id("x"), records[n]));
     let listed = list_all(
         &store,
-        &ListQuery {
+        &JobListQuery {
             limit: 10,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         },
     )
     .await;

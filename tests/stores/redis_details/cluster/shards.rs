@@ -3,7 +3,7 @@
 //! Of three shards, queue `a` is in shard 2, `b` in 1 and `c` in 0.
 
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict, Priority};
-use hourhand_redis::{ClusterStore, RedisOptions, RedisStore, ScriptEdit};
+use hourhand_redis::{ClusterStore, LuaScriptMutation, RedisOptions, RedisStore};
 use hourhand_store::{
     ClaimRequest, EnqueueDisposition, FleetLimits, IdRetention, JobChangeOutcome,
     JobRestoreOutcome, LogWrite, SettleReply, Settlement, StoreError,
@@ -33,7 +33,7 @@ fn dying(fixture: &Three, file: &str, at: &str) -> ClusterStore {
 }
 
 fn edited(fixture: &Three, file: &str, find: &str, replace: &str) -> ClusterStore {
-    let edit = ScriptEdit {
+    let edit = LuaScriptMutation {
         file: file.to_owned(),
         find: find.to_owned(),
         replace: replace.to_owned(),

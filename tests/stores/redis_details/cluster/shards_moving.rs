@@ -5,7 +5,9 @@
 use std::time::Duration;
 
 use hourhand_core::job::{DueTime, NewJob, Priority};
-use hourhand_store::{ClaimRequest, FleetLimits, JobKeyAssignment, Lane, LaneClaim, StoreError};
+use hourhand_store::{
+    ClaimRequest, FleetLimits, JobKeyAssignment, Lane, LaneClaimRequest, StoreError,
+};
 
 use super::shards::{Three, assert_sound, waiting};
 use conformance::fixture::*;
@@ -21,14 +23,14 @@ fn set_full(fixture: &Three, shard: usize, is_full: bool) {
         .expect("set");
 }
 
-fn limited(lane: Lane, most: u32) -> LaneClaim {
+fn limited(lane: Lane, most: u32) -> LaneClaimRequest {
     let fleet = FleetLimits {
         kind: at_once(most),
         ..FleetLimits::default()
     };
-    LaneClaim {
+    LaneClaimRequest {
         fleet: Some(fleet),
-        ..LaneClaim::new(lane, 5)
+        ..LaneClaimRequest::new(lane, 5)
     }
 }
 
@@ -198,13 +200,13 @@ async fn jobs_that_have_got_their_keys_count_as_waiting_in_a_full_shard_0() {
     enqueue_all(store, &vec![job("a"); 600]).await;
     set_full(&fixture, 0, true);
     for moved in [250, 0] {
-        let plain = LaneClaim {
+        let plain = LaneClaimRequest {
             fleet: Some(FleetLimits::default()),
-            ..LaneClaim::new(lane("a"), 5)
+            ..LaneClaimRequest::new(lane("a"), 5)
         };
         let lanes = vec![
             plain,
-            LaneClaim {
+            LaneClaimRequest {
                 kind_max: Some(0),
                 ..limited(lane("a").for_keys(), 1)
             },

@@ -8,7 +8,7 @@ use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobView, NewJob
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::RedisOptions;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, IdRetention, JobChange, ListQuery, QueueCounts, Settlement, Store,
+    ClaimRequest, ClaimedJob, IdRetention, JobChange, JobListQuery, QueueCounts, Settlement, Store,
 };
 
 use conformance::fixture::*;
@@ -208,9 +208,9 @@ async fn take(step: &Step, hand: &mut Hand<'_>, running: &mut Vec<ClaimedJob>) -
         Step::List(limit) => {
             let all = list_all(
                 store,
-                &ListQuery {
+                &JobListQuery {
                     limit: *limit,
-                    ..ListQuery::default()
+                    ..JobListQuery::default()
                 },
             )
             .await;

@@ -26,7 +26,7 @@ pub struct BatchOut<'a> {
     /// Jobs that have ended in this state.
     cancelled: u64,
     /// The first 20 jobs that wait for the end of the batch.
-    last_jobs: Vec<BatchLastJobOut<'a>>,
+    last_jobs: Vec<AfterBatchJobRefOut<'a>>,
     /// `null` for a batch that an earlier version of Hourhand wrote.
     #[schemars(with = "Option<schema::TimestampSchema>")]
     pub changed_at: Option<String>,
@@ -34,7 +34,7 @@ pub struct BatchOut<'a> {
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct BatchLastJobOut<'a> {
+struct AfterBatchJobRefOut<'a> {
     #[schemars(with = "schema::JobIdSchema")]
     id: &'a str,
     #[schemars(with = "schema::NameSchema")]
@@ -50,7 +50,7 @@ impl<'a> From<&'a BatchSnapshot> for BatchOut<'a> {
             cancelled,
             ..
         } = *batch;
-        let last_jobs = batch.last_jobs.iter().map(|job| BatchLastJobOut {
+        let last_jobs = batch.last_jobs.iter().map(|job| AfterBatchJobRefOut {
             id: job.id.as_str(),
             queue: job.queue.as_str(),
         });

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Part")]
-pub struct UploadPartRequest {
+pub struct UploadFileChunkRequest {
     pub hash: FileHash,
     /// A multiple of 262144.
     pub offset: u64,
@@ -22,7 +22,7 @@ pub struct UploadPartRequest {
 /// The answer to an uploaded part.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "PartWritten")]
-pub struct UploadPartResponse {
+pub struct UploadFileChunkResponse {
     pub bytes: usize,
 }
 
@@ -30,7 +30,7 @@ pub struct UploadPartResponse {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Advance")]
-pub struct AdvanceDeployRequest {
+pub struct ReleaseSwitchOptions {
     /// Switch even if no live runner has loaded the release.
     #[serde(default)]
     pub checked: bool,
@@ -45,7 +45,7 @@ pub struct AdvanceDeployRequest {
 /// The answer to abandoning a deploy.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "DeployGivenUp")]
-pub struct AbandonDeployResponse {
+pub struct DiscardPendingDeployResponse {
     /// The number of the release if it had already become current, else `null`.
     pub release: Option<u64>,
 }

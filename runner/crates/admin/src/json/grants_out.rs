@@ -53,7 +53,7 @@ struct PerKeyLimitsOut {
     /// Where the payload has the key, as a JSON pointer.
     from: Option<String>,
     #[serde(flatten)]
-    runs: ThroughputLimitsOut,
+    throughput: ThroughputLimitsOut,
 }
 
 impl HandlerLimitsOut {
@@ -96,7 +96,7 @@ impl From<&FleetLimitSettings> for FleetLimitsOut {
             on_dead: if dead_keeps_key { "hold" } else { "continue" },
             key: PerKeyLimitsOut {
                 from: fleet.key_from.clone(),
-                runs: key.into(),
+                throughput: key.into(),
             },
         }
     }
@@ -122,7 +122,7 @@ impl fmt::Display for FleetLimitsOut {
             parts.push(kind_limits);
         }
 
-        let key_limits = self.key.runs.describe();
+        let key_limits = self.key.throughput.describe();
         if !key_limits.is_empty() {
             let key = self.key.from.as_deref().unwrap_or("key");
             parts.push(format!("for each {key}: {key_limits}"));

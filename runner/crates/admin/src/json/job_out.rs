@@ -20,7 +20,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
 
-use crate::json::step_out::{RunStepOut, split_step_log};
+use crate::json::step_out::{WorkflowStepOut, split_step_log};
 use crate::json::waits_out::WaitReasonOut;
 
 /// A list, or a page of one.
@@ -103,9 +103,9 @@ pub struct JobOut<'a> {
     /// The trace context of the program that enqueued the job.
     traceparent: Option<&'a str>,
     /// The steps of a run. Show the single job to get them: other answers have `null`.
-    steps: Option<&'a [RunStepOut]>,
+    steps: Option<&'a [WorkflowStepOut]>,
     /// The first 10 and the last 40 events.
-    history: Vec<HistoryEventOut<'a>>,
+    history: Vec<JobHistoryEventOut<'a>>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -132,7 +132,7 @@ struct JobProgressOut<'a> {
 
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct HistoryEventOut<'a> {
+struct JobHistoryEventOut<'a> {
     #[schemars(with = "schema::TimestampSchema")]
     at: String,
     /// `enqueued`, `started`, `completed`, `retry`, `snoozed`, `released`, `dead`, `cancelling`, `cancelled`, `reclaimed`,
@@ -230,7 +230,7 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
             meta: &job.meta,
             traceparent: job.traceparent.as_deref(),
             steps: (!job.is_run()).then_some(&[]),
-            history: view.history.iter().map(HistoryEventOut::from).collect(),
+            history: view.history.iter().map(JobHistoryEventOut::from).collect(),
         }
     }
 }
@@ -245,7 +245,7 @@ impl<'a> JobOut<'a> {
         }
     }
 
-    pub fn with_steps(self, steps: &'a [RunStepOut]) -> Self {
+    pub fn with_steps(self, steps: &'a [WorkflowStepOut]) -> Self {
         let warnings_of_steps: usize = steps.iter().map(|step| step.warnings.len()).sum();
         Self {
             warnings: self.warnings + warnings_of_steps as u64,
@@ -294,7 +294,7 @@ impl<'a> From<&'a StoredProgress> for JobProgressOut<'a> {
     }
 }
 
-impl<'a> From<&'a HistoryEvent> for HistoryEventOut<'a> {
+impl<'a> From<&'a HistoryEvent> for JobHistoryEventOut<'a> {
     fn from(event: &'a HistoryEvent) -> Self {
         Self {
             at: rfc3339_us(event.at_us),
@@ -399,7 +399,7 @@ pub struct AttemptLogOut<'a> {
 
 impl<'a> AttemptLogOut<'a> {
     /// `text` is all of the log, or a part.
-    pub fn new(log: &AttemptLog, text: &'a str, steps: &[RunStepOut]) -> Self {
+    pub fn new(log: &AttemptLog, text: &'a str, steps: &[WorkflowStepOut]) -> Self {
         let step = split_step_log(steps, &log.text).and_then(|log| log.step);
         Self {
             attempt: log.attempt,

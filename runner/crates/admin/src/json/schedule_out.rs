@@ -4,7 +4,7 @@ use hourhand_core::names::Name;
 use hourhand_fleet::differences::list_runners;
 use hourhand_handlers::schedule::{
     MissedSlotPolicy, OverlapPolicy, SCHEDULES_FILE, ScheduleOrigin, ScheduleRecord, ScheduleTimes,
-    ScheduledJobSettings, SpentSlotPeriods, UnparsedSchedule,
+    ScheduledJobSettings, SpentSchedulePeriods, UnparsedSchedule,
 };
 use hourhand_input::fields::syntax_hint;
 use hourhand_input::job_in;
@@ -56,7 +56,7 @@ pub struct ScheduleOut {
     /// `next_at` in the schedule's time zone.
     next_local: Option<String>,
     /// The latest time whose job has ended. Triggered jobs don't count.
-    last: Option<LastScheduledRunOut>,
+    last: Option<LastScheduledJobOut>,
     /// How many times were skipped because of `overlap` since the last job started, up to 100.
     left_out: usize,
     /// Who added the schedule, or the file that defines it.
@@ -68,7 +68,7 @@ pub struct ScheduleOut {
 /// The last slot whose job has ended.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
 #[schemars(inline)]
-struct LastScheduledRunOut {
+struct LastScheduledJobOut {
     #[schemars(with = "schema::TimestampSchema")]
     scheduled_for: String,
     #[schemars(with = "schema::TimestampSchema")]
@@ -80,7 +80,7 @@ struct LastScheduledRunOut {
 /// A time at which a schedule fires.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "Slot")]
-pub struct ScheduleSlotOut {
+pub struct ScheduleFireTimeOut {
     #[schemars(with = "schema::TimestampSchema")]
     pub at: String,
     /// `at` in the schedule's time zone.
@@ -93,7 +93,7 @@ pub struct ScheduleSlotOut {
 pub struct ScheduleDetailsOut {
     #[serde(flatten)]
     schedule: ScheduleOut,
-    pub next: Vec<ScheduleSlotOut>,
+    pub next: Vec<ScheduleFireTimeOut>,
     /// The errors that concern this schedule.
     pub broken: Vec<BrokenSchedule>,
 }
@@ -101,7 +101,7 @@ pub struct ScheduleDetailsOut {
 /// A page of schedules.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Schedules")]
-pub struct SchedulesOut {
+pub struct SchedulePageOut {
     pub items: Vec<ScheduleOut>,
     /// Pass it to get the next page, even if this one is empty; `null` on the last page.
     pub cursor: Option<String>,
@@ -184,7 +184,7 @@ impl ScheduleOut {
                 (declared.file.clone(), Some(declared.runner.clone()))
             }
         };
-        let last = last.as_ref().map(|run| LastScheduledRunOut {
+        let last = last.as_ref().map(|run| LastScheduledJobOut {
             scheduled_for: rfc3339(run.slot_ms),
             ended_at: rfc3339(run.ended_ms),
             state: run.state.clone(),
@@ -317,8 +317,8 @@ pub fn upcoming_slots(
     from_ms: u64,
     count: usize,
     until_ms: Option<u64>,
-    spent: &SpentSlotPeriods,
-) -> Vec<ScheduleSlotOut> {
+    spent: &SpentSchedulePeriods,
+) -> Vec<ScheduleFireTimeOut> {
     let mut upcoming = Vec::new();
     let mut previous_ms = from_ms;
 
@@ -326,7 +326,7 @@ pub fn upcoming_slots(
         && let Some(slot_ms) = spent.first_unspent_slot(previous_ms, |ms| times.slot_after(ms))
         && until_ms.is_none_or(|until_ms| slot_ms <= until_ms)
     {
-        upcoming.push(ScheduleSlotOut {
+        upcoming.push(ScheduleFireTimeOut {
             at: rfc3339(slot_ms),
             local: times.format_local(slot_ms),
         });

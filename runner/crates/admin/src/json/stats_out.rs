@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::database_wait::DatabaseWait;
-use hourhand_fleet::differences::{VersionDifference, differences};
+use hourhand_fleet::database_wait::KindsWaitingForDatabase;
+use hourhand_fleet::differences::{VersionDifference, find_version_differences};
 use hourhand_fleet::liveness::{is_live, is_queue_served};
-use hourhand_fleet::origin_wait::WebhookOriginWait;
+use hourhand_fleet::origin_wait::KindsWaitingForWebhookServer;
 use hourhand_fleet::report::{
     RejectedHandlerFile, ReportedKindVersion, RunnerReport, live_runners,
 };
@@ -25,7 +25,7 @@ use serde::Serialize;
 
 /// All counts.
 #[derive(Debug, Serialize)]
-pub struct StatsOut<'a> {
+pub struct QueueAndRunnerStatsOut<'a> {
     /// Counts by queue, with those first that need attention.
     pub queues: Vec<QueueCountsOut<'a>>,
     /// Whether queues without waiting, running or dead jobs were left out.
@@ -130,9 +130,9 @@ pub struct RunnerOut<'a> {
     #[schemars(with = "Vec<schema::BrokenModuleSchema>")]
     pub broken: &'a [BrokenModule],
     /// The databases that kinds of this runner wait for.
-    pub database_waits: Vec<DatabaseWait>,
+    pub database_waits: Vec<KindsWaitingForDatabase>,
     /// The servers that webhooks of this runner wait for.
-    pub origin_waits: Vec<WebhookOriginWait>,
+    pub origin_waits: Vec<KindsWaitingForWebhookServer>,
     /// Its maximum percentage of the jobs that other runners also serve; `null` without a limit.
     pub share: Option<u8>,
     /// The version of each kind; `null` for a runner of an earlier Hourhand.
@@ -146,7 +146,7 @@ pub struct RunnerOut<'a> {
     pub work: Option<RunnerWorkload>,
 }
 
-impl<'a> StatsOut<'a> {
+impl<'a> QueueAndRunnerStatsOut<'a> {
     /// From counts and sessions that were read together.
     pub fn new(
         counts: &'a NamespaceCounts,
@@ -264,7 +264,7 @@ pub fn runners_out<'a>(
     RunnersOut {
         items,
         cursor: None,
-        differences: differences(&live_runners(sessions, reports, now_ms)),
+        differences: find_version_differences(&live_runners(sessions, reports, now_ms)),
     }
 }
 
@@ -316,9 +316,12 @@ mod tests {
     fn the_json_of_stats_has_every_field_in_its_order() {
         let counts = counts();
         let sessions = [session(&["order_notify"], 900)];
-        let json =
-            serde_json::to_string(&StatsOut::new(&counts, &sessions, &ReportsBySession::new()))
-                .expect("serialises");
+        let json = serde_json::to_string(&QueueAndRunnerStatsOut::new(
+            &counts,
+            &sessions,
+            &ReportsBySession::new(),
+        ))
+        .expect("serialises");
         let expected = concat!(
             r#"{"queues":[{"queue":"orders","scheduled":3,"ready":2,"running":1,"blocked":7,"dead":4,"#,
             r#""completed":5,"overdue":1,"oldest_due_at":"2026-12-01T08:59:59.999Z","paused":true,"#,

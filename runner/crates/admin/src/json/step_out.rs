@@ -10,7 +10,7 @@ use serde::{Serialize, Serializer};
 /// A step of a run.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Step")]
-pub struct RunStepOut {
+pub struct WorkflowStepOut {
     /// From 1.
     pub number: usize,
     #[schemars(with = "String", extend("enum" = StepKind::ALL))]
@@ -49,7 +49,7 @@ pub struct RunStepOut {
     pub holds_failure: bool,
 }
 
-impl RunStepOut {
+impl WorkflowStepOut {
     /// Its kind and name, such as `wait for "paid"`, or else its number.
     pub fn title(&self) -> String {
         if self.name.is_empty() {
@@ -84,23 +84,23 @@ impl RunStepOut {
 
 /// The log of one step of a run.
 #[derive(Clone, Copy)]
-pub struct StepLog<'a> {
+pub struct StepLogText<'a> {
     pub number: usize,
     /// `None` for the code after the last step.
-    pub step: Option<&'a RunStepOut>,
+    pub step: Option<&'a WorkflowStepOut>,
     /// The log without its heading.
     pub text: &'a str,
 }
 
 /// Splits the heading off a run's log.
-pub fn split_step_log<'a>(steps: &'a [RunStepOut], text: &'a str) -> Option<StepLog<'a>> {
+pub fn split_step_log<'a>(steps: &'a [WorkflowStepOut], text: &'a str) -> Option<StepLogText<'a>> {
     if steps.is_empty() {
         return None;
     }
 
     let (number, text) = split_log(text)?;
     let step = steps.get(number.checked_sub(1)?);
-    Some(StepLog { number, step, text })
+    Some(StepLogText { number, step, text })
 }
 
 fn serialize_timestamp<S: Serializer>(ms: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {

@@ -2,10 +2,10 @@
 
 use hourhand_core::job::{BlockedByKey, ConcurrencyKey, JobState, JobView};
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::why_waiting::{
-    LaneSlotUsage, LaneWaitReason, too_many_kinds_message, why_waiting,
+    LaneWaitReason, SlotUsageOfLaneRunners, too_many_kinds_message, why_waiting,
 };
 use hourhand_fleet::work::AttemptCounts;
 use hourhand_store::{BrokenModule, Lane, LaneBacklog};
@@ -20,7 +20,7 @@ use serde::Serialize;
 pub struct WaitReasonOut {
     /// For programs: the word stays the same.
     #[schemars(with = "schema::WaitReasonSchema")]
-    pub reason: DelayCause,
+    pub reason: DelayOrProblemCause,
     /// For people, with what helps. It follows the words "waits for".
     pub message: String,
 }
@@ -55,20 +55,20 @@ pub fn wait_reasons(
             "its due time"
         };
         add(
-            DelayCause::DueTime,
+            DelayOrProblemCause::DueTime,
             format!("{moment}, {}", rfc3339(view.due_ms)),
         );
     }
     if let Some(text) = describe_key_wait(view, predecessor) {
-        add(DelayCause::Key, text);
+        add(DelayOrProblemCause::Key, text);
     }
     if let Some(message) = describe_missing_step_support(view, live) {
-        add(DelayCause::Versions, message);
+        add(DelayOrProblemCause::Versions, message);
     }
     if is_queue_paused {
         let queue = &lane.queue;
         let text = format!("its queue, which is paused: hourhand queue resume {queue}");
-        add(DelayCause::PausedQueue, text);
+        add(DelayOrProblemCause::PausedQueue, text);
     }
 
     let ready_since_ms = view.due_ms.max(view.job.enqueued_ms);
@@ -81,7 +81,7 @@ pub fn wait_reasons(
     let could_start_now = waits.is_empty();
     let is_outage = matches!(
         cause.delay_cause(),
-        DelayCause::UnavailableDatabase | DelayCause::UnavailableOrigin
+        DelayOrProblemCause::UnavailableDatabase | DelayOrProblemCause::UnavailableOrigin
     );
     if could_start_now || cause.is_unserved() || is_outage {
         waits.push(WaitReasonOut {
@@ -167,11 +167,13 @@ pub(crate) fn describe_predecessor(predecessor: &JobView) -> String {
 
 /// The text after "waits for" that explains why the jobs of a lane don't start.
 fn describe_lane_wait(Lane { queue, kind }: &Lane, cause: LaneWaitReason<'_>) -> String {
-    let runner_names =
-        |slots: &LaneSlotUsage<'_>| match (&slots.runners[0].info.name, slots.runners.len() - 1) {
-            (first, 0) => first.clone(),
-            (first, more) => format!("{first} and {more} more"),
-        };
+    let runner_names = |slots: &SlotUsageOfLaneRunners<'_>| match (
+        &slots.runners[0].info.name,
+        slots.runners.len() - 1,
+    ) {
+        (first, 0) => first.clone(),
+        (first, more) => format!("{first} and {more} more"),
+    };
 
     match cause {
         LaneWaitReason::NoRunner => "a runner: none is live".to_owned(),

@@ -10,8 +10,8 @@ use hourhand_core::job::facts::META_DEADLINE;
 use hourhand_core::job::{DueTime, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    BATCH_MAX, ChangeJobs, JobAmendment, JobChange, JobChangeOutcome, JobRef, OperatorStore,
-    ReservedJobIds, StoreError,
+    BATCH_MAX, ChangeJobs, JobAmendment, JobChange, JobChangeOutcome, JobIdReservationStore,
+    JobRef, OperatorStore, StoreError,
 };
 use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
@@ -25,7 +25,7 @@ use super::find::{
     removed_jobs, state_word, superseded_warning,
 };
 use super::follow::reread_job;
-use super::removal::{self, JobDependencies, cancels_or_deletes};
+use super::removal::{self, JobBlockingProperties, cancels_or_deletes};
 
 mod deadline;
 mod reschedule;
@@ -118,7 +118,7 @@ async fn plan_store_calls(
         dependencies.push(
             views
                 .first()
-                .map(JobDependencies::from_view)
+                .map(JobBlockingProperties::from_view)
                 .unwrap_or_default(),
         );
     }
@@ -183,7 +183,7 @@ async fn change_chunk<'a>(
             continue;
         }
 
-        match answer_for_verdict(store, change, by, id, job.clone(), outcome).await {
+        match answer_for_outcome(store, change, by, id, job.clone(), outcome).await {
             Ok(answer) => answers[answer_index] = answer,
             Err(error) => {
                 answers[answer_index] = match change {
@@ -243,7 +243,7 @@ async fn locate_changeable_jobs<'a>(
 
 /// The answer for an id without a record. If the id is still taken, another delete frees it.
 async fn answer_for_missing_job<'a>(
-    store: &dyn ReservedJobIds,
+    store: &dyn JobIdReservationStore,
     change: JobChange,
     queue: Option<&Name>,
     id: &'a JobId,
@@ -284,7 +284,7 @@ async fn answer_for_missing_job<'a>(
 
 /// Turns the store's outcome into an answer. If the store has asked a runner to stop or release the
 /// job, waits for that runner.
-async fn answer_for_verdict<'a>(
+async fn answer_for_outcome<'a>(
     store: &dyn OperatorStore,
     change: JobChange,
     by: &str,
@@ -581,7 +581,7 @@ impl<'a> JobChangeOut<'a> {
     /// When the store fails.
     pub async fn free_id(
         &mut self,
-        store: &dyn ReservedJobIds,
+        store: &dyn JobIdReservationStore,
         id: &JobId,
     ) -> Result<(), ActionError> {
         if let Some(queue) = &self.queue
@@ -600,7 +600,7 @@ impl<'a> JobChangeOut<'a> {
     }
 
     /// Adds how long the id of a deleted job stays taken.
-    async fn add_id_reservation(&mut self, store: &dyn ReservedJobIds, job: &JobRef) {
+    async fn add_id_reservation(&mut self, store: &dyn JobIdReservationStore, job: &JobRef) {
         // An error here only makes the answer shorter.
         if let Ok(Some(reservation)) = removed_job(store, &job.queue, &job.id).await {
             let until = rfc3339(reservation.until_ms);

@@ -1,7 +1,7 @@
 //! Lists, finds and deletes batches.
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::BatchScope;
+use hourhand_core::job::TokenBatchNameSuffix;
 use hourhand_store::{BatchQuery, BatchSnapshot, DeleteBatchOutcome, OperatorStore, Page};
 use hourhand_util::problems::truncate_middle;
 
@@ -17,10 +17,13 @@ pub struct ScopedBatchStore<'a> {
 }
 
 impl<'a> ScopedBatchStore<'a> {
-    pub fn new(store: &'a dyn OperatorStore, scope: Option<&BatchScope>) -> Self {
+    pub fn new(store: &'a dyn OperatorStore, scope: Option<&TokenBatchNameSuffix>) -> Self {
         Self {
             store,
-            scope_suffix: scope.map(BatchScope::suffix).unwrap_or_default().to_owned(),
+            scope_suffix: scope
+                .map(TokenBatchNameSuffix::suffix)
+                .unwrap_or_default()
+                .to_owned(),
         }
     }
 

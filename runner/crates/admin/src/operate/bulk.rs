@@ -11,13 +11,13 @@ use hourhand_core::spelled;
 use hourhand_store::checks::lasting_record;
 use hourhand_store::operate::listing::{ListingPhase, reached};
 use hourhand_store::{
-    BATCH_MAX, JobChange, JobChangeOutcome, JobRef, ListQuery, OperatorStore, Page, QueueSelection,
-    Retention, StoreError,
+    BATCH_MAX, JobChange, JobChangeOutcome, JobListQuery, JobRef, OperatorStore, Page,
+    QueueSelection, Retention, StoreError,
 };
 
 use self::order::{
-    BulkChangeTarget, change_in_one_call, count_safe_to_retry, drop_expired, drop_superseded,
-    split_into_store_calls,
+    ListedJobWithSortKey, change_in_one_call, count_safe_to_retry, drop_past_deadline,
+    drop_superseded, split_into_store_calls,
 };
 use super::act::requeues;
 use super::exit::ActionError;
@@ -186,7 +186,7 @@ impl BulkChangeCounts {
         (!texts.is_empty()).then(|| texts.join("; "))
     }
 
-    fn count_verdict(&mut self, change: JobChange, outcome: JobChangeOutcome) {
+    fn count_outcome(&mut self, change: JobChange, outcome: JobChangeOutcome) {
         match outcome {
             JobChangeOutcome::Done => self.done += 1,
             JobChangeOutcome::Asked if matches!(change, JobChange::Cancel(_)) => {
@@ -231,7 +231,7 @@ pub async fn change_all(
     store: &dyn OperatorStore,
     change: JobChange,
     by: &str,
-    query: ListQuery,
+    query: JobListQuery,
     filter: &JobSearchFilter,
     is_selected: impl Fn(&mut JobView) -> bool,
     should_continue: impl Fn(BulkChangeCounts) -> bool,
@@ -257,7 +257,7 @@ pub async fn change_all(
 
 /// Whether jobs may have changed since they were listed.
 #[derive(Clone, Copy)]
-enum ListingFreshness {
+enum ListedJobsFreshness {
     Fresh,
     /// The jobs were listed some pages ago.
     Stale,
@@ -268,7 +268,7 @@ struct BulkJobChanger<'a, K, G> {
     store: &'a dyn OperatorStore,
     change: JobChange,
     by: &'a str,
-    query: ListQuery,
+    query: JobListQuery,
     filter: &'a JobSearchFilter,
     is_selected: K,
     should_continue: G,
@@ -297,12 +297,12 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
                     page.items
                         .extract_if(.., |job| job.dependencies.may_block()),
                 );
-                self.apply(&page.items, ListingFreshness::Fresh).await?;
+                self.apply(&page.items, ListedJobsFreshness::Fresh).await?;
             } else {
                 let freshness = if deferred.is_empty() {
-                    ListingFreshness::Fresh
+                    ListedJobsFreshness::Fresh
                 } else {
-                    ListingFreshness::Stale
+                    ListedJobsFreshness::Stale
                 };
                 deferred.extend(page.items);
                 self.apply(&take(&mut deferred), freshness).await?;
@@ -324,14 +324,16 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
     async fn change_oldest_first(&mut self) -> Result<(), ActionError> {
         let first_page = self.read_page(None).await?;
         let mut next_cursor = first_page.cursor;
-        let (mut key_holders, newest): (Vec<_>, Vec<_>) =
-            first_page.items.into_iter().partition(|job| job.held_key);
+        let (mut key_holders, newest): (Vec<_>, Vec<_>) = first_page
+            .items
+            .into_iter()
+            .partition(|job| job.held_ordering_key);
 
         // The store checks dead letters as it changes them. Other jobs may change during the passes.
         let first_page_freshness = if next_cursor.is_some() && !self.change.only_if_dead() {
-            ListingFreshness::Stale
+            ListedJobsFreshness::Stale
         } else {
-            ListingFreshness::Fresh
+            ListedJobsFreshness::Fresh
         };
 
         let mut cursors = Vec::new();
@@ -345,7 +347,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
                 cursors.push(cursor);
             }
 
-            key_holders.extend(page.items.into_iter().filter(|job| job.held_key));
+            key_holders.extend(page.items.into_iter().filter(|job| job.held_ordering_key));
             if key_holders.len() > KEY_HOLDERS_MAX {
                 return Err(ActionError::conflict(format!(
                     "expected at most {KEY_HOLDERS_MAX} jobs that were cancelled while they held an ordering key, got more: \
@@ -354,22 +356,29 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
             }
             next_cursor = page.cursor;
         }
-        key_holders.sort_by_key(|job| Reverse(job.turn));
+        key_holders.sort_by_key(|job| Reverse(job.sort_key));
 
-        let mut jobs: Vec<BulkChangeTarget> = Vec::new();
+        let mut jobs: Vec<ListedJobWithSortKey> = Vec::new();
         while let Some(cursor) = cursors.pop() {
             let mut page = self.read_page(Some(cursor)).await?.items;
-            page.retain(|new| !new.held_key && jobs.iter().all(|known| known.job != new.job));
+            page.retain(|new| {
+                !new.held_ordering_key && jobs.iter().all(|known| known.job != new.job)
+            });
             jobs.extend(page);
 
-            let last_sort_key = jobs.iter().map(|job| job.turn).max().unwrap_or_default();
-            let later_holder_count = key_holders.partition_point(|job| job.turn > last_sort_key);
+            let last_sort_key = jobs
+                .iter()
+                .map(|job| job.sort_key)
+                .max()
+                .unwrap_or_default();
+            let later_holder_count =
+                key_holders.partition_point(|job| job.sort_key > last_sort_key);
             let due_holders = key_holders.split_off(later_holder_count);
             jobs.extend(self.retain_still_selected(due_holders).await?);
-            jobs.sort_by_key(|job| job.turn);
+            jobs.sort_by_key(|job| job.sort_key);
 
             let deferred = jobs.split_off(count_safe_to_retry(&jobs));
-            self.apply(&jobs, ListingFreshness::Fresh).await?;
+            self.apply(&jobs, ListedJobsFreshness::Fresh).await?;
             jobs = deferred;
             if self.is_stopped() {
                 return Ok(());
@@ -377,12 +386,12 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
         }
 
         jobs.extend(newest.into_iter().chain(key_holders));
-        jobs.sort_by_key(|job| job.turn);
+        jobs.sort_by_key(|job| job.sort_key);
         self.apply(&jobs, first_page_freshness).await
     }
 
     /// Reads the jobs again, and returns those that the caller's predicate still selects.
-    async fn retain_still_selected<L: Borrow<BulkChangeTarget>>(
+    async fn retain_still_selected<L: Borrow<ListedJobWithSortKey>>(
         &self,
         jobs: Vec<L>,
     ) -> Result<Vec<L>, StoreError> {
@@ -405,8 +414,8 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
     async fn read_page(
         &self,
         cursor: Option<String>,
-    ) -> Result<Page<BulkChangeTarget>, StoreError> {
-        let query = ListQuery {
+    ) -> Result<Page<ListedJobWithSortKey>, StoreError> {
+        let query = JobListQuery {
             cursor,
             limit: BATCH_MAX,
             ..self.query.clone()
@@ -420,7 +429,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
             items.reverse();
         }
         Ok(Page {
-            items: items.iter().map(BulkChangeTarget::from).collect(),
+            items: items.iter().map(ListedJobWithSortKey::from).collect(),
             cursor,
         })
     }
@@ -428,21 +437,21 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
     /// Changes jobs, then counts and reports the outcomes. Stale jobs are read again first.
     async fn apply(
         &mut self,
-        jobs: &[BulkChangeTarget],
-        freshness: ListingFreshness,
+        jobs: &[ListedJobWithSortKey],
+        freshness: ListedJobsFreshness,
     ) -> Result<(), ActionError> {
         let change = self.change;
         for jobs in split_into_store_calls(jobs, change) {
             let mut jobs = match freshness {
-                ListingFreshness::Fresh => jobs,
-                ListingFreshness::Stale => self.retain_still_selected(jobs).await?,
+                ListedJobsFreshness::Fresh => jobs,
+                ListedJobsFreshness::Stale => self.retain_still_selected(jobs).await?,
             };
             if self.is_stopped() {
                 break;
             }
 
             self.counts.superseded += drop_superseded(&mut jobs, change);
-            self.counts.expired += drop_expired(self.store, &mut jobs, change).await?;
+            self.counts.expired += drop_past_deadline(self.store, &mut jobs, change).await?;
 
             let write_error = |error| {
                 ActionError::from_store_write(
@@ -457,7 +466,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
 
             let affected_before = self.counts.done + self.counts.stop_requested;
             for outcome in outcomes {
-                self.counts.count_verdict(change, outcome);
+                self.counts.count_outcome(change, outcome);
             }
             let affected = self.counts.done + self.counts.stop_requested - affected_before;
             actions::report_many(affected, self.describe_change());

@@ -3,7 +3,7 @@
 use hourhand_core::names::Name;
 use hourhand_fleet::release_event::record_release_switch;
 use hourhand_fleet::report::LiveRunner;
-use hourhand_handlers::CanaryTrial;
+use hourhand_handlers::ModuleOnCanaryTrial;
 use hourhand_handlers::canary::{
     CanariesRecord, Canary, CanaryEventType, CanaryRamp, CanaryState, CanaryVersions,
     PromotionStatus,
@@ -51,13 +51,13 @@ pub struct StoredCanaryDecision {
 }
 
 /// One module's stored canary, and the candidates that the live runners report for it.
-struct ModuleCanaryStatus<'a> {
+struct ModuleCanaryAndCandidates<'a> {
     name: &'a Name,
     kinds: Vec<Name>,
     /// Its latest canary.
     canary: Option<Canary>,
     /// The different candidates of the runners, without those that are promoted already.
-    trials: Vec<CanaryTrial>,
+    trials: Vec<ModuleOnCanaryTrial>,
     live: &'a [LiveRunner],
 }
 
@@ -96,11 +96,11 @@ pub async fn apply_decision(
         let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
 
         let record_version = (!awaits_next_candidate).then_some(stored.version);
-        let status = ModuleCanaryStatus::find(name, &canaries, &live, record_version);
+        let status = ModuleCanaryAndCandidates::find(name, &canaries, &live, record_version);
         let expected_canary = expected_mark
             .map(|mark| status.canary_with_mark(mark))
             .transpose()?;
-        let Some(CanaryTrial {
+        let Some(ModuleOnCanaryTrial {
             module,
             kinds,
             versions,
@@ -187,7 +187,7 @@ fn state_mark(canary: &Canary) -> String {
 }
 
 /// Whether this is the mark of a promoted canary.
-pub fn is_promoted(mark: &str) -> bool {
+pub fn is_promoted_mark(mark: &str) -> bool {
     mark.split(':').next() == Some(CanaryState::Promoted.as_str())
 }
 
@@ -240,7 +240,7 @@ fn canary_kinds(name: &Name, canaries: &CanariesRecord, live: &[LiveRunner]) -> 
     }
 }
 
-impl<'a> ModuleCanaryStatus<'a> {
+impl<'a> ModuleCanaryAndCandidates<'a> {
     /// Collects the canary and the candidates of a kind or a module. With `record_version`, a promoted
     /// candidate counts too if a handlers directory has ended its promotion.
     fn find(
@@ -259,7 +259,7 @@ impl<'a> ModuleCanaryStatus<'a> {
                 || record_version.is_some_and(|version| runner.has_taken_promotions(version));
             is_open.then_some(trial)
         };
-        let mut trials: Vec<CanaryTrial> = live.iter().filter_map(open_trial).collect();
+        let mut trials: Vec<ModuleOnCanaryTrial> = live.iter().filter_map(open_trial).collect();
 
         // Runners of 0.2 come last, and match the runner before them.
         trials.sort_by(|a, b| b.versions.cmp(&a.versions));
@@ -301,8 +301,8 @@ impl<'a> ModuleCanaryStatus<'a> {
         &self,
         decision: &CanaryDecision,
         may_wait: bool,
-    ) -> Result<Option<CanaryTrial>, ActionError> {
-        let recorded = self.canary.as_ref().map(|canary| CanaryTrial {
+    ) -> Result<Option<ModuleOnCanaryTrial>, ActionError> {
+        let recorded = self.canary.as_ref().map(|canary| ModuleOnCanaryTrial {
             module: canary.module.clone().unwrap_or_default(),
             kinds: self.kinds.clone(),
             versions: canary.versions.clone(),
@@ -317,11 +317,11 @@ impl<'a> ModuleCanaryStatus<'a> {
         let mut trials = self.trials.clone();
         if let Some(promoted) = promoted {
             let follows_promoted =
-                |trial: &CanaryTrial| trial.versions.stable == promoted.versions.candidate;
+                |trial: &ModuleOnCanaryTrial| trial.versions.stable == promoted.versions.candidate;
 
             // A candidate beside another version than the promoted one is not the next candidate:
             // its runner differs from the others.
-            let is_stray = |trial: &CanaryTrial| {
+            let is_stray = |trial: &ModuleOnCanaryTrial| {
                 !follows_promoted(trial) && !promoted.versions.matches(&trial.versions)
             };
             let has_only_strays = !trials.is_empty() && trials.iter().all(is_stray);
@@ -420,8 +420,8 @@ impl<'a> ModuleCanaryStatus<'a> {
         ))
     }
 
-    fn versions_differ_error(&self, trials: &[CanaryTrial]) -> ActionError {
-        let describe_versions = |trial: &CanaryTrial| {
+    fn versions_differ_error(&self, trials: &[ModuleOnCanaryTrial]) -> ActionError {
+        let describe_versions = |trial: &ModuleOnCanaryTrial| {
             format!(
                 "{} beside {}",
                 trial.versions.candidate_name(),

@@ -4,7 +4,7 @@ use hourhand_core::job::JobView;
 use hourhand_core::outcome::FailureReason;
 
 /// Longest text of a group, in characters.
-const KEY_CHARS_MAX: usize = 160;
+const GROUP_CHARS_MAX: usize = 160;
 /// The group of dead letters without an error.
 pub const NO_ERROR_GROUP: &str = "(other)";
 /// A short number after one of these words is a code, and tells errors apart.
@@ -18,13 +18,13 @@ const ID_CHARS_MIN: usize = 8;
 
 /// How many dead letters a group has, and when the first and the last of them died.
 #[derive(Debug)]
-pub struct DeadLetterGroup {
+pub struct DeadLetterCountAndTimeRange {
     pub count: u64,
     pub first_ms: u64,
     pub last_ms: u64,
 }
 
-impl DeadLetterGroup {
+impl DeadLetterCountAndTimeRange {
     /// An empty group, whose first job dies at this time.
     pub fn starting_at(at_ms: u64) -> Self {
         Self {
@@ -44,7 +44,7 @@ impl DeadLetterGroup {
 /// The reason and the headline of the error, with ids and numbers as `#`: jobs that failed alike have the same.
 pub fn error_group(view: &JobView) -> String {
     match &view.error {
-        Some(error) => format!("{}: {}", error.reason, error_key(&error.message)),
+        Some(error) => format!("{}: {}", error.reason, masked_headline(&error.message)),
         None => NO_ERROR_GROUP.to_owned(),
     }
 }
@@ -55,7 +55,7 @@ pub fn coarse_error_group(view: &JobView) -> String {
         return NO_ERROR_GROUP.to_owned();
     };
     let line = error.message.lines().next().unwrap_or_default();
-    format!("{}: {}", error.reason, mask_numbers(&error_key(line)))
+    format!("{}: {}", error.reason, mask_numbers(&masked_headline(line)))
 }
 
 /// The failure reason with which the text begins, if it has the form of an error group.
@@ -84,7 +84,7 @@ pub fn headline(message: &str) -> String {
 }
 
 /// The headline of a message with `#` for each id and each number that is no code.
-fn error_key(message: &str) -> String {
+fn masked_headline(message: &str) -> String {
     let line = headline(message).replace("HTTP/1.1", "HTTP");
     let is_word_char = |c: char| c.is_ascii_alphanumeric() || c == '-';
 
@@ -114,7 +114,7 @@ fn error_key(message: &str) -> String {
         rest = after_word;
     }
 
-    masked.chars().take(KEY_CHARS_MAX).collect()
+    masked.chars().take(GROUP_CHARS_MAX).collect()
 }
 
 /// Whether a word with a digit is an error code. Only its context shows that: `HTTP 402` has a code,
@@ -161,14 +161,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_key_masks_numbers_and_is_one_short_line() {
+    fn masked_headline_has_no_numbers_and_is_one_short_line() {
         assert_eq!(
-            error_key("bad id 7 at src/lib.rs:10:5\nmore"),
+            masked_headline("bad id 7 at src/lib.rs:10:5\nmore"),
             "bad id # at src/lib.rs:#:#"
         );
-        assert_eq!(error_key("50 %\rdone"), "# % done");
-        assert_eq!(error_key(""), "");
-        assert_eq!(error_key(&"é".repeat(500)).chars().count(), KEY_CHARS_MAX);
+        assert_eq!(masked_headline("50 %\rdone"), "# % done");
+        assert_eq!(masked_headline(""), "");
+        assert_eq!(
+            masked_headline(&"é".repeat(500)).chars().count(),
+            GROUP_CHARS_MAX
+        );
     }
 
     #[test]
@@ -199,7 +202,7 @@ mod tests {
                 "panicked at src/main.rs:#:#: no such file",
             ),
         ] {
-            assert_eq!(error_key(message), key);
+            assert_eq!(masked_headline(message), key);
         }
     }
 }

@@ -28,7 +28,7 @@ pub fn explain_error_for_jobs(error: EnqueueError, subject: &str, jobs: &[NewJob
         "repeat the same call. A job then writes twice only if the store loses it after its start; in a Redis failover, \
          wait_replicas on the runners prevents that"
     };
-    ActionError::from(error).with_line(&format!(
+    ActionError::from(error).with_appended_line(&format!(
         "{subject} may or may not have been enqueued: {advice}"
     ))
 }

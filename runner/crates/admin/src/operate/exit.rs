@@ -70,14 +70,14 @@ impl ActionError {
         let is_reply_lost = matches!(error, StoreError::Unreachable(_));
         let error = Self::from(error);
         if is_reply_lost {
-            error.with_line(&format!("{subject} may or may not have been {done}"))
+            error.with_appended_line(&format!("{subject} may or may not have been {done}"))
         } else {
             error
         }
     }
 
     /// Appends a line to the message.
-    pub fn with_line(self, line: &str) -> Self {
+    pub fn with_appended_line(self, line: &str) -> Self {
         Self {
             message: format!("{}\n{line}", self.message),
             ..self

@@ -2,13 +2,13 @@
 
 use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_fleet::report::{LiveRunner, live_runners};
 use hourhand_fleet::work::{AttemptCounts, RECENT_MINUTES};
 use hourhand_store::checks::{is_lasting_name_of, lasting_name};
 use hourhand_store::{
-    FindJobs, JobRef, Lane, OperatorStore, QueueSelection, ReservedJobId, ReservedJobIds, Store,
-    StoreError,
+    FindJobs, JobIdReservationStore, JobRef, Lane, OperatorStore, QueueSelection, ReservedJobId,
+    Store, StoreError,
 };
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
@@ -41,7 +41,7 @@ impl<'a> RemovedJobOut<'a> {
 
 /// Finished jobs with this id whose records were removed: at most one per queue.
 pub async fn removed_jobs(
-    store: &dyn ReservedJobIds,
+    store: &dyn JobIdReservationStore,
     queue: Option<&Name>,
     id: &JobId,
 ) -> Result<Vec<ReservedJobId>, StoreError> {
@@ -54,7 +54,7 @@ pub async fn removed_jobs(
 
 /// The finished job with this id in this queue, if its record was removed.
 pub async fn removed_job(
-    store: &dyn ReservedJobIds,
+    store: &dyn JobIdReservationStore,
     queue: &Name,
     id: &JobId,
 ) -> Result<Option<ReservedJobId>, StoreError> {
@@ -124,7 +124,7 @@ pub fn no_such_job(id: &JobId, queue: &Name) -> ActionError {
 
 /// The error for an id without a job. The id may belong to a job whose record was removed.
 pub async fn missing_job_error(
-    store: &dyn ReservedJobIds,
+    store: &dyn JobIdReservationStore,
     queue: Option<&Name>,
     id: &JobId,
 ) -> Result<ActionError, StoreError> {
@@ -177,7 +177,7 @@ pub async fn read_wait_reasons(
     };
     let overdue_lane = match backlogs.0.get(&lane) {
         Some(backlog) if backlog.overdue.jobs > 0 => {
-            let attempts = recent_runs_if_failing(store, &lane.kind, &runners, now_ms).await?;
+            let attempts = recent_attempts_if_failing(store, &lane.kind, &runners, now_ms).await?;
             Some((*backlog, attempts))
         }
         _ => None,
@@ -197,15 +197,18 @@ pub async fn read_wait_reasons(
             .history
             .last()
             .is_some_and(|event| event.event == "rescheduled");
-        waits.retain(|wait| wait.reason != DelayCause::DueTime || was_rescheduled);
-        waits.insert(0, wait(DelayCause::Step, message));
+        waits.retain(|wait| wait.reason != DelayOrProblemCause::DueTime || was_rescheduled);
+        waits.insert(0, wait(DelayOrProblemCause::Step, message));
     }
     if let Some(earlier) = unfinished_earlier_job(store, view).await? {
-        waits.insert(0, wait(DelayCause::Key, earlier_job_text(&earlier)));
+        waits.insert(
+            0,
+            wait(DelayOrProblemCause::Key, earlier_job_text(&earlier)),
+        );
     }
     if let Some(by_ms) = missed_start_deadline_ms(store, view, now_ms).await? {
         let message = format!("a runner to end it: it can't start by {}", rfc3339(by_ms));
-        waits.insert(0, wait(DelayCause::Expired, message));
+        waits.insert(0, wait(DelayOrProblemCause::Expired, message));
     }
 
     Ok((waits, now_ms))
@@ -213,7 +216,7 @@ pub async fn read_wait_reasons(
 
 /// Counts the recent attempts of a kind. Programs poll jobs, so this reads the store only if a
 /// runner reports failures of the kind.
-async fn recent_runs_if_failing(
+async fn recent_attempts_if_failing(
     store: &dyn Store,
     kind: &Name,
     runners: &[LiveRunner],

@@ -7,7 +7,9 @@ use hourhand_core::job::facts::{META_DEADLINE, META_EVENT, META_EXPIRES};
 use hourhand_core::job::{IdReservation, JobState, JobView, NewJob, awaited, facts, id_until};
 use hourhand_core::steps::event::EventDeliveryResult;
 use hourhand_store::checks::{is_lasting_name_of, unique_id};
-use hourhand_store::{EnqueueDisposition, EnqueueReply, FindJobs, JobRef, ListQuery, StoreError};
+use hourhand_store::{
+    EnqueueDisposition, EnqueueReply, FindJobs, JobListQuery, JobRef, StoreError,
+};
 
 /// The page size of the search for a job whose id a newer job has taken.
 const SEARCH_PAGE_SIZE: usize = 200;
@@ -174,11 +176,11 @@ impl JobPoller {
 
         for (states, max_pages) in searches {
             let queue = Some(self.job.queue.clone());
-            let mut query = ListQuery {
+            let mut query = JobListQuery {
                 queue,
                 states,
                 limit: SEARCH_PAGE_SIZE,
-                ..ListQuery::default()
+                ..JobListQuery::default()
             };
 
             for _ in 0..max_pages {

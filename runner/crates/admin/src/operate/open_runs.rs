@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use hourhand_core::job::JobState;
 use hourhand_core::names::Name;
-use hourhand_store::{FindJobs, ListQuery, StoreError};
+use hourhand_store::{FindJobs, JobListQuery, StoreError};
 
 use super::exit::ActionError;
 
@@ -35,11 +35,11 @@ pub async fn ensure_not_stranded(
 }
 
 async fn count_open_runs(store: &dyn FindJobs, kind: &Name) -> Result<usize, StoreError> {
-    let mut query = ListQuery {
+    let mut query = JobListQuery {
         kind: Some(kind.clone()),
         states: vec![JobState::Scheduled, JobState::Ready, JobState::Running],
         limit: PAGE_SIZE,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
 
     let mut open_runs = HashSet::new();

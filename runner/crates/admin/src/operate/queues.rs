@@ -93,7 +93,7 @@ pub fn no_such_queue(queue: &Name) -> ActionError {
 }
 
 /// The JSON of a queue.
-pub fn details<'a>(
+pub fn queue_details_out<'a>(
     counts: &'a QueueCounts,
     sessions: &[SessionSnapshot],
     now_ms: u64,

@@ -12,8 +12,8 @@ use hourhand_fleet::differences::describe_other_versions;
 use hourhand_fleet::runners;
 use hourhand_handlers::canary::CanariesRecord;
 use hourhand_handlers::release::{
-    FileHash, HandlerSetIndex, HandlerSetsById, PendingRelease, Release, ReleaseChangeError,
-    ReleaseChangeRequest, ReleaseDiff, ReleaseHistory, SLOT_LEASE_MS, check_signature, files,
+    FileHash, HandlerSetIndex, HandlerSetsById, PENDING_RELEASE_LEASE_MS, PendingRelease, Release,
+    ReleaseChangeError, ReleaseChangeRequest, ReleaseDiff, ReleaseHistory, check_signature, files,
     total_bytes,
 };
 use hourhand_store::{QueueSelection, Store, StoreError};
@@ -60,7 +60,7 @@ pub struct BeginDeployRequest {
     pub beside_directories: bool,
     /// The value of `busy` in the last answer.
     #[serde(default)]
-    pub waited_for: Option<DeployInProgress>,
+    pub waited_for: Option<DeployLockHolder>,
     /// Describes the release, such as its commit. The first line is kept, up to 200 characters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
@@ -78,13 +78,13 @@ pub enum BeginDeployResponse {
     Taken(ReleaseDiff),
     /// Only if another deploy is in progress. Begin again with this value as `waited_for`. The answer is 409 once the other
     /// deploy advances.
-    Busy(DeployInProgress),
+    Busy(DeployLockHolder),
 }
 
 /// A deploy or rollback in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "DeployUnderWay")]
-pub struct DeployInProgress {
+pub struct DeployLockHolder {
     #[schemars(with = "DeployId")]
     pub id: u64,
     pub by: String,
@@ -94,7 +94,7 @@ pub struct DeployInProgress {
     pub until_ms: u64,
 }
 
-impl DeployInProgress {
+impl DeployLockHolder {
     /// `None` if the lease has ended.
     fn from_pending(pending: &PendingRelease, now_ms: u64) -> Option<Self> {
         let PendingRelease {
@@ -209,7 +209,7 @@ pub async fn begin(
         releases.pending = Some(PendingRelease {
             release,
             base: releases.current().map(|current| current.id),
-            until_ms: record.now_ms + SLOT_LEASE_MS,
+            until_ms: record.now_ms + PENDING_RELEASE_LEASE_MS,
             since_ms: record.now_ms,
             verified: 0,
             // An unpin skips the verification. It needs only files of the current release, and
@@ -294,7 +294,7 @@ fn deploy_to_wait_for(
     releases: &ReleaseHistory,
     request: &BeginDeployRequest,
     now_ms: u64,
-) -> Result<Option<DeployInProgress>, ActionError> {
+) -> Result<Option<DeployLockHolder>, ActionError> {
     use ReleaseChangeRequest::{Abort, ModuleRollback, Pin, Rollback};
     let goes_back = matches!(
         request.change,
@@ -303,7 +303,7 @@ fn deploy_to_wait_for(
     let holder = match &releases.pending {
         Some(pending) if goes_back && pending.release.what.is_deploy() => None,
         Some(pending) if pending.release.id != request.id => {
-            DeployInProgress::from_pending(pending, now_ms)
+            DeployLockHolder::from_pending(pending, now_ms)
         }
         _ => None,
     };
@@ -323,7 +323,7 @@ fn deploy_to_wait_for(
     }
 
     match holder {
-        Some(DeployInProgress { what, by, .. }) if holder.as_ref() != Some(waited_for) => {
+        Some(DeployLockHolder { what, by, .. }) if holder.as_ref() != Some(waited_for) => {
             Err(ActionError::conflict(format!(
                 "the {what} by {by} is under way: run the command again when it has ended"
             )))
@@ -413,7 +413,7 @@ pub async fn upload_part(
         .map_err(|error| match error {
             // Another try would take the room that new jobs need.
             StoreError::Full(_) => ActionError::failed(error.to_string())
-                .with_line("the set doesn't fit: make room in the store"),
+                .with_appended_line("the set doesn't fit: make room in the store"),
             _ => error.into(),
         })
 }
@@ -490,15 +490,15 @@ async fn renew_lease(
 ) -> Result<ReleaseHistory, ActionError> {
     update_record(store, |record| {
         let pending = own_pending_change(&mut record.canaries.releases, id)?;
-        let renewed_until_ms = record.now_ms + SLOT_LEASE_MS;
+        let renewed_until_ms = record.now_ms + PENDING_RELEASE_LEASE_MS;
         let lease_age_ms = pending.until_ms.abs_diff(renewed_until_ms);
 
         // After a long gap the store may have been unavailable, so runners get time to report again.
-        if lease_age_ms > SLOT_LEASE_MS * 3 / 4 {
+        if lease_age_ms > PENDING_RELEASE_LEASE_MS * 3 / 4 {
             pending.since_ms = record.now_ms;
         }
         // Every runner reads the record after each write, so not every step writes.
-        if lease_age_ms > SLOT_LEASE_MS / 5 {
+        if lease_age_ms > PENDING_RELEASE_LEASE_MS / 5 {
             pending.until_ms = renewed_until_ms;
         }
 

@@ -9,7 +9,7 @@ use hourhand_store::{BATCH_MAX, JobChange};
 
 /// The properties of a job that make it wait for other jobs, or block them.
 #[derive(Default)]
-pub(crate) struct JobDependencies {
+pub(crate) struct JobBlockingProperties {
     /// Its queue and its ordering key.
     pub(super) ordering_key: Option<(Name, String)>,
     batch: Option<String>,
@@ -21,7 +21,7 @@ pub(crate) struct JobDependencies {
     is_superseded: bool,
 }
 
-impl JobDependencies {
+impl JobBlockingProperties {
     pub(crate) fn from_view(view: &JobView) -> Self {
         let (ordering_key, after_batch) = match view.job.key() {
             Some(ConcurrencyKey::Ordering(key)) => {
@@ -57,7 +57,10 @@ pub(crate) fn cancels_or_deletes(change: JobChange) -> bool {
 /// Last jobs go before the members of their batches. The jobs of an ordering key go in one call if
 /// they fit, and the key's holder goes last. A delete begins with the last blocked job. A cancel
 /// can't, because a retry follows the order in which jobs were cancelled.
-pub(crate) fn plan_store_calls(jobs: &[&JobDependencies], change: JobChange) -> Vec<Vec<usize>> {
+pub(crate) fn plan_store_calls(
+    jobs: &[&JobBlockingProperties],
+    change: JobChange,
+) -> Vec<Vec<usize>> {
     let (mut last_jobs, mut others): (Vec<_>, Vec<_>) =
         (0..jobs.len()).partition(|index| jobs[*index].after_batch.is_some());
 

@@ -13,10 +13,10 @@ use hourhand_fleet::schedules::slot_jobs::{
 };
 use hourhand_handlers::schedule::{
     OverlapPolicy, SCHEDULES_FILE, Schedule, ScheduleFileDeclaration, ScheduleOrigin,
-    ScheduleRecord, ScheduleSlot, SlotJobState, SpentSlotPeriods, slot_id,
+    ScheduleRecord, ScheduleSlot, ScheduleSlotJobState, SpentSchedulePeriods, slot_id,
 };
 use hourhand_store::{
-    AuxiliaryDataStore, EnqueueReply, JobChange, JobRef, ListQuery, Page, QueueSelection,
+    AuxiliaryDataStore, EnqueueReply, JobChange, JobListQuery, JobRef, Page, QueueSelection,
     Retention, ScheduleChange, ScheduleChangeOutcome, Store, StoreError, StoredSchedule,
 };
 use hourhand_util::schema;
@@ -37,11 +37,11 @@ const SCHEDULED_PAGES_MAX: usize = 10;
 
 /// Can reject a change of a schedule. It gets the very record that the change replaces, so no other
 /// writer can come between the check and the change.
-pub(crate) type SchedulePermissionCheck<'a> =
+pub(crate) type ScheduleChangeGuardFn<'a> =
     &'a (dyn Fn(&ScheduleRecord) -> Result<(), ActionError> + Sync);
 
 /// The guard that allows every change.
-pub const ALLOW_ANY_CHANGE: SchedulePermissionCheck<'static> = &|_| Ok(());
+pub const ALLOW_ANY_CHANGE: ScheduleChangeGuardFn<'static> = &|_| Ok(());
 
 /// The outcome of changing a schedule.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -135,7 +135,7 @@ pub struct AddScheduleOutcome {
     /// The warning that a bound token's schedule has lost the name.
     pub takeover_warning: Option<String>,
     /// The times that get no job again.
-    pub spent: SpentSlotPeriods,
+    pub spent: SpentSchedulePeriods,
 }
 
 /// Adds a schedule, or replaces the one with this name.
@@ -147,7 +147,7 @@ pub async fn add(
     name: &Name,
     schedule: &Schedule,
     by: &str,
-    guard: SchedulePermissionCheck<'_>,
+    guard: ScheduleChangeGuardFn<'_>,
 ) -> Result<AddScheduleOutcome, ActionError> {
     let times = schedule.times().map_err(ActionError::failed)?;
     let origin = || ScheduleOrigin::Added { by: by.to_owned() };
@@ -221,7 +221,7 @@ pub async fn remove(
     name: &Name,
     by: &str,
     retention: Retention,
-    guard: SchedulePermissionCheck<'_>,
+    guard: ScheduleChangeGuardFn<'_>,
 ) -> Result<(), ActionError> {
     let sessions = store.sessions().await?;
     let is_live = |id: &str| sessions.iter().any(|session| &*session.session.0 == id);
@@ -258,7 +258,8 @@ pub async fn remove(
     let queue = &record.schedule.queue;
     let slots = slots_with_remaining_jobs(store, name, &record, now_ms).await?;
     for slot in slots.into_iter().rev() {
-        if let SlotJobState::Waiting { .. } = read_slot_job(store, name, queue, slot).await?
+        if let ScheduleSlotJobState::Waiting { .. } =
+            read_slot_job(store, name, queue, slot).await?
             && let Some(id) = slot_id(name, slot)
         {
             let job = JobRef {
@@ -299,18 +300,18 @@ async fn slots_with_remaining_jobs(
     now_ms: u64,
 ) -> Result<BTreeSet<u64>, StoreError> {
     let lane = record.lane();
-    let mut slots = BTreeSet::from_iter(record.followed.postponed_slots(now_ms));
+    let mut slots = BTreeSet::from_iter(record.rescheduled.postponed_slots(now_ms));
 
     for (state, max_pages) in [
         (JobState::Ready, usize::MAX),
         (JobState::Scheduled, SCHEDULED_PAGES_MAX),
     ] {
-        let mut query = ListQuery {
+        let mut query = JobListQuery {
             queue: Some(lane.queue.clone()),
             kind: Some(lane.kind.clone()),
             states: vec![state],
             limit: 1_000,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         };
 
         for _ in 0..max_pages {
@@ -341,7 +342,7 @@ pub async fn set_paused(
     store: &dyn Store,
     name: &Name,
     paused: bool,
-    guard: SchedulePermissionCheck<'_>,
+    guard: ScheduleChangeGuardFn<'_>,
 ) -> Result<(), ActionError> {
     let was_paused = update_schedule(store, name, guard, &[], |current, now_ms| {
         let (stored, record) = require_existing(current, name)?;
@@ -388,7 +389,7 @@ pub async fn trigger(
     name: &Name,
     force: bool,
     by: &str,
-    guard: SchedulePermissionCheck<'_>,
+    guard: ScheduleChangeGuardFn<'_>,
 ) -> Result<EnqueueReply, ActionError> {
     let (record, now_ms) = find(store, name).await?;
     guard(&record)?;
@@ -426,7 +427,7 @@ pub async fn trigger(
 }
 
 /// The jobs of the coming slots of some schedules.
-type UpcomingJobsBySchedule = Vec<(Name, Vec<(u64, SlotJobState)>)>;
+type UpcomingJobsBySchedule = Vec<(Name, Vec<(u64, ScheduleSlotJobState)>)>;
 
 /// Reads the next jobs of a queue's schedules, before a purge.
 pub async fn read_upcoming_jobs(
@@ -484,8 +485,8 @@ fn require_existing<'a>(
 async fn update_schedule<T>(
     store: &dyn Store,
     name: &Name,
-    guard: SchedulePermissionCheck<'_>,
-    purged: &[(u64, SlotJobState)],
+    guard: ScheduleChangeGuardFn<'_>,
+    purged: &[(u64, ScheduleSlotJobState)],
     decide: impl Fn(MaybeStoredSchedule<'_>, u64) -> Result<(T, Option<ScheduleChange>), ActionError>,
 ) -> Result<T, ActionError> {
     let began = monotonic();
@@ -544,9 +545,9 @@ async fn update_schedule<T>(
 }
 
 /// Gives each slot whose job a purge has deleted its state from before that purge.
-fn ignore_purge(jobs: &mut [(u64, SlotJobState)], purged: &[(u64, SlotJobState)]) {
+fn ignore_purge(jobs: &mut [(u64, ScheduleSlotJobState)], purged: &[(u64, ScheduleSlotJobState)]) {
     for (slot_ms, job) in jobs {
-        if *job == SlotJobState::Gone
+        if *job == ScheduleSlotJobState::Gone
             && let Some((_, before_purge)) = purged.iter().find(|(ms, _)| ms == slot_ms)
         {
             *job = *before_purge;

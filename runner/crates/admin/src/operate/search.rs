@@ -10,7 +10,7 @@ use hourhand_core::clock::monotonic;
 use hourhand_core::job::{ConcurrencyKey, Job, JobState, JobView};
 use hourhand_core::names::Name;
 use hourhand_store::operate::listing::{self, ListingPhase};
-use hourhand_store::{FindJobs, ListQuery, Page, StoreError};
+use hourhand_store::{FindJobs, JobListQuery, Page, StoreError};
 
 use super::dead::{error_group, is_in_error_group, reason_of_group};
 
@@ -25,7 +25,7 @@ pub const WAITING_STATES: [JobState; 2] = [JobState::Scheduled, JobState::Ready]
 /// Jobs that one call of the store returns while most of them don't match.
 const SCAN_PAGE_SIZE: usize = 200;
 
-/// The criteria that a [`ListQuery`] can't express, and the options of a search.
+/// The criteria that a [`JobListQuery`] can't express, and the options of a search.
 #[derive(Debug, Clone)]
 pub struct JobSearchFilter {
     /// The spellings of a text to find in the id, the metadata or the payload, ignoring ASCII case.
@@ -96,7 +96,7 @@ impl JobSearchFilter {
     pub async fn list(
         &self,
         store: &dyn FindJobs,
-        query: &ListQuery,
+        query: &JobListQuery,
         apply_access: impl Fn(&mut JobView) -> bool,
     ) -> Result<Page<JobView>, StoreError> {
         let mut store_query = query.clone();
@@ -234,7 +234,7 @@ fn contains_ignore_ascii_case(bytes: &[u8], text: &str) -> bool {
 /// than the limit. `apply_access` is as for [`JobSearchFilter::list`].
 pub async fn search_jobs(
     store: &dyn FindJobs,
-    mut query: ListQuery,
+    mut query: JobListQuery,
     filter: &JobSearchFilter,
     apply_access: impl Fn(&mut JobView) -> bool,
 ) -> Result<JobSearchPage, StoreError> {
@@ -295,7 +295,7 @@ fn parse_queue_cursor<'a>(
 pub async fn search_queues(
     store: &dyn FindJobs,
     queues: &BTreeSet<Name>,
-    query: ListQuery,
+    query: JobListQuery,
     filter: &JobSearchFilter,
     apply_access: impl Fn(&mut JobView) -> bool,
 ) -> Result<Option<JobSearchPage>, StoreError> {
@@ -313,7 +313,7 @@ pub async fn search_queues(
     let mut items = Vec::new();
     let mut queues = queues.range(first_queue.clone()..).peekable();
     while let Some(queue) = queues.next() {
-        let queue_query = ListQuery {
+        let queue_query = JobListQuery {
             queue: Some(queue.clone()),
             cursor: cursor.take(),
             limit: query.limit - items.len(),

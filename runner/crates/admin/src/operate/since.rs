@@ -9,7 +9,7 @@ use hourhand_util::units;
 pub struct InvalidSinceError(String);
 
 /// The earliest time that a list covers.
-pub enum ListStartTime {
+pub enum SinceFilter {
     /// No limit.
     Unbounded,
     /// So long before now by the store's clock, in milliseconds.
@@ -18,7 +18,7 @@ pub enum ListStartTime {
     At(u64),
 }
 
-impl ListStartTime {
+impl SinceFilter {
     /// Parses a timestamp, or a duration back from now.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ const PAGE_SIZE: u64 = 1_000;
 
 /// Why a change of a job must not go ahead.
 #[derive(Debug, thiserror::Error)]
-pub enum SpoolCheckError {
+pub enum JobInSpoolCheckError {
     #[error(
         "{id} still waits in the spool, and nothing was changed: try again after a runner or `hourhand spool drain` has sent it"
     )]
@@ -30,7 +30,7 @@ pub async fn check_not_spooled(
     ids: &[JobId],
     queue: Option<&Name>,
     is_own: impl Fn(&SpoolEntry) -> bool,
-) -> Result<(), SpoolCheckError> {
+) -> Result<(), JobInSpoolCheckError> {
     let (Some(spool), Some(first_id)) = (spool.filter(Spool::exists), ids.first()) else {
         return Ok(());
     };
@@ -49,7 +49,7 @@ pub async fn check_not_spooled(
     let Some(job) = spooled.into_iter().find(is_target) else {
         return Ok(());
     };
-    Err(SpoolCheckError::StillSpooled { id: job.id })
+    Err(JobInSpoolCheckError::StillSpooled { id: job.id })
 }
 
 /// The spooled jobs with these ids that wait to be sent to this store. A read error ends the scan.

@@ -4,16 +4,19 @@ use hourhand_core::job::{Job, JobState, JobView};
 use hourhand_core::steps::history::event_word;
 use hourhand_core::steps::inbox::EventInbox;
 use hourhand_core::steps::{Step, StepKind};
-use hourhand_store::run::StoredRun;
+use hourhand_store::run::StoredWorkflowRun;
 use hourhand_store::{FindJobs, JobRef, QueueSelection, Store, StoreError};
 use hourhand_util::units::{count_with_noun, rfc3339};
 
 use super::search::is_retrying;
 use crate::json::job_out::finished_us;
-use crate::json::step_out::RunStepOut;
+use crate::json::step_out::WorkflowStepOut;
 
 /// The stored steps of a job, then the one that is running, retrying or dead. Empty until the job has stored a step.
-pub async fn read_steps(store: &dyn Store, view: &JobView) -> Result<Vec<RunStepOut>, StoreError> {
+pub async fn read_steps(
+    store: &dyn Store,
+    view: &JobView,
+) -> Result<Vec<WorkflowStepOut>, StoreError> {
     let (mut steps, inbox) = if view.state == JobState::Completed {
         (view.completed_steps(), EventInbox::default())
     } else {
@@ -61,7 +64,7 @@ fn unstored_current_step(view: &JobView) -> Step {
     }
 }
 
-fn step_out(view: &JobView, number: usize, step: Step, warnings: Vec<String>) -> RunStepOut {
+fn step_out(view: &JobView, number: usize, step: Step, warnings: Vec<String>) -> WorkflowStepOut {
     let state = match (step.ended_ms, &step.error) {
         (Some(_), None) => "completed",
         (Some(_), Some(_)) if step.kind == StepKind::Step => "failed",
@@ -71,7 +74,7 @@ fn step_out(view: &JobView, number: usize, step: Step, warnings: Vec<String>) ->
         (None, _) => view.state.as_str(),
     };
 
-    RunStepOut {
+    WorkflowStepOut {
         number,
         warnings,
         holds_failure: step.holds_failure(),
@@ -123,12 +126,12 @@ async fn read_stored_steps(
 pub(super) async fn read_run(
     store: &dyn Store,
     job: &Job,
-) -> Result<Option<StoredRun>, StoreError> {
+) -> Result<Option<StoredWorkflowRun>, StoreError> {
     let parts = job.id.as_str().rsplit_once('~');
     let original_id = parts.and_then(|(id, _)| id.parse().ok());
 
     for id in [job.id.clone()].into_iter().chain(original_id) {
-        let run = StoredRun::of(store, &Job { id, ..job.clone() }).await?;
+        let run = StoredWorkflowRun::of(store, &Job { id, ..job.clone() }).await?;
         if !run.steps.is_empty() {
             return Ok(Some(run));
         }
@@ -149,7 +152,7 @@ pub(super) fn payload_edit_warning(view: &JobView) -> Option<String> {
 }
 
 /// What a parked run waits for. It follows the words "waits for".
-pub(super) fn describe_parked_step(steps: &[RunStepOut], now_ms: u64) -> Option<String> {
+pub(super) fn describe_parked_step(steps: &[WorkflowStepOut], now_ms: u64) -> Option<String> {
     let step = steps.last().filter(|step| step.state == "waiting")?;
     let until = rfc3339(step.until_ms.filter(|ms| *ms > now_ms)?);
 
@@ -191,7 +194,7 @@ pub(super) async fn restarted_run_warning(store: &dyn FindJobs, job: &JobRef) ->
 }
 
 /// What a reschedule does to a parked run, or a retry to one that has stopped.
-pub fn retry_or_reschedule_advice(steps: &[RunStepOut]) -> Option<String> {
+pub fn retry_or_reschedule_advice(steps: &[WorkflowStepOut]) -> Option<String> {
     let (last, earlier) = steps.split_last()?;
     let title = last.title();
     let stored_failure = earlier.iter().rfind(|step| step.holds_failure);

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use clap::Args;
 use hourhand_admin::operate::exit::{ActionError, flag_error};
-use hourhand_admin::operate::since::ListStartTime;
+use hourhand_admin::operate::since::SinceFilter;
 use hourhand_core::clock;
 use hourhand_core::job::DueTime;
 use hourhand_util::units;
@@ -28,8 +28,8 @@ pub struct PageArgs {
 ///
 /// # Errors
 /// When the text is not a valid timestamp or duration.
-pub(crate) fn parse_since(text: Option<&str>) -> Result<ListStartTime, ActionError> {
-    ListStartTime::parse(text).map_err(|error| flag_error("--since", error))
+pub(crate) fn parse_since(text: Option<&str>) -> Result<SinceFilter, ActionError> {
+    SinceFilter::parse(text).map_err(|error| flag_error("--since", error))
 }
 
 /// Parses a filter. An empty filter is an error and never matches everything: most likely a

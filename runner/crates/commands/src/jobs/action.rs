@@ -3,7 +3,7 @@
 use hourhand_admin::operate::act::{JobChangeOut, change_jobs_by_id};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::spooled;
-use hourhand_admin::operate::spooled::SpoolCheckError;
+use hourhand_admin::operate::spooled::JobInSpoolCheckError;
 use hourhand_config::{SpoolSettings, setup};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{JobChange, Store};
@@ -14,7 +14,7 @@ use crate::print::output::print_note;
 
 /// What a change does to the ids that finished jobs still reserve.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReservedIdPolicy {
+pub(crate) enum KeepOrFreeJobIds {
     Keep,
     /// Only for deletes.
     Free,
@@ -26,7 +26,7 @@ pub(crate) async fn change_jobs(
     change: JobChange,
     ids: &[JobId],
     queue: Option<&Name>,
-    keep_or_free_ids: ReservedIdPolicy,
+    keep_or_free_ids: KeepOrFreeJobIds,
 ) -> Result<ExitCode, ActionError> {
     let store = context.open_store()?;
     check_not_spooled(context, &*store, ids, queue).await?;
@@ -34,7 +34,7 @@ pub(crate) async fn change_jobs(
     let source = context.machine.job_source();
     let (mut answers, mut result) = change_jobs_by_id(&*store, change, &source, ids, queue).await;
     for (answer, id) in answers.iter_mut().zip(ids) {
-        if keep_or_free_ids == ReservedIdPolicy::Free && result.is_ok() {
+        if keep_or_free_ids == KeepOrFreeJobIds::Free && result.is_ok() {
             result = answer.free_id(&*store, id).await;
         }
     }
@@ -57,8 +57,8 @@ pub(super) async fn check_not_spooled(
 
     let checked = spooled::check_not_spooled(store, spool, ids, queue, |_| true).await;
     checked.map_err(|error| match error {
-        SpoolCheckError::Store(error) => error.into(),
-        SpoolCheckError::StillSpooled { .. } => ActionError {
+        JobInSpoolCheckError::Store(error) => error.into(),
+        JobInSpoolCheckError::StillSpooled { .. } => ActionError {
             code: ExitCode::Unavailable,
             message: error.to_string(),
         },

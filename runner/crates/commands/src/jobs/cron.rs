@@ -3,16 +3,16 @@
 use clap::{Args, Subcommand};
 use hourhand_admin::json::job_out::EnqueuedOut;
 use hourhand_admin::json::schedule_out::{
-    ScheduleDetailsOut, ScheduleOut, ScheduleSlotOut, SchedulesOut, upcoming_slots,
+    ScheduleDetailsOut, ScheduleFireTimeOut, ScheduleOut, SchedulePageOut, upcoming_slots,
 };
 use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
-use hourhand_admin::operate::schedules::listed::ScheduleListing;
+use hourhand_admin::operate::schedules::listed::ValidAndBrokenSchedules;
 use hourhand_admin::operate::schedules::{self, ScheduleChangeOut, SchedulesSnapshot};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_fleet::schedules::slot_jobs::{find_piling_up, refresh_next_times};
 use hourhand_handlers::schedule::{
-    Schedule, ScheduleRecord, ScheduleTimes, SpentSlotPeriods, UnparsedSchedule,
+    Schedule, ScheduleRecord, ScheduleTimes, SpentSchedulePeriods, UnparsedSchedule,
 };
 use hourhand_store::Store;
 use serde::Serialize;
@@ -235,11 +235,11 @@ fn print_result(context: &mut CommandContext, name: &Name, result: &'static str)
 
 async fn list_schedules(context: &mut CommandContext) -> Result<(), ActionError> {
     let store = context.open_store()?;
-    let ScheduleListing {
+    let ValidAndBrokenSchedules {
         schedules,
         broken,
         now_ms,
-    } = ScheduleListing::read_all(&*store).await?;
+    } = ValidAndBrokenSchedules::read_all(&*store).await?;
     warn_of_backlogs(&*store, &schedules).await;
     let schedules = refresh_next_times(&*store, schedules, now_ms).await?;
     let items = schedules
@@ -247,7 +247,7 @@ async fn list_schedules(context: &mut CommandContext) -> Result<(), ActionError>
         .map(|(name, record)| ScheduleOut::new(name, record, now_ms));
 
     if context.out.is_json() {
-        context.out.json_line(&SchedulesOut {
+        context.out.json_line(&SchedulePageOut {
             items: items.collect(),
             cursor: None,
             broken,
@@ -273,7 +273,7 @@ async fn list_schedules(context: &mut CommandContext) -> Result<(), ActionError>
 
 async fn show_schedule(context: &mut CommandContext, name: &Name) -> Result<(), ActionError> {
     let store = context.open_store()?;
-    let listing = ScheduleListing::read_named(&*store, name).await?;
+    let listing = ValidAndBrokenSchedules::read_named(&*store, name).await?;
     let mut details = ScheduleDetailsOut::new(name, listing.record(name)?, listing.now_ms);
     details.broken = listing.broken;
 
@@ -432,19 +432,19 @@ struct CronNextOut<'a> {
     cron: &'a str,
     tz: &'a str,
     words: String,
-    items: Vec<ScheduleSlotOut>,
+    items: Vec<ScheduleFireTimeOut>,
     warnings: &'a [String],
 }
 
 /// When a stored schedule, or a bare expression, fires.
-struct ScheduleTiming {
+struct CronNextTimesSource {
     cron: String,
     times: ScheduleTimes,
     until_ms: Option<u64>,
-    spent: SpentSlotPeriods,
+    spent: SpentSchedulePeriods,
 }
 
-impl ScheduleTiming {
+impl CronNextTimesSource {
     async fn from_store(
         context: &CommandContext,
         name: &Name,
@@ -464,7 +464,7 @@ impl ScheduleTiming {
         let spent = if args.from.is_none() {
             record.spent
         } else {
-            SpentSlotPeriods::default()
+            SpentSchedulePeriods::default()
         };
         Ok(Self {
             cron: record.schedule.cron.clone(),
@@ -485,7 +485,7 @@ impl ScheduleTiming {
             cron: expression.to_owned(),
             times,
             until_ms: None,
-            spent: SpentSlotPeriods::default(),
+            spent: SpentSchedulePeriods::default(),
         })
     }
 }
@@ -499,14 +499,14 @@ async fn print_next_times(
             .map_err(|error| flag_error("--from", error))?,
         None => clock::wall_ms(),
     };
-    let ScheduleTiming {
+    let CronNextTimesSource {
         cron,
         times,
         until_ms,
         spent,
     } = match Name::new(&args.what) {
-        Ok(name) => ScheduleTiming::from_store(context, &name, args).await?,
-        Err(_) => ScheduleTiming::from_expression(&args.what, args.tz.as_deref())?,
+        Ok(name) => CronNextTimesSource::from_store(context, &name, args).await?,
+        Err(_) => CronNextTimesSource::from_expression(&args.what, args.tz.as_deref())?,
     };
 
     let items = upcoming_slots(&times, from_ms, args.count as usize, until_ms, &spent);

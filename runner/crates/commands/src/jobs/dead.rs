@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand, ValueEnum};
 use hourhand_admin::operate::bulk::{BulkChangeCounts, change_all, cutoff_ms};
 use hourhand_admin::operate::dead::{
-    DeadLetterGroup, NO_ERROR_GROUP, coarse_error_group, error_group,
+    DeadLetterCountAndTimeRange, NO_ERROR_GROUP, coarse_error_group, error_group,
 };
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{JobChange, ListQuery};
+use hourhand_store::{JobChange, JobListQuery};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
-use super::action::{self, ReservedIdPolicy};
+use super::action::{self, KeepOrFreeJobIds};
 use super::listing::{self, PAGE_MAX};
 use crate::context::CommandContext;
 use crate::input::args::{PageArgs, parse_filter, parse_since};
@@ -118,15 +118,15 @@ pub async fn run(
     }
 }
 
-fn dead_letter_query(filter: &DeadLetterFilterArgs, since_ms: Option<u64>) -> ListQuery {
-    ListQuery {
+fn dead_letter_query(filter: &DeadLetterFilterArgs, since_ms: Option<u64>) -> JobListQuery {
+    JobListQuery {
         queue: filter.queue.clone(),
         kind: filter.kind.clone(),
         states: vec![JobState::Dead],
         error: filter.error.clone(),
         since_ms,
         limit: PAGE_MAX as usize,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     }
 }
 
@@ -176,7 +176,7 @@ async fn list_dead_letters(
 }
 
 #[derive(Debug, Default)]
-struct DeadLetterGroups(BTreeMap<String, DeadLetterGroup>);
+struct DeadLetterGroups(BTreeMap<String, DeadLetterCountAndTimeRange>);
 
 impl DeadLetterGroups {
     fn add(&mut self, key: String, at_ms: u64) {
@@ -187,7 +187,7 @@ impl DeadLetterGroups {
         };
         self.0
             .entry(key)
-            .or_insert_with(|| DeadLetterGroup::starting_at(at_ms))
+            .or_insert_with(|| DeadLetterCountAndTimeRange::starting_at(at_ms))
             .add(at_ms);
     }
 
@@ -199,7 +199,7 @@ impl DeadLetterGroups {
             DeadLetterGrouping::Error => "error",
             DeadLetterGrouping::Message => "message",
         };
-        let mut groups: Vec<(String, DeadLetterGroup)> = self.0.into_iter().collect();
+        let mut groups: Vec<(String, DeadLetterCountAndTimeRange)> = self.0.into_iter().collect();
         if by != DeadLetterGrouping::Day {
             groups.sort_by(|(a_key, a), (b_key, b)| {
                 b.count.cmp(&a.count).then_with(|| a_key.cmp(b_key))
@@ -285,7 +285,7 @@ async fn change_dead_letters(
             change,
             &selection.id,
             queue,
-            ReservedIdPolicy::Keep,
+            KeepOrFreeJobIds::Keep,
         )
         .await;
     }

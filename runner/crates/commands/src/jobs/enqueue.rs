@@ -125,12 +125,12 @@ pub struct EnqueueArgs {
 
 /// The batch of the jobs (`--batch`), and the kind of its last job (`--then`).
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct BatchOptions<'a> {
+pub(super) struct EnqueueBatchFlags<'a> {
     name: Option<&'a str>,
     last_job_kind: Option<&'a Name>,
 }
 
-impl BatchOptions<'_> {
+impl EnqueueBatchFlags<'_> {
     /// The last job of the batch. Its id is fixed, so repeating the command enqueues no second one.
     fn last_job(self, source: &str) -> Option<NewJob> {
         let (name, kind) = self.name.zip(self.last_job_kind)?;
@@ -146,7 +146,7 @@ impl BatchOptions<'_> {
 
 /// A JSON answer, extended by the answer for the batch's last job (`--then`).
 #[derive(Debug, Serialize)]
-struct AnswerWithLastJobOut<'a, T> {
+struct EnqueuedWithBatchLastJobOut<'a, T> {
     #[serde(flatten)]
     answer: T,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -180,7 +180,7 @@ pub async fn run(
     context: &mut CommandContext,
     args: &EnqueueArgs,
 ) -> Result<ExitCode, ActionError> {
-    let batch_flags = BatchOptions {
+    let batch_flags = EnqueueBatchFlags {
         name: args.batch.as_deref(),
         last_job_kind: args.then.as_ref(),
     };
@@ -189,14 +189,14 @@ pub async fn run(
     }
 
     let job = job_from_args(args, context.machine.job_source())?;
-    submit(context, job, batch_flags, args.wait).await
+    enqueue_and_print(context, job, batch_flags, args.wait).await
 }
 
 /// Enqueues one job, and prints its id or its end.
-pub(super) async fn submit(
+pub(super) async fn enqueue_and_print(
     context: &mut CommandContext,
     mut job: NewJob,
-    batch_flags: BatchOptions<'_>,
+    batch_flags: EnqueueBatchFlags<'_>,
     is_awaited: bool,
 ) -> Result<ExitCode, ActionError> {
     if is_awaited {
@@ -239,7 +239,7 @@ pub(super) async fn submit(
     // With `--wait --json`, the finished job is the only answer.
     let answers_later = is_awaited && context.out.is_json();
     if !answers_later {
-        let json = AnswerWithLastJobOut {
+        let json = EnqueuedWithBatchLastJobOut {
             answer: EnqueuedOut::from(answer),
             then,
         };
@@ -290,7 +290,7 @@ fn print_spooled(
     then: Option<EnqueuedOut<'_>>,
     is_awaited: bool,
 ) -> Result<ExitCode, ActionError> {
-    let json = AnswerWithLastJobOut {
+    let json = EnqueuedWithBatchLastJobOut {
         answer: EnqueuedOut::from(spooled),
         then,
     };

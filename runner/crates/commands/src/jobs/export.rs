@@ -7,7 +7,7 @@ use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_core::job::JobView;
 use hourhand_store::checks::lasting_record;
-use hourhand_store::{JobRef, ListQuery, QueueSelection, Store, StoreError};
+use hourhand_store::{JobListQuery, JobRef, QueueSelection, Store, StoreError};
 
 use super::listing::PAGE_MAX;
 use crate::context::CommandContext;
@@ -15,7 +15,7 @@ use crate::print::output::{escape_line, print_note};
 
 /// What an export loses: a whole job, its steps, or its order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum ExportDiscrepancy {
+enum JobExportLoss {
     LeftOut(ExportSkipReason),
     StepsLost,
     IdOrderLost,
@@ -24,14 +24,14 @@ enum ExportDiscrepancy {
 pub(super) async fn export_jobs(
     context: &mut CommandContext,
     store: &dyn Store,
-    mut query: ListQuery,
+    mut query: JobListQuery,
     filter: &JobSearchFilter,
 ) -> Result<ExitCode, ActionError> {
     let mut exporter = JobExporter {
         store,
         now_ms: store.counts_of(QueueSelection::None).await?.now_ms,
         printed_per_batch: HashMap::new(),
-        differences: BTreeMap::new(),
+        losses: BTreeMap::new(),
     };
 
     // An import could start the last job of a batch before it reaches the batch's other lines, so those go first.
@@ -50,7 +50,7 @@ pub(super) async fn export_jobs(
     }
 
     exporter.print_last_jobs(context, last_jobs).await?;
-    exporter.report_differences()
+    exporter.report_losses()
 }
 
 struct JobExporter<'a> {
@@ -59,7 +59,7 @@ struct JobExporter<'a> {
     /// The number of printed jobs of each batch.
     printed_per_batch: HashMap<String, u64>,
     /// For each loss: the number of its jobs, and the id of the first.
-    differences: BTreeMap<ExportDiscrepancy, (u64, String)>,
+    losses: BTreeMap<JobExportLoss, (u64, String)>,
 }
 
 impl JobExporter<'_> {
@@ -68,11 +68,11 @@ impl JobExporter<'_> {
         context: &mut CommandContext,
         view: &JobView,
     ) -> Result<(), StoreError> {
-        let has_pending_expiry = self.is_untouched(view).await?;
+        let has_pending_expiry = self.has_pending_expiry(view).await?;
         let line = match ExportedJobLine::from_view(view, has_pending_expiry, self.now_ms) {
             Ok(line) => line,
             Err(reason) => {
-                self.record_difference(ExportDiscrepancy::LeftOut(reason), view);
+                self.record_loss(JobExportLoss::LeftOut(reason), view);
                 return Ok(());
             }
         };
@@ -82,13 +82,13 @@ impl JobExporter<'_> {
             *self.printed_per_batch.entry(batch.to_owned()).or_default() += 1;
         }
         if view.job.has_stepped() {
-            self.record_difference(ExportDiscrepancy::StepsLost, view);
+            self.record_loss(JobExportLoss::StepsLost, view);
         }
         if lasting_record(&view.job.id).is_some()
             && !view.state.is_finished()
             && view.job.event().is_none()
         {
-            self.record_difference(ExportDiscrepancy::IdOrderLost, view);
+            self.record_loss(JobExportLoss::IdOrderLost, view);
         }
         Ok(())
     }
@@ -114,10 +114,7 @@ impl JobExporter<'_> {
         }
 
         for view in &waiting {
-            self.record_difference(
-                ExportDiscrepancy::LeftOut(ExportSkipReason::LastOfBatch),
-                view,
-            );
+            self.record_loss(JobExportLoss::LeftOut(ExportSkipReason::LastOfBatch), view);
         }
         Ok(())
     }
@@ -134,7 +131,7 @@ impl JobExporter<'_> {
     }
 
     /// Whether the job has an expiry, and has neither run nor been requeued.
-    async fn is_untouched(&self, view: &JobView) -> Result<bool, StoreError> {
+    async fn has_pending_expiry(&self, view: &JobView) -> Result<bool, StoreError> {
         let has_started = view.started_us.is_some() && view.attempt > 0;
         if view.job.expires_ms().is_none() || has_started {
             return Ok(false);
@@ -148,35 +145,35 @@ impl JobExporter<'_> {
         Ok(!life.has_run && !life.was_requeued)
     }
 
-    fn record_difference(&mut self, loss: ExportDiscrepancy, view: &JobView) {
+    fn record_loss(&mut self, loss: JobExportLoss, view: &JobView) {
         let (count, _first_id) = self
-            .differences
+            .losses
             .entry(loss)
             .or_insert_with(|| (0, view.job.id.to_string()));
         *count += 1;
     }
 
     /// Fails if a job is missing that would have run.
-    fn report_differences(self) -> Result<ExitCode, ActionError> {
+    fn report_losses(self) -> Result<ExitCode, ActionError> {
         let mut missing = 0;
-        for (loss, (count, first_id)) in &self.differences {
+        for (loss, (count, first_id)) in &self.losses {
             let text = match loss {
-                ExportDiscrepancy::LeftOut(ExportSkipReason::Internal) => {
+                JobExportLoss::LeftOut(ExportSkipReason::Internal) => {
                     "left out, because schedules and runs enqueue them"
                 }
-                ExportDiscrepancy::LeftOut(ExportSkipReason::Expired) => {
+                JobExportLoss::LeftOut(ExportSkipReason::Expired) => {
                     "left out, because they have expired"
                 }
-                ExportDiscrepancy::LeftOut(ExportSkipReason::ExpiresIn) => {
+                JobExportLoss::LeftOut(ExportSkipReason::ExpiresIn) => {
                     "left out, because expires_in would count again from the import"
                 }
-                ExportDiscrepancy::LeftOut(ExportSkipReason::LastOfBatch) => {
+                JobExportLoss::LeftOut(ExportSkipReason::LastOfBatch) => {
                     "left out, because the lines lack jobs of the batch before them"
                 }
-                ExportDiscrepancy::StepsLost => {
+                JobExportLoss::StepsLost => {
                     "exported without their steps, so these runs start again"
                 }
-                ExportDiscrepancy::IdOrderLost => {
+                JobExportLoss::IdOrderLost => {
                     "exported under other ids, so newer jobs of their ids won't wait for them"
                 }
             };
@@ -187,9 +184,7 @@ impl JobExporter<'_> {
 
             if matches!(
                 loss,
-                ExportDiscrepancy::LeftOut(
-                    ExportSkipReason::ExpiresIn | ExportSkipReason::LastOfBatch
-                )
+                JobExportLoss::LeftOut(ExportSkipReason::ExpiresIn | ExportSkipReason::LastOfBatch)
             ) {
                 missing += count;
             }

@@ -17,9 +17,9 @@ use hourhand_admin::operate::steps::{read_steps, retry_or_reschedule_advice};
 use hourhand_core::clock::wall_ms;
 use hourhand_core::names::{JobId, Name};
 use hourhand_input::job_in::parse_time_or_delay;
-use hourhand_store::{JobAmendment, JobChange, ListQuery};
+use hourhand_store::{JobAmendment, JobChange, JobListQuery};
 
-use super::action::{self, ReservedIdPolicy};
+use super::action::{self, KeepOrFreeJobIds};
 use super::listing;
 use crate::context::CommandContext;
 use crate::input::args::{PageArgs, parse_due, parse_filter, parse_since};
@@ -168,7 +168,7 @@ impl FromStr for JobStateName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        ListQuery::default()
+        JobListQuery::default()
             .in_states([text])
             .map(|_| Self(text.to_owned()))
     }
@@ -192,18 +192,18 @@ pub async fn run(
                 context,
                 JobChange::Cancel(retention),
                 jobs,
-                ReservedIdPolicy::Keep,
+                KeepOrFreeJobIds::Keep,
             )
             .await
         }
         JobCommand::Retry(jobs) => {
-            change_selected(context, JobChange::Requeue, jobs, ReservedIdPolicy::Keep).await
+            change_selected(context, JobChange::Requeue, jobs, KeepOrFreeJobIds::Keep).await
         }
         JobCommand::Delete { jobs, free_id } => {
             let keep_or_free_ids = if *free_id {
-                ReservedIdPolicy::Free
+                KeepOrFreeJobIds::Free
             } else {
-                ReservedIdPolicy::Keep
+                KeepOrFreeJobIds::Keep
             };
             change_selected(context, JobChange::Delete, jobs, keep_or_free_ids).await
         }
@@ -219,7 +219,7 @@ async fn change_selected(
     context: &mut CommandContext,
     change: JobChange,
     jobs: &JobIdsArgs,
-    keep_or_free_ids: ReservedIdPolicy,
+    keep_or_free_ids: KeepOrFreeJobIds,
 ) -> Result<ExitCode, ActionError> {
     action::change_jobs(
         context,
@@ -271,12 +271,12 @@ async fn list_jobs(
     let since = parse_since(args.page.since.as_deref())?;
     let store = context.open_store()?;
 
-    let query = ListQuery {
+    let query = JobListQuery {
         queue: args.queue.clone(),
         kind: args.kind.clone(),
         since_ms: since.resolve_ms(&*store).await?,
         cursor: args.page.cursor.clone(),
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     let query = query
         .in_states(args.state.iter().map(|word| &*word.0))

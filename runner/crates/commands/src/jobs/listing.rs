@@ -6,7 +6,7 @@
 use hourhand_admin::json::job_out::{JobOut, ListPageOut};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::search::JobSearchFilter;
-use hourhand_store::{FindJobs, ListQuery};
+use hourhand_store::{FindJobs, JobListQuery};
 use serde::Serialize;
 
 use crate::context::CommandContext;
@@ -19,7 +19,7 @@ pub(crate) const PAGE_MAX: u64 = 1_000;
 pub async fn print_jobs(
     context: &mut CommandContext,
     store: &dyn FindJobs,
-    query: ListQuery,
+    query: JobListQuery,
     filter: &JobSearchFilter,
     limit: u64,
 ) -> Result<ExitCode, ActionError> {
@@ -33,7 +33,7 @@ pub async fn print_jobs(
 async fn stream_jobs_as_json(
     context: &mut CommandContext,
     store: &dyn FindJobs,
-    mut query: ListQuery,
+    mut query: JobListQuery,
     filter: &JobSearchFilter,
     limit: u64,
 ) -> Result<ExitCode, ActionError> {
@@ -84,7 +84,7 @@ async fn stream_jobs_as_json(
 async fn print_jobs_as_table(
     context: &mut CommandContext,
     store: &dyn FindJobs,
-    mut query: ListQuery,
+    mut query: JobListQuery,
     filter: &JobSearchFilter,
     limit: u64,
 ) -> Result<ExitCode, ActionError> {

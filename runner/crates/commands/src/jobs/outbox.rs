@@ -31,7 +31,7 @@ pub enum OutboxCommand {
         database: Option<String>,
         /// Which rows to list
         #[arg(long, default_value = "refused")]
-        state: OutboxRowFilter,
+        state: OutboxRowStateFilter,
         /// Maximum number of rows to list, 1 to 1000
         #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=PAGE_MAX))]
         limit: u64,
@@ -54,7 +54,7 @@ pub enum OutboxCommand {
 
 /// The states that can be listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum OutboxRowFilter {
+pub enum OutboxRowStateFilter {
     /// Rows that a runner has refused
     Refused,
     /// Rows that no runner has taken yet
@@ -226,21 +226,21 @@ async fn explain_error<T>(
 async fn list_rows(
     context: &mut CommandContext,
     table: &outbox::OutboxTable,
-    filter: OutboxRowFilter,
+    filter: OutboxRowStateFilter,
     limit: usize,
     after: Option<i64>,
 ) -> Result<(), ActionError> {
     // One extra row shows whether there is another page.
     let (rows, empty_text) = match filter {
-        OutboxRowFilter::Refused => (
+        OutboxRowStateFilter::Refused => (
             table.list(OutboxRowState::Refused, after, limit + 1).await,
             "no refused rows",
         ),
-        OutboxRowFilter::Waiting => (
+        OutboxRowStateFilter::Waiting => (
             table.list(OutboxRowState::Waiting, after, limit + 1).await,
             "no waiting rows",
         ),
-        OutboxRowFilter::Ignored => (
+        OutboxRowStateFilter::Ignored => (
             table.list_ignored(after, limit + 1).await,
             "no ignored rows",
         ),
@@ -303,7 +303,7 @@ async fn change_rows(
     let mut changed = 0;
     for page in rows.chunks(PAGE_MAX as usize) {
         let with_progress = |error: ActionError| {
-            error.with_line(&format!(
+            error.with_appended_line(&format!(
                 "at least {changed} of {} rows were {past_verb}: `hourhand outbox list` shows the rest",
                 rows.len()
             ))

@@ -1,11 +1,12 @@
 //! `queue`: lists, pauses, resumes and purges queues.
 
 use clap::Subcommand;
-use hourhand_admin::json::stats_out::{QueueCountsOut, StatsOut};
+use hourhand_admin::json::stats_out::{QueueAndRunnerStatsOut, QueueCountsOut};
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::queues::{
-    QueueDetailsOut, QueuePausedOut, details, no_such_queue, pause, read_counts_and_runners, resume,
+    QueueDetailsOut, QueuePausedOut, no_such_queue, pause, queue_details_out,
+    read_counts_and_runners, resume,
 };
 use hourhand_admin::operate::schedules::{read_upcoming_jobs, restore_purged_jobs};
 use hourhand_core::names::Name;
@@ -15,7 +16,7 @@ use serde::Serialize;
 use super::listing;
 use crate::context::CommandContext;
 use crate::print::confirm::confirm;
-use crate::print::output::{CommandOutput, print_note};
+use crate::print::output::{StdoutPrinter, print_note};
 use crate::print::table::TextTable;
 
 /// Commands of `queue`.
@@ -94,11 +95,11 @@ async fn list_queues(context: &mut CommandContext, store: &dyn Store) -> Result<
         let items = counts
             .queues
             .iter()
-            .map(|queue| details(queue, &sessions, counts.now_ms))
+            .map(|queue| queue_details_out(queue, &sessions, counts.now_ms))
             .collect();
         listing::print_json_list(context, items);
     } else {
-        let stats = StatsOut::new(&counts, &sessions, &reports);
+        let stats = QueueAndRunnerStatsOut::new(&counts, &sessions, &reports);
         print_queue_table(&mut context.out, &stats);
     }
     Ok(())
@@ -112,7 +113,7 @@ async fn show_queue(
     let (counts, RegisteredSessions { sessions, .. }) =
         read_counts_and_runners(store, QueueSelection::One(queue)).await?;
     let queue_counts = counts.queues.first().ok_or_else(|| no_such_queue(queue))?;
-    let details = details(queue_counts, &sessions, counts.now_ms);
+    let details = queue_details_out(queue_counts, &sessions, counts.now_ms);
 
     if context.out.is_json() {
         context.out.json_line(&details);
@@ -202,7 +203,7 @@ async fn purge_queue(
     Ok(())
 }
 
-pub(crate) fn print_queue_table(out: &mut CommandOutput, stats: &StatsOut<'_>) {
+pub(crate) fn print_queue_table(out: &mut StdoutPrinter, stats: &QueueAndRunnerStatsOut<'_>) {
     let mut table = TextTable::new(&[
         "queue",
         "scheduled",
@@ -249,7 +250,7 @@ fn queue_notes(queue: &QueueCountsOut<'_>) -> String {
     notes.join(", ")
 }
 
-fn print_queue_details(out: &mut CommandOutput, details: &QueueDetailsOut<'_>) {
+fn print_queue_details(out: &mut StdoutPrinter, details: &QueueDetailsOut<'_>) {
     let queue = &details.counts;
     let kinds: Vec<&str> = details.kinds.iter().map(Name::as_str).collect();
     let first_due = queue.oldest_due_at.as_deref().unwrap_or("-");
@@ -293,8 +294,11 @@ mod tests {
     fn a_paused_queue_without_runners_has_notes() {
         let counts = counts();
         let (mut out, captured) = captured(false, None);
-        print_queue_details(&mut out, &details(&counts.queues[0], &[], NOW));
-        print_queue_table(&mut out, &StatsOut::new(&counts, &[], &Default::default()));
+        print_queue_details(&mut out, &queue_details_out(&counts.queues[0], &[], NOW));
+        print_queue_table(
+            &mut out,
+            &QueueAndRunnerStatsOut::new(&counts, &[], &Default::default()),
+        );
         out.flush();
         let text = captured.text();
         assert!(
@@ -311,7 +315,8 @@ mod tests {
     #[test]
     fn the_json_of_a_queue_is_that_of_stats_and_more() {
         let counts = counts();
-        let json = serde_json::to_value(details(&counts.queues[0], &[], NOW)).expect("serialises");
+        let json = serde_json::to_value(queue_details_out(&counts.queues[0], &[], NOW))
+            .expect("serialises");
         assert_eq!(json["queue"], "orders");
         assert_eq!(json["cancelled"], 6);
         assert_eq!(

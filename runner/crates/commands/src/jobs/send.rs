@@ -7,7 +7,7 @@ use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_core::job::NewJob;
 use hourhand_core::names::{JobId, Name};
 
-use super::enqueue::{BatchOptions, submit};
+use super::enqueue::{EnqueueBatchFlags, enqueue_and_print};
 use crate::context::CommandContext;
 use crate::input::payload;
 
@@ -57,5 +57,5 @@ pub async fn run(
     let event = job
         .into_event(&args.id, &args.event)
         .map_err(ActionError::usage)?;
-    submit(context, event, BatchOptions::default(), args.wait).await
+    enqueue_and_print(context, event, EnqueueBatchFlags::default(), args.wait).await
 }

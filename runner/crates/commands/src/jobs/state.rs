@@ -12,7 +12,7 @@ use hourhand_core::effects::{
     RESERVED_PREFIX, StateBucketSummary, StateEntry, StateValue, is_reserved,
 };
 use hourhand_core::names::Name;
-use hourhand_store::records::own::ReservedBucket;
+use hourhand_store::records::own::InternalStateBucket;
 use hourhand_store::{HandlerStateStore, Page};
 use serde::Serialize;
 use serde_json::json;
@@ -111,9 +111,9 @@ fn check_bucket_access(command: &HandlerStateCommand) -> Result<(), ActionError>
     };
 
     // A handler of 0.3 may have filled a bucket with a reserved name. That one can still be read.
-    if ReservedBucket::named(bucket).is_some() || (is_write && is_reserved(bucket)) {
-        let purpose =
-            ReservedBucket::named(bucket).map_or("Hourhand's own records", ReservedBucket::purpose);
+    if InternalStateBucket::named(bucket).is_some() || (is_write && is_reserved(bucket)) {
+        let purpose = InternalStateBucket::named(bucket)
+            .map_or("Hourhand's own records", InternalStateBucket::purpose);
         return Err(ActionError::usage(format!(
             "expected a bucket of handlers, got {bucket}, which is reserved for {purpose}: only Hourhand uses buckets that begin with `{RESERVED_PREFIX}`"
         )));
@@ -200,7 +200,7 @@ async fn list_buckets(
     }
 
     let mut buckets = Page::all(|cursor| store.buckets(cursor)).await?;
-    buckets.retain(|summary| ReservedBucket::named(&summary.bucket).is_none());
+    buckets.retain(|summary| InternalStateBucket::named(&summary.bucket).is_none());
 
     if context.out.is_json() {
         let to_json = |summary: StateBucketSummary| StateBucketOut {

@@ -1,6 +1,6 @@
 //! `stats`: counts of all queues, the runners, and the problems.
 
-use hourhand_admin::json::stats_out::{StatsOut, sort_queues_by_urgency};
+use hourhand_admin::json::stats_out::{QueueAndRunnerStatsOut, sort_queues_by_urgency};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_monitor::verdict::FleetProblem;
 use hourhand_monitor::verdict_cache::HealthVerdictCache;
@@ -9,15 +9,15 @@ use serde::Serialize;
 use super::queue::print_queue_table;
 use crate::context::CommandContext;
 use crate::print::output::print_note;
-use crate::print::problems::ProblemsOut;
+use crate::print::problems::FleetProblemsOut;
 use crate::runners::runner::print_runner_table;
 
 #[derive(Serialize)]
 struct StatsWithProblemsOut<'a> {
     #[serde(flatten)]
-    stats: &'a StatsOut<'a>,
+    stats: &'a QueueAndRunnerStatsOut<'a>,
     #[serde(flatten)]
-    problems: &'a ProblemsOut,
+    problems: &'a FleetProblemsOut,
 }
 
 /// Runs `stats`.
@@ -25,8 +25,8 @@ pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> 
     let (verdict, snapshot) = HealthVerdictCache::read_once(context.open_store()?).await?;
     let mut counts = snapshot.counts.clone();
     sort_queues_by_urgency(&mut counts, &snapshot.sessions);
-    let stats = StatsOut::new(&counts, &snapshot.sessions, &snapshot.reports);
-    let problems = ProblemsOut::new(&verdict);
+    let stats = QueueAndRunnerStatsOut::new(&counts, &snapshot.sessions, &snapshot.reports);
+    let problems = FleetProblemsOut::new(&verdict);
 
     if context.out.is_json() {
         context.out.json_line(&StatsWithProblemsOut {

@@ -14,7 +14,7 @@ use super::TrialInputError;
 const FIXTURE_BYTES_MAX: u64 = 16 << 20;
 /// Bytes that are not JSON are written as an object with one of these keys.
 const TEXT_KEY: &str = "$text";
-pub(super) const BASE64: &str = "$base64";
+pub(super) const BASE64_KEY: &str = "$base64";
 
 /// The bytes for a value: its JSON without white space, or those of `{"$text": "..."}` and `{"$base64": "..."}`.
 ///
@@ -25,7 +25,7 @@ pub(crate) fn value_to_bytes(value: &Value) -> Result<Bytes, String> {
         if key == TEXT_KEY {
             return Ok(Bytes::from(text.clone()));
         }
-        if key == BASE64 {
+        if key == BASE64_KEY {
             return Ok(from_base64(text)?);
         }
     }
@@ -40,13 +40,13 @@ pub(super) fn only_entry(value: &Value) -> Option<(&String, &Value)> {
 /// The value for these bytes, which [`value_to_bytes`] reads back.
 pub fn bytes_to_value(bytes: &[u8]) -> Value {
     if let Ok(value) = serde_json::from_slice::<Value>(bytes)
-        && only_entry(&value).is_none_or(|(key, _)| key != TEXT_KEY && key != BASE64)
+        && only_entry(&value).is_none_or(|(key, _)| key != TEXT_KEY && key != BASE64_KEY)
     {
         return value;
     }
     match std::str::from_utf8(bytes) {
         Ok(text) => json!({ TEXT_KEY: text }),
-        Err(_) => json!({ BASE64: STANDARD.encode(bytes) }),
+        Err(_) => json!({ BASE64_KEY: STANDARD.encode(bytes) }),
     }
 }
 

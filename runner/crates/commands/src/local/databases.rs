@@ -15,13 +15,13 @@ use hourhand_sql::rules::{
 };
 use hourhand_sql::{
     DatabaseAccess, DatabaseAttempt, DatabaseGrant, DatabaseRegistry, DatabaseSettings,
-    DatabaseUrl, ResultSet, SqlCallError, SqlDialect, SqlExecutor, Statement, StatementLimits,
-    TransactionControl, UrlSource,
+    DatabaseUrl, ResultSet, SavepointRollbackEffect, SqlCallError, SqlDialect, SqlExecutor,
+    Statement, StatementLimits, UrlSource,
 };
 use parking_lot::Mutex;
 
 use super::load::LoadedHandlers;
-use super::sql_answers::{self, SqlMock, collapse_whitespace};
+use super::sql_answers::{self, SqlMockRule, collapse_whitespace};
 use super::truncate_line;
 use crate::context::CommandContext;
 use crate::print::output::print_note;
@@ -164,7 +164,7 @@ impl RealDatabases {
 
 /// The databases of one trial.
 pub(super) struct TrialSqlExecutor {
-    real: BTreeMap<Name, Arc<DatabaseSettings>>,
+    real_databases: BTreeMap<Name, Arc<DatabaseSettings>>,
     pub(super) rehearsal: DatabaseAttempt,
     log: Arc<JobLog>,
     state: Mutex<TrialSqlState>,
@@ -173,7 +173,7 @@ pub(super) struct TrialSqlExecutor {
 #[derive(Default)]
 struct TrialSqlState {
     /// `None` outside of a test case.
-    answers: Option<Vec<SqlMock>>,
+    mocks: Option<Vec<SqlMockRule>>,
     statements: Vec<String>,
     statement_count: u32,
     /// The mocked error that has aborted the transaction, and its database.
@@ -184,15 +184,15 @@ struct TrialSqlState {
 impl TrialSqlExecutor {
     pub(super) fn new(
         real: &RealDatabases,
-        mocks: Option<Vec<SqlMock>>,
+        mocks: Option<Vec<SqlMockRule>>,
         log: &Arc<JobLog>,
     ) -> Self {
         Self {
-            real: real.settings.clone(),
+            real_databases: real.settings.clone(),
             rehearsal: DatabaseAttempt::rehearsal(Arc::clone(&real.pools), log.sql_listener()),
             log: Arc::clone(log),
             state: Mutex::new(TrialSqlState {
-                answers: mocks,
+                mocks,
                 ..TrialSqlState::default()
             }),
         }
@@ -243,18 +243,18 @@ impl TrialSqlExecutor {
             .check_lists(SqlDialect::Sqlite)
             .map_err(|error| SqlCallError::Invalid(error.to_string()))?;
         let control = statement
-            .transaction_control(SqlDialect::Postgres, grant.access)
+            .check_transaction_control(SqlDialect::Postgres, grant.access)
             .map_err(|error| SqlCallError::Invalid(error.to_string()))?;
 
         let is_write = grant.access == DatabaseAccess::Write;
         if let Some((error, _)) = &state.aborted_by
             && is_write
-            && control != TransactionControl::RollbackToSavepoint
+            && control != SavepointRollbackEffect::RollbackToSavepoint
         {
             return Err(SqlCallError::Invalid(statement_after_failure(error)));
         }
 
-        let mock = match &mut state.answers {
+        let mock = match &mut state.mocks {
             Some(mocks) => sql_answers::use_matching_mock(mocks, grant, statement),
             None => Err(format!("add {FLAG} {}=URL", grant.name)),
         };
@@ -276,7 +276,7 @@ impl TrialSqlExecutor {
         let text = truncate_line(&scrubbed, STATEMENT_SHOWN_MAX);
         let message = format!("nothing answers the statement \"{text}\": {reason}");
 
-        self.log.note(&message);
+        self.log.warn_uncounted(&message);
         SqlCallError::Invalid(message)
     }
 }
@@ -285,7 +285,7 @@ impl TrialSqlExecutor {
 impl SqlExecutor for TrialSqlExecutor {
     fn dialect(&self, grant: &DatabaseGrant) -> Option<SqlDialect> {
         self.rehearsal.dialect(&DatabaseGrant {
-            settings: self.real.get(&grant.name).cloned(),
+            settings: self.real_databases.get(&grant.name).cloned(),
             ..grant.clone()
         })
     }
@@ -305,7 +305,7 @@ impl SqlExecutor for TrialSqlExecutor {
                     .push(capped(statement.text.to_owned(), STATEMENT_BYTES_MAX));
             }
 
-            let Some(settings) = self.real.get(&grant.name) else {
+            let Some(settings) = self.real_databases.get(&grant.name) else {
                 let answer = self.mock_statement(grant, statement, state);
                 if let (Err(error), DatabaseAccess::Write) = (&answer, grant.access) {
                     state

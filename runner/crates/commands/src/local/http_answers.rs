@@ -83,7 +83,7 @@ struct HttpMockRule {
 /// Answers the requests of one job.
 #[derive(Debug)]
 pub struct MockHttpResponder {
-    answers: Mutex<Vec<HttpMockRule>>,
+    rules: Mutex<Vec<HttpMockRule>>,
     requests: Mutex<Vec<String>>,
 }
 
@@ -129,7 +129,7 @@ impl MockHttpResponder {
         }
 
         Ok(Self {
-            answers: Mutex::new(rules),
+            rules: Mutex::new(rules),
             requests: Mutex::default(),
         })
     }
@@ -147,7 +147,7 @@ impl MockHttpResponder {
             requests.push(line.clone());
         }
 
-        let mut rules = self.answers.lock();
+        let mut rules = self.rules.lock();
         let matching = rules
             .iter_mut()
             .find(|rule| rule.remaining_uses != Some(0) && rule.matches(request, &url));

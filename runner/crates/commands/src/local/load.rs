@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_config::setup;
 use hourhand_core::names::Name;
-use hourhand_handlers::manifest::{OperatorSettings, ResolvedOperatorSettings};
+use hourhand_handlers::manifest::{OperatorSettings, RuntimeOperatorSettings};
 use hourhand_handlers::{
     Handler, HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlersSnapshot,
     is_webhook, served_stem,
@@ -25,14 +25,14 @@ use crate::print::output::{escape_line, print_note};
 
 /// A module and its manifest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HandlerArtifact {
+pub struct ModuleAndManifestPaths {
     /// The module's file.
     pub module: PathBuf,
     /// The manifest's file.
     pub manifest: Option<PathBuf>,
 }
 
-impl HandlerArtifact {
+impl ModuleAndManifestPaths {
     /// A module with the manifest of the same name in `dir`, if there is one. A candidate may use
     /// the stable version's.
     pub fn with_manifest_in(module: PathBuf, dir: &Path) -> Self {
@@ -72,7 +72,7 @@ impl LoadedHandlers {
     /// When one of them does not load, with the reason for each.
     pub async fn load(
         context: &CommandContext,
-        artifacts: &[HandlerArtifact],
+        artifacts: &[ModuleAndManifestPaths],
     ) -> Result<Self, ActionError> {
         let operator = setup::operator_for_tests(context.layers.operator())?;
         let loaded = Self::load_with(context, operator, artifacts).await?;
@@ -91,7 +91,7 @@ impl LoadedHandlers {
     /// When it does not load.
     pub(crate) async fn load_for_replay(
         context: &CommandContext,
-        artifact: &HandlerArtifact,
+        artifact: &ModuleAndManifestPaths,
     ) -> Result<Self, ActionError> {
         let mut operator = setup::operator_for_replays(context.layers.operator());
         if hourhand_config::DeploySettings::resolve(&context.layers)?.is_from_store() {
@@ -102,8 +102,8 @@ impl LoadedHandlers {
 
     async fn load_with(
         context: &CommandContext,
-        operator: ResolvedOperatorSettings,
-        artifacts: &[HandlerArtifact],
+        operator: RuntimeOperatorSettings,
+        artifacts: &[ModuleAndManifestPaths],
     ) -> Result<Self, ActionError> {
         let cache_dir =
             hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?.cache_dir;
@@ -134,7 +134,7 @@ impl LoadedHandlers {
             operator: Arc::new(operator),
             ..HandlerRegistryConfig::new(dir.path().to_owned())
         };
-        let (registry, sandbox) = load(config, cache_dir, settings, proxy).await?;
+        let (registry, sandbox) = start_registry(config, cache_dir, settings, proxy).await?;
 
         let snapshot = registry.snapshot();
         let errors = load_errors(&snapshot, &sources);
@@ -225,7 +225,7 @@ fn load_errors(snapshot: &HandlersSnapshot, sources: &BTreeMap<PathBuf, &PathBuf
 ///
 /// # Errors
 /// When the sandbox cannot start, or the directory cannot be read.
-pub async fn load(
+pub async fn start_registry(
     config: HandlerRegistryConfig,
     cache_dir: Option<PathBuf>,
     settings: &OperatorSettings,
@@ -267,7 +267,7 @@ pub fn single_job_sandbox(
 /// Copies the module and its manifest into the directory. An old mtime makes the registry load them at once: it waits
 /// before it loads a recent file, which may be incomplete. Returns the module's copy.
 fn copy_artifact(
-    artifact: &HandlerArtifact,
+    artifact: &ModuleAndManifestPaths,
     stem: &str,
     dir: &Path,
 ) -> Result<PathBuf, ActionError> {

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 pub use self::stop::BuildCanceller;
 use self::stop::wait_and_reap;
-use super::load::HandlerArtifact;
+use super::load::ModuleAndManifestPaths;
 
 mod stop;
 
@@ -127,7 +127,10 @@ impl HandlerProject {
     ///
     /// # Errors
     /// [`BuildError`].
-    pub fn build(&self, canceller: &BuildCanceller) -> Result<Vec<HandlerArtifact>, BuildError> {
+    pub fn build(
+        &self,
+        canceller: &BuildCanceller,
+    ) -> Result<Vec<ModuleAndManifestPaths>, BuildError> {
         let artifacts = match self.tool {
             BuildTool::Cargo => self.build_with_cargo(canceller)?,
             BuildTool::Npm => self.build_with_script(
@@ -169,7 +172,7 @@ impl HandlerProject {
     fn build_with_cargo(
         &self,
         canceller: &BuildCanceller,
-    ) -> Result<Vec<HandlerArtifact>, BuildError> {
+    ) -> Result<Vec<ModuleAndManifestPaths>, BuildError> {
         let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         command.args(["build", "--release", "--target", "wasm32-wasip1"]);
         command
@@ -196,7 +199,7 @@ impl HandlerProject {
         &self,
         canceller: &BuildCanceller,
         command: &mut Command,
-    ) -> Result<Vec<HandlerArtifact>, BuildError> {
+    ) -> Result<Vec<ModuleAndManifestPaths>, BuildError> {
         // stdout is for the answer of this command.
         command.stdout(std::io::stderr());
         command.envs(BINARY.iter().map(|binary| ("HOURHAND_BIN", binary)));
@@ -229,7 +232,7 @@ impl HandlerProject {
         while_running(&mut child);
         let status = wait_and_reap(&mut child, canceller).map_err(cannot_run)?;
 
-        if canceller.is_stopped() {
+        if canceller.is_cancelled() {
             return Err(BuildError::Stopped);
         }
         if !status.success() {
@@ -238,7 +241,7 @@ impl HandlerProject {
         Ok(())
     }
 
-    fn output_modules(&self) -> Vec<HandlerArtifact> {
+    fn output_modules(&self) -> Vec<ModuleAndManifestPaths> {
         OUTPUT_DIRS
             .iter()
             .flat_map(|output_dir| {
@@ -259,7 +262,7 @@ fn has_npm_build(dir: &Path) -> bool {
 }
 
 /// The modules in a message of cargo, if it is about a handler below `dir`.
-fn modules_in_cargo_message(message: &Value, dir: &Path) -> Vec<HandlerArtifact> {
+fn modules_in_cargo_message(message: &Value, dir: &Path) -> Vec<ModuleAndManifestPaths> {
     let strings = |value: &Value| -> Vec<String> {
         value
             .as_array()
@@ -288,12 +291,12 @@ fn modules_in_cargo_message(message: &Value, dir: &Path) -> Vec<HandlerArtifact>
             .is_some_and(|extension| extension == "wasm")
     });
     modules
-        .map(|module| HandlerArtifact::with_manifest_in(module, manifest_dir))
+        .map(|module| ModuleAndManifestPaths::with_manifest_in(module, manifest_dir))
         .collect()
 }
 
 /// The `.sql` files in `dir` that have a manifest, and the webhooks. Other files, such as a schema, are no handlers.
-fn native_handlers_in(dir: &Path) -> Vec<HandlerArtifact> {
+fn native_handlers_in(dir: &Path) -> Vec<ModuleAndManifestPaths> {
     let scripts = modules_in(HandlerFileFormat::Sql, dir, dir)
         .into_iter()
         .filter(|artifact| artifact.manifest.is_some());
@@ -304,7 +307,11 @@ fn native_handlers_in(dir: &Path) -> Vec<HandlerArtifact> {
 }
 
 /// The modules in `dir`, with their manifests in `manifest_dir`.
-fn modules_in(format: HandlerFileFormat, dir: &Path, manifest_dir: &Path) -> Vec<HandlerArtifact> {
+fn modules_in(
+    format: HandlerFileFormat,
+    dir: &Path,
+    manifest_dir: &Path,
+) -> Vec<ModuleAndManifestPaths> {
     let Ok(entries) = std::fs::read_dir(dir) else {
         return Vec::new();
     };
@@ -312,9 +319,9 @@ fn modules_in(format: HandlerFileFormat, dir: &Path, manifest_dir: &Path) -> Vec
     let files = entries.filter_map(|entry| Some(entry.ok()?.path()));
     let is_module =
         |file: &PathBuf| HandlerFileFormat::from_path(file) == Some(format) && file.is_file();
-    let mut modules: Vec<HandlerArtifact> = files
+    let mut modules: Vec<ModuleAndManifestPaths> = files
         .filter(is_module)
-        .map(|module| HandlerArtifact::with_manifest_in(module, manifest_dir))
+        .map(|module| ModuleAndManifestPaths::with_manifest_in(module, manifest_dir))
         .collect();
     modules.sort();
     modules
@@ -357,7 +364,7 @@ mod tests {
             })
         };
         let ours = dir.join("Cargo.toml");
-        let artifact = HandlerArtifact {
+        let artifact = ModuleAndManifestPaths {
             module: "/t/greet.wasm".into(),
             manifest: Some(dir.join("greet.toml")),
         };
@@ -401,7 +408,7 @@ mod tests {
                 None => std::thread::sleep(std::time::Duration::from_millis(5)),
             }
         };
-        canceller.stop();
+        canceller.cancel();
         let ended = building.join().expect("no panic");
         assert!(matches!(ended, Err(BuildError::Stopped)), "{ended:?}");
         // The child is an orphan now, so init reaps it. Waits until it is gone or a zombie.

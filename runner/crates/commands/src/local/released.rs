@@ -8,8 +8,8 @@ use hourhand_config::DeploySettings;
 use hourhand_handlers::HandlerRegistry;
 use hourhand_handlers::patterns::covers;
 use hourhand_handlers::release::{
-    ModuleFiles, ModuleVersionLocation, Release, ReleaseContents, ReleaseFetchError,
-    ReleaseFetcher, UnreadableReleasePart, check_signature, files,
+    ModuleSourceSetIds, Release, ReleaseContents, ReleaseFetchError, ReleaseFetcher,
+    ReleaseModuleFiles, UnreadableReleasePart, check_signature, files,
 };
 use hourhand_store::Store;
 
@@ -35,7 +35,7 @@ fn release_error(release: &Release, error: ReleaseFetchError) -> ActionError {
 fn module_locations(
     release: &Release,
     modules: impl Iterator<Item = String>,
-) -> Vec<(String, ModuleVersionLocation)> {
+) -> Vec<(String, ModuleSourceSetIds)> {
     let stable = modules.map(|name| (name.clone(), release.module_location(&name)));
     let candidates = release
         .candidates
@@ -103,7 +103,7 @@ pub(crate) async fn version_at(
     kind: &str,
     sha256: &str,
     at_ms: u64,
-) -> Result<Option<ModuleFiles>, ActionError> {
+) -> Result<Option<ReleaseModuleFiles>, ActionError> {
     let (canaries, sets) = list::read_record_and_sets(store).await?;
     let mut releases = canaries.releases.list;
     releases.sort_by_key(|release| (release.at_ms > at_ms, release.at_ms.abs_diff(at_ms)));

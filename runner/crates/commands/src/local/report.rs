@@ -8,9 +8,9 @@ use hourhand_core::steps::{Step, TIMED_OUT};
 use hourhand_util::units::rfc3339;
 use serde_json::{Map, Value, json};
 
-use super::trial::{TrialRunResult, TrialStep};
+use super::trial::{LabelledWorkflowStep, LocalTrialResult};
 use super::{content, format_exact_duration, state, truncate_line};
-use crate::print::output::{CommandOutput, escape_line};
+use crate::print::output::{StdoutPrinter, escape_line};
 
 /// Maximum number of characters of a payload, a statement, a result or a value on a line.
 const CHARS_SHOWN_MAX: usize = 400;
@@ -44,35 +44,35 @@ pub fn describe_outcome(outcome: &Outcome) -> String {
 
 /// The details that an outcome may have.
 #[derive(Default)]
-pub struct OutcomeParts<'a> {
+pub struct OutcomeReasonAndDelay<'a> {
     pub reason: Option<&'static str>,
     pub message: Option<&'a str>,
     pub delay_ms: Option<u64>,
 }
 
 /// Reason, message and delay of an outcome.
-pub fn outcome_parts(outcome: &Outcome) -> OutcomeParts<'_> {
-    let none = OutcomeParts::default();
+pub fn reason_and_delay(outcome: &Outcome) -> OutcomeReasonAndDelay<'_> {
+    let none = OutcomeReasonAndDelay::default();
     match outcome {
         Outcome::Retry {
             reason,
             message,
             delay_ms,
-        } => OutcomeParts {
+        } => OutcomeReasonAndDelay {
             reason: Some(reason.as_str()),
             message: Some(message),
             delay_ms: Some(*delay_ms),
         },
-        Outcome::Dead { reason, message } => OutcomeParts {
+        Outcome::Dead { reason, message } => OutcomeReasonAndDelay {
             reason: Some(reason.as_str()),
             message: Some(message),
             ..none
         },
-        Outcome::Snoozed { delay_ms } => OutcomeParts {
+        Outcome::Snoozed { delay_ms } => OutcomeReasonAndDelay {
             delay_ms: Some(*delay_ms),
             ..none
         },
-        Outcome::Released { message } => OutcomeParts {
+        Outcome::Released { message } => OutcomeReasonAndDelay {
             message: message.as_deref(),
             ..none
         },
@@ -81,19 +81,19 @@ pub fn outcome_parts(outcome: &Outcome) -> OutcomeParts<'_> {
 }
 
 /// The duration of a trial: `0.371 ms`.
-pub fn format_time(trial: &TrialRunResult) -> String {
+pub fn format_time(trial: &LocalTrialResult) -> String {
     let ms = micros_to_millis(trial.duration.as_micros() as u64);
     format!("{ms:.3} ms")
 }
 
 /// The peak memory of a trial: `1.1 MiB`.
-pub fn format_memory(trial: &TrialRunResult) -> String {
+pub fn format_memory(trial: &LocalTrialResult) -> String {
     let mebibytes = trial.memory_bytes_peak as f64 / f64::from(1 << 20);
     format!("{mebibytes:.1} MiB")
 }
 
 /// Writes the trial as text.
-pub fn print_trial(out: &mut CommandOutput, trial: &TrialRunResult) {
+pub fn print_trial(out: &mut StdoutPrinter, trial: &LocalTrialResult) {
     let handler = &trial.handler;
     let mut lines = vec![
         ("outcome", describe_outcome(&trial.outcome)),
@@ -114,7 +114,7 @@ pub fn print_trial(out: &mut CommandOutput, trial: &TrialRunResult) {
     if let Some(progress) = trial.progress.last() {
         lines.push(("progress", describe_progress(progress)));
     }
-    for TrialStep { label, step } in &trial.steps {
+    for LabelledWorkflowStep { label, step } in &trial.steps {
         let result = match (&step.error, &step.value) {
             (Some(error), _) if error != TIMED_OUT => format!(": {error}"),
             (_, Some(value)) => format!(" = {}", value.as_str()),
@@ -155,7 +155,7 @@ fn describe_progress(progress: &JobProgress) -> String {
     format!("{} % {}", progress.percent, escape_line(&progress.message))
 }
 
-fn describe_result(trial: &TrialRunResult, result: &[u8]) -> String {
+fn describe_result(trial: &LocalTrialResult, result: &[u8]) -> String {
     let text = match std::str::from_utf8(result) {
         Ok(text) => truncate_line(text, CHARS_SHOWN_MAX),
         Err(_) => format!(
@@ -196,7 +196,7 @@ fn describe_child(child: &NewJob) -> String {
 }
 
 /// A line for each entry that has changed.
-fn state_change_lines(trial: &TrialRunResult) -> Vec<String> {
+fn state_change_lines(trial: &LocalTrialResult) -> Vec<String> {
     let before = state::entries_to_json(&trial.state_before);
     let after = state::entries_to_json(&trial.state_after);
     let shown = |value: &Value| truncate_line(&value.to_string(), CHARS_SHOWN_MAX);
@@ -221,12 +221,12 @@ fn state_change_lines(trial: &TrialRunResult) -> Vec<String> {
 }
 
 /// The trial as JSON.
-pub fn trial_to_json(trial: &TrialRunResult) -> Value {
-    let OutcomeParts {
+pub fn trial_to_json(trial: &LocalTrialResult) -> Value {
+    let OutcomeReasonAndDelay {
         reason,
         message,
         delay_ms,
-    } = outcome_parts(&trial.outcome);
+    } = reason_and_delay(&trial.outcome);
     let attempt = trial.attempt;
     let max_attempts = trial.max_attempts;
     let error = match &trial.outcome {
@@ -260,7 +260,7 @@ pub fn trial_to_json(trial: &TrialRunResult) -> Value {
     let steps = trial
         .steps
         .iter()
-        .map(|TrialStep { step, .. }| step_to_json(trial, step));
+        .map(|LabelledWorkflowStep { step, .. }| step_to_json(trial, step));
     put("steps", steps.collect());
     put("requests", trial.requests.clone().into());
     put("statements", trial.statements.clone().into());
@@ -273,10 +273,10 @@ pub fn trial_to_json(trial: &TrialRunResult) -> Value {
     Value::Object(object)
 }
 
-fn step_to_json(trial: &TrialRunResult, step: &Step) -> Value {
+fn step_to_json(trial: &LocalTrialResult, step: &Step) -> Value {
     json!({
         "kind": step.kind,
-        "name": trial.scrub.redacted(&step.name),
+        "name": trial.scrubber.redacted(&step.name),
         "value": serde_json::to_value(&step.value).ok(),
         "error": step.error,
         "wait_ms": step.wait_ms,

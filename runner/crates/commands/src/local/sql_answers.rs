@@ -7,12 +7,12 @@ use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
 use super::TrialInputError;
-use super::content::{self, BASE64};
+use super::content::{self, BASE64_KEY};
 
 /// TOML has no null, so it is written as a table with this key.
-const NULL: &str = "$null";
+const NULL_KEY: &str = "$null";
 /// The key of a table with an array of the database. Other arrays are JSON.
-const ARRAY: &str = "$array";
+const ARRAY_KEY: &str = "$array";
 /// The private key under which the crate `toml` passes a date or a time. If an upgrade changes it,
 /// the test `a_toml_date_becomes_text` fails and prints the new key.
 const TOML_TIME: &str = "$__toml_private_datetime";
@@ -69,7 +69,7 @@ impl MockSqlErrorSpec {
 
 /// A validated mock: the statements that it matches, and its reply.
 #[derive(Debug, Clone)]
-pub struct SqlMock {
+pub struct SqlMockRule {
     /// Any database if `None`.
     database: Option<Name>,
     statement: String,
@@ -84,11 +84,11 @@ pub struct SqlMock {
 ///
 /// # Errors
 /// When an answer is wrong.
-pub fn read(tables: &[Json]) -> Result<Vec<SqlMock>, TrialInputError> {
+pub fn parse_mocks(tables: &[Json]) -> Result<Vec<SqlMockRule>, TrialInputError> {
     let read = |(index, table): (usize, &Json)| {
         let table = SqlMockSpec::deserialize(table).map_err(|error| error.to_string());
         table
-            .and_then(SqlMock::new)
+            .and_then(SqlMockRule::new)
             .map_err(|error| TrialInputError(format!("sql answer {}: {error}", index + 1)))
     };
     tables.iter().enumerate().map(read).collect()
@@ -99,10 +99,10 @@ pub fn read(tables: &[Json]) -> Result<Vec<SqlMock>, TrialInputError> {
 /// # Errors
 /// Why none matches. The message quotes no parameter.
 pub(super) fn use_matching_mock<'a>(
-    mocks: &'a mut [SqlMock],
+    mocks: &'a mut [SqlMockRule],
     grant: &DatabaseGrant,
     statement: Statement<'_>,
-) -> Result<&'a SqlMock, String> {
+) -> Result<&'a SqlMockRule, String> {
     let text = collapse_whitespace(statement.text);
     let mut first_near_miss = None;
 
@@ -146,7 +146,7 @@ pub fn statement_matches(expected: &str, statement: &str) -> bool {
     }
 }
 
-impl SqlMock {
+impl SqlMockRule {
     fn new(spec: SqlMockSpec) -> Result<Self, String> {
         let SqlMockSpec {
             database,
@@ -273,24 +273,24 @@ fn parse_value(json: &Json) -> Result<SqlValue, String> {
     let element = |json: &Json| match parse_value(json)? {
         SqlValue::Null => Ok(None),
         SqlValue::Text(text) => Ok(Some(text)),
-        _ => Err(format!("expected texts in {ARRAY}, got {json}")),
+        _ => Err(format!("expected texts in {ARRAY_KEY}, got {json}")),
     };
     let only_entry = content::only_entry(json).map(|(key, value)| (key.as_str(), value));
 
     let parsed = match (json, only_entry) {
-        (_, Some((NULL, Json::Bool(true)))) => SqlValue::Null,
-        (_, Some((BASE64, Json::String(text)))) => {
+        (_, Some((NULL_KEY, Json::Bool(true)))) => SqlValue::Null,
+        (_, Some((BASE64_KEY, Json::String(text)))) => {
             SqlValue::Bytes(content::from_base64(text)?.into())
         }
-        (_, Some((ARRAY, Json::Array(all)))) => {
+        (_, Some((ARRAY_KEY, Json::Array(all)))) => {
             SqlValue::Texts(all.iter().map(element).collect::<Result<_, _>>()?)
         }
         (Json::String(text), _) | (_, Some((TOML_TIME, Json::String(text)))) => {
             SqlValue::Text(text.clone())
         }
-        (_, Some((NULL | BASE64 | ARRAY, _))) | (Json::Null, _) => {
+        (_, Some((NULL_KEY | BASE64_KEY | ARRAY_KEY, _))) | (Json::Null, _) => {
             return Err(format!(
-                "expected a value, {{ \"{NULL}\" = true }}, {{ \"{BASE64}\" = \"...\" }} or {{ \"{ARRAY}\" = [...] }}, got {json}"
+                "expected a value, {{ \"{NULL_KEY}\" = true }}, {{ \"{BASE64_KEY}\" = \"...\" }} or {{ \"{ARRAY_KEY}\" = [...] }}, got {json}"
             ));
         }
         (Json::Bool(value), _) => SqlValue::Boolean(*value),
@@ -326,7 +326,7 @@ mod tests {
             (json!(1.5), &SqlValue::Decimal("1.50".into()), true),
             (json!("1.5"), &SqlValue::Decimal("1.50".into()), false),
             (
-                json!({ARRAY: ["1.50", "true", {NULL: true}, "a"]}),
+                json!({ARRAY_KEY: ["1.50", "true", {NULL_KEY: true}, "a"]}),
                 &list,
                 true,
             ),

@@ -13,14 +13,14 @@ use serde_json::{Map, Value};
 use super::{TrialInputError, content};
 
 /// The entries of the handler's bucket, by key.
-pub type StateEntries = BTreeMap<String, Bytes>;
+pub type HandlerStateMap = BTreeMap<String, Bytes>;
 
 /// The entries for an object of values.
 ///
 /// # Errors
 /// When a value is wrong.
-pub fn entries_from_json(values: &Map<String, Value>) -> Result<StateEntries, TrialInputError> {
-    let mut entries = StateEntries::new();
+pub fn entries_from_json(values: &Map<String, Value>) -> Result<HandlerStateMap, TrialInputError> {
+    let mut entries = HandlerStateMap::new();
     for (key, value) in values {
         let bytes = content::value_to_bytes(value)
             .map_err(|error| TrialInputError(format!("state entry {key:?}: {error}")))?;
@@ -30,7 +30,7 @@ pub fn entries_from_json(values: &Map<String, Value>) -> Result<StateEntries, Tr
 }
 
 /// The object of values for these entries.
-pub fn entries_to_json(entries: &StateEntries) -> Map<String, Value> {
+pub fn entries_to_json(entries: &HandlerStateMap) -> Map<String, Value> {
     entries
         .iter()
         .map(|(key, bytes)| (key.clone(), content::bytes_to_value(bytes)))
@@ -42,9 +42,9 @@ pub fn entries_to_json(entries: &StateEntries) -> Map<String, Value> {
 /// # Errors
 /// When a number is added to an entry that is not an integer. In a store that is a conflict.
 pub(crate) fn apply_changes(
-    before: &StateEntries,
+    before: &HandlerStateMap,
     effects: &StateEffects,
-) -> Result<StateEntries, String> {
+) -> Result<HandlerStateMap, String> {
     let mut after = before.clone();
     for (key, change) in &effects.changes {
         match change {
@@ -78,7 +78,7 @@ fn add_to_counter(value: Option<&Bytes>, by: i64) -> Option<i64> {
 /// Serves state to one running job, and records its progress.
 #[derive(Debug)]
 pub(crate) struct TrialHostServices {
-    entries: StateEntries,
+    entries: HandlerStateMap,
     progress: Mutex<Vec<JobProgress>>,
 }
 
@@ -87,7 +87,7 @@ const PROGRESS_MAX: usize = 100;
 
 impl TrialHostServices {
     /// With these entries in the handler's bucket.
-    pub(crate) fn new(entries: StateEntries) -> Self {
+    pub(crate) fn new(entries: HandlerStateMap) -> Self {
         Self {
             entries,
             progress: Mutex::default(),
@@ -139,7 +139,7 @@ mod tests {
 
     use super::*;
 
-    fn entries_from(value: &Value) -> StateEntries {
+    fn entries_from(value: &Value) -> HandlerStateMap {
         entries_from_json(value.as_object().expect("an object")).expect("entries")
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use hourhand_core::steps::event::{EventRef, check_event_name, check_payload};
+use hourhand_core::steps::event::{WorkflowEventRef, check_event_name, check_payload};
 use hourhand_core::steps::{RawJson, Step, StepKind, TIMED_OUT};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -43,7 +43,7 @@ impl MockStepInputs {
             match next.map(|index| self.events.remove(index)) {
                 Some((name, value)) => {
                     let value = RawJson::of_event(value.to_string().as_bytes());
-                    step.end_with_event(EventRef::without_id(&name), value, 0);
+                    step.end_with_event(WorkflowEventRef::without_id(&name), value, 0);
                 }
                 None => step.error = Some(TIMED_OUT.to_owned()),
             }

@@ -10,17 +10,18 @@ use hourhand_core::job::{MAX_ATTEMPTS_MAX, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{Outcome, SandboxOutcome};
 use hourhand_core::steps::Step;
-use hourhand_engine::{AttemptPolicy, backoff_fact, decide_outcome};
+use hourhand_engine::{AttemptRetrySettings, backoff_fact, decide_outcome};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{
-    GuestJob, HostAccess, JobLog, RunId, RunSteps, Sandbox, SecretScrubber, StopSignal,
+    AttemptGrantsAndServices, AttemptId, GuestJob, JobLog, Sandbox, SecretScrubber, StopSignal,
+    WorkflowRunHistory,
 };
 
 use super::TrialInputError;
 use super::databases::{RealDatabases, TrialSqlExecutor};
 use super::http_answers::{HttpMockSpec, MockHttpResponder};
-use super::sql_answers::{SqlMock, collapse_whitespace};
-use super::state::{self, StateEntries, TrialHostServices};
+use super::sql_answers::{SqlMockRule, collapse_whitespace};
+use super::state::{self, HandlerStateMap, TrialHostServices};
 use super::steps::{MockStepInputs, step_label};
 
 /// The random value at which jitter is zero, so that the printed backoff has none.
@@ -29,7 +30,7 @@ const TRANSACTION_LOST_MESSAGE: &str = "the trial's transaction has ended, with 
 
 /// The job to run.
 #[derive(Debug, Clone)]
-pub struct TrialJob {
+pub struct LocalTrialJob {
     /// Its id.
     pub id: JobId,
     /// Its queue; the name of the kind if `None`.
@@ -47,16 +48,16 @@ pub struct TrialJob {
     /// Payload.
     pub payload: Bytes,
     /// The handler's state before the run.
-    pub state: StateEntries,
+    pub state: HandlerStateMap,
     /// Answers to its HTTP requests; the network if `None`.
-    pub http: Option<Vec<HttpMockSpec>>,
+    pub http_mocks: Option<Vec<HttpMockSpec>>,
     /// Answers to its statements; `None` outside of a test case.
-    pub sql: Option<Vec<SqlMock>>,
+    pub sql_mocks: Option<Vec<SqlMockRule>>,
     /// Events, and answers to its calls.
     pub step_inputs: MockStepInputs,
 }
 
-impl TrialJob {
+impl LocalTrialJob {
     /// Checks the job like an enqueue.
     ///
     /// # Errors
@@ -91,7 +92,7 @@ impl TrialJob {
 
 /// A step that a trial has taken.
 #[derive(Debug, Clone)]
-pub struct TrialStep {
+pub struct LabelledWorkflowStep {
     /// The text by which a test case expects it.
     pub label: String,
     pub step: Step,
@@ -99,7 +100,7 @@ pub struct TrialStep {
 
 /// A finished job.
 #[derive(Debug, Clone)]
-pub struct TrialRunResult {
+pub struct LocalTrialResult {
     /// The handler.
     pub handler: Arc<Handler>,
     /// Number of the attempt.
@@ -119,19 +120,19 @@ pub struct TrialRunResult {
     /// Jobs that would have been enqueued.
     pub children: Vec<NewJob>,
     /// The state before the run.
-    pub state_before: StateEntries,
+    pub state_before: HandlerStateMap,
     /// The state after the run.
-    pub state_after: StateEntries,
+    pub state_after: HandlerStateMap,
     /// HTTP requests, if fixtures answered them.
     pub requests: Vec<String>,
     /// Its statements, each on one line.
     pub statements: Vec<String>,
     /// Its steps.
-    pub steps: Vec<TrialStep>,
+    pub steps: Vec<LabelledWorkflowStep>,
     /// Progress reports.
     pub progress: Vec<JobProgress>,
     /// The scrubber that has marked the message, the log, the requests, the statements and the progress.
-    pub scrub: SecretScrubber,
+    pub scrubber: SecretScrubber,
 }
 
 /// Runs the job. Each step has one attempt, which ends soon after its timeout at the latest.
@@ -141,10 +142,10 @@ pub struct TrialRunResult {
 pub async fn run(
     sandbox: &Sandbox,
     handler: &Arc<Handler>,
-    mut job: TrialJob,
+    mut job: LocalTrialJob,
     real_databases: &RealDatabases,
-) -> Result<TrialRunResult, TrialInputError> {
-    let http_responder = match &job.http {
+) -> Result<LocalTrialResult, TrialInputError> {
+    let http_responder = match &job.http_mocks {
         Some(specs) => Some(Arc::new(MockHttpResponder::new(specs)?)),
         None => None,
     };
@@ -160,7 +161,11 @@ pub async fn run(
 
     let services = Arc::new(TrialHostServices::new(job.state.clone()));
     let log = Arc::new(JobLog::new(limits.log_bytes));
-    let sql_executor = Arc::new(TrialSqlExecutor::new(real_databases, job.sql.clone(), &log));
+    let sql_executor = Arc::new(TrialSqlExecutor::new(
+        real_databases,
+        job.sql_mocks.clone(),
+        &log,
+    ));
 
     let now_ms = clock::wall_ms();
     let mut steps = Vec::new();
@@ -186,7 +191,7 @@ pub async fn run(
         duration += clock::monotonic().duration_since(started);
         memory_bytes_peak = report.memory_bytes_peak.max(memory_bytes_peak);
 
-        let mut end = sql_executor.finish_attempt(report.end).await;
+        let mut end = sql_executor.finish_attempt(report.outcome).await;
         let has_failed = !matches!(end, SandboxOutcome::Completed(_));
         let effects = match report.effects {
             Some(effects) if !has_failed => effects,
@@ -211,7 +216,7 @@ pub async fn run(
             _ => break (end, effects),
         }
         steps.push(new.step);
-        if has_failed && !new.catches {
+        if has_failed && !new.catches_failure {
             break (end, effects);
         }
 
@@ -228,7 +233,7 @@ pub async fn run(
 
     let statements = sql_executor.roll_back().await;
     for unused in job.step_inputs.unused_warnings() {
-        log.note(&format!("mock: {unused}"));
+        log.warn_uncounted(&format!("mock: {unused}"));
     }
 
     let changed_state = effects
@@ -251,7 +256,7 @@ pub async fn run(
         children.extend(effects.children);
     }
 
-    let policy = AttemptPolicy {
+    let policy = AttemptRetrySettings {
         number: job.attempt,
         max_attempts,
         backoff: handler.backoff,
@@ -262,7 +267,7 @@ pub async fn run(
         .map(|http_responder| http_responder.requests())
         .unwrap_or_default();
 
-    Ok(TrialRunResult {
+    Ok(LocalTrialResult {
         handler: Arc::clone(handler),
         attempt: job.attempt,
         max_attempts,
@@ -284,13 +289,13 @@ pub async fn run(
             .collect(),
         steps: steps
             .into_iter()
-            .map(|step| TrialStep {
+            .map(|step| LabelledWorkflowStep {
                 label: scrubber.redacted(&step_label(&step)),
                 step,
             })
             .collect(),
         progress: services.progress(),
-        scrub: scrubber,
+        scrubber,
     })
 }
 
@@ -299,8 +304,8 @@ fn host_access(
     services: &Arc<TrialHostServices>,
     http_responder: Option<&Arc<MockHttpResponder>>,
     sql_executor: &Arc<TrialSqlExecutor>,
-) -> HostAccess {
-    HostAccess {
+) -> AttemptGrantsAndServices {
+    AttemptGrantsAndServices {
         grants: Arc::clone(&handler.grants),
         services: Some(Arc::clone(services) as Arc<dyn hourhand_sandbox::HostServices>),
         http_mock: http_responder.map(|http_responder| {
@@ -313,7 +318,7 @@ fn host_access(
 
 fn guest_job(
     handler: &Handler,
-    job: &TrialJob,
+    job: &LocalTrialJob,
     max_attempts: u32,
     now_ms: u64,
     done: &[Step],
@@ -323,7 +328,7 @@ fn guest_job(
 
     GuestJob {
         // Fixed, as the ids of enqueued jobs are derived from it.
-        run_id: RunId {
+        attempt_id: AttemptId {
             record: 1,
             session: Arc::from("local"),
             token: 1 + done.len() as u64,
@@ -338,7 +343,7 @@ fn guest_job(
         meta: job.meta.clone(),
         facts: vec![backoff_fact(&handler.backoff, job.attempt, 0.0)],
         payload: job.payload.clone(),
-        steps: handler.has_steps.then(|| RunSteps {
+        steps: handler.has_steps.then(|| WorkflowRunHistory {
             key: job.id.to_string(),
             done: done.into(),
             has_expired: false,

@@ -23,7 +23,7 @@ const COLUMNS_MIN: u16 = 20;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Prints the answer of a command to stdout, as text or as JSON.
-pub struct CommandOutput {
+pub struct StdoutPrinter {
     writer: Box<dyn Write + Send>,
     /// The first error in writing.
     write_error: Option<io::Error>,
@@ -34,7 +34,7 @@ pub struct CommandOutput {
     polled_fd: Option<i32>,
 }
 
-impl CommandOutput {
+impl StdoutPrinter {
     /// Writes to stdout.
     pub fn stdout(json: bool) -> Self {
         let stdout = io::stdout();
@@ -255,10 +255,10 @@ pub(crate) mod tests {
         }
     }
 
-    pub(crate) fn captured(json: bool, columns: Option<usize>) -> (CommandOutput, CapturedOutput) {
+    pub(crate) fn captured(json: bool, columns: Option<usize>) -> (StdoutPrinter, CapturedOutput) {
         let captured = CapturedOutput::default();
         (
-            CommandOutput {
+            StdoutPrinter {
                 writer: Box::new(captured.clone()),
                 write_error: None,
                 json,
@@ -289,7 +289,7 @@ pub(crate) mod tests {
             (io::ErrorKind::BrokenPipe, true),
             (io::ErrorKind::StorageFull, false),
         ] {
-            let mut out = CommandOutput {
+            let mut out = StdoutPrinter {
                 writer: Box::new(FailingWriter(kind, 0)),
                 write_error: None,
                 json: false,

@@ -4,18 +4,18 @@ use hourhand_monitor::snapshot::retries::RetryingJobCount;
 use hourhand_monitor::verdict::{FleetHealthVerdict, FleetProblem};
 use serde::Serialize;
 
-use super::output::{CommandOutput, escape_line};
+use super::output::{StdoutPrinter, escape_line};
 
 /// The JSON keys that `stats` and `doctor` share.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct ProblemsOut {
+pub(crate) struct FleetProblemsOut {
     pub(crate) problems: Vec<FleetProblem>,
     /// How many problems were left out of the list.
     more_problems: usize,
     pub(crate) retrying: RetryingJobCount,
 }
 
-impl ProblemsOut {
+impl FleetProblemsOut {
     pub(crate) fn new(verdict: &FleetHealthVerdict) -> Self {
         let problems = verdict.worst_problems().to_vec();
         Self {
@@ -25,7 +25,7 @@ impl ProblemsOut {
         }
     }
 
-    pub(crate) fn print(&self, out: &mut CommandOutput) {
+    pub(crate) fn print(&self, out: &mut StdoutPrinter) {
         for problem in &self.problems {
             out.line(&format!(
                 "{}: {}",

@@ -1,7 +1,7 @@
 //! Jobs as text: a row of a list, all details, or the outcome in one line.
 
 use hourhand_admin::json::job_out::{duration_us, finished_us, micros_to_millis};
-use hourhand_admin::json::step_out::RunStepOut;
+use hourhand_admin::json::step_out::WorkflowStepOut;
 use hourhand_admin::json::waits_out::WaitReasonOut;
 use hourhand_admin::operate::steps::retry_or_reschedule_advice;
 use hourhand_core::job::facts::MAY_HAVE_WORKED;
@@ -9,7 +9,7 @@ use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::steps::history::event_word;
 use hourhand_util::units::rfc3339;
 
-use super::output::{CommandOutput, escape_line};
+use super::output::{StdoutPrinter, escape_line};
 use super::table::TextTable;
 
 /// Maximum number of characters shown of a payload or a result; `--json` prints all.
@@ -66,10 +66,10 @@ pub(crate) fn completion_note(view: &JobView) -> Option<&str> {
 
 /// Writes all details of a job. `now_ms` is the store's clock.
 pub fn print_job_details(
-    out: &mut CommandOutput,
+    out: &mut StdoutPrinter,
     view: &JobView,
     waits: &[WaitReasonOut],
-    steps: &[RunStepOut],
+    steps: &[WorkflowStepOut],
     now_ms: u64,
 ) {
     let mut fields = summary_fields(view);
@@ -157,7 +157,7 @@ fn timing_fields(view: &JobView, waits: &[WaitReasonOut], now_ms: u64) -> JobDet
 }
 
 /// Where the job ran, with its error, warnings and progress.
-fn attempt_fields(view: &JobView, steps: &[RunStepOut]) -> JobDetailFields {
+fn attempt_fields(view: &JobView, steps: &[WorkflowStepOut]) -> JobDetailFields {
     let mut fields = Vec::new();
     for (name, text) in [
         ("runner", &view.runner),
@@ -227,7 +227,7 @@ fn data_fields(view: &JobView) -> JobDetailFields {
     fields
 }
 
-fn step_table(steps: &[RunStepOut]) -> TextTable {
+fn step_table(steps: &[WorkflowStepOut]) -> TextTable {
     let mut table = TextTable::new(&[
         "#", "step", "state", "started", "duration", "attempts", "value",
     ]);
@@ -251,7 +251,7 @@ fn step_table(steps: &[RunStepOut]) -> TextTable {
     table
 }
 
-fn print_history(out: &mut CommandOutput, view: &JobView) {
+fn print_history(out: &mut StdoutPrinter, view: &JobView) {
     if view.history.is_empty() {
         return;
     }
@@ -331,7 +331,7 @@ mod tests {
             at_us: 1_796_115_601_002_000,
         });
         let waits = [WaitReasonOut {
-            reason: hourhand_fleet::delay::DelayCause::NoRunner,
+            reason: hourhand_fleet::delay::DelayOrProblemCause::NoRunner,
             message: "a runner: none is live".to_owned(),
         }];
         print_job_details(&mut out, &view, &waits, &[], view.due_ms + 60_000);

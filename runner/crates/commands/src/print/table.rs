@@ -3,7 +3,7 @@
 //! If a table is too wide for the terminal, its longest cells are cut. If that is not enough, each row becomes a block
 //! of `name: value` lines. In a pipe nothing is cut.
 
-use super::output::{CommandOutput, escape_line, print_note};
+use super::output::{StdoutPrinter, escape_line, print_note};
 
 /// The default of [`TextTable::column_min`].
 const COLUMN_MIN: usize = 10;
@@ -47,7 +47,7 @@ impl TextTable {
     }
 
     /// Writes the table, or the note `empty` to stderr if it has no rows.
-    pub fn print(&self, out: &mut CommandOutput, empty: &str) {
+    pub fn print(&self, out: &mut StdoutPrinter, empty: &str) {
         if self.rows.is_empty() {
             print_note(empty);
             return;
@@ -58,7 +58,7 @@ impl TextTable {
     }
 
     /// Writes the table as one page of a list, and the cursor of the next page to stderr.
-    pub(crate) fn print_page(&self, out: &mut CommandOutput, empty: &str, cursor: Option<String>) {
+    pub(crate) fn print_page(&self, out: &mut StdoutPrinter, empty: &str, cursor: Option<String>) {
         self.print(out, empty);
         out.flush();
         if let Some(cursor) = cursor

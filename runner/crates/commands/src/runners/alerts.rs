@@ -72,8 +72,9 @@ pub async fn run(
         "the test of the webhook failed, in the format {format}: {error}"
     ));
     Err(match status {
-        None if ignores_proxy => error
-            .with_line("HTTPS_PROXY is ignored: if only a proxy leads there, set HOURHAND_PROXY"),
+        None if ignores_proxy => error.with_appended_line(
+            "HTTPS_PROXY is ignored: if only a proxy leads there, set HOURHAND_PROXY",
+        ),
         _ => error,
     })
 }

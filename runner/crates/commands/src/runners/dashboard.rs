@@ -12,7 +12,7 @@ use hourhand_store::store_view::StoreStatsCache;
 use hourhand_telemetry::status::RunnerStatus;
 use hourhand_web::api::access::sign_in::store_fingerprint;
 use hourhand_web::api::{
-    ApiService, ApiState, LocalTokenFile, ServerCertificate, loopback_if_unspecified,
+    ApiRouterAndRuntime, ApiState, LocalTokenFile, ServerCertificate, loopback_if_unspecified,
 };
 use hourhand_web::dashboard;
 
@@ -91,10 +91,10 @@ pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> 
     };
 
     let requests = BackgroundThread::start("requests", |stopped| async { _ = stopped.await })?;
-    let service = ApiService {
+    let service = ApiRouterAndRuntime {
         api: Arc::clone(&api),
         router,
-        requests: requests.runtime.clone(),
+        route_runtime: requests.runtime.clone(),
     };
     hourhand_web::api::serve(
         service,

@@ -13,16 +13,16 @@ use crate::print::table::TextTable;
 
 /// Arguments of `events`.
 #[derive(Debug, Args)]
-pub struct EventsArgs {
+pub struct FleetEventsArgs {
     /// List only these sorts: `data_lost`, `release`, `reload`, `runner_lost`, `schedule_skipped`, `enqueues_refused`, `action`, `alert`
     #[arg(long, value_delimiter = ',', value_name = "A,B")]
     only: Vec<FleetEventType>,
     #[command(subcommand)]
-    command: Option<EventsCommand>,
+    command: Option<FleetEventsCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum EventsCommand {
+enum FleetEventsCommand {
     /// Acknowledge an event, such as lost data. That ends its problem
     Ack {
         /// Id of the event
@@ -31,10 +31,13 @@ enum EventsCommand {
 }
 
 /// Runs `events`.
-pub async fn run(context: &mut CommandContext, args: &EventsArgs) -> Result<ExitCode, ActionError> {
+pub async fn run(
+    context: &mut CommandContext,
+    args: &FleetEventsArgs,
+) -> Result<ExitCode, ActionError> {
     let store = context.open_store()?;
 
-    if let Some(EventsCommand::Ack { id }) = &args.command {
+    if let Some(FleetEventsCommand::Ack { id }) = &args.command {
         if !args.only.is_empty() {
             return Err(ActionError::usage(
                 "--only filters the list of events: leave it out for `events ack`",

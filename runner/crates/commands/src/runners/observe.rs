@@ -15,7 +15,7 @@ use hourhand_store::store_view::StoreStatsCache;
 use hourhand_store::{KindMinuteCounts, StoreError};
 
 use crate::context::CommandContext;
-use crate::local::load::{load, single_job_sandbox};
+use crate::local::load::{single_job_sandbox, start_registry};
 use crate::local::released;
 use crate::stop::ShutdownSignals;
 
@@ -49,7 +49,7 @@ pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> 
     let operator = &settings.operator;
     let registry = match settings.handlers_dir() {
         Some(_) => {
-            let (registry, _) = load(config, cache_dir, operator, None).await?;
+            let (registry, _) = start_registry(config, cache_dir, operator, None).await?;
             registry
         }
         None => {
@@ -57,10 +57,10 @@ pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> 
         }
     };
 
-    let mut observer = FleetObserver {
+    let mut observer = ObserveOnlyRunner {
         settings,
         registry,
-        view: StoreStatsCache::new(store),
+        stats_cache: StoreStatsCache::new(store),
         previous_counts: BTreeMap::new(),
         loaded_release_at_ms: None,
     };
@@ -85,18 +85,18 @@ pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> 
 }
 
 /// A runner that loads its handlers, but only logs the jobs that it would claim.
-struct FleetObserver {
+struct ObserveOnlyRunner {
     settings: RunnerSettings,
     registry: HandlerRegistry,
-    view: StoreStatsCache,
+    stats_cache: StoreStatsCache,
     /// The numbers of attempts at the last poll.
-    previous_counts: BTreeMap<RunCountKey, u64>,
+    previous_counts: BTreeMap<MinuteKindVersionKey, u64>,
     /// The time of the release that is loaded, if the handlers come from the store.
     loaded_release_at_ms: Option<u64>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct RunCountKey {
+struct MinuteKindVersionKey {
     minute: u64,
     kind: String,
     version: String,
@@ -104,12 +104,12 @@ struct RunCountKey {
 
 /// The number of jobs of one kind that the fleet has claimed, and the versions that ran them.
 #[derive(Default)]
-struct FleetClaimsOfKind {
+struct KindClaimCountAndVersions {
     jobs: u64,
     versions: BTreeSet<String>,
 }
 
-impl FleetObserver {
+impl ObserveOnlyRunner {
     async fn observe(&mut self) {
         let mut is_first = true;
         loop {
@@ -137,18 +137,20 @@ impl FleetObserver {
     }
 
     /// The jobs that the fleet has claimed since the last poll, by kind.
-    async fn poll_new_claims(&mut self) -> Result<BTreeMap<String, FleetClaimsOfKind>, StoreError> {
-        let minute = self.view.look().await?.counts.now_ms / 60_000;
+    async fn poll_new_claims(
+        &mut self,
+    ) -> Result<BTreeMap<String, KindClaimCountAndVersions>, StoreError> {
+        let minute = self.stats_cache.look().await?.counts.now_ms / 60_000;
         let runs = self
-            .view
+            .stats_cache
             .store()
             .runs_since(minute.saturating_sub(2))
             .await?;
 
-        let mut claimed: BTreeMap<String, FleetClaimsOfKind> = BTreeMap::new();
+        let mut claimed: BTreeMap<String, KindClaimCountAndVersions> = BTreeMap::new();
         let mut current_counts = BTreeMap::new();
         for counts in runs.iter().filter(|counts| !counts.is_of_canary()) {
-            let key = RunCountKey {
+            let key = MinuteKindVersionKey {
                 minute: counts.minute,
                 kind: counts.kind.clone(),
                 version: counts.handler.clone(),
@@ -170,7 +172,7 @@ impl FleetObserver {
 
     /// Loads the versions that the store's record names: promotions, or the current release.
     async fn sync_versions(&mut self) -> Result<(), ActionError> {
-        let store = self.view.store();
+        let store = self.stats_cache.store();
         let canaries = Arc::new(CanariesRecord::parse(&store.canaries().await?.record)?);
         self.registry.apply_promotions(Arc::clone(&canaries));
 
@@ -186,14 +188,14 @@ impl FleetObserver {
         Ok(())
     }
 
-    async fn log_claims(&mut self, claimed: &BTreeMap<String, FleetClaimsOfKind>) {
+    async fn log_claims(&mut self, claimed: &BTreeMap<String, KindClaimCountAndVersions>) {
         if let Err(error) = self.sync_versions().await {
             tracing::warn!(%error, "cannot follow the versions of the fleet");
         }
 
         let snapshot = self.registry.snapshot();
         let kinds = self.claimable_kinds();
-        for (kind, FleetClaimsOfKind { jobs, versions }) in claimed.iter().take(KINDS_MAX) {
+        for (kind, KindClaimCountAndVersions { jobs, versions }) in claimed.iter().take(KINDS_MAX) {
             let handler = match Name::new(kind) {
                 Ok(kind) if kinds.contains(&kind) => snapshot.handler(&kind),
                 _ => None,
@@ -221,7 +223,7 @@ impl FleetObserver {
 
     /// Logs queues with overdue jobs for which only this runner has a handler.
     async fn log_unserved_queues(&self, kinds: &BTreeSet<Name>) {
-        let Ok(snapshot) = self.view.look().await else {
+        let Ok(snapshot) = self.stats_cache.look().await else {
             return;
         };
         let is_only_served_here = |kind: &&Name| {

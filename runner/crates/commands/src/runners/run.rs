@@ -6,12 +6,14 @@ use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_client::Client;
 use hourhand_config::{RunnerSettings, SpoolSettings, ValidationErrors, setup};
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_engine::{OutboxDrainPolicy, Runner, RunnerExit, RunnerHandle, SettingsRereader};
+use hourhand_engine::{
+    Runner, RunnerExit, RunnerHandle, SettingsRereader, WhenToDrainOutboxTables,
+};
 use hourhand_monitor::alerts;
 use hourhand_store::store_view::StoreStatsCache;
 use hourhand_store::{Store, StoreError};
 use hourhand_telemetry::status::RunnerStatus;
-use hourhand_web::api::{ApiService, ApiState, LocalTokenFile, ServerCertificate};
+use hourhand_web::api::{ApiRouterAndRuntime, ApiState, LocalTokenFile, ServerCertificate};
 use hourhand_web::dashboard;
 
 use super::background_thread::BackgroundThread;
@@ -34,8 +36,8 @@ pub fn run(context: &mut CommandContext, until_idle: bool) -> Result<ExitCode, A
 
     let runner = Runner::new(settings.clone())
         .rereading_settings(rereader)
-        .draining_outboxes(OutboxDrainPolicy::Always)
-        .tracing();
+        .draining_outboxes(WhenToDrainOutboxTables::Always)
+        .exporting_traces();
     let status = runner.status();
 
     // No sign-in link with `--json`: a JSON log must contain only JSON lines.
@@ -124,10 +126,10 @@ pub fn start_background_threads(
                 RunnerProblemKind::StateDir.begin("the local token", error);
             }
 
-            let service = ApiService {
+            let service = ApiRouterAndRuntime {
                 api: Arc::clone(&api),
                 router: dashboard::router(&api, store_flags(&settings.store)),
-                requests,
+                route_runtime: requests,
             };
             let on_listening =
                 |url: Option<String>| announce_sign_in_link(&api, url.filter(|_| shows_link));

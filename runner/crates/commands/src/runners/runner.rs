@@ -9,7 +9,7 @@ use hourhand_fleet::differences::VersionDifference;
 use hourhand_store::QueueSelection;
 
 use crate::context::CommandContext;
-use crate::print::output::{CommandOutput, escape_line};
+use crate::print::output::{StdoutPrinter, escape_line};
 use crate::print::table::TextTable;
 
 /// Commands of `runner`.
@@ -40,7 +40,7 @@ pub async fn run(
 
 /// Writes a table of runners, and the differences between them.
 pub(crate) fn print_runner_table(
-    out: &mut CommandOutput,
+    out: &mut StdoutPrinter,
     runners: &[RunnerOut<'_>],
     differences: &[VersionDifference],
 ) {
@@ -88,7 +88,7 @@ pub(crate) fn print_runner_table(
 }
 
 /// Prints the applications and databases that are unavailable to a runner. `stats` has them among its problems.
-fn print_unavailable(out: &mut CommandOutput, runners: &[RunnerOut<'_>]) {
+fn print_unavailable(out: &mut StdoutPrinter, runners: &[RunnerOut<'_>]) {
     for runner in runners.iter().filter(|runner| runner.live) {
         let name = runner.runner.unwrap_or(runner.session);
         for wait in runner

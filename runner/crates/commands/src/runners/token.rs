@@ -5,7 +5,7 @@ use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
-use hourhand_store::StoredToken;
+use hourhand_store::StoredApiToken;
 use hourhand_util::units::rfc3339;
 use hourhand_web::api::access::tokens::{
     NewApiToken, TokenRecord, TokenRights, TokenRole, check_name,
@@ -153,7 +153,7 @@ async fn revoke_token(context: &mut CommandContext, name: &Name) -> Result<(), A
 }
 
 /// A warning if `--kinds` and `--queues` restrict a new token less than they seem to.
-fn weak_bounds_warning(new: &TokenRights, others: &[StoredToken]) -> Option<String> {
+fn weak_bounds_warning(new: &TokenRights, others: &[StoredApiToken]) -> Option<String> {
     let starts_jobs = new
         .roles
         .iter()

@@ -58,11 +58,11 @@ pub struct StoreCopyArgs {
     dry_run: bool,
     /// Which store wins where both have changed the same item. Without this flag, such a copy is refused
     #[arg(long, value_name = "STORE")]
-    prefer: Option<PreferredStore>,
+    prefer: Option<CopyConflictWinner>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum PreferredStore {
+enum CopyConflictWinner {
     Source,
     Target,
 }
@@ -106,7 +106,7 @@ pub async fn run(
         return Err(conflict_error(&planned.plan));
     }
 
-    let PlannedCopy {
+    let PlannedStoreCopy {
         mut plan,
         baseline,
         unread,
@@ -181,7 +181,7 @@ fn join_item_lines(items: &[CopyReportItem]) -> String {
 }
 
 /// A copy before its first write.
-struct PlannedCopy {
+struct PlannedStoreCopy {
     plan: CopyPlan,
     baseline: CopyBaseline,
     /// The item types, such as `job`, of which the source has some that can't be read.
@@ -194,7 +194,7 @@ async fn plan_copy(
     stores: &SourceAndTargetStores,
     args: &StoreCopyArgs,
     in_use: bool,
-) -> Result<PlannedCopy, ActionError> {
+) -> Result<PlannedStoreCopy, ActionError> {
     let to = &*stores.to;
     let source_shards = Vec::from_iter(
         stores
@@ -213,7 +213,7 @@ async fn plan_copy(
     let source_info = source_shards[0].export_source().await?;
     let target_info = to.export_source().await?;
     let backup = source_info.name.is_some() && source_info.name == target_info.name;
-    let source_wins = args.prefer == Some(PreferredStore::Source);
+    let source_wins = args.prefer == Some(CopyConflictWinner::Source);
     let options = CopyOptions {
         backup,
         is_ahead: backup && source_info.last > target_info.last,
@@ -226,7 +226,7 @@ async fn plan_copy(
     let mut unread = source.unread.clone();
     unread.retain(|what| *what != "batch");
 
-    Ok(PlannedCopy {
+    Ok(PlannedStoreCopy {
         plan: CopyPlan::new(source, target, &baseline, options),
         baseline,
         unread,
@@ -325,7 +325,7 @@ async fn execute_plan(
             .values()
             .filter(|step| step.is_done && step.source_job().is_some())
             .count();
-        ActionError::from(error).with_line(&format!(
+        ActionError::from(error).with_appended_line(&format!(
             "jobs copied before that: {copied}; run the same command again for the rest"
         ))
     })?;

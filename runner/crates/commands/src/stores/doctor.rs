@@ -7,12 +7,12 @@ use clap::Args;
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayCause;
-use hourhand_monitor::verdict::{EXPIRED_MIN, FleetProblem, HealthState};
+use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_monitor::verdict::{EXPIRED_MIN, FleetProblem, FleetProblemCategory};
 use hourhand_monitor::verdict_cache::HealthVerdictCache;
 use hourhand_store::maintain::examination::{DiagnosticValue, DiagnosticValues};
 use hourhand_store::{
-    DoctorFinding, MaintenanceStore, QuarantinedEntry, QueueSelection, Severity, Store,
+    DoctorFinding, FindingSeverity, MaintenanceStore, QuarantinedEntry, QueueSelection, Store,
     StoreDiagnostics, StoreError,
 };
 use hourhand_util::units;
@@ -21,8 +21,8 @@ use serde::Serialize;
 use self::databases::DatabaseCheckOut;
 use self::smoke::SmokeTestOut;
 use crate::context::CommandContext;
-use crate::print::output::{CommandOutput, escape_line, print_note};
-use crate::print::problems::ProblemsOut;
+use crate::print::output::{StdoutPrinter, escape_line, print_note};
+use crate::print::problems::FleetProblemsOut;
 
 mod databases;
 mod directories;
@@ -67,7 +67,7 @@ struct DoctorReportOut {
     server: DiagnosticValues,
     databases: Vec<DatabaseCheckOut>,
     #[serde(flatten)]
-    problems: ProblemsOut,
+    problems: FleetProblemsOut,
     #[serde(skip_serializing_if = "Option::is_none")]
     smoke: Option<SmokeTestOut>,
 }
@@ -83,7 +83,7 @@ impl DoctorReportOut {
             cursor: None,
             server,
             databases,
-            problems: ProblemsOut::default(),
+            problems: FleetProblemsOut::default(),
             smoke: None,
         }
     }
@@ -154,7 +154,7 @@ pub async fn run(context: &mut CommandContext, args: &DoctorArgs) -> Result<Exit
 
             out.items.extend(unserved::findings(problems));
             out.items.extend(release_findings);
-            out.problems = ProblemsOut::new(&verdict);
+            out.problems = FleetProblemsOut::new(&verdict);
             has_strict_problem = problems.iter().any(fails_strict);
         }
         // An error that was found already explains why the jobs cannot be counted.
@@ -194,7 +194,7 @@ fn print_damage_summary(findings: &[DoctorFinding], repair: bool) {
         .count();
     let errors = findings
         .iter()
-        .filter(|finding| finding.severity == Severity::Error)
+        .filter(|finding| finding.severity == FindingSeverity::Error)
         .count();
 
     if errors > 0 {
@@ -204,12 +204,16 @@ fn print_damage_summary(findings: &[DoctorFinding], repair: bool) {
 
 /// Whether a finding is a warning that makes `--strict` fail.
 fn is_strict_warning(finding: &DoctorFinding) -> bool {
-    let is_about_backlog =
-        [unserved::CHECK, outboxes::WAITING, outboxes::REFUSED].contains(&finding.check);
+    let is_about_backlog = [
+        unserved::CHECK,
+        outboxes::WAITING_CHECK,
+        outboxes::REFUSED_CHECK,
+    ]
+    .contains(&finding.check);
     // The doctor may run on another machine, or as another user, than the runners.
     let is_about_this_machine = directories::CHECKS.contains(&finding.check);
 
-    finding.severity == Severity::Warning && !is_about_backlog && !is_about_this_machine
+    finding.severity == FindingSeverity::Warning && !is_about_backlog && !is_about_this_machine
 }
 
 /// Whether a problem makes `--strict` fail.
@@ -218,23 +222,23 @@ fn fails_strict(problem: &FleetProblem) -> bool {
         // Scripts run the doctor before the runners start, and while they are replaced.
         (
             _,
-            DelayCause::NoRunner
-            | DelayCause::NoHandler
-            | DelayCause::Versions
-            | DelayCause::LostRunner,
+            DelayOrProblemCause::NoRunner
+            | DelayOrProblemCause::NoHandler
+            | DelayOrProblemCause::Versions
+            | DelayOrProblemCause::LostRunner,
         ) => false,
         // A healthy fleet gets bad jobs too.
-        (_, DelayCause::DeadLetters | DelayCause::RefusedRows) => false,
-        (_, DelayCause::Expired) if problem.size < EXPIRED_MIN => false,
-        (HealthState::Late, _) => problem.age >= Some(LATE_MAX),
-        (state, _) => state != HealthState::Waiting,
+        (_, DelayOrProblemCause::DeadLetters | DelayOrProblemCause::RefusedRows) => false,
+        (_, DelayOrProblemCause::Expired) if problem.size < EXPIRED_MIN => false,
+        (FleetProblemCategory::Late, _) => problem.age >= Some(LATE_MAX),
+        (state, _) => state != FleetProblemCategory::Waiting,
     }
 }
 
 fn print_report(
     context: &mut CommandContext,
     out: &DoctorReportOut,
-    as_text: fn(&mut CommandOutput, &DoctorReportOut),
+    as_text: fn(&mut StdoutPrinter, &DoctorReportOut),
 ) {
     if context.out.is_json() {
         context.out.json_line(out);
@@ -326,7 +330,7 @@ async fn print_quarantined(store: &dyn MaintenanceStore) {
 /// A finding about a database. Leave out `fix` if the message itself has the remedy.
 fn database_finding(
     check: &'static str,
-    severity: Severity,
+    severity: FindingSeverity,
     database: impl ToString,
     message: String,
     fix: Option<&str>,
@@ -362,14 +366,54 @@ mod tests {
             String::new(),
         ));
         for (state, cause, seconds, fails) in [
-            (HealthState::Late, DelayCause::FullRunners, 42, true),
-            (HealthState::Late, DelayCause::FullRunners, 2, false),
-            (HealthState::Late, DelayCause::NoRunner, 42, false),
-            (HealthState::Failing, DelayCause::Failing, 0, true),
-            (HealthState::Failing, DelayCause::Expired, 0, false),
-            (HealthState::Held, DelayCause::HeldKey, 0, true),
-            (HealthState::Broken, DelayCause::Versions, 42, false),
-            (HealthState::Waiting, DelayCause::Rate, 42, false),
+            (
+                FleetProblemCategory::Late,
+                DelayOrProblemCause::FullRunners,
+                42,
+                true,
+            ),
+            (
+                FleetProblemCategory::Late,
+                DelayOrProblemCause::FullRunners,
+                2,
+                false,
+            ),
+            (
+                FleetProblemCategory::Late,
+                DelayOrProblemCause::NoRunner,
+                42,
+                false,
+            ),
+            (
+                FleetProblemCategory::Failing,
+                DelayOrProblemCause::Failing,
+                0,
+                true,
+            ),
+            (
+                FleetProblemCategory::Failing,
+                DelayOrProblemCause::Expired,
+                0,
+                false,
+            ),
+            (
+                FleetProblemCategory::Held,
+                DelayOrProblemCause::HeldKey,
+                0,
+                true,
+            ),
+            (
+                FleetProblemCategory::Broken,
+                DelayOrProblemCause::Versions,
+                42,
+                false,
+            ),
+            (
+                FleetProblemCategory::Waiting,
+                DelayOrProblemCause::Rate,
+                42,
+                false,
+            ),
         ] {
             let problem = FleetProblem {
                 state,

@@ -21,13 +21,13 @@ const SUFFIX_BYTES: usize = SUFFIX_MARKER.len() + 2 * HASH_BYTES;
 /// The suffix that a bound token's batch names have in the store. Tokens with the same bounds
 /// have the same suffix, and form one *scope*.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BatchScope(String);
+pub struct TokenBatchNameSuffix(String);
 
 fn holds_batch_name(key: &str) -> bool {
     key == META_BATCH || key == META_AFTER_BATCH
 }
 
-impl BatchScope {
+impl TokenBatchNameSuffix {
     /// The scope for a hash of a token's bounds.
     pub fn new(hash: &[u8; 32]) -> Self {
         let digits = hex::encode(&hash[..HASH_BYTES]);
@@ -117,8 +117,8 @@ mod tests {
 
     #[test]
     fn a_batch_name_round_trips_even_if_it_ends_like_a_scope() {
-        let own = BatchScope::new(&[1; 32]);
-        let other = BatchScope::new(&[2; 32]);
+        let own = TokenBatchNameSuffix::new(&[1; 32]);
+        let other = TokenBatchNameSuffix::new(&[2; 32]);
 
         for name in [
             "import".to_owned(),
@@ -131,7 +131,7 @@ mod tests {
                 .with_key(ConcurrencyKey::AfterBatch(&name));
             let mut stored = given.clone();
             own.add_to(&mut stored).expect("room");
-            assert_eq!(BatchScope::of(&stored.meta), Some(own.clone()));
+            assert_eq!(TokenBatchNameSuffix::of(&stored.meta), Some(own.clone()));
 
             let counts = |name: &str| format!(r#"{{"batch":"{name}","jobs":2}}"#);
             let mut payload =
@@ -140,12 +140,17 @@ mod tests {
             assert_eq!((stored.meta, payload), (given.meta, counts(&name).into()));
         }
 
-        assert_eq!(BatchScope::of(&job().in_batch(&"é".repeat(30)).meta), None);
+        assert_eq!(
+            TokenBatchNameSuffix::of(&job().in_batch(&"é".repeat(30)).meta),
+            None
+        );
     }
 
     #[test]
     fn a_name_needs_room_for_the_suffix() {
-        let add = |bytes| BatchScope::new(&[1; 32]).add_to(&mut job().in_batch(&"b".repeat(bytes)));
+        let add = |bytes| {
+            TokenBatchNameSuffix::new(&[1; 32]).add_to(&mut job().in_batch(&"b".repeat(bytes)))
+        };
         assert_eq!(add(174), Ok(()));
         assert!(add(175).expect_err("too long").contains("at most 174"));
     }

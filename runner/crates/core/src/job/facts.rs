@@ -1,7 +1,7 @@
 //! Reserved metadata: the *facts* that Hourhand keeps with a job, each under a key `hourhand.*`.
 //!
 //! Metadata stays with a job in both stores, the spool, shards and copies, and earlier versions
-//! keep it too. [`FACTS`] lists all facts, and [`ReservedMetadata`] reads them. `make reference` writes
+//! keep it too. [`RESERVED_KEYS`] lists all facts, and [`ReservedMetadata`] reads them. `make reference` writes
 //! lua/includes/facts.lua from the list.
 
 mod check;
@@ -23,45 +23,45 @@ pub const HIDDEN_BYTES_MAX: usize = 1 << 10;
 
 /// All reserved metadata keys.
 #[rustfmt::skip]
-pub const FACTS: [ReservedMetaKey; 33] = [
-    define(META_ORDERING_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_LIMIT_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, MetaKeyLifetime::ALL),
-    define(META_AFTER_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_EXPIRES, MetaValueType::Delay, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_DEADLINE, MetaValueType::Deadline, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_ID_UNTIL, MetaValueType::IdUntil, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_AT_LATEST, MetaValueType::Milliseconds, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_DEPTH, MetaValueType::Count, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES),
-    define(META_SCHEDULED_FOR, MetaValueType::Instant, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_TO, MetaValueType::JobId, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_EVENT, MetaValueType::EventName, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_EVENT_ID, MetaValueType::EventId, MetaKeyAccess::Anyone, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_SCHEDULE, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_OVERLAP, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_PARENT, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES),
-    define(META_RECEIPT, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES),
-    define(META_OUTBOX_ROW, MetaValueType::OutboxRow, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES),
-    define(META_EDITED_FROM, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_BATCHES, MetaValueType::Text, MetaKeyAccess::Hourhand, MetaKeyLifetime::CHANGES_AND_INHERITANCE),
-    define(META_AWAITED, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    define(META_REQUEST, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    define(META_COMPLETED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    define(META_UNSURE, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    define(META_FOLLOWS, MetaValueType::Records, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES_AND_REPLACE),
-    define(META_MADE_ID, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    define(META_OUTBOX_AFTER, MetaValueType::OutboxRow, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    define(META_STEPPED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    define(META_INBOX, MetaValueType::Text, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES_AND_REPLACE),
-    define(META_CALLER, MetaValueType::Json, MetaKeyAccess::Hidden, MetaKeyLifetime::CHANGES),
-    define(META_UNKEPT, MetaValueType::Microseconds, MetaKeyAccess::Hidden, MetaKeyLifetime::NOTHING),
-    define(META_SUMMARY, MetaValueType::Json, MetaKeyAccess::Hidden, MetaKeyLifetime::NOTHING),
-    define(META_WARNINGS, MetaValueType::Count, MetaKeyAccess::Hidden, MetaKeyLifetime::NOTHING),
+pub const RESERVED_KEYS: [ReservedMetaKeyDefinition; 33] = [
+    define(META_ORDERING_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_LIMIT_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::ALL),
+    define(META_AFTER_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_EXPIRES, MetaValueType::Delay, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_DEADLINE, MetaValueType::Deadline, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_ID_UNTIL, MetaValueType::IdUntil, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_AT_LATEST, MetaValueType::Milliseconds, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_DEPTH, MetaValueType::Count, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES),
+    define(META_SCHEDULED_FOR, MetaValueType::Instant, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_TO, MetaValueType::JobId, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_EVENT, MetaValueType::EventName, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_EVENT_ID, MetaValueType::EventId, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_SCHEDULE, MetaValueType::Text, MetaKeyAccess::Hourhand, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_OVERLAP, MetaValueType::Text, MetaKeyAccess::Hourhand, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_PARENT, MetaValueType::Text, MetaKeyAccess::Hourhand, OperationsKeepingMetaKey::CHANGES),
+    define(META_RECEIPT, MetaValueType::Text, MetaKeyAccess::Hourhand, OperationsKeepingMetaKey::CHANGES),
+    define(META_OUTBOX_ROW, MetaValueType::OutboxRow, MetaKeyAccess::Hourhand, OperationsKeepingMetaKey::CHANGES),
+    define(META_EDITED_FROM, MetaValueType::Text, MetaKeyAccess::Hourhand, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_BATCHES, MetaValueType::Text, MetaKeyAccess::Hourhand, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+    define(META_AWAITED, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
+    define(META_REQUEST, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
+    define(META_COMPLETED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
+    define(META_UNSURE, MetaValueType::Microseconds, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
+    define(META_FOLLOWS, MetaValueType::Records, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES_AND_REPLACE),
+    define(META_MADE_ID, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
+    define(META_OUTBOX_AFTER, MetaValueType::OutboxRow, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
+    define(META_STEPPED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
+    define(META_INBOX, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES_AND_REPLACE),
+    define(META_CALLER, MetaValueType::Json, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
+    define(META_UNKEPT, MetaValueType::Microseconds, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::NOTHING),
+    define(META_SUMMARY, MetaValueType::Json, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::NOTHING),
+    define(META_WARNINGS, MetaValueType::Count, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::NOTHING),
 ];
 
 /// The definition of a reserved metadata key.
 #[derive(Debug, Clone, Copy)]
-pub struct ReservedMetaKey {
+pub struct ReservedMetaKeyDefinition {
     /// Its key in the metadata.
     pub key: &'static str,
     /// The type of its value.
@@ -69,20 +69,20 @@ pub struct ReservedMetaKey {
     /// Who may set the key, and whether users see it.
     pub access: MetaKeyAccess,
     /// The operations that preserve the key.
-    pub survives: MetaKeyLifetime,
+    pub kept_by: OperationsKeepingMetaKey,
 }
 
 const fn define(
     key: &'static str,
     value_type: MetaValueType,
     access: MetaKeyAccess,
-    kept_by: MetaKeyLifetime,
-) -> ReservedMetaKey {
-    ReservedMetaKey {
+    kept_by: OperationsKeepingMetaKey,
+) -> ReservedMetaKeyDefinition {
+    ReservedMetaKeyDefinition {
         key,
         value_type,
         access,
-        survives: kept_by,
+        kept_by,
     }
 }
 
@@ -137,7 +137,7 @@ pub enum MetaKeyAccess {
 
 /// The operations on a job that preserve a reserved metadata key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MetaKeyLifetime {
+pub struct OperationsKeepingMetaKey {
     /// A retry, an edit, a reschedule, a cancel, a requeue, and a copy into another store.
     /// Otherwise only a view of the job has the fact, from an event of its history.
     pub changes: bool,
@@ -147,7 +147,7 @@ pub struct MetaKeyLifetime {
     pub inheritance: bool,
 }
 
-impl MetaKeyLifetime {
+impl OperationsKeepingMetaKey {
     const NOTHING: Self = Self {
         changes: false,
         replace: false,
@@ -172,11 +172,13 @@ impl MetaKeyLifetime {
 }
 
 /// The definition of this key, if it is reserved.
-pub fn find_reserved_key(key: &str) -> Option<&'static ReservedMetaKey> {
+pub fn find_reserved_key(key: &str) -> Option<&'static ReservedMetaKeyDefinition> {
     if !key.starts_with(PREFIX) {
         return None;
     }
-    FACTS.iter().find(|definition| definition.key == key)
+    RESERVED_KEYS
+        .iter()
+        .find(|definition| definition.key == key)
 }
 
 /// Whether a metadata key is reserved and hidden from users.

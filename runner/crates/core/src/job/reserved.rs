@@ -9,6 +9,6 @@ pub use super::facts::{
 
 /// The keys of all facts that show.
 pub fn keys() -> impl Iterator<Item = &'static str> {
-    let keys = super::facts::FACTS.iter().map(|fact| fact.key);
+    let keys = super::facts::RESERVED_KEYS.iter().map(|fact| fact.key);
     keys.filter(|key| !super::facts::is_hidden(key))
 }

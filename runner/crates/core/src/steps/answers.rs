@@ -31,7 +31,7 @@ impl ChildOutcome {
 
 impl Step {
     /// The outcomes of the children of a call that has ended. Empty for any other step.
-    pub fn answers(&self) -> Vec<ChildOutcome> {
+    pub fn child_outcomes(&self) -> Vec<ChildOutcome> {
         match (self.kind, &self.value) {
             (StepKind::Call, Some(json)) => serde_json::from_str(json.as_str()).unwrap_or_default(),
             _ => Vec::new(),

@@ -39,14 +39,14 @@ crate::error_into_string!(InvalidEventError);
 
 /// Identifies an event within its run. A second event with the same name and id is a repeat.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct EventRef {
+pub struct WorkflowEventRef {
     pub name: String,
     /// The sender's id for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
 }
 
-impl EventRef {
+impl WorkflowEventRef {
     pub fn without_id(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -93,7 +93,9 @@ impl EventRef {
 /// The ordering key of the events with ids for this run. Runners would otherwise deliver them
 /// concurrently.
 pub fn ordering_key(run_id: &JobId) -> String {
-    EventRef::without_id("events").job_id(run_id).to_string()
+    WorkflowEventRef::without_id("events")
+        .job_id(run_id)
+        .to_string()
 }
 
 /// Checks the sender's id for an event.
@@ -162,7 +164,7 @@ impl NewJob {
     /// # Errors
     /// When the name or the payload is invalid, or the job has a setting that an event can't have.
     pub fn into_event(self, to: &JobId, name: &str) -> Result<Self, String> {
-        let event = EventRef::new(name, self.facts());
+        let event = WorkflowEventRef::new(name, self.facts());
         event.check()?;
         check_payload(&self.payload)?;
 
@@ -205,7 +207,7 @@ pub fn addressed(mut job: NewJob, to: &JobId, name: &str) -> NewJob {
         set(&mut job.meta, key, value.to_owned());
     }
 
-    let event = EventRef::new(name, job.facts());
+    let event = WorkflowEventRef::new(name, job.facts());
     if event.id.is_some() {
         job = job.with_key(ConcurrencyKey::Ordering(&ordering_key(to)));
     }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::event::{EventDeliveryResult, EventRef};
+use super::event::{EventDeliveryResult, WorkflowEventRef};
 use super::{EVENT_BYTES_MAX, RawJson, Step};
 
 /// How many ids of read events a run passes to the run to which it hands over.
@@ -23,10 +23,10 @@ const DROPPED_NAMES_MAX: usize = 10;
 #[serde(default)]
 pub struct EventInbox {
     /// In the order of their arrival. The next arrival removes those that the run has read.
-    events: Vec<EventRef>,
+    events: Vec<WorkflowEventRef>,
     /// The last events that were read before a hand-over.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    read_earlier: Vec<EventRef>,
+    read_earlier: Vec<WorkflowEventRef>,
     /// How many repeats with another payload were dropped, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     dropped: BTreeMap<String, u64>,
@@ -34,8 +34,8 @@ pub struct EventInbox {
 
 /// An event, and what the store has of its run.
 #[derive(Debug)]
-pub struct IncomingEvent<'a> {
-    pub event: &'a EventRef,
+pub struct IncomingWorkflowEvent<'a> {
+    pub event: &'a WorkflowEventRef,
     pub value: &'a RawJson,
     /// The value of an unread event with the same name and id.
     pub stored_value: Option<&'a RawJson>,
@@ -58,9 +58,9 @@ impl EventInbox {
     /// When there is no room.
     pub fn receive(
         &mut self,
-        incoming: &IncomingEvent<'_>,
+        incoming: &IncomingWorkflowEvent<'_>,
     ) -> Result<EventDeliveryResult, InboxFullError> {
-        let IncomingEvent { event, steps, .. } = *incoming;
+        let IncomingWorkflowEvent { event, steps, .. } = *incoming;
         let reading_step = steps
             .iter()
             .find(|step| step.event().as_ref() == Some(event));
@@ -93,25 +93,25 @@ impl EventInbox {
     }
 
     /// The events that none of these steps has read, the oldest first.
-    pub fn unread(&self, steps: &[Step]) -> Vec<EventRef> {
+    pub fn unread(&self, steps: &[Step]) -> Vec<WorkflowEventRef> {
         let read = events_read_by(steps);
         let unread = self.events.iter().filter(|event| !read.contains(event));
         unread.cloned().collect()
     }
 
     /// The unread event that ends this wait.
-    pub fn next_for(&self, wait: &Step, steps: &[Step]) -> Option<EventRef> {
+    pub fn next_for(&self, wait: &Step, steps: &[Step]) -> Option<WorkflowEventRef> {
         let mut unread = self.unread(steps).into_iter();
         unread.find(|event| wait.is_wait_for(&event.name))
     }
 
     /// The events that a wait may get. It takes the first one that is stored. Version 0.4 stores
     /// events without listing them.
-    pub fn candidates_for(&self, wait: &Step, steps: &[Step]) -> Vec<EventRef> {
+    pub fn candidates_for(&self, wait: &Step, steps: &[Step]) -> Vec<WorkflowEventRef> {
         let read = events_read_by(steps);
         let unlisted = wait
             .event_names()
-            .map(EventRef::without_id)
+            .map(WorkflowEventRef::without_id)
             .filter(|event| !self.events.contains(event));
         let listed = self.events.iter().cloned();
 
@@ -165,7 +165,7 @@ impl EventInbox {
         }
     }
 
-    fn add(&mut self, event: &EventRef, steps: &[Step]) -> Result<(), InboxFullError> {
+    fn add(&mut self, event: &WorkflowEventRef, steps: &[Step]) -> Result<(), InboxFullError> {
         // After a loss of data, the last step may give its event back.
         let settled_steps = &steps[..steps.len().saturating_sub(1)];
         self.events = self.unread(settled_steps);
@@ -189,6 +189,6 @@ impl EventInbox {
     }
 }
 
-fn events_read_by(steps: &[Step]) -> HashSet<EventRef> {
+fn events_read_by(steps: &[Step]) -> HashSet<WorkflowEventRef> {
     steps.iter().filter_map(Step::event).collect()
 }

@@ -21,7 +21,7 @@ pub struct StepReplay {
     /// The index after the step that the handler has asked for last. Added steps are stored out of
     /// order, and don't move it.
     cursor: usize,
-    markers: BTreeMap<String, ChangeMarkerState>,
+    markers: BTreeMap<String, CodeChangeMarkerReplayState>,
     /// Whether a marker has been false since the cursor last moved.
     is_after_false_marker: bool,
     /// The uses of markers that are true, and that no stored step has yet.
@@ -29,7 +29,7 @@ pub struct StepReplay {
 }
 
 #[derive(Debug, Default)]
-struct ChangeMarkerState {
+struct CodeChangeMarkerReplayState {
     /// How often the handler has asked for it.
     uses: u32,
     last_answer: bool,

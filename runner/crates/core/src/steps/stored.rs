@@ -2,11 +2,11 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `RUN/0`, `RUN/1`, ... | the pages of one text: a line with the [`RunEntryHeader`], then the list of steps |
-//! | `INBOX@@inbox` | a line with a [`RunEntryHeader`], then the [`EventInbox`](super::inbox::EventInbox) |
-//! | `INBOX@NAME`, `INBOX@NAME@@ID` | a line with a [`RunEntryHeader`], then the payload of an event that no step has yet |
+//! | `RUN/0`, `RUN/1`, ... | the pages of one text: a line with the [`WorkflowStateEntryHeader`], then the list of steps |
+//! | `INBOX@@inbox` | a line with a [`WorkflowStateEntryHeader`], then the [`EventInbox`](super::inbox::EventInbox) |
+//! | `INBOX@NAME`, `INBOX@NAME@@ID` | a line with a [`WorkflowStateEntryHeader`], then the payload of an event that no step has yet |
 //! | `RUN@NAME@CALL` | the same for an event of a call |
-//! | `EVENT@@decision` | a line with the [`RunEntryHeader`] of an event's job, then its result, until that job has completed |
+//! | `EVENT@@decision` | a line with the [`WorkflowStateEntryHeader`] of an event's job, then its result, until that job has completed |
 //!
 //! The completion deletes the pages, and leaves a summary in the job's history.
 
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::event::EventRef;
+use super::event::WorkflowEventRef;
 use super::{RUN_BYTES_MAX, RawJson, Step};
 use crate::effects::STATE_VALUE_BYTES_MAX;
 use crate::hex;
@@ -26,8 +26,8 @@ pub const BUCKET: &str = "hourhand.steps";
 /// The last page has room for the header, and for the times and the error or event of the last step.
 const PAGES_MAX: usize = RUN_BYTES_MAX / STATE_VALUE_BYTES_MAX + 1;
 /// The room for steps in all pages, in bytes.
-pub const STEPS_ROOM_BYTES: usize = PAGES_MAX * STATE_VALUE_BYTES_MAX - HEAD_BYTES_MAX;
-const HEAD_BYTES_MAX: usize = 1 << 10;
+pub const STEPS_ROOM_BYTES: usize = PAGES_MAX * STATE_VALUE_BYTES_MAX - HEADER_BYTES_MAX;
+const HEADER_BYTES_MAX: usize = 1 << 10;
 const FORMAT: u32 = 1;
 /// The format of steps that version 0.4 would misread. It makes a dead letter of such a run.
 const EXTENDED_FORMAT: u32 = 2;
@@ -35,7 +35,7 @@ const EXTENDED_FORMAT: u32 = 2;
 const SUMMARY_MARK: char = '\u{1e}';
 /// Longest error of a step in the summary, in bytes.
 const SUMMARY_ERROR_BYTES_MAX: usize = 100;
-/// How many bytes of the job's hash form a [`RunKey`].
+/// How many bytes of the job's hash form a [`WorkflowRunKey`].
 const RUN_KEY_BYTES: usize = 16;
 
 /// The name of the reserved bucket that holds all runs.
@@ -45,9 +45,9 @@ pub fn bucket() -> Name {
 
 /// Identifies a run. It survives an edit, a retry and a copy. A `replace` begins a new run.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct RunKey(pub String);
+pub struct WorkflowRunKey(pub String);
 
-impl RunKey {
+impl WorkflowRunKey {
     /// The key of a job's run.
     pub fn of(job: &Job) -> Self {
         let identity = format!("{} {} {} {}", job.queue, job.kind, job.enqueued_ms, job.id);
@@ -76,7 +76,7 @@ impl RunKey {
     }
 
     /// The key of an event's payload.
-    pub fn event(&self, EventRef { name, id }: &EventRef) -> String {
+    pub fn event(&self, WorkflowEventRef { name, id }: &WorkflowEventRef) -> String {
         match id {
             Some(id) => format!("{}@{name}@@{id}", self.0),
             None => format!("{}@{name}", self.0),
@@ -96,7 +96,7 @@ impl RunKey {
 
 /// The first line of a run's state entry. It identifies the job to which the entry belongs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunEntryHeader {
+pub struct WorkflowStateEntryHeader {
     format: u32,
     pub queue: Name,
     pub kind: Name,
@@ -112,7 +112,7 @@ pub struct RunEntryHeader {
     pub sent_ms: Option<u64>,
 }
 
-impl RunEntryHeader {
+impl WorkflowStateEntryHeader {
     /// The header of a run without steps.
     pub fn of(job: &Job) -> Self {
         Self {

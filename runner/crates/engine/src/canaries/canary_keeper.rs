@@ -1,7 +1,7 @@
 //! Tracks the store's canaries, starts the ramps that manifests declare, judges running canaries,
 //! and restarts or ends those whose versions no runner has.
 //!
-//! Every runner tracks them. One runner that has a candidate judges for the fleet ([`AlertReporterElection`](hourhand_fleet::reporter::AlertReporterElection)).
+//! Every runner tracks them. One runner that has a candidate judges for the fleet ([`RunnerRoleElection`](hourhand_fleet::reporter::RunnerRoleElection)).
 //! Changes are compare-and-swap, so two judges do no harm.
 
 use std::collections::BTreeSet;
@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_fleet::reporter::AlertReporterElection;
+use hourhand_fleet::reporter::RunnerRoleElection;
 use hourhand_fleet::runners;
-use hourhand_handlers::CanaryTrial;
+use hourhand_handlers::ModuleOnCanaryTrial;
 use hourhand_handlers::canary::{CanariesRecord, Canary, CanaryState};
 use hourhand_store::StoreError;
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use tokio::sync::watch;
 
 use super::known;
@@ -38,8 +38,8 @@ pub(crate) struct CanaryController {
     shadows: Arc<ShadowRunQueue>,
     shutdown: Arc<ShutdownSignal>,
     heartbeat: Arc<HeartbeatSender>,
-    election: Arc<AlertReporterElection>,
-    monitored: MonitoredLoop,
+    election: Arc<RunnerRoleElection>,
+    monitored: LoopProgressReporter,
     /// The version of the record, as heartbeats report it.
     record_version: watch::Receiver<u64>,
     registry_generation: watch::Receiver<u64>,
@@ -52,8 +52,8 @@ impl CanaryController {
         executor: &JobExecutor,
         heartbeat: &Arc<HeartbeatSender>,
         shutdown: Arc<ShutdownSignal>,
-        election: Arc<AlertReporterElection>,
-        monitored: MonitoredLoop,
+        election: Arc<RunnerRoleElection>,
+        monitored: LoopProgressReporter,
     ) -> Self {
         let served = Arc::clone(&executor.served);
         Self {
@@ -196,7 +196,7 @@ impl CanaryController {
 
         self.change_record(|canaries, now_ms, version| {
             for (kind, candidate) in snapshot.candidates() {
-                let CanaryTrial {
+                let ModuleOnCanaryTrial {
                     module,
                     kinds,
                     versions,

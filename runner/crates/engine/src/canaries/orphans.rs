@@ -10,7 +10,7 @@ use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_fleet::report::LiveRunner;
 use hourhand_handlers::canary::{CanariesRecord, Canary, CanaryState, CanaryVersions};
-use hourhand_handlers::{CanaryTrial, HandlersSnapshot};
+use hourhand_handlers::{HandlersSnapshot, ModuleOnCanaryTrial};
 
 /// How long the runners must agree before a canary begins again or ends.
 const AGREEMENT_DELAY: Duration = Duration::from_secs(4);
@@ -23,7 +23,7 @@ const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(300);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum OrphanedCanaryAction {
     /// Its candidate has a new stable version beside it.
-    Restart(CanaryTrial),
+    Restart(ModuleOnCanaryTrial),
     /// Its candidate is gone.
     End,
 }
@@ -173,7 +173,10 @@ impl OrphanedCanary {
 }
 
 /// This runner's trial of a canary's module, with any versions.
-fn local_trial<'a>(canary: &Canary, snapshot: &'a HandlersSnapshot) -> Option<&'a CanaryTrial> {
+fn local_trial<'a>(
+    canary: &Canary,
+    snapshot: &'a HandlersSnapshot,
+) -> Option<&'a ModuleOnCanaryTrial> {
     canary
         .kinds
         .iter()
@@ -207,9 +210,10 @@ fn choose_action(
         return None;
     }
 
-    let has_candidate = |trial: &CanaryTrial| canary.versions.has_same_candidate(&trial.versions);
+    let has_candidate =
+        |trial: &ModuleOnCanaryTrial| canary.versions.has_same_candidate(&trial.versions);
     let trials = live.iter().filter_map(|runner| runner.trial(&canary.kinds));
-    let trials: Vec<CanaryTrial> = trials.filter(has_candidate).collect();
+    let trials: Vec<ModuleOnCanaryTrial> = trials.filter(has_candidate).collect();
     let Some(local) = local_trial(canary, snapshot).filter(|trial| has_candidate(trial)) else {
         return trials.is_empty().then_some(OrphanedCanaryAction::End);
     };

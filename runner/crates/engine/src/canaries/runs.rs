@@ -7,8 +7,8 @@ use std::time::Duration;
 use hourhand_core::outcome::{HistoryEvent, SandboxOutcome};
 use hourhand_core::steps::Step;
 use hourhand_handlers::route::{CanaryCounterKey, HandlerVersionRoute};
-use hourhand_sandbox::RunReport;
-use hourhand_store::records::minutes::CanaryRunEvent;
+use hourhand_sandbox::SandboxAttemptReport;
+use hourhand_store::records::minutes::CanaryAttemptEvent;
 use hourhand_store::{SettleReply, Settlement};
 use parking_lot::Mutex;
 
@@ -22,30 +22,30 @@ const IDS_MAX: usize = 100_000;
 const US_PER_MINUTE: u64 = 60_000_000;
 
 /// A run that has ended, and whose outcome the store has not yet confirmed.
-struct UnsettledCanaryRun {
+struct UnsettledCanaryAttempt {
     counted_as: CanaryCounterKey,
     /// The events to count if its outcome is written.
-    counts: Vec<CanaryRunEvent>,
-    /// The hashes that it has added to [`CanaryRunCounter::seen`].
+    counts: Vec<CanaryAttemptEvent>,
+    /// The hashes that it has added to [`CanaryAttemptCounter::seen`].
     added_hashes: Vec<u64>,
     is_retry: bool,
 }
 
 #[derive(Default)]
-pub(crate) struct CanaryRunCounter {
+pub(crate) struct CanaryAttemptCounter {
     /// By the tokens of their jobs.
-    unsettled: Mutex<HashMap<u64, UnsettledCanaryRun>>,
+    unsettled: Mutex<HashMap<u64, UnsettledCanaryAttempt>>,
     /// Hashes of the ids that have completed or snoozed, and of the kinds that have snoozed.
     seen: Mutex<HashSet<u64>>,
 }
 
-impl CanaryRunCounter {
+impl CanaryAttemptCounter {
     /// What to count for a settled job, and under which name.
     pub(crate) fn take_counts(
         &self,
         settlement: &Settlement,
         answer: SettleReply,
-    ) -> Option<(CanaryCounterKey, Vec<CanaryRunEvent>)> {
+    ) -> Option<(CanaryCounterKey, Vec<CanaryAttemptEvent>)> {
         let mut unsettled = self.unsettled.lock();
         if unsettled.is_empty() {
             return None;
@@ -54,8 +54,8 @@ impl CanaryRunCounter {
         let run = unsettled.remove(&settlement.lease.token)?;
         let count = match answer {
             SettleReply::Done => return Some((run.counted_as, run.counts)),
-            SettleReply::Conflict => CanaryRunEvent::TakenBack,
-            SettleReply::Stale => CanaryRunEvent::Released,
+            SettleReply::Conflict => CanaryAttemptEvent::TakenBack,
+            SettleReply::Stale => CanaryAttemptEvent::Released,
         };
 
         // The store has rejected the outcome, so the job's next run must count as new.
@@ -100,7 +100,7 @@ pub(crate) fn count_canary_start(
 
     let now_us = job.clock.now_us();
     let ready_us = job.ready_ms().saturating_mul(1_000);
-    let count = CanaryRunEvent::Begun {
+    let count = CanaryAttemptEvent::Begun {
         delay_us: now_us.saturating_sub(ready_us),
     };
 
@@ -114,7 +114,7 @@ pub(crate) async fn record_canary_end(
     executor: &JobExecutor,
     job: &ActiveJob,
     counted_as: CanaryCounterKey,
-    report: &RunReport,
+    report: &SandboxAttemptReport,
     duration_us: u64,
 ) {
     let runs = &executor.store_handle.run_counts.canary_runs;
@@ -128,37 +128,43 @@ pub(crate) async fn record_canary_end(
         added_hashes.extend(new_hash);
         new_hash.is_some()
     };
-    if matches!(report.end, SandboxOutcome::Snoozed(_)) {
+    if matches!(report.outcome, SandboxOutcome::Snoozed(_)) {
         runs.mark_seen(kind);
     }
 
-    let count = match report.end {
+    let count = match report.outcome {
         SandboxOutcome::Failed { .. } | SandboxOutcome::Permanent { .. }
             if is_retry
                 && first_attempt_start_ms(executor, job).await >= Some(counted_as.since_ms) =>
         {
-            CanaryRunEvent::FailedAgain
+            CanaryAttemptEvent::FailedAgain
         }
         _ if is_retry => return,
-        SandboxOutcome::Completed(_) if mark_first_time("completed") => CanaryRunEvent::Completed {
-            duration_us,
-            memory_bytes: report.memory_bytes_peak,
-        },
-        SandboxOutcome::Completed(_) => CanaryRunEvent::CompletedAgain,
-        SandboxOutcome::Failed { .. } | SandboxOutcome::Permanent { .. } => CanaryRunEvent::Failed,
+        SandboxOutcome::Completed(_) if mark_first_time("completed") => {
+            CanaryAttemptEvent::Completed {
+                duration_us,
+                memory_bytes: report.memory_bytes_peak,
+            }
+        }
+        SandboxOutcome::Completed(_) => CanaryAttemptEvent::CompletedAgain,
+        SandboxOutcome::Failed { .. } | SandboxOutcome::Permanent { .. } => {
+            CanaryAttemptEvent::Failed
+        }
         SandboxOutcome::Snoozed(_)
             if mark_first_time("snoozed") && has_snoozed(executor, job).await == Some(false) =>
         {
-            CanaryRunEvent::Snoozed
+            CanaryAttemptEvent::Snoozed
         }
-        SandboxOutcome::Snoozed(_) | SandboxOutcome::Cancelled => CanaryRunEvent::TakenBack,
-        SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_) => CanaryRunEvent::Released,
+        SandboxOutcome::Snoozed(_) | SandboxOutcome::Cancelled => CanaryAttemptEvent::TakenBack,
+        SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_) => CanaryAttemptEvent::Released,
     };
 
     let mut counts = vec![count];
     let has_ended = matches!(
         count,
-        CanaryRunEvent::Completed { .. } | CanaryRunEvent::CompletedAgain | CanaryRunEvent::Failed
+        CanaryAttemptEvent::Completed { .. }
+            | CanaryAttemptEvent::CompletedAgain
+            | CanaryAttemptEvent::Failed
     );
     // Only kinds that snooze pay for a read of the store.
     if has_ended
@@ -166,10 +172,10 @@ pub(crate) async fn record_canary_end(
         && has_snoozed(executor, job).await == Some(true)
         && mark_first_time("ended")
     {
-        counts.push(CanaryRunEvent::EndedAfterSnooze);
+        counts.push(CanaryAttemptEvent::EndedAfterSnooze);
     }
 
-    let run = UnsettledCanaryRun {
+    let run = UnsettledCanaryAttempt {
         counted_as,
         counts,
         added_hashes,

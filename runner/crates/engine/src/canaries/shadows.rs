@@ -15,8 +15,8 @@ use hourhand_core::outcome::SandboxOutcome;
 use hourhand_handlers::Handler;
 use hourhand_handlers::canary::{CanaryVersions, ShadowDifferenceExample, ShadowRunStats};
 use hourhand_sandbox::{
-    BACKGROUND_RUNS_MAX, HostAccess, HostServices, JobLimits, JobLog, Journal, JournalRecorder,
-    Sandbox, SecretScrubber, StopSignal,
+    AttemptGrantsAndServices, BACKGROUND_RUNS_MAX, HostServices, JobLimits, JobLog, Journal,
+    JournalRecorder, Sandbox, SecretScrubber, StopSignal,
 };
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
@@ -29,7 +29,7 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 const EXAMPLE_BYTES_MAX: usize = 500;
 
 /// The versions that are compared.
-pub(crate) struct ShadowedVersions {
+pub(crate) struct ShadowComparisonVersions {
     pub(crate) versions: CanaryVersions,
     pub(crate) stable: Arc<Handler>,
     pub(crate) candidate: Arc<Handler>,
@@ -61,7 +61,7 @@ impl PendingShadowStats {
 type ShadowStatsByKind = BTreeMap<Name, PendingShadowStats>;
 
 pub(crate) struct ShadowRunQueue {
-    runs: Sender<(ShadowedVersions, ShadowRun)>,
+    runs: Sender<(ShadowComparisonVersions, ShadowRun)>,
     waiting_bytes: Arc<AtomicUsize>,
     results: Arc<Mutex<ShadowStatsByKind>>,
     pub(crate) results_ready: Arc<Notify>,
@@ -108,7 +108,7 @@ impl ShadowRunQueue {
     }
 
     /// Queues a shadow run. Counts it as left out if `run` is `None` or the queue is full. Never blocks.
-    pub(crate) fn submit(&self, shadowed: ShadowedVersions, run: Option<ShadowRun>) {
+    pub(crate) fn submit(&self, shadowed: ShadowComparisonVersions, run: Option<ShadowRun>) {
         let size = run.as_ref().map_or(0, |run| run.journal.size());
         let waiting_bytes = self.waiting_bytes.load(Relaxed);
 
@@ -148,7 +148,7 @@ impl ShadowRunQueue {
 /// Updates the pending results of a kind. Results of other versions are discarded first.
 fn update_stats(
     results: &Mutex<ShadowStatsByKind>,
-    shadowed: &ShadowedVersions,
+    shadowed: &ShadowComparisonVersions,
     update: impl FnOnce(&mut ShadowRunStats),
 ) {
     let mut results = results.lock();
@@ -172,7 +172,7 @@ struct ShadowRunWorker {
 
 impl ShadowRunWorker {
     /// The body of the shadow thread. Ends when the runner is dropped.
-    async fn run_queue(self, mut queue: Receiver<(ShadowedVersions, ShadowRun)>) {
+    async fn run_queue(self, mut queue: Receiver<(ShadowComparisonVersions, ShadowRun)>) {
         let slots = Arc::new(Semaphore::new(BACKGROUND_RUNS_MAX));
         while let Some((shadowed, mut run)) = queue.recv().await {
             run.journal.replay_with_steps(shadowed.candidate.has_steps);
@@ -189,7 +189,7 @@ impl ShadowRunWorker {
         }
     }
 
-    async fn run_shadow(&self, shadowed: &ShadowedVersions, run: &ShadowRun) {
+    async fn run_shadow(&self, shadowed: &ShadowComparisonVersions, run: &ShadowRun) {
         // Real jobs have priority: skip the shadow while more than half of the memory is in use.
         let has_room = self.sandbox.memory_in_use() <= self.sandbox.memory_cap() / 2;
         let compared = if has_room {
@@ -210,13 +210,13 @@ impl ShadowRunWorker {
 /// Replays a run on the candidate and compares. `None` if there was no room for it, it was stopped, or it left no journal.
 async fn replay_and_compare(
     sandbox: &Sandbox,
-    shadowed: &ShadowedVersions,
+    shadowed: &ShadowComparisonVersions,
     run: &ShadowRun,
 ) -> Option<ShadowRunStats> {
     let candidate = &shadowed.candidate;
     let recorder = JournalRecorder::replay(&run.journal, SecretScrubber::default());
     let job = run.journal.guest_job();
-    let access = HostAccess {
+    let access = AttemptGrantsAndServices {
         grants: Arc::clone(&candidate.grants),
         services: Some(Arc::clone(&run.services)),
         http_mock: None,
@@ -232,7 +232,7 @@ async fn replay_and_compare(
         .await;
     let duration = monotonic().saturating_duration_since(began);
     if matches!(
-        report.end,
+        report.outcome,
         SandboxOutcome::NoRoom(_) | SandboxOutcome::Released(_)
     ) {
         return None;
@@ -253,7 +253,7 @@ async fn replay_and_compare(
 
 /// The first difference between two runs, without the values that either version's manifest hides.
 fn describe_difference(
-    shadowed: &ShadowedVersions,
+    shadowed: &ShadowComparisonVersions,
     original: &Journal,
     mut replayed: Journal,
 ) -> Option<String> {

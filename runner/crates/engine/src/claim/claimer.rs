@@ -10,10 +10,11 @@ use hourhand_core::names::Name;
 use hourhand_core::throttled::LogThrottle;
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::{
-    BATCH_MAX, CLAIM_LANES_MAX, ClaimReply, ClaimRequest, ClaimedJob, Lane, LaneClaim, StoreError,
+    BATCH_MAX, CLAIM_LANES_MAX, ClaimReply, ClaimRequest, ClaimedJob, Lane, LaneClaimRequest,
+    StoreError,
 };
 use hourhand_telemetry::status::ClaimHealth;
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 
 use super::claims::{ClaimClient, ClaimError};
 use super::stalled::{ClaimStallCause, ClaimStallLogger};
@@ -48,19 +49,19 @@ pub(crate) struct JobClaimer {
     executor: Arc<JobExecutor>,
     shutdown: Arc<ShutdownSignal>,
     health: Arc<ClaimHealth>,
-    monitored: MonitoredLoop,
+    monitored: LoopProgressReporter,
     client: ClaimClient,
     retry_delay: RetryDelay,
     /// The last claim got as many due jobs as it asked for. Nothing is prefetched during a backlog,
     /// because a job that starts on time would delay one that is late.
     has_backlog: bool,
-    last_list_read: Option<LaneListRead>,
+    last_list_read: Option<LaneListReadTiming>,
     stall_log: ClaimStallLogger,
     damage_log_throttle: LogThrottle,
 }
 
 /// A reading of the store's list of lanes.
-struct LaneListRead {
+struct LaneListReadTiming {
     ended_at: Monotonic,
     duration: Duration,
     /// The generation of the handler registry at that time.
@@ -87,7 +88,7 @@ impl JobClaimer {
         executor: Arc<JobExecutor>,
         shutdown: Arc<ShutdownSignal>,
         health: Arc<ClaimHealth>,
-        monitored: MonitoredLoop,
+        monitored: LoopProgressReporter,
     ) -> Self {
         Self {
             client: ClaimClient::new(
@@ -254,7 +255,7 @@ impl JobClaimer {
         capacity: &mut ClaimCapacity,
         horizon_ms: u64,
         look_ahead_ms: u64,
-    ) -> Result<Vec<LaneClaim>, ClaimerWait> {
+    ) -> Result<Vec<LaneClaimRequest>, ClaimerWait> {
         let lane_watcher = Arc::clone(&self.lane_watcher);
         lane_watcher
             .lanes()
@@ -450,7 +451,7 @@ impl JobClaimer {
             .read_lane_list(&*self.store_handle.store)
             .await?;
         let ended_at = monotonic();
-        self.last_list_read = Some(LaneListRead {
+        self.last_list_read = Some(LaneListReadTiming {
             ended_at,
             duration: ended_at.duration_since(began_at),
             generation,
@@ -500,13 +501,13 @@ impl JobClaimer {
 
     /// An empty lane, named after this session's random id. Claiming from it is a health probe
     /// while no job is due: the claim takes the normal path and returns nothing.
-    fn probe_lane(&self) -> LaneClaim {
+    fn probe_lane(&self) -> LaneClaimRequest {
         let name = Name::new(&self.session.id.0).expect("hex digits are a name");
         let lane = Lane {
             queue: name.clone(),
             kind: name,
         };
-        LaneClaim::new(lane, 1)
+        LaneClaimRequest::new(lane, 1)
     }
 
     /// Marks claims as failing while they are held up by another store call that fails.

@@ -77,7 +77,7 @@ impl ClaimClient {
         };
 
         let misplaced = take_misplaced(&self.served, &mut claimed.jobs);
-        self.give_keys(&misplaced).await;
+        self.move_to_keyed_lanes(&misplaced).await;
 
         let elapsed = monotonic().duration_since(sent_at);
         self.store_handle
@@ -114,7 +114,7 @@ impl ClaimClient {
                 .into_iter()
                 .map(|job| with_payload_key(&self.served, job))
                 .collect();
-            self.give_keys(&jobs).await;
+            self.move_to_keyed_lanes(&jobs).await;
             self.session.end_claim();
 
             // The request has two lanes for each index, and the ordinary lane comes first.
@@ -158,7 +158,7 @@ impl ClaimClient {
     }
 
     /// Returns claimed jobs to the store, into their lanes for keys.
-    async fn give_keys(&self, jobs: &[JobKeyAssignment]) {
+    async fn move_to_keyed_lanes(&self, jobs: &[JobKeyAssignment]) {
         if jobs.is_empty() {
             return;
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::serving_runners;
 use hourhand_store::{ClaimedJob, KindMinuteCounts, RunnerInfo, SessionId, SessionSnapshot};
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 
 use crate::liveness::store_link::StoreHandle;
@@ -113,7 +113,7 @@ impl FleetShareLimiter {
     }
 
     /// Adds the credit for the runs between two readings of the fleet's counts.
-    fn credit_new_runs(&self, old_counts: &FleetRunCounts, counts: &FleetRunCounts) {
+    fn credit_new_runs(&self, old_counts: &FleetAttemptsByMinute, counts: &FleetAttemptsByMinute) {
         for (key, runs) in counts {
             let old_runs = old_counts.get(key).copied().unwrap_or(0);
             self.earn_credit(&key.kind, runs.saturating_sub(old_runs));
@@ -132,20 +132,20 @@ fn serve_in_every_queue(runners: &[&RunnerInfo], kind: &Name, queues: &[Name]) -
     !queues.is_empty() && queues.iter().all(is_served)
 }
 
-type FleetRunCounts = HashMap<RunCountKey, u64>;
+type FleetAttemptsByMinute = HashMap<MinuteKindHandlerKey, u64>;
 
 #[derive(PartialEq, Eq, Hash)]
-struct RunCountKey {
+struct MinuteKindHandlerKey {
     minute: u64,
     kind: String,
     handler: String,
 }
 
 /// Indexes the store's run counts, without the separate counts for canaries.
-fn index_run_counts(minutes: &[KindMinuteCounts]) -> FleetRunCounts {
+fn index_run_counts(minutes: &[KindMinuteCounts]) -> FleetAttemptsByMinute {
     let mut by_key = HashMap::new();
     for counts in minutes.iter().filter(|counts| !counts.is_of_canary()) {
-        let key = RunCountKey {
+        let key = MinuteKindHandlerKey {
             minute: counts.minute,
             kind: counts.kind.clone(),
             handler: counts.handler.clone(),
@@ -160,14 +160,14 @@ pub(crate) async fn poll_fleet_runs(
     store_handle: Arc<StoreHandle>,
     share: Arc<FleetShareLimiter>,
     shutdown: Arc<ShutdownSignal>,
-    monitored: MonitoredLoop,
+    monitored: LoopProgressReporter,
 ) {
     if !share.is_limited() {
         let _idle = monitored.idle();
         return std::future::pending().await;
     }
 
-    let mut last_counts: Option<FleetRunCounts> = None;
+    let mut last_counts: Option<FleetAttemptsByMinute> = None;
     while !shutdown.is_finished() {
         if let Some(now_ms) = store_handle.now_ms() {
             // Runners report their runs some seconds late.

@@ -10,8 +10,8 @@ use hourhand_core::clock::monotonic;
 use hourhand_core::job::{JobState, JobView};
 use hourhand_handlers::schedule::ScheduleSlot;
 use hourhand_store::{
-    CLAIM_LANES_MAX, ClaimRequest, Lane, LaneClaim, LaneNextDue, ListQuery, QueueSelection,
-    StoreError,
+    CLAIM_LANES_MAX, ClaimRequest, JobListQuery, Lane, LaneClaimRequest, LaneNextDue,
+    QueueSelection, StoreError,
 };
 
 use crate::liveness::session::RunnerSession;
@@ -104,10 +104,10 @@ impl IdleDetector {
         };
 
         let states = vec![JobState::Scheduled, JobState::Ready];
-        let mut query = ListQuery {
+        let mut query = JobListQuery {
             states,
             limit: 1_000,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         };
         let mut paused = HashSet::new();
 
@@ -168,7 +168,7 @@ impl IdleDetector {
                 session: self.session.id.clone(),
                 lanes: chunk
                     .iter()
-                    .map(|lane| LaneClaim::new(lane.clone(), 1))
+                    .map(|lane| LaneClaimRequest::new(lane.clone(), 1))
                     .collect(),
                 due_max: 0,
                 ahead_max: 0,

@@ -8,13 +8,15 @@ use std::collections::HashSet;
 use hourhand_core::job::{ConcurrencyKey, Job, KEY_BYTES_MAX};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
-use hourhand_store::{ClaimedJob, FleetLimits, JobKeyAssignment, LaneClaim, ThroughputLimits};
+use hourhand_store::{
+    ClaimedJob, FleetLimits, JobKeyAssignment, LaneClaimRequest, ThroughputLimits,
+};
 use serde_json::Value;
 
 use crate::shared::served::ServedHandlers;
 
 /// Whether the jobs of a lane get their keys from their payloads.
-pub(crate) fn needs_keys(served: &ServedHandlers, claim: &LaneClaim) -> bool {
+pub(crate) fn needs_keys(served: &ServedHandlers, claim: &LaneClaimRequest) -> bool {
     if claim.fleet.is_none() {
         return false;
     }
@@ -26,14 +28,14 @@ pub(crate) fn needs_keys(served: &ServedHandlers, claim: &LaneClaim) -> bool {
 }
 
 /// The two lanes for a claim that takes only the jobs that have not been checked for a key.
-pub(crate) fn unkeyed_lane_claims(claim: &LaneClaim) -> [LaneClaim; 2] {
+pub(crate) fn unkeyed_lane_claims(claim: &LaneClaimRequest) -> [LaneClaimRequest; 2] {
     // With shards, `fleet` also brings the jobs into the shard that has the keys.
-    let plain = LaneClaim {
+    let plain = LaneClaimRequest {
         fleet: Some(FleetLimits::default()),
         kind_max: None,
         ..claim.clone()
     };
-    let keyed = LaneClaim {
+    let keyed = LaneClaimRequest {
         kind_max: Some(0),
         ..keyed_lane_claim(claim)
     };
@@ -41,8 +43,8 @@ pub(crate) fn unkeyed_lane_claims(claim: &LaneClaim) -> [LaneClaim; 2] {
 }
 
 /// The lane for a claim that takes only the jobs that have been checked for a key.
-pub(crate) fn keyed_lane_claim(claim: &LaneClaim) -> LaneClaim {
-    LaneClaim {
+pub(crate) fn keyed_lane_claim(claim: &LaneClaimRequest) -> LaneClaimRequest {
+    LaneClaimRequest {
         lane: claim.lane.for_keys(),
         ..claim.clone()
     }
@@ -105,7 +107,7 @@ pub(crate) fn take_misplaced(
 pub(crate) struct KeyLimitBypassWarnings(HashSet<Name>);
 
 impl KeyLimitBypassWarnings {
-    pub(crate) fn warn_once_per_kind(&mut self, lanes: &[LaneClaim], jobs: &[ClaimedJob]) {
+    pub(crate) fn warn_once_per_kind(&mut self, lanes: &[LaneClaimRequest], jobs: &[ClaimedJob]) {
         for claim in lanes {
             let has_key_limits = claim
                 .fleet

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hourhand_store::WakeSignal;
 use hourhand_telemetry::metrics::{ModuleLoadCounter, RunnerMetrics};
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::store_link::StoreHandle;
@@ -19,7 +19,7 @@ pub(crate) async fn listen_to_store(
     store_handle: Arc<StoreHandle>,
     lane_watcher: Arc<DueLaneWatcher>,
     heartbeat: Arc<HeartbeatSender>,
-    monitored: MonitoredLoop,
+    monitored: LoopProgressReporter,
 ) {
     let mut wakes = store_handle.store.wakes();
     loop {
@@ -51,7 +51,7 @@ pub(crate) async fn listen_to_handler_changes(
     lane_watcher: Arc<DueLaneWatcher>,
     heartbeat: Arc<HeartbeatSender>,
     metrics: Arc<RunnerMetrics>,
-    monitored: MonitoredLoop,
+    monitored: LoopProgressReporter,
 ) {
     let registry = &executor.served.registry;
     let mut generations = registry.subscribe();

@@ -1,7 +1,7 @@
 //! Records that the store has lost data, also if that happened while this runner was down.
 //!
 //! A reboot can empty Redis, or set it back to its snapshot, and restart all its runners. So each
-//! machine keeps a [`StoreCheckpoint`] in its state directory, and a runner compares it with the reply
+//! machine keeps a [`LastSeenStorePosition`] in its state directory, and a runner compares it with the reply
 //! to its first heartbeat.
 
 use std::fs;
@@ -23,7 +23,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The store's identity and sequence number at a heartbeat.
 #[derive(Serialize, Deserialize)]
-struct StoreCheckpoint {
+struct LastSeenStorePosition {
     identity: String,
     /// The time of the heartbeat, on the store's clock.
     beat_ms: u64,
@@ -32,7 +32,7 @@ struct StoreCheckpoint {
     sequence: Option<u64>,
 }
 
-impl StoreCheckpoint {
+impl LastSeenStorePosition {
     fn from_heartbeat(reply: &HeartbeatReply) -> Self {
         Self {
             identity: reply.identity.clone(),
@@ -68,7 +68,7 @@ pub(crate) struct DataLossRecorder {
 #[derive(Default)]
 struct DataLossRecorderState {
     /// From the last heartbeat, or from the file before the first heartbeat.
-    checkpoint: Option<StoreCheckpoint>,
+    checkpoint: Option<LastSeenStorePosition>,
     is_from_file: bool,
     next_save: Option<Monotonic>,
     /// The losses that have no event yet. The file is their evidence, so it stays as it is meanwhile.
@@ -106,7 +106,7 @@ impl DataLossRecorder {
         }
 
         let saved = state.checkpoint.as_ref()?;
-        saved.loss_evidence(&StoreCheckpoint::from_heartbeat(reply), reply.away)
+        saved.loss_evidence(&LastSeenStorePosition::from_heartbeat(reply), reply.away)
     }
 
     /// Records a loss since the last checkpoint in the background, and retries until the store takes the event.
@@ -132,7 +132,7 @@ impl DataLossRecorder {
     /// Makes a heartbeat the checkpoint, and saves it in the background if that is due.
     pub(crate) fn advance_checkpoint(self: &Arc<Self>, reply: &HeartbeatReply) {
         let mut state = self.state.lock();
-        state.checkpoint = Some(StoreCheckpoint::from_heartbeat(reply));
+        state.checkpoint = Some(LastSeenStorePosition::from_heartbeat(reply));
         state.is_from_file = false;
 
         if state.next_save.is_none_or(|due| due <= monotonic()) {
@@ -190,8 +190,8 @@ mod tests {
             ("an upgrade", of_0_4, "a", 71, 4_000, false),
             ("an upgrade and an empty store", of_0_4, "b", 71, 0, true),
         ] {
-            let saved: StoreCheckpoint = serde_json::from_str(file).unwrap();
-            let now = StoreCheckpoint {
+            let saved: LastSeenStorePosition = serde_json::from_str(file).unwrap();
+            let now = LastSeenStorePosition {
                 identity: identity.to_owned(),
                 beat_ms: 90_000,
                 sequence: Some(sequence),

@@ -10,12 +10,12 @@ use hourhand_core::clock::monotonic;
 use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::peer_reports::{self, with_runnable_kinds};
 use hourhand_fleet::report::RunnerReport;
-use hourhand_fleet::reporter::AlertReporterElection;
+use hourhand_fleet::reporter::RunnerRoleElection;
 use hourhand_store::records::own::{self, OutboxWaitSettingsKey};
 use hourhand_store::work::continuity::StoreWatermark;
 use hourhand_store::work::heartbeats_of_0_3::LegacyHeartbeatAdapter;
 use hourhand_store::{FleetDowntime, HeartbeatReply, RunnerInfo, SessionId, StoreError};
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use serde_json::value::RawValue;
 use tokio::sync::{Notify, watch};
 
@@ -31,7 +31,7 @@ use crate::shared::shutdown::ShutdownSignal;
 /// The data about schedules in the last heartbeat reply. Times are on the store's clock, in
 /// milliseconds since 1970.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct HeartbeatScheduleInfo {
+pub(crate) struct ScheduleTimesFromHeartbeat {
     pub(crate) now_ms: u64,
     /// When the next schedule needs an update.
     pub(crate) wake_ms: Option<u64>,
@@ -47,7 +47,7 @@ pub(crate) struct HeartbeatSender {
     in_flight: Arc<InFlightJobs>,
     pub(crate) lane_watcher: Arc<DueLaneWatcher>,
     shutdown: Arc<ShutdownSignal>,
-    election: Arc<AlertReporterElection>,
+    election: Arc<RunnerRoleElection>,
     pub(crate) share: Arc<FleetShareLimiter>,
     pub(crate) loss_recovery: DataLossRecovery,
     pub(crate) loss_recorder: Arc<DataLossRecorder>,
@@ -56,7 +56,7 @@ pub(crate) struct HeartbeatSender {
     store_identity: watch::Sender<String>,
     /// Allows one heartbeat at a time, because a reply is compared with the state from before its call.
     sending: tokio::sync::Mutex<()>,
-    schedules: watch::Sender<HeartbeatScheduleInfo>,
+    schedules: watch::Sender<ScheduleTimesFromHeartbeat>,
     canaries_version: watch::Sender<u64>,
     requests: Notify,
     answered: Notify,
@@ -71,7 +71,7 @@ pub(crate) struct HeartbeatDependencies {
     pub(crate) in_flight: Arc<InFlightJobs>,
     pub(crate) lane_watcher: Arc<DueLaneWatcher>,
     pub(crate) shutdown: Arc<ShutdownSignal>,
-    pub(crate) election: Arc<AlertReporterElection>,
+    pub(crate) election: Arc<RunnerRoleElection>,
 }
 
 impl HeartbeatSender {
@@ -130,10 +130,10 @@ impl HeartbeatSender {
     /// The store's error, from the heartbeat or from restoring a job. The next heartbeat retries the restore.
     pub(crate) async fn send(
         &self,
-        monitored: Option<&MonitoredLoop>,
+        monitored: Option<&LoopProgressReporter>,
     ) -> Result<HeartbeatReply, StoreError> {
         // The previous heartbeat may be restoring jobs, which takes many calls.
-        let idle = monitored.map(MonitoredLoop::idle);
+        let idle = monitored.map(LoopProgressReporter::idle);
         let _send_guard = self.sending.lock().await;
         drop(idle);
 
@@ -206,7 +206,7 @@ impl HeartbeatSender {
     fn notify_subscribers(&self, reply: &HeartbeatReply, store_now_ms: u64) {
         // A period that ends in the future is from before the store's clock was set back.
         let downtime = reply.away.filter(|away| away.to_ms <= store_now_ms);
-        self.schedules.send_replace(HeartbeatScheduleInfo {
+        self.schedules.send_replace(ScheduleTimesFromHeartbeat {
             now_ms: store_now_ms,
             wake_ms: reply.schedules_ms,
             downtime,
@@ -221,7 +221,7 @@ impl HeartbeatSender {
         &self,
         watermark: StoreWatermark,
         reply: &mut HeartbeatReply,
-        monitored: Option<&MonitoredLoop>,
+        monitored: Option<&LoopProgressReporter>,
     ) -> Result<(), StoreError> {
         let was_restoring = self.loss_recovery.is_restore_pending();
         if let Some(evidence) = self.loss_recorder.loss_before_start(reply) {
@@ -286,7 +286,7 @@ impl HeartbeatSender {
     }
 
     /// Subscribes to the data about schedules, which each reply updates.
-    pub(crate) fn subscribe_schedules(&self) -> watch::Receiver<HeartbeatScheduleInfo> {
+    pub(crate) fn subscribe_schedules(&self) -> watch::Receiver<ScheduleTimesFromHeartbeat> {
         self.schedules.subscribe()
     }
 

@@ -7,11 +7,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
 use hourhand_store::batch::calls;
-use hourhand_store::work::continuity::{DataLossVerdict, RollbackDetector, StoreWatermark};
+use hourhand_store::work::continuity::{DataLossVerdict, StoreDataLossDetector, StoreWatermark};
 use hourhand_store::{
     ClaimedJob, HeartbeatReply, JobRestoreOutcome, RestoreJobs, Store, StoreError,
 };
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
@@ -19,15 +19,15 @@ use crate::shared::in_flight::InFlightJobs;
 
 #[derive(Default)]
 pub(crate) struct DataLossRecovery {
-    state: Mutex<DataLossState>,
+    state: Mutex<DataLossDetectionState>,
     /// Locked for writing during a restore, and for reading during a claim or settle.
     restoring: RwLock<()>,
     restore_count: AtomicU64,
 }
 
 #[derive(Default)]
-struct DataLossState {
-    detector: RollbackDetector,
+struct DataLossDetectionState {
+    detector: StoreDataLossDetector,
     /// Why the jobs in flight are to be restored; nothing is claimed until they are.
     loss_evidence: Option<&'static str>,
 }
@@ -111,7 +111,7 @@ impl DataLossRecovery {
         store: &dyn Store,
         in_flight: &InFlightJobs,
         evidence: &'static str,
-        monitored: Option<&MonitoredLoop>,
+        monitored: Option<&LoopProgressReporter>,
     ) -> Result<String, StoreError> {
         let identity = store.identity().await?;
 
@@ -145,7 +145,7 @@ async fn restore_batch(
     store: &dyn RestoreJobs,
     in_flight: &InFlightJobs,
     jobs: &[ClaimedJob],
-    monitored: Option<&MonitoredLoop>,
+    monitored: Option<&LoopProgressReporter>,
     counts: &mut RestoredJobCounts,
 ) -> Result<(), StoreError> {
     if let Some(monitored) = monitored {

@@ -11,14 +11,14 @@ use parking_lot::Mutex;
 use super::store_health::StoreHealth;
 use crate::outbox::OutboxLagGate;
 use crate::schedules::slot_runs::ScheduleLastRunRecorder;
-use crate::shared::run_counts::RunCounts;
+use crate::shared::run_counts::AttemptCountReporter;
 
 pub(crate) struct StoreHandle {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) health: StoreHealth,
     pub(crate) metrics: Arc<RunnerMetrics>,
     pub(crate) job_end_signals: Arc<JobEndNotifier>,
-    pub(crate) run_counts: RunCounts,
+    pub(crate) run_counts: AttemptCountReporter,
     pub(crate) schedule_runs: ScheduleLastRunRecorder,
     pub(crate) outbox_gate: OutboxLagGate,
     clock: Mutex<StoreClockEstimator>,
@@ -31,7 +31,7 @@ impl StoreHandle {
             health: StoreHealth::default(),
             metrics: Arc::clone(&status.metrics),
             job_end_signals: Arc::clone(&status.job_ends),
-            run_counts: RunCounts::default(),
+            run_counts: AttemptCountReporter::default(),
             schedule_runs: ScheduleLastRunRecorder::default(),
             outbox_gate: OutboxLagGate::default(),
             clock: Mutex::default(),

@@ -9,7 +9,7 @@ use std::hash::{BuildHasher, RandomState};
 use hourhand_core::job::DueTime;
 use hourhand_input::job_in;
 use hourhand_sql::SqlDriverError;
-use hourhand_sql::outbox::{LockedOutbox, OutboxRow};
+use hourhand_sql::outbox::{LockedOutboxTable, OutboxRow};
 
 use super::clocks::DatabaseTimestamp;
 use super::request::ROW_BYTES_MAX;
@@ -24,44 +24,44 @@ const BYTES_PER_WEIGHT: usize = 4 << 10;
 const INDEXED_MAX: usize = 1_000_000;
 
 /// The hash of an id or of an ordering key.
-type IdOrKeyHash = u64;
+type JobIdOrOrderingKeyHash = u64;
 
 /// A row that names an id.
 #[derive(Clone, Copy)]
 struct OutboxRowWithJobId {
-    id: IdOrKeyHash,
+    id: JobIdOrOrderingKeyHash,
     seq: i64,
-    entry: JobIdIndexEntry,
+    entry: OutboxRowBatchingInfo,
 }
 
 /// A row that enqueues a job with an ordering key. The rows of a key sort by their due times.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct OutboxRowWithOrderingKey {
-    key: IdOrKeyHash,
+    key: JobIdOrOrderingKeyHash,
     due_ms: u64,
     seq: i64,
 }
 
 #[derive(Clone, Copy)]
-struct JobIdIndexEntry {
+struct OutboxRowBatchingInfo {
     weight: u16,
     /// Whether the row must go with the earlier rows of its id.
     joins_earlier: bool,
 }
 
 #[derive(Clone, Copy)]
-struct OrderingKeyIndexEntry {
-    id: Option<IdOrKeyHash>,
+struct OutboxRowWeightAndIdHash {
+    id: Option<JobIdOrOrderingKeyHash>,
     weight: u16,
 }
 
 pub(super) struct OutboxBatchReader {
     first_rows_max: usize,
-    by_id: BTreeMap<(IdOrKeyHash, i64), JobIdIndexEntry>,
+    by_id: BTreeMap<(JobIdOrOrderingKeyHash, i64), OutboxRowBatchingInfo>,
     /// The waiting rows with an ordering key.
-    by_key: BTreeMap<OutboxRowWithOrderingKey, OrderingKeyIndexEntry>,
+    by_key: BTreeMap<OutboxRowWithOrderingKey, OutboxRowWeightAndIdHash>,
     /// What the last batch has taken out of `by_key`. It goes back if that batch fails.
-    taken: Vec<(OutboxRowWithOrderingKey, OrderingKeyIndexEntry)>,
+    taken: Vec<(OutboxRowWithOrderingKey, OutboxRowWeightAndIdHash)>,
     hasher: RandomState,
     /// The first row of the last batch.
     first_seq: i64,
@@ -90,7 +90,7 @@ impl OutboxBatchReader {
     /// The rows of the next batch in order, each with all of its job, and whether more rows wait.
     pub(super) async fn read_batch(
         &mut self,
-        locked_table: &mut LockedOutbox,
+        locked_table: &mut LockedOutboxTable,
     ) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
         let (mut rows, is_full) = self.read_first_rows(locked_table).await?;
         let named: Vec<OutboxRowWithJobId> = rows
@@ -163,7 +163,7 @@ impl OutboxBatchReader {
     /// Returns the first waiting rows, and whether they fill a batch.
     async fn read_first_rows(
         &self,
-        locked_table: &mut LockedOutbox,
+        locked_table: &mut LockedOutboxTable,
     ) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
         let mut rows = Vec::new();
         let mut bytes = 0;
@@ -184,7 +184,7 @@ impl OutboxBatchReader {
         Some(OutboxRowWithJobId {
             id: self.hasher.hash_one(job_in::parse_id(&row.job)?),
             seq: row.seq,
-            entry: JobIdIndexEntry {
+            entry: OutboxRowBatchingInfo {
                 weight: row_weight(row),
                 joins_earlier: row.action != "enqueue" || row.was_sent,
             },
@@ -211,7 +211,7 @@ impl OutboxBatchReader {
     /// Indexes the rows up to the end of the table, except waiting rows up to `last_read_seq`.
     async fn extend_index(
         &mut self,
-        locked_table: &mut LockedOutbox,
+        locked_table: &mut LockedOutboxTable,
         last_read_seq: i64,
     ) -> Result<(), SqlDriverError> {
         let is_full = |index: &Self| index.by_id.len().max(index.by_key.len()) >= INDEXED_MAX;
@@ -241,7 +241,7 @@ impl OutboxBatchReader {
             .extend(named.as_ref().map(OutboxRowWithJobId::index_entry));
 
         if let Some(keyed) = self.parse_ordering_key(row) {
-            let entry = OrderingKeyIndexEntry {
+            let entry = OutboxRowWeightAndIdHash {
                 id: named.map(|row| row.id),
                 weight: row_weight(row),
             };
@@ -269,7 +269,7 @@ impl OutboxBatchReader {
     /// Adds the rows of an id after the row `after`: up to `needed`, or up to the last that joins earlier ones.
     fn add_rows_of_id(
         &self,
-        id: IdOrKeyHash,
+        id: JobIdOrOrderingKeyHash,
         after: i64,
         needed: i64,
         later: &mut RelatedOutboxRows,
@@ -300,7 +300,7 @@ impl OutboxBatchReader {
         now: DatabaseTimestamp,
         later: &mut RelatedOutboxRows,
     ) {
-        let mut latest_due: HashMap<IdOrKeyHash, u64> = HashMap::new();
+        let mut latest_due: HashMap<JobIdOrOrderingKeyHash, u64> = HashMap::new();
         for first in first_rows {
             let due_ms = latest_due.entry(first.key).or_default();
             *due_ms = first.due_ms.min(now.as_ms()).max(*due_ms);
@@ -334,7 +334,7 @@ impl OutboxBatchReader {
 }
 
 impl OutboxRowWithJobId {
-    fn index_entry(&self) -> ((IdOrKeyHash, i64), JobIdIndexEntry) {
+    fn index_entry(&self) -> ((JobIdOrOrderingKeyHash, i64), OutboxRowBatchingInfo) {
         ((self.id, self.seq), self.entry)
     }
 }

@@ -1,12 +1,12 @@
 //! Timestamps of the two clocks that a drainer compares: the database's and the store's.
 //!
-//! Only a [`ClockOffset`] converts between them. The plan and the holds see only the store's clock,
+//! Only a [`DatabaseToStoreClockOffset`] converts between them. The plan and the holds see only the store's clock,
 //! so they use plain milliseconds, as jobs do.
 
 use std::ops::Add;
 use std::time::Duration;
 
-use hourhand_sql::outbox::{LockedOutbox, OutboxRow};
+use hourhand_sql::outbox::{LockedOutboxTable, OutboxRow};
 use serde::{Deserialize, Serialize};
 
 use crate::liveness::store_link::StoreHandle;
@@ -38,7 +38,7 @@ impl DatabaseTimestamp {
         Self(row.read_ms)
     }
 
-    pub(super) fn turn_began(locked_table: &LockedOutbox) -> Self {
+    pub(super) fn turn_began(locked_table: &LockedOutboxTable) -> Self {
         Self(locked_table.began_ms)
     }
 
@@ -58,7 +58,7 @@ impl DatabaseTimestamp {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
 
-    pub(super) fn to_store_time(self, offset: ClockOffset) -> StoreTimestamp {
+    pub(super) fn to_store_time(self, offset: DatabaseToStoreClockOffset) -> StoreTimestamp {
         StoreTimestamp(self.0.saturating_add_signed(offset.0))
     }
 }
@@ -100,9 +100,9 @@ impl StoreTimestamp {
 /// The milliseconds by which the store's clock is ahead of the database's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct ClockOffset(pub(super) i64);
+pub(super) struct DatabaseToStoreClockOffset(pub(super) i64);
 
-impl ClockOffset {
+impl DatabaseToStoreClockOffset {
     /// An upper bound of the offset, if both clocks have just shown these times.
     pub(super) fn measure(store: StoreTimestamp, database: DatabaseTimestamp) -> Self {
         Self(store.0.cast_signed() - database.0.cast_signed() + ROUNDING_MARGIN_MS)

@@ -7,11 +7,11 @@ use hourhand_core::job::{ConcurrencyKey, DueTime, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::batch::StoreCallSize;
 use hourhand_store::work::outbox_rows::{
-    IdCollisionRule, LeaseWaitPolicy, OutboxRowAction, OutboxRowCommand, OutboxTargetJob,
+    IdCollisionRule, OutboxRowAction, OutboxRowLeaseWait, OutboxRowToApply, OutboxTargetJob,
 };
 
 use super::holds::BEHIND_MS_MAX;
-use super::request::OutboxRequest;
+use super::request::ParsedOutboxRow;
 
 /// How long a runner gets to release a job that it has claimed at the end of an outage.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -21,7 +21,7 @@ const RECALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// What the store is to do for a row.
 #[derive(Clone)]
 pub(super) struct PlannedOutboxCommand<'a> {
-    pub(super) request: &'a OutboxRequest,
+    pub(super) request: &'a ParsedOutboxRow,
     pub(super) action: PlannedOutboxAction<'a>,
 }
 
@@ -37,11 +37,11 @@ pub(super) enum PlannedOutboxAction<'a> {
 }
 
 /// Commands between which no job may start, in the order of their rows.
-pub(super) type AtomicCommandGroup<'a> = Vec<PlannedOutboxCommand<'a>>;
+pub(super) type AtomicOutboxCommandGroup<'a> = Vec<PlannedOutboxCommand<'a>>;
 
 impl PlannedOutboxCommand<'_> {
     /// The command for a call that is made now. `waited` is how long the row has been busy.
-    pub(super) fn to_store_command(&self, waited: Duration) -> OutboxRowCommand {
+    pub(super) fn to_store_command(&self, waited: Duration) -> OutboxRowToApply {
         let request = self.request;
         let action = match &self.action {
             PlannedOutboxAction::Enqueue(job, id_rule) => {
@@ -60,13 +60,13 @@ impl PlannedOutboxCommand<'_> {
         };
 
         let waits_for = if waited < RELEASE_TIMEOUT && request.age_ms() > BEHIND_MS_MAX {
-            LeaseWaitPolicy::AnyLease
+            OutboxRowLeaseWait::AnyLease
         } else if waited < RECALL_TIMEOUT {
-            LeaseWaitPolicy::Prefetch
+            OutboxRowLeaseWait::Prefetch
         } else {
-            LeaseWaitPolicy::Nothing
+            OutboxRowLeaseWait::Nothing
         };
-        OutboxRowCommand {
+        OutboxRowToApply {
             row: request.row,
             action,
             waits_for,
@@ -76,7 +76,7 @@ impl PlannedOutboxCommand<'_> {
 
 /// Commands that share such a key go into one group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-enum CommandGroupingKey<'a> {
+enum OutboxCommandGroupingKey<'a> {
     Id(&'a JobId),
     OrderingKey(&'a Name, &'a str),
     /// Only of a batch whose last job is among the rows.
@@ -87,7 +87,7 @@ enum CommandGroupingKey<'a> {
 pub(super) fn group_related_commands<'a>(
     commands: Vec<PlannedOutboxCommand<'a>>,
     holders: &HashMap<JobId, Vec<JobView>>,
-) -> Vec<AtomicCommandGroup<'a>> {
+) -> Vec<AtomicOutboxCommandGroup<'a>> {
     let mut awaited_batches = HashSet::new();
     for job in commands.iter().filter_map(|command| command.request.job()) {
         awaited_batches.extend(job.facts().after_batch());
@@ -102,7 +102,7 @@ pub(super) fn group_related_commands<'a>(
         }
     }
 
-    let mut groups: BTreeMap<usize, AtomicCommandGroup<'a>> = BTreeMap::new();
+    let mut groups: BTreeMap<usize, AtomicOutboxCommandGroup<'a>> = BTreeMap::new();
     for (index, command) in commands.into_iter().enumerate() {
         let root = sets.find_root(index);
         groups.entry(root).or_default().push(command);
@@ -112,29 +112,31 @@ pub(super) fn group_related_commands<'a>(
 
 /// The request's id, and the ordering keys and awaited batches of the jobs with that id.
 fn grouping_keys<'a>(
-    request: &'a OutboxRequest,
+    request: &'a ParsedOutboxRow,
     holders: &'a HashMap<JobId, Vec<JobView>>,
     awaited_batches: &HashSet<&str>,
-) -> Vec<CommandGroupingKey<'a>> {
+) -> Vec<OutboxCommandGroupingKey<'a>> {
     let new_job = request
         .job()
         .map(|job| (&job.queue, job.key(), job.batch()));
     let stored = holders.get(&request.id).into_iter().flatten();
     let stored_jobs = stored.map(|view| (&view.job.queue, view.job.key(), view.job.batch()));
 
-    let mut keys = vec![CommandGroupingKey::Id(&request.id)];
+    let mut keys = vec![OutboxCommandGroupingKey::Id(&request.id)];
     for (queue, key, batch) in stored_jobs.chain(new_job) {
         match key {
             Some(ConcurrencyKey::Ordering(key)) => {
-                keys.push(CommandGroupingKey::OrderingKey(queue, key))
+                keys.push(OutboxCommandGroupingKey::OrderingKey(queue, key))
             }
-            Some(ConcurrencyKey::AfterBatch(batch)) => keys.push(CommandGroupingKey::Batch(batch)),
+            Some(ConcurrencyKey::AfterBatch(batch)) => {
+                keys.push(OutboxCommandGroupingKey::Batch(batch))
+            }
             Some(ConcurrencyKey::Limit(_)) | None => {}
         }
         if let Some(batch) = batch
             && awaited_batches.contains(batch)
         {
-            keys.push(CommandGroupingKey::Batch(batch));
+            keys.push(OutboxCommandGroupingKey::Batch(batch));
         }
     }
     keys
@@ -142,9 +144,9 @@ fn grouping_keys<'a>(
 
 /// Packs groups into calls of the usual size. A larger group gets a call of its own.
 pub(super) fn pack_into_calls(
-    groups: Vec<AtomicCommandGroup<'_>>,
-) -> Vec<Vec<AtomicCommandGroup<'_>>> {
-    let mut calls: Vec<Vec<AtomicCommandGroup<'_>>> = Vec::new();
+    groups: Vec<AtomicOutboxCommandGroup<'_>>,
+) -> Vec<Vec<AtomicOutboxCommandGroup<'_>>> {
+    let mut calls: Vec<Vec<AtomicOutboxCommandGroup<'_>>> = Vec::new();
     let mut size = StoreCallSize::default();
     for group in groups {
         let jobs = group.iter().filter_map(|command| command.request.job());
@@ -164,8 +166,8 @@ pub(super) fn pack_into_calls(
 
 /// Halves a failed call, to find the row that caused the error. `Err` has that row once it's alone.
 pub(super) fn bisect_call(
-    mut call: Vec<AtomicCommandGroup<'_>>,
-) -> Result<[Vec<AtomicCommandGroup<'_>>; 2], PlannedOutboxCommand<'_>> {
+    mut call: Vec<AtomicOutboxCommandGroup<'_>>,
+) -> Result<[Vec<AtomicOutboxCommandGroup<'_>>; 2], PlannedOutboxCommand<'_>> {
     if call.len() > 1 {
         let second = call.split_off(call.len() / 2);
         return Ok([call, second]);

@@ -11,7 +11,7 @@ use hourhand_util::loop_monitor::LoopMonitor;
 use tokio::sync::watch;
 
 use super::OutboxDrainer;
-use crate::OutboxDrainPolicy;
+use crate::WhenToDrainOutboxTables;
 use crate::wiring::RunnerComponents;
 
 pub(crate) struct OutboxDrainerSet {
@@ -28,13 +28,13 @@ impl OutboxDrainerSet {
         settings: &RunnerSettings,
         components: &Arc<RunnerComponents>,
         loops: &LoopMonitor,
-        policy: OutboxDrainPolicy,
+        policy: WhenToDrainOutboxTables,
     ) -> Self {
         Self {
             settings: settings.clone(),
             components: components.clone(),
             loops: loops.clone(),
-            stops_for_other_store: policy == OutboxDrainPolicy::UnlessForeign,
+            stops_for_other_store: policy == WhenToDrainOutboxTables::UnlessForeign,
             running: BTreeMap::new(),
         }
     }

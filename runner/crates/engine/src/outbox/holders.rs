@@ -10,14 +10,14 @@ use hourhand_sql::outbox::OutboxSettings;
 use hourhand_store::{FindJobs, StoreError};
 
 use super::plan::{can_change, group_by_id};
-use super::request::{OutboxRequest, RequestedOutboxAction};
+use super::request::{ParsedOutboxRow, RequestedOutboxAction};
 
 const CONCURRENT_CALLS_MAX: usize = 32;
 
 /// Reads the stored jobs that hold the requests' ids. Skips the ids whose jobs a plan doesn't need.
 pub(super) async fn read_jobs_by_id(
     store: &dyn FindJobs,
-    requests: &[OutboxRequest],
+    requests: &[ParsedOutboxRow],
     results: &HashMap<OutboxRowId, OutboxRowResult>,
     outbox_settings: &OutboxSettings,
 ) -> Result<HashMap<JobId, Vec<JobView>>, StoreError> {
@@ -41,14 +41,14 @@ pub(super) async fn read_jobs_by_id(
         .await
 }
 
-fn is_plain_enqueue(request: &OutboxRequest) -> bool {
+fn is_plain_enqueue(request: &ParsedOutboxRow) -> bool {
     request.job().is_some() && request.is_new() && !request.depends_on_holder()
 }
 
 async fn find_jobs_with_id(
     store: &dyn FindJobs,
     id: &JobId,
-    rows: &[&OutboxRequest],
+    rows: &[&ParsedOutboxRow],
     outbox_settings: &OutboxSettings,
 ) -> Result<Vec<JobView>, StoreError> {
     // Most jobs are in the queue of their kind, which spares a search of all queues.

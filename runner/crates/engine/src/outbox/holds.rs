@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_live;
-use hourhand_fleet::outbox_report::OutboxJobHold;
+use hourhand_fleet::outbox_report::ClaimPauseForOutboxLag;
 use hourhand_fleet::peer_reports::PeerReports;
 use hourhand_sql::outbox::OutboxSettings;
 use hourhand_store::records::own::{self, OutboxWaitSettingsKey};
@@ -35,7 +35,7 @@ pub(crate) struct OutboxLagGate {
 
 #[derive(Default)]
 struct OutboxLagGateState {
-    tables: BTreeMap<Name, OutboxJobHold>,
+    tables: BTreeMap<Name, ClaimPauseForOutboxLag>,
     /// The tables that this runner drains.
     own_tables: BTreeSet<Name>,
     /// The first heartbeat after the runner's start, or after a fault of the store. A table must have been drained since.
@@ -235,7 +235,7 @@ impl OutboxLagGate {
     }
 
     /// The tables for this runner's heartbeat.
-    pub(crate) fn report(&self) -> BTreeMap<Name, OutboxJobHold> {
+    pub(crate) fn report(&self) -> BTreeMap<Name, ClaimPauseForOutboxLag> {
         let state = self.state.lock();
         let mut tables = state.tables.clone();
         tables.retain(|name, hold| {

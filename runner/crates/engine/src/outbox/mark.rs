@@ -13,7 +13,7 @@ use hourhand_store::records::own::{self, OutboxMarkerKey};
 use hourhand_store::{HandlerStateStore, StoreError};
 use serde::{Deserialize, Serialize};
 
-use super::clocks::{ClockOffset, DatabaseTimestamp, StoreTimestamp};
+use super::clocks::{DatabaseTimestamp, DatabaseToStoreClockOffset, StoreTimestamp};
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::store_link::StoreHandle;
 
@@ -23,7 +23,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(2);
 const CLUSTER_READ_INTERVAL: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-struct StoredOutboxWatermark {
+struct SentOutboxBatchRecord {
     /// The `sent_at` of the batch.
     #[serde(rename = "sent_ms")]
     sent_at: DatabaseTimestamp,
@@ -31,7 +31,7 @@ struct StoredOutboxWatermark {
     previous_sent_at: DatabaseTimestamp,
     /// The offset with which the times of the batch's rows were converted.
     #[serde(rename = "offset_ms")]
-    offset: ClockOffset,
+    offset: DatabaseToStoreClockOffset,
     /// This can be after `sent_at`, which is taken before the rows are read.
     #[serde(default, rename = "newest_ms")]
     newest_insert: DatabaseTimestamp,
@@ -43,11 +43,11 @@ struct StoredOutboxWatermark {
     lost_at: StoreTimestamp,
 }
 
-/// The values that the mark records for a batch. See [`StoredOutboxWatermark`].
-pub(super) struct SentOutboxBatch {
+/// The values that the mark records for a batch. See [`SentOutboxBatchRecord`].
+pub(super) struct SentOutboxBatchTimes {
     /// When its turn began.
     pub(super) began_at: DatabaseTimestamp,
-    pub(super) offset: ClockOffset,
+    pub(super) offset: DatabaseToStoreClockOffset,
     pub(super) last_row: i64,
     pub(super) newest_insert: DatabaseTimestamp,
     pub(super) lost_at: StoreTimestamp,
@@ -65,14 +65,14 @@ pub(super) struct SuspectedDataLoss {
 /// The mark of one table. Batches write to two keys alternately. So an entry that was written just
 /// after a loss doesn't hide the loss: its predecessor is not the other entry.
 #[derive(Debug)]
-pub(super) struct OutboxWatermark {
-    entry: StoredOutboxWatermark,
+pub(super) struct LastSentOutboxBatchMarker {
+    entry: SentOutboxBatchRecord,
     database: Name,
     /// The key that the next batch writes to: 0 or 1.
     next_key: usize,
 }
 
-impl OutboxWatermark {
+impl LastSentOutboxBatchMarker {
     pub(super) async fn read(
         store: &dyn HandlerStateStore,
         database: &Name,
@@ -89,7 +89,7 @@ impl OutboxWatermark {
     }
 
     /// Uses the newer entry, unless batches are missing between the two.
-    fn from_entries(entries: [StoredOutboxWatermark; 2], database: Name) -> Self {
+    fn from_entries(entries: [SentOutboxBatchRecord; 2], database: Name) -> Self {
         let newer = usize::from(entries[1].sent_at > entries[0].sent_at);
         let older = 1 - newer;
         let are_consecutive = entries[newer].previous_sent_at == entries[older].sent_at;
@@ -106,9 +106,9 @@ impl OutboxWatermark {
     /// the time since the last batch, so that a later row never gets an earlier time.
     pub(super) fn smoothed_offset(
         &self,
-        measured: ClockOffset,
+        measured: DatabaseToStoreClockOffset,
         oldest_insert: DatabaseTimestamp,
-    ) -> ClockOffset {
+    ) -> DatabaseToStoreClockOffset {
         let last_batch_end = self.entry.sent_at.max(self.entry.newest_insert);
         let gap = oldest_insert.saturating_duration_since(last_batch_end);
 
@@ -141,10 +141,10 @@ impl OutboxWatermark {
     pub(super) async fn advance(
         self,
         store: &dyn HandlerStateStore,
-        batch: SentOutboxBatch,
+        batch: SentOutboxBatchTimes,
     ) -> Result<DatabaseTimestamp, StoreError> {
         let previous_sent_at = self.entry.sent_at;
-        let entry = StoredOutboxWatermark {
+        let entry = SentOutboxBatchRecord {
             sent_at: batch.began_at.max(previous_sent_at.next_millisecond()),
             previous_sent_at,
             offset: batch.offset,
@@ -210,7 +210,7 @@ impl OutboxDataLossDetector {
         }
         let mark = tokio::time::timeout(
             READ_INTERVAL,
-            OutboxWatermark::read(&*store_handle.store, database),
+            LastSentOutboxBatchMarker::read(&*store_handle.store, database),
         )
         .await;
         self.next_read = monotonic() + self.read_interval;
@@ -258,19 +258,20 @@ impl OutboxDataLossDetector {
 mod tests {
     use super::*;
 
-    fn mark(entries: [(u64, u64); 2]) -> OutboxWatermark {
-        let entries = entries.map(|(sent_ms, before_ms)| StoredOutboxWatermark {
+    fn mark(entries: [(u64, u64); 2]) -> LastSentOutboxBatchMarker {
+        let entries = entries.map(|(sent_ms, before_ms)| SentOutboxBatchRecord {
             sent_at: DatabaseTimestamp::from_ms(sent_ms),
             previous_sent_at: DatabaseTimestamp::from_ms(before_ms),
-            offset: ClockOffset(50),
-            ..StoredOutboxWatermark::default()
+            offset: DatabaseToStoreClockOffset(50),
+            ..SentOutboxBatchRecord::default()
         });
-        OutboxWatermark::from_entries(entries, Name::new("shop").expect("a name"))
+        LastSentOutboxBatchMarker::from_entries(entries, Name::new("shop").expect("a name"))
     }
 
-    fn offset_ms(mark: &OutboxWatermark, measured_ms: i64, oldest_ms: u64) -> i64 {
+    fn offset_ms(mark: &LastSentOutboxBatchMarker, measured_ms: i64, oldest_ms: u64) -> i64 {
         let oldest_insert = DatabaseTimestamp::from_ms(oldest_ms);
-        let ClockOffset(ms) = mark.smoothed_offset(ClockOffset(measured_ms), oldest_insert);
+        let DatabaseToStoreClockOffset(ms) =
+            mark.smoothed_offset(DatabaseToStoreClockOffset(measured_ms), oldest_insert);
         ms
     }
 
@@ -278,7 +279,7 @@ mod tests {
     fn an_entry_keeps_its_stored_format() {
         let json =
             r#"{"sent_ms":2,"before_ms":1,"offset_ms":-3,"newest_ms":4,"last_row":5,"lost_ms":6}"#;
-        let entry: StoredOutboxWatermark = serde_json::from_str(json).expect("an entry");
+        let entry: SentOutboxBatchRecord = serde_json::from_str(json).expect("an entry");
         assert_eq!(serde_json::to_string(&entry).expect("JSON"), json);
     }
 

@@ -17,13 +17,13 @@ use hourhand_input::job_in::CancelOrRescheduleTarget;
 use hourhand_sql::outbox::OutboxSettings;
 use hourhand_store::work::outbox_rows::IdCollisionRule;
 
-use self::lost_jobs::PossiblyRunJobs;
+use self::lost_jobs::JobsMaybeRunBeforeDataLoss;
 pub(super) use self::lost_jobs::is_lost_by_store;
 pub(super) use self::target::can_change;
-use self::target::{TargetJobFinder, TargetJobLookupResult};
+use self::target::{OutboxTargetJobFinder, OutboxTargetLookupResult};
 use super::clocks::StoreTimestamp;
 use super::command::{PlannedOutboxAction, PlannedOutboxCommand};
-use super::request::{OutboxRequest, OutboxRowSendState, RequestedOutboxAction, is_ordering_key};
+use super::request::{OutboxRowSendState, ParsedOutboxRow, RequestedOutboxAction, is_ordering_key};
 
 /// What became of a row, or why it is refused.
 pub(super) type OutboxRowOutcome = Result<OutboxRowResult, String>;
@@ -54,7 +54,7 @@ pub(super) struct OutboxBatchPlan<'a> {
 }
 
 /// The requests by id, each list in order.
-pub(super) fn group_by_id(requests: &[OutboxRequest]) -> HashMap<&JobId, Vec<&OutboxRequest>> {
+pub(super) fn group_by_id(requests: &[ParsedOutboxRow]) -> HashMap<&JobId, Vec<&ParsedOutboxRow>> {
     let mut by_id: HashMap<_, Vec<_>> = HashMap::new();
     for request in requests {
         by_id.entry(&request.id).or_default().push(request);
@@ -63,7 +63,7 @@ pub(super) fn group_by_id(requests: &[OutboxRequest]) -> HashMap<&JobId, Vec<&Ou
 }
 
 pub(super) fn plan_batch<'a>(
-    requests: &'a [OutboxRequest],
+    requests: &'a [ParsedOutboxRow],
     context: &OutboxPlanContext<'_>,
 ) -> OutboxBatchPlan<'a> {
     let new_rows = requests.iter().filter(|request| request.is_new());
@@ -78,7 +78,7 @@ pub(super) fn plan_batch<'a>(
                 OutboxRowDecision::Command(action) => planner
                     .commands
                     .push(PlannedOutboxCommand { request, action }),
-                OutboxRowDecision::Answer(outcome) => {
+                OutboxRowDecision::Outcome(outcome) => {
                     _ = plan.outcomes.insert(request.row.seq, outcome)
                 }
             }
@@ -112,28 +112,28 @@ pub(super) fn is_urgent(
 
 enum OutboxRowDecision<'a> {
     Command(PlannedOutboxAction<'a>),
-    Answer(OutboxRowOutcome),
+    Outcome(OutboxRowOutcome),
 }
 
 impl OutboxRowDecision<'_> {
-    const SUPERSEDED: Self = Self::Answer(Ok(OutboxRowResult::Superseded));
+    const SUPERSEDED: Self = Self::Outcome(Ok(OutboxRowResult::Superseded));
 }
 
 /// The state of the plan for the rows of one id.
 struct PerJobIdOutboxPlanner<'a, 'b> {
     context: &'b OutboxPlanContext<'b>,
-    rows: &'b [&'a OutboxRequest],
+    rows: &'b [&'a ParsedOutboxRow],
     holders: &'b [JobView],
     /// Whether a job of the id has an ordering key, in the store or among the rows.
     is_ordered: bool,
     commands: Vec<PlannedOutboxCommand<'a>>,
-    targets: TargetJobFinder<'b>,
-    lost_jobs: PossiblyRunJobs<'b>,
+    targets: OutboxTargetJobFinder<'b>,
+    lost_jobs: JobsMaybeRunBeforeDataLoss<'b>,
 }
 
 impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
     fn new(
-        rows: &'b [&'a OutboxRequest],
+        rows: &'b [&'a ParsedOutboxRow],
         holders: &'b [JobView],
         context: &'b OutboxPlanContext<'b>,
         joined_batches: &'b HashSet<&str>,
@@ -147,12 +147,12 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
             holders,
             is_ordered: stored_keys.chain(new_keys).any(is_ordering_key),
             commands: Vec::new(),
-            targets: TargetJobFinder::new(holders, context.outbox_settings),
-            lost_jobs: PossiblyRunJobs::new(holders, context, joined_batches),
+            targets: OutboxTargetJobFinder::new(holders, context.outbox_settings),
+            lost_jobs: JobsMaybeRunBeforeDataLoss::new(holders, context, joined_batches),
         }
     }
 
-    fn plan_row(&mut self, request: &'a OutboxRequest) -> OutboxRowDecision<'a> {
+    fn plan_row(&mut self, request: &'a ParsedOutboxRow) -> OutboxRowDecision<'a> {
         match &request.action {
             RequestedOutboxAction::Enqueue { job, .. } => self.plan_enqueue(request, job),
             RequestedOutboxAction::Cancel(target) => self.plan_change(request, target, None),
@@ -164,14 +164,14 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
 
     fn plan_enqueue(
         &mut self,
-        request: &'a OutboxRequest,
+        request: &'a ParsedOutboxRow,
         job: &'a NewJob,
     ) -> OutboxRowDecision<'a> {
         if let Some(result) = self.context.results.get(&request.row) {
-            return OutboxRowDecision::Answer(Ok(*result));
+            return OutboxRowDecision::Outcome(Ok(*result));
         }
         if let Err(reason) = check_due(request, job.due) {
-            return OutboxRowDecision::Answer(Err(reason));
+            return OutboxRowDecision::Outcome(Err(reason));
         }
 
         let holder = self.holders.iter().find(|view| view.job.queue == job.queue);
@@ -206,7 +206,7 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
     /// Plans a cancel, or with `due` a reschedule.
     fn plan_change(
         &mut self,
-        request: &'a OutboxRequest,
+        request: &'a ParsedOutboxRow,
         target: &CancelOrRescheduleTarget,
         due: Option<DueTime>,
     ) -> OutboxRowDecision<'a> {
@@ -214,21 +214,21 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
         if let Some(result) = decided
             && !self.applies_again(request)
         {
-            return OutboxRowDecision::Answer(Ok(result));
+            return OutboxRowDecision::Outcome(Ok(result));
         }
 
         let found = match due.map(|due| check_due(request, due)) {
-            Some(Err(reason)) => TargetJobLookupResult::Refused(reason),
+            Some(Err(reason)) => OutboxTargetLookupResult::Refused(reason),
             _ => self.targets.find(request, target),
         };
         let mut target = match (found, decided) {
-            (TargetJobLookupResult::Job(target), _) => target,
-            (_, Some(result)) => return OutboxRowDecision::Answer(Ok(result)),
-            (TargetJobLookupResult::NoJob, None) => {
-                return OutboxRowDecision::Answer(Ok(OutboxRowResult::NotFound));
+            (OutboxTargetLookupResult::Job(target), _) => target,
+            (_, Some(result)) => return OutboxRowDecision::Outcome(Ok(result)),
+            (OutboxTargetLookupResult::NoJob, None) => {
+                return OutboxRowDecision::Outcome(Ok(OutboxRowResult::NotFound));
             }
-            (TargetJobLookupResult::Refused(reason), None) => {
-                return OutboxRowDecision::Answer(Err(reason));
+            (OutboxTargetLookupResult::Refused(reason), None) => {
+                return OutboxRowDecision::Outcome(Err(reason));
             }
         };
         target.only_after_change |= decided.is_some();
@@ -239,7 +239,7 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
         };
         let queue = &target.job.queue;
         if self.lost_jobs.must_stay_due(request, queue, due) && decided.is_none() {
-            return OutboxRowDecision::Answer(Ok(OutboxRowResult::TooLate));
+            return OutboxRowDecision::Outcome(Ok(OutboxRowResult::TooLate));
         }
 
         self.lost_jobs.record_reschedule(request, queue, due);
@@ -251,13 +251,13 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
     }
 
     /// The first result of a cancel or a reschedule, from the store or else from the table.
-    fn first_result(&self, request: &OutboxRequest) -> Option<OutboxRowResult> {
+    fn first_result(&self, request: &ParsedOutboxRow) -> Option<OutboxRowResult> {
         let recorded = self.context.results.get(&request.row).copied();
         recorded.or(request.send_state.first_result())
     }
 
     /// The result of a cancel or a reschedule, unless it is new or the store has lost its effect.
-    fn decided_result(&self, request: &OutboxRequest) -> Option<OutboxRowResult> {
+    fn decided_result(&self, request: &ParsedOutboxRow) -> Option<OutboxRowResult> {
         let first = self.first_result(request);
         let is_decided = self.context.results.contains_key(&request.row)
             || first.is_some_and(|result| !result.has_effect())
@@ -268,7 +268,7 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
 
     /// Whether a decided cancel or reschedule must follow an earlier command of its id. It follows a row that has committed
     /// late. If it had an effect, it also follows a row that the store has lost.
-    fn applies_again(&self, request: &OutboxRequest) -> bool {
+    fn applies_again(&self, request: &ParsedOutboxRow) -> bool {
         let had_effect = self
             .first_result(request)
             .is_none_or(OutboxRowResult::has_effect);
@@ -279,7 +279,7 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
 }
 
 /// Refuses a due time over 100 years ahead. The store would refuse the whole call for it.
-fn check_due(request: &OutboxRequest, due: DueTime) -> Result<(), String> {
+fn check_due(request: &ParsedOutboxRow, due: DueTime) -> Result<(), String> {
     match due {
         DueTime::At(ms) if ms > request.due_ms(DueTime::NOW) + DELAY_MS_MAX => Err(format!(
             "due time {ms} ms: expected at most 100 years ahead"

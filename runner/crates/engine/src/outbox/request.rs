@@ -20,7 +20,7 @@ use super::clocks::StoreTimestamp;
 pub(super) const ROW_BYTES_MAX: usize = 2 << 20;
 
 /// A valid row.
-pub(super) struct OutboxRequest {
+pub(super) struct ParsedOutboxRow {
     pub(super) row: OutboxRowId,
     /// The id of its job.
     pub(super) id: JobId,
@@ -77,7 +77,7 @@ pub(super) struct OutboxRowTimestamps {
     pub(super) ordered_at: StoreTimestamp,
 }
 
-impl OutboxRequest {
+impl ParsedOutboxRow {
     /// # Errors
     /// Why the row is refused.
     pub(super) fn parse(

@@ -7,7 +7,7 @@ use hourhand_client::conflict;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
-use hourhand_sql::outbox::{LockedOutbox, OutboxSettings};
+use hourhand_sql::outbox::{LockedOutboxTable, OutboxSettings};
 use hourhand_store::work::outbox_rows::{IdCollisionRule, OutboxRowBatch, OutboxRowReply};
 use hourhand_store::{
     ApplyOutboxRows, EnqueueDisposition, EnqueueReply, Retention, StoreError, StoreErrorCause,
@@ -16,31 +16,31 @@ use hourhand_util::units::rfc3339;
 
 use super::clocks::StoreTimestamp;
 use super::command::{
-    AtomicCommandGroup, PlannedOutboxAction, PlannedOutboxCommand, bisect_call,
+    AtomicOutboxCommandGroup, PlannedOutboxAction, PlannedOutboxCommand, bisect_call,
     group_related_commands, pack_into_calls,
 };
 use super::plan::{
     OutboxBatchPlan, OutboxPlanContext, OutboxRowOutcome, OutboxRowOutcomes, is_lost_by_store,
     is_urgent, plan_batch,
 };
-use super::request::OutboxRequest;
+use super::request::ParsedOutboxRow;
 use super::{OutboxDrainError, holders};
 
 /// The pause before busy rows are sent again. It is short, because their jobs may soon be prefetched again.
 const BUSY_PAUSE: Duration = Duration::from_millis(2);
 
-pub(super) struct OutboxRequestSender<'a> {
+pub(super) struct OutboxRowSender<'a> {
     pub(super) store: &'a dyn ApplyOutboxRows,
     pub(super) database: &'a Name,
     pub(super) outbox_settings: &'a OutboxSettings,
     pub(super) retention: Retention,
 }
 
-impl OutboxRequestSender<'_> {
+impl OutboxRowSender<'_> {
     /// Reads the recorded results of the requests, and the jobs that hold their ids.
     pub(super) async fn read_plan_context(
         &self,
-        requests: &[OutboxRequest],
+        requests: &[ParsedOutboxRow],
         now: StoreTimestamp,
         last_loss: StoreTimestamp,
     ) -> Result<OutboxPlanContext<'_>, StoreError> {
@@ -64,8 +64,8 @@ impl OutboxRequestSender<'_> {
 
     pub(super) async fn send(
         &self,
-        locked_table: &mut LockedOutbox,
-        requests: &[OutboxRequest],
+        locked_table: &mut LockedOutboxTable,
+        requests: &[ParsedOutboxRow],
         context: &OutboxPlanContext<'_>,
     ) -> Result<OutboxRowOutcomes, OutboxDrainError> {
         let OutboxBatchPlan {
@@ -95,8 +95,8 @@ impl OutboxRequestSender<'_> {
     /// Sends the commands, and those that are busy again, until each has an answer.
     async fn send_until_answered(
         &self,
-        locked_table: &mut LockedOutbox,
-        groups: Vec<AtomicCommandGroup<'_>>,
+        locked_table: &mut LockedOutboxTable,
+        groups: Vec<AtomicOutboxCommandGroup<'_>>,
         outcomes: &mut OutboxRowOutcomes,
     ) -> Result<(), OutboxDrainError> {
         let mut busy = self
@@ -117,11 +117,11 @@ impl OutboxRequestSender<'_> {
     /// that are busy, because a runner has their job.
     async fn send_once<'a>(
         &self,
-        locked_table: &mut LockedOutbox,
-        groups: Vec<AtomicCommandGroup<'a>>,
+        locked_table: &mut LockedOutboxTable,
+        groups: Vec<AtomicOutboxCommandGroup<'a>>,
         waited: Duration,
         outcomes: &mut OutboxRowOutcomes,
-    ) -> Result<Vec<AtomicCommandGroup<'a>>, OutboxDrainError> {
+    ) -> Result<Vec<AtomicOutboxCommandGroup<'a>>, OutboxDrainError> {
         let mut busy = Vec::new();
         let mut unsent = pack_into_calls(groups);
         unsent.reverse();
@@ -142,7 +142,11 @@ impl OutboxRequestSender<'_> {
         Ok(busy)
     }
 
-    fn build_call(&self, call: &[AtomicCommandGroup<'_>], waited: Duration) -> OutboxRowBatch {
+    fn build_call(
+        &self,
+        call: &[AtomicOutboxCommandGroup<'_>],
+        waited: Duration,
+    ) -> OutboxRowBatch {
         OutboxRowBatch {
             database: self.database.clone(),
             retention: self.retention,
@@ -157,10 +161,10 @@ impl OutboxRequestSender<'_> {
     /// Returns the commands that are busy.
     async fn record_replies<'a>(
         &self,
-        call: Vec<AtomicCommandGroup<'a>>,
+        call: Vec<AtomicOutboxCommandGroup<'a>>,
         replies: Vec<OutboxRowReply>,
         outcomes: &mut OutboxRowOutcomes,
-    ) -> Vec<AtomicCommandGroup<'a>> {
+    ) -> Vec<AtomicOutboxCommandGroup<'a>> {
         let mut replies = replies.into_iter();
         let mut busy_groups = Vec::new();
         for group in call {

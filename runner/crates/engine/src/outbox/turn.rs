@@ -8,17 +8,17 @@ use hourhand_core::names::Name;
 use hourhand_core::outbox::OutboxRowResult;
 use hourhand_core::throttled::LogThrottle;
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_sql::outbox::{LockedOutbox, OutboxRow, OutboxSettings};
+use hourhand_sql::outbox::{LockedOutboxTable, OutboxRow, OutboxSettings};
 use hourhand_store::{ApplyOutboxRows, Retention};
-use hourhand_telemetry::metrics::DrainedRowCounts;
+use hourhand_telemetry::metrics::DrainedOutboxRowCounts;
 
 use super::OutboxDrainError;
 use super::batch::OutboxBatchReader;
-use super::clocks::{ClockOffset, DatabaseTimestamp, StoreTimestamp};
-use super::mark::{OutboxWatermark, SentOutboxBatch, SuspectedDataLoss};
+use super::clocks::{DatabaseTimestamp, DatabaseToStoreClockOffset, StoreTimestamp};
+use super::mark::{LastSentOutboxBatchMarker, SentOutboxBatchTimes, SuspectedDataLoss};
 use super::plan::{OutboxRowOutcome, OutboxRowOutcomes};
-use super::request::{OutboxRequest, OutboxRowTimestamps};
-use super::send::OutboxRequestSender;
+use super::request::{OutboxRowTimestamps, ParsedOutboxRow};
+use super::send::OutboxRowSender;
 
 /// What a drainer keeps between its turns at one table.
 pub(super) struct OutboxBatchProcessor {
@@ -34,7 +34,7 @@ pub(super) struct OutboxBatchProcessor {
 
 #[derive(Default)]
 pub(super) struct OutboxBatchSummary {
-    pub(super) counts: DrainedRowCounts,
+    pub(super) counts: DrainedOutboxRowCounts,
     /// Whether more rows wait.
     pub(super) has_more: bool,
 }
@@ -63,13 +63,13 @@ impl OutboxBatchProcessor {
         &mut self,
         store: &dyn ApplyOutboxRows,
         store_now: StoreClockFn<'_>,
-        locked_table: &mut LockedOutbox,
+        locked_table: &mut LockedOutboxTable,
         suspicion: SuspectedDataLoss,
     ) -> Result<OutboxBatchSummary, OutboxDrainError> {
         let began_at = DatabaseTimestamp::turn_began(locked_table);
-        let first_offset = ClockOffset::measure(store_now(), began_at);
+        let first_offset = DatabaseToStoreClockOffset::measure(store_now(), began_at);
 
-        let mark = OutboxWatermark::read(store, &self.database).await?;
+        let mark = LastSentOutboxBatchMarker::read(store, &self.database).await?;
         let intact_until = mark.intact_until(suspicion);
         if let Some(summary) = self.rewind_lost_rows(locked_table, intact_until).await? {
             return Ok(summary);
@@ -83,11 +83,11 @@ impl OutboxBatchProcessor {
 
         let store_time = store_now();
         let database_time = DatabaseTimestamp::row_read(last) + last.read_at.elapsed();
-        let second_offset = ClockOffset::measure(store_time, database_time);
+        let second_offset = DatabaseToStoreClockOffset::measure(store_time, database_time);
         let offset = mark.smoothed_offset(first_offset.min(second_offset), oldest_insert);
 
         let mut parsed = self.parse_rows(&rows, &mark, offset);
-        let sender = OutboxRequestSender {
+        let sender = OutboxRowSender {
             store,
             database: &self.database,
             outbox_settings: &self.outbox_settings,
@@ -109,7 +109,7 @@ impl OutboxBatchProcessor {
         };
 
         locked_table.confirm_lock().await?;
-        let batch = SentOutboxBatch {
+        let batch = SentOutboxBatchTimes {
             began_at,
             offset,
             last_row: last.seq,
@@ -126,7 +126,7 @@ impl OutboxBatchProcessor {
     /// Sets the rows sent after `intact_until` back to waiting. `None` if there are none.
     async fn rewind_lost_rows(
         &self,
-        locked_table: &mut LockedOutbox,
+        locked_table: &mut LockedOutboxTable,
         intact_until: DatabaseTimestamp,
     ) -> Result<Option<OutboxBatchSummary>, OutboxDrainError> {
         if self.stops_for_other_store && locked_table.has_sent_after(intact_until.as_ms()).await? {
@@ -148,9 +148,9 @@ impl OutboxBatchProcessor {
             .recur(database, "this store keeps missing rows that were sent");
 
         Ok(Some(OutboxBatchSummary {
-            counts: DrainedRowCounts {
+            counts: DrainedOutboxRowCounts {
                 resent,
-                ..DrainedRowCounts::default()
+                ..DrainedOutboxRowCounts::default()
             },
             has_more: true,
         }))
@@ -160,10 +160,10 @@ impl OutboxBatchProcessor {
     fn parse_rows(
         &self,
         rows: &[OutboxRow],
-        mark: &OutboxWatermark,
-        offset: ClockOffset,
-    ) -> ParsedOutboxRows {
-        let mut parsed = ParsedOutboxRows::default();
+        mark: &LastSentOutboxBatchMarker,
+        offset: DatabaseToStoreClockOffset,
+    ) -> ParsedOutboxBatch {
+        let mut parsed = ParsedOutboxBatch::default();
         for row in rows {
             let inserted_at = DatabaseTimestamp::row_inserted(row);
             let read_at = DatabaseTimestamp::row_read(row);
@@ -174,7 +174,7 @@ impl OutboxBatchProcessor {
                 inserted_at: inserted_at.to_store_time(offset),
                 ordered_at: parsed.newest_insert.to_store_time(offset),
             };
-            match OutboxRequest::parse(row, times, &self.database, &self.outbox_settings) {
+            match ParsedOutboxRow::parse(row, times, &self.database, &self.outbox_settings) {
                 Ok(request) => parsed.requests.push(request),
                 Err(reason) => _ = parsed.outcomes.insert(row.seq, Err(reason)),
             }
@@ -186,25 +186,25 @@ impl OutboxBatchProcessor {
     /// they must be sent again with the rows that they follow.
     async fn mark_rows(
         &mut self,
-        locked_table: &mut LockedOutbox,
+        locked_table: &mut LockedOutboxTable,
         rows: &[OutboxRow],
-        parsed: &ParsedOutboxRows,
+        parsed: &ParsedOutboxBatch,
         sent_at: DatabaseTimestamp,
-    ) -> Result<DrainedRowCounts, OutboxDrainError> {
+    ) -> Result<DrainedOutboxRowCounts, OutboxDrainError> {
         let dependent = parsed
             .requests
             .iter()
             .filter(|request| request.depends_on_holder());
         let needs_result: HashSet<i64> = dependent.map(|request| request.row.seq).collect();
 
-        let mut counts = DrainedRowCounts::default();
+        let mut counts = DrainedOutboxRowCounts::default();
         let mut refused = Vec::new();
-        let mut sent: BTreeMap<SentRowUpdate, Vec<i64>> = BTreeMap::new();
+        let mut sent: BTreeMap<SentOutboxRowUpdate, Vec<i64>> = BTreeMap::new();
         for row in rows {
             match &parsed.outcomes[&row.seq] {
                 Err(reason) if row.is_waiting => refused.push((row.seq, reason)),
                 outcome => {
-                    let update = SentRowUpdate {
+                    let update = SentOutboxRowUpdate {
                         result: result_to_write(row, outcome),
                         needs_result: needs_result.contains(&row.seq),
                     };
@@ -240,8 +240,8 @@ impl OutboxBatchProcessor {
     /// Counts the sent rows that had no effect, and logs a throttled warning for each cause.
     fn count_and_log_ignored(
         &mut self,
-        sent: &BTreeMap<SentRowUpdate, Vec<i64>>,
-        counts: &mut DrainedRowCounts,
+        sent: &BTreeMap<SentOutboxRowUpdate, Vec<i64>>,
+        counts: &mut DrainedOutboxRowCounts,
     ) {
         for (index, result) in OutboxRowResult::IGNORED.into_iter().enumerate() {
             let with_result = sent
@@ -268,7 +268,7 @@ impl OutboxBatchProcessor {
 
 /// The values to write into a sent row. Rows with equal values are updated together.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct SentRowUpdate {
+struct SentOutboxRowUpdate {
     /// `None` keeps the row's result.
     result: Option<OutboxRowResult>,
     /// Whether a resend of the row would need its first result.
@@ -276,8 +276,8 @@ struct SentRowUpdate {
 }
 
 #[derive(Default)]
-struct ParsedOutboxRows {
-    requests: Vec<OutboxRequest>,
+struct ParsedOutboxBatch {
+    requests: Vec<ParsedOutboxRow>,
     /// At first only those of the invalid rows.
     outcomes: OutboxRowOutcomes,
     newest_insert: DatabaseTimestamp,

@@ -9,7 +9,7 @@ use hourhand_config::{
 };
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_telemetry::status::RunnerStatus;
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 
@@ -66,7 +66,7 @@ pub(crate) struct SighupReloader {
 
 impl SighupReloader {
     /// Reloads at each SIGHUP, and polls for new secrets in between.
-    pub(crate) async fn run(mut self, mut sighup: Option<Signal>, monitored: MonitoredLoop) {
+    pub(crate) async fn run(mut self, mut sighup: Option<Signal>, monitored: LoopProgressReporter) {
         loop {
             // It waits for files and servers, and a restart would help neither.
             let _idle = monitored.idle();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use hourhand_config::{RunnerSettings, StoreSettings, StoreUrl, setup};
 use hourhand_core::names::Name;
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_handlers::manifest::{OperatorSettings, ResolvedOperatorSettings};
+use hourhand_handlers::manifest::{OperatorSettings, RuntimeOperatorSettings};
 use hourhand_sandbox::grants::SecretText;
 use hourhand_sql::outbox::OutboxTable;
 use hourhand_sql::{DatabaseAccess, DatabaseRegistry, DatabaseSettings, UrlSource};
@@ -56,7 +56,7 @@ struct RereadCredentials {
 
 impl CredentialSources {
     /// Reads each source, and keeps the values that differ from `current`. Blocking.
-    fn read(&self, current: &ResolvedOperatorSettings) -> RereadCredentials {
+    fn read(&self, current: &RuntimeOperatorSettings) -> RereadCredentials {
         let store = self.store.reread().map_err(|error| error.to_string());
 
         let mut secrets = Vec::new();
@@ -258,7 +258,7 @@ impl CredentialRotator {
     /// Puts a secret into `next`, unless the registry would reject the result.
     fn rotate_secret(
         &self,
-        next: &mut ResolvedOperatorSettings,
+        next: &mut RuntimeOperatorSettings,
         name: &str,
         secret: SecretText,
     ) -> Result<(), String> {
@@ -274,7 +274,7 @@ impl CredentialRotator {
     /// Puts a database into `next`, unless it has a new URL that doesn't work.
     async fn rotate_database(
         &self,
-        next: &mut ResolvedOperatorSettings,
+        next: &mut RuntimeOperatorSettings,
         name: &Name,
         new: Arc<DatabaseSettings>,
     ) -> Result<(), String> {
@@ -338,7 +338,7 @@ impl CredentialRotator {
         Ok(())
     }
 
-    fn set_operator_settings(&mut self, next: ResolvedOperatorSettings) -> Result<(), String> {
+    fn set_operator_settings(&mut self, next: RuntimeOperatorSettings) -> Result<(), String> {
         if next != *self.served.registry.operator() {
             self.served.registry.set_operator(next.clone())?;
             if let Some(drainers) = &mut self.drainers {

@@ -7,7 +7,7 @@ use anyhow::Context;
 use hourhand_config::{RunnerSettings, setup};
 use hourhand_core::hex;
 use hourhand_fleet::events;
-use hourhand_handlers::manifest::ResolvedOperatorSettings;
+use hourhand_handlers::manifest::RuntimeOperatorSettings;
 use hourhand_handlers::{
     HandlerRegistry, HandlerRegistryConfig, HandlerVersionCache, PAIRING_TIMEOUT,
 };
@@ -36,7 +36,7 @@ pub(crate) struct RunnerStartupResult {
 /// Creates the sandbox and the registry, waits for the store, and reclaims this host's lost jobs.
 pub(crate) async fn start(
     settings: &RunnerSettings,
-    operator: Arc<ResolvedOperatorSettings>,
+    operator: Arc<RuntimeOperatorSettings>,
     store: &dyn Store,
     systemd: &SystemdNotifier,
     status: &RunnerStatus,
@@ -91,15 +91,16 @@ fn sandbox_config(settings: &RunnerSettings, loops: &LoopMonitor) -> SandboxConf
 
 fn registry_config(
     settings: &RunnerSettings,
-    operator: Arc<ResolvedOperatorSettings>,
+    operator: Arc<RuntimeOperatorSettings>,
     loops: &LoopMonitor,
 ) -> HandlerRegistryConfig {
     HandlerRegistryConfig {
         scan_interval: settings.handlers_scan,
         uses_events: settings.handlers_events,
         // `run --until-idle` and `dev` are to run the newest code.
-        serves_last_while_compiling: !settings.until_idle && settings.handlers_follow.is_none(),
-        pairing_timeout: settings.handlers_follow.unwrap_or(PAIRING_TIMEOUT),
+        serves_last_while_compiling: !settings.until_idle
+            && settings.handlers_pairing_timeout.is_none(),
+        pairing_timeout: settings.handlers_pairing_timeout.unwrap_or(PAIRING_TIMEOUT),
         versions: settings
             .cache_dir
             .as_deref()

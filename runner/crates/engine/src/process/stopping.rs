@@ -14,7 +14,7 @@ use crate::RunnerExit;
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::store_link::StoreHandle;
 use crate::run::executor::JobExecutor;
-use crate::shared::run_counts::fold_runs;
+use crate::shared::run_counts::roll_up_attempt_counts;
 use crate::shared::shutdown::ShutdownSignal;
 use crate::upkeep::leases;
 use crate::upkeep::session_lock::SessionFileLock;
@@ -188,7 +188,7 @@ impl GracefulShutdown {
     /// checks it.
     async fn fold_last_runs(&self) {
         for _ in 0..LAST_FOLDS_MAX {
-            if !fold_runs(&self.store_handle).await {
+            if !roll_up_attempt_counts(&self.store_handle).await {
                 return;
             }
         }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use hourhand_config::DeploySettings;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_fleet::report::{ReleaseLoadProgress, ReleaseReport};
+use hourhand_fleet::report::{ReleaseLoadProgress, ReportedReleaseProgress};
 use hourhand_handlers::HandlerFileStatus;
 use hourhand_handlers::release::{
-    self, FetchedRelease, PreparedRelease, Release, ReleaseContents, ReleaseFetchError,
+    self, CompiledRelease, FetchedRelease, Release, ReleaseContents, ReleaseFetchError,
     ReleaseFetcher,
 };
 use hourhand_handlers::versions::candidate::stable_stem;
@@ -36,7 +36,7 @@ pub(super) struct ReleaseLoader {
 /// The part of a release that loads, and why the rest doesn't.
 #[derive(Default)]
 struct ReleaseLoadResult {
-    prepared: Option<PreparedRelease>,
+    prepared: Option<CompiledRelease>,
     error: Option<String>,
     /// Whether some modules or schedules could not be fetched, so that `prepared` lacks them.
     has_gaps: bool,
@@ -73,7 +73,7 @@ struct ReleaseLoadTask {
 
 struct ServingRelease {
     release: Release,
-    prepared: PreparedRelease,
+    prepared: CompiledRelease,
     is_complete: bool,
     /// Whether it lacks nothing, or only candidates.
     has_stable: bool,
@@ -279,7 +279,7 @@ impl ReleaseSwitcher {
         &mut self,
         current: Option<&Release>,
         pending: Option<&Release>,
-    ) -> ReleaseReport {
+    ) -> ReportedReleaseProgress {
         if let Some(release) = current {
             self.load_and_serve_current(release);
         }
@@ -316,7 +316,11 @@ impl ReleaseSwitcher {
         self.build_report(current, pending)
     }
 
-    fn build_report(&self, current: Option<&Release>, pending: Option<&Release>) -> ReleaseReport {
+    fn build_report(
+        &self,
+        current: Option<&Release>,
+        pending: Option<&Release>,
+    ) -> ReportedReleaseProgress {
         let next = match (pending, &self.current) {
             (Some(release), _) => Some((release.id, self.pending_progress())),
             (None, Some(load)) => Some((load.release.number, load.progress())),
@@ -328,7 +332,7 @@ impl ReleaseSwitcher {
         let partial = serving.filter(|serving| !serving.is_complete && self.serves_any_kind());
         let keys = &self.loader.settings.keys;
 
-        ReleaseReport {
+        ReportedReleaseProgress {
             serves: complete.map(|serving| serving.release.number),
             part: partial.map(|serving| serving.release.number),
             has_stable: serving.is_some_and(|serving| serving.has_stable),

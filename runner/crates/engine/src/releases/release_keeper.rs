@@ -12,7 +12,7 @@ use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_handlers::canary::CanariesRecord;
 use hourhand_handlers::release::{FileHash, FileHashAndSize, Release, ReleaseHistory, files};
 use hourhand_store::{StoreError, StoredCanaries};
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use tokio::sync::Notify;
 
 use super::loads::{ReleaseLoader, ReleaseSwitcher};
@@ -80,7 +80,7 @@ impl ReleaseSynchronizer {
     }
 
     /// Runs as long as the runner. `reloads` makes it retry what has failed.
-    pub(crate) async fn run(mut self, reloads: Arc<Notify>, monitored: MonitoredLoop) {
+    pub(crate) async fn run(mut self, reloads: Arc<Notify>, monitored: LoopProgressReporter) {
         let mut versions = self.heartbeat.subscribe_canaries();
         let mut beats = self.heartbeat.subscribe_schedules();
         let served = Arc::clone(&self.loader.served);

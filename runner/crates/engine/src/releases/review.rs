@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use hourhand_core::outcome::capped;
-use hourhand_handlers::release::PreparedRelease;
+use hourhand_handlers::release::CompiledRelease;
 use hourhand_sandbox::{SqlScript, StatementPrepareFailure};
-use hourhand_sql::{DatabaseAccess, DatabaseSettings, SqlDriverError, StatementChecker};
+use hourhand_sql::{DatabaseAccess, DatabaseSettings, SqlDriverError, StatementPrepareChecker};
 
 use crate::shared::served::ServedHandlers;
 use crate::shared::served::report::NOTE_BYTES_MAX;
@@ -29,7 +29,7 @@ struct SqlHandlerFile<'a> {
 type SqlHandlerFilesByName<'a> = BTreeMap<String, SqlHandlerFile<'a>>;
 
 #[derive(Default)]
-struct SqlCheckFindings {
+struct SqlHandlerCheckFindings {
     errors: Vec<String>,
     warnings: Vec<String>,
 }
@@ -40,7 +40,7 @@ struct SqlCheckFindings {
 /// # Errors
 /// The statements that can never run, also those of other kinds.
 pub(super) async fn review_deploy(
-    prepared: &PreparedRelease,
+    prepared: &CompiledRelease,
     served: &ServedHandlers,
 ) -> Result<Vec<String>, String> {
     let mut databases = BTreeMap::new();
@@ -100,8 +100,8 @@ fn truncate_warnings(warnings: BTreeSet<String>) -> Vec<String> {
 async fn check_with_timeout(
     settings: &DatabaseSettings,
     files: &SqlHandlerFilesByName<'_>,
-) -> SqlCheckFindings {
-    let mut findings = SqlCheckFindings::default();
+) -> SqlHandlerCheckFindings {
+    let mut findings = SqlHandlerCheckFindings::default();
     let preparing = prepare_statements(settings, files, &mut findings);
     let result = match tokio::time::timeout(CHECK_TIMEOUT, preparing).await {
         Ok(result) => result,
@@ -122,9 +122,9 @@ async fn check_with_timeout(
 async fn prepare_statements(
     settings: &DatabaseSettings,
     files: &SqlHandlerFilesByName<'_>,
-    findings: &mut SqlCheckFindings,
+    findings: &mut SqlHandlerCheckFindings,
 ) -> Result<(), String> {
-    let mut checker = StatementChecker::connect(settings)
+    let mut checker = StatementPrepareChecker::connect(settings)
         .await
         .map_err(|outage| outage.message)?;
 

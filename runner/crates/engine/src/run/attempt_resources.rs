@@ -8,25 +8,27 @@ use std::sync::Arc;
 use hourhand_core::outcome::SandboxOutcome;
 use hourhand_handlers::Handler;
 use hourhand_handlers::route::HandlerVersionRoute;
-use hourhand_sandbox::{GuestJob, HostAccess, HostServices, JournalRecorder, RunReport};
+use hourhand_sandbox::{
+    AttemptGrantsAndServices, GuestJob, HostServices, JournalRecorder, SandboxAttemptReport,
+};
 
 use super::executor::JobExecutor;
 use super::finished_attempt::FinishedAttempt;
 use super::guest_job::{effective_limits, inherit_batch_scope};
-use super::sql_run::SqlHandlerRun;
+use super::sql_run::DatabaseBackedAttempt;
 use super::webhook_key;
 use super::webhook_run::WebhookAttempt;
 use crate::shared::active_job::ActiveJob;
 
-pub(super) struct AttemptResources<'a> {
+pub(super) struct AttemptSqlAndWebhookState<'a> {
     executor: &'a JobExecutor,
     job: &'a Arc<ActiveJob>,
     handler: &'a Handler,
-    sql: Option<SqlHandlerRun>,
+    sql: Option<DatabaseBackedAttempt>,
     webhook: Option<Box<WebhookAttempt<'a>>>,
 }
 
-impl<'a> AttemptResources<'a> {
+impl<'a> AttemptSqlAndWebhookState<'a> {
     /// Acquires what the handler needs, and adds metadata to `guest_job`. `None` if the job must be
     /// released.
     ///
@@ -55,7 +57,15 @@ impl<'a> AttemptResources<'a> {
         let sql = if handler.grants.sql.is_empty() {
             None
         } else {
-            Some(Box::pin(SqlHandlerRun::start(executor, job, handler, may_have_run)).await?)
+            Some(
+                Box::pin(DatabaseBackedAttempt::start(
+                    executor,
+                    job,
+                    handler,
+                    may_have_run,
+                ))
+                .await?,
+            )
         };
 
         Some(Self {
@@ -72,7 +82,7 @@ impl<'a> AttemptResources<'a> {
         &self,
         guest_job: GuestJob,
         recorder: Option<Arc<JournalRecorder>>,
-    ) -> RunReport {
+    ) -> SandboxAttemptReport {
         let Self {
             executor,
             job,
@@ -82,18 +92,18 @@ impl<'a> AttemptResources<'a> {
         } = self;
 
         let services: Arc<dyn HostServices> = Arc::<ActiveJob>::clone(job);
-        let access = HostAccess {
+        let access = AttemptGrantsAndServices {
             grants: Arc::clone(&handler.grants),
             services: Some(services),
             http_mock: None,
-            sql: sql.as_ref().and_then(SqlHandlerRun::sql_executor),
+            sql: sql.as_ref().and_then(DatabaseBackedAttempt::sql_executor),
             recorder,
         };
 
         let waits_for_database = sql.is_some() && access.sql.is_none();
         let waits_for_application = webhook.as_ref().is_some_and(|run| run.is_held());
         if waits_for_database || waits_for_application {
-            return RunReport::before_start(SandboxOutcome::Released(String::new()));
+            return SandboxAttemptReport::before_start(SandboxOutcome::Released(String::new()));
         }
 
         let limits = effective_limits(job, handler);
@@ -107,11 +117,13 @@ impl<'a> AttemptResources<'a> {
 
     /// Whether a statement with `autocommit` may have written.
     pub(super) fn has_committed(&self) -> bool {
-        self.sql.as_ref().is_some_and(SqlHandlerRun::has_committed)
+        self.sql
+            .as_ref()
+            .is_some_and(DatabaseBackedAttempt::has_committed)
     }
 
     /// Commits or rolls back what the handler wrote outside the store, or ends its request.
-    pub(super) async fn finish(self, report: RunReport) -> FinishedAttempt {
+    pub(super) async fn finish(self, report: SandboxAttemptReport) -> FinishedAttempt {
         match (self.sql, self.webhook) {
             (Some(sql), _) => Box::pin(sql.finish(report)).await,
             (None, Some(mut webhook)) => webhook.finish(self.job, self.handler, report),

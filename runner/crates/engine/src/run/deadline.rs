@@ -2,9 +2,9 @@
 
 use hourhand_core::outcome::{FailureReason, Outcome, SandboxOutcome};
 use hourhand_handlers::Handler;
-use hourhand_sandbox::{HostAccess, RunReport};
+use hourhand_sandbox::{AttemptGrantsAndServices, SandboxAttemptReport};
 use hourhand_store::checks::lasting_name;
-use hourhand_store::{JobLifecycleFlags, JobRef, Settlement};
+use hourhand_store::{JobRanOrRequeuedFlags, JobRef, Settlement};
 use hourhand_util::units::rfc3339;
 
 use super::executor::JobExecutor;
@@ -36,7 +36,7 @@ pub(super) async fn check_expiry(executor: &JobExecutor, job: &ActiveJob) -> Job
         _ => return JobExpiryStatus::InTime,
     };
 
-    match Box::pin(read_job_life(executor, job)).await {
+    match Box::pin(read_lifecycle_flags(executor, job)).await {
         Some(life) if life.has_run || life.was_requeued => JobExpiryStatus::InTime,
         Some(_) => JobExpiryStatus::Expired(start_by_ms),
         None => JobExpiryStatus::Unknown,
@@ -52,10 +52,10 @@ pub(super) fn passed_deadline_ms(job: &ActiveJob) -> Option<u64> {
 
 /// Reads from the store whether the job has run or was requeued before. `None` if the store doesn't
 /// answer, or has lost the job.
-pub(super) async fn read_job_life(
+pub(super) async fn read_lifecycle_flags(
     executor: &JobExecutor,
     job: &ActiveJob,
-) -> Option<JobLifecycleFlags> {
+) -> Option<JobRanOrRequeuedFlags> {
     let store = executor.store_handle.store.clone();
     let job_ref = JobRef {
         queue: job.job.queue.clone(),
@@ -75,14 +75,14 @@ pub(super) async fn finish_expired_run(
     executor: &JobExecutor,
     job: &ActiveJob,
     handler: &Handler,
-) -> Option<RunReport> {
+) -> Option<SandboxAttemptReport> {
     // Only a run whose last step has ended can be done.
     let last_step = job.steps.get()?.done.last()?;
     last_step.ended_ms?;
 
-    let access = HostAccess {
+    let access = AttemptGrantsAndServices {
         grants: handler.grants.clone(),
-        ..HostAccess::default()
+        ..AttemptGrantsAndServices::default()
     };
     let guest = build_guest_job(job, handler);
     let limits = effective_limits(job, handler);
@@ -96,7 +96,7 @@ pub(super) async fn finish_expired_run(
     );
     let report = run.await;
 
-    match report.end {
+    match report.outcome {
         SandboxOutcome::Completed(_) | SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_) => {
             Some(report)
         }

@@ -7,7 +7,7 @@ use hourhand_sandbox::JobLog;
 use hourhand_store::{ClaimedJob, Settlement};
 
 /// Called for each run, on the guests' threads: must not block.
-pub trait JobRunObserver: Debug + Send + Sync {
+pub trait AttemptObserver: Debug + Send + Sync {
     /// A job has a slot, and its run begins. Its log grows meanwhile.
     fn on_run_start(&self, job: &ClaimedJob, log: &Arc<JobLog>);
 

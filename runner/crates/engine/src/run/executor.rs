@@ -11,29 +11,29 @@ use hourhand_handlers::Handler;
 use hourhand_sandbox::{JobLimits, Sandbox};
 use hourhand_store::{ClaimedJob, SettleReply, Settlement};
 use hourhand_telemetry::traces::AttemptTracer;
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::events::JobRunObserver;
+use super::events::AttemptObserver;
 use super::executor_pool::ExecutorPool;
 use super::run_job::run_in_slot;
 use super::sql_run::SqlRetryCounter;
-use super::start_check::ScheduledJobStartGate;
+use super::start_check::CronJobStartGate;
 use super::timer::PrefetchTimer;
 use crate::canaries::shadows::ShadowRunQueue;
 use crate::liveness::session::RunnerSession;
 use crate::liveness::store_link::StoreHandle;
 use crate::settle::completer::OutcomeSender;
-use crate::settle::dead_letters::DeadLetterLog;
-use crate::shared::active_job::{ActiveJob, HandlerStateReader};
-use crate::shared::in_flight::{DueJobAction, InFlightJobs};
+use crate::settle::dead_letters::ThrottledDeadLetterLogger;
+use crate::shared::active_job::{ActiveJob, KeyValueStateReader};
+use crate::shared::in_flight::{DuePrefetchedJobAction, InFlightJobs};
 use crate::shared::memory_pressure::{MemoryHeadroom, MemoryPressure};
 use crate::shared::retention_policy::RetentionPolicy;
 use crate::shared::served::ServedHandlers;
 
 /// A job that has a slot.
-pub(crate) struct RunnableJob {
+pub(crate) struct JobWithExecutor {
     pub(super) executor: Arc<JobExecutor>,
     pub(super) job: Arc<ActiveJob>,
 }
@@ -47,17 +47,17 @@ pub(crate) struct JobExecutor {
     pub(crate) in_flight: Arc<InFlightJobs>,
     pub(crate) outcomes: OutcomeSender,
     pub(crate) retention: RetentionPolicy,
-    pub(crate) observer: Option<Arc<dyn JobRunObserver>>,
+    pub(crate) observer: Option<Arc<dyn AttemptObserver>>,
     pub(crate) tracer: Option<AttemptTracer>,
-    pub(crate) state_reader: HandlerStateReader,
+    pub(crate) state_reader: KeyValueStateReader,
     pub(crate) store_handle: Arc<StoreHandle>,
-    pub(crate) schedule_gate: ScheduledJobStartGate,
+    pub(crate) schedule_gate: CronJobStartGate,
     pub(crate) memory_pressure: MemoryPressure,
     pub(crate) store_identity: watch::Receiver<String>,
     pub(crate) sql_retries: SqlRetryCounter,
-    pub(crate) dead_letters: DeadLetterLog,
+    pub(crate) dead_letters: ThrottledDeadLetterLogger,
     pub(crate) shadows: Arc<ShadowRunQueue>,
-    pub(crate) pool: Arc<ExecutorPool<RunnableJob>>,
+    pub(crate) pool: Arc<ExecutorPool<JobWithExecutor>>,
     /// Starts prefetched jobs. `None` before [`Self::start_timer`] and after [`Self::close`].
     pub(crate) timer: Mutex<Option<PrefetchTimer>>,
     pub(crate) last_recall_at: Mutex<Option<Monotonic>>,
@@ -68,7 +68,7 @@ impl JobExecutor {
     ///
     /// # Errors
     /// When the thread cannot be made.
-    pub(crate) fn start_timer(self, monitored: MonitoredLoop) -> std::io::Result<Arc<Self>> {
+    pub(crate) fn start_timer(self, monitored: LoopProgressReporter) -> std::io::Result<Arc<Self>> {
         let executor = Arc::new(self);
         let weak_executor = Arc::downgrade(&executor);
         let timer = PrefetchTimer::start(monitored, move |token| {
@@ -133,9 +133,9 @@ impl JobExecutor {
     /// Starts a prefetched job that is due, or releases it. Runs on the timer's thread.
     fn start_due(self: &Arc<Self>, token: u64) {
         match self.in_flight.take_due(token) {
-            DueJobAction::Start(job) => self.submit_to_pool(vec![job]),
-            DueJobAction::Release(job) => self.release(&job),
-            DueJobAction::AlreadyReleased => {}
+            DuePrefetchedJobAction::Start(job) => self.submit_to_pool(vec![job]),
+            DuePrefetchedJobAction::Release(job) => self.release(&job),
+            DuePrefetchedJobAction::AlreadyReleased => {}
         }
     }
 
@@ -144,7 +144,7 @@ impl JobExecutor {
             return;
         }
 
-        let runnable = jobs.into_iter().map(|job| RunnableJob {
+        let runnable = jobs.into_iter().map(|job| JobWithExecutor {
             executor: Arc::clone(self),
             job,
         });

@@ -2,11 +2,11 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use hourhand_core::job::BatchScope;
+use hourhand_core::job::TokenBatchNameSuffix;
 use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_core::steps::EVENT_BYTES_MAX;
 use hourhand_handlers::Handler;
-use hourhand_sandbox::{GuestJob, JobLimits, RunReport};
+use hourhand_sandbox::{GuestJob, JobLimits, SandboxAttemptReport};
 use hourhand_store::ClaimedJob;
 
 use super::retry_policy::backoff_fact;
@@ -33,7 +33,7 @@ pub(super) fn build_guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJo
 
     let mut meta: Vec<_> = job.shown_meta().cloned().collect();
     let mut payload = job.payload.clone();
-    if let Some(scope) = BatchScope::of(&meta) {
+    if let Some(scope) = TokenBatchNameSuffix::of(&meta) {
         scope.remove_from(&mut meta, &mut payload);
     }
 
@@ -49,7 +49,7 @@ pub(super) fn build_guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJo
         meta,
         facts,
         payload,
-        run_id: run_id(&claimed.lease),
+        attempt_id: run_id(&claimed.lease),
         steps: claimed.steps.get().cloned(),
     }
 }
@@ -69,11 +69,14 @@ pub(super) fn effective_limits(claimed: &ClaimedJob, handler: &Handler) -> JobLi
 
 /// Keeps the follow-up jobs of a bound token's job in the batches of that token. Fails the job
 /// permanently if one of them then exceeds a size limit.
-pub(super) fn inherit_batch_scope(parent: &ClaimedJob, mut report: RunReport) -> RunReport {
+pub(super) fn inherit_batch_scope(
+    parent: &ClaimedJob,
+    mut report: SandboxAttemptReport,
+) -> SandboxAttemptReport {
     let Some(effects) = &mut report.effects else {
         return report;
     };
-    let Some(scope) = BatchScope::of(&parent.job.meta) else {
+    let Some(scope) = TokenBatchNameSuffix::of(&parent.job.meta) else {
         return report;
     };
 
@@ -81,7 +84,7 @@ pub(super) fn inherit_batch_scope(parent: &ClaimedJob, mut report: RunReport) ->
     if let Err(error) = children.try_for_each(|child| scope.add_to(child)) {
         // Needs no scrubber: the sandbox has validated the job, so the error has only sizes, and no
         // text of the handler.
-        report.end = SandboxOutcome::Permanent {
+        report.outcome = SandboxOutcome::Permanent {
             reason: FailureReason::Permanent,
             message: format!("cannot enqueue a job: {error}"),
         };

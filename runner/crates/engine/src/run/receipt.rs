@@ -10,7 +10,7 @@ use hourhand_core::job::{DueTime, Job, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::Step;
 use hourhand_handlers::schedule::ScheduleSlot;
-use hourhand_sandbox::RunSteps;
+use hourhand_sandbox::WorkflowRunHistory;
 use hourhand_sql::receipts::ReceiptKey;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,7 @@ pub(crate) fn run_receipt_key(namespace: &Name, job: &Job, life_us: u64) -> Rece
 ///
 /// `None` for the first step, which has the job's own key: its kind may gain or lose steps between
 /// two attempts.
-pub(super) fn step_receipt_key(run: &RunSteps) -> Option<ReceiptKey> {
+pub(super) fn step_receipt_key(run: &WorkflowRunHistory) -> Option<ReceiptKey> {
     if run.done.is_empty() {
         return None;
     }
@@ -124,14 +124,14 @@ pub(crate) fn parse_receipt_label(label: &str) -> Option<ReceiptJobRef> {
 
 /// The outcome of an attempt that has committed.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct ReceiptOutcome {
+pub(crate) struct OutcomeStoredInReceipt {
     /// When the attempt was claimed, in milliseconds since 1970 on the store's clock.
     pub(crate) taken_ms: u64,
     pub(crate) result: Bytes,
     pub(crate) children: Vec<NewJob>,
     /// In place of a result: the attempt's step.
     pub(crate) step: Option<Box<Step>>,
-    /// The attempt's [`RunSteps::last_wait`].
+    /// The attempt's [`WorkflowRunHistory::last_wait`].
     pub(crate) last_wait: Option<Box<Step>>,
 }
 
@@ -209,7 +209,7 @@ impl SerializedFollowUpJob {
     }
 }
 
-impl ReceiptOutcome {
+impl OutcomeStoredInReceipt {
     /// The column `outcome`: JSON, with result and payloads in base64.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut last_wait = self.last_wait.clone();
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn a_stored_outcome_reads_as_it_was_written() {
         let stored = r#"{"format":1,"taken_ms":5,"result":"/w==","jobs":[{"kind":"k","queue":"q","id":"a/b","priority":"low","due":{"in":7},"max_attempts":2,"timeout_ms":null,"meta":[["a","b"]],"payload":"e30="}]}"#;
-        let written = ReceiptOutcome::decode(stored.as_bytes()).unwrap();
+        let written = OutcomeStoredInReceipt::decode(stored.as_bytes()).unwrap();
         assert_eq!(
             (&written.result[..], &written.children[0].payload[..]),
             (&[255][..], &b"{}"[..])
@@ -306,7 +306,11 @@ mod tests {
             r#"{"format":2,"taken_ms":5}"#,
             &stored.replace("\"k\"", "\"k k\""),
         ] {
-            assert_eq!(ReceiptOutcome::decode(other.as_bytes()), None, "{other}");
+            assert_eq!(
+                OutcomeStoredInReceipt::decode(other.as_bytes()),
+                None,
+                "{other}"
+            );
         }
     }
 

@@ -11,7 +11,7 @@ use hourhand_sandbox::{GuestJob, Journal, JournalError, JournalRecorder, SecretS
 
 use super::executor::JobExecutor;
 use super::guest_job::effective_limits;
-use crate::canaries::shadows::{ShadowRun, ShadowedVersions};
+use crate::canaries::shadows::{ShadowComparisonVersions, ShadowRun};
 use crate::shared::active_job::ActiveJob;
 
 /// A recorder, if the manifest or a shadow needs a journal.
@@ -46,7 +46,7 @@ pub(super) fn finish_recording(
 
     if let Err(reason) = keep_journal(job, &route.handler, journal.as_ref(), has_failed) {
         job.log
-            .note(&format!("no journal of this attempt is kept: {reason}"));
+            .warn_uncounted(&format!("no journal of this attempt is kept: {reason}"));
     }
 
     if let Some((versions, candidate)) = route.shadow.clone() {
@@ -59,7 +59,7 @@ pub(super) fn finish_recording(
             services,
         });
 
-        let shadow = ShadowedVersions {
+        let shadow = ShadowComparisonVersions {
             versions,
             stable: Arc::clone(&route.handler),
             candidate,

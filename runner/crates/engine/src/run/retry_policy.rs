@@ -13,7 +13,7 @@ const SNOOZE_MS_MIN: u64 = 1_000;
 
 /// The attempt that ended, with the settings that decide its outcome.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct AttemptPolicy {
+pub struct AttemptRetrySettings {
     /// Its number, from 1.
     pub number: u32,
     /// The maximum number of attempts.
@@ -28,7 +28,7 @@ pub struct AttemptPolicy {
 /// the jitter.
 pub fn decide_outcome(
     end: SandboxOutcome,
-    attempt: AttemptPolicy,
+    attempt: AttemptRetrySettings,
     random: impl FnOnce() -> f64,
 ) -> Outcome {
     match end {
@@ -81,8 +81,8 @@ pub fn backoff_fact(backoff: &Backoff, attempt: u32, random: f64) -> (String, St
 /// permanent failure or the last attempt.
 pub(crate) fn make_retryable_on_stable(
     end: SandboxOutcome,
-    attempt: AttemptPolicy,
-) -> (SandboxOutcome, AttemptPolicy) {
+    attempt: AttemptRetrySettings,
+) -> (SandboxOutcome, AttemptRetrySettings) {
     let (reason, message, after_ms) = match end {
         SandboxOutcome::Failed {
             reason,
@@ -99,7 +99,7 @@ pub(crate) fn make_retryable_on_stable(
         message,
         after_ms,
     };
-    let attempt = AttemptPolicy {
+    let attempt = AttemptRetrySettings {
         max_attempts: attempt.max_attempts.max(attempt.number + 1),
         ..attempt
     };
@@ -116,7 +116,10 @@ fn may_keep_result(result: &Bytes, keep_large: bool) -> bool {
 }
 
 /// Why the record has no result, if the run had one that is not kept.
-pub(crate) fn dropped_result_note(end: &SandboxOutcome, attempt: AttemptPolicy) -> Option<String> {
+pub(crate) fn dropped_result_note(
+    end: &SandboxOutcome,
+    attempt: AttemptRetrySettings,
+) -> Option<String> {
     let SandboxOutcome::Completed(result) = end else {
         return None;
     };
@@ -138,13 +141,13 @@ mod tests {
 
     use super::*;
 
-    fn attempt(number: u32, max: u32) -> AttemptPolicy {
+    fn attempt(number: u32, max: u32) -> AttemptRetrySettings {
         let backoff = Backoff {
             base_ms: 1_000,
             max_ms: 60_000,
             jitter: 0.0,
         };
-        AttemptPolicy {
+        AttemptRetrySettings {
             number,
             max_attempts: max,
             backoff,
@@ -243,7 +246,7 @@ mod tests {
             "{note}"
         );
 
-        let asks = AttemptPolicy {
+        let asks = AttemptRetrySettings {
             keep_results: true,
             ..attempt(1, 1)
         };

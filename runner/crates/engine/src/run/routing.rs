@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hourhand_handlers::route::{
-    HandlerVersionRoute, JobRunStage, JobToRoute, RoutingWaitReason, route,
+    HandlerVersionRoute, JobToRoute, JobWorkflowRole, RoutingWaitReason, route,
 };
 use hourhand_store::ClaimedJob;
 
@@ -40,7 +40,7 @@ fn route_among_loaded(
     let facts = JobToRoute {
         id: &job.job.id,
         attempt: job.attempt,
-        stage: routing_stage(job),
+        workflow_role: routing_stage(job),
         // Other jobs don't take the guard's lock.
         queue_has_old_runner: versions.has_steps()
             && served.step_support.has_old_runner_for(&job.job.queue),
@@ -48,12 +48,12 @@ fn route_among_loaded(
     Some(route(versions, &served.canaries.get().canaries, &facts))
 }
 
-fn routing_stage(job: &ClaimedJob) -> JobRunStage {
+fn routing_stage(job: &ClaimedJob) -> JobWorkflowRole {
     if job.job.event().is_some() {
-        JobRunStage::Event
+        JobWorkflowRole::Event
     } else if job.job.has_stepped() {
-        JobRunStage::OpenRun
+        JobWorkflowRole::OpenRun
     } else {
-        JobRunStage::New
+        JobWorkflowRole::New
     }
 }

@@ -10,30 +10,30 @@ use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome, capped};
 use hourhand_handlers::Handler;
 use hourhand_handlers::route::{HandlerVersionRoute, RoutingWaitReason};
-use hourhand_sandbox::RunReport;
+use hourhand_sandbox::SandboxAttemptReport;
 use hourhand_store::{AttemptDetails, ClaimedJob, Settlement};
 
-use super::attempt_resources::AttemptResources;
+use super::attempt_resources::AttemptSqlAndWebhookState;
 use super::deadline::{self, JobExpiryStatus};
-use super::executor::{JobExecutor, RunnableJob};
+use super::executor::{JobExecutor, JobWithExecutor};
 use super::finished_attempt::FinishedAttempt;
 use super::guest_job::build_guest_job;
 use super::recording;
 use super::retry_policy::{
-    AttemptPolicy, decide_outcome, dropped_result_note, make_retryable_on_stable,
+    AttemptRetrySettings, decide_outcome, dropped_result_note, make_retryable_on_stable,
 };
 use super::routing::route_job;
-use super::sql_run::{SqlHandlerRun, receipt_database};
+use super::sql_run::{DatabaseBackedAttempt, receipt_database};
 use crate::canaries::runs;
 use crate::random_unit;
 use crate::settle::pending_outcomes::settlement_bytes;
 use crate::shared::active_job::ActiveJob;
 use crate::steps::call::send_result;
-use crate::steps::turn::{StepAttemptResult, StepRunDriver};
+use crate::steps::turn::{SettlementWithNewStep, WorkflowStepDriver};
 
 /// Runs a job on a guest thread, and sends its outcome to be settled. A panic of the runner costs
 /// the job an attempt, never the slot.
-pub(crate) async fn run_in_slot(RunnableJob { executor, job }: RunnableJob) {
+pub(crate) async fn run_in_slot(JobWithExecutor { executor, job }: JobWithExecutor) {
     executor.store_handle.schedule_runs.record_start(&job);
 
     let refusal = match deadline::check_expiry(&executor, &job).await {
@@ -90,8 +90,8 @@ fn free_slot(executor: &JobExecutor, job: &ActiveJob, settlement: &Settlement) {
 }
 
 /// The result of an attempt that releases its job without a run in the history.
-fn released(executor: &JobExecutor, job: &ActiveJob) -> StepAttemptResult {
-    StepAttemptResult {
+fn released(executor: &JobExecutor, job: &ActiveJob) -> SettlementWithNewStep {
+    SettlementWithNewStep {
         settlement: executor.retention.release(job),
         step: None,
     }
@@ -123,7 +123,7 @@ async fn end_expired_job(
 
     let ending = finish_without_new_work(executor, job, &handler, start_by_ms);
     if handler.has_steps {
-        StepRunDriver::new(executor, job, &handler)
+        WorkflowStepDriver::new(executor, job, &handler)
             .advance_expired_run(ending)
             .await
     } else {
@@ -137,19 +137,21 @@ async fn finish_without_new_work(
     job: &Arc<ActiveJob>,
     handler: &Arc<Handler>,
     start_by_ms: u64,
-) -> StepAttemptResult {
+) -> SettlementWithNewStep {
     let started_at = monotonic();
     let started_boot_time = boot_time();
 
     let mut finished = None;
     if receipt_database(handler).is_some() {
         let may_have_run = true;
-        let Some(run) = SqlHandlerRun::start(executor, job, handler, may_have_run).await else {
+        let Some(run) = DatabaseBackedAttempt::start(executor, job, handler, may_have_run).await
+        else {
             return released(executor, job);
         };
         // The handler could start only if there is neither a receipt nor a database error.
         if run.sql_executor().is_none() {
-            let empty_report = RunReport::before_start(SandboxOutcome::Released(String::new()));
+            let empty_report =
+                SandboxAttemptReport::before_start(SandboxOutcome::Released(String::new()));
             finished = Some(run.finish(empty_report).await);
         }
     }
@@ -165,7 +167,7 @@ async fn finish_without_new_work(
             return released(executor, job);
         }
         None => {
-            return StepAttemptResult {
+            return SettlementWithNewStep {
                 settlement: deadline::expired_settlement(executor, job, start_by_ms),
                 step: None,
             };
@@ -175,19 +177,19 @@ async fn finish_without_new_work(
 
     // If the receipts can't be read, the job becomes a dead letter: after a retry, `expires_in`
     // would no longer apply.
-    let last_attempt = AttemptPolicy {
+    let last_attempt = AttemptRetrySettings {
         max_attempts: job.attempt,
         keep_results: handler.keep_results,
-        ..default_attempt_policy(job)
+        ..default_retry_settings(job)
     };
-    let outcome = decide_outcome(report.end, last_attempt, random_unit);
-    let details = run_metadata(executor, job, handler, started_at, started_boot_time);
+    let outcome = decide_outcome(report.outcome, last_attempt, random_unit);
+    let details = build_attempt_details(executor, job, handler, started_at, started_boot_time);
 
     let mut settlement = executor
         .retention
         .settlement(job, Some(handler), outcome, Some(details));
     settlement.effects = report.effects;
-    StepAttemptResult {
+    SettlementWithNewStep {
         settlement,
         step: report.step,
     }
@@ -231,7 +233,7 @@ async fn run_with_steps(
     job: &Arc<ActiveJob>,
     route: HandlerVersionRoute,
 ) -> Settlement {
-    let driver = StepRunDriver::new(executor, job, &route.handler);
+    let driver = WorkflowStepDriver::new(executor, job, &route.handler);
     if job.job.event().is_some() {
         return driver.deliver_event().await;
     }
@@ -245,10 +247,11 @@ async fn run_attempt(
     executor: &Arc<JobExecutor>,
     job: &Arc<ActiveJob>,
     route: HandlerVersionRoute,
-) -> StepAttemptResult {
+) -> SettlementWithNewStep {
     let handler = &route.handler;
     let mut guest_job = build_guest_job(job, handler);
-    let Some(resources) = AttemptResources::acquire(executor, job, &route, &mut guest_job).await
+    let Some(resources) =
+        AttemptSqlAndWebhookState::acquire(executor, job, &route, &mut guest_job).await
     else {
         return released(executor, job);
     };
@@ -265,7 +268,7 @@ async fn run_attempt(
     let report = resources.run_handler(guest_job, recorder.clone()).await;
     executor
         .memory_pressure
-        .record_run_end(&job.job.kind, &report.end);
+        .record_run_end(&job.job.kind, &report.outcome);
 
     // The journal gets the handler's own report: a replay commits nothing, and has the names of
     // batches as the handler gave them.
@@ -273,7 +276,7 @@ async fn run_attempt(
         recorder.map(|recorder| recorder.journal(&report, boot_time().since(started_boot_time)));
     // After a commit, a further attempt on the stable version would write again.
     let retries_on_stable = route.is_trial && !resources.has_committed();
-    let mut wait_reason = match &report.end {
+    let mut wait_reason = match &report.outcome {
         SandboxOutcome::NoRoom(reason) if !resources.has_committed() => Some(reason.clone()),
         _ => None,
     };
@@ -295,18 +298,18 @@ async fn run_attempt(
         }
     };
 
-    let attempt = AttemptPolicy {
+    let attempt = AttemptRetrySettings {
         backoff: handler.backoff,
         keep_results: handler.keep_results,
-        ..default_attempt_policy(job)
+        ..default_retry_settings(job)
     };
-    let note = match report.end {
-        SandboxOutcome::Completed(_) => completion_note(job, &report.end, attempt),
+    let note = match report.outcome {
+        SandboxOutcome::Completed(_) => completion_note(job, &report.outcome, attempt),
         _ => wait_reason,
     };
     let details = AttemptDetails {
         note,
-        ..run_metadata(executor, job, handler, started_at, started_boot_time)
+        ..build_attempt_details(executor, job, handler, started_at, started_boot_time)
     };
 
     if let Some(counted_as) = counted_as {
@@ -325,7 +328,7 @@ async fn run_attempt(
     }
 
     send_result(job, &mut report);
-    let end = explain_timeout(report.end, job, handler);
+    let end = explain_timeout(report.outcome, job, handler);
     let outcome = if retries_on_stable {
         let (end, attempt) = make_retryable_on_stable(end, attempt);
         decide_outcome(end, attempt, random_unit)
@@ -338,7 +341,7 @@ async fn run_attempt(
         .retention
         .settlement(job, Some(handler), outcome, Some(details));
     settlement.effects = report.effects;
-    StepAttemptResult {
+    SettlementWithNewStep {
         settlement,
         step: report.step,
     }
@@ -348,12 +351,12 @@ async fn run_attempt(
 fn completion_note(
     job: &ActiveJob,
     end: &SandboxOutcome,
-    attempt: AttemptPolicy,
+    attempt: AttemptRetrySettings,
 ) -> Option<String> {
     let unkept = dropped_result_note(end, attempt).or_else(|| job.log.result_drop_reason());
     let note = CompletionNote {
         dropped_result_reason: unkept.as_deref(),
-        warnings: job.log.warnings(),
+        warnings: job.log.warning_count(),
     };
     note.encode()
 }
@@ -374,13 +377,13 @@ fn settlement_after_panic(executor: &JobExecutor, job: &ActiveJob) -> Settlement
     };
     executor.settlement_without_run(
         job,
-        decide_outcome(end, default_attempt_policy(job), random_unit),
+        decide_outcome(end, default_retry_settings(job), random_unit),
     )
 }
 
 /// The job's attempt, with the default backoff and result retention.
-pub(crate) fn default_attempt_policy(claimed: &ClaimedJob) -> AttemptPolicy {
-    AttemptPolicy {
+pub(crate) fn default_retry_settings(claimed: &ClaimedJob) -> AttemptRetrySettings {
+    AttemptRetrySettings {
         number: claimed.attempt,
         max_attempts: claimed.max_attempts,
         backoff: Backoff::default(),
@@ -416,7 +419,7 @@ fn explain_timeout(end: SandboxOutcome, claimed: &ClaimedJob, handler: &Handler)
 
 /// The attempt's details, with times on the store's clock. The start is also given on the boot
 /// clock, because an attempt's duration includes time in which the machine slept.
-pub(crate) fn run_metadata(
+pub(crate) fn build_attempt_details(
     executor: &JobExecutor,
     job: &ActiveJob,
     handler: &Handler,

@@ -12,12 +12,13 @@ use hourhand_core::job::JobView;
 use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{
-    AttemptStopReason, HandlerFileFormat, NewStep, RunReport, RunSteps, recheck_enqueued_jobs,
+    AttemptStopReason, AttemptedWorkflowStep, HandlerFileFormat, SandboxAttemptReport,
+    WorkflowRunHistory, recheck_enqueued_jobs,
 };
 use hourhand_sql::receipts::{Receipt, ReceiptKey, first_key};
 use hourhand_sql::{
-    DatabaseAccess, DatabaseAttempt, DatabaseGrant, DatabaseSettings, DatabaseVerdict,
-    JobHistoryError, SqlExecutor,
+    DatabaseAccess, DatabaseAttempt, DatabaseAttemptVerdict, DatabaseGrant, DatabaseSettings,
+    JobHistoryReadError, SqlExecutor,
 };
 use hourhand_store::checks::lasting_name;
 use parking_lot::Mutex;
@@ -26,19 +27,19 @@ use super::executor::JobExecutor;
 use super::finished_attempt::FinishedAttempt;
 use super::guest_job::{build_guest_job, effective_limits, inherit_batch_scope};
 use super::receipt::{
-    ReceiptOutcome, batch_job_alias, job_receipt_key, receipt_label, step_receipt_key,
+    OutcomeStoredInReceipt, batch_job_alias, job_receipt_key, receipt_label, step_receipt_key,
 };
 use super::retry_policy::result_to_keep;
 use super::sql_spans::{self, TracedSqlExecutor};
 use crate::shared::active_job::ActiveJob;
 use crate::steps::call::has_caller;
 
-/// After this many of [`DatabaseVerdict::Retry`] in a row, the job counts as their cause, and the last one
+/// After this many of [`DatabaseAttemptVerdict::Retry`] in a row, the job counts as their cause, and the last one
 /// uses an attempt.
 const REPEATS_MAX: u32 = 10;
 /// The maximum number of jobs whose repeats are counted. Other runners may have ended them.
 const COUNTED_JOBS_MAX: usize = 10_000;
-/// After this many of [`DatabaseVerdict::Wait`] in a row, a job snoozes so that others can pass. Either its
+/// After this many of [`DatabaseAttemptVerdict::Wait`] in a row, a job snoozes so that others can pass. Either its
 /// database works again each time, or only its candidate lacks one.
 const WAITS_MAX: u32 = 3;
 /// How long a job snoozes after [`WAITS_MAX`].
@@ -46,20 +47,22 @@ const SNOOZE_MS: u64 = 5_000;
 
 /// Counts how often in a row a database made the runner release each job, by record number.
 #[derive(Default)]
-pub(crate) struct SqlRetryCounter(Mutex<HashMap<u64, SqlVerdictStreak>>);
+pub(crate) struct SqlRetryCounter(Mutex<HashMap<u64, ConsecutiveSqlRetries>>);
 
-struct SqlVerdictStreak {
-    variant: Discriminant<DatabaseVerdict>,
+struct ConsecutiveSqlRetries {
+    variant: Discriminant<DatabaseAttemptVerdict>,
     count: u32,
 }
 
 impl SqlRetryCounter {
     /// Records the verdict of a run. Returns how often in a row the job was released with such a
     /// verdict, up to [`REPEATS_MAX`].
-    fn count_verdict(&self, record: u64, verdict: Option<&DatabaseVerdict>) -> u32 {
+    fn count_verdict(&self, record: u64, verdict: Option<&DatabaseAttemptVerdict>) -> u32 {
         let mut streaks = self.0.lock();
         let old_streak = streaks.remove(&record);
-        let Some(verdict @ (DatabaseVerdict::Wait(_) | DatabaseVerdict::Retry(_))) = verdict else {
+        let Some(verdict @ (DatabaseAttemptVerdict::Wait(_) | DatabaseAttemptVerdict::Retry(_))) =
+            verdict
+        else {
             return 0;
         };
 
@@ -72,7 +75,7 @@ impl SqlRetryCounter {
         if streaks.len() >= COUNTED_JOBS_MAX {
             streaks.clear();
         }
-        let streak = SqlVerdictStreak {
+        let streak = ConsecutiveSqlRetries {
             variant,
             count: count % REPEATS_MAX,
         };
@@ -81,21 +84,21 @@ impl SqlRetryCounter {
     }
 }
 
-pub(super) struct SqlHandlerRun {
-    context: Arc<SqlJobContext>,
+pub(super) struct DatabaseBackedAttempt {
+    context: Arc<JobWithReceiptKey>,
     handler: Arc<Handler>,
     /// An error if the handler must not start.
-    attempt: Result<Arc<DatabaseAttempt>, DatabaseVerdict>,
+    attempt: Result<Arc<DatabaseAttempt>, DatabaseAttemptVerdict>,
 }
 
-struct SqlJobContext {
+struct JobWithReceiptKey {
     executor: Arc<JobExecutor>,
     job: Arc<ActiveJob>,
     receipt_key: ReceiptKey,
     receipt_label: String,
 }
 
-impl SqlHandlerRun {
+impl DatabaseBackedAttempt {
     /// Waits for a connection, and looks up a receipt if the job `may_have_run`. `None` if the job
     /// is stopped meanwhile.
     pub(super) async fn start(
@@ -107,7 +110,12 @@ impl SqlHandlerRun {
         let served = &executor.served;
         let databases = &served.databases;
         let step_key = job.steps.get().and_then(step_receipt_key);
-        let may_have_run = may_have_run || job.steps.get().and_then(RunSteps::last_wait).is_some();
+        let may_have_run = may_have_run
+            || job
+                .steps
+                .get()
+                .and_then(WorkflowRunHistory::last_wait)
+                .is_some();
         let key = step_key.unwrap_or_else(|| job_receipt_key(&served.namespace, &job.job));
         let label = receipt_label(
             &executor.store_identity.borrow(),
@@ -131,7 +139,7 @@ impl SqlHandlerRun {
                 Ok(key)
             };
 
-            let context = Arc::new(SqlJobContext {
+            let context = Arc::new(JobWithReceiptKey {
                 executor: Arc::clone(executor),
                 job: Arc::clone(job),
                 receipt_key: key.clone().unwrap_or_default(),
@@ -182,13 +190,13 @@ impl SqlHandlerRun {
     }
 
     /// Commits or rolls back, and applies the database's verdict to the handler's report.
-    pub(super) async fn finish(self, report: RunReport) -> FinishedAttempt {
-        let SqlJobContext { executor, job, .. } = &*self.context;
+    pub(super) async fn finish(self, report: SandboxAttemptReport) -> FinishedAttempt {
+        let JobWithReceiptKey { executor, job, .. } = &*self.context;
         let (report, verdict) = match &self.attempt {
             Ok(attempt) => self.end_transaction(attempt, report).await,
             Err(verdict) => (report, Some(verdict.clone())),
         };
-        let verdict = self.charge_attempt_if_committed(verdict, &report.end);
+        let verdict = self.charge_attempt_if_committed(verdict, &report.outcome);
         let repeats = executor
             .sql_retries
             .count_verdict(job.lease.record, verdict.as_ref());
@@ -203,7 +211,7 @@ impl SqlHandlerRun {
             message: scrubbed(message),
             after_ms: None,
         };
-        let postponed = |end, reason, report: RunReport| match report.end {
+        let postponed = |end, reason, report: SandboxAttemptReport| match report.outcome {
             // A commit without a reply may have written, so the run counts as a start.
             SandboxOutcome::Completed(_) => FinishedAttempt::Ran(without_effects(report, end)),
             _ => FinishedAttempt::Postponed(without_effects(report, end), scrubbed(reason)),
@@ -211,22 +219,22 @@ impl SqlHandlerRun {
 
         let end = match verdict {
             None => return FinishedAttempt::Ran(report),
-            Some(DatabaseVerdict::AlreadyCommitted(outcome)) => {
+            Some(DatabaseAttemptVerdict::AlreadyCommitted(outcome)) => {
                 return FinishedAttempt::FromReceipt(self.report_from_receipt(&outcome, report));
             }
-            Some(_) if report.end == SandboxOutcome::Cancelled => SandboxOutcome::Cancelled,
-            Some(DatabaseVerdict::Retry(reason)) if repeats >= REPEATS_MAX => {
+            Some(_) if report.outcome == SandboxOutcome::Cancelled => SandboxOutcome::Cancelled,
+            Some(DatabaseAttemptVerdict::Retry(reason)) if repeats >= REPEATS_MAX => {
                 failed(format!("{reason}, {REPEATS_MAX} times in a row"))
             }
-            Some(DatabaseVerdict::Wait(reason)) if repeats >= WAITS_MAX => {
-                job.log.note(&reason);
+            Some(DatabaseAttemptVerdict::Wait(reason)) if repeats >= WAITS_MAX => {
+                job.log.warn_uncounted(&reason);
                 return postponed(SandboxOutcome::Snoozed(SNOOZE_MS), reason, report);
             }
-            Some(DatabaseVerdict::Wait(reason) | DatabaseVerdict::Retry(reason)) => {
+            Some(DatabaseAttemptVerdict::Wait(reason) | DatabaseAttemptVerdict::Retry(reason)) => {
                 let end = SandboxOutcome::Released(scrubbed(reason.clone()));
                 return postponed(end, reason, report);
             }
-            Some(DatabaseVerdict::Failed(reason)) => failed(reason),
+            Some(DatabaseAttemptVerdict::Failed(reason)) => failed(reason),
         };
         FinishedAttempt::Ran(without_effects(report, end))
     }
@@ -241,15 +249,18 @@ impl SqlHandlerRun {
     /// that is released at a shutdown, which is expected to resume where it was.
     fn charge_attempt_if_committed(
         &self,
-        verdict: Option<DatabaseVerdict>,
+        verdict: Option<DatabaseAttemptVerdict>,
         end: &SandboxOutcome,
-    ) -> Option<DatabaseVerdict> {
+    ) -> Option<DatabaseAttemptVerdict> {
         if !self.has_committed() {
             return verdict;
         }
 
         let reason = match (&verdict, end) {
-            (Some(DatabaseVerdict::Wait(reason) | DatabaseVerdict::Retry(reason)), _) => reason,
+            (
+                Some(DatabaseAttemptVerdict::Wait(reason) | DatabaseAttemptVerdict::Retry(reason)),
+                _,
+            ) => reason,
             (None, SandboxOutcome::Released(reason) | SandboxOutcome::NoRoom(reason))
                 if self.handler.module.format() == HandlerFileFormat::Sql =>
             {
@@ -257,7 +268,7 @@ impl SqlHandlerRun {
             }
             _ => return verdict,
         };
-        Some(DatabaseVerdict::Failed(format!(
+        Some(DatabaseAttemptVerdict::Failed(format!(
             "{reason}; a statement may have committed, so this counts as an attempt"
         )))
     }
@@ -267,22 +278,22 @@ impl SqlHandlerRun {
     async fn end_transaction(
         &self,
         attempt: &DatabaseAttempt,
-        mut report: RunReport,
-    ) -> (RunReport, Option<DatabaseVerdict>) {
+        mut report: SandboxAttemptReport,
+    ) -> (SandboxAttemptReport, Option<DatabaseAttemptVerdict>) {
         let job = &self.context.job;
-        let last_wait = job.steps.get().and_then(RunSteps::last_wait);
+        let last_wait = job.steps.get().and_then(WorkflowRunHistory::last_wait);
 
         // The end of a run has no statements. It needs a receipt only for a hand-over, or to keep
         // the path that a wait has chosen.
         let is_end_of_run = self.handler.has_steps
             && report.step.is_none()
-            && matches!(report.end, SandboxOutcome::Completed(_));
+            && matches!(report.outcome, SandboxOutcome::Completed(_));
         if is_end_of_run && last_wait.is_none() && report.effects.is_none() {
             return (report, attempt.stop().await);
         }
 
         let mut outcome = Vec::new();
-        if let SandboxOutcome::Completed(result) = &report.end
+        if let SandboxOutcome::Completed(result) = &report.outcome
             && receipt_database(&self.handler).is_some()
         {
             let keeps_large_result = self.handler.keep_results || has_caller(&job.job);
@@ -292,7 +303,7 @@ impl SqlHandlerRun {
             };
             let children = report.effects.take().map(|effects| effects.children);
 
-            let written = ReceiptOutcome {
+            let written = OutcomeStoredInReceipt {
                 taken_ms: job.taken_ms,
                 result: result.unwrap_or_default(),
                 step: report.step.as_ref().map(|new| Box::new(new.step.clone())),
@@ -306,7 +317,7 @@ impl SqlHandlerRun {
         // Before the commit, because this can fail the job.
         let report = inherit_batch_scope(job, report);
 
-        let verdict = match &report.end {
+        let verdict = match &report.outcome {
             SandboxOutcome::Completed(_) => self.commit(attempt, &outcome).await,
             SandboxOutcome::Failed {
                 reason: FailureReason::Timeout,
@@ -327,7 +338,11 @@ impl SqlHandlerRun {
     }
 
     /// Commits within a trace span. `None` if the commit has succeeded.
-    async fn commit(&self, attempt: &DatabaseAttempt, outcome: &[u8]) -> Option<DatabaseVerdict> {
+    async fn commit(
+        &self,
+        attempt: &DatabaseAttempt,
+        outcome: &[u8],
+    ) -> Option<DatabaseAttemptVerdict> {
         let span = self.context.job.trace.get().and_then(|trace| {
             let grant = write_grant(&self.handler)?;
             sql_spans::begin_span(
@@ -341,19 +356,26 @@ impl SqlHandlerRun {
         let verdict = attempt.commit(outcome).await.err();
 
         if let Some(span) = span {
-            let has_failed = !matches!(verdict, None | Some(DatabaseVerdict::AlreadyCommitted(_)));
+            let has_failed = !matches!(
+                verdict,
+                None | Some(DatabaseAttemptVerdict::AlreadyCommitted(_))
+            );
             span.record_response(None, has_failed.then(|| "aborted".to_owned()));
         }
         verdict
     }
 
     /// Completes the job as the attempt that wrote the receipt would have.
-    fn report_from_receipt(&self, outcome: &[u8], mut report: RunReport) -> RunReport {
+    fn report_from_receipt(
+        &self,
+        outcome: &[u8],
+        mut report: SandboxAttemptReport,
+    ) -> SandboxAttemptReport {
         let job = &self.context.job;
         let handler = &self.handler;
         report.step = None;
 
-        let Some(mut written) = ReceiptOutcome::decode(outcome) else {
+        let Some(mut written) = OutcomeStoredInReceipt::decode(outcome) else {
             let message = format!(
                 "its receipt has no outcome that this version can read, so it may have written only a part: check the \
                  database; to run it again, delete the row of hourhand_receipts whose job is {:?}",
@@ -372,9 +394,9 @@ impl SqlHandlerRun {
                 );
                 return fail_permanently(FailureReason::Permanent, message, report);
             }
-            report.step = Some(Box::new(NewStep {
+            report.step = Some(Box::new(AttemptedWorkflowStep {
                 step: *step,
-                catches: false,
+                catches_failure: false,
             }));
         }
 
@@ -389,11 +411,11 @@ impl SqlHandlerRun {
         }
 
         let part = if report.step.is_some() { "step" } else { "job" };
-        job.log.note(&format!(
+        job.log.warn_uncounted(&format!(
             "an earlier attempt has written to the database: the {part} completes from its receipt"
         ));
-        let report = RunReport {
-            end: SandboxOutcome::Completed(written.result.clone()),
+        let report = SandboxAttemptReport {
+            outcome: SandboxOutcome::Completed(written.result.clone()),
             ..report
         };
         inherit_batch_scope(job, self.with_children(&written, report))
@@ -401,14 +423,18 @@ impl SqlHandlerRun {
 
     /// Replaces the report's effects with the receipt's follow-up jobs. Fails the job permanently
     /// if they are invalid.
-    fn with_children(&self, written: &ReceiptOutcome, report: RunReport) -> RunReport {
+    fn with_children(
+        &self,
+        written: &OutcomeStoredInReceipt,
+        report: SandboxAttemptReport,
+    ) -> SandboxAttemptReport {
         let effects = HandlerEffects {
             children: written.marked_children(&self.context.receipt_key),
             state: None,
         };
 
         match effects.validate() {
-            Ok(()) => RunReport {
+            Ok(()) => SandboxAttemptReport {
                 effects: (!effects.is_empty()).then(|| Box::new(effects)),
                 ..report
             },
@@ -426,15 +452,16 @@ pub(crate) async fn record_caught_failure(
     executor: &Arc<JobExecutor>,
     job: &Arc<ActiveJob>,
     handler: &Arc<Handler>,
-    step: NewStep,
+    step: AttemptedWorkflowStep,
 ) {
     if receipt_database(handler).is_none() {
         return;
     }
 
     let may_have_run = false;
-    if let Some(run) = SqlHandlerRun::start(executor, job, handler, may_have_run).await {
-        let mut report = RunReport::before_start(SandboxOutcome::Completed(Default::default()));
+    if let Some(run) = DatabaseBackedAttempt::start(executor, job, handler, may_have_run).await {
+        let mut report =
+            SandboxAttemptReport::before_start(SandboxOutcome::Completed(Default::default()));
         report.step = Some(Box::new(step));
         run.finish(report).await;
     }
@@ -472,21 +499,25 @@ pub(crate) async fn read_job_views(
     }
 }
 
-fn fail_permanently(reason: FailureReason, message: String, report: RunReport) -> RunReport {
+fn fail_permanently(
+    reason: FailureReason,
+    message: String,
+    report: SandboxAttemptReport,
+) -> SandboxAttemptReport {
     without_effects(report, SandboxOutcome::Permanent { reason, message })
 }
 
 /// The report with another end, and without the jobs and state that the handler wrote.
-fn without_effects(report: RunReport, end: SandboxOutcome) -> RunReport {
-    RunReport {
-        end,
+fn without_effects(report: SandboxAttemptReport, end: SandboxOutcome) -> SandboxAttemptReport {
+    SandboxAttemptReport {
+        outcome: end,
         effects: None,
         ..report
     }
 }
 
 #[async_trait]
-impl hourhand_sql::ReceiptJob for SqlJobContext {
+impl hourhand_sql::JobWithReceipt for JobWithReceiptKey {
     fn receipt(&self) -> Receipt<'_> {
         Receipt {
             key: &self.receipt_key,
@@ -500,17 +531,17 @@ impl hourhand_sql::ReceiptJob for SqlJobContext {
 
     fn is_leased(&self) -> bool {
         !self.executor.session.contact.is_lost()
-            && self.job.stop.reason() != Some(AttemptStopReason::Lost)
+            && self.job.stop.reason() != Some(AttemptStopReason::LeaseLost)
     }
 
-    async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, JobHistoryError> {
-        let Some(written) = ReceiptOutcome::decode(outcome) else {
+    async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, JobHistoryReadError> {
+        let Some(written) = OutcomeStoredInReceipt::decode(outcome) else {
             return Ok(false);
         };
 
         let views = read_job_views(&self.executor, &self.job)
             .await
-            .map_err(JobHistoryError)?;
+            .map_err(JobHistoryReadError)?;
         Ok(views.iter().any(|view| {
             let completed_us = self.job.job.completed_us(&view.history, self.job.taken_ms);
             written.predates_completion(completed_us)
@@ -525,8 +556,8 @@ mod tests {
     #[test]
     fn only_the_same_verdicts_of_one_job_count_in_a_row() {
         let repeats = SqlRetryCounter::default();
-        let again = DatabaseVerdict::Retry(String::new());
-        let wait = DatabaseVerdict::Wait(String::new());
+        let again = DatabaseAttemptVerdict::Retry(String::new());
+        let wait = DatabaseAttemptVerdict::Wait(String::new());
         let counts = |verdict, times| {
             (0..times)
                 .map(|_| repeats.count_verdict(7, verdict))

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use hourhand_sandbox::{AttemptTrace, OpenSpanGuard, SpanAttributeValue};
 use hourhand_sql::{
-    DatabaseGrant, DatabaseLocation, DatabaseRegistry, DatabaseServer, ResultSet, SqlCallError,
-    SqlDialect, SqlExecutor, Statement, StatementLimits,
+    DatabaseGrant, DatabaseHostAndName, DatabaseRegistry, ResultSet, ServerConnectOptions,
+    SqlCallError, SqlDialect, SqlExecutor, Statement, StatementLimits,
 };
 
 /// The first words that name a span. No other text of a handler gets into a name.
@@ -93,11 +93,11 @@ pub(super) fn begin_span(
                 SpanAttributeValue::text(grant.name.as_str()),
             ),
         ];
-        if let Some(DatabaseLocation {
+        if let Some(DatabaseHostAndName {
             host,
             port,
             database,
-        }) = address.server().map(DatabaseServer::location)
+        }) = address.server().map(ServerConnectOptions::location)
         {
             attributes.push(("server.address", SpanAttributeValue::text(host)));
             if let Some(port) = port {

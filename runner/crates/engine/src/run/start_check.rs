@@ -11,7 +11,8 @@ use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_fleet::schedules::slot_jobs::{find_holder, overlap_applies_to, read_slot_job};
 use hourhand_handlers::schedule::{
-    OverlapLockHolder, OverlapPolicy, ScheduleRecord, ScheduleSlot, SlotJobState, format_slot,
+    OverlapLockHolder, OverlapPolicy, ScheduleRecord, ScheduleSlot, ScheduleSlotJobState,
+    format_slot,
 };
 use hourhand_store::{JobRef, ScheduleChangeOutcome, Store, StoreError, StoredSchedule};
 use tokio::runtime::Handle;
@@ -31,14 +32,14 @@ const SNOOZE_MS_MIN: u64 = 1_000;
 const SNOOZE_MS_MAX: u64 = 20_000;
 
 #[derive(Clone)]
-pub(crate) struct ScheduledJobStartGate {
+pub(crate) struct CronJobStartGate {
     pub(crate) store: Arc<dyn Store>,
     /// The IO runtime, where store calls make progress even while all guest threads are busy.
     pub(crate) io: Handle,
     pub(crate) heartbeat: Arc<HeartbeatSender>,
 }
 
-impl ScheduledJobStartGate {
+impl CronJobStartGate {
     /// The outcome of a job that must not start now, or `None` if it may. A punctual slot that may
     /// overlap costs no store call.
     pub(crate) async fn refusal(&self, job: &Arc<ActiveJob>) -> Option<Outcome> {
@@ -303,11 +304,11 @@ impl ScheduledJobStartGate {
 
         let newest_job = read_slot_job(&*self.store, name, &record.schedule.queue, newest).await?;
         let runs_instead = match newest_job {
-            SlotJobState::Waiting { due_ms, .. } => {
+            ScheduleSlotJobState::Waiting { due_ms, .. } => {
                 (newest_due_ms..=job.store_now_ms()).contains(&due_ms)
             }
             // It was claimed together with this job.
-            SlotJobState::Started => true,
+            ScheduleSlotJobState::Started => true,
             _ => false,
         };
         Ok(runs_instead.then_some(newest))

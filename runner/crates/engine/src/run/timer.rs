@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread;
 
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::{Condvar, Mutex};
 
 /// A thread that calls back with each token at its time. Dropping the timer ends the thread, and
@@ -36,7 +36,7 @@ impl PrefetchTimer {
     /// # Errors
     /// When the thread cannot be made.
     pub(crate) fn start(
-        monitored: MonitoredLoop,
+        monitored: LoopProgressReporter,
         fire: impl Fn(u64) + Send + 'static,
     ) -> std::io::Result<Self> {
         let shared = Arc::new(SharedTimerQueue::default());
@@ -69,7 +69,11 @@ impl Drop for PrefetchTimer {
     }
 }
 
-fn fire_due_tokens(shared: &SharedTimerQueue, monitored: &MonitoredLoop, fire: impl Fn(u64)) {
+fn fire_due_tokens(
+    shared: &SharedTimerQueue,
+    monitored: &LoopProgressReporter,
+    fire: impl Fn(u64),
+) {
     let mut state = shared.state.lock();
     while !state.is_closed {
         let Some(&Reverse((at, token))) = state.pending.peek() else {

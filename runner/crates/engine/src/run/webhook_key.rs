@@ -5,7 +5,7 @@ use hourhand_core::job::facts::has_life;
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, HistoryEvent};
 use hourhand_sandbox::sha256_of;
 
-use super::deadline::read_job_life;
+use super::deadline::read_lifecycle_flags;
 use super::executor::JobExecutor;
 use super::receipt::job_receipt_key;
 use super::sql_run::read_job_views;
@@ -66,7 +66,7 @@ async fn key_generation(
         && history.len() >= HISTORY_FIRST + HISTORY_LAST
         && !history[HISTORY_FIRST..].iter().any(is_end);
 
-    if may_have_dropped_end && read_job_life(executor, job).await?.was_requeued {
+    if may_have_dropped_end && read_lifecycle_flags(executor, job).await?.was_requeued {
         return Some(job.taken_ms);
     }
     Some(job.job.life_us(history, job.taken_ms))

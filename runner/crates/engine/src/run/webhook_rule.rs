@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use hourhand_core::job::notes::MAY_HAVE_RUN_NOTE;
 use hourhand_core::outcome::HistoryEvent;
-use hourhand_sandbox::WebhookDelivery;
+use hourhand_sandbox::WebhookDeliveryStatus;
 
-use crate::shared::origins::CrashIsolationPeriod;
+use crate::shared::origins::WebhookCrashIsolationPeriod;
 
-/// The note of a job that snoozes because another job holds [`CrashIsolationPeriod::Long`].
+/// The note of a job that snoozes because another job holds [`WebhookCrashIsolationPeriod::Long`].
 pub(super) const ISOLATION_WAIT_NOTE: &str =
     "waits for another job that may have crashed the receiver";
 /// A job snoozes for this time after its first free failure, and then for twice as long each time.
@@ -37,20 +37,22 @@ pub(super) enum WebhookAttemptVerdict {
 }
 
 pub(super) fn judge_delivery(
-    delivery: WebhookDelivery,
+    delivery: WebhookDeliveryStatus,
     is_repeat_after_good_probe: bool,
 ) -> WebhookAttemptVerdict {
     match delivery {
-        WebhookDelivery::Answered
-        | WebhookDelivery::Overloaded
-        | WebhookDelivery::TimedOut
-        | WebhookDelivery::Dropped => WebhookAttemptVerdict::Counts,
-        WebhookDelivery::Busy | WebhookDelivery::Unsent => WebhookAttemptVerdict::Release,
-        WebhookDelivery::Rejected => WebhookAttemptVerdict::Snooze,
-        WebhookDelivery::Unknown if is_repeat_after_good_probe => {
+        WebhookDeliveryStatus::Answered
+        | WebhookDeliveryStatus::Overloaded
+        | WebhookDeliveryStatus::TimedOut
+        | WebhookDeliveryStatus::Dropped => WebhookAttemptVerdict::Counts,
+        WebhookDeliveryStatus::Busy | WebhookDeliveryStatus::Unsent => {
+            WebhookAttemptVerdict::Release
+        }
+        WebhookDeliveryStatus::Rejected => WebhookAttemptVerdict::Snooze,
+        WebhookDeliveryStatus::Unknown if is_repeat_after_good_probe => {
             WebhookAttemptVerdict::MayHaveRunAgain
         }
-        WebhookDelivery::Unknown => WebhookAttemptVerdict::MayHaveRun,
+        WebhookDeliveryStatus::Unknown => WebhookAttemptVerdict::MayHaveRun,
     }
 }
 
@@ -60,7 +62,7 @@ pub(super) struct WebhookFailureHistory {
     /// The failures that used no attempt.
     free_failures: u32,
     /// `Some` if the job may have run.
-    pub(super) isolation: Option<CrashIsolationPeriod>,
+    pub(super) isolation: Option<WebhookCrashIsolationPeriod>,
     /// The rejected requests since the last request that may have started the function.
     pub(super) rejections: u32,
 }
@@ -76,12 +78,14 @@ impl WebhookFailureHistory {
             }
 
             match event.event.as_str() {
-                "retry" if may_have_run => failures.isolation = Some(CrashIsolationPeriod::Long),
+                "retry" if may_have_run => {
+                    failures.isolation = Some(WebhookCrashIsolationPeriod::Long)
+                }
                 "snoozed" if may_have_run => {
                     failures.free_failures += 1;
                     failures
                         .isolation
-                        .get_or_insert(CrashIsolationPeriod::Short);
+                        .get_or_insert(WebhookCrashIsolationPeriod::Short);
                 }
                 "snoozed" if note.is_some() => {
                     failures.free_failures += 1;
@@ -113,14 +117,14 @@ mod tests {
     #[test]
     fn only_an_ambiguous_failure_depends_on_the_probe() {
         for (delivery, at_first, confirmed) in [
-            (WebhookDelivery::Answered, Counts, Counts),
-            (WebhookDelivery::Overloaded, Counts, Counts),
-            (WebhookDelivery::TimedOut, Counts, Counts),
-            (WebhookDelivery::Dropped, Counts, Counts),
-            (WebhookDelivery::Unsent, Release, Release),
-            (WebhookDelivery::Busy, Release, Release),
-            (WebhookDelivery::Rejected, Snooze, Snooze),
-            (WebhookDelivery::Unknown, MayHaveRun, MayHaveRunAgain),
+            (WebhookDeliveryStatus::Answered, Counts, Counts),
+            (WebhookDeliveryStatus::Overloaded, Counts, Counts),
+            (WebhookDeliveryStatus::TimedOut, Counts, Counts),
+            (WebhookDeliveryStatus::Dropped, Counts, Counts),
+            (WebhookDeliveryStatus::Unsent, Release, Release),
+            (WebhookDeliveryStatus::Busy, Release, Release),
+            (WebhookDeliveryStatus::Rejected, Snooze, Snooze),
+            (WebhookDeliveryStatus::Unknown, MayHaveRun, MayHaveRunAgain),
         ] {
             assert_eq!(judge_delivery(delivery, false), at_first, "{delivery:?}");
             assert_eq!(judge_delivery(delivery, true), confirmed, "{delivery:?}");
@@ -147,23 +151,23 @@ mod tests {
             (vec![turned_away], None, 2),
             (
                 vec![free, turned_away],
-                Some(CrashIsolationPeriod::Short),
+                Some(WebhookCrashIsolationPeriod::Short),
                 4,
             ),
             (
                 vec![turned_away, free],
-                Some(CrashIsolationPeriod::Short),
+                Some(WebhookCrashIsolationPeriod::Short),
                 4,
             ),
             (
                 vec![counted, ("snoozed", Some(ISOLATION_WAIT_NOTE))],
-                Some(CrashIsolationPeriod::Long),
+                Some(WebhookCrashIsolationPeriod::Long),
                 2,
             ),
-            (vec![free; 40], Some(CrashIsolationPeriod::Short), 60),
+            (vec![free; 40], Some(WebhookCrashIsolationPeriod::Short), 60),
             (
                 vec![free, counted, free],
-                Some(CrashIsolationPeriod::Long),
+                Some(WebhookCrashIsolationPeriod::Long),
                 4,
             ),
             (vec![free, ("retry", Some("POST"))], None, 1),

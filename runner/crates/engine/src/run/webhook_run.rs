@@ -8,7 +8,7 @@ use hourhand_core::outcome::{HistoryEvent, SandboxOutcome};
 use hourhand_handlers::Handler;
 use hourhand_handlers::route::HandlerVersionRoute;
 use hourhand_sandbox::grants::OriginPattern;
-use hourhand_sandbox::{ProbeResult, RunReport, WebhookDelivery};
+use hourhand_sandbox::{SandboxAttemptReport, WebhookDeliveryStatus, WebhookProbeResult};
 
 use super::executor::JobExecutor;
 use super::finished_attempt::FinishedAttempt;
@@ -18,7 +18,8 @@ use super::webhook_rule::{
 };
 use crate::shared::active_job::ActiveJob;
 use crate::shared::origins::{
-    CrashIsolationGuard, OpenWebhookRequest, WebhookOrigins, WebhookRequestResult, webhook_origin,
+    OpenWebhookRequest, WebhookCrashIsolationGuard, WebhookRequestResult,
+    WebhookServerStatesByOrigin, webhook_origin,
 };
 
 /// A proxy's rate limit may let a probe pass, and so reject the request directly after it. Each
@@ -26,7 +27,7 @@ use crate::shared::origins::{
 const PAUSE_FOR_RATE_LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) struct WebhookAttempt<'a> {
-    origins: &'a WebhookOrigins,
+    origins: &'a WebhookServerStatesByOrigin,
     origin: OriginPattern,
     /// `None` once it has ended.
     request: Option<OpenWebhookRequest>,
@@ -37,7 +38,7 @@ pub(super) struct WebhookAttempt<'a> {
     is_repeat_after_good_probe: bool,
     /// Why the job is not sent, if its probe has failed.
     hold_reason: Option<String>,
-    isolation_guard: Option<CrashIsolationGuard>,
+    isolation_guard: Option<WebhookCrashIsolationGuard>,
 }
 
 impl<'a> WebhookAttempt<'a> {
@@ -82,13 +83,15 @@ impl<'a> WebhookAttempt<'a> {
 
     /// Checks whether the receiver is up, and holds the job back if it is not.
     async fn probe(&mut self, executor: &JobExecutor, handler: &Handler, manifest: &str) {
-        let sent = executor.sandbox.probe(&handler.module, &handler.grants);
+        let sent = executor
+            .sandbox
+            .probe_webhook(&handler.module, &handler.grants);
         let Some(probe) = sent.await else {
             return;
         };
 
         self.is_repeat_after_good_probe =
-            probe == ProbeResult::Up && self.earlier_failures.isolation.is_some();
+            probe == WebhookProbeResult::Up && self.earlier_failures.isolation.is_some();
         self.hold_reason = self.origins.record_probe(&self.origin, manifest, probe);
 
         if self.is_repeat_after_good_probe && self.earlier_failures.rejections > 0 {
@@ -110,14 +113,14 @@ impl<'a> WebhookAttempt<'a> {
         &mut self,
         job: &ActiveJob,
         handler: &Handler,
-        mut report: RunReport,
+        mut report: SandboxAttemptReport,
     ) -> FinishedAttempt {
         if self.lacks_isolation_lock() {
             return self.snooze(job, report, ISOLATION_WAIT_NOTE.to_owned());
         }
 
-        let (delivery, reason) = match &report.end {
-            _ if self.is_held() => (Some(WebhookDelivery::Unsent), self.hold_reason.take()),
+        let (delivery, reason) = match &report.outcome {
+            _ if self.is_held() => (Some(WebhookDeliveryStatus::Unsent), self.hold_reason.take()),
             SandboxOutcome::Completed(_) => (report.delivery, None),
             SandboxOutcome::Snoozed(_) => (report.delivery, Some(String::new())),
             SandboxOutcome::Failed { message, .. } | SandboxOutcome::Permanent { message, .. } => {
@@ -132,8 +135,8 @@ impl<'a> WebhookAttempt<'a> {
         };
 
         let is_about_origin = match delivery {
-            WebhookDelivery::Answered => true,
-            WebhookDelivery::Busy => webhook.url.origin == self.origin,
+            WebhookDeliveryStatus::Answered => true,
+            WebhookDeliveryStatus::Busy => webhook.url.origin == self.origin,
             _ => !self.has_other_endpoint,
         };
         if !is_about_origin {
@@ -167,7 +170,7 @@ impl<'a> WebhookAttempt<'a> {
         match verdict {
             WebhookAttemptVerdict::Counts => FinishedAttempt::Ran(report),
             WebhookAttemptVerdict::Release if !may_block_others => {
-                report.end = SandboxOutcome::Released(reason);
+                report.outcome = SandboxOutcome::Released(reason);
                 FinishedAttempt::NotStarted(report)
             }
             WebhookAttemptVerdict::Release | WebhookAttemptVerdict::Snooze => {
@@ -177,7 +180,7 @@ impl<'a> WebhookAttempt<'a> {
                 self.snooze(job, report, format!("{MAY_HAVE_RUN_NOTE}{reason}"))
             }
             WebhookAttemptVerdict::MayHaveRunAgain => {
-                if let SandboxOutcome::Failed { message, .. } = &mut report.end {
+                if let SandboxOutcome::Failed { message, .. } = &mut report.outcome {
                     message.insert_str(0, MAY_HAVE_RUN_NOTE);
                 }
                 FinishedAttempt::Ran(report)
@@ -185,13 +188,18 @@ impl<'a> WebhookAttempt<'a> {
         }
     }
 
-    fn snooze(&self, job: &ActiveJob, mut report: RunReport, note: String) -> FinishedAttempt {
-        job.log.note(&note);
+    fn snooze(
+        &self,
+        job: &ActiveJob,
+        mut report: SandboxAttemptReport,
+        note: String,
+    ) -> FinishedAttempt {
+        job.log.warn_uncounted(&note);
 
         // Jitter spreads the jobs that have failed together.
         let jitter = 1.0 - crate::random_unit() / 2.0;
         let delay = self.earlier_failures.next_snooze().mul_f64(jitter);
-        report.end = SandboxOutcome::Snoozed(delay.as_millis() as u64);
+        report.outcome = SandboxOutcome::Snoozed(delay.as_millis() as u64);
         FinishedAttempt::Postponed(report, note)
     }
 }

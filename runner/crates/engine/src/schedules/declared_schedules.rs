@@ -20,17 +20,17 @@ use hourhand_handlers::schedule::{
 use hourhand_handlers::schedules_file::ParsedSchedulesFile;
 use hourhand_handlers::{HandlerFileStatus, HandlersSnapshot};
 use hourhand_store::{
-    Page, QueueSelection, RunnerSessions, ScheduleChange, ScheduleChangeOutcome, SessionId, Store,
-    StoreError, StoredSchedule,
+    Page, QueueSelection, RunnerSessionStore, ScheduleChange, ScheduleChangeOutcome, SessionId,
+    Store, StoreError, StoredSchedule,
 };
 use tokio::sync::watch;
 
 use self::log::{log_changes, log_schedule_warnings};
 use super::write::write_changes;
-use crate::liveness::heartbeat::HeartbeatScheduleInfo;
+use crate::liveness::heartbeat::ScheduleTimesFromHeartbeat;
 use crate::shared::served::ServedHandlers;
 use crate::shared::served::file_reports::file_name;
-use crate::shared::served::report::ScheduleLocation;
+use crate::shared::served::report::ScheduleInFileOrStore;
 
 mod log;
 
@@ -85,12 +85,12 @@ struct ScheduleSyncDiff {
 }
 
 /// The state of the fleet against which the files are compared.
-struct ScheduleSyncContext {
+struct FleetStateForScheduleSync {
     sessions: IsStoppingBySession,
     /// Whether this runner may change the schedules that a later release has declared.
     overrides_later_release: bool,
     /// With the store's time at the comparison.
-    heartbeat: HeartbeatScheduleInfo,
+    heartbeat: ScheduleTimesFromHeartbeat,
 }
 
 impl DeclaredScheduleSyncer {
@@ -147,7 +147,7 @@ impl DeclaredScheduleSyncer {
 
         let errors = file.errors.iter().cloned().collect();
         self.served
-            .report_schedule_errors(ScheduleLocation::File, errors);
+            .report_schedule_errors(ScheduleInFileOrStore::File, errors);
 
         self.files = snapshot
             .files
@@ -201,7 +201,7 @@ impl DeclaredScheduleSyncer {
     pub(crate) async fn sync_to_store(
         &mut self,
         store: &dyn Store,
-        heartbeat: HeartbeatScheduleInfo,
+        heartbeat: ScheduleTimesFromHeartbeat,
     ) -> Result<(), StoreError> {
         let now = monotonic();
         let is_due = match self.next_comparison {
@@ -225,10 +225,10 @@ impl DeclaredScheduleSyncer {
         let has_later_release = records
             .iter()
             .any(|(_, record)| self.is_from_later_release(record));
-        let context = ScheduleSyncContext {
+        let context = FleetStateForScheduleSync {
             sessions,
             overrides_later_release: has_later_release && self.has_current_release(store).await?,
-            heartbeat: HeartbeatScheduleInfo {
+            heartbeat: ScheduleTimesFromHeartbeat {
                 now_ms,
                 ..heartbeat
             },
@@ -293,7 +293,7 @@ impl DeclaredScheduleSyncer {
         &mut self,
         stored_schedules: &BTreeMap<Name, StoredSchedule>,
         records: Vec<(&StoredSchedule, ScheduleRecord)>,
-        context: &ScheduleSyncContext,
+        context: &FleetStateForScheduleSync,
     ) -> ScheduleSyncDiff {
         let now_ms = context.heartbeat.now_ms;
         let mut diff = ScheduleSyncDiff::default();
@@ -355,7 +355,7 @@ impl DeclaredScheduleSyncer {
         diff: &mut ScheduleSyncDiff,
         stored: &StoredSchedule,
         record: &ScheduleRecord,
-        context: &ScheduleSyncContext,
+        context: &FleetStateForScheduleSync,
     ) {
         let name = &stored.name;
         let sessions = &context.sessions;
@@ -502,7 +502,7 @@ impl DeclaredScheduleSyncer {
         stored: &StoredSchedule,
         record: &ScheduleRecord,
         entry: ScheduleFromFile,
-        context: &ScheduleSyncContext,
+        context: &FleetStateForScheduleSync,
     ) {
         let name = &stored.name;
         let ScheduleOrigin::Declared(declared) = &record.origin else {
@@ -655,7 +655,7 @@ fn modified_ms(path: &Path) -> Option<u64> {
     Some(modified.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64)
 }
 
-async fn read_sessions(store: &dyn RunnerSessions) -> Result<IsStoppingBySession, StoreError> {
+async fn read_sessions(store: &dyn RunnerSessionStore) -> Result<IsStoppingBySession, StoreError> {
     let mut sessions = IsStoppingBySession::new();
     for snapshot in store.sessions().await? {
         let is_stopping = snapshot.info.is_some_and(|info| info.stopping);

@@ -13,23 +13,24 @@ use hourhand_core::names::Name;
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_fleet::events;
 use hourhand_fleet::schedules::error_reason;
-use hourhand_fleet::schedules::skipping::BlockedSchedule;
+use hourhand_fleet::schedules::skipping::ScheduleBlockedByOverlap;
 use hourhand_fleet::schedules::slot_jobs::{find_piling_up, read_slot_jobs};
 use hourhand_handlers::schedule::{
-    CLOCK_TOLERANCE_MS, ScheduleRecord, SlotJobState, job_source, slot_id, unattended_period,
+    CLOCK_TOLERANCE_MS, ScheduleRecord, ScheduleSlotJobState, job_source, slot_id,
+    unattended_period,
 };
 use hourhand_store::records::schedules::AWAY_MS;
 use hourhand_store::{
     BATCH_MAX, JobChange, JobRef, Retention, ScheduleChange, ScheduleChangeOutcome, Store,
     StoreError, StoredSchedule,
 };
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 
 use super::declared_schedules::DeclaredScheduleSyncer;
 use super::write::write_changes;
-use crate::liveness::heartbeat::{HeartbeatScheduleInfo, HeartbeatSender};
+use crate::liveness::heartbeat::{HeartbeatSender, ScheduleTimesFromHeartbeat};
 use crate::liveness::store_link::StoreHandle;
-use crate::shared::served::report::ScheduleLocation;
+use crate::shared::served::report::ScheduleInFileOrStore;
 use crate::shared::shutdown::ShutdownSignal;
 
 /// Delay before the end of a schedule's job is recorded, so that jobs which end together share one write.
@@ -49,7 +50,7 @@ pub(crate) struct ScheduleMaintenanceLoop {
     /// For the jobs that it cancels.
     retention: Retention,
     shutdown: Arc<ShutdownSignal>,
-    monitored: MonitoredLoop,
+    monitored: LoopProgressReporter,
     /// How often jobs had been restored after a loss of data, at the last check.
     restore_count: u64,
     /// The latest time seen on the store's clock.
@@ -65,7 +66,7 @@ impl ScheduleMaintenanceLoop {
         declared: DeclaredScheduleSyncer,
         retention: Retention,
         shutdown: Arc<ShutdownSignal>,
-        monitored: MonitoredLoop,
+        monitored: LoopProgressReporter,
     ) -> Self {
         Self {
             store_handle,
@@ -159,7 +160,7 @@ impl ScheduleMaintenanceLoop {
         } else {
             self.declared
                 .served
-                .report_schedule_errors(ScheduleLocation::Store, BTreeMap::new());
+                .report_schedule_errors(ScheduleInFileOrStore::Store, BTreeMap::new());
         }
 
         self.declared.sync_to_store(&*store, heartbeat).await?;
@@ -186,7 +187,7 @@ impl ScheduleMaintenanceLoop {
     async fn advance_due_schedules(
         &self,
         store: &dyn Store,
-        heartbeat: HeartbeatScheduleInfo,
+        heartbeat: ScheduleTimesFromHeartbeat,
     ) -> Result<Vec<(Name, ScheduleRecord)>, StoreError> {
         let mut stuck = BTreeMap::new();
         loop {
@@ -222,7 +223,7 @@ impl ScheduleMaintenanceLoop {
             if is_last_batch || !has_progressed {
                 self.declared
                     .served
-                    .report_schedule_errors(ScheduleLocation::Store, stuck);
+                    .report_schedule_errors(ScheduleInFileOrStore::Store, stuck);
                 return Ok(updated);
             }
         }
@@ -233,7 +234,7 @@ impl ScheduleMaintenanceLoop {
 async fn plan_update(
     store: &dyn Store,
     stored: &StoredSchedule,
-    heartbeat: HeartbeatScheduleInfo,
+    heartbeat: ScheduleTimesFromHeartbeat,
     retention: Retention,
 ) -> Result<(ScheduleRecord, ScheduleChange), StoreError> {
     let now_ms = heartbeat.now_ms;
@@ -249,7 +250,7 @@ async fn plan_update(
 
         let surplus = record.surplus_slots(stored, now_ms, downtime);
         jobs.retain(|(slot, job)| {
-            surplus.contains(slot) && matches!(job, SlotJobState::Waiting { .. })
+            surplus.contains(slot) && matches!(job, ScheduleSlotJobState::Waiting { .. })
         });
         let ids = jobs.iter().filter_map(|(slot, _)| slot_id(name, *slot));
         let to_cancel: Vec<_> = ids
@@ -278,7 +279,8 @@ async fn record_skip_events(store: &dyn Store, schedules: &[(Name, ScheduleRecor
         // The slot that has just come counts too: the next update can be a day later.
         let until_ms = now_ms + record.schedule.jitter_ms + 1;
         if recorded < SKIPPING_MAX
-            && let Ok(Some(skipping)) = BlockedSchedule::detect(store, name, record, until_ms).await
+            && let Ok(Some(skipping)) =
+                ScheduleBlockedByOverlap::detect(store, name, record, until_ms).await
         {
             events::record_or_warn(store, skipping.to_event()).await;
             recorded += 1;

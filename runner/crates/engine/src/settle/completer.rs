@@ -12,7 +12,7 @@ use hourhand_core::throttled::LogThrottle;
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::batch::calls;
 use hourhand_store::{SettleReply, Settlement, StoreError};
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -78,7 +78,7 @@ pub(crate) struct OutcomeWriter {
     heartbeat: Arc<HeartbeatSender>,
     executor: Arc<JobExecutor>,
     shutdown: Arc<ShutdownSignal>,
-    monitored: MonitoredLoop,
+    monitored: LoopProgressReporter,
     /// Number of runs whose state changes conflicted with concurrent ones.
     conflicts: u64,
     conflict_log_throttle: LogThrottle,
@@ -92,7 +92,7 @@ impl OutcomeWriter {
         heartbeat: Arc<HeartbeatSender>,
         executor: Arc<JobExecutor>,
         shutdown: Arc<ShutdownSignal>,
-        monitored: MonitoredLoop,
+        monitored: LoopProgressReporter,
     ) -> Self {
         Self {
             store_handle,

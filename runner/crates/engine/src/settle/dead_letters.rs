@@ -8,7 +8,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::{self, Job};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, Outcome, capped};
-use hourhand_store::{FindJobs, Lane, ListQuery, ListedLease, SettleReply, Settlement};
+use hourhand_store::{FindJobs, JobListQuery, Lane, ListedLease, SettleReply, Settlement};
 use parking_lot::Mutex;
 
 use crate::shared::active_job::ActiveJob;
@@ -22,7 +22,7 @@ const PERIOD: Duration = Duration::from_secs(10);
 const ERROR_BYTES_MAX: usize = 300;
 
 #[derive(Default)]
-pub(crate) struct DeadLetterLog(Mutex<DeadLetterLogPeriod>);
+pub(crate) struct ThrottledDeadLetterLogger(Mutex<DeadLetterLogPeriod>);
 
 #[derive(Default)]
 struct DeadLetterLogPeriod {
@@ -42,7 +42,7 @@ struct UnloggedDeadLetters {
 
 /// The summary line for the dead letters that got no line of their own.
 #[derive(Debug, PartialEq, Eq)]
-struct DeadLetterSummary {
+struct DeadLetterSummaryLogLine {
     jobs: u64,
     /// The commonest kind and reason, and how many have both.
     kind: Name,
@@ -51,7 +51,7 @@ struct DeadLetterSummary {
     error: String,
 }
 
-impl DeadLetterLog {
+impl ThrottledDeadLetterLogger {
     /// Logs the dead letters among settled jobs, which are still in flight.
     pub(crate) fn log_settled(
         &self,
@@ -125,14 +125,14 @@ impl DeadLetterLogPeriod {
     }
 
     /// Ends the period, and summarizes its dead letters that got no line.
-    fn take_summary(&mut self) -> Option<DeadLetterSummary> {
+    fn take_summary(&mut self) -> Option<DeadLetterSummaryLogLine> {
         self.since = None;
         self.lines = 0;
         let groups = std::mem::take(&mut self.unlogged);
 
         let jobs = groups.values().map(|group| group.jobs).sum();
         let ((kind, reason), commonest) = groups.into_iter().max_by_key(|(_, group)| group.jobs)?;
-        Some(DeadLetterSummary {
+        Some(DeadLetterSummaryLogLine {
             jobs,
             kind,
             reason,
@@ -160,13 +160,13 @@ pub(crate) async fn log_lost_jobs(
             return;
         }
 
-        let query = ListQuery {
+        let query = JobListQuery {
             queue: Some(lane.queue.clone()),
             kind: Some(lane.kind.clone()),
             states: vec![job::JobState::Dead],
             since_ms: Some(since_ms),
             limit: lines_left,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         };
         // If the call fails, the log has only the number of dead letters.
         let Ok(page) = store.list(&query).await else {
@@ -205,7 +205,7 @@ fn log_dead_letter(
     );
 }
 
-fn log_summary(summary: Option<DeadLetterSummary>) {
+fn log_summary(summary: Option<DeadLetterSummaryLogLine>) {
     let Some(summary) = summary else {
         return;
     };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_store::batch::calls;
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 
 use crate::liveness::store_link::StoreHandle;
 use crate::shared::active_job::ActiveJob;
@@ -20,7 +20,7 @@ pub(crate) async fn flush_logs(
     store_handle: Arc<StoreHandle>,
     in_flight: Arc<InFlightJobs>,
     shutdown: Arc<ShutdownSignal>,
-    monitored: MonitoredLoop,
+    monitored: LoopProgressReporter,
 ) {
     // The last written version of each log, by lease token.
     let mut flushed: HashMap<u64, u64> = HashMap::new();

@@ -12,7 +12,7 @@ use hourhand_core::effects::{JobProgress, StateSnapshot};
 use hourhand_core::names::Name;
 use hourhand_core::steps::{Step, log_heading};
 use hourhand_sandbox::{
-    AttemptTrace, HostServiceError, HostServices, JobLog, RunSteps, StopSignal,
+    AttemptTrace, HostServiceError, HostServices, JobLog, StopSignal, WorkflowRunHistory,
 };
 use hourhand_store::{ClaimedJob, HandlerStateStore, JournalWrite, Lease, LogWrite};
 use parking_lot::Mutex;
@@ -33,21 +33,21 @@ pub(crate) struct ActiveJob {
     progress: Mutex<Option<JobProgress>>,
     /// Counts the job's progress reports.
     progress_version: AtomicU64,
-    state_reader: HandlerStateReader,
+    state_reader: KeyValueStateReader,
     /// The journal of the attempt, if it is to be stored.
     journal: Mutex<Option<Bytes>>,
     /// Set when the attempt begins, if the runner exports traces.
     pub(crate) trace: OnceLock<Arc<AttemptTrace>>,
     /// Set before a handler with steps starts.
-    pub(crate) steps: OnceLock<RunSteps>,
-    /// Set if a run resumes from a receipt: the [`RunSteps::last_wait`] of the attempt that wrote
+    pub(crate) steps: OnceLock<WorkflowRunHistory>,
+    /// Set if a run resumes from a receipt: the [`WorkflowRunHistory::last_wait`] of the attempt that wrote
     /// the receipt.
     pub(crate) wait_from_receipt: OnceLock<Box<Step>>,
 }
 
 /// Reads state for running jobs.
 #[derive(Clone)]
-pub(crate) struct HandlerStateReader {
+pub(crate) struct KeyValueStateReader {
     pub(crate) store: Arc<dyn HandlerStateStore>,
     /// The IO runtime, where store calls make progress even while all guest threads are busy.
     pub(crate) io: tokio::runtime::Handle,
@@ -59,7 +59,7 @@ impl ActiveJob {
         clock: StoreClock,
         claimed_ms: u64,
         log_bytes: usize,
-        state_reader: HandlerStateReader,
+        state_reader: KeyValueStateReader,
     ) -> Self {
         Self {
             taken_ms: claimed_ms.max(claimed.due_ms),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_live;
-use hourhand_store::{Lane, RunnerInfo, SessionId, SessionSnapshot, WakeSignals};
+use hourhand_store::{Lane, RunnerInfo, SessionId, SessionSnapshot, WakeSignalSource};
 
 /// Claims are not staggered if at most this many other runners serve the kind.
 const SMALL_FLEET_MAX: usize = 7;
@@ -27,11 +27,11 @@ pub(crate) struct ClaimStagger {
     /// The hash of this runner's session id.
     own_hash: u64,
     /// The other runners that could start a job now.
-    peers_by_kind: HashMap<Name, Vec<PeerRunner>>,
-    signals: Option<Arc<dyn WakeSignals>>,
+    peers_by_kind: HashMap<Name, Vec<CompetingRunner>>,
+    signals: Option<Arc<dyn WakeSignalSource>>,
 }
 
-struct PeerRunner {
+struct CompetingRunner {
     session_hash: u64,
     /// Empty if the runner serves all queues.
     queues: Vec<Name>,
@@ -42,7 +42,7 @@ impl ClaimStagger {
     /// they can run now.
     pub(crate) fn update_fleet(
         &mut self,
-        signals: Arc<dyn WakeSignals>,
+        signals: Arc<dyn WakeSignalSource>,
         own_session: &SessionId,
         own_info: &RunnerInfo,
         sessions: &[SessionSnapshot],
@@ -66,7 +66,7 @@ impl ClaimStagger {
                 let peers: Vec<_> = free_runners
                     .iter()
                     .filter(|(_, info)| info.kinds.contains(kind))
-                    .map(|&(session_hash, info)| PeerRunner {
+                    .map(|&(session_hash, info)| CompetingRunner {
                         session_hash,
                         queues: info.queues.clone(),
                     })
@@ -148,7 +148,7 @@ mod tests {
     #[derive(Default)]
     struct FakeWakeSignals(AtomicBool);
 
-    impl WakeSignals for FakeWakeSignals {
+    impl WakeSignalSource for FakeWakeSignals {
         fn wakes(&self) -> mpsc::Receiver<WakeSignal> {
             mpsc::channel(1).1
         }

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
-use hourhand_fleet::database_wait::{DatabaseState, DatabaseWait, MESSAGE_BYTES_MAX};
+use hourhand_fleet::database_wait::{
+    DependencyDownOrBusy, KindsWaitingForDatabase, MESSAGE_BYTES_MAX,
+};
 use hourhand_sql::PoolUsage;
 use hourhand_telemetry::metrics::DatabaseMetricsSample;
 
@@ -13,19 +15,19 @@ use super::served::ServedHandlers;
 /// Kinds with the same cause share one entry of the heartbeat. Entries are sorted by these fields.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct DatabaseWaitCause {
-    state: DatabaseState,
+    state: DependencyDownOrBusy,
     database: Name,
     message: String,
 }
 
 impl ServedHandlers {
     /// The databases that kinds wait for.
-    pub(crate) fn database_waits(&self) -> Vec<DatabaseWait> {
+    pub(crate) fn database_waits(&self) -> Vec<KindsWaitingForDatabase> {
         let mut waits: BTreeMap<DatabaseWaitCause, BTreeSet<Name>> = BTreeMap::new();
 
         for waiting in self.waiting_for_databases() {
             let cause = DatabaseWaitCause {
-                state: DatabaseState::Unavailable,
+                state: DependencyDownOrBusy::Unavailable,
                 database: waiting.database,
                 message: capped(waiting.outage.message, MESSAGE_BYTES_MAX),
             };
@@ -44,7 +46,7 @@ impl ServedHandlers {
                  `connections` in [databases.{name}]"
             );
             let cause = DatabaseWaitCause {
-                state: DatabaseState::Busy,
+                state: DependencyDownOrBusy::Busy,
                 database: name.clone(),
                 message,
             };
@@ -60,7 +62,7 @@ impl ServedHandlers {
 
         waits
             .into_iter()
-            .map(|(cause, kinds)| DatabaseWait {
+            .map(|(cause, kinds)| KindsWaitingForDatabase {
                 database: cause.database,
                 state: cause.state,
                 kinds: Vec::from_iter(kinds),

@@ -92,7 +92,7 @@ pub(crate) struct InFlightCounts {
 }
 
 /// What becomes of a prefetched job that is due.
-pub(crate) enum DueJobAction {
+pub(crate) enum DuePrefetchedJobAction {
     /// It has a slot now.
     Start(Arc<ActiveJob>),
     /// No slot is free: release it, another runner may have one.
@@ -193,19 +193,19 @@ impl InFlightJobs {
     }
 
     /// Gives a slot to a prefetched job that is now due. If none is free, returns the job to be released.
-    pub(crate) fn take_due(&self, token: u64) -> DueJobAction {
+    pub(crate) fn take_due(&self, token: u64) -> DuePrefetchedJobAction {
         let mut table = self.table.lock();
         let has_slot = table.running < self.slots;
 
         let Some(job) = table.take_prefetched(token) else {
-            return DueJobAction::AlreadyReleased;
+            return DuePrefetchedJobAction::AlreadyReleased;
         };
         if !has_slot {
-            return DueJobAction::Release(job);
+            return DuePrefetchedJobAction::Release(job);
         }
 
         table.set_stage(token, InFlightStage::Running);
-        DueJobAction::Start(job)
+        DuePrefetchedJobAction::Start(job)
     }
 
     /// Returns the prefetched jobs that match `filter`, and keeps them from starting. The caller
@@ -320,7 +320,7 @@ impl InFlightJobs {
         };
 
         match entry.stage {
-            InFlightStage::Running => entry.job.stop.stop(AttemptStopReason::Lost),
+            InFlightStage::Running => entry.job.stop.stop(AttemptStopReason::LeaseLost),
             InFlightStage::Prefetched => {
                 table.remove(token);
                 drop(table);

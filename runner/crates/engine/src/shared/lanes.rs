@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
 use hourhand_core::names::Name;
 use hourhand_handlers::{Handler, HandlersSnapshot};
-use hourhand_store::{CLAIM_LANES_MAX, ClaimedJob, FleetLimits, Lane, LaneClaim, LaneNextDue};
+use hourhand_store::{
+    CLAIM_LANES_MAX, ClaimedJob, FleetLimits, Lane, LaneClaimRequest, LaneNextDue,
+};
 
 use super::claim_stagger::ClaimStagger;
 use super::earliest;
@@ -44,9 +46,9 @@ struct PlannedLaneCheck {
 /// The lanes of one kind, by queue.
 struct KindLanes {
     settings: KindClaimSettings,
-    lanes: HashMap<Name, LaneState>,
+    lanes: HashMap<Name, LaneDueState>,
     /// The queues with due jobs, in round-robin order. An entry is valid only while the lane's
-    /// state is [`LaneState::Due`].
+    /// state is [`LaneDueState::Due`].
     due: VecDeque<Name>,
     /// The same for unchecked lanes.
     unchecked: VecDeque<Name>,
@@ -68,7 +70,7 @@ struct KindClaimSettings {
 
 /// The state of a lane, as far as this runner knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum LaneState {
+enum LaneDueState {
     /// Unknown: a claim must check the lane.
     Unchecked,
     /// Jobs are due.
@@ -146,9 +148,9 @@ impl LaneScheduler {
             for queue in queues {
                 let state = match old_states.get(&queue) {
                     // As if a job were signalled, so that another claim follows this one.
-                    Some(LaneState::Claiming(_)) if recheck => LaneState::Claiming(Some(0)),
+                    Some(LaneDueState::Claiming(_)) if recheck => LaneDueState::Claiming(Some(0)),
                     Some(state) if !recheck => *state,
-                    _ => LaneState::Unchecked,
+                    _ => LaneDueState::Unchecked,
                 };
                 let lane = Lane {
                     queue: queue.clone(),
@@ -176,35 +178,35 @@ impl LaneScheduler {
         let state = kind
             .lanes
             .entry(lane.queue.clone())
-            .or_insert(LaneState::Empty);
+            .or_insert(LaneDueState::Empty);
         let check_ms = due_ms + self.stagger.delay_ms(lane, due_ms);
         match state {
-            LaneState::Due | LaneState::Blocked => {}
-            LaneState::Claiming(signalled_ms) => {
+            LaneDueState::Due | LaneDueState::Blocked => {}
+            LaneDueState::Claiming(signalled_ms) => {
                 *signalled_ms = earliest(*signalled_ms, Some(due_ms))
             }
             // The earlier job may already have been claimed.
-            LaneState::Later {
+            LaneDueState::Later {
                 due_ms: old_due_ms,
                 check_ms: old_check_ms,
             } if *old_due_ms <= due_ms => {
-                let state = LaneState::Later {
+                let state = LaneDueState::Later {
                     due_ms: *old_due_ms,
                     check_ms: check_ms.min(*old_check_ms),
                 };
                 self.set_state(lane, state);
             }
-            LaneState::Later { .. } | LaneState::Empty => {
-                self.set_state(lane, LaneState::Later { due_ms, check_ms })
+            LaneDueState::Later { .. } | LaneDueState::Empty => {
+                self.set_state(lane, LaneDueState::Later { due_ms, check_ms })
             }
             // Jobs of another priority may be due: a claim will show it.
-            LaneState::Unchecked => self.set_state(lane, LaneState::Due),
+            LaneDueState::Unchecked => self.set_state(lane, LaneDueState::Due),
         }
         true
     }
 
     /// Changes the state of a known lane, and updates the indexes.
-    fn set_state(&mut self, lane: &Lane, new_state: LaneState) {
+    fn set_state(&mut self, lane: &Lane, new_state: LaneDueState) {
         let Some(kind) = self.kinds.get_mut(&lane.kind) else {
             return;
         };
@@ -217,7 +219,7 @@ impl LaneScheduler {
             return;
         }
 
-        if let LaneState::Later { check_ms, .. } = old_state {
+        if let LaneDueState::Later { check_ms, .. } = old_state {
             self.planned_checks
                 .remove(&PlannedLaneCheck::new(lane, check_ms));
         }
@@ -228,17 +230,17 @@ impl LaneScheduler {
     pub(crate) fn block(&mut self, lane: &Lane) -> bool {
         let is_new = self
             .state(lane)
-            .is_some_and(|state| state != LaneState::Blocked);
+            .is_some_and(|state| state != LaneDueState::Blocked);
         if is_new {
-            self.set_state(lane, LaneState::Blocked);
+            self.set_state(lane, LaneDueState::Blocked);
         }
         is_new
     }
 
     /// Marks a blocked lane as unchecked, so that claims resume.
     pub(crate) fn unblock(&mut self, lane: &Lane) {
-        if self.state(lane) == Some(LaneState::Blocked) {
-            self.set_state(lane, LaneState::Unchecked);
+        if self.state(lane) == Some(LaneDueState::Blocked) {
+            self.set_state(lane, LaneDueState::Unchecked);
         }
     }
 
@@ -246,23 +248,23 @@ impl LaneScheduler {
     /// remaining job is due, if there is one.
     pub(crate) fn on_head_signal(&mut self, lane: &Lane, next_ms: Option<u64>) {
         let state = self.state(lane);
-        if state == Some(LaneState::Due)
+        if state == Some(LaneDueState::Due)
             && let Some(kind) = self.kinds.get_mut(&lane.kind)
         {
             kind.due.retain(|queue| *queue != lane.queue);
         }
 
-        if matches!(state, Some(LaneState::Later { .. } | LaneState::Due)) {
+        if matches!(state, Some(LaneDueState::Later { .. } | LaneDueState::Due)) {
             let new_state = match next_ms {
                 Some(due_ms) => self.state_for_later_job(lane, due_ms),
-                None => LaneState::Empty,
+                None => LaneDueState::Empty,
             };
             self.set_state(lane, new_state);
         }
     }
 
-    fn state_for_later_job(&self, lane: &Lane, due_ms: u64) -> LaneState {
-        LaneState::Later {
+    fn state_for_later_job(&self, lane: &Lane, due_ms: u64) -> LaneDueState {
+        LaneDueState::Later {
             due_ms,
             check_ms: due_ms + self.stagger.delay_ms(lane, due_ms),
         }
@@ -276,17 +278,17 @@ impl LaneScheduler {
             .is_some_and(|check_ms| check_ms <= horizon_ms)
             && let Some(PlannedLaneCheck { kind, queue, .. }) = self.planned_checks.pop_first()
         {
-            self.set_state(&Lane { queue, kind }, LaneState::Due);
+            self.set_state(&Lane { queue, kind }, LaneDueState::Due);
         }
 
         if allows_suspect {
             for lane in std::mem::take(&mut self.lanes_with_suspects) {
-                self.set_state(&lane, LaneState::Due);
+                self.set_state(&lane, LaneDueState::Due);
             }
         }
     }
 
-    fn state(&self, lane: &Lane) -> Option<LaneState> {
+    fn state(&self, lane: &Lane) -> Option<LaneDueState> {
         self.kinds.get(&lane.kind)?.lanes.get(&lane.queue).copied()
     }
 
@@ -317,7 +319,7 @@ impl LaneScheduler {
     /// suspects can't be claimed now.
     pub(crate) fn on_claim_reply(
         &mut self,
-        claims: &[LaneClaim],
+        claims: &[LaneClaimRequest],
         heads: &[LaneNextDue],
         jobs: &[ClaimedJob],
         horizon_ms: u64,
@@ -333,8 +335,8 @@ impl LaneScheduler {
             .zip(heads)
             .partition(|(claim, _)| delivered.contains(&(&claim.lane.queue, &claim.lane.kind)));
 
-        for (LaneClaim { lane, .. }, head) in without_jobs.into_iter().chain(with_jobs) {
-            let Some(LaneState::Claiming(signalled_ms)) = self.state(lane) else {
+        for (LaneClaimRequest { lane, .. }, head) in without_jobs.into_iter().chain(with_jobs) {
+            let Some(LaneDueState::Claiming(signalled_ms)) = self.state(lane) else {
                 continue;
             };
 
@@ -346,8 +348,8 @@ impl LaneScheduler {
             }
 
             let state = match next_due_ms {
-                None => LaneState::Empty,
-                Some(due_ms) if due_ms <= horizon_ms => LaneState::Due,
+                None => LaneDueState::Empty,
+                Some(due_ms) if due_ms <= horizon_ms => LaneDueState::Due,
                 Some(due_ms) => self.state_for_later_job(lane, due_ms),
             };
             self.set_state(lane, state);
@@ -355,9 +357,9 @@ impl LaneScheduler {
     }
 
     /// Marks the lanes of a claim as unchecked, because the claim failed or was not sent.
-    pub(crate) fn on_claim_failed(&mut self, claims: &[LaneClaim]) {
-        for LaneClaim { lane, .. } in claims {
-            self.set_state(lane, LaneState::Unchecked);
+    pub(crate) fn on_claim_failed(&mut self, claims: &[LaneClaimRequest]) {
+        for LaneClaimRequest { lane, .. } in claims {
+            self.set_state(lane, LaneDueState::Unchecked);
         }
     }
 
@@ -374,7 +376,7 @@ impl LaneScheduler {
             self.heartbeat_cursor += 1;
             let is_quiet = matches!(
                 self.state(lane),
-                Some(LaneState::Later { .. } | LaneState::Empty)
+                Some(LaneDueState::Later { .. } | LaneDueState::Empty)
             );
             if is_quiet && !self.lanes_with_suspects.contains(lane) {
                 lanes.push(lane.clone());
@@ -388,18 +390,21 @@ impl LaneScheduler {
     pub(crate) fn on_heartbeat_reply(&mut self, lanes: &[Lane], next_ms: u64) {
         // A lane that was claimed from or signalled since the heartbeat has newer information.
         let expected_due_ms = |lane: &Lane| match self.state(lane) {
-            Some(LaneState::Later { due_ms, .. }) => due_ms,
+            Some(LaneDueState::Later { due_ms, .. }) => due_ms,
             Some(
-                LaneState::Unchecked | LaneState::Due | LaneState::Claiming(_) | LaneState::Blocked,
+                LaneDueState::Unchecked
+                | LaneDueState::Due
+                | LaneDueState::Claiming(_)
+                | LaneDueState::Blocked,
             ) => 0,
-            Some(LaneState::Empty) | None => u64::MAX,
+            Some(LaneDueState::Empty) | None => u64::MAX,
         };
         let expected_ms = lanes.iter().map(expected_due_ms).min();
 
         let was_signal_lost = expected_ms.is_some_and(|expected_ms| next_ms < expected_ms);
         if was_signal_lost {
             for lane in lanes {
-                self.set_state(lane, LaneState::Unchecked);
+                self.set_state(lane, LaneDueState::Unchecked);
             }
         }
     }
@@ -421,16 +426,16 @@ impl KindLanes {
     fn index_lane(
         &mut self,
         lane: &Lane,
-        state: LaneState,
+        state: LaneDueState,
         checks: &mut BTreeSet<PlannedLaneCheck>,
     ) {
         match state {
-            LaneState::Due => self.due.push_back(lane.queue.clone()),
-            LaneState::Unchecked => self.unchecked.push_back(lane.queue.clone()),
-            LaneState::Later { check_ms, .. } => {
+            LaneDueState::Due => self.due.push_back(lane.queue.clone()),
+            LaneDueState::Unchecked => self.unchecked.push_back(lane.queue.clone()),
+            LaneDueState::Later { check_ms, .. } => {
                 checks.insert(PlannedLaneCheck::new(lane, check_ms));
             }
-            LaneState::Empty | LaneState::Claiming(_) | LaneState::Blocked => {}
+            LaneDueState::Empty | LaneDueState::Claiming(_) | LaneDueState::Blocked => {}
         }
     }
 }
@@ -472,7 +477,7 @@ fn queues_to_keep(
     for (name, kind) in old_kinds {
         let queues = queues_by_kind.entry(name.clone()).or_default();
         for (queue, state) in &kind.lanes {
-            if *state != LaneState::Empty {
+            if *state != LaneDueState::Empty {
                 queues.insert(queue.clone());
             }
         }

@@ -7,16 +7,16 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
-use hourhand_fleet::database_wait::{DatabaseState, MESSAGE_BYTES_MAX};
-use hourhand_fleet::origin_wait::WebhookOriginWait;
+use hourhand_fleet::database_wait::{DependencyDownOrBusy, MESSAGE_BYTES_MAX};
+use hourhand_fleet::origin_wait::KindsWaitingForWebhookServer;
 use hourhand_handlers::{Handler, HandlersSnapshot};
-use hourhand_sandbox::ProbeResult;
+use hourhand_sandbox::WebhookProbeResult;
 use hourhand_sandbox::grants::OriginPattern;
-use hourhand_store::LaneClaim;
+use hourhand_store::LaneClaimRequest;
 use parking_lot::Mutex;
 
-use self::isolation::CrashIsolationLocks;
-pub(crate) use self::isolation::{CrashIsolationGuard, CrashIsolationPeriod};
+use self::isolation::WebhookCrashIsolationLocks;
+pub(crate) use self::isolation::{WebhookCrashIsolationGuard, WebhookCrashIsolationPeriod};
 pub(crate) use self::server::{OpenWebhookRequest, WebhookRequestResult};
 use self::server::{WebhookKindDemand, WebhookServerState};
 use super::earliest;
@@ -35,14 +35,14 @@ mod tests;
 const BUSY_FOR: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
-pub(crate) struct WebhookOrigins(Mutex<HashMap<OriginPattern, WebhookServerState>>);
+pub(crate) struct WebhookServerStatesByOrigin(Mutex<HashMap<OriginPattern, WebhookServerState>>);
 
 /// How many webhook jobs one claim may take.
 #[derive(Default)]
 pub(crate) struct WebhookClaimLimits {
     /// By kind.
     pub(crate) max_jobs: BTreeMap<Name, u32>,
-    contested: Vec<OversubscribedOrigin>,
+    oversubscribed: Vec<OversubscribedOrigin>,
     /// When the first pause ends that holds a kind back.
     pub(crate) pause_ends_at: Option<Monotonic>,
 }
@@ -57,18 +57,22 @@ struct OversubscribedOrigin {
 impl WebhookClaimLimits {
     /// Cuts a claim down to the capacity of oversubscribed origins, and sorts their lanes. The
     /// store then picks jobs by priority, and otherwise in the lanes' order.
-    pub(crate) fn restrict_claim(&self, capacity: &mut ClaimCapacity, lanes: &mut [LaneClaim]) {
-        for origin in &self.contested {
+    pub(crate) fn restrict_claim(
+        &self,
+        capacity: &mut ClaimCapacity,
+        lanes: &mut [LaneClaimRequest],
+    ) {
+        for origin in &self.oversubscribed {
             capacity.due = capacity.due.min(origin.capacity as usize);
             capacity.prefetch = 0;
 
-            let rank = |claim: &LaneClaim| {
+            let rank = |claim: &LaneClaimRequest| {
                 origin
                     .kinds
                     .iter()
                     .position(|kind| *kind == claim.lane.kind)
             };
-            let mut sorted: Vec<LaneClaim> = lanes
+            let mut sorted: Vec<LaneClaimRequest> = lanes
                 .iter()
                 .filter(|claim| rank(claim).is_some())
                 .cloned()
@@ -148,7 +152,7 @@ impl ServedHandlers {
             if total_demand > capacity {
                 let kinds = demands.iter().map(|demand| demand.kind.clone()).collect();
                 limits
-                    .contested
+                    .oversubscribed
                     .push(OversubscribedOrigin { capacity, kinds });
             }
         }
@@ -156,7 +160,7 @@ impl ServedHandlers {
     }
 }
 
-impl WebhookOrigins {
+impl WebhookServerStatesByOrigin {
     fn with_server<T>(
         &self,
         origin: &OriginPattern,
@@ -189,7 +193,7 @@ impl WebhookOrigins {
         })
     }
 
-    pub(crate) fn isolation_locks(&self, origin: &OriginPattern) -> CrashIsolationLocks {
+    pub(crate) fn isolation_locks(&self, origin: &OriginPattern) -> WebhookCrashIsolationLocks {
         self.with_server(origin, |server| server.isolation_locks.clone())
     }
 
@@ -198,7 +202,7 @@ impl WebhookOrigins {
         &self,
         origin: &OriginPattern,
         manifest: &str,
-        probe: ProbeResult,
+        probe: WebhookProbeResult,
     ) -> Option<String> {
         self.with_outage_logging(origin, manifest, |server| {
             server.record_probe(manifest, probe, monotonic())
@@ -232,7 +236,7 @@ impl WebhookOrigins {
         &self,
         snapshot: &HandlersSnapshot,
         now: Monotonic,
-    ) -> Vec<WebhookOriginWait> {
+    ) -> Vec<KindsWaitingForWebhookServer> {
         let mut servers = self.0.lock();
         servers.retain(|_, server| server.forget_idle_kinds(now));
 
@@ -254,20 +258,22 @@ impl WebhookOrigins {
                 let failure = server.outage_cause(&handler.name).or(kind.stuck_job(now));
                 let was_held_back = kind.held_back_at.is_some_and(|at| now < at + BUSY_FOR);
                 let (state, cause) = match failure {
-                    Some(cause) => (DatabaseState::Unavailable, cause),
+                    Some(cause) => (DependencyDownOrBusy::Unavailable, cause),
                     None if server.keeps_refusing() || was_held_back => {
-                        (DatabaseState::Busy, &*busy_message)
+                        (DependencyDownOrBusy::Busy, &*busy_message)
                     }
                     None => continue,
                 };
 
                 let key = (state, origin.to_string(), cause.to_owned());
-                let wait = waits.entry(key).or_insert_with(|| WebhookOriginWait {
-                    origin: origin.to_string(),
-                    state,
-                    kinds: Vec::new(),
-                    message: capped(cause.to_owned(), MESSAGE_BYTES_MAX),
-                });
+                let wait = waits
+                    .entry(key)
+                    .or_insert_with(|| KindsWaitingForWebhookServer {
+                        origin: origin.to_string(),
+                        state,
+                        kinds: Vec::new(),
+                        message: capped(cause.to_owned(), MESSAGE_BYTES_MAX),
+                    });
                 wait.kinds.push(name.clone());
             }
         }

@@ -8,7 +8,7 @@ use hourhand_core::job::Job;
 use hourhand_core::job::facts::set_made_ids;
 use hourhand_core::outcome::Outcome;
 use hourhand_handlers::Handler;
-use hourhand_sandbox::RunId;
+use hourhand_sandbox::AttemptId;
 use hourhand_store::{AttemptDetails, ClaimedJob, IdRetention, Lane, Lease, Retention, Settlement};
 
 #[derive(Debug, Clone, Copy)]
@@ -120,8 +120,8 @@ pub(crate) fn mark_generated_ids(settlement: &mut Settlement) {
     }
 }
 
-pub(crate) fn run_id(lease: &Lease) -> RunId {
-    RunId {
+pub(crate) fn run_id(lease: &Lease) -> AttemptId {
+    AttemptId {
         record: lease.record,
         session: lease.session.0.clone(),
         token: lease.token,

@@ -15,14 +15,14 @@ use hourhand_fleet::run_history;
 use hourhand_fleet::work::{
     AttemptCounts, KindSlotUsage, RECENT_EXPIRY_MINUTES, RECENT_MINUTES, RunnerWorkload,
 };
-use hourhand_store::records::minutes::{CanaryRunEvent, MINUTES_KEPT, OTHERS};
+use hourhand_store::records::minutes::{CanaryAttemptEvent, MINUTES_KEPT, OTHERS};
 use hourhand_store::{KindMinuteCounts, MinuteCountStore, SessionId, SettleReply, Settlement};
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::shutdown::ShutdownSignal;
-use crate::canaries::runs::CanaryRunCounter;
+use crate::canaries::runs::CanaryAttemptCounter;
 use crate::liveness::session::RunnerSession;
 use crate::liveness::store_link::StoreHandle;
 
@@ -37,17 +37,17 @@ const UNREPORTED_MAX: usize = 500;
 
 /// This runner's run counts, buffered until they are reported.
 #[derive(Default)]
-pub(crate) struct RunCounts {
-    unreported: Mutex<UnreportedRunCounts>,
+pub(crate) struct AttemptCountReporter {
+    unreported: Mutex<UnreportedAttemptCounts>,
     arrived: Notify,
     /// The reported counts of the last minutes, by minute and kind.
     reported: Mutex<BTreeMap<(u64, String), AttemptCounts>>,
     /// The expired jobs, by minute and kind, for heartbeats.
     expired: Mutex<BTreeMap<(u64, Name), u64>>,
     /// Runs that count for canaries too.
-    pub(crate) canary_runs: CanaryRunCounter,
+    pub(crate) canary_runs: CanaryAttemptCounter,
     /// Allows one report at a time.
-    report: tokio::sync::Mutex<RunCountReport>,
+    report: tokio::sync::Mutex<AttemptCountReport>,
     /// The first minute that the history may lack. It starts at 0, because the runner before this
     /// one may have been killed.
     first_unfolded_minute: AtomicU64,
@@ -55,7 +55,7 @@ pub(crate) struct RunCounts {
 
 /// Counts that are not in a report yet.
 #[derive(Default)]
-struct UnreportedRunCounts {
+struct UnreportedAttemptCounts {
     /// For each kind, its minutes and handlers.
     by_kind: BTreeMap<Name, Vec<KindMinuteCounts>>,
     /// The number of counts in [`Self::by_kind`].
@@ -66,13 +66,13 @@ struct UnreportedRunCounts {
 
 /// The last report.
 #[derive(Default)]
-struct RunCountReport {
+struct AttemptCountReport {
     number: u64,
     /// Empty once the store has answered.
     counts: Vec<KindMinuteCounts>,
 }
 
-impl RunCounts {
+impl AttemptCountReporter {
     /// Counts these settled outcomes under `minute`. `has_failed` returns whether an earlier
     /// attempt of the job has failed.
     pub(crate) fn count_settled(
@@ -120,7 +120,7 @@ impl RunCounts {
         minute: u64,
         kind: &Name,
         counted_as: &str,
-        count: CanaryRunEvent,
+        count: CanaryAttemptEvent,
     ) {
         self.unreported
             .lock()
@@ -212,7 +212,7 @@ impl RunCounts {
     }
 }
 
-impl UnreportedRunCounts {
+impl UnreportedAttemptCounts {
     /// Applies `change` to the counts of a minute, kind and handler, which it creates if needed.
     fn update(
         &mut self,
@@ -262,7 +262,7 @@ impl UnreportedRunCounts {
 
 /// Folds the counts of all runners into the history. Returns whether it wrote a step. After a
 /// failure, the next call catches up, as long as the store still has the minutes.
-pub(crate) async fn fold_runs(store_handle: &StoreHandle) -> bool {
+pub(crate) async fn roll_up_attempt_counts(store_handle: &StoreHandle) -> bool {
     let Some(now_ms) = store_handle.now_ms() else {
         return false;
     };
@@ -291,11 +291,11 @@ pub(crate) async fn fold_runs(store_handle: &StoreHandle) -> bool {
 }
 
 /// Reports new counts and folds them, until shutdown is complete. An idle runner only reads, once for each fold.
-pub(crate) async fn report_runs(
+pub(crate) async fn report_attempt_counts(
     store_handle: Arc<StoreHandle>,
     session: Arc<RunnerSession>,
     shutdown: Arc<ShutdownSignal>,
-    monitored: MonitoredLoop,
+    monitored: LoopProgressReporter,
 ) {
     let mut fold_at = monotonic() + FOLD_INTERVAL;
     while !shutdown.is_finished() {
@@ -315,7 +315,7 @@ pub(crate) async fn report_runs(
             .await;
 
         if monotonic() >= fold_at {
-            fold_runs(&store_handle).await;
+            roll_up_attempt_counts(&store_handle).await;
             fold_at = monotonic() + FOLD_INTERVAL;
         }
     }
@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn runs_are_counted_by_minute_and_handler_and_rejected_outcomes_are_not() {
-        let counts = RunCounts::default();
+        let counts = AttemptCountReporter::default();
         let batch = [
             settlement("a", "one"),
             settlement("a", "two"),
@@ -393,7 +393,7 @@ mod tests {
 
     #[test]
     fn unreported_counts_are_bounded() {
-        let counts = RunCounts::default();
+        let counts = AttemptCountReporter::default();
         for minute in 0..2 * MINUTES_KEPT {
             let batch: Vec<Settlement> = (0..20)
                 .map(|n| settlement(&format!("kind{n}"), "one"))

@@ -10,7 +10,7 @@ use hourhand_sql::DatabaseRegistry;
 use hourhand_store::Lane;
 use tokio::sync::Notify;
 
-use super::origins::WebhookOrigins;
+use super::origins::WebhookServerStatesByOrigin;
 use crate::canaries::known::CanariesRecordCache;
 
 mod databases;
@@ -27,8 +27,8 @@ pub(crate) struct ServedHandlers {
     pub(crate) canaries: CanariesRecordCache,
     pub(crate) namespace: Name,
     pub(crate) databases: Arc<DatabaseRegistry>,
-    pub(crate) origins: WebhookOrigins,
-    pub(crate) step_support: crate::steps::guard::StepSupportMonitor,
+    pub(crate) origins: WebhookServerStatesByOrigin,
+    pub(crate) step_support: crate::steps::guard::FleetWorkflowSupportMonitor,
     /// Notified at SIGHUP, if the handlers come from the store.
     pub(crate) reload_requests: Option<Arc<Notify>>,
     pub(crate) obstacles: obstacles::ClaimObstacleTracker,
@@ -46,7 +46,7 @@ impl ServedHandlers {
             canaries: CanariesRecordCache::default(),
             namespace: settings.store.namespace.clone(),
             databases: Arc::default(),
-            origins: WebhookOrigins::default(),
+            origins: WebhookServerStatesByOrigin::default(),
             step_support: Default::default(),
             reload_requests: settings.deploy.is_from_store().then(Arc::default),
             obstacles: obstacles::ClaimObstacleTracker::default(),

@@ -7,11 +7,11 @@ use hourhand_core::job::{ConcurrencyKey, Job, JobState, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{SandboxOutcome, capped};
 use hourhand_core::steps::answers::{self, ChildOutcome};
-use hourhand_core::steps::event::{EventRef, addressed};
-use hourhand_core::steps::stored::{RunEntryHeader, RunKey};
+use hourhand_core::steps::event::{WorkflowEventRef, addressed};
+use hourhand_core::steps::stored::{WorkflowRunKey, WorkflowStateEntryHeader};
 use hourhand_core::steps::{RawJson, Step, StepKind, check_size, stored_bytes};
-use hourhand_sandbox::RunReport;
-use hourhand_store::run::StoredRun;
+use hourhand_sandbox::SandboxAttemptReport;
+use hourhand_store::run::StoredWorkflowRun;
 use hourhand_store::{Store, StoreError};
 use serde::{Deserialize, Serialize};
 
@@ -25,22 +25,22 @@ const POLL_MS_MAX: u64 = 60_000;
 
 /// Identifies the call to which a child job or an event belongs. The value of [`META_CALLER`].
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct CallingRunRef {
-    pub(super) run: RunKey,
-    pub(super) head: RunEntryHeader,
+pub(super) struct ParentWorkflowCallRef {
+    pub(super) run: WorkflowRunKey,
+    pub(super) head: WorkflowStateEntryHeader,
     /// The number and the time of the call's step.
     pub(super) call: String,
     /// The index of a child in the call; `None` for the last job.
     pub(super) child: Option<usize>,
 }
 
-impl CallingRunRef {
+impl ParentWorkflowCallRef {
     pub(super) fn from_job(job: &Job) -> Option<Self> {
         job.facts().caller()
     }
 
     /// The run, if its last step is a call.
-    fn from_last_step(run: &StoredRun) -> Option<Self> {
+    fn from_last_step(run: &StoredWorkflowRun) -> Option<Self> {
         let step = run.steps.last()?;
         if step.kind != StepKind::Call {
             return None;
@@ -56,18 +56,21 @@ impl CallingRunRef {
     }
 
     /// Reads the steps of the run. A call doesn't use its inbox.
-    pub(super) async fn read_run(&self, store: &dyn Store) -> Result<StoredRun, StoreError> {
-        StoredRun::read(store, self.run.clone(), self.run.clone(), self.head.clone()).await
+    pub(super) async fn read_run(
+        &self,
+        store: &dyn Store,
+    ) -> Result<StoredWorkflowRun, StoreError> {
+        StoredWorkflowRun::read(store, self.run.clone(), self.run.clone(), self.head.clone()).await
     }
 
     /// Whether the run can still use this event. An operator's retry can reopen a call that has ended, if no step follows it.
-    pub(super) fn is_needed_by(&self, run: &StoredRun) -> bool {
+    pub(super) fn is_needed_by(&self, run: &StoredWorkflowRun) -> bool {
         let is_last_step = Self::from_last_step(run).is_some_and(|last| last.call == self.call);
         is_last_step && (run.open().is_some() || self.child.is_some())
     }
 
     /// Whether this event wakes the run. A reopened call has no last job.
-    pub(super) fn wakes(&self, run: &StoredRun) -> bool {
+    pub(super) fn wakes(&self, run: &StoredWorkflowRun) -> bool {
         run.open()
             .is_some_and(|call| self.child.is_none() || call.reopened)
     }
@@ -95,7 +98,7 @@ impl CallingRunRef {
     }
 
     fn event_job(&self, payload: Bytes) -> NewJob {
-        let RunEntryHeader {
+        let WorkflowStateEntryHeader {
             queue, kind, id, ..
         } = self.head.clone();
         let job = NewJob {
@@ -114,9 +117,11 @@ pub(crate) fn has_caller(job: &Job) -> bool {
 }
 
 /// Makes these jobs the children of the run's new call.
-pub(super) fn attach_children(run: &mut StoredRun, jobs: &mut Vec<NewJob>) {
-    let (Some(caller), Some(step)) = (CallingRunRef::from_last_step(run), run.steps.last_mut())
-    else {
+pub(super) fn attach_children(run: &mut StoredWorkflowRun, jobs: &mut Vec<NewJob>) {
+    let (Some(caller), Some(step)) = (
+        ParentWorkflowCallRef::from_last_step(run),
+        run.steps.last_mut(),
+    ) else {
         return;
     };
     if jobs.is_empty() {
@@ -131,7 +136,7 @@ pub(super) fn attach_children(run: &mut StoredRun, jobs: &mut Vec<NewJob>) {
         .collect();
 
     let attach = |(index, job)| {
-        let child = CallingRunRef {
+        let child = ParentWorkflowCallRef {
             child: Some(index),
             ..caller.clone()
         };
@@ -143,10 +148,10 @@ pub(super) fn attach_children(run: &mut StoredRun, jobs: &mut Vec<NewJob>) {
 }
 
 /// Lets the completion of a child send its result.
-pub(crate) fn send_result(job: &ActiveJob, report: &mut RunReport) {
-    if let SandboxOutcome::Completed(result) = &report.end
+pub(crate) fn send_result(job: &ActiveJob, report: &mut SandboxAttemptReport) {
+    if let SandboxOutcome::Completed(result) = &report.outcome
         && report.step.is_none()
-        && let Some(caller) = CallingRunRef::from_job(&job.job)
+        && let Some(caller) = ParentWorkflowCallRef::from_job(&job.job)
         && job.log.result_drop_reason().is_none()
     {
         let effects = report.effects.get_or_insert_default();
@@ -158,17 +163,19 @@ pub(crate) fn send_result(job: &ActiveJob, report: &mut RunReport) {
 /// the run, returns the milliseconds until the next check.
 pub(super) async fn collect_results(
     store: &dyn Store,
-    run: &mut StoredRun,
+    run: &mut StoredWorkflowRun,
     now_ms: u64,
     is_retried: bool,
 ) -> Result<Option<u64>, StoreError> {
-    let (Some(caller), Some(mut call)) = (CallingRunRef::from_last_step(run), run.open().cloned())
-    else {
+    let (Some(caller), Some(mut call)) = (
+        ParentWorkflowCallRef::from_last_step(run),
+        run.open().cloned(),
+    ) else {
         return Ok(None);
     };
 
     let last_event = caller.event_name(None);
-    let last_job = EventRef::without_id(&last_event).job_id(&run.head.id);
+    let last_job = WorkflowEventRef::without_id(&last_event).job_id(&run.head.id);
     let has_last_event = run.take_call_events(store, &[last_event]).await?[0].is_some();
     if !has_last_event && now_ms < call.until_ms() {
         if is_unfinished(store, &run.head.queue, &last_job).await? {
@@ -207,14 +214,14 @@ pub(super) async fn collect_results(
 /// The answer of each child. A reopened call keeps the results that it had.
 async fn child_outcomes(
     store: &dyn Store,
-    run: &mut StoredRun,
-    caller: &CallingRunRef,
+    run: &mut StoredWorkflowRun,
+    caller: &ParentWorkflowCallRef,
     call: &Step,
 ) -> Result<Vec<ChildOutcome>, StoreError> {
     let name_of = |child| caller.event_name(Some(child));
     let names = Vec::from_iter((0..call.children.len()).map(name_of));
     let events = run.take_call_events(store, &names).await?;
-    let earlier = call.answers();
+    let earlier = call.child_outcomes();
 
     let mut answers = Vec::new();
     for (index, (queue, id)) in call.children.iter().enumerate() {
@@ -238,11 +245,11 @@ async fn look_up_child_outcome(
     store: &dyn Store,
     queue: &Name,
     id: &JobId,
-    run: &RunEntryHeader,
+    run: &WorkflowStateEntryHeader,
     event: &str,
 ) -> Result<ChildOutcome, StoreError> {
     let child = store.find(Some(queue), id).await?.pop();
-    let event_id = EventRef::without_id(event).job_id(&run.id);
+    let event_id = WorkflowEventRef::without_id(event).job_id(&run.id);
     if let Some(event) = store.find(Some(&run.queue), &event_id).await?.pop() {
         return Ok(ChildOutcome::of_result(&event.job.payload));
     }

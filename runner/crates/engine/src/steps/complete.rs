@@ -5,13 +5,13 @@ use hourhand_core::job::facts::{META_INBOX, set};
 use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::steps::stored::note_with_summary;
 use hourhand_store::Settlement;
-use hourhand_store::run::StoredRun;
+use hourhand_store::run::StoredWorkflowRun;
 
 use crate::shared::active_job::ActiveJob;
 
 /// Makes a completion delete the run's steps, and keep their summary. A follow-up job with the
 /// run's id inherits its unread events.
-pub(super) fn complete_run(job: &ActiveJob, run: StoredRun, settlement: &mut Settlement) {
+pub(super) fn complete_run(job: &ActiveJob, run: StoredWorkflowRun, settlement: &mut Settlement) {
     let effects = settlement.effects.get_or_insert_default();
     let has_own_id = |child: &&mut NewJob| {
         child.queue == job.job.queue && child.id.as_ref() == Some(&job.job.id)
@@ -34,7 +34,7 @@ pub(super) fn complete_run(job: &ActiveJob, run: StoredRun, settlement: &mut Set
 
     if let Some(details) = &mut settlement.run {
         let note = CompletionNote {
-            warnings: job.log.warnings(),
+            warnings: job.log.warning_count(),
             ..CompletionNote::decode(details.note.as_deref().unwrap_or_default())
         };
         details.note = note.encode();

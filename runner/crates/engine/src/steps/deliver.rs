@@ -8,19 +8,19 @@ use hourhand_core::job::{DueTime, JobView};
 use hourhand_core::names::JobId;
 use hourhand_core::outcome::{FailureReason, Outcome, SandboxOutcome};
 use hourhand_core::steps::RawJson;
-use hourhand_core::steps::event::{EventDeliveryResult, EventRef, check_payload};
-use hourhand_core::steps::inbox::IncomingEvent;
-use hourhand_core::steps::stored::{RunEntryHeader, RunKey, bucket};
-use hourhand_store::run::{StoredRun, find_job, read_json};
+use hourhand_core::steps::event::{EventDeliveryResult, WorkflowEventRef, check_payload};
+use hourhand_core::steps::inbox::IncomingWorkflowEvent;
+use hourhand_core::steps::stored::{WorkflowRunKey, WorkflowStateEntryHeader, bucket};
+use hourhand_store::run::{StoredWorkflowRun, find_job, read_json};
 use hourhand_store::{AttemptDetails, JobChange, JobChangeOutcome, JobRef, Settlement, StoreError};
 use serde::{Deserialize, Serialize};
 
-use super::call::CallingRunRef;
+use super::call::ParentWorkflowCallRef;
 use super::recipient::EventRecipientJob;
-use super::turn::StepRunDriver;
+use super::turn::WorkflowStepDriver;
 use crate::random_unit;
-use crate::run::retry_policy::{AttemptPolicy, decide_outcome};
-use crate::run::run_job::default_attempt_policy;
+use crate::run::retry_policy::{AttemptRetrySettings, decide_outcome};
+use crate::run::run_job::default_retry_settings;
 
 /// How often an event reads a run that keeps changing, before it pauses.
 const DELIVERY_TRIES_MAX: usize = 10;
@@ -29,18 +29,18 @@ const BUSY_PAUSE_MS: u64 = 50;
 
 /// What an event's job has done. It is stored as JSON until that job has completed.
 #[derive(Serialize, Deserialize)]
-struct StoredEventDelivery {
+struct StoredEventDeliveryResult {
     delivery: EventDeliveryResult,
     /// The run, if it is parked for this event.
-    wakes: Option<(RunKey, RunEntryHeader)>,
+    wakes: Option<(WorkflowRunKey, WorkflowStateEntryHeader)>,
 }
 
-impl StepRunDriver {
+impl WorkflowStepDriver {
     pub(crate) async fn deliver_event(self) -> Settlement {
         let this = self.clone();
         let delivering = async move {
             let (run_id, name) = this.job.job.event().unwrap_or_default();
-            match CallingRunRef::from_job(&this.job.job) {
+            match ParentWorkflowCallRef::from_job(&this.job.job) {
                 Some(caller) => this.deliver_to_call(caller, name).await,
                 None => this.deliver_to_run(run_id, name).await,
             }
@@ -53,7 +53,7 @@ impl StepRunDriver {
 
     async fn deliver_to_run(&self, run_id: &str, name: &str) -> Result<Settlement, StoreError> {
         let job = &self.job.job;
-        let event = EventRef::new(name, job.facts());
+        let event = WorkflowEventRef::new(name, job.facts());
 
         // The Lua script and `job edit` check none of this.
         event
@@ -89,7 +89,7 @@ impl StepRunDriver {
     async fn try_deliver(
         &self,
         recipient: EventRecipientJob,
-        event: &EventRef,
+        event: &WorkflowEventRef,
     ) -> Result<Option<Settlement>, StoreError> {
         let store = self.store();
         let job = &self.job.job;
@@ -99,7 +99,7 @@ impl StepRunDriver {
 
         let stored_value = run.unread_value(store, event).await?;
         let wakes = recipient.is_parked_for(&run, event);
-        let arrival = IncomingEvent {
+        let arrival = IncomingWorkflowEvent {
             event,
             value: &RawJson::of_event(&job.payload),
             stored_value: stored_value.as_ref(),
@@ -133,13 +133,13 @@ impl StepRunDriver {
     /// Stores the inbox, the event and the decision. False if the run has changed since it was read.
     async fn commit_delivery(
         &self,
-        mut run: StoredRun,
-        event: &EventRef,
+        mut run: StoredWorkflowRun,
+        event: &WorkflowEventRef,
         delivery: EventDeliveryResult,
         wakes: bool,
     ) -> Result<bool, StoreError> {
         let job = &self.job.job;
-        let decision = StoredEventDelivery {
+        let decision = StoredEventDeliveryResult {
             delivery,
             wakes: wakes.then(|| (run.key.clone(), run.head.clone())),
         };
@@ -150,7 +150,7 @@ impl StepRunDriver {
         }
 
         let mut effects = run.into_effects();
-        let entry = StateChange::Set(RunEntryHeader::of(job).encode_json(&decision));
+        let entry = StateChange::Set(WorkflowStateEntryHeader::of(job).encode_json(&decision));
         effects.changes.push((self.decision_key(), entry));
         self.store().change_state(&effects).await
     }
@@ -158,7 +158,7 @@ impl StepRunDriver {
     /// Continues after an earlier attempt has stored the event.
     async fn resume_delivery(
         &self,
-        decision: StoredEventDelivery,
+        decision: StoredEventDeliveryResult,
     ) -> Result<Settlement, StoreError> {
         let Some((key, head)) = decision.wakes else {
             return self.finish_delivery(decision.delivery, None).await;
@@ -236,7 +236,7 @@ impl StepRunDriver {
     /// only then checks whether the run needs it.
     async fn deliver_to_call(
         &self,
-        caller: CallingRunRef,
+        caller: ParentWorkflowCallRef,
         name: &str,
     ) -> Result<Settlement, StoreError> {
         let store = self.store();
@@ -282,7 +282,7 @@ impl StepRunDriver {
     }
 
     fn decision_key(&self) -> String {
-        RunKey::of(&self.job.job).delivery_result_key()
+        WorkflowRunKey::of(&self.job.job).delivery_result_key()
     }
 
     /// The event, as the history of its run names it.
@@ -298,9 +298,9 @@ impl StepRunDriver {
             message,
             after_ms: None,
         };
-        let attempt = AttemptPolicy {
+        let attempt = AttemptRetrySettings {
             backoff: self.handler.backoff,
-            ..default_attempt_policy(&self.job)
+            ..default_retry_settings(&self.job)
         };
         self.settlement(
             decide_outcome(failed, attempt, random_unit),

@@ -19,7 +19,7 @@ const WAIT_MS_MIN: u64 = 1_000;
 const WAIT_MS_MAX: u64 = 30_000;
 
 #[derive(Default)]
-pub(crate) struct StepSupportMonitor {
+pub(crate) struct FleetWorkflowSupportMonitor {
     /// The live sessions that support steps. Their reports are parsed only once.
     sessions_with_steps: Mutex<BTreeSet<SessionId>>,
     /// The live runners that don't.
@@ -30,7 +30,7 @@ pub(crate) struct StepSupportMonitor {
     pub(super) is_sweeper: tokio::sync::watch::Sender<bool>,
 }
 
-impl StepSupportMonitor {
+impl FleetWorkflowSupportMonitor {
     /// Sorts the live runners by their support for steps, elects the sweeper, and reports the runs
     /// that are in danger or have no version with steps.
     pub(crate) fn on_heartbeat_reply(

@@ -2,7 +2,7 @@
 
 use hourhand_core::job::{DueTime, Job, JobView};
 use hourhand_core::steps::Step;
-use hourhand_core::steps::event::{EventRef, ordering_key};
+use hourhand_core::steps::event::{WorkflowEventRef, ordering_key};
 use hourhand_store::checks::lasting_name;
 use hourhand_store::{ConcurrencyKeyRef, JobRef, Store, StoreError};
 
@@ -52,7 +52,7 @@ async fn event_jobs_without_id(
     let mut jobs = Vec::new();
 
     for name in wait.event_names() {
-        let id = EventRef::without_id(name).job_id(&run.id);
+        let id = WorkflowEventRef::without_id(name).job_id(&run.id);
         let Some(newest) = store.find(queue, &id).await?.pop() else {
             continue;
         };

@@ -3,10 +3,10 @@
 use hourhand_core::job::facts::META_INBOX;
 use hourhand_core::job::{Job, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::steps::event::EventRef;
-use hourhand_core::steps::stored::{RunKey, bucket};
+use hourhand_core::steps::event::WorkflowEventRef;
+use hourhand_core::steps::stored::{WorkflowRunKey, bucket};
 use hourhand_store::checks::lasting_name;
-use hourhand_store::run::StoredRun;
+use hourhand_store::run::StoredWorkflowRun;
 use hourhand_store::{JobAmendment, JobRef, Store, StoreError};
 
 pub(super) struct EventRecipientJob {
@@ -50,8 +50,8 @@ impl EventRecipientJob {
     pub(super) async fn read_run(
         &self,
         store: &dyn Store,
-    ) -> Result<Option<StoredRun>, StoreError> {
-        let mut run = StoredRun::of(store, &self.job).await?;
+    ) -> Result<Option<StoredWorkflowRun>, StoreError> {
+        let mut run = StoredWorkflowRun::of(store, &self.job).await?;
         if self.view.state == JobState::Completed {
             run.steps = self.view.completed_steps();
             return Ok(Some(run));
@@ -62,7 +62,7 @@ impl EventRecipientJob {
 
         // A completion deletes the steps, so only the job shows whether the run is new or over.
         let current = self.find_again(store).await?;
-        if current.is_none_or(|current| RunKey::of(&current.job) != run.key) {
+        if current.is_none_or(|current| WorkflowRunKey::of(&current.job) != run.key) {
             return Ok(None);
         }
 
@@ -81,7 +81,7 @@ impl EventRecipientJob {
     }
 
     /// Whether this event must wake the run. A run that has its event already may be pausing before a retry of the next step.
-    pub(super) fn is_parked_for(&self, run: &StoredRun, event: &EventRef) -> bool {
+    pub(super) fn is_parked_for(&self, run: &StoredWorkflowRun, event: &WorkflowEventRef) -> bool {
         let Some(wait) = run.open().filter(|step| step.is_wait_for(&event.name)) else {
             return false;
         };
@@ -91,7 +91,7 @@ impl EventRecipientJob {
         was_never_woken || run.inbox.next_for(wait, &run.steps).is_none()
     }
 
-    /// Lets a job that has not started keep its events through a `replace`, which gives it another [`RunKey`].
+    /// Lets a job that has not started keep its events through a `replace`, which gives it another [`WorkflowRunKey`].
     pub(super) async fn pin_inbox_key(
         &self,
         store: &dyn Store,
@@ -107,7 +107,7 @@ impl EventRecipientJob {
         };
         let amendment = JobAmendment {
             payload: None,
-            meta: vec![(META_INBOX.to_owned(), RunKey::of(&self.job).0)],
+            meta: vec![(META_INBOX.to_owned(), WorkflowRunKey::of(&self.job).0)],
             requeue: false,
         };
         // The store refuses this if the job is starting.
@@ -119,11 +119,11 @@ impl EventRecipientJob {
     pub(super) async fn delete_event_if_run_is_gone(
         &self,
         store: &dyn Store,
-        event: &EventRef,
+        event: &WorkflowEventRef,
     ) -> Result<bool, StoreError> {
-        let inbox = RunKey::for_inbox(&self.job);
+        let inbox = WorkflowRunKey::for_inbox(&self.job);
         let current = self.find_again(store).await?;
-        if current.is_some_and(|current| RunKey::for_inbox(&current.job) == inbox) {
+        if current.is_some_and(|current| WorkflowRunKey::for_inbox(&current.job) == inbox) {
             return Ok(false);
         }
 

@@ -6,7 +6,7 @@ use hourhand_store::{JobChange, JobRef, Store, StoreError};
 
 /// Where the handler has failed after the stored failure.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum RunFailureLocation {
+pub(super) enum FailureInsideOrOutsideStep {
     /// No step has acted on the stored failure.
     OutsideSteps,
     /// The step may be an undo that has done a part of its work.
@@ -17,11 +17,12 @@ pub(super) enum RunFailureLocation {
 pub(super) async fn reopen_failed_step(
     store: &dyn Store,
     step: &mut Step,
-    failed_at: RunFailureLocation,
+    failed_at: FailureInsideOrOutsideStep,
     now_ms: u64,
 ) -> Result<bool, StoreError> {
     let children = failed_children(step);
-    if failed_at == RunFailureLocation::NextStep && !was_any_retried(store, &children, step).await?
+    if failed_at == FailureInsideOrOutsideStep::NextStep
+        && !was_any_retried(store, &children, step).await?
     {
         return Ok(false);
     }
@@ -42,7 +43,7 @@ pub(super) async fn reopen_failed_step(
 }
 
 fn failed_children(step: &Step) -> Vec<JobRef> {
-    let children = step.children.iter().cloned().zip(step.answers());
+    let children = step.children.iter().cloned().zip(step.child_outcomes());
     children
         .filter(|(_, answer)| answer.is_error())
         .map(|((queue, id), _)| JobRef { queue, id })

@@ -11,11 +11,11 @@ use hourhand_core::clock::monotonic;
 use hourhand_core::effects::StateEntry;
 use hourhand_core::job::{Job, JobState, JobView};
 use hourhand_core::names::JobId;
-use hourhand_core::steps::stored::{RunEntryHeader, RunKey, bucket};
+use hourhand_core::steps::stored::{WorkflowRunKey, WorkflowStateEntryHeader, bucket};
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::checks::is_lasting_name_of;
 use hourhand_store::run::find_job;
-use hourhand_store::{ListQuery, Store, StoreError};
+use hourhand_store::{JobListQuery, Store, StoreError};
 
 use crate::liveness::store_link::StoreHandle;
 use crate::shared::served::ServedHandlers;
@@ -29,22 +29,22 @@ const RETRY_MS: u64 = 60_000;
 const LIST_PAGE_SIZE: usize = 100;
 
 /// The stored state of a run that has no job.
-struct OrphanedRun {
-    head: RunEntryHeader,
+struct WorkflowStateWithoutJob {
+    head: WorkflowStateEntryHeader,
     /// The keys and versions of its first page and of its events.
     entries: BTreeSet<(String, u64)>,
 }
 
-type OrphanedRuns = HashMap<RunKey, OrphanedRun>;
+type WorkflowStatesWithoutJob = HashMap<WorkflowRunKey, WorkflowStateWithoutJob>;
 
 /// Records since when an entry has had no job. Stored as the JSON `[version,since_ms]`.
-struct PendingDeletionMark {
+struct WorkflowStateDeletionMark {
     version: u64,
     since_ms: u64,
 }
 
 /// By the key of the mark.
-type PendingDeletionMarks = HashMap<String, PendingDeletionMark>;
+type WorkflowStateDeletionMarks = HashMap<String, WorkflowStateDeletionMark>;
 
 /// Makes a pass when this runner becomes the sweeper, and then hourly. Without runs, a pass is one
 /// read.
@@ -86,10 +86,10 @@ async fn sweep_once(store_handle: &StoreHandle) -> Result<(), StoreError> {
 /// Scans the whole bucket of runs.
 async fn find_orphans_and_marks(
     store: &dyn Store,
-) -> Result<(OrphanedRuns, PendingDeletionMarks), StoreError> {
+) -> Result<(WorkflowStatesWithoutJob, WorkflowStateDeletionMarks), StoreError> {
     let bucket = bucket();
-    let mut orphans = OrphanedRuns::new();
-    let mut marks = PendingDeletionMarks::new();
+    let mut orphans = WorkflowStatesWithoutJob::new();
+    let mut marks = WorkflowStateDeletionMarks::new();
     let mut cursor = None;
 
     loop {
@@ -97,15 +97,15 @@ async fn find_orphans_and_marks(
         for StateEntry { key, found } in page.items {
             if key.starts_with('!') {
                 let (version, since_ms) = serde_json::from_slice(&found.value).unwrap_or_default();
-                marks.insert(key, PendingDeletionMark { version, since_ms });
+                marks.insert(key, WorkflowStateDeletionMark { version, since_ms });
                 continue;
             }
 
-            let run = RunKey(key.split(['/', '@']).next().unwrap_or_default().to_owned());
-            if let Some((head, _)) = RunEntryHeader::split(&found.value)
+            let run = WorkflowRunKey(key.split(['/', '@']).next().unwrap_or_default().to_owned());
+            if let Some((head, _)) = WorkflowStateEntryHeader::split(&found.value)
                 && !has_uncompleted_job(store, &run, &head).await?
             {
-                let orphan = orphans.entry(run).or_insert(OrphanedRun {
+                let orphan = orphans.entry(run).or_insert(WorkflowStateWithoutJob {
                     head,
                     entries: BTreeSet::new(),
                 });
@@ -124,9 +124,9 @@ async fn find_orphans_and_marks(
 /// entries' marks out of `marks`.
 async fn mark_or_delete_entries(
     store_handle: &StoreHandle,
-    run: &RunKey,
-    orphan: &OrphanedRun,
-    marks: &mut PendingDeletionMarks,
+    run: &WorkflowRunKey,
+    orphan: &WorkflowStateWithoutJob,
+    marks: &mut WorkflowStateDeletionMarks,
 ) -> Result<(), StoreError> {
     let store = &*store_handle.store;
     let bucket = bucket();
@@ -175,8 +175,8 @@ async fn mark_or_delete_entries(
 
 async fn has_uncompleted_job(
     store: &dyn Store,
-    run: &RunKey,
-    head: &RunEntryHeader,
+    run: &WorkflowRunKey,
+    head: &WorkflowStateEntryHeader,
 ) -> Result<bool, StoreError> {
     let view = paced(find_job(store, run, head)).await?;
     let has_job = view.is_some_and(|view| view.state != JobState::Completed);
@@ -190,11 +190,11 @@ async fn has_uncompleted_job(
 /// record in a copy. Only a list finds such a job.
 async fn exclude_renamed_runs(
     store: &dyn Store,
-    orphans: &mut OrphanedRuns,
+    orphans: &mut WorkflowStatesWithoutJob,
 ) -> Result<(), StoreError> {
     let mut ids = BTreeMap::new();
     let mut lanes = BTreeSet::new();
-    for OrphanedRun { head, .. } in orphans.values() {
+    for WorkflowStateWithoutJob { head, .. } in orphans.values() {
         ids.insert(head.id.to_string(), head.id.clone());
         lanes.insert((head.queue.clone(), head.kind.clone()));
     }
@@ -203,13 +203,13 @@ async fn exclude_renamed_runs(
     states.retain(|state| *state != JobState::Completed);
 
     for (queue, kind) in lanes {
-        let mut query = ListQuery {
+        let mut query = JobListQuery {
             queue: Some(queue),
             kind: Some(kind),
             states: states.clone(),
             limit: LIST_PAGE_SIZE,
             cursor: None,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         };
         loop {
             let page = paced(store.list(&query)).await?;
@@ -227,7 +227,11 @@ async fn exclude_renamed_runs(
 }
 
 /// If `job` was renamed from one of `ids`, removes its run and its inbox from `orphans`.
-fn exclude_runs_of_job(job: &Job, ids: &BTreeMap<String, JobId>, orphans: &mut OrphanedRuns) {
+fn exclude_runs_of_job(
+    job: &Job,
+    ids: &BTreeMap<String, JobId>,
+    orphans: &mut WorkflowStatesWithoutJob,
+) {
     // A lasting name may have only the start of a long id.
     let Some((prefix, _)) = job.id.as_str().rsplit_once('~') else {
         return;
@@ -242,8 +246,8 @@ fn exclude_runs_of_job(job: &Job, ids: &BTreeMap<String, JobId>, orphans: &mut O
                 id: id.clone(),
                 ..job.clone()
             };
-            orphans.remove(&RunKey::of(&original));
-            orphans.remove(&RunKey::for_inbox(&original));
+            orphans.remove(&WorkflowRunKey::of(&original));
+            orphans.remove(&WorkflowRunKey::for_inbox(&original));
         }
     }
 }

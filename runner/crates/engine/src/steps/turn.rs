@@ -12,19 +12,19 @@ use hourhand_core::job::facts::has_life;
 use hourhand_core::job::{Job, NewJob};
 use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, Outcome, capped};
 use hourhand_core::steps::history::event_word;
-use hourhand_core::steps::stored::{RunKey, STEPS_ROOM_BYTES};
+use hourhand_core::steps::stored::{STEPS_ROOM_BYTES, WorkflowRunKey};
 use hourhand_core::steps::{Step, StepKind, TIMED_OUT, check_size, stored_bytes};
 use hourhand_handlers::Handler;
-use hourhand_sandbox::{NewStep, RunSteps};
-use hourhand_store::run::StoredRun;
+use hourhand_sandbox::{AttemptedWorkflowStep, WorkflowRunHistory};
+use hourhand_store::run::StoredWorkflowRun;
 use hourhand_store::{AttemptDetails, Settlement, Store, StoreError};
 
 use super::complete::complete_run;
-use super::reopen::{RunFailureLocation, reopen_failed_step};
+use super::reopen::{FailureInsideOrOutsideStep, reopen_failed_step};
 use super::{call, pending};
 use crate::run::executor::JobExecutor;
 use crate::run::receipt::run_receipt_key;
-use crate::run::run_job::run_metadata;
+use crate::run::run_job::build_attempt_details;
 use crate::run::sql_run::{read_job_views, record_caught_failure};
 use crate::shared::active_job::ActiveJob;
 
@@ -32,20 +32,20 @@ use crate::shared::active_job::ActiveJob;
 const RECHECK_DELAY_MS: u64 = 1_000;
 
 /// The settlement of an attempt as if it were a whole job, and its step.
-pub(crate) struct StepAttemptResult {
+pub(crate) struct SettlementWithNewStep {
     pub(crate) settlement: Settlement,
-    pub(crate) step: Option<Box<NewStep>>,
+    pub(crate) step: Option<Box<AttemptedWorkflowStep>>,
 }
 
 /// Advances a claimed run by one step, or delivers a claimed event.
 #[derive(Clone)]
-pub(crate) struct StepRunDriver {
+pub(crate) struct WorkflowStepDriver {
     pub(super) executor: Arc<JobExecutor>,
     pub(super) job: Arc<ActiveJob>,
     pub(super) handler: Arc<Handler>,
 }
 
-impl StepRunDriver {
+impl WorkflowStepDriver {
     pub(crate) fn new(
         executor: &Arc<JobExecutor>,
         job: &Arc<ActiveJob>,
@@ -61,7 +61,7 @@ impl StepRunDriver {
     /// Makes the run's next step with `attempt`, unless it still waits.
     pub(crate) fn advance_run(
         self,
-        attempt: impl Future<Output = StepAttemptResult>,
+        attempt: impl Future<Output = SettlementWithNewStep>,
     ) -> impl Future<Output = Settlement> {
         let has_expired = false;
         self.advance(attempt, has_expired)
@@ -70,7 +70,7 @@ impl StepRunDriver {
     /// Like [`Self::advance_run`], but an expired run doesn't wait.
     pub(crate) fn advance_expired_run(
         self,
-        attempt: impl Future<Output = StepAttemptResult>,
+        attempt: impl Future<Output = SettlementWithNewStep>,
     ) -> impl Future<Output = Settlement> {
         let has_expired = true;
         self.advance(attempt, has_expired)
@@ -78,7 +78,7 @@ impl StepRunDriver {
 
     async fn advance(
         self,
-        attempt: impl Future<Output = StepAttemptResult>,
+        attempt: impl Future<Output = SettlementWithNewStep>,
         has_expired: bool,
     ) -> Settlement {
         let advancing = async {
@@ -91,7 +91,7 @@ impl StepRunDriver {
 
             let namespace = &self.executor.served.namespace;
             let key = hex::encode(run_receipt_key(namespace, &self.job.job, run.head.life_us));
-            self.job.steps.get_or_init(|| RunSteps {
+            self.job.steps.get_or_init(|| WorkflowRunHistory {
                 key,
                 done: run.steps.as_slice().into(),
                 has_expired,
@@ -105,15 +105,15 @@ impl StepRunDriver {
             .unwrap_or_else(|error| self.settlement_for_error(&error))
     }
 
-    async fn read_run(self) -> Result<StoredRun, StoreError> {
+    async fn read_run(self) -> Result<StoredWorkflowRun, StoreError> {
         let job = &self.job.job;
-        let mut run = StoredRun::of(self.store(), job).await?;
+        let mut run = StoredWorkflowRun::of(self.store(), job).await?;
         self.check_not_handed_over(&run).await?;
 
         if job.has_stepped() && run.steps.is_empty() {
-            self.job
-                .log
-                .note("the store has no earlier steps of this run, so it starts from the top");
+            self.job.log.warn_uncounted(
+                "the store has no earlier steps of this run, so it starts from the top",
+            );
         }
 
         run.head.record = self.job.current_lease().record;
@@ -145,7 +145,7 @@ impl StepRunDriver {
     }
 
     /// Refuses the retry of a completed run that has handed over. It would take the events of the present run.
-    async fn check_not_handed_over(&self, run: &StoredRun) -> Result<(), StoreError> {
+    async fn check_not_handed_over(&self, run: &StoredWorkflowRun) -> Result<(), StoreError> {
         let job = &self.job.job;
         let has_completed_before = job.facts().completed_us().is_some_and(|us| us != 0);
         if !has_completed_before {
@@ -153,8 +153,10 @@ impl StepRunDriver {
         }
 
         let holder = self.store().find(Some(&job.queue), &job.id).await?.pop();
-        let is_later_run =
-            |other: &Job| RunKey::of(other) != run.key && RunKey::for_inbox(other) == run.inbox_key;
+        let is_later_run = |other: &Job| {
+            WorkflowRunKey::of(other) != run.key
+                && WorkflowRunKey::for_inbox(other) == run.inbox_key
+        };
         if holder.is_some_and(|view| is_later_run(&view.job)) {
             let reason = "this run has handed over, and a later one has its events: enqueue its payload with another id";
             return Err(StoreError::Invalid(reason.to_owned()));
@@ -166,7 +168,7 @@ impl StepRunDriver {
     /// timing, so the handler sees it only once it is stored.
     async fn check_open_step(
         self,
-        mut run: StoredRun,
+        mut run: StoredWorkflowRun,
         is_retried: bool,
     ) -> Result<Settlement, StoreError> {
         let now_ms = self.now_ms();
@@ -191,7 +193,7 @@ impl StepRunDriver {
     }
 
     /// Gives a new wait its stored event, or makes the jobs of undelivered events due.
-    async fn begin_wait(self, mut run: StoredRun) -> Result<StoredRun, StoreError> {
+    async fn begin_wait(self, mut run: StoredWorkflowRun) -> Result<StoredWorkflowRun, StoreError> {
         run.catch_up(self.store(), self.now_ms()).await?;
         if let Some(wait) = run.open() {
             pending::make_event_jobs_due(self.store(), &self.job.job, wait, self.now_ms()).await?;
@@ -203,11 +205,11 @@ impl StepRunDriver {
     /// step, completes the run, or reopens a failed step after an operator's retry.
     async fn settle_attempt(
         &self,
-        mut run: StoredRun,
-        attempted: StepAttemptResult,
+        mut run: StoredWorkflowRun,
+        attempted: SettlementWithNewStep,
         is_retried: bool,
     ) -> Result<Settlement, StoreError> {
-        let StepAttemptResult {
+        let SettlementWithNewStep {
             mut settlement,
             step: new_step,
         } = attempted;
@@ -224,8 +226,8 @@ impl StepRunDriver {
             && let Some(last) = run.steps.last_mut().filter(|step| step.holds_failure())
         {
             let failed_at = match new_step {
-                Some(_) => RunFailureLocation::NextStep,
-                None => RunFailureLocation::OutsideSteps,
+                Some(_) => FailureInsideOrOutsideStep::NextStep,
+                None => FailureInsideOrOutsideStep::OutsideSteps,
             };
             if reopen_failed_step(self.store(), last, failed_at, self.now_ms()).await? {
                 return self.park(run, Vec::new(), details, Some(0));
@@ -244,13 +246,13 @@ impl StepRunDriver {
         };
         match &mut settlement.outcome {
             Outcome::Completed { .. } => {}
-            Outcome::Dead { reason, message } if new_step.catches => {
+            Outcome::Dead { reason, message } if new_step.catches_failure => {
                 let is_only_attempt = !run.repeats_step() && !self.has_run_step_before().await?;
                 new_step
                     .step
                     .end_with_caught_failure(*reason, message.clone(), is_only_attempt);
 
-                let caught = NewStep::clone(&new_step);
+                let caught = AttemptedWorkflowStep::clone(&new_step);
                 let recording =
                     record_caught_failure(&self.executor, &self.job, &self.handler, caught);
                 Box::pin(recording).await;
@@ -270,7 +272,7 @@ impl StepRunDriver {
     /// Appends a step to the run, starts its call or wait, and parks the run.
     async fn store_step(
         &self,
-        mut run: StoredRun,
+        mut run: StoredWorkflowRun,
         mut step: Step,
         mut jobs: Vec<NewJob>,
         details: AttemptDetails,
@@ -303,7 +305,7 @@ impl StepRunDriver {
     /// Commits the run with these jobs. It is due in `delay_ms`, or else when its last step ends.
     fn park(
         &self,
-        run: StoredRun,
+        run: StoredWorkflowRun,
         children: Vec<NewJob>,
         details: AttemptDetails,
         delay_ms: Option<u64>,
@@ -372,7 +374,7 @@ impl StepRunDriver {
 
     /// The details of an attempt in which no handler ran.
     pub(super) fn attempt_details(&self) -> AttemptDetails {
-        run_metadata(
+        build_attempt_details(
             &self.executor,
             &self.job,
             &self.handler,

@@ -10,11 +10,11 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::Name;
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_sql::receipts::ExpiredReceipts;
+use hourhand_sql::receipts::OldReceiptPruner;
 use hourhand_sql::{Database, DatabaseAccess};
 use hourhand_store::checks::lasting_name;
 use hourhand_store::{Store, StoreError};
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::run::receipt::{ReceiptJobRef, batch_job_alias, job_receipt_key, parse_receipt_label};
@@ -34,7 +34,7 @@ pub(crate) async fn maintain_databases(
     served: Arc<ServedHandlers>,
     store: Arc<dyn Store>,
     shutdown: Arc<ShutdownSignal>,
-    monitored: MonitoredLoop,
+    monitored: LoopProgressReporter,
 ) {
     // Checks and sweeps wait for databases, and must not delay each other.
     let mut tasks = JoinSet::new();
@@ -131,7 +131,7 @@ async fn delete_old_receipts(
     store: &dyn Store,
     database: &Database,
 ) -> anyhow::Result<u64> {
-    let expired = ExpiredReceipts::new(&served.databases, database)?;
+    let expired = OldReceiptPruner::new(&served.databases, database)?;
     let prefix = format!("{}/", store.identity().await?);
     let mut kept = 0;
     let mut deleted = 0;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_store::PruneProgress;
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 
 use crate::liveness::store_link::StoreHandle;
 use crate::shared::in_flight::InFlightJobs;
@@ -28,7 +28,7 @@ pub(crate) async fn run_pruner(
     store_handle: Arc<StoreHandle>,
     in_flight: Arc<InFlightJobs>,
     shutdown: Arc<ShutdownSignal>,
-    monitored: MonitoredLoop,
+    monitored: LoopProgressReporter,
 ) {
     let mut dropped = DroppedDeadLetterTracker::default();
     let mut next_prune = monotonic();

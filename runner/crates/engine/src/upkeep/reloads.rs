@@ -8,9 +8,9 @@ use hourhand_fleet::events::{self, FleetEventRecord, FleetEventType};
 use hourhand_handlers::{HandlerRegistry, HandlersSnapshot};
 use hourhand_store::Store;
 
-type ServingModulesByName = BTreeMap<String, ServingModule>;
+type ServingModulesByName = BTreeMap<String, ModuleVersionAndKinds>;
 
-struct ServingModule {
+struct ModuleVersionAndKinds {
     /// `MODULE+MANIFEST` in short hashes.
     version: String,
     kinds: Vec<Name>,
@@ -40,7 +40,7 @@ fn serving_modules(snapshot: &HandlersSnapshot) -> ServingModulesByName {
     for (kind, handler) in snapshot.handlers() {
         let module = modules
             .entry(handler.name.clone())
-            .or_insert_with(|| ServingModule {
+            .or_insert_with(|| ModuleVersionAndKinds {
                 version: handler.version.full_name(),
                 kinds: Vec::new(),
             });
@@ -83,7 +83,7 @@ mod tests {
 
     fn serving(versions: &[(&str, &str)]) -> ServingModulesByName {
         let module = |(name, version): &(&str, &str)| {
-            let module = ServingModule {
+            let module = ModuleVersionAndKinds {
                 version: (*version).to_owned(),
                 kinds: vec![Name::new(name).unwrap()],
             };

@@ -10,7 +10,7 @@ use hourhand_core::clock::{BootTime, boot_time, monotonic};
 use hourhand_fleet::events;
 use hourhand_sandbox::AttemptStopReason;
 use hourhand_store::{HeartbeatReply, LeaseRecall, ListedLease, RecallAction, StoreError};
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 
 use super::leases;
 use crate::liveness::heartbeat::HeartbeatSender;
@@ -22,7 +22,7 @@ use crate::shared::shutdown::ShutdownSignal;
 
 mod detector;
 
-use detector::{FleetActivity, LostSessionDetector};
+use detector::{FleetIdleOrBusy, LostSessionDetector};
 
 pub(crate) struct LeaseRecoveryLoop {
     store_handle: Arc<StoreHandle>,
@@ -31,7 +31,7 @@ pub(crate) struct LeaseRecoveryLoop {
     heartbeat: Arc<HeartbeatSender>,
     executor: Arc<JobExecutor>,
     shutdown: Arc<ShutdownSignal>,
-    monitored: MonitoredLoop,
+    monitored: LoopProgressReporter,
     detector: LostSessionDetector,
     /// Whether the loss of contact, which blocks the calls of jobs, has been logged.
     has_logged_lost_contact: bool,
@@ -57,7 +57,7 @@ impl LeaseRecoveryLoop {
         heartbeat: Arc<HeartbeatSender>,
         executor: Arc<JobExecutor>,
         shutdown: Arc<ShutdownSignal>,
-        monitored: MonitoredLoop,
+        monitored: LoopProgressReporter,
     ) -> Self {
         let session = Arc::clone(&executor.session);
         executor
@@ -94,7 +94,7 @@ impl LeaseRecoveryLoop {
                     self.store_handle.health.record_failure("heartbeat", &error);
                     self.detector.restart_watches();
                     // Without a reply, assume that there are leases.
-                    FleetActivity::HasLeases
+                    FleetIdleOrBusy::HasLeases
                 }
             };
             self.store_handle.health.log_pending();
@@ -109,7 +109,7 @@ impl LeaseRecoveryLoop {
     }
 
     /// Sends one heartbeat and acts on the reply.
-    async fn heartbeat_and_reconcile(&mut self) -> Result<FleetActivity, StoreError> {
+    async fn heartbeat_and_reconcile(&mut self) -> Result<FleetIdleOrBusy, StoreError> {
         let contact = &self.session.contact;
         let sent_at = boot_time();
         let was_expired = contact.is_expired();
@@ -140,9 +140,9 @@ impl LeaseRecoveryLoop {
         }
 
         if reply.leased {
-            Ok(FleetActivity::HasLeases)
+            Ok(FleetIdleOrBusy::HasLeases)
         } else {
-            Ok(FleetActivity::Idle)
+            Ok(FleetIdleOrBusy::Idle)
         }
     }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use hourhand_core::clock::{self, HostClock, SystemClock};
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::SessionId;
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -110,7 +110,7 @@ impl SessionFileLock {
     pub(crate) async fn follow_store_identity(
         self: Arc<Self>,
         mut identities: watch::Receiver<String>,
-        monitored: MonitoredLoop,
+        monitored: LoopProgressReporter,
     ) {
         loop {
             let idle = monitored.idle();

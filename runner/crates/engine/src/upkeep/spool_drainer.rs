@@ -9,7 +9,7 @@ use hourhand_client::{Client, DrainError, Spool, SpoolError};
 use hourhand_core::clock::monotonic;
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::StoreError;
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 use tokio::sync::watch;
 
 use crate::liveness::heartbeat::HeartbeatSender;
@@ -26,7 +26,7 @@ pub(crate) struct SpoolDrainer {
     store_handle: Arc<StoreHandle>,
     heartbeat: Arc<HeartbeatSender>,
     shutdown: Arc<ShutdownSignal>,
-    monitored: MonitoredLoop,
+    monitored: LoopProgressReporter,
     /// Whether the spool may have jobs that the store can still accept.
     may_have_jobs: Arc<AtomicBool>,
     /// Why the spool cannot be used, as it was logged last.
@@ -41,7 +41,7 @@ impl SpoolDrainer {
         heartbeat: Arc<HeartbeatSender>,
         shutdown: Arc<ShutdownSignal>,
         may_have_jobs: Arc<AtomicBool>,
-        monitored: MonitoredLoop,
+        monitored: LoopProgressReporter,
     ) -> Self {
         Self {
             store_handle,

@@ -14,7 +14,7 @@ const LONG_BLOCKED_MS: u64 = 6 * 3_600_000;
 
 /// A schedule that skips its times.
 #[derive(Debug, Clone)]
-pub struct BlockedSchedule {
+pub struct ScheduleBlockedByOverlap {
     pub schedule: Name,
     pub kind: Name,
     /// The job that blocks it.
@@ -23,7 +23,7 @@ pub struct BlockedSchedule {
     pub skipped: usize,
 }
 
-impl BlockedSchedule {
+impl ScheduleBlockedByOverlap {
     /// `Some` if a job blocks the schedule. Calls the store only if the record shows enough skipped
     /// times.
     pub async fn detect(

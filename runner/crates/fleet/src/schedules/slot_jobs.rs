@@ -1,14 +1,15 @@
 //! Reads what has become of the jobs of schedules, for commands and for runners.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use hourhand_core::job::{BatchScope, Job, JobState, JobView};
+use hourhand_core::job::{Job, JobState, JobView, TokenBatchNameSuffix};
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{
-    OverlapLockHolder, OverlapPolicy, Schedule, ScheduleRecord, SlotJobState, job_source, slot_id,
+    OverlapLockHolder, OverlapPolicy, Schedule, ScheduleRecord, ScheduleSlotJobState, job_source,
+    slot_id,
 };
 use hourhand_store::{FindJobs, JobRef, QueueSelection, Store, StoreError};
 
-use crate::delay::DelayCause;
+use crate::delay::DelayOrProblemCause;
 use crate::liveness::{is_lane_served, serving_runners};
 use crate::runners;
 use crate::why_waiting::{LaneWaitReason, why_waiting};
@@ -24,25 +25,25 @@ pub async fn read_slot_job(
     name: &Name,
     queue: &Name,
     slot_ms: u64,
-) -> Result<SlotJobState, StoreError> {
+) -> Result<ScheduleSlotJobState, StoreError> {
     let Some(id) = slot_id(name, slot_ms) else {
-        return Ok(SlotJobState::Gone);
+        return Ok(ScheduleSlotJobState::Gone);
     };
     let Some(view) = store.find(Some(queue), &id).await?.pop() else {
-        return Ok(SlotJobState::Gone);
+        return Ok(ScheduleSlotJobState::Gone);
     };
 
     if view.state == JobState::Cancelled {
-        return Ok(SlotJobState::Gone);
+        return Ok(ScheduleSlotJobState::Gone);
     }
     if view.state.is_finished() {
-        return Ok(SlotJobState::Ended);
+        return Ok(ScheduleSlotJobState::Ended);
     }
     if view.state == JobState::Running || has_run(store, &view).await? {
-        return Ok(SlotJobState::Started);
+        return Ok(ScheduleSlotJobState::Started);
     }
 
-    Ok(SlotJobState::Waiting {
+    Ok(ScheduleSlotJobState::Waiting {
         enqueued_ms: view.job.enqueued_ms,
         due_ms: view.due_ms,
         deadline_ms: view.job.deadline_ms(),
@@ -65,7 +66,7 @@ pub fn overlap_applies_to(name: &Name, schedule: &Schedule, job: &Job) -> bool {
 
     // In another queue, the metadata may be forged, or that of a bound token's schedule of this name.
     let is_fired_or_triggered = job.source == job_source(name) || overlap == Some(OVERLAP_WAIT);
-    let has_moved = is_fired_or_triggered && BatchScope::of(&job.meta) == schedule.scope;
+    let has_moved = is_fired_or_triggered && TokenBatchNameSuffix::of(&job.meta) == schedule.scope;
 
     // A handler may have passed its own metadata on to a follow-up job.
     let names_schedule = job.facts().schedule().is_some_and(|named| named == *name);
@@ -112,7 +113,7 @@ pub async fn read_slot_jobs(
     name: &Name,
     record: &ScheduleRecord,
     wanted: impl Fn(u64) -> bool,
-) -> Result<Vec<(u64, SlotJobState)>, StoreError> {
+) -> Result<Vec<(u64, ScheduleSlotJobState)>, StoreError> {
     let slots: Vec<u64> = record
         .waiting
         .iter()
@@ -187,7 +188,7 @@ pub async fn find_piling_up<'a>(
         } else if has_runners && !is_lane_served(kind, queue, &sessions, counts.now_ms) {
             format!("no live runner serves kind {kind} in queue {queue}")
         } else if let LaneWaitReason::Dependency(
-            DelayCause::UnavailableDatabase | DelayCause::UnavailableOrigin,
+            DelayOrProblemCause::UnavailableDatabase | DelayOrProblemCause::UnavailableOrigin,
             _,
         ) = why_waiting(&record.lane(), None, &runners)
         {

@@ -6,7 +6,7 @@
 use hourhand_store::records::minutes::FINE_BUCKETS;
 
 use super::evidence::log_evidence;
-use super::{CanaryRunTally, StableAndCandidateTallies};
+use super::{CanaryAttemptTally, StableAndCandidateTallies};
 
 /// The evidence that is enough for a doubt.
 const DOUBT_EVIDENCE_MIN: f64 = 3.0;
@@ -82,7 +82,7 @@ impl CanaryCriterion {
 
 /// How much worse a candidate looks on one criterion.
 #[derive(Default)]
-struct CandidateAssessment {
+struct CanaryRegressionEvidence {
     /// The logarithm of the evidence that the candidate is worse.
     log_evidence: f64,
     /// The candidate's rate of bad runs minus that of the stable version.
@@ -91,14 +91,14 @@ struct CandidateAssessment {
 
 /// The runs of one side that count for a criterion, and the bad ones among them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CriterionRunCounts {
+pub struct BadAndTotalAttempts {
     pub bad: u64,
     pub total: u64,
 }
 
 impl StableAndCandidateTallies {
     /// The bad runs and all runs of each side for one criterion, the stable version first.
-    pub fn bad_and_total_runs(&self, criterion: CanaryCriterion) -> [CriterionRunCounts; 2] {
+    pub fn bad_and_total_runs(&self, criterion: CanaryCriterion) -> [BadAndTotalAttempts; 2] {
         let (bad, all) = match criterion {
             CanaryCriterion::Failed => (
                 self.per_side(|side| side.failed),
@@ -106,23 +106,23 @@ impl StableAndCandidateTallies {
             ),
             CanaryCriterion::Snoozed => (
                 self.per_side(|side| side.snoozed),
-                self.per_side(CanaryRunTally::jobs),
+                self.per_side(CanaryAttemptTally::jobs),
             ),
-            CanaryCriterion::Slow => (self.slow_runs(), self.per_side(CanaryRunTally::samples)),
+            CanaryCriterion::Slow => (self.slow_runs(), self.per_side(CanaryAttemptTally::samples)),
             CanaryCriterion::HighMemory => (
                 self.high_memory_runs(),
-                self.per_side(CanaryRunTally::samples),
+                self.per_side(CanaryAttemptTally::samples),
             ),
             CanaryCriterion::Unfinished => (
-                self.per_side(CanaryRunTally::unfinished),
-                self.per_side(CanaryRunTally::begun),
+                self.per_side(CanaryAttemptTally::unfinished),
+                self.per_side(CanaryAttemptTally::begun),
             ),
             CanaryCriterion::StillSnoozing => (
-                self.per_side(CanaryRunTally::still_snoozing),
+                self.per_side(CanaryAttemptTally::still_snoozing),
                 self.per_side(|side| side.snoozed),
             ),
             CanaryCriterion::FailedVersusRetries => {
-                let CanaryRunTally {
+                let CanaryAttemptTally {
                     runs,
                     failed,
                     failed_again,
@@ -132,7 +132,7 @@ impl StableAndCandidateTallies {
             }
         };
 
-        [0, 1].map(|side| CriterionRunCounts {
+        [0, 1].map(|side| BadAndTotalAttempts {
             bad: bad[side],
             total: all[side],
         })
@@ -141,10 +141,10 @@ impl StableAndCandidateTallies {
     /// The first criterion with enough evidence for an abort, if the candidate gets this share of
     /// the jobs. The chance of a false abort is divided among `test_count` tests.
     pub(super) fn abort_criterion(&self, share: f64, test_count: usize) -> Option<CanaryCriterion> {
-        let completion_rate = |side: &CanaryRunTally| fraction(side.completed(), side.jobs());
+        let completion_rate = |side: &CanaryAttemptTally| fraction(side.completed(), side.jobs());
         let is_fix = completion_rate(&self.candidate) - completion_rate(&self.stable)
             >= BROKEN_COMPLETION_GAP;
-        let running = self.per_side(CanaryRunTally::running);
+        let running = self.per_side(CanaryAttemptTally::running);
 
         CanaryCriterion::ALL.into_iter().find(|criterion| {
             let share = match criterion {
@@ -156,7 +156,9 @@ impl StableAndCandidateTallies {
                 _ => share,
             };
             let threshold = (test_count as f64 / criterion.false_abort_rate()).ln();
-            self.assess(*criterion, share, running).log_evidence >= threshold
+            self.regression_evidence(*criterion, share, running)
+                .log_evidence
+                >= threshold
         })
     }
 
@@ -169,7 +171,7 @@ impl StableAndCandidateTallies {
     }
 
     pub(super) fn has_doubt(&self, criterion: CanaryCriterion, test_count: usize) -> bool {
-        let evidence = self.assess(criterion, self.candidate_share(criterion), [0, 0]);
+        let evidence = self.regression_evidence(criterion, self.candidate_share(criterion), [0, 0]);
         let threshold = (DOUBT_EVIDENCE_MIN * test_count as f64).ln();
 
         evidence.log_evidence >= threshold && evidence.excess_rate > criterion.margin()
@@ -199,7 +201,7 @@ impl StableAndCandidateTallies {
             return stable.begun() == 0;
         }
 
-        let works = |side: &CanaryRunTally| side.completed() > side.failed;
+        let works = |side: &CanaryAttemptTally| side.completed() > side.failed;
         let is_stable_broken = stable.jobs() >= BROKEN_JOBS_MIN && !works(stable);
         let is_no_worse = candidate.completed() > 0 || stable.completed() == 0;
 
@@ -208,17 +210,17 @@ impl StableAndCandidateTallies {
 
     /// Compares the sides on one criterion. `may_fail` counts the runs of each side that may yet
     /// fail.
-    fn assess(
+    fn regression_evidence(
         &self,
         criterion: CanaryCriterion,
         share: f64,
         may_fail: [u64; 2],
-    ) -> CandidateAssessment {
+    ) -> CanaryRegressionEvidence {
         let runs = self.bad_and_total_runs(criterion);
         let [stable_bad, candidate_bad] = runs.map(|side| side.bad);
         let [stable_all, candidate_all] = runs.map(|side| side.total);
         if candidate_bad == 0 {
-            return CandidateAssessment::default();
+            return CanaryRegressionEvidence::default();
         }
 
         // A fix completes jobs that the stable version fails or snoozes, and may need time for
@@ -240,7 +242,7 @@ impl StableAndCandidateTallies {
         let surplus = (stable_graver + stable_may_fail).saturating_sub(expected_of_stable as u64);
         let stable_bad = stable_bad + surplus;
 
-        CandidateAssessment {
+        CanaryRegressionEvidence {
             log_evidence: log_evidence(candidate_bad, stable_bad + candidate_bad, share),
             excess_rate: fraction(candidate_bad, candidate_all) - fraction(stable_bad, stable_all),
         }
@@ -252,7 +254,7 @@ impl StableAndCandidateTallies {
         fraction(candidate, stable + candidate)
     }
 
-    fn per_side(&self, count: impl Fn(&CanaryRunTally) -> u64) -> [u64; 2] {
+    fn per_side(&self, count: impl Fn(&CanaryAttemptTally) -> u64) -> [u64; 2] {
         [count(&self.stable), count(&self.candidate)]
     }
 }

@@ -74,7 +74,7 @@ impl CanaryRampCounts {
 
 /// How judging changed a canary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CanaryJudgement {
+pub enum CanaryChangeAfterJudging {
     /// It is as before.
     Unchanged,
     /// Only its counts changed.
@@ -101,19 +101,19 @@ impl Canary {
         minutes: &[KindMinuteCounts],
         now_ms: u64,
         record_version: u64,
-    ) -> CanaryJudgement {
+    ) -> CanaryChangeAfterJudging {
         if self.state != CanaryState::Running {
-            return CanaryJudgement::Unchanged;
+            return CanaryChangeAfterJudging::Unchanged;
         }
 
         let step = self.step_tallies_before(u64::MAX, minutes);
         if self.decide_step(&step, now_ms, record_version) {
-            return CanaryJudgement::Decided;
+            return CanaryChangeAfterJudging::Decided;
         }
 
         let first_open_minute = (now_ms / 60_000).saturating_sub(REPORT_DELAY_MINUTES);
         if first_open_minute < self.count.minute + CHECKPOINT_AFTER_MINUTES {
-            return CanaryJudgement::Unchanged;
+            return CanaryChangeAfterJudging::Unchanged;
         }
 
         // Copy the final counts into the record, before the store drops them.
@@ -126,7 +126,7 @@ impl Canary {
             earlier,
             ..CanaryRampCounts::default()
         };
-        CanaryJudgement::CountsUpdated
+        CanaryChangeAfterJudging::CountsUpdated
     }
 
     /// The counts of each kind in this step, before the minute `end`.

@@ -46,7 +46,7 @@ struct PastCanaryCandidate {
 
 /// Whether a candidate has had a canary, and whether it may get another.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum CandidateTrialStatus {
+enum CanaryRestartEligibility {
     /// The record does not mention the candidate.
     Unseen,
     /// Its ramp may begin again.
@@ -134,7 +134,7 @@ impl CanariesRecord {
 
     /// Whether this candidate has or had a canary, beside any stable version. Then its ramp does not begin by itself.
     pub fn has_tried(&self, kinds: &[Name], versions: &CanaryVersions) -> bool {
-        self.candidate_trial_status(kinds, versions) == CandidateTrialStatus::Tried
+        self.restart_eligibility(kinds, versions) == CanaryRestartEligibility::Tried
     }
 
     /// Begins a canary in place of the one before. `kinds` are those of the module: at least one.
@@ -206,15 +206,15 @@ impl CanariesRecord {
 
     /// Whether the record mentions this candidate.
     pub(crate) fn has_seen(&self, kinds: &[Name], versions: &CanaryVersions) -> bool {
-        self.candidate_trial_status(kinds, versions) != CandidateTrialStatus::Unseen
+        self.restart_eligibility(kinds, versions) != CanaryRestartEligibility::Unseen
     }
 
     /// The status of a candidate according to the latest entry that mentions it.
-    fn candidate_trial_status(
+    fn restart_eligibility(
         &self,
         kinds: &[Name],
         versions: &CanaryVersions,
-    ) -> CandidateTrialStatus {
+    ) -> CanaryRestartEligibility {
         let keys = self.history_keys(kinds);
         let earlier = keys
             .iter()
@@ -233,7 +233,7 @@ impl CanariesRecord {
         if mentions.is_empty() && !versions.differs_only_in_manifest() {
             let mut tried = keys.iter().filter_map(|key| self.tried.get(key));
             if tried.any(|modules| modules.contains(&versions.candidate)) {
-                return CandidateTrialStatus::Tried;
+                return CanaryRestartEligibility::Tried;
             }
         }
 
@@ -241,9 +241,9 @@ impl CanariesRecord {
             .iter()
             .rfind(|(recorded, _)| recorded.has_same_candidate(versions));
         match latest {
-            Some((_, may_restart)) if *may_restart => CandidateTrialStatus::MayRestart,
-            Some(_) => CandidateTrialStatus::Tried,
-            None => CandidateTrialStatus::Unseen,
+            Some((_, may_restart)) if *may_restart => CanaryRestartEligibility::MayRestart,
+            Some(_) => CanaryRestartEligibility::Tried,
+            None => CanaryRestartEligibility::Unseen,
         }
     }
 

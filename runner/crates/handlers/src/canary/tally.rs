@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The runs of one side. Only first attempts count: a failure of the candidate is retried on the stable version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CanaryRunTally {
+pub struct CanaryAttemptTally {
     /// Runs that completed or failed.
     pub runs: u64,
     /// Those that failed.
@@ -40,9 +40,9 @@ pub struct CanaryRunTally {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StableAndCandidateTallies {
     /// Those of the stable version.
-    pub stable: CanaryRunTally,
+    pub stable: CanaryAttemptTally,
     /// Those of the candidate.
-    pub candidate: CanaryRunTally,
+    pub candidate: CanaryAttemptTally,
 }
 
 /// The name under which stores count the stable version's runs in the counting period `number`.
@@ -91,7 +91,7 @@ impl StableAndCandidateTallies {
     }
 }
 
-impl CanaryRunTally {
+impl CanaryAttemptTally {
     pub(super) fn completed(&self) -> u64 {
         self.runs.saturating_sub(self.failed)
     }

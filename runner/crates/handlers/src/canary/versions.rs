@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::versions::version::VersionKey;
+use crate::versions::version::HandlerVersionHashes;
 
 /// Stands for the manifest of a candidate that uses that of the stable version.
 const SHARED_MANIFEST: &str = "shared";
@@ -27,8 +27,8 @@ pub struct CanaryVersions {
 impl CanaryVersions {
     /// The versions of a trial; `None` if the candidate is a copy of the stable version.
     pub fn from_keys(
-        stable: &VersionKey,
-        candidate: &VersionKey,
+        stable: &HandlerVersionHashes,
+        candidate: &HandlerVersionHashes,
         has_own_manifest: bool,
     ) -> Option<Self> {
         let has_same_module = stable.sha256 == candidate.sha256;
@@ -36,7 +36,7 @@ impl CanaryVersions {
             return None;
         }
 
-        let split_name = |version: &VersionKey| {
+        let split_name = |version: &HandlerVersionHashes| {
             let name = version.full_name();
             match name.split_once('+') {
                 Some((module, manifest)) => (module.to_owned(), Some(manifest.to_owned())),

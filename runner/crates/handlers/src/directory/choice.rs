@@ -5,13 +5,13 @@ use std::path::Path;
 
 use hourhand_core::clock::Monotonic;
 
-use super::HandlersDirState;
-use super::entry::HandlersDirEntry;
+use super::HandlersDirTracker;
+use super::entry::HandlerFilesTracker;
 use super::problem::HandlerFileProblem;
 use crate::canary::CanariesRecord;
-use crate::publish::{BuildHandlersFn, ChosenHandlerVersion, ServingVersionsChoice};
+use crate::publish::{BuildHandlersFn, HandlersSnapshotInput, ModuleVersionToServe};
 use crate::versions::candidate::{is_candidate, manifest_path_of, served_stem, stable_stem};
-use crate::versions::history_file::{VersionHistoryChange, VersionHistoryUpdate};
+use crate::versions::history_file::{HistoryFileWriteRequest, VersionHistoryChange};
 use crate::versions::promotions::VersionsInDirectory;
 use crate::versions::version::LoadedHandlerVersion;
 use crate::which_serves::{
@@ -27,7 +27,7 @@ struct CandidateLoadState {
     is_pending: bool,
 }
 
-impl HandlersDirState {
+impl HandlersDirTracker {
     /// Pairs modules with manifests, applies the promotions in `canaries`, and chooses the serving
     /// version of each name. Appends the resulting history changes to `updates`.
     pub(crate) fn choose_versions(
@@ -36,10 +36,10 @@ impl HandlersDirState {
         canaries: Option<&CanariesRecord>,
         now: Monotonic,
         wall_ms: u64,
-        updates: &mut Vec<VersionHistoryUpdate>,
-    ) -> ServingVersionsChoice {
+        updates: &mut Vec<HistoryFileWriteRequest>,
+    ) -> HandlersSnapshotInput {
         for path in self.removed.drain(..) {
-            updates.push(VersionHistoryUpdate::new(
+            updates.push(HistoryFileWriteRequest::new(
                 &path,
                 VersionHistoryChange::Removed,
             ));
@@ -53,7 +53,7 @@ impl HandlersDirState {
 
             let candidate = candidates.remove(&entry.stem).unwrap_or_default();
             if let Some(change) = entry.sync_promotions(&candidate, canaries) {
-                updates.push(VersionHistoryUpdate::new(path, change));
+                updates.push(HistoryFileWriteRequest::new(path, change));
             }
             entry.pair_promoted(path, &candidate, build_handlers, wall_ms);
             entry.awaits_promotion =
@@ -87,7 +87,7 @@ impl HandlersDirState {
             }
         }
 
-        ServingVersionsChoice {
+        HandlersSnapshotInput {
             chosen,
             decision,
             broken,
@@ -131,7 +131,7 @@ impl HandlersDirState {
     }
 }
 
-impl HandlersDirEntry {
+impl HandlerFilesTracker {
     /// Makes the promoted version usable, if this entry or its candidate has loaded that module.
     fn pair_promoted(
         &mut self,
@@ -285,7 +285,7 @@ impl HandlersDirEntry {
         &self,
         path: &Path,
         source: ServingVersionSource,
-    ) -> Option<ChosenHandlerVersion> {
+    ) -> Option<ModuleVersionToServe> {
         let version = match source {
             ServingVersionSource::Pin => self.pinned.as_ref()?.usable.as_ref(),
             ServingVersionSource::Promoted => self.promoted.usable.as_ref(),
@@ -295,7 +295,7 @@ impl HandlersDirEntry {
             ServingVersionSource::Last => self.last_served.as_ref(),
         };
 
-        Some(ChosenHandlerVersion {
+        Some(ModuleVersionToServe {
             path: path.to_owned(),
             version: version?.clone(),
             source,

@@ -11,38 +11,38 @@ use hourhand_sandbox::{HandlerFileFormat, HandlerMetadata};
 use super::file_check::format_of;
 use super::manifest_file::ManifestFileTracker;
 use super::module_file::ModuleFileTracker;
-use super::pairing::{FileLoadState, ModuleManifestPairing};
+use super::pairing::{FileLoadState, ModuleManifestPairTracker};
 use super::problem::HandlerFileProblem;
 use super::when_to_load::SCAN_PAUSE;
 use crate::files::loader::{ModuleLoadOutcome, ModuleLoadRequest};
 use crate::files::module_path;
-use crate::files::scan::ScannedHandlerFiles;
+use crate::files::scan::ScannedFilesOfOneModule;
 use crate::versions::candidate::{is_candidate, served_stem};
-use crate::versions::pinned_version::PinnedVersion;
-use crate::versions::promoted_version::PromotedVersion;
+use crate::versions::pinned_version::PinnedVersionLoadState;
+use crate::versions::promoted_version::PromotedVersionLoadState;
 use crate::versions::restore::{
     RestoredVersion, VersionRestoreError, VersionRestoreRequest, VersionRestoreTracker,
     VersionToRestore,
 };
 use crate::versions::rolled_back::RolledBackVersions;
-use crate::versions::version::{LoadedHandlerVersion, VersionKey};
+use crate::versions::version::{HandlerVersionHashes, LoadedHandlerVersion};
 use crate::{SHORT_HASH_LEN, manifest};
 
 /// Tracks the module, the manifest and the pin of one name, and the versions loaded from them.
 #[derive(Debug)]
-pub(crate) struct HandlersDirEntry {
+pub(crate) struct HandlerFilesTracker {
     pub(crate) stem: String,
     pub(crate) module: ModuleFileTracker,
     /// A module file of this name in the other format.
     pub(crate) other_format: Option<(PathBuf, HandlerFileProblem)>,
     pub(crate) manifest: ManifestFileTracker,
     /// Combines the module and the manifest into a version.
-    pub(crate) pairing: ModuleManifestPairing,
-    pub(crate) pinned: Option<PinnedVersion>,
+    pub(crate) pairing: ModuleManifestPairTracker,
+    pub(crate) pinned: Option<PinnedVersionLoadState>,
     /// The versions in the history, while there is a pin.
-    pub(super) served_before_pin: Vec<VersionKey>,
+    pub(super) served_before_pin: Vec<HandlerVersionHashes>,
     pub(super) rolled_back: RolledBackVersions,
-    pub(crate) promoted: PromotedVersion,
+    pub(crate) promoted: PromotedVersionLoadState,
     /// Its kinds wait, because the version that should serve them may be a promoted one that is still loading.
     pub(crate) awaits_promotion: bool,
     /// Whether a version has served since the store's promotions are known. From then on, its kinds never wait.
@@ -56,17 +56,17 @@ pub(crate) struct HandlersDirEntry {
     was_present_at_startup: bool,
 }
 
-impl HandlersDirEntry {
+impl HandlerFilesTracker {
     pub(crate) fn new(stem: String, now: Monotonic) -> Self {
         Self {
             module: ModuleFileTracker::new(now),
             other_format: None,
             manifest: ManifestFileTracker::new(now),
-            pairing: ModuleManifestPairing::default(),
+            pairing: ModuleManifestPairTracker::default(),
             pinned: None,
             served_before_pin: Vec::new(),
             rolled_back: RolledBackVersions::default(),
-            promoted: PromotedVersion::default(),
+            promoted: PromotedVersionLoadState::default(),
             awaits_promotion: false,
             has_begun_serving: false,
             last_served: None,
@@ -80,7 +80,7 @@ impl HandlersDirEntry {
     /// Applies the result of a scan.
     pub(crate) fn apply_scan(
         &mut self,
-        scanned: &ScannedHandlerFiles,
+        scanned: &ScannedFilesOfOneModule,
         is_first_scan: bool,
         now: Monotonic,
         wall_ms: u64,
@@ -125,7 +125,7 @@ impl HandlersDirEntry {
     }
 
     /// Records or clears the problem of a second module file with this name.
-    fn update_other_format(&mut self, scanned: &ScannedHandlerFiles, since_ms: u64) {
+    fn update_other_format(&mut self, scanned: &ScannedFilesOfOneModule, since_ms: u64) {
         let Some(file) = &scanned.other_format else {
             self.other_format = None;
             return;
@@ -140,10 +140,12 @@ impl HandlersDirEntry {
         }
     }
 
-    fn update_pin(&mut self, scanned: &ScannedHandlerFiles) {
+    fn update_pin(&mut self, scanned: &ScannedFilesOfOneModule) {
         match (&scanned.pin, &self.pinned) {
             (Some(pin), Some(pinned)) if pinned.pin == *pin => {}
-            (Some(pin), _) => self.pinned = Some(PinnedVersion::new(&scanned.path, pin.clone())),
+            (Some(pin), _) => {
+                self.pinned = Some(PinnedVersionLoadState::new(&scanned.path, pin.clone()))
+            }
             (None, Some(_)) => {
                 tracing::info!(file = %scanned.path.display(), "handler unpinned");
                 self.pinned = None;
@@ -187,7 +189,7 @@ impl HandlersDirEntry {
 
         // A webhook has no second file, so one that was moved in is complete.
         let is_complete =
-            format_of(path) == HandlerFileFormat::Webhook && self.module.timing.was_moved_in;
+            format_of(path) == HandlerFileFormat::Webhook && self.module.debouncer.was_moved_in;
         let timeout = if is_complete {
             Duration::ZERO
         } else {
@@ -237,7 +239,9 @@ impl HandlersDirEntry {
     }
 
     fn is_pin_pending(&self) -> bool {
-        self.pinned.as_ref().is_some_and(PinnedVersion::is_pending)
+        self.pinned
+            .as_ref()
+            .is_some_and(PinnedVersionLoadState::is_pending)
     }
 
     /// Whether the module was present at startup and its kinds are still unknown. False for a file that keeps changing.
@@ -372,7 +376,7 @@ impl HandlersDirEntry {
 
     /// Records that a scan missed this entry. Returns whether the entry now counts as deleted.
     pub(crate) fn record_missing(&mut self, path: &Path, now: Monotonic) -> bool {
-        let is_deleted = self.module.timing.record_missing(now);
+        let is_deleted = self.module.debouncer.record_missing(now);
 
         if is_deleted && self.last_served.is_some() {
             if is_candidate(&self.stem) {
@@ -463,7 +467,7 @@ impl HandlersDirEntry {
 
     /// The time until this entry needs a rescan that no file system event will trigger.
     pub(crate) fn next_check(&self, pairing_timeout: Duration, now: Monotonic) -> Option<Duration> {
-        if let Some(wait) = self.module.timing.next_check_if_missing() {
+        if let Some(wait) = self.module.debouncer.next_check_if_missing() {
             return Some(wait);
         }
 

@@ -13,7 +13,7 @@ use hourhand_util::problems::ValidationErrors;
 use super::manifest_file::manifest_beside;
 use crate::MODULE_BYTES_MAX;
 use crate::files::module_path;
-use crate::manifest::{self, EffectiveHandlerSettings, Manifest, ResolvedOperatorSettings};
+use crate::manifest::{self, EffectiveHandlerSettings, Manifest, RuntimeOperatorSettings};
 use crate::versions::candidate::{
     is_candidate, missing_stable_message, served_stem, stable_path_of, stable_stem,
 };
@@ -25,7 +25,7 @@ const NOT_SCANNED_MESSAGE: &str =
 
 /// The result of checking a module file as a runner would.
 #[derive(Debug)]
-pub struct ModuleFileReport {
+pub struct HandlerCheckReport {
     /// The description of the module.
     pub inspection: ModuleInspection,
     /// The kinds that it serves, or would serve without the refusal.
@@ -43,16 +43,16 @@ pub struct ModuleFileReport {
 pub fn check_file(
     path: &Path,
     bytes: &[u8],
-    operator: &ResolvedOperatorSettings,
+    operator: &RuntimeOperatorSettings,
     memory_bytes_max: u64,
     cache_dir: Option<&Path>,
-) -> ModuleFileReport {
+) -> HandlerCheckReport {
     let format = format_of(path);
     let stem = stem_of(path);
     let inspection = inspect(format, &stem, bytes, memory_bytes_max, cache_dir);
     let refusal = refusal_of_module(path, bytes.len() as u64, &inspection);
 
-    let mut report = ModuleFileReport {
+    let mut report = HandlerCheckReport {
         inspection,
         kinds: Vec::new(),
         effective: Vec::new(),
@@ -273,7 +273,7 @@ pub(crate) fn checked_effective_settings(
     kinds: &[Name],
     declared: &[HandlerMetadata],
     manifest: Option<&Manifest>,
-    operator: &ResolvedOperatorSettings,
+    operator: &RuntimeOperatorSettings,
 ) -> Result<Vec<(Name, EffectiveHandlerSettings)>, ValidationErrors> {
     check_format(format, stem, manifest).map_err(ValidationErrors::one)?;
     let settings_by_kind =

@@ -25,7 +25,7 @@ use crate::versions::version::ParsedManifest;
 /// The state of one manifest file.
 #[derive(Debug)]
 pub(crate) struct ManifestFileTracker {
-    timing: FileReadDebouncer,
+    debouncer: FileReadDebouncer,
     /// The last manifest that was valid.
     last_valid: Option<Arc<ParsedManifest>>,
     problem: Option<HandlerFileProblem>,
@@ -48,7 +48,7 @@ pub(crate) enum ManifestReadOutcome {
 impl ManifestFileTracker {
     pub(crate) fn new(now: Monotonic) -> Self {
         Self {
-            timing: FileReadDebouncer::new(now),
+            debouncer: FileReadDebouncer::new(now),
             last_valid: None,
             problem: None,
             is_error_deferred: false,
@@ -61,13 +61,13 @@ impl ManifestFileTracker {
         if self.problem(now).is_some() {
             return FileLoadState::Broken;
         }
-        if self.unreadable.is_some() || self.timing.is_missing() || self.is_error_deferred {
+        if self.unreadable.is_some() || self.debouncer.is_missing() || self.is_error_deferred {
             return FileLoadState::Pending;
         }
 
-        match self.timing.last_seen {
+        match self.debouncer.last_seen {
             None => FileLoadState::Ready(None, None),
-            Some(fingerprint) if self.timing.last_read == Some(fingerprint) => {
+            Some(fingerprint) if self.debouncer.last_read == Some(fingerprint) => {
                 FileLoadState::Ready(self.last_valid.clone(), Some(fingerprint))
             }
             Some(_) => FileLoadState::Pending,
@@ -84,7 +84,7 @@ impl ManifestFileTracker {
 
     pub(crate) fn blocks_startup(&self, now: Monotonic) -> bool {
         matches!(self.state(now), FileLoadState::Pending)
-            && self.timing.unread_for(now) < CHANGING_FILE_TIMEOUT
+            && self.debouncer.unread_for(now) < CHANGING_FILE_TIMEOUT
     }
 
     /// Applies what a scan saw of the manifest of the module at `path`.
@@ -105,13 +105,13 @@ impl ManifestFileTracker {
         self.unreadable = None;
 
         if let PathState::File(fingerprint) = scanned {
-            self.timing.record_present();
-            if self.timing.last_seen != Some(*fingerprint) {
+            self.debouncer.record_present();
+            if self.debouncer.last_seen != Some(*fingerprint) {
                 self.is_error_deferred = false;
-                self.timing.record_change(*fingerprint, now, wall_ms);
+                self.debouncer.record_change(*fingerprint, now, wall_ms);
             }
-        } else if self.timing.last_seen.is_some() {
-            let is_deleted = self.timing.record_missing(now);
+        } else if self.debouncer.last_seen.is_some() {
+            let is_deleted = self.debouncer.record_missing(now);
             if is_deleted {
                 *self = Self::new(now);
             }
@@ -121,14 +121,14 @@ impl ManifestFileTracker {
     /// Clears the error, so that the same contents are read again.
     pub(crate) fn retry_failed(&mut self) {
         if self.problem.take().is_some() {
-            self.timing.force_reread();
+            self.debouncer.force_reread();
         }
     }
 
     /// The fingerprint of the file, if a read is due now.
     pub(crate) fn due_for_read(&self, now: Monotonic) -> Option<FileFingerprint> {
-        let fingerprint = self.timing.last_seen?;
-        if self.timing.last_read == Some(fingerprint) || self.timing.is_missing() {
+        let fingerprint = self.debouncer.last_seen?;
+        if self.debouncer.last_read == Some(fingerprint) || self.debouncer.is_missing() {
             return None;
         }
 
@@ -137,7 +137,7 @@ impl ManifestFileTracker {
             rereads_unchanged: true,
             reads_while_changing: true,
         };
-        self.timing.is_due(policy, now).then_some(fingerprint)
+        self.debouncer.is_due(policy, now).then_some(fingerprint)
     }
 
     /// Applies the result of a read.
@@ -148,14 +148,14 @@ impl ManifestFileTracker {
         now: Monotonic,
         wall_ms: u64,
     ) {
-        self.timing.record_attempt(now);
+        self.debouncer.record_attempt(now);
         self.is_error_deferred = false;
 
         match read {
             ManifestReadOutcome::Valid(manifest) => {
                 self.last_valid = Some(manifest);
                 self.problem = None;
-                self.timing.last_read = Some(fingerprint);
+                self.debouncer.last_read = Some(fingerprint);
             }
             ManifestReadOutcome::Invalid(_)
                 if self.may_be_incomplete(&fingerprint, now, wall_ms) =>
@@ -164,10 +164,10 @@ impl ManifestFileTracker {
             }
             ManifestReadOutcome::Invalid(message) => {
                 self.record_problem(message, wall_ms);
-                self.timing.last_read = Some(fingerprint);
+                self.debouncer.last_read = Some(fingerprint);
             }
             ManifestReadOutcome::Unreadable(message) => self.record_problem(message, wall_ms),
-            ManifestReadOutcome::Changed => self.timing.discard_attempt(),
+            ManifestReadOutcome::Changed => self.debouncer.discard_attempt(),
         }
     }
 
@@ -180,8 +180,8 @@ impl ManifestFileTracker {
         wall_ms: u64,
     ) -> bool {
         Duration::from_millis(fingerprint.age_ms(wall_ms)) < ERROR_REPORT_DELAY
-            && now.duration_since(self.timing.changed_at) < ERROR_REPORT_DELAY
-            && self.timing.unread_for(now) < CHANGING_FILE_TIMEOUT
+            && now.duration_since(self.debouncer.changed_at) < ERROR_REPORT_DELAY
+            && self.debouncer.unread_for(now) < CHANGING_FILE_TIMEOUT
     }
 
     fn record_problem(&mut self, message: String, since_ms: u64) {
@@ -196,13 +196,13 @@ impl ManifestFileTracker {
 
     /// The time until this file needs a rescan that no file system event will trigger.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        if let Some(wait) = self.timing.next_check_if_missing() {
+        if let Some(wait) = self.debouncer.next_check_if_missing() {
             return Some(wait);
         }
 
         match &self.unreadable {
             Some(unreadable) => unreadable.next_check(now),
-            None => self.timing.next_read(REREAD_INTERVAL, now),
+            None => self.debouncer.next_read(REREAD_INTERVAL, now),
         }
     }
 }

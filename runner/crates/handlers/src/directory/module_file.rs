@@ -13,7 +13,7 @@ use hourhand_sandbox::{HandlerModule, ModuleLoadError};
 use super::file_check;
 use super::pairing::FileLoadState;
 use super::problem::{HandlerFileProblem, UnreadablePath};
-use super::retries::RetryBackoff;
+use super::retries::ModuleLoadBackoff;
 use super::when_to_load::{
     CHANGING_FILE_TIMEOUT, ERROR_REPORT_DELAY, FileReadDebouncer, FileRereadPolicy, REREAD_INTERVAL,
 };
@@ -26,7 +26,7 @@ const TRUNCATED_REPORT_DELAY: Duration = Duration::from_secs(10);
 /// The state of one module file.
 #[derive(Debug)]
 pub(crate) struct ModuleFileTracker {
-    pub(crate) timing: FileReadDebouncer,
+    pub(crate) debouncer: FileReadDebouncer,
     length_changed_at: Monotonic,
     /// The file was written in place since the last scan. Its modification time may come from another machine's clock.
     is_written_in_place: bool,
@@ -37,7 +37,7 @@ pub(crate) struct ModuleFileTracker {
     /// It is being compiled, which may take minutes.
     is_compiling: bool,
     /// The backoff for compilations that failed because the machine lacked resources.
-    compile_backoff: RetryBackoff,
+    compile_backoff: ModuleLoadBackoff,
     /// The hash that was read last while the file kept changing.
     read_hash: Option<String>,
     /// Only the file's timestamps have changed since it was loaded.
@@ -56,13 +56,13 @@ pub(crate) struct ModuleFileTracker {
 impl ModuleFileTracker {
     pub(crate) fn new(now: Monotonic) -> Self {
         Self {
-            timing: FileReadDebouncer::new(now),
+            debouncer: FileReadDebouncer::new(now),
             length_changed_at: now,
             is_written_in_place: false,
             changing_since: None,
             loading: None,
             is_compiling: false,
-            compile_backoff: RetryBackoff::default(),
+            compile_backoff: ModuleLoadBackoff::default(),
             read_hash: None,
             is_only_touched: false,
             last_loaded: None,
@@ -86,11 +86,11 @@ impl ModuleFileTracker {
         match scanned {
             PathState::Missing => {
                 let existed = self.exists() || self.problem.is_some();
-                return existed && self.timing.record_missing(now);
+                return existed && self.debouncer.record_missing(now);
             }
             PathState::File(fingerprint) => {
                 self.unreadable = None;
-                if self.timing.last_seen != Some(*fingerprint) {
+                if self.debouncer.last_seen != Some(*fingerprint) {
                     self.record_change(*fingerprint, now, wall_ms);
                 }
             }
@@ -100,36 +100,36 @@ impl ModuleFileTracker {
             }
         }
 
-        self.timing.record_present();
+        self.debouncer.record_present();
         self.is_awaited_at_startup |= is_first_scan;
         false
     }
 
     fn record_change(&mut self, fingerprint: FileFingerprint, now: Monotonic, wall_ms: u64) {
-        let previous = self.timing.last_seen;
+        let previous = self.debouncer.last_seen;
         if !previous.is_some_and(|previous| previous.same_file_and_length(&fingerprint)) {
             // The contents are new, so failures of the old contents no longer matter.
             self.length_changed_at = now;
             self.deferred_problem = None;
-            self.compile_backoff = RetryBackoff::default();
+            self.compile_backoff = ModuleLoadBackoff::default();
         }
-        if self.timing.last_read == Some(fingerprint) {
+        if self.debouncer.last_read == Some(fingerprint) {
             self.deferred_problem = None;
         }
         if previous.is_some() {
             self.changing_since.get_or_insert(now);
         }
 
-        self.timing.record_change(fingerprint, now, wall_ms);
+        self.debouncer.record_change(fingerprint, now, wall_ms);
         self.is_written_in_place =
             previous.is_some_and(|previous| previous.same_file(&fingerprint));
-        self.timing.was_moved_in &= !self.is_written_in_place;
+        self.debouncer.was_moved_in &= !self.is_written_in_place;
         self.is_only_touched = false;
     }
 
     /// Whether anything exists at the module's path.
     pub(crate) fn exists(&self) -> bool {
-        self.timing.last_seen.is_some() || self.unreadable.is_some()
+        self.debouncer.last_seen.is_some() || self.unreadable.is_some()
     }
 
     /// Why the newest contents do not load.
@@ -163,13 +163,13 @@ impl ModuleFileTracker {
         }
 
         // A file of which only the timestamps keep changing counts as known once it has been read.
-        let is_known = self.timing.last_seen == self.timing.last_read || self.is_only_touched;
+        let is_known = self.debouncer.last_seen == self.debouncer.last_read || self.is_only_touched;
         let is_pending =
             self.loading.is_some() || self.deferred_problem.is_some() || self.unreadable.is_some();
 
         match &self.last_loaded {
             Some(module) if is_known && !is_pending => {
-                FileLoadState::Ready(Arc::clone(module), self.timing.last_read)
+                FileLoadState::Ready(Arc::clone(module), self.debouncer.last_read)
             }
             _ => FileLoadState::Pending,
         }
@@ -213,7 +213,7 @@ impl ModuleFileTracker {
     pub(crate) fn retry_failed(&mut self) {
         // A load in progress already counts as the retry.
         if self.loading.is_none() && self.problem.take().is_some() {
-            self.timing.force_reread();
+            self.debouncer.force_reread();
         }
     }
 
@@ -226,7 +226,7 @@ impl ModuleFileTracker {
         now: Monotonic,
         wall_ms: u64,
     ) -> Option<ModuleLoadRequest> {
-        let fingerprint = self.timing.last_seen?;
+        let fingerprint = self.debouncer.last_seen?;
         if !self.can_start_load() {
             return None;
         }
@@ -238,7 +238,7 @@ impl ModuleFileTracker {
             self.record_problem(problem);
             self.is_awaited_at_startup = false;
         }
-        if self.timing.last_read == Some(fingerprint) || !self.is_load_due(now) {
+        if self.debouncer.last_read == Some(fingerprint) || !self.is_load_due(now) {
             return None;
         }
 
@@ -247,13 +247,13 @@ impl ModuleFileTracker {
             file_check::refusal_by_name_or_size(format, stem, fingerprint.len, bytes_max)
         {
             self.record_problem(HandlerFileProblem::without_hash(message, wall_ms));
-            self.timing.last_read = Some(fingerprint);
+            self.debouncer.last_read = Some(fingerprint);
             self.is_awaited_at_startup = false;
             return None;
         }
 
         self.loading = Some((fingerprint, now));
-        self.timing.record_attempt(now);
+        self.debouncer.record_attempt(now);
 
         Some(ModuleLoadRequest {
             path: path.to_owned(),
@@ -261,7 +261,7 @@ impl ModuleFileTracker {
             fingerprint,
             known_hashes: self.known_hashes(),
             // For a file that keeps changing, only two reads with the same hash prove that it is complete.
-            needs_two_reads: !self.timing.is_quiet(now),
+            needs_two_reads: !self.debouncer.is_quiet(now),
             previous_hash: self.read_hash.clone(),
         })
     }
@@ -292,7 +292,7 @@ impl ModuleFileTracker {
             reads_while_changing: is_length_stable,
         };
 
-        self.timing.is_due(policy, now)
+        self.debouncer.is_due(policy, now)
     }
 
     /// Records that the load needs a compilation. Returns false if the request is stale.
@@ -327,7 +327,7 @@ impl ModuleFileTracker {
 
         // The result is stale if the file was replaced or its length has changed.
         let is_stale = self
-            .timing
+            .debouncer
             .last_seen
             .is_none_or(|current| !current.same_file_and_length(&request.fingerprint));
         let needs_reread = is_stale
@@ -339,13 +339,13 @@ impl ModuleFileTracker {
             ModuleLoadOutcome::OutOfResources(_) if !is_stale => {
                 self.compile_backoff.record_failure()
             }
-            _ => self.compile_backoff = RetryBackoff::default(),
+            _ => self.compile_backoff = ModuleLoadBackoff::default(),
         }
 
         match outcome {
-            _ if is_stale => self.timing.discard_attempt(),
-            ModuleLoadOutcome::Changed if self.timing.last_seen == Some(request.fingerprint) => {
-                self.timing.discard_attempt()
+            _ if is_stale => self.debouncer.discard_attempt(),
+            ModuleLoadOutcome::Changed if self.debouncer.last_seen == Some(request.fingerprint) => {
+                self.debouncer.discard_attempt()
             }
             ModuleLoadOutcome::Changed => {}
             ModuleLoadOutcome::ReadOnce(sha256) => self.read_hash = Some(sha256),
@@ -353,12 +353,12 @@ impl ModuleFileTracker {
                 if self.loaded_sha256() == Some(&sha256) {
                     self.clear_problems();
                 }
-                self.timing.last_read = Some(request.fingerprint);
+                self.debouncer.last_read = Some(request.fingerprint);
             }
             ModuleLoadOutcome::Loaded(module) => {
                 self.last_loaded = Some(module);
                 self.clear_problems();
-                self.timing.last_read = Some(request.fingerprint);
+                self.debouncer.last_read = Some(request.fingerprint);
             }
             ModuleLoadOutcome::Failed { sha256, error } => {
                 self.record_load_failure(request, sha256, &error, now, wall_ms)
@@ -393,7 +393,7 @@ impl ModuleFileTracker {
         wall_ms: u64,
     ) {
         let age = if self.is_written_in_place {
-            now.duration_since(self.timing.changed_at)
+            now.duration_since(self.debouncer.changed_at)
         } else {
             Duration::from_millis(request.fingerprint.age_ms(wall_ms))
         };
@@ -415,7 +415,7 @@ impl ModuleFileTracker {
         if age >= report_delay {
             self.deferred_problem = None;
             self.record_problem(problem);
-            self.timing.last_read = Some(request.fingerprint);
+            self.debouncer.last_read = Some(request.fingerprint);
         } else if !is_already_deferred {
             self.deferred_problem = Some((problem, now + (report_delay - age)));
         }
@@ -441,7 +441,7 @@ impl ModuleFileTracker {
             .as_ref()
             .map(|(_, report_at)| report_at.saturating_duration_since(now));
         let until_read = if self.can_start_load() {
-            self.timing.next_read(self.compile_backoff.delay(), now)
+            self.debouncer.next_read(self.compile_backoff.delay(), now)
         } else {
             None
         };

@@ -32,7 +32,7 @@ struct ModuleAndManifestFingerprints {
 
 /// The version formed by the module and the manifest of one entry.
 #[derive(Debug, Default)]
-pub(crate) struct ModuleManifestPairing {
+pub(crate) struct ModuleManifestPairTracker {
     usable: Option<LoadedHandlerVersion>,
     last_usable: Option<(LoadedHandlerVersion, ModuleAndManifestFingerprints)>,
     /// The last pair of files that conflicted. `problem` has the reason.
@@ -43,7 +43,7 @@ pub(crate) struct ModuleManifestPairing {
     is_waiting: bool,
 }
 
-impl ModuleManifestPairing {
+impl ModuleManifestPairTracker {
     /// The version in the directory, if it may serve.
     pub(crate) fn usable(&self) -> Option<&LoadedHandlerVersion> {
         self.usable.as_ref()
@@ -250,7 +250,7 @@ mod tests {
     }
 
     struct PairingFixture {
-        pairing: ModuleManifestPairing,
+        pairing: ModuleManifestPairTracker,
         start: Monotonic,
         module: FileLoadState<Arc<HandlerModule>>,
         manifest: FileLoadState<Option<Arc<ParsedManifest>>>,
@@ -259,7 +259,7 @@ mod tests {
     impl PairingFixture {
         fn new() -> Self {
             let mut fixture = Self {
-                pairing: ModuleManifestPairing::default(),
+                pairing: ModuleManifestPairTracker::default(),
                 start: clock::monotonic(),
                 module: FileLoadState::Pending,
                 manifest: FileLoadState::Ready(None, None),

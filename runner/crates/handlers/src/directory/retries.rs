@@ -11,12 +11,12 @@ const DOUBLINGS_MAX: u32 = 7;
 
 /// Delays the retries of a failed compilation, or of a failed load of a stored version.
 #[derive(Debug, Default)]
-pub(crate) struct RetryBackoff {
+pub(crate) struct ModuleLoadBackoff {
     last_attempt_at: Option<Monotonic>,
     failures: u32,
 }
 
-impl RetryBackoff {
+impl ModuleLoadBackoff {
     /// Whether the next attempt may begin now.
     pub(crate) fn may_begin(&self, now: Monotonic) -> bool {
         self.last_attempt_at

@@ -16,7 +16,7 @@ const WALL_MS: u64 = 1_000_000;
 
 /// A directory with one entry.
 struct DirectoryFixture {
-    state: HandlersDirState,
+    state: HandlersDirTracker,
     start: Monotonic,
     now_ms: u64,
     manifest: PathState,
@@ -25,7 +25,7 @@ struct DirectoryFixture {
 impl DirectoryFixture {
     fn new() -> Self {
         Self {
-            state: HandlersDirState::new(1_000, Duration::from_secs(5), true),
+            state: HandlersDirTracker::new(1_000, Duration::from_secs(5), true),
             start: clock::monotonic(),
             now_ms: 0,
             manifest: PathState::Missing,
@@ -39,7 +39,7 @@ impl DirectoryFixture {
     /// A scan at `now_ms` that sees the file with this length and modification time.
     fn scan(&mut self, now_ms: u64, len: u64, modified_ms: u64) -> Option<ModuleLoadRequest> {
         self.now_ms = now_ms;
-        let scanned = ScannedHandlerFiles {
+        let scanned = ScannedFilesOfOneModule {
             path: PathBuf::from("k.wasm"),
             stem: "k".to_owned(),
             module: PathState::File(FileFingerprint::fake(1, len, modified_ms)),
@@ -92,7 +92,7 @@ impl DirectoryFixture {
         self.state.iter().next()?.1.module.problem(self.now())
     }
 
-    fn entry(&mut self) -> &mut HandlersDirEntry {
+    fn entry(&mut self) -> &mut HandlerFilesTracker {
         self.state.get_mut(Path::new("k.wasm")).unwrap()
     }
 

@@ -4,12 +4,12 @@ use std::path::Path;
 
 use hourhand_core::names::Name;
 
-use super::entry::HandlersDirEntry;
+use super::entry::HandlerFilesTracker;
 use crate::IgnoredFile;
 use crate::versions::candidate::manifest_path_of;
 use crate::versions::version::LoadedHandlerVersion;
 
-impl HandlersDirEntry {
+impl HandlerFilesTracker {
     /// The valid file of this entry that has no effect, with the reason. `path` is the module file.
     pub(super) fn ignored_file(&self, path: &Path) -> Option<IgnoredFile> {
         let in_directory = self.pairing.usable()?;

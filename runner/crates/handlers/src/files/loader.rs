@@ -14,13 +14,13 @@ use hourhand_core::names::Name;
 use hourhand_sandbox::{
     HandlerFileFormat, HandlerMetadata, HandlerModule, ModuleLoadError, read_handler_metadata,
 };
-use hourhand_util::loop_monitor::MonitoredLoop;
+use hourhand_util::loop_monitor::LoopProgressReporter;
 
 use super::path_state::FileFingerprint;
 use super::read;
 use crate::directory::{file_check, manifest_file};
 use crate::registry::HandlerRegistryState;
-use crate::versions::history_file::VersionHistoryUpdate;
+use crate::versions::history_file::HistoryFileWriteRequest;
 use crate::versions::pins;
 use crate::versions::restore::{
     RestoredManifest, RestoredVersion, VersionRestoreError, VersionRestoreRequest, VersionToRestore,
@@ -69,7 +69,7 @@ const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 /// compiling are forwarded to it.
 pub(crate) fn run_module_loader(
     registry: &HandlerRegistryState,
-    monitored: &MonitoredLoop,
+    monitored: &LoopProgressReporter,
     requests: &Receiver<ModuleLoadRequest>,
     compiler: Option<&Sender<ModuleLoadRequest>>,
     wake_scanner: &SyncSender<()>,
@@ -126,9 +126,9 @@ pub(crate) fn run_module_loader(
     }
 }
 
-pub(crate) enum VersionStoreTask {
+pub(crate) enum VersionCacheTask {
     Restore(VersionRestoreRequest),
-    UpdateHistory(VersionHistoryUpdate),
+    UpdateHistory(HistoryFileWriteRequest),
     /// Answers when all earlier tasks are done.
     Flush(tokio::sync::oneshot::Sender<()>),
 }
@@ -136,8 +136,8 @@ pub(crate) enum VersionStoreTask {
 /// Processes restores and history updates until the sender is dropped.
 pub(crate) fn run_version_tasks(
     registry: &HandlerRegistryState,
-    monitored: &MonitoredLoop,
-    tasks: &Receiver<VersionStoreTask>,
+    monitored: &LoopProgressReporter,
+    tasks: &Receiver<VersionCacheTask>,
     wake_scanner: &SyncSender<()>,
 ) {
     let versions = registry.config.versions.as_ref();
@@ -152,14 +152,14 @@ pub(crate) fn run_version_tasks(
 
         let blocked = monitored.blocked_on_os();
         let request = match task {
-            VersionStoreTask::Restore(request) => request,
-            VersionStoreTask::UpdateHistory(update) => {
+            VersionCacheTask::Restore(request) => request,
+            VersionCacheTask::UpdateHistory(update) => {
                 if let Some(versions) = versions {
                     versions.update_history(&update);
                 }
                 continue;
             }
-            VersionStoreTask::Flush(reply) => {
+            VersionCacheTask::Flush(reply) => {
                 let _ = reply.send(());
                 continue;
             }
@@ -182,7 +182,7 @@ pub(crate) fn run_version_tasks(
 
 /// The next message; `None` when the sender is dropped. Calls `before_idle` before it blocks.
 fn receive_next<T>(
-    monitored: &MonitoredLoop,
+    monitored: &LoopProgressReporter,
     receiver: &Receiver<T>,
     before_idle: impl FnOnce(),
 ) -> Option<T> {
@@ -223,9 +223,9 @@ pub(crate) fn restore(
             let bytes = versions
                 .and_then(|versions| versions.read_stable_or_candidate(&request.stem, sha256))
                 .ok_or_else(|| "it is no longer kept: put it into the directory".to_owned())?;
-            Some(pins::StoredHandlerVersion {
+            Some(pins::ModuleBytesAndManifest {
                 bytes,
-                manifest: pins::StoredManifest::Unknown,
+                manifest: pins::SavedManifestText::Unknown,
             })
         }
         VersionToRestore::WithSteps(kind) => {
@@ -251,9 +251,9 @@ pub(crate) fn restore(
 
     let module = load_stored_module(registry, request, &stored.bytes, &sha256, &error_prefix)?;
     let manifest = match stored.applied_manifest() {
-        pins::StoredManifest::Unknown => RestoredManifest::Directory,
-        pins::StoredManifest::None => RestoredManifest::Own(None),
-        pins::StoredManifest::Text(text) => {
+        pins::SavedManifestText::Unknown => RestoredManifest::Directory,
+        pins::SavedManifestText::None => RestoredManifest::Own(None),
+        pins::SavedManifestText::Text(text) => {
             let parsed = manifest_file::parse(&format!("{}.toml", request.stem), text)
                 .map_err(|problems| format!("{error_prefix}{problems}"))?;
             RestoredManifest::Own(Some(Arc::new(parsed)))
@@ -272,7 +272,7 @@ fn latest_with_steps(
     versions: &HandlerVersionCache,
     stem: &str,
     kind: &Name,
-) -> Option<pins::StoredHandlerVersion> {
+) -> Option<pins::ModuleBytesAndManifest> {
     let history = versions.history(stem).ok()?;
 
     history
@@ -364,7 +364,7 @@ fn load_module(
     };
 
     let duration_ms = clock::monotonic().duration_since(started).as_millis() as u64;
-    let cached = module.build().compile_ms.is_none();
+    let cached = module.compilation().compile_ms.is_none();
     tracing::info!(
         file = %request.path.display(), hash = &sha256[..SHORT_HASH_LEN], duration_ms, cached,
         "handler loaded"

@@ -20,12 +20,12 @@ use crate::directory::file_check;
 use crate::versions::candidate::manifest_path_of;
 use crate::versions::pins::{self, VersionPin};
 use crate::versions::rolled_back::RolledBackVersions;
-use crate::versions::version::VersionKey;
+use crate::versions::version::HandlerVersionHashes;
 use crate::{HandlerRegistryConfig, IgnoredFile, PAIRING_TIMEOUT};
 
 /// One entry of the directory, as a scan saw it.
 #[derive(Debug, Clone)]
-pub(crate) struct ScannedHandlerFiles {
+pub(crate) struct ScannedFilesOfOneModule {
     /// The path of the module file, links not resolved.
     pub(crate) path: PathBuf,
     /// The name without the extension.
@@ -38,7 +38,7 @@ pub(crate) struct ScannedHandlerFiles {
     pub(crate) manifest: PathState,
     pub(crate) pin: Option<VersionPin>,
     /// The versions in the history. Empty without a pin.
-    pub(crate) served_before_pin: Vec<VersionKey>,
+    pub(crate) served_before_pin: Vec<HandlerVersionHashes>,
     /// `None` if no versions are kept, or they can't be read.
     pub(crate) rolled_back: Option<RolledBackVersions>,
 }
@@ -57,7 +57,7 @@ impl HandlersDirScanner {
         &self,
         config: &HandlerRegistryConfig,
         was_webhook: WasWebhookPredicate<'_>,
-    ) -> io::Result<Vec<ScannedHandlerFiles>> {
+    ) -> io::Result<Vec<ScannedFilesOfOneModule>> {
         let (mut entries, strays) = list_directory(config, was_webhook)?;
         let is_first_scan = !self.has_scanned.swap(true, Ordering::Relaxed);
 
@@ -84,7 +84,7 @@ impl HandlersDirScanner {
 fn list_directory(
     config: &HandlerRegistryConfig,
     was_webhook: WasWebhookPredicate<'_>,
-) -> io::Result<(Vec<ScannedHandlerFiles>, Vec<IgnoredFile>)> {
+) -> io::Result<(Vec<ScannedFilesOfOneModule>, Vec<IgnoredFile>)> {
     let dir = &config.dir;
     let mut files = BTreeMap::new();
     let mut pins = BTreeMap::new();
@@ -131,7 +131,7 @@ fn list_directory(
         let served = history.iter().flat_map(|history| history.served());
         let served_before_pin = served.map(|entry| entry.version.clone()).collect();
 
-        entries.push(ScannedHandlerFiles {
+        entries.push(ScannedFilesOfOneModule {
             served_before_pin,
             other_format: modules.next().map(|(_, path)| path),
             manifest: PathState::at(&manifest_path_of(&path)),

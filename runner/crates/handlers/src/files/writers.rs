@@ -25,19 +25,19 @@ const UNCHANGED_FOR: Duration = Duration::from_secs(5);
 /// Tracks which files of one directory are being written.
 #[derive(Debug, Default)]
 pub(crate) struct FileWriteTracker {
-    events: Mutex<FileWriteEvents>,
-    files: Mutex<HashMap<PathBuf, FileWriteProgress>>,
+    events: Mutex<LastWriteEventsByFile>,
+    files: Mutex<HashMap<PathBuf, FileWriteCompleteness>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct FileWriteProgress {
+struct FileWriteCompleteness {
     fingerprint: FileFingerprint,
     /// Since when the file has this fingerprint. `None` once the file counts as complete.
     unfinished_since: Option<Monotonic>,
 }
 
 #[derive(Debug, Default)]
-struct FileWriteEvents {
+struct LastWriteEventsByFile {
     last: HashMap<OsString, LastFileEvent>,
     /// The number that pairs the two events of a move, if the moved file is open.
     open_file_move_cookie: Option<usize>,
@@ -54,7 +54,7 @@ enum LastFileEvent {
 impl FileWriteTracker {
     /// Records an event of the directory; `None` if events were lost.
     pub(crate) fn record_event(&self, event: Option<&Event>) {
-        let FileWriteEvents {
+        let LastWriteEventsByFile {
             last,
             open_file_move_cookie,
         } = &mut *self.events.lock();
@@ -144,7 +144,7 @@ impl FileWriteTracker {
             .or_else(|| self.has_writer_by_events(path, &fingerprint))
             .unwrap_or(!is_old && unchanged_since.elapsed() < UNCHANGED_FOR);
 
-        let progress = FileWriteProgress {
+        let progress = FileWriteCompleteness {
             fingerprint,
             unfinished_since: is_being_written.then_some(unchanged_since),
         };

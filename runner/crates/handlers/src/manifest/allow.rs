@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use hourhand_sandbox::grants::{
-    DirGrant, EnqueueRule, HttpRule, OriginPattern, SqlRule, StateRule,
+    DirGrant, EnqueueAllowSettings, HttpAllowSettings, OriginPattern, SqlAllowSettings,
+    StateAllowSettings,
 };
-use hourhand_util::document::{TomlTableReader, TomlValue};
+use hourhand_util::document::{LocatedTomlValue, TomlTableReader};
 use hourhand_util::secret_source::{parse_absolute_path, parse_variable_name};
 
 use super::{
@@ -17,12 +18,12 @@ const ENV_VALUE_BYTES_MAX: usize = 32 << 10;
 
 /// Reads `[allow]`. `webhook_targets` is `Some` if the manifest has a valid `[webhook]`.
 pub(crate) fn read(
-    item: TomlValue<'_>,
+    item: LocatedTomlValue<'_>,
     webhook_targets: Option<&[OriginPattern]>,
 ) -> Option<ManifestGrants> {
     let keys = item.table_reader("a table, as in [allow]")?;
-    let http = HttpRule::read(&keys);
-    let state = StateRule::from_manifest(&keys);
+    let http = HttpAllowSettings::read(&keys);
+    let state = StateAllowSettings::from_manifest(&keys);
     let targets = webhook_targets.unwrap_or(http.targets());
 
     let allow = ManifestGrants {
@@ -30,9 +31,9 @@ pub(crate) fn read(
         secrets: keys
             .take("secrets", |item| secret::read(item, targets))
             .unwrap_or_default(),
-        sql: SqlRule::from_manifest(&keys, &state),
+        sql: SqlAllowSettings::from_manifest(&keys, &state),
         state,
-        enqueue: EnqueueRule::from_manifest(&keys),
+        enqueue: EnqueueAllowSettings::from_manifest(&keys),
         dirs: keys.take("dirs", read_dirs).unwrap_or_default(),
         http,
     };
@@ -60,7 +61,7 @@ fn reject_grants_that_need_code(keys: &TomlTableReader<'_>, allow: &ManifestGran
 
 /// Parses `allow.env`. A list such as `["TZ"]` passes variables of the runner through. A table sets values: `{ MODE =
 /// "live", ZONE = { from = "TZ" } }`.
-fn read_env(item: TomlValue<'_>) -> Option<Vec<RequestedEnvVar>> {
+fn read_env(item: LocatedTomlValue<'_>) -> Option<Vec<RequestedEnvVar>> {
     if item.is_list() {
         return item.list("a list of names", |entry| {
             let name = read_variable_name(entry)?;
@@ -85,7 +86,7 @@ fn read_env(item: TomlValue<'_>) -> Option<Vec<RequestedEnvVar>> {
 }
 
 /// Reads `{ from = "NAME" }`, which passes a variable of the runner through.
-fn read_passed_variable(item: TomlValue<'_>) -> Option<EnvVarSource> {
+fn read_passed_variable(item: LocatedTomlValue<'_>) -> Option<EnvVarSource> {
     let keys = item.table_reader("a table")?;
     let from = keys.take("from", read_variable_name);
     let has_from = keys.contains("from");
@@ -97,7 +98,7 @@ fn read_passed_variable(item: TomlValue<'_>) -> Option<EnvVarSource> {
     from.map(EnvVarSource::RunnerVariable)
 }
 
-fn read_literal_value(item: TomlValue<'_>) -> Option<EnvVarSource> {
+fn read_literal_value(item: LocatedTomlValue<'_>) -> Option<EnvVarSource> {
     let text = item.text(
         "a text in quotes, or { from = \"NAME\" } to pass a variable of the runner through",
     )?;
@@ -108,7 +109,7 @@ fn read_literal_value(item: TomlValue<'_>) -> Option<EnvVarSource> {
     Some(EnvVarSource::Literal(text.to_owned()))
 }
 
-fn read_dirs(item: TomlValue<'_>) -> Option<Vec<DirGrant>> {
+fn read_dirs(item: LocatedTomlValue<'_>) -> Option<Vec<DirGrant>> {
     let dirs = item.list(
         "a list of tables such as { host = \"/srv/x\", guest = \"/data\" }",
         read_dir,
@@ -125,7 +126,7 @@ fn read_dirs(item: TomlValue<'_>) -> Option<Vec<DirGrant>> {
     Some(dirs)
 }
 
-fn read_dir(item: TomlValue<'_>) -> Option<DirGrant> {
+fn read_dir(item: LocatedTomlValue<'_>) -> Option<DirGrant> {
     let keys = item.table_reader(
         "a table such as { host = \"/srv/x\", guest = \"/data\", writable = false }",
     )?;

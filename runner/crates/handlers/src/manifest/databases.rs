@@ -9,7 +9,7 @@ use hourhand_core::names::Name;
 use hourhand_sandbox::grants::{database_name, kind_patterns};
 use hourhand_sql::outbox::OutboxSettings;
 use hourhand_sql::{DatabaseSettings, SessionTimeZone, UrlSource};
-use hourhand_util::document::TomlValue;
+use hourhand_util::document::LocatedTomlValue;
 use hourhand_util::secret_source::SecretSource;
 
 use super::CONCURRENCY_MAX;
@@ -25,7 +25,7 @@ const IDLE_TIMEOUT_MS_RANGE: std::ops::RangeInclusive<u64> = 1_000..=3_600_000;
 
 /// Reads the table `[databases]`. Relative paths of SQLite files start in `dir`.
 pub fn read_databases(
-    item: TomlValue<'_>,
+    item: LocatedTomlValue<'_>,
     dir: &Path,
 ) -> Option<BTreeMap<Name, Arc<DatabaseSettings>>> {
     let keys = item.table_reader("tables, as in [databases.shop]")?;
@@ -37,7 +37,7 @@ pub fn read_databases(
     Some(databases.into_iter().collect())
 }
 
-fn read_database(name: Name, item: TomlValue<'_>, dir: &Path) -> Option<DatabaseSettings> {
+fn read_database(name: Name, item: LocatedTomlValue<'_>, dir: &Path) -> Option<DatabaseSettings> {
     let keys = item.table_reader("a table with url, as in [databases.shop]")?;
     let duration = |key, bounds| {
         keys.take(key, |item| item.duration_ms(bounds))
@@ -75,7 +75,7 @@ fn read_database(name: Name, item: TomlValue<'_>, dir: &Path) -> Option<Database
     })
 }
 
-fn read_url(item: TomlValue<'_>, dir: &Path) -> Option<UrlSource> {
+fn read_url(item: LocatedTomlValue<'_>, dir: &Path) -> Option<UrlSource> {
     if item.is_table() {
         return SecretSource::parse(item).map(UrlSource::Secret);
     }
@@ -86,7 +86,7 @@ fn read_url(item: TomlValue<'_>, dir: &Path) -> Option<UrlSource> {
     )
 }
 
-fn read_outbox(item: TomlValue<'_>) -> Option<OutboxSettings> {
+fn read_outbox(item: LocatedTomlValue<'_>) -> Option<OutboxSettings> {
     let keys = item.table_reader("a table with kinds, as in outbox = { kinds = [\"order_*\"] }")?;
     let kinds = keys.take("kinds", kind_patterns);
     let queues = keys.take("queues", kind_patterns);

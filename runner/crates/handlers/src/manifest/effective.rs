@@ -12,7 +12,7 @@ use hourhand_util::problems::ValidationErrors;
 use crate::canary::CanaryRamp;
 use crate::schedule::{Schedule, UnparsedSchedule};
 
-use super::operator::ResolvedOperatorSettings;
+use super::operator::RuntimeOperatorSettings;
 use super::{
     FleetLimitSettings, Manifest, RecordingMode, RetentionOverrides, RetryOverrides, early_reads,
 };
@@ -99,7 +99,7 @@ pub fn effective_settings_by_kind(
     kinds: &[Name],
     declared: &[HandlerMetadata],
     manifest: Option<&Manifest>,
-    operator: &ResolvedOperatorSettings,
+    operator: &RuntimeOperatorSettings,
 ) -> Result<Vec<(Name, EffectiveHandlerSettings)>, ValidationErrors> {
     let mut by_kind = Vec::new();
     for kind in kinds {
@@ -131,7 +131,7 @@ pub fn effective_settings(
     kind: &Name,
     declared: Option<&HandlerMetadata>,
     manifest: Option<&Manifest>,
-    operator: &ResolvedOperatorSettings,
+    operator: &RuntimeOperatorSettings,
 ) -> Result<EffectiveHandlerSettings, ValidationErrors> {
     let no_manifest = Manifest::default();
     let no_requests = RequestedGrants::default();
@@ -139,7 +139,7 @@ pub fn effective_settings(
     let mut resolver = GrantResolver {
         module_requests: declared.map_or(&no_requests, |declared| &declared.requested),
         operator,
-        narrowing: GrantNarrower::new(manifest.map(|manifest| manifest.file.as_str()), kind),
+        narrower: GrantNarrower::new(manifest.map(|manifest| manifest.file.as_str()), kind),
         problems: ValidationErrors::default(),
     };
 
@@ -154,13 +154,13 @@ pub fn effective_settings(
     let attempts_cap = operator.limits.attempts;
     let max_attempts =
         resolver
-            .narrowing
+            .narrower
             .limit_u32("attempts", attempts, MAX_ATTEMPTS_DEFAULT, attempts_cap);
     let concurrency = match (configured.concurrency, operator.limits.concurrency) {
         (None, cap) => cap,
         (requested, cap) => Some(
             resolver
-                .narrowing
+                .narrower
                 .limit_u32("concurrency", requested, 0, cap),
         ),
     };
@@ -172,7 +172,7 @@ pub fn effective_settings(
     } else {
         None
     };
-    let not_granted = resolver.narrowing.into_notes();
+    let not_granted = resolver.narrower.into_notes();
 
     let effective = EffectiveHandlerSettings {
         limits,
@@ -251,8 +251,8 @@ fn withhold_from_steps(kind: &Name, grants: &mut Grants) -> Option<String> {
 /// The sources of settings that are being combined, with the notes and errors collected so far.
 pub(crate) struct GrantResolver<'a> {
     pub(crate) module_requests: &'a RequestedGrants,
-    pub(crate) operator: &'a ResolvedOperatorSettings,
-    pub(crate) narrowing: GrantNarrower<'a>,
+    pub(crate) operator: &'a RuntimeOperatorSettings,
+    pub(crate) narrower: GrantNarrower<'a>,
     pub(crate) problems: ValidationErrors,
 }
 
@@ -267,7 +267,7 @@ impl GrantResolver<'_> {
         let smaller = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
 
         let module_timeout_ms = declared.and_then(|handler| handler.timeout_ms);
-        let timeout_ms = self.narrowing.limit(
+        let timeout_ms = self.narrower.limit(
             "timeout",
             smaller(module_timeout_ms, manifest.timeout_ms),
             default.timeout_ms,
@@ -277,7 +277,7 @@ impl GrantResolver<'_> {
 
         // Memory always has an upper bound, because the sandbox's pool cannot grow.
         let memory_max = ceiling.memory_bytes.unwrap_or(default.memory_bytes);
-        let memory_bytes = self.narrowing.limit(
+        let memory_bytes = self.narrower.limit(
             "memory",
             smaller(self.module_requests.memory_bytes, manifest.memory_bytes),
             default.memory_bytes,
@@ -285,14 +285,14 @@ impl GrantResolver<'_> {
             format_size_bytes,
         );
 
-        let output_bytes = self.narrowing.limit(
+        let output_bytes = self.narrower.limit(
             "output",
             manifest.output_bytes,
             default.output_bytes as u64,
             ceiling.output_bytes,
             format_size_bytes,
         );
-        let log_bytes = self.narrowing.limit(
+        let log_bytes = self.narrower.limit(
             "logs",
             manifest.log_bytes,
             default.log_bytes as u64,

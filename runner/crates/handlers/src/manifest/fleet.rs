@@ -1,7 +1,7 @@
 //! Parses the table `[fleet]`: limits across all runners, and where a job's payload has its limit key.
 
 use hourhand_store::{FleetLimits, StartRateLimit, ThroughputLimits};
-use hourhand_util::document::TomlValue;
+use hourhand_util::document::LocatedTomlValue;
 use hourhand_util::problems::truncate_middle;
 use hourhand_util::units::parse_duration_ms;
 
@@ -39,7 +39,7 @@ impl FleetLimitSettings {
     }
 }
 
-pub(crate) fn read(item: TomlValue<'_>) -> Option<FleetLimitSettings> {
+pub(crate) fn read(item: LocatedTomlValue<'_>) -> Option<FleetLimitSettings> {
     let keys = item.table_reader("a table, as in [fleet]")?;
     let kind = read_limits(&keys, &item)?;
     let dead_keeps_key = keys.take("on_dead", read_dead_keeps_key);
@@ -57,7 +57,7 @@ pub(crate) fn read(item: TomlValue<'_>) -> Option<FleetLimitSettings> {
     })
 }
 
-fn read_dead_keeps_key(item: TomlValue<'_>) -> Option<bool> {
+fn read_dead_keeps_key(item: LocatedTomlValue<'_>) -> Option<bool> {
     item.parsed("\"continue\" or \"hold\"", |text| {
         match &*text.trim().to_ascii_lowercase() {
             "continue" => Ok(false),
@@ -68,7 +68,7 @@ fn read_dead_keeps_key(item: TomlValue<'_>) -> Option<bool> {
 }
 
 /// Reads `[fleet.key]`: the limits for each limit key, and the JSON pointer to that key.
-fn read_key_table(item: TomlValue<'_>) -> Option<(ThroughputLimits, Option<String>)> {
+fn read_key_table(item: LocatedTomlValue<'_>) -> Option<(ThroughputLimits, Option<String>)> {
     let keys = item.table_reader("a table, as in [fleet.key]")?;
     let from = keys.take("from", |item| {
         item.parsed("a JSON pointer, as in \"/customer/id\"", parse_json_pointer)
@@ -82,7 +82,10 @@ fn read_key_table(item: TomlValue<'_>) -> Option<(ThroughputLimits, Option<Strin
     Some((limits, from))
 }
 
-fn read_limits(keys: &TomlTableReader<'_>, table: &TomlValue<'_>) -> Option<ThroughputLimits> {
+fn read_limits(
+    keys: &TomlTableReader<'_>,
+    table: &LocatedTomlValue<'_>,
+) -> Option<ThroughputLimits> {
     let concurrency = keys.take("concurrency", |item| item.whole_u32(1..=CONCURRENCY_MAX));
     let one_rate = format!("one rate, as in \"100/s\" ({TWO_RATES_HINT})");
     let interval_us = keys.take("rate", |item| {

@@ -11,12 +11,12 @@ use hourhand_sql::DatabaseGrant;
 
 use super::effective::GrantResolver;
 use super::{
-    EnvVarSource, Manifest, ManifestGrants, RequestedSecret, ResolvedOperatorSettings,
+    EnvVarSource, Manifest, ManifestGrants, RequestedSecret, RuntimeOperatorSettings,
     is_printable_ascii,
 };
 
 /// Whether a handler gets a secret that its manifest requests.
-pub(super) enum SecretAccess {
+pub(super) enum SecretGrantDecision {
     /// The value is `None` for commands that run no jobs.
     Granted(Option<SecretText>),
     Denied,
@@ -39,14 +39,14 @@ impl GrantResolver<'_> {
             &ceiling.http,
             private,
             requested.http.as_deref(),
-            &mut self.narrowing,
+            &mut self.narrower,
         );
         let env = self.grant_env(allow);
 
         let mut secrets = Vec::new();
         let mut certificates = Vec::new();
         for request in &allow.secrets {
-            let SecretAccess::Granted(value) = self.look_up_secret(request) else {
+            let SecretGrantDecision::Granted(value) = self.look_up_secret(request) else {
                 continue;
             };
             certificates.extend(self.grant_certificate(request, value.as_ref(), &http));
@@ -60,11 +60,11 @@ impl GrantResolver<'_> {
             certificates,
             state: allow
                 .state
-                .grant(&ceiling.state, requested.state, &mut self.narrowing),
+                .grant(&ceiling.state, requested.state, &mut self.narrower),
             enqueue: allow.enqueue.grant(
                 &ceiling.enqueue,
                 requested.enqueue.as_deref(),
-                &mut self.narrowing,
+                &mut self.narrower,
             ),
             sql: self.grant_databases(allow),
             dirs: allow
@@ -85,7 +85,7 @@ impl GrantResolver<'_> {
 
         for name in self.module_requests.secrets.iter().flatten() {
             if !allow.secrets.iter().any(|request| request.name == *name) {
-                self.narrowing
+                self.narrower
                     .note_ungranted("allow.secrets", &format!("the secret {name}"));
             }
         }
@@ -109,7 +109,7 @@ impl GrantResolver<'_> {
     }
 
     fn grant_databases(&mut self, allow: &ManifestGrants) -> Vec<DatabaseGrant> {
-        let ResolvedOperatorSettings {
+        let RuntimeOperatorSettings {
             databases,
             limits,
             uses_placeholders,
@@ -130,7 +130,7 @@ impl GrantResolver<'_> {
                     allow.sql.origin
                 ));
             } else if !uses_placeholders {
-                self.narrowing.note(&format!(
+                self.narrower.note(&format!(
                     "allow.sql: a runner needs [databases.{name}] in hourhand.toml"
                 ));
             }
@@ -143,7 +143,7 @@ impl GrantResolver<'_> {
         };
         allow
             .sql
-            .grant(&limits.allow.sql, &mut self.narrowing)
+            .grant(&limits.allow.sql, &mut self.narrower)
             .into_iter()
             .map(grant)
             .collect()
@@ -160,13 +160,13 @@ impl GrantResolver<'_> {
             match &request.value {
                 EnvVarSource::Literal(text) => env.push((name.clone(), text.clone())),
                 EnvVarSource::RunnerVariable(from) if !self.operator.limits.env.contains(from) => {
-                    self.narrowing.note(&format!(
+                    self.narrower.note(&format!(
                         "allow.env.{name}: {from} is not passed through: [ceiling] env does not list it"
                     ));
                 }
                 EnvVarSource::RunnerVariable(from) => match self.operator.environment.get(from) {
                     Some(text) => env.push((name.clone(), text.clone())),
-                    None => self.narrowing.note(&format!(
+                    None => self.narrower.note(&format!(
                         "allow.env.{name}: {from} is not set in the runner's environment"
                     )),
                 },
@@ -175,7 +175,7 @@ impl GrantResolver<'_> {
 
         for name in self.module_requests.env.iter().flatten() {
             if !allow.env.iter().any(|request| request.name == *name) {
-                self.narrowing
+                self.narrower
                     .note_ungranted("allow.env", &format!("the variable {name}"));
             }
         }
@@ -185,7 +185,7 @@ impl GrantResolver<'_> {
 
     /// Finds the operator's secret, and checks that neither the operator nor the module excludes
     /// it.
-    pub(super) fn look_up_secret(&mut self, request: &RequestedSecret) -> SecretAccess {
+    pub(super) fn look_up_secret(&mut self, request: &RequestedSecret) -> SecretGrantDecision {
         let name = &request.name;
         let value = match self.operator.secrets.get(name) {
             Some(Some(value)) => Some(value.clone()),
@@ -197,21 +197,21 @@ impl GrantResolver<'_> {
                     "{}: expected one of the operator's secrets, which [secrets] in hourhand.toml names ({available}), got {name}",
                     request.location
                 ));
-                return SecretAccess::Denied;
+                return SecretGrantDecision::Denied;
             }
         };
 
         if is_excluded(self.operator.limits.allow.secrets.as_deref(), name) {
-            self.narrowing.note(&format!(
+            self.narrower.note(&format!(
                 "allow.secrets: {name} is not allowed by [ceiling.allow] secrets"
             ));
-            return SecretAccess::Denied;
+            return SecretGrantDecision::Denied;
         }
         if is_excluded(self.module_requests.secrets.as_deref(), name) {
-            return SecretAccess::Denied;
+            return SecretGrantDecision::Denied;
         }
 
-        SecretAccess::Granted(value)
+        SecretGrantDecision::Granted(value)
     }
 
     fn grant_certificate(
@@ -303,7 +303,7 @@ impl GrantResolver<'_> {
         let listed = &self.operator.limits.dirs;
         let is_listed = listed.iter().any(|root| dir.host.starts_with(root));
         if !is_listed {
-            self.narrowing.note(&format!(
+            self.narrower.note(&format!(
                 "allow.dirs: {} is not granted: [ceiling] dirs lists neither it nor a directory above it",
                 dir.host.display()
             ));

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use hourhand_core::job::MAX_ATTEMPTS_MAX;
 use hourhand_core::names::Name;
 use hourhand_sandbox::grants::{
-    EnqueueRule, HttpRule, SecretText, SqlRule, StateRule, private_networks,
+    EnqueueAllowSettings, HttpAllowSettings, SecretText, SqlAllowSettings, StateAllowSettings,
+    private_networks,
 };
 use hourhand_sql::{DatabaseSettings, UrlSource};
-use hourhand_util::document::TomlValue;
+use hourhand_util::document::LocatedTomlValue;
 use hourhand_util::problems::ValidationErrors;
 use hourhand_util::secret_source::{self, SecretSource};
 use ipnet::IpNet;
@@ -54,15 +55,15 @@ pub struct OperatorLimits {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct OperatorGrantLimits {
     /// Targets and limits of HTTP requests.
-    pub http: HttpRule,
+    pub http: HttpAllowSettings,
     /// Names of secrets that manifests may use.
     pub secrets: Option<Vec<String>>,
     /// State: whether it is allowed, entries, and bytes.
-    pub state: StateRule,
+    pub state: StateAllowSettings,
     /// Jobs that handlers may enqueue.
-    pub enqueue: EnqueueRule,
+    pub enqueue: EnqueueAllowSettings,
     /// The highest access level for each database.
-    pub sql: SqlRule,
+    pub sql: SqlAllowSettings,
 }
 
 /// The settings as they were written, before secrets are read.
@@ -78,7 +79,7 @@ pub struct OperatorSettings {
 
 /// The operator's settings with secrets and variables resolved.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct ResolvedOperatorSettings {
+pub struct RuntimeOperatorSettings {
     /// Limits for any handler.
     pub limits: OperatorLimits,
     /// Secrets by name. The value is `None` for commands that run no jobs.
@@ -108,7 +109,7 @@ impl OperatorSettings {
         &self,
         get_env: impl Fn(&str) -> Option<String>,
         read_file: impl Fn(&Path) -> std::io::Result<Vec<u8>>,
-    ) -> Result<ResolvedOperatorSettings, ValidationErrors> {
+    ) -> Result<RuntimeOperatorSettings, ValidationErrors> {
         let (operator, problems) = self.resolve_partially(get_env, read_file);
         problems.into_result(operator)
     }
@@ -118,7 +119,7 @@ impl OperatorSettings {
         &self,
         get_env: impl Fn(&str) -> Option<String>,
         read_file: impl Fn(&Path) -> std::io::Result<Vec<u8>>,
-    ) -> (ResolvedOperatorSettings, ValidationErrors) {
+    ) -> (RuntimeOperatorSettings, ValidationErrors) {
         let mut problems = ValidationErrors::default();
         let mut operator = self.without_secrets(&get_env);
 
@@ -140,7 +141,7 @@ impl OperatorSettings {
     pub fn without_secrets(
         &self,
         get_env: impl Fn(&str) -> Option<String>,
-    ) -> ResolvedOperatorSettings {
+    ) -> RuntimeOperatorSettings {
         let environment = self
             .limits
             .env
@@ -153,12 +154,12 @@ impl OperatorSettings {
             .map(|name| (name.clone(), None))
             .collect();
 
-        ResolvedOperatorSettings {
+        RuntimeOperatorSettings {
             limits: self.limits.clone(),
             secrets,
             environment,
             databases: self.databases.clone(),
-            ..ResolvedOperatorSettings::default()
+            ..RuntimeOperatorSettings::default()
         }
     }
 
@@ -175,7 +176,7 @@ impl OperatorSettings {
     }
 }
 
-impl ResolvedOperatorSettings {
+impl RuntimeOperatorSettings {
     /// Replaces the value of a secret, and keeps the old value for scrubbing.
     pub fn with_secret(mut self, name: &str, value: SecretText) -> Self {
         if let Some(Some(old)) = self.secrets.insert(name.to_owned(), Some(value)) {
@@ -211,7 +212,7 @@ impl ResolvedOperatorSettings {
 }
 
 /// Reads the table `[ceiling]`.
-pub fn read_limits(item: TomlValue<'_>) -> Option<OperatorLimits> {
+pub fn read_limits(item: LocatedTomlValue<'_>) -> Option<OperatorLimits> {
     let keys = item.table_reader("a table, as in [ceiling]")?;
     let limits = OperatorLimits {
         timeout_ms: keys.take("timeout", super::read_timeout),
@@ -240,16 +241,16 @@ pub fn read_limits(item: TomlValue<'_>) -> Option<OperatorLimits> {
     Some(limits)
 }
 
-fn read_grant_limits(item: TomlValue<'_>) -> Option<OperatorGrantLimits> {
+fn read_grant_limits(item: LocatedTomlValue<'_>) -> Option<OperatorGrantLimits> {
     let keys = item.table_reader("a table, as in [ceiling.allow]")?;
     let allow = OperatorGrantLimits {
-        http: HttpRule::read(&keys),
+        http: HttpAllowSettings::read(&keys),
         secrets: keys.take("secrets", |item| {
             item.list("a list of names of secrets", secret::read_name)
         }),
-        state: StateRule::from_ceiling(&keys),
-        enqueue: EnqueueRule::from_ceiling(&keys),
-        sql: SqlRule::from_ceiling(&keys),
+        state: StateAllowSettings::from_ceiling(&keys),
+        enqueue: EnqueueAllowSettings::from_ceiling(&keys),
+        sql: SqlAllowSettings::from_ceiling(&keys),
     };
     keys.report_unknown_keys();
 
@@ -257,7 +258,9 @@ fn read_grant_limits(item: TomlValue<'_>) -> Option<OperatorGrantLimits> {
 }
 
 /// Reads the table `[secrets]`.
-pub fn read_secrets(item: TomlValue<'_>) -> Option<BTreeMap<String, (SecretSource, String)>> {
+pub fn read_secrets(
+    item: LocatedTomlValue<'_>,
+) -> Option<BTreeMap<String, (SecretSource, String)>> {
     let keys = item.table_reader("a table, as in [secrets]")?;
     let secrets = keys.read_entries(|key, entry| {
         let name = secret::validate_name(&entry, key)?;

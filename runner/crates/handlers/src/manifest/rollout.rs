@@ -1,6 +1,6 @@
 //! Parses the manifest's rollout settings: the canary ramp (`[canary]`) and the recording of attempts (`record`).
 
-use hourhand_util::document::TomlValue;
+use hourhand_util::document::LocatedTomlValue;
 
 use super::fleet::parse_json_pointer;
 use crate::canary::{CanaryRamp, RAMP_STEPS_MAX};
@@ -24,7 +24,7 @@ pub enum RecordingMode {
     All,
 }
 
-pub(crate) fn read_ramp(item: TomlValue<'_>) -> Option<CanaryRamp> {
+pub(crate) fn read_ramp(item: LocatedTomlValue<'_>) -> Option<CanaryRamp> {
     let keys = item.table_reader("a table, as in [canary]")?;
     let steps = keys.take("ramp", read_ramp_steps);
     let dwell_ms = keys.take("dwell", |item| item.duration_ms(DWELL_MS_RANGE));
@@ -40,7 +40,7 @@ pub(crate) fn read_ramp(item: TomlValue<'_>) -> Option<CanaryRamp> {
     })
 }
 
-fn read_ramp_steps(item: TomlValue<'_>) -> Option<Vec<u8>> {
+fn read_ramp_steps(item: LocatedTomlValue<'_>) -> Option<Vec<u8>> {
     let steps = item.list("a list of percents, as in [1, 10, 50, 100]", |step| {
         step.whole_u32(1..=100)
     })?;
@@ -55,7 +55,7 @@ fn read_ramp_steps(item: TomlValue<'_>) -> Option<Vec<u8>> {
     Some(steps.into_iter().map(|step| step as u8).collect())
 }
 
-pub(crate) fn read_recording_mode(item: TomlValue<'_>) -> Option<RecordingMode> {
+pub(crate) fn read_recording_mode(item: LocatedTomlValue<'_>) -> Option<RecordingMode> {
     item.parsed("\"off\", \"failures\" or \"all\"", |text| {
         match &*text.trim().to_ascii_lowercase() {
             "off" => Ok(RecordingMode::Off),
@@ -68,7 +68,7 @@ pub(crate) fn read_recording_mode(item: TomlValue<'_>) -> Option<RecordingMode> 
     })
 }
 
-pub(crate) fn read_hidden_pointers(item: TomlValue<'_>) -> Option<Vec<String>> {
+pub(crate) fn read_hidden_pointers(item: LocatedTomlValue<'_>) -> Option<Vec<String>> {
     let pointers = item.list(
         "a list of JSON pointers, as in [\"/card/number\"]",
         |item| item.parsed("a JSON pointer, as in \"/card/number\"", parse_json_pointer),

@@ -1,7 +1,7 @@
 //! Parses `[allow] secrets`: the operator's secrets that a handler may read, or that the runner uses in its requests.
 
-use hourhand_sandbox::grants::{OriginPattern, Scheme, SecretHeader, intersect_grants};
-use hourhand_util::document::TomlValue;
+use hourhand_sandbox::grants::{HttpScheme, OriginPattern, SecretHeader, intersect_grants};
+use hourhand_util::document::LocatedTomlValue;
 
 use super::{RequestedSecret, is_printable_ascii, missing_keys};
 
@@ -22,7 +22,7 @@ const RESERVED_HEADERS: [&str; 10] = [
 ];
 
 pub(crate) fn read(
-    item: TomlValue<'_>,
+    item: LocatedTomlValue<'_>,
     allowed_targets: &[OriginPattern],
 ) -> Option<Vec<RequestedSecret>> {
     if item.is_list() {
@@ -57,7 +57,7 @@ pub(crate) fn read(
     Some(secrets)
 }
 
-pub(super) fn readable_secret(name: String, item: &TomlValue<'_>) -> RequestedSecret {
+pub(super) fn readable_secret(name: String, item: &LocatedTomlValue<'_>) -> RequestedSecret {
     RequestedSecret {
         name,
         readable: true,
@@ -68,18 +68,18 @@ pub(super) fn readable_secret(name: String, item: &TomlValue<'_>) -> RequestedSe
 }
 
 /// How the runner uses a secret in requests.
-enum SecretUsage {
+enum SecretUseInRequests {
     Header(SecretHeader),
     Certificate(OriginPattern),
 }
 
-pub(super) fn read_name(item: TomlValue<'_>) -> Option<String> {
+pub(super) fn read_name(item: LocatedTomlValue<'_>) -> Option<String> {
     let text = item.text("the name of a secret in quotes")?;
     validate_name(&item, text)
 }
 
 /// Validates the name of a secret. It may have the characters of a variable name, plus `-` and `.`.
-pub(crate) fn validate_name(item: &TomlValue<'_>, text: &str) -> Option<String> {
+pub(crate) fn validate_name(item: &LocatedTomlValue<'_>, text: &str) -> Option<String> {
     if hourhand_core::names::Name::new(text).is_ok() {
         return Some(text.to_owned());
     }
@@ -90,7 +90,7 @@ pub(crate) fn validate_name(item: &TomlValue<'_>, text: &str) -> Option<String> 
 
 fn read_requested_secret(
     name: String,
-    item: TomlValue<'_>,
+    item: LocatedTomlValue<'_>,
     allowed_targets: &[OriginPattern],
 ) -> Option<RequestedSecret> {
     const EXPECTED: &str = "\"read\", or a table such as { to = \"https://api.example.com\", header = \"authorization\", \
@@ -111,15 +111,18 @@ fn read_requested_secret(
     secret.readable = false;
     for usage in usages {
         match usage {
-            SecretUsage::Header(injection) => secret.injections.push(injection),
-            SecretUsage::Certificate(to) => secret.certificate_targets.push(to),
+            SecretUseInRequests::Header(injection) => secret.injections.push(injection),
+            SecretUseInRequests::Certificate(to) => secret.certificate_targets.push(to),
         }
     }
 
     Some(secret)
 }
 
-fn read_target(item: TomlValue<'_>, allowed_targets: &[OriginPattern]) -> Option<OriginPattern> {
+fn read_target(
+    item: LocatedTomlValue<'_>,
+    allowed_targets: &[OriginPattern],
+) -> Option<OriginPattern> {
     let to = item.parsed(
         "a target such as \"https://api.example.com\"",
         OriginPattern::parse,
@@ -139,7 +142,10 @@ fn read_target(item: TomlValue<'_>, allowed_targets: &[OriginPattern]) -> Option
     ))
 }
 
-fn read_usage(item: TomlValue<'_>, allowed_targets: &[OriginPattern]) -> Option<SecretUsage> {
+fn read_usage(
+    item: LocatedTomlValue<'_>,
+    allowed_targets: &[OriginPattern],
+) -> Option<SecretUseInRequests> {
     let keys = item.table_reader(
         "a table such as { to = \"https://api.example.com\", header = \"authorization\" }",
     )?;
@@ -167,12 +173,12 @@ fn read_usage(item: TomlValue<'_>, allowed_targets: &[OriginPattern]) -> Option<
         }
 
         let to = to?;
-        if to.scheme != Scheme::Https {
+        if to.scheme != HttpScheme::Https {
             return item.report_error(&format!(
                 "expected an https target for a certificate, got {to}"
             ));
         }
-        return Some(SecretUsage::Certificate(to));
+        return Some(SecretUseInRequests::Certificate(to));
     }
 
     if !missing.is_empty() {
@@ -183,14 +189,14 @@ fn read_usage(item: TomlValue<'_>, allowed_targets: &[OriginPattern]) -> Option<
     }
 
     let format = if has_format { format? } else { "{}".to_owned() };
-    Some(SecretUsage::Header(SecretHeader {
+    Some(SecretUseInRequests::Header(SecretHeader {
         to: to?,
         header: header?,
         format,
     }))
 }
 
-fn read_header_format(item: TomlValue<'_>) -> Option<String> {
+fn read_header_format(item: LocatedTomlValue<'_>) -> Option<String> {
     let text = item.text("a text with {} for the secret")?;
 
     let fits_header = text.bytes().all(is_printable_ascii)

@@ -75,7 +75,7 @@ fn name(text: &str) -> Name {
 }
 
 /// Builds an operator from this TOML text. Its environment has `TZ`, and each secret's value is derived from its variable's name.
-fn operator(text: &str) -> ResolvedOperatorSettings {
+fn operator(text: &str) -> RuntimeOperatorSettings {
     let settings = operator_settings(text).unwrap_or_else(|problems| panic!("{problems}"));
     let variable = |name: &str| {
         (name == "TZ" || name.starts_with("SECRET")).then(|| format!("value-of-{name}"))
@@ -103,7 +103,7 @@ fn operator_settings(text: &str) -> Result<OperatorSettings, ValidationErrors> {
             .unwrap_or_default(),
     };
     keys.report_unknown_keys();
-    document.problems().into_result(settings)
+    document.take_problems().into_result(settings)
 }
 
 fn module_metadata(asks: RequestedGrants) -> HandlerMetadata {
@@ -120,7 +120,7 @@ fn module_metadata(asks: RequestedGrants) -> HandlerMetadata {
     }
 }
 
-fn effective_for(manifest: &str, operator: &ResolvedOperatorSettings) -> EffectiveHandlerSettings {
+fn effective_for(manifest: &str, operator: &RuntimeOperatorSettings) -> EffectiveHandlerSettings {
     effective_settings(&name("k"), None, Some(&parse_valid(manifest)), operator)
         .unwrap_or_else(|problems| panic!("{problems}"))
 }
@@ -186,7 +186,7 @@ fn every_key_is_read() {
         ]
     );
 
-    let limits = HttpRule {
+    let limits = HttpAllowSettings {
         targets: None,
         requests: Some(5),
         connections: Some(2),
@@ -196,7 +196,7 @@ fn every_key_is_read() {
         keep_alive_ms: None,
     };
     assert_eq!(
-        HttpRule {
+        HttpAllowSettings {
             targets: None,
             ..http
         },
@@ -230,7 +230,7 @@ fn every_key_is_read() {
 
     assert_eq!(
         state,
-        StateRule {
+        StateAllowSettings {
             allowed: Some(true),
             bucket: Some(name("orders")),
             entries: Some(5),
@@ -241,7 +241,7 @@ fn every_key_is_read() {
     let kinds = vec!["order_notify".to_owned(), "report_*".to_owned()];
     assert_eq!(
         enqueue,
-        EnqueueRule {
+        EnqueueAllowSettings {
             kinds: Some(kinds),
             jobs: Some(20),
             depth: Some(2)
@@ -264,7 +264,7 @@ fn every_key_is_read() {
 
 #[test]
 fn limits_over_all_runners_are_read() {
-    let fleet = |text| effective_for(text, &ResolvedOperatorSettings::default()).fleet;
+    let fleet = |text| effective_for(text, &RuntimeOperatorSettings::default()).fleet;
     assert_eq!(
         (
             fleet("timeout = '1s'").claim_limits(),
@@ -310,9 +310,9 @@ fn short_forms_of_keys_are_parsed() {
             .allow;
     assert_eq!(
         allow.state,
-        StateRule {
+        StateAllowSettings {
             allowed: Some(true),
-            ..StateRule::default()
+            ..StateAllowSettings::default()
         }
     );
     assert_eq!(allow.enqueue.kinds.unwrap(), ["*"]);
@@ -674,7 +674,7 @@ fn kinds_come_from_the_manifest_or_the_module_or_the_file_s_name() {
 #[test]
 fn without_manifest_and_ceiling_nothing_is_granted_and_defaults_hold() {
     let plain =
-        effective_settings(&name("k"), None, None, &ResolvedOperatorSettings::default()).unwrap();
+        effective_settings(&name("k"), None, None, &RuntimeOperatorSettings::default()).unwrap();
     assert_eq!(plain.limits, JobLimits::default());
     assert_eq!(plain.grants, hourhand_sandbox::grants::Grants::default());
     assert_eq!(
@@ -761,7 +761,7 @@ fn smallest_limit_of_module_manifest_and_operator_applies() {
     assert_eq!((silent.max_attempts, silent.notes.len()), (3, 0));
 
     // The pool is sized for 128 MiB unless the operator's limits set another size.
-    let large = effective_for("memory = '1GiB'", &ResolvedOperatorSettings::default());
+    let large = effective_for("memory = '1GiB'", &RuntimeOperatorSettings::default());
     assert_eq!(
         (large.limits.memory_bytes, large.notes.len()),
         (128 << 20, 1)
@@ -786,7 +786,7 @@ fn manifest_overrides_module_retry_settings_key_by_key() {
             &name("k"),
             Some(&module),
             Some(&parse_valid(manifest)),
-            &ResolvedOperatorSettings::default(),
+            &RuntimeOperatorSettings::default(),
         )
         .unwrap()
     };
@@ -947,10 +947,10 @@ fn http_is_what_all_three_layers_allow() {
 #[test]
 fn runner_variables_pass_only_if_the_operator_lists_them() {
     let manifest = "[allow.env]\nMODE = 'live'\nZONE = { from = 'TZ' }\nHOMES = { from = 'HOME' }";
-    let env = |operator: &ResolvedOperatorSettings| effective_for(manifest, operator).grants.env;
+    let env = |operator: &RuntimeOperatorSettings| effective_for(manifest, operator).grants.env;
     let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     assert_eq!(
-        env(&ResolvedOperatorSettings::default()),
+        env(&RuntimeOperatorSettings::default()),
         [pair("MODE", "live")]
     );
 
@@ -1042,13 +1042,13 @@ fn secrets_are_the_operator_s_and_go_where_both_layers_allow() {
     );
     assert!(problem.contains("(put), got read_me"), "{problem}");
 
-    let odd = ResolvedOperatorSettings {
+    let odd = RuntimeOperatorSettings {
         secrets: [
             ("put".to_owned(), Some(SecretText("a\nb".to_owned()))),
             ("read_me".to_owned(), None),
         ]
         .into(),
-        ..ResolvedOperatorSettings::default()
+        ..RuntimeOperatorSettings::default()
     };
     let problem = effective_settings(&name("k"), None, Some(&parse_valid(manifest)), &odd)
         .unwrap_err()
@@ -1089,7 +1089,7 @@ fn state_and_enqueue_are_narrowed_by_each_layer() {
         &name("k"),
         Some(&refuses),
         Some(&manifest),
-        &ResolvedOperatorSettings::default(),
+        &RuntimeOperatorSettings::default(),
     )
     .unwrap()
     .grants;
@@ -1124,7 +1124,7 @@ fn only_directories_under_those_of_the_operator_are_granted() {
     let dirs =
         "[allow]\ndirs = [{ host = '/srv/x/a', guest = '/a' }, { host = '/srv/xy', guest = '/b' }]";
     assert_eq!(
-        effective_for(dirs, &ResolvedOperatorSettings::default())
+        effective_for(dirs, &RuntimeOperatorSettings::default())
             .grants
             .dirs,
         []
@@ -1219,7 +1219,7 @@ fn reference_page_examples_are_valid() {
         panic!("one example of a ceiling")
     };
     // As for a replay, because the test's secrets are no certificates.
-    let operator = ResolvedOperatorSettings {
+    let operator = RuntimeOperatorSettings {
         uses_placeholders: true,
         ..operator(&ceiling.replace("SIGNING_KEY", "SECRET"))
     };
@@ -1383,9 +1383,9 @@ fn a_secret_for_a_wildcard_is_sent_by_one_rule_however_many_targets_are_below_it
     let text = "[allow]\nhttp = ['https://a.b.test', 'https://*.b.test', 'https://c.b.test']\n\
                 secrets.s = { to = 'https://*.b.test', header = 'x-key' }";
     let manifest = parse("k.toml", text).unwrap();
-    let operator = ResolvedOperatorSettings {
+    let operator = RuntimeOperatorSettings {
         uses_placeholders: true,
-        ..ResolvedOperatorSettings::default()
+        ..RuntimeOperatorSettings::default()
     };
 
     let grants = effective_settings(&Name::new("k").unwrap(), None, Some(&manifest), &operator)

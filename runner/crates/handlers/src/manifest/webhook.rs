@@ -1,15 +1,15 @@
 //! The table `[webhook]`, which makes a manifest a handler by itself, and the grant that follows from it.
 
 use hourhand_sandbox::grants::{
-    Grants, OriginPattern, SecretGrant, SecretText, WebhookGrant, WebhookUrl,
+    Grants, OriginPattern, SecretGrant, SecretText, WebhookEndpointSettings, WebhookUrl,
 };
-use hourhand_util::document::TomlValue;
+use hourhand_util::document::LocatedTomlValue;
 use ipnet::IpNet;
 
 use super::effective::GrantResolver;
-use super::granted::{SecretAccess, is_excluded};
+use super::granted::{SecretGrantDecision, is_excluded};
 use super::{
-    CONCURRENCY_MAX, Manifest, RequestedSecret, ResolvedOperatorSettings, is_printable_ascii,
+    CONCURRENCY_MAX, Manifest, RequestedSecret, RuntimeOperatorSettings, is_printable_ascii,
     missing_keys, read_variable_name, secret,
 };
 
@@ -63,7 +63,7 @@ impl WebhookSettings {
     }
 }
 
-pub(super) fn read(item: TomlValue<'_>) -> Option<WebhookSettings> {
+pub(super) fn read(item: LocatedTomlValue<'_>) -> Option<WebhookSettings> {
     let keys = item.table_reader("a table, as in [webhook]")?;
     let url = keys.take("url", read_url);
     let secrets = keys.take("secret", read_secrets);
@@ -91,7 +91,7 @@ pub(super) fn read(item: TomlValue<'_>) -> Option<WebhookSettings> {
     })
 }
 
-fn read_url(item: TomlValue<'_>) -> Option<WebhookUrlSource> {
+fn read_url(item: LocatedTomlValue<'_>) -> Option<WebhookUrlSource> {
     const EXPECTED: &str = "a URL in quotes, or { env = \"NAME\" }";
 
     if !item.is_table() {
@@ -112,10 +112,10 @@ fn read_url(item: TomlValue<'_>) -> Option<WebhookUrlSource> {
 }
 
 /// A manifest only names its secrets. If it could read variables and files, it would get around the operator's limits.
-fn read_secrets(item: TomlValue<'_>) -> Option<Vec<RequestedSecret>> {
+fn read_secrets(item: LocatedTomlValue<'_>) -> Option<Vec<RequestedSecret>> {
     const HINT: &str = "the name of a secret that hourhand.toml defines, as in [secrets] shop = { env = \"SHOP_SECRET\" }";
 
-    let read_secret = |item: TomlValue<'_>| {
+    let read_secret = |item: LocatedTomlValue<'_>| {
         let text = item.text(HINT)?;
         // Rejected here, because later messages would quote the secret as a name.
         if text.starts_with("whsec_") {
@@ -140,7 +140,7 @@ fn read_secrets(item: TomlValue<'_>) -> Option<Vec<RequestedSecret>> {
     Some(secrets)
 }
 
-fn read_headers(item: TomlValue<'_>) -> Option<Vec<(String, String)>> {
+fn read_headers(item: LocatedTomlValue<'_>) -> Option<Vec<(String, String)>> {
     let headers = item
         .table_reader("a table such as { x-tenant = \"shop\" }")?
         .read_entries(read_header);
@@ -158,12 +158,12 @@ fn read_headers(item: TomlValue<'_>) -> Option<Vec<(String, String)>> {
     Some(headers)
 }
 
-fn read_header(name: &str, entry: TomlValue<'_>) -> Option<(String, String)> {
+fn read_header(name: &str, entry: LocatedTomlValue<'_>) -> Option<(String, String)> {
     let name = match secret::parse_header_name(name) {
         Ok(name) => name,
         Err(message) => return entry.report_error(&message),
     };
-    if WebhookGrant::HEADERS.contains(&name.as_str()) {
+    if WebhookEndpointSettings::HEADERS.contains(&name.as_str()) {
         return entry.report_error(&format!(
             "expected another header than {name}, which the runner sets"
         ));
@@ -192,7 +192,7 @@ impl GrantResolver<'_> {
             WebhookUrlSource::Literal(url) => return Some(url.clone()),
             WebhookUrlSource::Variable(name) => name,
         };
-        let ResolvedOperatorSettings {
+        let RuntimeOperatorSettings {
             limits,
             environment,
             secrets,
@@ -211,7 +211,7 @@ impl GrantResolver<'_> {
                 "expected a variable that [ceiling] env in hourhand.toml lists, got {name}: add it there"
             )),
             None if runs_no_jobs => {
-                self.narrowing.note(&format!(
+                self.narrower.note(&format!(
                     "webhook.url: {name} is not set here, and a runner needs it"
                 ));
                 WebhookUrl::parse(UNSET_URL).map_err(|error| error.to_string())
@@ -272,7 +272,7 @@ impl GrantResolver<'_> {
         }
 
         let signing_secrets = self.grant_signing_secrets(&webhook.secrets, grants);
-        let grant = WebhookGrant {
+        let grant = WebhookEndpointSettings {
             url: url.clone(),
             headers: webhook.headers.clone(),
             secrets: signing_secrets,
@@ -302,10 +302,10 @@ impl GrantResolver<'_> {
             if is_release && !self.operator.uses_placeholders {
                 self.problems.push(format!("{file}: {denied}"));
             } else {
-                self.narrowing.note(&denied);
+                self.narrower.note(&denied);
             }
         } else if is_release && grants.http.private.is_empty() && looks_private(host) {
-            self.narrowing.note(&format!(
+            self.narrower.note(&format!(
                 "webhook.url: unless {host} has a public address, every attempt is denied: add its network to \
                  [ceiling] private"
             ));
@@ -321,7 +321,7 @@ impl GrantResolver<'_> {
     ) -> Vec<SecretText> {
         let mut signing_secrets = Vec::new();
         for request in requests {
-            let SecretAccess::Granted(value) = self.look_up_secret(request) else {
+            let SecretGrantDecision::Granted(value) = self.look_up_secret(request) else {
                 continue;
             };
             let value = value.map(SecretText::without_line_end);
@@ -329,7 +329,7 @@ impl GrantResolver<'_> {
             if !self.operator.uses_placeholders
                 && let Some(value) = &value
             {
-                match WebhookGrant::signing_key(value) {
+                match WebhookEndpointSettings::signing_key(value) {
                     Ok(_) => signing_secrets.push(value.clone()),
                     Err(message) => self
                         .problems

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hourhand_util::loop_monitor::LoopMonitor;
 
-use crate::manifest::ResolvedOperatorSettings;
+use crate::manifest::RuntimeOperatorSettings;
 use crate::{HandlerVersionCache, MODULE_BYTES_MAX};
 
 /// How long to wait for the second file when only a module or only its manifest has changed, so that both begin to serve together.
@@ -30,7 +30,7 @@ pub struct HandlerRegistryConfig {
     /// The module size limit, in bytes. Larger modules are refused without being read.
     pub module_bytes_max: u64,
     /// The operator's settings for all handlers.
-    pub operator: Arc<ResolvedOperatorSettings>,
+    pub operator: Arc<RuntimeOperatorSettings>,
     /// The monitor to which the registry's threads report that they are alive.
     pub loops: LoopMonitor,
 }

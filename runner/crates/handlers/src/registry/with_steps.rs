@@ -25,8 +25,8 @@ impl HandlerRegistry {
         }
 
         if let Some(found) = self.restore_version_with_steps(kind, &stable) {
-            let mut builder = shared.publisher.lock();
-            builder.with_steps.entry(kind.clone()).or_insert(found);
+            let mut builder = shared.snapshot_builder.lock();
+            builder.last_with_steps.entry(kind.clone()).or_insert(found);
             drop(builder);
             shared.publish();
         }

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::record::{
-    ModuleVersionLocation, NamedFilesByHash, RELEASES_KEPT, Release, ReleaseAction,
+    ModuleSourceSetIds, NamedFilesByHash, RELEASES_KEPT, Release, ReleaseAction,
     ReleaseCanaryCandidate, ReleaseHistory,
 };
 use super::set::{FileHash, HandlerSetsById, ModuleIndexEntry};
@@ -583,11 +583,11 @@ fn add_candidates(
         let shares_manifest = module.manifest.is_none()
             && stable.manifest.is_some()
             && stable.format != HandlerFileFormat::Webhook;
-        let ModuleVersionLocation {
+        let ModuleSourceSetIds {
             set: stable_set,
             manifest_set,
         } = next.module_location(name);
-        let place = ModuleVersionLocation {
+        let place = ModuleSourceSetIds {
             set: set.clone(),
             manifest_set: shares_manifest.then(|| manifest_set.unwrap_or(stable_set)),
         };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::record::{ModuleVersionLocation, Release};
+use super::record::{ModuleSourceSetIds, Release};
 use super::set::HandlerSetsById;
 
 /// How a release differs from the previous one.
@@ -61,7 +61,7 @@ impl ReleaseDiff {
         let new_schedules = schedule_names(Some(next));
 
         let candidate_version = |release: Option<&Release>, name: &str| {
-            let location: &ModuleVersionLocation = &release?.candidates.get(name)?.place;
+            let location: &ModuleSourceSetIds = &release?.candidates.get(name)?.place;
             Some(location.module(name, sets)?.version())
         };
         let old_candidates = current.iter().flat_map(|current| current.candidates.keys());

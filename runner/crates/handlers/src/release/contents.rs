@@ -9,10 +9,10 @@ use hourhand_util::document::format_size_bytes;
 
 use super::change::total_bytes;
 use super::files;
-use super::load::{ModuleFiles, ReleaseContents};
-use super::record::{ModuleVersionLocation, Release, ReleaseAction};
+use super::load::{ReleaseContents, ReleaseModuleFiles};
+use super::record::{ModuleSourceSetIds, Release, ReleaseAction};
 use super::set::{FileHash, FileHashAndSize, HandlerSetIndex, HandlerSetsById, ModuleIndexEntry};
-use super::signature::{PublicKey, check_signature};
+use super::signature::{DeployPublicKey, check_signature};
 use super::upload::HandlerSetUpload;
 use crate::schedule::SCHEDULES_FILE;
 use crate::versions::candidate::candidate_stem;
@@ -78,7 +78,7 @@ pub struct ReleaseFetcher<'a> {
     /// Tried first for each file.
     pub local_files: Option<LocalFileLookup>,
     /// The setting `deploy_keys`.
-    pub keys: &'a [PublicKey],
+    pub keys: &'a [DeployPublicKey],
     /// The setting `deploy_bytes`.
     pub bytes_max: u64,
 }
@@ -164,7 +164,7 @@ impl ReleaseFetcher<'_> {
         &self,
         name: &str,
         module: &ModuleIndexEntry,
-    ) -> Result<ModuleFiles, ReleaseFetchError> {
+    ) -> Result<ReleaseModuleFiles, ReleaseFetchError> {
         let mut fetched = BTreeMap::new();
         for (_, file) in module.files(name) {
             if let Some(bytes) = self.fetch_file(&file).await? {
@@ -218,11 +218,11 @@ fn assemble_contents(
     set_errors: &BTreeMap<&FileHash, ReleaseFetchError>,
     files: &FileContentsByHash,
 ) -> (ReleaseContents, Vec<UnreadableReleasePart>) {
-    let read_module =
-        |name: &str, location: &ModuleVersionLocation| match location.module(name, sets) {
-            Some(module) => module_files(name, &module, files),
-            None => Err(missing_module_error(name, location, set_errors)),
-        };
+    let read_module = |name: &str, location: &ModuleSourceSetIds| match location.module(name, sets)
+    {
+        Some(module) => module_files(name, &module, files),
+        None => Err(missing_module_error(name, location, set_errors)),
+    };
     let is_pending = release.number == 0;
     let deployed_set = sets.get(&release.set);
 
@@ -256,7 +256,9 @@ fn assemble_contents(
         let is_pinned = release.pins.contains_key(name);
         let is_new = is_pending && release.what == ReleaseAction::Deploy && !is_pinned;
         match read_module(name, &location) {
-            Ok(module) => contents.modules.push(ModuleFiles { is_new, ..module }),
+            Ok(module) => contents
+                .modules
+                .push(ReleaseModuleFiles { is_new, ..module }),
             Err(error) if is_pinned => {
                 let error = ReleaseFetchError::Pinned(name.clone(), Box::new(error));
                 unreadable.push(UnreadableReleasePart {
@@ -274,7 +276,9 @@ fn assemble_contents(
     for (name, candidate) in &release.candidates {
         let is_new = is_pending && release.what == ReleaseAction::Candidate;
         match read_module(name, &candidate.place) {
-            Ok(module) => contents.candidates.push(ModuleFiles { is_new, ..module }),
+            Ok(module) => contents
+                .candidates
+                .push(ReleaseModuleFiles { is_new, ..module }),
             Err(error) => unreadable.push(UnreadableReleasePart {
                 name: Some(candidate_stem(name)),
                 error,
@@ -298,7 +302,7 @@ fn assemble_contents(
 /// The error for a module that is not at its location: its set is unreadable, or lacks it.
 fn missing_module_error(
     name: &str,
-    location: &ModuleVersionLocation,
+    location: &ModuleSourceSetIds,
     set_errors: &BTreeMap<&FileHash, ReleaseFetchError>,
 ) -> ReleaseFetchError {
     match location.sets().find_map(|set| set_errors.get(set)) {
@@ -318,7 +322,7 @@ fn module_files(
     name: &str,
     module: &ModuleIndexEntry,
     files: &FileContentsByHash,
-) -> Result<ModuleFiles, ReleaseFetchError> {
+) -> Result<ReleaseModuleFiles, ReleaseFetchError> {
     let manifest = module
         .manifest
         .as_ref()
@@ -326,7 +330,7 @@ fn module_files(
         .transpose()?;
     let bytes = file_bytes(&module.format.file_name(name), &module.file, files)?;
 
-    Ok(ModuleFiles {
+    Ok(ReleaseModuleFiles {
         name: name.to_owned(),
         format: module.format,
         bytes,

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hourhand_core::hex;
 use hourhand_store::records::own::{
-    self, PIECE_BYTES, ReleaseChunkKey, ReleaseFileKey, ReservedBucket,
+    self, InternalStateBucket, PIECE_BYTES, ReleaseChunkKey, ReleaseFileKey,
 };
 use hourhand_store::{HandlerStateStore, StoreError};
 use serde::{Deserialize, Serialize};
@@ -80,7 +80,7 @@ pub async fn read_catalog(
 /// The bytes that the pieces of all files take, with their keys.
 pub async fn bytes_used(store: &dyn HandlerStateStore) -> Result<u64, StoreError> {
     let bucket = store
-        .read_state(&ReservedBucket::ReleasePieces.name(), &[])
+        .read_state(&InternalStateBucket::ReleasePieces.name(), &[])
         .await?;
     Ok(bucket.bytes)
 }

@@ -12,20 +12,21 @@ use hourhand_sandbox::{HandlerFileFormat, HandlerModule, ModuleLoadError, Sandbo
 
 use super::InvalidReleaseError;
 use crate::directory::{file_check, manifest_file};
-use crate::manifest::ResolvedOperatorSettings;
-use crate::publish::{ChosenHandlerVersion, ServingVersionsChoice, build_handlers};
+use crate::manifest::RuntimeOperatorSettings;
+use crate::publish::{HandlersSnapshotInput, ModuleVersionToServe, build_handlers};
 use crate::schedules_file::{self, ParsedSchedulesFile};
 use crate::snapshot::one_line;
 use crate::versions::candidate::{candidate_stem, is_candidate, served_stem};
 use crate::versions::version::{LoadedHandlerVersion, ParsedManifest};
 use crate::which_serves::{
-    AvailableModuleVersions, ServingDecision, ServingVersionSource, VersionAvailability, decide,
+    AvailableModuleVersions, KindToModuleAssignment, ServingVersionSource, VersionAvailability,
+    decide,
 };
 use crate::{Handler, HandlerStatus, sha256_of};
 
 /// A module with its manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ModuleFiles {
+pub struct ReleaseModuleFiles {
     /// Its name: `charge` of `charge.wasm`. A candidate has that of its stable version.
     pub name: String,
     /// Its format.
@@ -42,9 +43,9 @@ pub struct ModuleFiles {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReleaseContents {
     /// The stable versions.
-    pub modules: Vec<ModuleFiles>,
+    pub modules: Vec<ReleaseModuleFiles>,
     /// The candidates. Each counts as having a manifest of its own.
-    pub candidates: Vec<ModuleFiles>,
+    pub candidates: Vec<ReleaseModuleFiles>,
     /// The kinds of the stable versions by the indexes, also of those whose files cannot be read.
     pub kinds: BTreeSet<Name>,
     /// The text of `schedules.toml`.
@@ -55,8 +56,8 @@ pub struct ReleaseContents {
 
 /// A release that is loaded, as far as it loads. [`HandlerRegistry::serve_release`](crate::HandlerRegistry::serve_release) puts it into service.
 #[derive(Debug, Clone)]
-pub struct PreparedRelease {
-    pub(crate) choice: ServingVersionsChoice,
+pub struct CompiledRelease {
+    pub(crate) choice: HandlersSnapshotInput,
     pub(crate) schedules: Arc<ParsedSchedulesFile>,
     problems: Vec<String>,
     failed_modules: Vec<String>,
@@ -64,7 +65,7 @@ pub struct PreparedRelease {
     pub new_handlers: Vec<(Handler, Vec<String>)>,
 }
 
-impl PreparedRelease {
+impl CompiledRelease {
     /// The load errors of the wanted modules and the schedules, each as `FILE: reason`.
     pub fn problems(&self) -> &[String] {
         &self.problems
@@ -99,7 +100,7 @@ impl PreparedRelease {
     }
 }
 
-impl ModuleFiles {
+impl ReleaseModuleFiles {
     /// The name of its module file.
     pub fn file_name(&self) -> String {
         self.format.file_name(&self.name)
@@ -182,7 +183,7 @@ pub fn check_contents(contents: &ReleaseContents) -> Vec<String> {
     let mut problems = parse_schedules(contents).problems();
 
     // The first module with each kind.
-    let mut modules_by_kind: BTreeMap<Name, &ModuleFiles> = BTreeMap::new();
+    let mut modules_by_kind: BTreeMap<Name, &ReleaseModuleFiles> = BTreeMap::new();
     for module in &contents.modules {
         let kinds = match module.kinds() {
             Ok(kinds) => kinds,
@@ -216,8 +217,8 @@ pub fn check_contents(contents: &ReleaseContents) -> Vec<String> {
 
 /// Checks that a candidate shares a kind with its stable version, and none with another module.
 fn check_candidate(
-    candidate: &ModuleFiles,
-    modules_by_kind: &BTreeMap<Name, &ModuleFiles>,
+    candidate: &ReleaseModuleFiles,
+    modules_by_kind: &BTreeMap<Name, &ReleaseModuleFiles>,
 ) -> Result<(), String> {
     let kinds = candidate.kinds()?;
     if !kinds.iter().any(|kind| modules_by_kind.contains_key(kind)) {
@@ -253,10 +254,10 @@ pub(crate) fn prepare(
     is_wanted: &dyn Fn(&Name) -> bool,
     loaded: &[Arc<HandlerModule>],
     sandbox: &Sandbox,
-    operator: &ResolvedOperatorSettings,
-) -> PreparedRelease {
+    operator: &RuntimeOperatorSettings,
+) -> CompiledRelease {
     let schedules = parse_schedules(contents);
-    let strict = ResolvedOperatorSettings {
+    let strict = RuntimeOperatorSettings {
         allows_early_reads: false,
         ..operator.clone()
     };
@@ -298,7 +299,7 @@ pub(crate) fn prepare(
                     new_handlers.extend_from_slice(&version.handlers);
                 }
 
-                let serving = ChosenHandlerVersion {
+                let serving = ModuleVersionToServe {
                     path,
                     version,
                     source: ServingVersionSource::Release,
@@ -341,7 +342,7 @@ pub(crate) fn prepare(
         .cloned()
         .collect();
     let chosen = chosen.into_iter().map(|(_, chosen)| Some(chosen)).collect();
-    let choice = ServingVersionsChoice {
+    let choice = HandlersSnapshotInput {
         chosen,
         decision,
         broken,
@@ -349,7 +350,7 @@ pub(crate) fn prepare(
         reserved_kinds,
     };
 
-    PreparedRelease {
+    CompiledRelease {
         choice,
         schedules: Arc::new(schedules),
         problems,
@@ -359,7 +360,7 @@ pub(crate) fn prepare(
 }
 
 /// Decides which of the loaded modules, each given with its file stem, serves each kind.
-fn assign_kinds(modules: &[(String, ChosenHandlerVersion)]) -> ServingDecision {
+fn assign_kinds(modules: &[(String, ModuleVersionToServe)]) -> KindToModuleAssignment {
     let mut available = Vec::new();
     for (stem, chosen) in modules {
         // A canary's candidate serves no kind by itself.

@@ -12,7 +12,7 @@ use crate::canary::{CanariesRecord, CanaryVersions, PromotionStatus};
 /// The maximum number of releases that are kept.
 pub const RELEASES_KEPT: usize = 10;
 /// How long a command's lease on the pending release lasts without renewal, in milliseconds.
-pub const SLOT_LEASE_MS: u64 = 10_000;
+pub const PENDING_RELEASE_LEASE_MS: u64 = 10_000;
 
 /// All releases of a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -44,10 +44,10 @@ pub struct Release {
     pub set: FileHash,
     /// Versions that serve in place of those of the set until the next deploy, by module: mostly promoted candidates.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub promoted: BTreeMap<String, ModuleVersionLocation>,
+    pub promoted: BTreeMap<String, ModuleSourceSetIds>,
     /// Pinned versions, by module.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub pins: BTreeMap<String, ModuleVersionLocation>,
+    pub pins: BTreeMap<String, ModuleSourceSetIds>,
     /// Candidates, by module.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub candidates: BTreeMap<String, ReleaseCanaryCandidate>,
@@ -108,7 +108,7 @@ impl std::fmt::Display for ReleaseAction {
 
 /// The sets that hold the files of a module version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ModuleVersionLocation {
+pub struct ModuleSourceSetIds {
     /// The set with the module.
     pub set: FileHash,
     /// The set with its manifest, if that is another one: a candidate without a manifest uses that of the stable version.
@@ -116,7 +116,7 @@ pub struct ModuleVersionLocation {
     pub manifest_set: Option<FileHash>,
 }
 
-impl ModuleVersionLocation {
+impl ModuleSourceSetIds {
     /// The ids of its sets.
     pub fn sets(&self) -> impl Iterator<Item = &FileHash> {
         [&self.set].into_iter().chain(&self.manifest_set)
@@ -144,7 +144,7 @@ impl ModuleVersionLocation {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ReleaseCanaryCandidate {
     /// The sets with its files.
-    pub place: ModuleVersionLocation,
+    pub place: ModuleSourceSetIds,
     /// The kinds of the stable version. With `versions`, they find its canary.
     pub kinds: Vec<Name>,
     /// The stable version and the candidate.
@@ -176,7 +176,7 @@ pub struct PendingRelease {
 impl PendingRelease {
     /// Whether its lease lasts. One that ends far ahead is from before a jump of the store's clock.
     pub fn is_lease_valid(&self, now_ms: u64) -> bool {
-        let plausible_ends_ms = now_ms + 1..=now_ms + 2 * SLOT_LEASE_MS;
+        let plausible_ends_ms = now_ms + 1..=now_ms + 2 * PENDING_RELEASE_LEASE_MS;
         plausible_ends_ms.contains(&self.until_ms)
     }
 }
@@ -225,7 +225,7 @@ impl Release {
     }
 
     /// The locations of all promoted, pinned and candidate versions, by module.
-    fn override_locations(&self) -> impl Iterator<Item = (&String, &ModuleVersionLocation)> {
+    fn override_locations(&self) -> impl Iterator<Item = (&String, &ModuleSourceSetIds)> {
         let candidates = self
             .candidates
             .iter()
@@ -234,9 +234,9 @@ impl Release {
     }
 
     /// The location of a module's serving version: a pin comes first, then a promotion, then the set.
-    pub fn module_location(&self, name: &str) -> ModuleVersionLocation {
+    pub fn module_location(&self, name: &str) -> ModuleSourceSetIds {
         let location = self.pins.get(name).or_else(|| self.promoted.get(name));
-        location.cloned().unwrap_or_else(|| ModuleVersionLocation {
+        location.cloned().unwrap_or_else(|| ModuleSourceSetIds {
             set: self.set.clone(),
             manifest_set: None,
         })

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::directory::file_check::refusal_by_name_or_size;
 use crate::manifest::MANIFEST_BYTES_MAX;
 use crate::versions::candidate::stable_stem;
-use crate::versions::version::{ManifestKey, VersionKey};
+use crate::versions::version::{HandlerVersionHashes, ManifestIdentity};
 use crate::{MODULE_BYTES_MAX, SHORT_HASH_LEN, sha256_of};
 
 /// The maximum number of modules in a set.
@@ -123,14 +123,14 @@ enum ModuleFormatSerde {
 
 impl ModuleIndexEntry {
     /// Its version.
-    pub fn version(&self) -> VersionKey {
+    pub fn version(&self) -> HandlerVersionHashes {
         let manifest = self
             .manifest
             .as_ref()
-            .map(|file| ManifestKey::Hash(file.hash.to_string()));
-        VersionKey {
+            .map(|file| ManifestIdentity::Hash(file.hash.to_string()));
+        HandlerVersionHashes {
             sha256: self.file.hash.to_string(),
-            manifest: manifest.unwrap_or(ManifestKey::None),
+            manifest: manifest.unwrap_or(ManifestIdentity::None),
         }
     }
 

@@ -26,7 +26,7 @@ const PEM_END: &str = "-----END PRIVATE KEY-----";
 
 /// Why a set cannot be signed, or its signature is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SignatureError {
+pub enum DeploySignatureError {
     #[error("the system gave no random numbers")]
     NoRandomness,
     #[error(
@@ -40,7 +40,7 @@ pub enum SignatureError {
     Unsigned(FileHash),
 }
 
-hourhand_core::error_into_string!(SignatureError);
+hourhand_core::error_into_string!(DeploySignatureError);
 
 /// The signed text. Its prefix keeps a signature for another purpose from counting.
 fn signed_message(set: &FileHash) -> String {
@@ -48,18 +48,18 @@ fn signed_message(set: &FileHash) -> String {
 }
 
 /// A key that signs sets.
-pub struct PrivateKey(Ed25519KeyPair);
+pub struct DeployPrivateKey(Ed25519KeyPair);
 
-impl PrivateKey {
+impl DeployPrivateKey {
     /// The PEM text of a new key.
     ///
     /// # Errors
     /// When the system has no random numbers.
-    pub fn generate() -> Result<String, SignatureError> {
+    pub fn generate() -> Result<String, DeploySignatureError> {
         let mut seed = [0; KEY_BYTES];
         SystemRandom::new()
             .fill(&mut seed)
-            .map_err(|_| SignatureError::NoRandomness)?;
+            .map_err(|_| DeploySignatureError::NoRandomness)?;
 
         Ok(format!(
             "{PEM_BEGIN}\n{}\n{PEM_END}\n",
@@ -71,8 +71,8 @@ impl PrivateKey {
     ///
     /// # Errors
     /// What was expected. The message has no part of the text.
-    pub fn from_pem(pem: &str) -> Result<Self, SignatureError> {
-        Self::decode_pem(pem).ok_or(SignatureError::InvalidPrivateKey)
+    pub fn from_pem(pem: &str) -> Result<Self, DeploySignatureError> {
+        Self::decode_pem(pem).ok_or(DeploySignatureError::InvalidPrivateKey)
     }
 
     fn decode_pem(pem: &str) -> Option<Self> {
@@ -88,8 +88,8 @@ impl PrivateKey {
     }
 
     /// The key that checks its signatures.
-    pub fn public(&self) -> PublicKey {
-        PublicKey(self.0.public_key().as_ref().to_vec())
+    pub fn public(&self) -> DeployPublicKey {
+        DeployPublicKey(self.0.public_key().as_ref().to_vec())
     }
 
     /// Signs the set with this id.
@@ -101,9 +101,9 @@ impl PrivateKey {
 
 /// A key of the setting `deploy_keys`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PublicKey(Vec<u8>);
+pub struct DeployPublicKey(Vec<u8>);
 
-impl FromStr for PublicKey {
+impl FromStr for DeployPublicKey {
     type Err = String;
 
     /// The error has no part of the text, which may be a private key.
@@ -120,7 +120,7 @@ impl FromStr for PublicKey {
     }
 }
 
-impl fmt::Display for PublicKey {
+impl fmt::Display for DeployPublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&BASE64.encode([PUBLIC_DER_PREFIX, &self.0].concat()))
     }
@@ -134,8 +134,8 @@ pub struct DeploySignature(String);
 
 impl DeploySignature {
     /// The public key inside the signature, unverified. Only [`check_signature`] proves anything.
-    pub(super) fn signer(&self) -> PublicKey {
-        PublicKey(self.bytes().split_off(SIGNATURE_BYTES))
+    pub(super) fn signer(&self) -> DeployPublicKey {
+        DeployPublicKey(self.bytes().split_off(SIGNATURE_BYTES))
     }
 
     fn bytes(&self) -> Vec<u8> {
@@ -161,14 +161,14 @@ impl TryFrom<String> for DeploySignature {
 /// # Errors
 /// Why the set is refused.
 pub fn check_signature(
-    keys: &[PublicKey],
+    keys: &[DeployPublicKey],
     set: &FileHash,
     signature: Option<&DeploySignature>,
-) -> Result<(), SignatureError> {
+) -> Result<(), DeploySignatureError> {
     let mut bytes = signature.map(DeploySignature::bytes).unwrap_or_default();
     bytes.truncate(SIGNATURE_BYTES);
 
-    let has_signed = |key: &PublicKey| {
+    let has_signed = |key: &DeployPublicKey| {
         UnparsedPublicKey::new(&ED25519, &key.0)
             .verify(signed_message(set).as_bytes(), &bytes)
             .is_ok()
@@ -178,7 +178,7 @@ pub fn check_signature(
     }
 
     match signature {
-        Some(_) => Err(SignatureError::UnknownSigner(set.clone())),
-        None => Err(SignatureError::Unsigned(set.clone())),
+        Some(_) => Err(DeploySignatureError::UnknownSigner(set.clone())),
+        None => Err(DeploySignatureError::Unsigned(set.clone())),
     }
 }

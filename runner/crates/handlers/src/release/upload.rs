@@ -9,14 +9,14 @@ use hourhand_sandbox::{HandlerFileFormat, read_handler_metadata};
 use hourhand_util::problems::ValidationErrors;
 use hourhand_util::text;
 
-use super::load::ModuleFiles;
+use super::load::ReleaseModuleFiles;
 use super::set::{
     FileHash, FileHashAndSize, HandlerSetIndex, ModuleIndexEntry, check_module, check_module_count,
 };
 use crate::directory::file_check::{self, format_of, module_kinds};
 use crate::files::path_state::{FileFingerprint, PathState};
 use crate::files::{module_path, read, writers};
-use crate::manifest::{self, MANIFEST_BYTES_MAX, ResolvedOperatorSettings};
+use crate::manifest::{self, MANIFEST_BYTES_MAX, RuntimeOperatorSettings};
 use crate::schedule::SCHEDULES_FILE;
 use crate::versions::candidate::is_candidate;
 use crate::versions::pins;
@@ -91,7 +91,7 @@ impl HandlerSetUpload {
 
     /// Warnings about requests that this operator doesn't grant, and about scripts that can lose
     /// rows. Nothing is compiled.
-    pub fn notes(&self, operator: &ResolvedOperatorSettings) -> BTreeSet<String> {
+    pub fn notes(&self, operator: &RuntimeOperatorSettings) -> BTreeSet<String> {
         self.contents()
             .modules
             .iter()
@@ -102,7 +102,10 @@ impl HandlerSetUpload {
 }
 
 /// The warnings for one module; `None` if it has no valid manifest, or serves no kinds.
-fn module_notes(module: &ModuleFiles, operator: &ResolvedOperatorSettings) -> Option<Vec<String>> {
+fn module_notes(
+    module: &ReleaseModuleFiles,
+    operator: &RuntimeOperatorSettings,
+) -> Option<Vec<String>> {
     let manifest_name = format!("{}.toml", module.name);
     let manifest = manifest::parse(&manifest_name, module.manifest.as_ref()?).ok()?;
     let declared = read_handler_metadata(&module.bytes).unwrap_or_default();

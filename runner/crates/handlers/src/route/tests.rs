@@ -5,9 +5,9 @@ use hourhand_sandbox::{HandlerFileFormat, Sandbox, SandboxConfig};
 
 use super::*;
 use crate::canary::{Canary, CanaryRamp};
-use crate::manifest::{ResolvedOperatorSettings, effective_settings_by_kind};
+use crate::manifest::{RuntimeOperatorSettings, effective_settings_by_kind};
 use crate::versions::version::LoadedHandlerVersion;
-use crate::{CanaryTrial, CandidateHandler};
+use crate::{CandidateHandler, ModuleOnCanaryTrial};
 
 /// Any handler. The table names its copies by their `hash`.
 static HANDLER: LazyLock<Handler> = LazyLock::new(|| {
@@ -23,7 +23,7 @@ static HANDLER: LazyLock<Handler> = LazyLock::new(|| {
 
     let kinds = [Name::new("k").unwrap()];
     let effective =
-        effective_settings_by_kind(&kinds, &[], None, &ResolvedOperatorSettings::default());
+        effective_settings_by_kind(&kinds, &[], None, &RuntimeOperatorSettings::default());
     let (kind, effective) = effective.unwrap().remove(0);
     Handler::new(&kind, Path::new("k.sql"), &version, effective)
 });
@@ -91,10 +91,10 @@ fn source_canary_attempt_and_steps_decide_the_version() {
         let job = JobToRoute {
             id: &id,
             attempt: attempt.parse().unwrap(),
-            stage: match stage.trim_end_matches(", old") {
-                "new" => JobRunStage::New,
-                "open" => JobRunStage::OpenRun,
-                _ => JobRunStage::Event,
+            workflow_role: match stage.trim_end_matches(", old") {
+                "new" => JobWorkflowRole::New,
+                "open" => JobWorkflowRole::OpenRun,
+                _ => JobWorkflowRole::Event,
             },
             queue_has_old_runner: stage.ends_with("old"),
         };
@@ -107,8 +107,8 @@ fn source_canary_attempt_and_steps_decide_the_version() {
     }
 }
 
-fn trial() -> CanaryTrial {
-    CanaryTrial {
+fn trial() -> ModuleOnCanaryTrial {
+    ModuleOnCanaryTrial {
         module: "k".to_owned(),
         kinds: vec![HANDLER.kind.clone()],
         versions: CanaryVersions::from_modules("stable".to_owned(), "candidate".to_owned()),

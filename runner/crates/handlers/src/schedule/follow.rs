@@ -9,7 +9,7 @@ use super::slots::ENQUEUE_AHEAD_MS;
 
 /// The state of a slot's job. Times are in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SlotJobState {
+pub enum ScheduleSlotJobState {
     /// It has not started.
     Waiting {
         /// When it was enqueued.
@@ -86,12 +86,12 @@ impl ScheduleRecord {
     pub fn with_job_states(
         mut self,
         name: &Name,
-        jobs: &[(u64, SlotJobState)],
+        jobs: &[(u64, ScheduleSlotJobState)],
         now_ms: u64,
     ) -> Self {
         for &(slot, job) in jobs {
             match job {
-                SlotJobState::Waiting {
+                ScheduleSlotJobState::Waiting {
                     enqueued_ms,
                     due_ms,
                     deadline_ms,
@@ -99,25 +99,27 @@ impl ScheduleRecord {
                     let scheduled_ms = self.schedule.due_ms(name, slot);
                     // Version 0.3 makes no job due in the past.
                     if due_ms != scheduled_ms && due_ms != scheduled_ms.max(enqueued_ms) {
-                        self.followed.jobs.push(RescheduledSlotJob {
+                        self.rescheduled.jobs.push(RescheduledSlotJob {
                             slot,
                             due_ms,
                             deadline_ms,
                         });
                     }
                 }
-                SlotJobState::Started => {}
-                SlotJobState::Ended | SlotJobState::Gone => {
+                ScheduleSlotJobState::Started => {}
+                ScheduleSlotJobState::Ended | ScheduleSlotJobState::Gone => {
                     self.waiting.retain(|waiting| *waiting != slot)
                 }
             }
 
-            let is_untouched =
-                matches!(job, SlotJobState::Waiting { .. }) && !self.followed.contains(slot);
+            let is_untouched = matches!(job, ScheduleSlotJobState::Waiting { .. })
+                && !self.rescheduled.contains(slot);
             if slot > now_ms && !is_untouched {
                 self.spent.add(slot, slot);
-                let ran_early = matches!(job, SlotJobState::Started | SlotJobState::Ended)
-                    || self.is_last_run(slot);
+                let ran_early = matches!(
+                    job,
+                    ScheduleSlotJobState::Started | ScheduleSlotJobState::Ended
+                ) || self.is_last_run(slot);
                 if ran_early {
                     self.early_ms = self.early_ms.max(Some(slot));
                 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_core::job::{BatchScope, DELAY_MS_MAX, facts};
+use hourhand_core::job::{DELAY_MS_MAX, TokenBatchNameSuffix, facts};
 use hourhand_core::names::Name;
 use hourhand_util::problems::truncate_middle;
 use hourhand_util::units;
@@ -137,7 +137,7 @@ impl UnparsedSchedule {
         mut sample: Schedule,
     ) -> Result<ScheduledJobSettings, ScheduleFieldError> {
         // The metadata must leave room for a token's scope, and for a deadline of any length.
-        sample.scope = Some(BatchScope::new(&[0; 32]));
+        sample.scope = Some(TokenBatchNameSuffix::new(&[0; 32]));
         let validate_job = |sample: &Schedule| match sample.job_for_slot(name, times, DELAY_MS_MAX)
         {
             Some(job) => job.validate(),

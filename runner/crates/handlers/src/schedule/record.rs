@@ -13,7 +13,7 @@ use super::slots::{plan_slots, unattended_period};
 use super::spent::REMEMBERED_MS;
 use super::{
     JITTER_MS_MAX, OverlapLockHolder, OverlapPolicy, RescheduledSlots, Schedule, ScheduleTimes,
-    SpentSlotPeriods, slot_id,
+    SpentSchedulePeriods, slot_id,
 };
 
 /// A clock that is set back by less than this changes nothing, in milliseconds.
@@ -53,14 +53,14 @@ pub struct ScheduleRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holder: Option<OverlapLockHolder>,
     /// The slots that never get a job again.
-    #[serde(default, skip_serializing_if = "SpentSlotPeriods::is_empty")]
-    pub spent: SpentSlotPeriods,
+    #[serde(default, skip_serializing_if = "SpentSchedulePeriods::is_empty")]
+    pub spent: SpentSchedulePeriods,
     /// The latest slot whose job has run ahead of its time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub early_ms: Option<u64>,
     /// The slots whose jobs are rescheduled, as [`with_job_states`](Self::with_job_states) found them.
     #[serde(skip)]
-    pub followed: RescheduledSlots,
+    pub rescheduled: RescheduledSlots,
     /// The last slot whose job has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<LastScheduledRun>,
@@ -110,7 +110,7 @@ pub struct ScheduleDeclaringRunner {
 
 /// The precedence of a runner's declaration of a schedule. The fields are compared in order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub struct DeclarationRank<'a> {
+pub struct ScheduleDeclarationRank<'a> {
     file_ms: u64,
     started_ms: u64,
     session: &'a str,
@@ -118,8 +118,8 @@ pub struct DeclarationRank<'a> {
 
 impl ScheduleDeclaringRunner {
     /// If the runners' files differ, the one with the higher rank wins.
-    pub fn rank(&self) -> DeclarationRank<'_> {
-        DeclarationRank {
+    pub fn rank(&self) -> ScheduleDeclarationRank<'_> {
+        ScheduleDeclarationRank {
             file_ms: self.file_ms,
             started_ms: self.started_ms,
             session: &self.session,
@@ -152,9 +152,9 @@ impl ScheduleRecord {
             started_ms: None,
             ran_until_ms: None,
             holder: None,
-            spent: SpentSlotPeriods::default(),
+            spent: SpentSchedulePeriods::default(),
             early_ms: None,
-            followed: RescheduledSlots::default(),
+            rescheduled: RescheduledSlots::default(),
             last: None,
         }
     }
@@ -208,9 +208,9 @@ impl ScheduleRecord {
             .find(|slot| self.is_future_unspent_slot(*slot, now_ms));
         let next_slot = waiting.or_else(|| self.unspent_slot_after(times, now_ms));
         let rescheduled = self
-            .followed
+            .rescheduled
             .postponed_slots(now_ms)
-            .filter_map(|slot| self.followed.rescheduled_due_ms(slot));
+            .filter_map(|slot| self.rescheduled.rescheduled_due_ms(slot));
 
         rescheduled.chain(next_slot).min()
     }
@@ -234,7 +234,7 @@ impl ScheduleRecord {
 
     /// Whether the job of a slot is neither due nor rescheduled. A change of the schedule deletes no other job.
     pub(super) fn has_upcoming_job(&self, name: &Name, slot: u64, now_ms: u64) -> bool {
-        self.schedule.due_ms(name, slot) > now_ms && !self.followed.contains(slot)
+        self.schedule.due_ms(name, slot) > now_ms && !self.rescheduled.contains(slot)
     }
 
     /// The change that writes this record, and leaves its jobs and its stored `wake_ms` alone.
@@ -271,13 +271,14 @@ impl ScheduleRecord {
         self.spent = plan.spent;
 
         self.waiting = plan.waiting;
-        self.waiting.extend(self.followed.postponed_slots(now_ms));
+        self.waiting
+            .extend(self.rescheduled.postponed_slots(now_ms));
         self.waiting.sort_unstable();
         self.waiting.dedup();
 
         let mut change = self.write_change(name, version, plan.wake_ms);
         for slot in plan.slots_to_enqueue {
-            if !self.followed.contains(slot) {
+            if !self.rescheduled.contains(slot) {
                 change
                     .jobs
                     .extend(self.schedule.job_for_slot(name, &times, slot));
@@ -323,7 +324,7 @@ impl ScheduleRecord {
     ) -> Result<ScheduleChange, StoreError> {
         let clock_was_corrected = self.looked_ms > now_ms + REMEMBERED_MS;
         if clock_was_corrected {
-            new.spent = SpentSlotPeriods::default();
+            new.spent = SpentSchedulePeriods::default();
         }
 
         let name = &stored.name;
@@ -341,7 +342,7 @@ impl ScheduleRecord {
         // accepts it.
         let mut replacements = Vec::new();
         if new.paused == self.paused {
-            for slot in self.followed.postponed_slots(now_ms) {
+            for slot in self.rescheduled.postponed_slots(now_ms) {
                 replacements.extend(self.replacement_job(&new.schedule, name, slot));
                 withdrawn.push(slot);
             }
@@ -358,7 +359,7 @@ impl ScheduleRecord {
         };
 
         // A slot that falls due before the store takes the change has its job, and must not get another one.
-        let due_ms = |slot: &u64| new.followed.rescheduled_due_ms(*slot).unwrap_or(*slot);
+        let due_ms = |slot: &u64| new.rescheduled.rescheduled_due_ms(*slot).unwrap_or(*slot);
         let before_ms = withdrawn
             .iter()
             .map(due_ms)
@@ -394,7 +395,7 @@ impl ScheduleRecord {
     fn replacement_job(&self, schedule: &Schedule, name: &Name, slot: u64) -> Option<NewJob> {
         let times = schedule.times().ok()?;
         let job = schedule.job_for_slot(name, &times, slot)?;
-        self.followed.apply_to_job(slot, job)
+        self.rescheduled.apply_to_job(slot, job)
     }
 
     /// The change that deletes this schedule, and adds `new` under its name. `new` inherits no

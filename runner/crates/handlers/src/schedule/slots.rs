@@ -4,7 +4,7 @@ use hourhand_core::names::Name;
 use hourhand_store::records::schedules::AWAY_MS;
 use hourhand_store::{FleetDowntime, StoredSchedule};
 
-use super::{OverlapPolicy, Schedule, ScheduleRecord, ScheduleTimes, SpentSlotPeriods};
+use super::{OverlapPolicy, Schedule, ScheduleRecord, ScheduleTimes, SpentSchedulePeriods};
 
 #[cfg(test)]
 mod tests;
@@ -31,7 +31,7 @@ pub(super) struct SchedulePlan {
     /// When to update the schedule next. `None` if it is paused or has no more slots.
     pub(super) wake_ms: Option<u64>,
     /// See [`ScheduleRecord::spent`].
-    pub(super) spent: SpentSlotPeriods,
+    pub(super) spent: SpentSchedulePeriods,
 }
 
 /// A period without runners, and those of its slots that still run.
@@ -127,7 +127,7 @@ impl ScheduleRecord {
         now_ms: u64,
         downtime: Option<FleetDowntime>,
     ) -> Vec<u64> {
-        let is_unmoved = |slot: &u64| !self.followed.contains(*slot);
+        let is_unmoved = |slot: &u64| !self.rescheduled.contains(*slot);
         let missed = downtime
             .map(|downtime| self.missed_slots(stored, &self.waiting, downtime))
             .unwrap_or_default();
@@ -221,7 +221,7 @@ fn updated_spent_periods(
     record: &ScheduleRecord,
     now_ms: u64,
     catch_up: Option<&OutageCatchUp>,
-) -> SpentSlotPeriods {
+) -> SpentSchedulePeriods {
     let mut spent = record.spent.clone();
     let mut from_ms = record.looked_ms + 1;
 

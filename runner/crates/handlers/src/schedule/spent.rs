@@ -10,9 +10,9 @@ const PERIODS_MAX: usize = 64;
 /// Periods whose slots have had their job, in order: first and last millisecond since 1970.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct SpentSlotPeriods(Vec<(u64, u64)>);
+pub struct SpentSchedulePeriods(Vec<(u64, u64)>);
 
-impl SpentSlotPeriods {
+impl SpentSchedulePeriods {
     /// Whether it has no period.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

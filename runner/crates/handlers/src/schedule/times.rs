@@ -11,7 +11,7 @@ use jiff::{Timestamp, ZonedDateTime};
 use parking_lot::Mutex;
 
 use self::expression::EXPECTED_EXPRESSION;
-use self::pattern::{CronPattern, SearchDirection};
+use self::pattern::{CronPattern, CronSearchDirection};
 use super::{ScheduleFieldError, ScheduleTimesError};
 
 mod expression;
@@ -117,7 +117,7 @@ impl ScheduleTimes {
         let second = ms / 1_000;
         let next = match &self.rule {
             RecurrenceRule::Cron(pattern) => {
-                self.find_cron_slot_s(pattern, second, SearchDirection::After)?
+                self.find_cron_slot_s(pattern, second, CronSearchDirection::After)?
             }
             RecurrenceRule::Every(interval_s) => (second / interval_s + 1) * interval_s,
             RecurrenceRule::Once(at_s) if *at_s > second => *at_s,
@@ -131,7 +131,7 @@ impl ScheduleTimes {
         let second = ms / 1_000;
         let last = match &self.rule {
             RecurrenceRule::Cron(pattern) => {
-                self.find_cron_slot_s(pattern, second, SearchDirection::AtOrBefore)?
+                self.find_cron_slot_s(pattern, second, CronSearchDirection::AtOrBefore)?
             }
             RecurrenceRule::Every(interval_s) => second / interval_s * interval_s,
             RecurrenceRule::Once(at_s) if *at_s <= second => *at_s,
@@ -220,7 +220,7 @@ impl ScheduleTimes {
         &self,
         pattern: &CronPattern,
         second: u64,
-        direction: SearchDirection,
+        direction: CronSearchDirection,
     ) -> Option<u64> {
         let from = Timestamp::from_second(i64::try_from(second).ok()?).ok()?;
         let found = pattern.find_in_zone(from, &self.zone, direction)?;
@@ -283,7 +283,7 @@ fn parse_rule(text: &str, zone: &TimeZone) -> Result<RecurrenceRule, String> {
         CronPattern::parse(text).ok_or_else(|| format!("{EXPECTED_EXPRESSION}, got {text:?}"))?;
     let before_epoch = jiff::civil::date(1969, 12, 31).at(23, 59, 59, 0);
     if pattern
-        .find_civil_time(before_epoch, SearchDirection::After)
+        .find_civil_time(before_epoch, CronSearchDirection::After)
         .is_none()
     {
         return Err(format!("{text:?} names a date that never comes"));

@@ -5,7 +5,7 @@
 //! the list, but later rollbacks skip them.
 
 use super::rolled_back::RolledBackVersions;
-use super::version::{ManifestKey, VersionKey, is_sha256};
+use super::version::{HandlerVersionHashes, ManifestIdentity, is_sha256};
 
 /// The maximum number of versions in the list. Up to as many rolled-back versions are kept in addition.
 const LENGTH_MAX: usize = crate::VERSIONS_KEPT;
@@ -16,16 +16,16 @@ const ROLLED_BACK_MARKER: &str = "left";
 
 /// A version that has served.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServedVersion {
+pub struct VersionHistoryEntry {
     /// The hashes that identify the version.
-    pub version: VersionKey,
+    pub version: HandlerVersionHashes,
     /// When it began to serve, in milliseconds since 1970.
     pub since_ms: u64,
     /// Whether a rollback has replaced it by an older one.
     pub rolled_back: bool,
 }
 
-impl ServedVersion {
+impl VersionHistoryEntry {
     /// Parses a line of the history file; `None` if it is invalid.
     fn parse_line(line: &str) -> Option<Self> {
         let words: Vec<&str> = line.split(' ').collect();
@@ -42,13 +42,13 @@ impl ServedVersion {
             _ => return None,
         };
         let manifest = match manifest {
-            "-" => ManifestKey::None,
-            hash if is_sha256(hash) => ManifestKey::Hash(hash.to_owned()),
-            _ => ManifestKey::Directory,
+            "-" => ManifestIdentity::None,
+            hash if is_sha256(hash) => ManifestIdentity::Hash(hash.to_owned()),
+            _ => ManifestIdentity::Directory,
         };
 
         Some(Self {
-            version: VersionKey {
+            version: HandlerVersionHashes {
                 sha256: sha256.to_owned(),
                 manifest,
             },
@@ -61,9 +61,9 @@ impl ServedVersion {
     /// `?` if unknown), the time since when it served, and `left` if it was rolled back.
     fn to_line(&self) -> String {
         let manifest = match &self.version.manifest {
-            ManifestKey::None => "-",
-            ManifestKey::Hash(hash) => hash,
-            ManifestKey::Directory => "?",
+            ManifestIdentity::None => "-",
+            ManifestIdentity::Hash(hash) => hash,
+            ManifestIdentity::Directory => "?",
         };
         let marker = if self.rolled_back {
             format!(" {ROLLED_BACK_MARKER}")
@@ -80,14 +80,14 @@ impl ServedVersion {
 
 /// The versions that have served, the oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct DeploymentHistory {
-    served: Vec<ServedVersion>,
+pub struct ModuleVersionHistory {
+    served: Vec<VersionHistoryEntry>,
     is_removed: bool,
 }
 
-impl DeploymentHistory {
+impl ModuleVersionHistory {
     /// Builds a history from versions of which only the order is known.
-    pub(crate) fn from_versions(served: Vec<ServedVersion>) -> Self {
+    pub(crate) fn from_versions(served: Vec<VersionHistoryEntry>) -> Self {
         Self {
             served,
             is_removed: false,
@@ -100,7 +100,7 @@ impl DeploymentHistory {
         for line in text.lines() {
             if line == REMOVED_MARKER {
                 history.is_removed = true;
-            } else if let Some(served) = ServedVersion::parse_line(line) {
+            } else if let Some(served) = VersionHistoryEntry::parse_line(line) {
                 history.served.push(served);
             }
         }
@@ -110,7 +110,11 @@ impl DeploymentHistory {
 
     /// The contents of the history file: a line for each version, and one if the module was removed.
     pub(crate) fn to_text(&self) -> String {
-        let mut text: String = self.served.iter().map(ServedVersion::to_line).collect();
+        let mut text: String = self
+            .served
+            .iter()
+            .map(VersionHistoryEntry::to_line)
+            .collect();
         if self.is_removed {
             text += &format!("{REMOVED_MARKER}\n");
         }
@@ -119,22 +123,22 @@ impl DeploymentHistory {
     }
 
     /// The versions that have served, the oldest first.
-    pub fn served(&self) -> &[ServedVersion] {
+    pub fn served(&self) -> &[VersionHistoryEntry] {
         &self.served
     }
 
     /// The version that served last, even if its module was removed.
-    pub fn newest(&self) -> Option<&ServedVersion> {
+    pub fn newest(&self) -> Option<&VersionHistoryEntry> {
         self.served.iter().rfind(|served| !served.rolled_back)
     }
 
     /// The version that served last; `None` when its module was removed.
-    pub fn newest_unless_removed(&self) -> Option<&ServedVersion> {
+    pub fn newest_unless_removed(&self) -> Option<&VersionHistoryEntry> {
         if self.is_removed { None } else { self.newest() }
     }
 
     /// Records that a version from the handlers directory has begun to serve.
-    pub(crate) fn record_deploy(&mut self, version: VersionKey, since_ms: u64) {
+    pub(crate) fn record_deploy(&mut self, version: HandlerVersionHashes, since_ms: u64) {
         self.is_removed = false;
         if self
             .newest()
@@ -144,11 +148,11 @@ impl DeploymentHistory {
         }
 
         // An entry with the same module and an unknown manifest counts as the same version.
-        let is_same = |served: &ServedVersion| {
+        let is_same = |served: &VersionHistoryEntry| {
             served.version == version || served.version.is_partial_key_of(&version)
         };
         self.served.retain(|served| !is_same(served));
-        self.served.push(ServedVersion {
+        self.served.push(VersionHistoryEntry {
             version,
             since_ms,
             rolled_back: false,
@@ -159,7 +163,7 @@ impl DeploymentHistory {
     }
 
     /// Keeps only the newest [`LENGTH_MAX`] versions of a group.
-    fn drop_oldest_over_limit(&mut self, is_in_group: impl Fn(&ServedVersion) -> bool) {
+    fn drop_oldest_over_limit(&mut self, is_in_group: impl Fn(&VersionHistoryEntry) -> bool) {
         let count = self
             .served
             .iter()
@@ -177,7 +181,7 @@ impl DeploymentHistory {
     }
 
     /// Records that a pinned version has begun to serve, and marks newer versions as rolled back.
-    pub(crate) fn record_pin(&mut self, version: VersionKey, since_ms: u64) {
+    pub(crate) fn record_pin(&mut self, version: HandlerVersionHashes, since_ms: u64) {
         let Some(index) = self.index_of(&version) else {
             return self.record_deploy(version, since_ms);
         };
@@ -195,7 +199,7 @@ impl DeploymentHistory {
     }
 
     /// Records that the promotion of a version was withdrawn, so that no rollback goes to it.
-    pub(crate) fn record_withdrawal(&mut self, version: &VersionKey) {
+    pub(crate) fn record_withdrawal(&mut self, version: &HandlerVersionHashes) {
         for served in &mut self.served {
             if served.version == *version || version.is_partial_key_of(&served.version) {
                 served.rolled_back = true;
@@ -216,9 +220,9 @@ impl DeploymentHistory {
     /// Their modules also count without a manifest, because a deploy into an emptied directory may copy the module first.
     pub fn versions_to_roll_back(
         &self,
-        target: &VersionKey,
-        about_to_serve: &[&VersionKey],
-    ) -> Vec<VersionKey> {
+        target: &HandlerVersionHashes,
+        about_to_serve: &[&HandlerVersionHashes],
+    ) -> Vec<HandlerVersionHashes> {
         let newer = match self.index_of(target) {
             Some(index) => &self.served[index + 1..],
             None => &[],
@@ -228,9 +232,9 @@ impl DeploymentHistory {
         let mut rolled_back = Vec::new();
         for version in newer.chain(about_to_serve.iter().copied()) {
             rolled_back.push(version.clone());
-            rolled_back.push(VersionKey {
+            rolled_back.push(HandlerVersionHashes {
                 sha256: version.sha256.clone(),
-                manifest: ManifestKey::None,
+                manifest: ManifestIdentity::None,
             });
         }
         rolled_back
@@ -241,7 +245,7 @@ impl DeploymentHistory {
     }
 
     /// The rollback target for `version`: the newest earlier version that was not rolled back.
-    pub fn rollback_target(&self, version: &VersionKey) -> Option<&ServedVersion> {
+    pub fn rollback_target(&self, version: &HandlerVersionHashes) -> Option<&VersionHistoryEntry> {
         self.served[..self.index_of(version)?]
             .iter()
             .rfind(|served| !served.rolled_back)
@@ -250,8 +254,8 @@ impl DeploymentHistory {
     /// The rollback target for the version in the handlers directory, which may not have served yet.
     pub fn rollback_target_for_directory(
         &self,
-        version: Option<&VersionKey>,
-    ) -> Option<&ServedVersion> {
+        version: Option<&HandlerVersionHashes>,
+    ) -> Option<&VersionHistoryEntry> {
         let newest = self.newest()?;
         match version {
             Some(version) if newest.version == *version && !self.is_removed => {
@@ -262,7 +266,7 @@ impl DeploymentHistory {
     }
 
     /// The index of `version` in the list. Falls back to the module hash alone, because a pin may pair a module with another manifest.
-    fn index_of(&self, version: &VersionKey) -> Option<usize> {
+    fn index_of(&self, version: &HandlerVersionHashes) -> Option<usize> {
         let exact = self
             .served
             .iter()
@@ -279,27 +283,27 @@ impl DeploymentHistory {
 mod tests {
     use super::*;
 
-    fn version(n: u8) -> VersionKey {
-        VersionKey {
+    fn version(n: u8) -> HandlerVersionHashes {
+        HandlerVersionHashes {
             sha256: format!("{n:064x}"),
-            manifest: ManifestKey::None,
+            manifest: ManifestIdentity::None,
         }
     }
 
-    fn deployed(versions: &[u8]) -> DeploymentHistory {
-        let mut history = DeploymentHistory::default();
+    fn deployed(versions: &[u8]) -> ModuleVersionHistory {
+        let mut history = ModuleVersionHistory::default();
         for n in versions {
             history.record_deploy(version(*n), u64::from(*n));
         }
         history
     }
 
-    fn number(served: Option<&ServedVersion>) -> Option<u8> {
+    fn number(served: Option<&VersionHistoryEntry>) -> Option<u8> {
         served.map(|served| u8::from_str_radix(&served.version.sha256[62..], 16).unwrap())
     }
 
     /// The whole list as numbers. Rolled-back versions have 100 added.
-    fn all(history: &DeploymentHistory) -> Vec<u8> {
+    fn all(history: &ModuleVersionHistory) -> Vec<u8> {
         history
             .served
             .iter()
@@ -368,12 +372,12 @@ mod tests {
 
     #[test]
     fn another_manifest_makes_another_version() {
-        let with = |manifest| VersionKey {
+        let with = |manifest| HandlerVersionHashes {
             manifest,
             ..version(1)
         };
-        let one = ManifestKey::Hash("a".repeat(64));
-        let two = ManifestKey::Hash("b".repeat(64));
+        let one = ManifestIdentity::Hash("a".repeat(64));
+        let two = ManifestIdentity::Hash("b".repeat(64));
 
         let mut history = deployed(&[1]);
         history.record_deploy(with(one.clone()), 2);
@@ -394,20 +398,20 @@ mod tests {
         );
 
         // Written by an older hourhand: only the module is known.
-        let half = ServedVersion {
-            version: with(ManifestKey::Directory),
+        let half = VersionHistoryEntry {
+            version: with(ManifestIdentity::Directory),
             since_ms: 1,
             rolled_back: false,
         };
-        let mut history = DeploymentHistory::from_versions(vec![half]);
+        let mut history = ModuleVersionHistory::from_versions(vec![half]);
         history.record_pin(with(one.clone()), 2);
         assert_eq!(history.served[0].version, with(one));
     }
 
     #[test]
     fn a_rollback_leaves_the_later_versions_and_their_modules_without_a_manifest() {
-        let with = |n, manifest| VersionKey {
-            manifest: ManifestKey::from_text(Some(manifest)),
+        let with = |n, manifest| HandlerVersionHashes {
+            manifest: ManifestIdentity::from_text(Some(manifest)),
             ..version(n)
         };
         let mut history = deployed(&[1]);
@@ -440,7 +444,7 @@ mod tests {
             ),
             (None, Some(2))
         );
-        assert_eq!(DeploymentHistory::parse(&history.to_text()), history);
+        assert_eq!(ModuleVersionHistory::parse(&history.to_text()), history);
         history.record_deploy(version(2), 9);
         assert_eq!(number(history.newest_unless_removed()), Some(2));
     }
@@ -448,8 +452,8 @@ mod tests {
     #[test]
     fn invalid_history_lines_are_skipped() {
         assert_eq!(
-            DeploymentHistory::parse("x\n1 2 3\nremoved 1\n\n"),
-            DeploymentHistory::default()
+            ModuleVersionHistory::parse("x\n1 2 3\nremoved 1\n\n"),
+            ModuleVersionHistory::default()
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Persists each module's [`DeploymentHistory`], its [`ModulePromotionHistory`] and the manifests of
+//! Persists each module's [`ModuleVersionHistory`], its [`ModulePromotionHistory`] and the manifests of
 //! its versions across restarts. The files are beside the modules that `kept_versions` stores.
 
 use std::fs::{self, File};
@@ -11,11 +11,11 @@ use hourhand_sandbox::HandlerFileFormat;
 use hourhand_util::private_dir;
 
 use super::candidate::candidate_stem;
-use super::history::{DeploymentHistory, ServedVersion};
+use super::history::{ModuleVersionHistory, VersionHistoryEntry};
 use super::kept_versions::{module_path_in, write_with_current_mtime};
-use super::pins::{self, StoredHandlerVersion, StoredManifest};
+use super::pins::{self, ModuleBytesAndManifest, SavedManifestText};
 use super::promotions::ModulePromotionHistory;
-use super::version::{LoadedHandlerVersion, ManifestKey, VersionKey};
+use super::version::{HandlerVersionHashes, LoadedHandlerVersion, ManifestIdentity};
 use crate::directory::file_check::stem_of;
 use crate::{HandlerVersionCache, MODULE_BYTES_MAX, VERSIONS_KEPT, sha256_of};
 
@@ -24,14 +24,14 @@ const PROMOTIONS_FILE: &str = "promoted";
 
 /// A change to write into a module's history file.
 #[derive(Debug, Clone)]
-pub(crate) struct VersionHistoryUpdate {
+pub(crate) struct HistoryFileWriteRequest {
     /// The module file.
     path: PathBuf,
     stem: String,
     change: VersionHistoryChange,
 }
 
-impl VersionHistoryUpdate {
+impl HistoryFileWriteRequest {
     pub(crate) fn new(path: &Path, change: VersionHistoryChange) -> Self {
         Self {
             path: path.to_owned(),
@@ -47,7 +47,7 @@ pub(crate) enum VersionHistoryChange {
     Deployed(LoadedHandlerVersion),
     Pinned(LoadedHandlerVersion),
     /// The promotions from now on, and the versions whose promotion was withdrawn.
-    Promotions(Box<ModulePromotionHistory>, Vec<VersionKey>),
+    Promotions(Box<ModulePromotionHistory>, Vec<HandlerVersionHashes>),
     Removed,
 }
 
@@ -56,41 +56,41 @@ impl HandlerVersionCache {
     ///
     /// # Errors
     /// When the directory cannot be read, or other users may write it.
-    pub fn history(&self, stem: &str) -> io::Result<DeploymentHistory> {
+    pub fn history(&self, stem: &str) -> io::Result<ModuleVersionHistory> {
         let dir = match private_dir::check(&self.dir().join(stem)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok(DeploymentHistory::default());
+                return Ok(ModuleVersionHistory::default());
             }
             checked => checked?,
         };
 
         match fs::read_to_string(dir.join(HISTORY_FILE)) {
-            Ok(text) => Ok(DeploymentHistory::parse(&text)),
+            Ok(text) => Ok(ModuleVersionHistory::parse(&text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.infer_history(stem),
             Err(error) => Err(error),
         }
     }
 
     /// Derives a history from the kept modules, for the cache of an older Hourhand that wrote none.
-    fn infer_history(&self, stem: &str) -> io::Result<DeploymentHistory> {
+    fn infer_history(&self, stem: &str) -> io::Result<ModuleVersionHistory> {
         let newest_first = self.list(stem)?.into_iter().take(VERSIONS_KEPT);
-        let served = newest_first.rev().map(|module| ServedVersion {
-            version: VersionKey {
+        let served = newest_first.rev().map(|module| VersionHistoryEntry {
+            version: HandlerVersionHashes {
                 sha256: module.sha256,
-                manifest: ManifestKey::Directory,
+                manifest: ManifestIdentity::Directory,
             },
             since_ms: module.since_ms,
             rolled_back: false,
         });
 
-        Ok(DeploymentHistory::from_versions(served.collect()))
+        Ok(ModuleVersionHistory::from_versions(served.collect()))
     }
 
     /// The history of a module, in which all rolled-back versions are marked.
     ///
     /// # Errors
     /// As for [`history`](Self::history).
-    pub(crate) fn history_with_rollbacks(&self, stem: &str) -> io::Result<DeploymentHistory> {
+    pub(crate) fn history_with_rollbacks(&self, stem: &str) -> io::Result<ModuleVersionHistory> {
         let mut history = self.history(stem)?;
         history.apply_rollbacks(&self.rolled_back(stem).unwrap_or_default());
         Ok(history)
@@ -130,17 +130,19 @@ impl HandlerVersionCache {
     pub fn read_version(
         &self,
         stem: &str,
-        version: &VersionKey,
-    ) -> io::Result<Option<StoredHandlerVersion>> {
+        version: &HandlerVersionHashes,
+    ) -> io::Result<Option<ModuleBytesAndManifest>> {
         let Some(bytes) = self.read_module(stem, &version.sha256)? else {
             return Ok(None);
         };
         let manifest = match &version.manifest {
-            ManifestKey::None => StoredManifest::None,
-            ManifestKey::Directory => StoredManifest::Unknown,
-            ManifestKey::Hash(hash) => {
+            ManifestIdentity::None => SavedManifestText::None,
+            ManifestIdentity::Directory => SavedManifestText::Unknown,
+            ManifestIdentity::Hash(hash) => {
                 match fs::read_to_string(manifest_path_in(&self.dir().join(stem), hash)) {
-                    Ok(text) if sha256_of(text.as_bytes()) == *hash => StoredManifest::Text(text),
+                    Ok(text) if sha256_of(text.as_bytes()) == *hash => {
+                        SavedManifestText::Text(text)
+                    }
                     Ok(_) => return Ok(None),
                     Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
                     Err(error) => return Err(error),
@@ -148,14 +150,14 @@ impl HandlerVersionCache {
             }
         };
 
-        Ok(Some(StoredHandlerVersion { bytes, manifest }))
+        Ok(Some(ModuleBytesAndManifest { bytes, manifest }))
     }
 
     /// The version of a module that served last.
     pub(crate) fn read_last_served(
         &self,
         stem: &str,
-    ) -> Result<Option<StoredHandlerVersion>, String> {
+    ) -> Result<Option<ModuleBytesAndManifest>, String> {
         let last = self.history_with_rollbacks(stem).and_then(|history| {
             match history.newest_unless_removed() {
                 Some(last) => self.read_version(stem, &last.version),
@@ -171,7 +173,7 @@ impl HandlerVersionCache {
     }
 
     /// The version that a rollback keeps in service, even if its module was removed since. `None` without a rollback.
-    pub(crate) fn last_before_rollback(&self, stem: &str) -> Option<StoredHandlerVersion> {
+    pub(crate) fn last_before_rollback(&self, stem: &str) -> Option<ModuleBytesAndManifest> {
         let history = self.history_during_rollback(stem)?;
         self.read_version(stem, &history.newest()?.version).ok()?
     }
@@ -181,7 +183,7 @@ impl HandlerVersionCache {
         &self,
         stem: &str,
         sha256: &str,
-    ) -> Option<StoredManifest> {
+    ) -> Option<SavedManifestText> {
         let history = self.history_during_rollback(stem)?;
         let mut served = history.served().iter();
         let good = served.rfind(|it| !it.rolled_back && it.version.sha256 == sha256)?;
@@ -189,7 +191,7 @@ impl HandlerVersionCache {
     }
 
     /// The history of a module; `None` unless it has rolled-back versions.
-    fn history_during_rollback(&self, stem: &str) -> Option<DeploymentHistory> {
+    fn history_during_rollback(&self, stem: &str) -> Option<ModuleVersionHistory> {
         if self.rolled_back(stem).ok()?.is_empty() {
             return None;
         }
@@ -198,7 +200,7 @@ impl HandlerVersionCache {
     }
 
     /// Writes a change into the history, for the next runner and for `handler rollback`. Failures are logged.
-    pub(crate) fn update_history(&self, update: &VersionHistoryUpdate) {
+    pub(crate) fn update_history(&self, update: &HistoryFileWriteRequest) {
         if !self.is_writable() {
             return;
         }
@@ -213,8 +215,8 @@ impl HandlerVersionCache {
         }
     }
 
-    fn try_update_history(&self, update: &VersionHistoryUpdate) -> io::Result<()> {
-        let VersionHistoryUpdate { path, stem, change } = update;
+    fn try_update_history(&self, update: &HistoryFileWriteRequest) -> io::Result<()> {
+        let HistoryFileWriteRequest { path, stem, change } = update;
         let dir = private_dir::create(&self.dir().join(stem))?;
         // Another runner may use the same directories.
         let lock = File::open(&dir)?;
@@ -279,7 +281,7 @@ impl HandlerVersionCache {
                 .history(&stem)
                 .is_ok_and(|history| history.newest_unless_removed().is_some());
             if was_serving {
-                self.update_history(&VersionHistoryUpdate {
+                self.update_history(&HistoryFileWriteRequest {
                     path: PathBuf::from(&stem),
                     stem,
                     change: VersionHistoryChange::Removed,
@@ -299,7 +301,7 @@ pub(crate) fn was_webhook(versions: Option<&HandlerVersionCache>, stem: &str) ->
 
 /// The hash of the module that served last, read from the history file in `dir`.
 pub(crate) fn last_served_in(dir: &Path) -> Option<String> {
-    let history = DeploymentHistory::parse(&fs::read_to_string(dir.join(HISTORY_FILE)).ok()?);
+    let history = ModuleVersionHistory::parse(&fs::read_to_string(dir.join(HISTORY_FILE)).ok()?);
     history.newest().map(|newest| newest.version.sha256.clone())
 }
 
@@ -308,7 +310,7 @@ fn manifest_path_in(dir: &Path, hash: &str) -> PathBuf {
 }
 
 /// Deletes the manifests in `dir` that no version of the history uses.
-fn remove_unused_manifests(dir: &Path, history: &DeploymentHistory) -> io::Result<()> {
+fn remove_unused_manifests(dir: &Path, history: &ModuleVersionHistory) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.extension().is_none_or(|extension| extension != "toml") {
@@ -336,9 +338,9 @@ fn store_version_files(
     dir: &Path,
     path: &Path,
     version: &LoadedHandlerVersion,
-) -> io::Result<VersionKey> {
+) -> io::Result<HandlerVersionHashes> {
     let key = version.key();
-    if let (ManifestKey::Hash(hash), Some(parsed)) = (&key.manifest, &version.manifest) {
+    if let (ManifestIdentity::Hash(hash), Some(parsed)) = (&key.manifest, &version.manifest) {
         write_with_current_mtime(&manifest_path_in(dir, hash), parsed.text.as_bytes())?;
     }
 

@@ -19,7 +19,7 @@ use crate::directory::pairing::FileLoadState;
 
 /// A pin, and the result of loading its version.
 #[derive(Debug)]
-pub(crate) struct PinnedVersion {
+pub(crate) struct PinnedVersionLoadState {
     pub(crate) pin: VersionPin,
     restore: VersionRestoreTracker,
     /// The version that the pin names, if it may serve.
@@ -28,7 +28,7 @@ pub(crate) struct PinnedVersion {
     pub(crate) problem: Option<String>,
 }
 
-impl PinnedVersion {
+impl PinnedVersionLoadState {
     pub(crate) fn new(path: &Path, pin: VersionPin) -> Self {
         let mut pinned = Self {
             pin,

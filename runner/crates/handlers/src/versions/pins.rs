@@ -31,9 +31,9 @@ const FILE_BYTES_MAX: u64 = 4_096;
 /// A text is not the start of a module's hash. The message does not quote it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct HashPrefixError(String);
+pub struct InvalidHashPrefixError(String);
 
-hourhand_core::error_into_string!(HashPrefixError);
+hourhand_core::error_into_string!(InvalidHashPrefixError);
 
 /// The contents of a pin.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,20 +73,20 @@ fn manifest_header(sha256: &str) -> String {
 
 /// A module with its manifest, not loaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoredHandlerVersion {
+pub struct ModuleBytesAndManifest {
     /// The module.
     pub bytes: Vec<u8>,
     /// Its manifest.
-    pub manifest: StoredManifest,
+    pub manifest: SavedManifestText,
 }
 
-impl StoredHandlerVersion {
+impl ModuleBytesAndManifest {
     /// The manifest that applies. A webhook is its own manifest, whatever is stored with it.
-    pub(crate) fn applied_manifest(&self) -> StoredManifest {
+    pub(crate) fn applied_manifest(&self) -> SavedManifestText {
         if HandlerFileFormat::from_contents(&self.bytes) == HandlerFileFormat::Webhook
             && let Ok(text) = text::decode_text(&self.bytes)
         {
-            return StoredManifest::Text(text);
+            return SavedManifestText::Text(text);
         }
 
         self.manifest.clone()
@@ -95,7 +95,7 @@ impl StoredHandlerVersion {
 
 /// The manifest of a stored version.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StoredManifest {
+pub enum SavedManifestText {
     /// There is none.
     None,
     /// It has this text.
@@ -146,7 +146,7 @@ fn mtime_ms(metadata: &fs::Metadata) -> io::Result<u64> {
 ///
 /// # Errors
 /// A message with the expected form and a description of the input.
-pub fn parse_hash_prefix(text: &str) -> Result<String, HashPrefixError> {
+pub fn parse_hash_prefix(text: &str) -> Result<String, InvalidHashPrefixError> {
     let text = text.trim();
     let is_hex = text.bytes().all(|b| b.is_ascii_hexdigit());
     if is_hex && (DIGITS_MIN..=DIGITS_MAX).contains(&text.len()) {
@@ -154,7 +154,7 @@ pub fn parse_hash_prefix(text: &str) -> Result<String, HashPrefixError> {
     }
 
     // Not quoted: a pin may be a link to a secret file.
-    Err(HashPrefixError(format!(
+    Err(InvalidHashPrefixError(format!(
         "expected {DIGITS_MIN} to {DIGITS_MAX} hex digits of a module's sha256, got {} bytes of {}text",
         text.len(),
         if is_hex { "" } else { "other " }
@@ -166,7 +166,7 @@ pub fn parse_hash_prefix(text: &str) -> Result<String, HashPrefixError> {
 ///
 /// # Errors
 /// When the directory cannot be written.
-pub fn write(dir: &Path, stem: &str, version: &StoredHandlerVersion) -> io::Result<()> {
+pub fn write(dir: &Path, stem: &str, version: &ModuleBytesAndManifest) -> io::Result<()> {
     let sha256 = sha256_of(&version.bytes);
     // The same users may read these files and the module, whatever the umask is.
     let module = fs::metadata(module_path::resolve_from_files(dir, stem));
@@ -177,11 +177,11 @@ pub fn write(dir: &Path, stem: &str, version: &StoredHandlerVersion) -> io::Resu
     let manifest_path = manifest_copy_path(dir, stem);
     let header = manifest_header(&sha256);
     match &version.manifest {
-        StoredManifest::Unknown => {
+        SavedManifestText::Unknown => {
             remove_if_exists(&manifest_path)?;
         }
-        StoredManifest::None => write_synced(&manifest_path, header.as_bytes(), mode)?,
-        StoredManifest::Text(text) => {
+        SavedManifestText::None => write_synced(&manifest_path, header.as_bytes(), mode)?,
+        SavedManifestText::Text(text) => {
             write_synced(&manifest_path, (header + text).as_bytes(), mode)?
         }
     }
@@ -226,19 +226,19 @@ pub(crate) fn find_version(
     hash_prefix: &str,
     versions: Option<&HandlerVersionCache>,
     bytes_max: u64,
-) -> Result<StoredHandlerVersion, String> {
+) -> Result<ModuleBytesAndManifest, String> {
     let dir = file.parent().unwrap_or(Path::new(""));
     let stem = &file_check::stem_of(file);
     let with_manifest = |bytes: Vec<u8>| {
         let sha256 = sha256_of(&bytes);
         let mut manifest = read_manifest_copy(dir, stem, &sha256)?;
         // A deploy may delete the copy and leave the pin. After a rollback, the directory's manifest is likely the bad one.
-        if manifest == StoredManifest::Unknown
+        if manifest == SavedManifestText::Unknown
             && let Some(good) = versions.and_then(|it| it.manifest_before_rollback(stem, &sha256))
         {
             manifest = good;
         }
-        Ok(StoredHandlerVersion { bytes, manifest })
+        Ok(ModuleBytesAndManifest { bytes, manifest })
     };
 
     let mut searched = Vec::new();
@@ -268,17 +268,21 @@ pub(crate) fn find_version(
 }
 
 /// The copy beside the pin, if its hash begins with `hash_prefix`.
-pub fn read_pinned_copy(dir: &Path, stem: &str, hash_prefix: &str) -> Option<StoredHandlerVersion> {
+pub fn read_pinned_copy(
+    dir: &Path,
+    stem: &str,
+    hash_prefix: &str,
+) -> Option<ModuleBytesAndManifest> {
     let bytes = read::whole_file(&module_copy_path(dir, stem), MODULE_BYTES_MAX).ok()?;
     let sha256 = sha256_of(&bytes);
     let manifest = read_manifest_copy(dir, stem, &sha256).ok()?;
     sha256
         .starts_with(hash_prefix)
-        .then_some(StoredHandlerVersion { bytes, manifest })
+        .then_some(ModuleBytesAndManifest { bytes, manifest })
 }
 
 /// The copy of the manifest, if it belongs to this module.
-fn read_manifest_copy(dir: &Path, stem: &str, sha256: &str) -> Result<StoredManifest, String> {
+fn read_manifest_copy(dir: &Path, stem: &str, sha256: &str) -> Result<SavedManifestText, String> {
     let path = manifest_copy_path(dir, stem);
     let unreadable = |error: io::Error| format!("{} cannot be read: {error}", path.display());
     let text = match read::whole_file(&path, MANIFEST_BYTES_MAX + FILE_BYTES_MAX) {
@@ -286,7 +290,7 @@ fn read_manifest_copy(dir: &Path, stem: &str, sha256: &str) -> Result<StoredMani
             text::decode_text(&bytes).map_err(|message| unreadable(io::Error::other(message)))?
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Ok(StoredManifest::Unknown);
+            return Ok(SavedManifestText::Unknown);
         }
         Err(error) => return Err(unreadable(error)),
     };
@@ -294,15 +298,15 @@ fn read_manifest_copy(dir: &Path, stem: &str, sha256: &str) -> Result<StoredMani
     let text = match text.strip_prefix(&manifest_header(sha256)) {
         Some(text) => text,
         // It belongs to another version, which was pinned before or is about to be.
-        None if text.starts_with(MANIFEST_HEADER_PREFIX) => return Ok(StoredManifest::Unknown),
+        None if text.starts_with(MANIFEST_HEADER_PREFIX) => return Ok(SavedManifestText::Unknown),
         // It was written by hand.
         None => &text,
     };
 
     if text.is_empty() {
-        Ok(StoredManifest::None)
+        Ok(SavedManifestText::None)
     } else {
-        Ok(StoredManifest::Text(text.to_owned()))
+        Ok(SavedManifestText::Text(text.to_owned()))
     }
 }
 
@@ -373,12 +377,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         assert_eq!(read(dir, "a.b"), None);
-        let version = |bytes: &[u8], manifest| StoredHandlerVersion {
+        let version = |bytes: &[u8], manifest| ModuleBytesAndManifest {
             bytes: bytes.to_vec(),
             manifest,
         };
-        let text = || StoredManifest::Text("timeout = '1s'\n".to_owned());
-        write(dir, "a.b", &version(b"one", StoredManifest::None)).unwrap();
+        let text = || SavedManifestText::Text("timeout = '1s'\n".to_owned());
+        write(dir, "a.b", &version(b"one", SavedManifestText::None)).unwrap();
         write(dir, "a.b", &version(b"two", text())).unwrap();
         let hash = sha256_of(b"two");
         assert_eq!(read(dir, "a.b").unwrap().hash_prefix, Ok(hash.clone()));
@@ -403,7 +407,7 @@ mod tests {
         // The manifest belongs to another version.
         assert_eq!(
             find_version(&file, &sha256_of(b"one"), None, 10),
-            Ok(version(b"one", StoredManifest::Unknown))
+            Ok(version(b"one", SavedManifestText::Unknown))
         );
         assert!(
             find_version(&file, &sha256_of(b"one"), None, 2)

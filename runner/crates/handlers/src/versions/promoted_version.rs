@@ -12,7 +12,7 @@ use super::promotions::ModulePromotionHistory;
 use super::restore::{
     RestoredVersion, VersionRestoreError, VersionRestoreTracker, VersionToRestore,
 };
-use super::version::{LoadedHandlerVersion, ParsedManifest, VersionDescriptor};
+use super::version::{HandlerVersionMetadata, LoadedHandlerVersion, ParsedManifest};
 use crate::SHORT_HASH_LEN;
 use crate::directory::problem::HandlerFileProblem;
 use crate::directory::{file_check, manifest_file};
@@ -20,10 +20,10 @@ use crate::snapshot::one_line;
 
 /// The promotions of a name, and the result of loading the last one.
 #[derive(Debug, Default)]
-pub(crate) struct PromotedVersion {
+pub(crate) struct PromotedVersionLoadState {
     pub(crate) promotions: ModulePromotionHistory,
     /// The version that `usable` and `problem` are about.
-    target: Option<VersionDescriptor>,
+    target: Option<HandlerVersionMetadata>,
     /// The modules of the latest promotions.
     modules: Vec<Arc<HandlerModule>>,
     restore: VersionRestoreTracker,
@@ -33,7 +33,7 @@ pub(crate) struct PromotedVersion {
     pub(crate) problem: Option<HandlerFileProblem>,
 }
 
-impl PromotedVersion {
+impl PromotedVersionLoadState {
     /// Whether there is a promoted version that has neither loaded nor failed yet.
     pub(crate) fn is_pending(&self) -> bool {
         self.promotions.stable().is_some() && self.usable.is_none() && self.problem.is_none()
@@ -49,7 +49,7 @@ impl PromotedVersion {
     ) {
         let known: Vec<Arc<HandlerModule>> =
             loaded.cloned().chain(self.modules.drain(..)).collect();
-        let module_of = |version: &VersionDescriptor| {
+        let module_of = |version: &HandlerVersionMetadata| {
             known
                 .iter()
                 .find(|module| module.sha256() == version.sha256)
@@ -162,7 +162,7 @@ impl PromotedVersion {
 /// is the stable module file.
 fn parse_promoted_manifest(
     path: &Path,
-    promoted: &VersionDescriptor,
+    promoted: &HandlerVersionMetadata,
 ) -> Result<Option<Arc<ParsedManifest>>, String> {
     let Some(text) = &promoted.manifest else {
         return Ok(None);

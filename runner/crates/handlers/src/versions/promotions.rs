@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::rolled_back::RolledBackVersions;
-use super::version::{ManifestKey, VersionDescriptor, VersionKey};
+use super::version::{HandlerVersionHashes, HandlerVersionMetadata, ManifestIdentity};
 use crate::VERSIONS_KEPT;
 use crate::canary::{CanariesRecord, Canary, CanaryVersions, PromotionStatus};
 
@@ -18,19 +18,19 @@ const ENDED_KEPT: usize = 20;
 /// The versions of one name in the handlers directory, as far as they can serve.
 #[derive(Debug, Default)]
 pub(crate) struct VersionsInDirectory {
-    pub(crate) stable: Option<VersionDescriptor>,
+    pub(crate) stable: Option<HandlerVersionMetadata>,
     /// In place of `stable`, a version that was rolled back.
-    pub(crate) rolled_back: Option<VersionDescriptor>,
+    pub(crate) rolled_back: Option<HandlerVersionMetadata>,
     /// The version that serves in place of a stable file that can't.
-    pub(crate) fallback: Option<VersionDescriptor>,
-    pub(crate) candidate: Option<VersionDescriptor>,
+    pub(crate) fallback: Option<HandlerVersionMetadata>,
+    pub(crate) candidate: Option<HandlerVersionMetadata>,
 }
 
 /// The promoted versions of one name, the oldest first. The last one is the stable version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ModulePromotionHistory {
     /// The version in the directory that they replace.
-    over: Option<VersionDescriptor>,
+    over: Option<HandlerVersionMetadata>,
     steps: Vec<AppliedPromotion>,
     /// The promotions that new versions in the directory have ended. The store may still have them, and their files may come back.
     ended: Vec<AppliedPromotion>,
@@ -38,7 +38,7 @@ pub(crate) struct ModulePromotionHistory {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct AppliedPromotion {
-    version: VersionDescriptor,
+    version: HandlerVersionMetadata,
     /// The trial that promoted it.
     trial: CanaryVersions,
     /// The time of the last decision in the store's record that this promotion has followed.
@@ -47,18 +47,18 @@ struct AppliedPromotion {
 
 impl ModulePromotionHistory {
     /// The promoted version that is the stable one now.
-    pub(crate) fn stable(&self) -> Option<&VersionDescriptor> {
+    pub(crate) fn stable(&self) -> Option<&HandlerVersionMetadata> {
         self.steps.last().map(|step| &step.version)
     }
 
     /// The stable version, and the one that comes back if its promotion is withdrawn.
-    pub(crate) fn latest_two(&self) -> impl Iterator<Item = &VersionDescriptor> {
+    pub(crate) fn latest_two(&self) -> impl Iterator<Item = &HandlerVersionMetadata> {
         self.steps.iter().rev().take(2).map(|step| &step.version)
     }
 
     /// Whether the stable file's manifest was edited since the promotion, which has no effect on the promoted version.
-    pub(crate) fn ignores_manifest_edit(&self, in_directory: &VersionDescriptor) -> bool {
-        let differs = |version: &VersionDescriptor| version.manifest != in_directory.manifest;
+    pub(crate) fn ignores_manifest_edit(&self, in_directory: &HandlerVersionMetadata) -> bool {
+        let differs = |version: &HandlerVersionMetadata| version.manifest != in_directory.manifest;
         self.stable().is_some_and(differs) && self.over.as_ref().is_some_and(differs)
     }
 
@@ -68,7 +68,7 @@ impl ModulePromotionHistory {
         &mut self,
         directory: &VersionsInDirectory,
         canaries: Option<&CanariesRecord>,
-    ) -> Vec<VersionKey> {
+    ) -> Vec<HandlerVersionHashes> {
         if let Some(stable) = &directory.stable {
             self.end_superseded_by(stable);
         }
@@ -102,7 +102,7 @@ impl ModulePromotionHistory {
     }
 
     /// Removes the latest promotions, as far as the store has withdrawn them. Returns their versions.
-    fn pop_withdrawn(&mut self, canaries: &CanariesRecord) -> Vec<VersionKey> {
+    fn pop_withdrawn(&mut self, canaries: &CanariesRecord) -> Vec<HandlerVersionHashes> {
         let is_withdrawn = |step: &mut AppliedPromotion| {
             canaries.promotion(&step.version.kinds, &step.trial) == PromotionStatus::Withdrawn
         };
@@ -113,9 +113,9 @@ impl ModulePromotionHistory {
             let manifest = if version.has_own_manifest {
                 version.key().manifest
             } else {
-                ManifestKey::Directory
+                ManifestIdentity::Directory
             };
-            withdrawn.push(VersionKey {
+            withdrawn.push(HandlerVersionHashes {
                 sha256: version.sha256,
                 manifest,
             });
@@ -141,7 +141,7 @@ impl ModulePromotionHistory {
 
     /// A new module in the directory ends all promotions. So does a new manifest, if it is for the promoted module. A directory
     /// that only catches up with an earlier promotion leaves the later ones.
-    fn end_superseded_by(&mut self, stable: &VersionDescriptor) {
+    fn end_superseded_by(&mut self, stable: &HandlerVersionMetadata) {
         let (Some(replaced), Some(promoted)) = (&self.over, self.stable()) else {
             return;
         };
@@ -172,7 +172,7 @@ impl ModulePromotionHistory {
     }
 
     /// Whether the directory has ended the promotion of this candidate, and its `canary` has had no decision since.
-    fn has_ended(&self, candidate: &VersionDescriptor, canary: Option<&Canary>) -> bool {
+    fn has_ended(&self, candidate: &HandlerVersionMetadata, canary: Option<&Canary>) -> bool {
         let last_ended = self
             .ended
             .iter()
@@ -230,9 +230,9 @@ fn keep_newest(oldest_first: &mut Vec<AppliedPromotion>, max: usize) {
     oldest_first.drain(..excess);
 }
 
-impl VersionDescriptor {
+impl HandlerVersionMetadata {
     /// The versions of this candidate's trial; `None` if it is a copy of the stable version.
-    pub(crate) fn trial_against(&self, stable: &VersionKey) -> Option<CanaryVersions> {
+    pub(crate) fn trial_against(&self, stable: &HandlerVersionHashes) -> Option<CanaryVersions> {
         if !self.has_own_manifest && self.sha256 == stable.sha256 {
             return None;
         }

@@ -11,7 +11,7 @@ use hourhand_sandbox::HandlerModule;
 use super::pins::VersionPin;
 use super::version::{LoadedHandlerVersion, ParsedManifest};
 use crate::directory::pairing::FileLoadState;
-use crate::directory::retries::RetryBackoff;
+use crate::directory::retries::ModuleLoadBackoff;
 
 #[derive(Debug, Clone)]
 pub(crate) struct VersionRestoreRequest {
@@ -98,7 +98,7 @@ pub(crate) struct VersionRestoreTracker {
     /// There is no such version.
     is_missing: bool,
     is_loading: bool,
-    backoff: RetryBackoff,
+    backoff: ModuleLoadBackoff,
     /// The last failure.
     failure: Option<String>,
 }
@@ -152,7 +152,7 @@ impl VersionRestoreTracker {
     /// Resets the backoff, so that a version that was not found is retried at once.
     pub(crate) fn retry_failed(&mut self) {
         self.is_missing = false;
-        self.backoff = RetryBackoff::default();
+        self.backoff = ModuleLoadBackoff::default();
     }
 
     /// The time until a failed load is retried.

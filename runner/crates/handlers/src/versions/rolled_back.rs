@@ -11,7 +11,7 @@ use hourhand_util::private_dir;
 use serde::{Deserialize, Serialize};
 
 use super::pins;
-use super::version::VersionKey;
+use super::version::HandlerVersionHashes;
 use crate::HandlerVersionCache;
 
 const FILE: &str = "rolled-back";
@@ -21,7 +21,7 @@ const LENGTH_MAX: usize = 100;
 /// The rolled-back versions of one module name, the oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolledBackVersions {
-    versions: Vec<VersionKey>,
+    versions: Vec<HandlerVersionHashes>,
 }
 
 impl RolledBackVersions {
@@ -31,12 +31,16 @@ impl RolledBackVersions {
     }
 
     /// Whether this version was rolled back.
-    pub fn contains(&self, version: &VersionKey) -> bool {
+    pub fn contains(&self, version: &HandlerVersionHashes) -> bool {
         self.versions.contains(version)
     }
 
     /// Records a rollback from the `replaced` versions to `target`.
-    pub fn record_rollback(&mut self, replaced: &[VersionKey], target: &VersionKey) {
+    pub fn record_rollback(
+        &mut self,
+        replaced: &[HandlerVersionHashes],
+        target: &HandlerVersionHashes,
+    ) {
         for version in replaced {
             self.remove(version);
             self.versions.push(version.clone());
@@ -47,7 +51,7 @@ impl RolledBackVersions {
         self.versions.drain(..excess);
     }
 
-    fn remove(&mut self, version: &VersionKey) {
+    fn remove(&mut self, version: &HandlerVersionHashes) {
         self.versions.retain(|listed| listed != version);
     }
 }
@@ -87,13 +91,13 @@ impl HandlerVersionCache {
 
 #[cfg(test)]
 mod tests {
-    use super::super::version::ManifestKey;
+    use super::super::version::ManifestIdentity;
     use super::*;
 
-    fn version(module: &str, manifest: Option<&str>) -> VersionKey {
-        VersionKey {
+    fn version(module: &str, manifest: Option<&str>) -> HandlerVersionHashes {
+        HandlerVersionHashes {
             sha256: module.to_owned(),
-            manifest: ManifestKey::from_text(manifest),
+            manifest: ManifestIdentity::from_text(manifest),
         }
     }
 

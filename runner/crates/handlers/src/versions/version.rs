@@ -15,17 +15,17 @@ pub const NO_MANIFEST: &str = "none";
 
 /// The hashes that identify a version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VersionKey {
+pub struct HandlerVersionHashes {
     /// The hash of the module: 64 hex digits.
     pub sha256: String,
     /// The manifest.
-    pub manifest: ManifestKey,
+    pub manifest: ManifestIdentity,
 }
 
 /// Identifies the manifest of a version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum ManifestKey {
+pub enum ManifestIdentity {
     /// There is none.
     None,
     /// The manifest whose text has this hash.
@@ -34,24 +34,24 @@ pub enum ManifestKey {
     Directory,
 }
 
-impl VersionKey {
+impl HandlerVersionHashes {
     /// The name `MODULE+MANIFEST` in short hashes. It distinguishes versions that share a module.
     pub fn full_name(&self) -> String {
         let short = |hash: &str| hash.chars().take(SHORT_HASH_LEN).collect::<String>();
         match &self.manifest {
-            ManifestKey::None => format!("{}+{NO_MANIFEST}", short(&self.sha256)),
-            ManifestKey::Hash(hash) => format!("{}+{}", short(&self.sha256), short(hash)),
-            ManifestKey::Directory => short(&self.sha256),
+            ManifestIdentity::None => format!("{}+{NO_MANIFEST}", short(&self.sha256)),
+            ManifestIdentity::Hash(hash) => format!("{}+{}", short(&self.sha256), short(hash)),
+            ManifestIdentity::Directory => short(&self.sha256),
         }
     }
 
     /// Whether this key has the same module as `other` and an unknown manifest.
     pub(crate) fn is_partial_key_of(&self, other: &Self) -> bool {
-        self.manifest == ManifestKey::Directory && self.sha256 == other.sha256
+        self.manifest == ManifestIdentity::Directory && self.sha256 == other.sha256
     }
 }
 
-impl ManifestKey {
+impl ManifestIdentity {
     /// The hash of the manifest, if there is one and it is known.
     pub fn hash(&self) -> Option<&str> {
         match self {
@@ -83,7 +83,7 @@ pub(crate) struct ParsedManifest {
 
 /// A version without the bytes of its module.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct VersionDescriptor {
+pub(crate) struct HandlerVersionMetadata {
     pub(crate) sha256: String,
     /// The text of its manifest.
     pub(crate) manifest: Option<String>,
@@ -93,11 +93,11 @@ pub(crate) struct VersionDescriptor {
     pub(crate) kinds: Vec<Name>,
 }
 
-impl VersionDescriptor {
-    pub(crate) fn key(&self) -> VersionKey {
-        VersionKey {
+impl HandlerVersionMetadata {
+    pub(crate) fn key(&self) -> HandlerVersionHashes {
+        HandlerVersionHashes {
             sha256: self.sha256.clone(),
-            manifest: ManifestKey::from_text(self.manifest.as_deref()),
+            manifest: ManifestIdentity::from_text(self.manifest.as_deref()),
         }
     }
 }
@@ -141,8 +141,8 @@ impl LoadedHandlerVersion {
         &self.kinds
     }
 
-    pub(crate) fn descriptor(&self) -> VersionDescriptor {
-        VersionDescriptor {
+    pub(crate) fn descriptor(&self) -> HandlerVersionMetadata {
+        HandlerVersionMetadata {
             sha256: self.module.sha256().to_owned(),
             manifest: self.manifest.as_ref().map(|parsed| parsed.text.clone()),
             has_own_manifest: self.has_own_manifest,
@@ -150,10 +150,10 @@ impl LoadedHandlerVersion {
         }
     }
 
-    pub(crate) fn key(&self) -> VersionKey {
+    pub(crate) fn key(&self) -> HandlerVersionHashes {
         let manifest =
-            ManifestKey::from_text(self.manifest.as_ref().map(|parsed| parsed.text.as_str()));
-        VersionKey {
+            ManifestIdentity::from_text(self.manifest.as_ref().map(|parsed| parsed.text.as_str()));
+        HandlerVersionHashes {
             sha256: self.module.sha256().to_owned(),
             manifest,
         }

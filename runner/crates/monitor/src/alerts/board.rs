@@ -12,7 +12,7 @@ use hourhand_config::alerts::AlertFormat;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_fleet::events::{self, FleetEventRecord};
-use hourhand_fleet::open_alert::{AlertSubject, OpenAlert};
+use hourhand_fleet::open_alert::{AlertCategory, OpenAlert};
 use hourhand_store::Store;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -97,7 +97,7 @@ impl AlertDispatcher {
     }
 
     /// The last messages of the open alerts with this subject.
-    pub(super) fn firing_messages(&self, subject: AlertSubject) -> Vec<Arc<AlertMessage>> {
+    pub(super) fn firing_messages(&self, subject: AlertCategory) -> Vec<Arc<AlertMessage>> {
         let alerts = self.alerts.lock();
         alerts
             .values()
@@ -168,7 +168,7 @@ impl AlertDispatcher {
     pub(super) fn hand_over(&self) {
         for dispatcher in self.with_cluster_members() {
             let mut alerts = dispatcher.alerts.lock();
-            alerts.retain(|_, alert| alert.message.alert == AlertSubject::Claims);
+            alerts.retain(|_, alert| alert.message.alert == AlertCategory::Claims);
         }
         self.inherited.lock().clear();
     }
@@ -425,7 +425,7 @@ mod tests {
 
     fn message(key: &str) -> AlertMessage {
         AlertMessage::new(
-            AlertSubject::Overdue,
+            AlertCategory::Overdue,
             key.to_owned(),
             String::new(),
             &CommonAlertFields::default(),

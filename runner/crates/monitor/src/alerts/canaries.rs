@@ -6,7 +6,7 @@ use hourhand_core::names::Name;
 use hourhand_fleet::report::RunnerReport;
 use hourhand_handlers::canary::{CanariesRecord, CanaryEvent, CanaryEventType};
 use hourhand_store::StoreError;
-use hourhand_store::store_view::StoreSnapshot;
+use hourhand_store::store_view::StoreStatsSnapshot;
 
 /// The first poll also finds decisions up to this old, in milliseconds. The previous reporter may
 /// have stopped before it saw them.
@@ -28,7 +28,7 @@ impl CanaryEventPoller {
     pub(super) async fn poll(
         &mut self,
         store: &dyn hourhand_store::CanaryStore,
-        reading: &StoreSnapshot,
+        reading: &StoreStatsSnapshot,
     ) -> Result<Vec<(Name, CanaryEvent)>, StoreError> {
         let since_ms = *self
             .since_ms

@@ -7,7 +7,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::JobState;
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::FailureReason;
-use hourhand_store::{FindJobs, ListQuery, NamespaceCounts, StoreError};
+use hourhand_store::{FindJobs, JobListQuery, NamespaceCounts, StoreError};
 
 /// A kind has at most one message in this time. Without new dead letters for so long, its alert is over.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(600);
@@ -94,11 +94,11 @@ impl DeadLetterTracker {
     async fn read_since(&mut self, store: &dyn FindJobs, since_ms: u64) -> Result<(), StoreError> {
         let mut read = HashSet::new();
         let mut new = Vec::new();
-        let mut query = ListQuery {
+        let mut query = JobListQuery {
             states: vec![JobState::Dead],
             since_ms: Some(since_ms),
             limit: 1_000,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         };
 
         for _ in 0..PAGES_MAX {

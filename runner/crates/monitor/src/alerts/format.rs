@@ -9,7 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use hourhand_config::alerts::{AlertFormat, AlertWebhook};
 use hourhand_core::hex;
-use hourhand_fleet::open_alert::AlertSubject;
+use hourhand_fleet::open_alert::AlertCategory;
 use hourhand_util::terminal::escaped;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, StatusCode};
@@ -141,10 +141,10 @@ fn hourhand_body(message: &AlertMessage) -> Vec<u8> {
     };
     let text = match message.alert {
         // These have texts from jobs and files, and chat programs show this format too.
-        AlertSubject::Held
-        | AlertSubject::Failing
-        | AlertSubject::Broken
-        | AlertSubject::Versions => chat::defuse_markup(&message.text, usize::MAX),
+        AlertCategory::Held
+        | AlertCategory::Failing
+        | AlertCategory::Broken
+        | AlertCategory::Versions => chat::defuse_markup(&message.text, usize::MAX),
         _ => escaped(&message.text).into_owned(),
     };
 
@@ -229,7 +229,7 @@ mod tests {
             secret: Some(SecretText("hush".to_owned())),
         };
         let message = AlertMessage::new(
-            AlertSubject::Test,
+            AlertCategory::Test,
             String::new(),
             String::new(),
             &CommonAlertFields::default(),

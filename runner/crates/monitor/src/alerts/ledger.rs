@@ -12,7 +12,7 @@ use std::time::Duration;
 use hourhand_config::alerts::{AlertFormat, AlertWebhook};
 use hourhand_core::clock::Monotonic;
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_fleet::open_alert::{AlertSubject, OpenAlert};
+use hourhand_fleet::open_alert::{AlertCategory, OpenAlert};
 use hourhand_sandbox::sha256_of;
 use hourhand_store::records::own::{self, ALERTS_MAX, LegacyOpenAlertsKey, OpenAlertsKey};
 use hourhand_store::store_view::StoreStatsCache;
@@ -24,7 +24,7 @@ use super::board::{AlertDispatcher, UnsavedAlertChanges};
 use super::matching::alert_covers_problem;
 use super::message::AlertMessage;
 use super::persistent::recovery_time;
-use super::sink::StoreAlertPublisher;
+use super::publisher::StoreAlertPublisher;
 use crate::verdict::FleetHealthVerdict;
 
 /// When a write that has failed is tried again.
@@ -88,7 +88,7 @@ impl OpenAlertStore {
         for (key, open) in changes {
             let Some(open) = open else { continue };
             let is_over_limit =
-                open.alert == AlertSubject::DeadLetters && alerts.len() >= ALERTS_MAX;
+                open.alert == AlertCategory::DeadLetters && alerts.len() >= ALERTS_MAX;
             if !is_over_limit {
                 alerts.insert(key, json!(open));
             }

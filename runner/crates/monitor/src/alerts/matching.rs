@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use hourhand_fleet::delay::DelayCause;
-use hourhand_fleet::open_alert::{AlertSubject, OpenAlert};
+use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::open_alert::{AlertCategory, OpenAlert};
 
-use crate::verdict::{FleetProblem, HealthState};
+use crate::verdict::{FleetProblem, FleetProblemCategory};
 
 /// Whether this problem keeps the alert with this key open.
 ///
@@ -17,20 +17,21 @@ pub(super) fn alert_covers_problem(
     problem: &FleetProblem,
     alert_after: Duration,
 ) -> bool {
-    let is_shared = alert.alert != AlertSubject::Store && key.matches('/').count() == 1;
+    let is_shared = alert.alert != AlertCategory::Store && key.matches('/').count() == 1;
     let has_same_target = is_shared || alert.queue == problem.queue && alert.name == problem.name;
     let has_same_cause = alert.cause.as_deref() == Some(problem.cause.as_str());
 
     match alert.alert {
-        AlertSubject::Claims => problem.cause == DelayCause::FailingClaims,
-        AlertSubject::Overdue | AlertSubject::Outbox if problem.age < Some(alert_after / 2) => {
+        AlertCategory::Claims => problem.cause == DelayOrProblemCause::FailingClaims,
+        AlertCategory::Overdue | AlertCategory::Outbox if problem.age < Some(alert_after / 2) => {
             false
         }
-        AlertSubject::Overdue if alert.cause.is_none() => {
+        AlertCategory::Overdue if alert.cause.is_none() => {
             problem.is_overdue() && (problem.is_urgent() || !alert.urgent)
         }
-        AlertSubject::Overdue | AlertSubject::Outbox => {
-            has_same_target && (has_same_cause || !is_shared && problem.state == HealthState::Late)
+        AlertCategory::Overdue | AlertCategory::Outbox => {
+            has_same_target
+                && (has_same_cause || !is_shared && problem.state == FleetProblemCategory::Late)
         }
         _ => has_same_target && has_same_cause,
     }
@@ -45,52 +46,52 @@ mod tests {
     #[test]
     fn a_shared_alert_lasts_while_any_problem_of_its_sort_does() {
         let late = FleetProblem {
-            cause: DelayCause::NoHandler,
+            cause: DelayOrProblemCause::NoHandler,
             ..problems_of_late_job(60_000).remove(0)
         };
         let paused = FleetProblem {
-            state: HealthState::Held,
-            cause: DelayCause::PausedQueue,
+            state: FleetProblemCategory::Held,
+            cause: DelayOrProblemCause::PausedQueue,
             ..late.clone()
         };
         let differs = FleetProblem {
-            state: HealthState::Broken,
-            cause: DelayCause::Versions,
+            state: FleetProblemCategory::Broken,
+            cause: DelayOrProblemCause::Versions,
             ..late.clone()
         };
         for (key, subject, cause, urgent, expected) in [
             (
                 "s/more-queues",
-                AlertSubject::Overdue,
+                AlertCategory::Overdue,
                 None,
                 true,
                 [true, false, false],
             ),
             (
                 "s/more-queues",
-                AlertSubject::Overdue,
+                AlertCategory::Overdue,
                 None,
                 false,
                 [true, true, false],
             ),
             (
                 "s/runners",
-                AlertSubject::Overdue,
-                Some(DelayCause::NoRunner),
+                AlertCategory::Overdue,
+                Some(DelayOrProblemCause::NoRunner),
                 true,
                 [false; 3],
             ),
             (
                 "s/overdue/other",
-                AlertSubject::Overdue,
-                Some(DelayCause::NoHandler),
+                AlertCategory::Overdue,
+                Some(DelayOrProblemCause::NoHandler),
                 true,
                 [false; 3],
             ),
             (
                 "s/versions",
-                AlertSubject::Versions,
-                Some(DelayCause::Versions),
+                AlertCategory::Versions,
+                Some(DelayOrProblemCause::Versions),
                 false,
                 [false, false, true],
             ),

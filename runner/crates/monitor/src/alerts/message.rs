@@ -2,12 +2,12 @@
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::FailureReason;
-use hourhand_fleet::delay::DelayCause;
-use hourhand_fleet::open_alert::{AlertSubject, OpenAlert};
+use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::open_alert::{AlertCategory, OpenAlert};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
-use crate::verdict::{FleetProblem, HealthState};
+use crate::verdict::{FleetProblem, FleetProblemCategory};
 
 /// Whether a message opens an alert, resolves it, or only informs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -43,10 +43,10 @@ pub(super) struct AlertMessage {
     /// Identifies the alert: all its messages have the same key.
     pub(super) key: String,
     pub(super) status: AlertStatus,
-    pub(super) alert: AlertSubject,
+    pub(super) alert: AlertCategory,
     /// The state of its problem. A message about a canary has no problem.
-    pub(super) state: Option<HealthState>,
-    pub(super) cause: Option<DelayCause>,
+    pub(super) state: Option<FleetProblemCategory>,
+    pub(super) cause: Option<DelayOrProblemCause>,
     pub(super) next_step: Option<String>,
     pub(super) size: Option<u64>,
     /// The kind, module, schedule or database that its problem is about.
@@ -96,7 +96,7 @@ impl AlertMessage {
         text: String,
         common: &CommonAlertFields,
     ) -> Self {
-        let state = HealthState::ALL
+        let state = FleetProblemCategory::ALL
             .into_iter()
             .find(|state| Some(state.as_str()) == open.state.as_deref());
 
@@ -113,7 +113,7 @@ impl AlertMessage {
     }
 
     pub(super) fn new(
-        alert: AlertSubject,
+        alert: AlertCategory,
         key: String,
         text: String,
         common: &CommonAlertFields,
@@ -161,7 +161,7 @@ impl AlertMessage {
             ($level:ident, $prefix:literal) => {
                 tracing::$level!(
                     alert = self.alert.as_str(),
-                    cause = self.cause.map(DelayCause::as_str),
+                    cause = self.cause.map(DelayOrProblemCause::as_str),
                     queue = self.queue.as_ref().map(Name::as_str),
                     kind = self.kind.as_ref().map(Name::as_str),
                     overdue = self.overdue,

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayCause;
-use hourhand_fleet::open_alert::AlertSubject;
-use hourhand_fleet::outbox_report::{OutboxReport, refused_rows};
+use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::open_alert::AlertCategory;
+use hourhand_fleet::outbox_report::{OutboxTableHealthReport, refused_rows};
 
 use super::dead_letters::REPORT_INTERVAL;
 use super::message::AlertMessage;
-use super::sink::StoreAlertPublisher;
+use super::publisher::StoreAlertPublisher;
 use crate::verdict;
 
 /// Fires and resolves the alerts about outbox tables.
-pub(super) struct OutboxAlerter {
+pub(super) struct OutboxTableAlerter {
     alert_after: Duration,
     tables: BTreeMap<Name, OutboxTableAlertState>,
 }
@@ -30,7 +30,7 @@ struct OutboxTableAlertState {
 }
 
 impl StoreAlertPublisher<'_> {
-    fn outbox_message(&self, alert: AlertSubject, database: &Name, text: String) -> AlertMessage {
+    fn outbox_message(&self, alert: AlertCategory, database: &Name, text: String) -> AlertMessage {
         let key = self.alert_key(&format!("{}/{database}", alert.as_str()));
         AlertMessage {
             database: Some(database.clone()),
@@ -39,7 +39,7 @@ impl StoreAlertPublisher<'_> {
     }
 }
 
-impl OutboxAlerter {
+impl OutboxTableAlerter {
     pub(super) fn new(alert_after: Duration) -> Self {
         Self {
             alert_after,
@@ -57,7 +57,7 @@ impl OutboxAlerter {
     /// Fires and resolves alerts by the runners' latest reports.
     pub(super) fn update(
         &mut self,
-        reports: BTreeMap<Name, OutboxReport>,
+        reports: BTreeMap<Name, OutboxTableHealthReport>,
         now: Monotonic,
         publisher: &StoreAlertPublisher<'_>,
     ) {
@@ -89,7 +89,7 @@ impl OutboxAlerter {
         };
 
         for (database, _) in self.tables.extract_if(.., is_gone) {
-            for alert in [AlertSubject::Outbox, AlertSubject::OutboxRefused] {
+            for alert in [AlertCategory::Outbox, AlertCategory::OutboxRefused] {
                 let text = format!(
                     "no live runner is set to drain the outbox of database {database} any more"
                 );
@@ -106,13 +106,13 @@ impl OutboxTableAlertState {
     fn check_waiting_rows(
         &mut self,
         database: &Name,
-        report: &OutboxReport,
+        report: &OutboxTableHealthReport,
         alert_after: Duration,
         publisher: &StoreAlertPublisher<'_>,
     ) {
         let waited = report.waited();
         let waited_before = std::mem::replace(&mut self.oldest_row_age, waited);
-        let message = |text| publisher.outbox_message(AlertSubject::Outbox, database, text);
+        let message = |text| publisher.outbox_message(AlertCategory::Outbox, database, text);
 
         let is_on_time = report.is_readable && waited < alert_after / 2;
         let resolution = message(format!(
@@ -146,8 +146,9 @@ impl OutboxTableAlertState {
             .dispatcher
             .firing_message(&message.key)
             .and_then(|open| open.cause);
-        let is_reported = open_cause
-            .is_some_and(|cause| [cause, DelayCause::TooSlow].contains(&report.delay_cause()));
+        let is_reported = open_cause.is_some_and(|cause| {
+            [cause, DelayOrProblemCause::TooSlow].contains(&report.delay_cause())
+        });
         if !is_reported {
             publisher.publish(message);
         }
@@ -160,7 +161,7 @@ impl OutboxTableAlertState {
         rows: u64,
         publisher: &StoreAlertPublisher<'_>,
     ) {
-        let message = |text| publisher.outbox_message(AlertSubject::OutboxRefused, database, text);
+        let message = |text| publisher.outbox_message(AlertCategory::OutboxRefused, database, text);
         let is_update_due =
             rows > self.alerted_refused_rows && self.next_refused_alert <= self.last_reported;
 
@@ -196,7 +197,10 @@ mod tests {
 
     /// Takes a report every ten seconds: the age of the oldest row, and the number of refused rows. Returns the number in the
     /// open alert after each report.
-    fn alert_values_after(alert: AlertSubject, reports: &[Option<(u64, u64)>]) -> Vec<Option<u64>> {
+    fn alert_values_after(
+        alert: AlertCategory,
+        reports: &[Option<(u64, u64)>],
+    ) -> Vec<Option<u64>> {
         let dispatcher = AlertDispatcher::for_urls(0);
         let common = CommonAlertFields::default();
         let start = monotonic();
@@ -205,14 +209,14 @@ mod tests {
             common: &common,
             store_name: "s",
         };
-        let mut alerter = OutboxAlerter::new(Duration::from_secs(30));
+        let mut alerter = OutboxTableAlerter::new(Duration::from_secs(30));
         let check = |(n, reported): (u64, &Option<(u64, u64)>)| {
             let report = |&(waited_s, rows): &(u64, u64)| {
                 let waited_ms = waited_s * 1_000;
                 let refused = Some(rows);
                 (
                     name("shop"),
-                    OutboxReport {
+                    OutboxTableHealthReport {
                         is_readable: true,
                         waited_ms,
                         refused,
@@ -235,7 +239,7 @@ mod tests {
     fn only_rows_that_stay_old_raise_an_alert() {
         let stuck = |ages: &[u64]| {
             alert_values_after(
-                AlertSubject::Outbox,
+                AlertCategory::Outbox,
                 &Vec::from_iter(ages.iter().map(|age| Some((*age, 0)))),
             )
         };
@@ -264,7 +268,7 @@ mod tests {
         let mut reports = vec![Some((0, 1))];
         reports.extend([Some((0, 5)); 60]);
         reports.extend([Some((0, 0)), Some((0, 2)), None, None, None, None]);
-        let open = alert_values_after(AlertSubject::OutboxRefused, &reports);
+        let open = alert_values_after(AlertCategory::OutboxRefused, &reports);
         assert_eq!(
             open[59..],
             [

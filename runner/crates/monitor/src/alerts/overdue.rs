@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 
 use crate::verdict::FleetProblem;
 
@@ -40,7 +40,11 @@ pub(super) struct OverdueQueue<'a> {
 
 /// Whether its jobs keep to a limit over all runners.
 pub(super) fn waits_for_fleet_limit(problem: &FleetProblem) -> bool {
-    problem.is_on_time() && matches!(problem.cause, DelayCause::Rate | DelayCause::FleetLimit)
+    problem.is_on_time()
+        && matches!(
+            problem.cause,
+            DelayOrProblemCause::Rate | DelayOrProblemCause::FleetLimit
+        )
 }
 
 fn affected_lanes(problem: &FleetProblem) -> impl Iterator<Item = (Name, Name)> {
@@ -143,7 +147,7 @@ impl LateQueueDetector {
             (
                 delay >= Some(self.alert_after),
                 problem.is_urgent(),
-                problem.cause != DelayCause::NoHandler,
+                problem.cause != DelayOrProblemCause::NoHandler,
                 delay,
             )
         };
@@ -218,8 +222,8 @@ mod tests {
         let mut detector = LateQueueDetector::new(Duration::from_secs(30));
         let start = monotonic();
         let mut limited = problems_of_late_job(1_200_000);
-        limited[0].state = crate::verdict::HealthState::Waiting;
-        limited[0].cause = DelayCause::Rate;
+        limited[0].state = crate::verdict::FleetProblemCategory::Waiting;
+        limited[0].cause = DelayOrProblemCause::Rate;
         detector.find_stuck_queues(&limited, start);
         let is_found = |s| {
             !detector

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::troubles;
-use hourhand_fleet::delay::DelayCause;
-use hourhand_fleet::open_alert::AlertSubject;
+use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::open_alert::AlertCategory;
 use hourhand_util::phrases::abbreviated_list;
 
 use super::message::AlertMessage;
-use super::sink::StoreAlertPublisher;
-use crate::verdict::{FleetHealthVerdict, FleetProblem, HealthState};
+use super::publisher::StoreAlertPublisher;
+use crate::verdict::{FleetHealthVerdict, FleetProblem, FleetProblemCategory};
 
 /// How many problems of one cause get an alert of their own. The others share one alert until one
 /// of these ends.
@@ -34,8 +34,8 @@ pub(super) struct PersistentProblemAlerter {
 }
 
 struct TrackedProblemAlert {
-    subject: AlertSubject,
-    cause: DelayCause,
+    subject: AlertCategory,
+    cause: DelayOrProblemCause,
     /// The queue, kind or file that the alert is about; `None` if several problems share it.
     target: Option<String>,
     /// When it may next be sent.
@@ -72,10 +72,10 @@ impl TrackedProblemAlert {
 }
 
 /// How long the problem of an alert has to be gone. A runner that restarts reports nothing for a moment.
-pub(super) fn recovery_time(subject: AlertSubject, alert_after: Duration) -> Duration {
+pub(super) fn recovery_time(subject: AlertCategory, alert_after: Duration) -> Duration {
     match subject {
-        AlertSubject::Failing => alert_after * FAILING_RECOVERY_FACTOR,
-        AlertSubject::DeadLetters => alert_after * DEAD_LETTERS_RECOVERY_FACTOR,
+        AlertCategory::Failing => alert_after * FAILING_RECOVERY_FACTOR,
+        AlertCategory::DeadLetters => alert_after * DEAD_LETTERS_RECOVERY_FACTOR,
         _ => alert_after,
     }
 }
@@ -89,16 +89,16 @@ fn target_name(problem: &FleetProblem) -> &str {
 }
 
 /// The subject of a problem's alert; `None` if other rules decide about it.
-fn alert_subject(problem: &FleetProblem) -> Option<AlertSubject> {
-    use DelayCause::*;
+fn alert_subject(problem: &FleetProblem) -> Option<AlertCategory> {
+    use DelayOrProblemCause::*;
     match (problem.state, problem.cause) {
         // An alert about the webhook could only arrive once the webhook works again.
-        _ if problem.is_trouble(troubles::RunnerProblemKind::AlertWebhook) => None,
-        (HealthState::Held, HeldKey | NoHandler | NoRunner) => Some(AlertSubject::Held),
-        (_, DataLost) => Some(AlertSubject::DataLost),
+        _ if problem.is_runner_problem(troubles::RunnerProblemKind::AlertWebhook) => None,
+        (FleetProblemCategory::Held, HeldKey | NoHandler | NoRunner) => Some(AlertCategory::Held),
+        (_, DataLost) => Some(AlertCategory::DataLost),
         (_, DeadLetters | FailingClaims | Versions) => None,
-        (HealthState::Failing, _) => Some(AlertSubject::Failing),
-        (HealthState::Broken, _) => Some(AlertSubject::Broken),
+        (FleetProblemCategory::Failing, _) => Some(AlertCategory::Failing),
+        (FleetProblemCategory::Broken, _) => Some(AlertCategory::Broken),
         _ => None,
     }
 }
@@ -177,7 +177,7 @@ impl PersistentProblemAlerter {
     fn track(
         &mut self,
         problem: &FleetProblem,
-        subject: AlertSubject,
+        subject: AlertCategory,
         now: Monotonic,
         publisher: &StoreAlertPublisher<'_>,
     ) -> String {
@@ -201,7 +201,7 @@ impl PersistentProblemAlerter {
         };
 
         // Expired jobs are a problem only for some minutes, which `alert_after` can exceed.
-        let delay = if cause == DelayCause::Expired {
+        let delay = if cause == DelayOrProblemCause::Expired {
             self.alert_after.min(EXPIRED_WAIT_MAX)
         } else {
             self.alert_after
@@ -231,10 +231,10 @@ fn continues_as_other_problem(alert: &TrackedProblemAlert, problems: &[FleetProb
         .iter()
         .filter(|problem| target.is_empty() || target == target_name(problem))
         .any(|problem| match alert.cause {
-            DelayCause::NoHandler | DelayCause::NoRunner => {
+            DelayOrProblemCause::NoHandler | DelayOrProblemCause::NoRunner => {
                 problem.is_overdue() && problem.cause == alert.cause
             }
-            DelayCause::Failing => problem.cause == DelayCause::Retrying,
+            DelayOrProblemCause::Failing => problem.cause == DelayOrProblemCause::Retrying,
             _ => false,
         })
 }
@@ -251,7 +251,7 @@ fn firing_message(
 
     let mut text = match subject {
         // The error can quote a file, which may have secrets.
-        AlertSubject::Broken => format!("{}: `hourhand stats` has the error", problem.summary),
+        AlertCategory::Broken => format!("{}: `hourhand stats` has the error", problem.summary),
         _ => problem.text(),
     };
     if problems.len() > 1 {
@@ -259,7 +259,7 @@ fn firing_message(
         text += &format!(". The same for {others}");
     }
 
-    let held_for = if subject == AlertSubject::Held {
+    let held_for = if subject == AlertCategory::Held {
         problem.age
     } else {
         None
@@ -282,34 +282,40 @@ fn resolution_text(alert: &TrackedProblemAlert) -> String {
     };
 
     match cause {
-        DelayCause::HeldKey => format!("no dead letter holds jobs of queue {target} any more"),
-        DelayCause::NoHandler => format!("no job of queue {target} lacks a handler any more"),
-        DelayCause::NoRunner => "no job lacks a runner any more".to_owned(),
-        DelayCause::DataLost => {
+        DelayOrProblemCause::HeldKey => {
+            format!("no dead letter holds jobs of queue {target} any more")
+        }
+        DelayOrProblemCause::NoHandler => {
+            format!("no job of queue {target} lacks a handler any more")
+        }
+        DelayOrProblemCause::NoRunner => "no job lacks a runner any more".to_owned(),
+        DelayOrProblemCause::DataLost => {
             "the events have no unacknowledged loss of data any more".to_owned()
         }
-        DelayCause::LostRunner => "lost runners are no longer reported".to_owned(),
-        DelayCause::SkippedSchedule => {
+        DelayOrProblemCause::LostRunner => "lost runners are no longer reported".to_owned(),
+        DelayOrProblemCause::SkippedSchedule => {
             format!("schedule {target} is no longer blocked, or that is acknowledged")
         }
-        DelayCause::RefusedEnqueues => {
+        DelayOrProblemCause::RefusedEnqueues => {
             format!("enqueues are no longer refused with status {target}")
         }
-        DelayCause::RefusingStore => "the store takes new jobs again".to_owned(),
-        DelayCause::Trouble
-        | DelayCause::IgnoredFile
-        | DelayCause::NotGranted
-        | DelayCause::UnservedSchedule
-        | DelayCause::StoreAtRisk => {
+        DelayOrProblemCause::RefusingStore => "the store takes new jobs again".to_owned(),
+        DelayOrProblemCause::Trouble
+        | DelayOrProblemCause::IgnoredFile
+        | DelayOrProblemCause::NotGranted
+        | DelayOrProblemCause::UnservedSchedule
+        | DelayOrProblemCause::StoreAtRisk => {
             format!("the problem {cause} ({target}) has ended")
         }
-        DelayCause::Failing => format!("kind {target} has few or no new failures"),
-        DelayCause::Expired => format!("kind {target} has few or no newly expired jobs"),
-        DelayCause::Retrying => format!("long retries of kind {target} are no longer reported"),
-        DelayCause::UnavailableDatabase => {
+        DelayOrProblemCause::Failing => format!("kind {target} has few or no new failures"),
+        DelayOrProblemCause::Expired => format!("kind {target} has few or no newly expired jobs"),
+        DelayOrProblemCause::Retrying => {
+            format!("long retries of kind {target} are no longer reported")
+        }
+        DelayOrProblemCause::UnavailableDatabase => {
             format!("no live runner finds database {target} unavailable any more")
         }
-        DelayCause::UnavailableOrigin => {
+        DelayOrProblemCause::UnavailableOrigin => {
             format!("no live runner finds {target} unavailable any more")
         }
         _ => format!("no live runner fails to load {target} any more"),
@@ -413,8 +419,8 @@ mod tests {
         let held = |n: u64| {
             let queue = Some(name(&format!("q{n}")));
             FleetProblem {
-                state: HealthState::Held,
-                cause: DelayCause::HeldKey,
+                state: FleetProblemCategory::Held,
+                cause: DelayOrProblemCause::HeldKey,
                 queue,
                 ..problems_of_late_job(9_000).remove(0)
             }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_fleet::liveness::{is_live, serving_runners};
-use hourhand_fleet::open_alert::AlertSubject;
+use hourhand_fleet::open_alert::AlertCategory;
 use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::work::RECENT_MINUTES;
 use hourhand_store::SessionSnapshot;
@@ -17,7 +17,7 @@ use hourhand_util::phrases::{abbreviated_list, human_duration, job_count};
 use super::message::AlertMessage;
 use super::overdue::{LateQueueDetector, OverdueQueue};
 use super::persistent::UPDATE_INTERVAL_FACTOR;
-use super::sink::StoreAlertPublisher;
+use super::publisher::StoreAlertPublisher;
 use crate::verdict::FleetHealthVerdict;
 use crate::verdict::unserved::START_A_RUNNER;
 
@@ -31,14 +31,14 @@ pub(super) struct LateQueueAlerter {
     detector: LateQueueDetector,
     /// The store's time of the last reading.
     last_reading_ms: Option<u64>,
-    shared_members: BTreeMap<Name, SharedAlertMember>,
+    shared_members: BTreeMap<Name, LateQueueInSharedAlert>,
     /// When the shared alert may next report new members.
     next_members_update: Monotonic,
     /// When open alerts may next report a changed cause.
     next_causes_update: Monotonic,
 }
 
-struct SharedAlertMember {
+struct LateQueueInSharedAlert {
     urgent: bool,
     is_reported: bool,
 }
@@ -81,7 +81,9 @@ impl LateQueueAlerter {
             .iter()
             .any(|session| has_started(session, reading_ms));
         let mut causes = verdict.problems.iter().map(|problem| problem.cause);
-        if has_no_runner && (is_runner || causes.any(|cause| cause == DelayCause::FailingClaims)) {
+        if has_no_runner
+            && (is_runner || causes.any(|cause| cause == DelayOrProblemCause::FailingClaims))
+        {
             // Runners only seem lost, because their heartbeats fail. The alert about the claims or
             // the store covers that.
             return;
@@ -97,8 +99,12 @@ impl LateQueueAlerter {
         if has_no_runner {
             if !stuck.is_empty() {
                 stuck.sort_by_key(|late| !late.problem.is_urgent());
-                let message =
-                    shared_message(no_runner_key, &stuck, Some(DelayCause::NoRunner), publisher);
+                let message = shared_message(
+                    no_runner_key,
+                    &stuck,
+                    Some(DelayOrProblemCause::NoRunner),
+                    publisher,
+                );
                 publisher.publish(message);
             }
             return;
@@ -121,7 +127,7 @@ impl LateQueueAlerter {
         now: Monotonic,
         publisher: &StoreAlertPublisher<'_>,
     ) {
-        let mut own_alerts = publisher.dispatcher.firing_messages(AlertSubject::Overdue);
+        let mut own_alerts = publisher.dispatcher.firing_messages(AlertCategory::Overdue);
         own_alerts.retain(|alert| alert.queue.is_some());
         let mut total_count = own_alerts.len();
         let mut urgent_count = own_alerts.iter().filter(|alert| alert.urgent).count();
@@ -153,7 +159,8 @@ impl LateQueueAlerter {
                 urgent_count += usize::from(is_urgent);
             }
 
-            let may_be_loading_handler = cause == DelayCause::NoHandler && is_runner_loading;
+            let may_be_loading_handler =
+                cause == DelayOrProblemCause::NoHandler && is_runner_loading;
             if !may_be_loading_handler {
                 publisher.publish(single_queue_message(late, publisher));
             }
@@ -171,7 +178,7 @@ impl LateQueueAlerter {
             _ => false,
         };
 
-        let member = SharedAlertMember {
+        let member = LateQueueInSharedAlert {
             urgent,
             is_reported,
         };
@@ -229,7 +236,7 @@ impl LateQueueAlerter {
         self.shared_members
             .retain(|queue, _| self.detector.is_late(queue));
 
-        for open in publisher.dispatcher.firing_messages(AlertSubject::Overdue) {
+        for open in publisher.dispatcher.firing_messages(AlertCategory::Overdue) {
             let (is_healthy, text) = match (&open.queue, open.cause) {
                 (Some(queue), _) => (!is_late(queue), format!("queue {queue} is on time again")),
                 (None, Some(_)) if !has_no_runner => (true, "a runner is live again".to_owned()),
@@ -243,7 +250,7 @@ impl LateQueueAlerter {
                 ),
             };
             let resolution = AlertMessage::new(
-                AlertSubject::Overdue,
+                AlertCategory::Overdue,
                 open.key.clone(),
                 text,
                 publisher.common,
@@ -297,8 +304,8 @@ fn single_queue_message(
     } = *stuck;
 
     let reason = match problem.cause {
-        DelayCause::PausedQueue => "the queue is paused",
-        DelayCause::NoRunner => NO_RUNNER,
+        DelayOrProblemCause::PausedQueue => "the queue is paused",
+        DelayOrProblemCause::NoRunner => NO_RUNNER,
         _ => &problem.detail,
     };
     let text = format!(
@@ -312,7 +319,7 @@ fn single_queue_message(
         queue: Some(queue.clone()),
         overdue: Some(overdue_jobs),
         late_seconds: Some(delay.as_secs()),
-        ..AlertMessage::new(AlertSubject::Overdue, key, text, publisher.common)
+        ..AlertMessage::new(AlertCategory::Overdue, key, text, publisher.common)
             .with_problem(problem)
     }
 }
@@ -321,7 +328,7 @@ fn single_queue_message(
 fn shared_message(
     key: String,
     stuck: &[OverdueQueue<'_>],
-    cause: Option<DelayCause>,
+    cause: Option<DelayOrProblemCause>,
     publisher: &StoreAlertPublisher<'_>,
 ) -> AlertMessage {
     let max_delay = stuck
@@ -349,7 +356,7 @@ fn shared_message(
         next_step: Some(next_step.to_owned()),
         overdue: Some(overdue),
         late_seconds: Some(max_delay.as_secs()),
-        ..AlertMessage::new(AlertSubject::Overdue, key, text, publisher.common)
+        ..AlertMessage::new(AlertCategory::Overdue, key, text, publisher.common)
             .with_problem(stuck[0].problem)
     }
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_fleet::differences::{FleetDifferenceType, VersionDifference};
-use hourhand_fleet::open_alert::AlertSubject;
+use hourhand_fleet::differences::{VersionDifference, VersionDifferenceType};
+use hourhand_fleet::open_alert::AlertCategory;
 use hourhand_util::phrases::human_duration;
 
 use super::message::AlertMessage;
-use super::sink::StoreAlertPublisher;
+use super::publisher::StoreAlertPublisher;
 use crate::verdict::runners::version_difference_problem;
 
 /// A difference is reported once it has made no progress for this multiple of `alert_after`.
@@ -19,22 +19,22 @@ const STALL_FACTOR: u32 = 10;
 const LISTED_DIFFERENCES_MAX: usize = 3;
 
 /// Tracks the differences between runners, each by its first kind. A difference of releases has no kind.
-pub(super) struct VersionMismatchAlerter {
+pub(super) struct HandlerVersionMismatchAlerter {
     alert_after: Duration,
-    tracked: BTreeMap<Option<Name>, TrackedVersionMismatch>,
+    tracked: BTreeMap<Option<Name>, TrackedHandlerVersionMismatch>,
 }
 
-struct TrackedVersionMismatch {
+struct TrackedHandlerVersionMismatch {
     /// The fewest runners that each version has had. In a rolling update, the old version's number keeps falling.
     min_runners: BTreeMap<String, usize>,
     /// The last progress: a new version, or a new low of one.
     last_progress: Monotonic,
     last_seen: Monotonic,
     /// Its sort when it was reported, and whether it had a reason.
-    reported_as: Option<(FleetDifferenceType, bool)>,
+    reported_as: Option<(VersionDifferenceType, bool)>,
 }
 
-impl TrackedVersionMismatch {
+impl TrackedHandlerVersionMismatch {
     /// Records that the difference still exists, and whether its rollout has made progress.
     fn observe(&mut self, difference: &VersionDifference, now: Monotonic) {
         self.last_seen = now;
@@ -49,7 +49,7 @@ impl TrackedVersionMismatch {
     }
 }
 
-impl VersionMismatchAlerter {
+impl HandlerVersionMismatchAlerter {
     pub(super) fn new(alert_after: Duration) -> Self {
         Self {
             alert_after,
@@ -75,7 +75,7 @@ impl VersionMismatchAlerter {
             let tracked = self
                 .tracked
                 .entry(first_kind)
-                .or_insert(TrackedVersionMismatch {
+                .or_insert(TrackedHandlerVersionMismatch {
                     min_runners: BTreeMap::new(),
                     last_progress: now,
                     last_seen: now,
@@ -98,7 +98,8 @@ impl VersionMismatchAlerter {
         });
 
         let key = publisher.alert_key("versions");
-        let message = |text| AlertMessage::new(AlertSubject::Versions, key, text, publisher.common);
+        let message =
+            |text| AlertMessage::new(AlertCategory::Versions, key, text, publisher.common);
         if has_unreported {
             let text = describe_differences(&stalled, self.alert_after * STALL_FACTOR);
             let kind = stalled
@@ -142,7 +143,7 @@ fn describe_differences(differences: &[&VersionDifference], min_age: Duration) -
 #[cfg(test)]
 mod tests {
     use hourhand_core::clock::monotonic;
-    use hourhand_fleet::differences::differences;
+    use hourhand_fleet::differences::find_version_differences;
     use hourhand_fleet::samples::runner_on;
 
     use super::*;
@@ -160,14 +161,14 @@ mod tests {
             common: &common,
             store_name: "s",
         };
-        let mut alerter = VersionMismatchAlerter::new(Duration::from_secs(60));
+        let mut alerter = HandlerVersionMismatchAlerter::new(Duration::from_secs(60));
         let check = |(minute, fleet): (u64, &str)| {
             let live: Vec<_> = fleet
                 .chars()
                 .map(|version| runner_on("r", &version.to_string()))
                 .collect();
             alerter.update(
-                &differences(&live),
+                &find_version_differences(&live),
                 start + Duration::from_secs(60 * minute),
                 &publisher,
             );

@@ -6,10 +6,10 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::serving_runners;
-use hourhand_fleet::open_alert::AlertSubject;
+use hourhand_fleet::open_alert::AlertCategory;
 use hourhand_fleet::report::{LiveRunner, merged_outbox_reports};
 use hourhand_handlers::canary::CanaryEvent;
-use hourhand_store::store_view::{StoreSnapshot, StoreStatsCache};
+use hourhand_store::store_view::{StoreStatsCache, StoreStatsSnapshot};
 use hourhand_store::{Store, StoreError};
 use hourhand_telemetry::status::{NotReadyReason, READY_FOR, RunnerStatus};
 use hourhand_util::phrases::human_duration;
@@ -20,12 +20,12 @@ use super::canaries::{self, CanaryEventPoller};
 use super::dead_letters::{DeadLetterAlertUpdate, DeadLetterTracker, REPORT_INTERVAL};
 use super::ledger::OpenAlertStore;
 use super::message::{AlertMessage, CommonAlertFields};
-use super::outboxes::OutboxAlerter;
+use super::outboxes::OutboxTableAlerter;
 use super::overdue::waits_for_fleet_limit;
 use super::persistent::PersistentProblemAlerter;
+use super::publisher::StoreAlertPublisher;
 use super::queues::LateQueueAlerter;
-use super::sink::StoreAlertPublisher;
-use super::versions::VersionMismatchAlerter;
+use super::versions::HandlerVersionMismatchAlerter;
 use crate::verdict::{self, FleetHealthVerdict};
 use crate::verdict_cache::HealthVerdictCache;
 
@@ -52,8 +52,8 @@ struct StoreAlerters {
     queues: LateQueueAlerter,
     dead_letters: DeadLetterTracker,
     canaries: CanaryEventPoller,
-    outboxes: OutboxAlerter,
-    versions: VersionMismatchAlerter,
+    outboxes: OutboxTableAlerter,
+    versions: HandlerVersionMismatchAlerter,
     persistent: PersistentProblemAlerter,
     /// The store's name, which begins the keys of its alerts.
     store_name: Option<String>,
@@ -67,8 +67,8 @@ impl StoreAlerters {
             queues: LateQueueAlerter::new(alert_after, now),
             dead_letters: DeadLetterTracker::new(now),
             canaries: CanaryEventPoller::default(),
-            outboxes: OutboxAlerter::new(alert_after),
-            versions: VersionMismatchAlerter::new(alert_after),
+            outboxes: OutboxTableAlerter::new(alert_after),
+            versions: HandlerVersionMismatchAlerter::new(alert_after),
             persistent: PersistentProblemAlerter::new(alert_after),
             store_name: None,
             next_check: now,
@@ -146,7 +146,7 @@ impl AlertWatcher {
         let name = &self.common.runner;
         let message = |text| {
             let key = format!("claims/{name}");
-            AlertMessage::new(AlertSubject::Claims, key, text, &self.common)
+            AlertMessage::new(AlertCategory::Claims, key, text, &self.common)
         };
 
         let readiness = runner.claims.check_ready();
@@ -180,7 +180,7 @@ impl AlertWatcher {
         let name = &self.common.runner;
         let message = |text| {
             AlertMessage::new(
-                AlertSubject::Store,
+                AlertCategory::Store,
                 format!("store/{name}"),
                 text,
                 &self.common,
@@ -262,7 +262,7 @@ impl AlertWatcher {
         Ok(())
     }
 
-    fn update_common_fields(&mut self, reading: &StoreSnapshot) {
+    fn update_common_fields(&mut self, reading: &StoreStatsSnapshot) {
         let runners = || serving_runners(&reading.sessions, reading.counts.now_ms);
         self.common.slots = Some(runners().map(|info| info.concurrency).sum());
         self.common.running = Some(runners().map(|info| info.running).sum());
@@ -338,7 +338,7 @@ fn report_canary(kind: &Name, event: &CanaryEvent, publisher: &StoreAlertPublish
     let text = canaries::describe_event(kind, event);
     publisher.dispatcher.publish_info(AlertMessage {
         kind: Some(kind.clone()),
-        ..AlertMessage::new(AlertSubject::Canary, key, text, publisher.common)
+        ..AlertMessage::new(AlertCategory::Canary, key, text, publisher.common)
     });
 }
 
@@ -350,7 +350,7 @@ fn report_dead_letters(
     let key = publisher.alert_key(&format!("dead/{kind}"));
     let message = |text| AlertMessage {
         kind: Some(kind.clone()),
-        ..AlertMessage::new(AlertSubject::DeadLetters, key, text, publisher.common)
+        ..AlertMessage::new(AlertCategory::DeadLetters, key, text, publisher.common)
     };
 
     match *update {

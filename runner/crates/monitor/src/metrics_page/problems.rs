@@ -8,14 +8,14 @@ use hourhand_core::names::Name;
 use hourhand_store::records::minutes::OTHERS;
 
 use super::writer::PrometheusWriter;
-use crate::verdict::{FleetProblem, HealthState};
+use crate::verdict::{FleetProblem, FleetProblemCategory};
 
 /// Most kinds, modules, schedules and databases with series of their own, in each state.
 pub(super) const NAMES_MAX: usize = 20;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ProblemMetricLabels {
-    pub(super) state: HealthState,
+    pub(super) state: FleetProblemCategory,
     pub(super) cause: &'static str,
     /// Empty if the problem has no queue.
     pub(super) queue: String,
@@ -37,7 +37,7 @@ impl ProblemMetricLabels {
 /// The problems at one moment.
 #[derive(Debug, Default)]
 pub(super) struct ProblemMetrics {
-    counts: BTreeMap<HealthState, u64>,
+    counts: BTreeMap<FleetProblemCategory, u64>,
     /// The sum of the sizes, and the highest age.
     pub(super) series: BTreeMap<ProblemMetricLabels, (u64, Option<Duration>)>,
 }
@@ -46,7 +46,7 @@ impl ProblemMetrics {
     /// Sums the problems by their labels. `is_shown` returns whether a queue has series of its own.
     pub(super) fn new(problems: &[FleetProblem], is_shown: impl Fn(&Name) -> bool) -> Self {
         let mut sample = Self::default();
-        let mut shown_names: BTreeMap<HealthState, BTreeSet<&str>> = BTreeMap::new();
+        let mut shown_names: BTreeMap<FleetProblemCategory, BTreeSet<&str>> = BTreeMap::new();
 
         for problem in problems {
             *sample.counts.entry(problem.state).or_default() += 1;
@@ -83,7 +83,7 @@ impl ProblemMetrics {
     /// For a store that answers, but has not been read yet.
     pub(super) fn unknown() -> Self {
         Self {
-            counts: [(HealthState::Unknown, 1)].into(),
+            counts: [(FleetProblemCategory::Unknown, 1)].into(),
             ..Self::default()
         }
     }
@@ -94,7 +94,7 @@ impl ProblemMetrics {
             "hourhand_problems",
             "Problems on the dashboard's overview. Every state always has a series. If the store can't be \
              read, `unknown` is 1 and the others are 0",
-            HealthState::ALL.map(|state| ([("state", state.as_str())], count(state))),
+            FleetProblemCategory::ALL.map(|state| ([("state", state.as_str())], count(state))),
         )?;
 
         let all = || {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use hourhand_admin::json::stats_out::urgency_sort_key;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_fleet::differences::FleetDifferenceType;
+use hourhand_fleet::differences::VersionDifferenceType;
 use hourhand_fleet::liveness::{is_live, is_queue_served};
 use hourhand_store::QueueCounts;
-use hourhand_store::store_view::StoreSnapshot;
+use hourhand_store::store_view::StoreStatsSnapshot;
 
-use crate::verdict::{FleetHealthVerdict, HealthState};
+use crate::verdict::{FleetHealthVerdict, FleetProblemCategory};
 
 /// Most queues with series of their own.
 pub(super) const QUEUES_MAX: usize = 50;
@@ -28,7 +28,7 @@ pub(super) struct StoreMetrics {
     /// Runners that are live.
     pub(super) runners: u64,
     /// How many differences of each sort they have.
-    pub(super) differences: [(FleetDifferenceType, u64); FleetDifferenceType::ALL.len()],
+    pub(super) differences: [(VersionDifferenceType, u64); VersionDifferenceType::ALL.len()],
     /// Index entries that name no job.
     pub(super) quarantined: u64,
 }
@@ -59,7 +59,7 @@ pub(super) const STATES: [&str; 7] = [
 ];
 
 /// The attention that a queue needs, the most first: the state of its worst problem, and then its rank by [`urgency_sort_key`].
-type QueueUrgencyRank = (HealthState, u8);
+type QueueUrgencyRank = (FleetProblemCategory, u8);
 
 /// The queues with series of their own. Only a more urgent queue displaces one of them.
 #[derive(Debug, Default)]
@@ -118,7 +118,7 @@ impl QueuesWithOwnSeries {
             .sessions
             .iter()
             .filter(|session| is_live(session, counts.now_ms));
-        let differences = FleetDifferenceType::ALL.map(|sort| {
+        let differences = VersionDifferenceType::ALL.map(|sort| {
             let of_sort = verdict
                 .differences
                 .iter()
@@ -138,11 +138,11 @@ impl QueuesWithOwnSeries {
     fn update_selection(
         &mut self,
         verdict: &FleetHealthVerdict,
-        reading: &StoreSnapshot,
+        reading: &StoreStatsSnapshot,
         now: Monotonic,
     ) {
         // In reverse order, a queue's worst problem overwrites its others.
-        let worst_states: HashMap<&Name, HealthState> = verdict
+        let worst_states: HashMap<&Name, FleetProblemCategory> = verdict
             .problems
             .iter()
             .rev()
@@ -154,7 +154,7 @@ impl QueuesWithOwnSeries {
             let urgency = urgency_sort_key(counts, &reading.sessions, reading.counts.now_ms);
             let worst_state = worst_states.get(&counts.queue).copied();
             let rank = (
-                worst_state.unwrap_or(HealthState::Waiting),
+                worst_state.unwrap_or(FleetProblemCategory::Waiting),
                 urgency.category,
             );
 
@@ -189,7 +189,7 @@ impl QueuesWithOwnSeries {
 }
 
 impl QueueMetrics {
-    fn add(&mut self, counts: &QueueCounts, reading: &StoreSnapshot, late_ms: u64) {
+    fn add(&mut self, counts: &QueueCounts, reading: &StoreStatsSnapshot, late_ms: u64) {
         let now_ms = reading.counts.now_ms;
         let jobs_by_state = [
             counts.scheduled,

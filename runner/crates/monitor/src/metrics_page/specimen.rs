@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::differences::FleetDifferenceType;
+use hourhand_fleet::differences::VersionDifferenceType;
 
 use super::problems::ProblemMetricLabels;
 use super::{
-    DatabaseMetricsSample, MetricsPage, MetricsSnapshot, OutboxMetrics, OutboxReport,
-    ProblemMetrics, RecordedMetrics, RunnerSlotCounts, StoreMetrics, VerdictMetrics,
+    DatabaseMetricsSample, MetricsPageRenderer, MetricsSnapshot, OutboxTableHealthReport,
+    OutboxTableMetrics, ProblemMetrics, RunnerCountersAndHistograms, RunnerSlotCounts,
+    StoreMetrics, VerdictMetrics,
 };
-use crate::verdict::HealthState;
+use crate::verdict::FleetProblemCategory;
 
-impl MetricsPage {
+impl MetricsPageRenderer {
     /// The text of a runner that uses every feature. `placeholder` stands for each name, and for the cause of a problem.
     ///
     /// # Panics
@@ -22,13 +23,13 @@ impl MetricsPage {
     pub fn specimen(placeholder: &'static str) -> String {
         let name = || Name::new(placeholder).expect("a valid name");
 
-        let mut recorded = RecordedMetrics::default();
+        let mut recorded = RunnerCountersAndHistograms::default();
         recorded.kinds.others.run_duration.observe(Duration::ZERO);
         recorded.kinds.others.outcomes.fill(1);
         recorded.canary_shares.push((name(), 0.0));
 
         let mut problems = ProblemMetrics::default();
-        for state in HealthState::ALL {
+        for state in FleetProblemCategory::ALL {
             let labels = ProblemMetricLabels {
                 state,
                 cause: placeholder,
@@ -42,10 +43,10 @@ impl MetricsPage {
             queues: vec![(name(), Default::default())],
             others: None,
             runners: 0,
-            differences: FleetDifferenceType::ALL.map(|what| (what, 0)),
+            differences: VersionDifferenceType::ALL.map(|what| (what, 0)),
             quarantined: 0,
         };
-        let outbox = OutboxReport {
+        let outbox = OutboxTableHealthReport {
             is_readable: true,
             waited_ms: 0,
             refused: Some(0),
@@ -65,14 +66,14 @@ impl MetricsPage {
                 is_up: true,
                 usage: Default::default(),
             }],
-            outboxes: vec![OutboxMetrics {
+            outboxes: vec![OutboxTableMetrics {
                 database: name(),
                 report: outbox,
                 rows: Default::default(),
             }],
             spans: Some(Default::default()),
             since_claim: Duration::ZERO,
-            sample: Arc::new(VerdictMetrics {
+            verdict: Arc::new(VerdictMetrics {
                 problems,
                 is_store_up: true,
                 store: Some(store),

@@ -8,9 +8,9 @@ use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_fleet::samples::{NOW, counts, name, session};
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
-use hourhand_store::store_view::{StoreSnapshot, StoreStatsCache};
+use hourhand_store::store_view::{StoreStatsCache, StoreStatsSnapshot};
 use hourhand_store::{
-    AttemptDetails, BacklogsByLane, IdRetention, JobCountSince, Lane, LaneBacklog, Lease,
+    AttemptDetails, BacklogsByLane, IdRetention, JobCountWithOldestTime, Lane, LaneBacklog, Lease,
     QueueCounts, Retention, SessionId, SettleReply, Settlement,
 };
 use hourhand_telemetry::metrics::ModuleLoadCounts;
@@ -36,7 +36,7 @@ fn queue(queue: &str, late_ms: u64) -> QueueCounts {
 fn verdict_for(queues: Vec<QueueCounts>) -> FleetHealthVerdict {
     let mut backlogs = BacklogsByLane::default();
     for counts in queues.iter().filter(|counts| counts.overdue > 0) {
-        let overdue = JobCountSince::new(counts.overdue, counts.oldest_due_ms);
+        let overdue = JobCountWithOldestTime::new(counts.overdue, counts.oldest_due_ms);
         let lane = Lane {
             queue: counts.queue.clone(),
             kind: name("close"),
@@ -52,7 +52,7 @@ fn verdict_for(queues: Vec<QueueCounts>) -> FleetHealthVerdict {
 
     let counts = hourhand_store::NamespaceCounts { queues, ..counts() };
     let sessions = vec![session(&["close"], 0)];
-    let reading = StoreSnapshot {
+    let reading = StoreStatsSnapshot {
         counts,
         backlogs,
         sessions,
@@ -200,7 +200,7 @@ async fn page(status: &RunnerStatus, dir: &std::path::Path) -> String {
     let store: std::sync::Arc<dyn hourhand_store::Store> =
         std::sync::Arc::new(store.expect("a path"));
     status.set_store(store.clone());
-    MetricsPage::new(
+    MetricsPageRenderer::new(
         status.clone(),
         HealthVerdictCache::new(StoreStatsCache::new(store).into(), None),
     )

@@ -5,12 +5,12 @@ use std::time::Duration;
 use hourhand_admin::operate::schedules;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayCause::{self, *};
+use hourhand_fleet::delay::DelayOrProblemCause::{self, *};
 use hourhand_fleet::events;
 use hourhand_fleet::liveness::is_lane_served;
 use hourhand_fleet::report::live_runners;
-use hourhand_fleet::schedules::skipping::BlockedSchedule;
-use hourhand_store::store_view::{StoreSnapshotWithLanes, StoreStatsCache};
+use hourhand_fleet::schedules::skipping::ScheduleBlockedByOverlap;
+use hourhand_store::store_view::{StoreStatsCache, StoreStatsWithLanes};
 use hourhand_store::{DoctorFinding, Lane, Store, StoreError};
 
 use super::retry_search::RetryingJobScanner;
@@ -24,7 +24,7 @@ const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct FleetSnapshotReader {
-    retry_search: RetryingJobScanner,
+    retry_scanner: RetryingJobScanner,
     findings: Vec<DoctorFinding>,
     schedules: Vec<(Name, Lane)>,
     last_refresh_took: Duration,
@@ -36,7 +36,7 @@ impl FleetSnapshotReader {
     pub(crate) async fn read(
         &mut self,
         stats_cache: &StoreStatsCache,
-        reading: &StoreSnapshotWithLanes,
+        reading: &StoreStatsWithLanes,
         own_claim_error: Option<StoreError>,
     ) -> Result<FleetSnapshot, StoreError> {
         let store = &**stats_cache.store();
@@ -57,7 +57,7 @@ impl FleetSnapshotReader {
         let events = async {
             let events = events::list(store).await?;
             let skipping_schedules =
-                BlockedSchedule::still_blocked(store, &events, counts.now_ms).await?;
+                ScheduleBlockedByOverlap::still_blocked(store, &events, counts.now_ms).await?;
             Ok((events, skipping_schedules))
         };
         let (last_hour, held_keys, events, takes_jobs) = tokio::join!(
@@ -90,7 +90,7 @@ impl FleetSnapshotReader {
             &[Failing, Expired],
             &mut unreadable,
         );
-        let retries = self.retry_search.read(store, counts, &last_hour).await;
+        let retries = self.retry_scanner.read(store, counts, &last_hour).await;
 
         Ok(FleetSnapshot {
             reading: snapshot.clone(),
@@ -113,7 +113,7 @@ impl FleetSnapshotReader {
     async fn refresh_findings_and_schedules(
         &mut self,
         store: &dyn Store,
-        StoreSnapshotWithLanes { snapshot, waiting }: &StoreSnapshotWithLanes,
+        StoreStatsWithLanes { snapshot, waiting }: &StoreStatsWithLanes,
     ) {
         let began = monotonic();
         let now_ms = snapshot.counts.now_ms;
@@ -146,7 +146,7 @@ impl FleetSnapshotReader {
 fn or_note_unreadable<T: Default>(
     result: Result<T, StoreError>,
     name: &'static str,
-    causes: &'static [DelayCause],
+    causes: &'static [DelayOrProblemCause],
     unreadable: &mut Vec<UnreadableSnapshotPart>,
 ) -> T {
     match result {

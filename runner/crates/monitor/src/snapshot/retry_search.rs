@@ -8,7 +8,7 @@ use hourhand_admin::operate::search::{JobSearchFilter, SEARCH_TIME_BUDGET};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_store::store_view::LastHourCounts;
-use hourhand_store::{FindJobs, ListQuery, NamespaceCounts, StoreError};
+use hourhand_store::{FindJobs, JobListQuery, NamespaceCounts, StoreError};
 
 use super::retries::{LONG_RETRY_MS, RetryingJob, RetryingJobs};
 
@@ -182,11 +182,11 @@ impl RetryScanScope {
         } else {
             FOUND_MAX
         };
-        let mut query = ListQuery {
+        let mut query = JobListQuery {
             queue: Some(self.queue.clone()),
             kind: self.kind.clone(),
             limit,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         };
         let filter = JobSearchFilter {
             retrying: true,

@@ -3,14 +3,14 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_fleet::events::{FleetEventRecord, FleetEventType, latest_unacknowledged};
 use hourhand_fleet::report::LiveRunner;
-use hourhand_fleet::schedules::skipping::BlockedSchedule;
+use hourhand_fleet::schedules::skipping::ScheduleBlockedByOverlap;
 use hourhand_util::phrases::abbreviated_list;
 use hourhand_util::units::{count_with_noun, rfc3339};
 
-use super::{FleetProblem, HealthState};
+use super::{FleetProblem, FleetProblemCategory};
 use crate::snapshot::FleetSnapshot;
 
 /// How long a lost runner is a problem. After that the fleet is taken to be smaller on purpose.
@@ -64,10 +64,14 @@ fn lost_data_problem(event: &FleetEventRecord) -> FleetProblem {
         event.id
     );
 
-    FleetProblem::new(HealthState::Failing, DelayCause::DataLost, summary)
-        .with_subject("store", event.count)
-        .with_detail(&event.text)
-        .with_next_step(next_step)
+    FleetProblem::new(
+        FleetProblemCategory::Failing,
+        DelayOrProblemCause::DataLost,
+        summary,
+    )
+    .with_subject("store", event.count)
+    .with_detail(&event.text)
+    .with_next_step(next_step)
 }
 
 /// The problem of lost runners that were not replaced, or keep crashing.
@@ -135,9 +139,13 @@ fn lost_runners_problem(
     );
     let next_step = "read the machine's log, and start the runner again; if it is gone on purpose, \
                      acknowledge its entry in `hourhand events`";
-    let problem = FleetProblem::new(HealthState::Failing, DelayCause::LostRunner, summary)
-        .with_detail(abbreviated_list(&details))
-        .with_next_step(next_step);
+    let problem = FleetProblem::new(
+        FleetProblemCategory::Failing,
+        DelayOrProblemCause::LostRunner,
+        summary,
+    )
+    .with_detail(abbreviated_list(&details))
+    .with_next_step(next_step);
     Some(FleetProblem { size, ..problem })
 }
 
@@ -188,21 +196,25 @@ fn count_consecutive_losses(last: &FleetEventRecord, lost: &[&FleetEventRecord])
         .sum()
 }
 
-fn skipping_schedule_problem(skipping: &BlockedSchedule) -> FleetProblem {
-    let BlockedSchedule { schedule, job, .. } = skipping;
+fn skipping_schedule_problem(skipping: &ScheduleBlockedByOverlap) -> FleetProblem {
+    let ScheduleBlockedByOverlap { schedule, job, .. } = skipping;
     let skipped = skipping.skipped as u64;
     let summary = format!(
         "schedule {schedule} has skipped at least {}",
         count_with_noun(skipped, "time")
     );
 
-    FleetProblem::new(HealthState::Failing, DelayCause::SkippedSchedule, summary)
-        .with_subject(schedule.as_str(), skipped)
-        .with_detail(format!("its job {job} has not ended"))
-        .with_next_step(format!(
-            "`hourhand job show {job}` shows why; cancel the job if it hangs"
-        ))
-        .affecting([&skipping.kind])
+    FleetProblem::new(
+        FleetProblemCategory::Failing,
+        DelayOrProblemCause::SkippedSchedule,
+        summary,
+    )
+    .with_subject(schedule.as_str(), skipped)
+    .with_detail(format!("its job {job} has not ended"))
+    .with_next_step(format!(
+        "`hourhand job show {job}` shows why; cancel the job if it hangs"
+    ))
+    .affecting([&skipping.kind])
 }
 
 fn refused_enqueues_problem(event: &FleetEventRecord) -> Option<FleetProblem> {
@@ -214,10 +226,14 @@ fn refused_enqueues_problem(event: &FleetEventRecord) -> Option<FleetProblem> {
     let summary = format!("{} enqueues were refused", event.count);
     let next_step =
         "read the answers in the application's log, remove the cause, and enqueue those jobs again";
-    let problem = FleetProblem::new(HealthState::Failing, DelayCause::RefusedEnqueues, summary)
-        .with_subject(&event.name, event.count)
-        .with_detail(&event.text)
-        .with_next_step(next_step)
-        .with_age(Some(Duration::from_millis(lasted_ms)));
+    let problem = FleetProblem::new(
+        FleetProblemCategory::Failing,
+        DelayOrProblemCause::RefusedEnqueues,
+        summary,
+    )
+    .with_subject(&event.name, event.count)
+    .with_detail(&event.text)
+    .with_next_step(next_step)
+    .with_age(Some(Duration::from_millis(lasted_ms)));
     Some(problem)
 }

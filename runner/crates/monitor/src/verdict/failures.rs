@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::FailureReason;
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_fleet::work::{AttemptCounts, RECENT_EXPIRY_MINUTES, RECENT_MINUTES};
 use hourhand_store::KindMinuteCounts;
 use hourhand_util::phrases::{abbreviated_list, human_duration, job_count};
 use hourhand_util::units::count_with_noun;
 
 use super::kind_history::{AttemptHistoriesByKind, KindAttemptHistory};
-use super::{FleetProblem, HealthState};
+use super::{FleetProblem, FleetProblemCategory};
 use crate::snapshot::FleetSnapshot;
 use crate::snapshot::retries::{LONG_RETRY_MS, RetryingJob};
 
@@ -67,10 +67,14 @@ pub(super) fn problems(
     problems
 }
 
-fn kind_problem(kind: &str, cause: DelayCause, size: u64, summary: &str) -> FleetProblem {
-    FleetProblem::new(HealthState::Failing, cause, format!("{kind}: {summary}"))
-        .with_subject(kind, size)
-        .affecting(&Name::new(kind))
+fn kind_problem(kind: &str, cause: DelayOrProblemCause, size: u64, summary: &str) -> FleetProblem {
+    FleetProblem::new(
+        FleetProblemCategory::Failing,
+        cause,
+        format!("{kind}: {summary}"),
+    )
+    .with_subject(kind, size)
+    .affecting(&Name::new(kind))
 }
 
 /// The command that lists the jobs of a kind. The label of the kinds that are counted together is no filter.
@@ -141,13 +145,18 @@ fn failing_problem(
         count_with_noun(attempts.failed, "attempt"),
         attempts.failure_percent()
     );
-    let problem = kind_problem(kind, DelayCause::Failing, attempts.failed, &summary)
-        .with_age(failure_streak_age(&minutes, snapshot.now_ms()))
-        .with_detail(details.join("; "))
-        .with_next_step(format!(
-            "{} shows the errors",
-            job_list_command(filter, kind)
-        ));
+    let problem = kind_problem(
+        kind,
+        DelayOrProblemCause::Failing,
+        attempts.failed,
+        &summary,
+    )
+    .with_age(failure_streak_age(&minutes, snapshot.now_ms()))
+    .with_detail(details.join("; "))
+    .with_next_step(format!(
+        "{} shows the errors",
+        job_list_command(filter, kind)
+    ));
     Some(problem)
 }
 
@@ -234,7 +243,8 @@ fn retrying_problem(
             && (few_complete || now_ms >= retry.first_failure_ms + LONG_RETRY_MS);
         let may_block = retry.has_ordering_key
             && queue_problems.iter().any(|problem| {
-                problem.cause == DelayCause::Key && problem.queue.as_ref() == Some(&retry.queue)
+                problem.cause == DelayOrProblemCause::Key
+                    && problem.queue.as_ref() == Some(&retry.queue)
             });
         keeps_failing || waits_long && (few_complete || may_block)
     });
@@ -253,7 +263,7 @@ fn retrying_problem(
     );
 
     let summary = format!("{} delayed by retries", job_count(size));
-    let problem = kind_problem(kind, DelayCause::Retrying, size, &summary)
+    let problem = kind_problem(kind, DelayOrProblemCause::Retrying, size, &summary)
         .with_age(snapshot.age(Some(oldest.first_failure_ms)))
         .with_detail(detail)
         .with_next_step(
@@ -265,7 +275,7 @@ fn retrying_problem(
 
 pub(crate) fn dead_letters_problem(kind: &str, count: u64) -> FleetProblem {
     let summary = count_with_noun(count, "new dead letter");
-    kind_problem(kind, DelayCause::DeadLetters, count, &summary).with_next_step(format!(
+    kind_problem(kind, DelayOrProblemCause::DeadLetters, count, &summary).with_next_step(format!(
         "`hourhand dead list --kind {kind} --by message` shows why; then retry or delete them"
     ))
 }
@@ -282,7 +292,7 @@ fn expired_problem(kind: &str, history: &KindAttemptHistory<'_>) -> Option<Fleet
         "{} expired in the last {RECENT_EXPIRY_MINUTES} minutes",
         job_count(size)
     );
-    let mut problem = kind_problem(kind, DelayCause::Expired, size, &summary);
+    let mut problem = kind_problem(kind, DelayOrProblemCause::Expired, size, &summary);
     let list = job_list_command("--state cancelled", kind);
 
     let failed = counts.expired_after_failure();
@@ -295,7 +305,7 @@ fn expired_problem(kind: &str, history: &KindAttemptHistory<'_>) -> Option<Fleet
 
     let may_be_on_purpose = size < EXPIRED_MIN || size <= counts.succeeded();
     if may_be_on_purpose {
-        problem.state = HealthState::Waiting;
+        problem.state = FleetProblemCategory::Waiting;
     }
     let next_step = list + " lists them; remove the cause of their delay, or give them more time";
     Some(problem.with_next_step(next_step))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use hourhand_fleet::work::AttemptCounts;
-use hourhand_store::{JobCountSince, KindMinuteCounts};
+use hourhand_store::{JobCountWithOldestTime, KindMinuteCounts};
 
 use crate::snapshot::FleetSnapshot;
 use crate::snapshot::retries::RetryingJob;
@@ -18,7 +18,7 @@ pub(super) struct KindAttemptHistory<'a> {
     /// The last hour, by minute and version.
     pub counts: Vec<&'a KindMinuteCounts>,
     pub retries: Vec<&'a RetryingJob>,
-    pub new_dead: JobCountSince,
+    pub new_dead: JobCountWithOldestTime,
 }
 
 pub(super) fn group_by_kind(snapshot: &FleetSnapshot) -> AttemptHistoriesByKind<'_> {

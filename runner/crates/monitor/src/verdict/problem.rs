@@ -5,14 +5,14 @@ use std::time::Duration;
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::spelled;
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_util::phrases::{LISTED_NAMES_MAX, human_duration};
 use serde::{Serialize, Serializer};
 
 spelled! {
     /// The sorts of problem, the worst first.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-    pub enum HealthState: Serialize {
+    pub enum FleetProblemCategory: Serialize {
         /// The store doesn't answer, so anything may be wrong.
         Unknown = "unknown",
         /// Jobs are due, and should have started.
@@ -32,9 +32,9 @@ spelled! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FleetProblem {
     /// Its sort.
-    pub state: HealthState,
+    pub state: FleetProblemCategory,
     /// Its cause. No two problems have the same state, cause, queue and name.
-    pub cause: DelayCause,
+    pub cause: DelayOrProblemCause,
     /// The queue of its jobs, if it is about one.
     pub queue: Option<Name>,
     /// Otherwise, the kind, module, schedule, database or origin that it is about.
@@ -69,7 +69,11 @@ fn serialize_seconds<S: Serializer>(
 }
 
 impl FleetProblem {
-    pub(super) fn new(state: HealthState, cause: DelayCause, summary: impl Into<String>) -> Self {
+    pub(super) fn new(
+        state: FleetProblemCategory,
+        cause: DelayOrProblemCause,
+        summary: impl Into<String>,
+    ) -> Self {
         Self {
             state,
             cause,
@@ -131,41 +135,47 @@ impl FleetProblem {
     /// Whether it should wake an operator, once it has lasted.
     pub fn is_urgent(&self) -> bool {
         match self.cause {
-            DelayCause::HeldKey
-            | DelayCause::FailingClaims
-            | DelayCause::RefusingStore
-            | DelayCause::DataLost => true,
+            DelayOrProblemCause::HeldKey
+            | DelayOrProblemCause::FailingClaims
+            | DelayOrProblemCause::RefusingStore
+            | DelayOrProblemCause::DataLost => true,
             // Clients repeat requests that exceed the rate limit.
-            DelayCause::RefusedEnqueues => self.name.as_deref() != Some("429"),
-            _ if self.is_trouble(RunnerProblemKind::NoSteps)
-                || self.is_trouble(RunnerProblemKind::OldRunner) =>
+            DelayOrProblemCause::RefusedEnqueues => self.name.as_deref() != Some("429"),
+            _ if self.is_runner_problem(RunnerProblemKind::NoSteps)
+                || self.is_runner_problem(RunnerProblemKind::OldRunner) =>
             {
                 true
             }
-            _ => self.state <= HealthState::Late,
+            _ => self.state <= FleetProblemCategory::Late,
         }
     }
 
     /// Whether its jobs are due in a queue, and no key or limit over all runners holds them back. A pause may be
     /// forgotten, so its due jobs count.
     pub fn is_overdue(&self) -> bool {
-        let is_paused_with_due_jobs = self.cause == DelayCause::PausedQueue && self.age.is_some();
-        self.queue.is_some() && (self.state == HealthState::Late || is_paused_with_due_jobs)
+        let is_paused_with_due_jobs =
+            self.cause == DelayOrProblemCause::PausedQueue && self.age.is_some();
+        self.queue.is_some()
+            && (self.state == FleetProblemCategory::Late || is_paused_with_due_jobs)
     }
 
     /// Whether its jobs are on time: they keep to a limit, or wait for their turn.
     pub fn is_on_time(&self) -> bool {
-        self.state == HealthState::Waiting
+        self.state == FleetProblemCategory::Waiting
             && !self.is_overdue()
-            && self.cause != DelayCause::Expired
+            && self.cause != DelayOrProblemCause::Expired
     }
 
     /// Its age for people. Failures are counted by minute, and only their last minutes are known.
     pub fn age_text(&self) -> Option<String> {
         let age = self.age?;
         match self.state {
-            HealthState::Failing if self.cause == DelayCause::Failing && age.as_secs() < 60 => None,
-            HealthState::Failing => Some(format!("at least {}", human_duration(age))),
+            FleetProblemCategory::Failing
+                if self.cause == DelayOrProblemCause::Failing && age.as_secs() < 60 =>
+            {
+                None
+            }
+            FleetProblemCategory::Failing => Some(format!("at least {}", human_duration(age))),
             _ => Some(human_duration(age)),
         }
     }

@@ -5,19 +5,21 @@ use std::time::Duration;
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::FailureReason;
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_fleet::events::{FleetEventRecord, FleetEventType};
 use hourhand_fleet::why_waiting::{LaneWaitReason, why_waiting};
 use hourhand_fleet::work::RECENT_MINUTES;
 use hourhand_store::operate::counts::OVERDUE_MS;
 use hourhand_store::records::minutes::quantile_us;
-use hourhand_store::{ConcurrencyKeyStatus, HELD_KEYS_MAX, JobCountSince, Lane, LaneBacklog};
+use hourhand_store::{
+    ConcurrencyKeyStatus, HELD_KEYS_MAX, JobCountWithOldestTime, Lane, LaneBacklog,
+};
 use hourhand_util::phrases::{abbreviated_list, human_duration, job_count};
 
 use super::kind_history::{AttemptHistoriesByKind, KindAttemptHistory};
 use super::runners::{DRAIN_OUTBOX, REPAIR_ORIGIN};
 use super::unserved::{START_A_RUNNER, explain_no_handler};
-use super::{FleetProblem, HealthState};
+use super::{FleetProblem, FleetProblemCategory};
 use crate::snapshot::FleetSnapshot;
 
 const ADD_A_RUNNER: &str = "after a burst of jobs, wait; if the delay keeps growing, add a runner";
@@ -28,7 +30,7 @@ const HANG_MIN: Duration = Duration::from_secs(30);
 /// The jobs of one queue that wait for the same cause.
 #[derive(Default)]
 struct WaitingJobGroup<'a> {
-    waiting: JobCountSince,
+    waiting: JobCountWithOldestTime,
     kinds: BTreeSet<&'a Name>,
     /// What the runners report for the first kind.
     reason: Option<LaneWaitReason<'a>>,
@@ -40,12 +42,12 @@ struct WaitingJobGroup<'a> {
 fn group_waiting_jobs<'a>(
     snapshot: &'a FleetSnapshot,
     histories: &AttemptHistoriesByKind<'_>,
-) -> BTreeMap<(&'a Name, DelayCause), WaitingJobGroup<'a>> {
+) -> BTreeMap<(&'a Name, DelayOrProblemCause), WaitingJobGroup<'a>> {
     let now_ms = snapshot.now_ms();
-    let mut groups: BTreeMap<(&Name, DelayCause), WaitingJobGroup<'_>> = BTreeMap::new();
+    let mut groups: BTreeMap<(&Name, DelayOrProblemCause), WaitingJobGroup<'_>> = BTreeMap::new();
 
     for (lane, backlog) in &snapshot.reading.backlogs.0 {
-        let mut add = |cause, waiting: JobCountSince, reason| {
+        let mut add = |cause, waiting: JobCountWithOldestTime, reason| {
             let group = groups
                 .entry((&lane.queue, cause))
                 .or_insert(WaitingJobGroup {
@@ -82,7 +84,7 @@ fn group_waiting_jobs<'a>(
     for queue in &snapshot.reading.counts.queues {
         if queue.paused && queue.overdue == 0 {
             let group = groups
-                .entry((&queue.queue, DelayCause::PausedQueue))
+                .entry((&queue.queue, DelayOrProblemCause::PausedQueue))
                 .or_default();
             group.waiting.jobs = queue.scheduled + queue.ready;
         }
@@ -133,30 +135,32 @@ fn cause_of_overdue(
     lane: &Lane,
     reason: &LaneWaitReason<'_>,
     snapshot: &FleetSnapshot,
-) -> DelayCause {
+) -> DelayOrProblemCause {
     match reason {
-        _ if snapshot.is_paused(&lane.queue) && !reason.is_unserved() => DelayCause::PausedQueue,
+        _ if snapshot.is_paused(&lane.queue) && !reason.is_unserved() => {
+            DelayOrProblemCause::PausedQueue
+        }
         LaneWaitReason::NoRunner | LaneWaitReason::TooSlow if snapshot.claim_error().is_some() => {
-            DelayCause::FailingClaims
+            DelayOrProblemCause::FailingClaims
         }
         // The module has a problem of its own, with the cause `broken_module`.
-        LaneWaitReason::BrokenModule(..) => DelayCause::NoHandler,
+        LaneWaitReason::BrokenModule(..) => DelayOrProblemCause::NoHandler,
         // Only the next jobs of keys are overdue in their turn.
-        LaneWaitReason::Turn(_) => DelayCause::Key,
+        LaneWaitReason::Turn(_) => DelayOrProblemCause::Key,
         _ => reason.delay_cause(),
     }
 }
 
 /// A lost runner's jobs hold their keys until another runner reclaims them.
-fn cause_of_blocked(queue: &Name, snapshot: &FleetSnapshot) -> DelayCause {
+fn cause_of_blocked(queue: &Name, snapshot: &FleetSnapshot) -> DelayOrProblemCause {
     let has_running_jobs = snapshot
         .queue(queue)
         .is_some_and(|queue| queue.running > 0 && !queue.paused);
 
     if has_running_jobs && snapshot.has_no_runner() {
-        DelayCause::NoRunner
+        DelayOrProblemCause::NoRunner
     } else {
-        DelayCause::Key
+        DelayOrProblemCause::Key
     }
 }
 
@@ -188,7 +192,7 @@ fn is_hanging(history: &KindAttemptHistory<'_>, oldest_running_for: Option<Durat
 /// The state and the texts of a group's problem.
 fn group_problem(
     queue: &Name,
-    cause: DelayCause,
+    cause: DelayOrProblemCause,
     group: &WaitingJobGroup<'_>,
     snapshot: &FleetSnapshot,
     histories: &AttemptHistoriesByKind<'_>,
@@ -197,11 +201,11 @@ fn group_problem(
     let kinds = abbreviated_list(&group.kinds);
     let late = |reason: &str| {
         let summary = format!("{queue}: {size} late because {reason}");
-        FleetProblem::new(HealthState::Late, cause, summary)
+        FleetProblem::new(FleetProblemCategory::Late, cause, summary)
     };
     let waiting = |reason: &str| {
         let summary = format!("{queue}: {size} waiting {reason}");
-        FleetProblem::new(HealthState::Waiting, cause, summary)
+        FleetProblem::new(FleetProblemCategory::Waiting, cause, summary)
     };
     let age_of_oldest = |kind| match oldest_running_age(kind, snapshot) {
         Some(age) => format!("; a job of {kind} has run for {}", human_duration(age)),
@@ -209,7 +213,11 @@ fn group_problem(
     };
 
     // Jobs wait for a limit or a key on purpose only while the jobs ahead of them end in their usual time.
-    if matches!(cause, DelayCause::FleetLimit | DelayCause::Key) && !snapshot.is_paused(queue) {
+    if matches!(
+        cause,
+        DelayOrProblemCause::FleetLimit | DelayOrProblemCause::Key
+    ) && !snapshot.is_paused(queue)
+    {
         for kind in &group.kinds {
             if is_hanging(
                 &histories[kind.as_str()],
@@ -232,17 +240,19 @@ fn group_problem(
     };
 
     match (cause, &group.reason) {
-        (DelayCause::NoRunner, _) => late("no runner is live").with_next_step(START_A_RUNNER),
-        (DelayCause::NoHandler, Some(reason)) => {
+        (DelayOrProblemCause::NoRunner, _) => {
+            late("no runner is live").with_next_step(START_A_RUNNER)
+        }
+        (DelayOrProblemCause::NoHandler, Some(reason)) => {
             explain_no_handler(late("no runner serves it"), reason, queue, &kinds)
         }
-        (DelayCause::PausedQueue, _) => {
+        (DelayOrProblemCause::PausedQueue, _) => {
             waiting("because it is paused").with_next_step(format!("hourhand queue resume {queue}"))
         }
-        (DelayCause::Key, _) => waiting("for a key or batch").with_next_step(format!(
+        (DelayOrProblemCause::Key, _) => waiting("for a key or batch").with_next_step(format!(
             "wait; `hourhand job list --queue {queue} --state blocked` lists them"
         )),
-        (DelayCause::FleetLimit, _) => {
+        (DelayOrProblemCause::FleetLimit, _) => {
             let mut detail = format!("the limits of {kinds} over all runners are used up");
             if let Some(kind) = group.kinds.first() {
                 detail += &age_of_oldest(kind);
@@ -251,7 +261,7 @@ fn group_problem(
                 .with_detail(detail)
                 .with_next_step("wait, or raise them in `[fleet]` of the manifest")
         }
-        (DelayCause::FailingClaims, reason) => {
+        (DelayOrProblemCause::FailingClaims, reason) => {
             let error = match reason {
                 Some(LaneWaitReason::FailingClaims(error)) => error.to_string(),
                 _ => abbreviated_list(snapshot.claim_error()),
@@ -338,18 +348,18 @@ fn group_problem(
 }
 
 /// The reason and the next step for jobs that wait for a database, an application or an outbox table.
-fn dependency_texts(cause: DelayCause) -> (&'static str, &'static str) {
+fn dependency_texts(cause: DelayOrProblemCause) -> (&'static str, &'static str) {
     match cause {
-        DelayCause::UnavailableDatabase => (
+        DelayOrProblemCause::UnavailableDatabase => (
             "a database is unavailable",
             "remove this cause; the jobs use no attempts meanwhile",
         ),
-        DelayCause::BusyDatabase => (
+        DelayOrProblemCause::BusyDatabase => (
             "all connections to a database are busy",
             "shorten the transactions, or raise the database's `connections`",
         ),
-        DelayCause::UnavailableOrigin => ("its application is unavailable", REPAIR_ORIGIN),
-        DelayCause::BusyOrigin => (
+        DelayOrProblemCause::UnavailableOrigin => ("its application is unavailable", REPAIR_ORIGIN),
+        DelayOrProblemCause::BusyOrigin => (
             "its application is busy",
             "after a burst of jobs, wait; else give the application more workers, or set `parallel` in `[webhook]`",
         ),
@@ -370,9 +380,9 @@ fn held_keys_problem(
         .expect("a queue is listed for its keys");
     let holder = &longest_key.first;
 
-    let mut held = JobCountSince::default();
+    let mut held = JobCountWithOldestTime::default();
     for key in keys {
-        held.add(JobCountSince::new(key.due, key.oldest_due_ms));
+        held.add(JobCountWithOldestTime::new(key.due, key.oldest_due_ms));
     }
 
     let at_least = if keys.len() < HELD_KEYS_MAX {
@@ -392,16 +402,20 @@ fn held_keys_problem(
         job_count(held.jobs)
     );
 
-    let problem = FleetProblem::new(HealthState::Held, DelayCause::HeldKey, summary)
-        .in_queue(queue, held.jobs)
-        .affecting([&holder.kind])
-        .with_age(snapshot.age(held.since_ms))
-        .with_detail(format!(
-            "the dead letter {} holds its ordering key, \
+    let problem = FleetProblem::new(
+        FleetProblemCategory::Held,
+        DelayOrProblemCause::HeldKey,
+        summary,
+    )
+    .in_queue(queue, held.jobs)
+    .affecting([&holder.kind])
+    .with_age(snapshot.age(held.since_ms))
+    .with_detail(format!(
+        "the dead letter {} holds its ordering key, \
              and the jobs behind it never start by themselves",
-            holder.id
-        ))
-        .with_next_step(format!("retry it, edit and retry it, or delete it{more}"));
+        holder.id
+    ))
+    .with_next_step(format!("retry it, edit and retry it, or delete it{more}"));
     FleetProblem {
         job: Some(holder.id.clone()),
         ..problem

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayCause;
-use hourhand_fleet::differences::{FleetDifferenceType, VersionDifference};
-use hourhand_fleet::outbox_report::{OutboxReport, STUCK_AFTER, refused_rows};
+use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::differences::{VersionDifference, VersionDifferenceType};
+use hourhand_fleet::outbox_report::{OutboxTableHealthReport, STUCK_AFTER, refused_rows};
 use hourhand_fleet::report::{LiveRunner, merged_outbox_reports};
 use hourhand_util::phrases::abbreviated_list;
 
-use super::{FleetProblem, HealthState, troubles};
+use super::{FleetProblem, FleetProblemCategory, troubles};
 use crate::snapshot::FleetSnapshot;
 
 pub(super) const REPAIR_ORIGIN: &str = "start or repair the application";
@@ -43,7 +43,7 @@ pub(super) fn problems(
     }
     if let Some(error) = &snapshot.own_claim_error {
         fleet_faults
-            .entry((DelayCause::FailingClaims, "claims"))
+            .entry((DelayOrProblemCause::FailingClaims, "claims"))
             .or_insert((error.to_string(), vec!["this runner"]));
     }
 
@@ -63,42 +63,58 @@ pub(super) fn problems(
 /// The errors that one runner reports, by their cause and the name of their subject.
 fn reported_faults<'a>(
     runner: &'a LiveRunner,
-    tables: &BTreeMap<Name, OutboxReport>,
-) -> BTreeMap<(DelayCause, &'a str), String> {
+    tables: &BTreeMap<Name, OutboxTableHealthReport>,
+) -> BTreeMap<(DelayOrProblemCause, &'a str), String> {
     let mut faults = BTreeMap::new();
     let mut add = |cause, name: &'a str, error: &str| {
         faults.entry((cause, name)).or_insert(error.to_owned());
     };
 
     for module in &runner.info.broken {
-        add(DelayCause::BrokenModule, &module.kind, &module.error);
+        add(
+            DelayOrProblemCause::BrokenModule,
+            &module.kind,
+            &module.error,
+        );
     }
     let Some(report) = &runner.report else {
         return faults;
     };
 
     for schedule in &report.schedules {
-        add(DelayCause::BrokenSchedule, &schedule.name, &schedule.error);
+        add(
+            DelayOrProblemCause::BrokenSchedule,
+            &schedule.name,
+            &schedule.error,
+        );
     }
     for ignored in &report.ignored {
-        add(DelayCause::IgnoredFile, &ignored.file, &ignored.reason);
+        add(
+            DelayOrProblemCause::IgnoredFile,
+            &ignored.file,
+            &ignored.reason,
+        );
     }
     for (kind, notes) in &report.not_granted {
-        add(DelayCause::NotGranted, kind, notes);
+        add(DelayOrProblemCause::NotGranted, kind, notes);
     }
     for (trouble, error) in &report.troubles {
-        add(DelayCause::Trouble, trouble, error);
+        add(DelayOrProblemCause::Trouble, trouble, error);
     }
     if let Some(error) = &report.obstacles.claims {
-        add(DelayCause::FailingClaims, "claims", error);
+        add(DelayOrProblemCause::FailingClaims, "claims", error);
     }
 
     for wait in report.origins.iter().filter(|wait| wait.is_unavailable()) {
-        add(DelayCause::UnavailableOrigin, &wait.origin, &wait.message);
+        add(
+            DelayOrProblemCause::UnavailableOrigin,
+            &wait.origin,
+            &wait.message,
+        );
     }
     for wait in report.databases.iter().filter(|wait| wait.is_unavailable()) {
         add(
-            DelayCause::UnavailableDatabase,
+            DelayOrProblemCause::UnavailableDatabase,
             wait.database.as_str(),
             &wait.message,
         );
@@ -108,7 +124,7 @@ fn reported_faults<'a>(
         let is_drained_elsewhere = tables[database].waited() < STUCK_AFTER;
         if !own_report.is_readable && own_report.waited() >= STUCK_AFTER && is_drained_elsewhere {
             add(
-                DelayCause::UnavailableDatabase,
+                DelayOrProblemCause::UnavailableDatabase,
                 database.as_str(),
                 &own_report.explanation(),
             );
@@ -117,7 +133,7 @@ fn reported_faults<'a>(
     for (database, hold) in &report.holds {
         if hold.has_expired() {
             add(
-                DelayCause::Outbox,
+                DelayOrProblemCause::Outbox,
                 database.as_str(),
                 "`outbox.hold` has passed, so cancels can come too late",
             );
@@ -126,35 +142,40 @@ fn reported_faults<'a>(
     faults
 }
 
-fn fault_problem(cause: DelayCause, name: &str) -> FleetProblem {
-    let broken = |summary| FleetProblem::new(HealthState::Broken, cause, summary);
+fn fault_problem(cause: DelayOrProblemCause, name: &str) -> FleetProblem {
+    let broken = |summary| FleetProblem::new(FleetProblemCategory::Broken, cause, summary);
     let unavailable = |dependency| {
         let summary = format!("{dependency} {name} is unavailable");
-        FleetProblem::new(HealthState::Failing, cause, summary)
+        FleetProblem::new(FleetProblemCategory::Failing, cause, summary)
     };
 
     match cause {
-        DelayCause::BrokenModule => broken(format!("module {name} doesn’t load")).with_next_step(
-            "replace or remove its file; `hourhand handler list` has the whole error",
-        ),
-        DelayCause::BrokenSchedule => broken(format!("schedule {name} doesn’t load"))
+        DelayOrProblemCause::BrokenModule => broken(format!("module {name} doesn’t load"))
+            .with_next_step(
+                "replace or remove its file; `hourhand handler list` has the whole error",
+            ),
+        DelayOrProblemCause::BrokenSchedule => broken(format!("schedule {name} doesn’t load"))
             .with_next_step(
                 "correct or remove it; `hourhand cron list` shows whether it still fires",
             ),
-        DelayCause::IgnoredFile => broken(format!("file {name} has no effect"))
+        DelayOrProblemCause::IgnoredFile => broken(format!("file {name} has no effect"))
             .with_next_step("remove this cause; `hourhand handler list` shows what serves"),
-        DelayCause::NotGranted => broken(format!("handler {name} gets less than it asks for"))
-            .with_next_step(
+        DelayOrProblemCause::NotGranted => {
+            broken(format!("handler {name} gets less than it asks for")).with_next_step(
                 "allow it in the manifest and in `[ceiling]`, or let the handler ask for less",
-            ),
-        DelayCause::FailingClaims => failing_claims_problem(),
-        DelayCause::UnavailableOrigin => unavailable("application").with_next_step(REPAIR_ORIGIN),
-        DelayCause::UnavailableDatabase => unavailable("database").with_next_step(
+            )
+        }
+        DelayOrProblemCause::FailingClaims => failing_claims_problem(),
+        DelayOrProblemCause::UnavailableOrigin => {
+            unavailable("application").with_next_step(REPAIR_ORIGIN)
+        }
+        DelayOrProblemCause::UnavailableDatabase => unavailable("database").with_next_step(
             "remove this cause; its jobs wait or go to other runners, and use no attempts",
         ),
-        DelayCause::Outbox => {
+        DelayOrProblemCause::Outbox => {
             let summary = format!("jobs start although the outbox of {name} is not drained");
-            FleetProblem::new(HealthState::Held, cause, summary).with_next_step(DRAIN_OUTBOX)
+            FleetProblem::new(FleetProblemCategory::Held, cause, summary)
+                .with_next_step(DRAIN_OUTBOX)
         }
         _ => troubles::problem(name),
     }
@@ -162,16 +183,19 @@ fn fault_problem(cause: DelayCause, name: &str) -> FleetProblem {
 
 pub(crate) fn failing_claims_problem() -> FleetProblem {
     FleetProblem::new(
-        HealthState::Failing,
-        DelayCause::FailingClaims,
+        FleetProblemCategory::Failing,
+        DelayOrProblemCause::FailingClaims,
         "claims fail",
     )
     .with_next_step("run `hourhand doctor` on that runner's machine")
 }
 
-pub(crate) fn stuck_outbox_problem(database: &Name, report: &OutboxReport) -> FleetProblem {
+pub(crate) fn stuck_outbox_problem(
+    database: &Name,
+    report: &OutboxTableHealthReport,
+) -> FleetProblem {
     let summary = format!("the outbox of {database} is stuck");
-    FleetProblem::new(HealthState::Late, report.delay_cause(), summary)
+    FleetProblem::new(FleetProblemCategory::Late, report.delay_cause(), summary)
         .with_subject(database.as_str(), 1)
         .with_age(Some(report.waited()))
         .with_detail(report.reason())
@@ -180,11 +204,15 @@ pub(crate) fn stuck_outbox_problem(database: &Name, report: &OutboxReport) -> Fl
 
 pub(crate) fn refused_rows_problem(database: &Name, rows: u64) -> FleetProblem {
     let summary = format!("the outbox of {database} has {}", refused_rows(rows));
-    FleetProblem::new(HealthState::Held, DelayCause::RefusedRows, summary)
-        .with_subject(database.as_str(), rows)
-        .with_next_step(format!(
-            "`hourhand outbox list {database}` shows why; then retry or delete them"
-        ))
+    FleetProblem::new(
+        FleetProblemCategory::Held,
+        DelayOrProblemCause::RefusedRows,
+        summary,
+    )
+    .with_subject(database.as_str(), rows)
+    .with_next_step(format!(
+        "`hourhand outbox list {database}` shows why; then retry or delete them"
+    ))
 }
 
 pub(crate) fn version_difference_problem(difference: &VersionDifference) -> FleetProblem {
@@ -198,13 +226,13 @@ pub(crate) fn version_difference_problem(difference: &VersionDifference) -> Flee
 
     let name = kinds.first().map_or(what.as_str(), Name::as_str);
     let summary = match what {
-        FleetDifferenceType::Release => "runners don’t serve the current release".to_owned(),
-        FleetDifferenceType::Refused => format!("a new version of {name} doesn’t load"),
+        VersionDifferenceType::Release => "runners don’t serve the current release".to_owned(),
+        VersionDifferenceType::Refused => format!("a new version of {name} doesn’t load"),
         _ => format!("runners differ in their version of {name}"),
     };
     let next_step = match what {
         _ if reason.is_some() => "remove the cause on that runner; its log has the whole error",
-        FleetDifferenceType::Release => {
+        VersionDifferenceType::Release => {
             "wait until they have loaded it; their logs show what keeps them"
         }
         _ => {
@@ -212,9 +240,13 @@ pub(crate) fn version_difference_problem(difference: &VersionDifference) -> Flee
         }
     };
 
-    FleetProblem::new(HealthState::Broken, DelayCause::Versions, summary)
-        .with_subject(name, runners.values().flatten().count() as u64)
-        .affecting(kinds)
-        .with_detail(message)
-        .with_next_step(next_step)
+    FleetProblem::new(
+        FleetProblemCategory::Broken,
+        DelayOrProblemCause::Versions,
+        summary,
+    )
+    .with_subject(name, runners.values().flatten().count() as u64)
+    .affecting(kinds)
+    .with_detail(message)
+    .with_next_step(next_step)
 }

@@ -3,15 +3,16 @@
 use hourhand_core::job::JobState;
 use hourhand_core::names::JobId;
 use hourhand_core::outcome::FailureReason;
-use hourhand_fleet::database_wait::DatabaseState;
+use hourhand_fleet::database_wait::DependencyDownOrBusy;
 use hourhand_fleet::events::{FleetEventRecord, FleetEventType};
-use hourhand_fleet::outbox_report::{OutboxJobHold, OutboxReport};
-use hourhand_fleet::report::{RejectedSchedule, ReportedLimitUsage};
+use hourhand_fleet::outbox_report::{ClaimPauseForOutboxLag, OutboxTableHealthReport};
+use hourhand_fleet::report::{RejectedSchedule, ReportedFleetLimitUsage};
 use hourhand_fleet::samples::{NOW, database_wait, name};
-use hourhand_fleet::schedules::skipping::BlockedSchedule;
+use hourhand_fleet::schedules::skipping::ScheduleBlockedByOverlap;
 use hourhand_store::operate::keys::FirstJobOfKey;
 use hourhand_store::{
-    BrokenModule, ConcurrencyKeyRef, ConcurrencyKeyStatus, DoctorFinding, Severity, StoreError,
+    BrokenModule, ConcurrencyKeyRef, ConcurrencyKeyStatus, DoctorFinding, FindingSeverity,
+    StoreError,
 };
 
 use super::FleetProblem;
@@ -63,20 +64,20 @@ fn due(jobs: u64) -> TestSnapshotBuilder {
     fleet().overdue(jobs, 9_000)
 }
 
-fn rate(percent: u32, met_ms: u64) -> ReportedLimitUsage {
-    ReportedLimitUsage {
+fn rate(percent: u32, met_ms: u64) -> ReportedFleetLimitUsage {
+    ReportedFleetLimitUsage {
         interval_us: Some(1_000_000),
         percent,
         met_ms: Some(met_ms),
-        ..ReportedLimitUsage::default()
+        ..ReportedFleetLimitUsage::default()
     }
 }
 
-fn concurrency_of_four(running: u32) -> ReportedLimitUsage {
-    ReportedLimitUsage {
+fn concurrency_of_four(running: u32) -> ReportedFleetLimitUsage {
+    ReportedFleetLimitUsage {
         places: Some(4),
         running,
-        ..ReportedLimitUsage::default()
+        ..ReportedFleetLimitUsage::default()
     }
 }
 
@@ -146,8 +147,8 @@ fn late_jobs_have_the_cause_that_runners_report() {
         "late failing_claims 3!, failing failing_claims 1!").with("claims fail: NOPERM");
 
     let database = |state| due(2).edit_report(|it| it.databases.push(database_wait("shop", state, &["k"])));
-    check("a database is down", database(DatabaseState::Unavailable), "late unavailable_database 2!, failing unavailable_database 1");
-    check("a database is busy", database(DatabaseState::Busy), "late busy_database 2!");
+    check("a database is down", database(DependencyDownOrBusy::Unavailable), "late unavailable_database 2!, failing unavailable_database 1");
+    check("a database is busy", database(DependencyDownOrBusy::Busy), "late busy_database 2!");
 }
 
 #[test]
@@ -163,7 +164,7 @@ fn jobs_wait_on_purpose_only_while_a_limit_holds_them_back() {
 
     check("all places are used", was_full().using_limit(concurrency_of_four(4)), "waiting fleet_limit 500");
     check("places are free", was_full().using_limit(concurrency_of_four(1)), "late too_slow 500!");
-    let met = || due(500).using_limit(ReportedLimitUsage { met_ms: Some(NOW), ..concurrency_of_four(0) });
+    let met = || due(500).using_limit(ReportedFleetLimitUsage { met_ms: Some(NOW), ..concurrency_of_four(0) });
     check("a claim has met the limit", met(), "waiting fleet_limit 500");
     check("only a runner of other queues has", met().edit_info(|info| info.queues = vec![name("other")]).with_runner("r2"),
         "late too_slow 500!");
@@ -259,7 +260,7 @@ fn the_faults_that_runners_report_are_problems() {
     check("different versions", fleet().with_runner("r2").serving("b"), "broken versions 2");
 
     let outbox = |builder: TestSnapshotBuilder, is_readable, waited_ms, refused| {
-        let table = OutboxReport { is_readable, waited_ms, refused, obstacle: None };
+        let table = OutboxTableHealthReport { is_readable, waited_ms, refused, obstacle: None };
         builder.edit_report(|it| it.outboxes = [(name("shop"), table)].into())
     };
     let unreadable = || outbox(fleet(), false, 9_000, None);
@@ -267,7 +268,7 @@ fn the_faults_that_runners_report_are_problems() {
     check("another runner reads it", outbox(unreadable().with_runner("r2"), true, 0, Some(0)), "failing unavailable_database 1");
     check("refused rows", outbox(fleet(), true, 0, Some(2)), "held refused_rows 2");
 
-    let hold = |used_ms| OutboxJobHold { kinds: vec!["k".to_owned()], max_ms: 9, drained_ms: 0, is_behind: true, used_ms };
+    let hold = |used_ms| ClaimPauseForOutboxLag { kinds: vec!["k".to_owned()], max_ms: 9, drained_ms: 0, is_behind: true, used_ms };
     check("jobs wait for an outbox", due(2).edit_report(|it| it.holds = [(name("shop"), hold(1))].into()), "late outbox 2!");
     check("they have waited in vain", fleet().edit_report(|it| it.holds = [(name("shop"), hold(9))].into()), "held outbox 1");
 }
@@ -283,7 +284,7 @@ fn the_faults_of_the_store_come_first() {
     let refused = StoreError::Refused("NOPERM".to_owned());
     check("a part is unreadable", fleet().with(|it| it.unreadable.push(UnreadableSnapshotPart { name: "keys", error: refused, causes: &[] })), "unknown unavailable_store 1!");
 
-    let warning = |check| fleet().with(|it| it.findings = vec![DoctorFinding::around(check, Severity::Warning, "", "", ""); 2]);
+    let warning = |check| fleet().with(|it| it.findings = vec![DoctorFinding::around(check, FindingSeverity::Warning, "", "", ""); 2]);
     check("two shards are nearly full", warning("memory"), "failing store_at_risk 1");
     check("a warning that doesn't worsen", warning("clock"), "");
 }
@@ -295,6 +296,6 @@ fn refused_enqueues_and_blocked_schedules_are_problems() {
     check("a revoked token", refused("401"), "failing refused_enqueues 5!");
     check("the rate limit", refused("429"), "failing refused_enqueues 5");
 
-    let skipping = BlockedSchedule { schedule: name("poll"), kind: name("k"), job: JobId::new("j").unwrap(), since_ms: 0, skipped: 3 };
+    let skipping = ScheduleBlockedByOverlap { schedule: name("poll"), kind: name("k"), job: JobId::new("j").unwrap(), since_ms: 0, skipped: 3 };
     check("a job blocks its schedule", fleet().with(|it| it.skipping_schedules.push(skipping)), "failing skipped_schedule 3");
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_fleet::delay::DelayCause;
-use hourhand_store::{Severity, StoreError};
+use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_store::{FindingSeverity, StoreError};
 
-use super::{FleetProblem, HealthState};
+use super::{FleetProblem, FleetProblemCategory};
 use crate::snapshot::{FleetSnapshot, UnreadableSnapshotPart};
 
 /// The doctor's checks whose warnings count. Its other warnings are about choices, such as a Redis without persistence.
@@ -22,12 +22,14 @@ pub(super) fn problems(snapshot: &FleetSnapshot) -> Vec<FleetProblem> {
 
     if let Some(error) = &snapshot.enqueue_error {
         let summary = "the store takes no new jobs";
-        let problem = FleetProblem::new(HealthState::Failing, DelayCause::RefusingStore, summary)
-            .with_subject("store", 1)
-            .with_detail(error.to_string())
-            .with_next_step(
-                "remove this cause; until then, enqueues fail and schedules don’t fire",
-            );
+        let problem = FleetProblem::new(
+            FleetProblemCategory::Failing,
+            DelayOrProblemCause::RefusingStore,
+            summary,
+        )
+        .with_subject("store", 1)
+        .with_detail(error.to_string())
+        .with_next_step("remove this cause; until then, enqueues fail and schedules don’t fire");
         problems.push(problem);
 
         // Warnings about risks add nothing once the store refuses jobs.
@@ -38,13 +40,18 @@ pub(super) fn problems(snapshot: &FleetSnapshot) -> Vec<FleetProblem> {
     let mut reported = BTreeSet::new();
     for finding in &snapshot.findings {
         let check = finding.check;
-        let is_risk = finding.severity == Severity::Error || WORSENING_CHECKS.contains(&check);
+        let is_risk =
+            finding.severity == FindingSeverity::Error || WORSENING_CHECKS.contains(&check);
         if is_risk && reported.insert(check) {
             let summary = format!("the store is at risk ({check})");
-            let problem = FleetProblem::new(HealthState::Failing, DelayCause::StoreAtRisk, summary)
-                .with_subject(check, 1)
-                .with_detail(format!("{}: {}", finding.place, finding.message))
-                .with_next_step(finding.fix.clone().unwrap_or_default());
+            let problem = FleetProblem::new(
+                FleetProblemCategory::Failing,
+                DelayOrProblemCause::StoreAtRisk,
+                summary,
+            )
+            .with_subject(check, 1)
+            .with_detail(format!("{}: {}", finding.place, finding.message))
+            .with_next_step(finding.fix.clone().unwrap_or_default());
             problems.push(problem);
         }
     }
@@ -54,9 +61,11 @@ pub(super) fn problems(snapshot: &FleetSnapshot) -> Vec<FleetProblem> {
 /// The problem of a store that doesn't answer.
 pub fn unavailable_store_problem(error: &StoreError) -> FleetProblem {
     let summary = "the store doesn’t answer";
-    FleetProblem::new(HealthState::Unknown, DelayCause::UnavailableStore, summary)
-        .with_detail(error.to_string())
-        .with_next_step(
-            "check the store's server and the way to it; `hourhand doctor` names the error",
-        )
+    FleetProblem::new(
+        FleetProblemCategory::Unknown,
+        DelayOrProblemCause::UnavailableStore,
+        summary,
+    )
+    .with_detail(error.to_string())
+    .with_next_step("check the store's server and the way to it; `hourhand doctor` names the error")
 }

@@ -1,14 +1,14 @@
 //! Names the release or the reload with which a problem began, and the way back.
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_fleet::events::{FleetEventRecord, FleetEventType};
 use hourhand_fleet::work::AttemptCounts;
 use hourhand_store::KindMinuteCounts;
 
 use super::failures::has_high_failure_rate;
 use super::kind_history::{AttemptHistoriesByKind, KindAttemptHistory};
-use super::{FleetProblem, HealthState};
+use super::{FleetProblem, FleetProblemCategory};
 use crate::snapshot::FleetSnapshot;
 
 /// How long a release is suspected: a nightly job first meets it up to a day later.
@@ -25,7 +25,7 @@ pub(super) fn add_rollback_advice(
     snapshot: &FleetSnapshot,
     histories: &AttemptHistoriesByKind<'_>,
 ) {
-    if problem.state == HealthState::Waiting || !can_come_from_handlers(problem.cause) {
+    if problem.state == FleetProblemCategory::Waiting || !can_come_from_handlers(problem.cause) {
         return;
     }
 
@@ -113,8 +113,8 @@ fn began_with_change(
     is_recent && precedes_problem && history.sum_where(exonerates_change).runs() == 0
 }
 
-fn can_come_from_handlers(cause: DelayCause) -> bool {
-    use DelayCause::*;
+fn can_come_from_handlers(cause: DelayOrProblemCause) -> bool {
+    use DelayOrProblemCause::*;
     matches!(
         cause,
         Failing

@@ -4,7 +4,7 @@ use hourhand_admin::json::waits_out::wait_reasons;
 use hourhand_core::job::{JobState, JobView};
 use hourhand_core::outcome::{FailureReason, HistoryEvent};
 use hourhand_fleet::events::FleetEventType;
-use hourhand_fleet::report::ReportedLimitUsage;
+use hourhand_fleet::report::ReportedFleetLimitUsage;
 use hourhand_fleet::samples::{NOW, dead_job, name};
 use hourhand_fleet::work::AttemptCounts;
 
@@ -29,51 +29,57 @@ fn a_late_job_waits_for_the_cause_of_its_problem() {
     };
     job.job.queue = name("q");
     job.job.kind = name("k");
-    let rate = ReportedLimitUsage {
+    let rate = ReportedFleetLimitUsage {
         interval_us: Some(1_000),
         percent: 100,
         met_ms: Some(NOW),
-        ..ReportedLimitUsage::default()
+        ..ReportedFleetLimitUsage::default()
     };
-    let places = ReportedLimitUsage {
+    let places = ReportedFleetLimitUsage {
         places: Some(2),
         running: 2,
-        ..ReportedLimitUsage::default()
+        ..ReportedFleetLimitUsage::default()
     };
 
     for (builder, expected) in [
-        (TestSnapshotBuilder::new(), DelayCause::TooSlow),
-        (TestSnapshotBuilder::new().ran(0, 0, 1), DelayCause::Failing),
+        (TestSnapshotBuilder::new(), DelayOrProblemCause::TooSlow),
+        (
+            TestSnapshotBuilder::new().ran(0, 0, 1),
+            DelayOrProblemCause::Failing,
+        ),
         (
             TestSnapshotBuilder::new().using_limit(rate),
-            DelayCause::Rate,
+            DelayOrProblemCause::Rate,
         ),
         (
             TestSnapshotBuilder::new().using_limit(places),
-            DelayCause::FleetLimit,
+            DelayOrProblemCause::FleetLimit,
         ),
         (
             TestSnapshotBuilder::new().edit_report(|it| it.obstacles.no_room = vec![name("k")]),
-            DelayCause::Limit,
+            DelayOrProblemCause::Limit,
         ),
         (
             TestSnapshotBuilder::new()
                 .edit_report(|it| it.obstacles.claims = Some("NOPERM".to_owned())),
-            DelayCause::FailingClaims,
+            DelayOrProblemCause::FailingClaims,
         ),
         (
             TestSnapshotBuilder::new().running(128, 1),
-            DelayCause::FullRunners,
+            DelayOrProblemCause::FullRunners,
         ),
         (
             TestSnapshotBuilder::new().edit_info(|info| info.queues = vec![name("vip")]),
-            DelayCause::NoHandler,
+            DelayOrProblemCause::NoHandler,
         ),
         (
             TestSnapshotBuilder::new().edit_info(|info| info.stopping = true),
-            DelayCause::NoRunner,
+            DelayOrProblemCause::NoRunner,
         ),
-        (TestSnapshotBuilder::without_runners(), DelayCause::NoRunner),
+        (
+            TestSnapshotBuilder::without_runners(),
+            DelayOrProblemCause::NoRunner,
+        ),
     ] {
         let snapshot = builder.overdue(5, 9_000).snapshot();
         let backlog = snapshot.reading.backlogs.0[&lane("k")];
@@ -88,7 +94,10 @@ fn a_late_job_waits_for_the_cause_of_its_problem() {
         let verdict = judge(snapshot);
 
         assert_eq!([verdict.problems[0].cause, waits[0].reason], [expected; 2]);
-        let is_limited = matches!(expected, DelayCause::Rate | DelayCause::FleetLimit);
+        let is_limited = matches!(
+            expected,
+            DelayOrProblemCause::Rate | DelayOrProblemCause::FleetLimit
+        );
         assert_eq!(
             verdict
                 .overdue_ages()
@@ -139,7 +148,7 @@ fn a_low_failure_rate_is_a_problem_while_it_lasts() {
             .verdict()
             .problems
             .iter()
-            .any(|problem| problem.cause == DelayCause::Failing)
+            .any(|problem| problem.cause == DelayOrProblemCause::Failing)
     };
 
     for minutes in [
@@ -212,7 +221,7 @@ fn long_retries_are_a_problem_and_occasional_ones_are_not() {
             .verdict();
 
         let expected = is_problem.then_some((
-            DelayCause::Retrying,
+            DelayOrProblemCause::Retrying,
             Some(Duration::from_secs(failed_ago_s)),
         ));
         assert_eq!(
@@ -302,7 +311,7 @@ fn lost_runners_are_a_problem_if_they_are_missed_or_keep_crashing() {
             .verdict()
             .problems
             .into_iter()
-            .find(|one| one.cause == DelayCause::LostRunner);
+            .find(|one| one.cause == DelayOrProblemCause::LostRunner);
         assert_eq!(
             problem.map(|one| one.detail).unwrap_or_default(),
             expected,

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_fleet::liveness::is_lane_served;
 use hourhand_fleet::why_waiting::{LaneWaitReason, too_many_kinds_message, why_waiting};
 use hourhand_store::Lane;
 use hourhand_util::phrases::{abbreviated_list, job_count};
 
-use super::{FleetProblem, HealthState};
+use super::{FleetProblem, FleetProblemCategory};
 use crate::snapshot::FleetSnapshot;
 
 pub(crate) const START_A_RUNNER: &str = "start a runner with `hourhand run`; if one is running, read its log, and run `hourhand doctor`";
@@ -62,9 +62,13 @@ pub(super) fn problems(
         let size = lanes.iter().map(|lane| snapshot.waiting.0[lane]).sum();
         let kinds = lanes.iter().map(|lane| &lane.kind);
         let summary = format!("{queue}: {} without a handler", job_count(size));
-        let problem = FleetProblem::new(HealthState::Held, DelayCause::NoHandler, summary)
-            .in_queue(queue, size)
-            .affecting(kinds.clone());
+        let problem = FleetProblem::new(
+            FleetProblemCategory::Held,
+            DelayOrProblemCause::NoHandler,
+            summary,
+        )
+        .in_queue(queue, size)
+        .affecting(kinds.clone());
 
         let reason = why_waiting(lanes[0], None, &snapshot.runners);
         problems.push(explain_no_handler(
@@ -119,28 +123,34 @@ fn no_runner_problem(
         || !snapshot.has_no_runner()
         || queue_problems
             .iter()
-            .any(|problem| problem.cause == DelayCause::NoRunner)
+            .any(|problem| problem.cause == DelayOrProblemCause::NoRunner)
     {
         return None;
     }
 
-    let problem = FleetProblem::new(HealthState::Held, DelayCause::NoRunner, "no runner is live")
-        .with_detail(format!(
-            "none has sent a heartbeat lately, so {} will be late",
-            job_count(size)
-        ))
-        .with_next_step(START_A_RUNNER);
+    let problem = FleetProblem::new(
+        FleetProblemCategory::Held,
+        DelayOrProblemCause::NoRunner,
+        "no runner is live",
+    )
+    .with_detail(format!(
+        "none has sent a heartbeat lately, so {} will be late",
+        job_count(size)
+    ))
+    .with_next_step(START_A_RUNNER);
     Some(FleetProblem { size, ..problem })
 }
 
 fn unserved_schedule_problem(name: &Name, Lane { queue, kind }: &Lane) -> FleetProblem {
     let summary = format!("schedule {name} has no handler");
-    FleetProblem::new(HealthState::Broken, DelayCause::UnservedSchedule, summary)
-        .with_subject(name.as_str(), 1)
-        .with_detail(format!(
-            "no live runner serves kind {kind} in queue {queue}"
-        ))
-        .with_next_step(
-            "correct the schedule's kind or queue, add the handler, or pause the schedule",
-        )
+    FleetProblem::new(
+        FleetProblemCategory::Broken,
+        DelayOrProblemCause::UnservedSchedule,
+        summary,
+    )
+    .with_subject(name.as_str(), 1)
+    .with_detail(format!(
+        "no live runner serves kind {kind} in queue {queue}"
+    ))
+    .with_next_step("correct the schedule's kind or queue, add the handler, or pause the schedule")
 }

@@ -29,13 +29,13 @@ pub(crate) enum ResendPolicy {
 
 /// Whether a call was sent before, without a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SendHistory {
+pub(crate) enum LostReplyStatus {
     NoReplyLost,
     /// The connection broke before the reply arrived, so the call may have taken effect.
     ReplyLost,
 }
 
-impl SendHistory {
+impl LostReplyStatus {
     /// After a lost reply, turns the retry's error into one that shows that the first call may
     /// have taken effect.
     fn adjust_error(self, error: StoreError) -> StoreError {
@@ -107,7 +107,7 @@ impl SharedConnection {
         resend: ResendPolicy,
     ) -> BoxFuture<'a, Result<Value, StoreError>> {
         Box::pin(async move {
-            let lost_reply = SendHistory::NoReplyLost;
+            let lost_reply = LostReplyStatus::NoReplyLost;
             let reply = self
                 .run_script_until(script, keys, &args, resend, self.deadline(), lost_reply)
                 .await?;
@@ -123,7 +123,7 @@ impl SharedConnection {
         args: &[&[u8]],
         resend: ResendPolicy,
         deadline: Monotonic,
-        mut lost_reply: SendHistory,
+        mut lost_reply: LostReplyStatus,
     ) -> Result<ReplyWithConnection, StoreError> {
         // Only a connection shows whether the user may use gates.
         if !self.keys.may_use_gates() {
@@ -182,7 +182,7 @@ impl SharedConnection {
         resend: ResendPolicy,
     ) -> Result<Value, StoreError> {
         let deadline = self.deadline();
-        let mut lost_reply = SendHistory::NoReplyLost;
+        let mut lost_reply = LostReplyStatus::NoReplyLost;
 
         let error = match self.send(cmd, resend, deadline, &mut lost_reply).await {
             Ok(reply) => return Ok(reply.value),
@@ -220,7 +220,7 @@ impl SharedConnection {
         cmd: &Cmd,
         mut resend: ResendPolicy,
         deadline: Monotonic,
-        lost_reply: &mut SendHistory,
+        lost_reply: &mut LostReplyStatus,
     ) -> Result<ReplyWithConnection, SendCommandError> {
         let first_sent_at = monotonic();
 
@@ -288,7 +288,7 @@ impl SharedConnection {
                     sleep(REDIRECT_DELAY).await;
                 }
                 ErrorRecovery::ConnectionLost => {
-                    *lost_reply = SendHistory::ReplyLost;
+                    *lost_reply = LostReplyStatus::ReplyLost;
                     self.disconnect_if_current(number).await;
 
                     let is_late =

@@ -11,12 +11,12 @@ use hourhand_store::{StoreError, StoreErrorCause};
 use redis::{FromRedisValue, Pipeline, Value};
 use tokio::time::timeout;
 
-use super::calls::{ReplyWithConnection, SendHistory, byte_slices};
+use super::calls::{LostReplyStatus, ReplyWithConnection, byte_slices};
 use super::errors::store_error;
 use super::{IdempotentScriptCall, ResendPolicy, SharedConnection};
 use crate::RedisStore;
 use crate::format::scripts::LuaScript;
-use crate::shards::ShardPlacementGuard;
+use crate::shards::ShardWritePreconditions;
 
 /// How long replicas may take to acknowledge, in milliseconds. A healthy replica needs less.
 const WAIT_TIMEOUT_MS: u64 = 1_000;
@@ -27,13 +27,13 @@ const CLAIM_HEADER_ITEMS: usize = 4;
 
 /// The size of an enqueue, which decides its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum EnqueueSize {
+pub(crate) enum SingleOrBulkEnqueue {
     /// May use the low-latency connection.
     OneJob,
     Bulk,
 }
 
-impl EnqueueSize {
+impl SingleOrBulkEnqueue {
     pub(crate) fn for_job_count(count: usize) -> Self {
         if count == 1 { Self::OneJob } else { Self::Bulk }
     }
@@ -72,7 +72,7 @@ impl RedisStore {
         &self,
         call: IdempotentScriptCall<'_>,
         reply_key: &mut String,
-        size: EnqueueSize,
+        size: SingleOrBulkEnqueue,
     ) -> Result<Value, StoreError> {
         let Some(guard) = &self.guard else {
             let reply = self.run_and_wait(call, reply_key, size).await?;
@@ -83,7 +83,7 @@ impl RedisStore {
             return Ok(reply);
         };
 
-        let [meta, reserved] = ShardPlacementGuard::keys(&self.keys);
+        let [meta, reserved] = ShardWritePreconditions::keys(&self.keys);
         let keys = [call.keys, &[&meta, &reserved]].concat();
         let args = [call.args, &[guard.argument()]].concat();
         let guarded_call = IdempotentScriptCall {
@@ -99,11 +99,11 @@ impl RedisStore {
         &self,
         call: IdempotentScriptCall<'_>,
         reply_key: &mut String,
-        size: EnqueueSize,
+        size: SingleOrBulkEnqueue,
     ) -> Result<Value, StoreError> {
         let IdempotentScriptCall { script, args, .. } = call;
         let Some(replicas) = self.replicas.as_deref() else {
-            if size == EnqueueSize::OneJob {
+            if size == SingleOrBulkEnqueue::OneJob {
                 return self.connection.run_small_script(call, reply_key).await;
             }
             let keys = call.keys_with_reply_key(reply_key);
@@ -116,7 +116,7 @@ impl RedisStore {
         let deadline = replicas.connection.deadline();
         let keys = call.keys_with_reply_key(reply_key);
         let args = byte_slices(args);
-        let lost_reply = SendHistory::NoReplyLost;
+        let lost_reply = LostReplyStatus::NoReplyLost;
         let script_reply = replicas
             .connection
             .run_script_until(
@@ -150,7 +150,7 @@ impl RedisStore {
         let keys = byte_slices(keys);
         let args = byte_slices(args);
         let deadline = connection.deadline();
-        let lost_reply = SendHistory::NoReplyLost;
+        let lost_reply = LostReplyStatus::NoReplyLost;
         let script_reply = connection
             .run_script_until(
                 script,

@@ -15,7 +15,7 @@ use crate::connection::slot::SHARD_TAGS;
 
 mod parse;
 
-pub(crate) use parse::{RedisKeyKind, lane_of_size_counter, parse_lane};
+pub(crate) use parse::{ParsedRedisKeyName, lane_of_size_counter, parse_lane};
 
 /// The keys that every shard has, with their types. Scripts refer to them by their position in this
 /// list (lua/includes/globals.lua).

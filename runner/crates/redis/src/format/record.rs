@@ -14,7 +14,7 @@ use hourhand_store::{Lane, served_kind};
 mod history;
 
 pub(crate) use history::{
-    LeaseFields, ParsedJobHistory, parse_lease, parse_lease_fields, parse_past, parse_progress,
+    LeaseFields, ParsedJobHistory, parse_history, parse_lease, parse_lease_fields, parse_progress,
 };
 pub use history::{RawJobData, read_view};
 

@@ -33,7 +33,7 @@ impl Deref for LuaScript {
 /// A deliberate change of a Lua file, for tests/mutants. Users can't configure it.
 #[doc(hidden)]
 #[derive(Debug, Clone)]
-pub struct ScriptEdit {
+pub struct LuaScriptMutation {
     /// The name of a command or an include: `settle`, `includes/past`.
     pub file: String,
     /// The text to replace. It must occur.
@@ -63,7 +63,7 @@ macro_rules! lua {
         pub(crate) struct LuaScripts { $($(pub(crate) $name: LuaScript,)+)+ }
 
         impl LuaScripts {
-            pub(crate) fn load(edits: &[ScriptEdit]) -> Result<Self, ScriptAssemblyError> {
+            pub(crate) fn load(edits: &[LuaScriptMutation]) -> Result<Self, ScriptAssemblyError> {
                 let mut files: Vec<(String, String)> = Vec::new();
                 for (name, text) in [$($((
                     stringify!($name),
@@ -251,7 +251,7 @@ fn assemble(name: &str, files: &[(String, String)]) -> Result<String, ScriptAsse
 }
 
 fn apply_edits(
-    edits: &[ScriptEdit],
+    edits: &[LuaScriptMutation],
     files: &mut [(String, String)],
 ) -> Result<(), ScriptAssemblyError> {
     for edit in edits {
@@ -370,7 +370,7 @@ mod tests {
 
     #[test]
     fn an_edit_that_does_not_apply_is_an_error() {
-        let edit = ScriptEdit {
+        let edit = LuaScriptMutation {
             file: "settle".to_owned(),
             find: "no such text".to_owned(),
             replace: String::new(),

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, HashSet};
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::{
-    DoctorFinding, JobRef, Lane, QuarantinedEntry, RepairStore, Severity, StoreError,
+    DoctorFinding, FindingSeverity, JobRef, Lane, QuarantinedEntry, RepairStore, StoreError,
 };
 
 use self::names::LaneIndexKey;
@@ -64,7 +64,7 @@ impl RepairStore for RedisStore {
             doctor.check_sequence().await?;
         }
 
-        let is_warning = |finding: &DoctorFinding| finding.severity == Severity::Warning;
+        let is_warning = |finding: &DoctorFinding| finding.severity == FindingSeverity::Warning;
         if doctor.findings.iter().all(is_warning) {
             doctor.check_job_count().await?;
         }

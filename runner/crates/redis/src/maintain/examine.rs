@@ -5,7 +5,7 @@
 use async_trait::async_trait;
 use hourhand_core::clock::{monotonic, wall_us};
 use hourhand_store::maintain::examination::{
-    CALLS_TIMED, ClockSkew, LatencySummary, StoreMeasurements, time_claims,
+    CALLS_TIMED, ClockSkew, LatencySummary, StoreLatencyAndClockSkew, time_claims,
 };
 use hourhand_store::{DoctorFinding, ExamineStore, StoreDiagnostics, StoreError, StoreErrorCause};
 use redis::{Cmd, Value};
@@ -59,7 +59,7 @@ impl ExamineStore for RedisStore {
         let facts = &mut diagnostics.facts;
         facts.add("store", label);
         facts.add("namespace", self.namespace.as_str());
-        server.add_facts(facts);
+        server.add_diagnostic_values(facts);
         facts.add_known("keys", self.key_count().await?);
         if let Some((slow, slowest_ms)) = self.slow_scripts().await? {
             facts.add("slow_scripts", slow);
@@ -96,9 +96,9 @@ impl RedisStore {
         )
     }
 
-    async fn measure_latencies(&self) -> Result<StoreMeasurements, StoreError> {
+    async fn measure_latencies(&self) -> Result<StoreLatencyAndClockSkew, StoreError> {
         let (clock, round_trip) = self.time_round_trips().await?;
-        Ok(StoreMeasurements {
+        Ok(StoreLatencyAndClockSkew {
             clock,
             round_trip,
             claim: time_claims(self).await?,

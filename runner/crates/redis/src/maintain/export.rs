@@ -6,24 +6,25 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_core::job::ConcurrencyKey;
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::history::{LeaseOwner, finished_state};
+use hourhand_store::history::{LeaseSessionAndToken, finished_state};
 use hourhand_store::maintain::copy::{
-    CopySourceInfo, ExportedJob, ExportedState, JobEnd, RememberedId, marks_of,
+    CopySourceInfo, ExportedHandlerStateEntry, ExportedJob, ExportedJobIdReservation, JobEnd,
+    marks_of,
 };
 use hourhand_store::operate::listing::invalid_cursor;
-use hourhand_store::work::recovery::LostLease;
+use hourhand_store::work::recovery::LeaseOfLostRunner;
 use hourhand_store::{AttemptLog, ExportJobs, ExportedItem, IdRetention, JobRef, Page, StoreError};
 
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
 use crate::format::lanes::{NumberedLanes, push_lanes};
 use crate::format::record::{
-    ParsedJobHistory, has_batch_ended_flag, lane_of_record, parse_lease, parse_past,
+    ParsedJobHistory, has_batch_ended_flag, lane_of_record, parse_history, parse_lease,
     parse_progress, parse_record, parse_record_id, record_id_text,
 };
 use crate::format::reply::{ArrayReplyReader, into_text, unexpected_data};
 use crate::format::scan::{HashScanMode, SCAN_START, scan_command};
-use crate::operate::view::JobLocation;
+use crate::operate::view::JobRecordIdAndLane;
 
 /// Most jobs of a page.
 const PAGE_JOBS: usize = 100;
@@ -67,7 +68,7 @@ impl ExportJobs for RedisStore {
 
     async fn export_jobs(&self, jobs: &[JobRef]) -> Result<Vec<Option<ExportedJob>>, StoreError> {
         let locations = self.locate(jobs).await?;
-        let existing: Vec<JobLocation> = locations.iter().flatten().cloned().collect();
+        let existing: Vec<JobRecordIdAndLane> = locations.iter().flatten().cloned().collect();
         let mut exported = self.export_records(&existing).await?.into_iter();
 
         let in_request_order = locations.iter().map(|location| match location {
@@ -120,7 +121,7 @@ impl RedisStore {
                 && parse_record(record, &header).is_some()
                 && let Some(lane) = lane_of_record(&header)
             {
-                jobs.push(JobLocation { record, lane });
+                jobs.push(JobRecordIdAndLane { record, lane });
             }
         }
 
@@ -134,7 +135,7 @@ impl RedisStore {
 
     async fn export_records(
         &self,
-        jobs: &[JobLocation],
+        jobs: &[JobRecordIdAndLane],
     ) -> Result<Vec<Option<ExportedJob>>, StoreError> {
         let mut items = Vec::with_capacity(jobs.len());
         while items.len() < jobs.len() {
@@ -147,14 +148,14 @@ impl RedisStore {
     /// Exports as many of the first jobs as fit into one script call.
     async fn export_records_step(
         &self,
-        jobs: &[JobLocation],
+        jobs: &[JobRecordIdAndLane],
         items: &mut Vec<Option<ExportedJob>>,
     ) -> Result<(), StoreError> {
         let lanes =
             NumberedLanes::new(jobs.iter().map(|job| job.lane.clone())).with_queue_named_lanes();
         let mut args = vec![STEP_BYTES.to_string().into_bytes()];
         push_lanes(&mut args, &lanes);
-        for JobLocation { record, lane } in jobs {
+        for JobRecordIdAndLane { record, lane } in jobs {
             args.extend([
                 lanes.number(lane).to_string().into(),
                 record_id_text(*record).into(),
@@ -173,8 +174,8 @@ impl RedisStore {
             return Err(unexpected_data("an export of other jobs"));
         }
 
-        for JobLocation { record, .. } in &jobs[..answered] {
-            let mut job = read_exported_job(*record, &mut reply, now_us, self.id_memory)?;
+        for JobRecordIdAndLane { record, .. } in &jobs[..answered] {
+            let mut job = read_exported_job(*record, &mut reply, now_us, self.id_retention)?;
 
             // The waiting last job of a batch carries the counts of the batch's ended jobs.
             if let Some(job) = &mut job
@@ -241,7 +242,7 @@ impl RedisStore {
         };
 
         let exported = |entry| {
-            ExportedItem::State(ExportedState {
+            ExportedItem::State(ExportedHandlerStateEntry {
                 bucket: bucket.clone(),
                 entry,
             })
@@ -281,13 +282,13 @@ fn read_exported_job(
     exported.is_freed = has_batch_ended_flag(&text);
 
     let mut owner = None;
-    if let Some(past) = parse_past(&past) {
+    if let Some(past) = parse_history(&past) {
         apply_history(&mut exported, &past, ended_ms);
         owner = past.last_settled_lease();
     }
 
     if let Some(lease) = parse_lease(&lease) {
-        let lost = LostLease {
+        let lost = LeaseOfLostRunner {
             for_key: lease.for_key,
             attempt: lease.attempt,
             max_attempts: lease.max_attempts,
@@ -298,7 +299,7 @@ fn read_exported_job(
             cancel: recall == format!("{} {} c", lease.session, lease.token),
         };
         exported.take_back(&lost, id_retention, now_us);
-        owner = Some(LeaseOwner {
+        owner = Some(LeaseSessionAndToken {
             session: lease.session,
             token: lease.token,
         });
@@ -344,10 +345,10 @@ fn read_logs(mut list: ArrayReplyReader) -> Result<Vec<AttemptLog>, StoreError> 
 }
 
 /// Parses an entry of `ids`, if it is the remembered id of a finished job.
-fn parse_remembered_id(field: &str, value: &str) -> Option<RememberedId> {
+fn parse_remembered_id(field: &str, value: &str) -> Option<ExportedJobIdReservation> {
     let (queue, id) = field.split_once('/')?;
     let mut words = value.strip_prefix('~')?.split(' ');
-    Some(RememberedId {
+    Some(ExportedJobIdReservation {
         queue: Name::new(queue).ok()?,
         id: JobId::new(id).ok()?,
         state: finished_state(words.next()?)?,

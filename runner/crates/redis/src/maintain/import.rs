@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::history::letter_of;
-use hourhand_store::maintain::copy::{self, CopyNotes, ExportedJob, ImportWrite, MARK};
+use hourhand_store::maintain::copy::{self, CopyBookkeepingStore, ExportedJob, ImportWrite, MARK};
 use hourhand_store::{CopySource, ExportedItem, ImportJobs, ImportOutcome, Lane, StoreError};
 
 use super::export::NEVER_MS;
@@ -27,7 +27,7 @@ fn note_field(series: &str, topic: &str) -> String {
 }
 
 #[async_trait]
-impl CopyNotes for RedisStore {
+impl CopyBookkeepingStore for RedisStore {
     async fn copy_note(&self, series: &str, topic: &str) -> Result<Option<String>, StoreError> {
         let mut cmd = redis::cmd("HGET");
         cmd.arg(self.keys.global("meta"))

@@ -10,7 +10,7 @@ use hourhand_store::operate::change::message_of;
 use hourhand_store::{ChangeJobs, JobAmendment, JobChange, JobChangeOutcome, JobRef, StoreError};
 use redis::Value;
 
-use super::view::{JobLocation, READ_BYTES_MAX};
+use super::view::{JobRecordIdAndLane, READ_BYTES_MAX};
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
 use crate::format::lanes::{NumberedLanes, push_lanes};
@@ -41,7 +41,7 @@ impl ChangeJobs for RedisStore {
         let (script, options) = match change {
             JobChange::Cancel(retention) => {
                 let mut options = vec![message];
-                push_retention_policy(&mut options, retention, self.id_memory.untrimmed());
+                push_retention_policy(&mut options, retention, self.id_retention.untrimmed());
                 (&scripts.cancel, options)
             }
             JobChange::Reschedule(due) => (
@@ -140,7 +140,7 @@ impl RedisStore {
         &self,
         script: &LuaScript,
         options: &[Vec<u8>],
-        located: &[(usize, JobLocation)],
+        located: &[(usize, JobRecordIdAndLane)],
     ) -> Result<Vec<JobChangeOutcome>, StoreError> {
         if located
             .iter()
@@ -177,7 +177,7 @@ impl RedisStore {
                 .await?;
 
             let count_before = outcomes.len();
-            read_verdicts(reply, &mut outcomes)?;
+            read_outcomes(reply, &mut outcomes)?;
             if outcomes.len() == count_before || outcomes.len() > located.len() {
                 return Err(unexpected_data("verdicts for other jobs"));
             }
@@ -186,7 +186,7 @@ impl RedisStore {
     }
 }
 
-fn read_verdicts(reply: Value, outcomes: &mut Vec<JobChangeOutcome>) -> Result<(), StoreError> {
+fn read_outcomes(reply: Value, outcomes: &mut Vec<JobChangeOutcome>) -> Result<(), StoreError> {
     let mut items = ArrayReplyReader::new(reply)?;
     while !items.is_empty() {
         let outcome = match items.next_text()?.as_str() {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashSet};
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::{
-    BacklogsByLane, CountJobs, JobCountSince, Lane, LaneBacklog, LaneCounts, NamespaceCounts,
-    QueueCounts, QueueSelection, StoreError, WaitingJobsByLane,
+    BacklogsByLane, CountJobs, JobCountWithOldestTime, Lane, LaneBacklog, NamespaceCounts,
+    QueueAndLaneCounts, QueueCounts, QueueSelection, StoreError, WaitingJobCountsByLane,
 };
 
 use crate::RedisStore;
@@ -35,7 +35,10 @@ impl CountJobs for RedisStore {
         Ok((lanes.counts, lanes.backlogs))
     }
 
-    async fn count_lanes(&self, selection: QueueSelection<'_>) -> Result<LaneCounts, StoreError> {
+    async fn count_lanes(
+        &self,
+        selection: QueueSelection<'_>,
+    ) -> Result<QueueAndLaneCounts, StoreError> {
         self.count_lanes_with_busy(selection, &[]).await
     }
 
@@ -106,7 +109,7 @@ impl RedisStore {
         &self,
         selection: QueueSelection<'_>,
         busy: &[Name],
-    ) -> Result<LaneCounts, StoreError> {
+    ) -> Result<QueueAndLaneCounts, StoreError> {
         let LanesToCount {
             lanes,
             paused_queues,
@@ -136,7 +139,7 @@ impl RedisStore {
         let existing_lanes: HashSet<&Lane> = lanes.iter().collect();
         let mut counted_queues = HashSet::new();
         let mut backlogs = BacklogsByLane::default();
-        let mut waiting = WaitingJobsByLane::default();
+        let mut waiting = WaitingJobCountsByLane::default();
 
         for step in split_into_calls(&lanes) {
             let mut args = Vec::new();
@@ -170,7 +173,7 @@ impl RedisStore {
         }
 
         counts.queues = queues.into_values().collect();
-        Ok(LaneCounts {
+        Ok(QueueAndLaneCounts {
             counts,
             backlogs,
             waiting,
@@ -233,9 +236,9 @@ fn add_lane_counts(
     let oldest_due_ms = items.next_optional_number()?;
     let oldest_blocked_ms = items.next_optional_number()?;
     let backlog = LaneBacklog {
-        overdue: JobCountSince::new(overdue, oldest_due_ms),
-        blocked: JobCountSince::new(blocked, oldest_blocked_ms),
-        new_dead: JobCountSince::new(items.next_number()?, items.next_optional_number()?),
+        overdue: JobCountWithOldestTime::new(overdue, oldest_due_ms),
+        blocked: JobCountWithOldestTime::new(blocked, oldest_blocked_ms),
+        new_dead: JobCountWithOldestTime::new(items.next_number()?, items.next_optional_number()?),
     };
 
     queue.ready += ready;

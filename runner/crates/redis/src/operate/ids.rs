@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::named_record;
-use hourhand_store::{JobRef, ReservedJobId, ReservedJobIds, StoreError};
+use hourhand_store::{JobIdReservationStore, JobRef, ReservedJobId, StoreError};
 
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
@@ -14,7 +14,7 @@ use crate::format::reply::ArrayReplyReader;
 const QUEUES_PER_SCRIPT: usize = 250;
 
 #[async_trait]
-impl ReservedJobIds for RedisStore {
+impl JobIdReservationStore for RedisStore {
     async fn kept_ids(
         &self,
         queue: Option<&Name>,

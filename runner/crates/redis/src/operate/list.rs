@@ -11,7 +11,9 @@ use hourhand_store::checks::{lasting_name, named_record};
 use hourhand_store::operate::listing::{
     ListingPhase, PAGE_BYTES, begin, cursor_behind, entries_of, lane_wanted, skips_untried, wanted,
 };
-use hourhand_store::{FindJobs, JobLifecycleFlags, JobRef, Lane, ListQuery, Page, StoreError};
+use hourhand_store::{
+    FindJobs, JobListQuery, JobRanOrRequeuedFlags, JobRef, Lane, Page, StoreError,
+};
 
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
@@ -53,22 +55,22 @@ impl IndexScanOrder {
 
 /// An entry of an index.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct IndexEntry {
+struct SortedSetEntry {
     score: u64,
     member: String,
 }
 
 /// An entry with its shard.
-struct ShardIndexEntry<'a> {
+struct SortedSetEntryWithShard<'a> {
     shard: usize,
     store: &'a RedisStore,
-    entry: IndexEntry,
+    entry: SortedSetEntry,
 }
 
-impl ShardIndexEntry<'_> {
+impl SortedSetEntryWithShard<'_> {
     /// The score and the text by which a cursor names this entry.
     fn cursor_position(&self) -> (u64, String) {
-        let IndexEntry { score, member } = &self.entry;
+        let SortedSetEntry { score, member } = &self.entry;
 
         if self.shard == 0 && !member.contains(SHARD_SEPARATOR) {
             (*score, member.clone())
@@ -79,14 +81,14 @@ impl ShardIndexEntry<'_> {
 }
 
 /// Entries in order, and whether the phase has more.
-struct IndexEntryPage {
-    entries: Vec<IndexEntry>,
+struct SortedSetPage {
+    entries: Vec<SortedSetEntry>,
     has_more: bool,
 }
 
-impl IndexEntryPage {
+impl SortedSetPage {
     /// Ends the phase before the first entry that is out of range.
-    fn keep_while(&mut self, is_in_range: impl Fn(&IndexEntry) -> bool) {
+    fn keep_while(&mut self, is_in_range: impl Fn(&SortedSetEntry) -> bool) {
         if let Some(end) = self.entries.iter().position(|entry| !is_in_range(entry)) {
             self.entries.truncate(end);
             self.has_more = false;
@@ -123,11 +125,11 @@ impl FindJobs for RedisStore {
         Ok(found.into_iter().map(|(_, view)| view).collect())
     }
 
-    async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
+    async fn list(&self, query: &JobListQuery) -> Result<Page<JobView>, StoreError> {
         list_across_shards(&[(0, self)], query).await
     }
 
-    async fn life(&self, job: &JobRef) -> Result<Option<JobLifecycleFlags>, StoreError> {
+    async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError> {
         let Some(location) = self.locate_one(job).await? else {
             return Ok(None);
         };
@@ -143,7 +145,7 @@ impl FindJobs for RedisStore {
             return Ok(None);
         }
 
-        Ok(Some(JobLifecycleFlags {
+        Ok(Some(JobRanOrRequeuedFlags {
             has_run: flags.next_number::<u8>()? > 0,
             was_requeued: flags.next_number::<u8>()? > 0,
         }))
@@ -153,7 +155,7 @@ impl FindJobs for RedisStore {
 /// A page of the jobs of these shards. `shards` has the number and the store of each.
 pub(crate) async fn list_across_shards(
     shards: &[(usize, &RedisStore)],
-    query: &ListQuery,
+    query: &JobListQuery,
 ) -> Result<Page<JobView>, StoreError> {
     let parse_position = |rest: &str| {
         let (member, shard) = rest.rsplit_once(SHARD_SEPARATOR).unwrap_or((rest, "0"));
@@ -176,7 +178,7 @@ pub(crate) async fn list_across_shards(
                 Ordering::Equal => member,
                 Ordering::Greater => "",
             };
-            IndexEntry {
+            SortedSetEntry {
                 score: *score,
                 member: member.to_owned(),
             }
@@ -188,11 +190,15 @@ pub(crate) async fn list_across_shards(
             ListingPhase::Finished => store.finished_entries(query, after).await?,
         };
         has_more |= step.has_more;
-        entries.extend(step.entries.into_iter().map(|entry| ShardIndexEntry {
-            shard,
-            store,
-            entry,
-        }));
+        entries.extend(
+            step.entries
+                .into_iter()
+                .map(|entry| SortedSetEntryWithShard {
+                    shard,
+                    store,
+                    entry,
+                }),
+        );
     }
 
     entries.sort_by(|a, b| {
@@ -212,7 +218,7 @@ pub(crate) async fn list_across_shards(
     let position = if has_more || read_count < entries.len() {
         entries[..read_count]
             .last()
-            .map(ShardIndexEntry::cursor_position)
+            .map(SortedSetEntryWithShard::cursor_position)
     } else {
         None
     };
@@ -224,7 +230,7 @@ pub(crate) async fn list_across_shards(
 
 /// How many entries a step returns. Redis serves no claim during a step, so a small page of one
 /// lane takes a small step. Spread over many lanes, such a step would skip next to nothing.
-fn step_size(phase: ListingPhase, query: &ListQuery) -> usize {
+fn step_size(phase: ListingPhase, query: &JobListQuery) -> usize {
     let is_one_lane = query.queue.is_some() && query.kind.is_some();
     if phase == ListingPhase::Waiting && skips_untried(query) && is_one_lane {
         return query
@@ -237,8 +243,8 @@ fn step_size(phase: ListingPhase, query: &ListQuery) -> usize {
 /// Reads the jobs of the first entries until the page is full. Returns the views that match the
 /// query, and how many entries were read.
 async fn read_matching_views(
-    query: &ListQuery,
-    entries: &[ShardIndexEntry<'_>],
+    query: &JobListQuery,
+    entries: &[SortedSetEntryWithShard<'_>],
 ) -> Result<(Vec<JobView>, usize), StoreError> {
     let mut items = Vec::new();
     let mut payload_bytes = 0;
@@ -308,9 +314,9 @@ impl RedisStore {
     /// The next entries of the due indexes that match the query.
     async fn waiting_entries(
         &self,
-        query: &ListQuery,
-        mut after: Option<IndexEntry>,
-    ) -> Result<IndexEntryPage, StoreError> {
+        query: &JobListQuery,
+        mut after: Option<SortedSetEntry>,
+    ) -> Result<SortedSetPage, StoreError> {
         let lanes = self.lanes_matching(query).await?;
         let indexes: Vec<String> = lanes
             .iter()
@@ -329,7 +335,7 @@ impl RedisStore {
             && after.is_none()
         {
             // Skip all jobs that are due.
-            after = Some(IndexEntry {
+            after = Some(SortedSetEntry {
                 score: now_ms,
                 member: AFTER_ALL_MEMBERS.to_owned(),
             });
@@ -353,9 +359,9 @@ impl RedisStore {
     /// The next entries of the finished indexes that match the query, newest first.
     async fn finished_entries(
         &self,
-        query: &ListQuery,
-        after: Option<IndexEntry>,
-    ) -> Result<IndexEntryPage, StoreError> {
+        query: &JobListQuery,
+        after: Option<SortedSetEntry>,
+    ) -> Result<SortedSetPage, StoreError> {
         let lanes = NumberedLanes::new(self.lanes_matching(query).await?).with_queue_named_lanes();
         let states = [JobState::Completed, JobState::Cancelled, JobState::Dead];
 
@@ -382,9 +388,9 @@ impl RedisStore {
     /// them all and sorts them by record id.
     async fn running_entries(
         &self,
-        query: &ListQuery,
-        after: Option<IndexEntry>,
-    ) -> Result<IndexEntryPage, StoreError> {
+        query: &JobListQuery,
+        after: Option<SortedSetEntry>,
+    ) -> Result<SortedSetPage, StoreError> {
         let mut records = Vec::new();
         let mut cursor = Some(SCAN_START.to_owned());
         while let Some(from) = cursor {
@@ -411,12 +417,12 @@ impl RedisStore {
         records.truncate(limit);
         let entries = records
             .into_iter()
-            .map(|score| IndexEntry {
+            .map(|score| SortedSetEntry {
                 score,
                 member: record_id_text(score),
             })
             .collect();
-        Ok(IndexEntryPage { entries, has_more })
+        Ok(SortedSetPage { entries, has_more })
     }
 
     /// Up to `limit` entries after `after` from all indexes, merged.
@@ -424,15 +430,15 @@ impl RedisStore {
         &self,
         indexes: &[String],
         order: IndexScanOrder,
-        after: Option<IndexEntry>,
+        after: Option<SortedSetEntry>,
         limit: usize,
-    ) -> Result<IndexEntryPage, StoreError> {
+    ) -> Result<SortedSetPage, StoreError> {
         let (score, member) = after
             .map(|entry| (entry.score.to_string(), entry.member))
             .unwrap_or_default();
         let args = [order.script_argument(), &score, &member, &limit.to_string()];
 
-        let mut entries: Vec<IndexEntry> = Vec::new();
+        let mut entries: Vec<SortedSetEntry> = Vec::new();
         let mut has_more = false;
         for step in indexes.chunks(INDEXES_PER_SCRIPT) {
             let reply = self
@@ -457,10 +463,10 @@ impl RedisStore {
             has_more |= entries.len() > limit;
             entries.truncate(limit);
         }
-        Ok(IndexEntryPage { entries, has_more })
+        Ok(SortedSetPage { entries, has_more })
     }
 
-    async fn lanes_matching(&self, query: &ListQuery) -> Result<Vec<Lane>, StoreError> {
+    async fn lanes_matching(&self, query: &JobListQuery) -> Result<Vec<Lane>, StoreError> {
         let mut lanes = self.all_lanes().await?;
         lanes.retain(|lane| lane_wanted(&lane.queue, &lane.kind, query));
         Ok(lanes)
@@ -480,13 +486,13 @@ fn record_id_of_member(member: &str) -> u64 {
     digits.and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
 
-fn read_entries(mut items: ArrayReplyReader) -> Result<Vec<IndexEntry>, StoreError> {
+fn read_entries(mut items: ArrayReplyReader) -> Result<Vec<SortedSetEntry>, StoreError> {
     let mut entries = Vec::with_capacity(items.len() / 2);
     while !items.is_empty() {
         let member = items.next_text()?;
         // A score that is no whole number belongs to no job. Claims quarantine such entries.
         let score = items.next_score()?.unwrap_or(0);
-        entries.push(IndexEntry { score, member });
+        entries.push(SortedSetEntry { score, member });
     }
     Ok(entries)
 }

@@ -19,7 +19,7 @@ const ITEMS_PER_VIEW: usize = 6;
 
 /// The location of a job within a store or shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct JobLocation {
+pub(crate) struct JobRecordIdAndLane {
     pub(crate) record: u64,
     pub(crate) lane: Lane,
 }
@@ -50,7 +50,10 @@ impl RedisStore {
     }
 
     /// The location of a job; `None` if there is no such job.
-    pub(crate) async fn locate_one(&self, job: &JobRef) -> Result<Option<JobLocation>, StoreError> {
+    pub(crate) async fn locate_one(
+        &self,
+        job: &JobRef,
+    ) -> Result<Option<JobRecordIdAndLane>, StoreError> {
         let mut locations = self.locate(std::slice::from_ref(job)).await?;
         Ok(locations.pop().flatten())
     }
@@ -59,7 +62,7 @@ impl RedisStore {
     pub(crate) async fn locate(
         &self,
         jobs: &[JobRef],
-    ) -> Result<Vec<Option<JobLocation>>, StoreError> {
+    ) -> Result<Vec<Option<JobRecordIdAndLane>>, StoreError> {
         let mut locations = Vec::with_capacity(jobs.len());
 
         while locations.len() < jobs.len() {
@@ -87,7 +90,7 @@ impl RedisStore {
                 let record = reply.next_optional_number()?;
                 let kind = Name::new(&reply.next_text()?).ok();
 
-                let location = record.zip(kind).map(|(record, kind)| JobLocation {
+                let location = record.zip(kind).map(|(record, kind)| JobRecordIdAndLane {
                     record,
                     lane: Lane {
                         queue: job.queue.clone(),

@@ -14,8 +14,8 @@ use crate::connection::ResendPolicy;
 use crate::format::lanes::{NumberedLanes, push_lanes};
 use crate::format::record::record_id_text;
 use crate::format::reply::{into_number, into_text};
-use crate::operate::view::JobLocation;
-use crate::work::settle::{count_fitting, read_settled};
+use crate::operate::view::JobRecordIdAndLane;
+use crate::work::settle::{count_fitting, read_settle_replies};
 
 const JOURNALS_PER_SCRIPT: u64 = 500;
 /// How often all journals are checked for pruning.
@@ -50,7 +50,7 @@ impl JournalStore for RedisStore {
 
             // The user may have got the permission after the connection was opened.
             self.keys.set_journals_permitted(true);
-            settled.extend(read_settled(reply, step)?);
+            settled.extend(read_settle_replies(reply, step)?);
         }
         Ok(settled)
     }
@@ -60,7 +60,7 @@ impl JournalStore for RedisStore {
         job: &JobRef,
         journal: &StoredJournal,
     ) -> Result<bool, StoreError> {
-        let Some(JobLocation { record, lane }) = self.locate_one(job).await? else {
+        let Some(JobRecordIdAndLane { record, lane }) = self.locate_one(job).await? else {
             return Ok(false);
         };
         let StoredJournal {

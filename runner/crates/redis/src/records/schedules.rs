@@ -22,7 +22,7 @@ const PAGE_SCHEDULES: usize = 1_000;
 
 /// The lanes in which a change of schedules searches for the jobs to withdraw.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum LanesToWithdrawFrom {
+enum ScheduleJobRemovalScope {
     Plain,
     /// Needs the permission for gates.
     PlainAndKeyed,
@@ -109,7 +109,7 @@ impl ScheduleStore for RedisStore {
         }
 
         let answers = self
-            .send_changes(changes, LanesToWithdrawFrom::Plain)
+            .send_changes(changes, ScheduleJobRemovalScope::Plain)
             .await?;
         if let Some(answers) = answers {
             self.connection.store_database_number().await;
@@ -118,7 +118,7 @@ impl ScheduleStore for RedisStore {
 
         // Keyed lanes come second, so that a user who may not use gates can change other schedules.
         self.require_gates().await?;
-        self.send_changes(changes, LanesToWithdrawFrom::PlainAndKeyed)
+        self.send_changes(changes, ScheduleJobRemovalScope::PlainAndKeyed)
             .await?
             .ok_or_else(|| unexpected_data("a job in an unknown lane"))
     }
@@ -128,7 +128,7 @@ impl RedisStore {
     /// Recomputes the earliest wake-up time of all schedules, which heartbeats read. A script call
     /// without changes does that.
     pub(crate) async fn recompute_next_schedule_wake(&self) -> Result<(), StoreError> {
-        self.send_changes(&[], LanesToWithdrawFrom::Plain)
+        self.send_changes(&[], ScheduleJobRemovalScope::Plain)
             .await
             .map(drop)
     }
@@ -138,7 +138,7 @@ impl RedisStore {
     async fn send_changes(
         &self,
         changes: &[ScheduleChange],
-        withdraw_from: LanesToWithdrawFrom,
+        withdraw_from: ScheduleJobRemovalScope,
     ) -> Result<Option<Vec<ScheduleChangeOutcome>>, StoreError> {
         let jobs = changes
             .iter()
@@ -149,7 +149,7 @@ impl RedisStore {
             .flat_map(|change| &change.withdrawn)
             .map(|(lane, _)| lane.clone());
         let mut lanes = NumberedLanes::new(jobs.chain(withdrawn.clone()));
-        if withdraw_from == LanesToWithdrawFrom::PlainAndKeyed {
+        if withdraw_from == ScheduleJobRemovalScope::PlainAndKeyed {
             for lane in withdrawn {
                 lanes.insert(&lane.for_keys());
             }

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::records::tokens::{check_token, too_many_tokens};
-use hourhand_store::{ApiTokenStore, StoreError, StoredToken, TOKENS_MAX};
+use hourhand_store::{ApiTokenStore, StoreError, StoredApiToken, TOKENS_MAX};
 
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
@@ -11,7 +11,7 @@ use crate::format::reply::{into_number, into_text, unexpected_data};
 
 #[async_trait]
 impl ApiTokenStore for RedisStore {
-    async fn tokens(&self) -> Result<Vec<StoredToken>, StoreError> {
+    async fn tokens(&self) -> Result<Vec<StoredApiToken>, StoreError> {
         let mut cmd = redis::cmd("HGETALL");
         cmd.arg(self.keys.tokens());
         let mut fields = self.query_items(&cmd).await?;
@@ -23,7 +23,7 @@ impl ApiTokenStore for RedisStore {
             // Skip a token with an invalid name: the API could not refer to it, so it does not
             // accept it either.
             if let Ok(name) = Name::new(&name) {
-                tokens.push(StoredToken { name, record });
+                tokens.push(StoredApiToken { name, record });
             }
         }
 
@@ -31,7 +31,7 @@ impl ApiTokenStore for RedisStore {
         Ok(tokens)
     }
 
-    async fn add_token(&self, token: &StoredToken) -> Result<bool, StoreError> {
+    async fn add_token(&self, token: &StoredApiToken) -> Result<bool, StoreError> {
         check_token(token)?;
 
         let args = [&TOKENS_MAX.to_string(), token.name.as_str(), &token.record];

@@ -10,11 +10,11 @@ use hourhand_core::job::Priority;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
     BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimReply, ClaimRequest, ClaimedJob, JobKeyAssignment,
-    Lane, LaneClaim, LaneNextDue, StoreError,
+    Lane, LaneClaimRequest, LaneNextDue, StoreError,
 };
 
 use super::map::{ShardMap, stable_hash};
-use super::moving::LaneAwaitingMove;
+use super::moving::LaneAwaitingShardMove;
 use super::{ClusterStore, HOME_SHARD, global_record_id};
 
 /// The next due time of a lane that was not checked. It has passed, so the runner claims again.
@@ -24,7 +24,7 @@ const MAY_BE_DUE: LaneNextDue = LaneNextDue {
 };
 
 /// The jobs that a shard may still have after a claim.
-enum JobsLeftInShard {
+enum ShardBacklogAfterClaim {
     Nothing,
     /// Perhaps jobs of this priority, or of a lower one.
     LowerPriority(Priority),
@@ -41,7 +41,7 @@ struct MultiShardClaim {
     due: Vec<ClaimedJob>,
     prefetched: Vec<ClaimedJob>,
     /// By shard and index of the lane.
-    heads: BTreeMap<(usize, usize), LaneNextDue>,
+    next_due_times: BTreeMap<(usize, usize), LaneNextDue>,
     damaged: u64,
     /// The slowest clock among the shards that returned jobs, or else among all that answered. With
     /// this clock, no job starts early.
@@ -97,7 +97,7 @@ impl MultiShardClaim {
         jobs.push(job);
     }
 
-    fn into_claimed(self, request: &ClaimRequest) -> ClaimReply {
+    fn into_reply(self, request: &ClaimRequest) -> ClaimReply {
         let Self {
             due: mut jobs,
             prefetched,
@@ -109,7 +109,7 @@ impl MultiShardClaim {
         jobs.extend(prefetched);
 
         let mut heads = vec![LaneNextDue::default(); request.lanes.len()];
-        for ((_shard, index), next_due) in self.heads {
+        for ((_shard, index), next_due) in self.next_due_times {
             heads[index] = heads[index].or_earlier(next_due);
         }
 
@@ -161,7 +161,7 @@ impl ClaimJobs for ClusterStore {
             is_home_only: self.home_only_lanes(request),
             due: Vec::new(),
             prefetched: Vec::new(),
-            heads: BTreeMap::new(),
+            next_due_times: BTreeMap::new(),
             damaged: 0,
             clock: None,
             beat: request.beat,
@@ -172,7 +172,7 @@ impl ClaimJobs for ClusterStore {
             .await?;
         for lane in &unmoved {
             claiming
-                .heads
+                .next_due_times
                 .insert((lane.shard, lane.lane_index), lane.next_due);
         }
 
@@ -182,7 +182,7 @@ impl ClaimJobs for ClusterStore {
             let is_backlog_free = !asks_all_shards
                 && turns
                     .iter()
-                    .all(|(shard, _)| self.head_cache(*shard).lock().is_drained);
+                    .all(|(shard, _)| self.next_due_cache(*shard).lock().is_drained);
             let (shard, _) = turns.remove(0);
 
             // With a backlog, skip the priorities below those that the next shard may have.
@@ -191,19 +191,19 @@ impl ClaimJobs for ClusterStore {
                 _ => Priority::Low,
             };
             match self.claim_in_shard(shard, lowest, &mut claiming).await? {
-                JobsLeftInShard::Nothing => {}
-                JobsLeftInShard::LowerPriority(highest) => turns.push((shard, highest)),
-                JobsLeftInShard::Unknown => {
+                ShardBacklogAfterClaim::Nothing => {}
+                ShardBacklogAfterClaim::LowerPriority(highest) => turns.push((shard, highest)),
+                ShardBacklogAfterClaim::Unknown => {
                     return Ok(ClaimReply {
                         beat: 0,
-                        ..claiming.into_claimed(request)
+                        ..claiming.into_reply(request)
                     });
                 }
             }
         }
 
-        self.complete_heads(&map, request, &unmoved, &mut claiming);
-        Ok(claiming.into_claimed(request))
+        self.fill_in_next_due_times(&map, request, &unmoved, &mut claiming);
+        Ok(claiming.into_reply(request))
     }
 
     /// Applies to shard 0 only. A job of another shard has no lease there, and stays unchanged.
@@ -221,7 +221,7 @@ impl ClusterStore {
         let limited_kinds: BTreeSet<_> =
             with_limits.map(|claim| claim.lane.served_kind()).collect();
 
-        let is_home_only = |claim: &LaneClaim| {
+        let is_home_only = |claim: &LaneClaimRequest| {
             limited_kinds.contains(&claim.lane.served_kind())
                 || self.0.kinds_with_state.lock().contains(&claim.lane.kind)
         };
@@ -229,11 +229,11 @@ impl ClusterStore {
     }
 
     /// Fills in the next due times that the claim did not read: from the cache, or as due now.
-    fn complete_heads(
+    fn fill_in_next_due_times(
         &self,
         map: &ShardMap,
         request: &ClaimRequest,
-        unmoved: &[LaneAwaitingMove],
+        unmoved: &[LaneAwaitingShardMove],
         claiming: &mut MultiShardClaim,
     ) {
         for backlog in unmoved.iter().filter(|lane| lane.has_backlog) {
@@ -241,19 +241,22 @@ impl ClusterStore {
             let lane = &request.lanes[backlog.lane_index].lane;
             if claiming.jobs().any(|job| job.lane == *lane) {
                 claiming
-                    .heads
+                    .next_due_times
                     .insert((backlog.shard, backlog.lane_index), MAY_BE_DUE);
             }
         }
 
         for shard in map.used_shards() {
-            let cache = self.head_cache(shard).lock();
+            let cache = self.next_due_cache(shard).lock();
             for index in claiming.lane_indexes_in(shard) {
                 let next_due = match cache.get(&request.lanes[index].lane) {
                     Some(cached) if !claiming.is_home_only[index] => cached,
                     _ => MAY_BE_DUE,
                 };
-                claiming.heads.entry((shard, index)).or_insert(next_due);
+                claiming
+                    .next_due_times
+                    .entry((shard, index))
+                    .or_insert(next_due);
             }
         }
     }
@@ -275,7 +278,7 @@ impl ClusterStore {
         shuffled.sort_by_key(|shard| stable_hash(&(seed ^ *shard as u64).to_le_bytes()));
 
         let may_have_jobs = |shard: &usize| {
-            let cache = self.head_cache(*shard).lock();
+            let cache = self.next_due_cache(*shard).lock();
             claiming.lane_indexes_in(*shard).into_iter().any(|index| {
                 claiming.is_home_only[index]
                     || cache.may_have_jobs(&request.lanes[index].lane, request)
@@ -290,7 +293,12 @@ impl ClusterStore {
 
         asked
             .into_iter()
-            .map(|shard| (shard, self.head_cache(shard).lock().highest_due_priority()))
+            .map(|shard| {
+                (
+                    shard,
+                    self.next_due_cache(shard).lock().highest_due_priority(),
+                )
+            })
             .collect()
     }
 
@@ -301,9 +309,9 @@ impl ClusterStore {
         shard: usize,
         lowest: Priority,
         claiming: &mut MultiShardClaim,
-    ) -> Result<JobsLeftInShard, StoreError> {
+    ) -> Result<ShardBacklogAfterClaim, StoreError> {
         let Some(beat) = self.beat_for_claim(&claiming.remaining, shard) else {
-            return Ok(JobsLeftInShard::Unknown);
+            return Ok(ShardBacklogAfterClaim::Unknown);
         };
 
         let lane_indexes = claiming.lane_indexes_in(shard);
@@ -318,7 +326,7 @@ impl ClusterStore {
             ..claiming.remaining
         };
 
-        let cache = self.head_cache(shard);
+        let cache = self.next_due_cache(shard);
         let cache_generation = cache.lock().generation;
         let reply = self.shard(shard).claim_down_to(&request, lowest).await?;
 
@@ -335,7 +343,7 @@ impl ClusterStore {
             .min_by_key(|clock| clock.us_at(received_at));
 
         if reply.beat < beat {
-            return Ok(JobsLeftInShard::Unknown);
+            return Ok(ShardBacklogAfterClaim::Unknown);
         }
         let runner_beat = self.record_claim_beat(&claiming.remaining, shard, reply.beat);
         claiming.beat = claiming.beat.max(runner_beat);
@@ -355,7 +363,7 @@ impl ClusterStore {
             claiming.add_job(job, is_due);
         }
         for (&index, &next_due) in lane_indexes.iter().zip(&reply.heads) {
-            claiming.heads.insert((shard, index), next_due);
+            claiming.next_due_times.insert((shard, index), next_due);
         }
 
         let has_more_by = |ms| reply.next_due_ms.is_some_and(|due_ms| due_ms <= ms);
@@ -367,9 +375,9 @@ impl ClusterStore {
 
         match next_lower {
             Some(priority) if has_more_by(now_ms + request.look_ahead_ms) => {
-                Ok(JobsLeftInShard::LowerPriority(priority))
+                Ok(ShardBacklogAfterClaim::LowerPriority(priority))
             }
-            _ => Ok(JobsLeftInShard::Nothing),
+            _ => Ok(ShardBacklogAfterClaim::Nothing),
         }
     }
 }

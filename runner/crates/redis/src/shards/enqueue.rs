@@ -11,7 +11,8 @@ use hourhand_store::checks::{check_batch, is_same_row};
 use hourhand_store::{EnqueueDisposition, EnqueueJobs, EnqueueReply, FindJobs, StoreError};
 
 use super::placing::{
-    PLACEMENT_TRIES, ShardPlacement, ShardPlacementGuard, ShardPlacementRequest, as_nothing_written,
+    JobShardRoutingFields, PLACEMENT_TRIES, ShardChoiceForNewJob, ShardWritePreconditions,
+    as_nothing_written,
 };
 use super::{ClusterStore, group_by_shard, run_concurrently};
 
@@ -75,9 +76,9 @@ impl ClusterStore {
         let unanswered: Vec<usize> = (0..jobs.len())
             .filter(|index| answers[*index].is_none())
             .collect();
-        let routing: Vec<ShardPlacementRequest<'_>> = unanswered
+        let routing: Vec<JobShardRoutingFields<'_>> = unanswered
             .iter()
-            .map(|index| ShardPlacementRequest::from(&jobs[*index]))
+            .map(|index| JobShardRoutingFields::from(&jobs[*index]))
             .collect();
         let (placements, version) = self
             .choose_shards(&routing, is_retry)
@@ -87,13 +88,13 @@ impl ClusterStore {
         let mut placed = Vec::with_capacity(unanswered.len());
         for (index, placement) in unanswered.into_iter().zip(placements) {
             match placement {
-                ShardPlacement::In(shard) | ShardPlacement::WithExistingJob(shard) => {
+                ShardChoiceForNewJob::In(shard) | ShardChoiceForNewJob::WithExistingJob(shard) => {
                     placed.push((shard, (index, placement)))
                 }
-                ShardPlacement::AwaitsOutbox(shard) => {
+                ShardChoiceForNewJob::AwaitsOutbox(shard) => {
                     return self.relay_outbox(shard).await.map_err(as_nothing_written);
                 }
-                ShardPlacement::IdTaken(state, due_ms) => {
+                ShardChoiceForNewJob::IdTaken(state, due_ms) => {
                     let Some(id) = &jobs[index].id else { continue };
                     let is_duplicate = self
                         .is_duplicate(&jobs[index], id)
@@ -180,11 +181,11 @@ impl ClusterStore {
         shard: usize,
         version: u64,
         jobs: &[NewJob],
-        group: &[(usize, ShardPlacement)],
+        group: &[(usize, ShardChoiceForNewJob)],
     ) -> Result<Option<Vec<EnqueueReply>>, StoreError> {
-        let mut guard = ShardPlacementGuard::for_map_version(version);
+        let mut guard = ShardWritePreconditions::for_map_version(version);
         for &(index, placement) in group {
-            guard.add_local_job(ShardPlacementRequest::from(&jobs[index]), placement);
+            guard.add_local_job(JobShardRoutingFields::from(&jobs[index]), placement);
         }
 
         let jobs: Cow<'_, [NewJob]> = if group.len() == jobs.len() {

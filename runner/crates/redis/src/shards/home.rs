@@ -7,14 +7,16 @@ use async_trait::async_trait;
 use hourhand_core::effects::{StateBucketSummary, StateEffects, StateEntry, StateSnapshot};
 use hourhand_core::job::JobView;
 use hourhand_core::names::Name;
-use hourhand_store::maintain::copy::{self, CopyNotes, CopySourceInfo, ExportedJob, ImportWrite};
+use hourhand_store::maintain::copy::{
+    self, CopyBookkeepingStore, CopySourceInfo, ExportedJob, ImportWrite,
+};
 use hourhand_store::operate::keys::KeyBacklogPage;
 use hourhand_store::{
     ApiTokenStore, BatchQuery, BatchSnapshot, BatchStore, CanaryStore, ConcurrencyKeyRef,
     ConcurrencyKeyStatus, CopySource, DeleteBatchOutcome, ExportJobs, ExportedItem,
     HandlerStateStore, ImportJobs, ImportOutcome, InspectJobKeys, JobRef, KindMinuteCounts,
     MinuteCountStore, Page, ScheduleChange, ScheduleChangeOutcome, ScheduleStore, SessionId, Store,
-    StoreError, StoredCanaries, StoredSchedule, StoredToken,
+    StoreError, StoredApiToken, StoredCanaries, StoredSchedule,
 };
 
 use super::ClusterStore;
@@ -83,8 +85,8 @@ forward! {
 
 forward! {
     ApiTokenStore for store => store.home_shard();
-    fn tokens() -> Vec<StoredToken>;
-    fn add_token(token: &StoredToken) -> bool;
+    fn tokens() -> Vec<StoredApiToken>;
+    fn add_token(token: &StoredApiToken) -> bool;
     fn revoke_token(name: &Name) -> bool;
 }
 
@@ -124,7 +126,7 @@ forward! {
 }
 
 forward! {
-    CopyNotes for store => store.only_shard().await?;
+    CopyBookkeepingStore for store => store.only_shard().await?;
     fn copy_note(series: &str, topic: &str) -> Option<String>;
     fn set_copy_note(series: &str, topic: &str, text: Option<&str>) -> ();
 }

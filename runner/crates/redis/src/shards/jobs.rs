@@ -6,9 +6,9 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{check_logs, lasting_record};
 use hourhand_store::records::journals::check_journals;
 use hourhand_store::{
-    AttemptLog, ChangeJobs, FindJobs, JobAmendment, JobChange, JobChangeOutcome, JobLifecycleFlags,
-    JobLogs, JobRef, JournalStore, JournalWrite, ListQuery, LogWrite, Page, ReservedJobId,
-    ReservedJobIds, SettleReply, StoreError, StoredJournal,
+    AttemptLog, ChangeJobs, FindJobs, JobAmendment, JobChange, JobChangeOutcome,
+    JobIdReservationStore, JobListQuery, JobLogStore, JobRanOrRequeuedFlags, JobRef, JournalStore,
+    JournalWrite, LogWrite, Page, ReservedJobId, SettleReply, StoreError, StoredJournal,
 };
 
 use super::map::ShardMap;
@@ -96,7 +96,7 @@ impl FindJobs for ClusterStore {
         Ok(found)
     }
 
-    async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
+    async fn list(&self, query: &JobListQuery) -> Result<Page<JobView>, StoreError> {
         let used = self.read_map().await?.used_shards();
         let shards: Vec<_> = used
             .into_iter()
@@ -105,7 +105,7 @@ impl FindJobs for ClusterStore {
         list_across_shards(&shards, query).await
     }
 
-    async fn life(&self, job: &JobRef) -> Result<Option<JobLifecycleFlags>, StoreError> {
+    async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError> {
         match self.shard_holding(job).await?.life(job).await? {
             None => self.shard_holding_after_relay(job).await?.life(job).await,
             flags => Ok(flags),
@@ -201,7 +201,7 @@ impl ChangeJobs for ClusterStore {
 }
 
 #[async_trait]
-impl ReservedJobIds for ClusterStore {
+impl JobIdReservationStore for ClusterStore {
     async fn kept_ids(
         &self,
         queue: Option<&Name>,
@@ -225,7 +225,7 @@ impl ReservedJobIds for ClusterStore {
 }
 
 #[async_trait]
-impl JobLogs for ClusterStore {
+impl JobLogStore for ClusterStore {
     async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<SettleReply>, StoreError> {
         check_logs(logs)?;
 

@@ -12,15 +12,15 @@ use hourhand_core::names::{JobId, Name};
 use super::{HOME_SHARD, SHARDS_MAX};
 
 /// Facts with their versions.
-pub(super) type ShardMapFacts = BTreeMap<String, u64>;
+pub(super) type VersionedShardMapFacts = BTreeMap<String, u64>;
 
 #[derive(Debug, Default)]
 pub(super) struct ShardMap {
-    pub(super) facts: ShardMapFacts,
+    pub(super) facts: VersionedShardMapFacts,
     /// The version of the newest fact; 0 for an empty map.
     pub(super) version: u64,
-    shards: SettingHistory,
-    buckets: BTreeMap<Name, SettingHistory>,
+    shards: ShardCountHistory,
+    buckets: BTreeMap<Name, ShardCountHistory>,
     /// The shards other than shard 0 that have ever had jobs.
     used: BTreeSet<usize>,
     /// The shards in which every enqueue needs room (room.rs), each with the version of that
@@ -31,9 +31,9 @@ pub(super) struct ShardMap {
 /// All numbers of shards that a namespace or a queue (as buckets) was ever spread over, the current
 /// one last. The default is 1.
 #[derive(Debug, Default)]
-struct SettingHistory(Vec<usize>);
+struct ShardCountHistory(Vec<usize>);
 
-impl SettingHistory {
+impl ShardCountHistory {
     fn current(&self) -> usize {
         self.0.last().copied().unwrap_or(1)
     }
@@ -45,7 +45,7 @@ impl SettingHistory {
 
 impl ShardMap {
     /// Builds the map from its facts. Invalid facts are ignored.
-    pub(super) fn from_facts(facts: ShardMapFacts) -> Self {
+    pub(super) fn from_facts(facts: VersionedShardMapFacts) -> Self {
         let mut oldest_first: Vec<(u64, &str)> = facts
             .iter()
             .map(|(fact, version)| (*version, &**fact))
@@ -87,7 +87,7 @@ impl ShardMap {
     }
 
     /// Merges this map with the facts of another copy.
-    pub(super) fn merged_with(&self, others: &ShardMapFacts) -> Self {
+    pub(super) fn merged_with(&self, others: &VersionedShardMapFacts) -> Self {
         let mut facts = self.facts.clone();
         for (fact, version) in others {
             let newest_version = facts.entry(fact.clone()).or_default();
@@ -106,7 +106,9 @@ impl ShardMap {
     }
 
     pub(super) fn bucket_count(&self, queue: &Name) -> usize {
-        self.buckets.get(queue).map_or(1, SettingHistory::current)
+        self.buckets
+            .get(queue)
+            .map_or(1, ShardCountHistory::current)
     }
 
     /// The queues with more than one bucket.
@@ -158,7 +160,7 @@ impl ShardMap {
     /// is among them.
     pub(super) fn possible_shards(&self, queue: &Name, id: &JobId) -> Vec<usize> {
         let job_hash = stable_hash(id.as_str().as_bytes());
-        let never_set = SettingHistory::default();
+        let never_set = ShardCountHistory::default();
         let bucket_history = self.buckets.get(queue).unwrap_or(&never_set);
 
         let all = self.shards.all_values().flat_map(|shards| {

@@ -8,7 +8,7 @@ use hourhand_core::names::Name;
 use hourhand_store::{QueueCounts, StoreError};
 use serde::Serialize;
 
-use super::map::{ShardMap, ShardMapFacts};
+use super::map::{ShardMap, VersionedShardMapFacts};
 use super::search::OnMissingShardMap;
 use super::{ClusterStore, HOME_SHARD, SHARDS_MAX, run_concurrently};
 use crate::RedisStore;
@@ -244,7 +244,7 @@ impl ClusterStore {
     }
 
     /// Merges facts into this program's map.
-    pub(super) fn merge_facts(&self, facts: &ShardMapFacts) {
+    pub(super) fn merge_facts(&self, facts: &VersionedShardMapFacts) {
         self.0
             .map
             .send_modify(|map| *map = Arc::new(map.merged_with(facts)));
@@ -258,7 +258,7 @@ pub(super) struct ShardMapReply {
     /// False in a new shard, and in one that has lost its data.
     pub(super) has_version: bool,
     /// `None` if the shard has the same facts as the caller's map.
-    pub(super) facts: Option<ShardMapFacts>,
+    pub(super) facts: Option<VersionedShardMapFacts>,
 }
 
 impl RedisStore {
@@ -300,7 +300,7 @@ impl RedisStore {
         };
         if !reply.is_empty() {
             let mut list = reply.next_list()?;
-            let mut facts = ShardMapFacts::new();
+            let mut facts = VersionedShardMapFacts::new();
             while !list.is_empty() {
                 let fact = list.next_text()?;
                 let version = list.next_score()?.unwrap_or(0);

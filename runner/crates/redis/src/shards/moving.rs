@@ -20,7 +20,7 @@ const MOVE_AHEAD_JOBS: usize = 32;
 const BACKLOG_POLL_MS: u64 = 100;
 
 /// The due times up to which jobs move to shard 0: the reply of lua/shards/wants_jobs.lua.
-struct JobMoveCutoffs {
+struct ShardMoveDueTimeCutoffs {
     /// The timestamp up to which jobs count as due.
     due_by_ms: u64,
     /// For each lane of the claim and each priority, the latest due time.
@@ -28,7 +28,7 @@ struct JobMoveCutoffs {
 }
 
 /// A lane that still has jobs to move from a shard.
-pub(super) struct LaneAwaitingMove {
+pub(super) struct LaneAwaitingShardMove {
     pub(super) shard: usize,
     /// The index of the lane in the claim.
     pub(super) lane_index: usize,
@@ -46,8 +46,8 @@ impl ClusterStore {
         map: &ShardMap,
         request: &ClaimRequest,
         is_home_only: &[bool],
-    ) -> Result<Vec<LaneAwaitingMove>, StoreError> {
-        let home_clock = self.head_cache(HOME_SHARD).lock().clock;
+    ) -> Result<Vec<LaneAwaitingShardMove>, StoreError> {
+        let home_clock = self.next_due_cache(HOME_SHARD).lock().clock;
         let horizon_ms = match home_clock {
             // Without a beat, the caller gets no signals that keep the cache up to date.
             Some(clock) if request.beat > 0 => {
@@ -64,14 +64,14 @@ impl ClusterStore {
                     continue;
                 }
 
-                let cached = self.head_cache(shard).lock().get(&claim.lane);
+                let cached = self.next_due_cache(shard).lock().get(&claim.lane);
                 if let Some(next_due) = cached
                     && let Some(horizon_ms) = horizon_ms
                     && next_due.due_ms.is_none_or(|due_ms| due_ms > horizon_ms)
                     && next_due.suspect_ms.is_none()
                 {
                     // No job is due yet.
-                    unmoved.push(LaneAwaitingMove {
+                    unmoved.push(LaneAwaitingShardMove {
                         shard,
                         lane_index,
                         next_due,
@@ -97,7 +97,7 @@ impl ClusterStore {
     async fn read_move_cutoffs(
         &self,
         request: &ClaimRequest,
-    ) -> Result<JobMoveCutoffs, StoreError> {
+    ) -> Result<ShardMoveDueTimeCutoffs, StoreError> {
         let store = self.home_shard();
         let lanes = &request.lanes;
         let keys: Vec<String> = lanes
@@ -139,7 +139,7 @@ impl ClusterStore {
             }
         }
 
-        Ok(JobMoveCutoffs {
+        Ok(ShardMoveDueTimeCutoffs {
             due_by_ms,
             latest_ms,
         })
@@ -152,14 +152,14 @@ impl ClusterStore {
         shard: usize,
         request: &ClaimRequest,
         lane_indexes: Vec<usize>,
-        cutoffs: &JobMoveCutoffs,
-    ) -> Result<Vec<LaneAwaitingMove>, StoreError> {
-        let JobMoveCutoffs {
+        cutoffs: &ShardMoveDueTimeCutoffs,
+    ) -> Result<Vec<LaneAwaitingShardMove>, StoreError> {
+        let ShardMoveDueTimeCutoffs {
             due_by_ms,
             latest_ms,
         } = cutoffs;
         let store = self.shard(shard);
-        let cache = self.head_cache(shard);
+        let cache = self.next_due_cache(shard);
 
         let lanes = NumberedLanes::new(
             lane_indexes
@@ -206,7 +206,7 @@ impl ClusterStore {
             } else if !has_moved {
                 next_due.due_ms = Some(due_by_ms + BACKLOG_POLL_MS);
             }
-            unmoved.push(LaneAwaitingMove {
+            unmoved.push(LaneAwaitingShardMove {
                 shard,
                 lane_index,
                 next_due,

@@ -18,10 +18,10 @@ use hourhand_store::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Lane, StoreError};
 use parking_lot::Mutex;
 
 use super::placing::{
-    PLACEMENT_TRIES, RelayedEntryRef, ShardPlacementGuard, ShardPlacementRequest,
+    JobShardRoutingFields, PLACEMENT_TRIES, ShardOutboxEntryRef, ShardWritePreconditions,
 };
 use super::{ClusterStore, HOME_SHARD, SHARDS_MAX, group_by_shard};
-use crate::connection::replicas::EnqueueSize;
+use crate::connection::replicas::SingleOrBulkEnqueue;
 use crate::connection::{IdempotentScriptCall, ResendPolicy};
 use crate::format::lanes::{NumberedLanes, push_lanes};
 use crate::format::record::{lane_of_record, parse_record_with};
@@ -33,7 +33,7 @@ static RELAY_WARNINGS: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
 
 /// The state of delivery to one target shard, during one relay of an outbox.
 #[derive(Clone, Copy)]
-enum ShardDeliveryState {
+enum ShardRelayTargetStatus {
     Open,
     /// Too few replicas have the entries up to this number, so they stay in the outbox. Later
     /// entries stay too, and are delivered without waiting for replicas.
@@ -88,15 +88,15 @@ impl ShardOutboxEntry {
 
     /// The input for choosing the entry's shard. An existing job that moves goes to shard 0, and
     /// needs no check of its id.
-    fn placement_request(&self, from: usize) -> ShardPlacementRequest<'_> {
+    fn shard_routing(&self, from: usize) -> JobShardRoutingFields<'_> {
         let is_new = matches!(self.letter, NEW_JOB | NEW_JOB_TAKING_ID);
 
-        ShardPlacementRequest {
+        JobShardRoutingFields {
             queue: &self.job.queue,
             id: is_new.then_some(&self.job.id),
             has_gate: self.has_gate() || !is_new,
             takes_id: self.letter == NEW_JOB_TAKING_ID,
-            relayed: Some(RelayedEntryRef {
+            relayed: Some(ShardOutboxEntryRef {
                 from,
                 to: self.target_shard,
                 number: self.number,
@@ -169,7 +169,7 @@ impl ClusterStore {
         let _relay_guard = self.0.shards[from].relay_lock.lock().await;
         let (newest, mut entries) = self.read_outbox(from, 0, &[]).await?;
 
-        let mut targets = [ShardDeliveryState::Open; SHARDS_MAX];
+        let mut targets = [ShardRelayTargetStatus::Open; SHARDS_MAX];
         let mut forwarding_shards = Vec::new();
         let mut first_error = None;
         while entries.first().is_some_and(|first| first.number <= newest) {
@@ -178,9 +178,9 @@ impl ClusterStore {
                 group_by_shard(entries.iter().map(|entry| (entry.target_shard, entry)))
             {
                 let unreplicated_up_to = match targets[to] {
-                    ShardDeliveryState::Open => None,
-                    ShardDeliveryState::Unreplicated(number) => Some(number),
-                    ShardDeliveryState::Failed => continue,
+                    ShardRelayTargetStatus::Open => None,
+                    ShardRelayTargetStatus::Unreplicated(number) => Some(number),
+                    ShardRelayTargetStatus::Failed => continue,
                 };
 
                 let (delivered, ()) = tokio::join!(
@@ -194,9 +194,9 @@ impl ClusterStore {
                     }
                     Ok(_) | Err(StoreError::Unreplicated(_)) => {
                         targets[to] =
-                            ShardDeliveryState::Unreplicated(group[group.len() - 1].number)
+                            ShardRelayTargetStatus::Unreplicated(group[group.len() - 1].number)
                     }
-                    Err(_) => targets[to] = ShardDeliveryState::Failed,
+                    Err(_) => targets[to] = ShardRelayTargetStatus::Failed,
                 }
                 first_error = first_error.or(delivered.err());
             }
@@ -254,7 +254,7 @@ impl ClusterStore {
     /// Delivers entries to shard `to`. Only that shard can detect a duplicate delivery, so an entry
     /// goes there even if it now belongs in another shard. `to` then forwards it through its own
     /// outbox, and this function returns `to`. `unreplicated_up_to` is the number in
-    /// [`ShardDeliveryState::Unreplicated`].
+    /// [`ShardRelayTargetStatus::Unreplicated`].
     async fn deliver(
         &self,
         from: usize,
@@ -271,9 +271,9 @@ impl ClusterStore {
         let [_, outbox, _] = store.keys.sharding_keys();
         let keys = [store.lane_keys(&lanes), vec![outbox, String::new()]].concat();
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-        let routing: Vec<ShardPlacementRequest<'_>> = entries
+        let routing: Vec<JobShardRoutingFields<'_>> = entries
             .iter()
-            .map(|entry| entry.placement_request(from))
+            .map(|entry| entry.shard_routing(from))
             .collect();
 
         for attempt in 0..PLACEMENT_TRIES {
@@ -282,7 +282,7 @@ impl ClusterStore {
             let asks_own_shard = attempt > 0 || to == HOME_SHARD;
             let (placements, version) = self.choose_shards(&routing, asks_own_shard).await?;
 
-            let mut guard = ShardPlacementGuard::for_map_version(version);
+            let mut guard = ShardWritePreconditions::for_map_version(version);
             let mut forwards = false;
             let mut args: Vec<Vec<u8>> = vec![
                 REPLY_TTL_SECONDS.into(),
@@ -293,7 +293,7 @@ impl ClusterStore {
             for (entry, placement) in entries.iter().zip(placements) {
                 let destination = match placement.shard() {
                     Some(shard) if shard == to => {
-                        guard.add_local_job(entry.placement_request(from), placement);
+                        guard.add_local_job(entry.shard_routing(from), placement);
                         String::new()
                     }
                     Some(shard) => {
@@ -320,7 +320,7 @@ impl ClusterStore {
                 guarded.replicas = None;
             }
             let result = guarded
-                .run_enqueue(call, &mut reply_key, EnqueueSize::Bulk)
+                .run_enqueue(call, &mut reply_key, SingleOrBulkEnqueue::Bulk)
                 .await;
             let Some(reply) = self.handle_guard_rejection(to, version, result).await? else {
                 continue;

@@ -10,7 +10,9 @@ use hourhand_store::work::outbox_rows::{OutboxRowAction, OutboxRowBatch, OutboxR
 use hourhand_store::{ApplyOutboxRows, JobRef, StoreError};
 
 use super::jobs::shards_to_search_first;
-use super::placing::{PLACEMENT_TRIES, ShardPlacement, ShardPlacementGuard, ShardPlacementRequest};
+use super::placing::{
+    JobShardRoutingFields, PLACEMENT_TRIES, ShardChoiceForNewJob, ShardWritePreconditions,
+};
 use super::{ClusterStore, HOME_SHARD, group_by_shard, run_concurrently};
 
 #[async_trait]
@@ -68,10 +70,10 @@ impl ClusterStore {
             .collect();
 
         let mut stored_placements = self.locate_targets(&actions).await?.into_iter();
-        let new_jobs: Vec<ShardPlacementRequest<'_>> = actions
+        let new_jobs: Vec<JobShardRoutingFields<'_>> = actions
             .iter()
             .filter(|action| matches!(action, OutboxRowAction::Enqueue(..)))
-            .map(|action| placement_request(action))
+            .map(|action| shard_routing(action))
             .collect();
         let (new_placements, version) = self.choose_shards(&new_jobs, is_retry).await?;
         let mut new_placements = new_placements.into_iter();
@@ -93,13 +95,13 @@ impl ClusterStore {
 
             match (placement, action) {
                 _ if postponed.contains(&job) => {}
-                (Some(ShardPlacement::AwaitsOutbox(shard)), _) => {
+                (Some(ShardChoiceForNewJob::AwaitsOutbox(shard)), _) => {
                     return self.relay_outbox(shard).await;
                 }
                 (
                     Some(
-                        placement @ (ShardPlacement::In(shard)
-                        | ShardPlacement::WithExistingJob(shard)),
+                        placement @ (ShardChoiceForNewJob::In(shard)
+                        | ShardChoiceForNewJob::WithExistingJob(shard)),
                     ),
                     _,
                 ) => {
@@ -111,7 +113,7 @@ impl ClusterStore {
                     postponed.insert(job);
                 }
                 (
-                    Some(ShardPlacement::IdTaken(state, due_ms)),
+                    Some(ShardChoiceForNewJob::IdTaken(state, due_ms)),
                     OutboxRowAction::Enqueue(new_job, _),
                 ) => {
                     let Some(id) = &new_job.id else { continue };
@@ -144,7 +146,7 @@ impl ClusterStore {
     async fn locate_targets(
         &self,
         actions: &[&OutboxRowAction],
-    ) -> Result<Vec<ShardPlacement>, StoreError> {
+    ) -> Result<Vec<ShardChoiceForNewJob>, StoreError> {
         let mut jobs: Vec<JobRef> = Vec::new();
         for action in actions {
             if let OutboxRowAction::Cancel(target) | OutboxRowAction::Reschedule { target, .. } =
@@ -153,7 +155,7 @@ impl ClusterStore {
                 jobs.push(target.job.clone());
             }
         }
-        let mut placements = vec![ShardPlacement::In(HOME_SHARD); jobs.len()];
+        let mut placements = vec![ShardChoiceForNewJob::In(HOME_SHARD); jobs.len()];
         if jobs.is_empty() {
             return Ok(placements);
         }
@@ -167,11 +169,11 @@ impl ClusterStore {
             let found = self.shard(shard).locate(&jobs).await?;
             for (placement, found) in placements.iter_mut().zip(found) {
                 if found.is_some() {
-                    *placement = ShardPlacement::WithExistingJob(shard);
+                    *placement = ShardChoiceForNewJob::WithExistingJob(shard);
                 }
             }
         }
-        if placements.contains(&ShardPlacement::In(HOME_SHARD)) {
+        if placements.contains(&ShardChoiceForNewJob::In(HOME_SHARD)) {
             self.relay_all_outboxes().await?;
         }
         Ok(placements)
@@ -183,12 +185,12 @@ impl ClusterStore {
         shard: usize,
         version: u64,
         batch: &OutboxRowBatch,
-        rows: &[(usize, ShardPlacement)],
+        rows: &[(usize, ShardChoiceForNewJob)],
     ) -> Result<Option<Vec<OutboxRowReply>>, StoreError> {
-        let mut guard = ShardPlacementGuard::for_map_version(version);
+        let mut guard = ShardWritePreconditions::for_map_version(version);
         let mut commands = Vec::with_capacity(rows.len());
         for (index, placement) in rows {
-            guard.add_local_job(placement_request(&batch.rows[*index].action), *placement);
+            guard.add_local_job(shard_routing(&batch.rows[*index].action), *placement);
             commands.push(batch.rows[*index].clone());
         }
 
@@ -205,13 +207,13 @@ impl ClusterStore {
     }
 }
 
-fn placement_request(action: &OutboxRowAction) -> ShardPlacementRequest<'_> {
+fn shard_routing(action: &OutboxRowAction) -> JobShardRoutingFields<'_> {
     if let OutboxRowAction::Enqueue(job, _) = action {
-        return ShardPlacementRequest::from(&**job);
+        return JobShardRoutingFields::from(&**job);
     }
 
     let (queue, id) = action.queue_and_id();
-    ShardPlacementRequest {
+    JobShardRoutingFields {
         queue,
         id,
         has_gate: false,

@@ -32,7 +32,7 @@ pub(super) const PLACEMENT_TRIES: usize = 2 * super::SHARDS_MAX;
 
 /// The properties of a new job that determine its shard.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ShardPlacementRequest<'a> {
+pub(super) struct JobShardRoutingFields<'a> {
     pub(super) queue: &'a Name,
     pub(super) id: Option<&'a JobId>,
     /// Whether it has a key or a batch, and so must be in shard 0.
@@ -40,19 +40,19 @@ pub(super) struct ShardPlacementRequest<'a> {
     /// Whether the job may take over the id of a finished job. Without a gate, it does so
     /// atomically, in the finished job's shard.
     pub(super) takes_id: bool,
-    pub(super) relayed: Option<RelayedEntryRef>,
+    pub(super) relayed: Option<ShardOutboxEntryRef>,
 }
 
 /// The entry of an outbox that holds a new job. If shard `to` has taken it before, its id stays
 /// with the job there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct RelayedEntryRef {
+pub(super) struct ShardOutboxEntryRef {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) number: u64,
 }
 
-impl ShardPlacementRequest<'_> {
+impl JobShardRoutingFields<'_> {
     /// The job's three arguments for lua/shards/ask_ids.lua in `shard`.
     fn id_query_arguments(&self, shard: usize, reserves_id: bool) -> [String; 3] {
         let queue_and_id = format!("{}/{}", self.queue, self.id.map_or("", JobId::as_str));
@@ -78,7 +78,7 @@ impl ShardPlacementRequest<'_> {
     }
 }
 
-impl<'a> From<&'a NewJob> for ShardPlacementRequest<'a> {
+impl<'a> From<&'a NewJob> for JobShardRoutingFields<'a> {
     fn from(job: &'a NewJob) -> Self {
         Self {
             queue: &job.queue,
@@ -95,7 +95,7 @@ impl<'a> From<&'a NewJob> for ShardPlacementRequest<'a> {
 
 /// Where a new job goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ShardPlacement {
+pub(super) enum ShardChoiceForNewJob {
     /// Into this shard. No other shard holds its id.
     In(usize),
     /// Into this shard, where an existing job holds the same id, or had it and may still run.
@@ -107,7 +107,7 @@ pub(super) enum ShardPlacement {
     AwaitsOutbox(usize),
 }
 
-impl ShardPlacement {
+impl ShardChoiceForNewJob {
     pub(super) fn shard(self) -> Option<usize> {
         match self {
             Self::In(shard) | Self::WithExistingJob(shard) => Some(shard),
@@ -131,13 +131,13 @@ enum IdStatusInShard {
 /// The *guard* of a call: the assumptions under which its shard was chosen. lua/includes/guard.lua
 /// rejects the call unless they still hold.
 #[derive(Debug)]
-pub(crate) struct ShardPlacementGuard {
+pub(crate) struct ShardWritePreconditions {
     argument: String,
     /// The jobs enqueued by handlers that go through the outbox, with their target shards.
     outbox_targets: HashMap<(Name, JobId), usize>,
 }
 
-impl ShardPlacementGuard {
+impl ShardWritePreconditions {
     /// A guard that rejects nothing, for calls that create no job.
     pub(crate) fn permissive() -> Self {
         Self::for_map_version(u64::MAX)
@@ -154,16 +154,16 @@ impl ShardPlacementGuard {
     /// Adds a job that the call writes.
     pub(super) fn add_local_job(
         &mut self,
-        job: ShardPlacementRequest<'_>,
-        placement: ShardPlacement,
+        job: JobShardRoutingFields<'_>,
+        placement: ShardChoiceForNewJob,
     ) {
         let Some(id) = job.id else { return };
 
         // `-`: the id must not be reserved for shard 0. `+`: a job in this shard must have the id.
         let sign = match placement {
-            ShardPlacement::In(1..) => '-',
-            ShardPlacement::WithExistingJob(_) if named_record(id).is_none() => '+',
-            ShardPlacement::WithExistingJob(1..) => '-',
+            ShardChoiceForNewJob::In(1..) => '-',
+            ShardChoiceForNewJob::WithExistingJob(_) if named_record(id).is_none() => '+',
+            ShardChoiceForNewJob::WithExistingJob(1..) => '-',
             _ => return,
         };
 
@@ -172,7 +172,7 @@ impl ShardPlacementGuard {
     }
 
     /// Adds a job that the call puts into the outbox.
-    pub(super) fn add_outbox_job(&mut self, job: ShardPlacementRequest<'_>, shard: usize) {
+    pub(super) fn add_outbox_job(&mut self, job: JobShardRoutingFields<'_>, shard: usize) {
         if let Some(id) = job.id {
             self.outbox_targets
                 .insert((job.queue.clone(), id.clone()), shard);
@@ -205,11 +205,11 @@ impl ClusterStore {
     /// sets `asks_own_shard`, because the job's own shard may have rejected the id as reserved.
     pub(super) async fn choose_shards(
         &self,
-        jobs: &[ShardPlacementRequest<'_>],
+        jobs: &[JobShardRoutingFields<'_>],
         asks_own_shard: bool,
-    ) -> Result<(Vec<ShardPlacement>, u64), StoreError> {
+    ) -> Result<(Vec<ShardChoiceForNewJob>, u64), StoreError> {
         if self.cached_map().version == 0 {
-            let placements = vec![ShardPlacement::In(HOME_SHARD); jobs.len()];
+            let placements = vec![ShardChoiceForNewJob::In(HOME_SHARD); jobs.len()];
             return Ok((placements, self.version_without_map()));
         }
 
@@ -244,8 +244,8 @@ impl ClusterStore {
             };
             let statuses = call_per_shard(queries.clone(), query_shard).await?;
 
-            let mut placements: Vec<ShardPlacement> =
-                shards.into_iter().map(ShardPlacement::In).collect();
+            let mut placements: Vec<ShardChoiceForNewJob> =
+                shards.into_iter().map(ShardChoiceForNewJob::In).collect();
             let mut must_choose_again = false;
             for ((shard, index), status) in queries.into_iter().zip(statuses) {
                 match status {
@@ -255,13 +255,13 @@ impl ClusterStore {
                     }
                     IdStatusInShard::Free | IdStatusInShard::Reserved => {}
                     IdStatusInShard::Moving => {
-                        placements[index] = ShardPlacement::AwaitsOutbox(shard)
+                        placements[index] = ShardChoiceForNewJob::AwaitsOutbox(shard)
                     }
                     IdStatusInShard::HeldByJob(state, due_ms) if jobs[index].has_gate => {
-                        placements[index] = ShardPlacement::IdTaken(state, due_ms);
+                        placements[index] = ShardChoiceForNewJob::IdTaken(state, due_ms);
                     }
                     IdStatusInShard::HeldByJob(..) => {
-                        placements[index] = ShardPlacement::WithExistingJob(shard)
+                        placements[index] = ShardChoiceForNewJob::WithExistingJob(shard)
                     }
                 }
             }
@@ -279,7 +279,7 @@ impl ClusterStore {
         &self,
         shard: usize,
         map: &ShardMap,
-        jobs: Vec<(ShardPlacementRequest<'_>, bool)>,
+        jobs: Vec<(JobShardRoutingFields<'_>, bool)>,
     ) -> Result<Vec<IdStatusInShard>, StoreError> {
         self.fence_older_maps(shard, map).await?;
 
@@ -338,7 +338,11 @@ impl ClusterStore {
     }
 
     /// The shard's store with this guard, for one call that creates jobs.
-    pub(super) fn shard_with_guard(&self, shard: usize, guard: ShardPlacementGuard) -> RedisStore {
+    pub(super) fn shard_with_guard(
+        &self,
+        shard: usize,
+        guard: ShardWritePreconditions,
+    ) -> RedisStore {
         RedisStore {
             guard: Some(Arc::new(guard)),
             ..self.shard(shard).clone()
@@ -397,7 +401,7 @@ pub(super) fn as_nothing_written(error: StoreError) -> StoreError {
 /// The ids to check in shards that may hold them, each as a shard and an index into `jobs`.
 fn id_queries(
     map: &ShardMap,
-    jobs: &[ShardPlacementRequest<'_>],
+    jobs: &[JobShardRoutingFields<'_>],
     chosen_shards: &[usize],
     asks_own_shard: bool,
 ) -> Vec<(usize, usize)> {
@@ -424,8 +428,8 @@ fn id_queries(
 /// Merges the jobs with the same queue and id. Also returns, for each given job, its index in the
 /// merged list.
 fn deduplicate<'a>(
-    jobs: &[ShardPlacementRequest<'a>],
-) -> (Vec<ShardPlacementRequest<'a>>, Vec<usize>) {
+    jobs: &[JobShardRoutingFields<'a>],
+) -> (Vec<JobShardRoutingFields<'a>>, Vec<usize>) {
     let mut merged = Vec::new();
     let mut index_by_key = HashMap::new();
     let mut indexes = Vec::with_capacity(jobs.len());

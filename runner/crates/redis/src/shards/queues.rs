@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::{
-    BacklogsByLane, CountJobs, LaneCounts, ManageQueues, NamespaceCounts, PurgeProgress,
-    QueueCounts, QueueSelection, StoreError, WaitingJobsByLane,
+    BacklogsByLane, CountJobs, ManageQueues, NamespaceCounts, PurgeProgress, QueueAndLaneCounts,
+    QueueCounts, QueueSelection, StoreError, WaitingJobCountsByLane,
 };
 
 use super::{ClusterStore, HOME_SHARD, run_concurrently};
@@ -21,7 +21,10 @@ impl CountJobs for ClusterStore {
         Ok((lanes.counts, lanes.backlogs))
     }
 
-    async fn count_lanes(&self, selection: QueueSelection<'_>) -> Result<LaneCounts, StoreError> {
+    async fn count_lanes(
+        &self,
+        selection: QueueSelection<'_>,
+    ) -> Result<QueueAndLaneCounts, StoreError> {
         let mut shards = self
             .call_used_shards(|shard| shard.count_lanes(selection))
             .await?;
@@ -42,7 +45,7 @@ impl CountJobs for ClusterStore {
         }
 
         let mut backlogs = BacklogsByLane::default();
-        let mut waiting = WaitingJobsByLane::default();
+        let mut waiting = WaitingJobCountsByLane::default();
         for shard in &shards {
             for (lane, backlog) in &shard.backlogs.0 {
                 backlogs.add(lane, *backlog);
@@ -70,7 +73,7 @@ impl CountJobs for ClusterStore {
             quarantined: sum(|counts| counts.quarantined),
             left_out: shards.iter().any(|counts| counts.left_out),
         };
-        Ok(LaneCounts {
+        Ok(QueueAndLaneCounts {
             counts,
             backlogs,
             waiting,

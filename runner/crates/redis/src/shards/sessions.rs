@@ -11,11 +11,11 @@ use std::collections::BTreeSet;
 use async_trait::async_trait;
 use hourhand_store::checks::{check_heartbeat, check_offer, too_many};
 use hourhand_store::operate::listing::invalid_cursor;
-use hourhand_store::work::continuity::{DataLossVerdict, RollbackDetector};
+use hourhand_store::work::continuity::{DataLossVerdict, StoreDataLossDetector};
 use hourhand_store::{
     BATCH_MAX, ClaimRequest, ClaimedJob, HeartbeatReply, JobRestoreOutcome, Lane, ListedLease,
     Page, ReclaimCounts, ReclaimJobs, RegisteredSessions, ReportsBySession, RestoreJobs, Retention,
-    RunnerInfo, RunnerSessions, SessionId, SessionSnapshot, StoreError,
+    RunnerInfo, RunnerSessionStore, SessionId, SessionSnapshot, StoreError,
 };
 use serde_json::value::RawValue;
 
@@ -29,8 +29,8 @@ const BEATS_PER_BREAK: u64 = 1 << 44;
 
 /// The beats and breaks that one session has seen in the shards.
 #[derive(Default)]
-pub(super) struct SessionHeartbeatState {
-    shards: [RollbackDetector; SHARDS_MAX],
+pub(super) struct SessionShardLossTracker {
+    shards: [StoreDataLossDetector; SHARDS_MAX],
     breaks: u64,
     /// The value of `breaks` at the last loss of data.
     breaks_at_last_loss: u64,
@@ -110,7 +110,7 @@ impl ClusterStore {
         }
 
         // Clear the cached due times, because a signal may have been lost.
-        self.head_cache(shard).lock().clear();
+        self.next_due_cache(shard).lock().clear();
 
         let mut sessions = self.0.sessions.lock();
         let tracker = sessions.entry(session.clone()).or_default();
@@ -201,7 +201,7 @@ fn merge_shard_reply(reply: &mut HeartbeatReply, shard: usize, other: HeartbeatR
 }
 
 #[async_trait]
-impl RunnerSessions for ClusterStore {
+impl RunnerSessionStore for ClusterStore {
     async fn exchange_reports(
         &self,
         session: &SessionId,

@@ -6,7 +6,7 @@ use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::check_settlements;
 use hourhand_store::{SettleJobs, SettleReply, Settlement, StoreError};
 
-use super::placing::{PLACEMENT_TRIES, ShardPlacementGuard, ShardPlacementRequest};
+use super::placing::{JobShardRoutingFields, PLACEMENT_TRIES, ShardWritePreconditions};
 use super::{ClusterStore, HOME_SHARD, call_per_shard, localize_leases};
 use crate::work::settle::commit_batch_len;
 
@@ -98,14 +98,14 @@ impl ClusterStore {
             .iter()
             .filter_map(Settlement::commits)
             .flat_map(|effects| &effects.children);
-        let routing: Vec<ShardPlacementRequest<'_>> =
-            children.map(ShardPlacementRequest::from).collect();
+        let routing: Vec<JobShardRoutingFields<'_>> =
+            children.map(JobShardRoutingFields::from).collect();
 
         for attempt in 0..PLACEMENT_TRIES {
             let is_retry = attempt > 0;
             let (placements, version) = self.choose_shards(&routing, is_retry).await?;
 
-            let mut guard = ShardPlacementGuard::for_map_version(version);
+            let mut guard = ShardWritePreconditions::for_map_version(version);
             for (job, placement) in routing.iter().zip(placements) {
                 match placement.shard() {
                     Some(target) if target == shard => guard.add_local_job(*job, placement),

@@ -7,8 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::{
-    DoctorFinding, ExamineStore, PruneJobs, PruneProgress, QuarantinedEntry, RepairStore, Severity,
-    StoreDiagnostics, StoreError,
+    DoctorFinding, ExamineStore, FindingSeverity, PruneJobs, PruneProgress, QuarantinedEntry,
+    RepairStore, StoreDiagnostics, StoreError,
 };
 
 use super::search::OnMissingShardMap;
@@ -162,7 +162,7 @@ impl ClusterStore {
         let fix = "check whether it has lost jobs too";
         Ok(Some(DoctorFinding::around(
             "shards",
-            Severity::Warning,
+            FindingSeverity::Warning,
             "shard 0",
             message,
             fix,
@@ -184,7 +184,7 @@ impl ClusterStore {
                 let fix = "give its slot a primary that this user may use: `redis-cli CLUSTER NODES` lists the nodes";
                 return vec![DoctorFinding::around(
                     "shards",
-                    Severity::Error,
+                    FindingSeverity::Error,
                     name,
                     error.text(),
                     fix,
@@ -234,7 +234,7 @@ impl ClusterStore {
                 let message = format!("jobs wait in its outbox: {}", error.text());
                 findings.push(DoctorFinding::around(
                     "shards",
-                    Severity::Error,
+                    FindingSeverity::Error,
                     &place,
                     message,
                     "remove this cause: they then arrive by themselves",
@@ -246,7 +246,7 @@ impl ClusterStore {
                 let fix = format!("hourhand queue pause {queue}, or hourhand queue resume {queue}");
                 findings.push(DoctorFinding::around(
                     "shards",
-                    Severity::Warning,
+                    FindingSeverity::Warning,
                     &place,
                     message,
                     fix,

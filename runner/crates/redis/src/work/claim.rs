@@ -10,7 +10,7 @@ use hourhand_core::names::Name;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
     BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimReply, ClaimRequest, ClaimedJob, FleetLimits,
-    JobKeyAssignment, Lane, LaneClaim, LaneNextDue, Lease, StoreError, ThroughputLimits,
+    JobKeyAssignment, Lane, LaneClaimRequest, LaneNextDue, Lease, StoreError, ThroughputLimits,
 };
 use redis::Value;
 
@@ -102,7 +102,8 @@ impl RedisStore {
         lowest: Priority,
     ) -> Result<ClaimReply, StoreError> {
         check_claim(request)?;
-        let uses_gates = |claim: &LaneClaim| claim.fleet.is_some() || claim.lane.is_for_keys();
+        let uses_gates =
+            |claim: &LaneClaimRequest| claim.fleet.is_some() || claim.lane.is_for_keys();
         if request.lanes.iter().any(uses_gates) {
             self.require_gates().await?;
         }
@@ -117,7 +118,7 @@ impl RedisStore {
             u8::from(request.suspect).to_string(),
             BATCH_PAYLOAD_BYTES_MAX.to_string(),
             request.beat.to_string(),
-            u8::from(self.publishes_heads.load(Relaxed)).to_string(),
+            u8::from(self.publishes_due_times.load(Relaxed)).to_string(),
             due_index_number(lowest).to_owned(),
         ];
 
@@ -163,7 +164,7 @@ impl RedisStore {
             // The runner lists the leases over the heartbeat connection, which may be dead too.
             self.heartbeat_connection.try_disconnect();
         }
-        read_claimed(reply?, request, &with_keyed_lane)
+        read_claim_reply(reply?, request, &with_keyed_lane)
     }
 
     /// The fast path, lua/work/claim_lane.lua. Returns nil, and claims nothing, if the claim needs
@@ -171,7 +172,7 @@ impl RedisStore {
     async fn try_fast_claim(
         &self,
         request: &ClaimRequest,
-        claim: &LaneClaim,
+        claim: &LaneClaimRequest,
         lowest: Priority,
     ) -> Result<Value, StoreError> {
         let mut keys = self.keys.globals_named(&[
@@ -187,7 +188,7 @@ impl RedisStore {
             request.look_ahead_ms.to_string(),
             BATCH_PAYLOAD_BYTES_MAX.to_string(),
             request.beat.to_string(),
-            u8::from(self.publishes_heads.load(Relaxed)).to_string(),
+            u8::from(self.publishes_due_times.load(Relaxed)).to_string(),
             claim.lane.queue.to_string(),
             claim.lane.kind.to_string(),
             claim.max_attempts.to_string(),
@@ -200,7 +201,7 @@ impl RedisStore {
 
 /// The lane of a claim that can take the fast path: the claim has exactly one lane, and that lane
 /// has no limits.
-fn fast_path_lane(request: &ClaimRequest) -> Option<&LaneClaim> {
+fn fast_path_lane(request: &ClaimRequest) -> Option<&LaneClaimRequest> {
     let [claim] = &request.lanes[..] else {
         return None;
     };
@@ -210,8 +211,8 @@ fn fast_path_lane(request: &ClaimRequest) -> Option<&LaneClaim> {
 }
 
 /// The settings of a lane's kind for lua/work/claim.lua. Most kinds have only a number of attempts.
-fn lane_settings_text(claim: &LaneClaim) -> String {
-    let LaneClaim {
+fn lane_settings_text(claim: &LaneClaimRequest) -> String {
+    let LaneClaimRequest {
         max_attempts,
         weight,
         kind_max,
@@ -254,7 +255,7 @@ fn lane_settings_text(claim: &LaneClaim) -> String {
 
 /// Parses the reply to a claim. `with_keyed_lane` has the indexes of the requested lanes whose
 /// keyed lanes were added to the call.
-fn read_claimed(
+fn read_claim_reply(
     reply: Value,
     request: &ClaimRequest,
     with_keyed_lane: &[usize],
@@ -265,7 +266,7 @@ fn read_claimed(
     let mut heads: Vec<LaneNextDue> = items
         .next_text()?
         .split_whitespace()
-        .map(parse_lane_head)
+        .map(parse_lane_next_due)
         .collect();
     if heads.len() != request.lanes.len() + with_keyed_lane.len() {
         return Err(unexpected_data("a claim of other lanes"));
@@ -348,7 +349,7 @@ fn read_claimed_jobs(
 
 /// Parses `due_ms/suspect_ms`. `-` means no waiting job, and a missing second part means no
 /// suspect.
-fn parse_lane_head(text: &str) -> LaneNextDue {
+fn parse_lane_next_due(text: &str) -> LaneNextDue {
     let (due, suspect) = text.split_once('/').unwrap_or((text, ""));
     LaneNextDue {
         due_ms: due.parse().ok(),
@@ -359,7 +360,7 @@ fn parse_lane_head(text: &str) -> LaneNextDue {
 /// Looks up queue and kind names in the request, so that claimed jobs share them instead of
 /// allocating copies.
 struct LaneNameInterner<'a> {
-    lanes: &'a [LaneClaim],
+    lanes: &'a [LaneClaimRequest],
     /// The index of the lane that matched last. The search starts there, because jobs of one lane
     /// follow each other.
     last_match: usize,

@@ -14,14 +14,14 @@ use hourhand_store::{Lane, SettleReply, Settlement, StoreError};
 use redis::Value;
 
 use super::enqueue::due_text;
-use super::settle::{REPLY_TTL_SECONDS, RetentionPolicies, read_settled};
+use super::settle::{DistinctRetentionPolicies, REPLY_TTL_SECONDS, read_settle_replies};
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
 use crate::format::lanes::{NumberedLanes, needs_gates, push_lanes};
 use crate::format::record::{JobRecordHeader, meta_text, record_id_text};
 use crate::format::reply::into_text;
 use crate::records::state::push_reads_and_changes;
-use crate::shards::ShardPlacementGuard;
+use crate::shards::ShardWritePreconditions;
 
 /// A bucket of state with its limits. Handlers that share a bucket may have different limits.
 #[derive(PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl RedisStore {
         let templates = FollowUpJobTemplates::new(&child_lanes, self.guard.as_deref());
         let mut args = commit_arguments(settlements, &lanes, &buckets, templates);
         if let Some(guard) = &self.guard {
-            keys.extend(ShardPlacementGuard::keys(&self.keys));
+            keys.extend(ShardWritePreconditions::keys(&self.keys));
             args.push(guard.argument().to_vec());
         }
 
@@ -105,7 +105,7 @@ impl RedisStore {
         for line in lines {
             log_skipped_children(line, settlements);
         }
-        read_settled(Value::SimpleString(answers), settlements.len())
+        read_settle_replies(Value::SimpleString(answers), settlements.len())
     }
 }
 
@@ -134,7 +134,7 @@ fn commit_arguments(
     buckets: &[StateBucketLimits<'_>],
     mut templates: FollowUpJobTemplates<'_>,
 ) -> Vec<Vec<u8>> {
-    let mut policies = RetentionPolicies::default();
+    let mut policies = DistinctRetentionPolicies::default();
     let mut completions = Vec::new();
     for settlement in settlements {
         let policy = policies.insert(settlement.retention, settlement.id_memory);
@@ -258,13 +258,13 @@ pub(crate) fn encode_record_header(job: &NewJob) -> (Vec<u8>, Vec<u8>) {
 /// and assembled once. A call usually has one template. The script calls it a class.
 struct FollowUpJobTemplates<'a> {
     lanes: &'a NumberedLanes,
-    guard: Option<&'a ShardPlacementGuard>,
+    guard: Option<&'a ShardWritePreconditions>,
     numbers: HashMap<[Vec<u8>; 7], usize>,
     args: Vec<Vec<u8>>,
 }
 
 impl<'a> FollowUpJobTemplates<'a> {
-    fn new(lanes: &'a NumberedLanes, guard: Option<&'a ShardPlacementGuard>) -> Self {
+    fn new(lanes: &'a NumberedLanes, guard: Option<&'a ShardWritePreconditions>) -> Self {
         Self {
             lanes,
             guard,

@@ -8,7 +8,7 @@ use redis::Value;
 
 use crate::RedisStore;
 use crate::connection::IdempotentScriptCall;
-use crate::connection::replicas::EnqueueSize;
+use crate::connection::replicas::SingleOrBulkEnqueue;
 use crate::format::arguments::ScriptArguments;
 use crate::format::keys::{RANDOM_TOKEN_LEN, REPLY_KEY_INDEX};
 use crate::format::lanes::{NumberedLanes, needs_gates, plain_and_keyed_lanes};
@@ -96,11 +96,11 @@ impl EnqueueJobs for RedisStore {
             reply_key_index: REPLY_KEY_INDEX,
             args: &args.slices(),
         };
-        let size = EnqueueSize::for_job_count(jobs.len());
+        let size = SingleOrBulkEnqueue::for_job_count(jobs.len());
         let reply = self
             .run_enqueue(call, &mut idempotency.reply_key, size)
             .await?;
-        read_enqueued(reply, jobs.len())
+        read_enqueue_replies(reply, jobs.len())
     }
 }
 
@@ -179,7 +179,7 @@ fn due_text_with_age(job: &NewJob) -> Vec<u8> {
     text
 }
 
-fn read_enqueued(reply: Value, job_count: usize) -> Result<Vec<EnqueueReply>, StoreError> {
+fn read_enqueue_replies(reply: Value, job_count: usize) -> Result<Vec<EnqueueReply>, StoreError> {
     let mut items = ArrayReplyReader::new(reply)?;
     let mut enqueued = Vec::with_capacity(job_count);
 

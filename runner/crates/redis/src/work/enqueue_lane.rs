@@ -13,7 +13,7 @@ use redis::Value;
 use super::enqueue::{IdempotencyToken, due_text};
 use crate::RedisStore;
 use crate::connection::IdempotentScriptCall;
-use crate::connection::replicas::EnqueueSize;
+use crate::connection::replicas::SingleOrBulkEnqueue;
 use crate::format::arguments::ScriptArguments;
 use crate::format::record::{
     FIELD_SEPARATOR, JobRecordHeader, OPTION_SEPARATOR, meta_text, priority_letter,
@@ -50,7 +50,7 @@ impl RedisStore {
             reply_key_index: 0,
             args: &args.slices(),
         };
-        let size = EnqueueSize::for_job_count(jobs.len());
+        let size = SingleOrBulkEnqueue::for_job_count(jobs.len());
         let reply = self
             .run_enqueue(call, &mut idempotency.reply_key, size)
             .await?;

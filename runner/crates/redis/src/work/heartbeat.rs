@@ -8,7 +8,7 @@ use hourhand_store::records::schedules::AWAY_MS;
 use hourhand_store::work::session::said;
 use hourhand_store::{
     FleetDowntime, HeartbeatReply, Lane, LeaseRecall, RecallAction, RegisteredSessions,
-    ReportsBySession, RunnerInfo, RunnerSessions, SessionId, SessionSnapshot, StoreError,
+    ReportsBySession, RunnerInfo, RunnerSessionStore, SessionId, SessionSnapshot, StoreError,
 };
 use serde_json::value::RawValue;
 
@@ -22,7 +22,7 @@ use crate::format::reply::ArrayReplyReader;
 const GATE_PLACES_PER_CHECK: &str = "1000";
 
 #[async_trait]
-impl RunnerSessions for RedisStore {
+impl RunnerSessionStore for RedisStore {
     async fn exchange_reports(
         &self,
         session: &SessionId,
@@ -32,7 +32,7 @@ impl RunnerSessions for RedisStore {
     ) -> Result<(HeartbeatReply, ReportsBySession), StoreError> {
         check_heartbeat(session, lanes)?;
 
-        let json = said(info, report, self.lease)?;
+        let json = said(info, report, self.lease_duration)?;
         let runner_text = format!("{}\u{1f}{json}", info.name.replace(char::is_control, "?"));
         let numbers = [known_beat, layout::max_supported(&self.keys), AWAY_MS]
             .map(|number| number.to_string());

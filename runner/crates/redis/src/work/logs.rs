@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use hourhand_store::checks::check_logs;
-use hourhand_store::{AttemptLog, JobLogs, JobRef, LogWrite, SettleReply, StoreError};
+use hourhand_store::{AttemptLog, JobLogStore, JobRef, LogWrite, SettleReply, StoreError};
 
-use super::settle::{count_fitting, read_settled};
+use super::settle::{count_fitting, read_settle_replies};
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
 use crate::format::record::record_id_text;
@@ -13,7 +13,7 @@ use crate::format::reply::into_text;
 const ARGUMENTS_PER_LOG: usize = 6;
 
 #[async_trait]
-impl JobLogs for RedisStore {
+impl JobLogStore for RedisStore {
     async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<SettleReply>, StoreError> {
         if logs.is_empty() {
             return Ok(Vec::new());
@@ -95,6 +95,6 @@ impl RedisStore {
                 ResendPolicy::Once,
             )
             .await?;
-        read_settled(reply, logs.len())
+        read_settle_replies(reply, logs.len())
     }
 }

@@ -4,10 +4,10 @@ use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_core::outbox::OutboxRowResult;
 use hourhand_store::checks::named_record;
-use hourhand_store::records::own::ReservedBucket;
+use hourhand_store::records::own::InternalStateBucket;
 use hourhand_store::work::outbox_rows::{
-    IdCollisionRule, LeaseWaitPolicy, OutboxRowAction, OutboxRowBatch, OutboxRowCommand,
-    OutboxRowReply, OutboxTargetJob,
+    IdCollisionRule, OutboxRowAction, OutboxRowBatch, OutboxRowLeaseWait, OutboxRowReply,
+    OutboxRowToApply, OutboxTargetJob,
 };
 use hourhand_store::{ApplyOutboxRows, Lane, StoreError};
 
@@ -15,7 +15,7 @@ use super::enqueue::{due_text, push_job};
 use super::settle::push_retention_policy;
 use crate::RedisStore;
 use crate::connection::IdempotentScriptCall;
-use crate::connection::replicas::EnqueueSize;
+use crate::connection::replicas::SingleOrBulkEnqueue;
 use crate::format::arguments::ScriptArguments;
 use crate::format::lanes::{NumberedLanes, needs_gates, push_lanes};
 use crate::format::record::record_id_text;
@@ -32,7 +32,7 @@ impl ApplyOutboxRows for RedisStore {
         let lanes = NumberedLanes::new(batch.rows.iter().flat_map(possible_lanes)).with_twins();
         let args = self.row_arguments(batch, &lanes)?;
         let mut keys = self.lane_keys(&lanes);
-        keys.push(self.keys.state(&ReservedBucket::OutboxResults.name()));
+        keys.push(self.keys.state(&InternalStateBucket::OutboxResults.name()));
         let mut keys: Vec<&str> = keys.iter().map(String::as_str).collect();
         // The last key is reserved for the stored reply.
         keys.push("");
@@ -52,7 +52,7 @@ impl ApplyOutboxRows for RedisStore {
         };
         let mut reply_key = self.keys.random_reply_key()?;
         let reply = store
-            .run_enqueue(script_call, &mut reply_key, EnqueueSize::Bulk)
+            .run_enqueue(script_call, &mut reply_key, SingleOrBulkEnqueue::Bulk)
             .await?;
         let mut reply = ArrayReplyReader::new(reply)?;
 
@@ -71,9 +71,9 @@ impl RedisStore {
         batch: &OutboxRowBatch,
         lanes: &NumberedLanes,
     ) -> Result<ScriptArguments, StoreError> {
-        let mut shared = vec![ReservedBucket::OutboxResults.name().as_str().into()];
+        let mut shared = vec![InternalStateBucket::OutboxResults.name().as_str().into()];
         push_lanes(&mut shared, lanes);
-        push_retention_policy(&mut shared, batch.retention, self.id_memory.untrimmed());
+        push_retention_policy(&mut shared, batch.retention, self.id_retention.untrimmed());
 
         let mut args = ScriptArguments::with_capacity(shared.len() + 16 * batch.rows.len());
         for argument in shared {
@@ -83,9 +83,9 @@ impl RedisStore {
             args.push(batch.page_key(command.row));
             args.push_fmt(format_args!("{}", command.row));
             args.push(match command.waits_for {
-                LeaseWaitPolicy::Nothing => "none",
-                LeaseWaitPolicy::Prefetch => "prefetch",
-                LeaseWaitPolicy::AnyLease => "lease",
+                OutboxRowLeaseWait::Nothing => "none",
+                OutboxRowLeaseWait::Prefetch => "prefetch",
+                OutboxRowLeaseWait::AnyLease => "lease",
             });
 
             match &command.action {
@@ -115,7 +115,7 @@ impl RedisStore {
 }
 
 /// The lanes in which a row's job may be, apart from their twins.
-fn possible_lanes(command: &OutboxRowCommand) -> Vec<Lane> {
+fn possible_lanes(command: &OutboxRowToApply) -> Vec<Lane> {
     match &command.action {
         OutboxRowAction::Enqueue(job, _) => vec![Lane::from(&**job)],
         OutboxRowAction::Cancel(target) | OutboxRowAction::Reschedule { target, .. } => {

@@ -26,7 +26,7 @@ const JOBS_PER_SCRIPT: usize = 500;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PruneRound {
     /// Where the next call continues.
-    position: LaneScanPosition,
+    position: PruneLaneCursor,
     /// Whether there are unlisted idle lanes, which can be found only by their finished indexes.
     has_unlisted_lanes: bool,
     /// Milliseconds until the earliest expiry in the lanes that this round has covered.
@@ -34,8 +34,8 @@ pub(crate) struct PruneRound {
 }
 
 #[derive(Debug, Clone, Default)]
-struct LaneScanPosition {
-    source: LaneScanSource,
+struct PruneLaneCursor {
+    source: PruneLaneSource,
     /// `None` at the start of the source.
     cursor: Option<String>,
 }
@@ -43,7 +43,7 @@ struct LaneScanPosition {
 /// Where a round finds lanes: first in the set `lanes`, then among the counters of finished
 /// indexes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum LaneScanSource {
+enum PruneLaneSource {
     #[default]
     LaneList,
     FinishedIndexes,
@@ -64,7 +64,7 @@ impl PruneJobs for RedisStore {
             let lanes = NumberedLanes::new(step.iter().cloned());
             let mut args = vec![
                 JOBS_PER_SCRIPT.to_string().into(),
-                self.id_memory.bytes.to_string().into(),
+                self.id_retention.bytes.to_string().into(),
             ];
             push_lanes(&mut args, &lanes);
             let keys = self.lane_keys(&lanes);
@@ -125,11 +125,11 @@ impl RedisStore {
     async fn next_lanes_to_prune(
         &self,
         round: &PruneRound,
-    ) -> Result<(NumberedLanes, Option<LaneScanPosition>), StoreError> {
-        let LaneScanPosition { source, mut cursor } = round.position.clone();
+    ) -> Result<(NumberedLanes, Option<PruneLaneCursor>), StoreError> {
+        let PruneLaneCursor { source, mut cursor } = round.position.clone();
         let (command, key, count) = match source {
-            LaneScanSource::LaneList => ("SSCAN", "lanes", LANES_PER_CALL),
-            LaneScanSource::FinishedIndexes => {
+            PruneLaneSource::LaneList => ("SSCAN", "lanes", LANES_PER_CALL),
+            PruneLaneSource::FinishedIndexes => {
                 ("HSCAN", "sizes", LANES_PER_CALL * COUNTERS_PER_INDEX)
             }
         };
@@ -141,7 +141,7 @@ impl RedisStore {
             let (next, mut items) = self.scan_step(&cmd).await?;
             while !items.is_empty() {
                 let name = items.next_text()?;
-                if source == LaneScanSource::LaneList {
+                if source == PruneLaneSource::LaneList {
                     lanes.extend(parse_lane(name.as_bytes()));
                 } else {
                     let _bytes = items.next_value()?;
@@ -156,10 +156,10 @@ impl RedisStore {
         }
 
         let next_position = if cursor.is_some() {
-            Some(LaneScanPosition { source, cursor })
-        } else if source == LaneScanSource::LaneList && round.has_unlisted_lanes {
-            Some(LaneScanPosition {
-                source: LaneScanSource::FinishedIndexes,
+            Some(PruneLaneCursor { source, cursor })
+        } else if source == PruneLaneSource::LaneList && round.has_unlisted_lanes {
+            Some(PruneLaneCursor {
+                source: PruneLaneSource::FinishedIndexes,
                 cursor: None,
             })
         } else {
@@ -169,8 +169,8 @@ impl RedisStore {
         // Whether a lane is idle also depends on the lane whose kind equals the queue's name. The
         // scan of finished indexes finds that lane by itself.
         let lanes = match source {
-            LaneScanSource::LaneList => NumberedLanes::new(lanes).with_queue_named_lanes(),
-            LaneScanSource::FinishedIndexes => NumberedLanes::new(lanes),
+            PruneLaneSource::LaneList => NumberedLanes::new(lanes).with_queue_named_lanes(),
+            PruneLaneSource::FinishedIndexes => NumberedLanes::new(lanes),
         };
         Ok((lanes, next_position))
     }

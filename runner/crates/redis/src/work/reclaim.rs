@@ -54,8 +54,8 @@ impl ReclaimJobs for RedisStore {
 
         let mut args = Vec::new();
         push_lanes(&mut args, &lanes);
-        push_retention_policy(&mut args, dead_retention, self.id_memory);
-        push_retention_policy(&mut args, Retention::FINISHED, self.id_memory);
+        push_retention_policy(&mut args, dead_retention, self.id_retention);
+        push_retention_policy(&mut args, Retention::FINISHED, self.id_retention);
         args.push(beat.map(|beat| beat.to_string()).unwrap_or_default().into());
         for listed in leases {
             args.push(lanes.number(&listed.lane).to_string().into());

@@ -73,7 +73,7 @@ impl RedisStore {
             .connection
             .run_script(&self.scripts.settle, &keys, &args, ResendPolicy::Once)
             .await?;
-        read_settled(reply, settlements.len())
+        read_settle_replies(reply, settlements.len())
     }
 }
 
@@ -82,7 +82,7 @@ fn settle_arguments(
     lanes: &NumberedLanes,
     token: String,
 ) -> Vec<Vec<u8>> {
-    let mut policies = RetentionPolicies::default();
+    let mut policies = DistinctRetentionPolicies::default();
     let mut items: Vec<Vec<u8>> = Vec::with_capacity(settlements.len() * ARGUMENTS_PER_SETTLEMENT);
 
     for settlement in settlements {
@@ -189,7 +189,7 @@ fn effects_bytes(effects: &HandlerEffects) -> usize {
 }
 
 /// Parses one letter for each answer: D done, S stale, C conflict.
-pub(crate) fn read_settled(
+pub(crate) fn read_settle_replies(
     reply: Value,
     expected_count: usize,
 ) -> Result<Vec<SettleReply>, StoreError> {
@@ -217,9 +217,9 @@ pub(crate) fn answer_letters(
 
 /// The distinct retention policies of a call.
 #[derive(Debug, Default)]
-pub(crate) struct RetentionPolicies(Vec<(Retention, IdRetention)>);
+pub(crate) struct DistinctRetentionPolicies(Vec<(Retention, IdRetention)>);
 
-impl RetentionPolicies {
+impl DistinctRetentionPolicies {
     /// The policy's number, from 1. Adds the policy if it is new.
     pub(crate) fn insert(&mut self, retention: Retention, id_retention: IdRetention) -> usize {
         let policy = (retention, id_retention);

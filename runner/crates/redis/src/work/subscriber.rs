@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_store::{Lane, SessionId, WakeSignal, WakeSignals};
+use hourhand_store::{Lane, SessionId, WakeSignal, WakeSignalSource};
 use redis::aio::{PubSub, PubSubSink, PubSubStream};
 use redis::{Msg, RedisError};
 use tokio::sync::mpsc;
@@ -56,7 +56,7 @@ impl From<RedisError> for SubscribeError {
     }
 }
 
-impl WakeSignals for RedisStore {
+impl WakeSignalSource for RedisStore {
     fn wakes(&self) -> mpsc::Receiver<WakeSignal> {
         let (sender, receiver) = mpsc::channel(BUFFERED_SIGNALS_MAX);
         tokio::spawn(listen(self.clone(), sender));
@@ -64,11 +64,11 @@ impl WakeSignals for RedisStore {
     }
 
     fn tell_heads(&self, are_wanted: bool) {
-        self.publishes_heads.store(are_wanted, Relaxed);
+        self.publishes_due_times.store(are_wanted, Relaxed);
     }
 
     fn tells_heads_of(&self, lane: &Lane) -> bool {
-        self.publishes_heads.load(Relaxed) && !self.has_keyed_lane(lane)
+        self.publishes_due_times.load(Relaxed) && !self.has_keyed_lane(lane)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! wasmtime's call hook runs around every call from a guest to the host: each import of each linker, `memory.grow`, and
 //! the call that compiled code makes after a tick, at its next loop, function entry or bulk instruction. So no import
-//! needs a check of its own, unless one call can do unbounded work: it then calls [`pass`] between its pieces.
+//! needs a check of its own, unless one call can do unbounded work: it then calls [`stop_or_yield`] between its pieces.
 
 use std::future::{poll_fn, ready};
 use std::task::Poll;
@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use hourhand_core::clock;
 use wasmtime::{CallHook, CallHookHandler, Result, Store, StoreContextMut, Trap, UpdateDeadline};
 
-use super::guest::GuestState;
+use super::guest::GuestInstanceData;
 use crate::limits::cpu_slots::YieldOnce;
 use crate::limits::host_usage;
 
@@ -20,9 +20,9 @@ use crate::limits::host_usage;
 pub(super) const CANCEL_GRACE: Duration = Duration::from_secs(1);
 
 /// Sets the checks of a store. Call it before instantiation, because start functions run guest code too.
-pub(super) fn install(store: &mut Store<GuestState>) {
+pub(super) fn install(store: &mut Store<GuestInstanceData>) {
     store.data_mut().tick_guard.begin_slice();
-    store.call_hook_async(CheckpointCallHook);
+    store.call_hook_async(GuestPreemptionHook);
     store.set_epoch_deadline(1);
     // The hook runs around this callback too, and yields there.
     store.epoch_deadline_callback(|mut store| {
@@ -35,7 +35,7 @@ pub(super) fn install(store: &mut Store<GuestState>) {
 ///
 /// # Errors
 /// [`Trap::Interrupt`] when the attempt is stopped or past its deadline.
-pub(crate) async fn pass(state: &mut GuestState) -> Result<()> {
+pub(crate) async fn stop_or_yield(state: &mut GuestInstanceData) -> Result<()> {
     if state.tick_guard.is_slice_over() {
         check_stop_and_deadline(state)?;
         state.preempted.mark();
@@ -45,7 +45,7 @@ pub(crate) async fn pass(state: &mut GuestState) -> Result<()> {
     Ok(())
 }
 
-fn check_stop_and_deadline(state: &mut GuestState) -> Result<()> {
+fn check_stop_and_deadline(state: &mut GuestInstanceData) -> Result<()> {
     check_stop(state)?;
 
     let now = clock::monotonic();
@@ -62,20 +62,20 @@ fn check_stop_and_deadline(state: &mut GuestState) -> Result<()> {
     }
 }
 
-fn check_stop(state: &GuestState) -> Result<()> {
+fn check_stop(state: &GuestInstanceData) -> Result<()> {
     if state.stop.reason().is_some() && !state.stop.has_cancel_grace() {
         return Err(Trap::Interrupt.into());
     }
     Ok(())
 }
 
-struct CheckpointCallHook;
+struct GuestPreemptionHook;
 
 // Written without `async_trait`, which would allocate a future twice for each host call.
-impl CallHookHandler<GuestState> for CheckpointCallHook {
+impl CallHookHandler<GuestInstanceData> for GuestPreemptionHook {
     fn handle_call_event<'hook, 'store, 'future>(
         &'hook self,
-        mut store: StoreContextMut<'store, GuestState>,
+        mut store: StoreContextMut<'store, GuestInstanceData>,
         event: CallHook,
     ) -> BoxFuture<'future, Result<()>>
     where
@@ -85,14 +85,14 @@ impl CallHookHandler<GuestState> for CheckpointCallHook {
         let state = store.data_mut();
         let checked = match event {
             CallHook::CallingHost => check_stop(state),
-            CallHook::ReturningFromHost => host_usage::after_call(state),
+            CallHook::ReturningFromHost => host_usage::enforce_after_host_call(state),
             CallHook::CallingWasm | CallHook::ReturningFromWasm => return ready_ok(),
         };
 
         match checked {
             Err(error) => Box::pin(ready(Err(error))),
             Ok(()) if state.tick_guard.is_slice_over() => {
-                Box::pin(async move { pass(store.data_mut()).await })
+                Box::pin(async move { stop_or_yield(store.data_mut()).await })
             }
             Ok(()) => ready_ok(),
         }

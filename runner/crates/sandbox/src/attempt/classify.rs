@@ -11,14 +11,14 @@ use wasmtime_wasi::I32Exit;
 use super::bindings::HandlerResult;
 use super::bindings::hourhand::job::types::Failure;
 use super::command;
-use super::direct::CopyLimitError;
-use super::guest::GuestState;
+use super::direct::GuestCopyLimitError;
+use super::guest::GuestInstanceData;
 use super::output::OutputLimitError;
 use super::stack_overflow;
 use super::stop::AttemptStopReason;
 use crate::JobLimits;
 use crate::capabilities::TooManyHostCallsError;
-use crate::limits::limiter::{RunnerFileLimitError, RunnerMemoryFullError};
+use crate::limits::limiter::{RunnerMemoryFullError, RunnerOpenFileLimitError};
 use crate::module::load::HandlerEntryPoint;
 
 /// The shortest snooze, in milliseconds.
@@ -43,11 +43,11 @@ pub(crate) enum GuestCallEnd {
     HostPanic(String),
 }
 
-pub(crate) fn end_from_stop(reason: AttemptStopReason) -> SandboxOutcome {
+pub(crate) fn outcome_from_stop(reason: AttemptStopReason) -> SandboxOutcome {
     match reason {
         AttemptStopReason::Cancel => SandboxOutcome::Cancelled,
         AttemptStopReason::Release => SandboxOutcome::Released("the runner stops".to_owned()),
-        AttemptStopReason::Lost => {
+        AttemptStopReason::LeaseLost => {
             SandboxOutcome::Released("the runner had lost its lease".to_owned())
         }
     }
@@ -55,15 +55,15 @@ pub(crate) fn end_from_stop(reason: AttemptStopReason) -> SandboxOutcome {
 
 /// The outcome of a guest that has ended. Its message is scrubbed, and has at most
 /// [`MESSAGE_BYTES_MAX`].
-pub(crate) fn run_end(
+pub(crate) fn attempt_outcome(
     ended: GuestCallEnd,
-    state: &GuestState,
+    state: &GuestInstanceData,
     limits: &JobLimits,
 ) -> SandboxOutcome {
-    state.log.end();
+    state.log.mark_ended();
 
     let mut outcome = match ended {
-        GuestCallEnd::Returned(Ok(Ok(result))) => end_from_result(result, limits),
+        GuestCallEnd::Returned(Ok(Ok(result))) => outcome_from_result(result, limits),
         // An interpreter turns the denied growth into an exception of the handler.
         GuestCallEnd::Returned(Ok(Err(Failure::Retry(retry))))
             if state.memory.was_growth_denied() =>
@@ -78,10 +78,10 @@ pub(crate) fn run_end(
                 after_ms: retry.after_ms,
             }
         }
-        GuestCallEnd::Returned(Ok(Err(failure))) => end_from_failure(failure),
-        GuestCallEnd::Returned(Err(error)) => end_from_trap(&error, state, limits),
+        GuestCallEnd::Returned(Ok(Err(failure))) => outcome_from_failure(failure),
+        GuestCallEnd::Returned(Err(error)) => outcome_from_trap(&error, state, limits),
         GuestCallEnd::TimedOut => timeout_failure(limits),
-        GuestCallEnd::Stopped(reason) => end_from_stop(reason),
+        GuestCallEnd::Stopped(reason) => outcome_from_stop(reason),
         GuestCallEnd::HostPanic(text) => {
             tracing::error!(
                 panic = state.log.scrubber().redacted(&text),
@@ -118,7 +118,7 @@ pub(crate) fn run_end(
 }
 
 /// Refused calls explain why a guest then fails by itself. Only a missing grant changes the reason.
-fn add_refusals(state: &GuestState, reason: &mut FailureReason, message: &mut String) {
+fn add_refusals(state: &GuestInstanceData, reason: &mut FailureReason, message: &mut String) {
     let denial = state.capabilities.last_denial();
     if denial.is_some() {
         *reason = FailureReason::Denied;
@@ -131,14 +131,14 @@ fn add_refusals(state: &GuestState, reason: &mut FailureReason, message: &mut St
     }
 }
 
-fn end_from_result(result: Vec<u8>, limits: &JobLimits) -> SandboxOutcome {
+fn outcome_from_result(result: Vec<u8>, limits: &JobLimits) -> SandboxOutcome {
     if result.len() > limits.output_bytes {
         return output_limit_failure(&format!("a result of {} bytes", result.len()), limits);
     }
     SandboxOutcome::Completed(Bytes::from(result))
 }
 
-fn end_from_failure(failure: Failure) -> SandboxOutcome {
+fn outcome_from_failure(failure: Failure) -> SandboxOutcome {
     match failure {
         Failure::Retry(retry) => SandboxOutcome::Failed {
             reason: FailureReason::Error,
@@ -157,15 +157,15 @@ fn end_from_failure(failure: Failure) -> SandboxOutcome {
     }
 }
 
-fn end_from_trap(
+fn outcome_from_trap(
     error: &wasmtime::Error,
-    state: &GuestState,
+    state: &GuestInstanceData,
     limits: &JobLimits,
 ) -> SandboxOutcome {
     let trap = error.downcast_ref::<Trap>();
     let was_interrupted = trap == Some(&Trap::Interrupt);
     if was_interrupted && let Some(reason) = state.stop.reason() {
-        return end_from_stop(reason);
+        return outcome_from_stop(reason);
     }
     if let Some(message) = runner_shortage(error, trap) {
         return SandboxOutcome::NoRoom(message);
@@ -173,7 +173,7 @@ fn end_from_trap(
 
     if let Some(I32Exit(code)) = error.downcast_ref::<I32Exit>() {
         return match (&state.command, code) {
-            (Some(command), code) => command.end_from_exit_code(*code, &state.log),
+            (Some(command), code) => command.outcome_from_exit_code(*code, &state.log),
             (None, 0) => SandboxOutcome::Completed(Bytes::new()),
             (None, code) => failed(FailureReason::Exit, format!("exit code {code}")),
         };
@@ -226,7 +226,7 @@ fn runner_shortage(error: &wasmtime::Error, trap: Option<&Trap>) -> Option<Strin
     if let Some(full) = error.downcast_ref::<RunnerMemoryFullError>() {
         return Some(full.to_string());
     }
-    if let Some(full) = error.downcast_ref::<RunnerFileLimitError>() {
+    if let Some(full) = error.downcast_ref::<RunnerOpenFileLimitError>() {
         return Some(full.to_string());
     }
     if let Some(exhausted) = error.downcast_ref::<PoolConcurrencyLimitError>() {
@@ -243,11 +243,11 @@ fn runner_shortage(error: &wasmtime::Error, trap: Option<&Trap>) -> Option<Strin
 fn trap_text_with_hints(
     error: &wasmtime::Error,
     trap: Option<&Trap>,
-    state: &GuestState,
+    state: &GuestInstanceData,
 ) -> String {
     let mut text = trap_text(error, trap);
 
-    let is_stack_pointer_known = matches!(state.module.entry(), HandlerEntryPoint::Direct(_));
+    let is_stack_pointer_known = matches!(state.module.entry_point(), HandlerEntryPoint::Direct(_));
     if trap == Some(&Trap::MemoryOutOfBounds) && !is_stack_pointer_known {
         text += &format!(
             " (if this is a stack overflow: {})",
@@ -299,7 +299,8 @@ pub(super) fn cause_beginning_with(error: &wasmtime::Error, prefix: &str) -> Opt
 }
 
 fn exceeds_copy_limit(error: &wasmtime::Error) -> bool {
-    error.is::<CopyLimitError>() || cause_beginning_with(error, HOSTCALL_FUEL_EXHAUSTED).is_some()
+    error.is::<GuestCopyLimitError>()
+        || cause_beginning_with(error, HOSTCALL_FUEL_EXHAUSTED).is_some()
 }
 
 /// Whether the host ran out of memory: without a pool, each instance maps new memory. An error raised after the module's
@@ -316,7 +317,7 @@ fn is_out_of_host_memory(error: &wasmtime::Error) -> bool {
 }
 
 /// A Rust guest without our panic hook writes the reason to stderr before it traps.
-fn printed_panic(state: &GuestState) -> Option<String> {
+fn printed_panic(state: &GuestInstanceData) -> Option<String> {
     let text = state.log.text();
     let start = text.rfind("panicked at ")?;
     let lines = text[start..]

@@ -65,7 +65,7 @@ impl WasiCommandIo {
     }
 
     /// The outcome of a command with this exit code.
-    pub(crate) fn end_from_exit_code(&self, code: i32, log: &JobLog) -> SandboxOutcome {
+    pub(crate) fn outcome_from_exit_code(&self, code: i32, log: &JobLog) -> SandboxOutcome {
         let stderr_or =
             |fallback: String| capped(stderr_tail(log).unwrap_or(fallback), MESSAGE_BYTES_MAX);
 
@@ -193,7 +193,7 @@ mod tests {
             meta: pairs(meta),
             facts: pairs(&[("traceparent", "00-a-b-01"), ("id", "of another")]),
             payload: Bytes::new(),
-            run_id: crate::RunId {
+            attempt_id: crate::AttemptId {
                 record: 1,
                 session: std::sync::Arc::from("s"),
                 token: 1,

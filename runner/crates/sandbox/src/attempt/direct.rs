@@ -13,7 +13,7 @@ use wasmtime::{
 
 use super::bindings::HandlerResult;
 use super::bindings::hourhand::job::types::{self as wit, Job};
-use super::guest::GuestState;
+use super::guest::GuestInstanceData;
 use super::preview1;
 use super::stack_overflow::StackPointerWrappedError;
 use crate::ModuleLoadError;
@@ -28,7 +28,7 @@ mod values;
 
 pub(crate) use core_function::HostFunctionAbi;
 pub(crate) use types::{FromGuest, ToGuest, record, test_order, variant};
-pub(crate) use values::{AbiLayout, CopyLimitError, GuestValueReader, GuestValueWriter};
+pub(crate) use values::{AbiLayout, GuestCopyLimitError, GuestValueReader, GuestValueWriter};
 
 record!(wit::Job<'_> {
     id, kind, queue, attempt, max_attempts, enqueued_at, due_at, deadline, meta, facts, payload
@@ -86,7 +86,7 @@ pub(crate) fn can_run_unwrapped(info: &WasmModuleInfo) -> bool {
 
 /// A linked handler that runs without a component around it.
 pub(crate) struct CoreModuleHandler {
-    linked: InstancePre<GuestState>,
+    linked: InstancePre<GuestInstanceData>,
     memory: ModuleExport,
     realloc: ModuleExport,
     handle: ModuleExport,
@@ -96,7 +96,7 @@ pub(crate) struct CoreModuleHandler {
 
 impl CoreModuleHandler {
     pub(crate) fn link(
-        linker: &Linker<GuestState>,
+        linker: &Linker<GuestInstanceData>,
         module: &Module,
     ) -> Result<Self, ModuleLoadError> {
         let refused = |reason: String| {
@@ -125,7 +125,7 @@ impl CoreModuleHandler {
     /// Runs the job in a new instance.
     pub(crate) async fn call(
         &self,
-        store: &mut Store<GuestState>,
+        store: &mut Store<GuestInstanceData>,
         job: Job<'_>,
     ) -> wasmtime::Result<HandlerResult> {
         let instance = self.linked.instantiate_async(&mut *store).await?;
@@ -167,7 +167,7 @@ impl CoreModuleHandler {
 }
 
 fn typed_export<P: WasmParams, R: WasmResults>(
-    store: &mut Store<GuestState>,
+    store: &mut Store<GuestInstanceData>,
     instance: Instance,
     export: &ModuleExport,
 ) -> wasmtime::Result<TypedFunc<P, R>> {
@@ -188,12 +188,16 @@ pub(crate) struct GuestHeap {
 }
 
 impl GuestHeap {
-    fn reader<'a>(&self, store: StoreContext<'a, GuestState>) -> GuestValueReader<'a> {
+    fn reader<'a>(&self, store: StoreContext<'a, GuestInstanceData>) -> GuestValueReader<'a> {
         GuestValueReader::new(self.memory.data(store), self.bytes_max)
     }
 
     /// Whether the stack pointer lies outside the memory.
-    fn has_stack_pointer_wrapped(&self, store: &mut Store<GuestState>, instance: Instance) -> bool {
+    fn has_stack_pointer_wrapped(
+        &self,
+        store: &mut Store<GuestInstanceData>,
+        instance: Instance,
+    ) -> bool {
         let global = instance.get_global(&mut *store, stack_pointer::EXPORT);
         let pointer = global.and_then(|global| global.get(&mut *store).i32());
         pointer
@@ -203,7 +207,7 @@ impl GuestHeap {
     /// Calls a function that may call the host.
     async fn call_with_host_access<P: WasmParams + Sync, R: WasmResults + Sync>(
         self: &Arc<Self>,
-        store: &mut Store<GuestState>,
+        store: &mut Store<GuestInstanceData>,
         instance: Instance,
         export: &ModuleExport,
         arguments: P,
@@ -218,7 +222,7 @@ impl GuestHeap {
     /// Allocates memory with the guest's allocator. The guest frees it later.
     async fn allocate(
         &self,
-        store: &mut impl AsContextMut<Data = GuestState>,
+        store: &mut impl AsContextMut<Data = GuestInstanceData>,
         align: usize,
         bytes: usize,
     ) -> wasmtime::Result<u32> {
@@ -230,7 +234,7 @@ impl GuestHeap {
     /// Writes a value to an address, and its texts and lists to memory that the guest allocates.
     async fn write_value(
         &self,
-        store: &mut impl AsContextMut<Data = GuestState>,
+        store: &mut impl AsContextMut<Data = GuestInstanceData>,
         address: u32,
         value: &(impl ToGuest + Sync),
     ) -> wasmtime::Result<()> {

@@ -19,7 +19,7 @@ use super::output::GuestOutputSink;
 use super::preview1::DirectoryListing;
 use super::stop::StopSignal;
 use crate::JournalRecorder;
-use crate::capabilities::CapabilityState;
+use crate::capabilities::AttemptCapabilityData;
 use crate::capabilities::files::calls::OpenFiles;
 use crate::grants::Grants;
 use crate::journal::{RecordedMonotonicClock, RecordedWallClock, SeededRng};
@@ -35,7 +35,7 @@ const RESOURCES_MAX: usize = 1_000;
 const RESOURCES_MAX_WITH_DIRS: usize = 128;
 
 /// The data in the wasmtime store of one attempt.
-pub(crate) struct GuestState {
+pub(crate) struct GuestInstanceData {
     /// WASI, with the table of the resources that the host holds for the guest.
     pub(crate) wasi: WasiP1Ctx,
     pub(crate) memory: JobMemoryLimiter,
@@ -48,8 +48,8 @@ pub(crate) struct GuestState {
     pub(crate) preempted: PreemptionFlag,
     pub(crate) stop: StopSignal,
     pub(crate) log: Arc<JobLog>,
-    pub(crate) panic: Option<PanicReport>,
-    pub(crate) capabilities: CapabilityState,
+    pub(crate) panic: Option<GuestPanicReport>,
+    pub(crate) capabilities: AttemptCapabilityData,
     /// The end of the grace period of a cancelled guest that has called `is-cancelled`.
     pub(crate) cancel_grace_end: Option<Monotonic>,
     pub(super) module: HandlerModule,
@@ -58,11 +58,11 @@ pub(crate) struct GuestState {
     pub(crate) rng: Option<SeededRng>,
     /// The heap of a directly run handler. Set only while the handler may call the host.
     pub(crate) heap: Option<Arc<GuestHeap>>,
-    subscriptions: Vec<StreamSubscription>,
+    subscriptions: Vec<SharedStreamPollable>,
 }
 
 /// The one pollable of an input stream, and the number of handles that the guest has to it.
-struct StreamSubscription {
+struct SharedStreamPollable {
     stream: u32,
     pollable: u32,
     handles: usize,
@@ -70,13 +70,13 @@ struct StreamSubscription {
 
 /// The report of the guest's panic hook. The last one counts.
 #[derive(Debug)]
-pub(crate) struct PanicReport {
+pub(crate) struct GuestPanicReport {
     pub(crate) message: String,
     pub(crate) file: String,
     pub(crate) line: u32,
 }
 
-/// The parts of a [`GuestState`] that enforce the limits of an attempt.
+/// The parts of a [`GuestInstanceData`] that enforce the limits of an attempt.
 pub(crate) struct AttemptLimiters {
     pub(crate) memory: JobMemoryLimiter,
     pub(crate) usage: HostResourceUsage,
@@ -121,13 +121,13 @@ pub(crate) fn wasi_builder(
     wasi
 }
 
-impl GuestState {
+impl GuestInstanceData {
     /// `wasi` comes from [`wasi_builder`], with the directories added.
     pub(crate) fn new(
         module: &HandlerModule,
         limiters: AttemptLimiters,
         mut wasi: WasiP1Ctx,
-        capabilities: CapabilityState,
+        capabilities: AttemptCapabilityData,
         command: Option<WasiCommandIo>,
     ) -> Self {
         let AttemptLimiters {
@@ -186,7 +186,7 @@ impl GuestState {
         }
 
         let pollable = HostInputStream::subscribe(self.wasi.ctx().table, stream)?;
-        self.subscriptions.push(StreamSubscription {
+        self.subscriptions.push(SharedStreamPollable {
             stream: stream_id,
             pollable: pollable.rep(),
             handles: 1,
@@ -220,13 +220,13 @@ impl GuestState {
     }
 }
 
-impl WasiView for GuestState {
+impl WasiView for GuestInstanceData {
     fn ctx(&mut self) -> WasiCtxView<'_> {
         self.wasi.ctx()
     }
 }
 
-impl WasiHttpView for GuestState {
+impl WasiHttpView for GuestInstanceData {
     fn http(&mut self) -> WasiHttpCtxView<'_> {
         let http = &mut self.capabilities.http;
         WasiHttpCtxView {

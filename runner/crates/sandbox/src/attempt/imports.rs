@@ -8,7 +8,7 @@ use wasmtime_wasi::WasiView;
 use wasmtime_wasi::p2::DynPollable;
 use wasmtime_wasi::p2::bindings::io::poll::Host as _;
 
-use super::guest::GuestState;
+use super::guest::GuestInstanceData;
 use super::{preview1, random};
 use crate::capabilities::{self, HostLinkers};
 
@@ -40,7 +40,7 @@ pub(crate) fn build_linkers(engine: &Engine) -> wasmtime::Result<HostLinkers> {
 }
 
 async fn bounded_poll(
-    mut store: StoreContextMut<'_, GuestState>,
+    mut store: StoreContextMut<'_, GuestInstanceData>,
     list: Vec<Resource<DynPollable>>,
 ) -> wasmtime::Result<(Vec<u32>,)> {
     if list.len() > POLLED_MAX {
@@ -62,7 +62,7 @@ mod tests {
     /// After an upgrade, set each version in this crate to that in wasmtime-wasi's WIT files.
     #[test]
     fn wasmtime_wasi_defines_the_overridden_functions_in_the_same_version() {
-        let mut linker = Linker::<GuestState>::new(&Engine::default());
+        let mut linker = Linker::<GuestInstanceData>::new(&Engine::default());
         wasmtime_wasi::p2::add_to_linker_async(&mut linker).unwrap();
 
         for (interface, name) in [

@@ -15,7 +15,7 @@ use crate::SecretScrubber;
 /// The log of one attempt: stdout, stderr and log lines in their order.
 #[derive(Debug)]
 pub struct JobLog {
-    cap: usize,
+    bytes_max: usize,
     buffer: Mutex<LogBuffer>,
     scrubber: OnceLock<SecretScrubber>,
 }
@@ -53,7 +53,7 @@ impl JobLog {
             ..LogBuffer::default()
         });
         Self {
-            cap,
+            bytes_max: cap,
             buffer,
             scrubber: OnceLock::new(),
         }
@@ -65,7 +65,7 @@ impl JobLog {
     }
 
     /// Notes that the guest writes no more.
-    pub(crate) fn end(&self) {
+    pub(crate) fn mark_ended(&self) {
         self.buffer.lock().has_ended = true;
     }
 
@@ -93,13 +93,13 @@ impl JobLog {
             cut_bytes,
         } = self.scrubbed_parts();
         if cut_bytes == 0 {
-            return escape_within(&[head, tail].concat(), self.cap);
+            return escape_within(&[head, tail].concat(), self.bytes_max);
         }
 
-        let tail_cap = self.cap / 2;
+        let tail_cap = self.bytes_max / 2;
         let incomplete = incomplete_suffix_len(&head);
         let head = &head[..head.len() - incomplete];
-        let (head_text, head_rest) = escaped_head(head, self.cap - tail_cap);
+        let (head_text, head_rest) = escaped_head(head, self.bytes_max - tail_cap);
         let (tail_text, tail_rest) = escaped_tail(&tail, tail_cap);
 
         let omitted_bytes = cut_bytes + (incomplete + head_rest + tail_rest) as u64;
@@ -114,7 +114,7 @@ impl JobLog {
             mut head,
             mut tail,
             mut cut_bytes,
-        } = buffer.parts();
+        } = buffer.head_and_tail();
         let has_ended = buffer.has_ended;
         drop(buffer);
 
@@ -159,30 +159,30 @@ impl JobLog {
     pub(crate) fn print(&self, bytes: &[u8]) {
         if !bytes.is_empty() {
             let mut buffer = self.buffer.lock();
-            buffer.push(bytes, self.cap);
+            buffer.push(bytes, self.bytes_max);
             buffer.version += 1;
         }
     }
 
     /// Adds a `WARN` line of the runner, which the job's record does not count.
-    pub fn note(&self, message: &str) {
+    pub fn warn_uncounted(&self, message: &str) {
         self.add_line("WARN", message);
     }
 
     /// Adds a warning about the job's work, which the job's record counts.
     pub fn warn(&self, message: &str) {
-        self.note(message);
+        self.warn_uncounted(message);
         self.buffer.lock().warnings += 1;
     }
 
     /// How often [`Self::warn`] was called.
-    pub fn warnings(&self) -> u64 {
+    pub fn warning_count(&self) -> u64 {
         self.buffer.lock().warnings
     }
 
     /// Explains why the attempt completes without its result, here and in the job's record.
-    pub(crate) fn drop_result(&self, reason: String) {
-        self.note(&reason);
+    pub(crate) fn record_dropped_result(&self, reason: String) {
+        self.warn_uncounted(&reason);
         self.buffer.lock().result_drop_reason = Some(
             self.scrubber()
                 .redact_and_truncate(reason, MESSAGE_BYTES_MAX),
@@ -209,12 +209,12 @@ impl JobLog {
     pub fn add_line(&self, level: &str, message: &str) {
         let mut buffer = self.buffer.lock();
         if !buffer.at_line_start {
-            buffer.push(b"\n", self.cap);
+            buffer.push(b"\n", self.bytes_max);
         }
-        buffer.push(level.as_bytes(), self.cap);
-        buffer.push(b" ", self.cap);
-        buffer.push(message.as_bytes(), self.cap);
-        buffer.push(b"\n", self.cap);
+        buffer.push(level.as_bytes(), self.bytes_max);
+        buffer.push(b" ", self.bytes_max);
+        buffer.push(message.as_bytes(), self.bytes_max);
+        buffer.push(b"\n", self.bytes_max);
         buffer.version += 1;
     }
 }
@@ -253,7 +253,7 @@ impl LogBuffer {
         }
     }
 
-    fn parts(&self) -> LogHeadAndTail {
+    fn head_and_tail(&self) -> LogHeadAndTail {
         let (newer, older) = self.tail.split_at(self.tail_start);
         LogHeadAndTail {
             head: self.head.clone(),
@@ -438,7 +438,7 @@ mod tests {
         log.set_scrubber(SecretScrubber::for_test(&[("k", "ABCDEFGHIJKL")], &[]));
         log.print(b"\x1b[2m12:00\x1b[0m \x1b[1;3");
         log.print(b"2mINFO\x1b[m ABCDEF\x1b[0mGHIJKL \x1b[3");
-        log.end();
+        log.mark_ended();
         assert_eq!(log.text(), "12:00 INFO (secret k) \\x1b[3");
     }
 
@@ -480,7 +480,7 @@ mod tests {
                 );
             }
 
-            log.end();
+            log.mark_ended();
             let text = log.text();
             assert!(
                 !text.contains(char::is_uppercase),

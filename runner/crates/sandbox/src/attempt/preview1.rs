@@ -8,7 +8,7 @@ use wasmtime_wasi::I32Exit;
 use wasmtime_wasi::p1::wasi_snapshot_preview1::WasiSnapshotPreview1;
 use wasmtime_wasi::p1::{self, WasiP1Ctx};
 
-use super::guest::GuestState;
+use super::guest::GuestInstanceData;
 use super::random::{self, RandomGeneratorKind};
 use crate::ModuleLoadError;
 
@@ -27,10 +27,10 @@ const SUCCESS: i32 = 0;
 /// The error code of all calls to sockets.
 const ERRNO_NOTSOCK: i32 = 57;
 
-pub(crate) type LinkedWasiProgram = InstancePre<GuestState>;
+pub(crate) type LinkedWasiProgram = InstancePre<GuestInstanceData>;
 
 /// A linker with all that programs may import.
-pub(crate) fn program_linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
+pub(crate) fn program_linker(engine: &Engine) -> wasmtime::Result<Linker<GuestInstanceData>> {
     wasi_linker(engine, RandomGeneratorKind::Program)
 }
 
@@ -38,9 +38,9 @@ pub(crate) fn program_linker(engine: &Engine) -> wasmtime::Result<Linker<GuestSt
 pub(super) fn wasi_linker(
     engine: &Engine,
     generator: RandomGeneratorKind,
-) -> wasmtime::Result<Linker<GuestState>> {
+) -> wasmtime::Result<Linker<GuestInstanceData>> {
     let mut linker = Linker::new(engine);
-    p1::add_to_linker_async(&mut linker, |state: &mut GuestState| &mut state.wasi)?;
+    p1::add_to_linker_async(&mut linker, |state: &mut GuestInstanceData| &mut state.wasi)?;
 
     linker.allow_shadowing(true);
     random::link_preview1(&mut linker, generator)?;
@@ -70,7 +70,7 @@ pub(super) fn wasi_linker(
 }
 
 /// Replaces the functions that read and write files with ones that copy in pieces.
-fn override_transfers(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
+fn override_transfers(linker: &mut Linker<GuestInstanceData>) -> wasmtime::Result<()> {
     for (name, operation) in [
         ("fd_read", FileIoOperation::Read),
         ("fd_write", FileIoOperation::Write),
@@ -112,7 +112,7 @@ fn override_transfers(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
 }
 
 /// Lets all socket functions fail silently. Those of wasmtime-wasi log a line at each call.
-fn override_sockets(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
+fn override_sockets(linker: &mut Linker<GuestInstanceData>) -> wasmtime::Result<()> {
     linker.func_wrap(WASI, "sock_accept", |_: i32, _: i32, _: i32| ERRNO_NOTSOCK)?;
     linker.func_wrap(
         WASI,
@@ -133,7 +133,7 @@ fn override_sockets(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
 /// # Errors
 /// [`ModuleLoadError::Refused`] when the program imports more than WASI preview 1, or has no valid `_start`.
 pub(crate) fn link(
-    linker: &Linker<GuestState>,
+    linker: &Linker<GuestInstanceData>,
     module: &Module,
 ) -> Result<LinkedWasiProgram, ModuleLoadError> {
     let start_type = module
@@ -154,7 +154,10 @@ pub(crate) fn link(
 }
 
 /// Runs the program to its end. A return counts as exit code 0.
-pub(crate) async fn run(program: &LinkedWasiProgram, store: &mut Store<GuestState>) -> Error {
+pub(crate) async fn run(
+    program: &LinkedWasiProgram,
+    store: &mut Store<GuestInstanceData>,
+) -> Error {
     let call = async {
         let instance = program.instantiate_async(&mut *store).await?;
         let start = instance.get_typed_func::<(), ()>(&mut *store, START)?;
@@ -166,7 +169,9 @@ pub(crate) async fn run(program: &LinkedWasiProgram, store: &mut Store<GuestStat
     }
 }
 
-pub(super) fn exported_memory(caller: &mut Caller<'_, GuestState>) -> wasmtime::Result<Memory> {
+pub(super) fn exported_memory(
+    caller: &mut Caller<'_, GuestInstanceData>,
+) -> wasmtime::Result<Memory> {
     let memory = caller.get_export("memory").and_then(Extern::into_memory);
     memory.ok_or_else(|| Error::msg("the program exports no memory"))
 }

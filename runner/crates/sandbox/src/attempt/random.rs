@@ -9,7 +9,7 @@ use wasmtime_wasi::p2::bindings::random::insecure::Host as _;
 use wasmtime_wasi::p2::bindings::random::random::Host as _;
 use wasmtime_wasi::random::WasiRandomView;
 
-use super::guest::GuestState;
+use super::guest::GuestInstanceData;
 use super::{checkpoint, preview1};
 use crate::limits::host_usage;
 
@@ -31,9 +31,9 @@ pub(super) enum RandomGeneratorKind {
 }
 
 impl RandomGeneratorKind {
-    async fn fill(self, state: &mut GuestState, buffer: &mut [u8]) -> Result<()> {
+    async fn fill(self, state: &mut GuestInstanceData, buffer: &mut [u8]) -> Result<()> {
         for piece in buffer.chunks_mut(PIECE_BYTES) {
-            checkpoint::pass(state).await?;
+            checkpoint::stop_or_yield(state).await?;
 
             let length = piece.len() as u64;
             match (self, &mut state.rng) {
@@ -53,7 +53,7 @@ impl RandomGeneratorKind {
 }
 
 /// Replaces the functions of WASI 0.2 that return random bytes. The linker must allow shadowing.
-pub(super) fn link(linker: &mut Linker<GuestState>) -> Result<()> {
+pub(super) fn link(linker: &mut Linker<GuestInstanceData>) -> Result<()> {
     for ((interface, name), generator) in [
         (SECURE_BYTES, RandomGeneratorKind::Secure),
         (INSECURE_BYTES, RandomGeneratorKind::Insecure),
@@ -69,7 +69,7 @@ pub(super) fn link(linker: &mut Linker<GuestState>) -> Result<()> {
 
 /// Replaces `random_get` of preview 1. The linker must allow shadowing.
 pub(super) fn link_preview1(
-    linker: &mut wasmtime::Linker<GuestState>,
+    linker: &mut wasmtime::Linker<GuestInstanceData>,
     generator: RandomGeneratorKind,
 ) -> Result<()> {
     linker.func_wrap_async(
@@ -88,7 +88,7 @@ pub(super) fn link_preview1(
 }
 
 async fn random_bytes(
-    mut store: StoreContextMut<'_, GuestState>,
+    mut store: StoreContextMut<'_, GuestInstanceData>,
     generator: RandomGeneratorKind,
     length: u64,
 ) -> Result<(Vec<u8>,)> {
@@ -99,7 +99,7 @@ async fn random_bytes(
 }
 
 async fn random_get(
-    mut caller: Caller<'_, GuestState>,
+    mut caller: Caller<'_, GuestInstanceData>,
     generator: RandomGeneratorKind,
     address: usize,
     length: usize,

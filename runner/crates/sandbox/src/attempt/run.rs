@@ -23,18 +23,18 @@ use super::bindings::hourhand::job::types::Job;
 use super::checkpoint::{self, CANCEL_GRACE};
 use super::classify::{self, GuestCallEnd};
 use super::command::WasiCommandIo;
-use super::guest::{self, AttemptLimiters, GuestState};
+use super::guest::{self, AttemptLimiters, GuestInstanceData};
 use super::log::JobLog;
 use super::stop::{AttemptStopReason, StopSignal};
 use super::{preview1, script, webhook};
-use crate::capabilities::CapabilityState;
+use crate::capabilities::AttemptCapabilityData;
 use crate::capabilities::files::calls::{
     FileThreadPool, FileThreadPools, OpenFiles, with_thread_pool,
 };
 use crate::capabilities::files::preopen_dirs;
-use crate::capabilities::gateway::IoGateway;
-use crate::capabilities::http::webhook::{CONNECT_TIMEOUT, WebhookDelivery};
-use crate::capabilities::http::{GuestHttpState, HttpTransport, SharedHttpClient};
+use crate::capabilities::gateway::RecordReplayGateway;
+use crate::capabilities::http::webhook::{CONNECT_TIMEOUT, WebhookDeliveryStatus};
+use crate::capabilities::http::{GuestHttpState, HttpLeaseGate, PooledHttpClient};
 use crate::journal::RecordedStep;
 use crate::limits::cpu_slots::CpuSlots;
 use crate::limits::host_usage::{self, HostResourceUsage};
@@ -42,7 +42,8 @@ use crate::limits::limiter::{JobMemoryLimiter, SharedResourceBudget};
 use crate::limits::ticker::EpochTicker;
 use crate::module::load::{HandlerEntryPoint, HandlerModule};
 use crate::{
-    HostAccess, JobLimits, JournalRecorder, NewStep, RunId, RunSteps, Sandbox, SecretScrubber,
+    AttemptGrantsAndServices, AttemptId, AttemptedWorkflowStep, JobLimits, JournalRecorder,
+    Sandbox, SecretScrubber, WorkflowRunHistory,
 };
 
 /// Time after the deadline for a checkpoint to stop a computing guest, before its future is dropped.
@@ -78,9 +79,9 @@ pub struct GuestJob {
     /// The payload.
     pub payload: Bytes,
     /// Identifies the attempt. The guest does not see it.
-    pub run_id: RunId,
+    pub attempt_id: AttemptId,
     /// `None` for a handler without steps.
-    pub steps: Option<RunSteps>,
+    pub steps: Option<WorkflowRunHistory>,
 }
 
 impl GuestJob {
@@ -93,24 +94,24 @@ impl GuestJob {
 
 /// The result of an attempt.
 #[derive(Debug, Clone, PartialEq)]
-pub struct RunReport {
+pub struct SandboxAttemptReport {
     /// How the attempt ended.
-    pub end: SandboxOutcome,
+    pub outcome: SandboxOutcome,
     /// The highest use of memory, in bytes.
     pub memory_bytes_peak: u64,
     /// Jobs and state that are committed with its completion. `None` for every other end.
     pub effects: Option<Box<HandlerEffects>>,
     /// What became of a webhook's request. `None` if the attempt shows nothing about a server.
-    pub delivery: Option<WebhookDelivery>,
+    pub delivery: Option<WebhookDeliveryStatus>,
     /// With a step, a completion is the end of that step, and its result is the step's value.
-    pub step: Option<Box<NewStep>>,
+    pub step: Option<Box<AttemptedWorkflowStep>>,
 }
 
-impl RunReport {
+impl SandboxAttemptReport {
     /// The report of an attempt that ends before its handler starts.
     pub fn before_start(outcome: SandboxOutcome) -> Self {
         Self {
-            end: outcome,
+            outcome,
             memory_bytes_peak: 0,
             effects: None,
             delivery: None,
@@ -126,16 +127,16 @@ pub(super) type GuestCallResult = wasmtime::Result<HandlerResult>;
 pub(crate) struct SharedSandboxResources {
     pub(crate) engine: Engine,
     /// Memory and open files of all jobs.
-    pub(crate) memory: Arc<SharedResourceBudget>,
-    pub(crate) files: Arc<SharedResourceBudget>,
+    pub(crate) memory_budget: Arc<SharedResourceBudget>,
+    pub(crate) file_budget: Arc<SharedResourceBudget>,
     pub(crate) cpu_slots: CpuSlots,
     /// The CPU slots and the separate memory budget of background runs (replays).
     pub(crate) background_cpu_slots: CpuSlots,
-    pub(crate) background_memory: Arc<SharedResourceBudget>,
+    pub(crate) background_memory_budget: Arc<SharedResourceBudget>,
     pub(crate) ticker: EpochTicker,
     pub(crate) file_thread_pools: FileThreadPools,
-    pub(crate) http: Arc<SharedHttpClient>,
-    pub(crate) network: Arc<HttpTransport>,
+    pub(crate) http_lease_gate: Arc<HttpLeaseGate>,
+    pub(crate) network: Arc<PooledHttpClient>,
 }
 
 impl Sandbox {
@@ -148,9 +149,16 @@ impl Sandbox {
         limits: &JobLimits,
         stop: StopSignal,
         log: Arc<JobLog>,
-    ) -> RunReport {
-        self.run_with(module, job, limits, HostAccess::default(), stop, log)
-            .await
+    ) -> SandboxAttemptReport {
+        self.run_with(
+            module,
+            job,
+            limits,
+            AttemptGrantsAndServices::default(),
+            stop,
+            log,
+        )
+        .await
     }
 
     /// Like `run`, but with the grants and services in `access`.
@@ -159,18 +167,18 @@ impl Sandbox {
         module: &HandlerModule,
         job: GuestJob,
         limits: &JobLimits,
-        mut access: HostAccess,
+        mut access: AttemptGrantsAndServices,
         stop: StopSignal,
         log: Arc<JobLog>,
-    ) -> RunReport {
+    ) -> SandboxAttemptReport {
         let shared = &self.shared;
         if let Some(reason) = stop.reason() {
-            return RunReport::before_start(classify::end_from_stop(reason));
+            return SandboxAttemptReport::before_start(classify::outcome_from_stop(reason));
         }
 
         begin_scrubbing(module, &job, &mut access, &log);
         let recorder = access.recorder.clone();
-        let gateway = IoGateway::new(access, &shared.network);
+        let gateway = RecordReplayGateway::new(access, &shared.network);
 
         let timeout = Duration::from_millis(limits.timeout_ms.max(1));
         let connect_time = if gateway.grants.webhook.is_some() {
@@ -185,16 +193,19 @@ impl Sandbox {
             .as_ref()
             .is_some_and(|recorder| recorder.is_replay());
         let (cpu_slots, memory_budget) = if is_replay {
-            (&shared.background_cpu_slots, &shared.background_memory)
+            (
+                &shared.background_cpu_slots,
+                &shared.background_memory_budget,
+            )
         } else {
-            (&shared.cpu_slots, &shared.memory)
+            (&shared.cpu_slots, &shared.memory_budget)
         };
         let memory = JobMemoryLimiter::new(Arc::clone(memory_budget), limits.memory_bytes);
 
-        let command = match module.entry() {
-            HandlerEntryPoint::Handler(_)
+        let command = match module.entry_point() {
+            HandlerEntryPoint::Component(_)
             | HandlerEntryPoint::Direct(_)
-            | HandlerEntryPoint::Script(_)
+            | HandlerEntryPoint::SqlScript(_)
             | HandlerEntryPoint::Webhook => None,
             HandlerEntryPoint::Command(_) | HandlerEntryPoint::Program(_) => {
                 let deadline_ms = wall_deadline_ms(timeout, recorder.as_deref());
@@ -216,14 +227,14 @@ impl Sandbox {
                     wasi = wasi_with_dirs;
                     file_threads = Some(threads);
                 }
-                Err(outcome) => return RunReport::before_start(outcome),
+                Err(outcome) => return SandboxAttemptReport::before_start(outcome),
             }
         }
 
-        let http = GuestHttpState::new(&shared.http, &gateway, module, deadline, &log);
-        let capabilities = CapabilityState::new(gateway, http, &job);
+        let http = GuestHttpState::new(&shared.http_lease_gate, &gateway, module, deadline, &log);
+        let capabilities = AttemptCapabilityData::new(gateway, http, &job);
         let needs_accounting = host_usage::needs_accounting(module, &capabilities);
-        let usage = HostResourceUsage::new(Arc::clone(&shared.files), needs_accounting);
+        let usage = HostResourceUsage::new(Arc::clone(&shared.file_budget), needs_accounting);
         let open_files = file_threads.clone().map(OpenFiles::new);
         let limiters = AttemptLimiters {
             memory,
@@ -235,7 +246,8 @@ impl Sandbox {
             log,
         };
 
-        let mut state = GuestState::new(module, limiters, wasi.build_p1(), capabilities, command);
+        let mut state =
+            GuestInstanceData::new(module, limiters, wasi.build_p1(), capabilities, command);
         state.rng = recorder.as_ref().map(|recorder| recorder.rng("program"));
         let preempted = state.preempted.clone();
         let mut store = new_store(&shared.engine, state, limits);
@@ -269,12 +281,16 @@ impl Sandbox {
 }
 
 /// Decides the outcome of a guest that has ended, and takes its effects if it has completed.
-fn build_report(ended: GuestCallEnd, state: &mut GuestState, limits: &JobLimits) -> RunReport {
+fn build_report(
+    ended: GuestCallEnd,
+    state: &mut GuestInstanceData,
+    limits: &JobLimits,
+) -> SandboxAttemptReport {
     let memory_bytes_peak = state.memory.peak();
     let delivery = state.capabilities.http.delivery;
 
     let (ended, step) = state.capabilities.end_step(ended);
-    let mut outcome = classify::run_end(ended, state, limits);
+    let mut outcome = classify::attempt_outcome(ended, state, limits);
     if let SandboxOutcome::Completed(result) = &mut outcome
         && let Some(new_step) = &step
         && let Some(value) = &new_step.step.value
@@ -295,8 +311,8 @@ fn build_report(ended: GuestCallEnd, state: &mut GuestState, limits: &JobLimits)
         SandboxOutcome::Completed(_) => state.capabilities.take_effects(),
         _ => None,
     };
-    RunReport {
-        end: outcome,
+    SandboxAttemptReport {
+        outcome,
         memory_bytes_peak,
         effects,
         delivery,
@@ -306,7 +322,12 @@ fn build_report(ended: GuestCallEnd, state: &mut GuestState, limits: &JobLimits)
 
 /// Gives the log a scrubber. The scrubber learns hidden values from the payload and the steps, and
 /// through a recorder from bodies and state.
-fn begin_scrubbing(module: &HandlerModule, job: &GuestJob, access: &mut HostAccess, log: &JobLog) {
+fn begin_scrubbing(
+    module: &HandlerModule,
+    job: &GuestJob,
+    access: &mut AttemptGrantsAndServices,
+    log: &JobLog,
+) {
     log.set_scrubber(SecretScrubber::new(&[&access.grants]));
     // The steps of a trial share their log, and so its first scrubber.
     let scrubber = log.scrubber();
@@ -379,7 +400,7 @@ async fn open_dirs(
             Ok(None) => Err(failed(FailureReason::Denied, "its directories cannot be opened".to_owned())),
             Err(_) => Err(unresponsive("they could not be opened in time")),
         },
-        reason = stop.stopped() => Err(classify::end_from_stop(reason)),
+        reason = stop.stopped() => Err(classify::outcome_from_stop(reason)),
     }
 }
 
@@ -414,7 +435,11 @@ fn end_of_call(called: std::thread::Result<GuestCallResult>) -> GuestCallEnd {
     }
 }
 
-fn new_store(engine: &Engine, state: GuestState, limits: &JobLimits) -> Store<GuestState> {
+fn new_store(
+    engine: &Engine,
+    state: GuestInstanceData,
+    limits: &JobLimits,
+) -> Store<GuestInstanceData> {
     let copy_bytes_max = CALL_BYTES_MIN.max(limits.output_bytes.saturating_add(CALL_BYTES_MARGIN));
 
     let mut store = Store::new(engine, state);
@@ -426,7 +451,7 @@ fn new_store(engine: &Engine, state: GuestState, limits: &JobLimits) -> Store<Gu
 }
 
 async fn call_entry_point(
-    store: &mut Store<GuestState>,
+    store: &mut Store<GuestInstanceData>,
     module: &HandlerModule,
     job: &GuestJob,
     limits: &JobLimits,
@@ -448,9 +473,9 @@ async fn call_entry_point(
         payload: &job.payload,
     };
 
-    match module.entry() {
+    match module.entry_point() {
         HandlerEntryPoint::Direct(handler) => handler.call(store, wit_job).await,
-        HandlerEntryPoint::Handler(handler) => {
+        HandlerEntryPoint::Component(handler) => {
             let instance = handler.instantiate_async(&mut *store).await?;
             instance
                 .hourhand_job_handler()
@@ -464,7 +489,7 @@ async fn call_entry_point(
             Err(I32Exit(i32::from(status.is_err())).into())
         }
         HandlerEntryPoint::Program(program) => Err(preview1::run(program, store).await),
-        HandlerEntryPoint::Script(sql) => {
+        HandlerEntryPoint::SqlScript(sql) => {
             script::run(store.data_mut(), sql, job, limits.output_bytes).await
         }
         // Boxed, so that the future of other jobs stays small.

@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hourhand_core::job::facts::ReservedMetadata;
 use hourhand_sql::{
-    DatabaseAccess, OversizePolicy, ResultSet, SqlDialect, SqlDriverError, SqlValue, Statement,
-    StatementChecker,
+    DatabaseAccess, OversizeResultPolicy, ResultSet, SqlDialect, SqlDriverError, SqlValue,
+    Statement, StatementPrepareChecker,
 };
 use serde::ser::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use super::bindings::hourhand::job::types::Failure;
-use super::direct::CopyLimitError;
-use super::guest::GuestState;
+use super::direct::GuestCopyLimitError;
+use super::guest::GuestInstanceData;
 use super::run::GuestCallResult;
 use crate::capabilities::sql::{self, StatementError};
 use crate::module::script::{self, SqlScript, SqlScriptStatement};
@@ -29,13 +29,13 @@ pub struct StatementPrepareFailure {
 }
 
 pub(super) async fn run(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     script: &SqlScript,
     job: &GuestJob,
     output_bytes: usize,
 ) -> GuestCallResult {
     let retry = |message| Ok(Err(Failure::retry(message, None)));
-    let file = |guest: &GuestState| HandlerFileFormat::Sql.file_name(guest.module.name());
+    let file = |guest: &GuestInstanceData| HandlerFileFormat::Sql.file_name(guest.module.name());
 
     let [grant] = &guest.capabilities.grants().sql[..] else {
         return retry(format!(
@@ -85,18 +85,19 @@ pub(super) async fn run(
 
         let is_last = index + 1 == statements.len();
         let oversize = if !is_last {
-            OversizePolicy::AlwaysDropRows
+            OversizeResultPolicy::AlwaysDropRows
         } else if needs_rows {
-            OversizePolicy::Fail
+            OversizeResultPolicy::Fail
         } else {
-            OversizePolicy::DropRows
+            OversizeResultPolicy::DropRows
         };
         let statement = Statement {
             file: &statements,
             ..*statement
         };
 
-        last_rows = match sql::run(guest, grant.name.as_str(), statement, oversize).await {
+        last_rows = match sql::run_statement(guest, grant.name.as_str(), statement, oversize).await
+        {
             Ok(rows) => rows,
             Err(StatementError::Trap(trap)) => return Err(trap),
             Err(error) => {
@@ -111,7 +112,7 @@ pub(super) async fn run(
         Some(json) => Ok(Ok(json)),
         // With `autocommit` it has committed, and a retry would write again.
         None if needs_rows && grant.access != DatabaseAccess::Autocommit => {
-            Err(CopyLimitError.into())
+            Err(GuestCopyLimitError.into())
         }
         None => {
             guest.log.warn(
@@ -130,7 +131,7 @@ impl SqlScript {
     /// Why the rest cannot be prepared, as after the loss of the connection.
     pub async fn prepare(
         &self,
-        checker: &mut StatementChecker,
+        checker: &mut StatementPrepareChecker,
         access: DatabaseAccess,
     ) -> Result<Vec<StatementPrepareFailure>, SqlScriptCheckError> {
         let (dialect, parsed_statements) = self
@@ -171,7 +172,7 @@ fn message_with_names(
 ) -> String {
     let mut message = error.to_string().replace("$n::", ":name::");
     let is_parameter_in_ddl = message.contains("syntax")
-        && !parsed.names.is_empty()
+        && !parsed.name_ranges.is_empty()
         && parsed.statement().starts_with(dialect, "create alter drop");
     if is_parameter_in_ddl {
         message += ": a :name is sent as a parameter, which DDL does not take";
@@ -184,7 +185,7 @@ fn message_with_names(
         message = message.replace(advice, "a key of the payload, such as :id");
     }
 
-    for (number, name) in (1..).zip(&parsed.names) {
+    for (number, name) in (1..).zip(&parsed.name_ranges) {
         let name = &parsed.text[name.clone()];
         message = message
             .replace(&format!("(parameter {number})"), &format!("({name})"))

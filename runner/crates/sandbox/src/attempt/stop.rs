@@ -18,7 +18,7 @@ pub enum AttemptStopReason {
     Release,
     /// The runner has lost the lease, and others may run the job: ends as
     /// [`SandboxOutcome::Released`](hourhand_core::outcome::SandboxOutcome::Released), which the store refuses.
-    Lost,
+    LeaseLost,
 }
 
 /// A stop flag that is set once. Cheap to clone.
@@ -36,7 +36,7 @@ struct StopSignalState {
 const UNSET: u8 = 0;
 const CANCEL: u8 = 1;
 const RELEASE: u8 = 2;
-const LOST: u8 = 3;
+const LEASE_LOST: u8 = 3;
 
 /// The guest has called `is-cancelled`, which returned false.
 const GUEST_HAS_POLLED: u8 = 1;
@@ -54,7 +54,7 @@ impl StopSignal {
         let code = match reason {
             AttemptStopReason::Cancel => CANCEL,
             AttemptStopReason::Release => RELEASE,
-            AttemptStopReason::Lost => LOST,
+            AttemptStopReason::LeaseLost => LEASE_LOST,
         };
 
         let was_unset = self
@@ -72,7 +72,7 @@ impl StopSignal {
         match self.0.reason.load(Ordering::Acquire) {
             CANCEL => Some(AttemptStopReason::Cancel),
             RELEASE => Some(AttemptStopReason::Release),
-            LOST => Some(AttemptStopReason::Lost),
+            LEASE_LOST => Some(AttemptStopReason::LeaseLost),
             _ => None,
         }
     }

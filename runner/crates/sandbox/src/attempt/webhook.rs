@@ -13,10 +13,10 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::bindings::hourhand::job::types::Failure;
-use super::guest::GuestState;
+use super::guest::GuestInstanceData;
 use super::run::GuestCallResult;
 use crate::capabilities::http::webhook::{
-    OutcomeHeader, WebhookDelivery, WebhookRequest, is_proxy_timeout,
+    WebhookDeliveryStatus, WebhookOutcomeHeader, WebhookRequest, is_proxy_timeout,
 };
 use crate::{GuestJob, JobLimits, sha256_of};
 
@@ -28,7 +28,7 @@ const BEYOND_BACKOFF_MS_MAX: u64 = 2 * 3_600_000;
 const IMMEDIATE_RESPONSE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     job: &GuestJob,
     limits: &JobLimits,
 ) -> GuestCallResult {
@@ -53,17 +53,17 @@ pub(super) async fn run(
     };
 
     let status = head.status;
-    let header = OutcomeHeader::from_response(status, &head.headers);
+    let header = WebhookOutcomeHeader::from_response(status, &head.headers);
     let lacks_required_header = header.is_none() && webhook.requires_outcome;
     let outcome = match header {
         Some(header) => header,
-        None if lacks_required_header => OutcomeHeader::Retry,
+        None if lacks_required_header => WebhookOutcomeHeader::Retry,
         None => outcome_from_status(status),
     };
     guest.capabilities.http.delivery =
         classify_delivery(&head, webhook.requires_outcome, sent_at.elapsed());
 
-    if outcome == OutcomeHeader::Completed {
+    if outcome == WebhookOutcomeHeader::Completed {
         if header.is_none() && is_html_page(&head.headers, &received.bytes) {
             guest.log.warn(
                 "the response is an HTML page, which may report a crash: set webhook.require_outcome to tell them apart",
@@ -73,7 +73,7 @@ pub(super) async fn run(
         let Some(reason) = received.truncation_reason else {
             return Ok(Ok(received.bytes));
         };
-        guest.log.drop_result(format!(
+        guest.log.record_dropped_result(format!(
             "the response's body is not kept as the result: {reason}"
         ));
         return Ok(Ok(Vec::new()));
@@ -98,7 +98,9 @@ pub(super) async fn run(
     );
     if lacks_required_header {
         // Alerts show this message, and an error page may quote the payload.
-        guest.log.note(&format!("the response begins: {text}"));
+        guest
+            .log
+            .warn_uncounted(&format!("the response begins: {text}"));
         return retry(message);
     }
     for (index, word) in text.split_whitespace().enumerate() {
@@ -111,10 +113,10 @@ pub(super) async fn run(
         .unwrap_or(0);
     let requested_ms = retry_after_ms(&head.headers);
     let failure = match outcome {
-        OutcomeHeader::Permanent => Failure::Permanent(message),
-        OutcomeHeader::Snooze => Failure::Snooze(requested_ms.unwrap_or(backoff_ms)),
+        WebhookOutcomeHeader::Permanent => Failure::Permanent(message),
+        WebhookOutcomeHeader::Snooze => Failure::Snooze(requested_ms.unwrap_or(backoff_ms)),
         // The job's own code has chosen the delay, as a module can.
-        _ if header == Some(OutcomeHeader::Retry) => Failure::retry(message, requested_ms),
+        _ if header == Some(WebhookOutcomeHeader::Retry) => Failure::retry(message, requested_ms),
         _ => {
             let max_ms = backoff_ms.saturating_add(BEYOND_BACKOFF_MS_MAX);
             let delay_ms = requested_ms.map(|ms| ms.clamp(backoff_ms, max_ms));
@@ -140,13 +142,13 @@ fn message_id(job: &GuestJob) -> String {
 }
 
 /// What an answer without `Hourhand-Outcome` means, unless the manifest requires that header.
-fn outcome_from_status(status: StatusCode) -> OutcomeHeader {
+fn outcome_from_status(status: StatusCode) -> WebhookOutcomeHeader {
     if status.is_success() {
-        OutcomeHeader::Completed
+        WebhookOutcomeHeader::Completed
     } else if is_permanent_rejection(status) {
-        OutcomeHeader::Permanent
+        WebhookOutcomeHeader::Permanent
     } else {
-        OutcomeHeader::Retry
+        WebhookOutcomeHeader::Retry
     }
 }
 
@@ -156,7 +158,7 @@ fn classify_delivery(
     head: &Parts,
     requires_outcome: bool,
     took: Duration,
-) -> Option<WebhookDelivery> {
+) -> Option<WebhookDeliveryStatus> {
     let status = head.status;
     // Some proxies send 503 in place of 502 or 504: Envoy for a lost connection, and Heroku at its timeout.
     let server = head.headers.get(SERVER);
@@ -165,19 +167,19 @@ fn classify_delivery(
 
     Some(
         match (
-            OutcomeHeader::from_response(status, &head.headers),
+            WebhookOutcomeHeader::from_response(status, &head.headers),
             status.as_u16(),
         ) {
-            (Some(OutcomeHeader::Busy), _) => WebhookDelivery::Busy,
-            (Some(OutcomeHeader::Unavailable), _) => WebhookDelivery::Rejected,
-            (Some(_), _) => WebhookDelivery::Answered,
-            (None, 429 | 502..=504) if !requires_outcome => WebhookDelivery::Overloaded,
-            (None, _) if !requires_outcome => WebhookDelivery::Answered,
+            (Some(WebhookOutcomeHeader::Busy), _) => WebhookDeliveryStatus::Busy,
+            (Some(WebhookOutcomeHeader::Unavailable), _) => WebhookDeliveryStatus::Rejected,
+            (Some(_), _) => WebhookDeliveryStatus::Answered,
+            (None, 429 | 502..=504) if !requires_outcome => WebhookDeliveryStatus::Overloaded,
+            (None, _) if !requires_outcome => WebhookDeliveryStatus::Answered,
             (None, 413) => return None,
-            (None, _) if is_proxy_timeout(status) => WebhookDelivery::TimedOut,
-            (None, 300..=499) => WebhookDelivery::Rejected,
-            (None, 503) if !may_be_from_upstream => WebhookDelivery::Rejected,
-            (None, _) => WebhookDelivery::Unknown,
+            (None, _) if is_proxy_timeout(status) => WebhookDeliveryStatus::TimedOut,
+            (None, 300..=499) => WebhookDeliveryStatus::Rejected,
+            (None, 503) if !may_be_from_upstream => WebhookDeliveryStatus::Rejected,
+            (None, _) => WebhookDeliveryStatus::Unknown,
         },
     )
 }
@@ -277,7 +279,7 @@ mod tests {
 
     #[test]
     fn an_answer_shows_whether_the_function_can_have_started() {
-        use WebhookDelivery::{Answered, Overloaded, Rejected, TimedOut, Unknown};
+        use WebhookDeliveryStatus::{Answered, Overloaded, Rejected, TimedOut, Unknown};
         let other = ("server", "nginx");
 
         for (status, header, took_s, required, not_required) in [

@@ -8,7 +8,7 @@ use ring::{hmac, rand, signature as rsa};
 
 use super::HostLinkers;
 use crate::attempt::checkpoint;
-use crate::attempt::guest::GuestState;
+use crate::attempt::guest::GuestInstanceData;
 
 /// A call of `ring` can't be interrupted. This bounds its input, and `ring` bounds the size of a key.
 const INPUT_BYTES_MAX: usize = 1 << 20;
@@ -17,7 +17,7 @@ const MODULUS_BYTES: RangeInclusive<usize> = 256..=1024;
 const EXPONENT_BYTES_MAX: usize = 4;
 
 /// The outer error traps the guest. The inner one is returned to the guest.
-type CryptoReply<T> = wasmtime::Result<Result<T, String>>;
+type CryptoHostCallResult<T> = wasmtime::Result<Result<T, String>>;
 type Bytes = Vec<u8>;
 
 pub(super) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
@@ -44,9 +44,9 @@ fn select_algorithm<T: Copy>(hash: &str, bytes: usize, algorithms: &[T]) -> Resu
 }
 
 async fn sign(
-    _: &mut GuestState,
+    _: &mut GuestInstanceData,
     (hash, key, message): (String, Vec<Bytes>, Bytes),
-) -> CryptoReply<Bytes> {
+) -> CryptoHostCallResult<Bytes> {
     Ok(rsa_sign(&hash, &key, &message))
 }
 
@@ -83,9 +83,9 @@ fn rsa_sign(hash: &str, key: &[Bytes], message: &[u8]) -> Result<Bytes, String> 
 }
 
 async fn verify(
-    _: &mut GuestState,
+    _: &mut GuestInstanceData,
     (hash, key, message, signature): (String, Vec<Bytes>, Bytes, Bytes),
-) -> CryptoReply<bool> {
+) -> CryptoHostCallResult<bool> {
     Ok(rsa_verify(&hash, &key, &message, &signature))
 }
 
@@ -115,9 +115,9 @@ fn rsa_verify(hash: &str, key: &[Bytes], message: &[u8], signature: &[u8]) -> Re
 
 /// Unlike `ring::pbkdf2`, this loop can stop at a deadline, and lets other jobs run.
 async fn pbkdf2_block(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     call: (String, Bytes, Bytes, u32),
-) -> CryptoReply<Bytes> {
+) -> CryptoHostCallResult<Bytes> {
     use hmac::{HMAC_SHA1_FOR_LEGACY_USE_ONLY as HMAC_SHA1, HMAC_SHA256, HMAC_SHA384, HMAC_SHA512};
 
     let (hash, password, salt, iterations) = call;
@@ -134,7 +134,7 @@ async fn pbkdf2_block(
         for (sum, byte) in block.iter_mut().zip(last_mac.as_ref()) {
             *sum ^= byte;
         }
-        checkpoint::pass(guest).await?;
+        checkpoint::stop_or_yield(guest).await?;
     }
     Ok(Ok(block))
 }

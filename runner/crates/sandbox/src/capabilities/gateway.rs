@@ -1,6 +1,6 @@
 //! The only way from an attempt to anything outside the sandbox: the runner, its store, databases, and the network.
 //!
-//! [`IoGateway`] owns the handles, and lends them only to [`ExternalCall::live`]. In a shadow or a replay it has none, apart from
+//! [`RecordReplayGateway`] owns the handles, and lends them only to [`ReplayableCall::call_live`]. In a shadow or a replay it has none, apart from
 //! a reader of state ([`ReplayServices::read_state`]). In a test case with recorded answers it has no network.
 
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use hourhand_core::effects::{JobProgress, StateSnapshot};
 use hourhand_core::names::Name;
 
-use super::http::HttpTransport;
+use super::http::PooledHttpClient;
 use crate::AttemptTrace;
 use crate::grants::Grants;
 use crate::journal::JournalRecorder;
@@ -60,7 +60,7 @@ pub trait HttpMock: Send + Sync {
 
 /// What one attempt can reach.
 #[derive(Clone, Default)]
-pub struct HostAccess {
+pub struct AttemptGrantsAndServices {
     /// The grants of the handler.
     pub grants: Arc<Grants>,
     /// The runner. Without one, there is no state, and progress is not recorded.
@@ -73,8 +73,8 @@ pub struct HostAccess {
     pub recorder: Option<Arc<JournalRecorder>>,
 }
 
-/// One call of a capability to the outside. [`IoGateway::call`] decides which of its steps run.
-pub(super) trait ExternalCall {
+/// One call of a capability to the outside. [`RecordReplayGateway::call`] decides which of its steps run.
+pub(super) trait ReplayableCall {
     /// What the call consumes.
     type Request;
     type Answer;
@@ -91,13 +91,13 @@ pub(super) trait ExternalCall {
     ) -> Result<(), Self::Error>;
 
     /// Makes the call.
-    async fn live(
+    async fn call_live(
         &mut self,
         request: Self::Request,
         live: &LiveServices,
     ) -> Result<Self::Answer, Self::Error>;
 
-    /// Records the answer of [`Self::live`].
+    /// Records the answer of [`Self::call_live`].
     fn record_answer(&mut self, answer: &Self::Answer, recorder: &JournalRecorder);
 
     /// Answers from the journal.
@@ -109,12 +109,12 @@ pub(super) trait ExternalCall {
 }
 
 /// What one attempt may reach, and the handles for it.
-pub(crate) struct IoGateway {
+pub(crate) struct RecordReplayGateway {
     pub(crate) grants: Arc<Grants>,
-    mode: GatewayMode,
+    mode: LiveOrReplayMode,
 }
 
-enum GatewayMode {
+enum LiveOrReplayMode {
     Live(LiveServices, Option<Arc<JournalRecorder>>),
     Replay(ReplayServices),
 }
@@ -123,14 +123,14 @@ enum GatewayMode {
 pub(super) struct LiveServices {
     /// The runner; `None` without one.
     pub(super) services: Option<Arc<dyn HostServices>>,
-    pub(super) http: HttpBackend,
+    pub(super) http: HttpNetworkOrMock,
     /// What answers statements; `None` if nothing does.
     pub(super) sql: Option<Arc<dyn hourhand_sql::SqlExecutor>>,
 }
 
 /// What answers HTTP requests.
-pub(super) enum HttpBackend {
-    Network(Arc<HttpTransport>),
+pub(super) enum HttpNetworkOrMock {
+    Network(Arc<PooledHttpClient>),
     Mock(Arc<dyn HttpMock>),
 }
 
@@ -140,10 +140,13 @@ pub(super) struct ReplayServices {
     services: Option<Arc<dyn HostServices>>,
 }
 
-impl IoGateway {
+impl RecordReplayGateway {
     /// The gateway of an attempt with this access. A replay may write no files.
-    pub(crate) fn new(access: HostAccess, network: &Arc<HttpTransport>) -> Arc<Self> {
-        let HostAccess {
+    pub(crate) fn new(
+        access: AttemptGrantsAndServices,
+        network: &Arc<PooledHttpClient>,
+    ) -> Arc<Self> {
+        let AttemptGrantsAndServices {
             mut grants,
             services,
             http_mock,
@@ -158,19 +161,19 @@ impl IoGateway {
                         dir.writable = false;
                     }
                 }
-                GatewayMode::Replay(ReplayServices { recorder, services })
+                LiveOrReplayMode::Replay(ReplayServices { recorder, services })
             }
             recorder => {
                 let http = match http_mock {
-                    Some(mock) => HttpBackend::Mock(mock),
-                    None => HttpBackend::Network(Arc::clone(network)),
+                    Some(mock) => HttpNetworkOrMock::Mock(mock),
+                    None => HttpNetworkOrMock::Network(Arc::clone(network)),
                 };
                 let live = LiveServices {
                     services,
                     http,
                     sql,
                 };
-                GatewayMode::Live(live, recorder)
+                LiveOrReplayMode::Live(live, recorder)
             }
         };
 
@@ -179,8 +182,8 @@ impl IoGateway {
 
     pub(super) fn recorder(&self) -> Option<&JournalRecorder> {
         match &self.mode {
-            GatewayMode::Live(_, recorder) => recorder.as_deref(),
-            GatewayMode::Replay(replay) => Some(&replay.recorder),
+            LiveOrReplayMode::Live(_, recorder) => recorder.as_deref(),
+            LiveOrReplayMode::Replay(replay) => Some(&replay.recorder),
         }
     }
 
@@ -189,14 +192,14 @@ impl IoGateway {
         &self,
         grant: &hourhand_sql::DatabaseGrant,
     ) -> Option<hourhand_sql::SqlDialect> {
-        let GatewayMode::Live(live, _) = &self.mode else {
+        let LiveOrReplayMode::Live(live, _) = &self.mode else {
             return None;
         };
         live.sql.as_ref()?.dialect(grant)
     }
 
     /// Counts and records a call, and makes it or replays it. `journal/scrub.rs` removes secrets from the record.
-    pub(super) async fn call<C: ExternalCall>(
+    pub(super) async fn call<C: ReplayableCall>(
         &self,
         call: &mut C,
         request: C::Request,
@@ -204,14 +207,14 @@ impl IoGateway {
         call.admit(&request)?;
 
         match &self.mode {
-            GatewayMode::Live(live, None) => call.live(request, live).await,
-            GatewayMode::Live(live, Some(recorder)) => {
+            LiveOrReplayMode::Live(live, None) => call.call_live(request, live).await,
+            LiveOrReplayMode::Live(live, Some(recorder)) => {
                 call.record_request(&request, recorder)?;
-                let answer = call.live(request, live).await?;
+                let answer = call.call_live(request, live).await?;
                 call.record_answer(&answer, recorder);
                 Ok(answer)
             }
-            GatewayMode::Replay(replay) => {
+            LiveOrReplayMode::Replay(replay) => {
                 call.record_request(&request, &replay.recorder)?;
                 call.replay(request, replay).await
             }

@@ -7,12 +7,12 @@ use hourhand_core::effects::{JobProgress, PROGRESS_BYTES_MAX};
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, capped};
 use wasmtime::Result;
 
-use super::gateway::{ExternalCall, LiveServices, ReplayServices};
+use super::gateway::{LiveServices, ReplayServices, ReplayableCall};
 use super::linkers::{HostFunctionName, HostLinkers};
 use crate::attempt::bindings::hourhand::job::host::{self, Level};
 use crate::attempt::bindings::hourhand::job::types::Refusal;
 use crate::attempt::direct::variant;
-use crate::attempt::guest::{GuestState, PanicReport};
+use crate::attempt::guest::{GuestInstanceData, GuestPanicReport};
 use crate::journal::JournalRecorder;
 
 /// The longest path in a panic report, in bytes.
@@ -37,7 +37,7 @@ pub(super) fn link(linkers: &mut HostLinkers) -> Result<()> {
     linkers.add("host", "secret", read_secret)
 }
 
-fn log(guest: &mut GuestState, (level, message): (Level, String)) -> Result<()> {
+fn log(guest: &mut GuestInstanceData, (level, message): (Level, String)) -> Result<()> {
     let level = match level {
         Level::Error => "ERROR",
         Level::Warn => "WARN",
@@ -50,11 +50,11 @@ fn log(guest: &mut GuestState, (level, message): (Level, String)) -> Result<()> 
 }
 
 fn report_panic(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     (message, file, line): (String, String, u32),
 ) -> Result<()> {
     let message = capped(message, MESSAGE_BYTES_MAX);
-    guest.panic = Some(PanicReport {
+    guest.panic = Some(GuestPanicReport {
         message,
         file: capped(file, FILE_BYTES_MAX),
         line,
@@ -62,7 +62,7 @@ fn report_panic(
     Ok(())
 }
 
-fn is_cancelled(guest: &mut GuestState, (): ()) -> Result<(bool,)> {
+fn is_cancelled(guest: &mut GuestInstanceData, (): ()) -> Result<(bool,)> {
     guest.capabilities.admit_call(HostFunctionName {
         interface: "host",
         function: "is-cancelled",
@@ -70,7 +70,7 @@ fn is_cancelled(guest: &mut GuestState, (): ()) -> Result<(bool,)> {
     Ok((guest.stop.answer_is_cancelled(),))
 }
 
-async fn report_progress(guest: &mut GuestState, (percent, message): (u8, String)) {
+async fn report_progress(guest: &mut GuestInstanceData, (percent, message): (u8, String)) {
     let message = guest
         .log
         .scrubber()
@@ -89,7 +89,7 @@ async fn report_progress(guest: &mut GuestState, (percent, message): (u8, String
     let Ok(()) = gateway.call(&mut ReportProgressCall, progress).await;
 }
 
-async fn read_secret(guest: &mut GuestState, (name,): (String,)) -> Result<String, Refusal> {
+async fn read_secret(guest: &mut GuestInstanceData, (name,): (String,)) -> Result<String, Refusal> {
     let secrets = &guest.capabilities.gateway.grants.secrets;
     let granted = secrets
         .iter()
@@ -108,7 +108,7 @@ async fn read_secret(guest: &mut GuestState, (name,): (String,)) -> Result<Strin
 /// Passes progress to the runner. It has no limit of its own and no answer, so journals don't have it.
 struct ReportProgressCall;
 
-impl ExternalCall for ReportProgressCall {
+impl ReplayableCall for ReportProgressCall {
     type Request = JobProgress;
     type Answer = ();
     type Error = Infallible;
@@ -125,7 +125,11 @@ impl ExternalCall for ReportProgressCall {
         Ok(())
     }
 
-    async fn live(&mut self, progress: JobProgress, live: &LiveServices) -> Result<(), Infallible> {
+    async fn call_live(
+        &mut self,
+        progress: JobProgress,
+        live: &LiveServices,
+    ) -> Result<(), Infallible> {
         if let Some(services) = &live.services {
             services.progress(progress);
         }

@@ -41,16 +41,16 @@ use wasmtime_wasi_http::WasiHttpCtx;
 use crate::HandlerFileFormat;
 use crate::attempt::log::JobLog;
 use crate::capabilities::HostLinkers;
-use crate::capabilities::gateway::IoGateway;
+use crate::capabilities::gateway::RecordReplayGateway;
 use crate::limits::host_usage::HeldHostResources;
 use crate::module::load::HandlerModule;
 
-pub(crate) use client::SharedHttpClient;
+pub(crate) use client::HttpLeaseGate;
 pub use connect::proxy::{HttpProxy, ProxyBypassList};
 pub use connect::resolve::DnsResolver;
-use job_requests::JobHttpContext;
+use job_requests::AttemptHttpTracker;
 pub use network::HttpConnectionStats;
-pub(crate) use network::HttpTransport;
+pub(crate) use network::PooledHttpClient;
 pub use origin::HttpSettingError;
 pub use own_client::{HttpSendError, RunnerHttpClient};
 
@@ -72,48 +72,48 @@ pub(crate) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
 
 pub(crate) struct GuestHttpState {
     pub(crate) context: WasiHttpCtx,
-    pub(crate) hooks: HttpHooks,
+    pub(crate) hooks: WasiHttpSendHooks,
     /// What became of the request, if the handler is a webhook.
-    pub(crate) delivery: Option<webhook::WebhookDelivery>,
-    current: host::CurrentRequest,
-    concurrent: concurrent::ConcurrentRequests,
+    pub(crate) delivery: Option<webhook::WebhookDeliveryStatus>,
+    current: host::GuestSerialHttpRequest,
+    concurrent: concurrent::GuestOpenHttpRequests,
 }
 
 /// Replaces the HTTP client of wasmtime-wasi-http with ours.
-pub(crate) struct HttpHooks {
-    client: Arc<SharedHttpClient>,
+pub(crate) struct WasiHttpSendHooks {
+    lease_gate: Arc<HttpLeaseGate>,
     /// The I/O runtime, for a guest with directories: it runs in the runtime of its file calls, which has no sockets.
     io_runtime: Option<Handle>,
-    outside: Arc<IoGateway>,
+    gateway: Arc<RecordReplayGateway>,
     module: HandlerModule,
     deadline: Monotonic,
     log: Arc<JobLog>,
     /// Created at the first request: most jobs send none.
-    requests: Option<StartedRequests>,
-    pub(super) step_gate: StepGate,
+    requests: Option<HttpContextAndTasks>,
+    pub(super) step_check: HttpOutsideStepCheck,
 }
 
-struct StartedRequests {
-    job: Arc<JobHttpContext>,
+struct HttpContextAndTasks {
+    job: Arc<AttemptHttpTracker>,
     /// One task for each request of `wasi:http`. Dropping the set aborts them.
     tasks: JoinSet<()>,
 }
 
 /// Denies requests of `wasi:http` while a handler with steps is outside a step.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum StepGate {
+pub(super) enum HttpOutsideStepCheck {
     /// The handler has no steps, or is inside one.
-    Open,
+    Allowed,
     /// The handler is outside a step.
-    Closed,
+    Forbidden,
     /// The handler has tried a request outside a step. The hook can't trap, so the attempt fails later.
     Violated,
 }
 
 impl GuestHttpState {
     pub(crate) fn new(
-        lease_gate: &Arc<SharedHttpClient>,
-        gateway: &Arc<IoGateway>,
+        lease_gate: &Arc<HttpLeaseGate>,
+        gateway: &Arc<RecordReplayGateway>,
         module: &HandlerModule,
         deadline: Monotonic,
         log: &Arc<JobLog>,
@@ -121,22 +121,22 @@ impl GuestHttpState {
         let mut context = WasiHttpCtx::new();
         context.set_field_size_limit(FIELDS_BYTES_MAX);
 
-        let hooks = HttpHooks {
-            client: Arc::clone(lease_gate),
+        let hooks = WasiHttpSendHooks {
+            lease_gate: Arc::clone(lease_gate),
             io_runtime: (!gateway.grants.dirs.is_empty()).then(|| lease_gate.io_runtime()),
-            outside: Arc::clone(gateway),
+            gateway: Arc::clone(gateway),
             module: module.clone(),
             deadline,
             log: Arc::clone(log),
             requests: None,
-            step_gate: StepGate::Open,
+            step_check: HttpOutsideStepCheck::Allowed,
         };
         Self {
             context,
             hooks,
             delivery: None,
-            current: host::CurrentRequest::default(),
-            concurrent: concurrent::ConcurrentRequests::default(),
+            current: host::GuestSerialHttpRequest::default(),
+            concurrent: concurrent::GuestOpenHttpRequests::default(),
         }
     }
 
@@ -158,25 +158,25 @@ impl GuestHttpState {
     }
 }
 
-impl HttpHooks {
+impl WasiHttpSendHooks {
     fn io_runtime(&self) -> Handle {
         self.io_runtime
             .clone()
-            .unwrap_or_else(|| self.client.io_runtime())
+            .unwrap_or_else(|| self.lease_gate.io_runtime())
     }
 
-    fn requests(&mut self) -> &mut StartedRequests {
+    fn requests(&mut self) -> &mut HttpContextAndTasks {
         self.requests.get_or_insert_with(|| {
-            let manifest = self.outside.grants.manifest_file_for(self.module.name());
-            let job = JobHttpContext::new(
-                Arc::clone(&self.client),
-                Arc::clone(&self.outside),
+            let manifest = self.gateway.grants.manifest_file_for(self.module.name());
+            let job = AttemptHttpTracker::new(
+                Arc::clone(&self.lease_gate),
+                Arc::clone(&self.gateway),
                 manifest,
                 self.deadline,
                 Arc::clone(&self.log),
             );
 
-            StartedRequests {
+            HttpContextAndTasks {
                 job: Arc::new(job),
                 tasks: JoinSet::new(),
             }

@@ -6,6 +6,6 @@ mod run_id;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use host::{ChildJobBuffer, enqueue, link, refusal_text};
 pub use host::{EnqueueRefusedError, recheck_enqueued_jobs};
-pub(crate) use host::{EnqueuedJobs, enqueue, link, refusal_text};
-pub use run_id::RunId;
+pub use run_id::AttemptId;

@@ -5,13 +5,13 @@ use wasmtime::{Caller, Result, StoreContextMut};
 
 use crate::attempt::bindings::hourhand::job::types::Refusal;
 use crate::attempt::direct::{FromGuest, HostFunctionAbi, ToGuest};
-use crate::attempt::guest::GuestState;
+use crate::attempt::guest::GuestInstanceData;
 use crate::module::check::INTERFACE_VERSION;
 
 /// The imports of components, and those of core modules that run directly.
 pub(crate) struct HostLinkers {
-    pub(crate) component: component::Linker<GuestState>,
-    pub(crate) direct: wasmtime::Linker<GuestState>,
+    pub(crate) component: component::Linker<GuestInstanceData>,
+    pub(crate) direct: wasmtime::Linker<GuestInstanceData>,
 }
 
 /// A function of `wit/job.wit`, without its package and version.
@@ -22,8 +22,8 @@ pub(super) struct HostFunctionName {
 }
 
 impl HostLinkers {
-    /// Adds `async fn(&mut GuestState, (arguments,)) -> reply`. Each call counts against the attempt's limit.
-    pub(super) fn add<A: HostCallArguments, R: HostCallReply>(
+    /// Adds `async fn(&mut GuestInstanceData, (arguments,)) -> reply`. Each call counts against the attempt's limit.
+    pub(super) fn add<A: HostFunctionArgumentTuple, R: IntoHostFunctionReturn>(
         &mut self,
         interface: &'static str,
         name: &'static str,
@@ -62,15 +62,15 @@ impl HostLinkers {
     }
 
     /// Adds a function that never waits, and returns `()` or `(number,)`. Its calls are cheaper, and are not counted.
-    pub(super) fn add_sync<A: HostCallArguments, R: HostCallResults>(
+    pub(super) fn add_sync<A: HostFunctionArgumentTuple, R: HostFunctionReturnTuple>(
         &mut self,
         interface: &str,
         name: &str,
-        function: fn(&mut GuestState, A) -> Result<R>,
+        function: fn(&mut GuestInstanceData, A) -> Result<R>,
     ) -> Result<()> {
         let interface = versioned_interface(interface);
 
-        let for_component = move |mut store: StoreContextMut<'_, GuestState>, arguments| {
+        let for_component = move |mut store: StoreContextMut<'_, GuestInstanceData>, arguments| {
             function(store.data_mut(), arguments)
         };
         self.component
@@ -95,61 +95,67 @@ fn versioned_interface(interface: &str) -> String {
     format!("hourhand:job/{interface}@{INTERFACE_VERSION}")
 }
 
-async fn call_host_function<A, R: HostCallReply>(
-    guest: &mut GuestState,
+async fn call_host_function<A, R: IntoHostFunctionReturn>(
+    guest: &mut GuestInstanceData,
     full_name: HostFunctionName,
     function: impl for<'a> HostFunction<'a, A, R>,
     arguments: A,
 ) -> Result<R::Results> {
     guest.capabilities.admit_call(full_name)?;
-    function(guest, arguments).await.finish(guest)
+    function(guest, arguments).await.record_and_convert(guest)
 }
 
 /// An `async fn` whose future borrows the guest and is `Send`, which `AsyncFn` cannot express.
 pub(super) trait HostFunction<'a, A, R>:
-    Fn(&'a mut GuestState, A) -> Self::Future + Copy + Send + Sync + 'static
+    Fn(&'a mut GuestInstanceData, A) -> Self::Future + Copy + Send + Sync + 'static
 {
     type Future: Future<Output = R> + Send + 'a;
 }
 
 impl<'a, A, R, F, Fut> HostFunction<'a, A, R> for F
 where
-    F: Fn(&'a mut GuestState, A) -> Fut + Copy + Send + Sync + 'static,
+    F: Fn(&'a mut GuestInstanceData, A) -> Fut + Copy + Send + Sync + 'static,
     Fut: Future<Output = R> + Send + 'a,
 {
     type Future = Fut;
 }
 
 /// The tuple of a function's arguments.
-pub(super) trait HostCallArguments: ComponentNamedList + Lift + FromGuest + 'static {}
-
-impl<T: ComponentNamedList + Lift + FromGuest + 'static> HostCallArguments for T {}
-
-/// The tuple of a function's results: empty, or with one value.
-pub(super) trait HostCallResults: ComponentNamedList + Lower + ToGuest + 'static {}
-
-impl<T: ComponentNamedList + Lower + ToGuest + 'static> HostCallResults for T {}
-
-/// What a host function returns.
-pub(super) trait HostCallReply: 'static {
-    type Results: HostCallResults;
-
-    /// Keeps what the attempt needs of the reply, and returns the results for the guest.
-    fn finish(self, guest: &mut GuestState) -> Result<Self::Results>;
+pub(super) trait HostFunctionArgumentTuple:
+    ComponentNamedList + Lift + FromGuest + 'static
+{
 }
 
-impl HostCallReply for () {
+impl<T: ComponentNamedList + Lift + FromGuest + 'static> HostFunctionArgumentTuple for T {}
+
+/// The tuple of a function's results: empty, or with one value.
+pub(super) trait HostFunctionReturnTuple:
+    ComponentNamedList + Lower + ToGuest + 'static
+{
+}
+
+impl<T: ComponentNamedList + Lower + ToGuest + 'static> HostFunctionReturnTuple for T {}
+
+/// What a host function returns.
+pub(super) trait IntoHostFunctionReturn: 'static {
+    type Results: HostFunctionReturnTuple;
+
+    /// Keeps what the attempt needs of the reply, and returns the results for the guest.
+    fn record_and_convert(self, guest: &mut GuestInstanceData) -> Result<Self::Results>;
+}
+
+impl IntoHostFunctionReturn for () {
     type Results = ();
 
-    fn finish(self, _: &mut GuestState) -> Result<()> {
+    fn record_and_convert(self, _: &mut GuestInstanceData) -> Result<()> {
         Ok(())
     }
 }
 
-impl<T: Lower + ToGuest + 'static> HostCallReply for Result<T, Refusal> {
+impl<T: Lower + ToGuest + 'static> IntoHostFunctionReturn for Result<T, Refusal> {
     type Results = (Self,);
 
-    fn finish(self, guest: &mut GuestState) -> Result<(Self,)> {
+    fn record_and_convert(self, guest: &mut GuestInstanceData) -> Result<(Self,)> {
         // The host may hold the arguments now.
         guest.usage.request_recount();
 
@@ -164,10 +170,10 @@ impl<T: Lower + ToGuest + 'static> HostCallReply for Result<T, Refusal> {
 }
 
 /// The reply of a function that can end the attempt, and has an error type of its own.
-impl<T: Lower + ToGuest + 'static> HostCallReply for Result<T> {
+impl<T: Lower + ToGuest + 'static> IntoHostFunctionReturn for Result<T> {
     type Results = (T,);
 
-    fn finish(self, guest: &mut GuestState) -> Result<(T,)> {
+    fn record_and_convert(self, guest: &mut GuestInstanceData) -> Result<(T,)> {
         guest.usage.request_recount();
         Ok((self?,))
     }

@@ -6,4 +6,4 @@ pub(crate) mod grant;
 mod host;
 pub(crate) mod log;
 
-pub(crate) use host::{StatementError, dialect, link, run};
+pub(crate) use host::{StatementError, dialect, link, run_statement};

@@ -6,5 +6,5 @@ mod read;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use host::{StateBuffer, link};
+pub(crate) use host::{HandlerStateBuffer, link};
 pub(crate) use read::RecordedStateEntry;

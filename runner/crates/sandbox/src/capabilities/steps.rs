@@ -17,15 +17,15 @@ use hourhand_core::steps::{
 };
 use wasmtime::{Error, Result};
 
-use super::http::StepGate;
-use super::{CapabilityState, HostLinkers, jobs};
+use super::http::HttpOutsideStepCheck;
+use super::{AttemptCapabilityData, HostLinkers, jobs};
 use crate::attempt::bindings::HandlerResult;
 use crate::attempt::bindings::hourhand::job::jobs::NewJob;
 use crate::attempt::bindings::hourhand::job::steps as wit;
 use crate::attempt::bindings::hourhand::job::types::{Failure, Refusal};
 use crate::attempt::classify::GuestCallEnd;
 use crate::attempt::direct::variant;
-use crate::attempt::guest::GuestState;
+use crate::attempt::guest::GuestInstanceData;
 use crate::{GuestJob, sha256_of};
 
 const HTTP_REQUEST_EFFECT: &str = "an HTTP request";
@@ -34,7 +34,7 @@ const STEP_KEY_DIGITS: usize = 32;
 
 /// What a handler with steps gets of its run.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct RunSteps {
+pub struct WorkflowRunHistory {
     /// Identifies the run in the keys of its steps.
     pub key: String,
     /// The steps that have ended.
@@ -45,7 +45,7 @@ pub struct RunSteps {
     pub is_retried: bool,
 }
 
-impl RunSteps {
+impl WorkflowRunHistory {
     /// The last step, if it is a wait, a call or reopened. After a loss of data, it may have ended differently the first time.
     pub fn last_wait(&self) -> Option<&Step> {
         self.done
@@ -56,23 +56,23 @@ impl RunSteps {
 
 /// The step that an attempt has made, or in which it has failed.
 #[derive(Debug, Clone, PartialEq)]
-pub struct NewStep {
+pub struct AttemptedWorkflowStep {
     /// It has no times, attempts and handler yet.
     pub step: Step,
     /// Whether the run goes on if the step fails for good.
-    pub catches: bool,
+    pub catches_failure: bool,
 }
 
 /// An attempt's position among the stored steps of its run, and the new step that it has begun.
-pub(super) struct StepCursor {
-    run: RunSteps,
+pub(super) struct WorkflowStepCursor {
+    run: WorkflowRunHistory,
     queue: String,
     id: String,
     id_until: Option<IdReservation>,
     replay: StepReplay,
     /// The index of the stored step that the handler has got last.
     last_found: Option<usize>,
-    new_step: Option<Box<NewStep>>,
+    new_step: Option<Box<AttemptedWorkflowStep>>,
     has_handed_over: bool,
 }
 
@@ -101,7 +101,10 @@ pub(super) fn link(linkers: &mut HostLinkers) -> Result<()> {
 }
 
 /// Returns the stored result of a finished step, or else the key with which the handler runs it.
-async fn begin_step(guest: &mut GuestState, (name, catches): (String, bool)) -> Result<wit::Begun> {
+async fn begin_step(
+    guest: &mut GuestInstanceData,
+    (name, catches): (String, bool),
+) -> Result<wit::Begun> {
     let cursor = step_cursor(guest)?;
     let step = requested_step(StepKind::Step, name.clone(), None);
     if let Some(done) = cursor.find_or_begin(step.clone())? {
@@ -112,19 +115,19 @@ async fn begin_step(guest: &mut GuestState, (name, catches): (String, bool)) -> 
     }
 
     if let Some(new) = &mut cursor.new_step {
-        new.catches = catches;
+        new.catches_failure = catches;
     }
 
     // The key doesn't use the step's number: another version may add a step between two attempts.
     let uses = cursor.replay.count_uses(&step);
     let key = sha256_of(format!("{} {uses} {name}", cursor.run.key).as_bytes());
 
-    guest.capabilities.http.hooks.step_gate = StepGate::Open;
+    guest.capabilities.http.hooks.step_check = HttpOutsideStepCheck::Allowed;
     Ok(wit::Begun::Run(key[..STEP_KEY_DIGITS].to_owned()))
 }
 
 /// Stores the value of the open step, and ends the attempt.
-fn complete_step(guest: &mut GuestState, (value,): (String,)) -> Result<()> {
+fn complete_step(guest: &mut GuestInstanceData, (value,): (String,)) -> Result<()> {
     let cursor = step_cursor(guest)?;
     let new = cursor
         .new_step
@@ -143,12 +146,12 @@ fn complete_step(guest: &mut GuestState, (value,): (String,)) -> Result<()> {
     Err(StepEndTrap::Completed.into())
 }
 
-fn fail_step(_: &mut GuestState, (failure,): (Failure,)) -> Result<()> {
+fn fail_step(_: &mut GuestInstanceData, (failure,): (Failure,)) -> Result<()> {
     Err(StepEndTrap::Failed(failure).into())
 }
 
 /// Returns if the run has slept already. Otherwise the sleep is the new step, and ends the attempt.
-fn sleep(guest: &mut GuestState, (name, duration_ms): (String, u64)) -> Result<()> {
+fn sleep(guest: &mut GuestInstanceData, (name, duration_ms): (String, u64)) -> Result<()> {
     let step = requested_step(StepKind::Sleep, name, Some(duration_ms));
     match step_cursor(guest)?.find_or_begin(step)? {
         Some(_) => Ok(()),
@@ -157,7 +160,7 @@ fn sleep(guest: &mut GuestState, (name, duration_ms): (String, u64)) -> Result<(
 }
 
 /// The failure reason of the step that was replayed last, and whether that step was refused.
-async fn caught_failure(guest: &mut GuestState, (): ()) -> Result<(String, bool)> {
+async fn caught_failure(guest: &mut GuestInstanceData, (): ()) -> Result<(String, bool)> {
     let cursor = step_cursor(guest)?;
     let step = cursor.last_found.map(|index| &cursor.run.done[index]);
 
@@ -168,7 +171,7 @@ async fn caught_failure(guest: &mut GuestState, (): ()) -> Result<(String, bool)
     Ok((reason.to_string(), step.is_some_and(|step| step.refused)))
 }
 
-async fn is_marker_changed(guest: &mut GuestState, (name,): (String,)) -> Result<bool> {
+async fn is_marker_changed(guest: &mut GuestInstanceData, (name,): (String,)) -> Result<bool> {
     let cursor = step_cursor(guest)?;
     check_name(&name).map_err(refusal_trap)?;
     if cursor.new_step.is_some() {
@@ -186,7 +189,10 @@ async fn is_marker_changed(guest: &mut GuestState, (name,): (String,)) -> Result
     Ok(is_changed)
 }
 
-async fn wait(guest: &mut GuestState, (name, timeout_ms): (String, u64)) -> Result<Option<String>> {
+async fn wait(
+    guest: &mut GuestInstanceData,
+    (name, timeout_ms): (String, u64),
+) -> Result<Option<String>> {
     let event = wait_any(guest, (vec![name], timeout_ms)).await?;
     Ok(event.map(|(_, json)| json))
 }
@@ -194,7 +200,7 @@ async fn wait(guest: &mut GuestState, (name, timeout_ms): (String, u64)) -> Resu
 /// The name and JSON of the event that ended a stored wait; `None` after its timeout. A new wait
 /// ends the attempt.
 async fn wait_any(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     (names, timeout_ms): (Vec<String>, u64),
 ) -> Result<Option<(String, String)>> {
     if !(1..=WAIT_NAMES_MAX).contains(&names.len()) {
@@ -235,7 +241,10 @@ async fn wait_any(
 ///
 /// # Errors
 /// The trap that ends the attempt. A refusal is for the handler.
-pub(super) fn admit_enqueue(guest: &mut GuestState, job: &NewJob) -> Result<Option<Refusal>> {
+pub(super) fn admit_enqueue(
+    guest: &mut GuestInstanceData,
+    job: &NewJob,
+) -> Result<Option<Refusal>> {
     let Some(cursor) = guest.capabilities.steps.as_deref_mut() else {
         return Ok(None);
     };
@@ -266,7 +275,7 @@ pub(super) fn admit_enqueue(guest: &mut GuestState, job: &NewJob) -> Result<Opti
 
 /// Returns the results of a finished call. A new call enqueues its children and ends the attempt.
 async fn call_children(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     (name, jobs, timeout_ms): (String, Vec<NewJob>, u64),
 ) -> Result<String> {
     let step = requested_step(StepKind::Call, name, Some(timeout_ms));
@@ -304,8 +313,8 @@ async fn call_children(
     Err(StepEndTrap::Completed.into())
 }
 
-fn step_cursor(guest: &mut GuestState) -> Result<&mut StepCursor> {
-    if guest.capabilities.http.hooks.step_gate == StepGate::Violated {
+fn step_cursor(guest: &mut GuestInstanceData) -> Result<&mut WorkflowStepCursor> {
+    if guest.capabilities.http.hooks.step_check == HttpOutsideStepCheck::Violated {
         return Err(refusal_trap(outside_step_message(HTTP_REQUEST_EFFECT)));
     }
 
@@ -315,7 +324,7 @@ fn step_cursor(guest: &mut GuestState) -> Result<&mut StepCursor> {
     })
 }
 
-impl StepCursor {
+impl WorkflowStepCursor {
     /// `None` for a handler without steps.
     pub(super) fn for_job(job: &GuestJob) -> Option<Box<Self>> {
         let run = job.steps.as_ref()?;
@@ -353,9 +362,9 @@ impl StepCursor {
 
         // A refused step is the new one too, so that the dead letter names it.
         let admitted = self.admit_step(&mut step);
-        self.new_step = Some(Box::new(NewStep {
+        self.new_step = Some(Box::new(AttemptedWorkflowStep {
             step,
-            catches: false,
+            catches_failure: false,
         }));
         admitted?;
         self.check_size()?;
@@ -402,15 +411,18 @@ impl StepCursor {
     }
 }
 
-impl CapabilityState {
+impl AttemptCapabilityData {
     /// Turns the trap of a step into the handler's return, and takes the attempt's new step.
-    pub(crate) fn end_step(&mut self, ended: GuestCallEnd) -> (GuestCallEnd, Option<Box<NewStep>>) {
+    pub(crate) fn end_step(
+        &mut self,
+        ended: GuestCallEnd,
+    ) -> (GuestCallEnd, Option<Box<AttemptedWorkflowStep>>) {
         let mut new_step = self.steps.take().and_then(|cursor| cursor.new_step);
         let GuestCallEnd::Returned(called) = ended else {
             return (ended, new_step);
         };
 
-        let end = if self.http.hooks.step_gate == StepGate::Violated {
+        let end = if self.http.hooks.step_check == HttpOutsideStepCheck::Violated {
             StepEndTrap::Refused(outside_step_message(HTTP_REQUEST_EFFECT))
         } else if new_step.is_some() && is_success(&called) {
             StepEndTrap::Refused(
@@ -431,7 +443,7 @@ impl CapabilityState {
             StepEndTrap::Failed(failure) => Err(failure),
             StepEndTrap::Refused(reason) => {
                 if let Some(new_step) = &mut new_step {
-                    new_step.catches = false;
+                    new_step.catches_failure = false;
                 }
                 Err(Failure::Permanent(reason))
             }

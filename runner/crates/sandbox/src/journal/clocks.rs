@@ -13,7 +13,7 @@ const READINGS_MAX: usize = 20_000;
 
 /// The readings of one clock, in nanoseconds. They are recorded as deltas and replayed in order.
 #[derive(Debug)]
-pub(super) struct ClockReadings {
+pub(super) struct RecordedClockReadings {
     pub(super) deltas_ns: Vec<i64>,
     /// The last reading.
     last_ns: i64,
@@ -23,7 +23,7 @@ pub(super) struct ClockReadings {
     exhausted_at: Option<Monotonic>,
 }
 
-impl ClockReadings {
+impl RecordedClockReadings {
     pub(super) fn new() -> Self {
         Self {
             deltas_ns: Vec::new(),

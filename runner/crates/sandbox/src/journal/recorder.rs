@@ -8,15 +8,15 @@ use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use hourhand_core::hex;
 use parking_lot::Mutex;
 
-use super::clocks::ClockReadings;
+use super::clocks::RecordedClockReadings;
 use super::{
     FORMAT_VERSION, Journal, JournalError, RecordedInputs, RecordedJob, RecordedOutputs, SeededRng,
 };
-use crate::capabilities::http::log::HttpLog;
-use crate::capabilities::http::waits::HttpWaitLog;
-use crate::capabilities::sql::log::SqlLog;
+use crate::capabilities::http::log::HttpExchangeJournal;
+use crate::capabilities::http::waits::HttpResponseOrderJournal;
+use crate::capabilities::sql::log::SqlStatementJournal;
 use crate::capabilities::state::RecordedStateEntry;
-use crate::{GuestJob, NewStep, RunReport, SecretScrubber};
+use crate::{AttemptedWorkflowStep, GuestJob, SandboxAttemptReport, SecretScrubber};
 
 /// The recorder or replayer of one run's inputs.
 #[derive(Debug)]
@@ -24,14 +24,14 @@ pub struct JournalRecorder {
     module: String,
     job: RecordedJob,
     seed: [u8; 32],
-    pub(super) wall: Mutex<ClockReadings>,
-    pub(super) monotonic: Mutex<ClockReadings>,
+    pub(super) wall: Mutex<RecordedClockReadings>,
+    pub(super) monotonic: Mutex<RecordedClockReadings>,
     /// The run's deadline, in milliseconds since 1970; 0 until first requested.
     deadline_ms: AtomicU64,
-    pub(crate) http: Mutex<HttpLog>,
-    pub(crate) waits: Mutex<HttpWaitLog>,
+    pub(crate) http: Mutex<HttpExchangeJournal>,
+    pub(crate) waits: Mutex<HttpResponseOrderJournal>,
     pub(crate) state: Mutex<Vec<RecordedStateEntry>>,
-    pub(crate) sql: Mutex<SqlLog>,
+    pub(crate) sql: Mutex<SqlStatementJournal>,
     /// The total size of the recorded bodies, state values, statements and rows, in bytes.
     bytes: AtomicUsize,
     /// The inputs that the replay needed but the journal lacked.
@@ -67,13 +67,19 @@ impl JournalRecorder {
         } = journal.inputs.clone();
 
         Arc::new(Self {
-            wall: Mutex::new(ClockReadings::replay(wall)),
-            monotonic: Mutex::new(ClockReadings::replay(monotonic)),
+            wall: Mutex::new(RecordedClockReadings::replay(wall)),
+            monotonic: Mutex::new(RecordedClockReadings::replay(monotonic)),
             deadline_ms: AtomicU64::new(deadline_ms),
-            http: Mutex::new(HttpLog::replay(&journal.outputs.requests, answers)),
-            waits: Mutex::new(HttpWaitLog::replay(waits)),
+            http: Mutex::new(HttpExchangeJournal::replay(
+                &journal.outputs.requests,
+                answers,
+            )),
+            waits: Mutex::new(HttpResponseOrderJournal::replay(waits)),
             state: Mutex::new(state),
-            sql: Mutex::new(SqlLog::replay(&journal.outputs.statements, sql)),
+            sql: Mutex::new(SqlStatementJournal::replay(
+                &journal.outputs.statements,
+                sql,
+            )),
             is_replay: true,
             scrubber: scrubber.into(),
             ..Self::new(
@@ -89,8 +95,8 @@ impl JournalRecorder {
             module,
             job,
             seed,
-            wall: Mutex::new(ClockReadings::new()),
-            monotonic: Mutex::new(ClockReadings::new()),
+            wall: Mutex::new(RecordedClockReadings::new()),
+            monotonic: Mutex::new(RecordedClockReadings::new()),
             deadline_ms: AtomicU64::new(0),
             http: Mutex::default(),
             waits: Mutex::default(),
@@ -143,7 +149,11 @@ impl JournalRecorder {
     ///
     /// # Errors
     /// A message that explains why there is no journal.
-    pub fn journal(&self, report: &RunReport, duration: Duration) -> Result<Journal, JournalError> {
+    pub fn journal(
+        &self,
+        report: &SandboxAttemptReport,
+        duration: Duration,
+    ) -> Result<Journal, JournalError> {
         let step_parts = self.job.steps.iter().flat_map(|step| &step.parts);
         let value_bytes: usize = step_parts.map(|(_, value)| value.size()).sum();
         let step_bytes = value_bytes + size_of_val(&*self.job.steps);
@@ -174,7 +184,7 @@ impl JournalRecorder {
         };
 
         let mut outputs = RecordedOutputs::new(
-            &report.end,
+            &report.outcome,
             report.effects.as_deref(),
             requests,
             sql.statements.clone(),
@@ -211,9 +221,9 @@ impl JournalRecorder {
 }
 
 /// A step and its settings, as two runs are compared by them.
-fn describe_step(new: &NewStep) -> String {
+fn describe_step(new: &AttemptedWorkflowStep) -> String {
     let step = &new.step;
-    if new.catches {
+    if new.catches_failure {
         return format!("{step} with catch");
     }
 

@@ -14,7 +14,7 @@ use wasmtime::{
 };
 
 use super::kernel::has_pagemap_scan;
-use crate::{BACKGROUND_RUNS_MAX, SandboxConfig, SandboxError};
+use crate::{BACKGROUND_RUNS_MAX, SandboxConfig, SandboxSetupError};
 
 /// Stack of a guest, in bytes. Deeper recursion ends as [`Trap::StackOverflow`]. Released versions had half of it, and
 /// the checks before returns make a frame up to two thirds larger.
@@ -53,7 +53,7 @@ const SELF_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 spelled! {
     /// Where instances get their memory.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(crate) enum InstanceAllocation {
+    pub(crate) enum WasmInstancePoolingMode {
         /// From a pool with 4 GiB of address space per slot, so guests need no bounds checks.
         Pool = "pool",
         /// From a pool whose slots reserve only the largest memory that a guest may have.
@@ -63,7 +63,7 @@ spelled! {
     }
 }
 
-impl InstanceAllocation {
+impl WasmInstancePoolingMode {
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
@@ -74,18 +74,20 @@ impl InstanceAllocation {
 /// The settings that compiled code depends on, beside this binary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CodegenSettings {
-    pub(crate) allocation: InstanceAllocation,
+    pub(crate) allocation: WasmInstancePoolingMode,
     /// The largest memory that any handler may have, in bytes.
     pub(crate) memory_bytes_max: u64,
 }
 
 /// Builds the engine with the best allocation that this machine allows.
-pub(crate) fn build(config: &SandboxConfig) -> Result<(Engine, CodegenSettings), SandboxError> {
+pub(crate) fn build(
+    config: &SandboxConfig,
+) -> Result<(Engine, CodegenSettings), SandboxSetupError> {
     let mut last_error: Option<String> = None;
     for allocation in [
-        InstanceAllocation::Pool,
-        InstanceAllocation::TightPool,
-        InstanceAllocation::OnDemand,
+        WasmInstancePoolingMode::Pool,
+        WasmInstancePoolingMode::TightPool,
+        WasmInstancePoolingMode::OnDemand,
     ] {
         match Engine::new(&engine_config(config, allocation)) {
             Ok(engine) => {
@@ -101,31 +103,32 @@ pub(crate) fn build(config: &SandboxConfig) -> Result<(Engine, CodegenSettings),
             Err(error) => last_error = Some(format!("{error:#}")),
         }
     }
-    Err(SandboxError::Engine(last_error.unwrap_or_default()))
+    Err(SandboxSetupError::Engine(last_error.unwrap_or_default()))
 }
 
 #[cfg(test)]
 pub(crate) fn build_unpooled(
     config: &SandboxConfig,
-) -> Result<(Engine, CodegenSettings), SandboxError> {
+) -> Result<(Engine, CodegenSettings), SandboxSetupError> {
     let memory_bytes_max = config.memory_bytes_max;
     let settings = CodegenSettings {
-        allocation: InstanceAllocation::OnDemand,
+        allocation: WasmInstancePoolingMode::OnDemand,
         memory_bytes_max,
     };
     Ok((build_for_compiling(settings)?, settings))
 }
 
 /// An engine that only compiles. It has no pool.
-pub(crate) fn build_for_compiling(settings: CodegenSettings) -> Result<Engine, SandboxError> {
-    Engine::new(&code_config(settings)).map_err(|error| SandboxError::Engine(format!("{error:#}")))
+pub(crate) fn build_for_compiling(settings: CodegenSettings) -> Result<Engine, SandboxSetupError> {
+    Engine::new(&code_config(settings))
+        .map_err(|error| SandboxSetupError::Engine(format!("{error:#}")))
 }
 
-fn warn_about_fallback(allocation: InstanceAllocation, config: &SandboxConfig, error: &str) {
+fn warn_about_fallback(allocation: WasmInstancePoolingMode, config: &SandboxConfig, error: &str) {
     RunnerProblemKind::Resources.begin("address space for the sandbox's pool", error);
     let concurrency = config.concurrency;
     match allocation {
-        InstanceAllocation::TightPool => tracing::warn!(
+        WasmInstancePoolingMode::TightPool => tracing::warn!(
             concurrency,
             error,
             "not enough address space for the sandbox's pool: guests get smaller reservations and run slower; \
@@ -140,12 +143,12 @@ fn warn_about_fallback(allocation: InstanceAllocation, config: &SandboxConfig, e
     }
 }
 
-fn engine_config(config: &SandboxConfig, allocation: InstanceAllocation) -> Config {
+fn engine_config(config: &SandboxConfig, allocation: WasmInstancePoolingMode) -> Config {
     let mut engine = code_config(CodegenSettings {
         allocation,
         memory_bytes_max: config.memory_bytes_max,
     });
-    if allocation != InstanceAllocation::OnDemand {
+    if allocation != WasmInstancePoolingMode::OnDemand {
         engine.allocation_strategy(InstanceAllocationStrategy::Pooling(pool_config(config)));
     }
     engine
@@ -173,13 +176,13 @@ fn code_config(settings: CodegenSettings) -> Config {
         .wasm_gc(false);
 
     match settings.allocation {
-        InstanceAllocation::Pool => {}
-        InstanceAllocation::TightPool => {
+        WasmInstancePoolingMode::Pool => {}
+        WasmInstancePoolingMode::TightPool => {
             engine
                 .memory_reservation(settings.memory_bytes_max)
                 .memory_guard_size(SMALL_GUARD_BYTES);
         }
-        InstanceAllocation::OnDemand => {
+        WasmInstancePoolingMode::OnDemand => {
             engine
                 .memory_reservation(0)
                 .memory_reservation_for_growth(GROWTH_RESERVATION_BYTES)
@@ -237,7 +240,7 @@ fn memory_kept_bytes(bytes_total: u64, memories: u32, has_scan: bool) -> usize {
 const ENDLESS_LOOP_MODULE: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x07\x08\x01\x04spin\0\0\x0a\x09\x01\x07\0\x03\x40\x0c\0\x0b\x0b";
 
 /// Runs an endless loop and checks that it is stopped. Otherwise a runner must not start.
-pub(crate) fn check_interruption(engine: &Engine) -> Result<(), SandboxError> {
+pub(crate) fn check_interruption(engine: &Engine) -> Result<(), SandboxSetupError> {
     let (sender, receiver) = std::sync::mpsc::channel();
     let engine = engine.clone();
     std::thread::Builder::new()
@@ -246,14 +249,14 @@ pub(crate) fn check_interruption(engine: &Engine) -> Result<(), SandboxError> {
             // The receiver is gone after a timeout.
             let _ = sender.send(run_endless_loop(&engine));
         })
-        .map_err(|error| SandboxError::Engine(format!("cannot start a thread: {error}")))?;
+        .map_err(|error| SandboxSetupError::Engine(format!("cannot start a thread: {error}")))?;
 
     match receiver.recv_timeout(SELF_CHECK_TIMEOUT) {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(SandboxError::Engine(format!(
+        Ok(Err(error)) => Err(SandboxSetupError::Engine(format!(
             "the check of interruption failed: {error:#}"
         ))),
-        Err(_) => Err(SandboxError::NotInterrupted),
+        Err(_) => Err(SandboxSetupError::NotInterrupted),
     }
 }
 

@@ -29,10 +29,10 @@ use wasmtime_wasi_http::p2::types::{
 };
 use wasmtime_wasi_http::{FieldMap, RequestOptions};
 
-use super::limiter::{HostMemoryLimitError, RunnerFileLimitError, SharedResourceBudget};
-use crate::attempt::guest::GuestState;
+use super::limiter::{HostMemoryLimitError, RunnerOpenFileLimitError, SharedResourceBudget};
+use crate::attempt::guest::GuestInstanceData;
 use crate::attempt::preview1::DirectoryListing;
-use crate::capabilities::CapabilityState;
+use crate::capabilities::AttemptCapabilityData;
 use crate::capabilities::http::BODY_BYTES;
 use crate::module::load::{HandlerEntryPoint, HandlerModule};
 
@@ -101,7 +101,7 @@ impl HostResourceUsage {
 
         self.files_wanted = self.files_wanted.max(files);
         if files > self.files && !self.file_budget.try_take(files - self.files) {
-            return Err(RunnerFileLimitError.into());
+            return Err(RunnerOpenFileLimitError.into());
         }
         self.file_budget.release(self.files.saturating_sub(files));
         self.files = files;
@@ -117,19 +117,25 @@ impl Drop for HostResourceUsage {
 
 /// Whether a job can use more host memory than its log and a few small objects. Accounting has a small cost per job, and
 /// most jobs don't need it.
-pub(crate) fn needs_accounting(module: &HandlerModule, capabilities: &CapabilityState) -> bool {
+pub(crate) fn needs_accounting(
+    module: &HandlerModule,
+    capabilities: &AttemptCapabilityData,
+) -> bool {
     capabilities.may_use_much_host_memory()
         || module.imports_http()
         || !matches!(
-            module.entry(),
-            HandlerEntryPoint::Handler(_) | HandlerEntryPoint::Direct(_)
+            module.entry_point(),
+            HandlerEntryPoint::Component(_) | HandlerEntryPoint::Direct(_)
         )
 }
 
 /// Counts a buffer of `bytes` that the host fills for a reply. The largest one stays counted until
 /// the attempt ends: the host keeps the buffer for as long as the guest's allocator runs, and the
 /// guest decides how long that is.
-pub(crate) fn reserve_reply_buffer(state: &mut GuestState, bytes: u64) -> wasmtime::Result<()> {
+pub(crate) fn reserve_reply_buffer(
+    state: &mut GuestInstanceData,
+    bytes: u64,
+) -> wasmtime::Result<()> {
     if bytes > state.usage.reply_bytes.max(UNCOUNTED_REPLY_BYTES) {
         let growth = bytes - state.usage.reply_bytes;
         let host_bytes = state.memory.host_bytes().saturating_add(growth);
@@ -140,7 +146,7 @@ pub(crate) fn reserve_reply_buffer(state: &mut GuestState, bytes: u64) -> wasmti
 }
 
 /// Runs after each host call. Ends a job that uses too many host resources.
-pub(crate) fn after_call(state: &mut GuestState) -> wasmtime::Result<()> {
+pub(crate) fn enforce_after_host_call(state: &mut GuestInstanceData) -> wasmtime::Result<()> {
     if !state.usage.is_counted {
         return Ok(());
     }
@@ -159,7 +165,7 @@ pub(crate) fn after_call(state: &mut GuestState) -> wasmtime::Result<()> {
 }
 
 /// Sums up the host's memory and connections for the job, and charges them to its limits.
-fn recount(state: &mut GuestState, files: usize) -> wasmtime::Result<()> {
+fn recount(state: &mut GuestInstanceData, files: usize) -> wasmtime::Result<()> {
     let mut objects = ResourceTableUsage::measure(state.wasi.ctx().table);
     if state.open_files.is_some() {
         objects.bytes += objects.streams * STREAM_BYTES;
@@ -181,7 +187,7 @@ fn recount(state: &mut GuestState, files: usize) -> wasmtime::Result<()> {
     set_host_memory(state, total_bytes as u64 + state.usage.reply_bytes)
 }
 
-fn set_host_memory(state: &mut GuestState, bytes: u64) -> wasmtime::Result<()> {
+fn set_host_memory(state: &mut GuestInstanceData, bytes: u64) -> wasmtime::Result<()> {
     if state.memory.try_set_host_bytes(bytes)? {
         Ok(())
     } else {

@@ -74,7 +74,7 @@ pub(crate) struct RunnerMemoryFullError;
 /// All jobs together have reached the limit of open files.
 #[derive(Debug, thiserror::Error)]
 #[error("the files that all jobs of a runner may have open are used up (ulimit -n)")]
-pub(crate) struct RunnerFileLimitError;
+pub(crate) struct RunnerOpenFileLimitError;
 
 /// The host holds more for a job than its memory limit allows.
 #[derive(Debug, thiserror::Error)]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use hourhand_util::loop_monitor::LoopMonitor;
 use wasmtime::{Engine, EngineWeak};
 
-use crate::SandboxError;
+use crate::SandboxSetupError;
 
 /// The length of a tick: the precision of timeouts, and how long a guest holds its thread.
 const TICK: Duration = Duration::from_millis(10);
@@ -52,7 +52,7 @@ impl EpochTicker {
         engine: &Engine,
         loops: &LoopMonitor,
         on_tick: impl Fn() + Send + 'static,
-    ) -> Result<Self, SandboxError> {
+    ) -> Result<Self, SandboxSetupError> {
         let shared = Arc::<EpochTickerState>::default();
         let thread_state = Arc::clone(&shared);
         let engine = engine.weak();
@@ -68,7 +68,7 @@ impl EpochTicker {
             .name("epoch".to_owned())
             .spawn(run)
             .map_err(|error| {
-                SandboxError::Engine(format!("cannot start the epoch thread: {error}"))
+                SandboxSetupError::Engine(format!("cannot start the epoch thread: {error}"))
             })?;
         Ok(Self {
             shared,

@@ -3,7 +3,7 @@
 //! Each check covers one kind of file that people put into the handlers directory, before anything is compiled. Files
 //! that are not WebAssembly are refused in `file_type`.
 
-use super::module_info::{ModuleRole, WasmEncoding, WasmModuleInfo};
+use super::module_info::{HandlerOrWasiCommand, WasmEncoding, WasmModuleInfo};
 use crate::ModuleLoadError;
 
 /// The version of `hourhand:job` that this runner serves.
@@ -26,7 +26,9 @@ const WASI_PREVIEW1: &str = "wasi_snapshot_preview1.";
 ///
 /// # Errors
 /// [`ModuleLoadError::Refused`] when it cannot serve.
-pub(crate) fn determine_role(info: &WasmModuleInfo) -> Result<ModuleRole, ModuleLoadError> {
+pub(crate) fn determine_role(
+    info: &WasmModuleInfo,
+) -> Result<HandlerOrWasiCommand, ModuleLoadError> {
     const WITHOUT_THREADS: &str =
         "build it for wasm32-wasip1, without threads (no -pthread, no wasm32-wasip1-threads)";
 
@@ -54,22 +56,24 @@ pub(crate) fn determine_role(info: &WasmModuleInfo) -> Result<ModuleRole, Module
             return refuse_version(&version);
         }
         refuse_foreign_imports(info)?;
-        return Ok(ModuleRole::Handler);
+        return Ok(HandlerOrWasiCommand::Handler);
     }
 
     refuse_foreign_imports(info)?;
-    match info.form {
+    match info.encoding {
         WasmEncoding::Core => core_role(info),
         WasmEncoding::Component => component_role(info),
     }
 }
 
-fn core_role(info: &WasmModuleInfo) -> Result<ModuleRole, ModuleLoadError> {
+fn core_role(info: &WasmModuleInfo) -> Result<HandlerOrWasiCommand, ModuleLoadError> {
     let exports = |name: &str| info.exports.iter().any(|export| export == name);
     if exports("_start") {
         return match info.imports.iter().find(|import| !is_wasi(import)) {
-            None if is_plain_program(info, ModuleRole::Command) => Ok(ModuleRole::Command),
-            None => refuse_old_libc(info).map(|()| ModuleRole::Command),
+            None if is_plain_program(info, HandlerOrWasiCommand::Command) => {
+                Ok(HandlerOrWasiCommand::Command)
+            }
+            None => refuse_old_libc(info).map(|()| HandlerOrWasiCommand::Command),
             Some(import) => refused(
                 &format!(
                     "it is a command (exports _start) that imports {import}, and commands are given WASI only"
@@ -90,9 +94,9 @@ fn core_role(info: &WasmModuleInfo) -> Result<ModuleRole, ModuleLoadError> {
 }
 
 /// Whether the module is a plain program: a command that runs unchanged, without an adapter to WASI 0.2.
-pub(crate) fn is_plain_program(info: &WasmModuleInfo, role: ModuleRole) -> bool {
-    role == ModuleRole::Command
-        && info.form == WasmEncoding::Core
+pub(crate) fn is_plain_program(info: &WasmModuleInfo, role: HandlerOrWasiCommand) -> bool {
+    role == HandlerOrWasiCommand::Command
+        && info.encoding == WasmEncoding::Core
         && info
             .imports
             .iter()
@@ -138,13 +142,13 @@ fn clang_version(producer: &str) -> Option<[u32; 3]> {
     Some([major, minor, patch])
 }
 
-fn component_role(info: &WasmModuleInfo) -> Result<ModuleRole, ModuleLoadError> {
+fn component_role(info: &WasmModuleInfo) -> Result<HandlerOrWasiCommand, ModuleLoadError> {
     let version = info
         .exports
         .iter()
         .find_map(|export| export.strip_prefix(COMMAND_PREFIX));
     match version {
-        Some(version) if version.starts_with("0.2.") => return Ok(ModuleRole::Command),
+        Some(version) if version.starts_with("0.2.") => return Ok(HandlerOrWasiCommand::Command),
         Some(version) => {
             return refused(
                 &format!("it is a command of WASI {version}; this runner runs those of WASI 0.2"),
@@ -199,7 +203,7 @@ fn refuse_version<T>(version: &str) -> Result<T, ModuleLoadError> {
 
 /// Refuses modules of toolchains whose imports the sandbox does not offer.
 fn refuse_foreign_imports(info: &WasmModuleInfo) -> Result<(), ModuleLoadError> {
-    if info.form == WasmEncoding::Component {
+    if info.encoding == WasmEncoding::Component {
         return Ok(());
     }
     let imports_from = |prefix: &str| info.imports.iter().any(|import| import.starts_with(prefix));

@@ -18,14 +18,14 @@ use super::image::SplitInterpreterComponent;
 use super::load::sha256_of;
 use super::module_info::WasmModuleInfo;
 use crate::limits::engine::{CodegenSettings, MEMORIES_MAX, TABLE_ELEMENTS_MAX, TABLES_MAX};
-use crate::{CompilationInfo, ModuleLoadError, ModuleRole, SandboxConfig};
+use crate::{CompilationInfo, HandlerOrWasiCommand, ModuleLoadError, SandboxConfig};
 
 /// Compiled code whose memory is prepared, so that the first job doesn't have to.
 pub(crate) struct LinkableCode {
     pub(crate) code: Arc<CompiledCode>,
     /// The memory image to link, if the code is an interpreter.
     pub(crate) image: Option<wasmtime::Module>,
-    pub(crate) build: CompilationInfo,
+    pub(crate) compilation: CompilationInfo,
 }
 
 pub(crate) struct CompiledCodeProvider {
@@ -94,7 +94,7 @@ impl CompiledCodeProvider {
         &self,
         bytes: &[u8],
         info: &WasmModuleInfo,
-        role: ModuleRole,
+        role: HandlerOrWasiCommand,
         sha256: &str,
     ) -> Result<LinkableCode, ModuleLoadError> {
         if !self.is_cached(sha256)
@@ -127,7 +127,7 @@ impl CompiledCodeProvider {
         Ok(LinkableCode {
             code,
             image: None,
-            build: compilation,
+            compilation,
         })
     }
 
@@ -175,7 +175,7 @@ impl CompiledCodeProvider {
         Ok(LinkableCode {
             code,
             image: Some(image),
-            build: CompilationInfo {
+            compilation: CompilationInfo {
                 compile_ms,
                 ..compilation
             },

@@ -27,7 +27,7 @@ use wasmtime::Engine;
 
 use super::cache;
 use super::code::{CompiledCode, CompilerInput};
-use super::compile_process::{COMMAND, CompileTask, lower_priority, thread_count};
+use super::compile_process::{COMMAND, CompileProcessArguments, lower_priority, thread_count};
 use crate::ModuleLoadError;
 use crate::limits::engine::CodegenSettings;
 
@@ -51,13 +51,13 @@ const MEMORY_POLL_MS_MIN: u64 = 5;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The binary of the compile process.
-static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
+static COMPILER_BINARY: OnceLock<PathBuf> = OnceLock::new();
 
 /// From now on, modules are compiled by processes that run `program`, which must be a `hourhand` of this very build.
 /// Only the first call has an effect.
 pub fn set_compiler_binary(program: PathBuf) {
     // A second call names the same binary.
-    let _ = PROGRAM.set(program);
+    let _ = COMPILER_BINARY.set(program);
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -97,7 +97,7 @@ impl WasmCompiler {
         module: &[u8],
         source: impl FnOnce() -> Result<CompilerInput, ModuleLoadError>,
     ) -> Result<CompilerOutput, ModuleLoadError> {
-        if let Some(program) = PROGRAM.get() {
+        if let Some(program) = COMPILER_BINARY.get() {
             let child = self.start_child(program)?;
             return self.compile_in_child(child, module);
         }
@@ -127,7 +127,7 @@ impl WasmCompiler {
     }
 
     fn try_start_child(&self, program: &Path) -> io::Result<Child> {
-        let task = CompileTask {
+        let task = CompileProcessArguments {
             settings: self.settings,
             compatibility: cache::engine_compatibility(&self.engine),
             memory_bytes_max: self.limits.memory_bytes_max,

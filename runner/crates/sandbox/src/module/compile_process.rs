@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::code::CompilerInput;
 use super::{cache, check, module_info};
 use crate::ModuleLoadError;
-use crate::limits::engine::{self, CodegenSettings, InstanceAllocation};
+use crate::limits::engine::{self, CodegenSettings, WasmInstancePoolingMode};
 
 /// The first argument of a compile process.
 pub const COMMAND: &str = "__compile";
@@ -29,7 +29,7 @@ const EXTRA_CPU_TIME: Duration = Duration::from_secs(10);
 const THREADS_MAX: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct CompileTask {
+pub(crate) struct CompileProcessArguments {
     /// The settings that the code depends on.
     pub(crate) settings: CodegenSettings,
     /// [`cache::engine_compatibility`] of the engine that is to run the code.
@@ -40,7 +40,7 @@ pub(crate) struct CompileTask {
     pub(crate) parent_pid: u32,
 }
 
-impl CompileTask {
+impl CompileProcessArguments {
     pub(crate) fn to_args(self) -> [String; 6] {
         [
             self.settings.allocation.as_str().to_owned(),
@@ -68,7 +68,7 @@ impl CompileTask {
 
         Some(Self {
             settings: CodegenSettings {
-                allocation: InstanceAllocation::from_name(allocation)?,
+                allocation: WasmInstancePoolingMode::from_name(allocation)?,
                 memory_bytes_max: handler_bytes.parse().ok()?,
             },
             compatibility: compatibility.parse().ok()?,
@@ -81,7 +81,7 @@ impl CompileTask {
 
 /// Compiles the module on stdin; `args` follow [`COMMAND`].
 pub fn run_compile_process(args: &[OsString]) -> ExitCode {
-    let Some(task) = CompileTask::from_args(args) else {
+    let Some(task) = CompileProcessArguments::from_args(args) else {
         // This message is only seen by a user who ran the command by hand.
         let _ = writeln!(
             io::stderr(),
@@ -110,7 +110,7 @@ pub fn run_compile_process(args: &[OsString]) -> ExitCode {
     }
 }
 
-fn compile_stdin(task: &CompileTask) -> Result<Vec<u8>, ModuleLoadError> {
+fn compile_stdin(task: &CompileProcessArguments) -> Result<Vec<u8>, ModuleLoadError> {
     // Build rayon's global pool before the module is parsed.
     rayon::ThreadPoolBuilder::new()
         .num_threads(thread_count())
@@ -156,7 +156,7 @@ pub(crate) fn lower_priority() {
 }
 
 /// Lowers the priority of this process, lets it die with the runner, and limits its resources.
-fn limit_this_process(task: &CompileTask) -> io::Result<()> {
+fn limit_this_process(task: &CompileProcessArguments) -> io::Result<()> {
     lower_priority();
     for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP] {
         // SAFETY: ignoring a signal installs no handler. A service manager sends signals to all processes of a service:
@@ -231,11 +231,11 @@ mod tests {
     #[test]
     fn a_task_is_read_as_it_was_written() {
         for allocation in [
-            InstanceAllocation::Pool,
-            InstanceAllocation::TightPool,
-            InstanceAllocation::OnDemand,
+            WasmInstancePoolingMode::Pool,
+            WasmInstancePoolingMode::TightPool,
+            WasmInstancePoolingMode::OnDemand,
         ] {
-            let task = CompileTask {
+            let task = CompileProcessArguments {
                 settings: CodegenSettings {
                     allocation,
                     memory_bytes_max: 7 << 20,
@@ -246,8 +246,8 @@ mod tests {
                 parent_pid: 4_711,
             };
             let args: Vec<OsString> = task.to_args().map(OsString::from).into();
-            assert_eq!(CompileTask::from_args(&args), Some(task));
-            assert_eq!(CompileTask::from_args(&args[1..]), None);
+            assert_eq!(CompileProcessArguments::from_args(&args), Some(task));
+            assert_eq!(CompileProcessArguments::from_args(&args[1..]), None);
         }
     }
 

@@ -87,7 +87,7 @@ impl<'a> SplitInterpreterComponent<'a> {
 
         let sections = read_sections(bytes)?;
         let modules = core_modules(&sections)?;
-        let mut totals = CoreInstanceTotals::default();
+        let mut totals = WasmCoreInstanceSizes::default();
         for index in instantiated_modules(&sections)? {
             totals.add(index, modules.get(index)?)?;
         }
@@ -280,7 +280,7 @@ fn instantiated_modules(component: &[RawSection<'_>]) -> Option<Vec<usize>> {
 
 /// The code, tables and memories of all core instances of a component.
 #[derive(Default)]
-struct CoreInstanceTotals {
+struct WasmCoreInstanceSizes {
     code_bytes: usize,
     /// The most pages that an import of a memory asks for.
     pages_imported: u64,
@@ -289,7 +289,7 @@ struct CoreInstanceTotals {
     memories: Vec<(usize, encoder::MemoryType)>,
 }
 
-impl CoreInstanceTotals {
+impl WasmCoreInstanceSizes {
     /// Adds an instance of a module. `None` if a section is invalid, or there are too many items.
     fn add(&mut self, module_index: usize, module: &[RawSection<'_>]) -> Option<()> {
         for section in module {

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::cache::CodeCache;
 use super::image::SplitInterpreterComponent;
 use super::load::{CompilationInfo, HandlerModule, ModuleLoader, sha256_of};
-use super::module_info::{self, ModuleRole, WasmEncoding};
+use super::module_info::{self, HandlerOrWasiCommand, WasmEncoding};
 use super::script::check_script;
 use super::{check, file_type, return_checks, sections, size_limits};
 use crate::limits::engine;
@@ -19,9 +19,9 @@ pub struct ModuleInspection {
     /// Its size, in bytes.
     pub size_bytes: u64,
     /// Core module or component; `None` if it is not WebAssembly.
-    pub form: Option<WasmEncoding>,
+    pub encoding: Option<WasmEncoding>,
     /// What it serves as; `None` if it cannot serve.
-    pub role: Option<ModuleRole>,
+    pub role: Option<HandlerOrWasiCommand>,
     /// The version of `hourhand:job` that it was built for.
     pub interface: Option<String>,
     /// The metadata of its handlers; empty if it serves the kind in its file name.
@@ -35,7 +35,7 @@ pub struct ModuleInspection {
     /// The initial size of its largest memory, in bytes; `None` if it is not WebAssembly.
     pub memory_bytes_initial: Option<u64>,
     /// The time to compile it, and what it needs of the pool; `None` if it does not load.
-    pub build: Option<CompilationInfo>,
+    pub compilation: Option<CompilationInfo>,
     /// Why a runner does not load it.
     pub refusal: Option<ModuleLoadError>,
 }
@@ -62,7 +62,7 @@ pub fn check_sections(bytes: &[u8]) -> Result<(), ModuleLoadError> {
         let role = check::determine_role(&info)?;
         size_limits::check(bytes)?;
 
-        if info.form == WasmEncoding::Core {
+        if info.encoding == WasmEncoding::Core {
             sections::prepare_for_wrapping(bytes, role)?;
         }
         return_checks::insert_checks(bytes)
@@ -84,7 +84,7 @@ pub fn inspect(
     let mut inspection = ModuleInspection {
         sha256: sha256_of(bytes),
         size_bytes: bytes.len() as u64,
-        form: module_info::encoding_from_header(bytes),
+        encoding: module_info::encoding_from_header(bytes),
         role: None,
         interface: None,
         declared: Vec::new(),
@@ -92,7 +92,7 @@ pub fn inspect(
         exports: Vec::new(),
         producers: Vec::new(),
         memory_bytes_initial: None,
-        build: None,
+        compilation: None,
         refusal: None,
     };
 
@@ -123,7 +123,7 @@ pub fn inspect(
     inspection.producers = info.producers;
 
     match try_load(name, bytes, memory_bytes_max, cache_dir) {
-        Ok(module) => inspection.build = Some(module.build().clone()),
+        Ok(module) => inspection.compilation = Some(module.compilation().clone()),
         Err(refusal) => inspection.refusal = Some(refusal),
     }
     inspection

@@ -20,12 +20,12 @@ use super::script::SqlScript;
 use super::{check, file_type, size_limits};
 use crate::attempt::bindings::InterpreterPre;
 use crate::attempt::direct::CoreModuleHandler;
-use crate::attempt::guest::GuestState;
+use crate::attempt::guest::GuestInstanceData;
 use crate::attempt::imports;
 use crate::attempt::preview1::{self, LinkedWasiProgram};
 use crate::capabilities::HostLinkers;
 use crate::limits::engine::CodegenSettings;
-use crate::{HandlerFileFormat, HandlerMetadata, ModuleRole, SandboxConfig};
+use crate::{HandlerFileFormat, HandlerMetadata, HandlerOrWasiCommand, SandboxConfig};
 
 /// Why a module is not loaded. The message names the cause and, if there is one, the fix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -101,7 +101,7 @@ struct LoadedModuleData {
     name: String,
     declared: Vec<HandlerMetadata>,
     sha256: String,
-    build: CompilationInfo,
+    compilation: CompilationInfo,
     memory_needed: AtomicU64,
     files_needed: AtomicU64,
     imports_http: bool,
@@ -110,15 +110,15 @@ struct LoadedModuleData {
 /// The function that runs a job.
 pub(crate) enum HandlerEntryPoint {
     /// The handler of `hourhand:job`.
-    Handler(InterpreterPre<GuestState>),
+    Component(InterpreterPre<GuestInstanceData>),
     /// The `hourhand:job` handler of a core module that is not wrapped.
     Direct(CoreModuleHandler),
     /// A command's `wasi:cli/run`.
-    Command(CommandPre<GuestState>),
+    Command(CommandPre<GuestInstanceData>),
     /// A plain program's `_start`.
     Program(LinkedWasiProgram),
     /// The statements of a `.sql` file.
-    Script(SqlScript),
+    SqlScript(SqlScript),
     /// A request to the application. The grants have its URL.
     Webhook,
 }
@@ -145,7 +145,7 @@ impl HandlerModule {
             name: name.to_owned(),
             declared: Vec::new(),
             sha256: sha256_of(bytes),
-            build: CompilationInfo {
+            compilation: CompilationInfo {
                 compile_ms: Some(0),
                 ..CompilationInfo::default()
             },
@@ -158,7 +158,7 @@ impl HandlerModule {
     /// The format of its file.
     pub fn format(&self) -> HandlerFileFormat {
         match self.0.entry {
-            HandlerEntryPoint::Script(_) => HandlerFileFormat::Sql,
+            HandlerEntryPoint::SqlScript(_) => HandlerFileFormat::Sql,
             HandlerEntryPoint::Webhook => HandlerFileFormat::Webhook,
             _ => HandlerFileFormat::Wasm,
         }
@@ -166,7 +166,7 @@ impl HandlerModule {
 
     /// Its statements, if it is a `.sql` handler.
     pub fn script(&self) -> Option<&SqlScript> {
-        if let HandlerEntryPoint::Script(script) = &self.0.entry {
+        if let HandlerEntryPoint::SqlScript(script) = &self.0.entry {
             Some(script)
         } else {
             None
@@ -189,8 +189,8 @@ impl HandlerModule {
     }
 
     /// How it was compiled, and what it needs of the pool.
-    pub fn build(&self) -> &CompilationInfo {
-        &self.0.build
+    pub fn compilation(&self) -> &CompilationInfo {
+        &self.0.compilation
     }
 
     /// The expected memory use of a job, in bytes: the module's initial size, or the peak of its jobs so far.
@@ -216,7 +216,7 @@ impl HandlerModule {
         }
     }
 
-    pub(crate) fn entry(&self) -> &HandlerEntryPoint {
+    pub(crate) fn entry_point(&self) -> &HandlerEntryPoint {
         &self.0.entry
     }
 }
@@ -233,7 +233,7 @@ impl std::fmt::Debug for HandlerModule {
 /// Loads modules for one engine.
 pub(crate) struct ModuleLoader {
     linkers: HostLinkers,
-    program_linker: wasmtime::Linker<GuestState>,
+    program_linker: wasmtime::Linker<GuestInstanceData>,
     pub(crate) code: CompiledCodeProvider,
     memory_bytes_max: u64,
     memory_bytes_total: u64,
@@ -289,7 +289,7 @@ impl ModuleLoader {
             name: name.to_owned(),
             declared,
             sha256,
-            build: linkable.build,
+            compilation: linkable.compilation,
             memory_needed: info.memory_bytes_initial.into(),
             files_needed: AtomicU64::new(0),
             imports_http,
@@ -300,7 +300,7 @@ impl ModuleLoader {
     pub(crate) fn read_and_check(
         &self,
         bytes: &[u8],
-    ) -> Result<(WasmModuleInfo, ModuleRole), ModuleLoadError> {
+    ) -> Result<(WasmModuleInfo, HandlerOrWasiCommand), ModuleLoadError> {
         file_type::check_wasm_header(bytes)?;
         let info = module_info::read(bytes)?;
         if let Err(error) = &info.declared {
@@ -317,11 +317,11 @@ impl ModuleLoader {
     fn link(
         &self,
         linkable: &LinkableCode,
-        role: ModuleRole,
+        role: HandlerOrWasiCommand,
     ) -> Result<HandlerEntryPoint, ModuleLoadError> {
         let component = match &*linkable.code {
             CompiledCode::Component(component) => component,
-            CompiledCode::Core(module) if role == ModuleRole::Handler => {
+            CompiledCode::Core(module) if role == HandlerOrWasiCommand::Handler => {
                 return CoreModuleHandler::link(&self.linkers.direct, module)
                     .map(HandlerEntryPoint::Direct);
             }
@@ -347,7 +347,7 @@ impl ModuleLoader {
             ))
         })?;
 
-        if role == ModuleRole::Command {
+        if role == HandlerOrWasiCommand::Command {
             let command = CommandPre::new(linked).map(HandlerEntryPoint::Command);
             return command.map_err(|error| {
                 ModuleLoadError::Refused(format!(
@@ -356,7 +356,7 @@ impl ModuleLoader {
             });
         }
 
-        InterpreterPre::new(linked).map(HandlerEntryPoint::Handler).map_err(|error| {
+        InterpreterPre::new(linked).map(HandlerEntryPoint::Component).map_err(|error| {
             ModuleLoadError::Refused(format!(
                 "its handler has another signature than hourhand:job asks for ({error:#}); build it with the \
                  hourhand-sdk of this runner's version"

@@ -30,7 +30,7 @@ pub enum WasmEncoding {
 
 /// What a module serves as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ModuleRole {
+pub enum HandlerOrWasiCommand {
     /// It exports the handler of `hourhand:job`.
     Handler,
     /// It is a plain WASI command, with stdin, stdout and an exit code.
@@ -39,7 +39,7 @@ pub enum ModuleRole {
 
 #[derive(Debug, Clone)]
 pub(crate) struct WasmModuleInfo {
-    pub(crate) form: WasmEncoding,
+    pub(crate) encoding: WasmEncoding,
     /// `module` or `module.name` for a core module; interface names for a component.
     pub(crate) imports: Vec<String>,
     pub(crate) exports: Vec<String>,
@@ -61,7 +61,7 @@ pub(crate) struct WasmModuleInfo {
 impl WasmModuleInfo {
     fn new() -> Self {
         Self {
-            form: WasmEncoding::Core,
+            encoding: WasmEncoding::Core,
             imports: Vec::new(),
             exports: Vec::new(),
             name_bytes: 0,
@@ -98,7 +98,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<WasmModuleInfo, ModuleLoadError> {
         match payload {
             Payload::Version { encoding, .. } if outermost => {
                 depth += 1;
-                info.form = match encoding {
+                info.encoding = match encoding {
                     Encoding::Module => WasmEncoding::Core,
                     Encoding::Component => WasmEncoding::Component,
                 };

@@ -40,23 +40,23 @@ hourhand_core::error_into_string!(SqlScriptCheckError);
 
 /// A `.sql` handler, as each dialect reads it. Only its manifest shows which one counts.
 #[derive(Debug)]
-pub struct SqlScript([ScriptInDialect; 3]);
+pub struct SqlScript([SqlScriptInDialect; 3]);
 
 /// The result of parsing a file in one dialect.
 #[derive(Debug)]
-struct ScriptInDialect {
+struct SqlScriptInDialect {
     dialect: SqlDialect,
-    parsed: Result<Vec<SqlScriptStatement>, ScriptParseError>,
+    parsed: Result<Vec<SqlScriptStatement>, SqlScriptParseError>,
 }
 
 #[derive(Debug)]
-struct ScriptParseError {
+struct SqlScriptParseError {
     /// How far the dialect has read the file, in bytes.
     offset: usize,
     error: ModuleLoadError,
 }
 
-impl ScriptParseError {
+impl SqlScriptParseError {
     fn new(syntax_error: SqlSyntaxError, text: &str) -> Self {
         let message = format!(
             "line {}: {}",
@@ -91,7 +91,7 @@ pub(crate) struct SqlScriptStatement {
     /// Its text, without the semicolon.
     pub(crate) text: String,
     /// Where each `:name` is in the text.
-    pub(crate) names: Vec<Range<usize>>,
+    pub(crate) name_ranges: Vec<Range<usize>>,
     /// What each name stands for.
     pub(crate) sources: Vec<SqlParameterSource>,
     /// The times in RFC 3339 that it uses without a conversion.
@@ -107,7 +107,7 @@ pub(crate) struct SqlScriptStatement {
 impl SqlScriptStatement {
     pub(crate) fn statement(&self) -> Statement<'_> {
         Statement {
-            name_ranges: &self.names,
+            name_ranges: &self.name_ranges,
             ..Statement::new(&self.text)
         }
     }
@@ -118,12 +118,12 @@ impl SqlScriptStatement {
 pub(crate) enum SqlParameterSource {
     /// Keys of the payload, joined by dots.
     Payload(String),
-    Job(JobFieldParameter),
+    Job(SqlJobFieldParameter),
 }
 
 /// A field of the job that a statement can use as `:hourhand.NAME`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum JobFieldParameter {
+pub(crate) enum SqlJobFieldParameter {
     JobId,
     Attempt,
     Time(JobTimestampKind, TimestampFormat),
@@ -146,40 +146,40 @@ pub(crate) enum TimestampFormat {
     Day,
 }
 
-const JOB_FIELDS: [(&str, JobFieldParameter); 9] = [
-    ("job_id", JobFieldParameter::JobId),
-    ("attempt", JobFieldParameter::Attempt),
+const JOB_FIELDS: [(&str, SqlJobFieldParameter); 9] = [
+    ("job_id", SqlJobFieldParameter::JobId),
+    ("attempt", SqlJobFieldParameter::Attempt),
     (
         "enqueued_utc",
-        JobFieldParameter::Time(JobTimestampKind::Enqueued, TimestampFormat::Utc),
+        SqlJobFieldParameter::Time(JobTimestampKind::Enqueued, TimestampFormat::Utc),
     ),
     (
         "enqueued_ms",
-        JobFieldParameter::Time(JobTimestampKind::Enqueued, TimestampFormat::Milliseconds),
+        SqlJobFieldParameter::Time(JobTimestampKind::Enqueued, TimestampFormat::Milliseconds),
     ),
     (
         "scheduled_utc",
-        JobFieldParameter::Time(JobTimestampKind::Scheduled, TimestampFormat::Utc),
+        SqlJobFieldParameter::Time(JobTimestampKind::Scheduled, TimestampFormat::Utc),
     ),
     (
         "scheduled_ms",
-        JobFieldParameter::Time(JobTimestampKind::Scheduled, TimestampFormat::Milliseconds),
+        SqlJobFieldParameter::Time(JobTimestampKind::Scheduled, TimestampFormat::Milliseconds),
     ),
     (
         "scheduled_day",
-        JobFieldParameter::Time(JobTimestampKind::Scheduled, TimestampFormat::Day),
+        SqlJobFieldParameter::Time(JobTimestampKind::Scheduled, TimestampFormat::Day),
     ),
     (
         "enqueued_at",
-        JobFieldParameter::Time(JobTimestampKind::Enqueued, TimestampFormat::Rfc3339),
+        SqlJobFieldParameter::Time(JobTimestampKind::Enqueued, TimestampFormat::Rfc3339),
     ),
     (
         "scheduled_for",
-        JobFieldParameter::Time(JobTimestampKind::Scheduled, TimestampFormat::Rfc3339),
+        SqlJobFieldParameter::Time(JobTimestampKind::Scheduled, TimestampFormat::Rfc3339),
     ),
 ];
 
-impl JobFieldParameter {
+impl SqlJobFieldParameter {
     /// Its `:name`.
     pub(crate) fn name(self) -> String {
         let name = JOB_FIELDS
@@ -207,7 +207,7 @@ impl SqlScript {
         for candidate in &script.0 {
             match &candidate.parsed {
                 Ok(_) => return Ok(script),
-                Err(error) => furthest = Some(ScriptParseError::furthest(furthest, error)),
+                Err(error) => furthest = Some(SqlScriptParseError::furthest(furthest, error)),
             }
         }
 
@@ -223,10 +223,10 @@ impl SqlScript {
     /// When it is no text.
     pub fn read(bytes: &[u8]) -> Result<Self, ModuleLoadError> {
         let text = decode_text(bytes).map_err(ModuleLoadError::sanitised)?;
-        let parse_in = |dialect| ScriptInDialect {
+        let parse_in = |dialect| SqlScriptInDialect {
             dialect,
             parsed: parse_statements(dialect, &text)
-                .map_err(|syntax_error| ScriptParseError::new(syntax_error, &text)),
+                .map_err(|syntax_error| SqlScriptParseError::new(syntax_error, &text)),
         };
         Ok(Self(SqlDialect::ALL.map(parse_in)))
     }
@@ -250,7 +250,7 @@ impl SqlScript {
                     None => return Ok((candidate.dialect, statements)),
                     refusal => access_refusal = access_refusal.or(refusal),
                 },
-                Err(error) => parse_error = Some(ScriptParseError::furthest(parse_error, error)),
+                Err(error) => parse_error = Some(SqlScriptParseError::furthest(parse_error, error)),
             }
         }
 
@@ -390,7 +390,7 @@ fn time_warnings(
             TimestampFormat::Utc,
             TimestampFormat::Milliseconds,
         ]
-        .map(|time_format| JobFieldParameter::Time(timestamp_kind, time_format).name());
+        .map(|time_format| SqlJobFieldParameter::Time(timestamp_kind, time_format).name());
         Some(format!(
             "line {line}: {raw} is text in RFC 3339, and {pitfall}: use {utc}, or {ms} for milliseconds"
         ))
@@ -503,7 +503,7 @@ fn check_start(dialect: SqlDialect, sql: &str, first: &SqlToken<'_>) -> Result<(
             "END has no block: put DELIMITER // before a statement with semicolons in it, and // after it"
                 .to_owned()
         }
-        word if statement.transaction_control(dialect, DatabaseAccess::Write).is_err() => {
+        word if statement.check_transaction_control(dialect, DatabaseAccess::Write).is_err() => {
             format!("remove {}: {RULE}", word.to_uppercase())
         }
         _ if is_set && statement.has_word(dialect, "autocommit @@autocommit") => {
@@ -559,7 +559,7 @@ fn parse_statement(
     let mut statement = SqlScriptStatement {
         line,
         text: text.to_owned(),
-        names: Vec::new(),
+        name_ranges: Vec::new(),
         sources: Vec::new(),
         raw_times: Vec::new(),
         copy_warning: None,
@@ -573,7 +573,7 @@ fn parse_statement(
         }
 
         let source = parameter_source(name)?;
-        if let SqlParameterSource::Job(JobFieldParameter::Time(
+        if let SqlParameterSource::Job(SqlJobFieldParameter::Time(
             timestamp_kind,
             TimestampFormat::Rfc3339,
         )) = source
@@ -584,7 +584,7 @@ fn parse_statement(
         }
 
         let start = name.offset - tokens[0].offset;
-        statement.names.push(start..start + name.text.len());
+        statement.name_ranges.push(start..start + name.text.len());
         statement.sources.push(source);
     }
     Ok(statement)

@@ -27,7 +27,7 @@ const RANDOM_BYTES_MAX: u64 = 1 << 20;
 
 /// Why there is no snapshot.
 #[derive(Debug, thiserror::Error)]
-pub enum SnapshotError {
+pub enum InterpreterSnapshotError {
     /// The file is no engine that this sandbox can run.
     #[error("{0}")]
     Engine(#[from] ModuleLoadError),
@@ -53,7 +53,7 @@ pub(crate) fn prepare<'a>(
     program: &[u8],
     time_max: Duration,
     log: fn(&str),
-) -> Result<PreparedInterpreter<'a>, SnapshotError> {
+) -> Result<PreparedInterpreter<'a>, InterpreterSnapshotError> {
     let no_engine =
         |reason: String| ModuleLoadError::Refused(format!("it is no engine: {reason}")).sanitised();
     let wrong_shape =
@@ -92,7 +92,7 @@ pub(crate) fn prepare<'a>(
     let (output,) = prepare
         .call(&mut store, (program,))
         .map_err(|error| explain_trap(&error, memory_bytes_max))?;
-    let output = output.map_err(SnapshotError::Program)?;
+    let output = output.map_err(InterpreterSnapshotError::Program)?;
 
     Ok(PreparedInterpreter {
         output,
@@ -135,10 +135,10 @@ impl PreparedInterpreter<'_> {
     ///
     /// # Errors
     /// When the output is not valid as the section `hourhand.handlers`.
-    pub fn into_module(mut self) -> Result<Vec<u8>, SnapshotError> {
+    pub fn into_module(mut self) -> Result<Vec<u8>, InterpreterSnapshotError> {
         handler_metadata::parse(&self.output)
             .and_then(|declared| handler_metadata::check_unique_kinds(&declared))
-            .map_err(|error| SnapshotError::Program(error.to_string()))?;
+            .map_err(|error| InterpreterSnapshotError::Program(error.to_string()))?;
 
         let (memory,) = self
             .instance
@@ -153,8 +153,8 @@ impl PreparedInterpreter<'_> {
     }
 }
 
-fn explain_trap(error: &wasmtime::Error, memory_bytes_max: u64) -> SnapshotError {
-    SnapshotError::Program(match error.downcast_ref::<Trap>() {
+fn explain_trap(error: &wasmtime::Error, memory_bytes_max: u64) -> InterpreterSnapshotError {
+    InterpreterSnapshotError::Program(match error.downcast_ref::<Trap>() {
         Some(Trap::StackOverflow) => "the code outside of handlers recursed too deeply".to_owned(),
         Some(trap) => format!(
             "the engine crashed in the code outside of handlers ({trap}): it may have needed more than {} of memory",

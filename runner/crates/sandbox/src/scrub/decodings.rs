@@ -9,15 +9,15 @@ const LAYERS_MAX: usize = 3;
 const UTF16_ESCAPE_BYTES: usize = 6;
 
 /// A text with some of its escapes decoded.
-pub(super) struct DecodedText<'a> {
+pub(super) struct UnescapedText<'a> {
     pub(super) bytes: Cow<'a, [u8]>,
     /// The position in the original of each byte, and of the end. Empty if nothing was decoded.
     original_offsets: Vec<usize>,
 }
 
 /// `text` itself and all its decodings. A text without escapes is not copied.
-pub(super) fn decodings(text: &[u8]) -> impl Iterator<Item = DecodedText<'_>> {
-    let plain = DecodedText {
+pub(super) fn decodings(text: &[u8]) -> impl Iterator<Item = UnescapedText<'_>> {
+    let plain = UnescapedText {
         bytes: Cow::Borrowed(text),
         original_offsets: Vec::new(),
     };
@@ -33,7 +33,7 @@ pub(super) fn decodings(text: &[u8]) -> impl Iterator<Item = DecodedText<'_>> {
 /// Decodes the escape at the start of a text, without its first byte. Adds its bytes to the list, and returns its length.
 type EscapeDecoder = fn(&[u8], &mut Vec<u8>) -> Option<usize>;
 
-impl DecodedText<'_> {
+impl UnescapedText<'_> {
     /// Maps an offset in the decoded text to the original.
     pub(super) fn original_offset(&self, offset: usize) -> usize {
         self.original_offsets.get(offset).copied().unwrap_or(offset)

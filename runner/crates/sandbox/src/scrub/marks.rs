@@ -67,7 +67,7 @@ struct SecretMatch<'a> {
 
 /// How far the text at one position agrees with the values.
 #[derive(Default)]
-struct PrefixMatch<'a> {
+struct SecretPrefixMatch<'a> {
     bytes: usize,
     /// The longest value that is there in full.
     whole: Option<&'a SecretPattern>,
@@ -267,8 +267,8 @@ impl SecretMatcher {
     }
 
     /// Compares the text from `begin` with all values, narrowing the sorted candidates byte by byte.
-    fn match_prefix(&self, text: &[u8], begin: usize) -> PrefixMatch<'_> {
-        let mut prefix = PrefixMatch::default();
+    fn match_prefix(&self, text: &[u8], begin: usize) -> SecretPrefixMatch<'_> {
+        let mut prefix = SecretPrefixMatch::default();
         let mut values = &self.values[..];
 
         for (at, byte) in text[begin..]

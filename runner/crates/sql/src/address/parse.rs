@@ -9,8 +9,8 @@ use percent_encoding::percent_decode_str;
 
 use super::aliases::{canonical_parameter, is_tls_switch};
 use super::{
-    ChannelBinding, DatabaseServer, Password, PostgresOptions, ServerHost, SqlDialect, SslMode,
-    TargetSessionAttrs, TlsOptions,
+    ChannelBinding, Password, PostgresUrlOptions, ServerConnectOptions, ServerHost, SqlDialect,
+    SslMode, TargetSessionAttrs, TlsOptions,
 };
 
 const ENCODING_ADVICE: &str =
@@ -28,7 +28,7 @@ type UrlParameters = BTreeMap<&'static str, String>;
 
 /// How the parameters of a URL are encoded.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum QueryEncoding {
+pub(super) enum UrlQueryStringEncoding {
     /// A plus sign is a plus sign, as in libpq.
     Percent,
     /// A plus sign is a space, as in SQLAlchemy and JDBC.
@@ -77,8 +77,8 @@ pub(super) fn prisma_sqlite_path(text: &str) -> Result<PathBuf, String> {
 pub(super) fn server(
     dialect: SqlDialect,
     text: &str,
-    encoding: QueryEncoding,
-) -> Result<DatabaseServer, String> {
+    encoding: UrlQueryStringEncoding,
+) -> Result<ServerConnectOptions, String> {
     let mut parts = split_url(dialect, text, encoding)?;
     parts.retain(|_, value| !value.is_empty());
 
@@ -100,7 +100,7 @@ pub(super) fn server(
         .zip(ports.iter().cycle())
         .map(|(host, port)| single_server(dialect, parts.clone(), host, port));
     let first = servers.next().ok_or("expected a host")??;
-    Ok(DatabaseServer {
+    Ok(ServerConnectOptions {
         other_hosts: servers.collect::<Result<_, _>>()?,
         ..first
     })
@@ -112,7 +112,7 @@ fn single_server(
     mut parts: UrlParameters,
     host: &str,
     port: &str,
-) -> Result<DatabaseServer, String> {
+) -> Result<ServerConnectOptions, String> {
     let port = parse_port(dialect, port)?;
     let host = parse_host(dialect, parts.remove("socket"), host, port)?;
     let tls = tls_options(&mut parts, &host)?;
@@ -125,7 +125,7 @@ fn single_server(
         ));
     };
 
-    Ok(DatabaseServer {
+    Ok(ServerConnectOptions {
         tls,
         host,
         port,
@@ -187,7 +187,7 @@ fn connect_timeout(parts: &UrlParameters) -> Result<Option<Duration>, String> {
     }
 }
 
-fn postgres_options(mut parts: UrlParameters) -> Result<PostgresOptions, String> {
+fn postgres_options(mut parts: UrlParameters) -> Result<PostgresUrlOptions, String> {
     let bindings = [
         ("disable", ChannelBinding::Disable),
         ("prefer", ChannelBinding::Prefer),
@@ -205,7 +205,7 @@ fn postgres_options(mut parts: UrlParameters) -> Result<PostgresOptions, String>
         .remove("schema")
         .map(|schema| format!("\"{}\"", schema.replace('"', "\"\"")));
 
-    Ok(PostgresOptions {
+    Ok(PostgresUrlOptions {
         application_name: parts.remove("application_name"),
         channel_binding: parse_choice(&parts, "channel_binding", &bindings)?.unwrap_or_default(),
         options: parts.remove("options"),
@@ -240,7 +240,7 @@ fn split_host_and_port(text: &str) -> (&str, &str) {
 fn split_url(
     dialect: SqlDialect,
     text: &str,
-    encoding: QueryEncoding,
+    encoding: UrlQueryStringEncoding,
 ) -> Result<UrlParameters, String> {
     let (text, query) = text.split_once('?').unwrap_or((text, ""));
     let (authority, database) = text.split_once('/').unwrap_or((text, ""));
@@ -274,7 +274,7 @@ fn add_query_parameters(
     parts: &mut UrlParameters,
     dialect: SqlDialect,
     query: &str,
-    encoding: QueryEncoding,
+    encoding: UrlQueryStringEncoding,
 ) -> Result<(), String> {
     let mut supported: Vec<_> = COMMON_PARAMETERS.split(' ').collect();
     if dialect == SqlDialect::Postgres {
@@ -287,8 +287,8 @@ fn add_query_parameters(
 
     for (given, value) in query_pairs(query) {
         let value = match encoding {
-            QueryEncoding::WebForm => percent_decode(&value.replace('+', " "))?,
-            QueryEncoding::Percent => percent_decode(value)?,
+            UrlQueryStringEncoding::WebForm => percent_decode(&value.replace('+', " "))?,
+            UrlQueryStringEncoding::Percent => percent_decode(value)?,
         };
         // Prisma's template has it for every database.
         if dialect == SqlDialect::Mysql && (given, &*value) == ("schema", "public") {
@@ -308,7 +308,8 @@ fn add_query_parameters(
 
         // SQLAlchemy repeats `host` for a list. In libpq, the last one applies, and has no port.
         let has_port = value.matches(':').count() == 1 && !value.starts_with('/');
-        let is_list_entry = has_port || encoding == QueryEncoding::WebForm && !value.contains(':');
+        let is_list_entry =
+            has_port || encoding == UrlQueryStringEncoding::WebForm && !value.contains(':');
         if name == "host" && is_list_entry {
             listed_hosts.push(value.to_owned());
         } else {

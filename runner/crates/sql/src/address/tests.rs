@@ -1,6 +1,6 @@
 use super::*;
 
-fn server(url: &str) -> DatabaseServer {
+fn server(url: &str) -> ServerConnectOptions {
     match DatabaseUrl::parse(url).unwrap() {
         DatabaseUrl::Postgres(server) | DatabaseUrl::Mysql(server) => server,
         DatabaseUrl::Sqlite(_) => panic!("{url} is a file"),

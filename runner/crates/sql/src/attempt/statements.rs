@@ -14,11 +14,11 @@ use crate::database::Database;
 use crate::driver::DriverQuery;
 use crate::mask::mask_parameters;
 use crate::rules::{STATEMENTS_MAX, statement_after_failure, too_many_statements};
-use crate::statement::{BoundStatement, TransactionControl};
+use crate::statement::{BoundStatement, SavepointRollbackEffect};
 use crate::transaction::AttemptTransaction;
 use crate::verdict::StatementError;
 use crate::{
-    DatabaseAccess, DatabaseGrant, DatabaseVerdict, DbError, IsolationLevel, NoticeLevel,
+    DatabaseAccess, DatabaseAttemptVerdict, DatabaseGrant, DbError, IsolationLevel, NoticeLevel,
     ResultSet, SqlCallError, SqlDialect, SqlDriverError, SqlExecutor, Statement, StatementLimits,
     mysql,
 };
@@ -47,7 +47,7 @@ fn check_and_bind<'a>(
     dialect: SqlDialect,
     access: DatabaseAccess,
     state: &mut DatabaseAttemptState,
-) -> Result<(TransactionControl, BoundStatement<'a>), String> {
+) -> Result<(SavepointRollbackEffect, BoundStatement<'a>), String> {
     let effect = statement.check(dialect, access)?;
 
     // A module may use other databases first.
@@ -106,7 +106,7 @@ impl DatabaseAttempt {
     ) -> Result<ResultSet, StatementError> {
         let dialect = database
             .dialect()
-            .map_err(|outage| DatabaseVerdict::report_outage(database, &outage))?;
+            .map_err(|outage| DatabaseAttemptVerdict::report_outage(database, &outage))?;
 
         state.statement_count += 1;
         if state.statement_count > STATEMENTS_MAX {
@@ -178,7 +178,7 @@ impl DatabaseAttempt {
             ..
         } = outgoing;
 
-        state.counts_as_client = dialect == SqlDialect::Mysql
+        state.counts_only_changed_rows = dialect == SqlDialect::Mysql
             && file
                 .iter()
                 .any(|statement| statement.has_word(dialect, "row_count call execute"));
@@ -188,7 +188,7 @@ impl DatabaseAttempt {
             pair[0].parameters.iter().any(mysql::is_rfc3339_text)
                 && pair[1].has_word(dialect, "row_count")
         };
-        if state.counts_as_client
+        if state.counts_only_changed_rows
             && access == DatabaseAccess::Autocommit
             && file.windows(2).any(loses_count)
         {
@@ -326,7 +326,7 @@ impl DatabaseAttempt {
         &self,
         outgoing: OutgoingStatement<'_>,
         state: &'a mut DatabaseAttemptState,
-    ) -> Result<&'a mut AttemptTransaction, DatabaseVerdict> {
+    ) -> Result<&'a mut AttemptTransaction, DatabaseAttemptVerdict> {
         let existing_index = state
             .transactions
             .iter()
@@ -349,7 +349,7 @@ impl DatabaseAttempt {
 
         let index = existing_index.unwrap_or(state.transactions.len() - 1);
         let options = &mut state.transactions[index].slot.options;
-        options.counts_only_changed_rows = state.counts_as_client;
+        options.counts_only_changed_rows = state.counts_only_changed_rows;
         options.isolation = state.isolation;
         Ok(&mut state.transactions[index])
     }
@@ -357,11 +357,12 @@ impl DatabaseAttempt {
     async fn run_in_transaction(
         &self,
         outgoing: OutgoingStatement<'_>,
-        effect: TransactionControl,
+        effect: SavepointRollbackEffect,
         state: &mut DatabaseAttemptState,
     ) -> Result<ResultSet, StatementError> {
         let transaction = self.transaction_for(outgoing, state).await?;
-        let recovers = effect == TransactionControl::RollbackToSavepoint && transaction.is_open();
+        let recovers =
+            effect == SavepointRollbackEffect::RollbackToSavepoint && transaction.is_open();
         if let Some(error) = &transaction.statement_error
             && !recovers
         {
@@ -467,7 +468,7 @@ impl SqlExecutor for DatabaseAttempt {
             // The server has ended the statement at the job's deadline. The job's timeout follows.
             Err(
                 StatementError::ForHandler(_)
-                | StatementError::EndsAttempt(DatabaseVerdict::Retry(_)),
+                | StatementError::EndsAttempt(DatabaseAttemptVerdict::Retry(_)),
             ) if monotonic() >= limits.deadline => std::future::pending().await,
             Err(StatementError::ForHandler(error)) => {
                 self.handler_error(error, grant.access, statement)

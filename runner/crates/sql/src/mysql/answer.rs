@@ -7,19 +7,19 @@ use mysql_async::prelude::{Protocol, Queryable};
 use mysql_async::{Column, QueryResult, Row, Statement as PreparedStatement, Value as MysqlValue};
 
 use super::errors::{TABLE_FULL, named_placeholder, transaction_ended};
-use super::setup::CommitMode;
-use super::state::{ConnectionHealth, RowCountMode, SessionMode};
+use super::setup::AutocommitMode;
+use super::state::{ConnectionHealth, MysqlTransactionMode, RowCountMode};
 use super::statement_kind::{self, MysqlStatementKind, calls_function};
 use super::values;
 use super::warnings::{MAINTENANCE_COLUMNS, parse_level};
 use super::{MysqlConnection, PACKET_OVERHEAD_BYTES};
 use crate::driver::DriverQuery;
 use crate::{
-    DatabaseOutage, DbError, OversizePolicy, ResultSet, ServerNoticeLog, SqlDialect,
+    DatabaseOutage, DbError, OversizeResultPolicy, ResultSet, ServerNoticeLog, SqlDialect,
     SqlDriverError, SqlValue, Statement, StatementLimits,
 };
 
-pub(super) type RowsWithColumns = (ResultSet, Arc<[Column]>);
+pub(super) type RowsWithMysqlColumns = (ResultSet, Arc<[Column]>);
 
 /// The code for a statement that the server cannot prepare.
 const NOT_PREPARABLE: u32 = 1295;
@@ -50,7 +50,8 @@ impl MysqlConnection {
             result => result,
         };
 
-        let expects_transaction = self.session.mode == SessionMode::Transaction
+        let expects_transaction = self.session.transaction_mode
+            == MysqlTransactionMode::Transaction
             && self.health != ConnectionHealth::MustKill
             && matches!(result, Ok(_) | Err(SqlDriverError::Failed(_)));
         if expects_transaction {
@@ -68,8 +69,8 @@ impl MysqlConnection {
                 "cannot write with the grant \"read\"".into(),
             ));
         }
-        let expects_commit =
-            self.session.mode == SessionMode::Autocommit && !self.session.is_read_only;
+        let expects_commit = self.session.transaction_mode == MysqlTransactionMode::Autocommit
+            && !self.session.is_read_only;
         if expects_commit && self.server_reports_transaction()? {
             self.health.degrade_to(ConnectionHealth::MustClose);
             return Err(SqlDriverError::Invalid(
@@ -120,7 +121,7 @@ impl MysqlConnection {
         &mut self,
         query: DriverQuery<'_>,
         kind: MysqlStatementKind,
-    ) -> Result<RowsWithColumns, SqlDriverError> {
+    ) -> Result<RowsWithMysqlColumns, SqlDriverError> {
         if let Some(function) = self.session.clobbered_function.take()
             && calls_function(query.text, function)
         {
@@ -203,7 +204,7 @@ impl MysqlConnection {
         text: &str,
         query: DriverQuery<'_>,
         kind: MysqlStatementKind,
-    ) -> Result<RowsWithColumns, SqlDriverError> {
+    ) -> Result<RowsWithMysqlColumns, SqlDriverError> {
         let conn = self.conn.as_mut().ok_or_else(super::closed_error)?;
         let stream = conn.query_iter(text).await?;
 
@@ -226,7 +227,7 @@ impl MysqlConnection {
 
         self.set_up_session(
             query.limits.deadline,
-            CommitMode::Explicit,
+            AutocommitMode::Explicit,
             "; set lock_wait_timeout = 1",
         )
         .await?;
@@ -255,7 +256,7 @@ impl MysqlConnection {
         parameters: Vec<MysqlValue>,
         query: DriverQuery<'_>,
         kind: MysqlStatementKind,
-    ) -> Result<RowsWithColumns, SqlDriverError> {
+    ) -> Result<RowsWithMysqlColumns, SqlDriverError> {
         self.session.clobbered_function = None;
         let conn = self.conn.as_mut().ok_or_else(super::closed_error)?;
         let stream = conn.exec_iter(statement, parameters).await?;
@@ -267,10 +268,10 @@ impl MysqlConnection {
     /// Adds the number of changed rows, which includes those that keep their values.
     fn add_changed_count(
         &mut self,
-        result: Result<RowsWithColumns, SqlDriverError>,
+        result: Result<RowsWithMysqlColumns, SqlDriverError>,
         text: &str,
         kind: MysqlStatementKind,
-    ) -> Result<RowsWithColumns, SqlDriverError> {
+    ) -> Result<RowsWithMysqlColumns, SqlDriverError> {
         if let Err(SqlDriverError::Limit(_)) = result {
             // The rest of the answer is not read.
             self.health.degrade_to(ConnectionHealth::MustKill);
@@ -390,7 +391,7 @@ async fn read_rows<P: Protocol>(
     mut result: QueryResult<'_, '_, P>,
     limits: StatementLimits,
     notice_log: &ServerNoticeLog,
-) -> Result<RowsWithColumns, SqlDriverError> {
+) -> Result<RowsWithMysqlColumns, SqlDriverError> {
     let columns = result.columns().unwrap_or_default();
     let name_and_type =
         |column: &Column| (column.name_str().into(), values::type_name(column).into());
@@ -438,7 +439,7 @@ async fn read_rows<P: Protocol>(
 
     // A procedure has an answer for each of its selects, and a last one without columns.
     if !result.columns_ref().is_empty() {
-        if limits.oversize == OversizePolicy::Fail {
+        if limits.oversize == OversizeResultPolicy::Fail {
             return Err(SqlDriverError::Limit(
                 "a call may return the rows of one select, and this one has more".into(),
             ));

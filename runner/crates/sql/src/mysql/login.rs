@@ -13,7 +13,7 @@ use rustls::RootCertStore;
 use super::state::RowCountMode;
 use super::{PACKET_BYTES_MAX, errors};
 use crate::DatabaseOutage;
-use crate::address::{DatabaseServer, ServerHost, SslMode, TlsOptions};
+use crate::address::{ServerConnectOptions, ServerHost, SslMode, TlsOptions};
 
 /// The idle time before TCP sends keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(15);
@@ -24,7 +24,7 @@ const HEAD_START: Duration = Duration::from_secs(1);
 const LOGIN_REJECTED: [u16; 2] = [1045, 3159];
 
 pub(super) async fn login(
-    server: &DatabaseServer,
+    server: &ServerConnectOptions,
     row_count_mode: RowCountMode,
 ) -> Result<Conn, DatabaseOutage> {
     // The library panics at an authentication plugin that it was built without, such as ed25519.
@@ -44,7 +44,7 @@ pub(super) async fn login(
 
 /// The library opens the socket itself, so whole logins race for the addresses of a name.
 async fn connect_to_first_address(
-    server: &DatabaseServer,
+    server: &ServerConnectOptions,
     options: OptsBuilder,
 ) -> mysql_async::Result<Conn> {
     let ServerHost::Tcp(name) = &server.host else {
@@ -67,7 +67,7 @@ async fn connect_to_first_address(
         .map_err(|last| last.unwrap_or_else(|| std::io::Error::other("no address").into()))?
 }
 
-fn options_without_tls(server: &DatabaseServer, row_count_mode: RowCountMode) -> OptsBuilder {
+fn options_without_tls(server: &ServerConnectOptions, row_count_mode: RowCountMode) -> OptsBuilder {
     let options = OptsBuilder::default()
         .user(Some(&server.user))
         .pass(server.password.as_ref().map(|password| &password.0))
@@ -88,7 +88,7 @@ fn options_without_tls(server: &DatabaseServer, row_count_mode: RowCountMode) ->
 
 /// Logs in with TLS, without it, or with one after the other, as `sslmode` requires.
 async fn log_in_with_tls_fallback(
-    server: &DatabaseServer,
+    server: &ServerConnectOptions,
     row_count_mode: RowCountMode,
 ) -> Result<Conn, DatabaseOutage> {
     let plain = options_without_tls(server, row_count_mode);

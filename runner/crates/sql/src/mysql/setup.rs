@@ -23,7 +23,7 @@ const SERVER_INFO_SQL: &str = "select @@max_allowed_packet, @@version, @@time_zo
 
 /// How the statements of a session commit.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum CommitMode {
+pub(super) enum AutocommitMode {
     /// With the driver's `commit`.
     Explicit,
     /// Each by itself. The session may wait for the next one until the job's deadline.
@@ -96,7 +96,7 @@ impl MysqlConnection {
     pub(super) async fn set_up_session(
         &mut self,
         deadline: Monotonic,
-        commit_mode: CommitMode,
+        commit_mode: AutocommitMode,
         suffix: &str,
     ) -> Result<(), SqlDriverError> {
         self.apply_row_count_mode().await?;
@@ -106,7 +106,7 @@ impl MysqlConnection {
         let idle_seconds = u64::try_from(self.idle_timeout.as_millis().div_ceil(1000))
             .unwrap_or(0)
             .clamp(1, TIMEOUT_SECONDS_MAX);
-        let wait_seconds = if commit_mode == CommitMode::Autocommit {
+        let wait_seconds = if commit_mode == AutocommitMode::Autocommit {
             seconds_left
         } else {
             idle_seconds
@@ -114,7 +114,7 @@ impl MysqlConnection {
 
         // Where the server has no read-only session, only the missing commit protects the data.
         let must_not_commit = self.session.is_read_only && self.server_info.lacks_read_only;
-        let autocommit = u8::from(commit_mode == CommitMode::Autocommit && !must_not_commit);
+        let autocommit = u8::from(commit_mode == AutocommitMode::Autocommit && !must_not_commit);
 
         let is_mariadb = self.server_info.is_mariadb;
         let time_limit = if is_mariadb {
@@ -178,7 +178,7 @@ impl MysqlConnection {
 
     /// See [`DriverConnection::check`](crate::driver::DriverConnection::check).
     pub(super) async fn check_server(&mut self, receipts: bool) -> Result<(), SqlDriverError> {
-        self.set_up_session(monotonic() + CONNECT_TIMEOUT, CommitMode::Explicit, "")
+        self.set_up_session(monotonic() + CONNECT_TIMEOUT, AutocommitMode::Explicit, "")
             .await?;
 
         let flags = query_strings(self.conn()?, "select @@read_only, @@innodb_read_only")

@@ -5,7 +5,7 @@ use crate::SqlValue;
 /// The state of a session since the login or the last reset.
 #[derive(Default)]
 pub(super) struct MysqlSessionState {
-    pub(super) mode: SessionMode,
+    pub(super) transaction_mode: MysqlTransactionMode,
     pub(super) is_read_only: bool,
     /// Whether the session's time zone is surely UTC.
     pub(super) is_in_utc: bool,
@@ -19,7 +19,7 @@ pub(super) struct MysqlSessionState {
 
 /// What a session stays set up for between calls.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum SessionMode {
+pub(super) enum MysqlTransactionMode {
     /// Nothing: the next call sets the session up.
     #[default]
     Fresh,
@@ -56,7 +56,7 @@ impl ConnectionHealth {
 
 /// What happens to the session when a call ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SessionCleanup {
+pub(super) enum KeepOrResetSession {
     Keep,
     Reset,
 }

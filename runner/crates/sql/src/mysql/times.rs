@@ -4,8 +4,8 @@
 
 use mysql_async::{Column, Statement, Value as MysqlValue};
 
-use super::answer::RowsWithColumns;
-use super::state::{ConnectionHealth, SessionMode};
+use super::answer::RowsWithMysqlColumns;
+use super::state::{ConnectionHealth, MysqlTransactionMode};
 use super::statement_kind::{MysqlStatementKind, calls_function};
 use super::{MysqlConnection, query_strings, values};
 use crate::driver::DriverQuery;
@@ -33,7 +33,7 @@ struct TimestampParameter<'a> {
 
 /// The direction of a conversion between UTC and the session's time zone.
 #[derive(Clone, Copy)]
-enum ZoneConversion {
+enum UtcConversionDirection {
     FromUtc,
     ToUtc,
 }
@@ -81,7 +81,7 @@ impl MysqlConnection {
         mut parameters: Vec<MysqlValue>,
         query: DriverQuery<'_>,
         kind: MysqlStatementKind,
-    ) -> Result<RowsWithColumns, SqlDriverError> {
+    ) -> Result<RowsWithMysqlColumns, SqlDriverError> {
         let mut times: Vec<_> = query
             .parameters
             .iter()
@@ -107,7 +107,7 @@ impl MysqlConnection {
         if times.is_empty() {
             return self.execute(statement, parameters, query, kind).await;
         }
-        if self.session.mode != SessionMode::Autocommit {
+        if self.session.transaction_mode != MysqlTransactionMode::Autocommit {
             return self
                 .retry_until_timestamps_fit(statement, parameters, query, kind, times)
                 .await;
@@ -138,11 +138,11 @@ impl MysqlConnection {
     async fn convert_zone(
         &mut self,
         times: &[&str],
-        direction: ZoneConversion,
+        direction: UtcConversionDirection,
     ) -> Result<Vec<String>, SqlDriverError> {
         let zones = match direction {
-            ZoneConversion::FromUtc => "'+00:00', @@time_zone",
-            ZoneConversion::ToUtc => "@@time_zone, '+00:00'",
+            UtcConversionDirection::FromUtc => "'+00:00', @@time_zone",
+            UtcConversionDirection::ToUtc => "@@time_zone, '+00:00'",
         };
         let conversion_sql = |time: &&str| {
             let time: String = time
@@ -191,7 +191,7 @@ impl MysqlConnection {
         self.log_warnings("").await?;
         let local_times: Vec<_> = texts.iter().map(|text| &text[..SECONDS_END]).collect();
         let utc_times = self
-            .convert_zone(&local_times, ZoneConversion::ToUtc)
+            .convert_zone(&local_times, UtcConversionDirection::ToUtc)
             .await?;
         for (text, utc) in texts.into_iter().zip(utc_times) {
             text.replace_range(..SECONDS_END, &utc.replace(' ', "T"));
@@ -210,7 +210,7 @@ impl MysqlConnection {
         query: DriverQuery<'_>,
         kind: MysqlStatementKind,
         mut times: Vec<TimestampParameter<'_>>,
-    ) -> Result<RowsWithColumns, SqlDriverError> {
+    ) -> Result<RowsWithMysqlColumns, SqlDriverError> {
         let unrepeatable_function = UNREPEATABLE_FUNCTIONS
             .into_iter()
             .find(|name| calls_function(query.text, name));
@@ -271,7 +271,7 @@ impl MysqlConnection {
                 let local = if self.session.is_in_utc {
                     None
                 } else {
-                    self.convert_zone(&[&time.utc], ZoneConversion::FromUtc)
+                    self.convert_zone(&[&time.utc], UtcConversionDirection::FromUtc)
                         .await?
                         .pop()
                 };
@@ -283,7 +283,7 @@ impl MysqlConnection {
     /// The errors and warnings of the last statement that may concern one of these times.
     async fn timestamp_warnings(
         &mut self,
-        result: &Result<RowsWithColumns, SqlDriverError>,
+        result: &Result<RowsWithMysqlColumns, SqlDriverError>,
         times: &[TimestampParameter<'_>],
     ) -> Result<Vec<String>, SqlDriverError> {
         let count = usize::from(self.conn()?.get_warnings());

@@ -1,11 +1,11 @@
 //! Finds flaws of an outbox table that has the right columns. An ORM's migrations often cause them.
 
 use super::drain::ERROR_BYTES_MAX;
-use super::{OutboxSession, into_bytes};
+use super::{OutboxTableConnection, into_bytes};
 use crate::database::write_internal;
 use crate::{SqlDialect, SqlDriverError};
 
-struct SchemaFlaw {
+struct OutboxSchemaFlaw {
     /// An SQL expression that is true if the table has the flaw.
     condition: String,
     message: &'static str,
@@ -38,8 +38,8 @@ fn column_exists_sql(dialect: SqlDialect, condition: &str) -> String {
 }
 
 /// The flaws that lose rows, or let them wait unnoticed.
-fn fatal_flaws(dialect: SqlDialect) -> Vec<SchemaFlaw> {
-    let column_flaw = |message, condition: &str| SchemaFlaw {
+fn fatal_flaws(dialect: SqlDialect) -> Vec<OutboxSchemaFlaw> {
+    let column_flaw = |message, condition: &str| OutboxSchemaFlaw {
         condition: column_exists_sql(dialect, condition),
         message,
     };
@@ -69,7 +69,7 @@ fn fatal_flaws(dialect: SqlDialect) -> Vec<SchemaFlaw> {
                 NULLABLE_STATE,
                 "attname = 'state' and not attnotnull and (select relkind <> 'v' from pg_class where oid = attrelid)",
             ),
-            SchemaFlaw {
+            OutboxSchemaFlaw {
                 condition: format!(
                     "row_security_active('hourhand_outbox') and ({} < 3 or {} > 0)",
                     count_commands("polpermissive and", "="),
@@ -91,7 +91,7 @@ fn fatal_flaws(dialect: SqlDialect) -> Vec<SchemaFlaw> {
                 NULLABLE_STATE,
                 "column_name = 'state' and is_nullable = 'YES'",
             ),
-            SchemaFlaw {
+            OutboxSchemaFlaw {
                 condition: mysql_catalog_exists_sql("tables", "engine <> 'InnoDB'"),
                 message: "expected the engine InnoDB, which can roll back",
             },
@@ -106,7 +106,7 @@ fn fatal_flaws(dialect: SqlDialect) -> Vec<SchemaFlaw> {
     }
 }
 
-fn missing_index_flaw(dialect: SqlDialect) -> SchemaFlaw {
+fn missing_index_flaw(dialect: SqlDialect) -> OutboxSchemaFlaw {
     let lacks = |column: &str| match dialect {
         SqlDialect::Postgres => format!(
             "not exists (select from pg_index join pg_attribute on attrelid = indrelid and attnum = indkey[0] \
@@ -124,7 +124,7 @@ fn missing_index_flaw(dialect: SqlDialect) -> SchemaFlaw {
         ),
     };
 
-    SchemaFlaw {
+    OutboxSchemaFlaw {
         condition: format!("({}) or ({})", lacks("state"), lacks("sent_at")),
         message: MISSING_INDEXES,
     }
@@ -137,7 +137,7 @@ fn mysql_catalog_exists_sql(view: &str, condition: &str) -> String {
     )
 }
 
-impl OutboxSession {
+impl OutboxTableConnection {
     /// Checks the table and the user's rights. Returns whether the table has the column `result`.
     pub(super) async fn check(&mut self) -> Result<bool, SqlDriverError> {
         self.select_rows("sent_at is null and state = 0 and false", 1)
@@ -214,7 +214,7 @@ impl OutboxSession {
     /// The message of the first of these flaws that the table has.
     async fn first_present_flaw(
         &mut self,
-        flaws: &[SchemaFlaw],
+        flaws: &[OutboxSchemaFlaw],
     ) -> Result<Option<&'static str>, SqlDriverError> {
         let conditions: Vec<&str> = flaws.iter().map(|flaw| flaw.condition.as_str()).collect();
         let select = format!("select {}", conditions.join(", "));

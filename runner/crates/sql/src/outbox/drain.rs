@@ -11,7 +11,7 @@ use std::time::Duration;
 use hourhand_core::outbox::OutboxRowResult;
 
 use super::statements::{after_seq, in_state, select_seqs};
-use super::{OutboxRow, OutboxRowState, OutboxSession, into_bytes, to_integers};
+use super::{OutboxRow, OutboxRowState, OutboxTableConnection, into_bytes, to_integers};
 use crate::{DatabaseOutage, DatabaseSettings, DatabaseUrl, SqlDriverError, SqlValue};
 
 /// The rows that one statement changes, apart from those of a batch.
@@ -20,18 +20,18 @@ const PAGE_SIZE: usize = 1_000;
 pub(super) const ERROR_BYTES_MAX: usize = 1_000;
 
 /// The outbox table while this runner holds its lock. Changes take effect at [`Self::commit`].
-pub struct LockedOutbox {
-    session: OutboxSession,
+pub struct LockedOutboxTable {
+    session: OutboxTableConnection,
     _lock_file: Option<File>,
     idle_timeout: Duration,
     /// When the lock was taken, in milliseconds since 1970 on the database's clock.
     pub began_ms: u64,
 }
 
-impl LockedOutbox {
+impl LockedOutboxTable {
     /// Takes the lock. `None` if another runner holds it.
     pub(super) async fn begin(
-        mut session: OutboxSession,
+        mut session: OutboxTableConnection,
         settings: &DatabaseSettings,
     ) -> Result<Option<Self>, SqlDriverError> {
         let unavailable = |reason| SqlDriverError::Unavailable(DatabaseOutage::total(reason));

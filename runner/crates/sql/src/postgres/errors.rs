@@ -1,7 +1,7 @@
 //! Decides whose fault an error of PostgreSQL is.
 
 use super::PostgresConnection;
-use super::pipeline::{PipelineFailure, PipelineStepRole};
+use super::pipeline::{PipelineFailure, SqlPipelineStepRole};
 use crate::{DatabaseAccess, DatabaseOutage, DbError, SqlDriverError, receipts};
 
 const SERIALIZATION_FAILURE: &str = "40001";
@@ -36,7 +36,7 @@ impl PostgresConnection {
 
         match (error.sqlstate.as_str(), failure.role) {
             (SERIALIZATION_FAILURE | DEADLOCK, _)
-            | (QUERY_CANCELED | LOCK_NOT_AVAILABLE, PipelineStepRole::Receipt) => {
+            | (QUERY_CANCELED | LOCK_NOT_AVAILABLE, SqlPipelineStepRole::Receipt) => {
                 SqlDriverError::Conflict(error)
             }
             // A function has dropped the named statements, and may do so in the next attempt too.
@@ -46,7 +46,7 @@ impl PostgresConnection {
                 SqlDriverError::Conflict(error)
             }
 
-            (INVALID_PARAMETER_VALUE, PipelineStepRole::Setup) => {
+            (INVALID_PARAMETER_VALUE, SqlPipelineStepRole::Setup) => {
                 unavailable(DatabaseAccess::Read, format!("time_zone: {error}"))
             }
             (DISK_FULL, _) => unavailable(
@@ -60,12 +60,12 @@ impl PostgresConnection {
                 self.retire_as_read_only()
             }
 
-            (UNIQUE_VIOLATION, PipelineStepRole::Receipt) => SqlDriverError::HasReceipt,
-            (_, PipelineStepRole::Receipt) => {
+            (UNIQUE_VIOLATION, SqlPipelineStepRole::Receipt) => SqlDriverError::HasReceipt,
+            (_, SqlPipelineStepRole::Receipt) => {
                 SqlDriverError::Unavailable(receipts::unusable_table(error))
             }
             // The statement that writes the outcome divides by the number of updated receipts.
-            (DIVISION_BY_ZERO, PipelineStepRole::Outcome) => {
+            (DIVISION_BY_ZERO, SqlPipelineStepRole::Outcome) => {
                 SqlDriverError::Invalid("a statement has deleted the job's receipt".to_owned())
             }
 

@@ -10,7 +10,7 @@ use std::hash::{BuildHasher, Hash, Hasher};
 use postgres_protocol::Oid;
 
 use super::PostgresConnection;
-use super::pipeline::{PipelineFailure, PipelineStep, PipelineStepRole, TransactionStatus};
+use super::pipeline::{PipelineFailure, SqlPipelineStep, SqlPipelineStepRole, TransactionStatus};
 use super::values::{self, BOOL, INFERRED, INT4, INT8, NUMERIC};
 use crate::driver::DriverQuery;
 use crate::statement::TokenizedStatement;
@@ -234,11 +234,14 @@ impl PostgresConnection {
         query: DriverQuery<'_>,
         types: &[Oid],
     ) -> Result<bool, SqlDriverError> {
-        let internal = |text| PipelineStep::unnamed(PipelineStepRole::Internal, text, &[]);
+        let internal = |text| SqlPipelineStep::unnamed(SqlPipelineStepRole::Internal, text, &[]);
         let release = || internal("release savepoint hourhand_types");
-        let described =
-            PipelineStep::unnamed(PipelineStepRole::DescribeOnly, query.text, query.parameters)
-                .with_types(types.to_vec());
+        let described = SqlPipelineStep::unnamed(
+            SqlPipelineStepRole::DescribeOnly,
+            query.text,
+            query.parameters,
+        )
+        .with_types(types.to_vec());
 
         let is_in_transaction = self.session.status == TransactionStatus::Open;
         let steps = if is_in_transaction {

@@ -16,8 +16,8 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 
-use super::wire::{MessageBodyReader, PostgresMessageStream, protocol_error, tags};
-use crate::address::{ChannelBinding, DatabaseServer, ServerHost, SslMode};
+use super::wire::{PostgresMessageReader, PostgresMessageStream, protocol_error, tags};
+use crate::address::{ChannelBinding, ServerConnectOptions, ServerHost, SslMode};
 use crate::tls::{PostgresTlsConnector, channel_binding_hash};
 
 /// Finds a dead server within half a minute, and keeps firewalls from dropping an idle connection.
@@ -28,7 +28,7 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 
 /// How to reach the server process of a connection.
 pub(super) struct BackendCancelHandle {
-    route: ServerEndpoint,
+    endpoint: ServerEndpoint,
     /// A pooler invents its own process ids.
     pub(super) process_id: i32,
     secret: i32,
@@ -63,7 +63,7 @@ impl<T: ToString> From<T> for LoginError {
     }
 }
 
-pub(super) fn application_name(server: &DatabaseServer) -> &str {
+pub(super) fn application_name(server: &ServerConnectOptions) -> &str {
     server
         .postgres
         .application_name
@@ -74,7 +74,7 @@ pub(super) fn application_name(server: &DatabaseServer) -> &str {
 /// Returns a connection that is ready for statements. With `sslmode=allow` or `prefer`, a failed
 /// login may be repeated with the opposite use of TLS.
 pub(super) async fn log_in(
-    server: &DatabaseServer,
+    server: &ServerConnectOptions,
 ) -> Result<(PostgresMessageStream, BackendCancelHandle), String> {
     let mode = server.tls.mode;
     let first = match log_in_once(server, mode >= SslMode::Prefer).await {
@@ -96,7 +96,7 @@ pub(super) async fn log_in(
 }
 
 async fn log_in_once(
-    server: &DatabaseServer,
+    server: &ServerConnectOptions,
     wants_tls: bool,
 ) -> Result<(PostgresMessageStream, BackendCancelHandle), LoginError> {
     let ConnectedTransport {
@@ -119,14 +119,14 @@ async fn log_in_once(
     authenticate(&mut wire, server, certificate_hash).await?;
 
     let mut backend = BackendCancelHandle {
-        route: endpoint,
+        endpoint,
         process_id: 0,
         secret: 0,
     };
     loop {
         match next_message(&mut wire).await? {
             (tags::BACKEND_KEY, key) => {
-                let mut key = MessageBodyReader(&key);
+                let mut key = PostgresMessageReader(&key);
                 backend.process_id = key.read_u32()?.cast_signed();
                 backend.secret = key.read_u32()?.cast_signed();
             }
@@ -138,7 +138,7 @@ async fn log_in_once(
 
 /// Connects to the server's socket or port, and negotiates TLS.
 async fn open_transport(
-    server: &DatabaseServer,
+    server: &ServerConnectOptions,
     wants_tls: bool,
 ) -> Result<ConnectedTransport, LoginError> {
     let host = match &server.host {
@@ -210,7 +210,7 @@ async fn next_message(wire: &mut PostgresMessageStream) -> Result<(u8, BytesMut)
         return Ok((tag, body));
     }
 
-    let (error, _) = MessageBodyReader(&body).into_error();
+    let (error, _) = PostgresMessageReader(&body).into_error();
     // 28000 comes from pg_hba.conf, and 08P01 from PgBouncer.
     Err(LoginError {
         may_depend_on_tls: matches!(&*error.sqlstate, "28000" | "08P01"),
@@ -227,14 +227,14 @@ async fn next_auth_request(
         return Err(protocol_error().into());
     };
 
-    let code = MessageBodyReader(&body).read_u32()?;
+    let code = PostgresMessageReader(&body).read_u32()?;
     let data = body.split_off(size_of::<u32>());
     Ok((code, data))
 }
 
 async fn authenticate(
     wire: &mut PostgresMessageStream,
-    server: &DatabaseServer,
+    server: &ServerConnectOptions,
     binding: Option<Vec<u8>>,
 ) -> Result<(), LoginError> {
     const DONE: u32 = 0;
@@ -275,7 +275,7 @@ async fn authenticate(
         CLEARTEXT => frontend::password_message(password?, &mut wire.output)?,
         MD5 => {
             let password = password?;
-            let salt = MessageBodyReader(&data).read_u32()?.to_be_bytes();
+            let salt = PostgresMessageReader(&data).read_u32()?.to_be_bytes();
             let hash = md5_hash(server.user.as_bytes(), password, salt);
             frontend::password_message(hash.as_bytes(), &mut wire.output)?;
         }
@@ -320,7 +320,7 @@ async fn authenticate_with_scram(
 impl BackendCancelHandle {
     /// Asks the server to end the running statement. Returns when the server has the request, or cannot get it.
     pub(super) async fn cancel(&self) -> Option<()> {
-        let mut wire = PostgresMessageStream::new(match &self.route {
+        let mut wire = PostgresMessageStream::new(match &self.endpoint {
             ServerEndpoint::Socket(path) => Box::new(UnixStream::connect(path).await.ok()?),
             ServerEndpoint::Tcp(peer, None) => Box::new(TcpStream::connect(peer).await.ok()?),
             ServerEndpoint::Tcp(peer, Some(connector)) => {

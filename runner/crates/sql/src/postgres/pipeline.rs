@@ -11,8 +11,8 @@ use postgres_protocol::{IsNull, Oid};
 use super::prepared::{PreparedStatementCache, PreparedStatementName};
 use super::values::{self, BYTEA, INFERRED};
 use super::wire::{
-    KEPT_BYTES_MAX, MessageBodyReader, PostgresMessageStream, TRANSACTION_TIMEOUT, protocol_error,
-    tags,
+    KEPT_BYTES_MAX, PostgresMessageReader, PostgresMessageStream, TRANSACTION_TIMEOUT,
+    protocol_error, tags,
 };
 use crate::{
     DbError, NoticeLevel, ResultSet, ServerNoticeLog, SqlDriverError, SqlValue, StatementLimits,
@@ -25,7 +25,7 @@ const CONNECTION_ERROR_CLASS: &str = "08";
 
 /// What a statement is for, which decides what its answer and its errors mean.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum PipelineStepRole {
+pub(super) enum SqlPipelineStepRole {
     /// Any other statement of the driver.
     Internal,
     /// Returns whether the transaction is read-only.
@@ -41,8 +41,8 @@ pub(super) enum PipelineStepRole {
     Reset,
 }
 
-pub(super) struct PipelineStep<'a> {
-    role: PipelineStepRole,
+pub(super) struct SqlPipelineStep<'a> {
+    role: SqlPipelineStepRole,
     text: &'a str,
     parameters: Cow<'a, [SqlValue]>,
     /// The types of the parameters, as they are declared to the server.
@@ -50,9 +50,9 @@ pub(super) struct PipelineStep<'a> {
     naming: PreparedStatementName,
 }
 
-impl<'a> PipelineStep<'a> {
+impl<'a> SqlPipelineStep<'a> {
     pub(super) fn unnamed(
-        role: PipelineStepRole,
+        role: SqlPipelineStepRole,
         text: &'a str,
         parameters: impl Into<Cow<'a, [SqlValue]>>,
     ) -> Self {
@@ -73,7 +73,7 @@ impl<'a> PipelineStep<'a> {
 
     /// Uses a named statement where it can.
     pub(super) fn named_if_possible(self, prepared: &mut PreparedStatementCache) -> Self {
-        let checked = if self.role == PipelineStepRole::Statement {
+        let checked = if self.role == SqlPipelineStepRole::Statement {
             &*self.parameters
         } else {
             &[]
@@ -100,12 +100,12 @@ impl<'a> PipelineStep<'a> {
 
         let needs_description = matches!(
             self.role,
-            PipelineStepRole::Statement | PipelineStepRole::DescribeOnly
+            SqlPipelineStepRole::Statement | SqlPipelineStepRole::DescribeOnly
         ) || matches!(self.naming, PreparedStatementName::New(_));
         if needs_description {
             frontend::describe(b'S', name, output)?;
         }
-        if self.role == PipelineStepRole::DescribeOnly {
+        if self.role == SqlPipelineStepRole::DescribeOnly {
             return Ok(());
         }
 
@@ -151,7 +151,7 @@ pub(super) struct PipelineReply {
 }
 
 pub(super) struct PipelineFailure {
-    pub(super) role: PipelineStepRole,
+    pub(super) role: SqlPipelineStepRole,
     pub(super) error: DbError,
     /// A named statement of an earlier pipeline did not start, perhaps because it is outdated or gone.
     pub(super) may_be_stale: bool,
@@ -180,14 +180,14 @@ impl PipelineProgress {
     fn failure(
         &self,
         error: DbError,
-        step: &PipelineStep<'_>,
+        step: &SqlPipelineStep<'_>,
         step_count: usize,
     ) -> PipelineFailure {
         let is_after_last_step = self.step_index >= step_count;
         let is_reused = matches!(step.naming, PreparedStatementName::Cached(_));
         let is_from_handler = matches!(
             step.role,
-            PipelineStepRole::Statement | PipelineStepRole::DescribeOnly
+            SqlPipelineStepRole::Statement | SqlPipelineStepRole::DescribeOnly
         );
 
         PipelineFailure {
@@ -208,18 +208,18 @@ pub(super) enum TransactionStatus {
     Aborted,
 }
 
-pub(super) struct PostgresSession {
+pub(super) struct PostgresPipelineClient {
     pub(super) wire: PostgresMessageStream,
     pub(super) prepared: PreparedStatementCache,
     pub(super) notice_log: ServerNoticeLog,
     pub(super) status: TransactionStatus,
     /// The pipelines whose answers have not been read to their ends.
     pub(super) pending_replies: usize,
-    /// Whether the transaction was read-only at the last [`PipelineStepRole::Setup`].
+    /// Whether the transaction was read-only at the last [`SqlPipelineStepRole::Setup`].
     pub(super) is_read_only: bool,
 }
 
-impl PostgresSession {
+impl PostgresPipelineClient {
     pub(super) fn new(wire: PostgresMessageStream) -> Self {
         Self {
             wire,
@@ -233,7 +233,7 @@ impl PostgresSession {
 
     pub(super) async fn run_pipeline(
         &mut self,
-        steps: &[PipelineStep<'_>],
+        steps: &[SqlPipelineStep<'_>],
         limits: Option<StatementLimits>,
     ) -> Result<PipelineReply, SqlDriverError> {
         self.send(&[steps]).await?;
@@ -243,7 +243,7 @@ impl PostgresSession {
     /// Sends pipelines in one write.
     pub(super) async fn send(
         &mut self,
-        pipelines: &[&[PipelineStep<'_>]],
+        pipelines: &[&[SqlPipelineStep<'_>]],
     ) -> Result<(), SqlDriverError> {
         if self.pending_replies > 0 {
             return Err(SqlDriverError::ConnectionLost(
@@ -269,7 +269,7 @@ impl PostgresSession {
     /// Reads the answer to a pipeline. `limits` apply to the rows of its statement. After `Err`, the session is not usable.
     pub(super) async fn receive(
         &mut self,
-        steps: &[PipelineStep<'_>],
+        steps: &[SqlPipelineStep<'_>],
         limits: Option<StatementLimits>,
     ) -> Result<PipelineReply, SqlDriverError> {
         let mut reply = PipelineReply::default();
@@ -288,12 +288,12 @@ impl PostgresSession {
                 (header, _) => header?,
             };
 
-            if let (tags::DATA_ROW, PipelineStepRole::Statement, Some(limits)) =
+            if let (tags::DATA_ROW, SqlPipelineStepRole::Statement, Some(limits)) =
                 (tag, step.role, limits)
             {
                 if reply.keeps_next_row(length, limits)? {
                     let row = self.wire.read_body(length, length).await?;
-                    reply.push_row(MessageBodyReader(&row), limits)?;
+                    reply.push_row(PostgresMessageReader(&row), limits)?;
                 } else {
                     self.wire.read_body(length, 0).await?;
                 }
@@ -301,31 +301,31 @@ impl PostgresSession {
             }
 
             let body = self.wire.read_body(length, KEPT_BYTES_MAX).await?;
-            let mut fields = MessageBodyReader(&body);
+            let mut fields = PostgresMessageReader(&body);
             match (tag, step.role) {
                 (tags::PARSE_COMPLETE, _) => progress.is_parsed = true,
                 (tags::BIND_COMPLETE, _) => progress.is_bound = true,
-                (tags::NOTICE, PipelineStepRole::Reset) => {}
+                (tags::NOTICE, SqlPipelineStepRole::Reset) => {}
                 (tags::NOTICE, _) => self.log_notice(fields, steps),
                 (tags::PARAMETER_DESCRIPTION, _) => {
                     self.record_parameter_types(fields, step, &mut reply)?
                 }
-                (tags::ROW_DESCRIPTION, PipelineStepRole::Statement) => {
+                (tags::ROW_DESCRIPTION, SqlPipelineStepRole::Statement) => {
                     reply.set_columns(fields)?
                 }
-                (tags::DATA_ROW, PipelineStepRole::Setup) => {
+                (tags::DATA_ROW, SqlPipelineStepRole::Setup) => {
                     self.is_read_only = first_value(fields)? == b"on"
                 }
                 // A handler has left a prepared statement.
-                (tags::DATA_ROW, PipelineStepRole::Reset)
-                    if first_value(MessageBodyReader(&body))? == b"t" =>
+                (tags::DATA_ROW, SqlPipelineStepRole::Reset)
+                    if first_value(PostgresMessageReader(&body))? == b"t" =>
                 {
                     self.prepared.invalidate()
                 }
                 (tags::COMMAND_COMPLETE | tags::EMPTY_QUERY, role) => {
-                    if role == PipelineStepRole::Statement {
+                    if role == SqlPipelineStepRole::Statement {
                         reply.set_command(fields.read_text());
-                    } else if role == PipelineStepRole::Commit && !body.starts_with(b"COMMIT") {
+                    } else if role == SqlPipelineStepRole::Commit && !body.starts_with(b"COMMIT") {
                         reply.failure = Some(rolled_back_failure());
                     }
                     progress.next_step();
@@ -358,11 +358,11 @@ impl PostgresSession {
     }
 
     /// Logs a notice, with the parameters of the handler's statement masked.
-    fn log_notice(&self, notice: MessageBodyReader<'_>, steps: &[PipelineStep<'_>]) {
+    fn log_notice(&self, notice: PostgresMessageReader<'_>, steps: &[SqlPipelineStep<'_>]) {
         let (level, message) = notice.into_notice();
         let statement = steps
             .iter()
-            .find(|step| step.role == PipelineStepRole::Statement);
+            .find(|step| step.role == SqlPipelineStepRole::Statement);
         let parameters: &[SqlValue] = statement.map_or(&[], |step| &step.parameters);
 
         self.notice_log.log(level, &message, parameters);
@@ -371,8 +371,8 @@ impl PostgresSession {
     /// Reads the types that the server has resolved for the parameters of a step.
     fn record_parameter_types(
         &mut self,
-        mut description: MessageBodyReader<'_>,
-        step: &PipelineStep<'_>,
+        mut description: PostgresMessageReader<'_>,
+        step: &SqlPipelineStep<'_>,
         reply: &mut PipelineReply,
     ) -> Result<(), SqlDriverError> {
         let count = description.read_u16()?;
@@ -383,20 +383,20 @@ impl PostgresSession {
         if let PreparedStatementName::New(name) = &step.naming {
             self.prepared.insert(step.text, name, &step.types, &types);
         }
-        if step.role == PipelineStepRole::Statement
+        if step.role == SqlPipelineStepRole::Statement
             && values::has_misread_string(&step.parameters, &types)
         {
             self.notice_log
                 .log(NoticeLevel::Warning, values::MISREAD_STRING, &[]);
         }
-        if step.role == PipelineStepRole::DescribeOnly {
+        if step.role == SqlPipelineStepRole::DescribeOnly {
             reply.parameter_types = types;
         }
         Ok(())
     }
 }
 
-fn first_value(mut row: MessageBodyReader<'_>) -> Result<&[u8], SqlDriverError> {
+fn first_value(mut row: PostgresMessageReader<'_>) -> Result<&[u8], SqlDriverError> {
     let _column_count = row.read_u16()?;
     Ok(row.read_value()?.unwrap_or_default())
 }
@@ -415,7 +415,7 @@ fn rolled_back_failure() -> PipelineFailure {
         constraint: None,
     };
     PipelineFailure {
-        role: PipelineStepRole::Commit,
+        role: SqlPipelineStepRole::Commit,
         error,
         may_be_stale: false,
         has_parameters: false,
@@ -424,7 +424,7 @@ fn rolled_back_failure() -> PipelineFailure {
 }
 
 impl PipelineReply {
-    fn set_columns(&mut self, mut fields: MessageBodyReader<'_>) -> Result<(), SqlDriverError> {
+    fn set_columns(&mut self, mut fields: PostgresMessageReader<'_>) -> Result<(), SqlDriverError> {
         for _ in 0..fields.read_u16()? {
             self.rows.columns.push((fields.read_text(), String::new()));
             // Table and column before the type; size, modifier and format after it.
@@ -456,7 +456,7 @@ impl PipelineReply {
 
     fn push_row(
         &mut self,
-        mut fields: MessageBodyReader<'_>,
+        mut fields: PostgresMessageReader<'_>,
         limits: StatementLimits,
     ) -> Result<(), SqlDriverError> {
         if usize::from(fields.read_u16()?) != self.column_types.len() {

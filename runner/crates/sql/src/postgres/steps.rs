@@ -5,12 +5,12 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic};
 
 use super::PostgresConnection;
-use super::pipeline::{PipelineStep, PipelineStepRole};
+use super::pipeline::{SqlPipelineStep, SqlPipelineStepRole};
 use crate::driver::CONNECT_TIMEOUT;
 use crate::receipts::{self, Receipt};
 use crate::{IsolationLevel, SqlDialect, SqlValue, Statement, TransactionAccessMode, tokens};
 
-/// Selects the values for [`ServerProbeResult`].
+/// Selects the values for [`PostgresServerInfo`].
 pub(super) const PROBE: &str = "select pg_backend_pid(), current_setting('transaction_isolation'), \
     current_setting('client_connection_check_interval', true) is not null and version() like '%linux%', \
     pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
@@ -70,7 +70,7 @@ const UNLOCK_AND_FIND_PREPARED: &str =
     "select exists (select from pg_prepared_statement() where from_sql), pg_advisory_unlock_all()";
 
 /// What [`PROBE`] shows about a new connection.
-pub(super) struct ServerProbeResult {
+pub(super) struct PostgresServerInfo {
     /// Whether the server's process has the id that the login reported. Behind a proxy, it has not.
     pub(super) has_login_process_id: bool,
     pub(super) is_read_committed: bool,
@@ -80,7 +80,7 @@ pub(super) struct ServerProbeResult {
     pub(super) is_read_only: bool,
 }
 
-impl ServerProbeResult {
+impl PostgresServerInfo {
     pub(super) fn parse(row: &[SqlValue], login_process_id: i32) -> Self {
         let is_true = |column: usize| row.get(column) == Some(&SqlValue::Boolean(true));
 
@@ -96,7 +96,7 @@ impl ServerProbeResult {
 
 /// How long the driver's settings last.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SettingScope {
+pub(super) enum PostgresSettingScope {
     Transaction,
     Session,
 }
@@ -115,15 +115,20 @@ fn time_left(deadline: Monotonic) -> SqlValue {
 impl PostgresConnection {
     fn cached_step(
         &mut self,
-        role: PipelineStepRole,
+        role: SqlPipelineStepRole,
         text: &'static str,
         parameters: Vec<SqlValue>,
-    ) -> PipelineStep<'static> {
-        PipelineStep::unnamed(role, text, parameters).named_if_possible(&mut self.session.prepared)
+    ) -> SqlPipelineStep<'static> {
+        SqlPipelineStep::unnamed(role, text, parameters)
+            .named_if_possible(&mut self.session.prepared)
     }
 
-    fn setup_step(&mut self, scope: SettingScope, deadline: Monotonic) -> PipelineStep<'static> {
-        let is_local = SqlValue::Boolean(scope == SettingScope::Transaction);
+    fn setup_step(
+        &mut self,
+        scope: PostgresSettingScope,
+        deadline: Monotonic,
+    ) -> SqlPipelineStep<'static> {
+        let is_local = SqlValue::Boolean(scope == PostgresSettingScope::Transaction);
         let parameters = vec![
             is_local,
             time_left(deadline),
@@ -132,19 +137,19 @@ impl PostgresConnection {
             self.time_zone.clone(),
         ];
 
-        self.cached_step(PipelineStepRole::Setup, SETUP, parameters)
+        self.cached_step(SqlPipelineStepRole::Setup, SETUP, parameters)
     }
 
     /// The step that sets the role, the search path and the application name.
-    fn identity_step(&mut self, scope: SettingScope) -> PipelineStep<'static> {
-        let is_local = SqlValue::Boolean(scope == SettingScope::Transaction);
+    fn identity_step(&mut self, scope: PostgresSettingScope) -> SqlPipelineStep<'static> {
+        let is_local = SqlValue::Boolean(scope == PostgresSettingScope::Transaction);
         let parameters = vec![
             is_local,
             self.search_path.clone(),
             self.application_name.clone(),
         ];
 
-        self.cached_step(PipelineStepRole::Internal, IDENTITY, parameters)
+        self.cached_step(SqlPipelineStepRole::Internal, IDENTITY, parameters)
     }
 
     /// The step that sets the configured search path or time zone again, if a handler's statement
@@ -153,7 +158,7 @@ impl PostgresConnection {
         &self,
         command: &str,
         text: &str,
-    ) -> Option<PipelineStep<'static>> {
+    ) -> Option<SqlPipelineStep<'static>> {
         let is_reset = match command {
             "RESET" | "DISCARD ALL" => true,
             "SET" => tokens(SqlDialect::Postgres, text)
@@ -180,8 +185,8 @@ impl PostgresConnection {
 
         let is_local = SqlValue::Boolean(!self.is_in_session);
         let parameters = vec![is_local, search_path, time_zone];
-        Some(PipelineStep::unnamed(
-            PipelineStepRole::Internal,
+        Some(SqlPipelineStep::unnamed(
+            SqlPipelineStepRole::Internal,
             RESTORE,
             parameters,
         ))
@@ -191,9 +196,9 @@ impl PostgresConnection {
     pub(super) fn begin_steps(
         &mut self,
         mode: TransactionAccessMode,
-        scope: SettingScope,
+        scope: PostgresSettingScope,
         deadline: Monotonic,
-    ) -> Vec<PipelineStep<'static>> {
+    ) -> Vec<SqlPipelineStep<'static>> {
         let is_read_only = mode == TransactionAccessMode::ReadOnly;
         let begin = match self.isolation {
             _ if is_read_only => "begin isolation level read committed read only",
@@ -207,11 +212,11 @@ impl PostgresConnection {
 
         let mut steps = if self.session.prepared.renew_if_due() {
             vec![
-                PipelineStep::unnamed(PipelineStepRole::Internal, begin, &[]),
-                PipelineStep::unnamed(PipelineStepRole::Internal, "deallocate all", &[]),
+                SqlPipelineStep::unnamed(SqlPipelineStepRole::Internal, begin, &[]),
+                SqlPipelineStep::unnamed(SqlPipelineStepRole::Internal, "deallocate all", &[]),
             ]
         } else {
-            vec![self.cached_step(PipelineStepRole::Internal, begin, vec![])]
+            vec![self.cached_step(SqlPipelineStepRole::Internal, begin, vec![])]
         };
         steps.push(self.setup_step(scope, deadline));
         if self.is_pooled || self.search_path != SqlValue::Null {
@@ -224,11 +229,11 @@ impl PostgresConnection {
         &mut self,
         receipt: Receipt<'_>,
         deadline: Monotonic,
-    ) -> PipelineStep<'static> {
+    ) -> SqlPipelineStep<'static> {
         let key = SqlValue::Bytes(receipt.key.to_vec());
         let job = SqlValue::Text(receipt.job.replace('\0', ""));
         self.cached_step(
-            PipelineStepRole::Receipt,
+            SqlPipelineStepRole::Receipt,
             RECEIPT,
             vec![key, job, time_left(deadline)],
         )
@@ -238,7 +243,7 @@ impl PostgresConnection {
         &mut self,
         receipt: Receipt<'_>,
         outcome: &[u8],
-    ) -> [PipelineStep<'static>; 2] {
+    ) -> [SqlPipelineStep<'static>; 2] {
         let parameters = vec![
             SqlValue::Bytes(receipt.key.to_vec()),
             SqlValue::Bytes(outcome.to_vec()),
@@ -249,13 +254,13 @@ impl PostgresConnection {
         };
 
         [
-            self.identity_step(SettingScope::Transaction),
-            self.cached_step(PipelineStepRole::Outcome, text, parameters),
+            self.identity_step(PostgresSettingScope::Transaction),
+            self.cached_step(SqlPipelineStepRole::Outcome, text, parameters),
         ]
     }
 
     /// Uses the table of receipts as a job and a sweep do.
-    pub(super) fn receipt_check_steps(&mut self) -> Vec<PipelineStep<'static>> {
+    pub(super) fn receipt_check_steps(&mut self) -> Vec<SqlPipelineStep<'static>> {
         let key = receipts::random_key();
         let receipt = Receipt { key: &key, job: "" };
 
@@ -263,8 +268,8 @@ impl PostgresConnection {
         steps.extend(self.write_outcome_steps(receipt, &[]));
         for text in RECEIPT_CHECKS {
             let parameters = vec![SqlValue::Bytes(key.to_vec())];
-            steps.push(PipelineStep::unnamed(
-                PipelineStepRole::Outcome,
+            steps.push(SqlPipelineStep::unnamed(
+                SqlPipelineStepRole::Outcome,
                 text,
                 parameters,
             ));
@@ -276,30 +281,30 @@ impl PostgresConnection {
     pub(super) fn commit_steps(
         &mut self,
         outcome: Option<(Receipt<'_>, &[u8])>,
-    ) -> Vec<PipelineStep<'static>> {
+    ) -> Vec<SqlPipelineStep<'static>> {
         let mut steps = Vec::new();
 
         // A pooler must not see the commit itself fail: it would pass the server connection on before the reset.
         if self.is_pooled {
             steps.push(self.cached_step(
-                PipelineStepRole::Internal,
+                SqlPipelineStepRole::Internal,
                 "set constraints all immediate",
                 vec![],
             ));
-            steps.push(self.cached_step(PipelineStepRole::Internal, "close all", vec![]));
+            steps.push(self.cached_step(SqlPipelineStepRole::Internal, "close all", vec![]));
         }
         if let Some((receipt, outcome)) = outcome {
             steps.extend(self.write_outcome_steps(receipt, outcome));
         }
 
-        steps.push(self.cached_step(PipelineStepRole::Commit, "commit", vec![]));
+        steps.push(self.cached_step(SqlPipelineStepRole::Commit, "commit", vec![]));
         steps.extend(self.reset_steps());
         steps
     }
 
     /// Clears the session, except for named statements. If a handler has added one, the next
     /// transaction begins by dropping them all.
-    pub(super) fn reset_steps(&mut self) -> Vec<PipelineStep<'static>> {
+    pub(super) fn reset_steps(&mut self) -> Vec<SqlPipelineStep<'static>> {
         let last: &[_] = if self.session.prepared.is_in_use() {
             &[UNLOCK_AND_FIND_PREPARED]
         } else {
@@ -309,7 +314,7 @@ impl PostgresConnection {
         RESETS
             .iter()
             .chain(last)
-            .map(|text| self.cached_step(PipelineStepRole::Reset, text, vec![]))
+            .map(|text| self.cached_step(SqlPipelineStepRole::Reset, text, vec![]))
             .collect()
     }
 }

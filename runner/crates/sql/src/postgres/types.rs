@@ -4,10 +4,12 @@ use std::collections::HashMap;
 
 use postgres_protocol::Oid;
 
-use super::pipeline::{PipelineReply, PipelineStep, PipelineStepRole, PostgresSession};
+use super::pipeline::{
+    PipelineReply, PostgresPipelineClient, SqlPipelineStep, SqlPipelineStepRole,
+};
 use super::values::{self, PostgresType};
 use crate::{
-    ANSWER_BYTES_MAX, OversizePolicy, ResultSet, SqlDriverError, SqlValue, StatementLimits,
+    ANSWER_BYTES_MAX, OversizeResultPolicy, ResultSet, SqlDriverError, SqlValue, StatementLimits,
 };
 
 /// The cache is cleared above this size, because each temporary table has a new type.
@@ -40,7 +42,7 @@ impl TypeCatalogCache {
     /// Looks up the types that are not cached. A type that was dropped stays unknown.
     async fn load_missing(
         &mut self,
-        session: &mut PostgresSession,
+        session: &mut PostgresPipelineClient,
         oids: &[Oid],
         limits: StatementLimits,
     ) -> Result<(), SqlDriverError> {
@@ -57,14 +59,14 @@ impl TypeCatalogCache {
         }
 
         let text = catalog_query();
-        let step = PipelineStep::unnamed(
-            PipelineStepRole::Statement,
+        let step = SqlPipelineStep::unnamed(
+            SqlPipelineStepRole::Statement,
             &text,
             vec![SqlValue::Texts(missing)],
         );
         let limits = StatementLimits {
             bytes_max: ANSWER_BYTES_MAX,
-            oversize: OversizePolicy::Fail,
+            oversize: OversizeResultPolicy::Fail,
             ..limits
         };
         let reply = session.run_pipeline(&[step], Some(limits)).await?;
@@ -95,7 +97,7 @@ impl TypeCatalogCache {
     /// The parameters, with each list in the form that its placeholder needs.
     pub(super) async fn adapt_lists(
         &mut self,
-        session: &mut PostgresSession,
+        session: &mut PostgresPipelineClient,
         parameters: &[SqlValue],
         oids: &[Oid],
         limits: StatementLimits,
@@ -122,7 +124,7 @@ impl TypeCatalogCache {
     /// Names the types of the columns, and converts arrays.
     pub(super) async fn resolve_column_types(
         &mut self,
-        session: &mut PostgresSession,
+        session: &mut PostgresPipelineClient,
         reply: PipelineReply,
         limits: StatementLimits,
     ) -> Result<ResultSet, SqlDriverError> {
@@ -162,7 +164,7 @@ impl TypeCatalogCache {
                         *value = array;
                     }
                     Ok(None) => {}
-                    Err(_) if limits.oversize == OversizePolicy::DropRows => {
+                    Err(_) if limits.oversize == OversizeResultPolicy::DropRows => {
                         rows.drop_values();
                         return Ok(rows);
                     }

@@ -171,9 +171,9 @@ pub(super) fn protocol_error() -> SqlDriverError {
 }
 
 /// The unread part of a body.
-pub(super) struct MessageBodyReader<'a>(pub(super) &'a [u8]);
+pub(super) struct PostgresMessageReader<'a>(pub(super) &'a [u8]);
 
-impl<'a> MessageBodyReader<'a> {
+impl<'a> PostgresMessageReader<'a> {
     pub(super) fn read_bytes(&mut self, length: usize) -> Result<&'a [u8], SqlDriverError> {
         self.0.split_off(..length).ok_or_else(protocol_error)
     }

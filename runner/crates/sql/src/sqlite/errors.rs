@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rusqlite::ffi;
 
-use super::guard::{GROWTH_BYTES_MAX, VALUE_BYTES_MAX};
+use super::hooks::{GROWTH_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::{DatabaseAccess, DatabaseOutage, DbError, SqlDriverError};
 
 /// Parts of the messages of `SQLITE_ERROR`, which is the code of most wrong statements.

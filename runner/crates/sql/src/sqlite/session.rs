@@ -12,13 +12,13 @@ use rusqlite::limits::Limit;
 use rusqlite::{Batch, Connection, MAIN_DB, OpenFlags, Params, ffi};
 
 use super::errors::{classify_error, memory_limit_error, statement_error};
-use super::guard::{RunningStatement, SqliteHookState, VALUE_BYTES_MAX, fits_in_transaction};
+use super::hooks::{RunningStatement, SqliteHookState, VALUE_BYTES_MAX, fits_in_transaction};
 use super::{functions, times, values};
 use crate::driver::DriverQuery;
 use crate::error::SYNTAX_ERROR;
 use crate::receipts::{self, Receipt, ReceiptKey};
 use crate::{
-    DatabaseAccess, DatabaseOutage, OversizePolicy, ResultSet, SqlDialect, SqlDriverError,
+    DatabaseAccess, DatabaseOutage, OversizeResultPolicy, ResultSet, SqlDialect, SqlDriverError,
     Statement,
 };
 
@@ -29,9 +29,9 @@ const LOCK_WAIT: Duration = Duration::from_secs(5);
 /// The same for connecting and for a check.
 pub(super) const SHORT_LOCK_WAIT: Duration = Duration::from_secs(2);
 
-pub(super) struct SqliteSession {
+pub(super) struct BlockingSqliteConnection {
     connection: Connection,
-    guard: Arc<Mutex<SqliteHookState>>,
+    hook_state: Arc<Mutex<SqliteHookState>>,
     path: PathBuf,
     /// The file and its write-ahead log, if it has one, as they were opened.
     files: Vec<(PathBuf, Option<FileId>)>,
@@ -100,7 +100,7 @@ fn statement_access(is_read_only: bool) -> DatabaseAccess {
     }
 }
 
-impl SqliteSession {
+impl BlockingSqliteConnection {
     pub(super) fn open(
         path: &Path,
         hook_state: Arc<Mutex<SqliteHookState>>,
@@ -145,7 +145,7 @@ impl SqliteSession {
 
         Ok(Self {
             connection,
-            guard: hook_state,
+            hook_state,
             path: path.into(),
             files,
             is_in_session: false,
@@ -161,7 +161,7 @@ impl SqliteSession {
         self.fatal_error.is_none()
             && (self.is_in_transaction()
                 || self.is_in_session
-                || !self.guard.lock().has_session_state)
+                || !self.hook_state.lock().has_session_state)
     }
 
     /// Rolls back, and makes each further call fail with this error.
@@ -195,7 +195,7 @@ impl SqliteSession {
         self.set_lock_deadline(Some(query.limits.deadline));
 
         // Without a transaction, a statement that is abandoned after too many rows would commit.
-        let needs_transaction = query.limits.oversize == OversizePolicy::Fail
+        let needs_transaction = query.limits.oversize == OversizeResultPolicy::Fail
             && Statement::new(query.text).has_word(SqlDialect::Sqlite, "returning");
         if needs_transaction {
             self.execute_internal("begin", [])?;
@@ -371,7 +371,7 @@ impl SqliteSession {
             Some(deadline) => LOCK_WAIT.min(deadline.saturating_duration_since(now) / 2),
             None => LOCK_WAIT,
         };
-        self.guard.lock().lock_deadline = now + wait;
+        self.hook_state.lock().lock_deadline = now + wait;
     }
 
     fn start_transaction(
@@ -517,10 +517,10 @@ impl SqliteSession {
         let value_max = VALUE_BYTES_MAX.max(query.limits.bytes_max.try_into().unwrap_or(0));
         set_limit(Limit::SQLITE_LIMIT_LENGTH, value_max);
 
-        self.guard.lock().statement = Some(RunningStatement::new(query.limits, is_vacuum));
+        self.hook_state.lock().statement = Some(RunningStatement::new(query.limits, is_vacuum));
         let result = self.execute_and_read(query, is_read_only);
         set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0);
-        let Some(observed) = self.guard.lock().statement.take() else {
+        let Some(observed) = self.hook_state.lock().statement.take() else {
             return result;
         };
 

@@ -161,14 +161,14 @@ impl Statement<'_> {
 }
 
 /// The warning that a statement changes a table whose rows were copied without a lock.
-pub struct UnlockedCopyWarning {
+pub struct InsertSelectRaceWarning {
     pub statement_index: usize,
     pub message: String,
 }
 
 /// For a file on MySQL that chooses no level: the index of the first statement that changes a table from which an earlier
 /// one has copied rows, and the warning. At the server's default level, the copy would have locked those rows.
-pub fn find_unlocked_copy(file: &[Statement<'_>]) -> Option<UnlockedCopyWarning> {
+pub fn find_unlocked_copy(file: &[Statement<'_>]) -> Option<InsertSelectRaceWarning> {
     let dialect = SqlDialect::Mysql;
     if IsolationLevel::chosen_by(file, dialect).is_some() {
         return None;
@@ -188,7 +188,7 @@ pub fn find_unlocked_copy(file: &[Statement<'_>]) -> Option<UnlockedCopyWarning>
                     "on MySQL, begin the file with `{EXAMPLE}` or rows can get lost: others can change {table} between \
                      the copy from it and this statement"
                 );
-                return Some(UnlockedCopyWarning {
+                return Some(InsertSelectRaceWarning {
                     statement_index: index,
                     message,
                 });

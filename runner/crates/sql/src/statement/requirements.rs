@@ -1,6 +1,6 @@
 //! What a statement needs of its connection, by its words: a session, or no transaction around it.
 
-use super::{SqlToken, Statement, TransactionControl, first_words, tokens, truncate_keyword};
+use super::{SavepointRollbackEffect, SqlToken, Statement, first_words, tokens, truncate_keyword};
 use crate::{DatabaseAccess, RefusedStatementError, SqlDialect, mysql, sqlite};
 
 /// Functions that leave something in a session, and the schema of temporary tables.
@@ -26,7 +26,7 @@ impl<'a> Statement<'a> {
         tokens(dialect, self.text).any(|token| token.is_any_of(words))
     }
 
-    /// Like [`Self::transaction_control`], and checks that it can run with this access.
+    /// Like [`Self::check_transaction_control`], and checks that it can run with this access.
     ///
     /// # Errors
     /// Why it cannot, and what to do.
@@ -34,8 +34,8 @@ impl<'a> Statement<'a> {
         &self,
         dialect: SqlDialect,
         access: DatabaseAccess,
-    ) -> Result<TransactionControl, RefusedStatementError> {
-        let effect = self.transaction_control(dialect, access)?;
+    ) -> Result<SavepointRollbackEffect, RefusedStatementError> {
+        let effect = self.check_transaction_control(dialect, access)?;
         // These statements need no further check, except in MySQL, which executes some comments.
         if dialect != SqlDialect::Mysql && self.starts_with(dialect, "update select insert delete")
         {

@@ -28,7 +28,7 @@ struct ClockCorrection {
 }
 
 /// A waiting job whose due time may need shifting, with the key of its row in `waiting`.
-struct JobToShift {
+struct JobForClockCorrection {
     record: i64,
     lane: i64,
     part: u8,
@@ -36,7 +36,7 @@ struct JobToShift {
     place: i64,
 }
 
-impl JobToShift {
+impl JobForClockCorrection {
     fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
         let priority = row.get(2)?;
         let crashes = row.get(3)?;
@@ -156,7 +156,7 @@ impl ClockCorrection {
              FROM jobs LEFT JOIN past ON past.record = jobs.record \
              WHERE jobs.record > ?1 AND jobs.record <= ?2 AND ifnull(state, 'w') = 'w'",
             (self.last_shifted_record, last_record),
-            JobToShift::from_row,
+            JobForClockCorrection::from_row,
         )?;
 
         for job in jobs {

@@ -62,7 +62,7 @@ pub(crate) struct ConnectionPool {
     /// Idle connections, for reads and for the next transaction that writes.
     idle_readers: Mutex<Vec<PooledConnection>>,
     idle_writer: Mutex<Option<PooledConnection>>,
-    files_in_use: Mutex<Option<FilesInUse>>,
+    files_in_use: Mutex<Option<OpenDatabaseFiles>>,
     /// Channels to the subscribers. A message means that there may be new signals.
     listeners: Mutex<Vec<mpsc::SyncSender<()>>>,
 }
@@ -85,7 +85,7 @@ pub(crate) struct PooledConnection {
 }
 
 /// The files in use, and a counter of the connections to them.
-struct FilesInUse {
+struct OpenDatabaseFiles {
     paths: DatabasePaths,
     files: DatabaseFileIds,
     connection_counter: Arc<()>,
@@ -143,7 +143,7 @@ impl StoreDatabase {
         };
 
         self.send_to_writer(QueuedWriteCall {
-            durable: needs_fsync,
+            needs_fsync,
             run: Box::new(run),
         })?;
         self.await_reply(reply).await
@@ -305,7 +305,7 @@ impl ConnectionPool {
             Some(current) if current.files == files => current.connection_counter,
             _ => Arc::default(),
         };
-        *current = Some(FilesInUse {
+        *current = Some(OpenDatabaseFiles {
             paths: paths.clone(),
             files,
             connection_counter: Arc::clone(&connection_counter),
@@ -325,7 +325,7 @@ impl ConnectionPool {
     ///
     /// They must be closed before the next one is opened. A process holds its locks by file, not by connection, and
     /// both connections may share a file. So closing the old one would free the locks of the new one.
-    fn abandon_outdated_files(&self, old: &FilesInUse) -> Result<(), StoreError> {
+    fn abandon_outdated_files(&self, old: &OpenDatabaseFiles) -> Result<(), StoreError> {
         let path = self.path.display();
         let on_disk = old.paths.current_ids();
         let is_replaced = on_disk.file != old.files.file;
@@ -354,7 +354,7 @@ impl ConnectionPool {
 
     /// Closes each connection to `old` as it becomes idle. The last one checkpoints a deleted log,
     /// after the others have closed.
-    fn close_all_connections(&self, old: &FilesInUse) -> Result<(), StoreError> {
+    fn close_all_connections(&self, old: &OpenDatabaseFiles) -> Result<(), StoreError> {
         let path = self.path.display();
         let deadline = monotonic() + CLOSE_TIMEOUT;
         let mut last_connection: Option<PooledConnection> = None;

@@ -12,7 +12,7 @@ use rusqlite::{Connection, OptionalExtension, Params, Row};
 
 use super::errors::store_error;
 use super::time::{AccessMode, StoreClockReading};
-use crate::{SqlEdit, SqliteOptions};
+use crate::{SqlFaultInjection, SqliteOptions};
 
 /// The length of the random identity of a store and namespace.
 pub(crate) const IDENTITY_LENGTH: usize = 20;
@@ -34,12 +34,12 @@ pub(crate) fn last_of_full_page<T>(rows: &[T], page_size: u64) -> Option<&T> {
 #[derive(Debug, Default)]
 pub(crate) struct RowIdCache {
     namespaces: HashMap<Name, i64>,
-    lanes: HashMap<(i64, Lane), LaneRowIds>,
+    lanes: HashMap<(i64, Lane), LaneAndQueueIds>,
 }
 
 /// The row ids of a lane and its queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct LaneRowIds {
+pub(crate) struct LaneAndQueueIds {
     pub(crate) lane: i64,
     pub(crate) queue: i64,
 }
@@ -49,10 +49,10 @@ pub(crate) struct Tx<'a> {
     connection: &'a Connection,
     path: &'a Path,
     wal_path: &'a Path,
-    sql_edits: &'a [SqlEdit],
+    sql_edits: &'a [SqlFaultInjection],
     cache: &'a RefCell<RowIdCache>,
     /// How long the ids of jobs that this process ends stay reserved, and the size limit of all remembered ids.
-    pub(crate) id_memory: IdRetention,
+    pub(crate) id_retention: IdRetention,
     /// The namespace's row id; 0, which matches no row, before the first write.
     pub(crate) ns: i64,
     pub(crate) now_us: u64,
@@ -84,7 +84,7 @@ impl<'a> Tx<'a> {
             wal_path,
             sql_edits: &options.sql_edits,
             cache,
-            id_memory: options.id_memory,
+            id_retention: options.id_memory,
             ns: 0,
             now_us: clock.now_us,
             now_ms: clock.now_us / 1_000,
@@ -228,7 +228,7 @@ impl<'a> Tx<'a> {
     }
 
     /// The lane's row, if there is one.
-    pub(crate) fn find_lane(&self, lane: &Lane) -> Result<Option<LaneRowIds>, StoreError> {
+    pub(crate) fn find_lane(&self, lane: &Lane) -> Result<Option<LaneAndQueueIds>, StoreError> {
         let key = (self.ns, lane.clone());
         if let Some(row) = self.cache.borrow().lanes.get(&key) {
             return Ok(Some(*row));
@@ -237,7 +237,7 @@ impl<'a> Tx<'a> {
         let found = self.row(
             "SELECT lane, queue FROM queues JOIN lanes USING (queue) WHERE ns = ?1 AND name = ?2 AND kind = ?3",
             (self.ns, lane.queue.as_str(), lane.kind.as_str()),
-            |row| Ok(LaneRowIds { lane: row.get(0)?, queue: row.get(1)? }),
+            |row| Ok(LaneAndQueueIds { lane: row.get(0)?, queue: row.get(1)? }),
         )?;
         if let Some(row) = found {
             self.cache.borrow_mut().lanes.insert(key, row);
@@ -250,7 +250,7 @@ impl<'a> Tx<'a> {
     pub(crate) fn find_lanes_including_keyed<'l>(
         &self,
         lanes: impl Iterator<Item = &'l Lane> + Clone,
-    ) -> Result<Vec<(usize, LaneRowIds)>, StoreError> {
+    ) -> Result<Vec<(usize, LaneAndQueueIds)>, StoreError> {
         let uses_gates = self.uses_gates()?;
         let listed_keyed_lanes: Vec<&Lane> =
             lanes.clone().filter(|lane| lane.is_for_keys()).collect();
@@ -275,7 +275,7 @@ impl<'a> Tx<'a> {
     }
 
     /// The lane's row. Creates it, and its queue's, if there is none.
-    pub(crate) fn find_or_create_lane(&self, lane: &Lane) -> Result<LaneRowIds, StoreError> {
+    pub(crate) fn find_or_create_lane(&self, lane: &Lane) -> Result<LaneAndQueueIds, StoreError> {
         if let Some(found) = self.find_lane(lane)? {
             return Ok(found);
         }

@@ -40,14 +40,14 @@ const WAL_BYTES_URGENT: u64 = 44 << 20;
 const URGENT_TRUNCATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Sends the result of the commit to the caller.
-pub(crate) type ReplyCallback = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
+pub(crate) type CommitResultCallback = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
 /// The result of a call within its transaction.
 pub(crate) enum WriteCallOutcome {
     /// Done; to be answered after the commit.
-    Done(ReplyCallback),
+    Done(CommitResultCallback),
     /// Failed; to be answered after its work is undone.
-    Failed(StoreError, ReplyCallback),
+    Failed(StoreError, CommitResultCallback),
     /// The caller has given up, and nothing was done.
     Abandoned,
 }
@@ -57,7 +57,7 @@ type WriteCallFn = Box<dyn FnOnce(Result<&Tx<'_>, StoreError>) -> WriteCallOutco
 
 /// A call that waits for the writer.
 pub(crate) struct QueuedWriteCall {
-    pub(crate) durable: NeedsFsync,
+    pub(crate) needs_fsync: NeedsFsync,
     pub(crate) run: WriteCallFn,
 }
 
@@ -95,7 +95,7 @@ impl Iterator for GroupCommitCalls<'_> {
         }
 
         let call = self.calls.try_recv().ok()?;
-        if self.accepts_durable_calls || call.durable == NeedsFsync::No {
+        if self.accepts_durable_calls || call.needs_fsync == NeedsFsync::No {
             return Some(call);
         }
         self.deferred_call = Some(call);
@@ -140,7 +140,7 @@ impl WriterThread {
         calls: &mpsc::Receiver<QueuedWriteCall>,
     ) -> Option<QueuedWriteCall> {
         let has_full_durability = self.pool.options.durability == Durability::Full;
-        let syncs_commit = has_full_durability && first.durable == NeedsFsync::Yes;
+        let syncs_commit = has_full_durability && first.needs_fsync == NeedsFsync::Yes;
         let mut pooled = match self.begin(syncs_commit) {
             Ok(pooled) => pooled,
             Err(error) => {
@@ -333,7 +333,7 @@ fn run_calls(
     pool: &ConnectionPool,
     pooled: &PooledConnection,
     batch: &mut GroupCommitCalls<'_>,
-    replies: &mut Vec<ReplyCallback>,
+    replies: &mut Vec<CommitResultCallback>,
 ) -> Result<TransactionOutcome, StoreError> {
     let changes_at_begin = pooled.connection.total_changes();
     let mut tx = match prepare_transaction(pool, pooled) {

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use hourhand_core::hex;
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{DoctorFinding, JobRef, QuarantinedEntry, RepairStore, Severity, StoreError};
+use hourhand_store::{
+    DoctorFinding, FindingSeverity, JobRef, QuarantinedEntry, RepairStore, StoreError,
+};
 use rusqlite::types::ValueRef;
 use rusqlite::{Params, Row};
 use serde_json::{Value, json};
@@ -31,7 +33,8 @@ const ROWS_PER_STEP: u64 = 500;
 
 /// Checks the rows of a table after a cursor, or from the start. Returns the cursor of the last
 /// row that it has read; `None` at the end of the table.
-type TableScanFn<C> = fn(&Tx<'_>, &mut DoctorStep, Option<C>) -> Result<Option<C>, StoreError>;
+type TableScanFn<C> =
+    fn(&Tx<'_>, &mut DoctorStepFindings, Option<C>) -> Result<Option<C>, StoreError>;
 
 #[async_trait]
 impl RepairStore for SqliteStore {
@@ -59,7 +62,7 @@ impl RepairStore for SqliteStore {
         let has_only_warnings = findings
             .list
             .iter()
-            .all(|finding| finding.severity == Severity::Warning);
+            .all(|finding| finding.severity == FindingSeverity::Warning);
         if has_only_warnings {
             self.run_doctor_step(DoctorMode::Check, &mut findings, counters::check_job_count)
                 .await?;
@@ -130,9 +133,9 @@ impl SqliteStore {
         &self,
         mode: DoctorMode,
         findings: &mut DoctorFindings,
-        check: impl FnOnce(&Tx<'_>, &mut DoctorStep) -> Result<T, StoreError> + Send + 'static,
+        check: impl FnOnce(&Tx<'_>, &mut DoctorStepFindings) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let mut step = DoctorStep {
+        let mut step = DoctorStepFindings {
             repair: mode == DoctorMode::Repair,
             findings: Vec::new(),
             inserter: WaitingJobInserter::default(),
@@ -223,7 +226,7 @@ impl DoctorFindings {
 }
 
 /// Collects the findings of one transaction of the doctor, and tracks its repairs.
-struct DoctorStep {
+struct DoctorStepFindings {
     /// Whether the step repairs what it finds.
     repair: bool,
     findings: Vec<DoctorFinding>,
@@ -231,7 +234,7 @@ struct DoctorStep {
     max_sequence_number: u64,
 }
 
-impl DoctorStep {
+impl DoctorStepFindings {
     /// Adds a finding. `repair_text` describes the repair, which the caller performs.
     fn report(
         &mut self,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use hourhand_core::clock::{HostClock, monotonic};
 use hourhand_store::maintain::examination::{
-    CALLS_TIMED, ClockSkew, DiagnosticValues, LatencySummary, StoreMeasurements, time_claims,
+    CALLS_TIMED, ClockSkew, DiagnosticValues, LatencySummary, StoreLatencyAndClockSkew, time_claims,
 };
 use hourhand_store::{DoctorFinding, ExamineStore, StoreDiagnostics, StoreError};
 use rusqlite::Connection;
@@ -42,9 +42,9 @@ impl ExamineStore for SqliteStore {
         let values = &mut diagnostics.facts;
         values.add("store", file.path.as_str());
         values.add("namespace", pool.namespace.as_str());
-        database.add_facts(values);
+        database.add_diagnostics(values);
         values.add("durability", pool.options.durability.as_str());
-        file.add_facts(values);
+        file.add_diagnostics(values);
         diagnostics.findings = file_findings(&file);
 
         let write_ms_max = match pool.options.durability {
@@ -88,7 +88,10 @@ impl SqliteStore {
     }
 
     /// Measures latencies. The round trip is a write transaction that changes no value.
-    async fn measure_latencies(&self, clock: ClockSkew) -> Result<StoreMeasurements, StoreError> {
+    async fn measure_latencies(
+        &self,
+        clock: ClockSkew,
+    ) -> Result<StoreLatencyAndClockSkew, StoreError> {
         let mut round_trips = Vec::with_capacity(CALLS_TIMED);
         for _ in 0..CALLS_TIMED {
             let started = monotonic();
@@ -100,7 +103,7 @@ impl SqliteStore {
             round_trips.push(monotonic().saturating_duration_since(started));
         }
 
-        Ok(StoreMeasurements {
+        Ok(StoreLatencyAndClockSkew {
             clock,
             round_trip: LatencySummary::of(round_trips),
             claim: time_claims(self).await?,
@@ -140,7 +143,7 @@ impl DatabaseStats {
         })
     }
 
-    fn add_facts(&self, values: &mut DiagnosticValues) {
+    fn add_diagnostics(&self, values: &mut DiagnosticValues) {
         values.add("version", format!("SQLite {}", self.sqlite_version));
         values.add("schema", self.schema_version);
         values.add("journal", self.journal_mode.as_str());

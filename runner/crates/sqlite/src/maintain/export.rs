@@ -3,9 +3,10 @@
 use async_trait::async_trait;
 use hourhand_core::effects::{StateEntry, StateValue};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::history::{LeaseOwner, finished_state};
+use hourhand_store::history::{LeaseSessionAndToken, finished_state};
 use hourhand_store::maintain::copy::{
-    CopyNotes, CopySourceInfo, ExportedJob, ExportedState, JobEnd, RememberedId, marks_of,
+    CopyBookkeepingStore, CopySourceInfo, ExportedHandlerStateEntry, ExportedJob,
+    ExportedJobIdReservation, JobEnd, marks_of,
 };
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::{ExportJobs, ExportedItem, JobRef, Page, StoreError};
@@ -144,13 +145,13 @@ fn export_job(tx: &Tx<'_>, record: u64) -> Result<Option<ExportedJob>, StoreErro
         owner = past
             .last_settled_lease
             .take()
-            .map(|(session, token)| LeaseOwner { session, token });
+            .map(|(session, token)| LeaseSessionAndToken { session, token });
         add_history(&mut exported, past);
     }
     if let Some(lease) = LeaseRow::load(tx, record)? {
         let runner = runner_name(tx, &lease.session)?;
-        exported.take_back(&lease.to_lost_lease(&runner), tx.id_memory, tx.now_us);
-        owner = Some(LeaseOwner {
+        exported.take_back(&lease.to_lost_lease(&runner), tx.id_retention, tx.now_us);
+        owner = Some(LeaseSessionAndToken {
             session: lease.session,
             token: lease.token,
         });
@@ -186,7 +187,7 @@ struct ExportedIdRow {
     queue: i64,
     id: String,
     /// `None` if the id belongs to a stored job, or the row is damaged.
-    remembered: Option<RememberedId>,
+    remembered: Option<ExportedJobIdReservation>,
 }
 
 impl ExportedIdRow {
@@ -200,7 +201,7 @@ impl ExportedIdRow {
         let is_remembered: bool = row.get(6)?;
 
         let parse = || {
-            Some(RememberedId {
+            Some(ExportedJobIdReservation {
                 queue: Name::new(&queue_name).ok()?,
                 id: JobId::new(&id).ok()?,
                 state: finished_state(state.as_deref()?)?,
@@ -264,7 +265,7 @@ fn state_page(
         None => "ids:0:".to_owned(),
     };
     let exported = |(bucket, entry): (String, StateEntry)| {
-        Some(ExportedItem::State(ExportedState {
+        Some(ExportedItem::State(ExportedHandlerStateEntry {
             bucket: Name::new(&bucket).ok()?,
             entry,
         }))

@@ -1,16 +1,16 @@
 //! The writes of a copy from another store, and the notes about copies.
 
 use async_trait::async_trait;
-use hourhand_store::history::{LeaseOwner, ReportedProgress, letter_of};
+use hourhand_store::history::{JobProgressWithLease, LeaseSessionAndToken, letter_of};
 use hourhand_store::maintain::copy::{
-    self, CopyNotes, ExportedJob, ExportedQueue, ImportWrite, RememberedId,
+    self, CopyBookkeepingStore, ExportedJob, ExportedJobIdReservation, ExportedQueue, ImportWrite,
 };
 use hourhand_store::{CopySource, ExportedItem, ImportJobs, ImportOutcome, Lane, StoreError};
 
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
 use crate::file::disk::check_free_space;
-use crate::file::tx::{LaneRowIds, Tx, is_keyed_lane};
+use crate::file::tx::{LaneAndQueueIds, Tx, is_keyed_lane};
 use crate::operate::ids::{JobIdOwner, bind_id, find_id_owner, flag_lookalike_id};
 use crate::records::state::{StateBucketWriter, state_version};
 use crate::tables::batches;
@@ -26,7 +26,7 @@ use crate::tables::rows::{
 use crate::work::logs::save_progress;
 
 #[async_trait]
-impl CopyNotes for SqliteStore {
+impl CopyBookkeepingStore for SqliteStore {
     async fn copy_note(&self, line: &str, what: &str) -> Result<Option<String>, StoreError> {
         let line = line.to_owned();
         let what = what.to_owned();
@@ -164,7 +164,7 @@ fn import_item(
 fn clear_record_for_import(
     tx: &Tx<'_>,
     new: &ExportedJob,
-    lane: LaneRowIds,
+    lane: LaneAndQueueIds,
     expected_last_event: Option<&[u8]>,
     id_from: u64,
 ) -> Result<bool, StoreError> {
@@ -208,7 +208,7 @@ fn clear_record_for_import(
 fn import_job(
     tx: &Tx<'_>,
     exported: &ExportedJob,
-    lane: LaneRowIds,
+    lane: LaneAndQueueIds,
     inserter: &mut WaitingJobInserter,
 ) -> Result<(), StoreError> {
     let job = &exported.job;
@@ -278,11 +278,11 @@ fn import_logs_and_progress(tx: &Tx<'_>, exported: &ExportedJob) -> Result<(), S
     if let Some(progress) = &exported.progress {
         // The progress belongs to no lease here. Its attempt number distinguishes it from that of a
         // later attempt.
-        let no_lease = LeaseOwner {
+        let no_lease = LeaseSessionAndToken {
             session: "-".to_owned(),
             token: 0,
         };
-        let reported = ReportedProgress {
+        let reported = JobProgressWithLease {
             by: no_lease,
             seen: progress.clone(),
         };
@@ -291,7 +291,11 @@ fn import_logs_and_progress(tx: &Tx<'_>, exported: &ExportedJob) -> Result<(), S
     Ok(())
 }
 
-fn import_history(tx: &Tx<'_>, exported: &ExportedJob, lane: LaneRowIds) -> Result<(), StoreError> {
+fn import_history(
+    tx: &Tx<'_>,
+    exported: &ExportedJob,
+    lane: LaneAndQueueIds,
+) -> Result<(), StoreError> {
     let mut past = JobHistoryRow::new(
         exported.max_attempts,
         exported.crashes,
@@ -326,8 +330,11 @@ fn import_history(tx: &Tx<'_>, exported: &ExportedJob, lane: LaneRowIds) -> Resu
 }
 
 /// Reserves the id of a removed job. Returns false if a stored job holds that id.
-fn import_remembered_id(tx: &Tx<'_>, remembered: &RememberedId) -> Result<bool, StoreError> {
-    let RememberedId {
+fn import_remembered_id(
+    tx: &Tx<'_>,
+    remembered: &ExportedJobIdReservation,
+) -> Result<bool, StoreError> {
+    let ExportedJobIdReservation {
         queue,
         id,
         state,

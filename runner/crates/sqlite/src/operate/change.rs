@@ -12,15 +12,15 @@ use hourhand_store::{
 };
 
 use super::edit;
-use super::ids::id_memory_for;
-use super::view::{LoadedJob, find_record, load_job};
+use super::ids::id_retention_for;
+use super::view::{JobWithPayload, find_record, load_job};
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
 use crate::file::disk::check_free_space;
 use crate::file::tx::Tx;
 use crate::tables::batches;
 use crate::tables::finish::{
-    FinishedJobRemover, JobFinisher, RemovableJob, RetentionPolicy, adjust_retained_counts,
+    FinishedJobRemover, JobAndIdRetention, JobFinisher, RemovableJob, adjust_retained_counts,
     delete_job, delete_progress,
 };
 use crate::tables::holders::JobWithoutPayload;
@@ -248,9 +248,9 @@ impl<'a> JobChanger<'a> {
         let mut past = job.past_or_new();
         past.append_event(self.tx, "cancelled", self.message);
 
-        let policy = RetentionPolicy {
+        let policy = JobAndIdRetention {
             retention,
-            id_memory: id_memory_for(self.tx, job.record, self.tx.id_memory.untrimmed())?,
+            id_retention: id_retention_for(self.tx, job.record, self.tx.id_retention.untrimmed())?,
         };
         self.finisher.finish(
             self.tx,
@@ -345,7 +345,7 @@ impl<'a> JobChanger<'a> {
     }
 
     fn edit(&mut self, row: JobRow, edit: &JobAmendment) -> Result<JobChangeOutcome, StoreError> {
-        let Some(LoadedJob { job, .. }) = load_job(self.tx, row.record)? else {
+        let Some(JobWithPayload { job, .. }) = load_job(self.tx, row.record)? else {
             return Ok(JobChangeOutcome::NotFound);
         };
         edit::check_editable(&job, edit)?;

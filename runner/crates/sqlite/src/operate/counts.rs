@@ -6,8 +6,8 @@ use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::operate::counts::{NEW_DEAD_MS, OVERDUE_MS};
 use hourhand_store::{
-    BacklogsByLane, CountJobs, JobCountSince, LaneBacklog, LaneCounts, NamespaceCounts,
-    QueueCounts, QueueSelection, StoreError, WaitingJobsByLane,
+    BacklogsByLane, CountJobs, JobCountWithOldestTime, LaneBacklog, NamespaceCounts,
+    QueueAndLaneCounts, QueueCounts, QueueSelection, StoreError, WaitingJobCountsByLane,
 };
 use rusqlite::ToSql;
 
@@ -28,7 +28,10 @@ impl CountJobs for SqliteStore {
         Ok((lanes.counts, lanes.backlogs))
     }
 
-    async fn count_lanes(&self, which: QueueSelection<'_>) -> Result<LaneCounts, StoreError> {
+    async fn count_lanes(
+        &self,
+        which: QueueSelection<'_>,
+    ) -> Result<QueueAndLaneCounts, StoreError> {
         let selection = match which {
             QueueSelection::All => Some(OwnedQueueSelection::All),
             QueueSelection::Busy => Some(OwnedQueueSelection::Busy),
@@ -53,7 +56,10 @@ enum OwnedQueueSelection {
 }
 
 /// Counts the wanted queues. With `None`, returns only the namespace-wide counts.
-fn count_jobs(tx: &Tx<'_>, wanted: Option<&OwnedQueueSelection>) -> Result<LaneCounts, StoreError> {
+fn count_jobs(
+    tx: &Tx<'_>,
+    wanted: Option<&OwnedQueueSelection>,
+) -> Result<QueueAndLaneCounts, StoreError> {
     let count_quarantined = |reason: QuarantineReason| {
         tx.number(
             "SELECT count(*) FROM aside WHERE ns = ?1 AND what = ?2",
@@ -69,10 +75,10 @@ fn count_jobs(tx: &Tx<'_>, wanted: Option<&OwnedQueueSelection>) -> Result<LaneC
         left_out: false,
     };
     let mut backlogs = BacklogsByLane::default();
-    let mut waiting = WaitingJobsByLane::default();
+    let mut waiting = WaitingJobCountsByLane::default();
     let Some(wanted) = wanted else {
         counts.left_out = true;
-        return Ok(LaneCounts {
+        return Ok(QueueAndLaneCounts {
             counts,
             backlogs,
             waiting,
@@ -130,7 +136,7 @@ fn count_jobs(tx: &Tx<'_>, wanted: Option<&OwnedQueueSelection>) -> Result<LaneC
         .into_values()
         .filter(|queue| queue.paused || !queue.kinds.is_empty())
         .collect();
-    Ok(LaneCounts {
+    Ok(QueueAndLaneCounts {
         counts,
         backlogs,
         waiting,
@@ -175,7 +181,7 @@ fn count_waiting(
     lane: i64,
     waiting: u64,
     counts: &mut QueueCounts,
-) -> Result<(JobCountSince, JobCountSince), StoreError> {
+) -> Result<(JobCountWithOldestTime, JobCountWithOldestTime), StoreError> {
     // A job with a key is ready only if it is in `openings`. Other due jobs with keys are blocked.
     let is_keyed = is_keyed_lane(lane);
     let (table, time_column) = if is_keyed {
@@ -185,8 +191,8 @@ fn count_waiting(
     };
 
     let mut ready = 0;
-    let mut overdue = JobCountSince::default();
-    let mut blocked = JobCountSince::default();
+    let mut overdue = JobCountWithOldestTime::default();
+    let mut blocked = JobCountWithOldestTime::default();
     for part in LANE_PARTS {
         // Only jobs that are due are counted one by one.
         let sql = format!(
@@ -203,13 +209,13 @@ fn count_waiting(
         };
         let oldest_ms = oldest_in(table, time_column)?;
         if is_keyed {
-            blocked.add(JobCountSince {
+            blocked.add(JobCountWithOldestTime {
                 jobs: 0,
                 since_ms: oldest_in("waiting", "due_ms")?,
             });
         }
         counts.oldest_due_ms = earlier_of(counts.oldest_due_ms, oldest_ms);
-        overdue.add(JobCountSince::new(overdue_in_part, oldest_ms));
+        overdue.add(JobCountWithOldestTime::new(overdue_in_part, oldest_ms));
     }
 
     // Jobs that were just enqueued with a past due time are not overdue yet.
@@ -217,14 +223,14 @@ fn count_waiting(
         .since_ms
         .is_some_and(|ms| ms + OVERDUE_MS > tx.now_ms)
     {
-        overdue = JobCountSince::default();
+        overdue = JobCountWithOldestTime::default();
     }
     if is_keyed {
         let due = tx.number(
             "SELECT count(*) FROM waiting WHERE lane = ?1 AND due_ms <= ?2",
             (lane, tx.now_ms),
         )?;
-        blocked = JobCountSince::new(due.saturating_sub(ready), blocked.since_ms);
+        blocked = JobCountWithOldestTime::new(due.saturating_sub(ready), blocked.since_ms);
     }
 
     counts.overdue += overdue.jobs;
@@ -273,7 +279,7 @@ fn count_finished(
     tx: &Tx<'_>,
     lane: i64,
     counts: &mut QueueCounts,
-) -> Result<JobCountSince, StoreError> {
+) -> Result<JobCountWithOldestTime, StoreError> {
     let dead_before = counts.dead;
     let kept = tx.rows(
         "SELECT state, jobs FROM kept_by_lane WHERE lane = ?1",
@@ -289,12 +295,12 @@ fn count_finished(
     }
 
     if counts.dead == dead_before {
-        return Ok(JobCountSince::default());
+        return Ok(JobCountWithOldestTime::default());
     }
     let sql = "SELECT count(*), min(ended_ms) FROM past WHERE lane = ?1 AND state = 'd' AND ended_ms >= ?2";
     let params = (lane, tx.now_ms.saturating_sub(NEW_DEAD_MS));
     let new_dead = tx.row(sql, params, |row| {
-        Ok(JobCountSince::new(row.get(0)?, row.get(1)?))
+        Ok(JobCountWithOldestTime::new(row.get(0)?, row.get(1)?))
     })?;
     Ok(new_dead.unwrap_or_default())
 }

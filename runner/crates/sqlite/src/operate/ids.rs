@@ -8,16 +8,16 @@ use hourhand_core::job::{JobState, id_until};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{generated_record, lasting_name, named_record};
 use hourhand_store::history::finished_state;
-use hourhand_store::{IdRetention, JobRef, ReservedJobId, ReservedJobIds, StoreError};
+use hourhand_store::{IdRetention, JobIdReservationStore, JobRef, ReservedJobId, StoreError};
 
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
-use crate::file::tx::{LaneRowIds, Tx};
+use crate::file::tx::{LaneAndQueueIds, Tx};
 use crate::tables::finish::forget_id;
 use crate::tables::holders::JobWithoutPayload;
 
 #[async_trait]
-impl ReservedJobIds for SqliteStore {
+impl JobIdReservationStore for SqliteStore {
     async fn kept_ids(
         &self,
         queue: Option<&Name>,
@@ -34,7 +34,7 @@ impl ReservedJobIds for SqliteStore {
                         && let Some(owner) = find_id_owner(tx, queue_id, &id)?
                         && !owner.has_freed_id(tx)
                     {
-                        reserved.extend(owner.into_kept_id(tx, queue));
+                        reserved.extend(owner.into_reserved_id(tx, queue));
                     }
                 }
                 Ok(reserved)
@@ -68,7 +68,7 @@ fn free_remembered_id(tx: &Tx<'_>, job: &JobRef) -> Result<bool, StoreError> {
 
 /// How long to remember the id of a job that ends without a runner: by the job's `id_until`, or
 /// else `fallback`.
-pub(crate) fn id_memory_for(
+pub(crate) fn id_retention_for(
     tx: &Tx<'_>,
     record: u64,
     fallback: IdRetention,
@@ -252,7 +252,7 @@ impl JobIdOwner {
     }
 
     /// Describes the reservation of the id; `None` unless a finished job reserves it.
-    fn into_kept_id(self, tx: &Tx<'_>, queue: Name) -> Option<ReservedJobId> {
+    fn into_reserved_id(self, tx: &Tx<'_>, queue: Name) -> Option<ReservedJobId> {
         let until_ms = self.reserved_until_ms()?;
         Some(ReservedJobId {
             queue,
@@ -267,7 +267,7 @@ impl JobIdOwner {
 /// Maps a chosen id to a record. Returns whether the id looks like a generated one.
 pub(crate) fn bind_id(
     tx: &Tx<'_>,
-    lane: LaneRowIds,
+    lane: LaneAndQueueIds,
     id: &JobId,
     record: u64,
 ) -> Result<bool, StoreError> {

@@ -11,7 +11,7 @@ use hourhand_store::operate::listing::{
     ListingPhase, PAGE_BYTES, begin, cursor_behind, entries_of, exact_number, lane_wanted,
     skips_untried, wanted,
 };
-use hourhand_store::{FindJobs, JobLifecycleFlags, JobRef, ListQuery, Page, StoreError};
+use hourhand_store::{FindJobs, JobListQuery, JobRanOrRequeuedFlags, JobRef, Page, StoreError};
 
 use super::view::{find_record, selected_queues, view_job};
 use crate::SqliteStore;
@@ -65,7 +65,7 @@ impl FindJobs for SqliteStore {
             .await
     }
 
-    async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
+    async fn list(&self, query: &JobListQuery) -> Result<Page<JobView>, StoreError> {
         let Some((phase, after)) = begin(query, exact_number)? else {
             return Ok(Page {
                 items: Vec::new(),
@@ -79,7 +79,7 @@ impl FindJobs for SqliteStore {
             .await
     }
 
-    async fn life(&self, job: &JobRef) -> Result<Option<JobLifecycleFlags>, StoreError> {
+    async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError> {
         let job = job.clone();
         self.database
             .read(move |tx| {
@@ -87,11 +87,11 @@ impl FindJobs for SqliteStore {
                     return Ok(None);
                 };
                 let life = match JobHistoryRow::load(tx, record)? {
-                    Some(past) => JobLifecycleFlags {
+                    Some(past) => JobRanOrRequeuedFlags {
                         has_run: past.started,
                         was_requeued: past.requeued,
                     },
-                    None => JobLifecycleFlags::default(),
+                    None => JobRanOrRequeuedFlags::default(),
                 };
                 Ok(Some(life))
             })
@@ -101,7 +101,7 @@ impl FindJobs for SqliteStore {
 
 fn job_page(
     tx: &Tx<'_>,
-    query: &ListQuery,
+    query: &JobListQuery,
     phase: ListingPhase,
     after: Option<JobListPosition>,
 ) -> Result<Page<JobView>, StoreError> {
@@ -139,7 +139,7 @@ fn job_page(
 }
 
 /// The row ids of the lanes that match the query.
-fn matching_lanes(tx: &Tx<'_>, query: &ListQuery) -> Result<Vec<i64>, StoreError> {
+fn matching_lanes(tx: &Tx<'_>, query: &JobListQuery) -> Result<Vec<i64>, StoreError> {
     let rows = tx.rows(
         "SELECT lane, name, kind FROM queues JOIN lanes USING (queue) WHERE ns = ?1",
         [tx.ns],
@@ -159,7 +159,7 @@ fn matching_lanes(tx: &Tx<'_>, query: &ListQuery) -> Result<Vec<i64>, StoreError
 
 fn next_waiting_jobs(
     tx: &Tx<'_>,
-    query: &ListQuery,
+    query: &JobListQuery,
     after: Option<JobListPosition>,
 ) -> Result<JobListChunk, StoreError> {
     let wants = |state| query.states.is_empty() || query.states.contains(&state);
@@ -208,7 +208,7 @@ fn next_waiting_jobs(
 
 fn next_finished_jobs(
     tx: &Tx<'_>,
-    query: &ListQuery,
+    query: &JobListQuery,
     after: Option<JobListPosition>,
 ) -> Result<JobListChunk, StoreError> {
     let lanes = matching_lanes(tx, query)?;
@@ -245,7 +245,7 @@ fn next_finished_jobs(
 /// Lists leased jobs by record. It can read all leases at once, because the runners' slots bound their number.
 fn next_running_jobs(
     tx: &Tx<'_>,
-    query: &ListQuery,
+    query: &JobListQuery,
     after: Option<JobListPosition>,
 ) -> Result<JobListChunk, StoreError> {
     let lanes = matching_lanes(tx, query)?;

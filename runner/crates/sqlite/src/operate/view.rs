@@ -4,7 +4,7 @@ use hourhand_core::job::{BlockedByKey, Job, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::lasting_name;
 use hourhand_store::history::{
-    JobHistory, LeaseDetails, LeaseOwner, StoredJob, finished_state, read_event, view,
+    JobHistory, LeaseDetails, LeaseSessionAndToken, StoredJob, finished_state, read_event, view,
 };
 use hourhand_store::{JobRef, StoreError};
 
@@ -48,7 +48,7 @@ pub(crate) fn find_record(tx: &Tx<'_>, job: &JobRef) -> Result<Option<u64>, Stor
 }
 
 /// A job with its payload, under its original id.
-pub(crate) struct LoadedJob {
+pub(crate) struct JobWithPayload {
     pub(crate) job: Job,
     pub(crate) first_due_ms: u64,
     /// False if a newer job has taken over the id.
@@ -56,7 +56,7 @@ pub(crate) struct LoadedJob {
     record: u64,
 }
 
-impl LoadedJob {
+impl JobWithPayload {
     /// The job under an id that resolves to it: its own, or else its lasting name, `<id>~<record>`.
     pub(crate) fn into_addressable_job(mut self) -> Job {
         if !self.owns_id {
@@ -67,7 +67,7 @@ impl LoadedJob {
 }
 
 /// Loads a job. `None` if it does not exist or is damaged.
-pub(crate) fn load_job(tx: &Tx<'_>, record: u64) -> Result<Option<LoadedJob>, StoreError> {
+pub(crate) fn load_job(tx: &Tx<'_>, record: u64) -> Result<Option<JobWithPayload>, StoreError> {
     let sql = format!(
         "SELECT {JOB_COLUMNS}, name, kind, {HAS_LOST_ID} \
          FROM jobs JOIN lanes USING (lane) JOIN queues USING (queue) WHERE record = ?1 AND ns = ?2"
@@ -80,12 +80,14 @@ pub(crate) fn load_job(tx: &Tx<'_>, record: u64) -> Result<Option<LoadedJob>, St
         };
 
         let has_lost_id: bool = row.get(12)?;
-        Ok(read_job(row, lane).map(|(job, first_due_ms)| LoadedJob {
-            job,
-            first_due_ms,
-            owns_id: !has_lost_id,
-            record,
-        }))
+        Ok(
+            read_job(row, lane).map(|(job, first_due_ms)| JobWithPayload {
+                job,
+                first_due_ms,
+                owns_id: !has_lost_id,
+                record,
+            }),
+        )
     };
     Ok(tx.row(&sql, (record, tx.ns), read)?.flatten())
 }
@@ -105,7 +107,7 @@ pub(crate) fn view_job(tx: &Tx<'_>, record: u64) -> Result<Option<JobView>, Stor
         due_ms: loaded.first_due_ms,
         job: loaded.into_addressable_job(),
         past: past.map(to_history),
-        lease: lease.map(to_lease_facts),
+        lease: lease.map(to_lease_details),
         runner: &runner,
         reported: load_progress(tx, record)?,
     };
@@ -128,15 +130,15 @@ fn to_history(past: JobHistoryRow) -> JobHistory {
         due_ms: past.due_ms,
         settled: past
             .last_settled_lease
-            .map(|(session, token)| LeaseOwner { session, token }),
+            .map(|(session, token)| LeaseSessionAndToken { session, token }),
         result: past.result.unwrap_or_default().into(),
         events,
     }
 }
 
-fn to_lease_facts(lease: LeaseRow) -> LeaseDetails {
+fn to_lease_details(lease: LeaseRow) -> LeaseDetails {
     LeaseDetails {
-        owner: LeaseOwner {
+        owner: LeaseSessionAndToken {
             session: lease.session,
             token: lease.token,
         },

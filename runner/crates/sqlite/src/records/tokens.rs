@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::records::tokens::{check_token, too_many_tokens};
-use hourhand_store::{ApiTokenStore, StoreError, StoredToken, TOKENS_MAX};
+use hourhand_store::{ApiTokenStore, StoreError, StoredApiToken, TOKENS_MAX};
 
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
@@ -12,11 +12,11 @@ use crate::file::tx::Tx;
 
 #[async_trait]
 impl ApiTokenStore for SqliteStore {
-    async fn tokens(&self) -> Result<Vec<StoredToken>, StoreError> {
+    async fn tokens(&self) -> Result<Vec<StoredApiToken>, StoreError> {
         self.database.read(load_tokens).await
     }
 
-    async fn add_token(&self, token: &StoredToken) -> Result<bool, StoreError> {
+    async fn add_token(&self, token: &StoredApiToken) -> Result<bool, StoreError> {
         check_token(token)?;
         let token = token.clone();
         self.database
@@ -38,7 +38,7 @@ impl ApiTokenStore for SqliteStore {
     }
 }
 
-fn load_tokens(tx: &Tx<'_>) -> Result<Vec<StoredToken>, StoreError> {
+fn load_tokens(tx: &Tx<'_>) -> Result<Vec<StoredApiToken>, StoreError> {
     let rows = tx.rows(
         "SELECT name, record FROM tokens WHERE ns = ?1 ORDER BY name",
         [tx.ns],
@@ -47,7 +47,7 @@ fn load_tokens(tx: &Tx<'_>) -> Result<Vec<StoredToken>, StoreError> {
 
     // Skip tokens with an invalid name: the API could not refer to such a token, so it must not accept it either.
     let token = |(name, record): (String, String)| {
-        Some(StoredToken {
+        Some(StoredApiToken {
             name: Name::new(&name).ok()?,
             record,
         })
@@ -56,7 +56,7 @@ fn load_tokens(tx: &Tx<'_>) -> Result<Vec<StoredToken>, StoreError> {
 }
 
 /// Stores a token. Returns false if another token has its name. Repeating a call succeeds again.
-fn insert_token(tx: &Tx<'_>, token: &StoredToken) -> Result<bool, StoreError> {
+fn insert_token(tx: &Tx<'_>, token: &StoredApiToken) -> Result<bool, StoreError> {
     let name = token.name.as_str();
     let record = &token.record;
     let stored = tx.row(

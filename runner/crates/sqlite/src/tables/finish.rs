@@ -8,10 +8,10 @@ use hourhand_core::names::KEYED;
 use hourhand_store::history::letter_of;
 use hourhand_store::{IdRetention, Retention, StoreError};
 
-pub(crate) use self::removable::{LaneIdRange, RemovableJob, expired_jobs};
+pub(crate) use self::removable::{LaneIdRange, RemovableJob, jobs_past_retention};
 use self::removable::{oldest_removable_jobs, will_be_spared};
 use super::rows::{FinishedJobColumns, JobHistoryRow, JobRow};
-use crate::file::tx::{LaneRowIds, SQL_INTEGER_MAX, Tx};
+use crate::file::tx::{LaneAndQueueIds, SQL_INTEGER_MAX, Tx};
 
 mod removable;
 
@@ -26,12 +26,12 @@ const FOREVER_MS: u64 = 1 << 52;
 
 /// How long a finished job's record and id are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RetentionPolicy {
+pub(crate) struct JobAndIdRetention {
     pub(crate) retention: Retention,
-    pub(crate) id_memory: IdRetention,
+    pub(crate) id_retention: IdRetention,
 }
 
-impl RetentionPolicy {
+impl JobAndIdRetention {
     fn keeps_nothing(&self) -> bool {
         let Retention {
             age_ms,
@@ -46,7 +46,7 @@ impl RetentionPolicy {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct JobToFinish<'a> {
     pub(crate) record: u64,
-    pub(crate) lane: LaneRowIds,
+    pub(crate) lane: LaneAndQueueIds,
     /// The id, if the caller chose it.
     pub(crate) given_id: Option<&'a str>,
     pub(crate) bytes: usize,
@@ -70,7 +70,7 @@ impl JobRow {
 /// The jobs that one call ends, by lane and state. Limits apply to each kind, even in a shared queue.
 #[derive(Debug, Default)]
 pub(crate) struct JobFinisher {
-    tallies: HashMap<(LaneRowIds, &'static str), FinishedJobsTally>,
+    tallies: HashMap<(LaneAndQueueIds, &'static str), FinishedJobsTally>,
     /// Records that are known to have no log and no journal.
     records_without_attachments: Range<u64>,
 }
@@ -83,7 +83,7 @@ struct FinishedJobsTally {
     remembered_ids: u64,
     /// Dead letters that were not kept because of a limit.
     dropped_dead_letters: u64,
-    policy: RetentionPolicy,
+    policy: JobAndIdRetention,
 }
 
 impl JobFinisher {
@@ -94,10 +94,10 @@ impl JobFinisher {
         job: JobToFinish<'_>,
         past: &mut JobHistoryRow,
         state: JobState,
-        policy: RetentionPolicy,
+        policy: JobAndIdRetention,
     ) -> Result<(), StoreError> {
         let letter = letter_of(state);
-        let forget_ms = tx.now_ms + policy.id_memory.age_ms.min(FOREVER_MS);
+        let forget_ms = tx.now_ms + policy.id_retention.age_ms.min(FOREVER_MS);
         let tally = self
             .tallies
             .entry((job.lane, letter))
@@ -191,7 +191,7 @@ impl JobFinisher {
         for ((lane, letter), tally) in self.tallies {
             remembered_ids += tally.remembered_ids;
             count_dropped_dead_letters(tx, lane.queue, tally.dropped_dead_letters)?;
-            id_bytes_max = id_bytes_max.min(tally.policy.id_memory.bytes);
+            id_bytes_max = id_bytes_max.min(tally.policy.id_retention.bytes);
             if tally.added > 0 {
                 remembered_ids += evict_jobs_over_limits(tx, lane, letter, &tally)?;
             }
@@ -301,7 +301,7 @@ fn eviction_budget(added: u64) -> u64 {
 /// for keys. `lane` is either of them.
 fn usage_by_lane(
     tx: &Tx<'_>,
-    lane: LaneRowIds,
+    lane: LaneAndQueueIds,
     letter: &str,
 ) -> Result<Vec<(i64, RetentionUsage)>, StoreError> {
     tx.rows(
@@ -318,7 +318,7 @@ fn usage_by_lane(
 /// together. Returns the number of newly remembered ids.
 fn evict_jobs_over_limits(
     tx: &Tx<'_>,
-    lane: LaneRowIds,
+    lane: LaneAndQueueIds,
     letter: &str,
     tally: &FinishedJobsTally,
 ) -> Result<u64, StoreError> {

@@ -9,7 +9,7 @@ use hourhand_store::history::finished_state;
 use hourhand_store::{Lane, StoreError};
 use rusqlite::Row;
 
-use crate::file::tx::{LaneRowIds, Tx, is_keyed_lane};
+use crate::file::tx::{LaneAndQueueIds, Tx, is_keyed_lane};
 
 mod lease;
 mod past;
@@ -304,7 +304,7 @@ impl JobRow {
         let lane = tx.row(
             "SELECT lane, queue FROM jobs JOIN lanes USING (lane) JOIN queues USING (queue) WHERE record = ?1 AND ns = ?2",
             (record, tx.ns),
-            |row| Ok(LaneRowIds { lane: row.get(0)?, queue: row.get(1)? }),
+            |row| Ok(LaneAndQueueIds { lane: row.get(0)?, queue: row.get(1)? }),
         )?;
         let Some(lane) = lane else { return Ok(None) };
 
@@ -319,7 +319,7 @@ impl JobRow {
     pub(crate) fn load_without_lease(
         tx: &Tx<'_>,
         record: u64,
-        LaneRowIds { lane, queue }: LaneRowIds,
+        LaneAndQueueIds { lane, queue }: LaneAndQueueIds,
     ) -> Result<Option<Self>, StoreError> {
         let row = tx.row(
             "SELECT id, given, priority, max_attempts, due_ms, \
@@ -378,8 +378,8 @@ impl JobRow {
     }
 
     /// The row ids of its lane and queue.
-    pub(crate) fn lane_row_ids(&self) -> LaneRowIds {
-        LaneRowIds {
+    pub(crate) fn lane_row_ids(&self) -> LaneAndQueueIds {
+        LaneAndQueueIds {
             lane: self.lane,
             queue: self.queue,
         }

@@ -11,7 +11,7 @@ use hourhand_core::names::Name;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
     BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimReply, ClaimRequest, ClaimedJob, JobKeyAssignment,
-    Lane, LaneClaim, LaneNextDue, Lease, SessionId, StoreError,
+    Lane, LaneClaimRequest, LaneNextDue, Lease, SessionId, StoreError,
 };
 
 use self::fairness::{DueTimeRange, select_fairly};
@@ -141,7 +141,7 @@ impl ClaimCandidate {
 impl KindClaimQuota {
     fn new(
         tx: &Tx<'_>,
-        wanted: &LaneClaim,
+        wanted: &LaneClaimRequest,
         name: &Name,
         request_index: usize,
     ) -> Result<Self, StoreError> {
@@ -349,7 +349,7 @@ fn claimable_lanes(
         }
 
         let kind_name = wanted.lane.served_kind();
-        let shares_quota = |other: &LaneClaim| {
+        let shares_quota = |other: &LaneClaimRequest| {
             other.lane.served_kind() == kind_name
                 && other.fleet == wanted.fleet
                 && other.kind_max == wanted.kind_max
@@ -377,7 +377,7 @@ fn claimable_lanes(
         }
 
         // If the lane for keys has a quota of its own, the ordinary lane only feeds it.
-        let is_separate_keyed_lane = |other: &LaneClaim| {
+        let is_separate_keyed_lane = |other: &LaneClaimRequest| {
             other.lane.is_for_keys() && !shares_quota(other) && other.lane == wanted.lane.for_keys()
         };
         let later_lanes = &request.lanes[request_index..];

@@ -11,7 +11,7 @@ use crate::operate::edit::mark_stepped;
 use crate::records::state::{StateBucketSize, StateBucketWriter, load_state_entry, state_version};
 
 /// The state after a completion, or why it is in conflict.
-enum StateChangeCheck {
+enum HandlerStateWriteCheck {
     /// The new values, in the order of the changes, and the size of the bucket with them.
     Valid(Vec<Option<Vec<u8>>>, StateBucketWriter),
     Conflict(String),
@@ -34,8 +34,8 @@ pub(crate) fn commit_effects(
     let checked_state = match &effects.state {
         None => None,
         Some(state) => match check_state_changes(tx, state)? {
-            StateChangeCheck::Valid(values, writer) => Some((state, values, writer)),
-            StateChangeCheck::Conflict(reason) => {
+            HandlerStateWriteCheck::Valid(values, writer) => Some((state, values, writer)),
+            HandlerStateWriteCheck::Conflict(reason) => {
                 return Ok(EffectsCommitOutcome::Conflict(reason));
             }
         },
@@ -53,7 +53,7 @@ pub(crate) fn commit_effects(
 
 /// Writes changes of state without a job. False after a conflict.
 pub(crate) fn commit_state(tx: &Tx<'_>, state: &StateEffects) -> Result<bool, StoreError> {
-    let StateChangeCheck::Valid(values, writer) = check_state_changes(tx, state)? else {
+    let HandlerStateWriteCheck::Valid(values, writer) = check_state_changes(tx, state)? else {
         return Ok(false);
     };
 
@@ -82,12 +82,15 @@ fn write_state(
 
 /// Computes the new values without writing them. It is a conflict if an entry has changed since it
 /// was read, an addition is impossible, or the bucket would outgrow its limits.
-fn check_state_changes(tx: &Tx<'_>, state: &StateEffects) -> Result<StateChangeCheck, StoreError> {
+fn check_state_changes(
+    tx: &Tx<'_>,
+    state: &StateEffects,
+) -> Result<HandlerStateWriteCheck, StoreError> {
     let bucket = &state.bucket;
     for (key, version) in &state.reads {
         if state_version(tx, bucket, key)? != *version {
             let reason = format!("state had changed since it was read: {key} of bucket {bucket}");
-            return Ok(StateChangeCheck::Conflict(reason));
+            return Ok(HandlerStateWriteCheck::Conflict(reason));
         }
     }
 
@@ -103,7 +106,7 @@ fn check_state_changes(tx: &Tx<'_>, state: &StateEffects) -> Result<StateChangeC
                     let reason = format!(
                         "state had changed and cannot grow by {increment}: {key} of bucket {bucket}"
                     );
-                    return Ok(StateChangeCheck::Conflict(reason));
+                    return Ok(HandlerStateWriteCheck::Conflict(reason));
                 };
                 Some(sum.to_string().into_bytes())
             }
@@ -122,7 +125,7 @@ fn check_state_changes(tx: &Tx<'_>, state: &StateEffects) -> Result<StateChangeC
     };
     if let Some(excess) = writer.limit_violation(size_before, max_size) {
         let reason = format!("state had changed and has no room for this: {excess}");
-        return Ok(StateChangeCheck::Conflict(reason));
+        return Ok(HandlerStateWriteCheck::Conflict(reason));
     }
-    Ok(StateChangeCheck::Valid(values, writer))
+    Ok(HandlerStateWriteCheck::Valid(values, writer))
 }

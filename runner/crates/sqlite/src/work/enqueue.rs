@@ -14,7 +14,7 @@ use hourhand_store::{EnqueueDisposition, EnqueueJobs, EnqueueReply, Lane, Settle
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
 use crate::file::disk::check_free_space;
-use crate::file::tx::{LaneRowIds, Tx};
+use crate::file::tx::{LaneAndQueueIds, Tx};
 use crate::operate::ids::{JobIdOwner, bind_id, find_id_owner};
 use crate::tables::batches::batch_gate;
 use crate::tables::holders::JobWithoutPayload;
@@ -41,7 +41,7 @@ impl EnqueueJobs for SqliteStore {
             .write(NeedsFsync::Yes, move |tx| {
                 check_free_space(tx, bytes as u64)?;
 
-                let mut enqueuer = EnqueueBatch::begin(tx, id_suffix)?;
+                let mut enqueuer = JobEnqueuer::begin(tx, id_suffix)?;
                 let mut replies = Vec::with_capacity(jobs.len());
                 for (index, job) in jobs.iter().enumerate() {
                     replies.push(enqueuer.enqueue(index, job)?);
@@ -65,7 +65,7 @@ pub(crate) fn enqueue_children(
     }
 
     // All of these jobs have ids.
-    let mut enqueuer = EnqueueBatch::begin(tx, String::new())?;
+    let mut enqueuer = JobEnqueuer::begin(tx, String::new())?;
     enqueuer.parent_record = Some(parent.lease.record);
     enqueuer.is_step = parent.is_step();
 
@@ -87,7 +87,7 @@ pub(crate) fn enqueue_scheduled_jobs(tx: &Tx<'_>, jobs: &[NewJob]) -> Result<(),
         return Ok(());
     }
 
-    let mut enqueuer = EnqueueBatch::begin(tx, String::new())?;
+    let mut enqueuer = JobEnqueuer::begin(tx, String::new())?;
     for (index, job) in jobs.iter().enumerate() {
         let due_ms = enqueuer.checked_due_ms(index, job)?;
         let owner = enqueuer.id_owner(job)?;
@@ -100,7 +100,7 @@ pub(crate) fn enqueue_scheduled_jobs(tx: &Tx<'_>, jobs: &[NewJob]) -> Result<(),
 }
 
 /// Enqueues the jobs of one store call.
-pub(super) struct EnqueueBatch<'a> {
+pub(super) struct JobEnqueuer<'a> {
     tx: &'a Tx<'a>,
     /// The random part of generated ids.
     id_suffix: String,
@@ -119,7 +119,7 @@ pub(super) struct EnqueueBatch<'a> {
     is_step: bool,
 }
 
-impl<'a> EnqueueBatch<'a> {
+impl<'a> JobEnqueuer<'a> {
     pub(super) fn begin(tx: &'a Tx<'a>, id_suffix: String) -> Result<Self, StoreError> {
         Ok(Self {
             tx,
@@ -431,7 +431,7 @@ impl<'a> EnqueueBatch<'a> {
     }
 
     /// Whether a generated id is free: no caller has chosen the same id.
-    fn is_generated_id_free(&self, lane: LaneRowIds, id: &str) -> Result<bool, StoreError> {
+    fn is_generated_id_free(&self, lane: LaneAndQueueIds, id: &str) -> Result<bool, StoreError> {
         if !self.has_lookalike_ids {
             return Ok(true);
         }

@@ -8,7 +8,7 @@ use hourhand_store::records::schedules::away_after;
 use hourhand_store::work::session::said;
 use hourhand_store::{
     FleetDowntime, HeartbeatReply, LISTED_MAX, Lane, LeaseRecall, RecallAction, RegisteredSessions,
-    ReportsBySession, RunnerInfo, RunnerSessions, SessionId, SessionSnapshot, StoreError,
+    ReportsBySession, RunnerInfo, RunnerSessionStore, SessionId, SessionSnapshot, StoreError,
 };
 use serde_json::value::RawValue;
 
@@ -27,7 +27,7 @@ const GATE_REPAIRS_MAX: u64 = 200;
 const RECALLS_MAX: u64 = 5_000;
 
 #[async_trait]
-impl RunnerSessions for SqliteStore {
+impl RunnerSessionStore for SqliteStore {
     async fn exchange_reports(
         &self,
         session: &SessionId,

@@ -4,9 +4,9 @@
 use async_trait::async_trait;
 use hourhand_core::effects::StoredProgress;
 use hourhand_store::checks::check_logs;
-use hourhand_store::history::{LeaseOwner, ReportedProgress};
+use hourhand_store::history::{JobProgressWithLease, LeaseSessionAndToken};
 use hourhand_store::work::logs::{number_for, opening_after};
-use hourhand_store::{AttemptLog, JobLogs, JobRef, LogWrite, SettleReply, StoreError};
+use hourhand_store::{AttemptLog, JobLogStore, JobRef, LogWrite, SettleReply, StoreError};
 
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
@@ -17,7 +17,7 @@ use crate::operate::view::find_record;
 const ATTEMPTS_KEPT: u32 = 20;
 
 #[async_trait]
-impl JobLogs for SqliteStore {
+impl JobLogStore for SqliteStore {
     async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<SettleReply>, StoreError> {
         if logs.is_empty() {
             return Ok(Vec::new());
@@ -87,11 +87,11 @@ fn write_log(tx: &Tx<'_>, log: &LogWrite) -> Result<SettleReply, StoreError> {
             attempt: log.attempt,
             at_us: tx.now_us,
         };
-        let by = LeaseOwner {
+        let by = LeaseSessionAndToken {
             session: lease.session.to_string(),
             token: lease.token,
         };
-        save_progress(tx, lease.record, &ReportedProgress { by, seen })?;
+        save_progress(tx, lease.record, &JobProgressWithLease { by, seen })?;
     }
     Ok(SettleReply::Done)
 }
@@ -114,12 +114,12 @@ pub(crate) fn start_log_series(tx: &Tx<'_>, record: u64) -> Result<(), StoreErro
 pub(crate) fn load_progress(
     tx: &Tx<'_>,
     record: u64,
-) -> Result<Option<ReportedProgress>, StoreError> {
+) -> Result<Option<JobProgressWithLease>, StoreError> {
     tx.row(
         "SELECT session, token, percent, message, attempt, at_us FROM progress WHERE record = ?1",
         [record],
         |row| {
-            let by = LeaseOwner {
+            let by = LeaseSessionAndToken {
                 session: row.get(0)?,
                 token: row.get(1)?,
             };
@@ -129,7 +129,7 @@ pub(crate) fn load_progress(
                 attempt: row.get(4)?,
                 at_us: row.get(5)?,
             };
-            Ok(ReportedProgress { by, seen })
+            Ok(JobProgressWithLease { by, seen })
         },
     )
 }
@@ -137,9 +137,9 @@ pub(crate) fn load_progress(
 pub(crate) fn save_progress(
     tx: &Tx<'_>,
     record: u64,
-    reported: &ReportedProgress,
+    reported: &JobProgressWithLease,
 ) -> Result<(), StoreError> {
-    let ReportedProgress { by, seen } = reported;
+    let JobProgressWithLease { by, seen } = reported;
     tx.exec(
         "INSERT OR REPLACE INTO progress (record, attempt, session, token, at_us, percent, message) \
          VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",

@@ -7,7 +7,7 @@ use hourhand_store::{ClaimedJob, JobRestoreOutcome, RestoreJobs, StoreError};
 
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
-use crate::file::tx::{LaneRowIds, Tx, is_keyed_lane};
+use crate::file::tx::{LaneAndQueueIds, Tx, is_keyed_lane};
 use crate::operate::ids::{JobIdOwner, bind_id, find_id_owner};
 use crate::tables::rows::{JobHistoryRow, JobRow, LeaseRow, insert_job};
 
@@ -29,7 +29,7 @@ impl RestoreJobs for SqliteStore {
 }
 
 /// What the store has of a job that a runner wants to restore.
-enum OfferedJobLookup {
+enum JobToRestoreLookup {
     Stored(Box<JobRow>),
     /// Another job has its id, or it has ended and its id is remembered.
     IdTaken,
@@ -45,10 +45,10 @@ fn restore_job(tx: &Tx<'_>, claimed: &ClaimedJob) -> Result<JobRestoreOutcome, S
     }
 
     let lane = tx.find_lane(&claimed.lane)?;
-    let job = match find_offered_job(tx, lane, claimed)? {
-        OfferedJobLookup::Stored(job) => job,
-        OfferedJobLookup::IdTaken => return Ok(JobRestoreOutcome::Taken),
-        OfferedJobLookup::Missing => {
+    let job = match find_job_to_restore(tx, lane, claimed)? {
+        JobToRestoreLookup::Stored(job) => job,
+        JobToRestoreLookup::IdTaken => return Ok(JobRestoreOutcome::Taken),
+        JobToRestoreLookup::Missing => {
             return recreate_job(tx, tx.find_or_create_lane(&claimed.lane)?, claimed);
         }
     };
@@ -75,7 +75,7 @@ fn restore_job(tx: &Tx<'_>, claimed: &ClaimedJob) -> Result<JobRestoreOutcome, S
 /// Recreates a missing job, with its old record number if that is free. The sequence is advanced to that number if needed.
 fn recreate_job(
     tx: &Tx<'_>,
-    lane: LaneRowIds,
+    lane: LaneAndQueueIds,
     claimed: &ClaimedJob,
 ) -> Result<JobRestoreOutcome, StoreError> {
     let job = &claimed.job;
@@ -111,11 +111,11 @@ fn recreate_job(
 
 /// Finds the job by its queue, kind, id and enqueue time. Its record number is not enough: after a
 /// rollback, the store issues numbers again.
-fn find_offered_job(
+fn find_job_to_restore(
     tx: &Tx<'_>,
-    lane: Option<LaneRowIds>,
+    lane: Option<LaneAndQueueIds>,
     claimed: &ClaimedJob,
-) -> Result<OfferedJobLookup, StoreError> {
+) -> Result<JobToRestoreLookup, StoreError> {
     let job = &claimed.job;
     let is_same_job = |record| match lane {
         Some(lane) => is_record_of(tx, record, lane, job),
@@ -123,20 +123,20 @@ fn find_offered_job(
     };
     if is_same_job(claimed.lease.record)? {
         return Ok(match JobRow::load(tx, claimed.lease.record)? {
-            Some(row) => OfferedJobLookup::Stored(Box::new(row)),
-            None => OfferedJobLookup::Missing,
+            Some(row) => JobToRestoreLookup::Stored(Box::new(row)),
+            None => JobToRestoreLookup::Missing,
         });
     }
 
     let Some(queue) = tx.find_queue(&job.queue)? else {
-        return Ok(OfferedJobLookup::Missing);
+        return Ok(JobToRestoreLookup::Missing);
     };
     match find_id_owner(tx, queue, &job.id)? {
         Some(JobIdOwner::Job { job, .. }) if is_same_job(job.row.record)? => {
-            Ok(OfferedJobLookup::Stored(Box::new(job.row)))
+            Ok(JobToRestoreLookup::Stored(Box::new(job.row)))
         }
-        Some(owner) if !came_before(tx, &owner, claimed) => Ok(OfferedJobLookup::IdTaken),
-        _ => Ok(OfferedJobLookup::Missing),
+        Some(owner) if !came_before(tx, &owner, claimed) => Ok(JobToRestoreLookup::IdTaken),
+        _ => Ok(JobToRestoreLookup::Missing),
     }
 }
 
@@ -156,7 +156,12 @@ fn came_before(tx: &Tx<'_>, owner: &JobIdOwner, later: &ClaimedJob) -> bool {
 }
 
 /// Whether the record is this job, by lane, id and time of enqueue.
-fn is_record_of(tx: &Tx<'_>, record: u64, lane: LaneRowIds, job: &Job) -> Result<bool, StoreError> {
+fn is_record_of(
+    tx: &Tx<'_>,
+    record: u64,
+    lane: LaneAndQueueIds,
+    job: &Job,
+) -> Result<bool, StoreError> {
     tx.exists(
         "SELECT 1 FROM jobs WHERE record = ?1 AND lane = ?2 AND id = ?3 AND enqueued_ms = ?4",
         (record, lane.lane, job.id.as_str(), job.enqueued_ms),

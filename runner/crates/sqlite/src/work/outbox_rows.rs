@@ -7,17 +7,17 @@ use async_trait::async_trait;
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
-use hourhand_store::records::own::ReservedBucket;
+use hourhand_store::records::own::InternalStateBucket;
 use hourhand_store::work::outbox_rows::{
-    IdCollisionRule, LeaseWaitPolicy, OutboxRowAction, OutboxRowBatch, OutboxRowCommand,
-    OutboxRowReply, OutboxTargetJob, format_result_line, parse_result_page,
+    IdCollisionRule, OutboxRowAction, OutboxRowBatch, OutboxRowLeaseWait, OutboxRowReply,
+    OutboxRowToApply, OutboxTargetJob, format_result_line, parse_result_page,
 };
 use hourhand_store::{
     ApplyOutboxRows, EnqueueDisposition, JobChange, JobChangeOutcome, JobRef, RecallAction,
     StoreError,
 };
 
-use super::enqueue::EnqueueBatch;
+use super::enqueue::JobEnqueuer;
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
 use crate::file::disk::check_free_space;
@@ -47,7 +47,7 @@ fn apply(tx: &Tx<'_>, call: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, Stor
     let mut applier = OutboxRowApplier {
         tx,
         call,
-        enqueues: None,
+        enqueuer: None,
         pages: HashMap::new(),
         changed_jobs: HashSet::new(),
         busy_jobs: HashSet::new(),
@@ -70,7 +70,7 @@ struct OutboxRowApplier<'a> {
     tx: &'a Tx<'a>,
     call: &'a OutboxRowBatch,
     /// The enqueues since the last cancel or reschedule.
-    enqueues: Option<EnqueueBatch<'a>>,
+    enqueuer: Option<JobEnqueuer<'a>>,
     pages: HashMap<String, OutboxResultPage>,
     /// The jobs that rows of this call have made or changed.
     changed_jobs: HashSet<QueueAndJobId<'a>>,
@@ -88,7 +88,7 @@ struct OutboxResultPage {
 impl<'a> OutboxRowApplier<'a> {
     /// Applies a row and records its result. A row that was applied before gets its first result,
     /// unless it is a cancel or reschedule of a job that this call has changed.
-    fn apply_row(&mut self, command: &'a OutboxRowCommand) -> Result<OutboxRowReply, StoreError> {
+    fn apply_row(&mut self, command: &'a OutboxRowToApply) -> Result<OutboxRowReply, StoreError> {
         let job_ref = command.action.queue_and_id();
         // A busy row may still add a job to the batch.
         let is_last_job = match &command.action {
@@ -133,14 +133,14 @@ impl<'a> OutboxRowApplier<'a> {
 
     fn enqueue(
         &mut self,
-        command: &OutboxRowCommand,
+        command: &OutboxRowToApply,
         job: &NewJob,
         id_rule: IdCollisionRule,
     ) -> Result<OutboxRowReply, StoreError> {
-        let enqueuer = match &mut self.enqueues {
+        let enqueuer = match &mut self.enqueuer {
             Some(enqueuer) => enqueuer,
             // All of these jobs have ids.
-            none => none.insert(EnqueueBatch::begin(self.tx, String::new())?),
+            none => none.insert(JobEnqueuer::begin(self.tx, String::new())?),
         };
         let enqueued = enqueuer.enqueue_with_rule(0, job, Some(id_rule))?;
 
@@ -173,7 +173,7 @@ impl<'a> OutboxRowApplier<'a> {
 
     fn cancel_or_reschedule(
         &mut self,
-        command: &OutboxRowCommand,
+        command: &OutboxRowToApply,
         target: &OutboxTargetJob,
     ) -> Result<OutboxRowReply, StoreError> {
         if target.only_after_change && !self.changed_jobs.contains(&command.action.queue_and_id()) {
@@ -207,7 +207,7 @@ impl<'a> OutboxRowApplier<'a> {
 
     fn reschedule(
         &self,
-        command: &OutboxRowCommand,
+        command: &OutboxRowToApply,
         job: &JobRef,
         holder: &JobWithoutPayload,
         due: DueTime,
@@ -252,19 +252,19 @@ impl<'a> OutboxRowApplier<'a> {
     /// Whether the row waits for a runner that has this job. Recalls a prefetched job.
     fn must_wait_for_runner(
         &self,
-        command: &OutboxRowCommand,
+        command: &OutboxRowToApply,
         holder: &JobWithoutPayload,
     ) -> Result<bool, StoreError> {
         let Some(lease) = &holder.row.lease else {
             return Ok(false);
         };
         if !lease.is_prefetched(self.tx) {
-            return Ok(command.waits_for == LeaseWaitPolicy::AnyLease);
+            return Ok(command.waits_for == OutboxRowLeaseWait::AnyLease);
         }
 
         lease.request_recall(self.tx, RecallAction::Release)?;
         self.tx.wake_session(&lease.session)?;
-        Ok(command.waits_for != LeaseWaitPolicy::Nothing)
+        Ok(command.waits_for != OutboxRowLeaseWait::Nothing)
     }
 
     fn load_job(&self, job: &JobRef) -> Result<Option<JobWithoutPayload>, StoreError> {
@@ -275,7 +275,7 @@ impl<'a> OutboxRowApplier<'a> {
     }
 
     fn end_enqueues(&mut self) -> Result<(), StoreError> {
-        match self.enqueues.take() {
+        match self.enqueuer.take() {
             Some(enqueuer) => enqueuer.end(),
             None => Ok(()),
         }
@@ -288,8 +288,11 @@ impl<'a> OutboxRowApplier<'a> {
             Entry::Vacant(vacant) => vacant,
         };
 
-        let stored =
-            load_state_entry(self.tx, &ReservedBucket::OutboxResults.name(), vacant.key())?;
+        let stored = load_state_entry(
+            self.tx,
+            &InternalStateBucket::OutboxResults.name(),
+            vacant.key(),
+        )?;
         let text = stored
             .map(|stored| stored.value.to_vec())
             .unwrap_or_default();
@@ -319,7 +322,8 @@ impl<'a> OutboxRowApplier<'a> {
         }
 
         let version = self.tx.next_sequence_number()?;
-        let mut bucket = StateBucketWriter::load(self.tx, &ReservedBucket::OutboxResults.name())?;
+        let mut bucket =
+            StateBucketWriter::load(self.tx, &InternalStateBucket::OutboxResults.name())?;
         for (key, page) in self.pages.iter().filter(|(_, page)| page.has_changed) {
             bucket.put(self.tx, key, Some(&page.text), version)?;
         }

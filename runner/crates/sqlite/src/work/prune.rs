@@ -10,7 +10,7 @@ use crate::file::database::NeedsFsync;
 use crate::file::tx::Tx;
 use crate::records::journals::delete_old_journals;
 use crate::tables::finish::{
-    FinishedJobRemover, LaneIdRange, evict_remembered_ids, expired_jobs, forget_id,
+    FinishedJobRemover, LaneIdRange, evict_remembered_ids, forget_id, jobs_past_retention,
     remembered_ids_expiring_by,
 };
 use crate::tables::lane_heads::earlier_of;
@@ -49,12 +49,12 @@ impl Default for PrunePassProgress {
 #[async_trait]
 impl PruneJobs for SqliteStore {
     async fn prune(&self) -> Result<PruneProgress, StoreError> {
-        let pass = *self.prune_round.lock();
+        let pass = *self.prune_pass.lock();
         let (pruned, pass) = self
             .database
             .write(NeedsFsync::No, move |tx| prune(tx, pass))
             .await?;
-        *self.prune_round.lock() = pass;
+        *self.prune_pass.lock() = pass;
         Ok(pruned)
     }
 }
@@ -124,7 +124,7 @@ fn prune(
 fn remove_expired(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<PruneProgress, StoreError> {
     let mut pruned = PruneProgress::default();
 
-    let found = expired_jobs(tx, lanes, REMOVALS_MAX)?;
+    let found = jobs_past_retention(tx, lanes, REMOVALS_MAX)?;
     pruned.jobs += found.jobs.len() as u64;
     let mut remover = FinishedJobRemover::default();
     remover.remove(tx, found.jobs)?;
@@ -136,7 +136,7 @@ fn remove_expired(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<PruneProgress, Stor
     }
     evict_remembered_ids(
         tx,
-        tx.id_memory.bytes,
+        tx.id_retention.bytes,
         newly_remembered + EXTRA_ID_EVICTIONS,
     )?;
 
@@ -146,7 +146,7 @@ fn remove_expired(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<PruneProgress, Stor
     pruned.dead_dropped = dropped_dead_letters(tx, lanes)?;
     let id_bytes = tx.number("SELECT id_bytes FROM namespaces WHERE ns = ?1", [tx.ns])?;
     pruned.more =
-        found.may_have_more || pruned.ids >= REMOVALS_MAX || id_bytes > tx.id_memory.bytes;
+        found.may_have_more || pruned.ids >= REMOVALS_MAX || id_bytes > tx.id_retention.bytes;
     Ok(pruned)
 }
 

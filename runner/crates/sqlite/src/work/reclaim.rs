@@ -18,8 +18,8 @@ use super::logs::delete_progress_of_other_leases;
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
 use crate::file::tx::{Tx, last_of_full_page};
-use crate::operate::ids::id_memory_for;
-use crate::tables::finish::{JobFinisher, RetentionPolicy};
+use crate::operate::ids::id_retention_for;
+use crate::tables::finish::{JobAndIdRetention, JobFinisher};
 use crate::tables::lane_heads::WaitingJobInserter;
 use crate::tables::lanes::parse_lane;
 use crate::tables::rows::{JobRow, LeaseRow};
@@ -101,7 +101,7 @@ fn lease_page(tx: &Tx<'_>, after: u64) -> Result<Page<ListedLease>, StoreError> 
 
 /// Takes leases from lost sessions.
 ///
-/// [`LostLease::fate`](hourhand_store::work::recovery::LostLease::fate) decides what becomes of their jobs.
+/// [`LeaseOfLostRunner::fate`](hourhand_store::work::recovery::LeaseOfLostRunner::fate) decides what becomes of their jobs.
 struct LeaseReclaimer<'a> {
     tx: &'a Tx<'a>,
     dead_retention: Retention,
@@ -178,9 +178,9 @@ impl<'a> LeaseReclaimer<'a> {
                 self.counts.cancelled += 1;
                 Retention::FINISHED
             };
-            let policy = RetentionPolicy {
+            let policy = JobAndIdRetention {
                 retention,
-                id_memory: id_memory_for(tx, job.record, tx.id_memory)?,
+                id_retention: id_retention_for(tx, job.record, tx.id_retention)?,
             };
             return self
                 .finisher

@@ -16,8 +16,8 @@ use super::commit::{EffectsCommitOutcome, commit_effects};
 use super::logs::start_log_series;
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
-use crate::file::tx::{LaneRowIds, Tx};
-use crate::tables::finish::{JobFinisher, RetentionPolicy};
+use crate::file::tx::{LaneAndQueueIds, Tx};
+use crate::tables::finish::{JobAndIdRetention, JobFinisher};
 use crate::tables::lane_heads::WaitingJobInserter;
 use crate::tables::rates::refund_rates;
 use crate::tables::rows::{JobHistoryRow, JobRow, LeaseRow};
@@ -40,7 +40,7 @@ impl SettleJobs for SqliteStore {
 /// The validity of a settlement, determined before any is written.
 enum SettlementValidity {
     /// Its lease is held.
-    Valid(LeaseRow, LaneRowIds),
+    Valid(LeaseRow, LaneAndQueueIds),
     /// An earlier call settled this lease, with this answer.
     AlreadySettled(SettleReply),
     /// The settlement with this index in the same call has the same lease.
@@ -169,11 +169,11 @@ struct SettlementWriter<'a> {
     tx: &'a Tx<'a>,
     inserter: WaitingJobInserter,
     finisher: JobFinisher,
-    counts_by_queue: HashMap<i64, AttemptCounts>,
+    counts_by_queue: HashMap<i64, CompletedAndFailedCounts>,
 }
 
 #[derive(Default)]
-struct AttemptCounts {
+struct CompletedAndFailedCounts {
     completed: u64,
     failed: u64,
 }
@@ -184,7 +184,7 @@ impl SettlementWriter<'_> {
         &mut self,
         settlement: &Settlement,
         lease: &LeaseRow,
-        lane: LaneRowIds,
+        lane: LaneAndQueueIds,
     ) -> Result<SettleReply, StoreError> {
         let tx = self.tx;
 
@@ -305,9 +305,9 @@ impl SettlementWriter<'_> {
             }
         };
 
-        let policy = RetentionPolicy {
+        let policy = JobAndIdRetention {
             retention: settlement.retention,
-            id_memory: settlement.id_memory,
+            id_retention: settlement.id_memory,
         };
         self.finisher
             .finish(tx, job.to_finish(), &mut past, state, policy)
@@ -346,7 +346,7 @@ impl SettlementWriter<'_> {
     /// Writes the queues' counters, applies retention, and wakes the lanes.
     fn end(self) -> Result<(), StoreError> {
         let tx = self.tx;
-        for (queue, AttemptCounts { completed, failed }) in self.counts_by_queue {
+        for (queue, CompletedAndFailedCounts { completed, failed }) in self.counts_by_queue {
             if completed + failed > 0 {
                 tx.exec(
                     "UPDATE queues SET completed = completed + ?2, failed = failed + ?3 WHERE queue = ?1",

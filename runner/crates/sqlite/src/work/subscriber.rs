@@ -15,7 +15,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_store::{SessionId, StoreError, WakeSignal, WakeSignals};
+use hourhand_store::{SessionId, StoreError, WakeSignal, WakeSignalSource};
 use inotify::{EventMask, Inotify, WatchDescriptor, WatchMask, Watches};
 use rusqlite::Connection;
 use tokio::sync::mpsc;
@@ -39,7 +39,7 @@ const SIGNALS_KEPT: u64 = 4_096;
 /// The pause before the next attempt to open the file.
 const REOPEN_DELAY: Duration = Duration::from_millis(500);
 
-impl WakeSignals for SqliteStore {
+impl WakeSignalSource for SqliteStore {
     fn wakes(&self) -> mpsc::Receiver<WakeSignal> {
         let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         let pool = Arc::clone(&self.database.pool);

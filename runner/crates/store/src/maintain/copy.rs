@@ -10,9 +10,12 @@
 use async_trait::async_trait;
 
 pub use self::baseline::CopyBaseline;
+pub use self::inventory::{
+    CANARY, CopyItem, CopyJobSummary, RELEASE, SCHEDULE, StoreInventory, TOKEN, VersionedCopyItem,
+};
 pub use self::items::{
-    ExportedItem, ExportedJob, ExportedQueue, ExportedState, ImportOutcome, ImportWrite, JobEnd,
-    RememberedId,
+    ExportedHandlerStateEntry, ExportedItem, ExportedJob, ExportedJobIdReservation, ExportedQueue,
+    ImportOutcome, ImportWrite, JobEnd,
 };
 pub use self::ledger::CopyLedger;
 pub use self::merge::{CopyItemVersion, MergeDecision, digest, merge};
@@ -20,14 +23,12 @@ pub use self::pages::{import, tokens};
 pub use self::plan::{CopyOptions, CopyPlan, CopyPlanStep};
 pub(crate) use self::series::prepend_to_list_note;
 pub use self::series::{CopySeries, MARK, SequenceNumberMap, marks_of};
-pub use self::survey::{
-    CANARY, CopyItem, CopyJobSummary, RELEASE, SCHEDULE, StoreInventory, TOKEN, VersionedCopyItem,
-};
-pub use self::transfer::{CHANGED, CopyWriter};
+pub use self::writer::{CHANGED, CopyWriter};
 use crate::checks::{UNIQUE_TEXT_CHARS, random_text};
 use crate::{MaintenanceStore, Store, StoreError};
 
 mod baseline;
+mod inventory;
 mod items;
 mod ledger;
 mod merge;
@@ -36,8 +37,7 @@ mod plan;
 mod runs;
 mod series;
 mod stage;
-mod survey;
-mod transfer;
+mod writer;
 
 /// Most bytes in one call of [`import`](crate::ImportJobs::import) with more than one item. A
 /// larger item gets a call of its own.
@@ -72,7 +72,7 @@ pub struct CopySourceInfo {
 /// - `series` is the name of a [`CopySeries`] or a mark, or empty for the store itself.
 /// - `topic` is empty, the name of a queue, or begins with a colon.
 #[async_trait]
-pub trait CopyNotes: Send + Sync {
+pub trait CopyBookkeepingStore: Send + Sync {
     /// Reads a note.
     async fn copy_note(&self, series: &str, topic: &str) -> Result<Option<String>, StoreError>;
 
@@ -127,10 +127,12 @@ pub async fn begin(
 // The names that released programs use.
 #[doc(hidden)]
 pub use self::{
-    CopyBaseline as Past, CopyItem as Thing, CopyItemVersion as Version, CopyJobSummary as JobSeen,
-    CopyLedger as Ledger, CopyOptions as Terms, CopyPlan as Plan, CopyPlanStep as Step,
-    CopySeries as Line, CopySource as Source, CopySourceInfo as Origin, CopyWriter as Transfer,
-    ExportedItem as Exported, ImportOutcome as Imported, ImportWrite as Put,
+    CopyBaseline as Past, CopyBookkeepingStore as CopyNotes, CopyItem as Thing,
+    CopyItemVersion as Version, CopyJobSummary as JobSeen, CopyLedger as Ledger,
+    CopyOptions as Terms, CopyPlan as Plan, CopyPlanStep as Step, CopySeries as Line,
+    CopySource as Source, CopySourceInfo as Origin, CopyWriter as Transfer,
+    ExportedHandlerStateEntry as ExportedState, ExportedItem as Exported,
+    ExportedJobIdReservation as RememberedId, ImportOutcome as Imported, ImportWrite as Put,
     MergeDecision as Merged, SequenceNumberMap as Stretches, StoreInventory as Survey,
     VersionedCopyItem as Seen,
 };

@@ -10,7 +10,8 @@ use serde::{Serialize, Serializer};
 
 use crate::checks::{UNIQUE_TEXT_CHARS, random_text};
 use crate::{
-    ClaimJobs, ClaimRequest, DoctorFinding, Lane, LaneClaim, SessionId, Severity, StoreError,
+    ClaimJobs, ClaimRequest, DoctorFinding, FindingSeverity, Lane, LaneClaimRequest, SessionId,
+    StoreError,
 };
 
 /// A larger difference between the store's clock and this machine's is a finding, in milliseconds.
@@ -81,7 +82,8 @@ impl StoreDiagnostics {
 
         let fix = "fix the other findings, and run this again";
         let message = format!("{what}: {text}");
-        let finding = DoctorFinding::around("access", Severity::Error, store_name, message, fix);
+        let finding =
+            DoctorFinding::around("access", FindingSeverity::Error, store_name, message, fix);
         self.findings.push(finding);
         Ok(())
     }
@@ -174,7 +176,7 @@ pub struct ClockSkew {
 
 /// Measurements that are the same for every store.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct StoreMeasurements {
+pub struct StoreLatencyAndClockSkew {
     pub clock: ClockSkew,
     /// The fastest call that changes nothing.
     pub round_trip: LatencySummary,
@@ -182,7 +184,7 @@ pub struct StoreMeasurements {
     pub claim: LatencySummary,
 }
 
-impl StoreMeasurements {
+impl StoreLatencyAndClockSkew {
     /// Appends the measurements to `values`.
     pub fn tell(&self, values: &mut DiagnosticValues) {
         values.add("clock_difference_ms", self.clock.ahead_ms);
@@ -202,7 +204,7 @@ impl StoreMeasurements {
         round_trip_fix: &str,
     ) -> Vec<DoctorFinding> {
         let warning = |check, message: String, fix: &str| {
-            DoctorFinding::around(check, Severity::Warning, store_name, message, fix)
+            DoctorFinding::around(check, FindingSeverity::Warning, store_name, message, fix)
         };
         let mut findings = Vec::new();
 
@@ -260,7 +262,7 @@ pub async fn time_claims(store: &dyn ClaimJobs) -> Result<LatencySummary, StoreE
     };
     let request = ClaimRequest {
         session: SessionId(format!("doctor-{suffix}").into()),
-        lanes: vec![LaneClaim::new(lane, 1)],
+        lanes: vec![LaneClaimRequest::new(lane, 1)],
         due_max: 1,
         ahead_max: 1,
         look_ahead_ms: 2,
@@ -285,7 +287,8 @@ pub async fn time_claims(store: &dyn ClaimJobs) -> Result<LatencySummary, StoreE
 #[doc(hidden)]
 pub use self::{
     ClockSkew as ClockSeen, DiagnosticValue as Value, DiagnosticValues as Facts,
-    LatencySummary as Spread, StoreDiagnostics as Examination, StoreMeasurements as Measures,
+    LatencySummary as Spread, StoreDiagnostics as Examination,
+    StoreLatencyAndClockSkew as Measures,
 };
 
 #[cfg(test)]
@@ -302,7 +305,7 @@ mod tests {
             median_ms: ms,
             max_ms: 10.0 * ms,
         };
-        let measurements = StoreMeasurements {
+        let measurements = StoreLatencyAndClockSkew {
             clock: ClockSkew {
                 ahead_ms,
                 uncertainty_ms,

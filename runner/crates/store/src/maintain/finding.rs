@@ -8,7 +8,7 @@ use crate::JobRef;
 /// How bad a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Severity {
+pub enum FindingSeverity {
     /// Jobs work, but an operator should know.
     Warning,
     /// Jobs are damaged, or will not work as promised.
@@ -21,7 +21,7 @@ pub struct DoctorFinding {
     /// The name of the check: one of [`CHECKS`] or [`SERVER_CHECKS`]. Programs can rely on it.
     pub check: &'static str,
     /// How bad it is.
-    pub severity: Severity,
+    pub severity: FindingSeverity,
     /// Where the problem is, in human-readable form: a job, an index entry, a counter, a server.
     pub place: String,
     /// The problem.
@@ -113,7 +113,7 @@ impl DoctorFinding {
 
         Some(Self {
             check,
-            severity: Severity::Error,
+            severity: FindingSeverity::Error,
             place,
             message,
             fix,
@@ -127,7 +127,7 @@ impl DoctorFinding {
         let fix = Some("delete it if no program needs it".to_owned());
         Self {
             check: "unknown-name",
-            severity: Severity::Warning,
+            severity: FindingSeverity::Warning,
             place,
             message,
             fix,
@@ -139,7 +139,7 @@ impl DoctorFinding {
     /// [`SERVER_CHECKS`].
     pub fn around(
         check: &'static str,
-        severity: Severity,
+        severity: FindingSeverity,
         place: impl Into<String>,
         message: impl Into<String>,
         fix: impl Into<String>,
@@ -167,7 +167,7 @@ impl DoctorFinding {
 
     /// Whether it is an error that was not repaired.
     pub fn is_open_error(&self) -> bool {
-        self.severity == Severity::Error && self.repaired.is_none()
+        self.severity == FindingSeverity::Error && self.repaired.is_none()
     }
 }
 
@@ -195,4 +195,6 @@ impl QuarantinedEntry {
 
 // The names that released programs use.
 #[doc(hidden)]
-pub use self::{DoctorFinding as Finding, QuarantinedEntry as SetAside};
+pub use self::{
+    DoctorFinding as Finding, FindingSeverity as Severity, QuarantinedEntry as SetAside,
+};

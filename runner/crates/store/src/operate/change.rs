@@ -34,7 +34,7 @@ pub enum JobChange {
     /// requeued since, is left alone, even if it has died again.
     RequeueDead(u64),
     /// Deletes a job that is not running, with its logs and history. A finished job's id stays
-    /// reserved for the usual time ([`free_ids`](crate::ReservedJobIds::free_ids) frees it). The id of any
+    /// reserved for the usual time ([`free_ids`](crate::JobIdReservationStore::free_ids) frees it). The id of any
     /// other job becomes free.
     Delete,
     /// Like `Delete`, but only for a dead letter, with the same condition as

@@ -18,14 +18,14 @@ pub const NEW_DEAD_MS: u64 = 600_000;
 
 /// A number of jobs, and the earliest of their timestamps.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct JobCountSince {
+pub struct JobCountWithOldestTime {
     /// The number of jobs.
     pub jobs: u64,
     /// The earliest timestamp, in milliseconds since 1970; `None` without jobs.
     pub since_ms: Option<u64>,
 }
 
-impl JobCountSince {
+impl JobCountWithOldestTime {
     /// Ignores the time if there are no jobs.
     pub fn new(jobs: u64, since_ms: Option<u64>) -> Self {
         Self {
@@ -45,11 +45,11 @@ impl JobCountSince {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LaneBacklog {
     /// As in [`QueueCounts`], with the oldest due time.
-    pub overdue: JobCountSince,
+    pub overdue: JobCountWithOldestTime,
     /// As in [`QueueCounts`], with the oldest due time of any waiting job that has a key.
-    pub blocked: JobCountSince,
+    pub blocked: JobCountWithOldestTime,
     /// Dead letters that ended in the last [`NEW_DEAD_MS`], with the first end.
-    pub new_dead: JobCountSince,
+    pub new_dead: JobCountWithOldestTime,
 }
 
 /// The backlogs that are not empty. Each includes the jobs of its lane for keys.
@@ -72,21 +72,21 @@ impl BacklogsByLane {
 
 /// The counts of some queues and of their lanes, from one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LaneCounts {
+pub struct QueueAndLaneCounts {
     /// The counts by queue.
     pub counts: NamespaceCounts,
     /// The jobs that may need attention.
     pub backlogs: BacklogsByLane,
     /// All waiting jobs.
-    pub waiting: WaitingJobsByLane,
+    pub waiting: WaitingJobCountsByLane,
 }
 
 /// The number of waiting jobs in each lane that has any, whenever they are due. Each includes its
 /// lane for keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct WaitingJobsByLane(pub BTreeMap<Lane, u64>);
+pub struct WaitingJobCountsByLane(pub BTreeMap<Lane, u64>);
 
-impl WaitingJobsByLane {
+impl WaitingJobCountsByLane {
     /// Adds the jobs of a lane, or of its part in one shard.
     pub fn add(&mut self, lane: &Lane, jobs: u64) {
         if jobs > 0 {
@@ -238,6 +238,6 @@ pub struct NamespaceCounts {
 // The names that released programs use.
 #[doc(hidden)]
 pub use self::{
-    BacklogsByLane as Backlogs, JobCountSince as Pile, LaneBacklog as Backlog,
+    BacklogsByLane as Backlogs, JobCountWithOldestTime as Pile, LaneBacklog as Backlog,
     NamespaceCounts as Counts, QueueSelection as Counted,
 };

@@ -1,7 +1,7 @@
 //! An operator's edit of a job.
 
 use bytes::Bytes;
-use hourhand_core::job::{BatchScope, PAYLOAD_BYTES_MAX};
+use hourhand_core::job::{PAYLOAD_BYTES_MAX, TokenBatchNameSuffix};
 
 use crate::StoreError;
 
@@ -18,7 +18,7 @@ pub struct PayloadEdit {
     pub requeue: bool,
     /// The scope of a bound token that edits the job. The job gets it, so that its handler can
     /// reach no other batches.
-    pub scope: Option<BatchScope>,
+    pub scope: Option<TokenBatchNameSuffix>,
 }
 
 /// A change to the record of a job.

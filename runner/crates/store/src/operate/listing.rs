@@ -14,7 +14,7 @@ use crate::{StoreError, served_kind};
 
 /// The jobs that a list should show.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ListQuery {
+pub struct JobListQuery {
     /// Only jobs of this queue.
     pub queue: Option<Name>,
     /// Only jobs of this kind.
@@ -36,7 +36,7 @@ pub struct ListQuery {
     pub cursor: Option<String>,
 }
 
-impl ListQuery {
+impl JobListQuery {
     /// Restricts the query to these state names. `blocked` is accepted as a state of its own.
     ///
     /// # Errors
@@ -140,7 +140,7 @@ type PageStart<T> = (ListingPhase, Option<(u64, T)>);
 /// A cursor is `<phase>:<number>:<rest>`. It holds a sort key, not an offset, so concurrent inserts
 /// and deletes never make a list skip an unchanged job. `read` parses the store-specific `<rest>`.
 pub fn begin<T>(
-    query: &ListQuery,
+    query: &JobListQuery,
     read: impl Fn(&str) -> Option<T>,
 ) -> Result<Option<PageStart<T>>, StoreError> {
     check_limit(query.limit)?;
@@ -183,7 +183,7 @@ fn parse_cursor<T>(cursor: &str, parse_rest: impl Fn(&str) -> Option<T>) -> Opti
 pub fn cursor_behind<T: Display>(
     phase: ListingPhase,
     last: Option<(u64, T)>,
-    query: &ListQuery,
+    query: &JobListQuery,
 ) -> Option<String> {
     match last {
         Some((number, rest)) => Some(format!("{phase}:{number}:{rest}")),
@@ -214,7 +214,7 @@ pub fn invalid_cursor(cursor: &str) -> StoreError {
     ))
 }
 
-fn next_matching_phase(phase: ListingPhase, query: &ListQuery) -> Option<ListingPhase> {
+fn next_matching_phase(phase: ListingPhase, query: &JobListQuery) -> Option<ListingPhase> {
     let next = phase.next()?;
     if phase_matches(next, query) {
         Some(next)
@@ -223,7 +223,7 @@ fn next_matching_phase(phase: ListingPhase, query: &ListQuery) -> Option<Listing
     }
 }
 
-fn phase_matches(phase: ListingPhase, query: &ListQuery) -> bool {
+fn phase_matches(phase: ListingPhase, query: &JobListQuery) -> bool {
     let phase_states: &[JobState] = match phase {
         ListingPhase::Waiting => &[JobState::Scheduled, JobState::Ready],
         // A prefetched job has a lease and is scheduled.
@@ -238,7 +238,7 @@ fn phase_matches(phase: ListingPhase, query: &ListQuery) -> bool {
 }
 
 /// Whether a job passes all filters of the query.
-pub fn wanted(view: &JobView, query: &ListQuery) -> bool {
+pub fn wanted(view: &JobView, query: &JobListQuery) -> bool {
     let timestamp_ms = match view.ended_us {
         Some(ended_us) if view.state.is_finished() => ended_us / 1_000,
         _ => view.job.enqueued_ms,
@@ -269,7 +269,7 @@ pub fn wanted(view: &JobView, query: &ListQuery) -> bool {
 }
 
 /// Whether a lane passes the query's filters for queue and kind.
-pub fn lane_wanted(queue: &Name, kind: &Name, query: &ListQuery) -> bool {
+pub fn lane_wanted(queue: &Name, kind: &Name, query: &JobListQuery) -> bool {
     query.queue.as_ref().is_none_or(|wanted| wanted == queue)
         && query
             .kind
@@ -280,13 +280,13 @@ pub fn lane_wanted(queue: &Name, kind: &Name, query: &ListQuery) -> bool {
 /// Whether a store skips waiting jobs that have used no attempt. Its index has the attempts, so it
 /// reads no record for that. It still takes one in some hundred entries as a milestone: so a step
 /// stays bounded, and its cursor moves on.
-pub fn skips_untried(query: &ListQuery) -> bool {
+pub fn skips_untried(query: &JobListQuery) -> bool {
     query.error.as_deref() == Some("")
 }
 
 /// How many index entries a page scans: the query's limit, or more if the filter needs each job's
 /// record.
-pub fn entries_of(phase: ListingPhase, query: &ListQuery) -> usize {
+pub fn entries_of(phase: ListingPhase, query: &JobListQuery) -> usize {
     if phase == ListingPhase::Waiting && skips_untried(query) {
         return TRIED_SCAN_ENTRIES;
     }
@@ -308,4 +308,4 @@ pub fn entries_of(phase: ListingPhase, query: &ListQuery) -> usize {
 
 // The names that released programs use.
 #[doc(hidden)]
-pub use self::ListingPhase as Phase;
+pub use self::{JobListQuery as ListQuery, ListingPhase as Phase};

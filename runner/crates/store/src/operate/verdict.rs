@@ -40,7 +40,7 @@ pub struct PurgeProgress {
 
 /// Whether a job has run or was requeued, apart from its current lease. A `replace` clears both.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct JobLifecycleFlags {
+pub struct JobRanOrRequeuedFlags {
     /// A run that [was a start](crate::Settlement::is_start) has ended, or it was reclaimed from a
     /// lost runner.
     pub has_run: bool,

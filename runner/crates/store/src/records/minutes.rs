@@ -109,17 +109,17 @@ pub struct KindMinuteCounts {
     ///
     /// Other entries reuse this space, which earlier versions don't read. It begins with the counts
     /// of [`STEP_OUTCOMES`], and ends with the causes of failures.
-    pub fine: Option<Box<FineHistograms>>,
+    pub fine: Option<Box<DurationAndMemoryHistograms>>,
 }
 
 /// Durations and memory, by fine bucket.
-pub type FineHistograms = [[u64; FINE_BUCKETS]; 2];
+pub type DurationAndMemoryHistograms = [[u64; FINE_BUCKETS]; 2];
 
-const NO_FINE_COUNTS: FineHistograms = [[0; FINE_BUCKETS]; 2];
+const NO_FINE_COUNTS: DurationAndMemoryHistograms = [[0; FINE_BUCKETS]; 2];
 
 /// What a canary counts of a first attempt, and of its retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CanaryRunEvent {
+pub enum CanaryAttemptEvent {
     /// A run has begun. This is counted at once, so that runs without an end show.
     Begun {
         /// Its start delay.
@@ -174,7 +174,7 @@ impl KindMinuteCounts {
     }
 
     /// Counts the start or the end of a run for a canary.
-    pub fn of_canary(&mut self, event: CanaryRunEvent) {
+    pub fn of_canary(&mut self, event: CanaryAttemptEvent) {
         // Canary counts give the outcome counters other meanings.
         let [
             completed,
@@ -188,8 +188,8 @@ impl KindMinuteCounts {
         let fine = self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS));
 
         match event {
-            CanaryRunEvent::Begun { delay_us } => self.start_delay[bucket_of(delay_us)] += 1,
-            CanaryRunEvent::Completed {
+            CanaryAttemptEvent::Begun { delay_us } => self.start_delay[bucket_of(delay_us)] += 1,
+            CanaryAttemptEvent::Completed {
                 duration_us,
                 memory_bytes,
             } => {
@@ -199,13 +199,13 @@ impl KindMinuteCounts {
                 durations[fine_bucket(duration_us, FIRST_FINE_BUCKET_US)] += 1;
                 memory[fine_bucket(memory_bytes, FIRST_FINE_BUCKET_BYTES)] += 1;
             }
-            CanaryRunEvent::CompletedAgain => *completed += 1,
-            CanaryRunEvent::Failed => *failed += 1,
-            CanaryRunEvent::FailedAgain => *failed_again += 1,
-            CanaryRunEvent::Snoozed => *snoozed += 1,
-            CanaryRunEvent::EndedAfterSnooze => *ended_after_snooze += 1,
-            CanaryRunEvent::Released => *released += 1,
-            CanaryRunEvent::TakenBack => *taken_back += 1,
+            CanaryAttemptEvent::CompletedAgain => *completed += 1,
+            CanaryAttemptEvent::Failed => *failed += 1,
+            CanaryAttemptEvent::FailedAgain => *failed_again += 1,
+            CanaryAttemptEvent::Snoozed => *snoozed += 1,
+            CanaryAttemptEvent::EndedAfterSnooze => *ended_after_snooze += 1,
+            CanaryAttemptEvent::Released => *released += 1,
+            CanaryAttemptEvent::TakenBack => *taken_back += 1,
         }
     }
 
@@ -272,7 +272,7 @@ impl KindMinuteCounts {
         }
     }
 
-    fn ensure_fine_counts(&mut self) -> &mut FineHistograms {
+    fn ensure_fine_counts(&mut self) -> &mut DurationAndMemoryHistograms {
         self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS))
     }
 
@@ -527,8 +527,8 @@ fn parse_line(minute: u64, line: &str) -> Option<KindMinuteCounts> {
 // The names that released programs use.
 #[doc(hidden)]
 pub use self::{
-    CanaryRunEvent as CanaryCount, FineHistograms as FineCounts, KindMinuteCounts as KindMinute,
-    StoredMinuteCounts as Minute,
+    CanaryAttemptEvent as CanaryCount, DurationAndMemoryHistograms as FineCounts,
+    KindMinuteCounts as KindMinute, StoredMinuteCounts as Minute,
 };
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub const ALERTS_MAX: usize = 100;
 
 /// A reserved bucket that is in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReservedBucket {
+pub enum InternalStateBucket {
     /// See [`ReleaseChunkKey`].
     ReleasePieces,
     /// See [`ReleaseFileKey`].
@@ -49,13 +49,13 @@ pub enum ReservedBucket {
     OutboxResults,
     /// See [`FleetEventKey`].
     Events,
-    /// See [`StoredRun`](crate::run::StoredRun).
+    /// See [`StoredWorkflowRun`](crate::run::StoredWorkflowRun).
     Steps,
     /// See [`SignInLinkKey`].
     Links,
 }
 
-impl ReservedBucket {
+impl InternalStateBucket {
     const ALL: [Self; 9] = [
         Self::ReleasePieces,
         Self::ReleaseCatalog,
@@ -114,7 +114,7 @@ impl ReservedBucket {
 /// The key of one sort of record.
 pub trait InternalRecordKey {
     /// The bucket of all records of this sort.
-    const BUCKET: ReservedBucket;
+    const BUCKET: InternalStateBucket;
     /// The prefix of all keys of this sort.
     const PREFIX: &'static str = "";
 
@@ -164,7 +164,7 @@ pub struct FleetEventKey<'a>(pub &'a str);
 pub struct SignInLinkKey<'a>(pub &'a str);
 
 impl InternalRecordKey for ReleaseChunkKey<'_> {
-    const BUCKET: ReservedBucket = ReservedBucket::ReleasePieces;
+    const BUCKET: InternalStateBucket = InternalStateBucket::ReleasePieces;
 
     fn text(&self) -> String {
         let Self(file_hash, number) = self;
@@ -173,7 +173,7 @@ impl InternalRecordKey for ReleaseChunkKey<'_> {
 }
 
 impl InternalRecordKey for ReleaseFileKey<'_> {
-    const BUCKET: ReservedBucket = ReservedBucket::ReleaseCatalog;
+    const BUCKET: InternalStateBucket = InternalStateBucket::ReleaseCatalog;
 
     fn text(&self) -> String {
         self.0.to_owned()
@@ -181,7 +181,7 @@ impl InternalRecordKey for ReleaseFileKey<'_> {
 }
 
 impl InternalRecordKey for ChartIntervalKey {
-    const BUCKET: ReservedBucket = ReservedBucket::Charts;
+    const BUCKET: InternalStateBucket = InternalStateBucket::Charts;
 
     fn text(&self) -> String {
         let Self(minute) = self;
@@ -190,7 +190,7 @@ impl InternalRecordKey for ChartIntervalKey {
 }
 
 impl InternalRecordKey for OpenAlertsKey<'_> {
-    const BUCKET: ReservedBucket = ReservedBucket::Alerts;
+    const BUCKET: InternalStateBucket = InternalStateBucket::Alerts;
 
     fn text(&self) -> String {
         self.0.to_owned()
@@ -198,7 +198,7 @@ impl InternalRecordKey for OpenAlertsKey<'_> {
 }
 
 impl InternalRecordKey for LegacyOpenAlertsKey<'_> {
-    const BUCKET: ReservedBucket = ReservedBucket::Charts;
+    const BUCKET: InternalStateBucket = InternalStateBucket::Charts;
     const PREFIX: &'static str = "alerts/";
 
     fn text(&self) -> String {
@@ -207,7 +207,7 @@ impl InternalRecordKey for LegacyOpenAlertsKey<'_> {
 }
 
 impl InternalRecordKey for OutboxMarkerKey<'_> {
-    const BUCKET: ReservedBucket = ReservedBucket::OutboxMarks;
+    const BUCKET: InternalStateBucket = InternalStateBucket::OutboxMarks;
 
     fn text(&self) -> String {
         let Self(database, index) = *self;
@@ -216,7 +216,7 @@ impl InternalRecordKey for OutboxMarkerKey<'_> {
 }
 
 impl InternalRecordKey for OutboxWaitSettingsKey<'_> {
-    const BUCKET: ReservedBucket = ReservedBucket::OutboxMarks;
+    const BUCKET: InternalStateBucket = InternalStateBucket::OutboxMarks;
     const PREFIX: &'static str = "terms:";
 
     fn text(&self) -> String {
@@ -225,7 +225,7 @@ impl InternalRecordKey for OutboxWaitSettingsKey<'_> {
 }
 
 impl InternalRecordKey for OutboxResultsKey<'_> {
-    const BUCKET: ReservedBucket = ReservedBucket::OutboxResults;
+    const BUCKET: InternalStateBucket = InternalStateBucket::OutboxResults;
 
     fn text(&self) -> String {
         let Self(database, page) = self;
@@ -240,7 +240,7 @@ pub fn database_in_results_key(key: &str) -> Option<&str> {
 }
 
 impl InternalRecordKey for FleetEventKey<'_> {
-    const BUCKET: ReservedBucket = ReservedBucket::Events;
+    const BUCKET: InternalStateBucket = InternalStateBucket::Events;
 
     fn text(&self) -> String {
         self.0.to_owned()
@@ -248,7 +248,7 @@ impl InternalRecordKey for FleetEventKey<'_> {
 }
 
 impl InternalRecordKey for SignInLinkKey<'_> {
-    const BUCKET: ReservedBucket = ReservedBucket::Links;
+    const BUCKET: InternalStateBucket = InternalStateBucket::Links;
 
     fn text(&self) -> String {
         self.0.to_owned()
@@ -369,10 +369,10 @@ pub fn check_canaries(record: &str) -> Result<(), StoreError> {
 #[doc(hidden)]
 pub use self::{
     ChartIntervalKey as ChartStep, FleetEventKey as FleetEvent, InternalRecordKey as Key,
-    LegacyOpenAlertsKey as FormerOpenAlerts, OpenAlertsKey as OpenAlerts,
-    OutboxMarkerKey as OutboxMark, OutboxWaitSettingsKey as OutboxTerms,
-    ReleaseChunkKey as ReleasePiece, ReleaseFileKey as ReleaseFile, ReservedBucket as Bucket,
-    SignInLinkKey as SignInLink,
+    InternalStateBucket as Bucket, LegacyOpenAlertsKey as FormerOpenAlerts,
+    OpenAlertsKey as OpenAlerts, OutboxMarkerKey as OutboxMark,
+    OutboxWaitSettingsKey as OutboxTerms, ReleaseChunkKey as ReleasePiece,
+    ReleaseFileKey as ReleaseFile, SignInLinkKey as SignInLink,
 };
 
 #[cfg(test)]
@@ -386,7 +386,7 @@ mod tests {
         fn place<K: InternalRecordKey>(key: &K) -> String {
             let name = K::BUCKET.name();
             assert!(
-                is_reserved(&name) && ReservedBucket::named(&name) == Some(K::BUCKET),
+                is_reserved(&name) && InternalStateBucket::named(&name) == Some(K::BUCKET),
                 "{name}"
             );
             format!("{name} {}", full_key(key))

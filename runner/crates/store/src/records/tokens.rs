@@ -11,7 +11,7 @@ const RECORD_BYTES_MAX: usize = 4 << 10;
 
 /// A token of the HTTP API.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoredToken {
+pub struct StoredApiToken {
     /// Its name.
     pub name: Name,
     /// Its role, its queues and the hash of its secret, as JSON of at most 4 KiB. Only the API
@@ -20,7 +20,7 @@ pub struct StoredToken {
 }
 
 /// Checks a token to add.
-pub fn check_token(token: &StoredToken) -> Result<(), StoreError> {
+pub fn check_token(token: &StoredApiToken) -> Result<(), StoreError> {
     let bytes = token.record.len();
     if bytes > RECORD_BYTES_MAX {
         return Err(StoreError::Invalid(format!(
@@ -37,3 +37,7 @@ pub fn too_many_tokens() -> StoreError {
         "there are {TOKENS_MAX} tokens, which is the most: revoke those that are not in use"
     ))
 }
+
+// The names that released programs use.
+#[doc(hidden)]
+pub use self::StoredApiToken as StoredToken;

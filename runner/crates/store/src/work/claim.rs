@@ -11,7 +11,7 @@ pub const CLAIM_LANES_MAX: usize = 64;
 /// What to claim from one lane, with the retry settings of its handler. A job's own settings take
 /// precedence. The effective values are stored in the lease, for a later reclaim.
 #[derive(Debug, Clone, PartialEq)]
-pub struct LaneClaim {
+pub struct LaneClaimRequest {
     /// The lane.
     pub lane: Lane,
     /// Attempts for jobs without a setting of their own.
@@ -28,7 +28,7 @@ pub struct LaneClaim {
     pub fleet: Option<FleetLimits>,
 }
 
-impl LaneClaim {
+impl LaneClaimRequest {
     /// A lane of a kind without weight or limits.
     pub fn new(lane: Lane, max_attempts: u32) -> Self {
         Self {
@@ -121,7 +121,7 @@ pub struct ClaimRequest {
     /// [lane for keys](Lane::for_keys) follows it in this list with other limits, each of the two
     /// uses its own limits. The jobs of the first lane are then claimed only for
     /// [`give_keys`](crate::ClaimJobs::give_keys). Like prefetched jobs, they have not started.
-    pub lanes: Vec<LaneClaim>,
+    pub lanes: Vec<LaneClaimRequest>,
     /// Most jobs that are due, up to [`BATCH_MAX`](crate::BATCH_MAX). They come in the order in
     /// which they should start.
     pub due_max: usize,

@@ -13,7 +13,7 @@ use crate::HeartbeatReply;
 
 /// Compares heartbeat replies with earlier ones, to detect that the store has lost data.
 #[derive(Debug, Default)]
-pub struct RollbackDetector {
+pub struct StoreDataLossDetector {
     watermark: StoreWatermark,
     identity: String,
 }
@@ -38,7 +38,7 @@ pub enum DataLossVerdict {
     RolledBack(&'static str),
 }
 
-impl RollbackDetector {
+impl StoreDataLossDetector {
     /// The values reported so far, to compare with the reply to a call that is sent now.
     pub fn watermark(&self) -> StoreWatermark {
         self.watermark
@@ -98,13 +98,16 @@ impl RollbackDetector {
 
 // The names that released programs use.
 #[doc(hidden)]
-pub use self::{DataLossVerdict as Continuity, StoreWatermark as Watermark};
+pub use self::{
+    DataLossVerdict as Continuity, StoreDataLossDetector as RollbackDetector,
+    StoreWatermark as Watermark,
+};
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn pulse(beat_before: Option<u64>, mark: u64, identity: &str) -> HeartbeatReply {
+    fn heartbeat_reply(beat_before: Option<u64>, mark: u64, identity: &str) -> HeartbeatReply {
         HeartbeatReply {
             now_us: 0,
             beat: beat_before.map_or(1_000, |beat| beat + 1),
@@ -123,10 +126,10 @@ mod tests {
     }
 
     /// A detector that has seen store `a` at sequence 50, with beat 1,000 and one later claim.
-    fn detector() -> RollbackDetector {
-        let mut detector = RollbackDetector::default();
+    fn detector() -> StoreDataLossDetector {
+        let mut detector = StoreDataLossDetector::default();
         assert_eq!(
-            detector.check(StoreWatermark::default(), &pulse(None, 50, "a")),
+            detector.check(StoreWatermark::default(), &heartbeat_reply(None, 50, "a")),
             DataLossVerdict::Intact,
             "the first one"
         );
@@ -140,7 +143,7 @@ mod tests {
         for mark in [51, 52, 5_000] {
             let watermark = detector.watermark();
             assert_eq!(
-                detector.check(watermark, &pulse(Some(watermark.beat), mark, "a")),
+                detector.check(watermark, &heartbeat_reply(Some(watermark.beat), mark, "a")),
                 DataLossVerdict::Intact
             );
         }
@@ -150,7 +153,10 @@ mod tests {
         let watermark = detector.watermark();
         detector.claimed(watermark.beat + 1);
         assert_eq!(
-            detector.check(watermark, &pulse(Some(watermark.beat + 3), 5_001, "a")),
+            detector.check(
+                watermark,
+                &heartbeat_reply(Some(watermark.beat + 3), 5_001, "a")
+            ),
             DataLossVerdict::Intact
         );
     }
@@ -159,7 +165,7 @@ mod tests {
     fn a_lost_claim_shows_although_no_heartbeat_is_lost() {
         let mut detector = detector();
         let watermark = detector.watermark();
-        let verdict = detector.check(watermark, &pulse(Some(1_000), 51, "a"));
+        let verdict = detector.check(watermark, &heartbeat_reply(Some(1_000), 51, "a"));
         assert!(
             matches!(verdict, DataLossVerdict::RolledBack(_)),
             "{verdict:?}"
@@ -167,7 +173,7 @@ mod tests {
 
         let watermark = detector.watermark();
         assert_eq!(
-            detector.check(watermark, &pulse(Some(1_001), 52, "a")),
+            detector.check(watermark, &heartbeat_reply(Some(1_001), 52, "a")),
             DataLossVerdict::Intact,
             "reported once"
         );
@@ -178,7 +184,7 @@ mod tests {
         for (mark, identity) in [(700, ""), (700, "b"), (50, "a"), (3, "a")] {
             let mut detector = detector();
             let watermark = detector.watermark();
-            let verdict = detector.check(watermark, &pulse(None, mark, identity));
+            let verdict = detector.check(watermark, &heartbeat_reply(None, mark, identity));
             assert!(
                 matches!(verdict, DataLossVerdict::RolledBack(_)),
                 "{mark} of {identity:?}: {verdict:?}"
@@ -191,25 +197,25 @@ mod tests {
         let mut detector = detector();
         let watermark = detector.watermark();
         assert_eq!(
-            detector.check(watermark, &pulse(None, 51, "a")),
+            detector.check(watermark, &heartbeat_reply(None, 51, "a")),
             DataLossVerdict::Forgotten
         );
 
         let watermark = detector.watermark();
         assert_eq!(watermark.beat, 1_000, "it starts again");
         assert_eq!(
-            detector.check(watermark, &pulse(Some(1_000), 52, "a")),
+            detector.check(watermark, &heartbeat_reply(Some(1_000), 52, "a")),
             DataLossVerdict::Intact
         );
     }
 
     #[test]
     fn a_store_that_gets_its_name_later_is_the_same() {
-        let mut detector = RollbackDetector::default();
-        detector.check(StoreWatermark::default(), &pulse(None, 1, ""));
+        let mut detector = StoreDataLossDetector::default();
+        detector.check(StoreWatermark::default(), &heartbeat_reply(None, 1, ""));
         let watermark = detector.watermark();
         assert_eq!(
-            detector.check(watermark, &pulse(Some(1_000), 2, "a")),
+            detector.check(watermark, &heartbeat_reply(Some(1_000), 2, "a")),
             DataLossVerdict::Intact
         );
     }

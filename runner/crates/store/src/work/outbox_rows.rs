@@ -13,7 +13,7 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 
 use crate::operate::change::message_of;
-use crate::records::own::{self, InternalRecordKey, OutboxResultsKey, ReservedBucket};
+use crate::records::own::{self, InternalRecordKey, InternalStateBucket, OutboxResultsKey};
 use crate::{FindJobs, HandlerStateStore, JobRef, Retention, StoreError};
 
 /// How many consecutive rows share one state entry (a *page*) for their results.
@@ -46,7 +46,7 @@ pub trait ApplyOutboxRows: FindJobs + HandlerStateStore {
         let mut results = HashMap::new();
         for keys in keys.chunks(STATE_ENTRIES_MAX) {
             let found = self
-                .read_state(&ReservedBucket::OutboxResults.name(), keys)
+                .read_state(&InternalStateBucket::OutboxResults.name(), keys)
                 .await?;
             for page in found.values.iter().flatten() {
                 results.extend(parse_result_page(&page.value));
@@ -61,7 +61,7 @@ pub trait ApplyOutboxRows: FindJobs + HandlerStateStore {
         database: &Name,
         first_kept: OutboxRowId,
     ) -> Result<(), StoreError> {
-        let bucket = ReservedBucket::OutboxResults.name();
+        let bucket = InternalStateBucket::OutboxResults.name();
         let mut cursor = None;
         loop {
             let entries = self.state_page(&bucket, cursor).await?;
@@ -92,18 +92,18 @@ pub struct OutboxRowBatch {
     /// How long a cancelled job is kept.
     pub retention: Retention,
     /// The rows, in order.
-    pub rows: Vec<OutboxRowCommand>,
+    pub rows: Vec<OutboxRowToApply>,
 }
 
 /// What one row asks for.
 #[derive(Debug, Clone)]
-pub struct OutboxRowCommand {
+pub struct OutboxRowToApply {
     /// The row.
     pub row: OutboxRowId,
     /// The operation on the row's job.
     pub action: OutboxRowAction,
     /// The leases on that job that make the reply [`OutboxRowReply::Busy`].
-    pub waits_for: LeaseWaitPolicy,
+    pub waits_for: OutboxRowLeaseWait,
 }
 
 /// What a row does.
@@ -151,7 +151,7 @@ pub struct OutboxTargetJob {
 
 /// The leases for which a row waits, if it would replace or reschedule a leased job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LeaseWaitPolicy {
+pub enum OutboxRowLeaseWait {
     /// The row never waits.
     Nothing,
     /// The row waits while the job is prefetched.
@@ -199,7 +199,7 @@ impl OutboxRowBatch {
     ///
     /// # Errors
     /// As [`message_of`].
-    pub fn history_message(&self, command: &OutboxRowCommand) -> Result<String, StoreError> {
+    pub fn history_message(&self, command: &OutboxRowToApply) -> Result<String, StoreError> {
         let source = outbox_source(&self.database);
         match command.action {
             OutboxRowAction::Reschedule { .. } => {

@@ -58,7 +58,7 @@ pub enum JobRestoreOutcome {
 }
 
 /// The input of a [`ReclaimDecision`].
-pub struct LostLease<'a> {
+pub struct LeaseOfLostRunner<'a> {
     pub attempt: u32,
     pub max_attempts: u32,
     pub crashes: u32,
@@ -88,7 +88,7 @@ pub struct ReclaimDecision<'a> {
     pub end: Option<JobState>,
 }
 
-impl<'a> LostLease<'a> {
+impl<'a> LeaseOfLostRunner<'a> {
     /// Decides what happens to the job. lua/work/reclaim.lua duplicates this rule, because it has
     /// to run inside Redis. Don't change the messages: they are stored, and `dead retry --error`
     /// finds jobs by them.
@@ -130,8 +130,8 @@ impl<'a> LostLease<'a> {
 // The names that released programs use.
 #[doc(hidden)]
 pub use self::{
-    JobRestoreOutcome as Offered, ListedLease as LeaseSeen, ReclaimCounts as Reclaimed,
-    ReclaimDecision as Fate,
+    JobRestoreOutcome as Offered, LeaseOfLostRunner as LostLease, ListedLease as LeaseSeen,
+    ReclaimCounts as Reclaimed, ReclaimDecision as Fate,
 };
 
 #[cfg(test)]
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_reclaim_counts_a_crash_and_ends_the_job_at_its_limits() {
-        let lease = |attempt, crashes, cancel| LostLease {
+        let lease = |attempt, crashes, cancel| LeaseOfLostRunner {
             attempt,
             max_attempts: 5,
             crashes,
@@ -150,7 +150,7 @@ mod tests {
             cancel,
             for_key: false,
         };
-        let decide = |lease: LostLease<'_>, now_ms| {
+        let decide = |lease: LeaseOfLostRunner<'_>, now_ms| {
             let ReclaimDecision {
                 attempt,
                 crashes,

@@ -13,7 +13,7 @@ pub enum WakeSignal {
         due_ms: u64,
     },
     /// The next due time of each of these lanes after a claim; `None` if a lane has no next job.
-    /// Sent only if enabled ([`WakeSignals::tell_heads`](crate::WakeSignals::tell_heads)), and
+    /// Sent only if enabled ([`WakeSignalSource::tell_heads`](crate::WakeSignalSource::tell_heads)), and
     /// never for a lane that still has due jobs.
     Heads(Vec<(Lane, Option<u64>)>),
     /// A recall is pending for this session. The reply to its next heartbeat contains it.

@@ -15,11 +15,11 @@ pub struct ModuleLoadCounts {
 /// Remembers the loads that it has counted, to count each one once.
 #[derive(Default)]
 pub struct ModuleLoadCounter {
-    counted: BTreeSet<ModuleLoadResult>,
+    counted: BTreeSet<CountedModuleLoad>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct ModuleLoadResult {
+struct CountedModuleLoad {
     is_active: bool,
     file: PathBuf,
     since_ms: u64,
@@ -31,7 +31,7 @@ impl ModuleLoadCounter {
         let current: BTreeSet<_> = handlers
             .iter()
             .filter(|handler| handler.status != HandlerFileStatus::Draining)
-            .map(|handler| ModuleLoadResult {
+            .map(|handler| CountedModuleLoad {
                 is_active: handler.status == HandlerFileStatus::Active,
                 file: handler.file.clone(),
                 since_ms: handler.since_ms,

@@ -10,7 +10,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
 use hourhand_fleet::database_wait::MESSAGE_BYTES_MAX;
-use hourhand_fleet::outbox_report::{OutboxFailureSource, OutboxReport};
+use hourhand_fleet::outbox_report::{OutboxDrainFailureSource, OutboxTableHealthReport};
 use parking_lot::Mutex;
 
 /// A poll that found no waiting row proves nothing after this time.
@@ -18,10 +18,10 @@ const EMPTY_POLL_VALID_FOR: Duration = Duration::from_secs(5);
 
 /// The metrics of one outbox table.
 #[derive(Debug)]
-pub struct OutboxMetrics {
+pub struct OutboxTableMetrics {
     pub database: Name,
-    pub report: OutboxReport,
-    pub rows: DrainedRowCounts,
+    pub report: OutboxTableHealthReport,
+    pub rows: DrainedOutboxRowCounts,
 }
 
 /// The outbox tables of this runner. The settings file bounds their number.
@@ -38,13 +38,13 @@ struct OutboxTableState {
     oldest_row_age: Option<Duration>,
     is_readable: bool,
     refused: Option<u64>,
-    obstacle: Option<(OutboxFailureSource, String)>,
-    rows: DrainedRowCounts,
+    obstacle: Option<(OutboxDrainFailureSource, String)>,
+    rows: DrainedOutboxRowCounts,
 }
 
 /// Rows that this runner has drained.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct DrainedRowCounts {
+pub struct DrainedOutboxRowCounts {
     pub sent: u64,
     pub refused: u64,
     /// Sent rows that wait again, because the store has lost data.
@@ -69,11 +69,11 @@ impl OutboxMonitorRegistry {
     }
 
     /// Each table as it is now.
-    pub fn samples(&self) -> Vec<OutboxMetrics> {
+    pub fn samples(&self) -> Vec<OutboxTableMetrics> {
         let sample = |(database, monitor): (&Name, &Weak<OutboxTableMonitor>)| {
             let monitor = monitor.upgrade()?;
             let state = monitor.0.lock();
-            Some(OutboxMetrics {
+            Some(OutboxTableMetrics {
                 database: database.clone(),
                 report: state.report(monotonic()),
                 rows: state.rows,
@@ -83,7 +83,7 @@ impl OutboxMonitorRegistry {
     }
 
     /// The report of each table.
-    pub fn reports(&self) -> BTreeMap<Name, OutboxReport> {
+    pub fn reports(&self) -> BTreeMap<Name, OutboxTableHealthReport> {
         self.samples()
             .into_iter()
             .map(|sample| (sample.database, sample.report))
@@ -114,18 +114,18 @@ impl OutboxTableMonitor {
 
     /// Marks the table as unreadable, until the next call of [`Self::record_poll`].
     pub fn record_poll_failure(&self, reason: impl ToString) {
-        self.record_drain_failure(OutboxFailureSource::Database, reason);
+        self.record_drain_failure(OutboxDrainFailureSource::Database, reason);
         self.0.lock().is_readable = false;
     }
 
     /// Records why waiting rows cannot be drained. The next drained rows clear it.
-    pub fn record_drain_failure(&self, source: OutboxFailureSource, reason: impl ToString) {
+    pub fn record_drain_failure(&self, source: OutboxDrainFailureSource, reason: impl ToString) {
         let message = capped(reason.to_string(), MESSAGE_BYTES_MAX);
         self.0.lock().obstacle = Some((source, message));
     }
 
     /// Counts rows that the drainer has marked in the table.
-    pub fn record_drained(&self, rows: DrainedRowCounts) {
+    pub fn record_drained(&self, rows: DrainedOutboxRowCounts) {
         let mut state = self.0.lock();
         state.obstacle = None;
 
@@ -146,13 +146,13 @@ impl OutboxTableState {
             is_readable: false,
             refused: None,
             obstacle: None,
-            rows: DrainedRowCounts::default(),
+            rows: DrainedOutboxRowCounts::default(),
         }
     }
 
     /// The table's report at `now`. A row grows older between polls, for example while the drainer
     /// waits for the store.
-    fn report(&self, now: Monotonic) -> OutboxReport {
+    fn report(&self, now: Monotonic) -> OutboxTableHealthReport {
         let since_poll = now.saturating_duration_since(self.polled_at);
         let is_poll_valid = self.oldest_row_age.is_some() || since_poll < EMPTY_POLL_VALID_FOR;
         let is_readable = self.is_readable && is_poll_valid;
@@ -162,7 +162,7 @@ impl OutboxTableState {
             None => Duration::ZERO,
         };
 
-        OutboxReport {
+        OutboxTableHealthReport {
             is_readable,
             waited_ms: waited.as_millis() as u64,
             refused: if is_readable { self.refused } else { None },
@@ -195,12 +195,15 @@ mod tests {
         assert_eq!([after(4), after(5)], [(true, 0, None), (false, 5, None)]);
 
         monitor.record_poll(Some(Duration::from_secs(2)));
-        monitor.record_drain_failure(OutboxFailureSource::Store, "full");
+        monitor.record_drain_failure(OutboxDrainFailureSource::Store, "full");
         monitor.record_poll(Some(Duration::from_secs(3)));
-        assert_eq!(after(60), (true, 63, Some(OutboxFailureSource::Store)));
+        assert_eq!(after(60), (true, 63, Some(OutboxDrainFailureSource::Store)));
 
         monitor.record_poll_failure("down");
-        assert_eq!(after(2), (false, 2, Some(OutboxFailureSource::Database)));
+        assert_eq!(
+            after(2),
+            (false, 2, Some(OutboxDrainFailureSource::Database))
+        );
         monitor.record_poll(Some(Duration::ZERO));
         assert_eq!(after(1), (true, 1, None));
 

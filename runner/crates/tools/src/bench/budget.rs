@@ -11,7 +11,7 @@ use crate::bench::args::BenchmarkPart;
 
 /// The type of store to which a line of the budget applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum BudgetStoreType {
+pub(super) enum BenchmarkedStoreBackend {
     Any,
     Redis,
     Sqlite(Durability),
@@ -26,10 +26,10 @@ enum BoundDirection {
 use BoundDirection::{AtLeast, AtMost};
 
 /// The budget for one figure on one type of store.
-struct FigureBudget {
+struct BenchmarkFigureTarget {
     part: BenchmarkPart,
     figure: &'static str,
-    store: BudgetStoreType,
+    store: BenchmarkedStoreBackend,
     direction: BoundDirection,
     /// The worst acceptable value.
     required: f64,
@@ -38,131 +38,131 @@ struct FigureBudget {
 
 const MIB: f64 = 1_048_576.0;
 
-const BUDGET: [FigureBudget; 16] = [
-    FigureBudget {
+const BUDGET: [BenchmarkFigureTarget; 16] = [
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Throughput,
         figure: "jobs_per_second",
-        store: BudgetStoreType::Redis,
+        store: BenchmarkedStoreBackend::Redis,
         direction: AtLeast,
         required: 45_000.0,
         target: Some(60_000.0),
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Throughput,
         figure: "jobs_per_second",
-        store: BudgetStoreType::Sqlite(Durability::Normal),
+        store: BenchmarkedStoreBackend::Sqlite(Durability::Normal),
         direction: AtLeast,
         required: 20_000.0,
         target: Some(30_000.0),
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Throughput,
         figure: "jobs_per_second",
-        store: BudgetStoreType::Sqlite(Durability::Full),
+        store: BenchmarkedStoreBackend::Sqlite(Durability::Full),
         direction: AtLeast,
         required: 15_000.0,
         target: Some(25_000.0),
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Throughput,
         figure: "enqueue_single_per_second",
-        store: BudgetStoreType::Redis,
+        store: BenchmarkedStoreBackend::Redis,
         direction: AtLeast,
         required: 8_000.0,
         target: None,
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Throughput,
         figure: "enqueue_bulk_per_second",
-        store: BudgetStoreType::Redis,
+        store: BenchmarkedStoreBackend::Redis,
         direction: AtLeast,
         required: 100_000.0,
         target: Some(150_000.0),
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Lateness,
         figure: "idle_p50_ms",
-        store: BudgetStoreType::Any,
+        store: BenchmarkedStoreBackend::Any,
         direction: AtMost,
         required: 1.0,
         target: None,
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Lateness,
         figure: "idle_p99_ms",
-        store: BudgetStoreType::Any,
+        store: BenchmarkedStoreBackend::Any,
         direction: AtMost,
         required: 2.5,
         target: Some(1.0),
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Lateness,
         figure: "loaded_p99_ms",
-        store: BudgetStoreType::Any,
+        store: BenchmarkedStoreBackend::Any,
         direction: AtMost,
         required: 20.0,
         target: Some(5.0),
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Backlog,
         figure: "ratio",
-        store: BudgetStoreType::Any,
+        store: BenchmarkedStoreBackend::Any,
         direction: AtLeast,
         required: 0.95,
         target: Some(1.0),
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Memory,
         figure: "scheduled_job_bytes",
-        store: BudgetStoreType::Redis,
+        store: BenchmarkedStoreBackend::Redis,
         direction: AtMost,
         required: 400.0,
         target: Some(370.0),
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Memory,
         figure: "runner_idle_bytes",
-        store: BudgetStoreType::Any,
+        store: BenchmarkedStoreBackend::Any,
         direction: AtMost,
         required: 60.0 * MIB,
         target: None,
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Memory,
         figure: "runner_crowded_bytes",
-        store: BudgetStoreType::Any,
+        store: BenchmarkedStoreBackend::Any,
         direction: AtMost,
         required: 400.0 * MIB,
         target: None,
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Duplicates,
         figure: "duplicate_jobs",
-        store: BudgetStoreType::Any,
+        store: BenchmarkedStoreBackend::Any,
         direction: AtMost,
         required: 0.0,
         target: None,
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Duplicates,
         figure: "duplicate_nonces",
-        store: BudgetStoreType::Any,
+        store: BenchmarkedStoreBackend::Any,
         direction: AtMost,
         required: 0.0,
         target: None,
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Duplicates,
         figure: "missing_jobs",
-        store: BudgetStoreType::Any,
+        store: BenchmarkedStoreBackend::Any,
         direction: AtMost,
         required: 0.0,
         target: None,
     },
-    FigureBudget {
+    BenchmarkFigureTarget {
         part: BenchmarkPart::Reload,
         figure: "drop_to_first_job_ms",
-        store: BudgetStoreType::Any,
+        store: BenchmarkedStoreBackend::Any,
         direction: AtMost,
         required: 500.0,
         target: Some(250.0),
@@ -171,7 +171,7 @@ const BUDGET: [FigureBudget; 16] = [
 
 /// A measured figure with its minimum, target and verdict.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(super) struct BudgetVerdict {
+pub(super) struct BenchmarkTargetVerdict {
     pub(super) part: &'static str,
     pub(super) figure: &'static str,
     /// The median that was measured.
@@ -202,18 +202,18 @@ fn serialize_rounded_or_null<S: Serializer>(
 /// Compares the measured figures with the budget for this type of store.
 pub(super) fn compare_with_budget(
     measurements: &[BenchmarkPartSummary],
-    store: BudgetStoreType,
-) -> Vec<BudgetVerdict> {
+    store: BenchmarkedStoreBackend,
+) -> Vec<BenchmarkTargetVerdict> {
     BUDGET
         .iter()
-        .filter(|budget| budget.store == BudgetStoreType::Any || budget.store == store)
+        .filter(|budget| budget.store == BenchmarkedStoreBackend::Any || budget.store == store)
         .filter_map(|budget| budget.verdict(measurements))
         .collect()
 }
 
-impl FigureBudget {
+impl BenchmarkFigureTarget {
     /// Compares the figure's median with this budget. `None` if the figure was not measured.
-    fn verdict(&self, measurements: &[BenchmarkPartSummary]) -> Option<BudgetVerdict> {
+    fn verdict(&self, measurements: &[BenchmarkPartSummary]) -> Option<BenchmarkTargetVerdict> {
         let measurement = measurements
             .iter()
             .find(|measurement| measurement.part == self.part)?;
@@ -233,7 +233,7 @@ impl FigureBudget {
             AtMost => "≤",
         };
 
-        Some(BudgetVerdict {
+        Some(BenchmarkTargetVerdict {
             part: self.part.name(),
             figure: self.figure,
             seen: median,
@@ -272,9 +272,9 @@ mod tests {
             ("drop_to_first_job_ms", "below", Some(false)),
         ];
         for (store, verdict) in [
-            (BudgetStoreType::Redis, "below"),
-            (BudgetStoreType::Sqlite(Durability::Full), "ok"),
-            (BudgetStoreType::Sqlite(Durability::Normal), "ok"),
+            (BenchmarkedStoreBackend::Redis, "below"),
+            (BenchmarkedStoreBackend::Sqlite(Durability::Full), "ok"),
+            (BenchmarkedStoreBackend::Sqlite(Durability::Normal), "ok"),
         ] {
             let expected = [
                 &[("jobs_per_second", verdict, Some(false))],

@@ -11,10 +11,10 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::JobState;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{AttemptFailure, Outcome};
-use hourhand_engine::JobRunObserver;
+use hourhand_engine::AttemptObserver;
 use hourhand_sandbox::JobLog;
 use hourhand_store::{
-    ClaimedJob, CountJobs, FindJobs, ListQuery, OperatorStore, QueueCounts, Settlement,
+    ClaimedJob, CountJobs, FindJobs, JobListQuery, OperatorStore, QueueCounts, Settlement,
 };
 use parking_lot::Mutex;
 
@@ -30,10 +30,10 @@ const SEARCHED_PAGES_MAX: usize = 100;
 
 /// Records the start and the end of each attempt.
 #[derive(Debug, Default)]
-pub(super) struct AttemptRecorder(Mutex<RecordedAttempts>);
+pub(super) struct AttemptTimingRecorder(Mutex<RecordedAttemptTimings>);
 
 #[derive(Debug, Default)]
-struct RecordedAttempts {
+struct RecordedAttemptTimings {
     start_times: Vec<Monotonic>,
     finished: Vec<MeasuredAttempt>,
 }
@@ -48,7 +48,7 @@ pub(super) struct MeasuredAttempt {
     pub(super) result: Option<Bytes>,
 }
 
-impl JobRunObserver for AttemptRecorder {
+impl AttemptObserver for AttemptTimingRecorder {
     fn on_run_start(&self, _job: &ClaimedJob, _log: &Arc<JobLog>) {
         self.0.lock().start_times.push(monotonic());
     }
@@ -68,7 +68,7 @@ impl JobRunObserver for AttemptRecorder {
     }
 }
 
-impl AttemptRecorder {
+impl AttemptTimingRecorder {
     /// When each attempt began.
     pub(super) fn start_times(&self) -> Vec<Monotonic> {
         self.0.lock().start_times.clone()
@@ -102,7 +102,7 @@ pub(super) struct CompletedJobCounter {
     has_failure: AtomicBool,
 }
 
-impl JobRunObserver for CompletedJobCounter {
+impl AttemptObserver for CompletedJobCounter {
     fn on_run_start(&self, _job: &ClaimedJob, _log: &Arc<JobLog>) {}
 
     fn on_run_end(&self, settlement: &Settlement) {
@@ -231,11 +231,11 @@ async fn failed_job_error(store: &dyn FindJobs, queue: &Name) -> ActionError {
 
 /// The error of a failed job, if the first [`SEARCHED_PAGES_MAX`] pages of the list have one.
 async fn find_job_failure(store: &dyn FindJobs, queue: &Name) -> Option<AttemptFailure> {
-    let mut query = ListQuery {
+    let mut query = JobListQuery {
         queue: Some(queue.clone()),
         states: vec![JobState::Dead, JobState::Scheduled],
         limit: 250,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
 
     for _ in 0..SEARCHED_PAGES_MAX {

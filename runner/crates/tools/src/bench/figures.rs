@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::bench::args::BenchmarkPart;
 
 /// The figures of one round of a part. A name ends in its unit (`_per_second`, `_seconds`, `_ms`, `_bytes`), if it has one.
-pub(super) type RoundMeasurements = Vec<(&'static str, f64)>;
+pub(super) type BenchmarkRoundFigures = Vec<(&'static str, f64)>;
 
 /// The figures of a part, summarised over all rounds.
 #[derive(Debug, Clone, PartialEq)]
@@ -15,21 +15,21 @@ pub(crate) struct BenchmarkPartSummary {
     /// The number of samples of each figure.
     pub(super) samples: usize,
     /// In the order of the first round.
-    pub(super) figures: Vec<FigureStatistics>,
+    pub(super) figures: Vec<BenchmarkFigureStats>,
 }
 
 /// One figure over all rounds.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct FigureStatistics {
+pub(super) struct BenchmarkFigureStats {
     pub(super) name: &'static str,
     pub(super) median: f64,
     pub(super) min: f64,
     pub(super) max: f64,
 }
 
-impl FigureStatistics {
+impl BenchmarkFigureStats {
     /// Summarises the figure `name`, which at least one round must have.
-    fn from_rounds(name: &'static str, rounds: &[RoundMeasurements]) -> Self {
+    fn from_rounds(name: &'static str, rounds: &[BenchmarkRoundFigures]) -> Self {
         let mut values: Vec<f64> = rounds
             .iter()
             .flatten()
@@ -52,9 +52,9 @@ impl FigureStatistics {
 
 impl BenchmarkPartSummary {
     /// Summarises the rounds, which must all have the same figure names.
-    pub(super) fn new(part: BenchmarkPart, rounds: &[RoundMeasurements]) -> Self {
+    pub(super) fn new(part: BenchmarkPart, rounds: &[BenchmarkRoundFigures]) -> Self {
         let first_round = rounds.first().into_iter().flatten();
-        let figures = first_round.map(|(name, _)| FigureStatistics::from_rounds(name, rounds));
+        let figures = first_round.map(|(name, _)| BenchmarkFigureStats::from_rounds(name, rounds));
 
         Self {
             part,
@@ -63,7 +63,7 @@ impl BenchmarkPartSummary {
         }
     }
 
-    fn figure(&self, name: &str) -> Option<&FigureStatistics> {
+    fn figure(&self, name: &str) -> Option<&BenchmarkFigureStats> {
         self.figures.iter().find(|figure| figure.name == name)
     }
 
@@ -172,7 +172,7 @@ mod tests {
         };
         assert_eq!(
             row(&[3.0, 1.0, 2.0]),
-            FigureStatistics {
+            BenchmarkFigureStats {
                 name: "a_ms",
                 median: 2.0,
                 min: 1.0,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hourhand_admin::operate::exit::{ActionError, flag_error};
 use hourhand_commands::context::CommandContext;
 use hourhand_commands::input::payload;
-use hourhand_commands::local::load::{HandlerArtifact, LoadedHandlers, check_module};
+use hourhand_commands::local::load::{LoadedHandlers, ModuleAndManifestPaths, check_module};
 use hourhand_commands::no_op::NO_OP_MODULE;
 use hourhand_core::names::Name;
 
@@ -179,7 +179,7 @@ impl BenchmarkedHandler {
         }
 
         let manifest_dir = file.parent().unwrap_or(Path::new(""));
-        let artifact = HandlerArtifact::with_manifest_in(file.to_owned(), manifest_dir);
+        let artifact = ModuleAndManifestPaths::with_manifest_in(file.to_owned(), manifest_dir);
         let loaded = LoadedHandlers::load(context, std::slice::from_ref(&artifact)).await?;
         let handler = loaded
             .handler(kind)

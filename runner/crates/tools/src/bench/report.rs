@@ -1,6 +1,6 @@
 //! Prints the benchmark's report: the figures, and the machine, store and settings that they depend on.
 
-use hourhand_commands::print::output::CommandOutput;
+use hourhand_commands::print::output::StdoutPrinter;
 use hourhand_commands::print::table::TextTable;
 use hourhand_sqlite::Durability;
 use hourhand_store::maintain::examination::{self, DiagnosticValues};
@@ -8,8 +8,8 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-use super::budget::{self, BudgetStoreType, BudgetVerdict};
-use super::figures::{self, BenchmarkPartSummary, FigureStatistics, rounded_json_number};
+use super::budget::{self, BenchmarkTargetVerdict, BenchmarkedStoreBackend};
+use super::figures::{self, BenchmarkFigureStats, BenchmarkPartSummary, rounded_json_number};
 use super::machine::MachineInfoOut;
 use super::plan::BenchmarkPlan;
 
@@ -67,7 +67,7 @@ impl BenchmarkSettingsOut {
 
 /// Prints the report.
 pub(super) fn print(
-    out: &mut CommandOutput,
+    out: &mut StdoutPrinter,
     settings: &BenchmarkSettingsOut,
     facts: &DiagnosticValues,
     measurements: &[BenchmarkPartSummary],
@@ -108,7 +108,7 @@ struct BenchmarkReportOut<'a> {
     machine: &'a MachineInfoOut,
     store_facts: &'a DiagnosticValues,
     measurements: &'a [BenchmarkPartSummary],
-    verdicts: Option<&'a [BudgetVerdict]>,
+    verdicts: Option<&'a [BenchmarkTargetVerdict]>,
 }
 
 impl Serialize for BenchmarkReportOut<'_> {
@@ -148,14 +148,15 @@ impl Serialize for BenchmarkPartSummary {
 
 /// Serialises one statistic of each figure, keyed by the figure's name.
 struct FigureValuesByName<'a> {
-    figures: &'a [FigureStatistics],
-    select: fn(&FigureStatistics) -> f64,
+    figures: &'a [BenchmarkFigureStats],
+    select: fn(&BenchmarkFigureStats) -> f64,
 }
 
 impl Serialize for FigureValuesByName<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let entry =
-            |figure: &FigureStatistics| (figure.name, rounded_json_number((self.select)(figure)));
+        let entry = |figure: &BenchmarkFigureStats| {
+            (figure.name, rounded_json_number((self.select)(figure)))
+        };
         serializer.collect_map(self.figures.iter().map(entry))
     }
 }
@@ -215,7 +216,7 @@ fn environment_table(
     table
 }
 
-fn budget_table(verdicts: &[BudgetVerdict]) -> TextTable {
+fn budget_table(verdicts: &[BenchmarkTargetVerdict]) -> TextTable {
     let mut table = TextTable::new(&["part", "figure", "seen", "must", "aim", "verdict"]);
     for line in verdicts {
         let format_bound = |value: f64| {
@@ -242,11 +243,11 @@ fn budget_table(verdicts: &[BudgetVerdict]) -> TextTable {
 }
 
 /// The type of the store. Only an embedded store reports a durability.
-fn store_type(facts: &DiagnosticValues) -> BudgetStoreType {
+fn store_type(facts: &DiagnosticValues) -> BenchmarkedStoreBackend {
     match facts.get("durability") {
         Some(examination::DiagnosticValue::Text(text)) => {
-            BudgetStoreType::Sqlite(text.parse::<Durability>().unwrap_or_default())
+            BenchmarkedStoreBackend::Sqlite(text.parse::<Durability>().unwrap_or_default())
         }
-        _ => BudgetStoreType::Redis,
+        _ => BenchmarkedStoreBackend::Redis,
     }
 }

@@ -14,7 +14,7 @@ use hourhand_commands::print::output::print_note;
 use hourhand_config::{RunnerSettings, StoreSettings, StoreUrl, setup};
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
-use hourhand_engine::JobRunObserver;
+use hourhand_engine::AttemptObserver;
 use hourhand_handlers::manifest::OperatorSettings;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::checks::random_text;
@@ -271,7 +271,7 @@ impl BenchmarkWorkspace {
         &self,
         scratch: &ScratchStore,
         handler: &BenchmarkedHandler,
-        observer: Option<Arc<dyn JobRunObserver>>,
+        observer: Option<Arc<dyn AttemptObserver>>,
     ) -> Result<InProcessRunner, ActionError> {
         let settings = self.runner_settings(scratch, Some(handler))?;
         let mut runner =

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hourhand_admin::json::deploy_bodies::{
-    AbandonDeployResponse, AdvanceDeployRequest, UploadPartRequest, UploadPartResponse,
+    DiscardPendingDeployResponse, ReleaseSwitchOptions, UploadFileChunkRequest,
+    UploadFileChunkResponse,
 };
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::releases::list::{self, ReleaseListOut};
@@ -54,8 +55,9 @@ impl DeployBackend {
             MissingStorePolicy::Fail => context.open_store(),
         };
         let store = store.map_err(|error| match token_from_env() {
-            Some(_) => error
-                .with_line("HOURHAND_TOKEN is set, but `hourhand deploy` uses it only with --url"),
+            Some(_) => error.with_appended_line(
+                "HOURHAND_TOKEN is set, but `hourhand deploy` uses it only with --url",
+            ),
             None => error,
         })?;
 
@@ -100,12 +102,12 @@ impl DeployBackend {
                 releases::upload_part(&**store, id, hash, offset, part).await
             }
             Self::Http(api) => {
-                let part = UploadPartRequest {
+                let part = UploadFileChunkRequest {
                     hash: hash.clone(),
                     offset,
                     data_base64: BASE64.encode(part),
                 };
-                api.post::<UploadPartResponse>(&format!("/v1/deploys/{id}/parts"), &part)
+                api.post::<UploadFileChunkResponse>(&format!("/v1/deploys/{id}/parts"), &part)
                     .await
                     .map(drop)
             }
@@ -116,7 +118,7 @@ impl DeployBackend {
     pub(super) async fn advance(
         &self,
         id: u64,
-        options: &AdvanceDeployRequest,
+        options: &ReleaseSwitchOptions,
     ) -> Result<DeployProgress, ActionError> {
         match self {
             Self::Store { store, .. } => releases::advance(&**store, id, options).await,
@@ -128,12 +130,13 @@ impl DeployBackend {
     }
 
     /// Abandons the deploy `id`. Returns the number of its release, if the switch came first.
-    pub(super) async fn give_up(&self, id: u64) -> Result<Option<u64>, ActionError> {
+    pub(super) async fn abandon(&self, id: u64) -> Result<Option<u64>, ActionError> {
         match self {
             Self::Store { store, .. } => releases::abandon(&**store, id).await,
             Self::Http(api) => {
                 let path = format!("/v1/deploys/{id}");
-                let reply: AbandonDeployResponse = api.request(Method::DELETE, &path).await?;
+                let reply: DiscardPendingDeployResponse =
+                    api.request(Method::DELETE, &path).await?;
                 Ok(reply.release)
             }
         }

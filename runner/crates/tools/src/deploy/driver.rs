@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use hourhand_admin::json::deploy_bodies::AdvanceDeployRequest;
+use hourhand_admin::json::deploy_bodies::ReleaseSwitchOptions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::releases::{
     BeginDeployRequest, BeginDeployResponse, DeployProgress, DeployStage, MissingDeployFile,
@@ -20,7 +20,7 @@ use hourhand_commands::stop::ShutdownSignals;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_handlers::release::files::PUT_BYTES_MAX;
 use hourhand_handlers::release::{
-    FileHash, HandlerSetUpload, ReleaseChangeRequest, ReleaseDiff, SLOT_LEASE_MS,
+    FileHash, HandlerSetUpload, PENDING_RELEASE_LEASE_MS, ReleaseChangeRequest, ReleaseDiff,
 };
 use hourhand_util::document::format_duration_ms;
 use indicatif::HumanBytes;
@@ -40,7 +40,7 @@ const FIRST_REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// a new one.
 const HEARTBEAT_RECOVERY: Duration = Duration::from_secs(5);
 /// How long freeing the slot and removing an unfinished upload may take. By then the lease has ended.
-const GIVE_UP_TIMEOUT: Duration = Duration::from_millis(SLOT_LEASE_MS);
+const GIVE_UP_TIMEOUT: Duration = Duration::from_millis(PENDING_RELEASE_LEASE_MS);
 const UPLOADS_PER_FILE_MAX: usize = 2;
 /// The most runners that one line names.
 const NAMES_MAX: usize = 10;
@@ -75,7 +75,7 @@ pub(super) async fn drive_deploy(
         canary_percents,
         timeout_ms,
     } = deploy;
-    let options = AdvanceDeployRequest {
+    let options = ReleaseSwitchOptions {
         checked: false,
         hold: review.dry_run || review.strict,
         canaries: canary_percents,
@@ -97,7 +97,7 @@ pub(super) async fn drive_deploy(
         has_answered: false,
         retried_error: None,
         slow_step_ended: None,
-        milestone: DeployMilestone::Start,
+        last_known_stage: LastKnownDeployStage::Start,
     };
 
     let time_limit = Duration::from_millis(timeout_ms);
@@ -116,7 +116,7 @@ pub(super) async fn drive_deploy(
 
 /// How far a change is known to have come.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum DeployMilestone {
+enum LastKnownDeployStage {
     Start,
     SlotTaken,
     /// Each further step may make the switch.
@@ -143,7 +143,7 @@ struct DeployDriver<'a> {
     retried_error: Option<ActionError>,
     /// The end of the last step that took longer than [`HEARTBEAT_RECOVERY`].
     slow_step_ended: Option<Monotonic>,
-    milestone: DeployMilestone,
+    last_known_stage: LastKnownDeployStage,
 }
 
 impl DeployDriver<'_> {
@@ -187,7 +187,7 @@ impl DeployDriver<'_> {
                 }
             }
         };
-        self.milestone = DeployMilestone::SlotTaken;
+        self.last_known_stage = LastKnownDeployStage::SlotTaken;
 
         // A release that comes after this check makes the switch fail.
         self.check_expected_release().await?;
@@ -208,7 +208,7 @@ impl DeployDriver<'_> {
     async fn free_slot(&mut self) -> Result<(), ActionError> {
         let backend = self.backend;
         let id = self.deploy_id;
-        self.with_retries(async || backend.give_up(id).await)
+        self.with_retries(async || backend.abandon(id).await)
             .await?;
         Ok(())
     }
@@ -237,7 +237,7 @@ impl DeployDriver<'_> {
     /// Makes one step, and collects its warnings.
     async fn advance(
         &mut self,
-        options: &AdvanceDeployRequest,
+        options: &ReleaseSwitchOptions,
     ) -> Result<DeployProgress, ActionError> {
         let backend = self.backend;
         let id = self.deploy_id;
@@ -246,8 +246,8 @@ impl DeployDriver<'_> {
             .await?;
 
         // Warnings are collected only at these stages: in between, only some runners have reported.
-        let has_just_switched =
-            progress.release.is_some() && !matches!(self.milestone, DeployMilestone::Switched(_));
+        let has_just_switched = progress.release.is_some()
+            && !matches!(self.last_known_stage, LastKnownDeployStage::Switched(_));
         if has_just_switched || matches!(progress.stage, DeployStage::Ready | DeployStage::Done) {
             self.warnings.extend(group_by_message(
                 &progress.runners,
@@ -261,12 +261,12 @@ impl DeployDriver<'_> {
             }
         }
 
-        self.milestone = match progress.release {
-            Some(number) => DeployMilestone::Switched(number),
+        self.last_known_stage = match progress.release {
+            Some(number) => LastKnownDeployStage::Switched(number),
             None if progress.stage == DeployStage::Uploading || self.review.dry_run => {
-                DeployMilestone::SlotTaken
+                LastKnownDeployStage::SlotTaken
             }
-            None => DeployMilestone::Loading,
+            None => LastKnownDeployStage::Loading,
         };
         Ok(progress)
     }
@@ -288,7 +288,7 @@ impl DeployDriver<'_> {
     async fn run(
         &mut self,
         request: BeginDeployRequest,
-        mut options: AdvanceDeployRequest,
+        mut options: ReleaseSwitchOptions,
     ) -> Result<DeployOutcome, ActionError> {
         let changes = self.take_slot(request).await?;
 
@@ -446,7 +446,7 @@ impl DeployDriver<'_> {
     fn strict_mode_error(&self) -> ActionError {
         let mut error = ActionError::failed("--strict allows no warnings:");
         for warning in &self.warnings {
-            error = error.with_line(&escape_line(warning));
+            error = error.with_appended_line(&escape_line(warning));
         }
         error
     }
@@ -466,7 +466,7 @@ impl DeployDriver<'_> {
         );
 
         match self.retried_error.take() {
-            Some(error) => error.with_line(&message),
+            Some(error) => error.with_appended_line(&message),
             None => ActionError::failed(&message),
         }
     }
@@ -480,19 +480,21 @@ impl DeployDriver<'_> {
             error.code,
             ExitCode::Usage | ExitCode::NotFound | ExitCode::Conflict
         );
-        if self.milestone == DeployMilestone::Start && is_refusal {
+        if self.last_known_stage == LastKnownDeployStage::Start && is_refusal {
             return error;
         }
-        if let DeployMilestone::Switched(number) = self.milestone {
-            return error.with_line(&unconfirmed_switch_advice(number, change));
+        if let LastKnownDeployStage::Switched(number) = self.last_known_stage {
+            return error.with_appended_line(&unconfirmed_switch_advice(number, change));
         }
 
-        match timeout(GIVE_UP_TIMEOUT, self.backend.give_up(self.deploy_id)).await {
-            Ok(Ok(Some(number))) => error.with_line(&unconfirmed_switch_advice(number, change)),
-            Ok(Err(_)) | Err(_) if self.milestone == DeployMilestone::Loading => {
-                error.with_line(MAYBE_SWITCHED)
+        match timeout(GIVE_UP_TIMEOUT, self.backend.abandon(self.deploy_id)).await {
+            Ok(Ok(Some(number))) => {
+                error.with_appended_line(&unconfirmed_switch_advice(number, change))
             }
-            _ => error.with_line(NOT_SWITCHED),
+            Ok(Err(_)) | Err(_) if self.last_known_stage == LastKnownDeployStage::Loading => {
+                error.with_appended_line(MAYBE_SWITCHED)
+            }
+            _ => error.with_appended_line(NOT_SWITCHED),
         }
     }
 }

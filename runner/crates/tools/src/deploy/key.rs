@@ -6,17 +6,17 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use hourhand_admin::operate::exit::{ActionError, flag_error};
-use hourhand_commands::print::output::{CommandOutput, print_note};
-use hourhand_handlers::release::PrivateKey;
+use hourhand_commands::print::output::{StdoutPrinter, print_note};
+use hourhand_handlers::release::DeployPrivateKey;
 use serde_json::json;
 
 /// The most that is read of a key's file, in bytes.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Runs `deploy key`: writes a new private key, and prints the public one.
-pub(super) fn create(out: &mut CommandOutput, path: &Path) -> Result<(), ActionError> {
-    let pem = PrivateKey::generate().map_err(ActionError::failed)?;
-    let private_key = PrivateKey::from_pem(&pem).map_err(ActionError::failed)?;
+pub(super) fn create(out: &mut StdoutPrinter, path: &Path) -> Result<(), ActionError> {
+    let pem = DeployPrivateKey::generate().map_err(ActionError::failed)?;
+    let private_key = DeployPrivateKey::from_pem(&pem).map_err(ActionError::failed)?;
     let public_key = private_key.public().to_string();
 
     let file_name = path.display().to_string();
@@ -52,7 +52,7 @@ pub(super) fn create(out: &mut CommandOutput, path: &Path) -> Result<(), ActionE
 }
 
 /// Reads the key of `--sign`. No error has the path: a script may have put the key itself there.
-pub(super) fn read(path: &Path) -> Result<PrivateKey, ActionError> {
+pub(super) fn read(path: &Path) -> Result<DeployPrivateKey, ActionError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|error| {
@@ -62,6 +62,6 @@ pub(super) fn read(path: &Path) -> Result<PrivateKey, ActionError> {
         )
     })?;
 
-    PrivateKey::from_pem(&String::from_utf8_lossy(&bytes))
+    DeployPrivateKey::from_pem(&String::from_utf8_lossy(&bytes))
         .map_err(|reason| flag_error("--sign", reason))
 }

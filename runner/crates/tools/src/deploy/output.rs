@@ -1,7 +1,7 @@
 //! What `deploy` prints: the result of a change, and the list of releases.
 
 use hourhand_admin::operate::releases::list::{ReleaseListOut, ReleaseModuleOut, ReleaseOut};
-use hourhand_commands::print::output::{CommandOutput, escape_line};
+use hourhand_commands::print::output::{StdoutPrinter, escape_line};
 use hourhand_commands::print::table::TextTable;
 use hourhand_handlers::release::ReleaseDiff;
 use indicatif::HumanBytes;
@@ -44,7 +44,7 @@ impl DeployOutcome {
         }
     }
 
-    pub(super) fn print(&self, out: &mut CommandOutput) {
+    pub(super) fn print(&self, out: &mut StdoutPrinter) {
         let mut lines = self.changes.lines();
         lines.push(self.summary());
         let lines: Vec<_> = lines.iter().map(|line| escape_line(line)).collect();
@@ -56,7 +56,7 @@ impl DeployOutcome {
 }
 
 /// Prints the releases, and then the modules of the current one.
-pub(super) fn print_releases(out: &mut CommandOutput, listing: &ReleaseListOut) {
+pub(super) fn print_releases(out: &mut StdoutPrinter, listing: &ReleaseListOut) {
     if out.is_json() {
         return out.json_line(listing);
     }

@@ -7,7 +7,7 @@ use hourhand_admin::operate::exit::ActionError;
 use hourhand_commands::context::CommandContext;
 use hourhand_commands::print::confirm::ask_yes_no;
 use hourhand_config::setup;
-use hourhand_handlers::manifest::ResolvedOperatorSettings;
+use hourhand_handlers::manifest::RuntimeOperatorSettings;
 use hourhand_handlers::release::{HandlerSetUpload, ReleaseDiff};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args)]
@@ -82,7 +82,7 @@ pub(super) fn warnings_without_runners(
     upload: Option<&HandlerSetUpload>,
 ) -> Vec<String> {
     // The runners may have secrets and databases that this machine lacks.
-    let operator = ResolvedOperatorSettings {
+    let operator = RuntimeOperatorSettings {
         uses_placeholders: true,
         ..setup::operator_without_secrets(context.layers.operator())
     };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use hourhand_admin::json::job_out::micros_to_millis;
-use hourhand_commands::local::load::HandlerArtifact;
+use hourhand_commands::local::load::ModuleAndManifestPaths;
 use hourhand_commands::local::project::{BuildCanceller, BuildError, HandlerProject};
 use hourhand_core::clock::{self, Monotonic};
 use parking_lot::Mutex;
@@ -114,7 +114,7 @@ pub(super) fn run_build_loop(
     // Finds files that were saved before the watch began.
     scan_all(&mut projects, last_output, events);
 
-    while !canceller.is_stopped() {
+    while !canceller.is_cancelled() {
         build_changed(&mut projects, &mut install_dir, canceller, events);
 
         watcher.set_directories(source_dirs(&projects));
@@ -124,7 +124,7 @@ pub(super) fn run_build_loop(
             )));
         }
 
-        while !canceller.is_stopped() && !projects.iter().any(|project| project.needs_build) {
+        while !canceller.is_cancelled() && !projects.iter().any(|project| project.needs_build) {
             if watcher.wait_for_change() {
                 scan_all(&mut projects, last_output, events);
                 watcher.set_directories(source_dirs(&projects));
@@ -222,7 +222,7 @@ fn build_and_install(
 /// Installs the artifacts, unless one is still being written. Returns the names of changed files.
 fn install_if_complete(
     project_index: usize,
-    artifacts: &[HandlerArtifact],
+    artifacts: &[ModuleAndManifestPaths],
     install_dir: &mut DevHandlersDirectory,
 ) -> Result<Vec<String>, String> {
     let mut files = artifacts

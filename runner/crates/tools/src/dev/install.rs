@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hourhand_commands::local::load::HandlerArtifact;
+use hourhand_commands::local::load::ModuleAndManifestPaths;
 use hourhand_sandbox::HandlerFileFormat;
 
 /// The file that a session locks in its directory.
@@ -97,7 +97,7 @@ impl DevHandlersDirectory {
     pub(super) fn install(
         &mut self,
         project_index: usize,
-        artifacts: &[HandlerArtifact],
+        artifacts: &[ModuleAndManifestPaths],
     ) -> io::Result<Vec<String>> {
         let mut files = BTreeSet::new();
         let mut changed = Vec::new();
@@ -238,7 +238,8 @@ mod tests {
         ] {
             fs::write(path_of(name), text).expect("a file");
         }
-        let artifact = |name: &str| HandlerArtifact::with_manifest_in(path_of(name), dir.path());
+        let artifact =
+            |name: &str| ModuleAndManifestPaths::with_manifest_in(path_of(name), dir.path());
         let lock = File::create(handlers.join(SESSION_LOCK_FILE)).expect("a lock");
         let mut install_dir = DevHandlersDirectory::new(handlers.clone(), lock, 2);
 

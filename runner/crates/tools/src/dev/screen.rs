@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use hourhand_admin::json::job_out::micros_to_millis;
-use hourhand_commands::local::report::{OutcomeParts, describe_outcome, outcome_parts};
+use hourhand_commands::local::report::{OutcomeReasonAndDelay, describe_outcome, reason_and_delay};
 use hourhand_commands::local::truncate_line;
-use hourhand_commands::print::output::{CommandOutput, escape_line};
+use hourhand_commands::print::output::{StdoutPrinter, escape_line};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::outcome::Outcome;
 use hourhand_sandbox::JobLog;
@@ -77,16 +77,16 @@ struct AttemptLogCursor {
 
 /// What to do with the last line of a log if it has no line end.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum LogCompleteness {
+enum UnfinishedLogLinePolicy {
     /// The attempt is running, and may still append to the line.
-    Growing,
+    HoldBack,
     /// The attempt has ended.
-    Complete,
+    Print,
 }
 
 /// Prints the events.
 pub(super) struct DevEventPrinter<'a> {
-    out: &'a mut CommandOutput,
+    out: &'a mut StdoutPrinter,
     /// The running attempts, by lease token.
     running: BTreeMap<u64, AttemptLogCursor>,
     handlers: Vec<HandlerLoadStatus>,
@@ -95,7 +95,7 @@ pub(super) struct DevEventPrinter<'a> {
 }
 
 impl<'a> DevEventPrinter<'a> {
-    pub(super) fn new(out: &'a mut CommandOutput) -> Self {
+    pub(super) fn new(out: &'a mut StdoutPrinter) -> Self {
         Self {
             out,
             running: BTreeMap::new(),
@@ -252,15 +252,20 @@ impl<'a> DevEventPrinter<'a> {
     pub(super) fn print_new_log_lines(&mut self) {
         let mut running = std::mem::take(&mut self.running);
         for cursor in running.values_mut() {
-            self.print_log(cursor, LogCompleteness::Growing);
+            self.print_log(cursor, UnfinishedLogLinePolicy::HoldBack);
         }
         self.running = running;
     }
 
     /// Prints the lines that an attempt has logged since the last call.
-    fn print_log(&mut self, cursor: &mut AttemptLogCursor, unfinished_line: LogCompleteness) {
+    fn print_log(
+        &mut self,
+        cursor: &mut AttemptLogCursor,
+        unfinished_line: UnfinishedLogLinePolicy,
+    ) {
         let version = cursor.attempt.log.version();
-        if version == cursor.printed_version && unfinished_line == LogCompleteness::Growing {
+        if version == cursor.printed_version && unfinished_line == UnfinishedLogLinePolicy::HoldBack
+        {
             return;
         }
 
@@ -271,8 +276,10 @@ impl<'a> DevEventPrinter<'a> {
         }
         let unprinted = &text[cursor.printed_bytes..];
         let printable_bytes = match unfinished_line {
-            LogCompleteness::Complete => unprinted.len(),
-            LogCompleteness::Growing => unprinted.rfind('\n').map_or(0, |newline| newline + 1),
+            UnfinishedLogLinePolicy::Print => unprinted.len(),
+            UnfinishedLogLinePolicy::HoldBack => {
+                unprinted.rfind('\n').map_or(0, |newline| newline + 1)
+            }
         };
 
         let id = &cursor.attempt.job_id;
@@ -293,17 +300,17 @@ impl<'a> DevEventPrinter<'a> {
         let Some(mut cursor) = self.running.remove(&settlement.lease.token) else {
             return;
         };
-        self.print_log(&mut cursor, LogCompleteness::Complete);
+        self.print_log(&mut cursor, UnfinishedLogLinePolicy::Print);
 
         let attempt = &cursor.attempt;
         let metadata = settlement.run.as_ref();
         let duration_ms = metadata.map(|metadata| micros_to_millis(metadata.duration_us));
         let lateness_ms = metadata.map(|metadata| micros_to_millis(metadata.lateness_us));
-        let OutcomeParts {
+        let OutcomeReasonAndDelay {
             reason,
             message,
             delay_ms,
-        } = outcome_parts(&settlement.outcome);
+        } = reason_and_delay(&settlement.outcome);
         let result = match &settlement.outcome {
             Outcome::Completed { result } => result.as_deref().map(String::from_utf8_lossy),
             _ => None,

@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 use hourhand_admin::operate::canaries::{self, CanaryDecision, CanaryOut, StoredCanaryDecision};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::CommandContext;
-use hourhand_commands::print::output::{CommandOutput, escape_line, print_note};
+use hourhand_commands::print::output::{StdoutPrinter, escape_line, print_note};
 use hourhand_commands::print::table::TextTable;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
@@ -131,7 +131,7 @@ async fn store_decision(
     }
 }
 
-fn print_canary(out: &mut CommandOutput, canary: &CanaryOut) {
+fn print_canary(out: &mut StdoutPrinter, canary: &CanaryOut) {
     for line in canary
         .status_lines()
         .into_iter()

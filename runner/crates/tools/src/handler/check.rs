@@ -6,16 +6,17 @@ use std::path::Path;
 use hourhand_admin::json::grants_out::{HandlerGrantsOut, HandlerLimitsOut, summarize_grants};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::CommandContext;
-use hourhand_commands::print::output::{CommandOutput, escape_line, print_note};
+use hourhand_commands::print::output::{StdoutPrinter, escape_line, print_note};
 use hourhand_config::HandlerDirs;
 use hourhand_core::names::Name;
-use hourhand_handlers::manifest::{EffectiveHandlerSettings, ResolvedOperatorSettings};
+use hourhand_handlers::manifest::{EffectiveHandlerSettings, RuntimeOperatorSettings};
 use hourhand_handlers::survey::HandlersDirSurvey;
 use hourhand_handlers::which_serves::ServingVersionSource;
 use hourhand_handlers::{HandlerRegistryConfig, HandlerVersionCache, check_file};
 use hourhand_sandbox::grants::SecretText;
 use hourhand_sandbox::{
-    CompilationInfo, HandlerFileFormat, HandlerMetadata, ModuleRole, RequestedGrants, WasmEncoding,
+    CompilationInfo, HandlerFileFormat, HandlerMetadata, HandlerOrWasiCommand, RequestedGrants,
+    WasmEncoding,
 };
 use serde::Serialize;
 
@@ -206,7 +207,7 @@ pub(super) fn run(context: &mut CommandContext, file: &Path) -> Result<ExitCode,
     let bytes = read_module(file)?;
     let settings = context.layers.operator();
     // Settings without any database are most likely not those of a runner.
-    let mut operator = ResolvedOperatorSettings {
+    let mut operator = RuntimeOperatorSettings {
         is_offline: settings.databases.is_empty(),
         is_for_releases: hourhand_config::DeploySettings::resolve(&context.layers)?.is_from_store(),
         ..hourhand_config::setup::operator_without_secrets(settings)
@@ -260,7 +261,7 @@ pub(super) fn run(context: &mut CommandContext, file: &Path) -> Result<ExitCode,
         error: check.refusal,
         sha256: &inspection.sha256,
         size_bytes: inspection.size_bytes,
-        form: match inspection.form {
+        form: match inspection.encoding {
             _ if HandlerFileFormat::from_path(file) == Some(HandlerFileFormat::Sql) => Some("sql"),
             _ if is_webhook => Some("webhook"),
             Some(WasmEncoding::Core) => Some("core"),
@@ -268,8 +269,8 @@ pub(super) fn run(context: &mut CommandContext, file: &Path) -> Result<ExitCode,
             None => None,
         },
         role: inspection.role.map(|role| match role {
-            ModuleRole::Handler => "handler",
-            ModuleRole::Command => "command",
+            HandlerOrWasiCommand::Handler => "handler",
+            HandlerOrWasiCommand::Command => "command",
         }),
         interface: inspection.interface.as_deref(),
         kinds: check.kinds.iter().map(ToString::to_string).collect(),
@@ -284,7 +285,10 @@ pub(super) fn run(context: &mut CommandContext, file: &Path) -> Result<ExitCode,
             .map(KindLimitsAndGrantsOut::from)
             .collect(),
         memory_bytes_initial: inspection.memory_bytes_initial,
-        needs: inspection.build.as_ref().map(ModuleResourceNeedsOut::from),
+        needs: inspection
+            .compilation
+            .as_ref()
+            .map(ModuleResourceNeedsOut::from),
         imports: &inspection.imports,
         exports: &inspection.exports,
         producers: &inspection.producers,
@@ -427,7 +431,7 @@ fn describe_execution(report: &ModuleCheckOut<'_>) -> String {
 /// A line of the report: its label and its text.
 type LabelledText = (&'static str, String);
 
-fn print_report(out: &mut CommandOutput, report: &ModuleCheckOut<'_>) {
+fn print_report(out: &mut StdoutPrinter, report: &ModuleCheckOut<'_>) {
     let mut fields = vec![
         ("file", report.file.clone()),
         ("loads", if report.ok { "yes" } else { "no" }.to_owned()),

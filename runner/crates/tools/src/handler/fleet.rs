@@ -27,12 +27,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The store and its canary decisions. Both are `None` if the store is missing or unavailable.
 #[derive(Default)]
-pub(super) struct FleetLookup {
+pub(super) struct BestEffortFleetReader {
     pub(super) store: Option<Arc<dyn Store>>,
     pub(super) canaries: Option<Arc<CanariesRecord>>,
 }
 
-impl FleetLookup {
+impl BestEffortFleetReader {
     /// Connects to the store, or prints a note if that fails. Never creates a store.
     pub(super) async fn connect_or_offline(context: &CommandContext) -> Self {
         Self::connect(context, STORE_TIMEOUT).await.unwrap_or_else(|reason| {

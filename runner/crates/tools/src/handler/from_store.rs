@@ -12,12 +12,12 @@ use hourhand_commands::local::{load, released};
 use hourhand_commands::print::output::print_note;
 use hourhand_config::{DeploySettings, HandlerDirs, setup};
 use hourhand_core::names::Name;
-use hourhand_handlers::manifest::ResolvedOperatorSettings;
+use hourhand_handlers::manifest::RuntimeOperatorSettings;
 use hourhand_handlers::release::{
-    HandlerSetsById, ModuleIndexEntry, ModuleVersionLocation, Release, ReleaseChangeRequest,
+    HandlerSetsById, ModuleIndexEntry, ModuleSourceSetIds, Release, ReleaseChangeRequest,
     ReleaseHistory,
 };
-use hourhand_handlers::versions::version::VersionKey;
+use hourhand_handlers::versions::version::HandlerVersionHashes;
 use hourhand_handlers::{
     HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlerVersionCache,
     HandlersSnapshot, VersionPinStatus,
@@ -25,7 +25,7 @@ use hourhand_handlers::{
 use hourhand_util::units::rfc3339;
 
 use super::HandlerCommand;
-use super::fleet::{FleetLookup, STORE_TIMEOUT};
+use super::fleet::{BestEffortFleetReader, STORE_TIMEOUT};
 use super::pin::HandlerPinOut;
 use super::versions::{self, AmbiguousVersionPolicy, HandlerVersionOut};
 use crate::{deploy, print_warnings};
@@ -156,7 +156,7 @@ async fn should_use_releases(
     } else {
         5 * STORE_TIMEOUT
     };
-    let fleet = FleetLookup::connect(context, timeout)
+    let fleet = BestEffortFleetReader::connect(context, timeout)
         .await
         .unwrap_or_default();
     let runners = fleet.live_runners(timeout).await;
@@ -216,7 +216,7 @@ async fn list_handlers(
     }
 
     let config = HandlerRegistryConfig {
-        operator: Arc::new(ResolvedOperatorSettings {
+        operator: Arc::new(RuntimeOperatorSettings {
             uses_placeholders,
             ..setup::operator_with_known_secrets(operator)
         }),
@@ -241,7 +241,7 @@ async fn list_handlers(
         ..HandlersSnapshot::default()
     };
 
-    let fleet = FleetLookup::connect_or_offline(context).await;
+    let fleet = BestEffortFleetReader::connect_or_offline(context).await;
     Ok(super::list::print_handlers(context, &fleet, &snapshot, ORIGIN_LABEL).await)
 }
 
@@ -270,15 +270,15 @@ fn pin_status(
 }
 
 /// The set of the last full deploy.
-fn deployed_location(release: &Release) -> ModuleVersionLocation {
-    ModuleVersionLocation {
+fn deployed_location(release: &Release) -> ModuleSourceSetIds {
+    ModuleSourceSetIds {
         set: release.set.clone(),
         manifest_set: None,
     }
 }
 
 /// Where the version is that serves without a pin.
-fn unpinned_location(release: &Release, name: &str) -> ModuleVersionLocation {
+fn unpinned_location(release: &Release, name: &str) -> ModuleSourceSetIds {
     release
         .promoted
         .get(name)
@@ -352,19 +352,19 @@ impl<'a> ModuleReleaseHistory<'a> {
             .module(&self.module_name, &self.sets)
     }
 
-    fn version_at(&self, location: Option<&ModuleVersionLocation>) -> Option<VersionKey> {
+    fn version_at(&self, location: Option<&ModuleSourceSetIds>) -> Option<HandlerVersionHashes> {
         Some(location?.module(&self.module_name, &self.sets)?.version())
     }
 
-    fn pinned_version(&self) -> Option<VersionKey> {
+    fn pinned_version(&self) -> Option<HandlerVersionHashes> {
         self.version_at(self.current_release().pins.get(&self.module_name))
     }
 
-    fn deployed_version(&self) -> Option<VersionKey> {
+    fn deployed_version(&self) -> Option<HandlerVersionHashes> {
         self.version_at(Some(&deployed_location(self.current_release())))
     }
 
-    fn serving_version(&self) -> Option<VersionKey> {
+    fn serving_version(&self) -> Option<HandlerVersionHashes> {
         self.served_in(self.current_release())
             .map(|module| module.version())
     }
@@ -419,7 +419,7 @@ impl<'a> ModuleReleaseHistory<'a> {
                           serving_since,
                       }| {
             let version = module.version();
-            let is_this = |other: Option<VersionKey>| other.as_ref() == Some(&version);
+            let is_this = |other: Option<HandlerVersionHashes>| other.as_ref() == Some(&version);
             HandlerVersionOut {
                 sha256: version.sha256.clone(),
                 manifest_sha256: version.manifest.hash().map(str::to_owned),
@@ -455,7 +455,7 @@ impl<'a> ModuleReleaseHistory<'a> {
             if_ambiguous,
         )?;
         if matching.is_empty() {
-            let names: Vec<_> = keys.iter().map(VersionKey::full_name).collect();
+            let names: Vec<_> = keys.iter().map(HandlerVersionHashes::full_name).collect();
             return Err(ActionError::not_found(format!(
                 "no release has a version {name} of {}; there are: {}",
                 self.module_name,
@@ -519,7 +519,7 @@ impl<'a> ModuleReleaseHistory<'a> {
         if let Some(version) = after.serving_version() {
             serving.insert(self.kind.clone(), version.full_name());
         }
-        let not_reached = FleetLookup::connect_or_offline(context)
+        let not_reached = BestEffortFleetReader::connect_or_offline(context)
             .await
             .describe_differing_runners(&serving, Duration::ZERO)
             .await;

@@ -9,7 +9,7 @@ use hourhand_admin::json::handler_out::HandlerOut;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::CommandContext;
 use hourhand_commands::jobs::listing;
-use hourhand_commands::local::load::load;
+use hourhand_commands::local::load::start_registry;
 use hourhand_commands::print::output::{escape_line, print_note};
 use hourhand_commands::print::table::TextTable;
 use hourhand_config::HandlerDirs;
@@ -19,7 +19,7 @@ use hourhand_handlers::{
 };
 use hourhand_util::units::rfc3339;
 
-use super::fleet::FleetLookup;
+use super::fleet::BestEffortFleetReader;
 use crate::{SHORT_HASH_DIGITS, print_warnings};
 
 /// Loads the handlers directory and lists its handlers.
@@ -43,9 +43,9 @@ pub(super) async fn run(context: &mut CommandContext) -> Result<ExitCode, Action
         versions,
         ..HandlerRegistryConfig::new(dir)
     };
-    let (registry, _sandbox) = load(config, cache_dir, settings, None).await?;
+    let (registry, _sandbox) = start_registry(config, cache_dir, settings, None).await?;
 
-    let fleet = FleetLookup::connect_or_offline(context).await;
+    let fleet = BestEffortFleetReader::connect_or_offline(context).await;
     if let Some(canaries) = &fleet.canaries {
         registry.apply_promotions(Arc::clone(canaries));
         registry.wait_for_startup().await;
@@ -58,7 +58,7 @@ pub(super) async fn run(context: &mut CommandContext) -> Result<ExitCode, Action
 /// where new versions arrive.
 pub(super) async fn print_handlers(
     context: &mut CommandContext,
-    fleet: &FleetLookup,
+    fleet: &BestEffortFleetReader,
     snapshot: &HandlersSnapshot,
     origin_label: &str,
 ) -> ExitCode {

@@ -12,10 +12,10 @@ use hourhand_commands::context::CommandContext;
 use hourhand_commands::print::output::print_note;
 use hourhand_core::names::Name;
 use hourhand_handlers::survey::InspectedHandlerVersion;
-use hourhand_handlers::versions::pins::{self, StoredHandlerVersion};
+use hourhand_handlers::versions::pins::{self, ModuleBytesAndManifest};
 use hourhand_handlers::versions::rolled_back::RolledBackVersions;
-use hourhand_handlers::versions::version::VersionKey;
-use hourhand_handlers::which_serves::{ServingDecision, ServingVersionSource};
+use hourhand_handlers::versions::version::HandlerVersionHashes;
+use hourhand_handlers::which_serves::{KindToModuleAssignment, ServingVersionSource};
 use hourhand_sandbox::inspect;
 use serde::Serialize;
 
@@ -223,7 +223,7 @@ impl fmt::Display for KindReassignment {
 
 impl ModuleVersions<'_> {
     /// The kinds whose module changes with the decision `after`. This kind is included only if this module does not serve it then.
-    fn reassignments(&self, after: &ServingDecision) -> Vec<KindReassignment> {
+    fn reassignments(&self, after: &KindToModuleAssignment) -> Vec<KindReassignment> {
         let before = self.survey.decide();
         let file_of = |index: usize| self.survey.module_file(&self.survey.modules[index].stem);
         let new_kinds = after
@@ -252,7 +252,7 @@ impl ModuleVersions<'_> {
     async fn warn_of_lagging_runners(
         &self,
         version: Option<&InspectedHandlerVersion>,
-        after: &ServingDecision,
+        after: &KindToModuleAssignment,
     ) -> Vec<String> {
         let Some(InspectedHandlerVersion {
             version,
@@ -301,7 +301,7 @@ impl ModuleVersions<'_> {
     async fn pin_to(
         &self,
         context: &CommandContext,
-        version: &StoredHandlerVersion,
+        version: &ModuleBytesAndManifest,
         on_takeover: KindTakeoverPolicy,
     ) -> Result<InspectedHandlerVersion, ActionError> {
         let inspected: InspectedHandlerVersion = self.survey.inspect_version(self.stem(), version);
@@ -420,7 +420,7 @@ impl ModuleVersions<'_> {
     fn check_loads(
         &self,
         context: &CommandContext,
-        version: &StoredHandlerVersion,
+        version: &ModuleBytesAndManifest,
         inspected: &InspectedHandlerVersion,
     ) -> Result<(), ActionError> {
         let sha256 = &inspected.version.sha256;
@@ -453,7 +453,7 @@ impl ModuleVersions<'_> {
     fn print_pin_state(
         &self,
         context: &mut CommandContext,
-        pin: Option<&VersionKey>,
+        pin: Option<&HandlerVersionHashes>,
         not_reached: &[String],
     ) {
         let directory_version = self.directory_version();

@@ -10,10 +10,10 @@ use hourhand_commands::context::CommandContext;
 use hourhand_commands::input::args::parse_meta;
 use hourhand_commands::input::payload;
 use hourhand_commands::local::databases::TrialDatabaseArgs;
-use hourhand_commands::local::load::{HandlerArtifact, LoadedHandlers, check_module};
-use hourhand_commands::local::state::{self, StateEntries};
+use hourhand_commands::local::load::{LoadedHandlers, ModuleAndManifestPaths, check_module};
+use hourhand_commands::local::state::{self, HandlerStateMap};
 use hourhand_commands::local::steps::MockStepInputs;
-use hourhand_commands::local::trial::{self, TrialJob};
+use hourhand_commands::local::trial::{self, LocalTrialJob};
 use hourhand_commands::local::{http_answers, report};
 use hourhand_commands::print::output::print_note;
 use hourhand_core::names::{JobId, Name};
@@ -113,10 +113,10 @@ pub(super) async fn run(
 }
 
 /// The module with its manifest: that of `--manifest`, or else the one beside the module.
-fn find_artifact(args: &RunHandlerArgs) -> Result<HandlerArtifact, ActionError> {
+fn find_artifact(args: &RunHandlerArgs) -> Result<ModuleAndManifestPaths, ActionError> {
     check_module(&args.file)?;
     let module_dir = args.file.parent().unwrap_or(Path::new(""));
-    let mut artifact = HandlerArtifact::with_manifest_in(args.file.clone(), module_dir);
+    let mut artifact = ModuleAndManifestPaths::with_manifest_in(args.file.clone(), module_dir);
 
     if let Some(manifest) = &args.manifest {
         if !manifest.is_file() {
@@ -135,7 +135,7 @@ fn find_artifact(args: &RunHandlerArgs) -> Result<HandlerArtifact, ActionError> 
 }
 
 /// The job that the flags describe, without its payload.
-fn job_from_args(args: &RunHandlerArgs) -> Result<TrialJob, ActionError> {
+fn job_from_args(args: &RunHandlerArgs) -> Result<LocalTrialJob, ActionError> {
     let timeout_ms = args
         .timeout
         .as_deref()
@@ -153,7 +153,7 @@ fn job_from_args(args: &RunHandlerArgs) -> Result<TrialJob, ActionError> {
     let http = args.http.as_deref().map(http_answers::read).transpose();
     let http = http.map_err(|error| flag_error("--http", error))?;
 
-    Ok(TrialJob {
+    Ok(LocalTrialJob {
         id: args.id.clone(),
         queue: args.queue.clone(),
         attempt: args.attempt,
@@ -163,8 +163,8 @@ fn job_from_args(args: &RunHandlerArgs) -> Result<TrialJob, ActionError> {
         meta: args.meta.clone(),
         payload: bytes::Bytes::new(),
         state: state.unwrap_or_default(),
-        http,
-        sql: None,
+        http_mocks: http,
+        sql_mocks: None,
         step_inputs: MockStepInputs {
             events: parse_json_values("--event", &args.event)?,
             calls: parse_unique_json_values("--call", &args.call)?,
@@ -204,7 +204,7 @@ fn parse_unique_json_values<T: DeserializeOwned>(
 /// Largest file of state, in bytes.
 const STATE_FILE_BYTES_MAX: u64 = 64 << 20;
 
-fn read_state(path: &Path) -> Result<StateEntries, ActionError> {
+fn read_state(path: &Path) -> Result<HandlerStateMap, ActionError> {
     let invalid = |message: String| flag_error("--state", format!("{}: {message}", path.display()));
 
     let metadata = std::fs::metadata(path).map_err(|error| invalid(error.to_string()))?;

@@ -11,7 +11,7 @@ use hourhand_commands::context::CommandContext;
 use hourhand_commands::local::load;
 use hourhand_commands::print::output::print_note;
 use hourhand_handlers::HandlerRegistryConfig;
-use hourhand_sandbox::{SnapshotError, sha256_of};
+use hourhand_sandbox::{InterpreterSnapshotError, sha256_of};
 use hourhand_util::private_dir;
 
 /// How long an engine may take to load a program.
@@ -24,7 +24,7 @@ const COMPILE_TIMEOUT: Duration = Duration::from_secs(900);
 #[command(
     after_help = "Exit codes: 0 done, 1 the program failed, 2 wrong use, or the engine does not load."
 )]
-pub struct HandlerSnapshotArgs {
+pub struct WasmSnapshotArgs {
     /// File of the engine: a handler that also exports `prepare`
     engine: PathBuf,
     /// File of the module [default: write no module, and print the bytes that `prepare` returned]
@@ -35,7 +35,7 @@ pub struct HandlerSnapshotArgs {
 /// Runs `handler snapshot`.
 pub(super) fn run(
     context: &mut CommandContext,
-    args: &HandlerSnapshotArgs,
+    args: &WasmSnapshotArgs,
 ) -> Result<ExitCode, ActionError> {
     let engine_path = args.engine.display();
     let engine = fs::read(&args.engine)
@@ -46,8 +46,10 @@ pub(super) fn run(
     let program = read_program(sandbox.memory_bytes_max())?;
 
     let to_action_error = |error| match error {
-        SnapshotError::Engine(error) => ActionError::usage(format!("{engine_path}: {error}")),
-        SnapshotError::Program(text) => ActionError::failed(text),
+        InterpreterSnapshotError::Engine(error) => {
+            ActionError::usage(format!("{engine_path}: {error}"))
+        }
+        InterpreterSnapshotError::Program(text) => ActionError::failed(text),
     };
     if !sandbox.has_cached_code(&engine, &sha256_of(&engine)) {
         print_note(&format!(

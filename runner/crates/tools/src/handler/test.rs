@@ -12,13 +12,13 @@ use compare::{ExpectationMismatch, find_mismatches};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::CommandContext;
 use hourhand_commands::local::databases::{RealDatabases, TrialDatabaseArgs};
-use hourhand_commands::local::load::{HandlerArtifact, LoadedHandlers};
+use hourhand_commands::local::load::{LoadedHandlers, ModuleAndManifestPaths};
 use hourhand_commands::local::project::{
     BuildCanceller, BuildError, HandlerProject, PROJECT_DESCRIPTION,
 };
 use hourhand_commands::local::report;
-use hourhand_commands::local::trial::{self, TrialRunResult};
-use hourhand_commands::print::output::{CommandOutput, escape_line, print_note};
+use hourhand_commands::local::trial::{self, LocalTrialResult};
+use hourhand_commands::print::output::{StdoutPrinter, escape_line, print_note};
 use hourhand_commands::print::table::TextTable;
 use serde_json::{Value, json};
 
@@ -49,8 +49,8 @@ const DEFAULT_FIXTURES_DIR: &str = "fixtures";
 /// A finished case.
 struct TestCaseResult {
     case: HandlerTestCase,
-    trial: TrialRunResult,
-    differences: Vec<ExpectationMismatch>,
+    trial: LocalTrialResult,
+    mismatches: Vec<ExpectationMismatch>,
     /// Whether `--bless` has rewritten the case's expectations.
     blessed: bool,
 }
@@ -161,10 +161,10 @@ fn is_selected_case(file: &Path, only: Option<&str>) -> bool {
 }
 
 /// The modules to test: the file itself, or the modules of a project after its build.
-fn build_artifacts(path: &Path) -> Result<Vec<HandlerArtifact>, ActionError> {
+fn build_artifacts(path: &Path) -> Result<Vec<ModuleAndManifestPaths>, ActionError> {
     if path.is_file() {
         let dir = path.parent().unwrap_or(Path::new(""));
-        return Ok(vec![HandlerArtifact::with_manifest_in(
+        return Ok(vec![ModuleAndManifestPaths::with_manifest_in(
             path.to_owned(),
             dir,
         )]);
@@ -234,14 +234,14 @@ async fn run_case(
     Ok(TestCaseResult {
         case,
         trial,
-        differences: mismatches,
+        mismatches,
         blessed,
     })
 }
 
 impl TestCaseResult {
     fn passed(&self) -> bool {
-        self.differences.is_empty()
+        self.mismatches.is_empty()
     }
 
     fn verdict(&self) -> &'static str {
@@ -253,7 +253,7 @@ impl TestCaseResult {
     }
 }
 
-fn print_results(out: &mut CommandOutput, results: &[TestCaseResult]) {
+fn print_results(out: &mut StdoutPrinter, results: &[TestCaseResult]) {
     let mut table = TextTable::new(&["case", "", "outcome", "time", "memory"]);
     for result in results {
         table.add_row([
@@ -285,7 +285,7 @@ fn print_results(out: &mut CommandOutput, results: &[TestCaseResult]) {
 }
 
 /// Prints the differences and the log of a failed case.
-fn print_failure(out: &mut CommandOutput, result: &TestCaseResult) {
+fn print_failure(out: &mut StdoutPrinter, result: &TestCaseResult) {
     let file = result.case.file.display().to_string();
     out.line(&format!(
         "{} ({})",
@@ -293,7 +293,7 @@ fn print_failure(out: &mut CommandOutput, result: &TestCaseResult) {
         escape_line(&file)
     ));
 
-    for mismatch in &result.differences {
+    for mismatch in &result.mismatches {
         let expected = escape_line(&mismatch.expected);
         out.line(&format!("  {:10} expected {expected}", mismatch.what));
         out.line(&format!(
@@ -317,7 +317,7 @@ fn results_json(results: &[TestCaseResult]) -> Value {
                 "file": result.case.file.display().to_string(),
                 "passed": result.passed(),
                 "blessed": result.blessed,
-                "differences": result.differences,
+                "differences": result.mismatches,
                 "run": report::trial_to_json(&result.trial),
             })
         })

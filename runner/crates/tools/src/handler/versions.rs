@@ -12,27 +12,27 @@ use hourhand_commands::print::table::TextTable;
 use hourhand_config::HandlerDirs;
 use hourhand_core::names::Name;
 use hourhand_handlers::survey::{HandlersDirSurvey, SurveyedModuleVersions};
-use hourhand_handlers::versions::history::DeploymentHistory;
-use hourhand_handlers::versions::pins::{self, StoredHandlerVersion};
-use hourhand_handlers::versions::version::{ManifestKey, NO_MANIFEST, VersionKey};
-use hourhand_handlers::which_serves::ServingDecision;
+use hourhand_handlers::versions::history::ModuleVersionHistory;
+use hourhand_handlers::versions::pins::{self, ModuleBytesAndManifest};
+use hourhand_handlers::versions::version::{HandlerVersionHashes, ManifestIdentity, NO_MANIFEST};
+use hourhand_handlers::which_serves::KindToModuleAssignment;
 use hourhand_handlers::{CachedModuleVersion, HandlerVersionCache};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
-use super::fleet::FleetLookup;
+use super::fleet::BestEffortFleetReader;
 use crate::{SHORT_HASH_DIGITS, print_warnings};
 
 /// The module that serves a kind, with its versions.
 pub(super) struct ModuleVersions<'a> {
     pub(super) kind: &'a Name,
     pub(super) survey: HandlersDirSurvey,
-    pub(super) fleet: FleetLookup,
+    pub(super) fleet: BestEffortFleetReader,
     /// The module's index in `survey.modules`.
     pub(super) index: usize,
     /// Kept versions, the newest first.
     pub(super) kept: Vec<CachedModuleVersion>,
-    history: DeploymentHistory,
+    history: ModuleVersionHistory,
 }
 
 /// What to do if a name matches several versions of one module, one of which serves now.
@@ -158,7 +158,7 @@ impl<'a> ModuleVersions<'a> {
 
         let versions =
             cache_dir.map(|cache| HandlerVersionCache::for_directory(&cache, &dir).read_only());
-        let fleet = FleetLookup::connect_or_offline(context).await;
+        let fleet = BestEffortFleetReader::connect_or_offline(context).await;
         let survey = HandlersDirSurvey::read(&dir, versions, fleet.canaries.as_deref()).map_err(
             |error| ActionError::usage(format!("cannot read {}: {error}", dir.display())),
         )?;
@@ -173,7 +173,7 @@ impl<'a> ModuleVersions<'a> {
             fleet,
             index,
             kept: Vec::new(),
-            history: DeploymentHistory::default(),
+            history: ModuleVersionHistory::default(),
         })
     }
 
@@ -190,29 +190,29 @@ impl<'a> ModuleVersions<'a> {
         self.survey.module_file(self.stem())
     }
 
-    pub(super) fn directory_version(&self) -> Option<&VersionKey> {
+    pub(super) fn directory_version(&self) -> Option<&HandlerVersionHashes> {
         self.surveyed().in_directory().map(|found| &found.version)
     }
 
-    fn promoted_version(&self) -> Option<&VersionKey> {
+    fn promoted_version(&self) -> Option<&HandlerVersionHashes> {
         self.surveyed().promoted().map(|(found, _)| &found.version)
     }
 
     /// The version of this module that serves now.
-    fn serving_version(&self) -> Option<&VersionKey> {
+    fn serving_version(&self) -> Option<&HandlerVersionHashes> {
         let source = self.survey.decide().sources[self.index]?;
         let found = self.surveyed().version_from(source)?;
         Some(&found.version)
     }
 
     /// The pinned version, if it can serve.
-    pub(super) fn pinned_version(&self) -> Option<&VersionKey> {
+    pub(super) fn pinned_version(&self) -> Option<&HandlerVersionHashes> {
         let pinned = self.surveyed().pinned.as_ref()?;
         pinned.kinds.is_ok().then_some(&pinned.version)
     }
 
     /// The promoted version, the one in the directory and the pinned one, as far as they exist.
-    fn present_versions(&self) -> impl Iterator<Item = &VersionKey> {
+    fn present_versions(&self) -> impl Iterator<Item = &HandlerVersionHashes> {
         [
             self.promoted_version(),
             self.directory_version(),
@@ -222,7 +222,7 @@ impl<'a> ModuleVersions<'a> {
         .flatten()
     }
 
-    fn has_served(&self, version: &VersionKey) -> bool {
+    fn has_served(&self, version: &HandlerVersionHashes) -> bool {
         self.history
             .served()
             .iter()
@@ -230,7 +230,7 @@ impl<'a> ModuleVersions<'a> {
     }
 
     /// The version that served before the current one, or before a stable version that has never served.
-    fn rollback_target(&self) -> Option<&VersionKey> {
+    fn rollback_target(&self) -> Option<&HandlerVersionHashes> {
         let served = match (self.pinned_version(), &self.surveyed().pin) {
             (Some(pinned), _) => self.history.rollback_target(pinned),
             // The pinned version cannot serve, so the last one keeps serving.
@@ -246,7 +246,10 @@ impl<'a> ModuleVersions<'a> {
     }
 
     /// The versions that a rollback to `target` marks as rolled back.
-    pub(super) fn abandoned_by_rollback_to(&self, target: &VersionKey) -> Vec<VersionKey> {
+    pub(super) fn abandoned_by_rollback_to(
+        &self,
+        target: &HandlerVersionHashes,
+    ) -> Vec<HandlerVersionHashes> {
         let mut about_to_serve = Vec::new();
         // Behind a pin, the directory may have a fix already.
         if self.surveyed().pin.is_none() {
@@ -258,7 +261,10 @@ impl<'a> ModuleVersions<'a> {
 
     /// The version before `target`, if it has the same module, and `target` has the manifest that serves now. After a slow
     /// copy, `target` is then a mixture of two deploys.
-    pub(super) fn with_earlier_manifest(&self, target: &VersionKey) -> Option<&VersionKey> {
+    pub(super) fn with_earlier_manifest(
+        &self,
+        target: &HandlerVersionHashes,
+    ) -> Option<&HandlerVersionHashes> {
         let earlier = &self.history.rollback_target(target)?.version;
         let keeps_manifest = self.serving_version()?.manifest == target.manifest;
         (keeps_manifest && earlier.sha256 == target.sha256).then_some(earlier)
@@ -280,8 +286,8 @@ impl<'a> ModuleVersions<'a> {
     }
 
     /// All known pairs of module and manifest, with the last served first.
-    fn known_versions(&self) -> Vec<VersionKey> {
-        let mut versions: Vec<VersionKey> = Vec::new();
+    fn known_versions(&self) -> Vec<HandlerVersionHashes> {
+        let mut versions: Vec<HandlerVersionHashes> = Vec::new();
         for sha256 in self.module_hashes() {
             let count_before = versions.len();
             let newest_first = self.history.served().iter().rev();
@@ -294,9 +300,9 @@ impl<'a> ModuleVersions<'a> {
 
             let is_manifest_unknown = versions.len() == count_before;
             if is_manifest_unknown {
-                versions.push(VersionKey {
+                versions.push(HandlerVersionHashes {
                     sha256: sha256.to_owned(),
-                    manifest: ManifestKey::Directory,
+                    manifest: ManifestIdentity::Directory,
                 });
             }
         }
@@ -311,7 +317,7 @@ impl<'a> ModuleVersions<'a> {
             .collect()
     }
 
-    fn version_row(&self, version: VersionKey) -> HandlerVersionOut {
+    fn version_row(&self, version: HandlerVersionHashes) -> HandlerVersionOut {
         let module = self.surveyed();
         let kept = self.kept.iter().find(|kept| kept.sha256 == version.sha256);
         let surveyed = [
@@ -350,7 +356,7 @@ impl<'a> ModuleVersions<'a> {
         let known: Vec<String> = self
             .known_versions()
             .iter()
-            .map(VersionKey::full_name)
+            .map(HandlerVersionHashes::full_name)
             .collect();
         let promoted = self.fleet.promoted_versions(self.kind).await;
         let Some((version, runner)) = promoted
@@ -367,7 +373,7 @@ impl<'a> ModuleVersions<'a> {
         )))
     }
 
-    pub(super) fn read_rollback_target(&self) -> Result<StoredHandlerVersion, ActionError> {
+    pub(super) fn read_rollback_target(&self) -> Result<ModuleBytesAndManifest, ActionError> {
         let Some(target) = self.rollback_target() else {
             let location = match self.survey.versions() {
                 None => "no versions are kept, as cache_dir is off".to_owned(),
@@ -400,7 +406,7 @@ impl<'a> ModuleVersions<'a> {
         &self,
         name: &str,
         if_ambiguous: AmbiguousVersionPolicy,
-    ) -> Result<StoredHandlerVersion, ActionError> {
+    ) -> Result<ModuleBytesAndManifest, ActionError> {
         let serving = self
             .pinned_version()
             .or(self.promoted_version())
@@ -434,8 +440,8 @@ impl<'a> ModuleVersions<'a> {
     /// Reads a version from the directory, the cache or the pin.
     fn read_version(
         &self,
-        version: &VersionKey,
-    ) -> Result<Option<StoredHandlerVersion>, ActionError> {
+        version: &HandlerVersionHashes,
+    ) -> Result<Option<ModuleBytesAndManifest>, ActionError> {
         if let Some((promoted, stored)) = self.surveyed().promoted()
             && promoted.version == *version
         {
@@ -469,7 +475,7 @@ impl<'a> ModuleVersions<'a> {
     }
 
     /// The short name of a version: the module's hash, with that of the manifest if the module has several.
-    pub(super) fn display_name(&self, version: &VersionKey) -> String {
+    pub(super) fn display_name(&self, version: &HandlerVersionHashes) -> String {
         let others = self.known_versions();
         let has_several_manifests = others
             .iter()
@@ -510,7 +516,7 @@ impl<'a> ModuleVersions<'a> {
 /// has served it.
 fn find_module_index(
     survey: &HandlersDirSurvey,
-    decision: &ServingDecision,
+    decision: &KindToModuleAssignment,
     kind: &Name,
 ) -> Option<usize> {
     if let Some(index) = decision.serving_module_index(kind) {
@@ -538,10 +544,10 @@ fn find_module_index(
 /// has had several manifests, `+` and the first digits of a manifest's hash select one.
 pub(super) fn match_version_name(
     name: &str,
-    mut candidates: Vec<VersionKey>,
-    serving: Option<&VersionKey>,
+    mut candidates: Vec<HandlerVersionHashes>,
+    serving: Option<&HandlerVersionHashes>,
     if_ambiguous: AmbiguousVersionPolicy,
-) -> Result<Vec<VersionKey>, ActionError> {
+) -> Result<Vec<HandlerVersionHashes>, ActionError> {
     let (module, manifest) = match name.split_once('+') {
         Some((module, manifest)) => (module, Some(manifest)),
         None => (name, None),
@@ -581,7 +587,10 @@ pub(super) fn match_version_name(
     match if_ambiguous {
         AmbiguousVersionPolicy::PreferServing => Ok(vec![serving.clone()]),
         AmbiguousVersionPolicy::Reject => {
-            let names: Vec<_> = candidates.iter().map(VersionKey::full_name).collect();
+            let names: Vec<_> = candidates
+                .iter()
+                .map(HandlerVersionHashes::full_name)
+                .collect();
             Err(ActionError::conflict(format!(
                 "{module} serves already, and has had several manifests: name one of {}",
                 names.join(", ")
@@ -602,7 +611,7 @@ fn short_hash(sha256: &str) -> &str {
     sha256.get(..SHORT_HASH_DIGITS).unwrap_or(sha256)
 }
 
-fn unknown_kind_error(kind: &Name, dir: &Path, decision: &ServingDecision) -> ActionError {
+fn unknown_kind_error(kind: &Name, dir: &Path, decision: &KindToModuleAssignment) -> ActionError {
     let kinds: Vec<&str> = decision.by_kind.keys().map(Name::as_str).collect();
     let served = if kinds.is_empty() {
         "none".to_owned()

@@ -80,7 +80,7 @@ pub(super) struct MeasuredJobCosts {
 
 /// The settings of the runners and the store that a capacity plan assumes.
 #[derive(Debug, Clone)]
-pub(super) struct DeploymentSettings {
+pub(super) struct CapacityPlanSettings {
     pub(super) finished_retention: Retention,
     pub(super) dead_retention: Retention,
     pub(super) id_memory: IdRetention,
@@ -101,12 +101,12 @@ pub(super) struct CapacityRequirement {
 }
 
 /// How many jobs end in one way each day, completed or dead, and after how many attempts.
-struct EndedJobRate {
+struct EndedJobsPerDay {
     per_day: u64,
     attempts: f64,
 }
 
-impl EndedJobRate {
+impl EndedJobsPerDay {
     /// How many jobs end in `ms` milliseconds.
     fn count_within(&self, ms: u64) -> f64 {
         self.per_day as f64 / DAY_SECONDS * ms as f64 / 1_000.0
@@ -157,7 +157,7 @@ impl EndedJobRate {
 pub(super) fn estimate_capacity(
     load: &PlannedWorkload,
     costs: &MeasuredJobCosts,
-    settings: &DeploymentSettings,
+    settings: &CapacityPlanSettings,
 ) -> Vec<CapacityRequirement> {
     let mut estimator = CapacityEstimator {
         load,
@@ -180,13 +180,13 @@ pub(super) fn estimate_capacity(
 struct CapacityEstimator<'a> {
     load: &'a PlannedWorkload,
     costs: &'a MeasuredJobCosts,
-    settings: &'a DeploymentSettings,
+    settings: &'a CapacityPlanSettings,
     figures: Vec<CapacityRequirement>,
 }
 
 /// How many ended jobs the store keeps, and their total size.
 #[derive(Default)]
-struct RetainedJobs {
+struct RetainedJobsEstimate {
     count: f64,
     bytes: f64,
 }
@@ -212,11 +212,11 @@ impl CapacityEstimator<'_> {
     }
 
     fn add_store_space(&mut self) {
-        let completing = EndedJobRate {
+        let completing = EndedJobsPerDay {
             per_day: self.load.jobs_per_day - self.load.dead_per_day,
             attempts: 1.0,
         };
-        let dying = EndedJobRate {
+        let dying = EndedJobsPerDay {
             per_day: self.load.dead_per_day,
             attempts: MAX_ATTEMPTS_DEFAULT.into(),
         };
@@ -255,7 +255,7 @@ impl CapacityEstimator<'_> {
         bytes
     }
 
-    fn add_finished_jobs(&mut self, completing: &EndedJobRate) -> RetainedJobs {
+    fn add_finished_jobs(&mut self, completing: &EndedJobsPerDay) -> RetainedJobsEstimate {
         let kept_by_settings =
             completing.retained_count(&self.settings.finished_retention, self.load);
         let count = match self.load.retention_ms {
@@ -268,12 +268,12 @@ impl CapacityEstimator<'_> {
             formula += ": completed_age, completed_count and completed_bytes must allow so many";
         }
         self.add("finished_jobs_bytes", bytes, formula);
-        RetainedJobs { count, bytes }
+        RetainedJobsEstimate { count, bytes }
     }
 
-    fn add_dead_letters(&mut self, dying: &EndedJobRate) -> RetainedJobs {
+    fn add_dead_letters(&mut self, dying: &EndedJobsPerDay) -> RetainedJobsEstimate {
         if dying.per_day == 0 {
-            return RetainedJobs::default();
+            return RetainedJobsEstimate::default();
         }
 
         let count = dying.retained_count(&self.settings.dead_retention, self.load);
@@ -282,7 +282,7 @@ impl CapacityEstimator<'_> {
             formula += ": dead_bytes would limit them";
         }
         self.add("dead_letters_bytes", bytes, formula);
-        RetainedJobs { count, bytes }
+        RetainedJobsEstimate { count, bytes }
     }
 
     /// Adds and returns the bytes of `count` ids that outlive their jobs.
@@ -374,7 +374,7 @@ mod tests {
         costs: &MeasuredJobCosts,
         is_embedded: bool,
     ) -> impl Fn(&str) -> f64 + use<> {
-        let settings = DeploymentSettings {
+        let settings = CapacityPlanSettings {
             finished_retention: Retention::FINISHED,
             dead_retention: Retention::DEAD,
             id_memory: IdRetention::default(),

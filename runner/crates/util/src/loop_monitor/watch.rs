@@ -6,7 +6,7 @@ use std::time::Duration;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::troubles::RunnerProblemKind;
 
-use super::LoopProgress;
+use super::LoopLivenessSample;
 
 /// A loop without progress for this long is logged. It is longer than any store call may take.
 const NO_PROGRESS_MAX: Duration = Duration::from_secs(15);
@@ -26,13 +26,13 @@ pub struct LoopStallDetector {
 
 #[derive(Debug)]
 struct LastLoopProgress {
-    progress: LoopProgress,
+    progress: LoopLivenessSample,
     since: Monotonic,
     logged_at: Option<Monotonic>,
 }
 
 impl LastLoopProgress {
-    fn new(progress: LoopProgress, now: Monotonic) -> Self {
+    fn new(progress: LoopLivenessSample, now: Monotonic) -> Self {
         Self {
             progress,
             since: now,
@@ -53,10 +53,10 @@ struct StalledLoop {
 impl LoopStallDetector {
     /// Whether every loop is idle or blocked, or has made progress since this last returned true. The watchdog is pinged only
     /// then, and restarts a runner that stops pinging.
-    pub fn all_made_progress(&mut self, loops: &[(&'static str, LoopProgress)]) -> bool {
-        let steps_if_running = |progress: &LoopProgress| match progress {
-            LoopProgress::Steps(steps) => Some(*steps),
-            LoopProgress::Idle | LoopProgress::Blocked(_) => None,
+    pub fn all_made_progress(&mut self, loops: &[(&'static str, LoopLivenessSample)]) -> bool {
+        let steps_if_running = |progress: &LoopLivenessSample| match progress {
+            LoopLivenessSample::Steps(steps) => Some(*steps),
+            LoopLivenessSample::Idle | LoopLivenessSample::Blocked(_) => None,
         };
         let is_any_stalled = loops.iter().any(|(name, progress)| {
             let steps = steps_if_running(progress);
@@ -81,7 +81,7 @@ impl LoopStallDetector {
     }
 
     /// Logs the stalled loops.
-    pub fn log_stalled(&mut self, loops: &[(&'static str, LoopProgress)], now: Monotonic) {
+    pub fn log_stalled(&mut self, loops: &[(&'static str, LoopLivenessSample)], now: Monotonic) {
         for stalled in self.stalls_to_log(loops, now) {
             let name = stalled.name;
             let seconds = stalled.stalled_for.as_secs();
@@ -102,7 +102,7 @@ impl LoopStallDetector {
     /// The stalled loops that are due to be logged now.
     fn stalls_to_log(
         &mut self,
-        loops: &[(&'static str, LoopProgress)],
+        loops: &[(&'static str, LoopLivenessSample)],
         now: Monotonic,
     ) -> Vec<StalledLoop> {
         self.last_progress
@@ -120,9 +120,9 @@ impl LoopStallDetector {
 
             let stalled_for = now.duration_since(last.since);
             let limit = match progress {
-                LoopProgress::Idle => continue,
-                LoopProgress::Steps(_) => NO_PROGRESS_MAX,
-                LoopProgress::Blocked(_) => BLOCKED_MAX,
+                LoopLivenessSample::Idle => continue,
+                LoopLivenessSample::Steps(_) => NO_PROGRESS_MAX,
+                LoopLivenessSample::Blocked(_) => BLOCKED_MAX,
             };
             if stalled_for < limit {
                 continue;
@@ -136,7 +136,7 @@ impl LoopStallDetector {
                 stalled.push(StalledLoop {
                     name,
                     stalled_for,
-                    is_blocked: matches!(progress, LoopProgress::Blocked(_)),
+                    is_blocked: matches!(progress, LoopLivenessSample::Blocked(_)),
                 });
             }
         }
@@ -147,10 +147,10 @@ impl LoopStallDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use LoopProgress::{Blocked, Idle, Steps};
+    use LoopLivenessSample::{Blocked, Idle, Steps};
     use hourhand_core::clock::monotonic;
 
-    fn three_loops(progress: [LoopProgress; 3]) -> [(&'static str, LoopProgress); 3] {
+    fn three_loops(progress: [LoopLivenessSample; 3]) -> [(&'static str, LoopLivenessSample); 3] {
         [("a", progress[0]), ("b", progress[1]), ("c", progress[2])]
     }
 

@@ -11,7 +11,7 @@ use hourhand_admin::operate::bulk::{
 };
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::{JobState, JobView};
-use hourhand_store::{JobChange, ListQuery, OperatorStore};
+use hourhand_store::{JobChange, JobListQuery, OperatorStore};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -20,7 +20,7 @@ use super::access::tokens::{ApiCaller, TokenRole};
 use super::query::QueryParams;
 use super::routes::filter::JobFilter;
 use super::routes::page::{check_filter, redact_job};
-use super::{ApiError, ApiState, OpenedStore};
+use super::{ApiError, ApiState, StoreWithCaches};
 
 /// How often the token that started a change is checked.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -86,7 +86,7 @@ impl BulkRequest {
             (BulkAction::Delete, [JobState::Dead]) => JobChange::DeleteDead(until_ms),
             _ => action.change(api.retention.finished),
         };
-        filter.query = ListQuery {
+        filter.query = JobListQuery {
             states: states.clone(),
             cursor: None,
             ..filter.query
@@ -141,7 +141,7 @@ pub(crate) struct BulkOperation {
 
 /// The running and recent bulk operations of this process.
 #[derive(Default)]
-pub(crate) struct BulkOperations(Mutex<Vec<Arc<BulkOperation>>>);
+pub(crate) struct BulkOperationRegistry(Mutex<Vec<Arc<BulkOperation>>>);
 
 impl BulkOperation {
     pub(crate) fn counts(&self) -> BulkChangeCounts {
@@ -170,7 +170,7 @@ impl BulkOperation {
     }
 
     /// Runs the operation until it ends or its token is revoked, and publishes the outcome.
-    async fn supervise(&self, api: &ApiState, backend: &OpenedStore, request: BulkRequest) {
+    async fn supervise(&self, api: &ApiState, backend: &StoreWithCaches, request: BulkRequest) {
         let revoked = async {
             while api.is_token_still_valid(&self.started_by).await {
                 sleep(TOKEN_CHECK_INTERVAL).await;
@@ -194,7 +194,7 @@ impl BulkOperation {
             change = self.change.done(),
             "jobs were changed over HTTP"
         );
-        backend.view.forget().await;
+        backend.stats_cache.forget().await;
         self.outcome.send_replace(Some(outcome));
     }
 
@@ -213,7 +213,7 @@ impl BulkOperation {
 
         let mut total = BulkChangeCounts::default();
         for queue in self.started_by.queues_to_list(query.queue.as_ref()) {
-            let queue_query = ListQuery {
+            let queue_query = JobListQuery {
                 queue,
                 ..query.clone()
             };
@@ -245,7 +245,7 @@ impl BulkOperation {
     }
 }
 
-impl BulkOperations {
+impl BulkOperationRegistry {
     /// Starts an operation. A repeat by the same token returns the first one, unless that failed.
     ///
     /// # Errors

@@ -20,7 +20,7 @@ use super::body::{discard_body, read_json};
 use super::client_stream::ClientDisconnectSignal;
 use super::query::QueryParams;
 use super::routes::{AccessRequirement, ApiRoute};
-use super::{ApiError, ApiState, BODIES_KIB_MAX, OpenedStore, REQUEST_TIMEOUT};
+use super::{ApiError, ApiState, BODIES_KIB_MAX, REQUEST_TIMEOUT, StoreWithCaches};
 
 /// How long a probe waits to learn whether its token is valid.
 const PROBE_AUTH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -29,7 +29,7 @@ const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
 
 /// A request that has passed all checks, as its route receives it.
-pub(crate) struct ApiCall {
+pub(crate) struct AuthorizedApiRequest {
     pub(super) api: Arc<ApiState>,
     /// `None` for routes that need no token.
     caller: Option<ApiCaller>,
@@ -48,14 +48,14 @@ pub(crate) struct ApiCall {
 }
 
 /// The response of a route or page, with its whole body in memory.
-pub(crate) struct HttpAnswer {
+pub(crate) struct BufferedHttpResponse {
     pub(crate) status: StatusCode,
     pub(crate) content_type: &'static str,
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) body: Vec<u8>,
 }
 
-impl HttpAnswer {
+impl BufferedHttpResponse {
     pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Result<Self, ApiError> {
         let body = serde_json::to_vec(value)
             .map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
@@ -95,7 +95,7 @@ impl HttpAnswer {
         let memory = Arc::clone(&api.response_memory)
             .try_acquire_many_owned(kib)
             .map_err(|_| ApiError::unavailable("too many large answers are being sent"))?;
-        let body = Bytes::from_owner(UnsentResponseBody {
+        let body = Bytes::from_owner(ResponseBodyWithPermits {
             body: self.body,
             _memory: memory,
             _request_permit: permit,
@@ -112,19 +112,19 @@ impl HttpAnswer {
 }
 
 /// A response body that holds its permits until it is sent, or its client disconnects.
-struct UnsentResponseBody {
+struct ResponseBodyWithPermits {
     body: Vec<u8>,
     _memory: OwnedSemaphorePermit,
     _request_permit: Option<OwnedSemaphorePermit>,
 }
 
-impl AsRef<[u8]> for UnsentResponseBody {
+impl AsRef<[u8]> for ResponseBodyWithPermits {
     fn as_ref(&self) -> &[u8] {
         &self.body
     }
 }
 
-impl ApiCall {
+impl AuthorizedApiRequest {
     /// The authenticated caller.
     ///
     /// # Errors
@@ -149,7 +149,7 @@ impl ApiCall {
 
     /// Frees the body, and swaps the request's permit for that of a long poll. Returns false if
     /// there is none for its token, which may not hold more permits than stay free for others.
-    pub(super) fn try_begin_waiting(&mut self) -> bool {
+    pub(super) fn try_begin_long_poll(&mut self) -> bool {
         self.body = Bytes::new();
         self.body_memory = None;
 
@@ -159,23 +159,23 @@ impl ApiCall {
             .map(|caller| Arc::clone(&caller.name))
             .unwrap_or_default();
         let waiter = self.waiter.insert(Arc::clone(
-            self.api.waiters_by_token.lock().entry(name).or_default(),
+            self.api.long_polls_by_token.lock().entry(name).or_default(),
         ));
         // The map has one reference.
         let polls_of_token = Arc::strong_count(waiter) - 1;
-        if polls_of_token > self.api.waiting_permits.available_permits() {
+        if polls_of_token > self.api.long_poll_permits.available_permits() {
             self.waiter = None;
             return false;
         }
 
-        let Ok(permit) = Arc::clone(&self.api.waiting_permits).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.api.long_poll_permits).try_acquire_owned() else {
             return false;
         };
         *self.request_permit.lock() = Some(permit);
         true
     }
 
-    pub(super) fn store(&self) -> Result<Arc<OpenedStore>, ApiError> {
+    pub(super) fn store(&self) -> Result<Arc<StoreWithCaches>, ApiError> {
         self.api.store()
     }
 
@@ -222,7 +222,7 @@ pub(super) async fn handle_request(
     let response = result.unwrap_or_else(|error| error.to_response());
 
     let is_accepted = response.status().is_success() || response.status() == StatusCode::GONE;
-    if route.needs == AccessRequirement::Role(TokenRole::Enqueue) && !is_accepted {
+    if route.access == AccessRequirement::Role(TokenRole::Enqueue) && !is_accepted {
         api.status
             .metrics
             .record_rejected_enqueue(response.status());
@@ -260,7 +260,7 @@ async fn check_and_run_route(
             (Bytes::new(), None)
         };
 
-        Ok::<_, ApiError>(ApiCall {
+        Ok::<_, ApiError>(AuthorizedApiRequest {
             api: Arc::clone(&api),
             caller,
             headers: parts.headers,
@@ -296,9 +296,12 @@ async fn check_and_run_route(
 }
 
 /// Runs a route, and records its changes as events. Enqueues and cancels are too frequent for that.
-async fn run_recorded(route: &ApiRoute, call: ApiCall) -> Result<HttpAnswer, ApiError> {
+async fn run_recorded(
+    route: &ApiRoute,
+    call: AuthorizedApiRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
     let is_frequent = matches!(
-        route.needs,
+        route.access,
         AccessRequirement::Role(TokenRole::Enqueue | TokenRole::Cancel)
     );
     if route.method.is_safe() || is_frequent {
@@ -323,13 +326,13 @@ async fn admit(
     route: &ApiRoute,
     headers: &HeaderMap,
 ) -> Result<(Option<ApiCaller>, Option<OwnedSemaphorePermit>), ApiError> {
-    if route.needs == AccessRequirement::Nothing {
+    if route.access == AccessRequirement::Nothing {
         // Probes are answered however busy API and store are.
         return Ok((None, None));
     }
 
     api.origin.check(headers)?;
-    let (caller, permit) = authorize(api, route.needs, authenticate(api, headers).await)?;
+    let (caller, permit) = authorize(api, route.access, authenticate(api, headers).await)?;
     Ok((Some(caller), Some(permit)))
 }
 

@@ -25,8 +25,8 @@ use tokio::time::{sleep, timeout};
 
 use super::client_stream::WriteTimeoutStream;
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
-use super::dispatch::RequestDispatcher;
-use super::{ApiState, REQUESTS_MAX, ServerCertificate, WAITING_MAX};
+use super::dispatch::RequestThreadDispatcher;
+use super::{ApiState, LONG_POLLS_MAX, REQUESTS_MAX, ServerCertificate};
 
 /// Largest head of a request, and largest read buffer of a connection, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -47,26 +47,26 @@ trait AsyncByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> AsyncByteStream for T {}
 
 /// The routes that [`serve`] answers, with their state.
-pub struct ApiService {
+pub struct ApiRouterAndRuntime {
     pub api: Arc<ApiState>,
     pub router: Router,
     /// The runtime on which the routes run. It must be that of another thread.
-    pub requests: Handle,
+    pub route_runtime: Handle,
 }
 
 /// Serves these routes until `stop` resolves, and then lets requests end. `on_listening` gets the
 /// URL, or `None` for a Unix socket.
 pub async fn serve(
-    service: ApiService,
+    service: ApiRouterAndRuntime,
     address: HttpAddress,
     certificate: Option<ServerCertificate>,
     on_listening: impl FnOnce(Option<String>),
     stop: impl Future<Output = ()>,
 ) {
-    let ApiService {
+    let ApiRouterAndRuntime {
         api,
         router,
-        requests: route_runtime,
+        route_runtime,
     } = service;
     let mut stop = std::pin::pin!(stop);
     let listener = tokio::select! {
@@ -87,7 +87,7 @@ pub async fn serve(
     );
 
     let certificate = certificate.map(Arc::new);
-    let dispatcher = RequestDispatcher::new(router, route_runtime);
+    let dispatcher = RequestThreadDispatcher::new(router, route_runtime);
     let mut slots = ConnectionSlots::new();
     loop {
         let accepted = tokio::select! {
@@ -127,7 +127,10 @@ async fn drain_requests(api: &ApiState) {
     let all_permits = async {
         // In this order, because a request that begins to wait swaps its permit.
         let requests = api.request_permits.acquire_many(REQUESTS_MAX as u32).await;
-        let long_polls = api.waiting_permits.acquire_many(WAITING_MAX as u32).await;
+        let long_polls = api
+            .long_poll_permits
+            .acquire_many(LONG_POLLS_MAX as u32)
+            .await;
         (requests, long_polls)
     };
     let _ = timeout(SHUTDOWN_TIMEOUT, all_permits).await;
@@ -137,7 +140,7 @@ async fn serve_connection(
     stream: Box<dyn AsyncByteStream>,
     certificate: Option<Arc<ServerCertificate>>,
     slot: ConnectionSlot,
-    dispatcher: RequestDispatcher,
+    dispatcher: RequestThreadDispatcher,
 ) {
     let stream: Box<dyn AsyncByteStream> = match certificate {
         None => stream,

@@ -22,13 +22,13 @@ const QUEUED_REQUESTS_MAX: usize = CONNECTIONS_MAX * 3 / 4;
 
 /// The routes, and the thread on which they run.
 #[derive(Clone)]
-pub(super) struct RequestDispatcher {
+pub(super) struct RequestThreadDispatcher {
     routes: TowerToHyperService<Router>,
     route_runtime: Handle,
     queue_permits: Arc<Semaphore>,
 }
 
-impl RequestDispatcher {
+impl RequestThreadDispatcher {
     pub(super) fn new(router: Router, route_runtime: Handle) -> Self {
         let queue_permits = Arc::new(Semaphore::new(QUEUED_REQUESTS_MAX));
         Self {
@@ -42,7 +42,7 @@ impl RequestDispatcher {
         let path = request.uri().path();
         let is_probe = ROUTES
             .iter()
-            .any(|route| route.needs == AccessRequirement::Nothing && route.path == path);
+            .any(|route| route.access == AccessRequirement::Nothing && route.path == path);
         let answer = async move {
             let Ok(response) = self.routes.call(request).await;
             response
@@ -88,7 +88,7 @@ mod tests {
         let router = Router::new()
             .route("/blocks", get(blocks))
             .route("/healthz", get(async || ()));
-        let dispatcher = RequestDispatcher::new(router, route_runtime.handle().clone());
+        let dispatcher = RequestThreadDispatcher::new(router, route_runtime.handle().clone());
         let ask = |path| {
             dispatcher
                 .clone()

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use super::ApiError;
 use super::access::tokens::ApiCaller;
-use super::call::HttpAnswer;
+use super::call::BufferedHttpResponse;
 
 pub(super) const HEADER: &str = "Idempotency-Key";
 const KEY_BYTES_MAX: usize = 255;
@@ -45,14 +45,14 @@ enum IdempotencyMatch {
 }
 
 /// An enqueue with an idempotency key.
-pub(super) struct IdempotentRequest {
+pub(super) struct IdempotentEnqueueHashes {
     /// The hash of the token's name and the key.
     key_hash: String,
     /// The hash of the jobs.
     jobs_hash: String,
     /// The job whose hashes are compared: the first one that has its id from the key, if there is
     /// one.
-    witness_index: usize,
+    compared_job_index: usize,
 }
 
 /// The last keys that this runner has accepted. The store can't show a job of the same key
@@ -72,8 +72,8 @@ struct IdempotencyKeyRecord {
 /// recognized. A refusal would break programs that send the header with every request.
 pub(super) fn warn_if_key_is_ineffective(
     headers: &HeaderMap,
-    mut answer: HttpAnswer,
-) -> HttpAnswer {
+    mut answer: BufferedHttpResponse,
+) -> BufferedHttpResponse {
     const TEXT: &str = "299 hourhand \"Idempotency-Key cannot make this request safe to repeat: look at the jobs first\"";
 
     let has_header = !matches!(parse_key(headers), Ok(None));
@@ -169,7 +169,7 @@ fn canonical_job(job: &NewJob) -> serde_json::Value {
     ])
 }
 
-impl IdempotentRequest {
+impl IdempotentEnqueueHashes {
     /// Derives the missing job ids from the request's key. Returns `None` without a key.
     pub(super) fn assign_ids(
         headers: &HeaderMap,
@@ -186,7 +186,7 @@ impl IdempotentRequest {
         let hashes = Self {
             key_hash: hash_prefix(KEY_HASH_BYTES, &key),
             jobs_hash: hash_prefix(JOBS_HASH_BYTES, contents.to_string()),
-            witness_index: jobs.iter().position(|job| job.id.is_none()).unwrap_or(0),
+            compared_job_index: jobs.iter().position(|job| job.id.is_none()).unwrap_or(0),
         };
 
         for (index, job) in jobs.iter_mut().enumerate() {
@@ -218,7 +218,7 @@ impl IdempotentRequest {
             // The store keeps the job that it has, and `confirm` finds it.
             None if jobs.len() == 1 => IdempotencyMatch::Unknown,
             None => {
-                let lookup = self.compare_with_stored(store, &jobs[self.witness_index]);
+                let lookup = self.compare_with_stored(store, &jobs[self.compared_job_index]);
                 match timeout(ANSWER_WITHIN, lookup).await {
                     Ok(Ok(comparison)) => comparison,
                     // While the store is unavailable, the jobs go to the spool.
@@ -251,7 +251,7 @@ impl IdempotentRequest {
         let mut is_accepted = created > 0;
         let mut owns_id = vec![false; jobs.len()];
         for (index, (job, answer)) in jobs.iter().zip(answers).enumerate() {
-            let is_compared_job = index == self.witness_index;
+            let is_compared_job = index == self.compared_job_index;
             owns_id[index] = is_created(answer);
 
             if let AcceptedJob::Stored(answer) = answer

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use self::schemas::{OpenApiSchemaCollector, schema_of, schema_ref};
 use super::access::tokens::TokenRole;
-use super::call::{ApiCall, HttpAnswer};
+use super::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use super::problem::ApiErrorOut;
 use super::routes::{AccessRequirement, ApiRoute, ROUTES};
 use super::{ApiError, idempotency};
@@ -17,8 +17,8 @@ pub(super) mod schemas;
 /// reference` writes docs/reference/routes.md.
 const DESCRIPTIONS_JSON: &str = include_str!("openapi.json");
 
-pub(super) async fn show(_: ApiCall) -> Result<HttpAnswer, ApiError> {
-    HttpAnswer::json(StatusCode::OK, &document())
+pub(super) async fn show(_: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+    BufferedHttpResponse::json(StatusCode::OK, &document())
 }
 
 fn document() -> Value {
@@ -84,7 +84,7 @@ fn parameter_objects(route: &ApiRoute, parameters: &Value) -> Vec<Value> {
         Value::Object(parameter)
     };
     let in_query = route.query.iter().map(|name| describe(name, "query"));
-    let in_header = (route.needs == AccessRequirement::Role(TokenRole::Enqueue))
+    let in_header = (route.access == AccessRequirement::Role(TokenRole::Enqueue))
         .then(|| describe(idempotency::HEADER, "header"));
 
     in_path
@@ -115,7 +115,7 @@ fn operation_object(
         operation["description"] = description.clone();
     }
 
-    for (status, schema) in route.answers {
+    for (status, schema) in route.responses {
         let meaning = texts[status.to_string()].as_str().unwrap_or("Success");
         let schema = schemas.response_schema(*schema);
         let content_type = if schema["type"] == "string" {
@@ -139,8 +139,8 @@ fn operation_object(
         let content = json!({"application/json": {"schema": schemas.request_schema(schema)}});
         operation["requestBody"] = json!({"required": true, "content": content});
     }
-    if route.needs != AccessRequirement::Nothing {
-        add_security(&mut operation, route.needs);
+    if route.access != AccessRequirement::Nothing {
+        add_security(&mut operation, route.access);
     }
     operation
 }
@@ -227,7 +227,7 @@ mod tests {
             {
                 assert!(
                     route
-                        .answers
+                        .responses
                         .iter()
                         .any(|(status, _)| status.to_string() == *key),
                     "{id}: {key}"

@@ -10,12 +10,13 @@ use axum::extract::{Path, Request};
 use axum::routing::{MethodFilter, on};
 use hourhand_admin::json::batch_out::{BatchDeletedOut, BatchOut};
 use hourhand_admin::json::deploy_bodies::{
-    AbandonDeployResponse, AdvanceDeployRequest, UploadPartRequest, UploadPartResponse,
+    DiscardPendingDeployResponse, ReleaseSwitchOptions, UploadFileChunkRequest,
+    UploadFileChunkResponse,
 };
 use hourhand_admin::json::event_out::FleetEventOut;
 use hourhand_admin::json::handler_out::HandlerOut;
 use hourhand_admin::json::job_out::{AttemptLogOut, EnqueuedOut, JobOut};
-use hourhand_admin::json::schedule_out::{ScheduleDetailsOut, ScheduleIn, SchedulesOut};
+use hourhand_admin::json::schedule_out::{ScheduleDetailsOut, ScheduleIn, SchedulePageOut};
 use hourhand_admin::json::stats_out::RunnersOut;
 use hourhand_admin::operate::act;
 use hourhand_admin::operate::canaries::CanaryOut;
@@ -28,9 +29,9 @@ use http::{Method, StatusCode};
 
 use super::access::sign_in;
 use super::access::tokens::TokenRole;
-use super::call::{ApiCall, HttpAnswer, handle_request};
+use super::call::{AuthorizedApiRequest, BufferedHttpResponse, handle_request};
 use super::openapi::choices::{
-    EnqueueRequestSchema, EnqueueResponseSchema, OpenApiDocumentSchema, UnfinishedJobSchema,
+    Enqueue202ResponseSchema, EnqueueRequestSchema, EnqueueResponseSchema, OpenApiDocumentSchema,
 };
 use super::openapi::schemas::{JsonSchemaFn, page_of, schema_of};
 use super::{ApiError, ApiState, openapi};
@@ -97,7 +98,7 @@ impl AccessRequirement {
     }
 }
 
-type RouteFuture = Pin<Box<dyn Future<Output = Result<HttpAnswer, ApiError>> + Send>>;
+type RouteFuture = Pin<Box<dyn Future<Output = Result<BufferedHttpResponse, ApiError>> + Send>>;
 
 /// A route, for the router and for the OpenAPI document.
 pub(super) struct ApiRoute {
@@ -105,15 +106,15 @@ pub(super) struct ApiRoute {
     pub(super) id: &'static str,
     pub(super) method: Method,
     pub(super) path: &'static str,
-    pub(super) needs: AccessRequirement,
+    pub(super) access: AccessRequirement,
     pub(super) summary: &'static str,
     /// Its parameters, by name.
     pub(super) query: &'static [&'static str],
     /// The schema of its body.
     pub(super) body: Option<JsonSchemaFn>,
     /// Successful responses: status and schema. A `String` is plain text.
-    pub(super) answers: &'static [(u16, JsonSchemaFn)],
-    pub(super) run: fn(ApiCall) -> RouteFuture,
+    pub(super) responses: &'static [(u16, JsonSchemaFn)],
+    pub(super) run: fn(AuthorizedApiRequest) -> RouteFuture,
 }
 
 const READ: AccessRequirement = AccessRequirement::Role(TokenRole::Read);
@@ -133,11 +134,11 @@ macro_rules! routes {
             id: stringify!($id),
             method: Method::$method,
             path: $path,
-            needs: $needs,
+            access: $needs,
             summary: $summary,
             query: $query,
             body: $body,
-            answers: $answers,
+            responses: $answers,
             run: |call| Box::pin($run(call)),
         }),*];
     };
@@ -149,7 +150,7 @@ routes! {
         "Enqueue a job, or several: all or none",
         &["wait"],
         Some(schema_of::<EnqueueRequestSchema>),
-        &[(200, schema_of::<EnqueueResponseSchema>), (201, schema_of::<EnqueuedOut>), (202, schema_of::<UnfinishedJobSchema>)],
+        &[(200, schema_of::<EnqueueResponseSchema>), (201, schema_of::<EnqueuedOut>), (202, schema_of::<Enqueue202ResponseSchema>)],
         enqueue::enqueue;
 
     listJobs: GET "/v1/jobs" READ,
@@ -246,7 +247,7 @@ routes! {
 
     listSchedules: GET "/v1/schedules" READ,
         "List schedules",
-        &["limit", "cursor"], None, &[(200, schema_of::<SchedulesOut>)],
+        &["limit", "cursor"], None, &[(200, schema_of::<SchedulePageOut>)],
         schedules::list;
 
     setSchedule: POST "/v1/schedules" ADMIN,
@@ -311,18 +312,18 @@ routes! {
 
     advanceDeploy: POST "/v1/deploys/{deploy}/advance" DEPLOY,
         "Advance a deploy by one step, and show its progress",
-        &[], Some(schema_of::<AdvanceDeployRequest>), &[(200, schema_of::<DeployProgress>)],
+        &[], Some(schema_of::<ReleaseSwitchOptions>), &[(200, schema_of::<DeployProgress>)],
         releases::advance;
 
     putDeployPart: POST "/v1/deploys/{deploy}/parts" DEPLOY,
         "Upload a part of a file that the deploy lacks",
-        &[], Some(schema_of::<UploadPartRequest>), &[(200, schema_of::<UploadPartResponse>)],
+        &[], Some(schema_of::<UploadFileChunkRequest>), &[(200, schema_of::<UploadFileChunkResponse>)],
         releases::upload_part;
 
     giveUpDeploy: DELETE "/v1/deploys/{deploy}" DEPLOY,
         "Abandon a deploy, unless its release is already current",
-        &[], None, &[(200, schema_of::<AbandonDeployResponse>)],
-        releases::give_up;
+        &[], None, &[(200, schema_of::<DiscardPendingDeployResponse>)],
+        releases::abandon;
 
     listCanaries: GET "/v1/canaries" AccessRequirement::AllQueuesOrDeploy,
         "List the latest canary of each module",

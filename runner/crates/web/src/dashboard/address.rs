@@ -6,7 +6,7 @@ use maud::Markup;
 use url::form_urlencoded;
 
 use super::parts::text::link;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 
 /// The parameter that counts how often a request was sent back to the load balancer.
 pub(super) const HOP_PARAM: &str = "hop";
@@ -23,7 +23,7 @@ pub(super) fn parameter(uri: &Uri, name: &str) -> Option<String> {
 
 /// Makes the browser repeat its request, so that a load balancer picks a runner again. `None` after
 /// too many tries.
-pub(super) fn redirect_to_another_runner(uri: &Uri) -> Option<HttpAnswer> {
+pub(super) fn redirect_to_another_runner(uri: &Uri) -> Option<BufferedHttpResponse> {
     let hops: u8 = match parameter(uri, HOP_PARAM) {
         Some(text) => text.parse().ok()?,
         None => 0,
@@ -52,8 +52,8 @@ pub(super) fn redirect_to_another_runner(uri: &Uri) -> Option<HttpAnswer> {
 }
 
 /// A 303 redirect to a path, or to a URL from [`link`].
-pub(super) fn redirect_to(path: &str) -> HttpAnswer {
-    let mut answer = HttpAnswer::text("text/plain", String::new());
+pub(super) fn redirect_to(path: &str) -> BufferedHttpResponse {
+    let mut answer = BufferedHttpResponse::text("text/plain", String::new());
     answer.status = StatusCode::SEE_OTHER;
     if let Ok(location) = HeaderValue::from_str(&link(path, &[])) {
         answer.headers.push((LOCATION, location));

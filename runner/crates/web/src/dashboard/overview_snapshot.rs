@@ -9,7 +9,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_fleet::liveness::serving_runners;
 use hourhand_monitor::verdict::FleetHealthVerdict;
 use hourhand_store::QueueCounts;
-use hourhand_store::store_view::StoreSnapshot;
+use hourhand_store::store_view::StoreStatsSnapshot;
 use parking_lot::Mutex;
 
 /// Rates cover at least this time, once pages have been open for so long.
@@ -20,7 +20,7 @@ const RATE_WINDOW_MIN: Duration = Duration::from_secs(5);
 /// The queues and runners at one moment.
 #[derive(Debug)]
 pub(super) struct OverviewSnapshot {
-    pub(super) snapshot: Arc<StoreSnapshot>,
+    pub(super) snapshot: Arc<StoreStatsSnapshot>,
     /// The indexes of all queues, with those first that need attention.
     pub(super) queue_order: Vec<usize>,
     baseline: TimedStoreSnapshot,
@@ -29,7 +29,7 @@ pub(super) struct OverviewSnapshot {
 
 /// The names of live runners by the module that they can't load, and its error. Runners often share
 /// their modules.
-pub(super) fn broken_modules(snapshot: &StoreSnapshot) -> BTreeMap<(&str, &str), Vec<&str>> {
+pub(super) fn broken_modules(snapshot: &StoreStatsSnapshot) -> BTreeMap<(&str, &str), Vec<&str>> {
     let mut broken: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for info in serving_runners(&snapshot.sessions, snapshot.counts.now_ms) {
         for module in &info.broken {
@@ -46,15 +46,15 @@ pub(super) fn broken_modules(snapshot: &StoreSnapshot) -> BTreeMap<(&str, &str),
 #[derive(Debug, Clone)]
 struct TimedStoreSnapshot {
     at: Monotonic,
-    snapshot: Arc<StoreSnapshot>,
+    snapshot: Arc<StoreStatsSnapshot>,
 }
 
 /// Keeps the latest [`OverviewSnapshot`] for all viewers.
 #[derive(Default)]
-pub(super) struct OverviewCache(Mutex<OverviewCacheState>);
+pub(super) struct OverviewCache(Mutex<LatestOverviewAndBaselines>);
 
 #[derive(Default)]
-struct OverviewCacheState {
+struct LatestOverviewAndBaselines {
     last: Option<Arc<OverviewSnapshot>>,
     /// The older one is half a minute to a minute old while pages are open.
     baselines: Option<[TimedStoreSnapshot; 2]>,
@@ -86,9 +86,9 @@ impl OverviewCache {
     }
 }
 
-impl OverviewCacheState {
+impl LatestOverviewAndBaselines {
     /// Keeps this snapshot as a future baseline if one is due, and returns the current baseline.
-    fn advance_baselines(&mut self, snapshot: &Arc<StoreSnapshot>) -> TimedStoreSnapshot {
+    fn advance_baselines(&mut self, snapshot: &Arc<StoreStatsSnapshot>) -> TimedStoreSnapshot {
         let now = TimedStoreSnapshot {
             at: monotonic(),
             snapshot: Arc::clone(snapshot),
@@ -110,7 +110,7 @@ impl OverviewCacheState {
 }
 
 /// The indexes of the queues, sorted by their worst problem, and then by their need for attention.
-fn order_by_urgency(verdict: &FleetHealthVerdict, snapshot: &StoreSnapshot) -> Vec<usize> {
+fn order_by_urgency(verdict: &FleetHealthVerdict, snapshot: &StoreStatsSnapshot) -> Vec<usize> {
     // Problems come worst first.
     let mut worst_ranks = BTreeMap::new();
     for (rank, problem) in verdict.problems.iter().enumerate() {

@@ -30,22 +30,22 @@ use super::{DashboardState, assets};
 use crate::api::access::sign_in::BrowserSession;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
 use crate::api::body::{discard_body, read_body};
-use crate::api::call::{HttpAnswer, authorize};
+use crate::api::call::{BufferedHttpResponse, authorize};
 use crate::api::query::QueryParams;
 use crate::api::routes::AccessRequirement;
-use crate::api::{ApiError, OpenedStore, REQUEST_TIMEOUT};
+use crate::api::{ApiError, REQUEST_TIMEOUT, StoreWithCaches};
 
 /// A request from a browser that is signed in.
 pub(super) struct DashboardRequest {
     pub(super) dashboard: Arc<DashboardState>,
-    pub(super) viewer: BrowserSession,
+    pub(super) session: BrowserSession,
     pub(super) query: QueryParams,
     uri: Uri,
     form: SubmittedForm,
     pub(super) badges: NavigationBadges,
 }
 
-type PageFuture = Pin<Box<dyn Future<Output = Result<HttpAnswer, ApiError>> + Send>>;
+type PageFuture = Pin<Box<dyn Future<Output = Result<BufferedHttpResponse, ApiError>> + Send>>;
 
 /// A page's path and parameters, with its functions for GET and POST.
 struct DashboardRoute {
@@ -71,22 +71,22 @@ macro_rules! pages {
 // tests/e2e/web/dashboard.rs reads the paths from this table, so each must begin a line.
 pages! {
     "/" &[], overview::show, overview::pause_or_resume;
-    "/jobs" jobs::QUERY, jobs::show, jobs::act;
-    "/retries" jobs::RETRIES_PARAMS, jobs::show_retries, jobs::act_on_retries;
-    "/job" job::QUERY, job::show, job::act;
+    "/jobs" jobs::PARAMS, jobs::show, jobs::submit;
+    "/retries" jobs::RETRIES_PARAMS, jobs::show_retries, jobs::submit_retries;
+    "/job" job::PARAMS, job::show, job::submit;
     "/job/payload" job::DOWNLOAD_PARAMS, job::download_payload;
     "/job/result" job::DOWNLOAD_PARAMS, job::download_result;
-    "/dead" dead::QUERY, dead::show, dead::act;
+    "/dead" dead::PARAMS, dead::show, dead::submit;
     "/keys" keys::LIST_PARAMS, keys::show_list;
     "/key" keys::DETAIL_PARAMS, keys::show_key;
     "/batches" batches::LIST_PARAMS, batches::show_list;
     "/batch" batches::DETAIL_PARAMS, batches::show_batch;
-    "/schedules" schedules::QUERY, schedules::show, schedules::act;
-    "/schedule" schedules::QUERY, schedule::show, schedules::act;
-    "/new-schedule" &[], new_schedule::show, new_schedule::act;
-    "/new-job" new_job::QUERY, new_job::show, new_job::act;
-    "/charts" charts::QUERY, charts::show;
-    "/handlers" handlers::QUERY, handlers::show, handlers::act;
+    "/schedules" schedules::PARAMS, schedules::show, schedules::submit;
+    "/schedule" schedules::PARAMS, schedule::show, schedules::submit;
+    "/new-schedule" &[], new_schedule::show, new_schedule::submit;
+    "/new-job" new_job::PARAMS, new_job::show, new_job::submit;
+    "/charts" charts::PARAMS, charts::show;
+    "/handlers" handlers::PARAMS, handlers::show, handlers::submit;
     "/events" &["sort"], events::show, events::acknowledge;
     "/runner" &["name"], runner::show;
 }
@@ -207,12 +207,12 @@ async fn check_and_run_page(
     };
     let query = page.parse_query(&parts.uri)?;
     let badges = match api.store() {
-        Ok(backend) => NavigationBadges::new(&*backend.verdicts.latest().await, &caller),
+        Ok(backend) => NavigationBadges::new(&*backend.health_cache.latest().await, &caller),
         Err(_) => NavigationBadges::default(),
     };
     let request = DashboardRequest {
         dashboard,
-        viewer: viewer.clone(),
+        session: viewer.clone(),
         query,
         uri: parts.uri,
         form,
@@ -262,11 +262,11 @@ impl DashboardRoute {
 impl DashboardRequest {
     /// The hidden input with the CSRF token, for every form that changes something.
     pub(super) fn csrf_input(&self) -> Markup {
-        html! { input type="hidden" name="form" value=(self.viewer.csrf_token); }
+        html! { input type="hidden" name="form" value=(self.session.csrf_token); }
     }
 
     pub(super) fn caller(&self) -> &ApiCaller {
-        &self.viewer.caller
+        &self.session.caller
     }
 
     /// Rejects a bound token, for a page about the whole fleet.
@@ -286,11 +286,11 @@ impl DashboardRequest {
 
     /// For a request about something that another runner has in its memory. `None` when the load
     /// balancer, if there is one, has had enough tries to pick that runner.
-    pub(super) fn redirect_to_another_runner(&self) -> Option<HttpAnswer> {
+    pub(super) fn redirect_to_another_runner(&self) -> Option<BufferedHttpResponse> {
         redirect_to_another_runner(&self.uri)
     }
 
-    pub(super) fn store(&self) -> Result<Arc<OpenedStore>, ApiError> {
+    pub(super) fn store(&self) -> Result<Arc<StoreWithCaches>, ApiError> {
         self.dashboard.api.store()
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::Priority;
 use hourhand_core::names::Name;
-use hourhand_store::{ClaimedJob, Lane, LaneClaim};
+use hourhand_store::{ClaimedJob, Lane, LaneClaimRequest};
 
 use crate::model::state::{Key, Model};
 
@@ -23,7 +23,7 @@ impl Model {
     /// others in turns.
     pub(super) fn check_shares(
         &self,
-        open: &[&LaneClaim],
+        open: &[&LaneClaimRequest],
         rooms: &mut Rooms,
         eligible: &Eligible,
         Picked { leased, postponed }: &Picked<'_>,

@@ -6,8 +6,8 @@ use hourhand_core::job::{
     ConcurrencyKey as JobKey, DueTime, IdReservation, NewJob, OnConflict, Priority, id_until,
 };
 use hourhand_store::{
-    ClaimRequest, FleetLimits, JobKeyAssignment, JobRef, Lane, LaneClaim, PayloadEdit, Retention,
-    ScheduleChange, ScheduleContent, Settlement, StartRateLimit, ThroughputLimits,
+    ClaimRequest, FleetLimits, JobKeyAssignment, JobRef, Lane, LaneClaimRequest, PayloadEdit,
+    Retention, ScheduleChange, ScheduleContent, Settlement, StartRateLimit, ThroughputLimits,
 };
 
 use super::{FAR_MS, KINDS, claim, due, job, jobs, retention};
@@ -161,7 +161,7 @@ fn prefetch(random: &mut Random, model: &Model, actors: &Actors) -> ClaimRequest
     let lanes = model
         .served_lanes()
         .into_iter()
-        .map(|lane| LaneClaim::new(lane, 5))
+        .map(|lane| LaneClaimRequest::new(lane, 5))
         .collect();
     let (due_max, ahead_max, look_ahead_ms) = (0, 4, 2 * FAR_MS);
     ClaimRequest {
@@ -258,16 +258,16 @@ pub(super) fn limit(request: &mut ClaimRequest, model: &Model, actors: &Actors) 
             .map(|place| actors.manifests[place])
             .unwrap_or_default();
         if !has_from {
-            request.lanes.push(LaneClaim { fleet, ..of });
+            request.lanes.push(LaneClaimRequest { fleet, ..of });
             continue;
         }
-        let for_keys = LaneClaim {
+        let for_keys = LaneClaimRequest {
             lane: of.lane.for_keys(),
             fleet,
             kind_max: None,
             ..of.clone()
         };
-        request.lanes.push(LaneClaim {
+        request.lanes.push(LaneClaimRequest {
             kind_max: None,
             ..of
         });

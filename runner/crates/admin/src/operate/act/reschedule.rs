@@ -49,7 +49,7 @@ pub async fn reschedule(
     }
 
     let views = store.find(Some(queue), id).await.map_err(|error| {
-        ActionError::from(error).with_line(&format!("{id} has been rescheduled"))
+        ActionError::from(error).with_appended_line(&format!("{id} has been rescheduled"))
     })?;
     Ok(views.into_iter().next())
 }

@@ -43,7 +43,7 @@ pub async fn wake(store: &dyn Store, view: &JobView, by: &str) -> Result<Step, A
     change_job_once_released(store, &job, JobChange::Reschedule(DueTime::NOW), by)
         .await
         .map_err(|error| {
-            ActionError::from(error).with_line("`hourhand job retry` makes the run due")
+            ActionError::from(error).with_appended_line("`hourhand job retry` makes the run due")
         })?;
     actions::report_job(&job, "woken");
     Ok(step)

@@ -11,7 +11,7 @@ use hourhand_store::{
 
 use crate::json::job_out::finished_us;
 use crate::operate::act::{change_jobs_once_released, requeues};
-use crate::operate::removal::{self, JobDependencies, cancels_or_deletes};
+use crate::operate::removal::{self, JobBlockingProperties, cancels_or_deletes};
 
 /// A job's position in a bulk change.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,22 +24,22 @@ pub struct BulkChangeSortKey {
 }
 
 /// A listed job, with everything that decides its position in a bulk change.
-pub struct BulkChangeTarget {
+pub struct ListedJobWithSortKey {
     pub job: JobRef,
-    pub(super) dependencies: JobDependencies,
+    pub(super) dependencies: JobBlockingProperties,
     /// Jobs are changed in ascending order of this key.
-    pub turn: BulkChangeSortKey,
+    pub sort_key: BulkChangeSortKey,
     /// Whether the job was cancelled while it held its ordering key. Such a job is sorted by its start,
     /// because the jobs behind it may have ended before it.
-    pub(super) held_key: bool,
+    pub(super) held_ordering_key: bool,
     deadline_ms: Option<u64>,
     /// Whether it has ended, and a newer job has taken its id.
     is_superseded: bool,
 }
 
-impl From<&JobView> for BulkChangeTarget {
+impl From<&JobView> for ListedJobWithSortKey {
     fn from(view: &JobView) -> Self {
-        let dependencies = JobDependencies::from_view(view);
+        let dependencies = JobBlockingProperties::from_view(view);
         let is_cancelled_with_key =
             dependencies.ordering_key.is_some() && view.state == JobState::Cancelled;
         let last_requeue = view.history.iter().rfind(|event| event.event == "requeued");
@@ -61,8 +61,8 @@ impl From<&JobView> for BulkChangeTarget {
         Self {
             job,
             dependencies,
-            turn: BulkChangeSortKey { at_us, due_ms },
-            held_key: held_key_since_us.is_some(),
+            sort_key: BulkChangeSortKey { at_us, due_ms },
+            held_ordering_key: held_key_since_us.is_some(),
             deadline_ms: view.job.deadline_ms(),
             is_superseded: view.state.is_finished() && lasting_record(&view.job.id).is_some(),
         }
@@ -71,10 +71,11 @@ impl From<&JobView> for BulkChangeTarget {
 
 /// How many of these sorted jobs can be retried before the next page is read. Stores list the jobs that were cancelled in one
 /// millisecond by their order of enqueue, so that page may have some that go before the last ones here.
-pub(super) fn count_safe_to_retry(jobs: &[BulkChangeTarget]) -> usize {
-    let last_ms = jobs.last().map_or(0, |job| job.turn.at_us / 1_000);
-    let may_have_unread_predecessor =
-        |job: &BulkChangeTarget| job.turn.at_us / 1_000 == last_ms && job.turn.due_ms > 0;
+pub(super) fn count_safe_to_retry(jobs: &[ListedJobWithSortKey]) -> usize {
+    let last_ms = jobs.last().map_or(0, |job| job.sort_key.at_us / 1_000);
+    let may_have_unread_predecessor = |job: &ListedJobWithSortKey| {
+        job.sort_key.at_us / 1_000 == last_ms && job.sort_key.due_ms > 0
+    };
 
     jobs.iter()
         .position(may_have_unread_predecessor)
@@ -84,9 +85,9 @@ pub(super) fn count_safe_to_retry(jobs: &[BulkChangeTarget]) -> usize {
 /// Splits sorted jobs into calls of [`change_in_one_call`]. Jobs that are rescheduled to the same time run
 /// in their order of enqueue, so each old due time of an ordering key needs a call of its own.
 pub fn split_into_store_calls(
-    jobs: &[BulkChangeTarget],
+    jobs: &[ListedJobWithSortKey],
     change: JobChange,
-) -> Vec<Vec<&BulkChangeTarget>> {
+) -> Vec<Vec<&ListedJobWithSortKey>> {
     if cancels_or_deletes(change) {
         let dependencies = Vec::from_iter(jobs.iter().map(|job| &job.dependencies));
         return removal::plan_store_calls(&dependencies, change)
@@ -96,15 +97,16 @@ pub fn split_into_store_calls(
     }
 
     let is_reschedule = matches!(change, JobChange::Reschedule(_));
-    let mut rounds: Vec<Vec<&BulkChangeTarget>> = Vec::new();
+    let mut rounds: Vec<Vec<&ListedJobWithSortKey>> = Vec::new();
     let mut latest_by_key = HashMap::new();
     for job in jobs {
         let mut round = 0;
         if is_reschedule && let Some(key) = &job.dependencies.ordering_key {
-            let (latest_round, latest_sort_key) = latest_by_key.entry(key).or_insert((0, job.turn));
-            if *latest_sort_key != job.turn {
+            let (latest_round, latest_sort_key) =
+                latest_by_key.entry(key).or_insert((0, job.sort_key));
+            if *latest_sort_key != job.sort_key {
                 *latest_round += 1;
-                *latest_sort_key = job.turn;
+                *latest_sort_key = job.sort_key;
             }
             round = *latest_round;
         }
@@ -121,9 +123,9 @@ pub fn split_into_store_calls(
 }
 
 /// Removes the jobs that this change would run after their deadline, and counts them.
-pub async fn drop_expired(
+pub async fn drop_past_deadline(
     store: &dyn OperatorStore,
-    jobs: &mut Vec<&BulkChangeTarget>,
+    jobs: &mut Vec<&ListedJobWithSortKey>,
     change: JobChange,
 ) -> Result<u64, StoreError> {
     let count_before = jobs.len();
@@ -139,7 +141,7 @@ pub async fn drop_expired(
 }
 
 /// Removes the jobs whose retry would apply an old payload after that of a newer job with their id, and counts them.
-pub(super) fn drop_superseded(jobs: &mut Vec<&BulkChangeTarget>, change: JobChange) -> u64 {
+pub(super) fn drop_superseded(jobs: &mut Vec<&ListedJobWithSortKey>, change: JobChange) -> u64 {
     let count_before = jobs.len();
     if requeues(change) {
         jobs.retain(|job| !job.is_superseded);
@@ -150,7 +152,7 @@ pub(super) fn drop_superseded(jobs: &mut Vec<&BulkChangeTarget>, change: JobChan
 /// Changes one group of jobs from [`split_into_store_calls`].
 pub async fn change_in_one_call(
     store: &dyn OperatorStore,
-    jobs: &[&BulkChangeTarget],
+    jobs: &[&ListedJobWithSortKey],
     change: JobChange,
     by: &str,
 ) -> Result<Vec<JobChangeOutcome>, StoreError> {

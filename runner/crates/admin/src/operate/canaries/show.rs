@@ -3,9 +3,9 @@
 use hourhand_core::names::Name;
 use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::runners;
-use hourhand_handlers::CanaryTrial;
+use hourhand_handlers::ModuleOnCanaryTrial;
 use hourhand_handlers::canary::{
-    CanariesRecord, Canary, CanaryCriterion, CanaryState, CanaryVersions, CriterionRunCounts,
+    BadAndTotalAttempts, CanariesRecord, Canary, CanaryCriterion, CanaryState, CanaryVersions,
     ShadowRunStats,
 };
 use hourhand_store::{KindMinuteCounts, QueueSelection, Store, StoreError};
@@ -66,7 +66,7 @@ pub struct CanaryOut {
     pub runners: usize,
     /// Whether an abort would undo a promotion.
     #[serde(skip)]
-    pub can_withdraw: bool,
+    pub can_undo_promotion: bool,
     /// How the candidate compares as a shadow; `null` before the first comparison.
     shadow: Option<ShadowRunStats>,
     /// The latest decisions.
@@ -184,7 +184,7 @@ impl CanaryOut {
     }
 
     /// Whether its candidate is that of this trial.
-    pub fn has_candidate_of(&self, trial: &CanaryTrial) -> bool {
+    pub fn has_candidate_of(&self, trial: &ModuleOnCanaryTrial) -> bool {
         self.kinds.iter().any(|kind| trial.kinds.contains(kind))
             && self.versions.has_same_candidate(&trial.versions)
     }
@@ -275,7 +275,7 @@ impl CanaryOut {
 
         let totals = canary.step_totals(minutes);
         let version_counts = |version_index: usize, version: &String| {
-            let CriterionRunCounts {
+            let BadAndTotalAttempts {
                 bad: failed,
                 total: runs,
             } = totals.bad_and_total_runs(CanaryCriterion::Failed)[version_index];
@@ -338,7 +338,7 @@ impl CanaryOut {
             stable_manifest,
             state: canary.state,
             mark: state_mark(canary),
-            can_withdraw: can_undo_promotion(live, kinds, canary),
+            can_undo_promotion: can_undo_promotion(live, kinds, canary),
             since_ms: canary.since_ms,
             percent: canary.percent(),
             step: canary.step + 1,

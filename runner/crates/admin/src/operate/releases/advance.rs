@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use hourhand_fleet::liveness::LIVENESS_TIMEOUT_MS;
 use hourhand_fleet::release_event::record_release_switch;
-use hourhand_fleet::report::{self, ReleaseLoadProgress, ReleaseReport};
+use hourhand_fleet::report::{self, ReleaseLoadProgress, ReportedReleaseProgress};
 use hourhand_handlers::canary::{Canary, CanaryRamp};
 use hourhand_handlers::release::{FileHash, HandlerSetsById, Release, ReleaseAction, files};
 use hourhand_store::{QueueSelection, Store};
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     VersionedReleasesRecord, own_pending_change, renew_lease, update_record, verify, warnings,
 };
-use crate::json::deploy_bodies::AdvanceDeployRequest;
+use crate::json::deploy_bodies::ReleaseSwitchOptions;
 use crate::operate::exit::ActionError;
 
 const UNCHECKED_WARNING: &str =
@@ -115,7 +115,7 @@ pub enum RunnerDeployState {
 pub async fn advance(
     store: &dyn Store,
     id: u64,
-    options: &AdvanceDeployRequest,
+    options: &ReleaseSwitchOptions,
 ) -> Result<DeployProgress, ActionError> {
     let mut percents = options.canaries.values();
     if let Some(percent) = percents.find(|percent| !(1..=100).contains(*percent)) {
@@ -138,7 +138,7 @@ pub async fn advance(
     let pending = own_pending_change(&mut releases, id)?.clone();
     let mut reports = read_release_reports(store, Some(pending.since_ms)).await?;
     let progress_of =
-        |reported: &RunnerReleaseStatus| runner_progress(reported, &pending.release.what, id, None);
+        |reported: &RunnerReleaseReport| runner_progress(reported, &pending.release.what, id, None);
 
     // Each unpin may be one of several that a runner needs before it can load any release.
     if matches!(pending.release.what, ReleaseAction::Unpin(_)) {
@@ -210,7 +210,7 @@ async fn make_current(
     pending: &Release,
     sets: &HandlerSetsById,
     highest_served_number: u64,
-    options: &AdvanceDeployRequest,
+    options: &ReleaseSwitchOptions,
 ) -> Result<u64, ActionError> {
     let (previous, current) = update_record(store, |record| {
         let previous = record.canaries.releases.current().cloned();
@@ -279,9 +279,9 @@ async fn progress_after_switch(
 }
 
 /// The part of a runner's heartbeat that concerns releases.
-struct RunnerReleaseStatus {
+struct RunnerReleaseReport {
     name: String,
-    report: ReleaseReport,
+    report: ReportedReleaseProgress,
     notes: Vec<String>,
 }
 
@@ -290,7 +290,7 @@ struct RunnerReleaseStatus {
 async fn read_release_reports(
     store: &dyn Store,
     since_ms: Option<u64>,
-) -> Result<Vec<RunnerReleaseStatus>, ActionError> {
+) -> Result<Vec<RunnerReleaseReport>, ActionError> {
     let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
     let mut registered = store.registered().await?;
 
@@ -305,7 +305,7 @@ async fn read_release_reports(
     let live = report::live_runners(&registered.sessions, &registered.reports, now_ms);
     let statuses = live.into_iter().filter_map(|runner| {
         let report = runner.report?;
-        Some(RunnerReleaseStatus {
+        Some(RunnerReleaseReport {
             name: runner.info.name,
             report: report.release?,
             notes: report.notes,
@@ -317,7 +317,7 @@ async fn read_release_reports(
 /// How far a runner is with the release that has this `id`, and this `number` once it is current.
 /// A runner's existing failure stops a deploy, but not a return to an earlier version.
 fn runner_progress(
-    status: &RunnerReleaseStatus,
+    status: &RunnerReleaseReport,
     change: &ReleaseAction,
     id: u64,
     number: Option<u64>,

@@ -4,8 +4,8 @@ use hourhand_core::names::Name;
 use hourhand_fleet::runners;
 use hourhand_handlers::canary::CanariesRecord;
 use hourhand_handlers::release::{
-    HandlerSetsById, ModuleIndexEntry, PublicKey, Release, ReleaseAction, ReleaseChangeRequest,
-    ReleaseDiff, check_signature, files, total_bytes,
+    DeployPublicKey, HandlerSetsById, ModuleIndexEntry, Release, ReleaseAction,
+    ReleaseChangeRequest, ReleaseDiff, check_signature, files, total_bytes,
 };
 use hourhand_store::Store;
 use hourhand_util::schema;
@@ -13,7 +13,7 @@ use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{DeployInProgress, VersionedReleasesRecord};
+use super::{DeployLockHolder, VersionedReleasesRecord};
 use crate::operate::exit::ActionError;
 
 /// All releases, the current one first.
@@ -25,7 +25,7 @@ pub struct ReleaseListOut {
     /// Always `null`, because the list is complete.
     pub cursor: Option<String>,
     /// The deploy or rollback in progress.
-    pub pending: Option<DeployInProgress>,
+    pub pending: Option<DeployLockHolder>,
     /// The number of the release that a rollback goes to; `null` if there is none, or it is `refused`.
     pub rollback_to: Option<u64>,
     /// The size of the files of all releases, each counted once.
@@ -102,7 +102,7 @@ pub async fn list_releases(store: &dyn Store) -> Result<ReleaseListOut, ActionEr
         .releases
         .pending
         .take()
-        .and_then(|pending| DeployInProgress::from_pending(&pending, now_ms));
+        .and_then(|pending| DeployLockHolder::from_pending(&pending, now_ms));
 
     let releases = &canaries.releases;
     let list = &releases.list;
@@ -135,9 +135,9 @@ pub async fn list_releases(store: &dyn Store) -> Result<ReleaseListOut, ActionEr
 }
 
 /// The `deploy_keys` of each live runner that takes its handlers from the store.
-async fn read_deploy_keys(store: &dyn Store) -> Result<Vec<Vec<PublicKey>>, ActionError> {
+async fn read_deploy_keys(store: &dyn Store) -> Result<Vec<Vec<DeployPublicKey>>, ActionError> {
     let live = runners::read_live(store).await?;
-    let mut keys: Vec<Vec<PublicKey>> = live
+    let mut keys: Vec<Vec<DeployPublicKey>> = live
         .into_iter()
         .filter_map(|runner| runner.report?.release)
         .map(|report| report.keys.iter().flat_map(|key| key.parse()).collect())
@@ -148,7 +148,7 @@ async fn read_deploy_keys(store: &dyn Store) -> Result<Vec<Vec<PublicKey>>, Acti
 }
 
 /// Whether a runner rejects the release's signatures. `keys` has the `deploy_keys` of each runner.
-fn is_refused(release: &Release, keys: &[Vec<PublicKey>]) -> bool {
+fn is_refused(release: &Release, keys: &[Vec<DeployPublicKey>]) -> bool {
     let is_set_refused = |set| {
         keys.iter()
             .any(|keys| check_signature(keys, set, release.signatures.get(set)).is_err())
@@ -162,7 +162,7 @@ impl ReleaseOut {
         previous: Option<&Release>,
         sets: &HandlerSetsById,
         canaries: &CanariesRecord,
-        keys: &[Vec<PublicKey>],
+        keys: &[Vec<DeployPublicKey>],
     ) -> Self {
         let module_out = |(name, module): (String, ModuleIndexEntry)| {
             let candidate = release.candidates.get(&name);

@@ -8,10 +8,10 @@ use hourhand_handlers::release::ReleaseChangeRequest;
 use hourhand_store::Store;
 
 use super::{
-    BeginDeployRequest, BeginDeployResponse, DeployInProgress, DeployStage, RunnerDeployProgress,
+    BeginDeployRequest, BeginDeployResponse, DeployLockHolder, DeployStage, RunnerDeployProgress,
     RunnerDeployState, VersionedReleasesRecord, abandon, advance, begin,
 };
-use crate::json::deploy_bodies::AdvanceDeployRequest;
+use crate::json::deploy_bodies::ReleaseSwitchOptions;
 use crate::operate::exit::ActionError;
 
 /// Shorter than the timeout of an HTTP request.
@@ -33,7 +33,7 @@ pub async fn roll_back(
     ensure_still_current(store, from).await?;
 
     let request = BeginDeployRequest::new(ReleaseChangeRequest::Rollback { to: None })?;
-    if let BeginDeployResponse::Busy(DeployInProgress { what, by, .. }) =
+    if let BeginDeployResponse::Busy(DeployLockHolder { what, by, .. }) =
         begin(store, &request, by, settings).await?
     {
         return Err(ActionError::conflict(format!(
@@ -72,7 +72,7 @@ async fn advance_until_switched(
 
     let deadline = monotonic() + SWITCH_TIMEOUT;
     let progress = loop {
-        let progress = advance(store, id, &AdvanceDeployRequest::default()).await?;
+        let progress = advance(store, id, &ReleaseSwitchOptions::default()).await?;
         let cannot_advance = matches!(
             progress.stage,
             DeployStage::Done | DeployStage::Failed | DeployStage::Uploading

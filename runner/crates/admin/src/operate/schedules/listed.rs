@@ -15,13 +15,13 @@ use crate::json::schedule_out::BrokenSchedule;
 use crate::operate::exit::ActionError;
 
 /// Schedules in order of name, and the store's clock.
-pub struct ScheduleListing {
+pub struct ValidAndBrokenSchedules {
     pub schedules: Vec<(Name, ScheduleRecord)>,
     pub broken: Vec<BrokenSchedule>,
     pub now_ms: u64,
 }
 
-impl ScheduleListing {
+impl ValidAndBrokenSchedules {
     pub async fn read_all(store: &dyn Store) -> Result<Self, StoreError> {
         let all = super::read_all(store).await?;
         Self::with_broken_schedules(store, all.schedules, all.unreadable, all.now_ms).await
@@ -122,7 +122,9 @@ impl ScheduleListing {
             (None, Some(broken)) if broken.runner.is_none() => {
                 Err(ActionError::failed(broken.error.clone()))
             }
-            (None, Some(broken)) => Err(no_such_schedule(name).with_line(&broken.to_string())),
+            (None, Some(broken)) => {
+                Err(no_such_schedule(name).with_appended_line(&broken.to_string()))
+            }
             (None, None) => Err(no_such_schedule(name)),
         }
     }

@@ -10,7 +10,7 @@ use hourhand_handlers::schedules_file::ParsedSchedulesFile;
 use serde::Serialize;
 
 use crate::context::CommandContext;
-use crate::print::output::{CommandOutput, escape_line, print_note};
+use crate::print::output::{StdoutPrinter, escape_line, print_note};
 use crate::print::table::TextTable;
 
 #[derive(Serialize)]
@@ -118,7 +118,7 @@ pub(super) fn run(
     })
 }
 
-fn print_table(out: &mut CommandOutput, schedules: &[CheckedScheduleOut<'_>]) {
+fn print_table(out: &mut StdoutPrinter, schedules: &[CheckedScheduleOut<'_>]) {
     let mut table = TextTable::new(&["name", "kind", "cron", "zone", "in words", "next"]);
     for schedule in schedules {
         table.add_row([

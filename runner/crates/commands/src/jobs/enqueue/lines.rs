@@ -16,7 +16,7 @@ use super::items::JobTextSplitter;
 
 /// Consecutive jobs of one source.
 #[derive(Debug, Default)]
-pub(super) struct ParsedJobBatch {
+pub(super) struct ParsedJobChunk {
     /// The jobs, in the order of their lines.
     pub(super) jobs: Vec<NewJob>,
     /// The line of the first job, counted from 1.
@@ -28,7 +28,7 @@ pub(super) struct ParsedJobBatch {
     size: StoreCallSize,
 }
 
-impl ParsedJobBatch {
+impl ParsedJobChunk {
     fn push(&mut self, job: NewJob, lines: RangeInclusive<u64>, unit: &'static str) {
         if self.jobs.is_empty() {
             self.first_line = *lines.start();
@@ -51,7 +51,7 @@ pub(super) struct NdjsonJobParser {
     /// The `source` of the jobs: who enqueues them.
     pub(super) source: String,
     /// Whether to return a chunk early rather than wait for more input. True for a pipe.
-    pub(super) eager: bool,
+    pub(super) flushes_before_blocking: bool,
 }
 
 impl NdjsonJobParser {
@@ -60,16 +60,17 @@ impl NdjsonJobParser {
     /// # Errors
     /// When the input cannot be read, or a line is not a job. The message names the line.
     /// `on_chunk` gets the jobs before that line.
-    pub(super) fn for_each_batch(
+    pub(super) fn for_each_chunk(
         &self,
         input: impl Read,
-        mut on_chunk: impl FnMut(ParsedJobBatch) -> bool,
+        mut on_chunk: impl FnMut(ParsedJobChunk) -> bool,
     ) -> Result<(), ActionError> {
         let mut splitter = JobTextSplitter::new(input);
-        let mut chunk = ParsedJobBatch::default();
+        let mut chunk = ParsedJobChunk::default();
 
         let result = loop {
-            let flushes_early = self.eager && !chunk.jobs.is_empty() && splitter.may_block();
+            let flushes_early =
+                self.flushes_before_blocking && !chunk.jobs.is_empty() && splitter.may_block();
             if flushes_early && !on_chunk(std::mem::take(&mut chunk)) {
                 return Ok(());
             }
@@ -149,11 +150,11 @@ pub fn count_jobs(text: &[u8], now_ms: u64) -> Result<usize, ActionError> {
         from_line: 1,
         now_ms,
         source: String::new(),
-        eager: true,
+        flushes_before_blocking: true,
     };
 
     let mut jobs = 0;
-    let result = parser.for_each_batch(text, |chunk| {
+    let result = parser.for_each_chunk(text, |chunk| {
         jobs += chunk.jobs.len();
         true
     });
@@ -174,7 +175,7 @@ mod tests {
             from_line: 1,
             now_ms: 0,
             source: String::new(),
-            eager,
+            flushes_before_blocking: eager,
         }
     }
 
@@ -184,7 +185,7 @@ mod tests {
         input: impl Read,
     ) -> (Vec<Vec<String>>, Result<(), ActionError>) {
         let mut chunks = Vec::new();
-        let ended = parser.for_each_batch(input, |chunk| {
+        let ended = parser.for_each_chunk(input, |chunk| {
             let ids = chunk
                 .jobs
                 .iter()
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_keep_the_bounds_and_the_order() {
+    fn chunks_keep_the_bounds_and_the_order() {
         let input: String = (0..1_203).map(|id| line(id, 2)).collect();
         let (chunks, ended) = read(&test_parser(false), input.as_bytes());
         assert_eq!(ended, Ok(()));
@@ -306,7 +307,7 @@ mod tests {
                 from_line,
                 ..test_parser(false)
             };
-            let ended = parser.for_each_batch(text.as_bytes(), |chunk| {
+            let ended = parser.for_each_chunk(text.as_bytes(), |chunk| {
                 last = (chunk.last_line, chunk.unit);
                 true
             });
@@ -427,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn an_eager_parser_flushes_its_batch_before_it_blocks() {
+    fn an_eager_parser_flushes_its_chunk_before_it_blocks() {
         /// Returns one piece per read, like a pipe with a slow writer.
         struct ChunkedReader(Vec<Vec<u8>>);
         impl Read for ChunkedReader {
@@ -453,7 +454,7 @@ mod tests {
     fn parsing_stops_when_the_callback_returns_false() {
         let input = line(1, 2).repeat(2_000);
         let mut taken = 0;
-        let ended = test_parser(false).for_each_batch(input.as_bytes(), |_| {
+        let ended = test_parser(false).for_each_chunk(input.as_bytes(), |_| {
             taken += 1;
             false
         });

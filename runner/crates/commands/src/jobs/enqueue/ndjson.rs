@@ -22,9 +22,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use super::lines::{NdjsonJobParser, ParsedJobBatch};
+use super::lines::{NdjsonJobParser, ParsedJobChunk};
 use super::remarks::{last_job_text, other_batch_warning, warn_unserved};
-use super::{AnswerWithLastJobOut, BatchOptions};
+use super::{EnqueueBatchFlags, EnqueuedWithBatchLastJobOut};
 use crate::context::{CommandContext, client_with_spool};
 use crate::print::output::{escape_line, print_note};
 
@@ -71,7 +71,7 @@ pub(super) async fn run(
     context: &mut CommandContext,
     path: &Path,
     from_line: u64,
-    batch_flags: BatchOptions<'_>,
+    batch_flags: EnqueueBatchFlags<'_>,
 ) -> Result<ExitCode, ActionError> {
     if let Some(name) = batch_flags.name {
         // A wrong name is reported before anything is read.
@@ -88,12 +88,12 @@ pub(super) async fn run(
         from_line,
         now_ms: clock::wall_ms(),
         source: context.machine.job_source(),
-        eager: false,
+        flushes_before_blocking: false,
     };
     let source = match opened {
         NdjsonInput::File { file, .. } => validate_file(&parser, file)?,
         stream => {
-            parser.eager = true;
+            parser.flushes_before_blocking = true;
             stream
         }
     };
@@ -104,7 +104,7 @@ pub(super) async fn run(
 
     let bar = progress_bar(&source);
     let mut counts = BulkEnqueueCounts::default();
-    let mut result = enqueue_batches(
+    let mut result = enqueue_chunks(
         &*store,
         &client,
         parser,
@@ -185,7 +185,7 @@ fn validate_file(parser: &NdjsonJobParser, file: File) -> Result<NdjsonInput, Ac
 
     let mut jobs = 0;
     parser
-        .for_each_batch((&file).take(bytes), |chunk| {
+        .for_each_chunk((&file).take(bytes), |chunk| {
             jobs += chunk.jobs.len() as u64;
             true
         })
@@ -214,21 +214,21 @@ fn progress_bar(source: &NdjsonInput) -> ProgressBar {
 }
 
 /// Parses in another thread, and enqueues chunk after chunk.
-async fn enqueue_batches(
+async fn enqueue_chunks(
     store: &dyn FindJobs,
     client: &Client,
     parser: NdjsonJobParser,
-    batch_flags: BatchOptions<'_>,
+    batch_flags: EnqueueBatchFlags<'_>,
     source: NdjsonInput,
     bar: &ProgressBar,
     counts: &mut BulkEnqueueCounts,
 ) -> Result<(), ActionError> {
-    let (sender, mut chunks) = mpsc::channel::<ParsedJobBatch>(1);
+    let (sender, mut chunks) = mpsc::channel::<ParsedJobChunk>(1);
     let parser_thread = std::thread::spawn(move || {
         let send = |chunk| sender.blocking_send(chunk).is_ok();
         match source {
-            NdjsonInput::File { file, bytes, .. } => parser.for_each_batch(file.take(bytes), send),
-            NdjsonInput::Stream(input) => parser.for_each_batch(input, send),
+            NdjsonInput::File { file, bytes, .. } => parser.for_each_chunk(file.take(bytes), send),
+            NdjsonInput::Stream(input) => parser.for_each_chunk(input, send),
         }
     });
 
@@ -269,7 +269,7 @@ async fn enqueue_batches(
         let answers = client.enqueue(&chunk.jobs).await.map_err(|error| {
             counts.is_uncertain = error.is_unsure();
             counts.unit = chunk.unit;
-            failed_batch_error(error, &chunk)
+            failed_chunk_error(error, &chunk)
         })?;
 
         if counts.spooled == 0
@@ -300,7 +300,7 @@ impl BulkEnqueueCounts {
     /// Counts the answers to a chunk. Returns the conflicts to print.
     fn record_answers<'a>(
         &mut self,
-        chunk: &'a ParsedJobBatch,
+        chunk: &'a ParsedJobChunk,
         answers: &'a [AcceptedJob],
     ) -> Vec<(&'a NewJob, &'a EnqueueReply)> {
         let mut conflicts_to_print = Vec::new();
@@ -343,13 +343,13 @@ impl BulkEnqueueCounts {
 }
 
 /// The error of a failed enqueue, extended by whether the chunk's lines may have been enqueued.
-fn failed_batch_error(error: EnqueueError, chunk: &ParsedJobBatch) -> ActionError {
+fn failed_chunk_error(error: EnqueueError, chunk: &ParsedJobChunk) -> ActionError {
     let unit = chunk.unit;
     let lines = format!("{unit}s {} to {}", chunk.first_line, chunk.last_line);
     if error.is_unsure() {
         operate::enqueue::explain_error_for_jobs(error, &lines, &chunk.jobs)
     } else {
-        ActionError::from(error).with_line(&format!("{lines} were not enqueued"))
+        ActionError::from(error).with_appended_line(&format!("{lines} were not enqueued"))
     }
 }
 
@@ -372,7 +372,7 @@ fn with_last_line(error: ActionError, counts: &BulkEnqueueCounts) -> ActionError
         }
         None => format!("no {unit} was enqueued"),
     };
-    error.with_line(&last)
+    error.with_appended_line(&last)
 }
 
 fn print_counts(
@@ -391,7 +391,7 @@ fn print_counts(
     }
 
     if context.out.is_json() {
-        context.out.json_line(&AnswerWithLastJobOut {
+        context.out.json_line(&EnqueuedWithBatchLastJobOut {
             answer: counts,
             then: then.map(EnqueuedOut::from),
         });

@@ -7,7 +7,7 @@ use hourhand_core::names::Name;
 use hourhand_fleet::liveness;
 use hourhand_store::checks::lasting_record;
 use hourhand_store::{
-    EnqueueDisposition, EnqueueReply, NamespaceCounts, QueueSelection, ReservedJobIds, Store,
+    EnqueueDisposition, EnqueueReply, JobIdReservationStore, NamespaceCounts, QueueSelection, Store,
 };
 use hourhand_util::units::rfc3339;
 
@@ -15,7 +15,7 @@ use crate::print::output::{escape_line, print_note};
 
 /// Explains why a finished job with the same id kept a job from being enqueued, and how to run it again.
 pub(super) async fn id_taken_text(
-    store: &dyn ReservedJobIds,
+    store: &dyn JobIdReservationStore,
     queue: &Name,
     answer: &EnqueueReply,
 ) -> String {

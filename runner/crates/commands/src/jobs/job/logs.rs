@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_admin::json::job_out::AttemptLogOut;
-use hourhand_admin::json::step_out::{RunStepOut, StepLog, split_step_log};
+use hourhand_admin::json::step_out::{StepLogText, WorkflowStepOut, split_step_log};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::find::find_job;
 use hourhand_admin::operate::follow::reread_job;
@@ -17,7 +17,7 @@ use hourhand_util::terminal::escaped;
 use crate::context::CommandContext;
 use crate::jobs::listing;
 use crate::jobs::outage::StoreOutageTracker;
-use crate::print::output::CommandOutput;
+use crate::print::output::StdoutPrinter;
 
 /// The pause between two reads.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -142,7 +142,7 @@ async fn read_job_and_logs(
 /// Prints logs, and remembers the printed text of each life and attempt. Each `job retry` starts a new life.
 #[derive(Debug, Default)]
 struct JobLogPrinter {
-    steps: Vec<RunStepOut>,
+    steps: Vec<WorkflowStepOut>,
     printed: BTreeMap<(u32, u32), String>,
     last_attempt: Option<(u32, u32)>,
     /// Whether the printed text does not end with a line end.
@@ -151,7 +151,7 @@ struct JobLogPrinter {
 
 impl JobLogPrinter {
     /// Prints the new part of a log, with a heading when the attempt changes.
-    fn print(&mut self, out: &mut CommandOutput, log: &AttemptLog, headings: bool) {
+    fn print(&mut self, out: &mut StdoutPrinter, log: &AttemptLog, headings: bool) {
         let Some(new) = self.take_unprinted(log) else {
             return;
         };
@@ -161,7 +161,7 @@ impl JobLogPrinter {
             if self.is_mid_line {
                 out.line("");
             }
-            if let Some(StepLog { number, step, .. }) = step_log {
+            if let Some(StepLogText { number, step, .. }) = step_log {
                 let title = match step {
                     Some(step) => step.title(),
                     None => format!("after step {}", number - 1),

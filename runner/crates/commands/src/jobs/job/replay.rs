@@ -18,7 +18,7 @@ use hourhand_handlers::survey::{ModuleWithManifest, find_module};
 use hourhand_handlers::{Handler, HandlerVersionCache};
 use hourhand_sandbox::grants::{Grants, SecretText};
 use hourhand_sandbox::{
-    HandlerFileFormat, HostAccess, HostServiceError, HostServices, JobLog, Journal,
+    AttemptGrantsAndServices, HandlerFileFormat, HostServiceError, HostServices, JobLog, Journal,
     JournalRecorder, RecordedOutputs, SecretScrubber, StopSignal,
 };
 use hourhand_store::operate::edit::EDITED;
@@ -28,10 +28,10 @@ use serde::Serialize;
 
 use super::SingleJobArgs;
 use crate::context::CommandContext;
-use crate::local::load::{HandlerArtifact, LoadedHandlers, check_module};
+use crate::local::load::{LoadedHandlers, ModuleAndManifestPaths, check_module};
 use crate::local::project::HandlerProject;
 use crate::local::released;
-use crate::print::output::{CommandOutput, escape_line, print_note};
+use crate::print::output::{StdoutPrinter, escape_line, print_note};
 
 /// Arguments of `job replay`.
 #[derive(Debug, Args)]
@@ -66,8 +66,8 @@ struct ReplayOut<'a> {
     same: bool,
     /// The first difference.
     difference: Option<String>,
-    recorded: AttemptOutputsOut<'a>,
-    replayed: AttemptOutputsOut<'a>,
+    recorded: ReplayAttemptSummaryOut<'a>,
+    replayed: ReplayAttemptSummaryOut<'a>,
     /// Data that was deliberately left out of the journal.
     left_out: &'a [String],
     /// Inputs that the replay asked for and the journal does not have.
@@ -76,7 +76,7 @@ struct ReplayOut<'a> {
 }
 
 #[derive(Debug, Serialize)]
-struct AttemptOutputsOut<'a> {
+struct ReplayAttemptSummaryOut<'a> {
     outcome: &'a str,
     step: Option<&'a str>,
     reason: Option<&'a str>,
@@ -146,7 +146,7 @@ pub(super) async fn run(
         );
     }
 
-    let access = HostAccess {
+    let access = AttemptGrantsAndServices {
         grants: Arc::new(grants),
         services: Some(Arc::new(ReadOnlyStateServices(store))),
         http_mock: None,
@@ -267,14 +267,14 @@ async fn load_module(
     let manifest = manifest
         .map(|text| write(".manifest", text.as_bytes()))
         .transpose()?;
-    LoadedHandlers::load_for_replay(context, &HandlerArtifact { module, manifest }).await
+    LoadedHandlers::load_for_replay(context, &ModuleAndManifestPaths { module, manifest }).await
 }
 
 /// The module with the first manifest of its name: beside it, in a project around it, or in the handlers directory.
 fn find_manifest(
     context: &CommandContext,
     module: &Path,
-) -> Result<Option<HandlerArtifact>, ActionError> {
+) -> Result<Option<ModuleAndManifestPaths>, ActionError> {
     let handlers =
         hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?.handlers;
     let absolute = std::path::absolute(module).unwrap_or_else(|_| module.to_owned());
@@ -289,7 +289,7 @@ fn find_manifest(
         .chain([handlers.as_path()]);
 
     Ok(dirs
-        .map(|dir| HandlerArtifact::with_manifest_in(module.to_owned(), dir))
+        .map(|dir| ModuleAndManifestPaths::with_manifest_in(module.to_owned(), dir))
         .find(|artifact| artifact.manifest.is_some()))
 }
 
@@ -383,15 +383,15 @@ impl ReplayComparison<'_> {
             replayed_on: &self.handler.sha256,
             same: self.difference().is_none(),
             difference: self.difference(),
-            recorded: AttemptOutputsOut::from(&self.recorded.outputs),
-            replayed: AttemptOutputsOut::from(&self.replayed.outputs),
+            recorded: ReplayAttemptSummaryOut::from(&self.recorded.outputs),
+            replayed: ReplayAttemptSummaryOut::from(&self.replayed.outputs),
             left_out: &self.recorded.left_out,
             missing: self.missing_inputs(),
             log: self.log.text(),
         }
     }
 
-    fn print(&self, out: &mut CommandOutput) {
+    fn print(&self, out: &mut StdoutPrinter) {
         let Journal { job, module, .. } = self.recorded;
         out.line(&format!(
             "attempt {} of {}, recorded {} on {} {}",
@@ -447,7 +447,7 @@ impl ReplayComparison<'_> {
     }
 }
 
-impl<'a> From<&'a RecordedOutputs> for AttemptOutputsOut<'a> {
+impl<'a> From<&'a RecordedOutputs> for ReplayAttemptSummaryOut<'a> {
     fn from(outputs: &'a RecordedOutputs) -> Self {
         Self {
             outcome: &outputs.end,

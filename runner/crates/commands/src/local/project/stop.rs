@@ -16,16 +16,16 @@ pub struct BuildCanceller(Arc<Mutex<BuildCancelState>>);
 
 #[derive(Debug, Default)]
 struct BuildCancelState {
-    stopped: bool,
+    is_cancelled: bool,
     /// The process group of the running build.
     process_group: Option<i32>,
 }
 
 impl BuildCanceller {
     /// Stops the running build with all its processes, and prevents new builds. Kills it after [`BUILD_GRACE`].
-    pub fn stop(&self) {
+    pub fn cancel(&self) {
         let mut state = self.0.lock();
-        state.stopped = true;
+        state.is_cancelled = true;
         let Some(group) = state.process_group else {
             return;
         };
@@ -46,14 +46,14 @@ impl BuildCanceller {
     }
 
     /// Whether builds are stopped.
-    pub fn is_stopped(&self) -> bool {
-        self.0.lock().stopped
+    pub fn is_cancelled(&self) -> bool {
+        self.0.lock().is_cancelled
     }
 
     /// Starts a process in its own group, unless builds are stopped.
     pub(super) fn spawn(&self, command: &mut Command) -> std::io::Result<Option<Child>> {
         let mut state = self.0.lock();
-        if state.stopped {
+        if state.is_cancelled {
             return Ok(None);
         }
 
@@ -105,7 +105,7 @@ pub(super) fn wait_and_reap(
         }
     }
 
-    if canceller.is_stopped()
+    if canceller.is_cancelled()
         && let Ok(group) = i32::try_from(child.id())
     {
         // Kills processes that the build has left behind.

@@ -8,7 +8,7 @@ use hourhand_store::maintain::copy::{
     StoreInventory, TOKEN, VersionedCopyItem, digest,
 };
 use hourhand_store::{
-    AuxiliaryDataStore, Page, ScheduleChange, ScheduleChangeOutcome, StoreError, StoredToken,
+    AuxiliaryDataStore, Page, ScheduleChange, ScheduleChangeOutcome, StoreError, StoredApiToken,
 };
 use serde_json::json;
 
@@ -40,7 +40,7 @@ async fn read_tokens(
     store: &dyn AuxiliaryDataStore,
     inventory: &mut StoreInventory,
 ) -> Result<(), StoreError> {
-    for StoredToken { name, record } in store.tokens().await? {
+    for StoredApiToken { name, record } in store.tokens().await? {
         let version = CopyItemVersion {
             decided: json_digest(&json!(record)),
             ..CopyItemVersion::default()
@@ -184,7 +184,7 @@ async fn write_token(
     let Some(record) = record_text(&step.source) else {
         return Ok(true);
     };
-    to.add_token(&StoredToken {
+    to.add_token(&StoredApiToken {
         name: name.clone(),
         record: record.to_owned(),
     })

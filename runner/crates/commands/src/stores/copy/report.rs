@@ -4,7 +4,7 @@ use hourhand_store::ImportOutcome;
 use hourhand_store::maintain::copy::{CopyItem, CopyPlan, CopyPlanStep, RELEASE, SCHEDULE, TOKEN};
 use serde::Serialize;
 
-use crate::print::output::{CommandOutput, escape_line, print_note};
+use crate::print::output::{StdoutPrinter, escape_line, print_note};
 
 /// How many of the jobs that an outbox has purged are named.
 const SPARED_SHOWN: usize = 10;
@@ -119,7 +119,7 @@ impl StoreCopyReport {
         self.changes.is_some()
     }
 
-    pub(super) fn print(&self, out: &mut CommandOutput) {
+    pub(super) fn print(&self, out: &mut StdoutPrinter) {
         self.print_notes();
 
         let changes: String = self

@@ -6,8 +6,8 @@ use std::time::Duration;
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::clock::monotonic;
 use hourhand_store::{
-    JobLifecycleStore, LEASE_DEFAULT, ListedLease, Page, ReclaimJobs, RunnerSessions, SessionId,
-    SessionSnapshot,
+    JobLifecycleStore, LEASE_DEFAULT, ListedLease, Page, ReclaimJobs, RunnerSessionStore,
+    SessionId, SessionSnapshot,
 };
 
 use crate::print::output::print_note;
@@ -66,7 +66,7 @@ impl LiveRunnerDetector {
     /// Watches until it is certain that no runner is live.
     pub(super) async fn confirm_none_live(
         self,
-        store: &dyn RunnerSessions,
+        store: &dyn RunnerSessionStore,
     ) -> Result<Self, ActionError> {
         if !self.watch_duration.is_zero() {
             let seconds = self.watch_duration.as_secs_f64().ceil();
@@ -88,7 +88,10 @@ impl LiveRunnerDetector {
     }
 
     /// Checks once more that no runner has started meanwhile.
-    pub(super) async fn check_again(&self, store: &dyn RunnerSessions) -> Result<(), ActionError> {
+    pub(super) async fn check_again(
+        &self,
+        store: &dyn RunnerSessionStore,
+    ) -> Result<(), ActionError> {
         match self.find_live_runner(store).await? {
             None => Ok(()),
             Some(runner) => Err(ActionError::conflict(format!(
@@ -100,7 +103,7 @@ impl LiveRunnerDetector {
     /// A runner whose heartbeat has changed since the start.
     async fn find_live_runner(
         &self,
-        store: &dyn RunnerSessions,
+        store: &dyn RunnerSessionStore,
     ) -> Result<Option<String>, ActionError> {
         let sessions = store.sessions().await?;
         let live = sessions

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use hourhand_config::{DeploySettings, HandlerDirs, setup};
 use hourhand_core::names::Name;
-use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, ResolvedOperatorSettings};
+use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, RuntimeOperatorSettings};
 use hourhand_sql::{DatabaseAccess, DatabaseRegistry, DatabaseSettings, DatabaseUrl, UrlSource};
-use hourhand_store::{DoctorFinding, Severity};
+use hourhand_store::{DoctorFinding, FindingSeverity};
 use hourhand_util::phrases::abbreviated_list;
 use hourhand_util::{file, text};
 use serde::Serialize;
@@ -76,7 +76,7 @@ async fn check_database(
     {
         findings.push(database_finding(
             TIME_ZONE_CHECK,
-            Severity::Warning,
+            FindingSeverity::Warning,
             &settings.name,
             caveat,
             Some("set time_zone, and restart the runners"),
@@ -118,7 +118,7 @@ fn check_sqlite_file_sharing(settings: &DatabaseSettings) -> Option<DoctorFindin
     let fix = "give the database's files and their directory one group, with chmod g+w for the files and g+ws for the directory";
     Some(database_finding(
         CONNECTION_CHECK,
-        Severity::Warning,
+        FindingSeverity::Warning,
         &settings.name,
         message,
         Some(fix),
@@ -148,7 +148,7 @@ async fn check_access(
             let fix = "correct the URL; a runner does not start with this one";
             let error = database_finding(
                 CONNECTION_CHECK,
-                Severity::Error,
+                FindingSeverity::Error,
                 name,
                 reason.to_string(),
                 Some(fix),
@@ -160,7 +160,7 @@ async fn check_access(
             let message = format!("not checked: {reason}");
             let warning = database_finding(
                 CONNECTION_CHECK,
-                Severity::Warning,
+                FindingSeverity::Warning,
                 name,
                 message,
                 Some(fix),
@@ -184,12 +184,12 @@ async fn check_access(
         return (out, None);
     };
     let (severity, message) = match granted {
-        _ if outage.min_access == DatabaseAccess::Read => (Severity::Error, outage.message),
+        _ if outage.min_access == DatabaseAccess::Read => (FindingSeverity::Error, outage.message),
         Some(access) if access < outage.min_access => return (out, None),
-        Some(_) => (Severity::Error, outage.message),
+        Some(_) => (FindingSeverity::Error, outage.message),
         None if settings.outbox.is_some() => return (out, None),
         None => (
-            Severity::Warning,
+            FindingSeverity::Warning,
             format!(
                 "handlers with \"{}\" would wait: {outage}",
                 outage.min_access
@@ -244,7 +244,7 @@ fn granted_access(
     context: &CommandContext,
     manifests: Vec<(String, Vec<u8>)>,
 ) -> (BTreeMap<Name, DatabaseAccess>, Vec<DoctorFinding>) {
-    let operator = ResolvedOperatorSettings {
+    let operator = RuntimeOperatorSettings {
         uses_placeholders: true,
         ..setup::operator_without_secrets(context.layers.operator())
     };
@@ -259,7 +259,7 @@ fn granted_access(
             let fix = format!("correct the name, or add [databases.{name}] to hourhand.toml");
             unknown.push(database_finding(
                 CONNECTION_CHECK,
-                Severity::Error,
+                FindingSeverity::Error,
                 name,
                 message,
                 Some(&fix),

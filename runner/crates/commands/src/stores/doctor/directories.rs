@@ -4,15 +4,15 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use hourhand_config::{HandlerDirs, LocalApiSettings};
-use hourhand_store::{DoctorFinding, Severity};
+use hourhand_store::{DoctorFinding, FindingSeverity};
 use hourhand_util::private_dir;
 use hourhand_web::api::LocalTokenFile;
 
 use crate::context::CommandContext;
 
 pub(super) const CHECKS: [&str; 2] = ["cache-dir", "state-dir"];
-const CACHE: &str = CHECKS[0];
-const STATE: &str = CHECKS[1];
+const CACHE_DIR_CHECK: &str = CHECKS[0];
+const STATE_DIR_CHECK: &str = CHECKS[1];
 
 /// Returns a warning for each unusable directory. A wrong setting gives none: the runner reports it.
 pub(super) fn check_all(context: &CommandContext) -> Vec<DoctorFinding> {
@@ -37,7 +37,12 @@ fn check_cache_dir(dir: &Path) -> Option<DoctorFinding> {
     let message = format!(
         "a runner compiles all handlers at each start, and keeps no earlier versions: {error}"
     );
-    Some(directory_warning(CACHE, dir, message, "cache_dir"))
+    Some(directory_warning(
+        CACHE_DIR_CHECK,
+        dir,
+        message,
+        "cache_dir",
+    ))
 }
 
 fn check_state_dir(dir: &Path) -> Option<DoctorFinding> {
@@ -56,7 +61,12 @@ fn check_state_dir(dir: &Path) -> Option<DoctorFinding> {
         }
         _ => return None,
     };
-    Some(directory_warning(STATE, dir, message, "state_dir"))
+    Some(directory_warning(
+        STATE_DIR_CHECK,
+        dir,
+        message,
+        "state_dir",
+    ))
 }
 
 fn directory_warning(
@@ -72,7 +82,7 @@ fn directory_warning(
     let place = dir.display().to_string();
     DoctorFinding {
         check,
-        severity: Severity::Warning,
+        severity: FindingSeverity::Warning,
         place,
         message,
         fix: Some(fix),

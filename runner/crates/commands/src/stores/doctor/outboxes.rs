@@ -6,18 +6,18 @@ use hourhand_fleet::outbox_report::{STUCK_AFTER, refused_rows};
 use hourhand_monitor::verdict::{self, FleetProblem};
 use hourhand_sql::outbox::{OutboxRowState, OutboxTable};
 use hourhand_sql::{DatabaseSettings, SqlDriverError};
-use hourhand_store::{DoctorFinding, Severity};
+use hourhand_store::{DoctorFinding, FindingSeverity};
 use hourhand_util::phrases::human_duration;
 
 use super::database_finding;
 
 /// The names of these checks.
 const CHECKS: [&str; 4] = ["outbox", "outbox-wait", "outbox-refused", "outbox-slow"];
-const SLOW: &str = CHECKS[3];
-const USABLE: &str = CHECKS[0];
+const SLOW_CHECK: &str = CHECKS[3];
+const USABLE_CHECK: &str = CHECKS[0];
 /// `--strict` ignores the warnings about rows, as it does those about jobs that wait.
-pub(super) const WAITING: &str = CHECKS[1];
-pub(super) const REFUSED: &str = CHECKS[2];
+pub(super) const WAITING_CHECK: &str = CHECKS[1];
+pub(super) const REFUSED_CHECK: &str = CHECKS[2];
 
 const UNUSABLE_FIX: &str = "remove this cause; no row is lost meanwhile";
 
@@ -26,8 +26,8 @@ pub(super) async fn check(settings: Arc<DatabaseSettings>) -> Vec<DoctorFinding>
     let table = OutboxTable::new(settings);
     let unusable = |error: SqlDriverError| {
         vec![database_finding(
-            USABLE,
-            Severity::Error,
+            USABLE_CHECK,
+            FindingSeverity::Error,
             &table.settings().name,
             error.to_string(),
             Some(UNUSABLE_FIX),
@@ -45,8 +45,8 @@ async fn examine_table(table: &OutboxTable) -> Result<Vec<DoctorFinding>, SqlDri
     let mut findings = Vec::new();
     for slowdown in table.performance_warnings().await? {
         findings.push(database_finding(
-            SLOW,
-            Severity::Warning,
+            SLOW_CHECK,
+            FindingSeverity::Warning,
             name,
             slowdown.to_owned(),
             Some("change that; the table works meanwhile"),
@@ -61,8 +61,8 @@ async fn examine_table(table: &OutboxTable) -> Result<Vec<DoctorFinding>, SqlDri
         let message = format!("its oldest row has waited for {}", human_duration(age));
         let fix = "check that a runner with this `outbox` setting runs, and reaches its store";
         findings.push(database_finding(
-            WAITING,
-            Severity::Warning,
+            WAITING_CHECK,
+            FindingSeverity::Warning,
             name,
             message,
             Some(fix),
@@ -73,8 +73,8 @@ async fn examine_table(table: &OutboxTable) -> Result<Vec<DoctorFinding>, SqlDri
     if refused > 0 {
         let fix = format!("`hourhand outbox list {name}` shows why; then retry or delete them");
         findings.push(database_finding(
-            REFUSED,
-            Severity::Warning,
+            REFUSED_CHECK,
+            FindingSeverity::Warning,
             name,
             refused_rows(refused),
             Some(&fix),
@@ -86,8 +86,8 @@ async fn examine_table(table: &OutboxTable) -> Result<Vec<DoctorFinding>, SqlDri
 /// Whether a finding about the rows of a table is also this problem.
 pub(super) fn duplicates_problem(own_finding: &DoctorFinding, problem: &FleetProblem) -> bool {
     let check = match problem.state {
-        verdict::HealthState::Late => WAITING,
-        verdict::HealthState::Held => REFUSED,
+        verdict::FleetProblemCategory::Late => WAITING_CHECK,
+        verdict::FleetProblemCategory::Held => REFUSED_CHECK,
         _ => return false,
     };
     own_finding.check == check && problem.name.as_ref() == Some(&own_finding.place)

@@ -6,7 +6,7 @@ use hourhand_fleet::differences::list_first_few;
 use hourhand_handlers::canary::CanariesRecord;
 use hourhand_handlers::release::{Release, files};
 use hourhand_store::maintain::examination::DiagnosticValues;
-use hourhand_store::{DoctorFinding, Severity, Store, StoreError};
+use hourhand_store::{DoctorFinding, FindingSeverity, Store, StoreError};
 
 /// The names of these checks.
 const CHECKS: [&str; 1] = ["release"];
@@ -29,7 +29,7 @@ pub(super) async fn check_all(
             let message = format!("they cannot be checked: {error}");
             let fix = "use the newest version of Hourhand that has written to this store";
             Ok(vec![release_finding(
-                Severity::Warning,
+                FindingSeverity::Warning,
                 "releases".to_owned(),
                 message,
                 fix,
@@ -54,7 +54,7 @@ async fn find_damaged_releases(
         let message = "the store has files of a deploy, but no release: the list of releases is lost, or the first deploy has failed";
         let fix = "start a runner that has served the last release and still has its cache directory, or deploy again";
         return Ok(vec![release_finding(
-            Severity::Warning,
+            FindingSeverity::Warning,
             "releases".to_owned(),
             message.to_owned(),
             fix,
@@ -115,7 +115,7 @@ fn lost_files_finding(release: &Release, is_current: bool, names: &[String]) -> 
     if is_current {
         let message = explain("new runners cannot load it");
         release_finding(
-            Severity::Error,
+            FindingSeverity::Error,
             place,
             message,
             "deploy its directory again",
@@ -123,7 +123,7 @@ fn lost_files_finding(release: &Release, is_current: bool, names: &[String]) -> 
     } else {
         let message = explain("a rollback to it fails");
         release_finding(
-            Severity::Warning,
+            FindingSeverity::Warning,
             place,
             message,
             "to go back to it, deploy its directory",
@@ -131,7 +131,12 @@ fn lost_files_finding(release: &Release, is_current: bool, names: &[String]) -> 
     }
 }
 
-fn release_finding(severity: Severity, place: String, message: String, fix: &str) -> DoctorFinding {
+fn release_finding(
+    severity: FindingSeverity,
+    place: String,
+    message: String,
+    fix: &str,
+) -> DoctorFinding {
     DoctorFinding {
         check: CHECKS[0],
         severity,

@@ -1,18 +1,18 @@
 //! The doctor's answer as text.
 
-use hourhand_fleet::delay::DelayCause;
-use hourhand_monitor::verdict::HealthState;
+use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_monitor::verdict::FleetProblemCategory;
 use hourhand_store::maintain::examination::DiagnosticValue;
 use hourhand_store::maintain::finding::REPAIR;
-use hourhand_store::{DoctorFinding, Severity};
+use hourhand_store::{DoctorFinding, FindingSeverity};
 use hourhand_util::units::rounded_size;
 
 use super::DoctorReportOut;
 use super::smoke::SmokeTestOut;
-use crate::print::output::{CommandOutput, escape_line};
+use crate::print::output::{StdoutPrinter, escape_line};
 use crate::print::table::TextTable;
 
-pub(super) fn print(out: &mut CommandOutput, report: &DoctorReportOut) {
+pub(super) fn print(out: &mut StdoutPrinter, report: &DoctorReportOut) {
     print_facts_and_findings(out, report);
     report.problems.print(out);
     if let Some(retrying) = report.problems.retrying.text() {
@@ -30,19 +30,19 @@ fn summary_line(report: &DoctorReportOut) -> Option<String> {
             .filter(|finding| finding.severity == severity)
             .count()
     };
-    if count_findings(Severity::Error) > 0 {
+    if count_findings(FindingSeverity::Error) > 0 {
         return None;
     }
 
     let problems = &report.problems.problems;
     let problem_count = problems
         .iter()
-        .filter(|problem| problem.state != HealthState::Waiting)
+        .filter(|problem| problem.state != FleetProblemCategory::Waiting)
         .count();
-    let warning_count = count_findings(Severity::Warning);
+    let warning_count = count_findings(FindingSeverity::Warning);
     let has_lost_data = problems
         .iter()
-        .any(|problem| problem.cause == DelayCause::DataLost);
+        .any(|problem| problem.cause == DelayOrProblemCause::DataLost);
 
     let mut counts = Vec::new();
     for (count, noun) in [(problem_count, "problem"), (warning_count, "warning")] {
@@ -73,7 +73,7 @@ fn distinct_findings(report: &DoctorReportOut) -> impl Iterator<Item = &DoctorFi
 }
 
 /// Prints all but the problems and the last line, which need a store that was checked.
-pub(super) fn print_facts_and_findings(out: &mut CommandOutput, report: &DoctorReportOut) {
+pub(super) fn print_facts_and_findings(out: &mut StdoutPrinter, report: &DoctorReportOut) {
     if !report.server.0.is_empty() {
         let mut table = TextTable::new(&["fact", "value"]);
         for (name, value) in &report.server.0 {
@@ -111,7 +111,7 @@ pub(super) fn print_facts_and_findings(out: &mut CommandOutput, report: &DoctorR
     }
 }
 
-fn print_finding(out: &mut CommandOutput, finding: &DoctorFinding) {
+fn print_finding(out: &mut StdoutPrinter, finding: &DoctorFinding) {
     let DoctorFinding {
         check,
         severity,
@@ -120,7 +120,7 @@ fn print_finding(out: &mut CommandOutput, finding: &DoctorFinding) {
         fix,
         repaired,
     } = finding;
-    let prefix = if *severity == Severity::Warning {
+    let prefix = if *severity == FindingSeverity::Warning {
         "warning: "
     } else {
         ""
@@ -217,8 +217,13 @@ mod tests {
             )
             .expect("a check")
         };
-        let warning =
-            DoctorFinding::around("clock", Severity::Warning, "there", "it is late", "wind it");
+        let warning = DoctorFinding::around(
+            "clock",
+            FindingSeverity::Warning,
+            "there",
+            "it is late",
+            "wind it",
+        );
         let items = vec![
             finding("job a\nb of queue q", None),
             finding("job c", Some("put back")),

@@ -16,8 +16,8 @@ use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_lane_served;
 use hourhand_store::checks::unique_id;
 use hourhand_store::{
-    ChangeJobs, DoctorFinding, FindJobs, JobChangeOutcome, JobRef, ListQuery, OperatorStore,
-    QueueSelection, ReservedJobIds, Retention, Severity, Store, StoreError,
+    ChangeJobs, DoctorFinding, FindJobs, FindingSeverity, JobChangeOutcome, JobIdReservationStore,
+    JobListQuery, JobRef, OperatorStore, QueueSelection, Retention, Store, StoreError,
 };
 use serde::Serialize;
 
@@ -274,7 +274,10 @@ async fn poll_until_ended(
 }
 
 /// The final state of a job whose record was removed by retention.
-async fn state_of_removed_job(store: &dyn ReservedJobIds, job_ref: &JobRef) -> Option<JobState> {
+async fn state_of_removed_job(
+    store: &dyn JobIdReservationStore,
+    job_ref: &JobRef,
+) -> Option<JobState> {
     let reserved_id = removed_job(store, &job_ref.queue, &job_ref.id)
         .await
         .ok()??;
@@ -303,7 +306,7 @@ fn check_ended_job(kind: &Name, view: &JobView) -> Option<DoctorFinding> {
     (late_ms > LATE_MS).then(|| {
         DoctorFinding::around(
             "lateness",
-            Severity::Warning,
+            FindingSeverity::Warning,
             format!("kind {kind}"),
             format!("the job started {late_ms:.0} ms after its due time"),
             "look at round trip, claims and the machine's load above; and whether its runners have free slots",
@@ -339,7 +342,7 @@ async fn timeout_finding(
 fn error_finding(kind: &Name, message: String, fix: &str) -> DoctorFinding {
     DoctorFinding::around(
         "smoke",
-        Severity::Error,
+        FindingSeverity::Error,
         format!("kind {kind}"),
         message,
         fix,
@@ -377,7 +380,7 @@ async fn cancel_and_delete(
         if monotonic() >= deadline {
             return Some(DoctorFinding::around(
                 "smoke",
-                Severity::Error,
+                FindingSeverity::Error,
                 format!("job {} of queue {}", job_ref.id, job_ref.queue),
                 format!("it could not be taken back: {reason}"),
                 format!(
@@ -402,11 +405,11 @@ fn describe_finding(finding: &DoctorFinding) -> String {
 
 /// Deletes old smoke jobs of killed doctors, but not the job of a running doctor. After an error, the next doctor retries.
 async fn delete_abandoned_jobs(store: &dyn OperatorStore, kind: &Name) {
-    let query = ListQuery {
+    let query = JobListQuery {
         queue: Some(kind.clone()),
         kind: Some(kind.clone()),
         limit: CLEANUP_JOBS_MAX,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     let page = store.list(&query).await;
     let counts = store.counts_of(QueueSelection::None).await;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_monitor::verdict::FleetProblem;
-use hourhand_store::{DoctorFinding, Severity};
+use hourhand_store::{DoctorFinding, FindingSeverity};
 use hourhand_util::phrases::{abbreviated_list, job_count};
 
 /// The check's name. `--strict` ignores its warnings: they are not about the store itself, and `doctor --strict` is also run
@@ -14,9 +14,9 @@ pub(super) const CHECK: &str = "unserved";
 
 pub(super) fn findings(problems: &[FleetProblem]) -> Vec<DoctorFinding> {
     [
-        DelayCause::NoRunner,
-        DelayCause::PausedQueue,
-        DelayCause::NoHandler,
+        DelayOrProblemCause::NoRunner,
+        DelayOrProblemCause::PausedQueue,
+        DelayOrProblemCause::NoHandler,
     ]
     .into_iter()
     .filter_map(|cause| finding_for_cause(problems, cause))
@@ -24,7 +24,10 @@ pub(super) fn findings(problems: &[FleetProblem]) -> Vec<DoctorFinding> {
 }
 
 /// One warning that sums up all problems of overdue jobs with this cause.
-fn finding_for_cause(problems: &[FleetProblem], cause: DelayCause) -> Option<DoctorFinding> {
+fn finding_for_cause(
+    problems: &[FleetProblem],
+    cause: DelayOrProblemCause,
+) -> Option<DoctorFinding> {
     let matching: Vec<&FleetProblem> = problems
         .iter()
         .filter(|problem| problem.cause == cause && problem.is_overdue())
@@ -35,16 +38,16 @@ fn finding_for_cause(problems: &[FleetProblem], cause: DelayCause) -> Option<Doc
     let verb = if total_jobs == 1 { "is" } else { "are" };
     let due = format!("{} {verb} due", job_count(total_jobs));
     let warning = |place: &str, message: String, fix: &str| {
-        DoctorFinding::around(CHECK, Severity::Warning, place, message, fix)
+        DoctorFinding::around(CHECK, FindingSeverity::Warning, place, message, fix)
     };
 
     Some(match cause {
-        DelayCause::NoRunner => warning(
+        DelayOrProblemCause::NoRunner => warning(
             "runners",
             format!("none is live, and {due}"),
             "hourhand run",
         ),
-        DelayCause::PausedQueue => {
+        DelayOrProblemCause::PausedQueue => {
             let names = abbreviated_list(matching.iter().flat_map(|problem| &problem.queue));
             let message = format!("{due} in paused queues: {names}");
             warning("queues", message, &first.next_step)

@@ -1,8 +1,8 @@
 //! Checks the reserved keys in the metadata of a new job.
 
 use super::{
-    FACTS, HIDDEN_BYTES_MAX, META_AT_LATEST, META_DEADLINE, META_ID_UNTIL, MetaKeyAccess,
-    MetaValueType, PREFIX, find_reserved_key, is_hidden, visible_bytes,
+    HIDDEN_BYTES_MAX, META_AT_LATEST, META_DEADLINE, META_ID_UNTIL, MetaKeyAccess, MetaValueType,
+    PREFIX, RESERVED_KEYS, find_reserved_key, is_hidden, visible_bytes,
 };
 use crate::job::{DELAY_MS_MAX, META_BYTES_MAX, deadline, id_until, key};
 use crate::names::{JobId, quote_truncated};
@@ -129,7 +129,7 @@ pub(crate) fn check_size(meta: &[(String, String)]) -> Result<(), String> {
 }
 
 fn unknown_key_error(name: &str) -> String {
-    let allowed_keys: Vec<&str> = FACTS
+    let allowed_keys: Vec<&str> = RESERVED_KEYS
         .iter()
         .filter(|definition| definition.access == MetaKeyAccess::Anyone)
         .map(|definition| definition.key)
@@ -210,7 +210,7 @@ mod tests {
         ));
         let page = page.expect("the page");
 
-        for definition in FACTS
+        for definition in RESERVED_KEYS
             .iter()
             .filter(|definition| definition.access != MetaKeyAccess::Hidden)
         {

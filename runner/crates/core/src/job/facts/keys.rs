@@ -53,7 +53,7 @@ pub const META_EVENT: &str = "hourhand.event";
 /// Metadata of an event: the sender's id for it.
 pub const META_EVENT_ID: &str = "hourhand.event_id";
 /// Metadata of the jobs of a bound token, and of all that they lead to: see
-/// [`BatchScope`](crate::job::BatchScope).
+/// [`TokenBatchNameSuffix`](crate::job::TokenBatchNameSuffix).
 pub const META_BATCHES: &str = "hourhand.batches";
 
 /// Set if a command waits for the job's end.

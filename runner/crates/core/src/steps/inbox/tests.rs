@@ -7,7 +7,7 @@ use EventDeliveryResult::{Delivered, Late, Repeat, TooLate};
 struct SimulatedRun {
     inbox: EventInbox,
     steps: Vec<Step>,
-    stored: Vec<(EventRef, RawJson)>,
+    stored: Vec<(WorkflowEventRef, RawJson)>,
     has_ended: bool,
 }
 
@@ -15,14 +15,14 @@ impl SimulatedRun {
     /// Sends `NAME` or `NAME@ID`.
     fn try_send(&mut self, event: &str, json: &str) -> Result<EventDeliveryResult, InboxFullError> {
         let mut parts = event.split('@').map(str::to_owned);
-        let event = EventRef {
+        let event = WorkflowEventRef {
             name: parts.next().unwrap(),
             id: parts.next(),
         };
         let value = RawJson::of_event(json.as_bytes());
         let stored = self.stored.iter().find(|(other, _)| *other == event);
 
-        let delivery = self.inbox.receive(&IncomingEvent {
+        let delivery = self.inbox.receive(&IncomingWorkflowEvent {
             event: &event,
             value: &value,
             stored_value: stored.map(|(_, value)| value),
@@ -106,7 +106,7 @@ fn a_wait_for_several_names_takes_the_oldest_event() {
     assert_eq!(values, ["1", "2", TIMED_OUT]);
     assert_eq!(
         run.inbox.unread(&run.steps),
-        [EventRef::without_id("other")]
+        [WorkflowEventRef::without_id("other")]
     );
 }
 
@@ -141,7 +141,7 @@ fn an_ended_run_still_recognizes_a_repeat() {
 fn an_event_that_version_0_4_has_stored_is_read() {
     let mut run = SimulatedRun::default();
     run.stored
-        .push((EventRef::without_id("paid"), RawJson::of(&1)));
+        .push((WorkflowEventRef::without_id("paid"), RawJson::of(&1)));
     assert_eq!(run.send("paid", "1"), Repeat);
     assert_eq!(run.read("cancelled paid"), "1");
 }

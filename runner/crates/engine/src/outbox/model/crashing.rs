@@ -10,8 +10,8 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_store::work::outbox_rows::{OutboxRowBatch, OutboxRowReply};
 use hourhand_store::{
-    ApplyOutboxRows, FindJobs, HandlerStateStore, JobLifecycleFlags, JobRef, ListQuery, Page,
-    Store, StoreError,
+    ApplyOutboxRows, FindJobs, HandlerStateStore, JobListQuery, JobRanOrRequeuedFlags, JobRef,
+    Page, Store, StoreError,
 };
 use tokio::sync::Mutex;
 
@@ -89,11 +89,11 @@ impl FindJobs for CrashingStore<'_> {
         self.call_or_crash(self.store.find(queue, id)).await
     }
 
-    async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
+    async fn list(&self, query: &JobListQuery) -> Result<Page<JobView>, StoreError> {
         self.call_or_crash(self.store.list(query)).await
     }
 
-    async fn life(&self, job: &JobRef) -> Result<Option<JobLifecycleFlags>, StoreError> {
+    async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError> {
         self.call_or_crash(self.store.life(job)).await
     }
 }

@@ -6,7 +6,7 @@ use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_harness::scenario::dice::Dice;
 use hourhand_sql::receipts::ReceiptKey;
 use hourhand_store::{
-    AttemptDetails, ClaimRequest, ClaimedJob, IdRetention, LaneClaim, Retention, SessionId,
+    AttemptDetails, ClaimRequest, ClaimedJob, IdRetention, LaneClaimRequest, Retention, SessionId,
     Settlement, Store,
 };
 
@@ -120,7 +120,7 @@ impl SimulatedRunner {
             session: SessionId("model".into()),
             lanes: lanes
                 .into_iter()
-                .map(|lane| LaneClaim::new(lane, 1_000))
+                .map(|lane| LaneClaimRequest::new(lane, 1_000))
                 .collect(),
             due_max: DUE_MAX,
             ahead_max: 0,

@@ -8,8 +8,8 @@ use hourhand_core::clock::wall_ms;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, JobView};
 use hourhand_core::outbox::OutboxRowResult;
 use hourhand_harness::scenario::dice::Dice;
-use hourhand_sql::outbox::{LockedOutbox, OutboxSettings, OutboxTable};
-use hourhand_store::{JobChange, JobRef, ListQuery, Retention, Store};
+use hourhand_sql::outbox::{LockedOutboxTable, OutboxSettings, OutboxTable};
+use hourhand_store::{JobChange, JobListQuery, JobRef, Retention, Store};
 use tokio::sync::Mutex;
 
 use super::crashing::CrashingStore;
@@ -66,7 +66,7 @@ impl<'a> OutboxSimulation<'a> {
             table: database.create_table(has_result).await,
             has_result,
             batch_rows,
-            processor: new_drainer(batch_rows),
+            processor: new_processor(batch_rows),
             suspicion: SuspectedDataLoss::default(),
             worker: Mutex::new(SimulatedRunner::new(dice.apart())),
             works_between_calls: true,
@@ -114,7 +114,7 @@ impl<'a> OutboxSimulation<'a> {
     /// A crash after more calls than the turn makes is one before the commit of its marks.
     pub(super) async fn take_turn_with_crash(&mut self, calls: u64) {
         self.take_turn(calls).await;
-        self.processor = new_drainer(self.batch_rows);
+        self.processor = new_processor(self.batch_rows);
         self.log_step(format!("crashed after {calls} calls"));
     }
 
@@ -154,7 +154,7 @@ impl<'a> OutboxSimulation<'a> {
     }
 
     /// While another test starts a program, its child has a copy of this table's file lock.
-    async fn lock_table(&self) -> LockedOutbox {
+    async fn lock_table(&self) -> LockedOutboxTable {
         for _ in 0..120_000 {
             if let Some(locked_table) = self.table.try_begin_drain().await.expect("the table") {
                 return locked_table;
@@ -306,10 +306,10 @@ impl<'a> OutboxSimulation<'a> {
     }
 
     async fn list(&self, states: Vec<JobState>) -> Vec<JobView> {
-        let query = ListQuery {
+        let query = JobListQuery {
             states,
             limit: 1_000,
-            ..ListQuery::default()
+            ..JobListQuery::default()
         };
         self.store.list(&query).await.expect("a list").items
     }
@@ -351,7 +351,7 @@ fn parse_report(text: &str, action: SimulatedRowAction) -> Option<ReportedRowSta
     }
 }
 
-fn new_drainer(batch_rows: usize) -> OutboxBatchProcessor {
+fn new_processor(batch_rows: usize) -> OutboxBatchProcessor {
     let outbox_settings = OutboxSettings {
         kinds: vec![KIND.to_owned()],
         queues: vec![KIND.to_owned()],

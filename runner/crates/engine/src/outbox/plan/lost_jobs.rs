@@ -12,14 +12,14 @@ use hourhand_store::work::outbox_rows::IdCollisionRule;
 
 use super::OutboxPlanContext;
 use super::newer::is_after_insert;
-use crate::outbox::request::{OutboxRequest, OutboxRowSendState};
+use crate::outbox::request::{OutboxRowSendState, ParsedOutboxRow};
 
 /// How far ahead a claim can postpone a job that waits for an earlier one of its id, with some room.
 const POSTPONED_MS_MAX: u64 = 60_000;
 
 /// Whether this row shows that the store has lost data. An operator can also resend rows that the store has.
 pub(in crate::outbox) fn is_lost_by_store(
-    request: &OutboxRequest,
+    request: &ParsedOutboxRow,
     results: &HashMap<OutboxRowId, OutboxRowResult>,
 ) -> bool {
     match request.send_state {
@@ -32,8 +32,8 @@ pub(in crate::outbox) fn is_lost_by_store(
     }
 }
 
-pub(super) struct PossiblyRunJobs<'a> {
-    by_queue: HashMap<Name, PossiblyRunJob>,
+pub(super) struct JobsMaybeRunBeforeDataLoss<'a> {
+    by_queue: HashMap<Name, JobMaybeRunBeforeDataLoss>,
     /// The queues in which a new row has made a job beside a lost one. Later rows merge into that job. Otherwise each row that
     /// came during an outage would make a job.
     renewed_queues: HashSet<Name>,
@@ -44,13 +44,13 @@ pub(super) struct PossiblyRunJobs<'a> {
 }
 
 #[derive(Clone, Copy)]
-struct PossiblyRunJob {
+struct JobMaybeRunBeforeDataLoss {
     enqueued_ms: u64,
     due_ms: u64,
     id_until: Option<IdReservation>,
 }
 
-impl<'a> PossiblyRunJobs<'a> {
+impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
     pub(super) fn new(
         holders: &[JobView],
         context: &OutboxPlanContext<'_>,
@@ -61,7 +61,7 @@ impl<'a> PossiblyRunJobs<'a> {
         for view in holders {
             let is_waiting = matches!(view.state, JobState::Scheduled | JobState::Ready);
             if is_waiting && view.job.enqueued_ms <= lost_ms {
-                let job = PossiblyRunJob::from_stored(view, context.now.as_ms());
+                let job = JobMaybeRunBeforeDataLoss::from_stored(view, context.now.as_ms());
                 by_queue.insert(view.job.queue.clone(), job);
             }
         }
@@ -77,7 +77,7 @@ impl<'a> PossiblyRunJobs<'a> {
     /// The rule for a row without a first result. In doubt, the row gets a job of its own, so that no work is lost.
     pub(super) fn rule_for_new_row(
         &self,
-        request: &OutboxRequest,
+        request: &ParsedOutboxRow,
         job: &NewJob,
     ) -> IdCollisionRule {
         let Some(lost) = self.due_job(request, &job.queue) else {
@@ -105,11 +105,11 @@ impl<'a> PossiblyRunJobs<'a> {
     /// Whether a reschedule would postpone a debounced job that may have run. Later rows would then merge into that job.
     pub(super) fn must_stay_due(
         &self,
-        request: &OutboxRequest,
+        request: &ParsedOutboxRow,
         queue: &Name,
         due: DueTime,
     ) -> bool {
-        let was_debounced_and_due = |lost: &PossiblyRunJob| {
+        let was_debounced_and_due = |lost: &JobMaybeRunBeforeDataLoss| {
             lost.id_until == Some(IdReservation::Started)
                 && lost.due_ms <= request.due_ms(DueTime::NOW)
         };
@@ -122,15 +122,24 @@ impl<'a> PossiblyRunJobs<'a> {
     }
 
     /// The lost job in this queue, if it was due before the loss and before this row.
-    fn due_job(&self, request: &OutboxRequest, queue: &Name) -> Option<&PossiblyRunJob> {
+    fn due_job(
+        &self,
+        request: &ParsedOutboxRow,
+        queue: &Name,
+    ) -> Option<&JobMaybeRunBeforeDataLoss> {
         let lost = self.by_queue.get(queue)?;
         let was_due = lost.due_ms <= self.lost_ms && !is_after_insert(lost.due_ms, request);
         was_due.then_some(lost)
     }
 
     /// The rule for a lost row that had made a job. The job that now waits with its id had freed the id by then.
-    pub(super) fn rule_for_resend(&self, request: &OutboxRequest, job: &NewJob) -> IdCollisionRule {
-        let is_earlier = |lost: &&PossiblyRunJob| lost.enqueued_ms <= request.due_ms(DueTime::NOW);
+    pub(super) fn rule_for_resend(
+        &self,
+        request: &ParsedOutboxRow,
+        job: &NewJob,
+    ) -> IdCollisionRule {
+        let is_earlier =
+            |lost: &&JobMaybeRunBeforeDataLoss| lost.enqueued_ms <= request.due_ms(DueTime::NOW);
         match self.by_queue.get(&job.queue).filter(is_earlier) {
             Some(_) if job.on_conflict == OnConflict::Replace => IdCollisionRule::Usual,
             // An operator had cancelled or hurried that job. The store has lost that too, so it may wait for weeks.
@@ -141,7 +150,7 @@ impl<'a> PossiblyRunJobs<'a> {
 
     pub(super) fn record_enqueue(
         &mut self,
-        request: &OutboxRequest,
+        request: &ParsedOutboxRow,
         job: &NewJob,
         id_rule: IdCollisionRule,
     ) {
@@ -163,7 +172,7 @@ impl<'a> PossiblyRunJobs<'a> {
 
         let lost = match holder {
             Some(holder) if keeps_holder => holder,
-            _ if may_have_been_applied => PossiblyRunJob::from_row(request, job, holder),
+            _ if may_have_been_applied => JobMaybeRunBeforeDataLoss::from_row(request, job, holder),
             _ => return,
         };
         self.by_queue.insert(job.queue.clone(), lost);
@@ -171,7 +180,7 @@ impl<'a> PossiblyRunJobs<'a> {
 
     pub(super) fn record_reschedule(
         &mut self,
-        request: &OutboxRequest,
+        request: &ParsedOutboxRow,
         queue: &Name,
         due: DueTime,
     ) {
@@ -185,7 +194,7 @@ impl<'a> PossiblyRunJobs<'a> {
     }
 }
 
-impl PossiblyRunJob {
+impl JobMaybeRunBeforeDataLoss {
     fn from_stored(view: &JobView, now_ms: u64) -> Self {
         // An attempt overwrites the due time, and so does a wait for an earlier job.
         let may_be_postponed =
@@ -205,7 +214,7 @@ impl PossiblyRunJob {
     }
 
     /// The job that a row makes, or into which it turns `holder`.
-    fn from_row(request: &OutboxRequest, job: &NewJob, holder: Option<Self>) -> Self {
+    fn from_row(request: &ParsedOutboxRow, job: &NewJob, holder: Option<Self>) -> Self {
         let enqueued_ms = match holder {
             Some(holder) => holder.enqueued_ms,
             None => request.due_ms(DueTime::NOW),

@@ -7,7 +7,7 @@ use hourhand_store::operate::change::actor_of;
 use hourhand_store::work::outbox_rows::is_outbox_actor;
 
 use super::OutboxPlanContext;
-use crate::outbox::request::{OutboxRequest, RequestedOutboxAction};
+use crate::outbox::request::{ParsedOutboxRow, RequestedOutboxAction};
 
 /// How much newer than a row an event of a job must seem to count as newer, in milliseconds. A table may have the start of
 /// the transaction in `created_at`, or whole seconds.
@@ -16,9 +16,9 @@ const NEWER_BY_MS: u64 = 2_000;
 /// Whether the holder of the id overrides a row that enqueues `job`. `rows` are those of the id in this batch.
 pub(super) fn overrides_enqueue(
     holder: &JobView,
-    request: &OutboxRequest,
+    request: &ParsedOutboxRow,
     job: &NewJob,
-    rows: &[&OutboxRequest],
+    rows: &[&ParsedOutboxRow],
     context: &OutboxPlanContext<'_>,
 ) -> bool {
     let Some(creating_row) = holder.job.facts().outbox_row() else {
@@ -40,8 +40,8 @@ pub(super) fn overrides_enqueue(
 /// Version 0.4 records no results, and runners restore the jobs that they run. A new row before a sent one has committed late.
 fn was_applied_with(
     creating_row: OutboxRowId,
-    request: &OutboxRequest,
-    rows: &[&OutboxRequest],
+    request: &ParsedOutboxRow,
+    rows: &[&ParsedOutboxRow],
     context: &OutboxPlanContext<'_>,
 ) -> bool {
     if context.results.contains_key(&creating_row) {
@@ -56,7 +56,7 @@ fn was_applied_with(
 /// Whether a row would replace or reschedule a job that is still to start.
 fn would_change_unstarted(
     holder: &JobView,
-    request: &OutboxRequest,
+    request: &ParsedOutboxRow,
     job: &NewJob,
     now_ms: u64,
 ) -> bool {
@@ -75,7 +75,7 @@ fn would_change_unstarted(
 
 /// Whether the job was enqueued, or retried by an operator, after this cancel or reschedule was inserted. Nor does a
 /// reschedule undo a later `job reschedule`, or one over HTTP.
-pub(super) fn overrides_change(view: &JobView, request: &OutboxRequest) -> bool {
+pub(super) fn overrides_change(view: &JobView, request: &ParsedOutboxRow) -> bool {
     let overrules = |event: &&HistoryEvent| match (&*event.event, &request.action) {
         ("requeued", _) => true,
         ("rescheduled", RequestedOutboxAction::Reschedule(..)) => {
@@ -93,6 +93,6 @@ pub(super) fn overrides_change(view: &JobView, request: &OutboxRequest) -> bool 
 }
 
 /// Whether a time of the store is surely after the row's insert.
-pub(super) fn is_after_insert(store_ms: u64, request: &OutboxRequest) -> bool {
+pub(super) fn is_after_insert(store_ms: u64, request: &ParsedOutboxRow) -> bool {
     store_ms > request.due_ms(DueTime::In(NEWER_BY_MS))
 }

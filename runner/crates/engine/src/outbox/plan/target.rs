@@ -10,16 +10,16 @@ use hourhand_store::JobRef;
 use hourhand_store::work::outbox_rows::OutboxTargetJob;
 
 use super::newer::overrides_change;
-use crate::outbox::request::{OutboxRequest, check_listed};
+use crate::outbox::request::{ParsedOutboxRow, check_listed};
 
-pub(super) enum TargetJobLookupResult {
+pub(super) enum OutboxTargetLookupResult {
     Job(OutboxTargetJob),
     NoJob,
     Refused(String),
 }
 
 /// The jobs of one id.
-pub(super) struct TargetJobFinder<'a> {
+pub(super) struct OutboxTargetJobFinder<'a> {
     holders: &'a [JobView],
     outbox_settings: &'a OutboxSettings,
     /// One job of the earlier rows for each of their queues and kinds.
@@ -28,7 +28,7 @@ pub(super) struct TargetJobFinder<'a> {
     cancelled_queues: HashSet<Name>,
 }
 
-impl<'a> TargetJobFinder<'a> {
+impl<'a> OutboxTargetJobFinder<'a> {
     pub(super) fn new(holders: &'a [JobView], outbox_settings: &'a OutboxSettings) -> Self {
         Self {
             holders,
@@ -55,9 +55,9 @@ impl<'a> TargetJobFinder<'a> {
     /// unless the row names one of them as its queue or kind.
     pub(super) fn find(
         &self,
-        request: &OutboxRequest,
+        request: &ParsedOutboxRow,
         target: &CancelOrRescheduleTarget,
-    ) -> TargetJobLookupResult {
+    ) -> OutboxTargetLookupResult {
         let is_match = |view: &&JobView| matches_target(target, &view.job.kind, &view.job.queue);
         let (listed, unlisted): (Vec<_>, Vec<_>) = self
             .holders
@@ -82,7 +82,7 @@ impl<'a> TargetJobFinder<'a> {
             (Some(queue), _) | (None, &[queue]) => queue,
             (None, [one, two, ..]) => {
                 let id = &request.id;
-                return TargetJobLookupResult::Refused(format!(
+                return OutboxTargetLookupResult::Refused(format!(
                     "queue: expected the queue of the job, got none, and {id} is in both {one} and {two}"
                 ));
             }
@@ -99,7 +99,7 @@ impl<'a> TargetJobFinder<'a> {
         new_jobs.retain(|job| job.queue == *queue);
         let new_kinds = new_jobs.iter().map(|job| job.kind.clone());
 
-        TargetJobLookupResult::Job(OutboxTargetJob {
+        OutboxTargetLookupResult::Job(OutboxTargetJob {
             job: JobRef {
                 queue: queue.clone(),
                 id: request.id.clone(),
@@ -112,20 +112,20 @@ impl<'a> TargetJobFinder<'a> {
     /// Refuses a new row whose id belongs to an unfinished job of another application.
     fn refuse_if_foreign(
         &self,
-        request: &OutboxRequest,
+        request: &ParsedOutboxRow,
         unlisted: &[&JobView],
-    ) -> TargetJobLookupResult {
+    ) -> OutboxTargetLookupResult {
         let unfinished = unlisted.iter().find(|view| !view.state.is_finished());
         match unfinished.map(|view| check_job_listed(self.outbox_settings, view)) {
-            Some(Err(reason)) if request.is_new() => TargetJobLookupResult::Refused(reason),
-            _ => TargetJobLookupResult::NoJob,
+            Some(Err(reason)) if request.is_new() => OutboxTargetLookupResult::Refused(reason),
+            _ => OutboxTargetLookupResult::NoJob,
         }
     }
 }
 
 /// Whether a cancel or a reschedule means this job, and can change it.
 pub(in crate::outbox) fn can_change(
-    request: &OutboxRequest,
+    request: &ParsedOutboxRow,
     target: &CancelOrRescheduleTarget,
     view: &JobView,
     outbox_settings: &OutboxSettings,

@@ -7,7 +7,7 @@ use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::{IdRetention, Lane, Lease, Retention, SessionId, Store};
 
 use super::*;
-use crate::shared::active_job::HandlerStateReader;
+use crate::shared::active_job::KeyValueStateReader;
 
 const MEBIBYTE: usize = 1 << 20;
 
@@ -53,7 +53,7 @@ fn job(token: u64, payload_bytes: usize, crashes: u32) -> Arc<ActiveJob> {
     };
 
     let clock = StoreClockEstimator::default().observe(1_000_000, monotonic(), monotonic());
-    let state = HandlerStateReader {
+    let state = KeyValueStateReader {
         store: unused_store(),
         io: tokio::runtime::Handle::current(),
     };
@@ -180,10 +180,13 @@ async fn give_up_removes_a_prefetched_job_and_stops_a_running_one() {
     assert!(in_flight.claim_capacity().allows_suspect);
     assert_eq!(
         (jobs[1].stop.reason(), jobs[2].stop.reason()),
-        (Some(AttemptStopReason::Lost), None)
+        (Some(AttemptStopReason::LeaseLost), None)
     );
     assert!(
-        matches!(in_flight.take_due(1), DueJobAction::AlreadyReleased),
+        matches!(
+            in_flight.take_due(1),
+            DuePrefetchedJobAction::AlreadyReleased
+        ),
         "it must not start"
     );
 }
@@ -196,8 +199,14 @@ async fn a_prefetched_job_gets_a_slot_when_it_is_due_if_one_is_free() {
         in_flight.prefetch(job);
     }
 
-    assert!(matches!(in_flight.take_due(1), DueJobAction::Start(_)));
-    assert!(matches!(in_flight.take_due(2), DueJobAction::Release(_)));
+    assert!(matches!(
+        in_flight.take_due(1),
+        DuePrefetchedJobAction::Start(_)
+    ));
+    assert!(matches!(
+        in_flight.take_due(2),
+        DuePrefetchedJobAction::Release(_)
+    ));
 
     let released = in_flight.take_prefetched(|_| true);
     assert_eq!(

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hourhand_core::names::Name;
-use hourhand_store::{ClaimedJob, Lane, LaneClaim};
+use hourhand_store::{ClaimedJob, Lane, LaneClaimRequest};
 
-use super::{KindLanes, LaneScheduler, LaneState};
+use super::{KindLanes, LaneDueState, LaneScheduler};
 
 /// Lanes for one claim.
 pub(crate) struct LaneSelection {
-    pub(crate) lanes: Vec<LaneClaim>,
+    pub(crate) lanes: Vec<LaneClaimRequest>,
     /// Some kinds were skipped because they may start no more jobs now.
     pub(crate) has_skipped_kinds: bool,
     /// Some of the skipped kinds have due jobs.
@@ -78,11 +78,11 @@ impl LaneScheduler {
     }
 
     /// Builds the claim for the kind's next due or unchecked lane, and marks it as being claimed.
-    fn take_next_lane(&mut self, name: &Name, kind_max: Option<u32>) -> Option<LaneClaim> {
+    fn take_next_lane(&mut self, name: &Name, kind_max: Option<u32>) -> Option<LaneClaimRequest> {
         let kind = self.kinds.get_mut(name)?;
         let queue = kind.take_next_queue()?;
 
-        Some(LaneClaim {
+        Some(LaneClaimRequest {
             lane: Lane {
                 queue,
                 kind: name.clone(),
@@ -104,7 +104,7 @@ impl LaneScheduler {
     }
 
     /// Counts the claimed jobs against their kinds, so that weights also hold across many small claims.
-    pub(crate) fn count_claimed_jobs(&mut self, claims: &[LaneClaim], jobs: &[ClaimedJob]) {
+    pub(crate) fn count_claimed_jobs(&mut self, claims: &[LaneClaimRequest], jobs: &[ClaimedJob]) {
         if jobs.is_empty() || !self.has_weights() {
             return;
         }
@@ -125,7 +125,11 @@ impl LaneScheduler {
     /// Raises idle kinds to the level of the least served busy kind, so that they save up no
     /// credit. A kind is idle if it has nothing due, or if it delivered nothing although a later
     /// lane of the claim did.
-    fn advance_idle_kinds(&mut self, claims: &[LaneClaim], jobs_by_kind: &BTreeMap<&Name, u32>) {
+    fn advance_idle_kinds(
+        &mut self,
+        claims: &[LaneClaimRequest],
+        jobs_by_kind: &BTreeMap<&Name, u32>,
+    ) {
         let min_claims = jobs_by_kind
             .keys()
             .filter_map(|name| self.kinds.get(*name))
@@ -163,8 +167,8 @@ impl KindLanes {
     /// Returns the queue whose turn it is, and marks its lane as being claimed.
     fn take_next_queue(&mut self) -> Option<Name> {
         let mut indexes = [
-            (&mut self.due, LaneState::Due),
-            (&mut self.unchecked, LaneState::Unchecked),
+            (&mut self.due, LaneDueState::Due),
+            (&mut self.unchecked, LaneDueState::Unchecked),
         ];
         if self.prefers_unchecked {
             indexes.reverse();
@@ -176,7 +180,7 @@ impl KindLanes {
                 if let Some(state) = self.lanes.get_mut(&queue)
                     && *state == valid_state
                 {
-                    *state = LaneState::Claiming(None);
+                    *state = LaneDueState::Claiming(None);
                     return Some(queue);
                 }
             }

@@ -46,7 +46,7 @@ fn unlimited(_: &Name) -> Option<u32> {
     None
 }
 
-fn kinds_of(window: &[LaneClaim]) -> BTreeSet<&str> {
+fn kinds_of(window: &[LaneClaimRequest]) -> BTreeSet<&str> {
     window
         .iter()
         .map(|claim| claim.lane.kind.as_str())

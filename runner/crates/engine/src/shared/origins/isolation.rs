@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 /// How long a job keeps other suspected jobs from being sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CrashIsolationPeriod {
+pub(crate) enum WebhookCrashIsolationPeriod {
     /// One restart can fail many jobs at once, so this only lets a quick job end.
     Short,
     /// For a job that has already lost an attempt in this way.
@@ -20,21 +20,24 @@ const SHORT: Duration = Duration::from_millis(250);
 const LONG: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Default)]
-pub(crate) struct CrashIsolationLocks {
+pub(crate) struct WebhookCrashIsolationLocks {
     short: Arc<Mutex<()>>,
     long: Arc<Mutex<()>>,
 }
 
 /// Holds a lock until its period is over, or until this guard is dropped.
-pub(crate) type CrashIsolationGuard = JoinSet<()>;
+pub(crate) type WebhookCrashIsolationGuard = JoinSet<()>;
 
-impl CrashIsolationLocks {
+impl WebhookCrashIsolationLocks {
     /// `None` if another job has the long lock: a claimed job that waited for it would hold up
     /// healthy jobs.
-    pub(crate) async fn acquire(self, period: CrashIsolationPeriod) -> Option<CrashIsolationGuard> {
+    pub(crate) async fn acquire(
+        self,
+        period: WebhookCrashIsolationPeriod,
+    ) -> Option<WebhookCrashIsolationGuard> {
         let (guard, duration) = match period {
-            CrashIsolationPeriod::Short => (self.short.lock_owned().await, SHORT),
-            CrashIsolationPeriod::Long => (self.long.try_lock_owned().ok()?, LONG),
+            WebhookCrashIsolationPeriod::Short => (self.short.lock_owned().await, SHORT),
+            WebhookCrashIsolationPeriod::Long => (self.long.try_lock_owned().ok()?, LONG),
         };
 
         let mut unlock_task = JoinSet::new();
@@ -52,25 +55,30 @@ mod tests {
 
     #[tokio::test]
     async fn the_short_lock_expires_and_the_long_lock_is_not_waited_for() {
-        let locks = CrashIsolationLocks::default();
+        let locks = WebhookCrashIsolationLocks::default();
         let _long = locks
             .clone()
-            .acquire(CrashIsolationPeriod::Long)
+            .acquire(WebhookCrashIsolationPeriod::Long)
             .await
             .unwrap();
         let _short = locks
             .clone()
-            .acquire(CrashIsolationPeriod::Short)
+            .acquire(WebhookCrashIsolationPeriod::Short)
             .await
             .unwrap();
 
         assert!(
             locks
                 .clone()
-                .acquire(CrashIsolationPeriod::Short)
+                .acquire(WebhookCrashIsolationPeriod::Short)
                 .await
                 .is_some()
         );
-        assert!(locks.acquire(CrashIsolationPeriod::Long).await.is_none());
+        assert!(
+            locks
+                .acquire(WebhookCrashIsolationPeriod::Long)
+                .await
+                .is_none()
+        );
     }
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
-use hourhand_sandbox::ProbeResult;
+use hourhand_sandbox::WebhookProbeResult;
 
 /// The runner reports an outage after this number of consecutive failed requests.
 const FAILURES_MIN: u32 = 2;
@@ -16,7 +16,7 @@ const CHECK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often a job is sent although a proxy rejects the probes. A user's own receiver may crash on each probe.
 const FALLBACK_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(super) struct ReceiverOutage {
+pub(super) struct WebhookReceiverOutage {
     began_at: Monotonic,
     failures: u32,
     cause: String,
@@ -26,7 +26,7 @@ pub(super) struct ReceiverOutage {
     fallback_at: Monotonic,
 }
 
-impl ReceiverOutage {
+impl WebhookReceiverOutage {
     pub(super) fn new(now: Monotonic) -> Self {
         Self {
             began_at: now,
@@ -63,8 +63,8 @@ impl ReceiverOutage {
     }
 
     /// Whether to send the job although its probe has failed. That happens once in [`FALLBACK_INTERVAL`].
-    pub(super) fn take_fallback(&mut self, probe: &ProbeResult, now: Monotonic) -> bool {
-        let is_due = matches!(probe, ProbeResult::Rejected(_)) && self.fallback_at <= now;
+    pub(super) fn take_fallback(&mut self, probe: &WebhookProbeResult, now: Monotonic) -> bool {
+        let is_due = matches!(probe, WebhookProbeResult::Rejected(_)) && self.fallback_at <= now;
         if is_due {
             self.fallback_at = now + FALLBACK_INTERVAL;
         }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::{JobId, Name};
-use hourhand_sandbox::{ProbeResult, WebhookDelivery};
+use hourhand_sandbox::{WebhookDeliveryStatus, WebhookProbeResult};
 
-use super::isolation::CrashIsolationLocks;
+use super::isolation::WebhookCrashIsolationLocks;
 use super::limit::{AdaptiveConcurrencyLimit, ResponseTimeTracker};
-use super::outage::ReceiverOutage;
+use super::outage::WebhookReceiverOutage;
 
 /// For this time after a `busy` response, a receiver without open requests gets no new one.
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
@@ -29,19 +29,19 @@ const LONE_REFUSALS_MIN: u32 = 8;
 #[derive(Default)]
 pub(super) struct WebhookServerState {
     limit: AdaptiveConcurrencyLimit,
-    last_busy: Option<BusyResponse>,
+    last_busy: Option<LastWebhookBusyResponse>,
     /// How often in a row the receiver was busy although it had no request of this runner.
     lone_refusals: u32,
     pub(super) kinds: BTreeMap<Name, WebhookKindState>,
     /// By the name of a manifest. Manifests differ in their paths and secrets, so one may get
     /// through and another not.
-    outages: BTreeMap<String, ReceiverOutage>,
-    pub(super) isolation_locks: CrashIsolationLocks,
+    outages: BTreeMap<String, WebhookReceiverOutage>,
+    pub(super) isolation_locks: WebhookCrashIsolationLocks,
 }
 
 /// A receiver's response that it has no free slot.
 #[derive(Clone, Copy)]
-struct BusyResponse {
+struct LastWebhookBusyResponse {
     at: Monotonic,
     /// The other requests of this runner that the receiver had then.
     open_requests: u32,
@@ -91,7 +91,7 @@ pub(crate) struct OpenWebhookRequest {
 }
 
 pub(crate) struct WebhookRequestResult {
-    pub(crate) delivery: WebhookDelivery,
+    pub(crate) delivery: WebhookDeliveryStatus,
     /// The error, unless the job has completed.
     pub(crate) error: Option<String>,
     pub(crate) timeout: Duration,
@@ -228,13 +228,15 @@ impl WebhookServerState {
     pub(super) fn record_probe(
         &mut self,
         manifest: &str,
-        probe: ProbeResult,
+        probe: WebhookProbeResult,
         now: Monotonic,
     ) -> Option<String> {
-        if probe == ProbeResult::Up {
+        if probe == WebhookProbeResult::Up {
             self.outages.remove(manifest);
         }
-        let (ProbeResult::Rejected(reason) | ProbeResult::Unanswered(reason)) = &probe else {
+        let (WebhookProbeResult::Rejected(reason) | WebhookProbeResult::Unanswered(reason)) =
+            &probe
+        else {
             return None;
         };
 
@@ -287,18 +289,19 @@ impl WebhookServerState {
         ];
         for (limit, open) in limits {
             match result.delivery {
-                WebhookDelivery::Answered if is_quick => limit.raise(open),
-                WebhookDelivery::Answered if !has_completed && elapsed <= result.timeout / 2 => {}
-                WebhookDelivery::Answered | WebhookDelivery::Overloaded | WebhookDelivery::Busy => {
-                    limit.lower()
-                }
+                WebhookDeliveryStatus::Answered if is_quick => limit.raise(open),
+                WebhookDeliveryStatus::Answered
+                    if !has_completed && elapsed <= result.timeout / 2 => {}
+                WebhookDeliveryStatus::Answered
+                | WebhookDeliveryStatus::Overloaded
+                | WebhookDeliveryStatus::Busy => limit.lower(),
                 _ => limit.halve(open),
             }
         }
 
-        let is_busy = result.delivery == WebhookDelivery::Busy;
+        let is_busy = result.delivery == WebhookDeliveryStatus::Busy;
         if is_busy {
-            self.last_busy = Some(BusyResponse {
+            self.last_busy = Some(LastWebhookBusyResponse {
                 at: now,
                 open_requests: other_requests,
             });
@@ -324,14 +327,16 @@ impl WebhookServerState {
         let manifest = &request.manifest;
         let outage = self.outages.get(manifest);
         let needs_probe = match result.delivery {
-            WebhookDelivery::Answered | WebhookDelivery::Overloaded | WebhookDelivery::Busy => {
+            WebhookDeliveryStatus::Answered
+            | WebhookDeliveryStatus::Overloaded
+            | WebhookDeliveryStatus::Busy => {
                 if outage.is_some_and(|outage| outage.is_ended_by_answer(request.sent_at)) {
                     self.outages.remove(manifest);
                 }
                 return;
             }
             // The next job risks nothing, and a probe can't detect causes such as a wrong secret.
-            WebhookDelivery::Unsent | WebhookDelivery::Rejected => false,
+            WebhookDeliveryStatus::Unsent | WebhookDeliveryStatus::Rejected => false,
             _ if result.requires_outcome => true,
             // Repeated failures of one job are no evidence of an outage.
             _ if result.is_retry => return,
@@ -343,9 +348,13 @@ impl WebhookServerState {
         outage.record_failure(result.error.unwrap_or_default(), now);
     }
 
-    fn get_or_begin_outage(&mut self, manifest: &str, now: Monotonic) -> &mut ReceiverOutage {
+    fn get_or_begin_outage(
+        &mut self,
+        manifest: &str,
+        now: Monotonic,
+    ) -> &mut WebhookReceiverOutage {
         let entry = self.outages.entry(manifest.to_owned());
-        entry.or_insert_with(|| ReceiverOutage::new(now))
+        entry.or_insert_with(|| WebhookReceiverOutage::new(now))
     }
 
     /// Forgets the kinds that have been idle. False if none is left.

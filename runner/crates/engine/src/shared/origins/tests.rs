@@ -2,7 +2,7 @@
 
 use hourhand_core::names::JobId;
 use hourhand_fleet::samples::name;
-use hourhand_sandbox::WebhookDelivery::{
+use hourhand_sandbox::WebhookDeliveryStatus::{
     self, Answered, Busy, Rejected, TimedOut, Unknown, Unsent,
 };
 
@@ -69,7 +69,11 @@ impl WebhookSimulation {
         })
     }
 
-    fn end_request(&mut self, request: &OpenWebhookRequest, delivery: WebhookDelivery) -> bool {
+    fn end_request(
+        &mut self,
+        request: &OpenWebhookRequest,
+        delivery: WebhookDeliveryStatus,
+    ) -> bool {
         let end = WebhookRequestResult {
             delivery,
             error: (delivery != Answered).then(|| "why".to_owned()),
@@ -82,7 +86,7 @@ impl WebhookSimulation {
         self.server.end_request(request, Some(end), self.now)
     }
 
-    fn send_request(&mut self, delivery: WebhookDelivery) -> bool {
+    fn send_request(&mut self, delivery: WebhookDeliveryStatus) -> bool {
         self.now += Duration::from_millis(1);
         let request = self.server.begin_request(&name("k"), "k", self.now);
         self.end_request(&request, delivery)
@@ -94,7 +98,7 @@ impl WebhookSimulation {
     }
 
     /// Lets an outage last 200 seconds. Returns how many jobs were sent after its first one.
-    fn jobs_sent_in_outage(&mut self, probe: &ProbeResult) -> usize {
+    fn jobs_sent_in_outage(&mut self, probe: &WebhookProbeResult) -> usize {
         self.send_request(Unknown);
 
         let mut sent = 0;
@@ -270,7 +274,9 @@ fn a_good_probe_ends_an_outage_and_an_older_answer_does_not() {
     assert_eq!(scene.capacity(), 1);
 
     assert_eq!(
-        scene.server.record_probe("k", ProbeResult::Up, scene.now),
+        scene
+            .server
+            .record_probe("k", WebhookProbeResult::Up, scene.now),
         None
     );
     assert_eq!(scene.capacity(), 9);
@@ -279,9 +285,9 @@ fn a_good_probe_ends_an_outage_and_an_older_answer_does_not() {
 #[test]
 fn the_answer_to_probes_decides_how_often_a_job_is_sent() {
     for (probe, sent) in [
-        (ProbeResult::Unanswered("no response".to_owned()), 0),
-        (ProbeResult::Rejected("status 502".to_owned()), 3),
-        (ProbeResult::Inconclusive, 105),
+        (WebhookProbeResult::Unanswered("no response".to_owned()), 0),
+        (WebhookProbeResult::Rejected("status 502".to_owned()), 3),
+        (WebhookProbeResult::Inconclusive, 105),
     ] {
         assert_eq!(
             WebhookSimulation::new().jobs_sent_in_outage(&probe),

@@ -7,8 +7,8 @@ use std::time::Duration;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
-use hourhand_fleet::report::{JobStartObstacles, ReportedLimitUsage};
-use hourhand_store::{ClaimReply, LaneClaim, StoreError, ThroughputLimits};
+use hourhand_fleet::report::{JobStartObstacles, ReportedFleetLimitUsage};
+use hourhand_store::{ClaimReply, LaneClaimRequest, StoreError, ThroughputLimits};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -159,8 +159,8 @@ impl FleetLimitUsage {
         (100.0 * (used_us + allowance_us) / elapsed_us.max(1.0)).min(100.0) as u32
     }
 
-    fn report(&self, now: Monotonic) -> ReportedLimitUsage {
-        ReportedLimitUsage {
+    fn report(&self, now: Monotonic) -> ReportedFleetLimitUsage {
+        ReportedFleetLimitUsage {
             places: self.limits.concurrency,
             running: self.running,
             interval_us: self.interval_us(),
@@ -175,7 +175,7 @@ impl ClaimObstacleTracker {
     /// have such a limit.
     pub(crate) fn on_claim_reply(
         &self,
-        lanes: &[LaneClaim],
+        lanes: &[LaneClaimRequest],
         claimed: &ClaimReply,
         clock: impl Fn() -> Monotonic,
     ) {
@@ -288,7 +288,7 @@ mod tests {
     const AFTER_A_PAUSE: u64 = 15_000;
 
     /// A lane of the kind `k`, which may start one job in each interval.
-    fn rate_limited_lane(interval_us: u64) -> LaneClaim {
+    fn rate_limited_lane(interval_us: u64) -> LaneClaimRequest {
         let kind = ThroughputLimits {
             concurrency: None,
             rate: Some(StartRateLimit {
@@ -301,12 +301,12 @@ mod tests {
             kind: name("k"),
         };
 
-        LaneClaim {
+        LaneClaimRequest {
             fleet: Some(FleetLimits {
                 kind,
                 ..FleetLimits::default()
             }),
-            ..LaneClaim::new(lane, 1)
+            ..LaneClaimRequest::new(lane, 1)
         }
     }
 

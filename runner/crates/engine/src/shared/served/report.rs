@@ -6,7 +6,8 @@ use std::sync::Arc;
 use hourhand_core::names::{NAME_BYTES_MAX, Name};
 use hourhand_core::outcome::capped;
 use hourhand_fleet::report::{
-    RejectedSchedule, ReleaseLoadProgress, ReleaseReport, ReportedKindVersion, RunnerReport,
+    RejectedSchedule, ReleaseLoadProgress, ReportedKindVersion, ReportedReleaseProgress,
+    RunnerReport,
 };
 use hourhand_handlers::{HandlerStatus, HandlersSnapshot};
 use hourhand_store::{BrokenModule, ReportedCandidate};
@@ -40,12 +41,12 @@ pub(crate) struct CachedHandlerReport {
 }
 
 pub(super) struct HandlerReportCache {
-    state: Mutex<HandlerReportState>,
+    state: Mutex<HandlerReportCacheState>,
     release_changed: Notify,
 }
 
-struct HandlerReportState {
-    release: Option<ReleaseReport>,
+struct HandlerReportCacheState {
+    release: Option<ReportedReleaseProgress>,
     rejected_file_schedules: Vec<RejectedSchedule>,
     rejected_stored_schedules: Vec<RejectedSchedule>,
     cached: Option<Arc<CachedHandlerReport>>,
@@ -53,15 +54,15 @@ struct HandlerReportState {
 
 /// Where a schedule was read from.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ScheduleLocation {
+pub(crate) enum ScheduleInFileOrStore {
     File,
     Store,
 }
 
 impl HandlerReportCache {
     pub(super) fn new(is_from_store: bool) -> Self {
-        let release = is_from_store.then(ReleaseReport::default);
-        let state = HandlerReportState {
+        let release = is_from_store.then(ReportedReleaseProgress::default);
+        let state = HandlerReportCacheState {
             release,
             rejected_file_schedules: Vec::new(),
             rejected_stored_schedules: Vec::new(),
@@ -77,7 +78,7 @@ impl HandlerReportCache {
 
 impl ServedHandlers {
     /// Sets what the heartbeats report about releases, and requests a heartbeat if that changed.
-    pub(crate) fn report_release(&self, mut release: ReleaseReport) {
+    pub(crate) fn report_release(&self, mut release: ReportedReleaseProgress) {
         if let Some((_, ReleaseLoadProgress::Failed(error) | ReleaseLoadProgress::Part(error))) =
             &mut release.next
         {
@@ -95,7 +96,7 @@ impl ServedHandlers {
     /// Sets the errors that the heartbeats report for the schedules in one location, by name.
     pub(crate) fn report_schedule_errors(
         &self,
-        location: ScheduleLocation,
+        location: ScheduleInFileOrStore,
         errors: BTreeMap<String, String>,
     ) {
         let rejected: Vec<_> = errors
@@ -104,14 +105,14 @@ impl ServedHandlers {
             .map(|(name, error)| RejectedSchedule {
                 name: capped(name, NAME_BYTES_MAX),
                 error: capped(error, SCHEDULE_ERROR_BYTES_MAX),
-                is_stored: location == ScheduleLocation::Store,
+                is_stored: location == ScheduleInFileOrStore::Store,
             })
             .collect();
 
         let mut state = self.reporting.state.lock();
         let reported = match location {
-            ScheduleLocation::File => &mut state.rejected_file_schedules,
-            ScheduleLocation::Store => &mut state.rejected_stored_schedules,
+            ScheduleInFileOrStore::File => &mut state.rejected_file_schedules,
+            ScheduleInFileOrStore::Store => &mut state.rejected_stored_schedules,
         };
         if *reported != rejected {
             *reported = rejected;
@@ -196,7 +197,7 @@ impl ServedHandlers {
     fn build_handler_report(
         &self,
         snapshot: &HandlersSnapshot,
-        state: &HandlerReportState,
+        state: &HandlerReportCacheState,
         canaries_version: u64,
     ) -> CachedHandlerReport {
         let mut schedules = state.rejected_file_schedules.clone();

@@ -17,7 +17,7 @@ const GAP_INTERVALS_MAX: u32 = 3;
 
 /// Whether any runner holds a lease.
 #[derive(Clone, Copy)]
-pub(super) enum FleetActivity {
+pub(super) enum FleetIdleOrBusy {
     Idle,
     HasLeases,
 }
@@ -94,10 +94,10 @@ impl LostSessionDetector {
 
     /// The time until the next heartbeat and check. The shortest lease of all sessions decides, or
     /// a runner with a long lease would never detect the loss of a session with a short one.
-    pub(super) fn plan_next_check(&mut self, activity: FleetActivity) -> Duration {
+    pub(super) fn plan_next_check(&mut self, activity: FleetIdleOrBusy) -> Duration {
         self.interval = match activity {
-            FleetActivity::HasLeases => heartbeat_interval(self.shortest_lease),
-            FleetActivity::Idle => idle_heartbeat_interval(self.lease),
+            FleetIdleOrBusy::HasLeases => heartbeat_interval(self.shortest_lease),
+            FleetIdleOrBusy::Idle => idle_heartbeat_interval(self.lease),
         };
         self.interval
     }
@@ -242,7 +242,7 @@ mod tests {
                 assert!(at_ms < 10_000_000, "no session is ever lost");
                 at_ms += self
                     .detector
-                    .plan_next_check(FleetActivity::HasLeases)
+                    .plan_next_check(FleetIdleOrBusy::HasLeases)
                     .as_millis() as u64;
             }
         }
@@ -352,17 +352,17 @@ mod tests {
         let mut simulation = LostSessionSimulation::new(LEASE_MS);
         simulation.check_at(0, &[("a", 7, 1_000)], &[]);
         assert_eq!(
-            simulation.detector.plan_next_check(FleetActivity::Idle),
+            simulation.detector.plan_next_check(FleetIdleOrBusy::Idle),
             Duration::from_secs(1)
         );
         assert_eq!(
             simulation
                 .detector
-                .plan_next_check(FleetActivity::HasLeases),
+                .plan_next_check(FleetIdleOrBusy::HasLeases),
             heartbeat_interval(Duration::from_secs(1))
         );
 
-        simulation.detector.plan_next_check(FleetActivity::Idle);
+        simulation.detector.plan_next_check(FleetIdleOrBusy::Idle);
         assert_eq!(
             simulation.check_at(1_000, &[("a", 7, 1_000)], &[]),
             [id("a")],

@@ -1,17 +1,17 @@
 //! Whole ramps are simulated in tests/e2e/handlers/canary_rule.rs.
 
-use hourhand_store::records::minutes::CanaryRunEvent;
+use hourhand_store::records::minutes::CanaryAttemptEvent;
 
 use super::*;
 use crate::canary::{CanariesRecord, CanaryRamp, CanarySide, CanaryVersions};
 
 const MINUTE: u64 = 60_000;
 const START: u64 = 30_000_000 * MINUTE;
-const USUAL: CanaryRunEvent = CanaryRunEvent::Completed {
+const USUAL: CanaryAttemptEvent = CanaryAttemptEvent::Completed {
     duration_us: 5_000,
     memory_bytes: 1 << 20,
 };
-const FAILED: CanaryRunEvent = CanaryRunEvent::Failed;
+const FAILED: CanaryAttemptEvent = CanaryAttemptEvent::Failed;
 
 fn canary(steps: &[u8], dwell_ms: Option<u64>) -> Canary {
     let versions = CanaryVersions::from_modules("0".repeat(12), "1".repeat(12));
@@ -29,7 +29,7 @@ fn canary(steps: &[u8], dwell_ms: Option<u64>) -> Canary {
 }
 
 /// Builds the store's counts from numbers of runs: the stable version's, then the candidate's.
-fn minutes(canary: &Canary, sides: [&[(u64, CanaryRunEvent)]; 2]) -> Vec<KindMinuteCounts> {
+fn minutes(canary: &Canary, sides: [&[(u64, CanaryAttemptEvent)]; 2]) -> Vec<KindMinuteCounts> {
     let side_counts = |side: CanarySide| {
         let mut counts =
             KindMinuteCounts::new(canary.counts_since(), "mail", &canary.counter_name(side));
@@ -59,11 +59,11 @@ fn a_ramp_goes_on_after_its_time_with_enough_jobs_and_ends_in_a_promotion() {
 
     assert_eq!(
         canary.judge(&even, START + MINUTE - 1, 3),
-        CanaryJudgement::Unchanged
+        CanaryChangeAfterJudging::Unchanged
     );
     assert_eq!(
         canary.judge(&even, START + MINUTE, 3),
-        CanaryJudgement::Decided
+        CanaryChangeAfterJudging::Decided
     );
     assert_eq!(
         (canary.percent(), canary.counter_name(CanarySide::Candidate)),
@@ -74,7 +74,7 @@ fn a_ramp_goes_on_after_its_time_with_enough_jobs_and_ends_in_a_promotion() {
     let alone = minutes(&canary, [&[], &[(200, USUAL)]]);
     assert_eq!(
         canary.judge(&alone, START + 2 * MINUTE, 4),
-        CanaryJudgement::Decided
+        CanaryChangeAfterJudging::Decided
     );
     assert_eq!(
         (canary.state, canary.percent()),
@@ -103,7 +103,7 @@ fn ramp_waits_with_too_few_jobs_and_records_each_reason_once() {
     let few = minutes(&canary, [&[(2, USUAL)], &[(1, FAILED)]]);
     assert_eq!(
         canary.judge(&few, START + 3 * MINUTE, 2),
-        CanaryJudgement::Decided
+        CanaryChangeAfterJudging::Decided
     );
     let last = canary.events.last().unwrap();
     assert_eq!(last.what, CanaryEventType::Waiting);
@@ -114,14 +114,14 @@ fn ramp_waits_with_too_few_jobs_and_records_each_reason_once() {
 
     assert_eq!(
         canary.judge(&few, START + 4 * MINUTE, 3),
-        CanaryJudgement::Unchanged,
+        CanaryChangeAfterJudging::Unchanged,
         "it is said once"
     );
 
     let others = minutes(&canary, [&[(99, USUAL)], &[(200, USUAL)]]);
     assert_eq!(
         canary.judge(&others, START + 5 * MINUTE, 3),
-        CanaryJudgement::Decided,
+        CanaryChangeAfterJudging::Decided,
         "another reason is said too"
     );
     assert_eq!((canary.state, canary.percent()), (CanaryState::Running, 10));
@@ -131,16 +131,16 @@ fn ramp_waits_with_too_few_jobs_and_records_each_reason_once() {
 fn failures_snoozes_slow_jobs_and_memory_each_abort() {
     for (count, criterion) in [
         (FAILED, "jobs failed"),
-        (CanaryRunEvent::Snoozed, "jobs snoozed"),
+        (CanaryAttemptEvent::Snoozed, "jobs snoozed"),
         (
-            CanaryRunEvent::Completed {
+            CanaryAttemptEvent::Completed {
                 duration_us: 15_000,
                 memory_bytes: 1,
             },
             "jobs took much longer than usual",
         ),
         (
-            CanaryRunEvent::Completed {
+            CanaryAttemptEvent::Completed {
                 duration_us: 1,
                 memory_bytes: 64 << 20,
             },
@@ -152,7 +152,7 @@ fn failures_snoozes_slow_jobs_and_memory_each_abort() {
 
         assert_eq!(
             canary.judge(&minutes, START + 2, 3),
-            CanaryJudgement::Decided,
+            CanaryChangeAfterJudging::Decided,
             "{criterion}"
         );
         assert_eq!((canary.state, canary.percent()), (CanaryState::Aborted, 0));
@@ -181,7 +181,7 @@ fn counts_older_than_the_store_keeps_stay_in_the_record() {
 
     assert_eq!(
         canary.judge(&minutes, START + 40 * MINUTE, 2),
-        CanaryJudgement::CountsUpdated
+        CanaryChangeAfterJudging::CountsUpdated
     );
     assert_eq!(canary.counts_since(), first + 37);
     assert_eq!(
@@ -205,7 +205,10 @@ fn counts_of_version_0_2_are_read_and_its_keys_are_written() {
         .next()
         .unwrap();
 
-    assert_eq!(canary.judge(&[], START, 3), CanaryJudgement::CountsUpdated);
+    assert_eq!(
+        canary.judge(&[], START, 3),
+        CanaryChangeAfterJudging::CountsUpdated
+    );
     assert_eq!(
         canary
             .step_totals(&[])

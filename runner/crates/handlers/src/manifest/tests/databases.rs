@@ -192,14 +192,14 @@ fn only_a_runner_needs_the_database_and_gets_its_settings() {
 
     let replay = effective_for(
         manifest,
-        &ResolvedOperatorSettings {
+        &RuntimeOperatorSettings {
             uses_placeholders: true,
             ..operator.clone()
         },
     );
     let test = effective_for(
         manifest,
-        &ResolvedOperatorSettings {
+        &RuntimeOperatorSettings {
             is_offline: true,
             ..operator
         },

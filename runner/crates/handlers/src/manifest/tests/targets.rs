@@ -126,9 +126,9 @@ fn a_replay_needs_no_certificate_and_the_handler_gets_none_to_read() {
         "[allow]\nhttp = ['https://*']\nsecrets.a = { to = 'https://a.b', certificate = true }";
     let grants = effective_for(
         manifest,
-        &ResolvedOperatorSettings {
+        &RuntimeOperatorSettings {
             uses_placeholders: true,
-            ..ResolvedOperatorSettings::default()
+            ..RuntimeOperatorSettings::default()
         },
     )
     .grants;

@@ -7,7 +7,7 @@ use hourhand_store::{ScheduleChange, StoredSchedule};
 
 use super::*;
 use crate::schedule::{
-    MissedSlotPolicy, OverlapPolicy, ScheduleOrigin, ScheduleSlot, SlotJobState,
+    MissedSlotPolicy, OverlapPolicy, ScheduleOrigin, ScheduleSlot, ScheduleSlotJobState,
 };
 
 const START: u64 = 1_790_000_000_000;
@@ -346,7 +346,7 @@ fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
                 let waits = |slot: &u64| {
                     (
                         *slot,
-                        SlotJobState::Waiting {
+                        ScheduleSlotJobState::Waiting {
                             enqueued_ms: START,
                             due_ms: *slot,
                             deadline_ms: None,
@@ -359,7 +359,7 @@ fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
                 store.waiting.retain(|slot| !surplus.contains(slot));
                 let cancelled: Vec<_> = surplus
                     .iter()
-                    .map(|slot| (*slot, SlotJobState::Gone))
+                    .map(|slot| (*slot, ScheduleSlotJobState::Gone))
                     .collect();
                 store.apply(
                     record

@@ -15,7 +15,7 @@ const SEARCH_DAYS_MAX: usize = 40 * 366;
 
 /// The direction of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SearchDirection {
+pub(super) enum CronSearchDirection {
     /// The first time after the start.
     After,
     /// The last time at or before the start.
@@ -111,7 +111,7 @@ impl CronPattern {
         &self,
         from: Timestamp,
         zone: &TimeZone,
-        direction: SearchDirection,
+        direction: CronSearchDirection,
     ) -> Option<Timestamp> {
         if !self.is_fixed_time() {
             let found = self.search(from.to_zoned_datetime(zone.clone()), direction)?;
@@ -121,7 +121,7 @@ impl CronPattern {
         // Search in civil time: croner's search in a zone loses a time whose gap ends on the next
         // day.
         let mut civil = zone.to_datetime(from);
-        if direction == SearchDirection::AtOrBefore
+        if direction == CronSearchDirection::AtOrBefore
             && let AmbiguousOffset::Fold { before, .. } =
                 zone.to_ambiguous_timestamp(civil).offset()
         {
@@ -141,10 +141,10 @@ impl CronPattern {
             };
 
             match direction {
-                SearchDirection::After if found > from => return Some(found),
-                SearchDirection::AtOrBefore if found <= from => return Some(found),
-                SearchDirection::After => {}
-                SearchDirection::AtOrBefore => {
+                CronSearchDirection::After if found > from => return Some(found),
+                CronSearchDirection::AtOrBefore if found <= from => return Some(found),
+                CronSearchDirection::After => {}
+                CronSearchDirection::AtOrBefore => {
                     civil = civil.checked_sub(SignedDuration::from_secs(1)).ok()?
                 }
             }
@@ -155,18 +155,22 @@ impl CronPattern {
     pub(super) fn find_civil_time(
         &self,
         from: DateTime,
-        direction: SearchDirection,
+        direction: CronSearchDirection,
     ) -> Option<DateTime> {
         let from = TimeZone::UTC.to_zoned_datetime(from).ok()?;
         Some(self.search(from, direction)?.datetime())
     }
 
     /// Searches with croner, and skips the days that don't match an `L-3`.
-    fn search(&self, mut from: ZonedDateTime, direction: SearchDirection) -> Option<ZonedDateTime> {
+    fn search(
+        &self,
+        mut from: ZonedDateTime,
+        direction: CronSearchDirection,
+    ) -> Option<ZonedDateTime> {
         for _ in 0..SEARCH_DAYS_MAX {
             let found = match direction {
-                SearchDirection::After => self.cron.find_next_occurrence(&from, false).ok()?,
-                SearchDirection::AtOrBefore => {
+                CronSearchDirection::After => self.cron.find_next_occurrence(&from, false).ok()?,
+                CronSearchDirection::AtOrBefore => {
                     self.cron.find_previous_occurrence(&from, true).ok()?
                 }
             };
@@ -183,8 +187,10 @@ impl CronPattern {
             };
             from = match direction {
                 // Where clocks went back over midnight, a day ends twice.
-                SearchDirection::After => second_before(found.date().tomorrow().ok()?)?.max(found),
-                SearchDirection::AtOrBefore => second_before(found.date())?,
+                CronSearchDirection::After => {
+                    second_before(found.date().tomorrow().ok()?)?.max(found)
+                }
+                CronSearchDirection::AtOrBefore => second_before(found.date())?,
             };
         }
         None

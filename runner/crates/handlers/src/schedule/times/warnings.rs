@@ -7,7 +7,7 @@ use jiff::SignedDuration;
 use super::expression::{
     DAY, HOUR, MINUTE, MONTH, SECOND, WEEKDAY, expand_steps_to_names, weekday_names,
 };
-use super::pattern::{CronPattern, SearchDirection};
+use super::pattern::{CronPattern, CronSearchDirection};
 use super::{RecurrenceRule, ScheduleTimes, zones};
 
 /// How far ahead clock changes are looked for, in milliseconds: 366 days.
@@ -82,7 +82,7 @@ warnings.extend(uneven_step_warnings(&fields));
             let affected = clock_before.min(clock_after)..clock_before.max(clock_after);
             let slot = pattern.find_civil_time(
                 affected.start.checked_sub(second).ok()?,
-                SearchDirection::After,
+                CronSearchDirection::After,
             )?;
             if slot >= affected.end {
                 continue;

@@ -12,9 +12,9 @@ struct PromotionFixture {
     now_ms: u64,
 }
 
-fn module(n: u8) -> VersionDescriptor {
+fn module(n: u8) -> HandlerVersionMetadata {
     let kinds = vec![Name::new("k").unwrap()];
-    VersionDescriptor {
+    HandlerVersionMetadata {
         sha256: n.to_string().repeat(64),
         manifest: None,
         has_own_manifest: false,
@@ -78,7 +78,7 @@ fn a_directory_that_catches_up_keeps_later_promotions_and_another_module_ends_th
 #[test]
 fn a_directory_that_catches_up_keeps_a_later_promotion_of_a_manifest() {
     let mut world = PromotionFixture::promoted_twice();
-    let version = VersionDescriptor {
+    let version = HandlerVersionMetadata {
         manifest: Some("weight = 2".to_owned()),
         has_own_manifest: true,
         ..module(3)
@@ -129,9 +129,9 @@ fn the_module_of_the_directory_can_be_promoted_again_and_an_abort_goes_one_step_
     assert_eq!(world.serving_module(), 2);
 
     world.decide(3, 2, CanaryState::Aborted);
-    let withdrawn = VersionKey {
+    let withdrawn = HandlerVersionHashes {
         sha256: module(2).sha256,
-        manifest: ManifestKey::Directory,
+        manifest: ManifestIdentity::Directory,
     };
     assert_eq!(
         world

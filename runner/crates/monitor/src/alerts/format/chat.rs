@@ -112,7 +112,7 @@ pub(super) fn teams_body(message: &AlertMessage) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_fleet::open_alert::AlertSubject;
+    use hourhand_fleet::open_alert::AlertCategory;
 
     use super::*;
     use crate::alerts::message::CommonAlertFields;
@@ -138,7 +138,7 @@ mod tests {
             ..CommonAlertFields::default()
         };
         let message =
-            AlertMessage::new(AlertSubject::Overdue, String::new(), long.clone(), &common);
+            AlertMessage::new(AlertCategory::Overdue, String::new(), long.clone(), &common);
         let text = plain_text(&AlertMessage {
             urgent: true,
             next_step: Some(long),

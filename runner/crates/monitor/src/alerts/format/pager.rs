@@ -1,7 +1,7 @@
 //! Events for pagers. They identify an alert by its key and its severity, which are the same from every process.
 
 use hourhand_core::outcome::capped;
-use hourhand_fleet::open_alert::AlertSubject;
+use hourhand_fleet::open_alert::AlertCategory;
 use hourhand_sandbox::sha256_of;
 use hourhand_util::terminal::escaped;
 use hourhand_util::units::rfc3339;
@@ -17,7 +17,7 @@ const SUMMARY_BYTES_MAX: usize = 1_024;
 
 fn severity(message: &AlertMessage) -> &'static str {
     match message.alert {
-        AlertSubject::Test => "info",
+        AlertCategory::Test => "info",
         _ if message.urgent => "critical",
         _ => "warning",
     }

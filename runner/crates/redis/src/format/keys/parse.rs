@@ -10,7 +10,7 @@ use super::{
 
 /// The meaning of a key, by its name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum RedisKeyKind {
+pub(crate) enum ParsedRedisKeyName {
     /// A key that every shard has, the quarantine, the tokens or schedules; with its type.
     Global(&'static str),
     /// A due index of a lane, with its position among the lane's keys, from 1.
@@ -29,7 +29,7 @@ pub(crate) enum RedisKeyKind {
     Unknown,
 }
 
-impl RedisKeyKind {
+impl ParsedRedisKeyName {
     /// The Redis type that the key must have; `None` for a quarantined or unknown key.
     pub(crate) fn expected_type(&self) -> Option<&'static str> {
         match self {
@@ -44,19 +44,19 @@ impl RedisKeyKind {
 
 impl RedisKeyNames {
     /// The meaning of a key.
-    pub(crate) fn classify(&self, key: &[u8]) -> RedisKeyKind {
+    pub(crate) fn classify(&self, key: &[u8]) -> ParsedRedisKeyName {
         if key == self.tokens().as_bytes() {
-            return RedisKeyKind::Global("hash");
+            return ParsedRedisKeyName::Global("hash");
         }
 
         let index_in = |keys: &[String]| keys.iter().position(|known| key == known.as_bytes());
         // Schedules and journals each have a hash and an index.
         if let Some(index) = index_in(&self.schedules()).or_else(|| index_in(&self.journals())) {
-            return RedisKeyKind::Global(["hash", "zset"][index]);
+            return ParsedRedisKeyName::Global(["hash", "zset"][index]);
         }
         if let Some(index) = index_in(self.gate_keys()) {
             let (_, redis_type) = GATES[index];
-            return RedisKeyKind::Global(redis_type);
+            return ParsedRedisKeyName::Global(redis_type);
         }
 
         let minutes_prefix = format!("{}:{MINUTES}:{}:", self.namespace, self.tag);
@@ -64,13 +64,13 @@ impl RedisKeyNames {
             && !minute.is_empty()
             && minute.iter().all(u8::is_ascii_digit)
         {
-            return RedisKeyKind::Minute;
+            return ParsedRedisKeyName::Minute;
         }
 
         self.strip_shard_prefix(key)
             .and_then(|rest| std::str::from_utf8(rest).ok())
             .and_then(classify_unprefixed)
-            .unwrap_or(RedisKeyKind::Unknown)
+            .unwrap_or(ParsedRedisKeyName::Unknown)
     }
 }
 
@@ -90,14 +90,14 @@ fn valid_lane(queue: &str, kind: &str) -> Option<Lane> {
 /// The lane of a counter in `sizes`; `None` for other counters.
 pub(crate) fn lane_of_size_counter(counter: &str) -> Option<Lane> {
     match classify_unprefixed(&format!("done:{counter}"))? {
-        RedisKeyKind::FinishedIndex(lane, _) => Some(lane),
+        ParsedRedisKeyName::FinishedIndex(lane, _) => Some(lane),
         _ => None,
     }
 }
 
-fn classify_unprefixed(rest: &str) -> Option<RedisKeyKind> {
+fn classify_unprefixed(rest: &str) -> Option<ParsedRedisKeyName> {
     if let Some((_, redis_type)) = GLOBALS.iter().find(|(known, _)| *known == rest) {
-        return Some(RedisKeyKind::Global(redis_type));
+        return Some(ParsedRedisKeyName::Global(redis_type));
     }
 
     // Positions count from 1, as in Lua.
@@ -109,7 +109,7 @@ fn classify_unprefixed(rest: &str) -> Option<RedisKeyKind> {
     };
     let finished_index = |queue: &str, kind: &str, letter: &str| {
         let position = DUE_INDEX_LETTERS.len() + position_of(letter, &FINISHED_INDEX_LETTERS)?;
-        Some(RedisKeyKind::FinishedIndex(
+        Some(ParsedRedisKeyName::FinishedIndex(
             valid_lane(queue, kind)?,
             position,
         ))
@@ -117,12 +117,12 @@ fn classify_unprefixed(rest: &str) -> Option<RedisKeyKind> {
 
     let parts: Vec<&str> = rest.split(':').collect();
     Some(match parts[..] {
-        [name] if SHARDING_KEYS.contains(&name) => RedisKeyKind::Global("zset"),
-        [QUARANTINE] => RedisKeyKind::Global("hash"),
-        [QUARANTINE, ..] => RedisKeyKind::Quarantined,
-        ["once", _] => RedisKeyKind::StoredReply,
-        ["state", bucket] => RedisKeyKind::State(Name::new(bucket).ok()?),
-        ["due", queue, kind, letter] => RedisKeyKind::DueIndex(
+        [name] if SHARDING_KEYS.contains(&name) => ParsedRedisKeyName::Global("zset"),
+        [QUARANTINE] => ParsedRedisKeyName::Global("hash"),
+        [QUARANTINE, ..] => ParsedRedisKeyName::Quarantined,
+        ["once", _] => ParsedRedisKeyName::StoredReply,
+        ["state", bucket] => ParsedRedisKeyName::State(Name::new(bucket).ok()?),
+        ["due", queue, kind, letter] => ParsedRedisKeyName::DueIndex(
             valid_lane(queue, kind)?,
             position_of(letter, &DUE_INDEX_LETTERS)?,
         ),
@@ -147,52 +147,55 @@ mod tests {
         let keys = RedisKeyNames::new(&name("a"), ServerMode::Standalone, None);
 
         for (key, kind) in keys.globals().iter().zip(GLOBALS.into_iter().chain(GATES)) {
-            assert_eq!(keys.classify(key.as_bytes()), RedisKeyKind::Global(kind.1));
+            assert_eq!(
+                keys.classify(key.as_bytes()),
+                ParsedRedisKeyName::Global(kind.1)
+            );
         }
         for (i, key) in keys.due_indexes(&lane).iter().enumerate() {
             assert_eq!(
                 keys.classify(key.as_bytes()),
-                RedisKeyKind::DueIndex(lane.clone(), i + 1)
+                ParsedRedisKeyName::DueIndex(lane.clone(), i + 1)
             );
         }
         for (i, key) in keys.finished_indexes(&lane).iter().enumerate() {
             assert_eq!(
                 keys.classify(key.as_bytes()),
-                RedisKeyKind::FinishedIndex(lane.clone(), i + 5)
+                ParsedRedisKeyName::FinishedIndex(lane.clone(), i + 5)
             );
         }
 
         assert_eq!(
             keys.classify(keys.reply_key("t0").as_bytes()),
-            RedisKeyKind::StoredReply
+            ParsedRedisKeyName::StoredReply
         );
         assert_eq!(
             keys.classify(keys.state(&lane.queue).as_bytes()),
-            RedisKeyKind::State(lane.queue.clone())
+            ParsedRedisKeyName::State(lane.queue.clone())
         );
         assert_eq!(
             keys.classify(keys.quarantine().as_bytes()),
-            RedisKeyKind::Global("hash")
+            ParsedRedisKeyName::Global("hash")
         );
         assert_eq!(
             keys.classify(keys.tokens().as_bytes()),
-            RedisKeyKind::Global("hash")
+            ParsedRedisKeyName::Global("hash")
         );
         assert_eq!(
             keys.schedules().map(|key| keys.classify(key.as_bytes())),
-            ["hash", "zset"].map(RedisKeyKind::Global)
+            ["hash", "zset"].map(ParsedRedisKeyName::Global)
         );
         assert_eq!(
             keys.journals().map(|key| keys.classify(key.as_bytes())),
-            ["hash", "zset"].map(RedisKeyKind::Global)
+            ["hash", "zset"].map(ParsedRedisKeyName::Global)
         );
         assert_eq!(
             keys.classify(keys.minute(29_000_000).as_bytes()),
-            RedisKeyKind::Minute
+            ParsedRedisKeyName::Minute
         );
         assert_eq!(
             keys.classify(&keys.quarantined_name(b"a:{0}:odd", 2)),
-            RedisKeyKind::Quarantined
+            ParsedRedisKeyName::Quarantined
         );
 
         for odd in [
@@ -209,7 +212,7 @@ mod tests {
         ] {
             assert_eq!(
                 keys.classify(odd.as_bytes()),
-                RedisKeyKind::Unknown,
+                ParsedRedisKeyName::Unknown,
                 "{odd}"
             );
         }

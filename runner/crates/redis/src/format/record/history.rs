@@ -6,8 +6,8 @@ use hourhand_core::effects::StoredProgress;
 use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::Name;
 use hourhand_store::history::{
-    JobHistory, LeaseDetails, LeaseOwner, ReportedProgress, StoredJob, finished_state, netstring,
-    read_event, view,
+    JobHistory, JobProgressWithLease, LeaseDetails, LeaseSessionAndToken, StoredJob,
+    finished_state, netstring, read_event, view,
 };
 
 use super::{parse_record, with_lasting_name};
@@ -134,7 +134,7 @@ pub(crate) struct ParsedJobHistory<'a> {
     pub(crate) history: &'a [u8],
 }
 
-pub(crate) fn parse_past(bytes: &[u8]) -> Option<ParsedJobHistory<'_>> {
+pub(crate) fn parse_history(bytes: &[u8]) -> Option<ParsedJobHistory<'_>> {
     let header_end = bytes.iter().position(|b| *b == b'\n')?;
     let header = std::str::from_utf8(&bytes[..header_end]).ok()?;
     let fields: Vec<&str> = header.split(' ').collect();
@@ -178,8 +178,8 @@ pub(crate) fn parse_past(bytes: &[u8]) -> Option<ParsedJobHistory<'_>> {
 
 impl ParsedJobHistory<'_> {
     /// The lease that was settled last.
-    pub(crate) fn last_settled_lease(&self) -> Option<LeaseOwner> {
-        (self.session != "-").then(|| LeaseOwner {
+    pub(crate) fn last_settled_lease(&self) -> Option<LeaseSessionAndToken> {
+        (self.session != "-").then(|| LeaseSessionAndToken {
             session: self.session.to_owned(),
             token: self.token,
         })
@@ -218,12 +218,12 @@ pub struct RawJobData<'a> {
 }
 
 /// Parses the progress that a job has reported: see lua/work/logs.lua.
-pub(crate) fn parse_progress(bytes: &[u8]) -> Option<ReportedProgress> {
+pub(crate) fn parse_progress(bytes: &[u8]) -> Option<JobProgressWithLease> {
     let text = String::from_utf8_lossy(bytes);
     let mut fields = text.splitn(6, ' ');
     let mut next_field = || fields.next();
 
-    let by = LeaseOwner {
+    let by = LeaseSessionAndToken {
         session: next_field()?.to_owned(),
         token: next_field()?.parse().ok()?,
     };
@@ -231,7 +231,7 @@ pub(crate) fn parse_progress(bytes: &[u8]) -> Option<ReportedProgress> {
     let at_us = next_field()?.parse().ok()?;
     let percent = next_field()?.parse().ok()?;
 
-    Some(ReportedProgress {
+    Some(JobProgressWithLease {
         by,
         seen: StoredProgress {
             percent,
@@ -248,7 +248,7 @@ pub fn read_view(record_id: u64, raw: RawJobData<'_>, now_ms: u64) -> Option<Job
     let job = with_lasting_name(job, raw.name);
 
     let lease = parse_lease(raw.lease).map(|lease| LeaseDetails {
-        owner: LeaseOwner {
+        owner: LeaseSessionAndToken {
             session: lease.session,
             token: lease.token,
         },
@@ -262,7 +262,7 @@ pub fn read_view(record_id: u64, raw: RawJobData<'_>, now_ms: u64) -> Option<Job
     let stored = StoredJob {
         job,
         due_ms,
-        past: parse_past(raw.past).map(|past| past.to_history()),
+        past: parse_history(raw.past).map(|past| past.to_history()),
         lease,
         runner: raw.runner,
         reported: parse_progress(raw.progress),

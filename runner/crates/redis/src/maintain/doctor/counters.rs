@@ -62,7 +62,7 @@ impl DoctorRun<'_> {
             let mut changes = redis::pipe();
             if self.repair {
                 for mismatch in &mismatches {
-                    mismatch.queue_repair(&mut changes, &totals, &holders);
+                    mismatch.add_repair_command(&mut changes, &totals, &holders);
                 }
             }
             if self.commit_if_unchanged(connection, changes).await? {
@@ -409,7 +409,7 @@ impl LeaseCounterMismatch {
         format!("it is {:?}: there are {} leases", self.stored, self.actual)
     }
 
-    fn queue_repair(&self, pipe: &mut Pipeline, totals: &str, holders: &str) {
+    fn add_repair_command(&self, pipe: &mut Pipeline, totals: &str, holders: &str) {
         match (self.hash, self.actual) {
             ("holders", 0) => pipe.cmd("HDEL").arg(holders).arg(&self.field),
             ("holders", actual) => pipe.cmd("HSET").arg(holders).arg(&self.field).arg(actual),

@@ -11,7 +11,7 @@ use crate::format::scan::{HashScanMode, SCAN_START, scan_command};
 const LARGE_VALUES_PER_STEP: usize = 50;
 
 /// One item for lua/maintain/examine.lua. An unreadable item has no lane.
-struct ItemToExamine {
+struct DoctorCheckItem {
     /// `entry`, `lease` or `record`.
     category: &'static str,
     lane: Option<Lane>,
@@ -36,7 +36,7 @@ impl DoctorRun<'_> {
                 while !reply.is_empty() {
                     let member = reply.next_bytes()?.to_vec();
                     let _score = reply.next_value()?;
-                    items.push(ItemToExamine {
+                    items.push(DoctorCheckItem {
                         category: "entry",
                         lane: Some(index.lane.clone()),
                         location: index.position.to_string(),
@@ -70,7 +70,7 @@ impl DoctorRun<'_> {
                     queue: lease.queue,
                     kind: lease.kind,
                 });
-                items.push(ItemToExamine {
+                items.push(DoctorCheckItem {
                     category: "lease",
                     lane,
                     location: record_id,
@@ -108,7 +108,7 @@ impl DoctorRun<'_> {
                     self.sequence_max = self.sequence_max.max(record);
                     lane = lane_of_record(&value);
                 }
-                items.push(ItemToExamine {
+                items.push(DoctorCheckItem {
                     category: "record",
                     lane,
                     location: record_id,
@@ -157,7 +157,7 @@ impl DoctorRun<'_> {
     /// Checks the items with lua/maintain/examine.lua, and adds its findings.
     async fn examine_items(
         &mut self,
-        items: &[ItemToExamine],
+        items: &[DoctorCheckItem],
         step_size: usize,
     ) -> Result<(), StoreError> {
         for chunk in items.chunks(step_size) {

@@ -2,12 +2,12 @@
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_store::{DoctorFinding, Lane, Severity, StoreError};
+use hourhand_store::{DoctorFinding, FindingSeverity, Lane, StoreError};
 use redis::Value;
 
 use super::{DoctorRun, STEP_ITEMS};
 use crate::connection::{NO_ARGUMENTS, ResendPolicy};
-use crate::format::keys::{RedisKeyKind, RedisKeyNames, lane_of_size_counter, parse_lane};
+use crate::format::keys::{ParsedRedisKeyName, RedisKeyNames, lane_of_size_counter, parse_lane};
 use crate::format::lanes::NumberedLanes;
 use crate::format::reply::{ArrayReplyReader, into_number, into_text, unexpected_data};
 use crate::format::scan::{SCAN_START, scan_command, scan_keys_command};
@@ -127,7 +127,7 @@ impl DoctorRun<'_> {
 
         self.add_finding(DoctorFinding::around(
             "not-looked-at",
-            Severity::Warning,
+            FindingSeverity::Warning,
             format!("keys {}", self.store.keys.pattern()),
             format!(
                 "{} of the {key_count} keys in this database were checked for unlisted names of ours in {} s",
@@ -182,7 +182,7 @@ impl DoctorRun<'_> {
                 "wrong-type",
                 format!("it is a {redis_type}: expected a {expected}"),
             ),
-            None if key_kind == RedisKeyKind::Unknown => {
+            None if key_kind == ParsedRedisKeyName::Unknown => {
                 let place = format!("key {}", String::from_utf8_lossy(key));
                 self.add_finding(DoctorFinding::stranger(
                     place,
@@ -190,12 +190,12 @@ impl DoctorRun<'_> {
                 ));
                 return Ok(());
             }
-            _ if key_kind == RedisKeyKind::StoredReply && !expires => (
+            _ if key_kind == ParsedRedisKeyName::StoredReply && !expires => (
                 "unknown-name",
                 "the answer to an old call never expires".to_owned(),
             ),
             _ => {
-                if let RedisKeyKind::State(bucket) = key_kind {
+                if let ParsedRedisKeyName::State(bucket) = key_kind {
                     self.buckets.insert(bucket);
                 } else {
                     self.indexes.extend(as_lane_index(key_kind, key));
@@ -330,11 +330,10 @@ fn to_byte_keys(keys: &[String]) -> Vec<Vec<u8>> {
 }
 
 /// Returns the index with this key; `None` if the key is no due or finished index.
-fn as_lane_index(key_kind: RedisKeyKind, key: &[u8]) -> Option<LaneIndexKey> {
+fn as_lane_index(key_kind: ParsedRedisKeyName, key: &[u8]) -> Option<LaneIndexKey> {
     let (lane, position) = match key_kind {
-        RedisKeyKind::DueIndex(lane, position) | RedisKeyKind::FinishedIndex(lane, position) => {
-            (lane, position)
-        }
+        ParsedRedisKeyName::DueIndex(lane, position)
+        | ParsedRedisKeyName::FinishedIndex(lane, position) => (lane, position),
         _ => return None,
     };
     Some(LaneIndexKey {

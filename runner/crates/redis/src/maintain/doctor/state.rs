@@ -83,7 +83,7 @@ impl DoctorRun<'_> {
 
             let mut changes = redis::pipe();
             if self.repair {
-                self.queue_bucket_repair(&mut changes, bucket, &scanned, &metadata);
+                self.add_bucket_repair_commands(&mut changes, bucket, &scanned, &metadata);
             }
             if self.commit_if_unchanged(connection, changes).await? {
                 self.sequence_max = self.sequence_max.max(scanned.version_max);
@@ -146,7 +146,7 @@ impl DoctorRun<'_> {
     }
 
     /// Adds the commands that quarantine unreadable entries and correct the bucket's metadata.
-    fn queue_bucket_repair(
+    fn add_bucket_repair_commands(
         &self,
         pipe: &mut Pipeline,
         bucket: &str,

@@ -1,6 +1,6 @@
 //! Derives findings from a server's replies to INFO and CONFIG. Does no IO.
 
-use hourhand_store::{DoctorFinding, Severity};
+use hourhand_store::{DoctorFinding, FindingSeverity};
 
 use super::server::{PersistenceMode, RedisServerInfo};
 
@@ -55,7 +55,7 @@ impl FindingCollector<'_> {
     fn warning(&mut self, check: &'static str, message: impl Into<String>, fix: impl Into<String>) {
         self.list.push(DoctorFinding::around(
             check,
-            Severity::Warning,
+            FindingSeverity::Warning,
             self.place,
             message,
             fix,
@@ -65,7 +65,7 @@ impl FindingCollector<'_> {
     fn error(&mut self, check: &'static str, message: impl Into<String>, fix: impl Into<String>) {
         self.list.push(DoctorFinding::around(
             check,
-            Severity::Error,
+            FindingSeverity::Error,
             self.place,
             message,
             fix,
@@ -391,8 +391,8 @@ mod tests {
             "{findings:?}"
         );
         let severity = |finding: &DoctorFinding| match finding.severity {
-            Severity::Error => "error",
-            Severity::Warning => "warning",
+            FindingSeverity::Error => "error",
+            FindingSeverity::Warning => "warning",
         };
         findings
             .iter()

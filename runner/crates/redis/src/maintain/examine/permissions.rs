@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use hourhand_store::{
-    ApiTokenStore, DoctorFinding, MinuteCountStore, ScheduleStore, Severity, StoreError,
+    ApiTokenStore, DoctorFinding, FindingSeverity, MinuteCountStore, ScheduleStore, StoreError,
     StoreErrorCause,
 };
 
@@ -114,7 +114,7 @@ impl RedisStore {
                         .advice_to_grant(&format!("+eval +evalsha '~{}:*'", self.keys.namespace()));
                     return Ok(vec![DoctorFinding::around(
                         "access",
-                        Severity::Error,
+                        FindingSeverity::Error,
                         place,
                         message,
                         fix,
@@ -141,7 +141,7 @@ impl RedisStore {
                 "it has no command WAIT, which wait_replicas needs: no enqueue is acknowledged";
             findings.push(DoctorFinding::around(
                 "replication",
-                Severity::Error,
+                FindingSeverity::Error,
                 place,
                 message,
                 "set wait_replicas to 0",
@@ -201,7 +201,7 @@ impl RedisStore {
                 Err(error) if error.is_caused_by(StoreErrorCause::Permission) => {
                     findings.push(DoctorFinding::around(
                         "access",
-                        Severity::Warning,
+                        FindingSeverity::Warning,
                         self.connection.label(),
                         format!("this user may not use the key {keys}: {consequence}"),
                         server.advice_to_grant(&format!("'~{keys}'")),
@@ -236,7 +236,7 @@ fn commands_to_check(channel: &str, waits_for_replicas: bool) -> Vec<&str> {
 
 /// The feature that needs a command, in the order of the findings.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum CommandPurpose {
+enum FeatureNeedingRedisCommand {
     Jobs,
     Replicas,
     Gates,
@@ -245,7 +245,7 @@ enum CommandPurpose {
     WakeUps,
 }
 
-impl CommandPurpose {
+impl FeatureNeedingRedisCommand {
     fn for_command(command: &str) -> Self {
         if REPLICA_COMMANDS.contains(&command) {
             Self::Replicas
@@ -262,10 +262,10 @@ impl CommandPurpose {
         }
     }
 
-    fn severity_if_refused(self) -> Severity {
+    fn severity_if_refused(self) -> FindingSeverity {
         match self {
-            Self::Jobs | Self::Replicas => Severity::Error,
-            Self::Gates | Self::Replays | Self::Doctor | Self::WakeUps => Severity::Warning,
+            Self::Jobs | Self::Replicas => FindingSeverity::Error,
+            Self::Gates | Self::Replays | Self::Doctor | Self::WakeUps => FindingSeverity::Warning,
         }
     }
 
@@ -302,16 +302,16 @@ fn findings_for_refused(
         let fix = server.advice_to_grant(&format!("'~{namespace}:*'{grants}"));
         return vec![DoctorFinding::around(
             "access",
-            Severity::Error,
+            FindingSeverity::Error,
             place,
             message,
             fix,
         )];
     }
 
-    let mut by_feature: BTreeMap<CommandPurpose, Vec<String>> = BTreeMap::new();
+    let mut by_feature: BTreeMap<FeatureNeedingRedisCommand, Vec<String>> = BTreeMap::new();
     for command in refused {
-        let feature = CommandPurpose::for_command(command);
+        let feature = FeatureNeedingRedisCommand::for_command(command);
         by_feature
             .entry(feature)
             .or_default()
@@ -322,7 +322,7 @@ fn findings_for_refused(
     for (feature, names) in by_feature {
         let grants: Vec<String> = names.iter().map(|name| format!("+{name}")).collect();
         let mut rules = grants.join(" ");
-        if feature == CommandPurpose::WakeUps {
+        if feature == FeatureNeedingRedisCommand::WakeUps {
             rules += &format!(" '&{namespace}:*'");
         }
 
@@ -369,15 +369,24 @@ mod tests {
         assert_eq!(
             fixes,
             [
-                (Severity::Error, "redis-cli ACL SETUSER <user> +hset +time"),
                 (
-                    Severity::Error,
+                    FindingSeverity::Error,
+                    "redis-cli ACL SETUSER <user> +hset +time"
+                ),
+                (
+                    FindingSeverity::Error,
                     "redis-cli ACL SETUSER <user> +expire +wait"
                 ),
-                (Severity::Warning, "redis-cli ACL SETUSER <user> +zlexcount"),
-                (Severity::Warning, "redis-cli ACL SETUSER <user> +scan"),
                 (
-                    Severity::Warning,
+                    FindingSeverity::Warning,
+                    "redis-cli ACL SETUSER <user> +zlexcount"
+                ),
+                (
+                    FindingSeverity::Warning,
+                    "redis-cli ACL SETUSER <user> +scan"
+                ),
+                (
+                    FindingSeverity::Warning,
                     "redis-cli ACL SETUSER <user> +publish '&shop:*'"
                 ),
             ]

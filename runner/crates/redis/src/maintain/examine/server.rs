@@ -231,7 +231,7 @@ impl RedisServerInfo {
     }
 
     /// Adds the useful values to the doctor's report.
-    pub(super) fn add_facts(&self, values: &mut DiagnosticValues) {
+    pub(super) fn add_diagnostic_values(&self, values: &mut DiagnosticValues) {
         let text = |name| self.info(name).map(str::to_owned);
         values.add_known("version", text("redis_version"));
         values.add_known("valkey_version", text("valkey_version"));

@@ -8,7 +8,7 @@ use wit_parser::abi::{WasmSignature, WasmType};
 use super::GuestHeap;
 use super::types::{FromGuest, ToGuest};
 use super::values::GuestValueWriter;
-use crate::attempt::guest::GuestState;
+use crate::attempt::guest::GuestInstanceData;
 use crate::module::world;
 
 /// How a core module calls one host function.
@@ -50,7 +50,7 @@ impl HostFunctionAbi {
 
     pub(crate) fn read_arguments<A: FromGuest>(
         self,
-        caller: &Caller<'_, GuestState>,
+        caller: &Caller<'_, GuestInstanceData>,
         core_arguments: &[Val],
     ) -> Result<A> {
         let reader = caller_heap(caller)?.reader(caller.as_context());
@@ -64,12 +64,12 @@ impl HostFunctionAbi {
     /// Passes results of any size to the guest.
     pub(crate) async fn write_results<R: ToGuest + Sync>(
         self,
-        mut caller: Caller<'_, GuestState>,
+        mut caller: Caller<'_, GuestInstanceData>,
         arguments: &[Val],
         core_results: &mut [Val],
         results: &R,
     ) -> Result<()> {
-        if R::LAYOUT.flat <= 1 {
+        if R::LAYOUT.flat_count <= 1 {
             return self.write_flat_result(core_results, results);
         }
 
@@ -89,7 +89,7 @@ impl HostFunctionAbi {
         results: &R,
     ) -> Result<()> {
         let (Some(ty), [result]) = (self.result, core_results) else {
-            return if R::LAYOUT.flat == 0 {
+            return if R::LAYOUT.flat_count == 0 {
                 Ok(())
             } else {
                 Err(Error::msg("the results need memory"))
@@ -128,7 +128,7 @@ fn as_address(argument: Option<&Val>) -> Result<u32> {
 }
 
 /// The heap of the caller, if it may call the host now.
-fn caller_heap<'a>(caller: &'a Caller<'_, GuestState>) -> Result<&'a Arc<GuestHeap>> {
+fn caller_heap<'a>(caller: &'a Caller<'_, GuestInstanceData>) -> Result<&'a Arc<GuestHeap>> {
     let heap = caller.data().heap.as_ref();
     heap.ok_or_else(|| {
         Error::msg("the module called the host from its allocator, or outside of its handler")

@@ -4,7 +4,7 @@ use wasmtime::Val;
 use wit_parser::{Resolve, SizeAlign, Type, TypeDefKind};
 
 use super::types::{FromGuest, ToGuest};
-use super::values::{CopyLimitError, GuestValueReader, GuestValueWriter};
+use super::values::{GuestCopyLimitError, GuestValueReader, GuestValueWriter};
 use crate::module::world;
 
 /// Panics unless the type of `wit/job.wit` with this name has these fields or cases, in this order.
@@ -116,7 +116,7 @@ fn nested_lists_and_variants_are_read_as_they_were_written() {
         GuestValueReader::new(&memory, 100)
             .read_at::<NestedListSample>(0)
             .unwrap_err()
-            .is::<CopyLimitError>()
+            .is::<GuestCopyLimitError>()
     );
     assert!(
         GuestValueReader::new(&memory[..memory.len() - 1], 1_000)

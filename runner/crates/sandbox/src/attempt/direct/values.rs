@@ -15,7 +15,7 @@ const POINTER_BYTES: usize = 4;
 /// A call or a result has more bytes than the host copies at once.
 #[derive(Debug, thiserror::Error)]
 #[error("too much data at once")]
-pub(crate) struct CopyLimitError;
+pub(crate) struct GuestCopyLimitError;
 
 /// The space that a value of a type takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub(crate) struct AbiLayout {
     pub(super) size: usize,
     pub(super) align: usize,
     /// The number of core arguments, if the value is not passed in memory.
-    pub(super) flat: usize,
+    pub(super) flat_count: usize,
 }
 
 impl AbiLayout {
@@ -32,14 +32,14 @@ impl AbiLayout {
     pub(super) const LIST: Self = Self {
         size: 8,
         align: 4,
-        flat: 2,
+        flat_count: 2,
     };
 
     pub(super) const fn number(bytes: usize) -> Self {
         Self {
             size: bytes,
             align: bytes,
-            flat: 1,
+            flat_count: 1,
         }
     }
 
@@ -48,12 +48,12 @@ impl AbiLayout {
         let mut record = Self {
             size: 0,
             align: 1,
-            flat: 0,
+            flat_count: 0,
         };
         while let [field, rest @ ..] = fields {
             record.size = record.size.next_multiple_of(field.align) + field.size;
             record.align = const_max(record.align, field.align);
-            record.flat += field.flat;
+            record.flat_count += field.flat_count;
             fields = rest;
         }
 
@@ -69,7 +69,7 @@ impl AbiLayout {
         while let [payload, rest @ ..] = payloads {
             union.size = const_max(union.size, payload.size);
             union.align = const_max(union.align, payload.align);
-            union.flat = const_max(union.flat, payload.flat);
+            union.flat_count = const_max(union.flat_count, payload.flat_count);
             payloads = rest;
         }
         Self::record(&[Self::number(1), union])
@@ -111,22 +111,22 @@ fn checked_range(memory: &[u8], address: u32, align: usize, bytes: usize) -> Res
 pub(crate) struct GuestValueReader<'a> {
     memory: &'a [u8],
     /// The core arguments of a call, while the value is read from them and not from memory.
-    flat: Option<&'a [Val]>,
+    core_arguments: Option<&'a [Val]>,
     /// The index of the next argument, or the next address.
-    next: usize,
+    position: usize,
     /// How many bytes may still be copied. Many texts may be the same piece of memory.
     bytes_left: usize,
 }
 
 /// Reads one case of a variant.
-type VariantCaseReader<T> = fn(&mut GuestValueReader<'_>) -> Result<T>;
+type WitVariantCaseReadFn<T> = fn(&mut GuestValueReader<'_>) -> Result<T>;
 
 impl<'a> GuestValueReader<'a> {
     pub(super) fn new(memory: &'a [u8], bytes_max: usize) -> Self {
         Self {
             memory,
-            flat: None,
-            next: 0,
+            core_arguments: None,
+            position: 0,
             bytes_left: bytes_max,
         }
     }
@@ -134,7 +134,7 @@ impl<'a> GuestValueReader<'a> {
     /// Reads a value from core arguments.
     pub(super) fn read_from_arguments<T: FromGuest>(self, arguments: &'a [Val]) -> Result<T> {
         T::read(&mut Self {
-            flat: Some(arguments),
+            core_arguments: Some(arguments),
             ..self
         })
     }
@@ -142,25 +142,28 @@ impl<'a> GuestValueReader<'a> {
     /// Reads the value at an address.
     pub(super) fn read_at<T: FromGuest>(self, address: u32) -> Result<T> {
         let next = checked_range(self.memory, address, T::LAYOUT.align, T::LAYOUT.size)?.start;
-        T::read(&mut Self { next, ..self })
+        T::read(&mut Self {
+            position: next,
+            ..self
+        })
     }
 
     /// The bits of a number of this size. A core argument may have more bits, which the caller drops.
     pub(super) fn read_number(&mut self, bytes: usize) -> Result<u64> {
         let out_of_range = || Error::msg("a field is outside of its value");
         let position = self.align(bytes);
-        let Some(arguments) = self.flat else {
-            self.next = position + bytes;
+        let Some(arguments) = self.core_arguments else {
+            self.position = position + bytes;
             let mut bits = [0; 8];
             let field = self
                 .memory
-                .get(position..self.next)
+                .get(position..self.position)
                 .ok_or_else(out_of_range)?;
             bits[..bytes].copy_from_slice(field);
             return Ok(u64::from_le_bytes(bits));
         };
 
-        self.next = position + 1;
+        self.position = position + 1;
         match arguments.get(position) {
             Some(Val::I32(number)) => Ok(number.cast_unsigned().into()),
             Some(Val::I64(number)) => Ok(number.cast_unsigned()),
@@ -178,19 +181,19 @@ impl<'a> GuestValueReader<'a> {
         let start = self.align(layout.align);
         let record = fields(self)?;
 
-        let width = if self.flat.is_some() {
-            layout.flat
+        let width = if self.core_arguments.is_some() {
+            layout.flat_count
         } else {
             layout.size
         };
-        self.next = start + width;
+        self.position = start + width;
         Ok(record)
     }
 
     pub(crate) fn read_variant<T>(
         &mut self,
         layout: AbiLayout,
-        cases: &[VariantCaseReader<T>],
+        cases: &[WitVariantCaseReadFn<T>],
     ) -> Result<T> {
         self.read_record(layout, |reader| {
             let case = reader.read_number(1)? as u32;
@@ -214,8 +217,8 @@ impl<'a> GuestValueReader<'a> {
     pub(super) fn read_list<T: FromGuest>(&mut self) -> Result<Vec<T>> {
         let (range, length) = self.locate_elements::<T>()?;
         let mut elements = Self {
-            flat: None,
-            next: range.start,
+            core_arguments: None,
+            position: range.start,
             ..*self
         };
         let list = (0..length).map(|_| T::read(&mut elements)).collect();
@@ -235,21 +238,21 @@ impl<'a> GuestValueReader<'a> {
         self.bytes_left = self
             .bytes_left
             .checked_sub(host_bytes)
-            .ok_or(CopyLimitError)?;
+            .ok_or(GuestCopyLimitError)?;
         Ok((range, length))
     }
 
     /// Skips padding, and returns the next position. Core arguments have no padding.
     fn align(&mut self, alignment: usize) -> usize {
-        if self.flat.is_none() {
-            self.next = self.next.next_multiple_of(alignment);
+        if self.core_arguments.is_none() {
+            self.position = self.position.next_multiple_of(alignment);
         }
-        self.next
+        self.position
     }
 }
 
 /// Bytes that need one allocation in the guest: a value, or the elements of a list in it.
-pub(super) struct GuestMemoryBlock<'a> {
+pub(super) struct BytesToCopyToGuest<'a> {
     pub(super) bytes: Cow<'a, [u8]>,
     pub(super) align: usize,
     /// The number of the earlier block that points to this one. The value itself is block 0.
@@ -258,7 +261,7 @@ pub(super) struct GuestMemoryBlock<'a> {
     pub(super) pointer_offset: usize,
 }
 
-impl GuestMemoryBlock<'_> {
+impl BytesToCopyToGuest<'_> {
     pub(super) fn write(&self, memory: &mut [u8], address: u32) -> Result<()> {
         let range = checked_range(memory, address, self.align, self.bytes.len())?;
         memory[range].copy_from_slice(&self.bytes);
@@ -271,23 +274,23 @@ impl GuestMemoryBlock<'_> {
 pub(crate) struct GuestValueWriter<'a> {
     /// The block that is being written, and its number.
     bytes: Vec<u8>,
-    current: usize,
+    current_block: usize,
     /// The blocks from 1 on.
-    lists: Vec<GuestMemoryBlock<'a>>,
+    lists: Vec<BytesToCopyToGuest<'a>>,
 }
 
 impl<'a> GuestValueWriter<'a> {
     /// The block of the value itself, and those of its lists.
     pub(super) fn lay_out<T: ToGuest>(
         value: &'a T,
-    ) -> (GuestMemoryBlock<'a>, Vec<GuestMemoryBlock<'a>>) {
+    ) -> (BytesToCopyToGuest<'a>, Vec<BytesToCopyToGuest<'a>>) {
         let mut writer = Self {
             bytes: Vec::with_capacity(T::LAYOUT.size),
             ..Self::default()
         };
 
         value.write(&mut writer);
-        let root = GuestMemoryBlock {
+        let root = BytesToCopyToGuest {
             bytes: writer.bytes.into(),
             align: T::LAYOUT.align,
             parent_block: 0,
@@ -330,7 +333,7 @@ impl<'a> GuestValueWriter<'a> {
 
         // Switch to the new block while the elements are written.
         let list_bytes = Vec::with_capacity(T::LAYOUT.size * list.len());
-        let outer_block = std::mem::replace(&mut self.current, list_block);
+        let outer_block = std::mem::replace(&mut self.current_block, list_block);
         let outer_bytes = std::mem::replace(&mut self.bytes, list_bytes);
         for element in list {
             element.write(self);
@@ -338,7 +341,7 @@ impl<'a> GuestValueWriter<'a> {
 
         let list_bytes = std::mem::replace(&mut self.bytes, outer_bytes);
         self.lists[list_block - 1].bytes = list_bytes.into();
-        self.current = outer_block;
+        self.current_block = outer_block;
     }
 
     /// Writes the length of a list, and leaves room for its address. A length beyond 32 bits fails at the allocation.
@@ -347,10 +350,10 @@ impl<'a> GuestValueWriter<'a> {
         self.write_number(POINTER_BYTES, 0);
         self.write_number(POINTER_BYTES, length as u64);
 
-        self.lists.push(GuestMemoryBlock {
+        self.lists.push(BytesToCopyToGuest {
             bytes,
             align,
-            parent_block: self.current,
+            parent_block: self.current_block,
             pointer_offset,
         });
     }

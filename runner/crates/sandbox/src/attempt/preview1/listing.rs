@@ -22,7 +22,7 @@ use wasmtime_wasi::p1::{WasiP1Ctx, wasi_snapshot_preview1 as wasi};
 use wiggle::GuestMemory;
 
 use super::{AlignedScratchMemory, SUCCESS, exported_memory, guest_slice, read_u32, write_u32};
-use crate::attempt::guest::GuestState;
+use crate::attempt::guest::GuestInstanceData;
 
 // Error codes of preview 1.
 const ERRNO_BADF: i32 = 8;
@@ -100,7 +100,7 @@ fn file_type_code(kind: FileType) -> u8 {
 /// Fills the guest's buffer with the entries after the first `cookie`, and writes the number of
 /// bytes to `used_address`. Returns an error code.
 pub(super) async fn fd_readdir(
-    mut caller: Caller<'_, GuestState>,
+    mut caller: Caller<'_, GuestInstanceData>,
     fd: i32,
     buffer_address: u32,
     length: u32,
@@ -116,8 +116,8 @@ pub(super) async fn fd_readdir(
         };
         let threads = Arc::clone(open_files.threads());
         let dir = match find_directory(&mut state.wasi, fd).await? {
-            DirectoryLookup::Found(dir) => dir,
-            DirectoryLookup::Failed { errno } => return Ok(errno),
+            DirectoryOrErrno::Found(dir) => dir,
+            DirectoryOrErrno::Failed { errno } => return Ok(errno),
         };
         let Some(Ok(listing)) = threads
             .run_blocking(move || DirectoryListing::read_from(&dir))
@@ -145,14 +145,14 @@ pub(super) async fn fd_readdir(
     Ok(SUCCESS)
 }
 
-enum DirectoryLookup {
+enum DirectoryOrErrno {
     Found(Arc<File>),
     Failed { errno: i32 },
 }
 
 /// The directory behind a descriptor, or an error code. wasmtime-wasi doesn't expose it, so this opens `.` in the
 /// directory and finds the new handle in the resource table.
-async fn find_directory(context: &mut WasiP1Ctx, fd: i32) -> wasmtime::Result<DirectoryLookup> {
+async fn find_directory(context: &mut WasiP1Ctx, fd: i32) -> wasmtime::Result<DirectoryOrErrno> {
     const MUST_BE_A_DIRECTORY: i32 = 2;
     const RIGHTS_READ_AND_READDIR: i64 = 1 << 1 | 1 << 14;
     const PATH_ADDRESS: i32 = 0;
@@ -180,7 +180,7 @@ async fn find_directory(context: &mut WasiP1Ctx, fd: i32) -> wasmtime::Result<Di
     )
     .await?;
     if errno != SUCCESS {
-        return Ok(DirectoryLookup::Failed { errno });
+        return Ok(DirectoryOrErrno::Failed { errno });
     }
 
     let new_dir =
@@ -189,8 +189,8 @@ async fn find_directory(context: &mut WasiP1Ctx, fd: i32) -> wasmtime::Result<Di
     wasi::fd_close(context, &mut GuestMemory::Unshared(scratch), new_fd).await?;
 
     Ok(match new_dir {
-        Some(dir) => DirectoryLookup::Found(dir),
-        None => DirectoryLookup::Failed { errno: ERRNO_BADF },
+        Some(dir) => DirectoryOrErrno::Found(dir),
+        None => DirectoryOrErrno::Failed { errno: ERRNO_BADF },
     })
 }
 
@@ -222,7 +222,8 @@ mod tests {
             .unwrap();
         let mut context = builder.build_p1();
 
-        let DirectoryLookup::Found(dir) = find_directory(&mut context, PREOPENED_FD).await.unwrap()
+        let DirectoryOrErrno::Found(dir) =
+            find_directory(&mut context, PREOPENED_FD).await.unwrap()
         else {
             panic!("the directory is not in the resource table");
         };

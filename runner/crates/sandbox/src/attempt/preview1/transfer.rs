@@ -11,7 +11,7 @@ use wasmtime_wasi::p1::wasi_snapshot_preview1 as wasi;
 use wiggle::GuestMemory;
 
 use super::{COPY_BYTES_MAX, SUCCESS, exported_memory, read_u32, write_u32};
-use crate::attempt::guest::GuestState;
+use crate::attempt::guest::GuestInstanceData;
 
 /// The most that one call of wasmtime-wasi copies, in bytes.
 const PIECE_BYTES: u32 = 1 << 20;
@@ -58,7 +58,7 @@ impl FileIoOperation {
     /// Reads or writes in pieces of at most [`PIECE_BYTES`]. Returns an error code.
     pub(super) async fn run(
         self,
-        mut caller: Caller<'_, GuestState>,
+        mut caller: Caller<'_, GuestInstanceData>,
         args: FileIoArguments,
     ) -> wasmtime::Result<i32> {
         let memory = exported_memory(&mut caller)?;
@@ -118,7 +118,7 @@ impl FileIoOperation {
     async fn call_wasmtime_wasi(
         self,
         bytes: &mut [u8],
-        state: &mut GuestState,
+        state: &mut GuestInstanceData,
         args: FileIoArguments,
     ) -> wasmtime::Result<i32> {
         let FileIoArguments {

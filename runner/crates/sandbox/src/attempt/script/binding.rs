@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 
 use crate::GuestJob;
 use crate::module::script::{
-    JobFieldParameter, JobTimestampKind, SqlParameterSource, SqlScriptStatement, TimestampFormat,
+    JobTimestampKind, SqlJobFieldParameter, SqlParameterSource, SqlScriptStatement, TimestampFormat,
 };
 
 /// The size of all parameters together, in bytes. A file can name one large value many times.
@@ -71,14 +71,14 @@ pub(super) fn bind_parameters(
     Ok(per_statement)
 }
 
-fn job_field_value(field: JobFieldParameter, job: &GuestJob) -> Result<SqlValue, String> {
+fn job_field_value(field: SqlJobFieldParameter, job: &GuestJob) -> Result<SqlValue, String> {
     let (text, time_format) = match field {
-        JobFieldParameter::JobId => return Ok(SqlValue::Text(job.id.clone())),
-        JobFieldParameter::Attempt => return Ok(SqlValue::Integer(job.attempt.into())),
-        JobFieldParameter::Time(JobTimestampKind::Enqueued, time_format) => {
+        SqlJobFieldParameter::JobId => return Ok(SqlValue::Text(job.id.clone())),
+        SqlJobFieldParameter::Attempt => return Ok(SqlValue::Integer(job.attempt.into())),
+        SqlJobFieldParameter::Time(JobTimestampKind::Enqueued, time_format) => {
             (Some(rfc3339(job.enqueued_ms)), time_format)
         }
-        JobFieldParameter::Time(JobTimestampKind::Scheduled, time_format) => {
+        SqlJobFieldParameter::Time(JobTimestampKind::Scheduled, time_format) => {
             let scheduled_for = ReservedMetadata::new(&job.meta)
                 .scheduled_for()
                 .map(str::to_owned);

@@ -7,14 +7,14 @@ use wasmtime_wasi_http::Error;
 use crate::capabilities::gateway::HttpMock;
 
 use super::body::{GuestRequestBody, read_whole_body};
-use super::connect::ConnectionRoute;
-use super::job_requests::JobHttpContext;
-use super::log::{BodyEnd, HttpExchangeRecorder, ReplayedResponse};
+use super::connect::PooledConnectionRouteKey;
+use super::job_requests::AttemptHttpTracker;
+use super::log::{HttpExchangeRecorder, ReplayedResponse, ResponseBodyEnding};
 use super::request_error::HttpRequestError;
 use super::target::RequestTarget;
 
 /// A buffered response, and how its body ends.
-pub(super) type BufferedResponse = (Response<Bytes>, BodyEnd<HttpRequestError>);
+pub(super) type BufferedResponse = (Response<Bytes>, ResponseBodyEnding<HttpRequestError>);
 
 /// The absolute URI of a request.
 pub(super) fn absolute_uri(uri: &Uri, target: &RequestTarget) -> Result<Uri, HttpRequestError> {
@@ -30,7 +30,7 @@ pub(super) fn absolute_uri(uri: &Uri, target: &RequestTarget) -> Result<Uri, Htt
 /// Reads the whole request and returns the response recorded in the journal.
 pub(super) async fn replay_response(
     exchange: &HttpExchangeRecorder,
-    job: &JobHttpContext,
+    job: &AttemptHttpTracker,
     request: Request<GuestRequestBody>,
 ) -> Result<BufferedResponse, HttpRequestError> {
     let body = read_whole_body(request.into_body(), job).await?;
@@ -39,11 +39,11 @@ pub(super) async fn replay_response(
     match exchange.replay_response() {
         ReplayedResponse::Response(response, end) => {
             let end = match end {
-                BodyEnd::Complete => BodyEnd::Complete,
-                BodyEnd::Failed(failure) => {
-                    BodyEnd::Failed(HttpRequestError::from_recorded(&failure))
+                ResponseBodyEnding::Complete => ResponseBodyEnding::Complete,
+                ResponseBodyEnding::Failed(failure) => {
+                    ResponseBodyEnding::Failed(HttpRequestError::from_recorded(&failure))
                 }
-                BodyEnd::Stalled => BodyEnd::Stalled,
+                ResponseBodyEnding::Stalled => ResponseBodyEnding::Stalled,
             };
             Ok((response, end))
         }
@@ -55,11 +55,11 @@ pub(super) async fn replay_response(
 /// Reads the whole request and returns the mock's response.
 pub(super) async fn mock_response(
     mock: &dyn HttpMock,
-    job: &JobHttpContext,
+    job: &AttemptHttpTracker,
     target: &RequestTarget,
     request: Request<GuestRequestBody>,
 ) -> Result<Response<Bytes>, HttpRequestError> {
-    if let Err(denial) = ConnectionRoute::check_mocked(job, target) {
+    if let Err(denial) = PooledConnectionRouteKey::check_mocked(job, target) {
         let origin = target.origin();
         let reason = denial.reason;
         let warning = format!("mock: with these settings, a runner denies {origin}: {reason}");

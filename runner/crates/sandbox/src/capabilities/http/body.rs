@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use wasmtime_wasi_http::{Error, WasiBody};
 
-use super::job_requests::JobHttpContext;
+use super::job_requests::AttemptHttpTracker;
 use super::request_error::HttpRequestError;
 
 /// How many chunks of a body are buffered for its reader.
@@ -29,7 +29,7 @@ pub(super) struct GuestRequestBody {
 
 /// What a guest does first with its body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum BodyStart {
+pub(super) enum FirstRequestBodyAction {
     /// The guest writes a chunk.
     Written,
     /// The guest ends the body, so there is nothing to send.
@@ -54,7 +54,7 @@ impl GuestRequestBody {
     }
 
     /// Waits for what the guest does first with its body. Cancel-safe.
-    pub(super) async fn wait_for_start(&mut self) -> BodyStart {
+    pub(super) async fn wait_for_start(&mut self) -> FirstRequestBodyAction {
         if let (None, Some(body)) = (&self.first_frame, &mut self.body) {
             self.first_frame = body.frame().await;
             if !matches!(self.first_frame, Some(Ok(_))) {
@@ -63,9 +63,9 @@ impl GuestRequestBody {
         }
 
         match self.first_frame {
-            Some(Ok(_)) => BodyStart::Written,
-            Some(Err(_)) => BodyStart::Dropped,
-            None => BodyStart::Ended,
+            Some(Ok(_)) => FirstRequestBodyAction::Written,
+            Some(Err(_)) => FirstRequestBodyAction::Dropped,
+            None => FirstRequestBodyAction::Ended,
         }
     }
 
@@ -145,7 +145,7 @@ impl Drop for GuestRequestBody {
 /// Reads the whole body of a request that is answered without the network.
 pub(super) async fn read_whole_body(
     mut body: GuestRequestBody,
-    job: &JobHttpContext,
+    job: &AttemptHttpTracker,
 ) -> Result<Bytes, HttpRequestError> {
     let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {

@@ -12,23 +12,23 @@ use super::request_error::HttpRequestError;
 
 /// Stops the HTTP requests of all jobs once the runner's lease may have expired. Also holds the
 /// runtime for their I/O.
-pub(crate) struct SharedHttpClient {
+pub(crate) struct HttpLeaseGate {
     io: Option<Handle>,
-    permission: watch::Sender<RequestPermission>,
+    permission: watch::Sender<HttpAllowedUntil>,
 }
 
 /// Whether requests are allowed, and until when.
 #[derive(Debug, Clone, Copy)]
-struct RequestPermission {
+struct HttpAllowedUntil {
     is_allowed: bool,
     until: BootTime,
 }
 
-impl SharedHttpClient {
+impl HttpLeaseGate {
     pub(crate) fn new(io: Option<Handle>) -> Self {
         Self {
             io,
-            permission: watch::Sender::new(RequestPermission {
+            permission: watch::Sender::new(HttpAllowedUntil {
                 is_allowed: true,
                 until: BootTime::NEVER,
             }),
@@ -45,7 +45,7 @@ impl SharedHttpClient {
         let is_allowed = boot_time() < until;
         self.permission.send_if_modified(|permission| {
             let was_allowed = permission.is_allowed;
-            *permission = RequestPermission { is_allowed, until };
+            *permission = HttpAllowedUntil { is_allowed, until };
             was_allowed != is_allowed
         });
     }

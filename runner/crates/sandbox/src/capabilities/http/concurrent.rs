@@ -8,14 +8,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::steps::{
-    HeaderEncoding, RequestDeadline, RequestPhase, RequestWriter, request_deadline, with_deadline,
-    with_io_runtime,
+    HttpHeaderCharset, RequestDeadline, RequestPhase, RequestWriter, request_deadline,
+    with_deadline, with_io_runtime,
 };
-use super::waits::ExpectedWaitEnd;
+use super::waits::ReplayedHttpWakeCause;
 use crate::attempt::bindings::hourhand::job::http::{Fault, Request};
 use crate::attempt::bindings::hourhand::job::requests::{self as wit, Event};
 use crate::attempt::direct::variant;
-use crate::attempt::guest::GuestState;
+use crate::attempt::guest::GuestInstanceData;
 use crate::capabilities::HostLinkers;
 
 variant!(wit::Event { Writable, Response(response), Piece(piece), Failed(fault) });
@@ -32,7 +32,7 @@ pub(super) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
 
 /// The open requests of a guest. The one whose last event is oldest comes first, so none starves.
 #[derive(Default)]
-pub(super) struct ConcurrentRequests {
+pub(super) struct GuestOpenHttpRequests {
     running: Vec<OpenRequest<RequestEventFuture>>,
     /// The requests that wait for the next piece of their body.
     writable: Vec<OpenRequest<RequestWriter>>,
@@ -41,14 +41,14 @@ pub(super) struct ConcurrentRequests {
 
 struct OpenRequest<T> {
     number: u32,
-    timeout: Option<RequestDeadline>,
+    deadline: Option<RequestDeadline>,
     state: T,
 }
 
 /// Resolves to the next event of a request, and the phase that follows it.
 type RequestEventFuture = BoxFuture<'static, (Event, Option<RequestPhase>)>;
 
-impl ConcurrentRequests {
+impl GuestOpenHttpRequests {
     pub(super) fn open_count(&self) -> usize {
         self.running.len() + self.writable.len()
     }
@@ -69,7 +69,7 @@ impl ConcurrentRequests {
 
         self.running.push(OpenRequest {
             number,
-            timeout: deadline,
+            deadline,
             state,
         });
     }
@@ -99,14 +99,12 @@ impl ConcurrentRequests {
             }
 
             let OpenRequest {
-                number,
-                timeout: deadline,
-                ..
+                number, deadline, ..
             } = self.running.remove(index);
             match next {
                 Some(RequestPhase::Sending(state)) => self.writable.push(OpenRequest {
                     number,
-                    timeout: deadline,
+                    deadline,
                     state,
                 }),
                 Some(receiving) => self.start_phase(number, deadline, receiving, Vec::new()),
@@ -130,7 +128,10 @@ async fn advance_request(
 ) -> Result<Event, Fault> {
     match phase {
         RequestPhase::Sending(writer) => {
-            match writer.advance(piece, HeaderEncoding::Latin1, next).await? {
+            match writer
+                .advance(piece, HttpHeaderCharset::Latin1, next)
+                .await?
+            {
                 Some(response) => Ok(Event::Response(response)),
                 None => Ok(Event::Writable),
             }
@@ -143,12 +144,12 @@ async fn advance_request(
     }
 }
 
-fn open_requests_max(guest: &GuestState) -> u32 {
+fn open_requests_max(guest: &GuestInstanceData) -> u32 {
     guest.capabilities.grants().http.connections_max.max(1)
 }
 
 async fn start_request(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     (request,): (Request,),
 ) -> wasmtime::Result<Result<u32, Fault>> {
     let max = open_requests_max(guest);
@@ -161,7 +162,7 @@ async fn start_request(
     }
 
     let (writer, first_piece) =
-        match RequestWriter::begin(&mut http.hooks, request, HeaderEncoding::Latin1) {
+        match RequestWriter::begin(&mut http.hooks, request, HttpHeaderCharset::Latin1) {
             Ok(begun) => begun,
             Err(fault) => return Ok(Err(fault)),
         };
@@ -174,7 +175,7 @@ async fn start_request(
 }
 
 async fn write_body(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     (number, piece): (u32, Vec<u8>),
 ) -> wasmtime::Result<Result<(), Fault>> {
     let requests = &mut guest.capabilities.http.concurrent;
@@ -189,11 +190,11 @@ async fn write_body(
     };
 
     let OpenRequest {
-        timeout: deadline,
+        deadline,
         state: writer,
         ..
     } = requests.writable.remove(index);
-    if let Err(fault) = writer.check(&piece) {
+    if let Err(fault) = writer.check_next_piece(&piece) {
         return Ok(Err(fault));
     }
 
@@ -202,7 +203,7 @@ async fn write_body(
 }
 
 async fn wait_for_event(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     (timeout_ns,): (Option<u64>,),
 ) -> wasmtime::Result<Option<(u32, Event)>> {
     let http = &mut guest.capabilities.http;
@@ -220,7 +221,7 @@ async fn wait_for_event(
     let is_running = |number| http.concurrent.is_running(number);
     let expected_end = match log {
         Some(log) => log.lock().next_expected_end(timeout_ms, is_running),
-        None => ExpectedWaitEnd::Any,
+        None => ReplayedHttpWakeCause::Any,
     };
     let admits = |number| log.is_none_or(|log| log.lock().admits(expected_end, number));
 
@@ -248,7 +249,7 @@ async fn wait_for_event(
     Ok(event)
 }
 
-async fn abort_request(guest: &mut GuestState, (number,): (u32,)) {
+async fn abort_request(guest: &mut GuestInstanceData, (number,): (u32,)) {
     let requests = &mut guest.capabilities.http.concurrent;
     requests.running.retain(|request| request.number != number);
     requests.writable.retain(|request| request.number != number);

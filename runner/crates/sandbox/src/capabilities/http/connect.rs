@@ -25,9 +25,9 @@ use self::certificate::ClientCertificate;
 use self::proxy::HttpProxy;
 use self::resolve::{DnsResolver, SystemResolver};
 use super::address;
-use super::job_requests::JobHttpContext;
+use super::job_requests::AttemptHttpTracker;
 use super::network::stream::{CountingSocket, MaybeTlsStream};
-use super::origin::Scheme;
+use super::origin::HttpScheme;
 use super::request_error::HttpRequestError;
 use super::target::{RequestTarget, TargetHost};
 
@@ -39,7 +39,7 @@ const LOCAL_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All that a connection depends on. Only requests with equal routes share one, so a changed manifest applies at once.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct ConnectionRoute {
+pub(super) struct PooledConnectionRouteKey {
     pub(super) target: RequestTarget,
     handler: String,
     /// The private networks that it may lead to; `None` if the target is allowed only as a public host.
@@ -49,13 +49,13 @@ pub(super) struct ConnectionRoute {
     pub(super) keep_alive: Duration,
 }
 
-impl ConnectionRoute {
+impl PooledConnectionRouteKey {
     /// The route of a job's request to an allowed target.
     ///
     /// # Errors
     /// A denial for an address that the job may not reach. It comes before any wait.
     pub(super) fn for_request(
-        job: &JobHttpContext,
+        job: &AttemptHttpTracker,
         target: &RequestTarget,
     ) -> Result<Self, HttpRequestError> {
         let grant = job.grant();
@@ -84,7 +84,7 @@ impl ConnectionRoute {
 
     /// The denial that a mocked request would get if it were real, as far as that needs no lookup.
     pub(super) fn check_mocked(
-        job: &JobHttpContext,
+        job: &AttemptHttpTracker,
         target: &RequestTarget,
     ) -> Result<(), HttpRequestError> {
         let route = Self::for_request(job, target)?;
@@ -150,14 +150,14 @@ impl HttpConnector {
     /// Opens a connection. The lookup, the connect and the TLS handshake share `timeout`.
     pub(super) async fn open(
         &self,
-        route: &ConnectionRoute,
+        route: &PooledConnectionRouteKey,
         timeout: Duration,
     ) -> Result<MaybeTlsStream, HttpRequestError> {
         let deadline = clock::monotonic() + timeout;
         let opened = async {
             let config = match route.target.scheme {
-                Scheme::Https => Some(self.tls.for_route(route).await?),
-                Scheme::Http => None,
+                HttpScheme::Https => Some(self.tls.for_route(route).await?),
+                HttpScheme::Http => None,
             };
             let socket = CountingSocket::new(self.connect(route, deadline, timeout).await?);
             Ok(match config {
@@ -176,7 +176,7 @@ impl HttpConnector {
     /// Connects to a checked address, or through a proxy that resolves the name.
     async fn connect(
         &self,
-        route: &ConnectionRoute,
+        route: &PooledConnectionRouteKey,
         deadline: Monotonic,
         timeout: Duration,
     ) -> Result<TcpStream, HttpRequestError> {
@@ -222,7 +222,7 @@ impl HttpConnector {
     /// A denial if any of them is refused, because the proxy may choose any.
     async fn check_name_locally(
         &self,
-        route: &ConnectionRoute,
+        route: &PooledConnectionRouteKey,
         name: &str,
         timeout: Duration,
     ) -> Result<Vec<IpAddr>, HttpRequestError> {
@@ -346,7 +346,7 @@ async fn connect_directly(
 /// # Errors
 /// A denial if all are refused.
 fn allowed_addresses(
-    route: &ConnectionRoute,
+    route: &PooledConnectionRouteKey,
     addresses: &[IpAddr],
 ) -> Result<Vec<SocketAddr>, HttpRequestError> {
     let mut first_denial = None;

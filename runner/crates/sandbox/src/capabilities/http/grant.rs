@@ -1,7 +1,9 @@
 //! The keys `http` and `http_limits` in `[allow]` and `[ceiling.allow]`, the operator's private networks, and the grant
 //! that follows from them.
 
-use hourhand_util::document::{TomlTableReader, TomlValue, format_duration_ms, format_size_bytes};
+use hourhand_util::document::{
+    LocatedTomlValue, TomlTableReader, format_duration_ms, format_size_bytes,
+};
 use ipnet::IpNet;
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
@@ -76,7 +78,7 @@ fn as_texts<S: Serializer>(list: &[impl ToString], serializer: S) -> Result<S::O
 
 /// The keys `http` and `http_limits`, as a manifest or the operator wrote them. A missing key is `None`.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct HttpRule {
+pub struct HttpAllowSettings {
     /// Targets of requests.
     pub targets: Option<Vec<OriginPattern>>,
     /// Requests of one attempt.
@@ -93,7 +95,7 @@ pub struct HttpRule {
     pub keep_alive_ms: Option<u64>,
 }
 
-impl HttpRule {
+impl HttpAllowSettings {
     /// Reads it from `[allow]` or `[ceiling.allow]`.
     pub fn read(allow: &TomlTableReader<'_>) -> Self {
         let targets = allow.take("http", |item| {
@@ -115,7 +117,7 @@ impl HttpRule {
         }
     }
 
-    fn read_limits(item: TomlValue<'_>) -> Option<Self> {
+    fn read_limits(item: LocatedTomlValue<'_>) -> Option<Self> {
         let keys = item.table_reader(
             "a table with requests, connections, sent, received, timeout and keep_alive",
         )?;
@@ -247,7 +249,7 @@ fn named_by_all(
 }
 
 /// Reads `[ceiling] private`.
-pub fn private_networks(item: TomlValue<'_>) -> Option<Vec<IpNet>> {
+pub fn private_networks(item: LocatedTomlValue<'_>) -> Option<Vec<IpNet>> {
     item.list("a list of networks such as [\"10.1.0.0/16\"]", |entry| {
         entry.parsed("a network in quotes", |text| {
             let address = || text.parse::<std::net::IpAddr>().ok().map(IpNet::from);

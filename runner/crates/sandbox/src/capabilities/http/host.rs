@@ -3,12 +3,12 @@
 use std::pin::pin;
 
 use super::steps::{
-    HeaderEncoding, RequestDeadline, RequestPhase, RequestWriter, request_deadline, with_deadline,
-    with_io_runtime,
+    HttpHeaderCharset, RequestDeadline, RequestPhase, RequestWriter, request_deadline,
+    with_deadline, with_io_runtime,
 };
 use crate::attempt::bindings::hourhand::job::http::{self as wit, Fault};
 use crate::attempt::direct::{record, variant};
-use crate::attempt::guest::GuestState;
+use crate::attempt::guest::GuestInstanceData;
 use crate::capabilities::HostLinkers;
 use crate::limits::host_usage;
 
@@ -46,12 +46,12 @@ pub(super) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
 
 /// The request that a guest has in progress.
 #[derive(Default)]
-pub(super) struct CurrentRequest {
+pub(super) struct GuestSerialHttpRequest {
     phase: Option<RequestPhase>,
-    timeout: Option<RequestDeadline>,
+    deadline: Option<RequestDeadline>,
 }
 
-impl CurrentRequest {
+impl GuestSerialHttpRequest {
     pub(super) fn is_in_progress(&self) -> bool {
         self.phase.is_some()
     }
@@ -61,17 +61,17 @@ impl CurrentRequest {
 type HttpSendResult = Result<Option<wit::Response>, Fault>;
 
 async fn send_request(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     (request,): (wit::Request,),
 ) -> wasmtime::Result<HttpSendResult> {
     let http = &mut guest.capabilities.http;
     http.current.phase = None;
     if !request.is_redirect {
-        http.current.timeout = request_deadline(&request);
+        http.current.deadline = request_deadline(&request);
     }
 
     let (writer, first_piece) =
-        match RequestWriter::begin(&mut http.hooks, request, HeaderEncoding::Utf8) {
+        match RequestWriter::begin(&mut http.hooks, request, HttpHeaderCharset::Utf8) {
             Ok(begun) => begun,
             Err(fault) => return Ok(Err(fault)),
         };
@@ -79,32 +79,29 @@ async fn send_request(
 
     // Counts the connection now, because the call may take long.
     guest.usage.request_recount();
-    host_usage::after_call(guest)?;
+    host_usage::enforce_after_host_call(guest)?;
     write_body(guest, (first_piece,)).await
 }
 
 async fn write_body(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     (piece,): (Vec<u8>,),
 ) -> wasmtime::Result<HttpSendResult> {
     let http = &mut guest.capabilities.http;
-    let CurrentRequest {
-        phase,
-        timeout: deadline,
-    } = &mut http.current;
+    let GuestSerialHttpRequest { phase, deadline } = &mut http.current;
     let Some(RequestPhase::Sending(writer)) = phase.take() else {
         return Ok(Err(Fault::Invalid(
             "no request waits for its body".to_owned(),
         )));
     };
 
-    let answer = pin!(writer.advance(piece, HeaderEncoding::Utf8, phase));
+    let answer = pin!(writer.advance(piece, HttpHeaderCharset::Utf8, phase));
     let timed = pin!(with_deadline(*deadline, answer));
     Ok(with_io_runtime(http.hooks.io_runtime.as_ref(), timed).await)
 }
 
 async fn read_body(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     (): (),
 ) -> wasmtime::Result<Result<(Vec<u8>, bool), Fault>> {
     let http = &mut guest.capabilities.http;
@@ -116,7 +113,7 @@ async fn read_body(
 
     let piece = {
         let piece = pin!(body.next_piece());
-        let timed = pin!(with_deadline(http.current.timeout, piece));
+        let timed = pin!(with_deadline(http.current.deadline, piece));
         with_io_runtime(http.hooks.io_runtime.as_ref(), timed).await
     };
 

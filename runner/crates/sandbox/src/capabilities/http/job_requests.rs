@@ -11,12 +11,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wasmtime_wasi_http::{Error, RequestOptions};
 
 use crate::attempt::log::JobLog;
-use crate::capabilities::gateway::IoGateway;
+use crate::capabilities::gateway::RecordReplayGateway;
 use crate::grants::HttpGrant;
 use crate::limits::host_usage::{HeldHostResources, fields_bytes};
 
 use super::BODY_BYTES;
-use super::client::SharedHttpClient;
+use super::client::HttpLeaseGate;
 use super::request_error::HttpRequestError;
 use super::target::RequestTarget;
 
@@ -31,9 +31,9 @@ const TARGETS_SHOWN_MAX: usize = 10;
 /// The overhead of a header field in addition to its name and value, in bytes.
 const FIELD_OVERHEAD_BYTES: usize = 64;
 
-pub(crate) struct JobHttpContext {
-    pub(super) client: Arc<SharedHttpClient>,
-    pub(super) gateway: Arc<IoGateway>,
+pub(crate) struct AttemptHttpTracker {
+    pub(super) lease_gate: Arc<HttpLeaseGate>,
+    pub(super) gateway: Arc<RecordReplayGateway>,
     /// The file name of the handler's manifest.
     pub(super) manifest: String,
     deadline: Monotonic,
@@ -60,10 +60,10 @@ pub(super) struct RequestTimeouts {
     pub(super) between_bytes: Duration,
 }
 
-impl JobHttpContext {
+impl AttemptHttpTracker {
     pub(super) fn new(
-        lease_gate: Arc<SharedHttpClient>,
-        gateway: Arc<IoGateway>,
+        lease_gate: Arc<HttpLeaseGate>,
+        gateway: Arc<RecordReplayGateway>,
         manifest: String,
         deadline: Monotonic,
         log: Arc<JobLog>,
@@ -72,7 +72,7 @@ impl JobHttpContext {
         let connections = Arc::new(Semaphore::new(connections_max));
 
         Self {
-            client: lease_gate,
+            lease_gate,
             gateway,
             manifest,
             deadline,
@@ -138,15 +138,15 @@ impl JobHttpContext {
     pub(super) fn reserve_for_request<T>(
         self: &Arc<Self>,
         request: &Request<T>,
-    ) -> MemoryReservation {
+    ) -> HttpMemoryReservation {
         self.reserve_bytes(
             fields_bytes(request.headers()) + request.uri().path().len() + BODY_BYTES,
         )
     }
 
     /// Counts memory until the result is dropped.
-    pub(super) fn reserve_bytes(self: &Arc<Self>, bytes: usize) -> MemoryReservation {
-        let mut reservation = MemoryReservation {
+    pub(super) fn reserve_bytes(self: &Arc<Self>, bytes: usize) -> HttpMemoryReservation {
+        let mut reservation = HttpMemoryReservation {
             job: Arc::clone(self),
             bytes: 0,
         };
@@ -315,12 +315,12 @@ impl JobHttpContext {
 }
 
 /// Host memory that counts as the job's until this is dropped.
-pub(super) struct MemoryReservation {
-    job: Arc<JobHttpContext>,
+pub(super) struct HttpMemoryReservation {
+    job: Arc<AttemptHttpTracker>,
     bytes: usize,
 }
 
-impl MemoryReservation {
+impl HttpMemoryReservation {
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -331,7 +331,7 @@ impl MemoryReservation {
     }
 }
 
-impl Drop for MemoryReservation {
+impl Drop for HttpMemoryReservation {
     fn drop(&mut self) {
         self.job.reserved_bytes.fetch_sub(self.bytes, Relaxed);
     }

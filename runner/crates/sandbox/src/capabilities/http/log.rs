@@ -85,7 +85,7 @@ impl RecordedRequest {
 }
 
 /// The name of an error code, and a message. Journals store them as a pair.
-pub(crate) type RecordedFailure = (String, String);
+pub(crate) type RecordedHttpError = (String, String);
 
 /// The recorded response to an HTTP request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -95,7 +95,7 @@ pub(crate) struct RecordedResponse {
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: RecordedBytes,
     /// Why the response is missing or its body is incomplete.
-    pub(crate) failure: Option<RecordedFailure>,
+    pub(crate) failure: Option<RecordedHttpError>,
     /// The run ended before the response did.
     unfinished: bool,
 }
@@ -110,9 +110,9 @@ impl RecordedResponse {
         }
 
         let end = match self.failure {
-            Some(failure) => BodyEnd::Failed(failure),
-            None if self.unfinished => BodyEnd::Stalled,
-            None => BodyEnd::Complete,
+            Some(failure) => ResponseBodyEnding::Failed(failure),
+            None if self.unfinished => ResponseBodyEnding::Stalled,
+            None => ResponseBodyEnding::Complete,
         };
 
         let mut response = Response::new(self.body.bytes());
@@ -137,7 +137,7 @@ struct ExchangeBodies {
 
 /// The HTTP requests of a run, and their responses.
 #[derive(Debug, Default)]
-pub(crate) struct HttpLog {
+pub(crate) struct HttpExchangeJournal {
     requests: Vec<RecordedRequest>,
     responses: Vec<RecordedResponse>,
     bodies: Vec<ExchangeBodies>,
@@ -145,7 +145,7 @@ pub(crate) struct HttpLog {
     recorded: Vec<Option<(RecordedRequest, RecordedResponse)>>,
 }
 
-impl HttpLog {
+impl HttpExchangeJournal {
     /// The log of a replay, which answers requests with these responses.
     pub(crate) fn replay(requests: &[RecordedRequest], responses: Vec<RecordedResponse>) -> Self {
         Self {
@@ -179,7 +179,7 @@ impl HttpLog {
 }
 
 /// How the body of a response ends.
-pub(super) enum BodyEnd<Failure> {
+pub(super) enum ResponseBodyEnding<Failure> {
     /// It is complete.
     Complete,
     /// The body fails partway.
@@ -190,8 +190,8 @@ pub(super) enum BodyEnd<Failure> {
 
 /// A response replayed from a journal.
 pub(super) enum ReplayedResponse {
-    Response(Response<Bytes>, BodyEnd<RecordedFailure>),
-    Failure(RecordedFailure),
+    Response(Response<Bytes>, ResponseBodyEnding<RecordedHttpError>),
+    Failure(RecordedHttpError),
     /// The recorded run ended before a response arrived.
     Stalled,
 }
@@ -258,7 +258,7 @@ impl HttpExchangeRecorder {
     }
 
     /// Records the end of the exchange, with an error code and a message if it failed.
-    pub(super) fn record_end(&self, failure: Option<RecordedFailure>) {
+    pub(super) fn record_end(&self, failure: Option<RecordedHttpError>) {
         let mut http = self.recorder.http.lock();
         let response = &mut http.responses[self.index];
         response.failure = failure;

@@ -32,8 +32,8 @@ use self::upload::{NetworkRequestBody, RESEND_BYTES_MAX};
 use super::body::GuestRequestBody;
 use super::connect::proxy::HttpProxy;
 use super::connect::resolve::DnsResolver;
-use super::connect::{ConnectionRoute, HttpConnector};
-use super::job_requests::{JobHttpContext, RequestTimeouts};
+use super::connect::{HttpConnector, PooledConnectionRouteKey};
+use super::job_requests::{AttemptHttpTracker, RequestTimeouts};
 use super::log::HttpExchangeRecorder;
 use super::request_error::HttpRequestError;
 use super::target::RequestTarget;
@@ -46,7 +46,7 @@ const IDLE_CONNECTIONS_MAX: u64 = 512;
 const REUSING_BYTES_MAX: u64 = RESEND_BYTES_MAX as u64 / 2;
 
 /// The handle of the network, which all jobs share. A request needs it to connect.
-pub(crate) struct HttpTransport {
+pub(crate) struct PooledHttpClient {
     connector: HttpConnector,
     pool: Arc<HttpConnectionPool>,
     opened: AtomicU64,
@@ -70,7 +70,7 @@ pub struct HttpConnectionStats {
 /// A response whose body is still arriving on this connection.
 type ResponseWithConnection = (Response<Incoming>, Box<HttpConnection>);
 
-impl HttpTransport {
+impl PooledHttpClient {
     /// `None` uses the resolver of this machine.
     pub(crate) fn new(
         resolver: Option<Arc<dyn DnsResolver>>,
@@ -99,13 +99,13 @@ impl HttpTransport {
     /// Sends a request, and waits for the head of its response.
     pub(super) async fn send(
         &self,
-        job: &Arc<JobHttpContext>,
+        job: &Arc<AttemptHttpTracker>,
         target: &RequestTarget,
         request: Request<GuestRequestBody>,
         timeouts: RequestTimeouts,
         exchange: Option<HttpExchangeRecorder>,
     ) -> Result<Response<NetworkResponseBody>, HttpRequestError> {
-        let route = ConnectionRoute::for_request(job, target)?;
+        let route = PooledConnectionRouteKey::for_request(job, target)?;
         let permit = job.acquire_connection().await?;
 
         let (mut head, mut body) = request.into_parts();
@@ -177,7 +177,7 @@ impl HttpTransport {
     /// `None` if the request has to be sent again on a new connection.
     async fn send_on_idle(
         &self,
-        job: &JobHttpContext,
+        job: &AttemptHttpTracker,
         mut connection: Box<HttpConnection>,
         head: &Parts,
         upload: &NetworkRequestBody,
@@ -214,8 +214,8 @@ impl HttpTransport {
 
     async fn send_on_new(
         &self,
-        job: &JobHttpContext,
-        route: ConnectionRoute,
+        job: &AttemptHttpTracker,
+        route: PooledConnectionRouteKey,
         head: Parts,
         upload: &NetworkRequestBody,
         timeouts: RequestTimeouts,
@@ -239,7 +239,7 @@ impl HttpTransport {
 
 /// Sends the request and waits for the head of the response.
 async fn send_on_connection(
-    job: &JobHttpContext,
+    job: &AttemptHttpTracker,
     connection: &mut HttpConnection,
     mut head: Parts,
     upload: &NetworkRequestBody,

@@ -20,7 +20,7 @@ const QUOTED_BYTES_MAX: usize = 200;
 spelled! {
     /// `http` or `https`.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-    pub enum Scheme {
+    pub enum HttpScheme {
         /// Without encryption.
         Http = "http",
         /// With TLS.
@@ -35,7 +35,7 @@ pub struct HttpSettingError(pub(crate) String);
 
 hourhand_core::error_into_string!(HttpSettingError);
 
-impl Scheme {
+impl HttpScheme {
     /// The default port.
     pub fn default_port(self) -> u16 {
         match self {
@@ -49,7 +49,7 @@ impl Scheme {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct OriginPattern {
     /// The scheme.
-    pub scheme: Scheme,
+    pub scheme: HttpScheme,
     /// A host name or address in lower case, without brackets. `*.example.com` stands for every name below
     /// `example.com`, but not for itself. `*` stands for every public host, by name or address.
     pub host: String,
@@ -75,8 +75,8 @@ impl OriginPattern {
             .split_once("://")
             .ok_or_else(|| invalid("it has no scheme"))?;
         let scheme = match scheme.to_ascii_lowercase().as_str() {
-            "http" => Scheme::Http,
-            "https" => Scheme::Https,
+            "http" => HttpScheme::Http,
+            "https" => HttpScheme::Https,
             _ => return Err(invalid("the scheme is http or https")),
         };
 
@@ -134,7 +134,7 @@ impl OriginPattern {
 
     /// Whether it allows requests to this scheme, host and port. `host` is in lower case, without brackets and without
     /// a final dot.
-    pub fn allows(&self, scheme: Scheme, host: &str, port: u16) -> bool {
+    pub fn allows(&self, scheme: HttpScheme, host: &str, port: u16) -> bool {
         let address = host.parse::<IpAddr>().ok();
         let matches_host = match self.host.strip_prefix('*') {
             Some("") => true,

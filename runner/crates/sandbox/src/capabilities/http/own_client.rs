@@ -11,12 +11,12 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use tokio::runtime::Handle;
 
 use super::body::GuestRequestBody;
-use super::job_requests::JobHttpContext;
+use super::job_requests::AttemptHttpTracker;
 use super::target::RequestTarget;
-use super::{HttpProxy, HttpTransport, SharedHttpClient, send};
-use crate::capabilities::gateway::IoGateway;
+use super::{HttpLeaseGate, HttpProxy, PooledHttpClient, send};
+use crate::capabilities::gateway::RecordReplayGateway;
 use crate::grants::{Grants, HttpGrant};
-use crate::{HostAccess, JobLog};
+use crate::{AttemptGrantsAndServices, JobLog};
 
 /// The most that is read of a response's body by default, in bytes.
 const BODY_BYTES_MAX: usize = 64 << 10;
@@ -36,8 +36,8 @@ hourhand_core::error_into_string!(HttpSendError);
 
 /// Sends requests to addresses that the operator has chosen, which may be private.
 pub struct RunnerHttpClient {
-    client: Arc<SharedHttpClient>,
-    network: Arc<HttpTransport>,
+    lease_gate: Arc<HttpLeaseGate>,
+    network: Arc<PooledHttpClient>,
     body_bytes_max: usize,
 }
 
@@ -49,8 +49,8 @@ impl RunnerHttpClient {
         }
 
         Self {
-            client: Arc::new(SharedHttpClient::new(None)),
-            network: HttpTransport::new(None, proxy),
+            lease_gate: Arc::new(HttpLeaseGate::new(None)),
+            network: PooledHttpClient::new(None, proxy),
             body_bytes_max: BODY_BYTES_MAX,
         }
     }
@@ -102,23 +102,27 @@ impl RunnerHttpClient {
     }
 
     /// The context of a request that may reach `target` at any address.
-    fn context_allowing(&self, target: &RequestTarget, deadline: Monotonic) -> Arc<JobHttpContext> {
+    fn context_allowing(
+        &self,
+        target: &RequestTarget,
+        deadline: Monotonic,
+    ) -> Arc<AttemptHttpTracker> {
         let http = HttpGrant {
             allow: vec![target.origin()],
             private: vec![IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())],
             ..HttpGrant::default()
         };
-        let access = HostAccess {
+        let access = AttemptGrantsAndServices {
             grants: Arc::new(Grants {
                 http,
                 ..Grants::default()
             }),
-            ..HostAccess::default()
+            ..AttemptGrantsAndServices::default()
         };
 
-        Arc::new(JobHttpContext::new(
-            Arc::clone(&self.client),
-            IoGateway::new(access, &self.network),
+        Arc::new(AttemptHttpTracker::new(
+            Arc::clone(&self.lease_gate),
+            RecordReplayGateway::new(access, &self.network),
             String::new(),
             deadline,
             Arc::new(JobLog::new(0)),

@@ -11,19 +11,19 @@ use hourhand_core::clock;
 use wasmtime_wasi_http::Error;
 
 use super::body::GuestRequestBody;
-use super::job_requests::JobHttpContext;
+use super::job_requests::AttemptHttpTracker;
 use super::send;
-use super::webhook::{OutcomeHeader, is_proxy_timeout};
-use crate::capabilities::gateway::IoGateway;
+use super::webhook::{WebhookOutcomeHeader, is_proxy_timeout};
+use crate::capabilities::gateway::RecordReplayGateway;
 use crate::grants::Grants;
-use crate::{HandlerModule, HostAccess, JobLog, Sandbox};
+use crate::{AttemptGrantsAndServices, HandlerModule, JobLog, Sandbox};
 
 /// How long a probe may take.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ProbeResult {
+pub enum WebhookProbeResult {
     /// An answer with `Hourhand-Outcome`: the receiver is up.
     Up,
     /// Another answer, or a connection that ended without one. A user's own receiver may do either.
@@ -36,24 +36,28 @@ pub enum ProbeResult {
 
 impl Sandbox {
     /// Sends a probe within a handler's grants. `None` unless the handler is a webhook with `require_outcome`.
-    pub async fn probe(&self, module: &HandlerModule, grants: &Arc<Grants>) -> Option<ProbeResult> {
+    pub async fn probe_webhook(
+        &self,
+        module: &HandlerModule,
+        grants: &Arc<Grants>,
+    ) -> Option<WebhookProbeResult> {
         let webhook = grants.webhook.as_ref()?;
         if !webhook.requires_outcome {
             return None;
         }
 
-        let lease_gate = &self.shared.http;
+        let lease_gate = &self.shared.http_lease_gate;
         let head = webhook.request_head(0).header("hourhand-probe", "1");
         let body = GuestRequestBody::from_bytes(Bytes::new(), lease_gate.io_runtime());
         let request = head.body(body).ok()?;
 
-        let access = HostAccess {
+        let access = AttemptGrantsAndServices {
             grants: Arc::clone(grants),
-            ..HostAccess::default()
+            ..AttemptGrantsAndServices::default()
         };
-        let requests = JobHttpContext::new(
+        let requests = AttemptHttpTracker::new(
             Arc::clone(lease_gate),
-            IoGateway::new(access, &self.shared.network),
+            RecordReplayGateway::new(access, &self.shared.network),
             grants.manifest_file_for(module.name()),
             clock::monotonic() + PROBE_TIMEOUT,
             Arc::new(JobLog::new(0)),
@@ -62,21 +66,23 @@ impl Sandbox {
         let response = match send::send(Arc::new(requests), request, None).await {
             Ok(response) => response,
             Err(error) if error.is_unsent || matches!(error.code, Error::ConnectionReadTimeout) => {
-                return Some(ProbeResult::Unanswered(error.reason));
+                return Some(WebhookProbeResult::Unanswered(error.reason));
             }
-            Err(_) => return Some(ProbeResult::Inconclusive),
+            Err(_) => return Some(WebhookProbeResult::Inconclusive),
         };
 
         let status = response.status();
-        let has_outcome = OutcomeHeader::from_response(status, response.headers()).is_some();
+        let has_outcome = WebhookOutcomeHeader::from_response(status, response.headers()).is_some();
         Some(if has_outcome {
-            ProbeResult::Up
+            WebhookProbeResult::Up
         } else if is_proxy_timeout(status) {
-            ProbeResult::Unanswered("a proxy's timeout has ended the probe".to_owned())
+            WebhookProbeResult::Unanswered("a proxy's timeout has ended the probe".to_owned())
         } else if let status @ (502 | 503) = status.as_u16() {
-            ProbeResult::Rejected(format!("status {status} without a valid Hourhand-Outcome"))
+            WebhookProbeResult::Rejected(format!(
+                "status {status} without a valid Hourhand-Outcome"
+            ))
         } else {
-            ProbeResult::Inconclusive
+            WebhookProbeResult::Inconclusive
         })
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 
 use wasmtime_wasi_http::Error;
 
-use super::log::RecordedFailure;
+use super::log::RecordedHttpError;
 
 pub(super) const NEEDS_HTTP_1: &str = "expected HTTP/1.1: if the server speaks only HTTP/2, turn on HTTP/1.1 there, or put a proxy in front of it";
 
@@ -67,7 +67,7 @@ impl HttpRequestError {
     }
 
     /// Rebuilds a failure recorded in a journal.
-    pub(super) fn from_recorded(failure: &RecordedFailure) -> Self {
+    pub(super) fn from_recorded(failure: &RecordedHttpError) -> Self {
         let (code, reason) = failure;
         Self {
             is_denied: code == "HttpRequestDenied",
@@ -76,7 +76,7 @@ impl HttpRequestError {
     }
 
     /// The failure as a journal records it: the name of the code, and the message.
-    pub(super) fn to_recorded(&self) -> RecordedFailure {
+    pub(super) fn to_recorded(&self) -> RecordedHttpError {
         let code = format!("{:?}", self.code);
         let name = code
             .split(|c: char| !c.is_ascii_alphanumeric())

@@ -11,23 +11,25 @@ use tokio::sync::OwnedSemaphorePermit;
 use wasmtime_wasi_http::{Error, RequestOptions};
 
 use super::body::GuestRequestBody;
-use super::job_requests::JobHttpContext;
-use super::log::{BodyEnd, HttpExchangeRecorder};
+use super::job_requests::AttemptHttpTracker;
+use super::log::{HttpExchangeRecorder, ResponseBodyEnding};
 use super::network::NetworkResponseBody;
 use super::request_error::HttpRequestError;
 use super::target::RequestTarget;
 use super::{answers, span};
 use crate::OpenSpanGuard;
-use crate::capabilities::gateway::{ExternalCall, HttpBackend, LiveServices, ReplayServices};
+use crate::capabilities::gateway::{
+    HttpNetworkOrMock, LiveServices, ReplayServices, ReplayableCall,
+};
 use crate::journal::JournalRecorder;
 
 /// Sends a request, and waits for the head of its response. A failure is logged and recorded.
 pub(super) async fn send(
-    job: Arc<JobHttpContext>,
+    job: Arc<AttemptHttpTracker>,
     request: Request<GuestRequestBody>,
     options: Option<RequestOptions>,
 ) -> Result<Response<ResponseBody>, HttpRequestError> {
-    let mut reporter = RequestReporter {
+    let mut reporter = HttpRequestEndReporter {
         job,
         method: request.method().clone(),
         target: None,
@@ -35,7 +37,7 @@ pub(super) async fn send(
         span: None,
     };
 
-    let RequestReporter {
+    let HttpRequestEndReporter {
         job,
         target,
         exchange,
@@ -43,7 +45,7 @@ pub(super) async fn send(
         ..
     } = &mut reporter;
     let answer = job
-        .client
+        .lease_gate
         .unless_stopped(pin!(dispatch_request(
             job, request, options, target, exchange, span
         )))
@@ -62,15 +64,15 @@ pub(super) async fn send(
 }
 
 /// Reports the end of a request to the job's log, its journal and its trace.
-struct RequestReporter {
-    job: Arc<JobHttpContext>,
+struct HttpRequestEndReporter {
+    job: Arc<AttemptHttpTracker>,
     method: Method,
     target: Option<RequestTarget>,
     exchange: Option<HttpExchangeRecorder>,
     span: Option<OpenSpanGuard>,
 }
 
-impl RequestReporter {
+impl HttpRequestEndReporter {
     fn report_failure(&mut self, error: &HttpRequestError) {
         // If the job timed out while it waited, the journal records the response as unfinished.
         if let Some(exchange) = self.exchange.take_if(|_| !self.job.time_left().is_zero()) {
@@ -85,7 +87,7 @@ impl RequestReporter {
     }
 }
 
-impl Drop for RequestReporter {
+impl Drop for HttpRequestEndReporter {
     /// Hides the values of a request that has not ended, for example after its timeout.
     fn drop(&mut self) {
         if let Some(exchange) = &self.exchange {
@@ -97,13 +99,13 @@ impl Drop for RequestReporter {
 /// The body of a response. Dropping it before its end closes the connection.
 pub(super) struct ResponseBody {
     source: ResponseBodySource,
-    reporter: RequestReporter,
+    reporter: HttpRequestEndReporter,
 }
 
 enum ResponseBodySource {
     Network(NetworkResponseBody),
     /// A body that is there already, and how it ends.
-    Memory(Bytes, BodyEnd<HttpRequestError>),
+    Memory(Bytes, ResponseBodyEnding<HttpRequestError>),
 }
 
 impl ResponseBody {
@@ -116,17 +118,17 @@ impl ResponseBody {
                 return Ok(Some(Frame::data(std::mem::take(bytes))));
             }
             ResponseBodySource::Memory(_, end) => {
-                return match std::mem::replace(end, BodyEnd::Complete) {
-                    BodyEnd::Complete => Ok(None),
-                    BodyEnd::Failed(failure) => Err(failure),
-                    BodyEnd::Stalled => std::future::pending().await,
+                return match std::mem::replace(end, ResponseBodyEnding::Complete) {
+                    ResponseBodyEnding::Complete => Ok(None),
+                    ResponseBodyEnding::Failed(failure) => Err(failure),
+                    ResponseBodyEnding::Stalled => std::future::pending().await,
                 };
             }
         };
 
         let job = &self.reporter.job;
         let frame = job
-            .client
+            .lease_gate
             .unless_stopped(pin!(download.next_frame(job)))
             .await
             .flatten();
@@ -158,7 +160,7 @@ impl ResponseBody {
             return Ok(future.await);
         };
 
-        let lease_gate = &self.reporter.job.client;
+        let lease_gate = &self.reporter.job.lease_gate;
         let waited = lease_gate
             .unless_stopped(pin!(download.drive(future)))
             .await;
@@ -184,7 +186,7 @@ impl ResponseBody {
 /// Gets the response from the network, a mock or the journal. Fills in the last three parameters
 /// on the way, so that the caller can report a request that fails or is stopped.
 async fn dispatch_request(
-    job: &Arc<JobHttpContext>,
+    job: &Arc<AttemptHttpTracker>,
     request: Request<GuestRequestBody>,
     options: Option<RequestOptions>,
     parsed_target: &mut Option<RequestTarget>,
@@ -210,7 +212,7 @@ async fn dispatch_request(
 }
 
 struct HttpRequestCall<'a> {
-    job: &'a Arc<JobHttpContext>,
+    job: &'a Arc<AttemptHttpTracker>,
     target: &'a RequestTarget,
     options: Option<RequestOptions>,
     /// The request's place in the journal. Its bodies and its end are recorded there while they stream.
@@ -218,7 +220,7 @@ struct HttpRequestCall<'a> {
     span: &'a mut Option<OpenSpanGuard>,
 }
 
-impl ExternalCall for HttpRequestCall<'_> {
+impl ReplayableCall for HttpRequestCall<'_> {
     type Request = Request<GuestRequestBody>;
     type Answer = Response<ResponseBodySource>;
     type Error = HttpRequestError;
@@ -243,7 +245,7 @@ impl ExternalCall for HttpRequestCall<'_> {
         Ok(())
     }
 
-    async fn live(
+    async fn call_live(
         &mut self,
         mut request: Self::Request,
         live: &LiveServices,
@@ -259,12 +261,13 @@ impl ExternalCall for HttpRequestCall<'_> {
         }
 
         match &live.http {
-            HttpBackend::Mock(mock) => {
+            HttpNetworkOrMock::Mock(mock) => {
                 let response =
                     Box::pin(answers::mock_response(&**mock, job, target, request)).await?;
-                Ok(response.map(|body| ResponseBodySource::Memory(body, BodyEnd::Complete)))
+                Ok(response
+                    .map(|body| ResponseBodySource::Memory(body, ResponseBodyEnding::Complete)))
             }
-            HttpBackend::Network(network) => {
+            HttpNetworkOrMock::Network(network) => {
                 let timeouts = job.timeouts(options)?;
                 let exchange = self.exchange.clone();
                 let response = network

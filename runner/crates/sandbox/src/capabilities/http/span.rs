@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::{HeaderValue, Request, StatusCode};
 
-use super::job_requests::JobHttpContext;
+use super::job_requests::AttemptHttpTracker;
 use super::target::RequestTarget;
 use crate::{AttemptTrace, OpenSpanGuard, SpanAttributeValue, TraceContext};
 
@@ -15,7 +15,7 @@ const SEGMENT_BYTES_MAX: usize = 24;
 /// Begins the span of a request. The journal has the request already, so replays don't see the header.
 pub(super) fn begin<T>(
     trace: &Arc<AttemptTrace>,
-    job: &JobHttpContext,
+    job: &AttemptHttpTracker,
     target: &RequestTarget,
     request: &mut Request<T>,
 ) -> Option<OpenSpanGuard> {

@@ -18,12 +18,12 @@ use tokio::runtime::Handle;
 use wasmtime_wasi_http::{DEFAULT_FORBIDDEN_HEADERS, Error};
 
 use super::body::{self, BodySender, GuestRequestBody};
-use super::job_requests::MemoryReservation;
+use super::job_requests::HttpMemoryReservation;
 use super::network::content_length;
 use super::request_error::HttpRequestError;
 use super::send::{self, ResponseBody};
 use super::target::AUTHORITY_BYTES_MAX;
-use super::{FIELDS_BYTES_MAX, HttpHooks, METHOD_BYTES_MAX, PATH_BYTES_MAX};
+use super::{FIELDS_BYTES_MAX, METHOD_BYTES_MAX, PATH_BYTES_MAX, WasiHttpSendHooks};
 use crate::attempt::bindings::hourhand::job::http::{self as wit, Fault};
 
 /// The longest piece of a body, in bytes.
@@ -40,7 +40,7 @@ pub(super) struct RequestDeadline {
 
 /// How the bytes of a header's value pass as text.
 #[derive(Clone, Copy)]
-pub(super) enum HeaderEncoding {
+pub(super) enum HttpHeaderCharset {
     Utf8,
     Latin1,
 }
@@ -60,7 +60,7 @@ pub(super) struct RequestWriter {
     response: BoxFuture<'static, Result<Response<ResponseBody>, HttpRequestError>>,
     /// `None` if the request has its whole body.
     rest: Option<UnwrittenBody>,
-    _reservation: MemoryReservation,
+    _reservation: HttpMemoryReservation,
 }
 
 /// The part of a request's body that the guest has yet to write.
@@ -80,9 +80,9 @@ pub(super) fn request_deadline(request: &wit::Request) -> Option<RequestDeadline
 impl RequestWriter {
     /// Checks a request. Also returns the piece of its body that is still to be written.
     pub(super) fn begin(
-        hooks: &mut HttpHooks,
+        hooks: &mut WasiHttpSendHooks,
         mut request: wit::Request,
-        encoding: HeaderEncoding,
+        encoding: HttpHeaderCharset,
     ) -> Result<(Self, Vec<u8>), Fault> {
         let head = parse_head(&request, encoding)?;
         let mut first_piece = std::mem::take(&mut request.body);
@@ -122,7 +122,7 @@ impl RequestWriter {
     pub(super) async fn advance(
         mut self,
         piece: Vec<u8>,
-        encoding: HeaderEncoding,
+        encoding: HttpHeaderCharset,
         next: &mut Option<RequestPhase>,
     ) -> Result<Option<wit::Response>, Fault> {
         let Some(response) = self.write(piece).await? else {
@@ -147,7 +147,7 @@ impl RequestWriter {
     }
 
     /// Checks a piece before the host keeps it.
-    pub(super) fn check(&self, piece: &[u8]) -> Result<(), Fault> {
+    pub(super) fn check_next_piece(&self, piece: &[u8]) -> Result<(), Fault> {
         let bytes_left = self.rest.as_ref().map_or(0, |rest| rest.bytes_left);
         check_piece(piece, bytes_left)
     }
@@ -247,7 +247,7 @@ pub(super) async fn with_io_runtime<F: Future>(
 }
 
 /// Checks the head of a request by the rules of `wasi:http`.
-fn parse_head(request: &wit::Request, encoding: HeaderEncoding) -> Result<Request<()>, Fault> {
+fn parse_head(request: &wit::Request, encoding: HttpHeaderCharset) -> Result<Request<()>, Fault> {
     fn parse<'a, T: TryFrom<&'a str>>(
         text: &'a str,
         bytes_max: usize,
@@ -292,7 +292,7 @@ fn parse_head(request: &wit::Request, encoding: HeaderEncoding) -> Result<Reques
 
 fn parse_headers(
     headers: &[(String, String)],
-    encoding: HeaderEncoding,
+    encoding: HttpHeaderCharset,
 ) -> Result<HeaderMap, Fault> {
     let bytes: usize = headers
         .iter()
@@ -327,7 +327,7 @@ fn parse_headers(
 }
 
 /// The fields of a response, without those that are about the connection.
-fn header_lines(headers: &HeaderMap, encoding: HeaderEncoding) -> String {
+fn header_lines(headers: &HeaderMap, encoding: HttpHeaderCharset) -> String {
     let mut lines = String::with_capacity(256);
     for (name, value) in headers {
         if !DEFAULT_FORBIDDEN_HEADERS.contains(name) {
@@ -337,7 +337,7 @@ fn header_lines(headers: &HeaderMap, encoding: HeaderEncoding) -> String {
     lines
 }
 
-impl HeaderEncoding {
+impl HttpHeaderCharset {
     fn encode(self, text: &str) -> Option<HeaderValue> {
         match self {
             Self::Latin1 if !text.is_ascii() => {

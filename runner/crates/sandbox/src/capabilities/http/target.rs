@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use http::Uri;
 
-use crate::grants::{HttpGrant, OriginPattern, Scheme};
+use crate::grants::{HttpGrant, HttpScheme, OriginPattern};
 
 use super::address;
 use super::origin::{LABEL_BYTES_MAX, NAME_BYTES_MAX};
@@ -20,7 +20,7 @@ pub(super) const AUTHORITY_BYTES_MAX: usize = 512;
 /// Scheme, host and port of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RequestTarget {
-    pub(super) scheme: Scheme,
+    pub(super) scheme: HttpScheme,
     pub(super) host: TargetHost,
     pub(super) port: u16,
     /// The host as grants name it.
@@ -60,8 +60,8 @@ impl RequestTarget {
         }
 
         let scheme = match uri.scheme_str() {
-            Some("http") => Scheme::Http,
-            Some("https") => Scheme::Https,
+            Some("http") => HttpScheme::Http,
+            Some("https") => HttpScheme::Https,
             _ => return Err("the scheme is http or https".to_owned()),
         };
         if authority.contains('@') {
@@ -171,8 +171,8 @@ mod tests {
         RequestTarget::from_uri(&uri.parse().map_err(|e| format!("no URI: {e}"))?)
     }
 
-    fn grant(allow: &[(Scheme, &str, u16)]) -> HttpGrant {
-        let origin = |&(scheme, host, port): &(Scheme, &str, u16)| OriginPattern {
+    fn grant(allow: &[(HttpScheme, &str, u16)]) -> HttpGrant {
+        let origin = |&(scheme, host, port): &(HttpScheme, &str, u16)| OriginPattern {
             scheme,
             host: host.to_owned(),
             port,
@@ -187,7 +187,7 @@ mod tests {
         target(uri).is_ok_and(|target| target.is_allowed(grant))
     }
 
-    const API: (Scheme, &str, u16) = (Scheme::Https, "api.example.com", 443);
+    const API: (HttpScheme, &str, u16) = (HttpScheme::Https, "api.example.com", 443);
 
     /// Each of these is the allowed target in another notation.
     #[test]
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn every_notation_of_an_address_is_normalised() {
-        let grant = grant(&[(Scheme::Http, "127.0.0.1", 80)]);
+        let grant = grant(&[(HttpScheme::Http, "127.0.0.1", 80)]);
         for uri in [
             "http://127.0.0.1/",
             "http://127.0.0.1./",
@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn an_ipv6_address_has_one_text() {
-        let grant = grant(&[(Scheme::Http, "2001:db8::1", 8080)]);
+        let grant = grant(&[(HttpScheme::Http, "2001:db8::1", 8080)]);
         for uri in [
             "http://[2001:db8::1]:8080/",
             "http://[2001:DB8:0:0:0::1]:8080/",
@@ -278,7 +278,7 @@ mod tests {
             assert!(allowed(&grant, uri), "{uri}");
             assert_eq!(target(uri).unwrap().host_header(), "[2001:db8::1]:8080");
         }
-        let other_text = super::tests::grant(&[(Scheme::Http, "2001:DB8:0::1", 8080)]);
+        let other_text = super::tests::grant(&[(HttpScheme::Http, "2001:DB8:0::1", 8080)]);
         assert!(
             allowed(&other_text, "http://[2001:db8::1]:8080/"),
             "also where the grant has another"
@@ -291,8 +291,8 @@ mod tests {
     #[test]
     fn a_star_stands_for_names_below_and_for_no_address() {
         let grant = grant(&[
-            (Scheme::Https, "*.example.com", 443),
-            (Scheme::Http, "*.0.0.1", 80),
+            (HttpScheme::Https, "*.example.com", 443),
+            (HttpScheme::Http, "*.0.0.1", 80),
         ]);
         assert!(
             allowed(&grant, "https://a.example.com/")
@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn names_in_other_scripts_are_compared_in_punycode() {
-        let grant = grant(&[(Scheme::Https, "xn--bcher-kva.example", 443)]);
+        let grant = grant(&[(HttpScheme::Https, "xn--bcher-kva.example", 443)]);
         assert!(allowed(&grant, "https://xn--bcher-kva.example/"));
         assert!(allowed(&grant, "https://XN--BCHER-KVA.Example/"));
         for uri in [

@@ -18,13 +18,13 @@ use wasmtime_wasi_http::p2::body::{HostOutgoingBody, StreamContext};
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody};
 
 use super::body::GuestRequestBody;
-use super::client::SharedHttpClient;
-use super::job_requests::{JobHttpContext, RequestTimeouts};
-use super::network::HttpTransport;
+use super::client::HttpLeaseGate;
+use super::job_requests::{AttemptHttpTracker, RequestTimeouts};
+use super::network::PooledHttpClient;
 use super::wasi::relay_request;
-use crate::capabilities::gateway::IoGateway;
-use crate::grants::{Grants, HttpGrant, OriginPattern, Scheme};
-use crate::{HostAccess, JobLog};
+use crate::capabilities::gateway::RecordReplayGateway;
+use crate::grants::{Grants, HttpGrant, HttpScheme, OriginPattern};
+use crate::{AttemptGrantsAndServices, JobLog};
 
 type WasiResponseResult = Result<http::Response<WasiBody>, Error>;
 
@@ -34,19 +34,22 @@ async fn listener() -> (TcpListener, u16) {
     (listener, port)
 }
 
-pub(super) fn job_context(port: u16, change: impl FnOnce(&mut HttpGrant)) -> Arc<JobHttpContext> {
-    handler_context("test", &HttpTransport::new(None, None), port, change)
+pub(super) fn job_context(
+    port: u16,
+    change: impl FnOnce(&mut HttpGrant),
+) -> Arc<AttemptHttpTracker> {
+    handler_context("test", &PooledHttpClient::new(None, None), port, change)
 }
 
 /// The request state of a job of `handler` that is allowed to send to `port`.
 fn handler_context(
     handler: &str,
-    network: &Arc<HttpTransport>,
+    network: &Arc<PooledHttpClient>,
     port: u16,
     change: impl FnOnce(&mut HttpGrant),
-) -> Arc<JobHttpContext> {
+) -> Arc<AttemptHttpTracker> {
     let origin = OriginPattern {
-        scheme: Scheme::Http,
+        scheme: HttpScheme::Http,
         host: "127.0.0.1".to_owned(),
         port,
     };
@@ -57,19 +60,19 @@ fn handler_context(
     };
     change(&mut http);
 
-    let access = HostAccess {
+    let access = AttemptGrantsAndServices {
         grants: Arc::new(Grants {
             http,
             ..Grants::default()
         }),
-        ..HostAccess::default()
+        ..AttemptGrantsAndServices::default()
     };
     let deadline = clock::monotonic() + Duration::from_secs(60);
-    let lease_gate = Arc::new(SharedHttpClient::new(None));
+    let lease_gate = Arc::new(HttpLeaseGate::new(None));
     let log = Arc::new(JobLog::new(64 << 10));
-    Arc::new(JobHttpContext::new(
+    Arc::new(AttemptHttpTracker::new(
         lease_gate,
-        IoGateway::new(access, network),
+        RecordReplayGateway::new(access, network),
         format!("{handler}.toml"),
         deadline,
         log,
@@ -77,7 +80,7 @@ fn handler_context(
 }
 
 fn start_post(
-    job: &Arc<JobHttpContext>,
+    job: &Arc<AttemptHttpTracker>,
     port: u16,
     body: WasiBody,
 ) -> oneshot::Receiver<WasiResponseResult> {
@@ -85,7 +88,7 @@ fn start_post(
 }
 
 fn start_request(
-    job: &Arc<JobHttpContext>,
+    job: &Arc<AttemptHttpTracker>,
     method: &str,
     url: &str,
     body: WasiBody,
@@ -151,9 +154,9 @@ async fn waiting_for_a_connection_fails_at_the_job_timeout() {
     let (listener, port) = listener().await;
     let deadline = clock::monotonic() + Duration::from_millis(100);
     let base = job_context(port, |grant| grant.connections_max = 1);
-    let lease_gate = Arc::clone(&base.client);
+    let lease_gate = Arc::clone(&base.lease_gate);
     let log = Arc::new(JobLog::new(1_000));
-    let job = Arc::new(JobHttpContext::new(
+    let job = Arc::new(AttemptHttpTracker::new(
         lease_gate,
         Arc::clone(&base.gateway),
         String::new(),

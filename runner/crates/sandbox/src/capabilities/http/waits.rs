@@ -7,25 +7,25 @@ const WAITS_MAX: usize = 20_000;
 
 /// The timeout of a wait in milliseconds, and the number of the request that ended it, if one did.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(crate) struct RecordedWait(Option<u64>, Option<u32>);
+pub(crate) struct RecordedHttpWait(Option<u64>, Option<u32>);
 
 /// What may end a wait, besides its timeout.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum ExpectedWaitEnd {
+pub(super) enum ReplayedHttpWakeCause {
     Any,
     Request(u32),
     Timeout,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct HttpWaitLog {
-    pub(crate) ended: Vec<RecordedWait>,
+pub(crate) struct HttpResponseOrderJournal {
+    pub(crate) ended: Vec<RecordedHttpWait>,
     /// `None` outside a replay, and once it has left the recorded order.
-    recorded: Option<std::vec::IntoIter<RecordedWait>>,
+    recorded: Option<std::vec::IntoIter<RecordedHttpWait>>,
 }
 
-impl HttpWaitLog {
-    pub(crate) fn replay(recorded: Vec<RecordedWait>) -> Self {
+impl HttpResponseOrderJournal {
+    pub(crate) fn replay(recorded: Vec<RecordedHttpWait>) -> Self {
         Self {
             ended: Vec::new(),
             recorded: Some(recorded.into_iter()),
@@ -37,14 +37,19 @@ impl HttpWaitLog {
         &mut self,
         timeout_ms: Option<u64>,
         is_running: impl Fn(u32) -> bool,
-    ) -> ExpectedWaitEnd {
+    ) -> ReplayedHttpWakeCause {
         match self.recorded.as_mut().and_then(Iterator::next) {
-            Some(RecordedWait(ms, number)) if ms == timeout_ms && number.is_none_or(is_running) => {
-                number.map_or(ExpectedWaitEnd::Timeout, ExpectedWaitEnd::Request)
+            Some(RecordedHttpWait(ms, number))
+                if ms == timeout_ms && number.is_none_or(is_running) =>
+            {
+                number.map_or(
+                    ReplayedHttpWakeCause::Timeout,
+                    ReplayedHttpWakeCause::Request,
+                )
             }
             _ => {
                 self.abandon_recorded_order();
-                ExpectedWaitEnd::Any
+                ReplayedHttpWakeCause::Any
             }
         }
     }
@@ -54,13 +59,13 @@ impl HttpWaitLog {
     }
 
     /// Whether this request may end the wait. The replay can leave the order during the wait.
-    pub(super) fn admits(&self, expected_end: ExpectedWaitEnd, number: u32) -> bool {
-        self.recorded.is_none() || expected_end == ExpectedWaitEnd::Request(number)
+    pub(super) fn admits(&self, expected_end: ReplayedHttpWakeCause, number: u32) -> bool {
+        self.recorded.is_none() || expected_end == ReplayedHttpWakeCause::Request(number)
     }
 
     pub(super) fn record(&mut self, timeout_ms: Option<u64>, number: Option<u32>) {
         if self.ended.len() < WAITS_MAX {
-            self.ended.push(RecordedWait(timeout_ms, number));
+            self.ended.push(RecordedHttpWait(timeout_ms, number));
         }
     }
 }
@@ -72,29 +77,30 @@ mod tests {
     #[test]
     fn a_replay_follows_the_stored_order_until_it_waits_differently() {
         let wake_causes = |timeouts: [Option<u64>; 3], running: u32| {
-            let mut log =
-                HttpWaitLog::replay(serde_json::from_str("[[5,null],[null,2],[null,2]]").unwrap());
+            let mut log = HttpResponseOrderJournal::replay(
+                serde_json::from_str("[[5,null],[null,2],[null,2]]").unwrap(),
+            );
             timeouts.map(|ms| log.next_expected_end(ms, |number| number == running))
         };
         assert_eq!(
             wake_causes([Some(5), None, None], 2),
             [
-                ExpectedWaitEnd::Timeout,
-                ExpectedWaitEnd::Request(2),
-                ExpectedWaitEnd::Request(2)
+                ReplayedHttpWakeCause::Timeout,
+                ReplayedHttpWakeCause::Request(2),
+                ReplayedHttpWakeCause::Request(2)
             ]
         );
         assert_eq!(
             wake_causes([Some(5), None, None], 1),
             [
-                ExpectedWaitEnd::Timeout,
-                ExpectedWaitEnd::Any,
-                ExpectedWaitEnd::Any
+                ReplayedHttpWakeCause::Timeout,
+                ReplayedHttpWakeCause::Any,
+                ReplayedHttpWakeCause::Any
             ]
         );
         assert_eq!(
             wake_causes([Some(900), None, None], 2),
-            [ExpectedWaitEnd::Any; 3]
+            [ReplayedHttpWakeCause::Any; 3]
         );
     }
 }

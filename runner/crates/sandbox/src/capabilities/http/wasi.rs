@@ -14,16 +14,17 @@ use wasmtime_wasi_http::{
     Error, RequestOptions, WasiBody, WasiHttpCtxView, WasiHttpHooks, WasiHttpView,
 };
 
-use crate::attempt::guest::GuestState;
+use crate::attempt::guest::GuestInstanceData;
 use crate::capabilities::HostLinkers;
 
 use super::body::{self, GuestRequestBody};
-use super::job_requests::JobHttpContext;
+use super::job_requests::AttemptHttpTracker;
 use super::request_error::HttpRequestError;
 use super::send::send;
 use super::target::AUTHORITY_BYTES_MAX;
 use super::{
-    HttpHooks, METHOD_BYTES_MAX, PATH_BYTES_MAX, StartedRequests, StepGate, WRITE_BYTES_MAX,
+    HttpContextAndTasks, HttpOutsideStepCheck, METHOD_BYTES_MAX, PATH_BYTES_MAX, WRITE_BYTES_MAX,
+    WasiHttpSendHooks,
 };
 
 // The interfaces whose functions are overridden. After an upgrade of wasmtime, set the version to
@@ -47,7 +48,7 @@ type ResponseFuture =
     dyn Future<Output = Result<(Response<WasiBody>, Box<BackgroundIoFuture>), Error>> + Send;
 type BackgroundIoFuture = dyn Future<Output = Result<(), Error>> + Send;
 
-impl WasiHttpHooks for HttpHooks {
+impl WasiHttpHooks for WasiHttpSendHooks {
     /// The client sets the Host header itself.
     fn set_host_header(&mut self) -> bool {
         false
@@ -63,14 +64,14 @@ impl WasiHttpHooks for HttpHooks {
         options: Option<RequestOptions>,
         _processed: Box<BackgroundIoFuture>,
     ) -> Box<ResponseFuture> {
-        if self.step_gate != StepGate::Open {
-            self.step_gate = StepGate::Violated;
+        if self.step_check != HttpOutsideStepCheck::Allowed {
+            self.step_check = HttpOutsideStepCheck::Violated;
             return Box::new(async { Err(Error::HttpRequestDenied) });
         }
 
         let io = self.io_runtime();
         let (reply, receiver) = oneshot::channel();
-        let StartedRequests { job, tasks } = self.requests();
+        let HttpContextAndTasks { job, tasks } = self.requests();
         // Removes requests that have ended.
         while tasks.try_join_next().is_some() {}
         if let Some(code) = job.refuse_early(request.method(), tasks.len()) {
@@ -97,7 +98,7 @@ impl WasiHttpHooks for HttpHooks {
 /// Sends `request` and passes the response to the guest. The request ends when the guest drops the
 /// receiver of `reply`, or the body.
 pub(super) async fn relay_request(
-    job: Arc<JobHttpContext>,
+    job: Arc<AttemptHttpTracker>,
     request: http::Request<GuestRequestBody>,
     options: Option<RequestOptions>,
     mut reply: oneshot::Sender<Result<Response<WasiBody>, Error>>,
@@ -149,7 +150,7 @@ pub(super) async fn relay_request(
 }
 
 /// Replaces some functions of wasmtime-wasi-http, and those by which a guest waits for a body.
-fn override_wasi_functions(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
+fn override_wasi_functions(linker: &mut Linker<GuestInstanceData>) -> wasmtime::Result<()> {
     linker
         .instance(STREAMS)?
         .func_wrap("[method]input-stream.subscribe", |mut store, (stream,)| {
@@ -171,13 +172,14 @@ fn override_wasi_functions(linker: &mut Linker<GuestState>) -> wasmtime::Result<
     types.func_wrap("[method]outgoing-request.set-method", set_method)?;
 
     let mut limit_setter = |name: &str, bytes_max: usize, set: RequestFieldSetter| {
-        let set = move |mut store: StoreContextMut<'_, GuestState>,
-                        (request, text): (RequestResource, Option<String>)| {
-            if text.as_ref().is_some_and(|text| text.len() > bytes_max) {
-                return Ok((Err(()),));
-            }
-            Ok((set(&mut store.data_mut().http(), request, text)?,))
-        };
+        let set =
+            move |mut store: StoreContextMut<'_, GuestInstanceData>,
+                  (request, text): (WasiOutgoingRequestHandle, Option<String>)| {
+                if text.as_ref().is_some_and(|text| text.len() > bytes_max) {
+                    return Ok((Err(()),));
+                }
+                Ok((set(&mut store.data_mut().http(), request, text)?,))
+            };
         types.func_wrap(&format!("[method]outgoing-request.{name}"), set)
     };
     limit_setter(
@@ -192,17 +194,17 @@ fn override_wasi_functions(linker: &mut Linker<GuestState>) -> wasmtime::Result<
     )
 }
 
-type RequestResource = Resource<types::OutgoingRequest>;
+type WasiOutgoingRequestHandle = Resource<types::OutgoingRequest>;
 /// Sets a string field of a request. Returns whether the value was accepted.
 type RequestFieldSetter = fn(
     &mut WasiHttpCtxView<'_>,
-    RequestResource,
+    WasiOutgoingRequestHandle,
     Option<String>,
 ) -> wasmtime::Result<Result<(), ()>>;
 
 fn set_method(
-    mut store: StoreContextMut<'_, GuestState>,
-    (request, method): (RequestResource, Method),
+    mut store: StoreContextMut<'_, GuestInstanceData>,
+    (request, method): (WasiOutgoingRequestHandle, Method),
 ) -> wasmtime::Result<(Result<(), ()>,)> {
     if matches!(&method, Method::Other(name) if name.len() > METHOD_BYTES_MAX) {
         return Ok((Err(()),));
@@ -212,7 +214,7 @@ fn set_method(
 
 /// The HTTP error code of a failed stream.
 fn error_code(
-    mut store: StoreContextMut<'_, GuestState>,
+    mut store: StoreContextMut<'_, GuestInstanceData>,
     (error,): (Resource<wasmtime::Error>,),
 ) -> wasmtime::Result<(Option<ErrorCode>,)> {
     let view = store.data_mut().http();
@@ -240,7 +242,7 @@ mod tests {
     /// With another version in its name, an override would define a new interface instead.
     #[test]
     fn overridden_functions_exist_in_the_linked_wasi_version() {
-        let mut linker = Linker::<GuestState>::new(&wasmtime::Engine::default());
+        let mut linker = Linker::<GuestInstanceData>::new(&wasmtime::Engine::default());
         wasmtime_wasi::p2::add_to_linker_async(&mut linker).unwrap();
         wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker).unwrap();
 

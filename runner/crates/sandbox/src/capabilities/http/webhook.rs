@@ -18,7 +18,7 @@ use super::send::{self, ResponseBody};
 use super::target::RequestTarget;
 use super::{PATH_BYTES_MAX, address};
 use crate::HttpSettingError;
-use crate::attempt::guest::GuestState;
+use crate::attempt::guest::GuestInstanceData;
 use crate::grants::{HttpGrant, OriginPattern, SecretGrant, SecretText};
 use crate::limits::host_usage;
 
@@ -31,7 +31,7 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What became of a webhook's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WebhookDelivery {
+pub enum WebhookDeliveryStatus {
     /// The application has answered, and its answer decides about the job.
     Answered,
     /// The same, with a status that servers and proxies send under too much load.
@@ -50,9 +50,9 @@ pub enum WebhookDelivery {
     TimedOut,
 }
 
-impl WebhookDelivery {
+impl WebhookDeliveryStatus {
     /// What became of a request without a response; `None` if the error is not about the receiver.
-    fn from_error(error: &HttpRequestError, webhook: &WebhookGrant) -> Option<Self> {
+    fn from_error(error: &HttpRequestError, webhook: &WebhookEndpointSettings) -> Option<Self> {
         if error.is_denied {
             return None;
         }
@@ -79,7 +79,7 @@ impl WebhookDelivery {
 
 /// What an answer means: a value of the header `Hourhand-Outcome`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OutcomeHeader {
+pub(crate) enum WebhookOutcomeHeader {
     Completed,
     Retry,
     Permanent,
@@ -88,7 +88,7 @@ pub(crate) enum OutcomeHeader {
     Unavailable,
 }
 
-impl OutcomeHeader {
+impl WebhookOutcomeHeader {
     pub(crate) fn from_response(status: StatusCode, headers: &HeaderMap) -> Option<Self> {
         Some(match headers.get("hourhand-outcome")?.as_bytes() {
             b"completed" if status.is_success() => Self::Completed,
@@ -158,7 +158,7 @@ impl WebhookUrl {
     }
 
     /// The long values of its query as secrets for the scrubber, because they may be tokens. Short ones may be ordinary words.
-    pub(crate) fn tokens(&self) -> impl Iterator<Item = SecretGrant> {
+    pub(crate) fn query_secrets(&self) -> impl Iterator<Item = SecretGrant> {
         let pairs = self.uri.query().unwrap_or_default().split('&');
         let values = pairs.map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value));
         values
@@ -181,7 +181,7 @@ impl std::fmt::Display for WebhookUrl {
 
 /// What a webhook handler posts its jobs to.
 #[derive(Debug, Clone, PartialEq)]
-pub struct WebhookGrant {
+pub struct WebhookEndpointSettings {
     /// The URL.
     pub url: WebhookUrl,
     /// Further headers, with names in lower case.
@@ -194,7 +194,7 @@ pub struct WebhookGrant {
     pub parallel: Option<u32>,
 }
 
-impl WebhookGrant {
+impl WebhookEndpointSettings {
     /// The headers that the runner sets.
     pub const HEADERS: [&str; 6] = [
         "content-type",
@@ -286,7 +286,7 @@ impl WebhookSignature {
 
 /// The POST that delivers one job.
 pub(crate) struct WebhookRequest<'a> {
-    pub(crate) webhook: &'a WebhookGrant,
+    pub(crate) webhook: &'a WebhookEndpointSettings,
     pub(crate) id: &'a str,
     pub(crate) traceparent: Option<&'a str>,
     pub(crate) body: Bytes,
@@ -305,7 +305,7 @@ impl WebhookRequest<'_> {
     /// hides it. The inner error is why no response came, and the outer one a limit of the runner or the timeout.
     pub(crate) async fn send(
         self,
-        guest: &mut GuestState,
+        guest: &mut GuestInstanceData,
         bytes_max: usize,
     ) -> wasmtime::Result<Result<Response<WebhookResponseBody>, String>> {
         let hooks = &mut guest.capabilities.http.hooks;
@@ -313,7 +313,7 @@ impl WebhookRequest<'_> {
         let io = hooks.io_runtime();
         let _reservation = job.reserve_bytes(self.body.len());
         guest.usage.request_recount();
-        host_usage::after_call(guest)?;
+        host_usage::enforce_after_host_call(guest)?;
 
         let mut request = self
             .webhook
@@ -333,12 +333,12 @@ impl WebhookRequest<'_> {
         let (head, mut body) = match send::send(Arc::clone(&job), request, Some(options)).await {
             Ok(response) => response.into_parts(),
             Err(error) => {
-                let delivery = WebhookDelivery::from_error(&error, self.webhook);
+                let delivery = WebhookDeliveryStatus::from_error(&error, self.webhook);
                 guest.capabilities.http.delivery = delivery;
 
                 // The job's timeout has the same reason as that of a module. `http_limits` may have a shorter one.
                 let is_job_timeout = self.timeout <= Duration::from_millis(job.grant().timeout_ms);
-                if delivery == Some(WebhookDelivery::TimedOut) && is_job_timeout {
+                if delivery == Some(WebhookDeliveryStatus::TimedOut) && is_job_timeout {
                     return Err(wasmtime::Trap::Interrupt.into());
                 }
                 return Ok(Err(error.reason));

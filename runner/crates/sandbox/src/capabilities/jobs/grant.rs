@@ -2,7 +2,7 @@
 
 use hourhand_core::effects::CHILDREN_MAX;
 use hourhand_core::names::Name;
-use hourhand_util::document::{TomlTableReader, TomlValue};
+use hourhand_util::document::{LocatedTomlValue, TomlTableReader};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -36,7 +36,7 @@ impl EnqueueGrant {
 
 /// The key `enqueue`, as a manifest or the operator wrote it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct EnqueueRule {
+pub struct EnqueueAllowSettings {
     /// The kinds: names, or `prefix*`. `None` if the key is missing.
     pub kinds: Option<Vec<String>>,
     /// Jobs of one attempt.
@@ -45,7 +45,7 @@ pub struct EnqueueRule {
     pub depth: Option<u32>,
 }
 
-impl EnqueueRule {
+impl EnqueueAllowSettings {
     /// Reads it from `[allow]`.
     pub fn from_manifest(allow: &TomlTableReader<'_>) -> Self {
         allow.take("enqueue", Self::read).unwrap_or_default()
@@ -53,7 +53,7 @@ impl EnqueueRule {
 
     /// Reads it from `[ceiling.allow]`, where an empty list allows no jobs at all.
     pub fn from_ceiling(allow: &TomlTableReader<'_>) -> Self {
-        let read = |item: TomlValue<'_>| {
+        let read = |item: LocatedTomlValue<'_>| {
             if item.is_empty_list() {
                 return Some(Self {
                     kinds: Some(Vec::new()),
@@ -66,7 +66,7 @@ impl EnqueueRule {
     }
 
     /// A list of kinds, or a table with kinds, jobs and depth.
-    fn read(item: TomlValue<'_>) -> Option<Self> {
+    fn read(item: LocatedTomlValue<'_>) -> Option<Self> {
         if !item.is_table() {
             return Some(Self {
                 kinds: kind_patterns(item),
@@ -123,7 +123,7 @@ impl EnqueueRule {
 }
 
 /// Reads a list of kinds, each a name or `prefix*`.
-pub fn kind_patterns(item: TomlValue<'_>) -> Option<Vec<String>> {
+pub fn kind_patterns(item: LocatedTomlValue<'_>) -> Option<Vec<String>> {
     let kinds = item.list(
         "a list of kinds such as [\"order_notify\", \"report_*\"]",
         |entry| entry.parsed("a kind in quotes, or a beginning and a star", kind_pattern),

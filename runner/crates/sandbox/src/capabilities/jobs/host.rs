@@ -15,14 +15,14 @@ use hourhand_core::names::{InvalidNameError, JobId, Name};
 use hourhand_core::outcome::capped;
 use hourhand_core::steps::event;
 
-use super::RunId;
+use super::AttemptId;
 use super::grant::EnqueueGrant;
 use crate::GuestJob;
 use crate::attempt::bindings::hourhand::job::jobs;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
 use crate::attempt::direct::{record, variant};
-use crate::attempt::guest::GuestState;
-use crate::capabilities::linkers::HostCallReply;
+use crate::attempt::guest::GuestInstanceData;
+use crate::capabilities::linkers::IntoHostFunctionReturn;
 use crate::capabilities::{HostLinkers, steps};
 use crate::grants::Grants;
 
@@ -53,7 +53,7 @@ pub(crate) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
 }
 
 pub(crate) async fn enqueue(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     (job,): (jobs::NewJob,),
 ) -> wasmtime::Result<Result<String, Refusal>> {
     let answer = match steps::admit_enqueue(guest, &job)? {
@@ -62,11 +62,11 @@ pub(crate) async fn enqueue(
     };
 
     // Records a denial, which gives a dead letter its reason.
-    let (answer,) = answer.finish(guest)?;
+    let (answer,) = answer.record_and_convert(guest)?;
     Ok(answer)
 }
 
-fn buffer_job(guest: &mut GuestState, job: jobs::NewJob) -> Result<String, Refusal> {
+fn buffer_job(guest: &mut GuestInstanceData, job: jobs::NewJob) -> Result<String, Refusal> {
     let manifest = guest.manifest_file();
     match (
         &mut guest.capabilities.jobs,
@@ -89,7 +89,7 @@ pub fn recheck_enqueued_jobs(
     grants: &Grants,
     children: Vec<NewJob>,
 ) -> Result<Vec<NewJob>, EnqueueRefusedError> {
-    let mut jobs = EnqueuedJobs::for_parent(parent);
+    let mut jobs = ChildJobBuffer::for_parent(parent);
     let manifest = grants.manifest_file_for(&parent.kind);
 
     for child in children {
@@ -136,7 +136,7 @@ fn to_guest_request(job: NewJob) -> jobs::NewJob {
 }
 
 /// The jobs that an attempt has enqueued so far.
-pub(crate) struct EnqueuedJobs {
+pub(crate) struct ChildJobBuffer {
     jobs: Vec<NewJob>,
     /// The distinct lanes (queue and kind) of the jobs.
     lanes: BTreeSet<(Name, Name)>,
@@ -149,7 +149,7 @@ pub(crate) struct EnqueuedJobs {
 
 /// What the enqueued jobs inherit.
 struct ParentJob {
-    run_id: RunId,
+    attempt_id: AttemptId,
     /// The `queue/id` of the running job.
     job_ref: String,
     /// `queue/id` of the job that enqueued this one.
@@ -161,7 +161,7 @@ struct ParentJob {
     depth: u32,
 }
 
-impl EnqueuedJobs {
+impl ChildJobBuffer {
     pub(crate) fn for_parent(job: &GuestJob) -> Self {
         let reserved = job
             .meta
@@ -170,7 +170,7 @@ impl EnqueuedJobs {
         let traceparent = job.facts.iter().rfind(|(name, _)| name == "traceparent");
 
         let parent = ParentJob {
-            run_id: job.run_id.clone(),
+            attempt_id: job.attempt_id.clone(),
             job_ref: format!("{}/{}", job.queue, job.id),
             enqueued_by: ReservedMetadata::new(&job.meta).parent().map(str::to_owned),
             reserved_meta: reserved.cloned().collect(),
@@ -335,7 +335,7 @@ impl EnqueuedJobs {
 
     /// Generates the id of the next job.
     fn generate_id(&mut self) -> Result<JobId, InvalidNameError> {
-        let attempt_id = &self.parent.run_id;
+        let attempt_id = &self.parent.attempt_id;
         let prefix = self.id_prefix.get_or_insert_with(|| attempt_id.id_prefix());
         JobId::new(&format!("{prefix}-{}", self.jobs.len()))
     }
@@ -350,7 +350,7 @@ impl EnqueuedJobs {
     ) -> Result<Vec<(String, String)>, String> {
         let mut meta = given;
         meta.retain(|(key, _)| {
-            facts::find_reserved_key(key).is_none_or(|fact| fact.survives.inheritance)
+            facts::find_reserved_key(key).is_none_or(|fact| fact.kept_by.inheritance)
         });
         facts::accept_given(&mut meta, &self.parent.reserved_meta)?;
         meta.push((META_DEPTH.to_owned(), depth.to_string()));

@@ -7,12 +7,12 @@ use sha2::{Digest, Sha256};
 /// The characters of generated ids.
 const ALPHABET: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 /// Characters that identify an attempt in the ids of its jobs: 62 bits.
-const RUN_CHARACTERS: usize = 12;
+const ATTEMPT_CHARACTERS: usize = 12;
 
 /// Identifies one attempt of one job. The ids of jobs that it enqueues contain it, so that a repeated write cannot enqueue
 /// them twice. The default is for an attempt without a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RunId {
+pub struct AttemptId {
     /// The number of the job's record in the store.
     pub record: u64,
     /// The session of the runner.
@@ -21,7 +21,7 @@ pub struct RunId {
     pub token: u64,
 }
 
-impl RunId {
+impl AttemptId {
     /// The prefix of the ids generated for this attempt's jobs.
     pub fn id_prefix(&self) -> String {
         let hash = Sha256::new()
@@ -30,7 +30,7 @@ impl RunId {
             .chain_update(self.session.as_bytes())
             .finalize();
 
-        let attempt: String = hash[..RUN_CHARACTERS]
+        let attempt: String = hash[..ATTEMPT_CHARACTERS]
             .iter()
             .map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]))
             .collect();

@@ -6,7 +6,7 @@ use hourhand_core::clock;
 use hourhand_core::effects::{CHILDREN_LANES_MAX, META_DEPTH, META_PARENT};
 use hourhand_core::job::{DELAY_MS_MAX, DueTime, NewJob};
 
-use super::{EnqueuedJobs, RunId};
+use super::{AttemptId, ChildJobBuffer};
 use crate::GuestJob;
 use crate::attempt::bindings::hourhand::job::jobs;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
@@ -22,7 +22,7 @@ fn parent(meta: &[(&str, &str)]) -> GuestJob {
             .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
             .collect(),
         facts: vec![("traceparent".to_owned(), "00-1-2-01".to_owned())],
-        run_id: RunId {
+        attempt_id: AttemptId {
             record: 42,
             session: Arc::from("s1"),
             token: 3,
@@ -63,7 +63,7 @@ fn text(refusal: &Refusal) -> &str {
 #[test]
 fn a_guest_cannot_override_the_parent_and_depth_of_a_child() {
     let mut children =
-        EnqueuedJobs::for_parent(&parent(&[(META_DEPTH, "nonsense"), (META_DEPTH, "1")]));
+        ChildJobBuffer::for_parent(&parent(&[(META_DEPTH, "nonsense"), (META_DEPTH, "1")]));
     let lying = jobs::NewJob {
         meta: vec![
             ("a".to_owned(), "b".to_owned()),
@@ -99,8 +99,8 @@ fn a_guest_cannot_override_the_parent_and_depth_of_a_child() {
 fn generated_ids_depend_only_on_the_run() {
     let ids = |token: u64| {
         let mut job = parent(&[]);
-        job.run_id.token = token;
-        let mut children = EnqueuedJobs::for_parent(&job);
+        job.attempt_id.token = token;
+        let mut children = ChildJobBuffer::for_parent(&job);
         let mut add = || children.add(child("part"), &grant(&["part"]), "m").unwrap();
         [add(), add()]
     };
@@ -116,7 +116,7 @@ fn generated_ids_depend_only_on_the_run() {
 
 #[test]
 fn refused_jobs_get_their_reason_and_are_not_buffered() {
-    let mut children = EnqueuedJobs::for_parent(&parent(&[]));
+    let mut children = ChildJobBuffer::for_parent(&parent(&[]));
     let grant = grant(&["part", "mail.*"]);
     let mut add = |job| children.add(job, &grant, "report.toml");
 
@@ -165,7 +165,7 @@ fn refused_jobs_get_their_reason_and_are_not_buffered() {
 
 #[test]
 fn a_job_beyond_the_depth_limit_is_refused() {
-    let mut children = EnqueuedJobs::for_parent(&parent(&[(META_DEPTH, "2")]));
+    let mut children = ChildJobBuffer::for_parent(&parent(&[(META_DEPTH, "2")]));
     let refusal = children
         .add(child("part"), &grant(&["part"]), "report.toml")
         .unwrap_err();
@@ -175,7 +175,7 @@ fn a_job_beyond_the_depth_limit_is_refused() {
 #[test]
 fn reusing_the_own_or_the_parent_id_keeps_the_depth() {
     let mut children =
-        EnqueuedJobs::for_parent(&parent(&[(META_DEPTH, "2"), (META_PARENT, "part/p")]));
+        ChildJobBuffer::for_parent(&parent(&[(META_DEPTH, "2"), (META_PARENT, "part/p")]));
     let mut add = |queue: &str, id: &str| {
         let job = jobs::NewJob {
             queue: Some(queue.to_owned()),
@@ -206,7 +206,7 @@ fn reusing_the_own_or_the_parent_id_keeps_the_depth() {
 
 #[test]
 fn queues_are_bounded() {
-    let mut children = EnqueuedJobs::for_parent(&parent(&[]));
+    let mut children = ChildJobBuffer::for_parent(&parent(&[]));
     let grant = EnqueueGrant {
         jobs_max: 1_000,
         ..grant(&["*"])
@@ -231,7 +231,7 @@ fn queues_are_bounded() {
 
 #[test]
 fn payloads_together_are_bounded() {
-    let mut children = EnqueuedJobs::for_parent(&parent(&[]));
+    let mut children = ChildJobBuffer::for_parent(&parent(&[]));
     let grant = EnqueueGrant {
         jobs_max: 100,
         ..grant(&["*"])

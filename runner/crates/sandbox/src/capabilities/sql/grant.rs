@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
 use hourhand_sql::DatabaseAccess;
-use hourhand_util::document::{TomlTableReader, TomlValue};
+use hourhand_util::document::{LocatedTomlValue, TomlTableReader};
 
-use crate::grants::{GrantNarrower, StateRule};
+use crate::grants::{GrantNarrower, StateAllowSettings};
 
 /// The key `sql`, as a manifest or the operator wrote it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SqlRule {
+pub struct SqlAllowSettings {
     /// The access to each database; `None` if the key is missing.
     pub databases: Option<BTreeMap<Name, DatabaseAccess>>,
     /// The location of the key (file and line), for messages. Only manifests have it.
     pub origin: String,
 }
 
-impl SqlRule {
+impl SqlAllowSettings {
     /// Reads the rule from `[allow]`. `state` is the same manifest's rule for state.
-    pub fn from_manifest(allow: &TomlTableReader<'_>, state: &StateRule) -> Self {
-        let read = |item: TomlValue<'_>| {
+    pub fn from_manifest(allow: &TomlTableReader<'_>, state: &StateAllowSettings) -> Self {
+        let read = |item: LocatedTomlValue<'_>| {
             let databases = read_databases(item)?;
             let writable: Vec<&str> = databases
                 .iter()
@@ -92,7 +92,7 @@ impl SqlRule {
 }
 
 /// Validates the name of a database. An invalid name is not quoted in the error, because it may be a URL.
-pub fn database_name(item: &TomlValue<'_>, text: &str) -> Option<Name> {
+pub fn database_name(item: &LocatedTomlValue<'_>, text: &str) -> Option<Name> {
     Name::new(text).ok().or_else(|| {
         item.report_error(
             "expected the name of a database: 1 to 128 characters of A-Z a-z 0-9 _ . -, the first a letter, a digit or _",
@@ -100,7 +100,7 @@ pub fn database_name(item: &TomlValue<'_>, text: &str) -> Option<Name> {
     })
 }
 
-fn read_databases(item: TomlValue<'_>) -> Option<BTreeMap<Name, DatabaseAccess>> {
+fn read_databases(item: LocatedTomlValue<'_>) -> Option<BTreeMap<Name, DatabaseAccess>> {
     const WHAT: &str = "\"read\", \"write\" or \"autocommit\"";
     let keys = item.table_reader("a table such as { shop = \"write\", reports = \"read\" }")?;
     let databases = keys.read_entries(|key, entry| {

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use hourhand_core::outcome::capped;
 use hourhand_sql::{
-    ANSWER_BYTES_MAX, DatabaseGrant, DbError, OversizePolicy, ResultSet, SqlCallError, SqlDialect,
-    SqlValue, Statement, StatementLimits,
+    ANSWER_BYTES_MAX, DatabaseGrant, DbError, OversizeResultPolicy, ResultSet, SqlCallError,
+    SqlDialect, SqlValue, Statement, StatementLimits,
 };
 
 use super::log::{self, StatementResult};
 use crate::attempt::bindings::hourhand::job::sql as wit;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
 use crate::attempt::direct::{record, variant};
-use crate::attempt::guest::GuestState;
+use crate::attempt::guest::GuestInstanceData;
 use crate::capabilities::HostLinkers;
-use crate::capabilities::gateway::{ExternalCall, LiveServices, ReplayServices};
+use crate::capabilities::gateway::{LiveServices, ReplayServices, ReplayableCall};
 use crate::capabilities::host::NAME_SHOWN_BYTES;
 use crate::journal::JournalRecorder;
 use crate::limits::host_usage::reserve_reply_buffer;
@@ -79,7 +79,7 @@ pub(crate) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
 }
 
 async fn run_for_guest(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     (database, text, parameters): (String, String, Vec<wit::Value>),
 ) -> wasmtime::Result<Result<wit::Rows, wit::Error>> {
     let parameters: Vec<SqlValue> = parameters.into_iter().map(SqlValue::from).collect();
@@ -88,7 +88,7 @@ async fn run_for_guest(
         ..Statement::new(&text)
     };
 
-    let error = match run(guest, &database, statement, OversizePolicy::Fail).await {
+    let error = match run_statement(guest, &database, statement, OversizeResultPolicy::Fail).await {
         Ok(rows) => return Ok(Ok(guest_rows(rows))),
         Err(error) => error,
     };
@@ -119,16 +119,16 @@ fn guest_rows(rows: ResultSet) -> wit::Rows {
 }
 
 /// The kind of a database, if this attempt can reach it.
-pub(crate) fn dialect(guest: &GuestState, grant: &DatabaseGrant) -> Option<SqlDialect> {
+pub(crate) fn dialect(guest: &GuestInstanceData, grant: &DatabaseGrant) -> Option<SqlDialect> {
     guest.capabilities.gateway.sql_dialect(grant)
 }
 
 /// Runs a statement within the attempt's grants and limits.
-pub(crate) async fn run(
-    guest: &mut GuestState,
+pub(crate) async fn run_statement(
+    guest: &mut GuestInstanceData,
     database: &str,
     statement: Statement<'_>,
-    oversize: OversizePolicy,
+    oversize: OversizeResultPolicy,
 ) -> Result<ResultSet, StatementError> {
     let answer = send_statement(guest, database, statement, oversize).await;
 
@@ -146,10 +146,10 @@ pub(crate) async fn run(
 }
 
 async fn send_statement(
-    guest: &mut GuestState,
+    guest: &mut GuestInstanceData,
     database: &str,
     statement: Statement<'_>,
-    oversize: OversizePolicy,
+    oversize: OversizeResultPolicy,
 ) -> Result<ResultSet, StatementError> {
     let gateway = Arc::clone(&guest.capabilities.gateway);
     let grants = &gateway.grants.sql;
@@ -167,7 +167,7 @@ async fn send_statement(
     let bytes_max = guest.memory.limit_bytes().min(ANSWER_BYTES_MAX as u64) as usize;
     let mut call = SqlStatementCall {
         grant,
-        bounds: StatementLimits {
+        limits: StatementLimits {
             deadline: guest.deadline,
             bytes_max,
             oversize,
@@ -199,12 +199,12 @@ fn denial_message(database: &str, manifest: &str) -> String {
 /// One statement. An error of the database is an answer, so journals have it.
 struct SqlStatementCall<'a> {
     grant: &'a DatabaseGrant,
-    bounds: StatementLimits,
+    limits: StatementLimits,
     /// `None` if the journal is full.
     journal_index: Option<usize>,
 }
 
-impl<'a> ExternalCall for SqlStatementCall<'a> {
+impl<'a> ReplayableCall for SqlStatementCall<'a> {
     type Request = Statement<'a>;
     type Answer = StatementResult;
     type Error = StatementError;
@@ -223,7 +223,7 @@ impl<'a> ExternalCall for SqlStatementCall<'a> {
         Ok(())
     }
 
-    async fn live(
+    async fn call_live(
         &mut self,
         statement: Statement<'a>,
         live: &LiveServices,
@@ -232,7 +232,7 @@ impl<'a> ExternalCall for SqlStatementCall<'a> {
             let reason = format!("the database {} is not available here", self.grant.name);
             return Err(StatementError::Unavailable(reason));
         };
-        Ok(executor.run(self.grant, statement, self.bounds).await)
+        Ok(executor.run(self.grant, statement, self.limits).await)
     }
 
     fn record_answer(&mut self, answer: &StatementResult, recorder: &JournalRecorder) {

@@ -254,14 +254,14 @@ impl RecordedSqlResult {
 
 /// The statements of a run, and their answers.
 #[derive(Debug, Default)]
-pub(crate) struct SqlLog {
+pub(crate) struct SqlStatementJournal {
     pub(crate) statements: Vec<RecordedStatement>,
     pub(crate) answers: Vec<RecordedSqlResult>,
     /// The journal's statements and answers. Each is taken out when it is replayed.
     recorded: Vec<(RecordedStatement, RecordedSqlResult)>,
 }
 
-impl SqlLog {
+impl SqlStatementJournal {
     /// The log of a replay, which answers these statements.
     pub(crate) fn replay(
         statements: &[RecordedStatement],

@@ -2,7 +2,7 @@
 
 use hourhand_core::effects::{RESERVED_PREFIX, is_reserved};
 use hourhand_core::names::Name;
-use hourhand_util::document::{TomlTableReader, TomlValue, format_size_bytes};
+use hourhand_util::document::{LocatedTomlValue, TomlTableReader, format_size_bytes};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -30,7 +30,7 @@ pub struct StateGrant {
 
 /// The key `state`, as a manifest or the operator wrote it.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct StateRule {
+pub struct StateAllowSettings {
     /// Whether state is allowed; `None` if the key is missing.
     pub allowed: Option<bool>,
     /// The bucket; `None` for the one that is named like the kind. Only manifests name one.
@@ -41,11 +41,11 @@ pub struct StateRule {
     pub bytes: Option<u64>,
 }
 
-impl StateRule {
+impl StateAllowSettings {
     /// Reads it from `[allow]`.
     pub fn from_manifest(allow: &TomlTableReader<'_>) -> Self {
         const WHAT: &str = "true, the name of a bucket, or a table with bucket, entries and bytes";
-        let read = |item: TomlValue<'_>| {
+        let read = |item: LocatedTomlValue<'_>| {
             if item.is_text() {
                 return Some(Self {
                     allowed: Some(true),
@@ -67,7 +67,7 @@ impl StateRule {
     }
 
     fn read(
-        item: TomlValue<'_>,
+        item: LocatedTomlValue<'_>,
         expected: &str,
         bucket: fn(&TomlTableReader<'_>) -> Option<Name>,
     ) -> Option<Self> {
@@ -139,7 +139,7 @@ impl StateRule {
     }
 }
 
-fn read_bucket_name(item: TomlValue<'_>) -> Option<Name> {
+fn read_bucket_name(item: LocatedTomlValue<'_>) -> Option<Name> {
     item.parsed("the name of a bucket", |text| {
         Name::new(text).map_err(|error| error.to_string())
     })

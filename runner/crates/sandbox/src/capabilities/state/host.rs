@@ -14,9 +14,9 @@ use hourhand_core::effects::{
 use super::grant::StateGrant;
 use super::read::ReadStateCall;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
-use crate::attempt::guest::GuestState;
+use crate::attempt::guest::GuestInstanceData;
 use crate::capabilities::HostLinkers;
-use crate::capabilities::gateway::IoGateway;
+use crate::capabilities::gateway::RecordReplayGateway;
 
 /// How much of an invalid key or value an error message quotes.
 const KEY_CHARS_SHOWN: usize = 60;
@@ -29,28 +29,36 @@ pub(crate) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
     linkers.add("state", "increment", increment)
 }
 
-async fn get(guest: &mut GuestState, (key,): (String,)) -> Result<Option<Vec<u8>>, Refusal> {
+async fn get(guest: &mut GuestInstanceData, (key,): (String,)) -> Result<Option<Vec<u8>>, Refusal> {
     let (buffer, gateway) = granted_buffer(guest)?;
     buffer.get(&key, gateway).await
 }
 
-async fn set(guest: &mut GuestState, (key, value): (String, Vec<u8>)) -> Result<(), Refusal> {
+async fn set(
+    guest: &mut GuestInstanceData,
+    (key, value): (String, Vec<u8>),
+) -> Result<(), Refusal> {
     let (buffer, gateway) = granted_buffer(guest)?;
     buffer.set(&key, value, gateway).await
 }
 
-async fn delete(guest: &mut GuestState, (key,): (String,)) -> Result<(), Refusal> {
+async fn delete(guest: &mut GuestInstanceData, (key,): (String,)) -> Result<(), Refusal> {
     let (buffer, gateway) = granted_buffer(guest)?;
     buffer.delete(&key, gateway).await
 }
 
-async fn increment(guest: &mut GuestState, (key, amount): (String, i64)) -> Result<i64, Refusal> {
+async fn increment(
+    guest: &mut GuestInstanceData,
+    (key, amount): (String, i64),
+) -> Result<i64, Refusal> {
     let (buffer, gateway) = granted_buffer(guest)?;
     buffer.increment(&key, amount, gateway).await
 }
 
 /// The attempt's buffer, if its manifest grants state.
-fn granted_buffer(guest: &mut GuestState) -> Result<(&mut StateBuffer, &IoGateway), Refusal> {
+fn granted_buffer(
+    guest: &mut GuestInstanceData,
+) -> Result<(&mut HandlerStateBuffer, &RecordReplayGateway), Refusal> {
     let Some(grant) = &guest.capabilities.gateway.grants.state else {
         return Err(Refusal::Denied(format!(
             "state needs {}: [allow] state = true",
@@ -61,16 +69,16 @@ fn granted_buffer(guest: &mut GuestState) -> Result<(&mut StateBuffer, &IoGatewa
     let buffer = guest
         .capabilities
         .state
-        .get_or_insert_with(|| Box::new(StateBuffer::new(grant.clone())));
+        .get_or_insert_with(|| Box::new(HandlerStateBuffer::new(grant.clone())));
     Ok((buffer, &guest.capabilities.gateway))
 }
 
 /// The entries that an attempt has read or changed.
-pub(crate) struct StateBuffer {
+pub(crate) struct HandlerStateBuffer {
     pub(super) grant: StateGrant,
     entries: BTreeMap<String, BufferedStateEntry>,
     /// The size of the whole bucket at the last read.
-    bucket_size: BucketSize,
+    bucket_size: StateBucketUsage,
     /// The size of all values that are kept here.
     bytes: usize,
     /// Reads from the store so far.
@@ -78,7 +86,7 @@ pub(crate) struct StateBuffer {
 }
 
 #[derive(Clone, Copy, Default)]
-struct BucketSize {
+struct StateBucketUsage {
     entries: u64,
     bytes: u64,
 }
@@ -119,12 +127,12 @@ impl BufferedStateEntry {
     }
 }
 
-impl StateBuffer {
+impl HandlerStateBuffer {
     pub(super) fn new(grant: StateGrant) -> Self {
         Self {
             grant,
             entries: BTreeMap::new(),
-            bucket_size: BucketSize::default(),
+            bucket_size: StateBucketUsage::default(),
             bytes: 0,
             reads: 0,
         }
@@ -134,7 +142,7 @@ impl StateBuffer {
     pub(super) async fn get(
         &mut self,
         key: &str,
-        gateway: &IoGateway,
+        gateway: &RecordReplayGateway,
     ) -> Result<Option<Vec<u8>>, Refusal> {
         let entry = self.load_entry(key, gateway).await?;
         let value = match &entry.change {
@@ -156,7 +164,7 @@ impl StateBuffer {
         &mut self,
         key: &str,
         value: Vec<u8>,
-        gateway: &IoGateway,
+        gateway: &RecordReplayGateway,
     ) -> Result<(), Refusal> {
         if value.len() > STATE_VALUE_BYTES_MAX {
             // The key is not checked yet, and may have megabytes.
@@ -171,7 +179,11 @@ impl StateBuffer {
         self.apply_change(key, StateChange::Set(Bytes::from(value)))
     }
 
-    pub(super) async fn delete(&mut self, key: &str, gateway: &IoGateway) -> Result<(), Refusal> {
+    pub(super) async fn delete(
+        &mut self,
+        key: &str,
+        gateway: &RecordReplayGateway,
+    ) -> Result<(), Refusal> {
         self.load_entry(key, gateway).await?;
         self.apply_change(key, StateChange::Delete)
     }
@@ -181,7 +193,7 @@ impl StateBuffer {
         &mut self,
         key: &str,
         amount: i64,
-        gateway: &IoGateway,
+        gateway: &RecordReplayGateway,
     ) -> Result<i64, Refusal> {
         let entry = self.load_entry(key, gateway).await?;
         let set = |number: i64| StateChange::Set(Bytes::from(number.to_string()));
@@ -241,7 +253,7 @@ impl StateBuffer {
     async fn load_entry(
         &mut self,
         key: &str,
-        gateway: &IoGateway,
+        gateway: &RecordReplayGateway,
     ) -> Result<&mut BufferedStateEntry, Refusal> {
         if !self.entries.contains_key(key) {
             self.check_key(key)?;
@@ -286,7 +298,7 @@ impl StateBuffer {
     async fn fetch(
         &mut self,
         key: &str,
-        gateway: &IoGateway,
+        gateway: &RecordReplayGateway,
     ) -> Result<Option<StateValue>, Refusal> {
         let mut read = ReadStateCall {
             bucket: &self.grant.bucket,
@@ -299,7 +311,7 @@ impl StateBuffer {
             bytes,
         } = gateway.call(&mut read, ()).await?;
 
-        self.bucket_size = BucketSize { entries, bytes };
+        self.bucket_size = StateBucketUsage { entries, bytes };
         Ok(values.pop().flatten())
     }
 
@@ -333,7 +345,7 @@ impl StateBuffer {
 
     /// Refuses a bucket that has grown from `before` and exceeds a limit. A bucket over its limit may
     /// still shrink.
-    fn check_growth(&self, before: BucketSize) -> Result<(), Refusal> {
+    fn check_growth(&self, before: StateBucketUsage) -> Result<(), Refusal> {
         let bucket = &self.grant.bucket;
         let check = |unit: &str, before: u64, after: u64, max: u64| {
             if after > before && after > max {
@@ -355,7 +367,7 @@ impl StateBuffer {
     }
 
     /// The size of the whole bucket after this attempt, as far as that is known.
-    fn final_bucket_size(&self) -> BucketSize {
+    fn final_bucket_size(&self) -> StateBucketUsage {
         let mut entries = self.bucket_size.entries as i64;
         let mut bytes = self.bucket_size.bytes as i64;
 
@@ -372,7 +384,7 @@ impl StateBuffer {
             bytes += with_key(new_bytes) - with_key(old_bytes);
         }
 
-        BucketSize {
+        StateBucketUsage {
             entries: entries.max(0) as u64,
             bytes: bytes.max(0) as u64,
         }

@@ -7,7 +7,7 @@ use hourhand_core::names::Name;
 use serde::{Deserialize, Serialize};
 
 use crate::attempt::bindings::hourhand::job::types::Refusal;
-use crate::capabilities::gateway::{ExternalCall, LiveServices, ReplayServices};
+use crate::capabilities::gateway::{LiveServices, ReplayServices, ReplayableCall};
 use crate::journal::{JournalRecorder, RecordedBytes};
 
 /// Reads from the store in one attempt: one for each entry, and some more while the store is unavailable.
@@ -30,7 +30,7 @@ pub(super) struct ReadStateCall<'a> {
     pub(super) reads: &'a mut usize,
 }
 
-impl ExternalCall for ReadStateCall<'_> {
+impl ReplayableCall for ReadStateCall<'_> {
     type Request = ();
     type Answer = StateSnapshot;
     type Error = Refusal;
@@ -50,7 +50,7 @@ impl ExternalCall for ReadStateCall<'_> {
         Ok(())
     }
 
-    async fn live(&mut self, (): (), live: &LiveServices) -> Result<StateSnapshot, Refusal> {
+    async fn call_live(&mut self, (): (), live: &LiveServices) -> Result<StateSnapshot, Refusal> {
         let services = live.services.as_ref().ok_or_else(no_store_refusal)?;
         services
             .read_state(self.bucket, &self.key)

@@ -12,13 +12,13 @@ use hourhand_core::effects::{
 use hourhand_core::names::Name;
 use parking_lot::Mutex;
 
-use super::host::StateBuffer;
+use super::host::HandlerStateBuffer;
 use super::read::READS_MAX;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
-use crate::capabilities::gateway::IoGateway;
-use crate::capabilities::http::HttpTransport;
+use crate::capabilities::gateway::RecordReplayGateway;
+use crate::capabilities::http::PooledHttpClient;
 use crate::grants::StateGrant;
-use crate::{HostAccess, HostServiceError, HostServices};
+use crate::{AttemptGrantsAndServices, HostServiceError, HostServices};
 
 /// An in-memory bucket that records which keys are read.
 #[derive(Default)]
@@ -62,18 +62,18 @@ impl HostServices for MockBucket {
 }
 
 struct StateFixture {
-    gateway: Arc<IoGateway>,
+    gateway: Arc<RecordReplayGateway>,
     bucket: Arc<MockBucket>,
-    buffer: StateBuffer,
+    buffer: HandlerStateBuffer,
 }
 
-fn gateway_to(bucket: Arc<MockBucket>) -> Arc<IoGateway> {
-    IoGateway::new(
-        HostAccess {
+fn gateway_to(bucket: Arc<MockBucket>) -> Arc<RecordReplayGateway> {
+    RecordReplayGateway::new(
+        AttemptGrantsAndServices {
             services: Some(bucket),
-            ..HostAccess::default()
+            ..AttemptGrantsAndServices::default()
         },
-        &HttpTransport::new(None, None),
+        &PooledHttpClient::new(None, None),
     )
 }
 
@@ -95,7 +95,7 @@ fn fixture(entries: &[(&str, &str)]) -> StateFixture {
     StateFixture {
         gateway: gateway_to(Arc::clone(&bucket)),
         bucket,
-        buffer: StateBuffer::new(grant),
+        buffer: HandlerStateBuffer::new(grant),
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) enum WasmDefinitionId {
 }
 
 /// An instantiated core module.
-pub(super) struct CoreModuleInstance<'a> {
+pub(super) struct LinkGraphCoreInstance<'a> {
     pub(super) sections: Vec<RawSection<'a>>,
     /// The initial values that it needs from the image.
     pub(super) initial_values: Vec<WasmDefinitionId>,
@@ -47,7 +47,7 @@ pub(super) struct CoreModuleInstance<'a> {
 
 #[derive(Default)]
 pub(super) struct ComponentLinkGraph<'a> {
-    pub(super) instances: Vec<CoreModuleInstance<'a>>,
+    pub(super) instances: Vec<LinkGraphCoreInstance<'a>>,
     /// The component's index spaces of core items.
     pub(super) spaces: [Vec<WasmDefinitionId>; 3],
     /// What canonical definitions refer to, such as an allocator.
@@ -135,7 +135,7 @@ impl<'a> ComponentLinkGraph<'a> {
             .iter()
             .map(|(position, _)| WasmDefinitionId::Initial(module, *position))
             .collect();
-        let mut instance = CoreModuleInstance {
+        let mut instance = LinkGraphCoreInstance {
             sections,
             initial_values,
             imports: Default::default(),
@@ -166,9 +166,10 @@ impl<'a> ComponentLinkGraph<'a> {
     }
 
     /// Whether the next instance can be merged into the main module.
-    fn can_join_main(&self, instance: &CoreModuleInstance<'_>) -> bool {
+    fn can_join_main(&self, instance: &LinkGraphCoreInstance<'_>) -> bool {
         // A start function keeps its place in the order, and so must all that follows it.
-        let has_start = |instance: &CoreModuleInstance<'_>| instance.section(id::START).is_some();
+        let has_start =
+            |instance: &LinkGraphCoreInstance<'_>| instance.section(id::START).is_some();
         if has_start(instance) || self.instances.iter().any(has_start) {
             return false;
         }
@@ -211,7 +212,7 @@ impl<'a> ComponentLinkGraph<'a> {
     }
 }
 
-impl<'a> CoreModuleInstance<'a> {
+impl<'a> LinkGraphCoreInstance<'a> {
     /// The definition behind each export of this instance, which has the number `own_number`.
     fn resolve_exports(&self, own_number: usize) -> Option<HashMap<&'a str, WasmDefinitionId>> {
         let mut resolved = HashMap::new();
@@ -232,7 +233,7 @@ impl<'a> CoreModuleInstance<'a> {
         Some(resolved)
     }
 
-    fn fills_same_table_as(&self, other: &CoreModuleInstance<'_>) -> bool {
+    fn fills_same_table_as(&self, other: &LinkGraphCoreInstance<'_>) -> bool {
         self.filled_tables()
             .any(|own| other.filled_tables().any(|table| table == own))
     }

@@ -9,7 +9,7 @@ use wasmparser::{BinaryReader, CustomSectionReader, KnownCustom, Name};
 
 use super::INITIAL_VALUE_TYPE;
 use super::binary::{id, read_items, section_reader};
-use super::graph::{ComponentLinkGraph, CoreModuleInstance, WasmDefinitionId, WasmIndexSpace};
+use super::graph::{ComponentLinkGraph, LinkGraphCoreInstance, WasmDefinitionId, WasmIndexSpace};
 
 const SPACES: [WasmIndexSpace; 3] = [
     WasmIndexSpace::Functions,
@@ -30,7 +30,7 @@ pub(super) fn merge_instances(
     memory: encoder::MemoryType,
 ) -> Option<(encoder::Module, Vec<WasmDefinitionId>)> {
     let mut out = MergedModuleSections::default();
-    let mut indexes = MergedIndexAllocator::default();
+    let mut indexes = MergedWasmIndexAllocator::default();
 
     // Imports come first in each index space.
     out.import(WasmDefinitionId::Memory, memory.into());
@@ -77,7 +77,7 @@ pub(super) fn merge_instances(
     Some((out.finish(), out.imported_items))
 }
 
-fn type_count(instance: &CoreModuleInstance<'_>) -> Option<u32> {
+fn type_count(instance: &LinkGraphCoreInstance<'_>) -> Option<u32> {
     let Some(section) = instance.section(id::CORE_TYPES) else {
         return Some(0);
     };
@@ -87,13 +87,13 @@ fn type_count(instance: &CoreModuleInstance<'_>) -> Option<u32> {
 
 /// Gives each function, table and global its index in the merged module.
 #[derive(Default)]
-struct MergedIndexAllocator {
+struct MergedWasmIndexAllocator {
     by_item: BTreeMap<WasmDefinitionId, u32>,
     /// The next free index of each space.
     next: [u32; 3],
 }
 
-impl MergedIndexAllocator {
+impl MergedWasmIndexAllocator {
     /// Gives the item the next index, unless it has one. Returns whether the item is new.
     fn insert(&mut self, item: WasmDefinitionId, space: WasmIndexSpace) -> bool {
         let is_new = !self.by_item.contains_key(&item);
@@ -108,7 +108,7 @@ impl MergedIndexAllocator {
     /// each of its old ones, including those of its imports.
     fn add_definitions(
         &mut self,
-        instance: &CoreModuleInstance<'_>,
+        instance: &LinkGraphCoreInstance<'_>,
         instance_number: usize,
         space: WasmIndexSpace,
     ) -> Option<Vec<u32>> {
@@ -170,10 +170,10 @@ impl MergedModuleSections {
     /// Imports each item that the instance needs and none of `members` defines, once.
     fn add_imports(
         &mut self,
-        instance: &CoreModuleInstance<'_>,
+        instance: &LinkGraphCoreInstance<'_>,
         members: &[usize],
         renumberer: &mut WasmIndexRenumberer,
-        indexes: &mut MergedIndexAllocator,
+        indexes: &mut MergedWasmIndexAllocator,
     ) -> Option<()> {
         for space in SPACES {
             for &(item, ty) in &instance.imports[space as usize] {
@@ -194,7 +194,7 @@ impl MergedModuleSections {
     /// Appends the definitions of an instance. `None` if it has a section that cannot be merged.
     fn add_instance(
         &mut self,
-        instance: &CoreModuleInstance<'_>,
+        instance: &LinkGraphCoreInstance<'_>,
         renumberer: &mut WasmIndexRenumberer,
         indexes: &BTreeMap<WasmDefinitionId, u32>,
     ) -> Option<()> {
@@ -237,7 +237,7 @@ impl MergedModuleSections {
     fn add_globals(
         &mut self,
         section: &[u8],
-        instance: &CoreModuleInstance<'_>,
+        instance: &LinkGraphCoreInstance<'_>,
         renumberer: &mut WasmIndexRenumberer,
         indexes: &BTreeMap<WasmDefinitionId, u32>,
     ) -> Option<()> {

@@ -105,7 +105,7 @@ fn names_are_found_only_outside_quotes_comments_casts_and_slices() {
             panic!("{text}: several statements")
         };
         let names: Vec<&str> = statement
-            .names
+            .name_ranges
             .iter()
             .map(|name| &statement.text[name.clone()])
             .collect();
@@ -120,7 +120,7 @@ fn names_are_found_only_outside_quotes_comments_casts_and_slices() {
 fn only_names_with_the_prefix_are_fields_of_the_job() {
     let sources = [
         SqlParameterSource::Payload("job.id".to_owned()),
-        SqlParameterSource::Job(JobFieldParameter::JobId),
+        SqlParameterSource::Job(SqlJobFieldParameter::JobId),
     ];
     assert_eq!(
         parsed("select :job.id, :hourhand.job_id")[0].sources,
@@ -160,7 +160,7 @@ fn statements_keep_their_text_and_line_however_the_file_is_saved() {
 #[test]
 fn a_refusal_has_the_line_and_the_remedy() {
     let names = |count| format!("select {} 1", ":a,".repeat(count));
-    assert_eq!(parsed(&names(NAMES_MAX))[0].names.len(), NAMES_MAX);
+    assert_eq!(parsed(&names(NAMES_MAX))[0].name_ranges.len(), NAMES_MAX);
     assert_eq!(
         parsed(&"select 1;".repeat(STATEMENTS_MAX)).len(),
         STATEMENTS_MAX

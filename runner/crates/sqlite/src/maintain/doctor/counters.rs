@@ -2,7 +2,7 @@
 
 use hourhand_store::StoreError;
 
-use super::{DoctorFindings, DoctorMode, DoctorStep};
+use super::{DoctorFindings, DoctorMode, DoctorStepFindings};
 use crate::SqliteStore;
 use crate::file::tx::Tx;
 use crate::tables::finish::ID_OVERHEAD_BYTES;
@@ -15,7 +15,7 @@ impl SqliteStore {
     ) -> Result<(), StoreError> {
         // Entries that were found wrong make the number of waiting jobs wrong too.
         let has_other_findings = !findings.list.is_empty();
-        let check = move |tx: &Tx<'_>, step: &mut DoctorStep| {
+        let check = move |tx: &Tx<'_>, step: &mut DoctorStepFindings| {
             check_each_counter(tx, step, has_other_findings)
         };
 
@@ -38,7 +38,7 @@ impl SqliteStore {
 
 fn check_each_counter(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     has_other_findings: bool,
 ) -> Result<(), StoreError> {
     check_waiting_counts(tx, step, has_other_findings)?;
@@ -53,7 +53,7 @@ fn check_each_counter(
 /// explain it.
 fn check_waiting_counts(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     has_other_findings: bool,
 ) -> Result<(), StoreError> {
     let mismatches = tx.rows(
@@ -81,7 +81,7 @@ fn check_waiting_counts(
 }
 
 /// Checks the number and size of the finished jobs that each lane keeps.
-fn check_retained_counts(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
+fn check_retained_counts(tx: &Tx<'_>, step: &mut DoctorStepFindings) -> Result<(), StoreError> {
     let mismatches = tx.rows(
         "WITH there AS (SELECT lane, state, count(*) AS jobs, sum(bytes) AS bytes FROM past WHERE lane IS NOT NULL GROUP BY lane, state), \
          both AS (SELECT lane, state FROM there UNION SELECT lane, state FROM kept_by_lane) \
@@ -116,7 +116,7 @@ fn check_retained_counts(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), Store
 }
 
 /// Checks the size of each bucket of state.
-fn check_bucket_sizes(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
+fn check_bucket_sizes(tx: &Tx<'_>, step: &mut DoctorStepFindings) -> Result<(), StoreError> {
     let mismatches = tx.rows(
         "WITH there AS (SELECT bucket, count(*) AS entries, sum(length(CAST(key AS BLOB)) + length(value)) AS bytes \
          FROM state WHERE ns = ?1 GROUP BY bucket), told AS (SELECT bucket, entries, bytes FROM buckets WHERE ns = ?1), \
@@ -162,7 +162,7 @@ fn check_bucket_sizes(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreErr
 }
 
 /// Checks the size of the remembered ids.
-fn check_remembered_bytes(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
+fn check_remembered_bytes(tx: &Tx<'_>, step: &mut DoctorStepFindings) -> Result<(), StoreError> {
     let counted = tx.row(
         "SELECT id_bytes FROM namespaces WHERE ns = ?1",
         [tx.ns],
@@ -190,7 +190,7 @@ fn check_remembered_bytes(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), Stor
 }
 
 /// Totals cannot be recomputed, so this only checks that they are not negative.
-fn check_totals(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
+fn check_totals(tx: &Tx<'_>, step: &mut DoctorStepFindings) -> Result<(), StoreError> {
     let mismatches = tx.rows(
         "SELECT name FROM queues WHERE ns = ?1 AND (enqueued < 0 OR completed < 0 OR failed < 0 OR dropped < 0) \
          UNION ALL SELECT '' FROM namespaces WHERE ns = ?1 AND stale < 0",
@@ -221,7 +221,7 @@ fn check_totals(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
 }
 
 /// Checks that the sequence is not behind the record ids and places in use. Otherwise it would issue some twice.
-fn check_sequence(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
+fn check_sequence(tx: &Tx<'_>, step: &mut DoctorStepFindings) -> Result<(), StoreError> {
     let last = tx.row("SELECT last FROM sequence", [], |row| row.get::<_, i64>(0))?;
     let largest = step.max_sequence_number as i64;
 
@@ -236,7 +236,10 @@ fn check_sequence(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> 
 }
 
 /// Checks that there are as many waiting, leased and finished jobs as records. Runs only if no other error was found.
-pub(super) fn check_job_count(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
+pub(super) fn check_job_count(
+    tx: &Tx<'_>,
+    step: &mut DoctorStepFindings,
+) -> Result<(), StoreError> {
     let in_namespace = "IN (SELECT lane FROM lanes JOIN queues USING (queue) WHERE ns = ?1)";
     let count = |sql: &str| tx.number(sql, [tx.ns]);
 

@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use hourhand_store::maintain::finding::DAMAGED_FILE;
-use hourhand_store::{DoctorFinding, Severity, StoreError};
+use hourhand_store::{DoctorFinding, FindingSeverity, StoreError};
 use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior, ffi};
 
 use crate::SqliteOptions;
@@ -129,7 +129,7 @@ fn check_integrity(
     let Some(faults) = faults else {
         findings.push(DoctorFinding::around(
             "not-looked-at",
-            Severity::Warning,
+            FindingSeverity::Warning,
             format!("file {}", path.display()),
             format!(
                 "SQLite could not check the whole file within {} s",

@@ -5,7 +5,7 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_store::StoreError;
 use hourhand_store::history::{finished_state, netstring, read_event};
 
-use super::{DoctorStep, ROWS_PER_STEP, quarantine_rows};
+use super::{DoctorStepFindings, ROWS_PER_STEP, quarantine_rows};
 use crate::file::tx::Tx;
 use crate::tables::rows::{
     FinishedJobColumns, JobHistoryRow, JobRow, PRIORITY_PARTS, PositionInLane, QuarantineReason,
@@ -13,7 +13,7 @@ use crate::tables::rows::{
 };
 
 /// Checks that every lane has a queue and a namespace, with valid names.
-pub(super) fn check_lanes(tx: &Tx<'_>, step: &mut DoctorStep) -> Result<(), StoreError> {
+pub(super) fn check_lanes(tx: &Tx<'_>, step: &mut DoctorStepFindings) -> Result<(), StoreError> {
     let lanes = tx.rows(
         "SELECT lane, kind, queues.name, namespaces.ns FROM lanes LEFT JOIN queues USING (queue) LEFT JOIN namespaces USING (ns)",
         [],
@@ -96,7 +96,7 @@ impl UncheckedWaitingRow {
 /// Checks the next rows of `waiting`, and returns the position of the last one.
 pub(super) fn check_lane_entries(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     after: Option<PositionInLane>,
 ) -> Result<Option<PositionInLane>, StoreError> {
     let zero = PositionInLane::default();
@@ -123,7 +123,7 @@ pub(super) fn check_lane_entries(
 /// Checks that an entry of a lane is the one that its job should have.
 fn check_lane_entry(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     entry: &UncheckedWaitingRow,
 ) -> Result<(), StoreError> {
     let PositionInLane {
@@ -186,7 +186,7 @@ fn is_in_lane(tx: &Tx<'_>, job: &WaitingJobRow) -> Result<bool, StoreError> {
 /// Puts a job into its lane. If another job has its position, which should never happen, the job gets a new position.
 fn put_into_lane(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     job: &WaitingJobRow,
 ) -> Result<(), StoreError> {
     if is_in_lane(tx, job)? {
@@ -211,7 +211,7 @@ fn put_into_lane(
 /// Checks that the next leases each have a job in their lane. Returns the last record.
 pub(super) fn check_leases(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     after: Option<i64>,
 ) -> Result<Option<i64>, StoreError> {
     let leases = tx.rows(
@@ -250,7 +250,7 @@ pub(super) fn check_leases(
 /// Checks the next rows of `jobs`. Returns the last record.
 pub(super) fn check_records(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     after: Option<i64>,
 ) -> Result<Option<i64>, StoreError> {
     let records = tx.rows(
@@ -293,7 +293,7 @@ pub(super) fn check_records(
 }
 
 /// Checks a job's history and id, and that it is either leased, waiting or finished.
-fn check_job(tx: &Tx<'_>, step: &mut DoctorStep, job: &JobRow) -> Result<(), StoreError> {
+fn check_job(tx: &Tx<'_>, step: &mut DoctorStepFindings, job: &JobRow) -> Result<(), StoreError> {
     let has_bad_history = job
         .past
         .as_ref()
@@ -303,7 +303,7 @@ fn check_job(tx: &Tx<'_>, step: &mut DoctorStep, job: &JobRow) -> Result<(), Sto
     }
 
     let must_own_id = job.has_given_id && !may_have_lost_id(job) && !may_free_id_early(tx, job)?;
-    if must_own_id && check_id_mapping(tx, step, job)? == IdUniqueness::Duplicate {
+    if must_own_id && check_id_mapping(tx, step, job)? == DuplicateIdCheckResult::Duplicate {
         return Ok(());
     }
 
@@ -317,7 +317,11 @@ fn check_job(tx: &Tx<'_>, step: &mut DoctorStep, job: &JobRow) -> Result<(), Sto
 }
 
 /// Checks that a leased job is not also finished.
-fn check_leased_job(tx: &Tx<'_>, step: &mut DoctorStep, job: &JobRow) -> Result<(), StoreError> {
+fn check_leased_job(
+    tx: &Tx<'_>,
+    step: &mut DoctorStepFindings,
+    job: &JobRow,
+) -> Result<(), StoreError> {
     if let Some(past) = &job.past
         && (!past.is_unfinished() || past.end.is_some())
     {
@@ -327,7 +331,11 @@ fn check_leased_job(tx: &Tx<'_>, step: &mut DoctorStep, job: &JobRow) -> Result<
 }
 
 /// Checks that a waiting job is in its lane, and is not listed as finished.
-fn check_waiting_job(tx: &Tx<'_>, step: &mut DoctorStep, job: &JobRow) -> Result<(), StoreError> {
+fn check_waiting_job(
+    tx: &Tx<'_>,
+    step: &mut DoctorStepFindings,
+    job: &JobRow,
+) -> Result<(), StoreError> {
     let entry = job.waiting_row();
     step.track_sequence_number(entry.place);
 
@@ -355,7 +363,7 @@ fn check_waiting_job(tx: &Tx<'_>, step: &mut DoctorStep, job: &JobRow) -> Result
 /// Checks that a finished job is listed among the finished jobs of its lane.
 fn check_finished_job(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     job: &JobRow,
     past: &JobHistoryRow,
 ) -> Result<(), StoreError> {
@@ -397,7 +405,7 @@ fn check_finished_job(
 /// Reports a job that is wrongly listed as finished, and repairs that if asked to.
 fn report_wrongly_finished(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     job: &JobRow,
     past: &JobHistoryRow,
     reason: &str,
@@ -437,7 +445,7 @@ fn is_history_valid(past: &JobHistoryRow) -> bool {
 /// Quarantines a job of unknown state. It will not run.
 fn quarantine_job(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     job: &JobRow,
     check: &str,
     message: &str,
@@ -477,7 +485,7 @@ fn may_free_id_early(tx: &Tx<'_>, job: &JobRow) -> Result<bool, StoreError> {
 
 /// Whether another job has the id that a job should own.
 #[derive(PartialEq, Eq)]
-enum IdUniqueness {
+enum DuplicateIdCheckResult {
     Unique,
     Duplicate,
 }
@@ -485,9 +493,9 @@ enum IdUniqueness {
 /// Checks that the chosen id of an unfinished job resolves to that job.
 fn check_id_mapping(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     job: &JobRow,
-) -> Result<IdUniqueness, StoreError> {
+) -> Result<DuplicateIdCheckResult, StoreError> {
     let found = tx.row(
         "SELECT record, EXISTS (SELECT 1 FROM jobs JOIN lanes USING (lane) WHERE jobs.record = ids.record AND jobs.id = ids.id \
          AND lanes.queue = ids.queue) FROM ids WHERE queue = ?1 AND id = ?2",
@@ -497,11 +505,11 @@ fn check_id_mapping(
 
     let (mapped_record, maps_to_job_with_id) = found.unwrap_or_default();
     if mapped_record == Some(job.record as i64) {
-        return Ok(IdUniqueness::Unique);
+        return Ok(DuplicateIdCheckResult::Unique);
     }
     if mapped_record.is_some() && maps_to_job_with_id {
         report_duplicate_id(tx, step, job)?;
-        return Ok(IdUniqueness::Duplicate);
+        return Ok(DuplicateIdCheckResult::Duplicate);
     }
 
     let message = "its id does not lead to it";
@@ -517,11 +525,15 @@ fn check_id_mapping(
             (job.queue, &*job.id, job.record, tx.ns),
         )?;
     }
-    Ok(IdUniqueness::Unique)
+    Ok(DuplicateIdCheckResult::Unique)
 }
 
 /// Reports a job whose id belongs to another job. A repair quarantines it, unless it is leased.
-fn report_duplicate_id(tx: &Tx<'_>, step: &mut DoctorStep, job: &JobRow) -> Result<(), StoreError> {
+fn report_duplicate_id(
+    tx: &Tx<'_>,
+    step: &mut DoctorStepFindings,
+    job: &JobRow,
+) -> Result<(), StoreError> {
     if job.lease.is_none() {
         return quarantine_job(tx, step, job, "double-id", "another job has the same id");
     }

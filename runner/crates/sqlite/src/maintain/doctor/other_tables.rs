@@ -5,13 +5,13 @@ use hourhand_store::StoreError;
 use hourhand_store::checks::generated_record;
 use hourhand_store::history::finished_state;
 
-use super::{DoctorStep, ROWS_PER_STEP, quarantine_rows};
+use super::{DoctorStepFindings, ROWS_PER_STEP, quarantine_rows};
 use crate::file::tx::Tx;
 
 /// Checks that the next rows of `past` belong to jobs.
 pub(super) fn check_histories(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     after: Option<i64>,
 ) -> Result<Option<i64>, StoreError> {
     check_for_orphans(tx, step, after, "past")
@@ -20,7 +20,7 @@ pub(super) fn check_histories(
 /// Checks that the next rows of `progress` belong to jobs.
 pub(super) fn check_progress(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     after: Option<i64>,
 ) -> Result<Option<i64>, StoreError> {
     check_for_orphans(tx, step, after, "progress")
@@ -29,7 +29,7 @@ pub(super) fn check_progress(
 /// Checks the next rows of a table with one row for each job. Returns the last record.
 fn check_for_orphans(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     after: Option<i64>,
     table: &str,
 ) -> Result<Option<i64>, StoreError> {
@@ -60,7 +60,7 @@ fn check_for_orphans(
 /// Checks that the next logs belong to jobs. Returns the record and attempt of the last one.
 pub(super) fn check_logs(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     after: Option<(i64, i64)>,
 ) -> Result<Option<(i64, i64)>, StoreError> {
     let (record, attempt) = after.unwrap_or((i64::MIN, 0));
@@ -93,7 +93,7 @@ pub(super) fn check_logs(
 /// Checks entries of handler state. Also tracks their versions, which come from the same sequence as record ids.
 pub(super) fn check_state(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     after: Option<(String, String)>,
 ) -> Result<Option<(String, String)>, StoreError> {
     let (bucket, key) = after.unwrap_or_default();
@@ -138,7 +138,7 @@ struct UncheckedIdRow {
 /// Checks the next rows of `ids`. Returns the queue and id of the last one.
 pub(super) fn check_ids(
     tx: &Tx<'_>,
-    step: &mut DoctorStep,
+    step: &mut DoctorStepFindings,
     after: Option<(i64, String)>,
 ) -> Result<Option<(i64, String)>, StoreError> {
     let (queue, id) = after.unwrap_or((i64::MIN, String::new()));
@@ -170,7 +170,11 @@ pub(super) fn check_ids(
 }
 
 /// Checks that an id resolves to its job or expires, and that no generated id can collide with it.
-fn check_id(tx: &Tx<'_>, step: &mut DoctorStep, row: &UncheckedIdRow) -> Result<(), StoreError> {
+fn check_id(
+    tx: &Tx<'_>,
+    step: &mut DoctorStepFindings,
+    row: &UncheckedIdRow,
+) -> Result<(), StoreError> {
     let place = format!("id {} of queue {}", row.id, row.queue);
     let is_valid_tombstone =
         row.state.as_deref().and_then(finished_state).is_some() && row.forget_ms.is_some();

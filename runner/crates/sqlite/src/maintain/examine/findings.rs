@@ -1,7 +1,7 @@
 //! Derives findings from the measurements of a file and its disk. No IO.
 
 use hourhand_store::maintain::examination::DiagnosticValues;
-use hourhand_store::{DoctorFinding, Severity};
+use hourhand_store::{DoctorFinding, FindingSeverity};
 
 use crate::file::disk::{FileSystemKind, mebibytes};
 
@@ -28,7 +28,7 @@ pub(super) struct FileAndDiskStats {
 }
 
 impl FileAndDiskStats {
-    pub(super) fn add_facts(&self, values: &mut DiagnosticValues) {
+    pub(super) fn add_diagnostics(&self, values: &mut DiagnosticValues) {
         values.add("file_bytes", self.bytes);
         values.add("log_bytes", self.wal_bytes);
         values.add_known("disk_free_bytes", self.free_bytes);
@@ -57,7 +57,7 @@ pub(super) fn file_findings(file: &FileAndDiskStats) -> Vec<DoctorFinding> {
     match &file.file_system {
         Some((name, FileSystemKind::Network)) => report(
             "file-system",
-            Severity::Error,
+            FindingSeverity::Error,
             format!(
                 "it is on {name}, where SQLite's locks do not work: two programs can damage the file"
             ),
@@ -65,13 +65,13 @@ pub(super) fn file_findings(file: &FileAndDiskStats) -> Vec<DoctorFinding> {
         ),
         Some((name, FileSystemKind::Unknown)) => report(
             "file-system",
-            Severity::Warning,
+            FindingSeverity::Warning,
             format!("it is on {name}, where SQLite's locks may not work"),
             "make sure that it is not a network file system (`findmnt -T FILE`), or move it to a local disk",
         ),
         Some((name, FileSystemKind::Memory)) => report(
             "persistence",
-            Severity::Warning,
+            FindingSeverity::Warning,
             format!("it is on {name}, in memory: a restart of the machine loses all jobs"),
             "move it to a local disk",
         ),
@@ -82,7 +82,7 @@ pub(super) fn file_findings(file: &FileAndDiskStats) -> Vec<DoctorFinding> {
         if free < file.needed_bytes {
             report(
                 "disk",
-                Severity::Error,
+                FindingSeverity::Error,
                 format!(
                     "its disk has {} MiB free, and the last {} are reserved for jobs that are stored already: new jobs are refused",
                     mebibytes(free),
@@ -93,7 +93,7 @@ pub(super) fn file_findings(file: &FileAndDiskStats) -> Vec<DoctorFinding> {
         } else if free < total / 10 && free < FREE_BYTES_PLENTY {
             report(
                 "disk",
-                Severity::Warning,
+                FindingSeverity::Warning,
                 format!(
                     "its disk is nearly full: {} MiB free of {}",
                     mebibytes(free),
@@ -107,7 +107,7 @@ pub(super) fn file_findings(file: &FileAndDiskStats) -> Vec<DoctorFinding> {
     if file.wal_bytes > WAL_BYTES_MAX {
         report(
             "log-size",
-            Severity::Warning,
+            FindingSeverity::Warning,
             format!(
                 "its log has {} MiB: a program reads the file without pause",
                 mebibytes(file.wal_bytes)
@@ -121,7 +121,7 @@ pub(super) fn file_findings(file: &FileAndDiskStats) -> Vec<DoctorFinding> {
     {
         report(
             "file-mode",
-            Severity::Warning,
+            FindingSeverity::Warning,
             format!(
                 "every user of this machine can open it (mode {mode:04o}) and read the payloads"
             ),
@@ -148,7 +148,7 @@ mod tests {
         }
     }
 
-    fn reported_checks(file: &FileAndDiskStats) -> Vec<(Severity, &'static str)> {
+    fn reported_checks(file: &FileAndDiskStats) -> Vec<(FindingSeverity, &'static str)> {
         file_findings(file)
             .into_iter()
             .map(|finding| (finding.severity, finding.check))
@@ -181,49 +181,49 @@ mod tests {
                     file_system: on("nfs", FileSystemKind::Network),
                     ..healthy_file()
                 },
-                Some((Severity::Error, "file-system")),
+                Some((FindingSeverity::Error, "file-system")),
             ),
             (
                 FileAndDiskStats {
                     file_system: on("fuse", FileSystemKind::Unknown),
                     ..healthy_file()
                 },
-                Some((Severity::Warning, "file-system")),
+                Some((FindingSeverity::Warning, "file-system")),
             ),
             (
                 FileAndDiskStats {
                     file_system: on("tmpfs", FileSystemKind::Memory),
                     ..healthy_file()
                 },
-                Some((Severity::Warning, "persistence")),
+                Some((FindingSeverity::Warning, "persistence")),
             ),
             (
                 FileAndDiskStats {
                     free_bytes: Some(19 << 20),
                     ..healthy_file()
                 },
-                Some((Severity::Error, "disk")),
+                Some((FindingSeverity::Error, "disk")),
             ),
             (
                 FileAndDiskStats {
                     free_bytes: Some(7 << 30),
                     ..healthy_file()
                 },
-                Some((Severity::Warning, "disk")),
+                Some((FindingSeverity::Warning, "disk")),
             ),
             (
                 FileAndDiskStats {
                     wal_bytes: 129 << 20,
                     ..healthy_file()
                 },
-                Some((Severity::Warning, "log-size")),
+                Some((FindingSeverity::Warning, "log-size")),
             ),
             (
                 FileAndDiskStats {
                     mode: Some(0o644),
                     ..healthy_file()
                 },
-                Some((Severity::Warning, "file-mode")),
+                Some((FindingSeverity::Warning, "file-mode")),
             ),
         ] {
             assert_eq!(

@@ -5,7 +5,7 @@ use hourhand_core::job::JobState;
 use hourhand_store::StoreError;
 use hourhand_store::history::letter_of;
 
-use crate::file::tx::{LaneRowIds, Tx, is_keyed_lane};
+use crate::file::tx::{LaneAndQueueIds, Tx, is_keyed_lane};
 use crate::tables::rows::JobRow;
 
 /// How many dead letters at each end of a lane an eviction reads, if some may hold their keys.
@@ -21,7 +21,7 @@ pub(crate) struct LaneIdRange {
 }
 
 /// The finished jobs that one step of pruning removes.
-pub(crate) struct ExpiredJobs {
+pub(crate) struct JobsPastRetention {
     pub(crate) jobs: Vec<RemovableJob>,
     pub(crate) may_have_more: bool,
 }
@@ -30,7 +30,7 @@ pub(crate) struct ExpiredJobs {
 #[derive(Debug)]
 pub(crate) struct RemovableJob {
     pub(super) record: u64,
-    pub(super) lane: LaneRowIds,
+    pub(super) lane: LaneAndQueueIds,
     /// The id, if the caller chose it.
     pub(super) given_id: Option<String>,
     pub(super) state: String,
@@ -48,7 +48,7 @@ impl RemovableJob {
         let end = past.end.as_ref()?;
         Some(Self {
             record: job.record,
-            lane: LaneRowIds {
+            lane: LaneAndQueueIds {
                 lane: end.lane,
                 queue: job.queue,
             },
@@ -91,7 +91,7 @@ const SELECT_REMOVABLE: &str = "SELECT record, lane, lanes.queue, state, bytes, 
 fn read_removable_job(row: &rusqlite::Row<'_>) -> rusqlite::Result<RemovableJob> {
     Ok(RemovableJob {
         record: row.get(0)?,
-        lane: LaneRowIds {
+        lane: LaneAndQueueIds {
             lane: row.get(1)?,
             queue: row.get(2)?,
         },
@@ -149,11 +149,11 @@ pub(super) fn oldest_removable_jobs(
 
 /// Finished jobs of these lanes that are past their retention age and not spared. Reads up to
 /// `limit` jobs.
-pub(crate) fn expired_jobs(
+pub(crate) fn jobs_past_retention(
     tx: &Tx<'_>,
     lanes: LaneIdRange,
     limit: u64,
-) -> Result<ExpiredJobs, StoreError> {
+) -> Result<JobsPastRetention, StoreError> {
     let of_lanes = "FROM lanes CROSS JOIN queues USING (queue) CROSS JOIN past USING (lane) \
                     WHERE lane > ?1 AND lane <= ?2 AND ns = ?3 AND expire_ms <= ?4 LIMIT ?5";
     let candidates = tx.rows(
@@ -175,7 +175,7 @@ pub(crate) fn expired_jobs(
             )?;
         }
     }
-    Ok(ExpiredJobs {
+    Ok(JobsPastRetention {
         jobs,
         may_have_more,
     })

@@ -1,6 +1,6 @@
 //! Reads, recalls and deletes the lease of a job.
 
-use hourhand_store::work::recovery::LostLease;
+use hourhand_store::work::recovery::LeaseOfLostRunner;
 use hourhand_store::{Lease, RecallAction, StoreError};
 
 use crate::file::tx::Tx;
@@ -106,8 +106,8 @@ impl LeaseRow {
     }
 
     /// Converts the lease for a reclaim. `runner` is the name of the lost runner.
-    pub(crate) fn to_lost_lease<'a>(&self, runner: &'a str) -> LostLease<'a> {
-        LostLease {
+    pub(crate) fn to_lost_lease<'a>(&self, runner: &'a str) -> LeaseOfLostRunner<'a> {
+        LeaseOfLostRunner {
             attempt: self.attempt,
             max_attempts: self.max_attempts,
             crashes: self.crashes,

@@ -6,13 +6,13 @@ use hourhand_core::job::facts::{
 use hourhand_core::job::{Job, NewJob, OnConflict};
 use hourhand_store::{EnqueueDisposition, EnqueueReply, Lane, StoreError};
 
-use super::{EnqueueBatch, to_stored_job};
+use super::{JobEnqueuer, to_stored_job};
 use crate::tables::batches;
 use crate::tables::finish::delete_attachments;
 use crate::tables::holders::JobWithoutPayload;
 use crate::tables::rows::{JobHistoryRow, WaitingJobRow, insert_job, lane_part, meta_json};
 
-impl EnqueueBatch<'_> {
+impl JobEnqueuer<'_> {
     /// Replaces or reschedules the waiting job `old`, as `job` asks. `None` if `old` is unchanged.
     pub(super) fn debounce(
         &mut self,

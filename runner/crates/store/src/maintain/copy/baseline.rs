@@ -8,11 +8,11 @@ use std::collections::HashMap;
 
 use hourhand_core::names::Name;
 
+use super::inventory::{CopyItem, CopyJobSummary, StoreInventory, VersionedCopyItem, item_key};
 use super::merge::{ABSENT, digest};
 use super::plan::{CopyPlan, CopyPlanStep};
 use super::series::earlier_marks;
-use super::survey::{CopyItem, CopyJobSummary, StoreInventory, VersionedCopyItem, item_key};
-use super::{CopyLedger, CopyNotes, CopySeries};
+use super::{CopyBookkeepingStore, CopyLedger, CopySeries};
 use crate::{MaintenanceStore, StoreError};
 
 /// The note, under a store's name, with the series of the last copy from that store or from a
@@ -30,7 +30,7 @@ enum CopySide {
 }
 
 /// A ledger that may be that of the last copy.
-struct CandidateLedger<'a> {
+struct PossibleLastCopyLedger<'a> {
     ledger: CopyLedger<'a>,
     /// Set if the ledger records a copy from a twin of this store.
     twin_of: Option<CopySide>,
@@ -46,16 +46,16 @@ pub struct CopyBaseline {
     twin_of: Option<CopySide>,
     source_name: Option<String>,
     /// The series of each shard of the source.
-    lines: Vec<Option<CopySeries>>,
+    series_by_shard: Vec<Option<CopySeries>>,
     /// The series of copies from the target to the source.
-    reverse_line: Option<CopySeries>,
+    reverse_series: Option<CopySeries>,
 }
 
 impl CopyBaseline {
-    pub(super) fn from_line(series: CopySeries, back: Option<CopySeries>) -> Self {
+    pub(super) fn from_series(series: CopySeries, back: Option<CopySeries>) -> Self {
         Self {
-            lines: vec![Some(series)],
-            reverse_line: back,
+            series_by_shard: vec![Some(series)],
+            reverse_series: back,
             ..Self::default()
         }
     }
@@ -77,36 +77,41 @@ impl CopyBaseline {
         };
         for shard in shards {
             let marks = earlier_marks(shard.export_source().await?);
-            baseline.lines.push(to.import_line(&marks).await?);
+            baseline.series_by_shard.push(to.import_line(&marks).await?);
         }
-        baseline.reverse_line = from.import_line(&earlier_marks(target_info)).await?;
+        baseline.reverse_series = from.import_line(&earlier_marks(target_info)).await?;
 
         let forward = find_ledger(
             to,
-            &baseline.lines[0],
+            &baseline.series_by_shard[0],
             &baseline.source_name,
             CopySide::Source,
         )
         .await?;
-        let reverse =
-            find_ledger(from, &baseline.reverse_line, &target_name, CopySide::Target).await?;
+        let reverse = find_ledger(
+            from,
+            &baseline.reverse_series,
+            &target_name,
+            CopySide::Target,
+        )
+        .await?;
         let newest = [forward, reverse]
             .into_iter()
             .flatten()
             .max_by_key(|candidate| (candidate.ledger.generation, candidate.twin_of.is_none()));
-        if let Some(CandidateLedger { ledger, twin_of }) = newest {
+        if let Some(PossibleLastCopyLedger { ledger, twin_of }) = newest {
             baseline.generation = ledger.generation;
             baseline.twin_of = twin_of;
             baseline.ledger = ledger.read_entries().await?;
             return Ok(baseline);
         }
 
-        if let Some(series) = baseline.reverse_line.clone() {
+        if let Some(series) = baseline.reverse_series.clone() {
             baseline
                 .read_queue_notes(from, &series.name, source)
                 .await?;
         }
-        for series in baseline.lines.clone().into_iter().flatten() {
+        for series in baseline.series_by_shard.clone().into_iter().flatten() {
             baseline.read_queue_notes(to, &series.name, source).await?;
         }
         Ok(baseline)
@@ -116,7 +121,7 @@ impl CopyBaseline {
     /// that were imported, then ` paused` if the queue was paused.
     pub(super) async fn read_queue_notes(
         &mut self,
-        store: &dyn CopyNotes,
+        store: &dyn CopyBookkeepingStore,
         series: &str,
         source: &StoreInventory,
     ) -> Result<(), StoreError> {
@@ -153,13 +158,13 @@ impl CopyBaseline {
     /// The target's record of a job of the source, if a copy in either direction has brought it.
     pub(super) fn record_in_target(&self, job: &CopyJobSummary) -> Option<u64> {
         if job.shard == 0
-            && let Some(reverse_series) = &self.reverse_line
+            && let Some(reverse_series) = &self.reverse_series
             && let Some(record) = reverse_series.record_in_source(job.record)
         {
             return Some(record);
         }
 
-        let series = self.lines.get(job.shard)?.as_ref()?;
+        let series = self.series_by_shard.get(job.shard)?.as_ref()?;
         series.record_in_target(job.record)
     }
 
@@ -187,7 +192,11 @@ impl CopyBaseline {
     }
 
     fn has_complete_copy(&self) -> bool {
-        let mut all_series = self.lines.iter().chain([&self.reverse_line]).flatten();
+        let mut all_series = self
+            .series_by_shard
+            .iter()
+            .chain([&self.reverse_series])
+            .flatten();
         all_series.any(CopySeries::has_brought)
     }
 
@@ -216,8 +225,8 @@ impl CopyBaseline {
 
         let was_imported = |series: &CopySeries| series.record_in_source(number).is_some();
         let was_exported = |series: &CopySeries| series.record_in_target(number).is_some();
-        self.lines.iter().flatten().any(was_imported)
-            || self.reverse_line.as_ref().is_some_and(was_exported)
+        self.series_by_shard.iter().flatten().any(was_imported)
+            || self.reverse_series.as_ref().is_some_and(was_exported)
     }
 
     /// Whether an earlier complete copy, in either direction, has covered this item of the source.
@@ -229,8 +238,10 @@ impl CopyBaseline {
 
         let was_exported = |series: &CopySeries| series.record_in_target(number).is_some();
         let was_imported = |series: &CopySeries| series.record_in_source(number).is_some();
-        self.lines[shard].as_ref().is_some_and(was_exported)
-            || self.reverse_line.as_ref().is_some_and(was_imported)
+        self.series_by_shard[shard]
+            .as_ref()
+            .is_some_and(was_exported)
+            || self.reverse_series.as_ref().is_some_and(was_imported)
     }
 
     /// Begins the ledger of a new copy. Items that are still to be written, or are left out, keep
@@ -239,7 +250,7 @@ impl CopyBaseline {
         &self,
         plan: &CopyPlan,
         has_read_all: bool,
-        to: &'a dyn CopyNotes,
+        to: &'a dyn CopyBookkeepingStore,
         series: &str,
     ) -> Result<CopyLedger<'a>, StoreError> {
         let mut entries = if has_read_all {
@@ -274,11 +285,11 @@ impl CopyBaseline {
 /// Opens the ledger that `store` keeps of copies from the other store. Without a series between the
 /// two, it looks for a ledger of the other store's twin.
 async fn find_ledger<'a>(
-    store: &'a dyn CopyNotes,
+    store: &'a dyn CopyBookkeepingStore,
     series: &Option<CopySeries>,
     other_name: &Option<String>,
     other_side: CopySide,
-) -> Result<Option<CandidateLedger<'a>>, StoreError> {
+) -> Result<Option<PossibleLastCopyLedger<'a>>, StoreError> {
     let series_name = match (series, other_name) {
         (Some(series), _) => Some(series.name.clone()),
         (None, Some(name)) => store.copy_note(name, TWIN_NOTE).await?,
@@ -290,7 +301,7 @@ async fn find_ledger<'a>(
 
     let twin_of = series.is_none().then_some(other_side);
     let ledger = CopyLedger::open(store, &series_name).await?;
-    Ok(ledger.map(|ledger| CandidateLedger { ledger, twin_of }))
+    Ok(ledger.map(|ledger| PossibleLastCopyLedger { ledger, twin_of }))
 }
 
 /// The latest sequence number of a job or a state entry. Other items have none.

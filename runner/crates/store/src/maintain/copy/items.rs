@@ -6,8 +6,8 @@ use hourhand_core::job::{Job, JobState};
 use hourhand_core::names::{JobId, Name};
 
 use crate::checks::lasting_name;
-use crate::history::{LeaseOwner, ReportedProgress, add_event, netstring};
-use crate::work::recovery::LostLease;
+use crate::history::{JobProgressWithLease, LeaseSessionAndToken, add_event, netstring};
+use crate::work::recovery::LeaseOfLostRunner;
 use crate::{AttemptLog, BatchState, IdRetention, JobRef, QueueCounts, Retention};
 
 /// The message of the event by which a copy cancels a job.
@@ -28,16 +28,16 @@ pub enum ExportedItem {
     /// A job.
     Job(Box<ExportedJob>),
     /// The id of a finished job whose record is gone.
-    Id(RememberedId),
+    Id(ExportedJobIdReservation),
     /// A queue.
     Queue(ExportedQueue),
     /// An entry of a bucket of state.
-    State(ExportedState),
+    State(ExportedHandlerStateEntry),
 }
 
 /// An entry of a bucket of state. Its version is a number of the source's sequence.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExportedState {
+pub struct ExportedHandlerStateEntry {
     /// The bucket.
     pub bucket: Name,
     /// Its key, value and version.
@@ -144,7 +144,11 @@ impl ExportedJob {
 
     /// Adds the progress that a view of the job would show. `owner` is the job's lease in the
     /// source, or its last settled lease.
-    pub fn add_progress(&mut self, reported: Option<ReportedProgress>, owner: Option<&LeaseOwner>) {
+    pub fn add_progress(
+        &mut self,
+        reported: Option<JobProgressWithLease>,
+        owner: Option<&LeaseSessionAndToken>,
+    ) {
         self.progress = reported.and_then(|reported| reported.shown(self.attempt, owner, None));
     }
 }
@@ -164,7 +168,7 @@ pub struct JobEnd {
 
 /// The id of a finished job whose record is gone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RememberedId {
+pub struct ExportedJobIdReservation {
     /// The queue of the job.
     pub queue: Name,
     /// The id.
@@ -217,7 +221,7 @@ pub enum ImportWrite {
         id_from: u64,
     },
     /// Remembers an id, unless a job with a record reserves it.
-    Id(RememberedId),
+    Id(ExportedJobIdReservation),
     /// Makes a queue and its kinds known, and adds to its totals. It does not pause.
     Queue(ExportedQueue),
     /// Sets or deletes an entry of state that has the version `over`; 0 if there is none.
@@ -300,7 +304,12 @@ impl ExportedJob {
     }
 
     /// Reclaims the job as if its runner were lost. `id_retention` applies if this ends the job.
-    pub fn take_back(&mut self, lease: &LostLease<'_>, id_retention: IdRetention, now_us: u64) {
+    pub fn take_back(
+        &mut self,
+        lease: &LeaseOfLostRunner<'_>,
+        id_retention: IdRetention,
+        now_us: u64,
+    ) {
         self.taken_back = true;
         self.max_attempts = lease.max_attempts;
         self.due_ms = lease.due_ms;

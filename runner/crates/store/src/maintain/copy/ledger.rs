@@ -8,7 +8,7 @@ use std::collections::HashMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 
-use super::CopyNotes;
+use super::CopyBookkeepingStore;
 use super::series::prepend_to_list_note;
 use crate::StoreError;
 use crate::checks::random_text;
@@ -22,8 +22,8 @@ const TAG_CHARS: usize = 8;
 
 /// Reads or appends to the pages of a ledger in a store.
 pub struct CopyLedger<'a> {
-    store: &'a dyn CopyNotes,
-    line: String,
+    store: &'a dyn CopyBookkeepingStore,
+    series: String,
     /// How many copies between the two stores have begun a ledger.
     pub(super) generation: u64,
     /// Random text in the page names, so that a new ledger doesn't overwrite the one it replaces.
@@ -35,7 +35,7 @@ pub struct CopyLedger<'a> {
 impl<'a> CopyLedger<'a> {
     /// Reads the header of a series' ledger. `None` if the series has no ledger.
     pub(super) async fn open(
-        store: &'a dyn CopyNotes,
+        store: &'a dyn CopyBookkeepingStore,
         series: &str,
     ) -> Result<Option<Self>, StoreError> {
         let header = store
@@ -49,7 +49,7 @@ impl<'a> CopyLedger<'a> {
         let generation = generation.parse::<u32>().map_or(0, u64::from);
         Ok(Some(Self {
             store,
-            line: series.to_owned(),
+            series: series.to_owned(),
             generation,
             tag: tag.to_owned(),
             page_count: 0,
@@ -58,7 +58,7 @@ impl<'a> CopyLedger<'a> {
 
     /// Replaces the series' ledger, and removes those of the oldest series.
     pub(super) async fn begin(
-        store: &'a dyn CopyNotes,
+        store: &'a dyn CopyBookkeepingStore,
         series: &str,
         generation: u64,
         entries: &[(u64, u64)],
@@ -67,7 +67,7 @@ impl<'a> CopyLedger<'a> {
 
         let mut ledger = Self {
             store,
-            line: series.to_owned(),
+            series: series.to_owned(),
             generation,
             tag: random_text(TAG_CHARS)?,
             page_count: 0,
@@ -93,10 +93,10 @@ impl<'a> CopyLedger<'a> {
     async fn delete_pages(mut self) -> Result<(), StoreError> {
         loop {
             let page = self.next_page_name();
-            if self.store.copy_note(&self.line, &page).await?.is_none() {
+            if self.store.copy_note(&self.series, &page).await?.is_none() {
                 return Ok(());
             }
-            self.store.set_copy_note(&self.line, &page, None).await?;
+            self.store.set_copy_note(&self.series, &page, None).await?;
         }
     }
 
@@ -116,7 +116,7 @@ impl<'a> CopyLedger<'a> {
 
             let page = self.next_page_name();
             self.store
-                .set_copy_note(&self.line, &page, Some(&BASE64_STANDARD.encode(bytes)))
+                .set_copy_note(&self.series, &page, Some(&BASE64_STANDARD.encode(bytes)))
                 .await?;
         }
         Ok(())
@@ -131,7 +131,7 @@ impl<'a> CopyLedger<'a> {
 
         let mut entries = HashMap::new();
         while let page = self.next_page_name()
-            && let Some(text) = self.store.copy_note(&self.line, &page).await?
+            && let Some(text) = self.store.copy_note(&self.series, &page).await?
         {
             let bytes = BASE64_STANDARD.decode(text).map_err(damaged)?;
             let (numbers, _) = bytes.as_chunks::<8>();

@@ -6,11 +6,11 @@ use hourhand_core::effects::StateEntry;
 use hourhand_core::job::ConcurrencyKey;
 use hourhand_core::names::{JobId, Name};
 
+use super::inventory::{CopyItem, StoreInventory};
 use super::plan::{CopyOptions, CopyPlan};
-use super::survey::{CopyItem, StoreInventory};
 use super::{
-    CopyBaseline, CopySeries, CopySource, CopyWriter, ExportedItem, ExportedQueue, ExportedState,
-    IMPORT_BYTES_MAX, ImportOutcome, ImportWrite, RememberedId,
+    CopyBaseline, CopySeries, CopySource, CopyWriter, ExportedHandlerStateEntry, ExportedItem,
+    ExportedJobIdReservation, ExportedQueue, IMPORT_BYTES_MAX, ImportOutcome, ImportWrite,
 };
 use crate::checks::{lasting_name, too_many};
 use crate::{ApiTokenStore, BATCH_MAX, BatchState, JobRef, QueueSelection, Store, StoreError};
@@ -23,7 +23,7 @@ pub async fn import(
     items: &[ExportedItem],
 ) -> Result<Vec<ImportOutcome>, StoreError> {
     check_page_size(items)?;
-    let (page, keys) = survey_page(items);
+    let (page, keys) = page_inventory(items);
 
     let mut series = CopySeries::read(to, source.name.clone()).await?;
     series.reach(to, source.last.max(page.last_number)).await?;
@@ -34,7 +34,7 @@ pub async fn import(
             target.add_item(&counterpart, 0);
         }
     }
-    let mut baseline = CopyBaseline::from_line(series.clone(), source.back.clone());
+    let mut baseline = CopyBaseline::from_series(series.clone(), source.back.clone());
     baseline.read_queue_notes(to, &source.name, &page).await?;
 
     let options = CopyOptions {
@@ -101,7 +101,7 @@ fn check_page_size(items: &[ExportedItem]) -> Result<(), StoreError> {
 
 /// Returns an inventory of the page, and the key of each item. The inventory keeps the whole jobs,
 /// because the source can't be read again.
-fn survey_page(items: &[ExportedItem]) -> (StoreInventory, Vec<u64>) {
+fn page_inventory(items: &[ExportedItem]) -> (StoreInventory, Vec<u64>) {
     let mut inventory = StoreInventory::default();
     let mut keys = Vec::new();
 
@@ -163,7 +163,7 @@ async fn read_state_entry(
             key: key.to_owned(),
             found,
         };
-        items.push(ExportedItem::State(ExportedState {
+        items.push(ExportedItem::State(ExportedHandlerStateEntry {
             bucket: bucket.clone(),
             entry,
         }));
@@ -196,7 +196,7 @@ async fn read_id_holders(
     }
     for reservation in reservations {
         if !reservation.has_record {
-            holders.push(ExportedItem::Id(RememberedId {
+            holders.push(ExportedItem::Id(ExportedJobIdReservation {
                 queue: reservation.queue,
                 id: id.clone(),
                 state: reservation.state,

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use hourhand_core::job::JobState;
 use hourhand_core::names::Name;
 
-use super::merge::{ABSENT, MergeDecision, merge};
-use super::survey::{
+use super::inventory::{
     CopyItem, CopyJobSummary, RELEASE, SCHEDULE, StoreInventory, TOKEN, VersionedCopyItem,
 };
-use super::{CopyBaseline, ExportedQueue, ImportOutcome, RememberedId};
+use super::merge::{ABSENT, MergeDecision, merge};
+use super::{CopyBaseline, ExportedJobIdReservation, ExportedQueue, ImportOutcome};
 use crate::JobRef;
 
 /// The index of completed jobs in the totals of a queue.
@@ -283,8 +283,10 @@ impl CopyPlan {
     /// scheduled job that has ended in one store doesn't run in the other.
     fn align_jobs_with_schedules(&mut self) {
         let schedules = self.merged_schedules();
-        let ended_in_source = ended_slots(self.steps.values().flat_map(|step| &step.source));
-        let ended_in_target = ended_slots(self.steps.values().flat_map(|step| &step.target));
+        let ended_in_source =
+            ended_schedule_job_ids(self.steps.values().flat_map(|step| &step.source));
+        let ended_in_target =
+            ended_schedule_job_ids(self.steps.values().flat_map(|step| &step.target));
 
         for step in self
             .steps
@@ -372,7 +374,9 @@ fn pair_items(
 }
 
 /// The remembered ids of finished jobs that may be those of schedules: `name@time`.
-fn ended_slots<'a>(items: impl Iterator<Item = &'a VersionedCopyItem>) -> HashSet<JobRef> {
+fn ended_schedule_job_ids<'a>(
+    items: impl Iterator<Item = &'a VersionedCopyItem>,
+) -> HashSet<JobRef> {
     let mut names = HashSet::new();
     for item in items {
         if let CopyItem::Id(id) = &item.thing
@@ -505,7 +509,7 @@ fn apply_exceptions(
     None
 }
 
-fn to_job_ref(id: &RememberedId) -> JobRef {
+fn to_job_ref(id: &ExportedJobIdReservation) -> JobRef {
     JobRef {
         queue: id.queue.clone(),
         id: id.id.clone(),

@@ -14,7 +14,7 @@
 
 use std::fmt::Write as _;
 
-use super::{CopyNotes, CopySourceInfo};
+use super::{CopyBookkeepingStore, CopySourceInfo};
 use crate::{ImportJobs, StoreError};
 
 /// How many marks a source keeps, and how many ledgers a target. A store may be copied to several
@@ -37,7 +37,7 @@ pub struct CopySeries {
 
 impl CopySeries {
     pub(crate) async fn read(
-        to: &(impl CopyNotes + ?Sized),
+        to: &(impl CopyBookkeepingStore + ?Sized),
         name: String,
     ) -> Result<Self, StoreError> {
         let text = to.copy_note(&name, "").await?.unwrap_or_default();
@@ -47,14 +47,17 @@ impl CopySeries {
         })
     }
 
-    pub(crate) async fn save(&self, to: &(impl CopyNotes + ?Sized)) -> Result<(), StoreError> {
+    pub(crate) async fn save(
+        &self,
+        to: &(impl CopyBookkeepingStore + ?Sized),
+    ) -> Result<(), StoreError> {
         to.set_copy_note(&self.name, "", Some(&self.stretches.text()))
             .await
     }
 
     /// The first of these marks that belongs to a series, and that series.
     pub(crate) async fn find<'a>(
-        to: &(impl CopyNotes + ?Sized),
+        to: &(impl CopyBookkeepingStore + ?Sized),
         marks: &'a [String],
     ) -> Result<Option<(&'a str, Self)>, StoreError> {
         for mark in marks {
@@ -131,7 +134,7 @@ pub(super) fn earlier_marks(CopySourceInfo { name, marks, .. }: CopySourceInfo) 
 /// Moves or adds an entry to the front of a list in one of the store's own notes. Returns the
 /// oldest entries, which no longer fit.
 pub(crate) async fn prepend_to_list_note(
-    store: &(impl CopyNotes + ?Sized),
+    store: &(impl CopyBookkeepingStore + ?Sized),
     note: &str,
     entry: &str,
     separator: char,

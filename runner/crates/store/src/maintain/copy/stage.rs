@@ -7,7 +7,7 @@ use super::ExportedJob;
 /// The stages of a copy, in order. A job that leaves its batch changes the batch's counts, so
 /// batches are set after such jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum WriteStage {
+pub(super) enum CopyWriteStage {
     Pauses,
     State,
     Removals,
@@ -26,7 +26,7 @@ pub(super) enum WriteStage {
     Resumes,
 }
 
-impl WriteStage {
+impl CopyWriteStage {
     pub(super) fn for_job(job: &ExportedJob) -> Self {
         let is_end_of_call = job.end.is_none() && job.is_freed && job.job.event().is_some();
 

@@ -5,11 +5,13 @@ use hourhand_core::job::DueTime;
 
 use super::throughput::drain_queue;
 use crate::bench::BenchmarkRun;
-use crate::bench::figures::RoundMeasurements;
+use crate::bench::figures::BenchmarkRoundFigures;
 use crate::bench::load::DUE_FAR_AHEAD;
 use crate::bench::workspace::ScratchStore;
 
-pub(crate) async fn measure(bench: &BenchmarkRun) -> Result<Vec<RoundMeasurements>, ActionError> {
+pub(crate) async fn measure(
+    bench: &BenchmarkRun,
+) -> Result<Vec<BenchmarkRoundFigures>, ActionError> {
     let jobs = bench.plan.jobs;
     let backlog = bench.plan.backlog;
     bench

@@ -13,7 +13,7 @@ use super::{logs_and_journals, memory, throughput};
 use crate::bench::BenchmarkRun;
 use crate::bench::child::RunnerChildProcess;
 use crate::bench::completion::wait_until_completed;
-use crate::bench::figures::RoundMeasurements;
+use crate::bench::figures::BenchmarkRoundFigures;
 use crate::bench::load::{DUE_FAR_AHEAD, LoadGenerator};
 use crate::bench::plan::BenchmarkedHandler;
 
@@ -38,7 +38,9 @@ const REMEMBER_ALL_IDS: IdRetention = IdRetention {
     bytes: u64::MAX,
 };
 
-pub(crate) async fn measure(bench: &BenchmarkRun) -> Result<Vec<RoundMeasurements>, ActionError> {
+pub(crate) async fn measure(
+    bench: &BenchmarkRun,
+) -> Result<Vec<BenchmarkRoundFigures>, ActionError> {
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
         let show_step = |step: &str| bench.show_step("cost", round, step);
@@ -124,7 +126,7 @@ async fn stored_bytes_per_job(
 }
 
 /// CPU time per job of a child runner and of the server, with jobs enqueued one per call at a constant rate.
-async fn measure_cpu_per_job(bench: &BenchmarkRun) -> Result<RoundMeasurements, ActionError> {
+async fn measure_cpu_per_job(bench: &BenchmarkRun) -> Result<BenchmarkRoundFigures, ActionError> {
     let mut rate = bench.plan.cost_rate;
     if rate > UNCAPPED_RATE_MAX {
         rate = rate.min(throughput::jobs_per_second(bench).await? * THROUGHPUT_FRACTION_MAX);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::job::DueTime;
 
-use crate::bench::completion::{AttemptRecorder, MeasuredAttempt, wait_until_completed};
-use crate::bench::figures::RoundMeasurements;
+use crate::bench::completion::{AttemptTimingRecorder, MeasuredAttempt, wait_until_completed};
+use crate::bench::figures::BenchmarkRoundFigures;
 use crate::bench::load::LoadGenerator;
 use crate::bench::plan::BenchmarkedHandler;
 use crate::bench::rng::SeededRng;
@@ -19,7 +19,9 @@ const SPREAD_MS: u64 = 2_000;
 /// Extra wait after the last completion, as a duplicate run may come a moment later.
 const LATE_DUPLICATE_WAIT: Duration = Duration::from_millis(200);
 
-pub(crate) async fn measure(bench: &BenchmarkRun) -> Result<Vec<RoundMeasurements>, ActionError> {
+pub(crate) async fn measure(
+    bench: &BenchmarkRun,
+) -> Result<Vec<BenchmarkRoundFigures>, ActionError> {
     let handler = BenchmarkedHandler::built_in(modules::nonce_module())?;
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
@@ -34,14 +36,14 @@ async fn measure_round(
     bench: &BenchmarkRun,
     handler: &BenchmarkedHandler,
     round: u32,
-) -> Result<RoundMeasurements, ActionError> {
+) -> Result<BenchmarkRoundFigures, ActionError> {
     let jobs = bench.plan.jobs;
     bench
         .workspace
         .check_free_space(jobs, bench.plan.payload_bytes())?;
 
     let scratch = bench.workspace.create_store()?;
-    let recorder = Arc::new(AttemptRecorder::default());
+    let recorder = Arc::new(AttemptTimingRecorder::default());
     let first_runner = bench
         .workspace
         .start_runner(&scratch, handler, Some(recorder.clone()))
@@ -71,7 +73,7 @@ async fn measure_round(
     Ok(count_duplicates(&recorder.finished_attempts(), jobs))
 }
 
-fn count_duplicates(attempts: &[MeasuredAttempt], jobs: usize) -> RoundMeasurements {
+fn count_duplicates(attempts: &[MeasuredAttempt], jobs: usize) -> BenchmarkRoundFigures {
     let mut completions = 0;
     let mut completed_jobs = HashSet::new();
     let mut nonces = HashSet::new();

@@ -9,8 +9,8 @@ use hourhand_core::job::DueTime;
 use hourhand_store::QueueSelection;
 
 use crate::bench::BenchmarkRun;
-use crate::bench::completion::{AttemptRecorder, poll_until, queue_counts};
-use crate::bench::figures::{RoundMeasurements, quantile};
+use crate::bench::completion::{AttemptTimingRecorder, poll_until, queue_counts};
+use crate::bench::figures::{BenchmarkRoundFigures, quantile};
 use crate::bench::workspace::ScratchStore;
 
 /// The number of jobs for the idle runner, and the interval between their due times in milliseconds.
@@ -24,7 +24,9 @@ const LEAD_MS_MIN: f64 = 500.0;
 /// How long jobs may take to finish after the last due time.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) async fn measure(bench: &BenchmarkRun) -> Result<Vec<RoundMeasurements>, ActionError> {
+pub(crate) async fn measure(
+    bench: &BenchmarkRun,
+) -> Result<Vec<BenchmarkRoundFigures>, ActionError> {
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
         let show_step = |step: &str| bench.show_step("lateness", round, step);
@@ -89,7 +91,7 @@ async fn try_measure_start_delays(
 ) -> Result<Option<Vec<f64>>, ActionError> {
     let store = &*scratch.store;
     let load = bench.load_generator();
-    let recorder = Arc::new(AttemptRecorder::default());
+    let recorder = Arc::new(AttemptTimingRecorder::default());
     let runner = bench
         .workspace
         .start_runner(scratch, &bench.plan.handler, Some(recorder.clone()))

@@ -5,11 +5,11 @@ use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use hourhand_core::job::DueTime;
 use hourhand_core::names::Name;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, JournalWrite, Lane, LaneClaim, LogWrite, SessionId,
+    ClaimRequest, ClaimedJob, JournalWrite, Lane, LaneClaimRequest, LogWrite, SessionId,
 };
 
 use crate::bench::BenchmarkRun;
-use crate::bench::figures::RoundMeasurements;
+use crate::bench::figures::BenchmarkRoundFigures;
 use crate::bench::workspace::ScratchStore;
 
 /// The number of jobs. Large sizes reduce it to [`TOTAL_BYTES_MAX`] in total.
@@ -31,7 +31,7 @@ fn size_near(mean: usize, job: &ClaimedJob) -> usize {
 /// The growth of the store for each log and each journal of the planned sizes, in bytes. No figures if both sizes are 0.
 pub(super) async fn measure_stored_bytes(
     bench: &BenchmarkRun,
-) -> Result<RoundMeasurements, ActionError> {
+) -> Result<BenchmarkRoundFigures, ActionError> {
     let log_bytes = bench.plan.log_bytes;
     let journal_bytes = bench.plan.journal_bytes;
     if log_bytes + journal_bytes == 0 {
@@ -93,7 +93,7 @@ async fn claim_jobs(
         };
         let request = ClaimRequest {
             session: SessionId("plan".into()),
-            lanes: vec![LaneClaim::new(lane, 1)],
+            lanes: vec![LaneClaimRequest::new(lane, 1)],
             due_max: JOBS_PER_CALL,
             ahead_max: 0,
             look_ahead_ms: 0,

@@ -8,7 +8,7 @@ use hourhand_core::job::DueTime;
 
 use crate::bench::child::RunnerChildProcess;
 use crate::bench::completion::{queue_counts, wait_until_completed};
-use crate::bench::figures::RoundMeasurements;
+use crate::bench::figures::BenchmarkRoundFigures;
 use crate::bench::load::{DUE_FAR_AHEAD, LoadGenerator};
 use crate::bench::plan::BenchmarkedHandler;
 use crate::bench::{BenchmarkRun, modules};
@@ -18,7 +18,9 @@ const SLOTS: u32 = 1_000;
 /// Time for a runner to finish its startup work.
 const STARTUP_WAIT: Duration = Duration::from_secs(1);
 
-pub(crate) async fn measure(bench: &BenchmarkRun) -> Result<Vec<RoundMeasurements>, ActionError> {
+pub(crate) async fn measure(
+    bench: &BenchmarkRun,
+) -> Result<Vec<BenchmarkRoundFigures>, ActionError> {
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
         bench.show_step("memory", round, "of a scheduled job");
@@ -37,7 +39,7 @@ pub(crate) async fn measure(bench: &BenchmarkRun) -> Result<Vec<RoundMeasurement
 }
 
 /// The growth of the store per scheduled job, in bytes. Other clients of the same server affect the figure.
-async fn measure_scheduled_job(bench: &BenchmarkRun) -> Result<RoundMeasurements, ActionError> {
+async fn measure_scheduled_job(bench: &BenchmarkRun) -> Result<BenchmarkRoundFigures, ActionError> {
     let jobs = bench.plan.backlog;
     bench
         .workspace
@@ -66,7 +68,7 @@ async fn measure_scheduled_job(bench: &BenchmarkRun) -> Result<RoundMeasurements
 /// Resident memory of a runner: before its first job, and after its last.
 async fn measure_runner_before_and_after(
     bench: &BenchmarkRun,
-) -> Result<RoundMeasurements, ActionError> {
+) -> Result<BenchmarkRoundFigures, ActionError> {
     let scratch = bench.workspace.create_store()?;
     let handler = &bench.plan.handler;
     let jobs = bench.plan.jobs;
@@ -94,7 +96,7 @@ async fn measure_runner_before_and_after(
 /// Resident memory of a runner while it runs up to `SLOTS` jobs at once.
 pub(crate) async fn measure_saturated_runner(
     bench: &BenchmarkRun,
-) -> Result<RoundMeasurements, ActionError> {
+) -> Result<BenchmarkRoundFigures, ActionError> {
     let scratch = bench.workspace.create_store()?;
     let handler = BenchmarkedHandler::built_in(modules::sleeping_module())?;
     let runner = RunnerChildProcess::start(bench, &scratch, &handler, SLOTS).await?;

@@ -12,8 +12,8 @@ use hourhand_core::job::DueTime;
 use hourhand_handlers::HandlerRegistry;
 
 use crate::bench::child::RunnerChildProcess;
-use crate::bench::completion::{AttemptRecorder, poll_until, queue_counts};
-use crate::bench::figures::RoundMeasurements;
+use crate::bench::completion::{AttemptTimingRecorder, poll_until, queue_counts};
+use crate::bench::figures::BenchmarkRoundFigures;
 use crate::bench::load::LoadGenerator;
 use crate::bench::plan::BenchmarkedHandler;
 use crate::bench::{BenchmarkRun, modules};
@@ -23,7 +23,9 @@ const JOBS: u32 = 64;
 /// How long the second runner may take, in addition to the lease and the run time of the jobs.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) async fn measure(bench: &BenchmarkRun) -> Result<Vec<RoundMeasurements>, ActionError> {
+pub(crate) async fn measure(
+    bench: &BenchmarkRun,
+) -> Result<Vec<BenchmarkRoundFigures>, ActionError> {
     let handler = BenchmarkedHandler::built_in(modules::sleeping_module())?;
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
@@ -37,14 +39,14 @@ pub(crate) async fn measure(bench: &BenchmarkRun) -> Result<Vec<RoundMeasurement
 async fn measure_round(
     bench: &BenchmarkRun,
     handler: &BenchmarkedHandler,
-) -> Result<RoundMeasurements, ActionError> {
+) -> Result<BenchmarkRoundFigures, ActionError> {
     let scratch = bench.workspace.create_store()?;
     let jobs = JOBS.min(bench.workspace.concurrency());
     let first_runner =
         RunnerChildProcess::start(bench, &scratch, handler, bench.workspace.concurrency()).await?;
 
     // The second runner gets the handler only after the first has claimed all jobs.
-    let recorder = Arc::new(AttemptRecorder::default());
+    let recorder = Arc::new(AttemptTimingRecorder::default());
     let settings = bench.workspace.runner_settings(&scratch, None)?;
     let handlers_dir = settings.handlers.clone();
     let mut second_runner =

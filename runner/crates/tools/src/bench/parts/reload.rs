@@ -10,8 +10,8 @@ use hourhand_core::clock::monotonic;
 use hourhand_core::job::DueTime;
 use hourhand_handlers::HandlerRegistry;
 
-use crate::bench::completion::{AttemptRecorder, poll_until, queue_counts};
-use crate::bench::figures::RoundMeasurements;
+use crate::bench::completion::{AttemptTimingRecorder, poll_until, queue_counts};
+use crate::bench::figures::BenchmarkRoundFigures;
 use crate::bench::load::LoadGenerator;
 use crate::bench::plan::BenchmarkedHandler;
 use crate::bench::{BenchmarkRun, modules};
@@ -21,7 +21,9 @@ const INSTALLS_PER_ROUND: u32 = 3;
 /// The timeout for loading or unloading a handler.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) async fn measure(bench: &BenchmarkRun) -> Result<Vec<RoundMeasurements>, ActionError> {
+pub(crate) async fn measure(
+    bench: &BenchmarkRun,
+) -> Result<Vec<BenchmarkRoundFigures>, ActionError> {
     let large = if bench.plan.handler.is_built_in {
         Some(BenchmarkedHandler::built_in(modules::large_module())?)
     } else {
@@ -30,7 +32,7 @@ pub(crate) async fn measure(bench: &BenchmarkRun) -> Result<Vec<RoundMeasurement
     let handler = large.as_ref().unwrap_or(&bench.plan.handler);
 
     let scratch = bench.workspace.create_store()?;
-    let recorder = Arc::new(AttemptRecorder::default());
+    let recorder = Arc::new(AttemptTimingRecorder::default());
     let settings = bench.workspace.runner_settings(&scratch, None)?;
     let handlers_dir = settings.handlers.clone();
     let mut runner =

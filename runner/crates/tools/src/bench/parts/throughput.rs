@@ -10,7 +10,7 @@ use hourhand_core::job::DueTime;
 
 use crate::bench::BenchmarkRun;
 use crate::bench::completion::{CompletedJobCounter, queue_counts};
-use crate::bench::figures::RoundMeasurements;
+use crate::bench::figures::BenchmarkRoundFigures;
 use crate::bench::workspace::ScratchStore;
 
 /// The time limit for enqueueing jobs one by one: on a slow disk each call may take milliseconds.
@@ -30,7 +30,9 @@ impl QueueDrainThroughput {
     }
 }
 
-pub(crate) async fn measure(bench: &BenchmarkRun) -> Result<Vec<RoundMeasurements>, ActionError> {
+pub(crate) async fn measure(
+    bench: &BenchmarkRun,
+) -> Result<Vec<BenchmarkRoundFigures>, ActionError> {
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
         rounds.push(measure_round(bench, round).await?);
@@ -39,7 +41,10 @@ pub(crate) async fn measure(bench: &BenchmarkRun) -> Result<Vec<RoundMeasurement
     Ok(rounds)
 }
 
-async fn measure_round(bench: &BenchmarkRun, round: u32) -> Result<RoundMeasurements, ActionError> {
+async fn measure_round(
+    bench: &BenchmarkRun,
+    round: u32,
+) -> Result<BenchmarkRoundFigures, ActionError> {
     let show_step = |step: &str| bench.show_step("throughput", round, step);
     let jobs = bench.plan.jobs;
     let total_jobs = match bench.plan.seconds {

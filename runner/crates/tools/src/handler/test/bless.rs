@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
-use hourhand_commands::local::report::{OutcomeParts, child_to_json, outcome_parts};
-use hourhand_commands::local::trial::TrialRunResult;
+use hourhand_commands::local::report::{OutcomeReasonAndDelay, child_to_json, reason_and_delay};
+use hourhand_commands::local::trial::LocalTrialResult;
 use hourhand_commands::local::{content, format_exact_duration, state};
 use hourhand_core::job::NewJob;
 use serde_json::Value;
@@ -17,7 +17,7 @@ use super::compare::{find_mismatches, line_expectations};
 /// When the text cannot be changed safely.
 pub(super) fn blessed_text(
     case: &HandlerTestCase,
-    trial: &TrialRunResult,
+    trial: &LocalTrialResult,
 ) -> Result<String, String> {
     const UNSAFE_EDIT: &str =
         "the case cannot be changed safely: move [expect] to its end, or change it by hand";
@@ -74,18 +74,18 @@ fn replace_expect_table(text: &str, table: &str) -> String {
 
 /// The `[expect]` table that `trial` satisfies. An empty list or an unchanged state is included
 /// only if the case had that key before.
-fn render_expect_table(case: &HandlerTestCase, trial: &TrialRunResult) -> String {
+fn render_expect_table(case: &HandlerTestCase, trial: &LocalTrialResult) -> String {
     let mut table = String::from("[expect]\n");
     let mut add_entry = |key: &str, value: String| {
         let _ = writeln!(table, "{key} = {value}");
     };
     let previous = case.expect.clone().unwrap_or_default();
 
-    let OutcomeParts {
+    let OutcomeReasonAndDelay {
         reason,
         message,
         delay_ms,
-    } = outcome_parts(&trial.outcome);
+    } = reason_and_delay(&trial.outcome);
     add_entry("outcome", toml_string(trial.outcome.as_str()));
     if let Some(reason) = reason {
         add_entry("reason", toml_string(reason));

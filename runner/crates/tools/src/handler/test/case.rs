@@ -7,7 +7,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use hourhand_commands::local::http_answers::{self, HttpMockSpec, MockHttpResponder};
 use hourhand_commands::local::steps::{MockChildOutcome, MockStepInputs};
-use hourhand_commands::local::trial::TrialJob;
+use hourhand_commands::local::trial::LocalTrialJob;
 use hourhand_commands::local::{content, sql_answers, state};
 use hourhand_core::job::PAYLOAD_BYTES_MAX;
 use hourhand_core::names::{JobId, Name};
@@ -27,7 +27,7 @@ pub(super) struct HandlerTestCase {
     pub(super) text: String,
     /// Kind of the job; the only one that is served if `None`.
     pub(super) kind: Option<Name>,
-    pub(super) job: TrialJob,
+    pub(super) job: LocalTrialJob,
     pub(super) expect: Option<TestExpectations>,
 }
 
@@ -141,7 +141,7 @@ impl HandlerTestCase {
             None => JobId::new("test-1").map_err(|error| error.to_string())?,
         };
 
-        let job = TrialJob {
+        let job = LocalTrialJob {
             id,
             queue: fields.queue.clone(),
             attempt: fields.attempt.unwrap_or(1),
@@ -151,8 +151,8 @@ impl HandlerTestCase {
             meta: fields.metadata_pairs()?,
             payload: fields.payload(dir)?,
             state: state::entries_from_json(&fields.state)?,
-            http: Some(fields.http_mocks(dir)?),
-            sql: Some(sql_answers::read(&fields.sql)?),
+            http_mocks: Some(fields.http_mocks(dir)?),
+            sql_mocks: Some(sql_answers::parse_mocks(&fields.sql)?),
             step_inputs: MockStepInputs {
                 events: fields
                     .events

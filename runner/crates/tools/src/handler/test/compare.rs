@@ -1,10 +1,10 @@
 //! Compares the results of a case with the expected ones.
 
 use hourhand_commands::local::report::{
-    OutcomeParts, child_to_json, describe_outcome, outcome_parts,
+    OutcomeReasonAndDelay, child_to_json, describe_outcome, reason_and_delay,
 };
 use hourhand_commands::local::sql_answers::{collapse_whitespace, statement_matches};
-use hourhand_commands::local::trial::TrialRunResult;
+use hourhand_commands::local::trial::LocalTrialResult;
 use hourhand_commands::local::{content, format_exact_duration, state};
 use hourhand_core::job::DueTime;
 use hourhand_util::units;
@@ -27,7 +27,7 @@ pub(super) struct ExpectationMismatch {
 /// All results that are not as expected.
 pub(super) fn find_mismatches(
     expect: &TestExpectations,
-    trial: &TrialRunResult,
+    trial: &LocalTrialResult,
 ) -> Vec<ExpectationMismatch> {
     let mut checker = ExpectationChecker {
         expect,
@@ -49,7 +49,7 @@ pub(super) fn find_mismatches(
 /// Compares a trial with each key of `[expect]`, and collects the mismatches.
 struct ExpectationChecker<'a> {
     expect: &'a TestExpectations,
-    trial: &'a TrialRunResult,
+    trial: &'a LocalTrialResult,
     mismatches: Vec<ExpectationMismatch>,
 }
 
@@ -65,7 +65,7 @@ impl ExpectationChecker<'_> {
     /// Replaces secrets and hidden values in an expected text with their marks, as in the trial's
     /// output.
     fn redact(&self, text: &str) -> String {
-        self.trial.scrub.redacted(text)
+        self.trial.scrubber.redacted(text)
     }
 
     /// Checks the keys `outcome`, `reason`, `message` and `delay`.
@@ -77,11 +77,11 @@ impl ExpectationChecker<'_> {
             self.add_mismatch("outcome", expected.clone(), describe_outcome(outcome));
         }
 
-        let OutcomeParts {
+        let OutcomeReasonAndDelay {
             reason,
             message,
             delay_ms,
-        } = outcome_parts(outcome);
+        } = reason_and_delay(outcome);
         if let Some(expected) = &self.expect.reason
             && reason != Some(expected.as_str())
         {
@@ -202,7 +202,7 @@ pub(super) struct ExpectedAndActualLines {
 /// The expected and the actual lines for `steps` and `statements`.
 pub(super) fn line_expectations(
     expect: &TestExpectations,
-    trial: &TrialRunResult,
+    trial: &LocalTrialResult,
 ) -> [ExpectedAndActualLines; 2] {
     [
         ExpectedAndActualLines {

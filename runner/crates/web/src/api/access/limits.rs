@@ -8,10 +8,10 @@ use parking_lot::Mutex;
 /// A token bucket for each name, which allows a burst of one second's requests.
 pub(crate) struct RequestRateLimiter {
     rate: f64,
-    buckets: Mutex<HashMap<String, TokenBucket>>,
+    buckets: Mutex<HashMap<String, RateLimitBucket>>,
 }
 
-struct TokenBucket {
+struct RateLimitBucket {
     available: f64,
     refilled_at: Monotonic,
 }
@@ -32,7 +32,7 @@ impl RequestRateLimiter {
     fn try_admit_at(&self, name: &str, now: Monotonic) -> bool {
         let mut buckets = self.buckets.lock();
         if !buckets.contains_key(name) {
-            let full = TokenBucket {
+            let full = RateLimitBucket {
                 available: self.rate,
                 refilled_at: now,
             };

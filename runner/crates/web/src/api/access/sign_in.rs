@@ -27,7 +27,7 @@ use super::tokens::{
     ApiCaller, LOCAL_TOKEN_NAME, TokenRole, constant_time_eq, key, parse_bearer_token,
     random_secret,
 };
-use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::{ApiError, ApiState};
 
 mod stored;
@@ -42,13 +42,13 @@ const LINKS_MAX: usize = 20;
 pub(crate) const SESSION_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// The unused sign-in links in this process's memory.
-pub(crate) struct LocalSignInLinks {
+pub(crate) struct InMemorySignInLinks {
     /// Begins each code, to distinguish the links of this process from those of other runners.
     process_prefix: String,
-    by_code: Mutex<HashMap<String, LocalSignInLink>>,
+    by_code: Mutex<HashMap<String, InMemorySignInLink>>,
 }
 
-struct LocalSignInLink {
+struct InMemorySignInLink {
     expires_at: Monotonic,
     caller: ApiCaller,
     /// Made while the request had the token's secret.
@@ -79,7 +79,7 @@ pub fn store_fingerprint(store: &dyn Store) -> String {
     hex::encode(Sha256::digest(store.address()))
 }
 
-impl Default for LocalSignInLinks {
+impl Default for InMemorySignInLinks {
     fn default() -> Self {
         Self {
             process_prefix: format!("{:08x}", getrandom::u32().unwrap_or_default()),
@@ -88,7 +88,7 @@ impl Default for LocalSignInLinks {
     }
 }
 
-impl LocalSignInLinks {
+impl InMemorySignInLinks {
     /// Adds a link, and returns its code.
     fn add(&self, caller: ApiCaller, cookie: Option<String>) -> std::io::Result<String> {
         let code = format!("{}-{}", self.process_prefix, random_secret()?);
@@ -108,7 +108,7 @@ impl LocalSignInLinks {
             links.remove(&oldest_code);
         }
 
-        let link = LocalSignInLink {
+        let link = InMemorySignInLink {
             expires_at: now + LINK_LIFETIME,
             caller,
             cookie,
@@ -117,7 +117,7 @@ impl LocalSignInLinks {
         Ok(code)
     }
 
-    fn take(&self, code: &str) -> Option<LocalSignInLink> {
+    fn take(&self, code: &str) -> Option<InMemorySignInLink> {
         self.by_code
             .lock()
             .remove(code)
@@ -126,7 +126,9 @@ impl LocalSignInLinks {
 }
 
 /// `POST /v1/sign-in`.
-pub(crate) async fn create_link(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn create_link(
+    call: AuthorizedApiRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
     let backend = call.store()?;
     let caller = call.caller()?;
 
@@ -145,7 +147,7 @@ pub(crate) async fn create_link(call: ApiCall) -> Result<HttpAnswer, ApiError> {
         valid_seconds: LINK_LIFETIME.as_secs(),
         store: store_fingerprint(&*backend.store),
     };
-    HttpAnswer::json(StatusCode::OK, &out)
+    BufferedHttpResponse::json(StatusCode::OK, &out)
 }
 
 fn sign_in_path(code: &str) -> String {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::hex;
-use hourhand_store::{ApiTokenStore, Store, StoreError, StoredToken};
+use hourhand_store::{ApiTokenStore, Store, StoreError, StoredApiToken};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
@@ -55,7 +55,7 @@ pub(crate) struct TokenAuthenticator {
 /// The store's tokens as they were read last.
 #[derive(Default)]
 struct StoredTokenCache {
-    tokens: Vec<StoredToken>,
+    tokens: Vec<StoredApiToken>,
     read_at: Option<Monotonic>,
     /// When the store last failed to list them, and why.
     last_failure: Option<(Monotonic, StoreError)>,

@@ -33,7 +33,7 @@ pub(crate) enum EnqueueResponseSchema<'a> {
 #[derive(JsonSchema)]
 #[schemars(untagged)]
 #[schemars(rename = "Unfinished")]
-pub(crate) enum UnfinishedJobSchema<'a> {
+pub(crate) enum Enqueue202ResponseSchema<'a> {
     Enqueued(EnqueuedOut<'a>),
     Job(Box<JobOut<'a>>),
 }

@@ -8,9 +8,9 @@ use http::StatusCode;
 
 use crate::api::ApiError;
 use crate::api::access::tokens::ApiCaller;
-use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
-pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let caller = call.caller()?;
     let backend = call.store()?;
 
@@ -24,10 +24,10 @@ pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     }
 
     let items = items.iter().map(BatchOut::from).collect();
-    HttpAnswer::json(StatusCode::OK, &ListPageOut { items, cursor })
+    BufferedHttpResponse::json(StatusCode::OK, &ListPageOut { items, cursor })
 }
 
-pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let caller = call.caller()?;
     let backend = call.store()?;
     let name: String = call.parse_path_param()?;
@@ -36,10 +36,10 @@ pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
         .find(&name)
         .await?;
     redact_batch(&mut batch, caller);
-    HttpAnswer::json(StatusCode::OK, &BatchOut::from(&batch))
+    BufferedHttpResponse::json(StatusCode::OK, &BatchOut::from(&batch))
 }
 
-pub(crate) async fn delete(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn delete(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let caller = call.caller()?;
     let backend = call.store()?;
     let name: String = call.parse_path_param()?;
@@ -47,7 +47,7 @@ pub(crate) async fn delete(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     ScopedBatchStore::new(&*backend.store, caller.batch_scope().as_ref())
         .delete(&name)
         .await?;
-    HttpAnswer::json(StatusCode::OK, &BatchDeletedOut::new(&name))
+    BufferedHttpResponse::json(StatusCode::OK, &BatchDeletedOut::new(&name))
 }
 
 /// Removes the last jobs in queues that the caller may not see. Handlers and operators can put them

@@ -15,7 +15,7 @@ use super::filter::JobFilter;
 use super::result;
 use crate::api::ApiError;
 use crate::api::bulks::{BulkOperation, BulkRequest};
-use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::query::QueryParams;
 
 /// How long a request waits for the end, unless it has `wait`.
@@ -43,7 +43,9 @@ pub(crate) struct BulkProgressOut {
     warning: Option<String>,
 }
 
-pub(crate) async fn change_jobs(mut call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn change_jobs(
+    mut call: AuthorizedApiRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
     let backend = call.store()?;
     let caller = call.caller()?.clone();
     let params = &call.query;
@@ -61,7 +63,7 @@ pub(crate) async fn change_jobs(mut call: ApiCall) -> Result<HttpAnswer, ApiErro
 
     let order = BulkRequest::new(&call.api, &caller, action, filter, params, until_ms)?;
     let bulk = call.api.bulk_operations.start(&call.api, caller, order)?;
-    if wait_until > call.started_at && call.try_begin_waiting() {
+    if wait_until > call.started_at && call.try_begin_long_poll() {
         let mut stopping = call.api.stopping.subscribe();
         tokio::select! {
             () = bulk.wait_for_end() => {}
@@ -91,7 +93,10 @@ async fn parse_cutoff_ms(params: &QueryParams, store: &dyn Store) -> Result<u64,
     Ok(until_ms)
 }
 
-fn answer_with_progress(bulk: &BulkOperation, until_ms: u64) -> Result<HttpAnswer, ApiError> {
+fn answer_with_progress(
+    bulk: &BulkOperation,
+    until_ms: u64,
+) -> Result<BufferedHttpResponse, ApiError> {
     let outcome = bulk.outcome();
     let counts = bulk.counts();
     let until = rfc3339(until_ms);
@@ -119,5 +124,5 @@ fn answer_with_progress(bulk: &BulkOperation, until_ms: u64) -> Result<HttpAnswe
         until,
         warning: counts.warning(),
     };
-    HttpAnswer::json(status, &out)
+    BufferedHttpResponse::json(status, &out)
 }

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::releases::parse_json_body;
 use crate::api::ApiError;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
-use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
 /// Identifies the canary that a decision is about.
 #[derive(Deserialize, JsonSchema)]
@@ -34,7 +34,7 @@ pub(crate) struct CanaryDecisionOut {
     notes: Vec<String>,
 }
 
-pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let items = canaries::list_canaries(&*call.store()?.store).await?;
     let list = ListPageOut {
         items,
@@ -42,35 +42,38 @@ pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     };
 
     // `json!` sorts the keys, which is the released order of this answer.
-    HttpAnswer::json(StatusCode::OK, &json!(list))
+    BufferedHttpResponse::json(StatusCode::OK, &json!(list))
 }
 
-pub(crate) async fn promote(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn promote(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     handle_decision(call, CanaryDecision::Promote).await
 }
 
-pub(crate) async fn abort(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn abort(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     handle_decision(call, CanaryDecision::Abort).await
 }
 
-pub(crate) async fn restart(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn restart(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     handle_decision(call, CanaryDecision::Restart).await
 }
 
-async fn handle_decision(call: ApiCall, decision: CanaryDecision) -> Result<HttpAnswer, ApiError> {
+async fn handle_decision(
+    call: AuthorizedApiRequest,
+    decision: CanaryDecision,
+) -> Result<BufferedHttpResponse, ApiError> {
     let kind: Name = call.parse_path_param()?;
     let CanaryDecisionIn { mark } = parse_json_body(&call)?;
     let backend = call.store()?;
 
     let notes = decide_canary(&*backend.store, call.caller()?, &kind, &decision, &mark).await?;
-    HttpAnswer::json(StatusCode::OK, &CanaryDecisionOut { kind, notes })
+    BufferedHttpResponse::json(StatusCode::OK, &CanaryDecisionOut { kind, notes })
 }
 
 /// Whether a caller may make a decision about the canary with this mark. Choosing the code that
 /// serves is deploying. An administrator may only stop a trial, as that leaves the stable version
 /// as it is.
 pub(crate) fn may_decide(caller: &ApiCaller, decision: &CanaryDecision, mark: &str) -> bool {
-    let stops_trial = *decision == CanaryDecision::Abort && !canaries::is_promoted(mark);
+    let stops_trial = *decision == CanaryDecision::Abort && !canaries::is_promoted_mark(mark);
     let is_fleet_admin = caller.has_role(TokenRole::Admin) && !caller.is_bound();
     caller.has_role(TokenRole::Deploy) || (stops_trial && is_fleet_admin)
 }

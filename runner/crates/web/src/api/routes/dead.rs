@@ -2,8 +2,8 @@
 
 use super::page::answer_with_job_page;
 use crate::api::ApiError;
-use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
-pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     answer_with_job_page(&call, &call.query.with(&[("state", "dead")])).await
 }

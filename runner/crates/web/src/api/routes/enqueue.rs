@@ -19,8 +19,8 @@ use serde_json::value::RawValue;
 
 use super::result;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
-use crate::api::call::{ApiCall, HttpAnswer};
-use crate::api::idempotency::{self, IdempotentRequest};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
+use crate::api::idempotency::{self, IdempotentEnqueueHashes};
 use crate::api::{ApiError, ApiState};
 
 /// The jobs in the body of an enqueue.
@@ -30,7 +30,9 @@ struct EnqueueBody {
     is_array: bool,
 }
 
-pub(crate) async fn enqueue(mut call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn enqueue(
+    mut call: AuthorizedApiRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
     let wait_until = result::wait_deadline(&call)?;
     let body = parse_body(&call.body, &call.caller()?.source())?;
     if wait_until.is_some() {
@@ -55,16 +57,18 @@ pub(crate) async fn enqueue(mut call: ApiCall) -> Result<HttpAnswer, ApiError> {
 
 /// Enqueues the jobs. With `wait_until`, also waits for the single job to end.
 async fn enqueue_and_answer(
-    call: &mut ApiCall,
+    call: &mut AuthorizedApiRequest,
     body: EnqueueBody,
     wait_until: Option<Monotonic>,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<BufferedHttpResponse, ApiError> {
     let caller = call.caller()?;
     let is_awaited = wait_until.is_some();
     let (jobs, answers) =
         enqueue_as_caller(&call.api, caller, &call.headers, body.jobs, is_awaited).await?;
     if body.is_array {
-        return HttpAnswer::complete_list(answers.iter().map(EnqueuedOut::from).collect());
+        return BufferedHttpResponse::complete_list(
+            answers.iter().map(EnqueuedOut::from).collect(),
+        );
     }
 
     let (Some(answer), Some(job)) = (answers.first(), jobs.first()) else {
@@ -85,7 +89,7 @@ async fn enqueue_and_answer(
         },
     };
     let Some(wait_until) = wait_until else {
-        return HttpAnswer::json(status, &EnqueuedOut::from(answer));
+        return BufferedHttpResponse::json(status, &EnqueuedOut::from(answer));
     };
 
     if let AcceptedJob::Stored(stored) = answer {
@@ -100,7 +104,8 @@ async fn enqueue_and_answer(
             ended => return ended,
         }
     }
-    HttpAnswer::json(StatusCode::ACCEPTED, &EnqueuedOut::from(answer)).map(result::with_retry_after)
+    BufferedHttpResponse::json(StatusCode::ACCEPTED, &EnqueuedOut::from(answer))
+        .map(result::with_retry_after)
 }
 
 /// The error for an id conflict. It describes the existing job only to a caller that may see it.
@@ -137,7 +142,7 @@ pub(crate) async fn enqueue_as_caller(
     mut jobs: Vec<NewJob>,
     is_awaited: bool,
 ) -> Result<(Vec<NewJob>, Vec<AcceptedJob>), ApiError> {
-    let idempotent = IdempotentRequest::assign_ids(headers, caller, &mut jobs)?;
+    let idempotent = IdempotentEnqueueHashes::assign_ids(headers, caller, &mut jobs)?;
     let scope = caller.batch_scope();
     let trace = headers
         .get(TraceContext::NAME)

@@ -6,14 +6,16 @@ use hourhand_fleet::events;
 use http::StatusCode;
 
 use crate::api::ApiError;
-use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
-pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let events = events::list(&*call.store()?.store).await?;
-    HttpAnswer::complete_list(events.into_iter().map(FleetEventOut::from).collect())
+    BufferedHttpResponse::complete_list(events.into_iter().map(FleetEventOut::from).collect())
 }
 
-pub(crate) async fn acknowledge(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn acknowledge(
+    call: AuthorizedApiRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
     let backend = call.store()?;
     let caller = call.caller()?;
     if caller.is_bound() {
@@ -23,6 +25,6 @@ pub(crate) async fn acknowledge(call: ApiCall) -> Result<HttpAnswer, ApiError> {
 
     let id: String = call.parse_path_param()?;
     let event = actions::acknowledge_event(&*backend.store, &id, &caller.operator_name()).await?;
-    backend.view.forget().await;
-    HttpAnswer::json(StatusCode::OK, &FleetEventOut::from(event))
+    backend.stats_cache.forget().await;
+    BufferedHttpResponse::json(StatusCode::OK, &FleetEventOut::from(event))
 }

@@ -1,9 +1,9 @@
 //! The jobs that the parameters of a request select, for lists and for changes of many jobs alike.
 
 use hourhand_admin::operate::search::{JobSearchFilter, WAITING_STATES};
-use hourhand_admin::operate::since::ListStartTime;
+use hourhand_admin::operate::since::SinceFilter;
 use hourhand_core::job::{BLOCKED, JobState};
-use hourhand_store::{CountJobs, ListQuery};
+use hourhand_store::{CountJobs, JobListQuery};
 
 use crate::api::ApiError;
 use crate::api::query::QueryParams;
@@ -11,7 +11,7 @@ use crate::api::query::QueryParams;
 /// Selects jobs: the store applies the query, and this process applies the other conditions.
 #[derive(Clone)]
 pub(crate) struct JobFilter {
-    pub(crate) query: ListQuery,
+    pub(crate) query: JobListQuery,
     pub(crate) search: JobSearchFilter,
 }
 
@@ -23,11 +23,11 @@ impl JobFilter {
         store: &dyn CountJobs,
     ) -> Result<Self, ApiError> {
         let state_names = params.parsed::<String>("state")?.unwrap_or_default();
-        let states =
-            ListQuery::default().in_states(state_names.split(',').filter(|word| !word.is_empty()));
-        let since = ListStartTime::parse(params.text("since"))
+        let states = JobListQuery::default()
+            .in_states(state_names.split(',').filter(|word| !word.is_empty()));
+        let since = SinceFilter::parse(params.text("since"))
             .map_err(|error| ApiError::bad_request(format!("since: {error}")))?;
-        let mut query = ListQuery {
+        let mut query = JobListQuery {
             queue: params.parsed("queue")?,
             kind: params.parsed("kind")?,
             error: params.parsed("error")?,

@@ -8,7 +8,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::api::ApiError;
-use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
 /// How long a thread of the runner may take to start a new task.
 const TASK_START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,7 +24,10 @@ pub(crate) struct HealthOut<'a> {
     reason: Option<&'a str>,
 }
 
-async fn answer_probe(call: &ApiCall, problem: Option<&str>) -> Result<HttpAnswer, ApiError> {
+async fn answer_probe(
+    call: &AuthorizedApiRequest,
+    problem: Option<&str>,
+) -> Result<BufferedHttpResponse, ApiError> {
     let status = if problem.is_some() {
         StatusCode::SERVICE_UNAVAILABLE
     } else {
@@ -37,11 +40,11 @@ async fn answer_probe(call: &ApiCall, problem: Option<&str>) -> Result<HttpAnswe
     };
 
     let ok = problem.is_none();
-    HttpAnswer::json(status, &HealthOut { ok, reason })
+    BufferedHttpResponse::json(status, &HealthOut { ok, reason })
 }
 
 /// Answers once a thread of the runner has taken a task.
-pub(crate) async fn liveness(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn liveness(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let is_stuck = match call.api.status.io_runtime() {
         Some(io) => timeout(TASK_START_TIMEOUT, io.spawn(async {}))
             .await
@@ -51,7 +54,9 @@ pub(crate) async fn liveness(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     answer_probe(&call, is_stuck.then_some("the runner's threads are stuck")).await
 }
 
-pub(crate) async fn readiness(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn readiness(
+    call: AuthorizedApiRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
     if !call.api.status.runs_jobs {
         return answer_probe(&call, Some("this process runs no jobs")).await;
     }

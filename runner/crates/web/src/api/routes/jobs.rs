@@ -4,7 +4,7 @@ use hourhand_admin::json::job_out::AttemptLogOut;
 use hourhand_admin::operate::act;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::find::{self, ambiguous_id_error, read_wait_reasons, removed_jobs};
-use hourhand_admin::operate::spooled::{SpoolCheckError, check_not_spooled};
+use hourhand_admin::operate::spooled::{JobInSpoolCheckError, check_not_spooled};
 use hourhand_client::SpoolEntry;
 use hourhand_core::clock;
 use hourhand_core::job::{DueTime, JobView};
@@ -18,24 +18,24 @@ use super::page::{
     answer_with_job_page, check_job_visible, job_json, redact_job, redact_waits, redacted_steps,
 };
 use crate::api::access::tokens::ApiCaller;
-use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::{ApiError, idempotency};
 
-pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     answer_with_job_page(&call, &call.query).await
 }
 
-pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let backend = call.store()?;
     let view = find_requested_job(&call, &*backend.store).await?;
     answer_with_job(&call, &*backend.store, view).await
 }
 
 async fn answer_with_job(
-    call: &ApiCall,
+    call: &AuthorizedApiRequest,
     store: &dyn Store,
     mut view: JobView,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<BufferedHttpResponse, ApiError> {
     let caller = call.caller()?;
     let steps = redacted_steps(store, &view, caller).await?;
     redact_job(&mut view, caller);
@@ -46,10 +46,10 @@ async fn answer_with_job(
     let out = job_json(&view, caller)
         .with_wait_reasons(&waits)
         .with_steps(&steps);
-    HttpAnswer::json(StatusCode::OK, &out)
+    BufferedHttpResponse::json(StatusCode::OK, &out)
 }
 
-pub(crate) async fn logs(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn logs(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     if !call.caller()?.may_read_payloads {
         return Err(ApiError::forbidden("this token may not read logs"));
     }
@@ -66,25 +66,28 @@ pub(crate) async fn logs(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let items = logs
         .iter()
         .map(|log| AttemptLogOut::new(log, &log.text, &steps));
-    HttpAnswer::complete_list(items.collect())
+    BufferedHttpResponse::complete_list(items.collect())
 }
 
-pub(crate) async fn cancel(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn cancel(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let retention = call.api.retention.finished;
     apply_change(call, JobChange::Cancel(retention)).await
 }
 
-pub(crate) async fn retry(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn retry(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let headers = call.headers.clone();
     let answer = apply_change(call, JobChange::Requeue).await?;
     Ok(idempotency::warn_if_key_is_ineffective(&headers, answer))
 }
 
-pub(crate) async fn delete(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn delete(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     apply_change(call, JobChange::Delete).await
 }
 
-async fn apply_change(call: ApiCall, change: JobChange) -> Result<HttpAnswer, ApiError> {
+async fn apply_change(
+    call: AuthorizedApiRequest,
+    change: JobChange,
+) -> Result<BufferedHttpResponse, ApiError> {
     let backend = call.store()?;
     let resolved = resolve_unspooled_job(&call).await;
     let (queue, id) = add_state_to_not_found(&call, resolved).await?;
@@ -92,7 +95,7 @@ async fn apply_change(call: ApiCall, change: JobChange) -> Result<HttpAnswer, Ap
     let answer =
         change_job_as(call.caller()?, &*backend.store, change, &id, queue.as_ref()).await?;
     call.api.status.job_ends.notify(std::slice::from_ref(&id));
-    HttpAnswer::json(StatusCode::OK, &answer)
+    BufferedHttpResponse::json(StatusCode::OK, &answer)
 }
 
 /// Changes one job for this caller. A change that wasn't made is an error.
@@ -110,7 +113,7 @@ pub(crate) async fn change_job_as<'a>(
     if let Err(error) = outcome {
         let error = match answer {
             // The message warns that the change may have been made.
-            Some(answer) => error.with_line(&answer.message),
+            Some(answer) => error.with_appended_line(&answer.message),
             None => error,
         };
         return Err(error.into());
@@ -133,7 +136,7 @@ pub(crate) async fn change_job_as<'a>(
 }
 
 /// The due time in the parameter `delay` or `at`.
-fn parse_due(call: &ApiCall) -> Result<DueTime, ApiError> {
+fn parse_due(call: &AuthorizedApiRequest) -> Result<DueTime, ApiError> {
     let now_ms = clock::wall_ms();
     let invalid = |name: &str, error: String| ApiError::bad_request(format!("{name}: {error}"));
 
@@ -150,7 +153,9 @@ fn parse_due(call: &ApiCall) -> Result<DueTime, ApiError> {
     }
 }
 
-pub(crate) async fn reschedule(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn reschedule(
+    call: AuthorizedApiRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
     let due = parse_due(&call)?;
     let backend = call.store()?;
 
@@ -174,7 +179,7 @@ pub(crate) async fn reschedule(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     }
 }
 
-pub(crate) async fn edit(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn edit(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let (edit, deadline) =
         job_in::parse_edit(&call.body, clock::wall_ms()).map_err(ApiError::bad_request)?;
     let requeues = edit.requeue;
@@ -184,7 +189,7 @@ pub(crate) async fn edit(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     let job = find::locate_job(&*backend.store, queue.as_ref(), &id).await?;
     let edited = edit_job_as(call.caller()?, &*backend.store, &job, edit, deadline).await?;
 
-    let answer = HttpAnswer::json(StatusCode::OK, &edited)?;
+    let answer = BufferedHttpResponse::json(StatusCode::OK, &edited)?;
     if requeues {
         return Ok(idempotency::warn_if_key_is_ineffective(
             &call.headers,
@@ -220,7 +225,7 @@ pub(crate) async fn edit_job_as<'a>(
 }
 
 pub(super) async fn find_requested_job(
-    call: &ApiCall,
+    call: &AuthorizedApiRequest,
     store: &dyn OperatorStore,
 ) -> Result<JobView, ApiError> {
     let (queue, id) = resolve_queue_and_id(call, store).await?;
@@ -230,7 +235,7 @@ pub(super) async fn find_requested_job(
 }
 
 /// The id in the path, or in the parameter `job`: many clients drop `.` and `..` from a path.
-pub(super) fn job_id(call: &ApiCall) -> Result<JobId, ApiError> {
+pub(super) fn job_id(call: &AuthorizedApiRequest) -> Result<JobId, ApiError> {
     match call.query.parsed("job")? {
         None => call.parse_path_param(),
         Some(id) if call.path_param.as_deref() == Some("-") => Ok(id),
@@ -242,7 +247,7 @@ pub(super) fn job_id(call: &ApiCall) -> Result<JobId, ApiError> {
 
 /// Adds the job's state to a 404, if the job has ended and its record is gone.
 async fn add_state_to_not_found<T>(
-    call: &ApiCall,
+    call: &AuthorizedApiRequest,
     result: Result<T, ApiError>,
 ) -> Result<T, ApiError> {
     let not_found = match result {
@@ -263,7 +268,9 @@ async fn add_state_to_not_found<T>(
 }
 
 /// As [`resolve_queue_and_id`], but 503 while the job waits in this runner's spool.
-async fn resolve_unspooled_job(call: &ApiCall) -> Result<(Option<Name>, JobId), ApiError> {
+async fn resolve_unspooled_job(
+    call: &AuthorizedApiRequest,
+) -> Result<(Option<Name>, JobId), ApiError> {
     let backend = call.store()?;
     let caller = call.caller()?;
     let ids = [job_id(call)?];
@@ -282,8 +289,8 @@ async fn resolve_unspooled_job(call: &ApiCall) -> Result<(Option<Name>, JobId), 
     )
     .await
     .map_err(|error| match error {
-        SpoolCheckError::Store(error) => error.into(),
-        SpoolCheckError::StillSpooled { .. } => ApiError::unavailable(error.to_string()),
+        JobInSpoolCheckError::Store(error) => error.into(),
+        JobInSpoolCheckError::StillSpooled { .. } => ApiError::unavailable(error.to_string()),
     })?;
     resolve_queue_and_id(call, &*backend.store).await
 }
@@ -291,7 +298,7 @@ async fn resolve_unspooled_job(call: &ApiCall) -> Result<(Option<Name>, JobId), 
 /// The job's id, and the queue in which to look: `None` for all, which only callers without bounds
 /// get.
 async fn resolve_queue_and_id(
-    call: &ApiCall,
+    call: &AuthorizedApiRequest,
     store: &dyn FindJobs,
 ) -> Result<(Option<Name>, JobId), ApiError> {
     let caller = call.caller()?;

@@ -3,22 +3,22 @@
 use std::collections::BTreeSet;
 
 use hourhand_admin::json::job_out::{JobOut, ListPageOut};
-use hourhand_admin::json::step_out::RunStepOut;
+use hourhand_admin::json::step_out::WorkflowStepOut;
 use hourhand_admin::json::waits_out::WaitReasonOut;
 use hourhand_admin::operate::find::no_such_job;
 use hourhand_admin::operate::search::{JobSearchFilter, JobSearchPage, search_jobs, search_queues};
 use hourhand_admin::operate::steps::read_steps;
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::{BatchScope, ConcurrencyKey, Job, JobView, notes};
+use hourhand_core::job::{ConcurrencyKey, Job, JobView, TokenBatchNameSuffix, notes};
 use hourhand_core::names::Name;
 use hourhand_core::steps::Step;
 use hourhand_core::steps::history::event_word;
-use hourhand_store::{ListQuery, Store};
+use hourhand_store::{JobListQuery, Store};
 use http::StatusCode;
 
 use super::filter::JobFilter;
 use crate::api::access::tokens::ApiCaller;
-use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::query::QueryParams;
 use crate::api::{ApiError, ApiState};
 
@@ -27,18 +27,18 @@ pub(crate) const REDACTED_RUNNER: &str = "a runner";
 
 /// Answers with a page of the jobs that these parameters select.
 pub(crate) async fn answer_with_job_page(
-    call: &ApiCall,
+    call: &AuthorizedApiRequest,
     params: &QueryParams,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<BufferedHttpResponse, ApiError> {
     let caller = call.caller()?;
     let limit = call.page_limit()?;
     let JobFilter { query, search } = JobFilter::from_params(params, &*call.store()?.store).await?;
-    let query = ListQuery { limit, ..query };
+    let query = JobListQuery { limit, ..query };
 
     let JobSearchPage { items, cursor, .. } =
         search_visible_jobs(&call.api, caller, query, &search).await?;
     let items = items.iter().map(|view| job_json(view, caller)).collect();
-    HttpAnswer::json(StatusCode::OK, &ListPageOut { items, cursor })
+    BufferedHttpResponse::json(StatusCode::OK, &ListPageOut { items, cursor })
 }
 
 /// Searches the jobs that the caller may see, and redacts them.
@@ -48,7 +48,7 @@ pub(crate) async fn answer_with_job_page(
 pub(crate) async fn search_visible_jobs(
     api: &ApiState,
     caller: &ApiCaller,
-    query: ListQuery,
+    query: JobListQuery,
     search: &JobSearchFilter,
 ) -> Result<JobSearchPage, ApiError> {
     check_filter(caller, &query, search)?;
@@ -81,7 +81,7 @@ pub(crate) async fn search_visible_jobs(
 /// read.
 pub(crate) fn check_filter(
     caller: &ApiCaller,
-    query: &ListQuery,
+    query: &JobListQuery,
     search: &JobSearchFilter,
 ) -> Result<(), ApiError> {
     if !caller.may_read_payloads && (query.error.is_some() || search.error_group.is_some()) {
@@ -187,7 +187,7 @@ fn redact_batch_details(view: &mut JobView) {
         // The jobs of a batch can be in any queue.
         blocked.by = None;
     }
-    if let Some(scope) = BatchScope::of(&view.job.meta) {
+    if let Some(scope) = TokenBatchNameSuffix::of(&view.job.meta) {
         scope.remove_from(&mut view.job.meta, &mut view.job.payload);
     }
 }
@@ -222,7 +222,7 @@ pub(crate) async fn redacted_steps(
     store: &dyn Store,
     view: &JobView,
     caller: &ApiCaller,
-) -> Result<Vec<RunStepOut>, ApiError> {
+) -> Result<Vec<WorkflowStepOut>, ApiError> {
     let mut steps = read_steps(store, view).await?;
     for step in &mut steps {
         step.children

@@ -2,21 +2,21 @@
 
 use hourhand_admin::json::job_out::ListPageOut;
 use hourhand_admin::operate::queues::{
-    self, QueuePausedOut, details, no_such_queue, read_counts_and_runners,
+    self, QueuePausedOut, no_such_queue, queue_details_out, read_counts_and_runners,
 };
 use hourhand_core::names::Name;
 use hourhand_store::QueueSelection;
 use http::StatusCode;
 
 use crate::api::ApiError;
-use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
 /// Queues in order of name. They are read at most once a second for all callers.
-pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let caller = call.caller()?;
     let limit = call.page_limit()?;
     let after = call.query.parsed::<Name>("cursor")?;
-    let snapshot = call.store()?.view.look().await?;
+    let snapshot = call.store()?.stats_cache.look().await?;
 
     let is_listed = |queue: &Name| {
         after.as_ref().is_none_or(|after| queue > after) && caller.may_use_queue(queue)
@@ -34,23 +34,23 @@ pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
 
     let items = items
         .into_iter()
-        .map(|counts| details(counts, &snapshot.sessions, snapshot.counts.now_ms))
+        .map(|counts| queue_details_out(counts, &snapshot.sessions, snapshot.counts.now_ms))
         .collect();
-    HttpAnswer::json(StatusCode::OK, &ListPageOut { items, cursor })
+    BufferedHttpResponse::json(StatusCode::OK, &ListPageOut { items, cursor })
 }
 
-pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let backend = call.store()?;
     let queue = requested_queue(&call)?;
 
     let (counts, runners) =
         read_counts_and_runners(&*backend.store, QueueSelection::One(&queue)).await?;
     let found = counts.queues.first().ok_or_else(|| no_such_queue(&queue))?;
-    let out = details(found, &runners.sessions, counts.now_ms);
-    HttpAnswer::json(StatusCode::OK, &out)
+    let out = queue_details_out(found, &runners.sessions, counts.now_ms);
+    BufferedHttpResponse::json(StatusCode::OK, &out)
 }
 
-pub(crate) async fn pause(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn pause(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let backend = call.store()?;
     let queue = requested_queue(&call)?;
     queues::pause(&*backend.store, &queue).await?;
@@ -58,7 +58,7 @@ pub(crate) async fn pause(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     log_and_answer(&call, &queue, paused)
 }
 
-pub(crate) async fn resume(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn resume(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let backend = call.store()?;
     let queue = requested_queue(&call)?;
     queues::resume(&*backend.store, &queue).await?;
@@ -66,15 +66,19 @@ pub(crate) async fn resume(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     log_and_answer(&call, &queue, paused)
 }
 
-fn log_and_answer(call: &ApiCall, queue: &Name, paused: bool) -> Result<HttpAnswer, ApiError> {
+fn log_and_answer(
+    call: &AuthorizedApiRequest,
+    queue: &Name,
+    paused: bool,
+) -> Result<BufferedHttpResponse, ApiError> {
     tracing::info!(token = %call.caller()?.name, %queue, paused, "a queue was changed over HTTP");
 
     let queue = queue.as_str();
-    HttpAnswer::json(StatusCode::OK, &QueuePausedOut { queue, paused })
+    BufferedHttpResponse::json(StatusCode::OK, &QueuePausedOut { queue, paused })
 }
 
 /// The queue in the path, if the caller may use it.
-fn requested_queue(call: &ApiCall) -> Result<Name, ApiError> {
+fn requested_queue(call: &AuthorizedApiRequest) -> Result<Name, ApiError> {
     let queue = call.parse_path_param()?;
     call.caller()?.check_queue(&queue)?;
     Ok(queue)

@@ -9,7 +9,7 @@ use hourhand_admin::operate::follow::JobPoller;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::ReservedJobIds;
+use hourhand_store::JobIdReservationStore;
 use hourhand_util::units;
 use http::header::RETRY_AFTER;
 use http::{HeaderValue, StatusCode};
@@ -18,8 +18,8 @@ use tokio::time::sleep_until;
 use super::jobs::{find_requested_job, job_id};
 use super::page::{check_job_visible, redact_job, redact_waits};
 use crate::api::access::tokens::ApiCaller;
-use crate::api::call::{ApiCall, HttpAnswer};
-use crate::api::{ApiError, WAITING_MAX};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
+use crate::api::{ApiError, LONG_POLLS_MAX};
 
 /// The longest wait, from the start of the request. It leaves time for the answer within the
 /// request's timeout.
@@ -29,7 +29,7 @@ const WAIT_MAX: Duration = Duration::from_secs(25);
 const SHARED_POLL_INTERVAL: Duration = Duration::from_millis(4);
 const BYTES_PER_POLL: usize = 64 << 10;
 
-pub(crate) async fn show(mut call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(mut call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let until = wait_deadline(&call)?.unwrap_or(call.started_at);
     let backend = call.store()?;
 
@@ -52,7 +52,7 @@ pub(crate) async fn show(mut call: ApiCall) -> Result<HttpAnswer, ApiError> {
 }
 
 /// Until when the request waits, if it has the parameter `wait`.
-pub(super) fn wait_deadline(call: &ApiCall) -> Result<Option<Monotonic>, ApiError> {
+pub(super) fn wait_deadline(call: &AuthorizedApiRequest) -> Result<Option<Monotonic>, ApiError> {
     let ms = call
         .query
         .text("wait")
@@ -65,11 +65,11 @@ pub(super) fn wait_deadline(call: &ApiCall) -> Result<Option<Monotonic>, ApiErro
 /// Answers with the job at its end, or at `until`. The answer comes earlier if the API stops, too
 /// many requests wait, or the client has closed its side.
 pub(super) async fn wait_for_end(
-    call: &mut ApiCall,
+    call: &mut AuthorizedApiRequest,
     mut poller: JobPoller,
     until: Monotonic,
-) -> Result<HttpAnswer, ApiError> {
-    let mut may_wait = call.try_begin_waiting();
+) -> Result<BufferedHttpResponse, ApiError> {
+    let mut may_wait = call.try_begin_long_poll();
     let backend = call.store()?;
     let mut ended = call.api.status.job_ends.subscribe(&poller.job.id);
     let mut stopping = call.api.stopping.subscribe();
@@ -101,7 +101,7 @@ pub(super) async fn wait_for_end(
         }
 
         // Only polling shows what other processes do to the job. All long polls share one rate.
-        let long_polls = WAITING_MAX - call.api.waiting_permits.available_permits();
+        let long_polls = LONG_POLLS_MAX - call.api.long_poll_permits.available_permits();
         let read_cost = 1 + view.job.payload.len() / BYTES_PER_POLL;
         let min_pause = SHARED_POLL_INTERVAL * (long_polls * read_cost) as u32;
         drop(view);
@@ -118,7 +118,7 @@ pub(super) async fn wait_for_end(
 }
 
 /// An answer before the end of the wait. The header keeps the client from asking again at once.
-pub(super) fn with_retry_after(mut answer: HttpAnswer) -> HttpAnswer {
+pub(super) fn with_retry_after(mut answer: BufferedHttpResponse) -> BufferedHttpResponse {
     answer
         .headers
         .push((RETRY_AFTER, HeaderValue::from_static("1")));
@@ -126,7 +126,10 @@ pub(super) fn with_retry_after(mut answer: HttpAnswer) -> HttpAnswer {
 }
 
 /// The job with its result and its error. Its payload needs a right of its own.
-async fn answer_with_result(call: &ApiCall, mut view: JobView) -> Result<HttpAnswer, ApiError> {
+async fn answer_with_result(
+    call: &AuthorizedApiRequest,
+    mut view: JobView,
+) -> Result<BufferedHttpResponse, ApiError> {
     let caller = call.caller()?;
     let has_ended = view.state.is_finished();
     redact_job(&mut view, &ApiCaller::with_payloads(caller.clone()));
@@ -148,13 +151,13 @@ async fn answer_with_result(call: &ApiCall, mut view: JobView) -> Result<HttpAns
     } else {
         StatusCode::ACCEPTED
     };
-    HttpAnswer::json(status, &out)
+    BufferedHttpResponse::json(status, &out)
 }
 
 /// The error for a job in the caller's queues that has ended, and whose record was removed.
 async fn removed_job_error(
-    call: &ApiCall,
-    store: &dyn ReservedJobIds,
+    call: &AuthorizedApiRequest,
+    store: &dyn JobIdReservationStore,
     queue: Option<&Name>,
     id: &JobId,
 ) -> Result<Option<ApiError>, ApiError> {

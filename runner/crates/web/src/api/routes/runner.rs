@@ -6,9 +6,11 @@ use hourhand_monitor::metrics_page::CONTENT_TYPE;
 use http::StatusCode;
 
 use crate::api::ApiError;
-use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
-pub(crate) async fn list_handlers(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn list_handlers(
+    call: AuthorizedApiRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
     if !call.api.status.runs_jobs {
         let detail = "this process runs no jobs, and has no handlers: ask a runner";
         return Err(ApiError::new(StatusCode::NOT_FOUND, detail));
@@ -17,20 +19,22 @@ pub(crate) async fn list_handlers(call: ApiCall) -> Result<HttpAnswer, ApiError>
     let handlers = call.api.status.handlers();
     let snapshot = handlers
         .ok_or_else(|| ApiError::unavailable("the runner starts, and has no handlers yet"))?;
-    HttpAnswer::complete_list(snapshot.files.iter().map(HandlerOut::from).collect())
+    BufferedHttpResponse::complete_list(snapshot.files.iter().map(HandlerOut::from).collect())
 }
 
-pub(crate) async fn list_runners(call: ApiCall) -> Result<HttpAnswer, ApiError> {
-    let snapshot = call.store()?.view.look().await?;
+pub(crate) async fn list_runners(
+    call: AuthorizedApiRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
+    let snapshot = call.store()?.stats_cache.look().await?;
     let out = stats_out::runners_out(
         &snapshot.sessions,
         &snapshot.reports,
         snapshot.counts.now_ms,
     );
-    HttpAnswer::json(StatusCode::OK, &out)
+    BufferedHttpResponse::json(StatusCode::OK, &out)
 }
 
-pub(crate) async fn metrics(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn metrics(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let text = call.store()?.metrics.render().await;
-    Ok(HttpAnswer::text(CONTENT_TYPE, text))
+    Ok(BufferedHttpResponse::text(CONTENT_TYPE, text))
 }

@@ -1,9 +1,9 @@
 //! Routes of schedules.
 
 use hourhand_admin::json::job_out::EnqueuedOut;
-use hourhand_admin::json::schedule_out::{self, ScheduleDetailsOut, ScheduleOut, SchedulesOut};
+use hourhand_admin::json::schedule_out::{self, ScheduleDetailsOut, ScheduleOut, SchedulePageOut};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_admin::operate::schedules::listed::ScheduleListing;
+use hourhand_admin::operate::schedules::listed::ValidAndBrokenSchedules;
 use hourhand_admin::operate::schedules::{self, ScheduleChangeOut};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
@@ -13,21 +13,21 @@ use http::StatusCode;
 
 use super::page::REDACTED_RUNNER;
 use crate::api::access::tokens::ApiCaller;
-use crate::api::call::{ApiCall, HttpAnswer};
+use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::{ApiError, idempotency};
 
 /// Schedules in order of name.
-pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let caller = call.caller()?;
     let limit = call.page_limit()?;
     let after = call.query.parsed::<Name>("cursor")?;
-    let ScheduleListing {
+    let ValidAndBrokenSchedules {
         schedules,
         broken,
         now_ms,
     } = visible_schedules(
         caller,
-        ScheduleListing::read_all(&*call.store()?.store).await?,
+        ValidAndBrokenSchedules::read_all(&*call.store()?.store).await?,
     );
 
     let mut remaining = schedules
@@ -48,18 +48,18 @@ pub(crate) async fn list(call: ApiCall) -> Result<HttpAnswer, ApiError> {
         }
         out
     };
-    let out = SchedulesOut {
+    let out = SchedulePageOut {
         items: page.iter().map(to_json).collect(),
         cursor,
         broken,
     };
-    HttpAnswer::json(StatusCode::OK, &out)
+    BufferedHttpResponse::json(StatusCode::OK, &out)
 }
 
-pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let name: Name = call.parse_path_param()?;
     let caller = call.caller()?;
-    let listed = ScheduleListing::read_named(&*call.store()?.store, &name).await?;
+    let listed = ValidAndBrokenSchedules::read_named(&*call.store()?.store, &name).await?;
     let listed = visible_schedules(caller, listed);
     let record = redacted_record(listed.record(&name)?, caller);
 
@@ -68,10 +68,10 @@ pub(crate) async fn show(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     if !caller.may_read_payloads {
         details = details.without_payload();
     }
-    HttpAnswer::json(StatusCode::OK, &details)
+    BufferedHttpResponse::json(StatusCode::OK, &details)
 }
 
-pub(crate) async fn add(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn add(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let (name, mut input) =
         schedule_out::parse_schedule_request(&call.body).map_err(ApiError::bad_request)?;
     let payload = input.parts.entry("payload").or_default();
@@ -116,7 +116,7 @@ pub(crate) fn name_taken_error(name: &Name) -> ActionError {
 /// Keeps a schedule's payload when a client sends back what it has read: responses have the payload
 /// as a string, but requests as JSON. Returns a warning for any other string that contains JSON.
 async fn unquote_unchanged_payload(
-    call: &ApiCall,
+    call: &AuthorizedApiRequest,
     name: &Name,
     payload: &mut String,
 ) -> Result<Option<&'static str>, ApiError> {
@@ -142,7 +142,7 @@ async fn unquote_unchanged_payload(
     Ok(None)
 }
 
-pub(crate) async fn remove(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn remove(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let name = requested_schedule(&call).await?;
     let source = call.caller()?.source();
     let retention = call.api.retention.finished;
@@ -152,21 +152,21 @@ pub(crate) async fn remove(call: ApiCall) -> Result<HttpAnswer, ApiError> {
     log_and_answer(&call, &name, "removed")
 }
 
-pub(crate) async fn pause(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn pause(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let name = requested_schedule(&call).await?;
     let guard = bounds_guard(call.caller()?, &name);
     schedules::set_paused(&*call.store()?.store, &name, true, &guard).await?;
     log_and_answer(&call, &name, "paused")
 }
 
-pub(crate) async fn resume(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn resume(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let name = requested_schedule(&call).await?;
     let guard = bounds_guard(call.caller()?, &name);
     schedules::set_paused(&*call.store()?.store, &name, false, &guard).await?;
     log_and_answer(&call, &name, "resumed")
 }
 
-pub(crate) async fn trigger(call: ApiCall) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn trigger(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let name = requested_schedule(&call).await?;
     let caller = call.caller()?;
     let force = call.query.parsed("force")?.unwrap_or(false);
@@ -182,7 +182,7 @@ pub(crate) async fn trigger(call: ApiCall) -> Result<HttpAnswer, ApiError> {
         "a schedule was triggered over HTTP"
     );
 
-    let answer = HttpAnswer::json(StatusCode::OK, &EnqueuedOut::from(&enqueued))?;
+    let answer = BufferedHttpResponse::json(StatusCode::OK, &EnqueuedOut::from(&enqueued))?;
     Ok(idempotency::warn_if_key_is_ineffective(
         &call.headers,
         answer,
@@ -190,19 +190,19 @@ pub(crate) async fn trigger(call: ApiCall) -> Result<HttpAnswer, ApiError> {
 }
 
 fn log_and_answer(
-    call: &ApiCall,
+    call: &AuthorizedApiRequest,
     name: &Name,
     result: &'static str,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<BufferedHttpResponse, ApiError> {
     log_and_answer_with_warnings(call, name, result, Vec::new())
 }
 
 fn log_and_answer_with_warnings(
-    call: &ApiCall,
+    call: &AuthorizedApiRequest,
     name: &Name,
     result: &'static str,
     warnings: Vec<String>,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<BufferedHttpResponse, ApiError> {
     tracing::info!(
         token = %call.caller()?.name,
         schedule = %name,
@@ -215,11 +215,11 @@ fn log_and_answer_with_warnings(
         result,
         warnings,
     };
-    HttpAnswer::json(StatusCode::OK, &out)
+    BufferedHttpResponse::json(StatusCode::OK, &out)
 }
 
 /// The name in the path, if the caller may see its schedule.
-async fn requested_schedule(call: &ApiCall) -> Result<Name, ApiError> {
+async fn requested_schedule(call: &AuthorizedApiRequest) -> Result<Name, ApiError> {
     let name: Name = call.parse_path_param()?;
     let (record, _) = schedules::find(&*call.store()?.store, &name).await?;
     bounds_guard(call.caller()?, &name)(&record)?;
@@ -229,10 +229,10 @@ async fn requested_schedule(call: &ApiCall) -> Result<Name, ApiError> {
 /// Keeps the schedules that the caller may see. A bound caller sees no errors of runners' files.
 pub(crate) fn visible_schedules(
     caller: &ApiCaller,
-    mut listed: ScheduleListing,
-) -> ScheduleListing {
+    mut listed: ValidAndBrokenSchedules,
+) -> ValidAndBrokenSchedules {
     if caller.is_bound() {
-        let ScheduleListing {
+        let ValidAndBrokenSchedules {
             schedules, broken, ..
         } = &mut listed;
         schedules.retain(|(_, record)| may_access(caller, record));

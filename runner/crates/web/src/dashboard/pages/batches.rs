@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use hourhand_admin::operate::batches::{ScopedBatchStore, sort_and_dedup};
 use hourhand_admin::operate::search::{JobSearchFilter, JobSearchPage, SEARCH_TIME_BUDGET};
-use hourhand_store::{BatchSnapshot, BatchState, LAST_JOBS_SHOWN, ListQuery, Page};
+use hourhand_store::{BatchSnapshot, BatchState, JobListQuery, LAST_JOBS_SHOWN, Page};
 use maud::{Markup, html};
 
 use super::jobs::search_progress_note;
 use super::jobs::table::plain_job_table;
 use crate::api::ApiError;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::batches::redact_batch;
 use crate::api::routes::page::search_visible_jobs;
 use crate::dashboard::parts::frame::PageLayout;
@@ -61,12 +61,12 @@ const TABS: [BatchJobsTab; 4] = [
     },
 ];
 
-pub(crate) async fn show_list(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show_list(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     let backend = request.store()?;
     let caller = request.caller();
     let prefix = request.query.text("prefix").unwrap_or_default();
     let start_cursor: Option<String> = request.query.parsed("cursor")?;
-    let now_ms = backend.view.look().await?.counts.now_ms;
+    let now_ms = backend.stats_cache.look().await?.counts.now_ms;
 
     let _permit = request.dashboard.api.list_permits.acquire().await;
     let batches = ScopedBatchStore::new(&*backend.store, caller.batch_scope().as_ref());
@@ -192,14 +192,16 @@ fn last_job_links(batch: &BatchSnapshot, max: usize) -> Markup {
     }
 }
 
-pub(crate) async fn show_batch(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show_batch(
+    request: DashboardRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
     let backend = request.store()?;
     let caller = request.caller();
     let name = request
         .query
         .text("name")
         .ok_or_else(|| ApiError::bad_request("name: expected that of a batch, got none"))?;
-    let now_ms = backend.view.look().await?.counts.now_ms;
+    let now_ms = backend.stats_cache.look().await?.counts.now_ms;
 
     // The jobs of a forgotten batch link here too, and may still be found.
     let mut batch = ScopedBatchStore::new(&*backend.store, caller.batch_scope().as_ref())
@@ -314,10 +316,10 @@ async fn search_batch_jobs(
         )));
     };
 
-    let query = ListQuery {
+    let query = JobListQuery {
         limit: PAGE_SIZE,
         cursor: request.query.parsed("cursor")?,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     };
     let query = query
         .in_states(states.split(','))

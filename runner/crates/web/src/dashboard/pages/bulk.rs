@@ -8,7 +8,7 @@ use maud::{Markup, html};
 
 use crate::api::ApiError;
 use crate::api::bulks::{BulkOperation, BulkRequest};
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::query::QueryParams;
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::text::{format_count, format_jobs, from_now, link};
@@ -20,7 +20,7 @@ pub(super) fn start(
     bulk_request: BulkRequest,
     path: &str,
     query: &QueryParams,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<BufferedHttpResponse, ApiError> {
     let api = &request.dashboard.api;
     let confirmed_jobs = request
         .field("count")
@@ -42,7 +42,7 @@ pub(super) fn stop(
     request: &DashboardRequest,
     path: &str,
     query: &QueryParams,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<BufferedHttpResponse, ApiError> {
     let Some(bulk) = find_operation(request, request.field("bulk")) else {
         let detail =
             "this change runs on a runner that this page can’t reach, or has ended: try again";
@@ -56,7 +56,9 @@ pub(super) fn stop(
 }
 
 /// Sends the browser to another runner, if the address names a change that this process lacks.
-pub(super) fn redirect_if_on_another_runner(request: &DashboardRequest) -> Option<HttpAnswer> {
+pub(super) fn redirect_if_on_another_runner(
+    request: &DashboardRequest,
+) -> Option<BufferedHttpResponse> {
     if is_on_another_runner(request) {
         request.redirect_to_another_runner()
     } else {

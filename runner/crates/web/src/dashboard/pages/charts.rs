@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_fleet::run_history::RunCountHistory;
+use hourhand_fleet::run_history::WeekOfAttemptCounts;
 use hourhand_store::records::minutes::OTHERS;
-use hourhand_store::store_view::StoreSnapshot;
+use hourhand_store::store_view::StoreStatsSnapshot;
 use hourhand_store::{QueueSelection, Store, quantile_us};
 use hourhand_util::units::{parse_timestamp_ms, rfc3339};
 use maud::{Markup, html};
 use tokio::sync::Mutex;
 
-use self::sums::{AMONG_OTHERS, ChartTimeWindow, NO_DATA, RunCountTotals};
+use self::sums::{AMONG_OTHERS, AttemptTotalsByBarAndKind, ChartTimeWindow, NO_DATA};
 use crate::api::ApiError;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::dashboard::parts::charts::{format_quantile, range_charts};
 use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::marks::ChartEventMarkers;
@@ -27,7 +27,7 @@ use crate::dashboard::visit::DashboardRequest;
 
 mod sums;
 
-pub(crate) const QUERY: &[&str] = &["kind", "queue", "range", "until"];
+pub(crate) const PARAMS: &[&str] = &["kind", "queue", "range", "until"];
 
 /// How long the history is cached. The last hour comes from the store's minutes, and is fresh.
 const HISTORY_CACHE_TTL: Duration = Duration::from_secs(60);
@@ -83,17 +83,17 @@ const RANGES: [&ChartRangePreset; 4] = [&HOUR, &SIX_HOURS, &DAY, &WEEK];
 
 /// The history for all viewers. Its lock also lets only one page at a time sum the history.
 #[derive(Default)]
-pub(crate) struct RunHistoryCache(Arc<Mutex<CachedRunHistory>>);
+pub(crate) struct AttemptCountHistoryCache(Arc<Mutex<CachedAttemptCountHistory>>);
 
 #[derive(Default)]
-struct CachedRunHistory {
+struct CachedAttemptCountHistory {
     /// `None` before the first read.
     expires_at: Option<Monotonic>,
-    history: RunCountHistory,
+    history: WeekOfAttemptCounts,
 }
 
 /// The parsed parameters of the page.
-struct ChartsRequest<'a> {
+struct ChartsPageParams<'a> {
     kind: &'a str,
     queue: &'a str,
     range: &'static ChartRangePreset,
@@ -102,12 +102,12 @@ struct ChartsRequest<'a> {
     now_minute: u64,
 }
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     request.check_unbound()?;
     let backend = request.store()?;
-    let (verdict, snapshot) = backend.verdicts.read().await?;
-    let hour = backend.view.last_hour().await?;
-    let params = ChartsRequest::new(&request, hour.minute)?;
+    let (verdict, snapshot) = backend.health_cache.read().await?;
+    let hour = backend.stats_cache.last_hour().await?;
+    let params = ChartsPageParams::new(&request, hour.minute)?;
     let kinds = selected_kinds(&request, &*backend.store).await?;
 
     let mut cache = Arc::clone(&request.dashboard.history_cache.0)
@@ -115,22 +115,22 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiErr
         .await;
     let needs_history = params.range.name != HOUR.name;
     if needs_history && cache.expires_at.is_none_or(|at| at <= monotonic()) {
-        *cache = CachedRunHistory {
+        *cache = CachedAttemptCountHistory {
             expires_at: Some(monotonic() + HISTORY_CACHE_TTL),
-            history: RunCountHistory::read(&*backend.store).await?,
+            history: WeekOfAttemptCounts::read(&*backend.store).await?,
         };
     }
 
     let window = params.window;
     // A full week takes long enough to delay other requests of this thread.
     let summing = tokio::task::spawn_blocking(move || {
-        RunCountTotals::new(window, &hour, &cache.history, kinds.as_ref())
+        AttemptTotalsByBarAndKind::new(window, &hour, &cache.history, kinds.as_ref())
     });
     let sums = summing
         .await
         .map_err(|_| ApiError::unavailable("cannot sum the counts of runs"))?;
 
-    let markers = ChartEventMarkers::new(&verdict.events, window.from..window.until);
+    let markers = ChartEventMarkers::new(&verdict.events, window.from_minute..window.until_minute);
     let content = params.render(sums, &snapshot, &markers);
     Ok(PageLayout::new("Charts", "/charts").render(&request, &content))
 }
@@ -155,7 +155,7 @@ async fn selected_kinds(
     Ok(Some(kinds))
 }
 
-impl<'a> ChartsRequest<'a> {
+impl<'a> ChartsPageParams<'a> {
     fn new(request: &'a DashboardRequest, now_minute: u64) -> Result<Self, ApiError> {
         let name = request.query.text("range").unwrap_or(DAY.name);
         let range = RANGES.into_iter().find(|range| range.name == name);
@@ -179,8 +179,8 @@ impl<'a> ChartsRequest<'a> {
             .max(range.minutes)
             .next_multiple_of(range.bar_minutes);
         let window = ChartTimeWindow {
-            from: until - range.minutes,
-            until,
+            from_minute: until - range.minutes,
+            until_minute: until,
             bar_minutes: range.bar_minutes,
         };
 
@@ -219,11 +219,15 @@ impl<'a> ChartsRequest<'a> {
 
     fn render(
         &self,
-        mut sums: RunCountTotals,
-        snapshot: &StoreSnapshot,
+        mut sums: AttemptTotalsByBarAndKind,
+        snapshot: &StoreStatsSnapshot,
         markers: &ChartEventMarkers<'_>,
     ) -> Markup {
-        let ChartTimeWindow { from, until, .. } = self.window;
+        let ChartTimeWindow {
+            from_minute: from,
+            until_minute: until,
+            ..
+        } = self.window;
         let range = self.range;
 
         let can_zoom_in = range.bar_minutes > SIX_HOURS.bar_minutes;
@@ -282,7 +286,7 @@ impl<'a> ChartsRequest<'a> {
         }
     }
 
-    fn filter_form(&self, kinds: &BTreeSet<String>, snapshot: &StoreSnapshot) -> Markup {
+    fn filter_form(&self, kinds: &BTreeSet<String>, snapshot: &StoreStatsSnapshot) -> Markup {
         let choice = |name: &str, label: &str, chosen: &str, mut names: BTreeSet<String>| {
             names.extend([chosen.to_owned(), String::new()]);
             html! {
@@ -310,13 +314,17 @@ impl<'a> ChartsRequest<'a> {
                 (choice("kind", "Kind", self.kind, kinds.clone()))
                 (choice("queue", "Kinds of the queue", self.queue, queues.collect()))
                 input type="hidden" name="range" value=(self.range.name);
-                input type="hidden" name="until" value=(self.until_param(self.window.until));
+                input type="hidden" name="until" value=(self.until_param(self.window.until_minute));
                 button { "Show" }
             }
         }
     }
 
-    fn shared_kinds_note(&self, sums: &RunCountTotals, snapshot: &StoreSnapshot) -> Markup {
+    fn shared_kinds_note(
+        &self,
+        sums: &AttemptTotalsByBarAndKind,
+        snapshot: &StoreStatsSnapshot,
+    ) -> Markup {
         let others = snapshot
             .counts
             .queues
@@ -344,7 +352,7 @@ impl<'a> ChartsRequest<'a> {
         }
     }
 
-    fn kinds_table(&self, sums: &RunCountTotals) -> Markup {
+    fn kinds_table(&self, sums: &AttemptTotalsByBarAndKind) -> Markup {
         const TIMES: [&str; 4] = [
             "Median duration",
             "p99 duration",
@@ -379,7 +387,7 @@ impl<'a> ChartsRequest<'a> {
                                         @if kind == OTHERS {
                                             "Not counted by kind"
                                         } @else {
-                                            a href=(self.url(kind, self.range, self.window.until)) {
+                                            a href=(self.url(kind, self.range, self.window.until_minute)) {
                                                 (kind)
                                             }
                                         }

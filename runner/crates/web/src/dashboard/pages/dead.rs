@@ -5,31 +5,33 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use hourhand_admin::operate::bulk::{BulkAction, cutoff_ms};
-use hourhand_admin::operate::dead::{DeadLetterGroup, NO_ERROR_GROUP, error_group, headline};
+use hourhand_admin::operate::dead::{
+    DeadLetterCountAndTimeRange, NO_ERROR_GROUP, error_group, headline,
+};
 use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::Name;
-use hourhand_store::{ConcurrencyKeyStatus, JobChange, JobRef, ListQuery};
+use hourhand_store::{ConcurrencyKeyStatus, JobChange, JobListQuery, JobRef};
 use http::StatusCode;
 use maud::{Markup, html};
 
 use super::bulk;
 use super::jobs::names::{KindAndQueueSuggestions, trim_params};
 use crate::api::bulks::BulkRequest;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::filter::JobFilter;
-use crate::api::{ApiError, OpenedStore};
+use crate::api::{ApiError, StoreWithCaches};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::frame::{PageLayout, count_dead_letters};
 use crate::dashboard::parts::question::confirmation_dialog;
 use crate::dashboard::parts::related;
 use crate::dashboard::parts::text::{
-    counted, format_count, format_failure, job_url, link, time, truncated_link,
+    format_count, format_count_with_noun, format_failure, job_url, link, time, truncated_link,
 };
 use crate::dashboard::visit::DashboardRequest;
 
-pub(crate) const QUERY: &[&str] = &["queue", "kind", "bulk"];
+pub(crate) const PARAMS: &[&str] = &["queue", "kind", "bulk"];
 
 /// How long one page scans dead letters.
 const SCAN_TIMEOUT: Duration = Duration::from_millis(300);
@@ -53,7 +55,7 @@ struct DeadLetterExample {
 
 /// The dead letters of one kind that have a similar error.
 struct DeadLetterGroupRow {
-    stats: DeadLetterGroup,
+    stats: DeadLetterCountAndTimeRange,
     example: DeadLetterExample,
 }
 
@@ -69,7 +71,7 @@ struct DeadLetterGroups {
     stopped_at_ms: Option<u64>,
 }
 
-pub(crate) async fn show(mut request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(mut request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     if !request.caller().may_read_payloads {
         // Texts of errors may quote payloads.
         let params = request.query.with(&[("state", "dead"), ("bulk", "")]);
@@ -90,7 +92,7 @@ pub(crate) async fn show(mut request: DashboardRequest) -> Result<HttpAnswer, Ap
     let is_under_way = bulks.iter().any(|bulk| bulk.is_running());
 
     let backend = request.store()?;
-    let snapshot = backend.view.look().await?;
+    let snapshot = backend.stats_cache.look().await?;
     request.badges.dead = count_dead_letters(&snapshot.counts, request.caller());
     let names = KindAndQueueSuggestions::new(request.caller(), &snapshot.counts, &request.query);
     let now_ms = snapshot.counts.now_ms;
@@ -110,7 +112,7 @@ pub(crate) async fn show(mut request: DashboardRequest) -> Result<HttpAnswer, Ap
             @match (filter, request.badges.dead) {
                 (Some(filter), _) => { "Dead letters of " code { (filter) } }
                 (None, 0) => "Dead letters",
-                (None, dead) => (counted(dead, "dead letter")),
+                (None, dead) => (format_count_with_noun(dead, "dead letter")),
             }
         }
         @if sorted.is_empty() && groups.stopped_at_ms.is_none() {
@@ -167,7 +169,7 @@ fn page_url(request: &DashboardRequest) -> String {
 /// Groups the newest dead letters, for a bounded time.
 async fn scan_dead_letters(
     request: &DashboardRequest,
-    backend: &OpenedStore,
+    backend: &StoreWithCaches,
 ) -> Result<DeadLetterGroups, ApiError> {
     let filter = dead_letter_query(request, |name| request.query.text(name))?;
     let _permit = request.dashboard.api.list_permits.acquire().await;
@@ -178,7 +180,7 @@ async fn scan_dead_letters(
 
     let began = monotonic();
     for queue in request.caller().queues_to_list(filter.queue.as_ref()) {
-        let mut query = ListQuery {
+        let mut query = JobListQuery {
             queue,
             limit: SCAN_PAGE_SIZE,
             ..filter.clone()
@@ -242,7 +244,7 @@ impl DeadLetterGroups {
                 .groups
                 .entry(key)
                 .or_insert_with(|| DeadLetterGroupRow {
-                    stats: DeadLetterGroup::starting_at(at_ms),
+                    stats: DeadLetterCountAndTimeRange::starting_at(at_ms),
                     example: example(),
                 });
             group.stats.add(at_ms);
@@ -255,7 +257,7 @@ impl DeadLetterGroups {
 fn dead_letter_query<'a>(
     request: &DashboardRequest,
     value_of: impl Fn(&'static str) -> Option<&'a str>,
-) -> Result<ListQuery, ApiError> {
+) -> Result<JobListQuery, ApiError> {
     let parse = |name: &'static str| match value_of(name) {
         None | Some("") => Ok(None),
         Some(text) => text
@@ -269,12 +271,12 @@ fn dead_letter_query<'a>(
         request.caller().check_queue(queue)?;
     }
 
-    Ok(ListQuery {
+    Ok(JobListQuery {
         queue,
         kind,
         states: vec![JobState::Dead],
         limit: SCAN_PAGE_SIZE,
-        ..ListQuery::default()
+        ..JobListQuery::default()
     })
 }
 
@@ -374,7 +376,7 @@ fn group_row(
 }
 
 /// Starts to retry or delete a group of dead letters, or stops such an operation.
-pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     let (action, change_until): (_, fn(u64) -> JobChange) =
         match request.field("action").unwrap_or_default() {
             "retry" => (BulkAction::Retry, JobChange::RequeueDead),

@@ -6,21 +6,21 @@ use hourhand_fleet::events::{self, FleetEventRecord, FleetEventType};
 use hourhand_fleet::liveness::serving_runners;
 use hourhand_monitor::alerts::open_alerts;
 use hourhand_monitor::verdict::FleetHealthVerdict;
-use hourhand_store::store_view::StoreSnapshot;
+use hourhand_store::store_view::StoreStatsSnapshot;
 use maud::{Markup, html};
 
 use crate::api::ApiError;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::frame::PageLayout;
-use crate::dashboard::parts::text::{counted, link, time};
+use crate::dashboard::parts::text::{format_count_with_noun, link, time};
 use crate::dashboard::visit::DashboardRequest;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     request.check_unbound()?;
     let chosen: Option<FleetEventType> = request.query.parsed("sort")?;
     let backend = request.store()?;
-    let (verdict, snapshot) = backend.verdicts.read().await?;
+    let (verdict, snapshot) = backend.health_cache.read().await?;
 
     let mut events = events::list(&*backend.store).await?;
     events.retain(|event| chosen.is_none_or(|sort| sort == event.sort));
@@ -59,7 +59,9 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiErr
     Ok(PageLayout::new("Events", "/events").render(&request, &content))
 }
 
-pub(crate) async fn acknowledge(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn acknowledge(
+    request: DashboardRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
     request.check_unbound()?;
     let backend = request.store()?;
     let id = request
@@ -68,7 +70,7 @@ pub(crate) async fn acknowledge(request: DashboardRequest) -> Result<HttpAnswer,
 
     let event =
         actions::acknowledge_event(&*backend.store, id, &request.caller().operator_name()).await?;
-    backend.view.forget().await;
+    backend.stats_cache.forget().await;
     Ok(redirect_to(&link(
         "/events",
         &[("sort", event.sort.as_str())],
@@ -79,12 +81,12 @@ fn sort_label(sort: FleetEventType) -> String {
     sort.as_str().replace('_', " ")
 }
 
-fn alerts_section(verdict: &FleetHealthVerdict, snapshot: &StoreSnapshot) -> Markup {
+fn alerts_section(verdict: &FleetHealthVerdict, snapshot: &StoreStatsSnapshot) -> Markup {
     let now_ms = snapshot.counts.now_ms;
     let webhook_problem = verdict
         .problems
         .iter()
-        .find(|problem| problem.is_trouble(RunnerProblemKind::AlertWebhook));
+        .find(|problem| problem.is_runner_problem(RunnerProblemKind::AlertWebhook));
     let open = open_alerts(verdict);
 
     html! {
@@ -131,7 +133,7 @@ fn event_row(request: &DashboardRequest, event: &FleetEventRecord, now_ms: u64) 
                 @if event.count > 1 {
                     " "
                     span.dim {
-                        "(" (counted(event.count, "time")) " since " (time(event.first_ms, now_ms))
+                        "(" (format_count_with_noun(event.count, "time")) " since " (time(event.first_ms, now_ms))
                         ")"
                     }
                 }

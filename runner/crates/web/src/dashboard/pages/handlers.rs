@@ -11,40 +11,42 @@ use hourhand_fleet::differences::{RunnerNamesByVersion, list_first_few, runners_
 use hourhand_fleet::report::{LiveRunner, live_runners};
 use hourhand_handlers::canary::CanaryState;
 use hourhand_handlers::which_serves::ServingVersionSource;
-use hourhand_handlers::{CanaryTrial, HandlerFileStatus, HandlerStatus, HandlersSnapshot};
-use hourhand_store::store_view::{LastHourCounts, StoreSnapshot};
+use hourhand_handlers::{HandlerFileStatus, HandlerStatus, HandlersSnapshot, ModuleOnCanaryTrial};
+use hourhand_store::store_view::{LastHourCounts, StoreStatsSnapshot};
 use hourhand_util::phrases::human_duration;
 use maud::{Markup, html};
 
 use crate::api::ApiError;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::dashboard::overview_snapshot::broken_modules;
 use crate::dashboard::parts::frame::PageLayout;
-use crate::dashboard::parts::text::{counted, format_count, format_size, from_now, link};
+use crate::dashboard::parts::text::{
+    format_count, format_count_with_noun, format_size, from_now, link,
+};
 use crate::dashboard::visit::DashboardRequest;
 
 mod releases;
 mod versions;
 
-pub(crate) use versions::act;
+pub(crate) use versions::submit;
 
-pub(crate) const QUERY: &[&str] = &["decided"];
+pub(crate) const PARAMS: &[&str] = &["decided"];
 
 /// Kinds on the page.
 const KINDS_MAX: usize = 500;
 
 /// The attempts of one kind, by handler version.
-type RunCountsByVersion<'a> = BTreeMap<&'a str, RunAndFailureCounts>;
+type AttemptCountsByVersion<'a> = BTreeMap<&'a str, TotalAndFailedAttempts>;
 
 #[derive(Default)]
-struct RunAndFailureCounts {
+struct TotalAndFailedAttempts {
     total: u64,
     failed: u64,
 }
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     request.check_unbound()?;
-    let (verdict, snapshot) = request.store()?.verdicts.read().await?;
+    let (verdict, snapshot) = request.store()?.health_cache.read().await?;
     let now_ms = snapshot.counts.now_ms;
     let local = request.dashboard.api.status.handlers();
     let live = live_runners(&snapshot.sessions, &snapshot.reports, now_ms);
@@ -136,7 +138,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiErr
 }
 
 fn broken_modules_section(
-    snapshot: &StoreSnapshot,
+    snapshot: &StoreStatsSnapshot,
     live: &[LiveRunner],
     local: Option<&HandlersSnapshot>,
 ) -> Markup {
@@ -182,7 +184,7 @@ fn served_kinds_section(
     now_ms: u64,
 ) -> Markup {
     let kinds = runners_by_kind(live);
-    let attempts = run_counts_by_kind(hour);
+    let attempts = attempt_counts_by_kind(hour);
     let more = kinds.len().saturating_sub(KINDS_MAX);
     let active_file = |kind: &Name| {
         local_handlers(local)
@@ -239,8 +241,9 @@ fn idle_candidates(live: &[LiveRunner], canaries: &[CanaryOut]) -> BTreeSet<(Str
         .iter()
         .flat_map(|runner| &runner.report)
         .flat_map(|report| &report.trials);
-    let is_idle =
-        |trial: &&CanaryTrial| !canaries.iter().any(|canary| canary.has_candidate_of(trial));
+    let is_idle = |trial: &&ModuleOnCanaryTrial| {
+        !canaries.iter().any(|canary| canary.has_candidate_of(trial))
+    };
     trials
         .filter(is_idle)
         .map(|trial| (trial.module.clone(), trial.versions.candidate_name()))
@@ -259,8 +262,8 @@ fn full_error<'a>(local: Option<&'a HandlersSnapshot>, kind: &str) -> Option<&'a
         .as_ref()
 }
 
-fn run_counts_by_kind(hour: &LastHourCounts) -> BTreeMap<&str, RunCountsByVersion<'_>> {
-    let mut attempts: BTreeMap<&str, RunCountsByVersion<'_>> = BTreeMap::new();
+fn attempt_counts_by_kind(hour: &LastHourCounts) -> BTreeMap<&str, AttemptCountsByVersion<'_>> {
+    let mut attempts: BTreeMap<&str, AttemptCountsByVersion<'_>> = BTreeMap::new();
     for counts in hour.counts.iter().filter(|counts| counts.runs() > 0) {
         let by_version = attempts.entry(&counts.kind).or_default();
         let sum = by_version.entry(&counts.handler).or_default();
@@ -295,7 +298,7 @@ fn describe_runners(runners: &[&String], live_count: usize) -> String {
 fn kind_row(
     kind: &Name,
     file: Option<&HandlerStatus>,
-    attempts: Option<&RunCountsByVersion<'_>>,
+    attempts: Option<&AttemptCountsByVersion<'_>>,
     runners_by_version: &RunnerNamesByVersion,
     live: &[LiveRunner],
     releases: &[ReleaseOut],
@@ -331,9 +334,9 @@ fn kind_row(
             td data-label="last hour" {
                 @if let Some(attempts) = attempts {
                     ul {
-                        @for (version, RunAndFailureCounts { total, failed }) in attempts {
+                        @for (version, TotalAndFailedAttempts { total, failed }) in attempts {
                             li {
-                                (counted(*total, "run")) ", "
+                                (format_count_with_noun(*total, "run")) ", "
                                 span.(if *failed > 0 { "bad" } else { "dim" }) {
                                     (format_count(*failed)) " failed"
                                 } " "

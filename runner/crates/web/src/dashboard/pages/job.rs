@@ -7,19 +7,19 @@ use hourhand_admin::operate::find::{self, read_wait_reasons};
 use hourhand_admin::operate::steps::{read_steps, retry_or_reschedule_advice};
 use hourhand_core::job::facts::MAY_HAVE_WORKED;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, JobView};
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_fleet::liveness::is_live;
-use hourhand_store::store_view::StoreSnapshot;
+use hourhand_store::store_view::StoreStatsSnapshot;
 use hourhand_store::{JobAmendment, JobChange, JobRef};
 use http::HeaderValue;
 use http::header::CONTENT_DISPOSITION;
 use maud::{Markup, html};
 
 use super::jobs::job_state_badge;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::jobs::{change_job_as, edit_job_as};
 use crate::api::routes::page::{check_job_visible, redact_job, redact_waits, redacted_steps};
-use crate::api::{ApiError, OpenedStore};
+use crate::api::{ApiError, StoreWithCaches};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::form::ShownItemFingerprint;
 use crate::dashboard::parts::content::{self, plain_text};
@@ -32,20 +32,20 @@ use crate::dashboard::parts::text::{
 use crate::dashboard::parts::{attempts, related, steps, timeline};
 use crate::dashboard::visit::DashboardRequest;
 
-pub(crate) const QUERY: &[&str] = &["queue", "id", "payload", "result"];
+pub(crate) const PARAMS: &[&str] = &["queue", "id", "payload", "result"];
 pub(crate) const DOWNLOAD_PARAMS: &[&str] = &["queue", "id", "view"];
 
 /// The longest payload that the page offers to edit, in bytes.
 const EDITABLE_BYTES_MAX: usize = 256 << 10;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     render_job_page(&request, None, None).await
 }
 
 /// The job that the query names, as it is stored.
 async fn load_job(
     request: &DashboardRequest,
-    backend: &OpenedStore,
+    backend: &StoreWithCaches,
 ) -> Result<(JobRef, JobView), ApiError> {
     let job_ref = request.requested_job()?;
     let view = find::find_job(&*backend.store, Some(&job_ref.queue), &job_ref.id).await?;
@@ -58,7 +58,7 @@ async fn render_job_page(
     request: &DashboardRequest,
     notice: Option<&str>,
     form_error: Option<FormError>,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<BufferedHttpResponse, ApiError> {
     let backend = request.store()?;
     let (job_ref, mut view) = load_job(request, &backend).await?;
 
@@ -75,13 +75,13 @@ async fn render_job_page(
     };
 
     let is_finished = view.state.is_finished();
-    let snapshot = backend.view.look().await?;
+    let snapshot = backend.stats_cache.look().await?;
     let is_lost = view.state == JobState::Running && !is_runner_live(&snapshot, runner.as_ref());
     let is_waiting = matches!(view.state, JobState::Scheduled | JobState::Ready);
     let superseded = find::superseded_warning(&*backend.store, &job_ref).await;
     let held = related::keys_held_by(&*backend.store, std::slice::from_ref(&view)).await;
     // The line above has the due time, in the zone of the viewer.
-    waits.retain(|wait| wait.reason != DelayCause::DueTime);
+    waits.retain(|wait| wait.reason != DelayOrProblemCause::DueTime);
     let fields = FormFieldRenderer::new(request, form_error);
     // The logs of a run are shown with its steps.
     let shows_attempt_logs = steps.is_empty() && request.caller().may_read_payloads;
@@ -152,7 +152,7 @@ async fn render_job_page(
     Ok(fields.with_error_status(layout.render(request, &content)))
 }
 
-fn is_runner_live(snapshot: &StoreSnapshot, name: Option<&String>) -> bool {
+fn is_runner_live(snapshot: &StoreStatsSnapshot, name: Option<&String>) -> bool {
     snapshot.sessions.iter().any(|session| {
         let has_name = session
             .info
@@ -359,7 +359,7 @@ fn facts_section(view: &JobView, now_ms: u64) -> Markup {
 }
 
 /// Applies the form's action to the job, unless the job has changed since the page was loaded.
-pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     let backend = request.store()?;
     let job_ref = request.requested_job()?;
     let (_, view) = load_job(&request, &backend).await?;
@@ -413,10 +413,10 @@ pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiErro
 
 async fn run_now(
     request: &DashboardRequest,
-    backend: &OpenedStore,
+    backend: &StoreWithCaches,
     job_ref: &JobRef,
     view: &JobView,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<BufferedHttpResponse, ApiError> {
     // A new due time would put a job that has become due behind the others.
     if view.state != JobState::Ready {
         reschedule(request, job_ref, DueTime::NOW).await?;
@@ -432,7 +432,7 @@ async fn run_now(
 async fn reschedule_from_form(
     request: &DashboardRequest,
     job_ref: &JobRef,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<BufferedHttpResponse, ApiError> {
     let missing = || FormError::invalid_input("due", "expected a delay or a time, got none");
     let due = match fields::parse_due(request).and_then(|due| due.ok_or_else(missing)) {
         Ok(due) => due,
@@ -486,11 +486,15 @@ fn restore_line_ends(text: &str, stored: &[u8]) -> String {
     }
 }
 
-pub(crate) async fn download_payload(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn download_payload(
+    request: DashboardRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
     download(&request, "payload", |view| Some(view.job.payload.clone())).await
 }
 
-pub(crate) async fn download_result(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn download_result(
+    request: DashboardRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
     download(&request, "result", |view| view.result.clone()).await
 }
 
@@ -499,7 +503,7 @@ async fn download(
     request: &DashboardRequest,
     part_name: &str,
     select: impl Fn(&JobView) -> Option<Bytes>,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<BufferedHttpResponse, ApiError> {
     if !request.caller().may_read_payloads {
         return Err(ApiError::forbidden(
             "this token may not see payloads, results and logs",
@@ -513,7 +517,7 @@ async fn download(
 
     let image_type =
         content::safe_image_type(&bytes).filter(|_| request.query.text("view") == Some("picture"));
-    let mut answer = HttpAnswer::text(
+    let mut answer = BufferedHttpResponse::text(
         image_type.unwrap_or("application/octet-stream"),
         String::new(),
     );

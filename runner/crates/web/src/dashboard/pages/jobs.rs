@@ -13,7 +13,7 @@ use maud::{Markup, html};
 
 use super::bulk;
 use crate::api::ApiError;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::query::QueryParams;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::{redact_job, search_visible_jobs};
@@ -27,7 +27,7 @@ pub(super) mod names;
 mod selected;
 pub(crate) mod table;
 
-pub(crate) const QUERY: &[&str] = &[
+pub(crate) const PARAMS: &[&str] = &[
     "kind",
     "queue",
     "state",
@@ -127,7 +127,7 @@ pub(crate) fn search_progress_note(found: &JobSearchPage, now_ms: u64) -> Markup
 }
 
 /// A request for the list of jobs or of retries.
-struct JobListPage {
+struct JobListPageRequest {
     request: DashboardRequest,
     path: &'static str,
     /// The parameters of the filter, which links keep.
@@ -177,23 +177,27 @@ fn section_params<'a>(cursor: &'a str, states: &'a str) -> Vec<(&'static str, &'
     params
 }
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    JobListPage::new(request, "/jobs").show().await
+pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+    JobListPageRequest::new(request, "/jobs").show().await
 }
 
-pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    JobListPage::new(request, "/jobs").act().await
+pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+    JobListPageRequest::new(request, "/jobs").submit().await
 }
 
-pub(crate) async fn show_retries(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    JobListPage::new(request, "/retries").show().await
+pub(crate) async fn show_retries(
+    request: DashboardRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
+    JobListPageRequest::new(request, "/retries").show().await
 }
 
-pub(crate) async fn act_on_retries(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    JobListPage::new(request, "/retries").act().await
+pub(crate) async fn submit_retries(
+    request: DashboardRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
+    JobListPageRequest::new(request, "/retries").submit().await
 }
 
-impl JobListPage {
+impl JobListPageRequest {
     fn new(request: DashboardRequest, path: &'static str) -> Self {
         let params =
             names::trim_params(&request.query).with(&[("cursor", ""), ("all", ""), ("bulk", "")]);
@@ -223,7 +227,7 @@ impl JobListPage {
         JobFilter::from_params(&params, &*self.request.store()?.store).await
     }
 
-    async fn show(self) -> Result<HttpAnswer, ApiError> {
+    async fn show(self) -> Result<BufferedHttpResponse, ApiError> {
         if let Some(action) = self.request.query.parsed("all")? {
             return all::show_confirmation(&self, action).await;
         }
@@ -234,7 +238,7 @@ impl JobListPage {
     }
 
     /// Applies the form's action to all jobs of the filter, or to the selected ones.
-    async fn act(self) -> Result<HttpAnswer, ApiError> {
+    async fn submit(self) -> Result<BufferedHttpResponse, ApiError> {
         if let Some(action) = self.request.query.parsed("all")? {
             return all::start(&self, action).await;
         }
@@ -249,14 +253,14 @@ impl JobListPage {
         };
 
         let notice = selected::change_selected_jobs(&self.request, action).await?;
-        self.request.store()?.view.forget().await;
+        self.request.store()?.stats_cache.forget().await;
         self.render(&notice).await
     }
 
-    async fn render(&self, notice: &str) -> Result<HttpAnswer, ApiError> {
+    async fn render(&self, notice: &str) -> Result<BufferedHttpResponse, ApiError> {
         let request = &self.request;
         let backend = request.store()?;
-        let snapshot = backend.view.look().await?;
+        let snapshot = backend.stats_cache.look().await?;
         let names =
             names::KindAndQueueSuggestions::new(request.caller(), &snapshot.counts, &self.params);
 

@@ -14,9 +14,9 @@ use maud::{Markup, html};
 use super::jobs::names::{KindAndQueueSuggestions, trim_params};
 use super::jobs::table::plain_job_table;
 use crate::api::access::tokens::ApiCaller;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::page::redact_job;
-use crate::api::{ApiError, OpenedStore};
+use crate::api::{ApiError, StoreWithCaches};
 use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::related::{key_url, linked_job};
 use crate::dashboard::parts::text::{format_count, format_jobs, link, truncated_link};
@@ -32,11 +32,11 @@ const QUEUES_MAX: usize = 20;
 /// Most queues and kinds in which a key is looked up.
 const LOOKUPS_MAX: usize = 2_000;
 
-pub(crate) async fn show_list(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show_list(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     let backend = request.store()?;
     let params = trim_params(&request.query);
     let key = key_param(&request)?;
-    let snapshot = backend.view.look().await?;
+    let snapshot = backend.stats_cache.look().await?;
     let names = KindAndQueueSuggestions::new(request.caller(), &snapshot.counts, &params);
     let queue = match params.text("queue") {
         Some(text) if names.can_list() => Some(request.parse_allowed_queue(text)?),
@@ -111,7 +111,7 @@ fn may_see(caller: &ApiCaller, name: &ConcurrencyKeyRef) -> bool {
 /// A table of the ordering keys and limit keys with this name.
 async fn search_results(
     caller: &ApiCaller,
-    backend: &OpenedStore,
+    backend: &StoreWithCaches,
     counts: &NamespaceCounts,
     queue: Option<&Name>,
     key: &str,
@@ -143,7 +143,7 @@ async fn search_results(
 }
 
 /// The keys that keep jobs waiting, each list with the longest backlog first.
-struct KeyBacklogs {
+struct ConcurrencyKeyBacklogs {
     /// The keys that a dead letter holds.
     held: Vec<ConcurrencyKeyStatus>,
     others: Vec<ConcurrencyKeyStatus>,
@@ -156,9 +156,9 @@ struct KeyBacklogs {
 /// Reads the keys that the caller may see in the first of these queues. `None` stands for all.
 async fn read_backlogs(
     caller: &ApiCaller,
-    backend: &OpenedStore,
+    backend: &StoreWithCaches,
     queues: &[Option<&Name>],
-) -> Result<KeyBacklogs, ApiError> {
+) -> Result<ConcurrencyKeyBacklogs, ApiError> {
     let mut held = Vec::new();
     let mut others = Vec::new();
     let mut more_held = false;
@@ -191,7 +191,7 @@ async fn read_backlogs(
     let mut held = by_backlog(held);
     more_held |= held.len() > HELD_KEYS_MAX;
     held.truncate(HELD_KEYS_MAX);
-    Ok(KeyBacklogs {
+    Ok(ConcurrencyKeyBacklogs {
         held,
         others: by_backlog(others),
         more_held,
@@ -202,7 +202,7 @@ async fn read_backlogs(
 /// Tables of the keys that a dead letter holds, and of the longest backlogs.
 async fn backlog_sections(
     caller: &ApiCaller,
-    backend: &OpenedStore,
+    backend: &StoreWithCaches,
     queue: Option<&Name>,
     now_ms: u64,
 ) -> Result<Markup, ApiError> {
@@ -210,7 +210,7 @@ async fn backlog_sections(
         (Some(own), None) => own.iter().map(Some).collect(),
         _ => vec![queue],
     };
-    let KeyBacklogs {
+    let ConcurrencyKeyBacklogs {
         held,
         others,
         more_held,
@@ -389,7 +389,7 @@ fn unused_key_notice(queue: Option<&Name>, key: &str) -> Markup {
     }
 }
 
-pub(crate) async fn show_key(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show_key(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     let backend = request.store()?;
     let caller = request.caller();
     let queue = request.parse_allowed_queue(request.query.text("queue").unwrap_or_default())?;
@@ -404,7 +404,7 @@ pub(crate) async fn show_key(request: DashboardRequest) -> Result<HttpAnswer, Ap
         caller.check_kind(kind)?;
     }
 
-    let now_ms = backend.view.look().await?.counts.now_ms;
+    let now_ms = backend.stats_cache.look().await?.counts.now_ms;
     let _permit = request.dashboard.api.list_permits.acquire().await;
     let status = backend.store.keys(std::slice::from_ref(&name)).await?.pop();
     let mut views = backend.store.key_jobs(&name, ROWS_MAX + 1).await?;

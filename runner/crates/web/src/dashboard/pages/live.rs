@@ -24,7 +24,7 @@ use crate::dashboard::security_headers::with_security_headers;
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of one event stream.
-struct LivePageViewer {
+struct OverviewSseSubscriber {
     dashboard: Arc<DashboardState>,
     /// Checked again for each update, because the session may end while the page is open.
     headers: HeaderMap,
@@ -48,7 +48,7 @@ pub(crate) async fn stream(
         return with_security_headers(ApiError::unavailable(detail).to_response());
     };
 
-    let viewer = LivePageViewer {
+    let viewer = OverviewSseSubscriber {
         dashboard,
         headers: head.headers,
         session,
@@ -72,8 +72,8 @@ pub(crate) async fn stream(
 
 /// Waits for the next part of the stream.
 async fn next_chunk(
-    mut viewer: LivePageViewer,
-) -> Option<(Result<Bytes, Infallible>, LivePageViewer)> {
+    mut viewer: OverviewSseSubscriber,
+) -> Option<(Result<Bytes, Infallible>, OverviewSseSubscriber)> {
     if !std::mem::take(&mut viewer.is_first_message) {
         sleep(UPDATE_INTERVAL).await;
     }
@@ -95,9 +95,9 @@ async fn authorize_viewer(
 }
 
 /// The next message; `None` once the sign-in has ended.
-async fn render_update(viewer: &mut LivePageViewer) -> Option<String> {
+async fn render_update(viewer: &mut OverviewSseSubscriber) -> Option<String> {
     let backend = viewer.dashboard.api.store().ok()?;
-    let verdict = backend.verdicts.latest().await;
+    let verdict = backend.health_cache.latest().await;
 
     // Without the store, the token can't be checked. The update then only reports the outage.
     if verdict.reading.is_some() {

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use super::schedule::reasons_jobs_would_wait;
 use crate::api::ApiError;
 use crate::api::access::tokens::TokenRole;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::enqueue;
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::fields::{
@@ -25,12 +25,12 @@ use crate::dashboard::parts::frame::{PageLayout, notice_page};
 use crate::dashboard::parts::text::{job_url, link};
 use crate::dashboard::visit::DashboardRequest;
 
-pub(crate) const QUERY: &[&str] = &["kind", "queue"];
+pub(crate) const PARAMS: &[&str] = &["kind", "queue"];
 
 /// The length of the random value that distinguishes one loaded form from another.
 const NONCE_LEN: usize = 20;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     request.caller().check_role(TokenRole::Enqueue)?;
     render_form(&request, None, "").await
 }
@@ -40,7 +40,7 @@ async fn render_form(
     request: &DashboardRequest,
     form_error: Option<FormError>,
     warning: &str,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<BufferedHttpResponse, ApiError> {
     let fields = FormFieldRenderer::new(request, form_error);
     // The nonce stays after an error, because the job may have been enqueued all the same.
     let nonce = match trimmed_field(request, "once") {
@@ -82,7 +82,7 @@ async fn render_form(
 }
 
 /// Enqueues the form's job. If the job would not start, first asks the user to confirm a warning.
-pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     if let Ok(job) = job_from_form(&request) {
         let warning = reasons_jobs_would_wait(&request, &job.kind, &job.queue)
             .await
@@ -99,7 +99,7 @@ pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiErro
     }
 }
 
-async fn enqueue(request: &DashboardRequest) -> Result<HttpAnswer, FormError> {
+async fn enqueue(request: &DashboardRequest) -> Result<BufferedHttpResponse, FormError> {
     let job = job_from_form(request)?;
     let api = &request.dashboard.api;
     let caller = request.caller();

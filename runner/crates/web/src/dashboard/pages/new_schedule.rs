@@ -7,7 +7,7 @@ use hourhand_admin::operate::schedules;
 use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{
-    Schedule, ScheduleOrigin, ScheduleRecord, SpentSlotPeriods, UnparsedSchedule,
+    Schedule, ScheduleOrigin, ScheduleRecord, SpentSchedulePeriods, UnparsedSchedule,
 };
 use hourhand_store::Store;
 use maud::{Markup, html};
@@ -16,7 +16,7 @@ use super::schedule::{next_times_list, render_warnings};
 use super::schedules::{describe_times, schedule_fingerprint};
 use crate::api::ApiError;
 use crate::api::access::tokens::TokenRole;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::schedules::{name_taken_error, scope_to_caller};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::fields::{self, FormError, FormFieldRenderer, trimmed_field};
@@ -26,7 +26,7 @@ use crate::dashboard::visit::DashboardRequest;
 
 const PREVIEWED_TIMES: usize = 5;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     request.caller().check_role(TokenRole::Admin)?;
     Ok(render_form(&request, None, None).await)
 }
@@ -35,7 +35,7 @@ async fn render_form(
     request: &DashboardRequest,
     form_error: Option<FormError>,
     preview: Option<Markup>,
-) -> HttpAnswer {
+) -> BufferedHttpResponse {
     let fields = FormFieldRenderer::new(request, form_error);
     let kind = fields.kind_input("Empty: the name of the schedule.").await;
 
@@ -106,7 +106,7 @@ async fn render_form(
     fields.with_error_status(page)
 }
 
-pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     match preview_or_add(&request).await {
         Ok(answer) => Ok(answer),
         Err(form_error) => Ok(render_form(&request, Some(form_error), None).await),
@@ -114,7 +114,7 @@ pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiErro
 }
 
 /// Adds the schedule if the user has confirmed exactly this one. Otherwise shows its preview.
-async fn preview_or_add(request: &DashboardRequest) -> Result<HttpAnswer, FormError> {
+async fn preview_or_add(request: &DashboardRequest) -> Result<BufferedHttpResponse, FormError> {
     let (name, schedule) = schedule_from_form(request)?;
     let backend = request.store()?;
     let now_ms = clock::wall_ms();
@@ -164,7 +164,7 @@ async fn preview_or_add(request: &DashboardRequest) -> Result<HttpAnswer, FormEr
                 " in the queue "
                 b { (schedule.queue) } "."
             }
-            (next_times_list(&upcoming_slots(&times, now_ms, PREVIEWED_TIMES, schedule.until_ms, &SpentSlotPeriods::default())))
+            (next_times_list(&upcoming_slots(&times, now_ms, PREVIEWED_TIMES, schedule.until_ms, &SpentSchedulePeriods::default())))
             (warnings)
             (fingerprint.hidden_input())
             p { button.main name="action" value="add" { "Add this schedule" } }

@@ -4,11 +4,11 @@
 use hourhand_admin::operate::queues;
 use hourhand_core::clock::wall_ms;
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::report::RunnerReport;
 use hourhand_fleet::work::{AttemptCounts, RECENT_MINUTES};
-use hourhand_monitor::verdict::{FleetHealthVerdict, HealthState};
+use hourhand_monitor::verdict::{FleetHealthVerdict, FleetProblemCategory};
 use hourhand_store::{QueueCounts, ReportsBySession, SessionSnapshot};
 use hourhand_util::phrases::human_duration;
 use http::StatusCode;
@@ -17,7 +17,7 @@ use maud::{Markup, html};
 use crate::api::ApiError;
 use crate::api::access::sign_in::BrowserSession;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::page::REDACTED_RUNNER;
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::overview_snapshot::OverviewSnapshot;
@@ -40,8 +40,8 @@ const RUNNERS_MAX: usize = 200;
 /// Kinds in one cell.
 const KINDS_SHOWN: usize = 12;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
-    let verdict = request.store()?.verdicts.latest().await;
+pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+    let verdict = request.store()?.health_cache.latest().await;
     let problems = VisibleFleetProblems::new(&verdict, request.caller());
     let overview = request.dashboard.overview_cache.get_or_build(&verdict);
 
@@ -53,10 +53,10 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiErr
         return Ok(layout.render(&request, &first_steps(&request.dashboard.store_flags)));
     }
 
-    let renderer = overview.as_deref().map(|overview| OverviewTables {
+    let renderer = overview.as_deref().map(|overview| OverviewTableRenderer {
         overview,
         problems: &problems,
-        viewer: &request.viewer,
+        viewer: &request.session,
     });
     let content = html! {
         p.as-of {
@@ -85,7 +85,7 @@ pub(crate) fn live_fragments(
 ) -> Markup {
     let caller = &viewer.caller;
     let problems = VisibleFleetProblems::new(verdict, caller);
-    let renderer = overview.map(|overview| OverviewTables {
+    let renderer = overview.map(|overview| OverviewTableRenderer {
         overview,
         problems: &problems,
         viewer,
@@ -114,10 +114,9 @@ fn snapshot_time(verdict: &FleetHealthVerdict) -> Markup {
 /// Without the store, the charts and the tables are empty: old numbers would mislead, and so would
 /// zeros.
 fn last_hour_charts(verdict: &FleetHealthVerdict, caller: &ApiCaller) -> Markup {
-    let at_limits = verdict
-        .worst_problems()
-        .iter()
-        .filter(|problem| [DelayCause::Rate, DelayCause::FleetLimit].contains(&problem.cause));
+    let at_limits = verdict.worst_problems().iter().filter(|problem| {
+        [DelayOrProblemCause::Rate, DelayOrProblemCause::FleetLimit].contains(&problem.cause)
+    });
     let throttled_kinds: Vec<&str> = at_limits
         .flat_map(|problem| &problem.kinds)
         .map(Name::as_str)
@@ -126,7 +125,7 @@ fn last_hour_charts(verdict: &FleetHealthVerdict, caller: &ApiCaller) -> Markup 
     let is_known = verdict
         .problems
         .first()
-        .is_none_or(|problem| problem.state != HealthState::Unknown);
+        .is_none_or(|problem| problem.state != FleetProblemCategory::Unknown);
     let until_minute = verdict.last_hour.minute + 1;
     let markers = ChartEventMarkers::new(
         &verdict.events,
@@ -144,7 +143,7 @@ fn last_hour_charts(verdict: &FleetHealthVerdict, caller: &ApiCaller) -> Markup 
 }
 
 /// The tables of queues and runners, or placeholders while the store is unavailable.
-fn tables(renderer: Option<&OverviewTables<'_>>) -> Markup {
+fn tables(renderer: Option<&OverviewTableRenderer<'_>>) -> Markup {
     match renderer {
         Some(renderer) => html! { (renderer.queues_table()) (renderer.runners_table()) },
         None => html! { section #queues {} section #runners {} },
@@ -152,7 +151,9 @@ fn tables(renderer: Option<&OverviewTables<'_>>) -> Markup {
 }
 
 /// Pauses or resumes a queue.
-pub(crate) async fn pause_or_resume(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn pause_or_resume(
+    request: DashboardRequest,
+) -> Result<BufferedHttpResponse, ApiError> {
     let backend = request.store()?;
     let queue = request.parse_allowed_queue(request.field("queue").unwrap_or_default())?;
     let pauses = match request.field("action") {
@@ -173,18 +174,18 @@ pub(crate) async fn pause_or_resume(request: DashboardRequest) -> Result<HttpAns
         paused = pauses,
         "a queue was changed over HTTP"
     );
-    backend.view.forget().await;
+    backend.stats_cache.forget().await;
     Ok(redirect_to(&format!("/#queue-{queue}")))
 }
 
 /// Renders the tables of queues and runners for one viewer.
-struct OverviewTables<'a> {
+struct OverviewTableRenderer<'a> {
     overview: &'a OverviewSnapshot,
     problems: &'a VisibleFleetProblems<'a>,
     viewer: &'a BrowserSession,
 }
 
-impl OverviewTables<'_> {
+impl OverviewTableRenderer<'_> {
     fn caller(&self) -> &ApiCaller {
         &self.viewer.caller
     }
@@ -253,7 +254,7 @@ impl OverviewTables<'_> {
 
         let (class, state) = match problem {
             _ if counts.paused => ("late", "paused".to_owned()),
-            Some(problem) if problem.state == HealthState::Late => {
+            Some(problem) if problem.state == FleetProblemCategory::Late => {
                 let age = human_duration(problem.age.unwrap_or_default());
                 ("late", format!("late by {age}"))
             }
@@ -396,7 +397,7 @@ pub(super) fn heartbeat_status(session: &SessionSnapshot, now_ms: u64) -> (&'sta
     }
 }
 
-pub(super) fn failed_runs(attempts: AttemptCounts) -> Markup {
+pub(super) fn failed_attempts_label(attempts: AttemptCounts) -> Markup {
     html! { span.bad[attempts.failed > 0] { (format_count(attempts.failed)) " of " (format_count(attempts.all)) } }
 }
 
@@ -438,7 +439,7 @@ fn runner_row(
             @if !is_bound {
                 @let work = RunnerReport::from_heartbeat(session, reports).and_then(|report| report.work);
                 td.when data-label="failed" {
-                    @if let Some(work) = work { (failed_runs(work.runs)) }
+                    @if let Some(work) = work { (failed_attempts_label(work.runs)) }
                 }
                 td.long data-label="serves" {
                     (kinds.join(", ")) @if more > 0 { " and " (more) " more" }

@@ -6,14 +6,14 @@ use hourhand_core::names::Name;
 use hourhand_fleet::report::RunnerReport;
 use hourhand_fleet::work::RECENT_MINUTES;
 use hourhand_store::SessionSnapshot;
-use hourhand_store::store_view::StoreSnapshot;
+use hourhand_store::store_view::StoreStatsSnapshot;
 use hourhand_util::phrases::human_duration;
 use maud::{Markup, html};
 
 use super::jobs::{FINISHED_STATES, search_progress_note, table};
-use super::overview::{failed_runs, heartbeat_status};
+use super::overview::{failed_attempts_label, heartbeat_status};
 use crate::api::ApiError;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::search_visible_jobs;
 use crate::dashboard::parts::frame::PageLayout;
@@ -23,14 +23,14 @@ use crate::dashboard::visit::DashboardRequest;
 /// Jobs in each list.
 const JOBS_SHOWN: usize = 20;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     request.check_unbound()?;
     let name = request
         .query
         .text("name")
         .ok_or_else(|| ApiError::bad_request("name: expected that of a runner"))?;
 
-    let snapshot = request.store()?.view.look().await?;
+    let snapshot = request.store()?.stats_cache.look().await?;
     let has_name =
         |session: &&SessionSnapshot| session.info.as_ref().is_some_and(|info| info.name == name);
     let sessions: Vec<_> = snapshot.sessions.iter().filter(has_name).collect();
@@ -65,7 +65,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiErr
     Ok(PageLayout::without_nav_entry(&title).render(&request, &content))
 }
 
-fn session_facts(session: &SessionSnapshot, snapshot: &StoreSnapshot) -> Markup {
+fn session_facts(session: &SessionSnapshot, snapshot: &StoreStatsSnapshot) -> Markup {
     let Some(info) = &session.info else {
         return html! {};
     };
@@ -99,9 +99,9 @@ fn session_facts(session: &SessionSnapshot, snapshot: &StoreSnapshot) -> Markup 
             @if let Some(work) = &report.work {
                 dt { "Failed in " (RECENT_MINUTES) " min" }
                 dd {
-                    (failed_runs(work.runs)) " attempts"
+                    (failed_attempts_label(work.runs)) " attempts"
                     @for (kind, attempts) in &work.failing {
-                        p { b { (kind) } ": " (failed_runs(*attempts)) }
+                        p { b { (kind) } ": " (failed_attempts_label(*attempts)) }
                     }
                 }
             }

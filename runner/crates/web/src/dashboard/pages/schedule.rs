@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
 use hourhand_admin::json::job_out::duration_us;
-use hourhand_admin::json::schedule_out::{ScheduleDetailsOut, ScheduleSlotOut};
-use hourhand_admin::operate::schedules::listed::ScheduleListing;
+use hourhand_admin::json::schedule_out::{ScheduleDetailsOut, ScheduleFireTimeOut};
+use hourhand_admin::operate::schedules::listed::ValidAndBrokenSchedules;
 use hourhand_core::job::JobView;
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_lane_served;
@@ -21,7 +21,7 @@ use super::schedules::{
     self, action_form, broken_list, describe_times, last_run_label, next_run_label, origin_label,
 };
 use crate::api::ApiError;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::page::{check_job_visible, redact_job};
 use crate::api::routes::schedules::visible_schedules;
 use crate::dashboard::parts::content::escape_keeping_cr;
@@ -32,11 +32,11 @@ use crate::dashboard::visit::DashboardRequest;
 /// How many past times the page looks up.
 const PAST_RUNS_SHOWN: usize = 10;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     let Some(name) = request.query.parsed::<Name>("name")? else {
         return schedules::show(request).await;
     };
-    let listed = ScheduleListing::read_named(&*request.store()?.store, &name).await?;
+    let listed = ValidAndBrokenSchedules::read_named(&*request.store()?.store, &name).await?;
     let listed = visible_schedules(request.caller(), listed);
     let layout = PageLayout::new(name.as_str(), "/schedules");
 
@@ -101,7 +101,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiErr
 }
 
 /// Times as clocks show them in the zone of their schedule.
-pub(super) fn next_times_list(slots: &[ScheduleSlotOut]) -> Markup {
+pub(super) fn next_times_list(slots: &[ScheduleFireTimeOut]) -> Markup {
     html! { ol { @for slot in slots { li { (slot.local) } } } }
 }
 
@@ -125,7 +125,7 @@ pub(super) async fn reasons_jobs_would_wait(
     let Ok(backend) = request.store() else {
         return Vec::new();
     };
-    let Ok(snapshot) = backend.view.look().await else {
+    let Ok(snapshot) = backend.stats_cache.look().await else {
         return Vec::new();
     };
 

@@ -4,7 +4,7 @@
 use hourhand_admin::json::schedule_out::{BrokenSchedule, describe_skipped_slots};
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::schedules;
-use hourhand_admin::operate::schedules::listed::ScheduleListing;
+use hourhand_admin::operate::schedules::listed::ValidAndBrokenSchedules;
 use hourhand_core::names::Name;
 use hourhand_fleet::schedules::slot_jobs::refresh_next_times;
 use hourhand_handlers::schedule::{
@@ -14,7 +14,7 @@ use hourhand_store::JobRef;
 use maud::{Markup, html};
 
 use crate::api::ApiError;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::schedules::{bounds_guard, visible_schedules};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::form::ShownItemFingerprint;
@@ -23,13 +23,13 @@ use crate::dashboard::parts::question::confirmation_dialog;
 use crate::dashboard::parts::text::{format_count, full_time, job_url, link};
 use crate::dashboard::visit::DashboardRequest;
 
-pub(crate) const QUERY: &[&str] = &["name"];
+pub(crate) const PARAMS: &[&str] = &["name"];
 /// Schedules on the page. A search finds the others.
 const SCHEDULES_SHOWN: usize = 500;
 /// Broken schedules on a page.
 const BROKEN_SHOWN: usize = 20;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     let search_text = request
         .query
         .text("name")
@@ -37,9 +37,9 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<HttpAnswer, ApiErr
         .to_lowercase();
     let listed = visible_schedules(
         request.caller(),
-        ScheduleListing::read_all(&*request.store()?.store).await?,
+        ValidAndBrokenSchedules::read_all(&*request.store()?.store).await?,
     );
-    let ScheduleListing {
+    let ValidAndBrokenSchedules {
         schedules: all,
         broken,
         now_ms,
@@ -281,7 +281,7 @@ pub(super) fn action_form(
 }
 
 /// Triggers, pauses, resumes or removes a schedule, unless it changed since the page was loaded.
-pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     let backend = request.store()?;
     let store = &*backend.store;
     let name = request

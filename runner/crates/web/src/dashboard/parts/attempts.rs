@@ -101,7 +101,7 @@ pub(crate) fn from_history(view: &JobView) -> Vec<JobAttempt<'_>> {
 }
 
 /// The list, newest first. `logs` are those of
-/// [`marked_logs`](hourhand_store::JobLogs::marked_logs), or `None` if the list shows no logs.
+/// [`marked_logs`](hourhand_store::JobLogStore::marked_logs), or `None` if the list shows no logs.
 pub(crate) fn render(view: &JobView, logs: Option<&[AttemptLog]>) -> Markup {
     let shows_logs = logs.is_some();
     let logs = logs.unwrap_or_default();

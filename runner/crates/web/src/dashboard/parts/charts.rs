@@ -81,7 +81,7 @@ const FAILED: StackedBarLayer = StackedBarLayer {
 };
 
 /// The texts that identify and summarize a chart.
-struct ChartLabels<'a> {
+struct ChartTitleAndCaption<'a> {
     id: &'a str,
     title: &'a str,
     caption: &'a Markup,
@@ -89,9 +89,9 @@ struct ChartLabels<'a> {
     description: &'a str,
 }
 
-type HistogramAccessor = fn(&KindMinuteCounts) -> &[u64; BUCKETS];
-const DELAY: HistogramAccessor = |counts| &counts.start_delay;
-const DURATION: HistogramAccessor = |counts| &counts.run;
+type HistogramGetterFn = fn(&KindMinuteCounts) -> &[u64; BUCKETS];
+const DELAY: HistogramGetterFn = |counts| &counts.start_delay;
+const DURATION: HistogramGetterFn = |counts| &counts.run;
 
 /// The charts of the overview. The start delay leaves out the kinds that wait on purpose: they
 /// would hide all others.
@@ -272,7 +272,7 @@ impl ChartData {
             layers.collect::<Vec<_>>().join(", ")
         };
         let grid = [(format_count(top), 0.0), (String::new(), 50.0)];
-        let labels = ChartLabels {
+        let labels = ChartTitleAndCaption {
             id,
             title,
             caption,
@@ -287,7 +287,7 @@ impl ChartData {
         &self,
         id: &str,
         title: &str,
-        histogram: HistogramAccessor,
+        histogram: HistogramGetterFn,
         summary: &KindMinuteCounts,
         late_us: u64,
     ) -> Markup {
@@ -344,7 +344,7 @@ impl ChartData {
         };
         let grid = DURATION_GRID_LINES.map(|(mark, us)| (mark.to_owned(), self.y_percent(us)));
         let grid: Vec<_> = grid.into_iter().filter(|(_, depth)| *depth > 0.0).collect();
-        let labels = ChartLabels {
+        let labels = ChartTitleAndCaption {
             id,
             title,
             caption: &caption,
@@ -357,12 +357,12 @@ impl ChartData {
     /// a distance from the top, in percent.
     fn figure(
         &self,
-        labels: ChartLabels<'_>,
+        labels: ChartTitleAndCaption<'_>,
         grid: &[(String, f64)],
         shapes: &Markup,
         tooltip: impl Fn(&KindMinuteCounts) -> String,
     ) -> Markup {
-        let ChartLabels {
+        let ChartTitleAndCaption {
             id,
             title,
             caption,

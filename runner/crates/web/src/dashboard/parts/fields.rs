@@ -11,7 +11,7 @@ use hourhand_util::units;
 use maud::{Markup, html};
 
 use crate::api::ApiError;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::dashboard::visit::DashboardRequest;
 
 const SUGGESTED_KINDS_MAX: usize = 500;
@@ -72,7 +72,7 @@ impl<'a> FormFieldRenderer<'a> {
     }
 
     /// The page, with the status of the error.
-    pub(crate) fn with_error_status(&self, mut page: HttpAnswer) -> HttpAnswer {
+    pub(crate) fn with_error_status(&self, mut page: BufferedHttpResponse) -> BufferedHttpResponse {
         if let Some(error) = &self.error {
             page.status = error.problem.status;
         }
@@ -129,7 +129,7 @@ impl<'a> FormFieldRenderer<'a> {
         let caller = self.request.caller();
         let mut kinds = BTreeSet::<Name>::new();
         if let Ok(backend) = self.request.store()
-            && let Ok(snapshot) = backend.view.look().await
+            && let Ok(snapshot) = backend.stats_cache.look().await
         {
             if !caller.is_bound() {
                 let runners = serving_runners(&snapshot.sessions, snapshot.counts.now_ms);

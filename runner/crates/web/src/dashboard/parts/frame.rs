@@ -14,7 +14,7 @@ use maud::{DOCTYPE, Markup, html};
 use super::text::{format_count, format_retrying, link};
 use crate::api::ApiError;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::dashboard::address::rebase_links;
 use crate::dashboard::assets::asset_url;
 use crate::dashboard::visit::DashboardRequest;
@@ -83,7 +83,11 @@ impl<'a> PageLayout<'a> {
     }
 
     /// The whole page with this content.
-    pub(crate) fn render(self, request: &DashboardRequest, content: &Markup) -> HttpAnswer {
+    pub(crate) fn render(
+        self,
+        request: &DashboardRequest,
+        content: &Markup,
+    ) -> BufferedHttpResponse {
         let store = match request.store() {
             Ok(backend) if !request.caller().is_bound() => Some(backend.store.describe()),
             _ => None,
@@ -95,7 +99,7 @@ impl<'a> PageLayout<'a> {
             store,
         };
 
-        HttpAnswer::text(HTML, html_document(&self, &context, content).into_string())
+        BufferedHttpResponse::text(HTML, html_document(&self, &context, content).into_string())
     }
 }
 
@@ -246,7 +250,11 @@ pub(crate) fn count_dead_letters(counts: &NamespaceCounts, caller: &ApiCaller) -
 }
 
 /// A page that reports the result of an action.
-pub(crate) fn notice_page(request: &DashboardRequest, title: &str, text: &str) -> HttpAnswer {
+pub(crate) fn notice_page(
+    request: &DashboardRequest,
+    title: &str,
+    text: &str,
+) -> BufferedHttpResponse {
     PageLayout::without_nav_entry(title).render(request, &message_section(title, text))
 }
 

@@ -10,11 +10,11 @@ use hourhand_core::job::facts::{
 };
 use hourhand_core::job::{ConcurrencyKey, Job, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_store::{ConcurrencyKeyRef, ConcurrencyKeyStatus, OperatorStore};
 use maud::{Markup, html};
 
-use super::text::{counted, format_jobs, link};
+use super::text::{format_count_with_noun, format_jobs, link};
 
 /// The address of a key's page. Only a limit key has a kind.
 pub(crate) fn key_url(queue: &Name, kind: Option<&Name>, key: &str) -> String {
@@ -66,7 +66,7 @@ pub(crate) fn describe_held_keys(keys: &[ConcurrencyKeyStatus]) -> Markup {
     html! {
         @if let [ConcurrencyKeyStatus { name, .. }, others @ ..] = keys {
             "the key " a href=(key_url(&name.queue, None, &name.key)) { (name.key) }
-            @if !others.is_empty() { " and " (counted(others.len() as u64, "other")) }
+            @if !others.is_empty() { " and " (format_count_with_noun(others.len() as u64, "other")) }
             ": " (format_jobs(waiting)) @if waiting == 1 { " waits." } @else { " wait." }
         }
     }
@@ -94,7 +94,10 @@ pub(crate) fn metadata_url(job: &Job, name: &str, value: &str) -> String {
 pub(crate) fn linked_wait(view: &JobView, wait: &WaitReasonOut) -> Markup {
     let job = &view.job;
     let text = wait.message.as_str();
-    let Some(key) = job.key().filter(|_| wait.reason == DelayCause::Key) else {
+    let Some(key) = job
+        .key()
+        .filter(|_| wait.reason == DelayOrProblemCause::Key)
+    else {
         return html! { (text) };
     };
 

@@ -1,6 +1,6 @@
 //! The table of a run's steps, with their logs.
 
-use hourhand_admin::json::step_out::{RunStepOut, split_step_log};
+use hourhand_admin::json::step_out::{WorkflowStepOut, split_step_log};
 use hourhand_admin::operate::steps::retry_or_reschedule_advice;
 use hourhand_core::outcome::capped;
 use hourhand_store::AttemptLog;
@@ -8,12 +8,12 @@ use maud::{Markup, html};
 
 use super::attempts::log_tail;
 use super::related::linked_job;
-use super::text::{counted, format_micros, time};
+use super::text::{format_count_with_noun, format_micros, time};
 
 /// Bytes of a value or an error that a row shows.
 const TEXT_SHOWN: usize = 400;
 
-pub(crate) fn render(steps: &[RunStepOut], logs: &[AttemptLog], now_ms: u64) -> Markup {
+pub(crate) fn render(steps: &[WorkflowStepOut], logs: &[AttemptLog], now_ms: u64) -> Markup {
     html! {
         section #steps {
             h2 { "Steps" }
@@ -33,7 +33,12 @@ pub(crate) fn render(steps: &[RunStepOut], logs: &[AttemptLog], now_ms: u64) -> 
     }
 }
 
-fn step_row(step: &RunStepOut, steps: &[RunStepOut], logs: &[AttemptLog], now_ms: u64) -> Markup {
+fn step_row(
+    step: &WorkflowStepOut,
+    steps: &[WorkflowStepOut],
+    logs: &[AttemptLog],
+    now_ms: u64,
+) -> Markup {
     html! {
         tr {
             th scope="row" { span.name { span.dim { (step.number) } " " (step.title()) } }
@@ -55,7 +60,7 @@ fn step_row(step: &RunStepOut, steps: &[RunStepOut], logs: &[AttemptLog], now_ms
                 }
                 @if !step.children.is_empty() {
                     details {
-                        summary { (counted(step.children.len() as u64, "child job")) }
+                        summary { (format_count_with_noun(step.children.len() as u64, "child job")) }
                         ul { @for (queue, id) in &step.children { li { (linked_job(queue, id)) } } }
                     }
                 }
@@ -66,14 +71,14 @@ fn step_row(step: &RunStepOut, steps: &[RunStepOut], logs: &[AttemptLog], now_ms
 }
 
 /// The logs of the step with this number. `None` selects those of the code after the last step.
-fn step_logs(steps: &[RunStepOut], logs: &[AttemptLog], number: Option<usize>) -> Markup {
+fn step_logs(steps: &[WorkflowStepOut], logs: &[AttemptLog], number: Option<usize>) -> Markup {
     html! {
         @for log in logs.iter().filter(|log| !log.text.is_empty()) {
             @let step_log = split_step_log(steps, &log.text);
             @let step = step_log.and_then(|it| it.step);
             @let text = step_log.map_or(log.text.as_str(), |it| it.text);
             @if step.map(|step| step.number) == number {
-                @let title = step.map_or("the code after these steps".into(), RunStepOut::title);
+                @let title = step.map_or("the code after these steps".into(), WorkflowStepOut::title);
                 @let label = format!("Log of {title}, attempt {}", log.attempt);
                 details {
                     summary { (label) }

@@ -45,14 +45,14 @@ pub(crate) fn format_count(number: u64) -> String {
 }
 
 /// A number with its noun, such as "1 run" or "2 runs".
-pub(crate) fn counted(count: u64, noun: &str) -> String {
+pub(crate) fn format_count_with_noun(count: u64, noun: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
     format!("{} {noun}{plural}", format_count(count))
 }
 
 /// A number of jobs, with the word for them.
 pub(crate) fn format_jobs(count: u64) -> String {
-    counted(count, "job")
+    format_count_with_noun(count, "job")
 }
 
 /// A number of retrying jobs, with a plus if there may be more.
@@ -121,7 +121,7 @@ fn cause_first(line: String) -> String {
 /// A size for people.
 pub(crate) fn format_size(bytes: u64) -> String {
     match bytes {
-        0..10_240 => counted(bytes, "byte"),
+        0..10_240 => format_count_with_noun(bytes, "byte"),
         10_240..10_485_760 => format!("{} KiB", format_count(bytes >> 10)),
         _ => format!("{} MiB", format_count(bytes >> 20)),
     }

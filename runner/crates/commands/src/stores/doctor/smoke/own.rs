@@ -89,7 +89,7 @@ mod tests {
     use hourhand_config::machine::MachineInfo;
 
     use super::*;
-    use crate::print::output::CommandOutput;
+    use crate::print::output::StdoutPrinter;
 
     #[test]
     fn the_operators_spool_is_not_drained() {
@@ -101,7 +101,7 @@ mod tests {
         let layers = SettingLayers::new(BTreeMap::new(), variables).expect("valid");
         let context = CommandContext {
             layers,
-            out: CommandOutput::stdout(false),
+            out: StdoutPrinter::stdout(false),
             machine: MachineInfo::read(),
         };
         let run = RunnerSettings::resolve(&context.layers, &context.machine).expect("valid");

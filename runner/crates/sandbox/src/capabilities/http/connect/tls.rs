@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use wasmtime_wasi_http::Error as HttpError;
 
-use super::ConnectionRoute;
+use super::PooledConnectionRouteKey;
 use super::certificate::ClientCertificate;
 use crate::capabilities::http::network::stream::CountingSocket;
 use crate::capabilities::http::request_error::{HttpRequestError, NEEDS_HTTP_1};
@@ -44,7 +44,7 @@ impl TlsConfigCache {
     /// Why TLS is not possible.
     pub(super) async fn for_route(
         &self,
-        route: &ConnectionRoute,
+        route: &PooledConnectionRouteKey,
     ) -> Result<Arc<ClientConfig>, HttpRequestError> {
         let base = hourhand_core::tls::config().await;
         let base = base.map_err(|reason| {
@@ -70,7 +70,7 @@ impl TlsConfigCache {
 }
 
 impl CachedTlsConfig {
-    fn new(route: &ConnectionRoute, base: Arc<ClientConfig>) -> Self {
+    fn new(route: &PooledConnectionRouteKey, base: Arc<ClientConfig>) -> Self {
         let mut config = ClientConfig::clone(&base);
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         config.resumption = Resumption::in_memory_sessions(SESSIONS_MAX);

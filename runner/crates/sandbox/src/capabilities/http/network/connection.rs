@@ -11,10 +11,10 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 
-use super::stream::{MaybeTlsStream, SharedStream, WriteDelivery};
+use super::stream::{MaybeTlsStream, SentBytesDeliveryStatus, SharedSocketStream};
 use super::upload::NetworkRequestBody;
-use crate::capabilities::http::connect::ConnectionRoute;
-use crate::capabilities::http::job_requests::JobHttpContext;
+use crate::capabilities::http::connect::PooledConnectionRouteKey;
+use crate::capabilities::http::job_requests::AttemptHttpTracker;
 
 /// The maximum size of a response head, in bytes. Also the size of the read-ahead buffer for the body.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -30,13 +30,13 @@ const UNANNOUNCED_CLOSE_WINDOW: Duration = Duration::from_millis(30);
 const UPLOAD_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct HttpConnection {
-    pub(super) route: ConnectionRoute,
+    pub(super) route: PooledConnectionRouteKey,
     /// Whether its last request had a body.
     pub(super) had_body: bool,
     sender: http1::SendRequest<NetworkRequestBody>,
     /// Reads and writes; `None` once the connection is over.
-    driver: Option<http1::Connection<TokioIo<SharedStream>, NetworkRequestBody>>,
-    stream: SharedStream,
+    driver: Option<http1::Connection<TokioIo<SharedSocketStream>, NetworkRequestBody>>,
+    stream: SharedSocketStream,
     /// The bytes written before the present request.
     written_before: u64,
     /// Its server is known to keep connections open.
@@ -49,10 +49,10 @@ pub(super) struct HttpConnection {
 
 impl HttpConnection {
     pub(super) async fn new(
-        route: ConnectionRoute,
+        route: PooledConnectionRouteKey,
         stream: MaybeTlsStream,
     ) -> hyper::Result<Box<Self>> {
-        let stream = SharedStream::new(stream);
+        let stream = SharedSocketStream::new(stream);
         let (sender, driver) = http1::Builder::new()
             .max_buf_size(HEAD_BYTES_MAX)
             .max_headers(FIELDS_MAX)
@@ -94,7 +94,7 @@ impl HttpConnection {
     /// Sends what an early response has left of the request. False if the server closes, or the upload stalls.
     pub(super) async fn send_rest(
         &mut self,
-        job: &JobHttpContext,
+        job: &AttemptHttpTracker,
         upload: &NetworkRequestBody,
     ) -> bool {
         while self.has_unsent(upload) {
@@ -155,13 +155,13 @@ impl HttpConnection {
     /// close proves that only together with the reset that the request causes, a round trip later.
     pub(super) async fn has_lost_the_request(&self) -> bool {
         let deadline = clock::monotonic() + RESET_TIMEOUT;
-        while self.stream.delivery_after(self.written_before) == WriteDelivery::InTransit
+        while self.stream.delivery_after(self.written_before) == SentBytesDeliveryStatus::InTransit
             && clock::monotonic() < deadline
         {
             tokio::time::sleep(RESET_POLL_INTERVAL).await;
         }
 
-        self.stream.delivery_after(self.written_before) == WriteDelivery::Lost
+        self.stream.delivery_after(self.written_before) == SentBytesDeliveryStatus::Lost
     }
 
     /// Ends an exchange whose response was read. Returns whether another one can follow within `idle_max`.
@@ -191,7 +191,7 @@ impl HttpConnection {
 
     /// Whether an idle connection can take a request. It cannot if the server has closed it or sent extra bytes.
     pub(super) fn is_usable(&mut self) -> bool {
-        self.is_ready() && self.stream.is_silent()
+        self.is_ready() && self.stream.has_nothing_to_read()
     }
 
     /// hyper is ready once the request is written and the response is read, unless the server has asked for a close.

@@ -12,7 +12,7 @@ use wasmtime_wasi_http::Error;
 use super::connection::HttpConnection;
 use super::gzip::GzipDecoder;
 use super::pool::HttpConnectionPool;
-use crate::capabilities::http::job_requests::JobHttpContext;
+use crate::capabilities::http::job_requests::AttemptHttpTracker;
 use crate::capabilities::http::request_error::HttpRequestError;
 
 pub(crate) struct NetworkResponseBody {
@@ -36,7 +36,7 @@ impl NetworkResponseBody {
     /// The next chunk or the trailers, decompressed and counted; `None` at the end.
     pub(crate) async fn next_frame(
         &mut self,
-        job: &JobHttpContext,
+        job: &AttemptHttpTracker,
     ) -> Result<Option<Frame<Bytes>>, HttpRequestError> {
         let (frame, bytes) = match self.gzip.take() {
             None => {
@@ -61,7 +61,7 @@ impl NetworkResponseBody {
     /// The next frame of a gzip body, and the bytes that it adds to the count. A chunk may be empty.
     async fn next_decompressed_frame(
         &mut self,
-        job: &JobHttpContext,
+        job: &AttemptHttpTracker,
         mut gzip: Box<GzipDecoder>,
     ) -> Result<(Option<Frame<Bytes>>, usize), HttpRequestError> {
         let damaged = |error| {
@@ -97,7 +97,7 @@ impl NetworkResponseBody {
 
     async fn next_raw_frame(
         &mut self,
-        job: &JobHttpContext,
+        job: &AttemptHttpTracker,
     ) -> Result<Option<Frame<Bytes>>, HttpRequestError> {
         let Some(connection) = &mut self.connection else {
             return Ok(None);

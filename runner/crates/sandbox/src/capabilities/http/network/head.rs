@@ -13,8 +13,8 @@ use http::{HeaderMap, Method, Uri, Version};
 use hyper::body::Body as _;
 use wasmtime_wasi_http::Error;
 
-use crate::capabilities::http::body::{BodyStart, GuestRequestBody};
-use crate::capabilities::http::job_requests::JobHttpContext;
+use crate::capabilities::http::body::{FirstRequestBodyAction, GuestRequestBody};
+use crate::capabilities::http::job_requests::AttemptHttpTracker;
 use crate::capabilities::http::request_error::HttpRequestError;
 use crate::capabilities::http::target::RequestTarget;
 
@@ -24,7 +24,7 @@ const DEFAULT_USER_AGENT: &str = concat!("hourhand/", env!("CARGO_PKG_VERSION"))
 
 /// Leaves only the path in the URI, and adds the runner's headers and secrets.
 pub(super) fn prepare(
-    job: &JobHttpContext,
+    job: &AttemptHttpTracker,
     target: &RequestTarget,
     head: &mut Parts,
 ) -> Result<(), HttpRequestError> {
@@ -81,7 +81,7 @@ pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
 /// body, though servers expect one for most methods (RFC 9110, 8.6). It also drops a body of unknown length after GET
 /// and HEAD.
 pub(super) async fn add_framing_headers(
-    job: &Arc<JobHttpContext>,
+    job: &Arc<AttemptHttpTracker>,
     head: &mut Parts,
     body: &mut GuestRequestBody,
 ) {
@@ -102,16 +102,16 @@ pub(super) async fn add_framing_headers(
     // Many guests open a body and write nothing.
     let begun = tokio::time::timeout(BODY_START_TIMEOUT, body.wait_for_start()).await;
     match (begun, usually_has_body) {
-        (Ok(BodyStart::Ended), true) => {
+        (Ok(FirstRequestBodyAction::Ended), true) => {
             head.headers
                 .insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
-        (Ok(BodyStart::Written), false) => {
+        (Ok(FirstRequestBodyAction::Written), false) => {
             head.headers
                 .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         // The guest is most likely waiting for the response and will never write. Nor will a guest that has dropped its body.
-        (Err(_) | Ok(BodyStart::Dropped), false) => {
+        (Err(_) | Ok(FirstRequestBodyAction::Dropped), false) => {
             let job = Arc::clone(job);
             let method = head.method.clone();
             body.discard(move || job.log_late_body(&method, BODY_START_TIMEOUT));
@@ -122,7 +122,7 @@ pub(super) async fn add_framing_headers(
 
 /// Adds the secrets for this target. They replace headers that the guest has set.
 fn inject_secrets(
-    job: &JobHttpContext,
+    job: &AttemptHttpTracker,
     target: &RequestTarget,
     headers: &mut HeaderMap,
 ) -> Result<(), HttpRequestError> {

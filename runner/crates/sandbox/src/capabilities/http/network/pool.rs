@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::connection::HttpConnection;
-use crate::capabilities::http::connect::ConnectionRoute;
+use crate::capabilities::http::connect::PooledConnectionRouteKey;
 
 /// How often idle connections are checked, so that those which have expired or which the server has closed go away.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ struct IdleConnections {
     /// The one that was used last is at the back.
     connections: VecDeque<Box<HttpConnection>>,
     /// The latest routes whose servers have kept a connection open.
-    trusted_routes: VecDeque<ConnectionRoute>,
+    trusted_routes: VecDeque<PooledConnectionRouteKey>,
     /// Runs only while there are connections.
     sweeper: Option<JoinHandle<()>>,
 }
@@ -41,7 +41,7 @@ impl HttpConnectionPool {
     }
 
     /// Takes the usable connection of this route that was used last: its server is the least likely to close it now.
-    pub(super) fn take(&self, route: &ConnectionRoute) -> Option<Box<HttpConnection>> {
+    pub(super) fn take(&self, route: &PooledConnectionRouteKey) -> Option<Box<HttpConnection>> {
         loop {
             let mut idle = self.idle.lock();
             let index = idle
@@ -61,7 +61,7 @@ impl HttpConnectionPool {
     /// saying so, and such a request would fail if it met that close. So a route's first reuse waits a moment.
     pub(super) async fn take_trusted(
         &self,
-        route: &ConnectionRoute,
+        route: &PooledConnectionRouteKey,
     ) -> Option<Box<HttpConnection>> {
         let mut connection = self.take(route)?;
         let is_trusted = connection.is_trusted || self.idle.lock().trusted_routes.contains(route);
@@ -82,7 +82,7 @@ impl HttpConnectionPool {
     }
 
     /// Forgets that the server of this route keeps connections open.
-    pub(super) fn distrust(&self, route: &ConnectionRoute) {
+    pub(super) fn distrust(&self, route: &PooledConnectionRouteKey) {
         self.idle
             .lock()
             .trusted_routes

@@ -26,12 +26,12 @@ pub(crate) enum MaybeTlsStream {
 
 /// A stream that hyper reads and writes, while its owner can still inspect it.
 #[derive(Clone)]
-pub(super) struct SharedStream(Arc<Mutex<SharedStreamState>>);
+pub(super) struct SharedSocketStream(Arc<Mutex<SharedSocketState>>);
 
-struct SharedStreamState {
+struct SharedSocketState {
     stream: MaybeTlsStream,
     /// The first sign that the connection is over.
-    end: Option<ConnectionEnd>,
+    end: Option<SocketCloseKind>,
     /// Bytes have arrived that the kernel may not have acknowledged yet.
     owes_ack: bool,
     /// The last write did not succeed, so hyper or TLS still has bytes to send.
@@ -39,7 +39,7 @@ struct SharedStreamState {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ConnectionEnd {
+enum SocketCloseKind {
     /// The server has closed it in order. Such a close acknowledges all that had arrived by then.
     Closed,
     /// Any other end, such as a reset. It says nothing about what had arrived.
@@ -48,7 +48,7 @@ enum ConnectionEnd {
 
 /// What has become of written bytes, after the server has ended the connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum WriteDelivery {
+pub(super) enum SentBytesDeliveryStatus {
     /// They were never sent, or the server had closed its socket before they arrived.
     Lost,
     /// They are not acknowledged, but a server that has only stopped writing may still read them.
@@ -68,7 +68,7 @@ impl CountingSocket {
 
     /// Whether nothing waits to be read, not even the end. It asks the kernel, because tokio may not know yet.
     #[allow(unsafe_code, reason = "tokio has no read that ignores its own state")]
-    fn is_silent(&self) -> bool {
+    fn has_nothing_to_read(&self) -> bool {
         let mut byte = 0_u8;
         let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
 
@@ -123,9 +123,9 @@ impl MaybeTlsStream {
     }
 }
 
-impl SharedStream {
+impl SharedSocketStream {
     pub(super) fn new(stream: MaybeTlsStream) -> Self {
-        Self(Arc::new(Mutex::new(SharedStreamState {
+        Self(Arc::new(Mutex::new(SharedSocketState {
             stream,
             end: None,
             owes_ack: false,
@@ -134,8 +134,8 @@ impl SharedStream {
     }
 
     /// Whether the server has neither closed it nor sent anything that is still unread.
-    pub(super) fn is_silent(&self) -> bool {
-        self.0.lock().stream.socket().is_silent()
+    pub(super) fn has_nothing_to_read(&self) -> bool {
+        self.0.lock().stream.socket().has_nothing_to_read()
     }
 
     pub(super) fn has_unsent(&self) -> bool {
@@ -152,7 +152,7 @@ impl SharedStream {
     }
 
     /// What has become of the bytes after the first `bytes`.
-    pub(super) fn delivery_after(&self, bytes: u64) -> WriteDelivery {
+    pub(super) fn delivery_after(&self, bytes: u64) -> SentBytesDeliveryStatus {
         let state = self.0.lock();
         let socket = state.stream.socket();
         let later_bytes = socket.written_bytes - bytes;
@@ -160,15 +160,15 @@ impl SharedStream {
         let is_reset = socket.tcp.peer_addr().is_err();
 
         if later_bytes == 0 {
-            WriteDelivery::Lost
-        } else if state.end == Some(ConnectionEnd::Broken)
+            SentBytesDeliveryStatus::Lost
+        } else if state.end == Some(SocketCloseKind::Broken)
             || socket.unacknowledged_bytes() < later_bytes
         {
-            WriteDelivery::MayHaveArrived
+            SentBytesDeliveryStatus::MayHaveArrived
         } else if is_reset {
-            WriteDelivery::Lost
+            SentBytesDeliveryStatus::Lost
         } else {
-            WriteDelivery::InTransit
+            SentBytesDeliveryStatus::InTransit
         }
     }
 
@@ -196,8 +196,8 @@ impl SharedStream {
         // A reset is reported as a broken pipe only if an orderly close came before it.
         let kind = error.kind();
         let end = match kind {
-            ErrorKind::BrokenPipe => ConnectionEnd::Closed,
-            _ => ConnectionEnd::Broken,
+            ErrorKind::BrokenPipe => SocketCloseKind::Closed,
+            _ => SocketCloseKind::Broken,
         };
         state.end.get_or_insert(end);
 
@@ -211,7 +211,7 @@ impl SharedStream {
     }
 }
 
-impl AsyncRead for SharedStream {
+impl AsyncRead for SharedSocketStream {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -223,14 +223,14 @@ impl AsyncRead for SharedStream {
         match ready!(state.stream.io().poll_read(cx, buf)) {
             Ok(()) if room == 0 || buf.remaining() < room => state.owes_ack = true,
             Err(error) if error.kind() != ErrorKind::UnexpectedEof => {
-                state.end.get_or_insert(ConnectionEnd::Broken);
+                state.end.get_or_insert(SocketCloseKind::Broken);
                 return Poll::Ready(Err(error));
             }
             // The end of the stream. Many servers close without TLS's `close_notify`. hyper still
             // detects a truncated body that has a length or chunks.
             _ => {
-                let end = *state.end.get_or_insert(ConnectionEnd::Closed);
-                if end == ConnectionEnd::Broken {
+                let end = *state.end.get_or_insert(SocketCloseKind::Closed);
+                if end == SocketCloseKind::Broken {
                     // An earlier write has consumed the error.
                     return Poll::Ready(Err(ErrorKind::ConnectionReset.into()));
                 }
@@ -240,7 +240,7 @@ impl AsyncRead for SharedStream {
     }
 }
 
-impl AsyncWrite for SharedStream {
+impl AsyncWrite for SharedSocketStream {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -14,9 +14,9 @@ use crate::capabilities::http::tests::job_context;
 
 struct TransportFixture {
     listener: TcpListener,
-    job: Arc<JobHttpContext>,
-    route: ConnectionRoute,
-    network: Arc<HttpTransport>,
+    job: Arc<AttemptHttpTracker>,
+    route: PooledConnectionRouteKey,
+    network: Arc<PooledHttpClient>,
 }
 
 impl TransportFixture {
@@ -26,14 +26,14 @@ impl TransportFixture {
         let job = job_context(port, |_| {});
         let target =
             RequestTarget::from_uri(&format!("http://127.0.0.1:{port}/").parse().unwrap()).unwrap();
-        let route = ConnectionRoute::for_request(&job, &target)
+        let route = PooledConnectionRouteKey::for_request(&job, &target)
             .ok()
             .expect("allowed");
         Self {
             listener,
             job,
             route,
-            network: HttpTransport::new(None, None),
+            network: PooledHttpClient::new(None, None),
         }
     }
 

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use wasmtime_wasi_http::Error;
 
 use crate::capabilities::http::body::GuestRequestBody;
-use crate::capabilities::http::job_requests::{JobHttpContext, MemoryReservation};
+use crate::capabilities::http::job_requests::{AttemptHttpTracker, HttpMemoryReservation};
 use crate::capabilities::http::log::HttpExchangeRecorder;
 
 /// The most memory that a kept body may use, in bytes.
@@ -21,11 +21,11 @@ pub(super) const RESEND_BYTES_MAX: usize = 512 << 10;
 
 /// hyper has one handle, and the task that waits for the response has another.
 #[derive(Clone)]
-pub(super) struct NetworkRequestBody(Arc<Mutex<UploadState>>);
+pub(super) struct NetworkRequestBody(Arc<Mutex<RequestBodyUploadState>>);
 
-struct UploadState {
+struct RequestBodyUploadState {
     body: GuestRequestBody,
-    job: Arc<JobHttpContext>,
+    job: Arc<AttemptHttpTracker>,
     /// Records the sent bytes for the journal.
     exchange: Option<HttpExchangeRecorder>,
     /// The chunks that were sent; `None` if they are not all there.
@@ -41,16 +41,16 @@ struct UploadState {
 
 struct ResendBuffer {
     chunks: VecDeque<Bytes>,
-    reservation: MemoryReservation,
+    reservation: HttpMemoryReservation,
 }
 
 impl NetworkRequestBody {
     pub(super) fn new(
         body: GuestRequestBody,
-        job: &Arc<JobHttpContext>,
+        job: &Arc<AttemptHttpTracker>,
         exchange: Option<HttpExchangeRecorder>,
     ) -> Self {
-        let state = UploadState {
+        let state = RequestBodyUploadState {
             body,
             job: Arc::clone(job),
             exchange,
@@ -116,7 +116,7 @@ impl NetworkRequestBody {
     }
 }
 
-impl UploadState {
+impl RequestBodyUploadState {
     /// Counts, records and buffers a frame that hyper takes.
     fn record_frame(&mut self, frame: Result<Frame<Bytes>, Error>) -> Result<Frame<Bytes>, Error> {
         // The buffer is put back only if this frame can be sent again too.
@@ -146,7 +146,7 @@ impl UploadState {
     }
 }
 
-impl Drop for UploadState {
+impl Drop for RequestBodyUploadState {
     /// Records the beginning of a body that got no connection, so that its hidden values get marks.
     fn drop(&mut self) {
         if let (Some(exchange), Some(unsent)) = (&self.exchange, self.body.first_chunk()) {

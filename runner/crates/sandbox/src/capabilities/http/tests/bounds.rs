@@ -20,9 +20,9 @@ use super::{
 };
 use crate::capabilities::http::connect::LOOKUPS_OF_HANDLER_MAX;
 use crate::capabilities::http::connect::resolve::DnsResolver;
-use crate::capabilities::http::network::HttpTransport;
+use crate::capabilities::http::network::PooledHttpClient;
 use crate::capabilities::http::target::RequestTarget;
-use crate::grants::{OriginPattern, Scheme};
+use crate::grants::{HttpScheme, OriginPattern};
 
 /// Accepts the next connection and sends `response`.
 async fn serve_once(listener: &TcpListener, response: &str) {
@@ -153,9 +153,9 @@ async fn a_handler_whose_names_never_resolve_holds_up_no_other() {
         begun: AtomicUsize::new(0),
     });
     let resolver: Arc<dyn DnsResolver> = gate.clone();
-    let network = HttpTransport::new(Some(resolver), None);
+    let network = PooledHttpClient::new(Some(resolver), None);
     let origin = |host: &str| OriginPattern {
-        scheme: Scheme::Http,
+        scheme: HttpScheme::Http,
         host: host.to_owned(),
         port,
     };
@@ -217,14 +217,14 @@ async fn the_look_up_the_connection_and_tls_share_one_timeout() {
     // Accepts connections but never starts the TLS handshake.
     let (silent, port) = listener().await;
     let slow = Arc::new(SlowResolver::default());
-    let network = HttpTransport::new(Some(slow.clone()), None);
+    let network = PooledHttpClient::new(Some(slow.clone()), None);
     assert!(
         hourhand_core::tls::config().await.is_ok(),
         "this machine has certificates, which take a moment to read"
     );
     let job = handler_context("test", &network, port, |grant| {
         grant.allow = vec![OriginPattern {
-            scheme: Scheme::Https,
+            scheme: HttpScheme::Https,
             host: "slow.test".to_owned(),
             port,
         }];
@@ -278,7 +278,7 @@ fn a_denial_lists_at_most_ten_allowed_targets() {
     let named = |allowed: u16| {
         let job = job_context(1, |grant| {
             let origin = |n| OriginPattern {
-                scheme: Scheme::Http,
+                scheme: HttpScheme::Http,
                 host: format!("h{n}.test"),
                 port: 80,
             };

@@ -13,7 +13,7 @@ const DELETED_IN_TARGET: &str = "it waits in the source, and the target has dele
                                  without a trace: --prefer source brings it back";
 
 /// For each job id in the target, the key of the item that has it.
-type ItemKeysByJobId = HashMap<JobRef, u64>;
+type CopyItemKeysByJobId = HashMap<JobRef, u64>;
 
 /// The job or the remembered id that has a contested id in the target.
 struct JobIdHolder {
@@ -57,7 +57,7 @@ impl JobIdHolder {
 }
 
 impl CopyPlan {
-    pub(super) fn id_holders_in_target(&self) -> ItemKeysByJobId {
+    pub(super) fn id_holders_in_target(&self) -> CopyItemKeysByJobId {
         let mut holders = HashMap::new();
         for step in self.steps.values() {
             if let Some(id) = step.target.as_ref().and_then(held_id) {
@@ -73,7 +73,7 @@ impl CopyPlan {
     /// `completed_in_target` returns how many jobs of a queue the target has completed itself.
     pub(super) fn report_deleted_jobs(
         &mut self,
-        holders: &ItemKeysByJobId,
+        holders: &CopyItemKeysByJobId,
         completed_in_target: impl Fn(&Name) -> u64,
     ) {
         let expected = self.expected_completions(holders);
@@ -100,7 +100,7 @@ impl CopyPlan {
 
     /// Counts, by queue, the jobs that wait in the source and appear to have completed in the
     /// target. That includes the due jobs that have vanished there.
-    fn expected_completions(&self, holders: &ItemKeysByJobId) -> HashMap<Name, u64> {
+    fn expected_completions(&self, holders: &CopyItemKeysByJobId) -> HashMap<Name, u64> {
         let mut counts = HashMap::new();
         for step in self.steps.values() {
             let Some(job) = step.source_job().filter(|job| job.is_waiting()) else {
@@ -121,7 +121,7 @@ impl CopyPlan {
     }
 
     /// Decides for each copied job whether it gets its id. Two waiting jobs can't both have one id.
-    pub(super) fn assign_ids(&mut self, holders: &ItemKeysByJobId) {
+    pub(super) fn assign_ids(&mut self, holders: &CopyItemKeysByJobId) {
         let mut contested = Vec::new();
         for step in self.steps.values_mut().filter(|step| step.takes) {
             let Some(id) = step.source.as_ref().and_then(held_id) else {
@@ -155,7 +155,7 @@ fn held_id(item: &VersionedCopyItem) -> Option<JobRef> {
 /// The step's job, if it waits in the source and has left the target without a trace.
 fn vanished_job<'a>(
     step: &'a CopyPlanStep,
-    holders: &ItemKeysByJobId,
+    holders: &CopyItemKeysByJobId,
 ) -> Option<&'a CopyJobSummary> {
     let job = step.source_job()?;
     if !job.is_waiting() || job.schedule.is_some() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use hourhand_core::job::BatchScope;
+use hourhand_core::job::TokenBatchNameSuffix;
 use hourhand_core::names::Name;
 use sha2::{Digest, Sha256};
 
@@ -152,7 +152,7 @@ impl ApiCaller {
     /// The scope of its batches, if it is bound. Tokens with the same bounds share their batches,
     /// so a token can be replaced while a batch is open. Stored jobs have this hash: it must stay
     /// as it is.
-    pub(crate) fn batch_scope(&self) -> Option<BatchScope> {
+    pub(crate) fn batch_scope(&self) -> Option<TokenBatchNameSuffix> {
         let queues = self.queues.as_ref()?;
 
         let mut hash = Sha256::new();
@@ -162,7 +162,7 @@ impl ApiCaller {
             }
             hash.update(";");
         }
-        Some(BatchScope::new(&hash.finalize().into()))
+        Some(TokenBatchNameSuffix::new(&hash.finalize().into()))
     }
 
     /// Whether it is the same token, and not another one with the same name.

@@ -5,7 +5,7 @@ use std::io;
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::names::Name;
 use hourhand_core::{hex, spelled};
-use hourhand_store::StoredToken;
+use hourhand_store::StoredApiToken;
 use serde::{Deserialize, Serialize};
 
 use super::{LOCAL_TOKEN_NAME, TOKEN_PREFIX, hash_secret, key};
@@ -81,7 +81,7 @@ enum TokenRecordFormat {
 /// A newly created token. Its secret text exists only here.
 pub struct NewApiToken {
     pub text: String,
-    pub stored: StoredToken,
+    pub stored: StoredApiToken,
 }
 
 impl TokenRecord {
@@ -97,7 +97,7 @@ impl TokenRecord {
     }
 
     /// Parses a stored token's record; `None` if it is damaged.
-    pub fn parse(token: &StoredToken) -> Option<Self> {
+    pub fn parse(token: &StoredApiToken) -> Option<Self> {
         let (TokenRecordFormat::Plain(record)
         | TokenRecordFormat::WithKinds { with_kinds: record }) =
             serde_json::from_str(&token.record).ok()?;
@@ -106,7 +106,7 @@ impl TokenRecord {
 }
 
 /// Whether this version can read the record of a token. For the fuzzer.
-pub fn is_readable_token(token: &StoredToken) -> bool {
+pub fn is_readable_token(token: &StoredApiToken) -> bool {
     TokenRecord::parse(token).is_some()
 }
 
@@ -130,7 +130,7 @@ impl NewApiToken {
         } else {
             TokenRecordFormat::Plain(record)
         };
-        let stored = StoredToken {
+        let stored = StoredApiToken {
             name,
             record: serde_json::to_string(&written)?,
         };

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hourhand_fleet::run_history::{RunCountHistory, sum_by_step, total_outcomes};
+use hourhand_fleet::run_history::{WeekOfAttemptCounts, sum_by_interval, total_outcomes};
 use hourhand_store::KindMinuteCounts;
 use hourhand_store::records::minutes::OTHERS;
 use hourhand_store::records::own::STEP_MINUTES;
@@ -20,30 +20,30 @@ pub(super) const AMONG_OTHERS: &str = "not counted by kind";
 /// Minutes since 1970, cut into bars.
 #[derive(Clone, Copy)]
 pub(super) struct ChartTimeWindow {
-    pub(super) from: u64,
-    pub(super) until: u64,
+    pub(super) from_minute: u64,
+    pub(super) until_minute: u64,
     /// Minutes of a bar: 1, or a multiple of [`STEP_MINUTES`].
     pub(super) bar_minutes: u64,
 }
 
 #[derive(Default)]
-pub(super) struct RunCountTotals {
+pub(super) struct AttemptTotalsByBarAndKind {
     pub(super) bars: Vec<ChartBar>,
     pub(super) by_kind: BTreeMap<String, KindMinuteCounts>,
     /// The kinds that ran, also those that the filter leaves out.
     pub(super) kinds: BTreeSet<String>,
 }
 
-impl RunCountTotals {
+impl AttemptTotalsByBarAndKind {
     /// `only_kinds` has the kinds to sum; `None` for all.
     pub(super) fn new(
         window: ChartTimeWindow,
         hour: &LastHourCounts,
-        history: &RunCountHistory,
+        history: &WeekOfAttemptCounts,
         only_kinds: Option<&BTreeSet<String>>,
     ) -> Self {
         let mut sums = Self::default();
-        let mut recent = sum_by_step(&hour.counts);
+        let mut recent = sum_by_interval(&hour.counts);
         let first_minute = history
             .oldest_minute()
             .into_iter()
@@ -54,7 +54,8 @@ impl RunCountTotals {
             .unwrap_or(u64::MAX)
             .min(hour.minute.saturating_sub(59));
 
-        for minute in (window.from..window.until).step_by(window.bar_minutes as usize) {
+        for minute in (window.from_minute..window.until_minute).step_by(window.bar_minutes as usize)
+        {
             let gap = (minute < known_from).then_some(NO_DATA);
             let mut bar = ChartBar {
                 counts: KindMinuteCounts::new(minute, "", ""),
@@ -74,7 +75,7 @@ impl RunCountTotals {
                 let end = (minute + window.bar_minutes).min(hour.minute + 1);
                 for step in (minute..end).step_by(STEP_MINUTES as usize) {
                     // Use the more complete of the two sources.
-                    let stored = history.step_counts(step);
+                    let stored = history.interval_counts(step);
                     let recent = recent.remove(&step).unwrap_or_default();
                     let kinds = if total_outcomes(&stored) > total_outcomes(&recent) {
                         stored

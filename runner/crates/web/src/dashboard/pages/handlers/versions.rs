@@ -10,12 +10,12 @@ use maud::{Markup, html};
 use super::releases::{release_description, switch_time, version_label};
 use crate::api::ApiError;
 use crate::api::access::tokens::TokenRole;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::canaries::{decide_canary, may_decide};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::frame::notice_page;
 use crate::dashboard::parts::question::confirmation_dialog;
-use crate::dashboard::parts::text::{counted, format_count, link, time};
+use crate::dashboard::parts::text::{format_count, format_count_with_noun, link, time};
 use crate::dashboard::visit::DashboardRequest;
 
 /// The last decisions about a canary.
@@ -23,7 +23,7 @@ const EVENTS_SHOWN: usize = 5;
 
 /// Decides about a canary, or rolls a release back. An administrator may roll back too, as that
 /// brings no new code.
-pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiError> {
+pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     let backend = request.store()?;
     let store = &*backend.store;
     let caller = request.caller();
@@ -53,7 +53,7 @@ pub(crate) async fn act(request: DashboardRequest) -> Result<HttpAnswer, ApiErro
         tracing::info!(token = %caller.name, "a deploy or a rollback has begun over HTTP");
         roll_back(store, from, &caller.source(), &request.dashboard.api.deploy).await?
     };
-    backend.view.forget().await;
+    backend.stats_cache.forget().await;
 
     if notes.is_empty() {
         return Ok(redirect_to(&link(
@@ -175,7 +175,7 @@ pub(super) fn canary_item(
             p.dim {
                 "Since " (time(canary.since_ms, now_ms)) ". Candidate " (candidate) " beside "
                 (stable)
-                ", on " (runners_with_it) " of " (counted(*runners as u64, "runner")) "."
+                ", on " (runners_with_it) " of " (format_count_with_noun(*runners as u64, "runner")) "."
             }
             @if let Some(shadow) = canary.shadow_line() { p { (shadow) } }
             @if *state == CanaryState::Running || canary.runs.iter().any(|runs| runs.runs > 0) {
@@ -281,7 +281,7 @@ fn decision_buttons(request: &DashboardRequest, canary: &CanaryOut) -> Markup {
         }
         (CanaryState::Running | CanaryState::Shadow, false) => vec![abort("Abort")],
         (CanaryState::Aborted, true) => vec![restart],
-        (CanaryState::Promoted, _) if canary.can_withdraw => vec![abort("Roll back")],
+        (CanaryState::Promoted, _) if canary.can_undo_promotion => vec![abort("Roll back")],
         (CanaryState::Promoted, true) => {
             return html! { p.dim { "To go back: " code { "hourhand handler rollback " (kind) } } };
         }

@@ -6,15 +6,15 @@ use hourhand_admin::operate::bulk::{BulkAction, cutoff_ms};
 use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::JobState;
-use hourhand_store::{ListQuery, QueueSelection};
+use hourhand_store::{JobListQuery, QueueSelection};
 use http::StatusCode;
 use maud::{Markup, html};
 
-use super::{JobListPage, bulk, filters};
+use super::{JobListPageRequest, bulk, filters};
 use crate::api::ApiError;
 use crate::api::access::tokens::TokenRole;
 use crate::api::bulks::BulkRequest;
-use crate::api::call::HttpAnswer;
+use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::search_visible_jobs;
 use crate::dashboard::parts::frame::PageLayout;
@@ -31,7 +31,7 @@ struct MatchingJobCount {
     is_exact: bool,
 }
 
-pub(super) fn action_links(list: &JobListPage, filter: &JobFilter) -> Markup {
+pub(super) fn action_links(list: &JobListPageRequest, filter: &JobFilter) -> Markup {
     let applicable = BulkAction::ALL
         .into_iter()
         .filter(|action| !action.applicable_states(&filter.query.states).is_empty());
@@ -45,7 +45,7 @@ pub(super) fn action_links(list: &JobListPage, filter: &JobFilter) -> Markup {
 }
 
 async fn bulk_request(
-    list: &JobListPage,
+    list: &JobListPageRequest,
     action: BulkAction,
     until_ms: u64,
 ) -> Result<BulkRequest, ApiError> {
@@ -61,9 +61,9 @@ async fn bulk_request(
 
 /// The page that confirms an action, with the filter and the number of its jobs.
 pub(super) async fn show_confirmation(
-    list: &JobListPage,
+    list: &JobListPageRequest,
     action: BulkAction,
-) -> Result<HttpAnswer, ApiError> {
+) -> Result<BufferedHttpResponse, ApiError> {
     let request = &list.request;
     let until_ms = cutoff_ms(&*request.store()?.store).await?;
     let planned = bulk_request(list, action, until_ms).await?;
@@ -127,12 +127,12 @@ pub(super) async fn show_confirmation(
 
 /// Counts the jobs one by one. After a timeout, falls back on the queues' counters if possible.
 async fn count_jobs(
-    list: &JobListPage,
+    list: &JobListPageRequest,
     request: &BulkRequest,
 ) -> Result<MatchingJobCount, ApiError> {
     let api = &list.request.dashboard.api;
     let caller = list.request.caller();
-    let mut query = ListQuery {
+    let mut query = JobListQuery {
         limit: COUNT_PAGE_SIZE,
         ..request.filter.query.clone()
     };
@@ -167,7 +167,10 @@ async fn count_jobs(
     })
 }
 
-pub(super) async fn start(list: &JobListPage, action: BulkAction) -> Result<HttpAnswer, ApiError> {
+pub(super) async fn start(
+    list: &JobListPageRequest,
+    action: BulkAction,
+) -> Result<BufferedHttpResponse, ApiError> {
     let until_ms = list
         .request
         .field("until")

@@ -3,10 +3,10 @@
 use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_core::job::JobState;
 use hourhand_core::names::Name;
-use hourhand_store::{ListQuery, NamespaceCounts, QueueCounts};
+use hourhand_store::{JobListQuery, NamespaceCounts, QueueCounts};
 use maud::{Markup, html};
 
-use super::JobListPage;
+use super::JobListPageRequest;
 use crate::api::access::tokens::ApiCaller;
 use crate::api::routes::filter::JobFilter;
 use crate::dashboard::parts::text::{format_count, link};
@@ -30,7 +30,7 @@ const STATE_TABS: [&str; 7] = [
     "cancelled",
 ];
 
-pub(super) fn form(list: &JobListPage) -> Markup {
+pub(super) fn form(list: &JobListPageRequest) -> Markup {
     let since = list.param("since");
     html! {
         form.filters action=(link(list.path, &[])) aria-label="Filter" {
@@ -88,7 +88,7 @@ pub(super) fn form(list: &JobListPage) -> Markup {
 }
 
 pub(super) fn state_tabs(
-    list: &JobListPage,
+    list: &JobListPageRequest,
     filter: Option<&JobFilter>,
     counts: &NamespaceCounts,
 ) -> Markup {
@@ -120,7 +120,7 @@ pub(super) fn state_tabs(
 /// The number of jobs that match a filter, if the queues' counters can provide it.
 pub(super) fn count_from_counters(
     caller: &ApiCaller,
-    query: &ListQuery,
+    query: &JobListQuery,
     search: &JobSearchFilter,
     counts: &NamespaceCounts,
 ) -> Option<u64> {
@@ -144,7 +144,7 @@ pub(super) fn count_from_counters(
 }
 
 /// `None` if only some of the queue's kinds match, because its counters cover all kinds.
-fn count_in_queue(caller: &ApiCaller, query: &ListQuery, queue: &QueueCounts) -> Option<u64> {
+fn count_in_queue(caller: &ApiCaller, query: &JobListQuery, queue: &QueueCounts) -> Option<u64> {
     let is_listed = |kind: &&Name| {
         caller.may_access(&queue.queue, kind)
             && query

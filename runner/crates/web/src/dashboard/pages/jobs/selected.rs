@@ -2,21 +2,21 @@
 
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::bulk::order::{
-    BulkChangeTarget, change_in_one_call, drop_expired, split_into_store_calls,
+    ListedJobWithSortKey, change_in_one_call, drop_past_deadline, split_into_store_calls,
 };
 use hourhand_admin::operate::bulk::{BulkAction, is_superseded, selection_warning};
 use hourhand_core::job::JobState;
 use hourhand_store::{JobChange, JobChangeOutcome, JobRef};
 use maud::{Markup, html};
 
-use super::JobListPage;
-use crate::api::{ApiError, OpenedStore};
+use super::JobListPageRequest;
+use crate::api::{ApiError, StoreWithCaches};
 use crate::dashboard::form::ShownItemFingerprint;
 use crate::dashboard::parts::question::confirmation_dialog;
 use crate::dashboard::visit::DashboardRequest;
 
 /// The buttons for the selected jobs, beside the links for all jobs of the filter.
-pub(super) fn buttons(list: &JobListPage, for_all: &Markup) -> Markup {
+pub(super) fn buttons(list: &JobListPageRequest, for_all: &Markup) -> Markup {
     html! {
         button name="action" value="none" hidden { "Nothing" }
         div.actions {
@@ -73,18 +73,20 @@ pub(super) async fn change_selected_jobs(
             Some(view) if action == BulkAction::RunNow && view.state == JobState::Ready => {
                 already_due += 1
             }
-            Some(view) if view.state.is_finished() => finished.push(BulkChangeTarget::from(view)),
-            Some(view) => waiting.push(BulkChangeTarget::from(view)),
+            Some(view) if view.state.is_finished() => {
+                finished.push(ListedJobWithSortKey::from(view))
+            }
+            Some(view) => waiting.push(ListedJobWithSortKey::from(view)),
             None => gone += 1,
         }
     }
 
     // The list shows finished jobs with the newest first.
-    let mut jobs: Vec<BulkChangeTarget> = finished.into_iter().rev().chain(waiting).collect();
+    let mut jobs: Vec<ListedJobWithSortKey> = finished.into_iter().rev().chain(waiting).collect();
     if jobs.is_empty() && outdated + already_due + gone == 0 {
         return Ok("Nothing was done: no job is selected.".to_owned());
     }
-    jobs.sort_by_key(|job| job.turn);
+    jobs.sort_by_key(|job| job.sort_key);
 
     let mut summary = change_and_summarize(request, &backend, &jobs, change, gone).await?;
     if already_due > 0 {
@@ -100,8 +102,8 @@ pub(super) async fn change_selected_jobs(
 /// Changes jobs, and returns a summary. That also covers `gone` other jobs, which no longer exist.
 async fn change_and_summarize(
     request: &DashboardRequest,
-    backend: &OpenedStore,
-    jobs: &[BulkChangeTarget],
+    backend: &StoreWithCaches,
+    jobs: &[ListedJobWithSortKey],
     change: JobChange,
     mut gone: u64,
 ) -> Result<String, ApiError> {
@@ -112,10 +114,10 @@ async fn change_and_summarize(
     let mut expired = 0;
 
     for mut chunk in split_into_store_calls(jobs, change) {
-        expired += drop_expired(&*backend.store, &mut chunk, change).await?;
+        expired += drop_past_deadline(&*backend.store, &mut chunk, change).await?;
         let outcomes =
             change_in_one_call(&*backend.store, &chunk, change, &request.caller().source()).await?;
-        for (BulkChangeTarget { job, .. }, outcome) in chunk.into_iter().zip(outcomes) {
+        for (ListedJobWithSortKey { job, .. }, outcome) in chunk.into_iter().zip(outcomes) {
             superseded += u64::from(is_superseded(job, change, outcome));
             match outcome {
                 JobChangeOutcome::Done => {

@@ -6,7 +6,7 @@ use hourhand_core::job::{ConcurrencyKey, JobState, JobView, Priority};
 use hourhand_store::JobRef;
 use maud::{Markup, html};
 
-use super::{JobListPage, JobListSection, job_state_badge};
+use super::{JobListPageRequest, JobListSection, job_state_badge};
 use crate::api::access::tokens::ApiCaller;
 use crate::dashboard::form::ShownItemFingerprint;
 use crate::dashboard::parts::text::{
@@ -18,7 +18,7 @@ const COLUMNS: u8 = 7;
 
 /// One table for all sections, so that their columns line up.
 pub(super) fn sectioned_table(
-    list: &JobListPage,
+    list: &JobListPageRequest,
     sections: &[JobListSection],
     now_ms: u64,
 ) -> Markup {

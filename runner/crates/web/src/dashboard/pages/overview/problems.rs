@@ -1,9 +1,9 @@
 //! The top of the overview: the verdict, as far as the viewer may see it.
 
-use hourhand_fleet::delay::DelayCause;
+use hourhand_fleet::delay::DelayOrProblemCause;
 use hourhand_fleet::events::FleetEventType;
 use hourhand_monitor::snapshot::retries::{RetryingJobCount, RetryingJobs};
-use hourhand_monitor::verdict::{FleetHealthVerdict, FleetProblem, HealthState};
+use hourhand_monitor::verdict::{FleetHealthVerdict, FleetProblem, FleetProblemCategory};
 use hourhand_store::{NamespaceCounts, QueueCounts};
 use hourhand_util::phrases::job_count;
 use hourhand_util::units::count_with_noun;
@@ -46,7 +46,9 @@ impl<'a> VisibleFleetProblems<'a> {
                 None => {
                     let is_failure = matches!(
                         problem.cause,
-                        DelayCause::Failing | DelayCause::Retrying | DelayCause::Expired
+                        DelayOrProblemCause::Failing
+                            | DelayOrProblemCause::Retrying
+                            | DelayOrProblemCause::Expired
                     );
                     is_failure && problem.kinds.iter().any(|kind| counts.kinds.contains(kind))
                 }
@@ -211,39 +213,47 @@ impl<'a> VisibleFleetProblems<'a> {
             |sort: FleetEventType, text| vec![(link("/events", &[("sort", sort.as_str())]), text)];
 
         match problem.cause {
-            DelayCause::Failing | DelayCause::Retrying if is_bound => vec![retries()],
-            DelayCause::Failing | DelayCause::Retrying if !problem.kinds.is_empty() => {
+            DelayOrProblemCause::Failing | DelayOrProblemCause::Retrying if is_bound => {
+                vec![retries()]
+            }
+            DelayOrProblemCause::Failing | DelayOrProblemCause::Retrying
+                if !problem.kinds.is_empty() =>
+            {
                 vec![
                     retries(),
                     (link("/charts", &[("kind", name)]), "Show its charts"),
                 ]
             }
-            DelayCause::DeadLetters if self.caller.may_read_payloads => {
+            DelayOrProblemCause::DeadLetters if self.caller.may_read_payloads => {
                 vec![(link("/dead", &[("kind", name)]), "Show them")]
             }
-            DelayCause::DeadLetters => {
+            DelayOrProblemCause::DeadLetters => {
                 vec![(
                     link("/jobs", &[("state", "dead"), ("kind", name)]),
                     "Show them",
                 )]
             }
-            DelayCause::Expired => vec![(
+            DelayOrProblemCause::Expired => vec![(
                 link("/jobs", &[("state", "cancelled"), ("kind", name)]),
                 "Show them",
             )],
-            DelayCause::BrokenModule | DelayCause::Versions | DelayCause::NotGranted => {
+            DelayOrProblemCause::BrokenModule
+            | DelayOrProblemCause::Versions
+            | DelayOrProblemCause::NotGranted => {
                 vec![handlers_link()]
             }
-            DelayCause::DataLost if !is_bound => {
+            DelayOrProblemCause::DataLost if !is_bound => {
                 events(FleetEventType::DataLost, "Review and acknowledge")
             }
-            DelayCause::LostRunner => events(FleetEventType::RunnerLost, "Review and acknowledge"),
-            DelayCause::RefusedEnqueues => {
+            DelayOrProblemCause::LostRunner => {
+                events(FleetEventType::RunnerLost, "Review and acknowledge")
+            }
+            DelayOrProblemCause::RefusedEnqueues => {
                 events(FleetEventType::EnqueuesRefused, "Show the events")
             }
-            DelayCause::BrokenSchedule
-            | DelayCause::SkippedSchedule
-            | DelayCause::UnservedSchedule => {
+            DelayOrProblemCause::BrokenSchedule
+            | DelayOrProblemCause::SkippedSchedule
+            | DelayOrProblemCause::UnservedSchedule => {
                 vec![(link("/schedules", &[]), "Show the schedules")]
             }
             _ => Vec::new(),
@@ -261,7 +271,7 @@ impl<'a> VisibleFleetProblems<'a> {
         let keys = (link("/keys", &[queue]), "Show the keys");
 
         match (problem.cause, &problem.job) {
-            (DelayCause::HeldKey, Some(id)) if !is_bound => {
+            (DelayOrProblemCause::HeldKey, Some(id)) if !is_bound => {
                 vec![
                     (
                         link("/job", &[queue, ("id", id.as_str())]),
@@ -270,8 +280,8 @@ impl<'a> VisibleFleetProblems<'a> {
                     keys,
                 ]
             }
-            (DelayCause::HeldKey, _) => vec![keys],
-            (DelayCause::Key, _) => vec![
+            (DelayOrProblemCause::HeldKey, _) => vec![keys],
+            (DelayOrProblemCause::Key, _) => vec![
                 (
                     link("/jobs", &[queue, ("state", "blocked")]),
                     "Show the jobs",
@@ -279,18 +289,20 @@ impl<'a> VisibleFleetProblems<'a> {
                 keys,
                 (link("/batches", &[]), "Show the batches"),
             ],
-            (DelayCause::PausedQueue, _) => {
+            (DelayOrProblemCause::PausedQueue, _) => {
                 vec![(format!("#queue-{queue_name}"), "Go to the queue")]
             }
-            (DelayCause::NoHandler, _) if problem.state == HealthState::Held => {
+            (DelayOrProblemCause::NoHandler, _) if problem.state == FleetProblemCategory::Held => {
                 let kind = problem.kinds.first().map_or("", |kind| kind.as_str());
                 vec![(
                     link("/jobs", &[queue, ("state", "scheduled"), ("kind", kind)]),
                     "Show the jobs",
                 )]
             }
-            (DelayCause::NoHandler, _) if !is_bound => vec![handlers_link(), due],
-            (DelayCause::Failing, _) => vec![(link("/retries", &[queue]), "Show the retries"), due],
+            (DelayOrProblemCause::NoHandler, _) if !is_bound => vec![handlers_link(), due],
+            (DelayOrProblemCause::Failing, _) => {
+                vec![(link("/retries", &[queue]), "Show the retries"), due]
+            }
             _ => vec![due],
         }
     }
@@ -306,11 +318,11 @@ fn is_visible(problem: &FleetProblem, verdict: &FleetHealthVerdict, caller: &Api
         return caller.may_use_queue(queue);
     }
 
-    let affects_all_queues = problem.state == HealthState::Unknown
+    let affects_all_queues = problem.state == FleetProblemCategory::Unknown
         || [
-            DelayCause::NoRunner,
-            DelayCause::RefusingStore,
-            DelayCause::DataLost,
+            DelayOrProblemCause::NoRunner,
+            DelayOrProblemCause::RefusingStore,
+            DelayOrProblemCause::DataLost,
         ]
         .contains(&problem.cause);
     if !caller.is_bound() || affects_all_queues {
@@ -334,7 +346,10 @@ fn is_about_exclusive_kind(
     };
     let is_about_failures = matches!(
         problem.cause,
-        DelayCause::Failing | DelayCause::Retrying | DelayCause::Expired | DelayCause::DeadLetters
+        DelayOrProblemCause::Failing
+            | DelayOrProblemCause::Retrying
+            | DelayOrProblemCause::Expired
+            | DelayOrProblemCause::DeadLetters
     );
     if !is_about_failures || !caller.may_use_kind(kind) || counts.left_out {
         return false;
@@ -352,10 +367,16 @@ fn is_about_exclusive_kind(
 pub(super) fn css_class(problem: &FleetProblem) -> &'static str {
     match problem.state {
         _ if problem.is_on_time() => "calm",
-        HealthState::Late | HealthState::Broken | HealthState::Waiting => "late",
-        HealthState::Failing if problem.cause == DelayCause::DeadLetters => "late",
-        HealthState::Held if problem.cause == DelayCause::NoHandler => "late",
-        HealthState::Unknown | HealthState::Held | HealthState::Failing => "bad",
+        FleetProblemCategory::Late
+        | FleetProblemCategory::Broken
+        | FleetProblemCategory::Waiting => "late",
+        FleetProblemCategory::Failing if problem.cause == DelayOrProblemCause::DeadLetters => {
+            "late"
+        }
+        FleetProblemCategory::Held if problem.cause == DelayOrProblemCause::NoHandler => "late",
+        FleetProblemCategory::Unknown
+        | FleetProblemCategory::Held
+        | FleetProblemCategory::Failing => "bad",
     }
 }
 
@@ -385,24 +406,24 @@ fn headline(problem: &FleetProblem) -> String {
     let jobs = job_count(problem.size);
 
     match problem.cause {
-        _ if problem.state == HealthState::Late && problem.queue.is_some() => {
+        _ if problem.state == FleetProblemCategory::Late && problem.queue.is_some() => {
             format!("{name}: {jobs} late")
         }
-        DelayCause::HeldKey => format!("{name}: {jobs} held"),
-        DelayCause::NoHandler => format!("{name}: no handler"),
-        DelayCause::PausedQueue => format!("{name}: paused"),
-        DelayCause::Failing => format!("{name}: attempts fail"),
-        DelayCause::Retrying => format!("{name}: {jobs} retrying"),
-        DelayCause::Expired => format!("{name}: {jobs} expired"),
-        DelayCause::DeadLetters => format!(
+        DelayOrProblemCause::HeldKey => format!("{name}: {jobs} held"),
+        DelayOrProblemCause::NoHandler => format!("{name}: no handler"),
+        DelayOrProblemCause::PausedQueue => format!("{name}: paused"),
+        DelayOrProblemCause::Failing => format!("{name}: attempts fail"),
+        DelayOrProblemCause::Retrying => format!("{name}: {jobs} retrying"),
+        DelayOrProblemCause::Expired => format!("{name}: {jobs} expired"),
+        DelayOrProblemCause::DeadLetters => format!(
             "{name}: {}",
             count_with_noun(problem.size, "new dead letter")
         ),
-        DelayCause::SkippedSchedule => format!("Schedule {name} is blocked"),
-        DelayCause::NotGranted => format!("Handler {name} lacks a grant"),
-        DelayCause::Outbox => format!("The outbox of {name} is behind"),
-        DelayCause::UnavailableOrigin => "An application is unavailable".to_owned(),
-        DelayCause::DataLost => "The store lost data".to_owned(),
+        DelayOrProblemCause::SkippedSchedule => format!("Schedule {name} is blocked"),
+        DelayOrProblemCause::NotGranted => format!("Handler {name} lacks a grant"),
+        DelayOrProblemCause::Outbox => format!("The outbox of {name} is behind"),
+        DelayOrProblemCause::UnavailableOrigin => "An application is unavailable".to_owned(),
+        DelayOrProblemCause::DataLost => "The store lost data".to_owned(),
         _ => sentence(problem),
     }
 }

@@ -11,13 +11,13 @@ use crate::{
 
 /// Checks statements on a connection of its own, because the pool's may all wait for a lock. No job
 /// gets this connection afterwards.
-pub struct StatementChecker {
+pub struct StatementPrepareChecker {
     connection: Box<dyn DriverConnection>,
     /// The kind of the database.
     pub dialect: SqlDialect,
 }
 
-impl StatementChecker {
+impl StatementPrepareChecker {
     /// Connects as for a job.
     ///
     /// # Errors

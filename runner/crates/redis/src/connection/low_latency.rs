@@ -18,7 +18,7 @@ use redis::{Cmd, RedisResult, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::calls::{RESEND_WINDOW, SendHistory, byte_slices, script_command};
+use super::calls::{LostReplyStatus, RESEND_WINDOW, byte_slices, script_command};
 use super::{ConnectionTarget, ResendPolicy, SharedConnection};
 use crate::connection::connect::open_checked_stream;
 use crate::connection::stream::{ServerEndpoint, TransportStream};
@@ -32,24 +32,24 @@ const REOPEN_DELAY: Duration = Duration::from_secs(30);
 
 /// Skips the multiplexer's background task, and so serves one call at a time.
 #[derive(Default)]
-pub(super) struct DirectConnection(Mutex<DirectConnectionState>);
+pub(super) struct LowLatencyConnection(Mutex<LowLatencyConnectionState>);
 
 #[derive(Default)]
-enum DirectConnectionState {
+enum LowLatencyConnectionState {
     #[default]
     Unused,
     /// There has been one small call, which used the shared connection.
     UsedOnce,
     /// Idle. The number is that of the shared connection when this one was opened. When that
     /// connection is replaced, so is this one.
-    Idle(IdleDirectConnection, u64),
+    Idle(IdleLowLatencyConnection, u64),
     /// In use, being opened, or broken, since this time. A cancelled call leaves this state in
     /// place, because the next call would otherwise read the cancelled call's reply.
     Unavailable(Monotonic),
 }
 
 /// An open connection.
-struct IdleDirectConnection {
+struct IdleLowLatencyConnection {
     stream: Box<dyn TransportStream>,
     /// A random name, unique to this connection. It names the Redis key that keeps the last call's
     /// reply for a retry.
@@ -76,7 +76,7 @@ impl IdempotentScriptCall<'_> {
 
 /// The result of trying a call on the low-latency connection.
 #[derive(Debug, PartialEq)]
-pub(super) enum DirectCallResult {
+pub(super) enum LowLatencyCallResult {
     /// The call was not sent.
     Unsent,
     /// The call was sent, and its reply was lost.
@@ -85,7 +85,7 @@ pub(super) enum DirectCallResult {
     Answered(RedisResult<Value>),
 }
 
-impl DirectConnection {
+impl LowLatencyConnection {
     /// Sends a call if this connection is idle. `build_command` gets the connection's name.
     pub(super) async fn try_call<
         F: Future<Output = Option<Box<dyn TransportStream>>> + Send + 'static,
@@ -95,18 +95,18 @@ impl DirectConnection {
         shared_number: u64,
         time_limit: Duration,
         open: impl FnOnce() -> F,
-    ) -> DirectCallResult {
+    ) -> LowLatencyCallResult {
         let Some(mut idle) = self.take_or_start_opening(shared_number, open) else {
-            return DirectCallResult::Unsent;
+            return LowLatencyCallResult::Unsent;
         };
 
         let cmd = build_command(&idle.name);
         match timeout(time_limit, round_trip(&mut idle.stream, &cmd)).await {
             Ok(Ok(reply)) => {
-                *self.0.lock() = DirectConnectionState::Idle(idle, shared_number);
-                DirectCallResult::Answered(reply.extract_error())
+                *self.0.lock() = LowLatencyConnectionState::Idle(idle, shared_number);
+                LowLatencyCallResult::Answered(reply.extract_error())
             }
-            _ => DirectCallResult::ReplyLost,
+            _ => LowLatencyCallResult::ReplyLost,
         }
     }
 
@@ -117,31 +117,31 @@ impl DirectConnection {
         self: &Arc<Self>,
         shared_number: u64,
         open: impl FnOnce() -> F,
-    ) -> Option<IdleDirectConnection> {
+    ) -> Option<IdleLowLatencyConnection> {
         let now = monotonic();
         let mut state = self.0.lock();
 
-        match std::mem::replace(&mut *state, DirectConnectionState::Unavailable(now)) {
-            DirectConnectionState::Idle(idle, number) if number == shared_number => {
+        match std::mem::replace(&mut *state, LowLatencyConnectionState::Unavailable(now)) {
+            LowLatencyConnectionState::Idle(idle, number) if number == shared_number => {
                 return Some(idle);
             }
-            DirectConnectionState::Unused => *state = DirectConnectionState::UsedOnce,
-            DirectConnectionState::Unavailable(since)
+            LowLatencyConnectionState::Unused => *state = LowLatencyConnectionState::UsedOnce,
+            LowLatencyConnectionState::Unavailable(since)
                 if now.saturating_duration_since(since) < REOPEN_DELAY =>
             {
-                *state = DirectConnectionState::Unavailable(since)
+                *state = LowLatencyConnectionState::Unavailable(since)
             }
-            DirectConnectionState::UsedOnce
-            | DirectConnectionState::Idle(..)
-            | DirectConnectionState::Unavailable(_) => {
+            LowLatencyConnectionState::UsedOnce
+            | LowLatencyConnectionState::Idle(..)
+            | LowLatencyConnectionState::Unavailable(_) => {
                 let connection = Arc::clone(self);
                 let connecting = open();
                 tokio::spawn(async move {
                     if let (Some(stream), Ok(name)) =
                         (connecting.await, random_text(RANDOM_TOKEN_LEN))
                     {
-                        *connection.0.lock() = DirectConnectionState::Idle(
-                            IdleDirectConnection { stream, name },
+                        *connection.0.lock() = LowLatencyConnectionState::Idle(
+                            IdleLowLatencyConnection { stream, name },
                             shared_number,
                         );
                     }
@@ -181,23 +181,23 @@ impl SharedConnection {
             let keys = small_call.keys_with_reply_key(&connection_reply_key);
             script_command("EVALSHA", &script.sha, &keys, args)
         };
-        let open = || self.open_direct(server);
+        let open = || self.open_low_latency(server);
         // Half of the timeout is left for a retry on the shared connection.
         let time_limit = self.call_timeout / 2;
 
         let sent_at = monotonic();
         match self
-            .direct
+            .low_latency
             .try_call(build_command, number, time_limit, open)
             .await
         {
-            DirectCallResult::Answered(Ok(value)) => Ok(value),
-            DirectCallResult::Answered(Err(_)) | DirectCallResult::Unsent => {
+            LowLatencyCallResult::Answered(Ok(value)) => Ok(value),
+            LowLatencyCallResult::Answered(Err(_)) | LowLatencyCallResult::Unsent => {
                 let keys = small_call.keys_with_reply_key(reply_key);
                 self.run_script(script, &keys, args, ResendPolicy::Once)
                     .await
             }
-            DirectCallResult::ReplyLost => {
+            LowLatencyCallResult::ReplyLost => {
                 // The shared connection leads to the same server and may be dead too. Reconnect
                 // first, because the call is retried only once.
                 self.disconnect_if_current(number).await;
@@ -209,7 +209,7 @@ impl SharedConnection {
                 let deadline = self.deadline();
                 let keys = small_call.keys_with_reply_key(reply_key);
                 let args = byte_slices(args);
-                let lost_reply = SendHistory::ReplyLost;
+                let lost_reply = LostReplyStatus::ReplyLost;
 
                 let reply = self
                     .run_script_until(
@@ -227,7 +227,7 @@ impl SharedConnection {
     }
 
     /// Opens the low-latency connection, unless that takes too long.
-    fn open_direct(
+    fn open_low_latency(
         &self,
         server: &Arc<ServerEndpoint>,
     ) -> impl Future<Output = Option<Box<dyn TransportStream>>> + Send + 'static {
@@ -285,13 +285,13 @@ mod tests {
     #[tokio::test]
     async fn calls_share_a_connection_one_after_the_other() {
         let (ours, mut server) = duplex(1 << 10);
-        let connection = Arc::new(DirectConnection::default());
+        let connection = Arc::new(LowLatencyConnection::default());
         let ping = redis::cmd("PING");
         let none = || async { None };
         let ask = |time_limit| connection.try_call(|_| ping.clone(), 1, time_limit, none);
         assert_eq!(
             ask(TIMEOUT).await,
-            DirectCallResult::Unsent,
+            LowLatencyCallResult::Unsent,
             "the first call takes the shared connection"
         );
         let open = || async { Some(Box::new(ours) as Box<dyn TransportStream>) };
@@ -299,10 +299,10 @@ mod tests {
             connection
                 .try_call(|_| ping.clone(), 1, TIMEOUT, open)
                 .await,
-            DirectCallResult::Unsent,
+            LowLatencyCallResult::Unsent,
             "and so does the second, while it is opened"
         );
-        while !matches!(*connection.0.lock(), DirectConnectionState::Idle(..)) {
+        while !matches!(*connection.0.lock(), LowLatencyConnectionState::Idle(..)) {
             tokio::task::yield_now().await;
         }
 
@@ -311,15 +311,19 @@ mod tests {
         let ab = ["a", "b"].map(|text| Value::BulkString(text.into()));
         assert_eq!(
             reply,
-            DirectCallResult::Answered(Ok(Value::Array(ab.to_vec())))
+            LowLatencyCallResult::Answered(Ok(Value::Array(ab.to_vec())))
         );
 
         let error = async {
-            assert_eq!(ask(TIMEOUT).await, DirectCallResult::Unsent, "it is in use");
+            assert_eq!(
+                ask(TIMEOUT).await,
+                LowLatencyCallResult::Unsent,
+                "it is in use"
+            );
             reply_to_ping(&mut server, &[b"-NOSCRIPT no\r\n"]).await;
         };
         let (reply, ()) = tokio::join!(ask(TIMEOUT), error);
-        let DirectCallResult::Answered(Err(error)) = reply else {
+        let LowLatencyCallResult::Answered(Err(error)) = reply else {
             panic!("{reply:?}")
         };
         assert_eq!(error.code(), Some("NOSCRIPT"));
@@ -328,18 +332,18 @@ mod tests {
         let pong = Value::SimpleString("PONG".to_owned());
         assert_eq!(
             reply,
-            DirectCallResult::Answered(Ok(pong)),
+            LowLatencyCallResult::Answered(Ok(pong)),
             "an error does not end it"
         );
 
         assert_eq!(
             ask(Duration::from_millis(1)).await,
-            DirectCallResult::ReplyLost,
+            LowLatencyCallResult::ReplyLost,
             "nothing answers"
         );
         assert_eq!(
             ask(TIMEOUT).await,
-            DirectCallResult::Unsent,
+            LowLatencyCallResult::Unsent,
             "it is not used again"
         );
         assert_eq!(server.read(&mut [0; 14]).await.ok(), Some(14));

@@ -9,12 +9,12 @@ use crate::SqlDialect;
 pub(crate) struct TokenizedStatement<'a> {
     pub(crate) tokens: Vec<SqlToken<'a>>,
     /// The context before each token, and after the last one.
-    contexts: Vec<ClauseContext>,
+    contexts: Vec<EnclosingSqlClauses>,
 }
 
 /// The parenthesis and the clauses that are open at a token.
 #[derive(Clone, Copy, Default)]
-struct ClauseContext {
+struct EnclosingSqlClauses {
     /// The index of the innermost open parenthesis.
     opening: Option<usize>,
     is_in_result_clause: bool,
@@ -26,7 +26,7 @@ struct ClauseContext {
 /// A placeholder or another part of a statement, by the tokens around it.
 #[derive(Clone, Copy)]
 pub(crate) struct SurroundingTokens<'o, 'a> {
-    outline: &'o TokenizedStatement<'a>,
+    statement: &'o TokenizedStatement<'a>,
     pub(crate) before: &'o [SqlToken<'a>],
     pub(crate) after: &'o [SqlToken<'a>],
 }
@@ -34,7 +34,7 @@ pub(crate) struct SurroundingTokens<'o, 'a> {
 impl<'a> TokenizedStatement<'a> {
     pub(crate) fn new(dialect: SqlDialect, text: &'a str) -> Self {
         let tokens: Vec<SqlToken<'a>> = tokens(dialect, text).collect();
-        let mut context = ClauseContext::default();
+        let mut context = EnclosingSqlClauses::default();
         let mut contexts = vec![context];
 
         for (index, token) in tokens.iter().enumerate() {
@@ -63,14 +63,14 @@ impl<'a> TokenizedStatement<'a> {
             .partition_point(|token| token.offset < range.end);
 
         SurroundingTokens {
-            outline: self,
+            statement: self,
             before: &self.tokens[..start],
             after: &self.tokens[end..],
         }
     }
 }
 
-impl ClauseContext {
+impl EnclosingSqlClauses {
     fn apply_keyword(&mut self, word: &SqlToken<'_>) {
         self.is_in_write |= word.is_any_of("insert replace update");
 
@@ -87,8 +87,8 @@ impl ClauseContext {
 }
 
 impl<'o, 'a> SurroundingTokens<'o, 'a> {
-    fn context(&self) -> ClauseContext {
-        self.outline.contexts[self.before.len()]
+    fn context(&self) -> EnclosingSqlClauses {
+        self.statement.contexts[self.before.len()]
     }
 
     /// The tokens before and after the innermost `(` that is open here.
@@ -96,9 +96,9 @@ impl<'o, 'a> SurroundingTokens<'o, 'a> {
         let opening = self.context().opening?;
 
         Some(Self {
-            outline: self.outline,
-            before: &self.outline.tokens[..opening],
-            after: &self.outline.tokens[opening + 1..],
+            statement: self.statement,
+            before: &self.statement.tokens[..opening],
+            after: &self.statement.tokens[opening + 1..],
         })
     }
 

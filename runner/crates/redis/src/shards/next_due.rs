@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
 use hourhand_core::job::Priority;
-use hourhand_store::{ClaimRequest, Lane, LaneNextDue, WakeSignal, WakeSignals};
+use hourhand_store::{ClaimRequest, Lane, LaneNextDue, WakeSignal, WakeSignalSource};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -102,7 +102,7 @@ impl NextDueTimeCache {
     }
 }
 
-impl WakeSignals for ClusterStore {
+impl WakeSignalSource for ClusterStore {
     fn wakes(&self) -> mpsc::Receiver<WakeSignal> {
         let (sender, receiver) = mpsc::channel(BUFFERED_SIGNALS_MAX);
         tokio::spawn(self.clone().forward_all_signals(sender));
@@ -123,13 +123,13 @@ impl WakeSignals for ClusterStore {
 impl ClusterStore {
     /// Stores the next due time of a lane in one shard. Returns the earliest of all shards, if each
     /// is known and the lane has no suspects.
-    fn merge_lane_head(
+    fn merge_lane_next_due(
         &self,
         shard: usize,
         lane: &Lane,
         due_ms: Option<u64>,
     ) -> Option<LaneNextDue> {
-        self.head_cache(shard)
+        self.next_due_cache(shard)
             .lock()
             .lanes
             .entry(lane.clone())
@@ -139,7 +139,7 @@ impl ClusterStore {
         let used_shards = self.cached_map().used_shards();
         let mut earliest = LaneNextDue::default();
         for shard in used_shards {
-            let next_due = self.head_cache(shard).lock().get(lane)?;
+            let next_due = self.next_due_cache(shard).lock().get(lane)?;
             earliest = earliest.or_earlier(next_due);
         }
 
@@ -170,7 +170,7 @@ impl ClusterStore {
     /// Applies a shard's signals to its cache and passes them on, until the receiver is dropped.
     async fn forward_shard_signals(self, shard: usize, sender: mpsc::Sender<WakeSignal>) {
         let mut signals = self.shard(shard).wakes();
-        let cache = self.head_cache(shard);
+        let cache = self.next_due_cache(shard);
         cache.lock().listeners += 1;
 
         loop {
@@ -183,7 +183,7 @@ impl ClusterStore {
                 WakeSignal::Due { lane, due_ms } => cache.lock().apply_due_signal(lane, *due_ms),
                 WakeSignal::Missed => cache.lock().clear(),
                 WakeSignal::Heads(lanes) => lanes.retain_mut(|(lane, due_ms)| {
-                    let Some(earliest) = self.merge_lane_head(shard, lane, *due_ms) else {
+                    let Some(earliest) = self.merge_lane_next_due(shard, lane, *due_ms) else {
                         return false;
                     };
                     *due_ms = earliest.due_ms;

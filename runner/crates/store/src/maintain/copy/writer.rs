@@ -5,12 +5,12 @@ use std::collections::{HashMap, HashSet};
 use hourhand_core::job::facts::{self, META_FOLLOWS};
 
 use super::baseline::total_entries;
+use super::inventory::{CopyItem, summarize_job};
 use super::plan::{CopyOptions, CopyPlan, CopyPlanStep};
-use super::stage::WriteStage;
-use super::survey::{CopyItem, summarize_job};
+use super::stage::CopyWriteStage;
 use super::{
-    CopyLedger, CopySeries, ExportedJob, ExportedQueue, ExportedState, IMPORT_BYTES_MAX,
-    ImportWrite,
+    CopyLedger, CopySeries, ExportedHandlerStateEntry, ExportedJob, ExportedQueue,
+    IMPORT_BYTES_MAX, ImportWrite,
 };
 use crate::{BatchState, JobChangeOutcome, Store, StoreError};
 
@@ -20,36 +20,36 @@ const CALL_ITEMS_MAX: usize = 150;
 pub const CHANGED: &str = "it changed during the copy: copy again";
 
 /// Maps a shard and record of the source to the target's record. It overrides the series' mapping.
-type RecordNumberMap = HashMap<(usize, u64), u64>;
+type SourceToTargetRecordIds = HashMap<(usize, u64), u64>;
 
 /// The sort key of a write.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct WriteSortKey {
-    stage: WriteStage,
+struct CopyWriteSortKey {
+    stage: CopyWriteStage,
     due_ms: u64,
     position: u64,
 }
 
 /// When a step is written. `None` for the records that the command writes itself.
-fn write_order(step: &CopyPlanStep) -> Option<WriteSortKey> {
+fn write_order(step: &CopyPlanStep) -> Option<CopyWriteSortKey> {
     let is_in_source = step.source.is_some();
     let stage = match step.thing() {
         CopyItem::Record(..) => return None,
-        CopyItem::Pause(_) if is_in_source => WriteStage::Pauses,
-        CopyItem::Pause(_) => WriteStage::Resumes,
-        _ if step.is_of_completed_run => WriteStage::CompletedRuns,
-        CopyItem::State(_) => WriteStage::State,
+        CopyItem::Pause(_) if is_in_source => CopyWriteStage::Pauses,
+        CopyItem::Pause(_) => CopyWriteStage::Resumes,
+        _ if step.is_of_completed_run => CopyWriteStage::CompletedRuns,
+        CopyItem::State(_) => CopyWriteStage::State,
         CopyItem::Batch(batch) if is_in_source && batch.state != BatchState::Open => {
-            WriteStage::ClosedBatches
+            CopyWriteStage::ClosedBatches
         }
-        CopyItem::Batch(_) => WriteStage::Batches,
-        CopyItem::Id(_) => WriteStage::Ids,
+        CopyItem::Batch(_) => CopyWriteStage::Batches,
+        CopyItem::Id(_) => CopyWriteStage::Ids,
         CopyItem::Job(job) if is_in_source => job.stage,
-        CopyItem::Job(_) => WriteStage::Removals,
+        CopyItem::Job(_) => CopyWriteStage::Removals,
     };
 
     let job = step.source_job();
-    Some(WriteSortKey {
+    Some(CopyWriteSortKey {
         stage,
         due_ms: job.map_or(0, |job| job.due_ms),
         position: job.map_or(0, |job| job.position),
@@ -57,7 +57,7 @@ fn write_order(step: &CopyPlanStep) -> Option<WriteSortKey> {
 }
 
 /// The steps that change the target, in the order of their writes. A run's entries stay together.
-fn sorted_writes(plan: &mut CopyPlan) -> Vec<(WriteSortKey, &mut CopyPlanStep)> {
+fn sorted_writes(plan: &mut CopyPlan) -> Vec<(CopyWriteSortKey, &mut CopyPlanStep)> {
     let mut writes = Vec::new();
     for step in plan.steps.values_mut() {
         if step.takes
@@ -137,7 +137,7 @@ impl CopyWriter<'_> {
         let mut written = 0;
         let mut changed_runs = HashSet::new();
         for chunk in chunks {
-            let (WriteSortKey { stage, .. }, _) = chunk[0];
+            let (CopyWriteSortKey { stage, .. }, _) = chunk[0];
             let mut steps = Vec::new();
             for (_, step) in chunk {
                 if step.run_key().is_some_and(|run| changed_runs.contains(run)) {
@@ -148,7 +148,7 @@ impl CopyWriter<'_> {
             }
 
             let done = match stage {
-                WriteStage::Removals => self.remove_jobs(&steps, options).await?,
+                CopyWriteStage::Removals => self.remove_jobs(&steps, options).await?,
                 _ => self.write_items(&mut steps, &records, options).await?,
             };
 
@@ -159,7 +159,7 @@ impl CopyWriter<'_> {
                 match stage {
                     _ if is_done => entries.push(step.entry()),
                     // An id that a job has taken meanwhile need not be remembered.
-                    WriteStage::Ids => {}
+                    CopyWriteStage::Ids => {}
                     _ => {
                         step.leave_out(CHANGED);
                         changed_runs.extend(step.run_key().map(str::to_owned));
@@ -228,14 +228,14 @@ impl CopyWriter<'_> {
     ///
     /// A job that the target has already keeps its record. A job that has replaced another has that
     /// job's record in the source, so it needs a new one if the other job stays in the target.
-    async fn assign_records(&self, plan: &CopyPlan) -> Result<RecordNumberMap, StoreError> {
+    async fn assign_records(&self, plan: &CopyPlan) -> Result<SourceToTargetRecordIds, StoreError> {
         let staying = plan.steps.values().filter(|step| !step.replaces);
         let occupied: HashSet<u64> = staying
             .filter_map(CopyPlanStep::target_job)
             .map(|job| job.record)
             .collect();
 
-        let mut records = RecordNumberMap::new();
+        let mut records = SourceToTargetRecordIds::new();
         for step in plan.steps.values() {
             let Some(job) = step.source_job() else {
                 continue;
@@ -258,7 +258,7 @@ impl CopyWriter<'_> {
     async fn write_items(
         &self,
         steps: &mut [&mut CopyPlanStep],
-        records: &RecordNumberMap,
+        records: &SourceToTargetRecordIds,
         options: CopyOptions,
     ) -> Result<Vec<bool>, StoreError> {
         let jobs = self.reread_jobs(steps).await?;
@@ -339,7 +339,11 @@ impl CopyWriter<'_> {
     }
 
     /// The write that sets a state entry in the target, or deletes it if the source has none.
-    fn prepare_state_write(&self, state: &ExportedState, step: &CopyPlanStep) -> ImportWrite {
+    fn prepare_state_write(
+        &self,
+        state: &ExportedHandlerStateEntry,
+        step: &CopyPlanStep,
+    ) -> ImportWrite {
         let stored = &state.entry.found;
         let expected_version = match step.target_item() {
             Some(CopyItem::State(existing)) => existing.entry.found.version,
@@ -360,7 +364,7 @@ impl CopyWriter<'_> {
         &self,
         mut job: ExportedJob,
         step: &mut CopyPlanStep,
-        records: &RecordNumberMap,
+        records: &SourceToTargetRecordIds,
         options: CopyOptions,
     ) -> ImportWrite {
         let shard = step.source_job().map_or(0, |job| job.shard);

@@ -6,14 +6,17 @@ use std::collections::{BTreeMap, HashMap};
 use hourhand_core::job::facts::ReservedMetadata;
 use hourhand_core::job::{ConcurrencyKey, JobState};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::steps::stored::RunKey;
+use hourhand_core::steps::stored::WorkflowRunKey;
 
 use super::items::CANCELLED_BY_COPY;
 use super::merge::{ABSENT, CopyItemVersion, digest};
-use super::stage::WriteStage;
-use super::{ExportedItem, ExportedJob, ExportedQueue, ExportedState, JobEnd, RememberedId};
+use super::stage::CopyWriteStage;
+use super::{
+    ExportedHandlerStateEntry, ExportedItem, ExportedJob, ExportedJobIdReservation, ExportedQueue,
+    JobEnd,
+};
 use crate::history::{StoredHistoryEvent, letter_of, read_event};
-use crate::records::own::ReservedBucket;
+use crate::records::own::InternalStateBucket;
 use crate::{
     BATCH_MAX, BatchQuery, BatchSnapshot, BatchState, BatchStore, JobRef, MaintenanceStore,
     StoreError,
@@ -46,8 +49,8 @@ pub struct VersionedCopyItem {
 #[derive(Debug, Clone)]
 pub enum CopyItem {
     Job(Box<CopyJobSummary>),
-    Id(RememberedId),
-    State(ExportedState),
+    Id(ExportedJobIdReservation),
+    State(ExportedHandlerStateEntry),
     Batch(Box<BatchSnapshot>),
     Pause(Name),
     /// A [`TOKEN`], [`SCHEDULE`], [`CANARY`] or the list of each [`RELEASE`], with its stored text.
@@ -80,7 +83,7 @@ pub struct CopyJobSummary {
     /// Its name in its store.
     pub name: JobRef,
     pub(super) has_id: bool,
-    pub(super) run_key: RunKey,
+    pub(super) run_key: WorkflowRunKey,
     /// The index of the job's shard in the source.
     pub(super) shard: usize,
     pub record: u64,
@@ -95,7 +98,7 @@ pub struct CopyJobSummary {
     pub taken_back: bool,
     /// The schedule that has enqueued the job.
     pub(super) schedule: Option<Name>,
-    pub(super) stage: WriteStage,
+    pub(super) stage: CopyWriteStage,
     pub(super) last_event: Vec<u8>,
     /// The complete job, if the source can't be read again.
     pub(super) full_job: Option<Box<ExportedJob>>,
@@ -131,9 +134,8 @@ impl StoreInventory {
             for item in &page.items {
                 let is_copied = match item {
                     ExportedItem::Id(id) => id.forget_ms > now_ms,
-                    ExportedItem::State(state) => {
-                        ReservedBucket::named(&state.bucket).is_none_or(ReservedBucket::is_copied)
-                    }
+                    ExportedItem::State(state) => InternalStateBucket::named(&state.bucket)
+                        .is_none_or(InternalStateBucket::is_copied),
                     ExportedItem::Job(_) | ExportedItem::Queue(_) => true,
                 };
                 if is_copied {
@@ -326,7 +328,7 @@ pub(super) fn summarize_job(exported: &ExportedJob, shard: usize) -> (u64, Versi
     let summary = CopyJobSummary {
         name: exported.reference(),
         has_id: exported.has_id,
-        run_key: RunKey::of(job),
+        run_key: WorkflowRunKey::of(job),
         shard,
         record: exported.record,
         position: exported.place,
@@ -337,7 +339,7 @@ pub(super) fn summarize_job(exported: &ExportedJob, shard: usize) -> (u64, Versi
         end: exported.end,
         taken_back: exported.taken_back,
         schedule,
-        stage: WriteStage::for_job(exported),
+        stage: CopyWriteStage::for_job(exported),
         last_event: exported.last_event(),
         full_job: None,
     };
