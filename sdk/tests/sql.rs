@@ -325,3 +325,23 @@ fn a_test_host_answers_statements_and_errors_are_retries() {
         "{unanswered:?}"
     );
 }
+
+fn one_row(columns: &[(&str, Value)]) -> Rows {
+    let mut rows = Rows::default();
+    for (name, value) in columns {
+        rows.columns.push(Column {
+            name: (*name).to_owned(),
+            type_name: "json".to_owned(),
+        });
+        rows.values.push(value.clone());
+    }
+    rows
+}
+
+#[test]
+fn a_json_column_reads_as_raw_value() {
+    let rows = one_row(&[("item", document(TEA))]);
+
+    let raw: Vec<Box<serde_json::value::RawValue>> = rows.read().expect("JSON");
+    assert_eq!(raw[0].get(), TEA);
+}

@@ -99,6 +99,15 @@ fn exit_zero_completes_and_any_other_code_is_shown() {
     });
 }
 
+/// Fails if a new adapter imports another version of `wasi:cli/exit`: see `EXIT_WITH_CODE`.
+#[test]
+fn a_wrapped_module_keeps_its_exit_code() {
+    in_a_guest_runtime(async {
+        let report = run(&exit(7).without_sdk(), &limits(60_000)).await;
+        assert_failed(&report, FailureReason::Exit, "exit code 7");
+    });
+}
+
 #[test]
 fn a_panic_report_reaches_the_record_with_its_place() {
     in_a_guest_runtime(async {

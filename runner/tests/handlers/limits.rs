@@ -511,3 +511,13 @@ fn a_result_over_the_limit_reads_as_output() {
         );
     });
 }
+
+/// Fails if wasmtime rewords its error: see `HOSTCALL_FUEL_EXHAUSTED`.
+#[test]
+fn a_result_that_wasmtime_refuses_to_copy_reads_as_output() {
+    in_a_guest_runtime(async {
+        let huge = guest(ok(0, 20 << 20)).pages(400).without_sdk();
+        let report = run(&huge, &limits(60_000)).await;
+        assert_failed(&report, FailureReason::Output, "output limit");
+    });
+}

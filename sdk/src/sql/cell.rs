@@ -385,6 +385,8 @@ pub(super) fn is_null(value: &Value) -> bool {
 }
 
 /// Whether this is the name of [`Json`](super::Json), or of serde_json's `RawValue`.
+///
+/// The latter is private to serde_json. If its test fails after an upgrade, see `TOKEN` in `raw.rs` there.
 pub(super) fn is_json_wrapper(name: &str) -> bool {
     name == super::value::JSON_NEWTYPE || name.starts_with("$serde_json")
 }

@@ -218,8 +218,10 @@ fn statements_are_refused_with_a_reason(shop: &Shop) {
     ];
     let steps: Vec<Value> = cases.iter().map(|(step, _)| step.clone()).collect();
     let large = bound("select repeat(?, 100000)", json!(["é"]));
+    let wide_row = format!("select {}", ["repeat('x', 900000)"; 21].join(", "));
     let jobs = shop.run_in_order(vec![
         job("autocommit", "refused", &steps),
+        job("read", "wide-row", &[sql(&wide_row)]),
         job("read", "anyway", &[sql("call writes_anyway()")]),
         job("write", "large-receipt", &[shop.write(), large]),
     ]);
@@ -236,6 +238,12 @@ fn statements_are_refused_with_a_reason(shop: &Shop) {
         failure(&jobs["anyway"]).contains("25006"),
         "{:#}",
         jobs["anyway"]
+    );
+    // The driver recognises this error by the library's wording.
+    assert!(
+        failure(&jobs["wide-row"]).contains("a row may have at most"),
+        "{:#}",
+        jobs["wide-row"]
     );
     assert_eq!(result(&jobs["large-receipt"])["attempt"], 1);
     assert_eq!(

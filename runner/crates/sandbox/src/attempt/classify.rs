@@ -29,7 +29,7 @@ const FRAMES_SHOWN: usize = 4;
 const PANIC_LINES_SHOWN: usize = 6;
 
 // Messages of wasmtime. After an upgrade, compare the first with its `component/func/options.rs`.
-// The test below fails with the new text if one of the others changes.
+// For each of them, a test fails with the new text if it changes.
 const HOSTCALL_FUEL_EXHAUSTED: &str = "too much data is being copied";
 const RESOURCE_TABLE_FULL: &str = "resource table has no free keys";
 const TRAP_PREFIX: &str = "wasm trap: ";
