@@ -345,3 +345,16 @@ fn a_json_column_reads_as_raw_value() {
     let raw: Vec<Box<serde_json::value::RawValue>> = rows.read().expect("JSON");
     assert_eq!(raw[0].get(), TEA);
 }
+
+#[test]
+fn a_map_rejects_two_columns_of_one_name_and_names_them() {
+    let rows = one_row(&[("id", Value::Integer(1)), ("id", Value::Integer(2))]);
+
+    let error = rows.read::<BTreeMap<String, i64>>().expect_err("a clash");
+    assert!(
+        error
+            .to_string()
+            .contains(r#"two columns have the name "id""#),
+        "{error}"
+    );
+}

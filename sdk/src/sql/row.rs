@@ -167,7 +167,7 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
         let mut names = BTreeSet::new();
         for Column { name, .. } in self.columns {
             if !names.insert(name) {
-                return Err(de::Error::custom(format_args!(
+                return Err(ColumnDecodeError::new(format!(
                     "two columns have the name {name:?}: rename one with AS"
                 )));
             }

@@ -149,6 +149,10 @@ fn a_candidate_that_fails_is_aborted_and_its_jobs_complete_on_the_stable_version
     };
     here.ok(&["handler", "canary", "versioned", "--percent", "30"]);
     wait_for_runners_with_a_canary(2);
+    let metrics = runners[0].1.get("/metrics").text;
+    let no_failed_load = r#"hourhand_handler_loads_total{outcome="failed"} 0"#;
+    assert!(metrics.contains(no_failed_load), "{metrics}");
+
     // Its only attempt fails on the candidate: the stable version has another one.
     let lines: Vec<String> = (0..300)
         .map(|n| {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
-use hourhand_core::job::{DueTime, NewJob};
+use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
@@ -779,6 +779,7 @@ async fn an_erased_namespace_leaves_no_key() {
     let (store, other) = (fixture.store(), fixture.open("fixture2").await);
     for store in [store, &other] {
         enqueue_one(store, &job("a")).await;
+        enqueue_one(store, &job("a").with_key(ConcurrencyKey::Ordering("k"))).await;
         let token = StoredApiToken {
             name: name("shop"),
             record: "{}".to_owned(),

@@ -23,6 +23,7 @@ impl RedisStore {
 
         for pattern in [
             keys.pattern(),
+            keys.gates_pattern(),
             keys.tokens(),
             keys.minutes_pattern(),
             keys.schedules_pattern(),

@@ -20,7 +20,7 @@ pub struct ModuleLoadCounter {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct CountedModuleLoad {
-    is_active: bool,
+    has_failed: bool,
     file: PathBuf,
     since_ms: u64,
 }
@@ -32,7 +32,7 @@ impl ModuleLoadCounter {
             .iter()
             .filter(|handler| handler.status != HandlerFileStatus::Draining)
             .map(|handler| CountedModuleLoad {
-                is_active: handler.status == HandlerFileStatus::Active,
+                has_failed: handler.status == HandlerFileStatus::Broken,
                 file: handler.file.clone(),
                 since_ms: handler.since_ms,
             })
@@ -41,10 +41,10 @@ impl ModuleLoadCounter {
         let mut loaded = 0;
         let mut failed = 0;
         for new_result in current.difference(&self.counted) {
-            if new_result.is_active {
-                loaded += 1;
-            } else {
+            if new_result.has_failed {
                 failed += 1;
+            } else {
+                loaded += 1;
             }
         }
 
