@@ -152,7 +152,7 @@ mod payloads {
     }
 
     #[test]
-    fn what_does_not_decode_says_why() {
+    fn an_undecodable_payload_fails_with_the_reason() {
         for payload in ["256", "-1", "1 2", "{", "\u{feff}1"] {
             let Outcome::Failed(Failure::Decode(message)) = outcome::<required>(payload) else {
                 panic!()
@@ -281,7 +281,7 @@ mod host {
     }
 
     #[test]
-    fn the_host_is_what_the_test_says() {
+    fn the_handler_sees_the_settings_of_the_test_host() {
         let host = TestHost::new()
             .id("7")
             .queue("slow")
@@ -381,7 +381,7 @@ mod reach {
     }
 
     #[test]
-    fn what_a_handler_did_is_there_after_it() {
+    fn a_completed_attempt_commits_jobs_and_state() {
         let host = TestHost::new().state("n", &40).state("old", "x");
         let run = host.run::<does_everything>("false");
         assert_eq!(run.result::<i64>(), 42);
@@ -430,7 +430,7 @@ mod reach {
     }
 
     #[test]
-    fn what_failed_is_as_if_it_had_not_been() {
+    fn a_failed_attempt_commits_no_jobs_or_state() {
         let run = TestHost::new()
             .state("n", &40)
             .run::<does_everything>("true");
@@ -446,7 +446,7 @@ mod reach {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_as_a_runner_would() {
+    fn the_test_host_rejects_invalid_calls_like_a_runner() {
         TestHost::new()
             .state("text", "x")
             .state("n", &i64::MAX)

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_receiver_says_decides_what_becomes_of_the_job() {
+    fn the_response_status_decides_the_outcome() {
         let ends = |status: u16, retry_after: Option<&'static str>| {
             let host = host().http(move |_| match retry_after {
                 Some(value) => Answer::new(status)

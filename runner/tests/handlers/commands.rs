@@ -8,8 +8,7 @@ use hourhand::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::Grants;
 use hourhand_sandbox::{
     AttemptGrantsAndServices, AttemptStopReason, GuestJob, HandlerFileFormat, HandlerModule,
-    HandlerOrWasiCommand, JobLimits, JobLog, SandboxAttemptReport, StopSignal, WasmEncoding,
-    inspect,
+    JobLimits, JobLog, ModuleEntryPoint, SandboxAttemptReport, StopSignal, WasmEncoding, inspect,
 };
 use wasi_preview1_component_adapter_provider::{
     WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME, WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
@@ -358,7 +357,7 @@ fn a_command_component_runs_as_it_is_and_one_of_another_wasi_is_named() {
         );
         assert_eq!(
             (inspection.encoding, inspection.role),
-            (Some(form), Some(HandlerOrWasiCommand::Command))
+            (Some(form), Some(ModuleEntryPoint::Command))
         );
         let build = inspection.compilation.expect("it loads");
         assert!(

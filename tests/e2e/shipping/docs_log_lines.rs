@@ -7,7 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 
 /// Calls with a text for the log, and the files in which they count. The notes about manifests are logged as they are.
 const CALLS: [(&str, &str); 7] = [
@@ -15,13 +15,19 @@ const CALLS: [(&str, &str); 7] = [
     ("error!(", ""),
     ("note(", "handlers/manifest/"),
     ("notes.push(", "handlers/"),
-    ("narrowing.note(", "sandbox/"),
+    ("narrower.note(", "sandbox/"),
     ("self.note(", "sandbox/grants/"),
     ("notes.push(", "sandbox/grants/"),
 ];
 /// Texts that are made elsewhere: notes about manifests, findings of the doctor, and panics. The page lists what they
 /// can hold.
-const MADE_ELSEWHERE: [&str; 4] = ["{note}", "{warning}", "{text}", "{file}: {text}"];
+const MADE_ELSEWHERE: [&str; 5] = [
+    "{note}",
+    "{name}: {warning}",
+    "{warning}",
+    "{text}",
+    "{file}: {text}",
+];
 
 /// A source file without comments and tests. In the code, the number of each string literal stands for its text.
 struct Source {
@@ -246,9 +252,7 @@ fn every_line_passes_or_names_its_problem() {
         for word in row.split('|').nth(3).unwrap_or_default().split(',') {
             let word = word.trim_matches([' ', '`']);
             let is_problem = troubles.contains(word)
-                || DelayOrProblemCause::ALL
-                    .map(DelayOrProblemCause::as_str)
-                    .contains(&word);
+                || ProblemCause::ALL.map(ProblemCause::as_str).contains(&word);
             assert!(
                 is_problem || ["passes", "advice"].contains(&word),
                 "expected a cause, a trouble, `passes` or `advice` in the third column of\n{row}"
@@ -266,11 +270,14 @@ fn every_line_passes_or_names_its_problem() {
         troubles
     );
     let sources = sources();
+    let code: String = sources
+        .iter()
+        .flat_map(|source| source.code.split_whitespace())
+        .collect();
     for trouble in RunnerProblemKind::ALL {
-        let calls = ["begin", "recur", "set"].map(|verb| format!("Trouble::{trouble:?}.{verb}("));
-        let is_raised = sources
-            .iter()
-            .any(|source| calls.iter().any(|call| source.code.contains(call)));
+        let calls =
+            ["begin", "recur", "set"].map(|verb| format!("RunnerProblemKind::{trouble:?}.{verb}("));
+        let is_raised = calls.iter().any(|call| code.contains(call));
         assert!(is_raised, "no code reports the trouble {trouble}");
     }
 }

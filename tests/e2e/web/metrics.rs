@@ -285,7 +285,7 @@ fn names_exist(page: &str) {
     for (name, kind) in types {
         assert!(
             documented.contains(&format!("| `{name}` | {kind} |")),
-            "docs/reference/metrics.md lacks {name}, a {kind}: give it a series in MetricsPage::specimen"
+            "docs/reference/metrics.md lacks {name}, a {kind}: give it a series in MetricsPageRenderer::specimen"
         );
     }
 }

@@ -28,7 +28,7 @@ use self::process::starting;
 use self::process::stopping::StopSignalListener;
 use self::process::systemd::{RunnerReadiness, SystemdNotifier, SystemdStatusSources};
 use self::releases::release_keeper::ReleaseSynchronizer;
-use self::wiring::{AttemptObserverAndTracer, RunnerComponents, SpawnedLoops};
+use self::wiring::{AttemptListeners, RunnerComponents, SpawnedLoops};
 
 mod canaries;
 mod claim;
@@ -236,7 +236,7 @@ impl Runner {
             started,
             store,
             guest_runtime,
-            AttemptObserverAndTracer { observer, tracer },
+            AttemptListeners { observer, tracer },
             &status,
             &loops,
         )?;

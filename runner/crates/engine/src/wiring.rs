@@ -78,7 +78,7 @@ pub(super) struct SpawnedLoops {
 }
 
 /// The optional listeners to the start and the end of each attempt.
-pub(super) struct AttemptObserverAndTracer {
+pub(super) struct AttemptListeners {
     pub(super) observer: Option<Arc<dyn AttemptObserver>>,
     pub(super) tracer: Option<AttemptTracer>,
 }
@@ -90,7 +90,7 @@ impl RunnerComponents {
         started: RunnerStartupResult,
         store: Arc<dyn Store>,
         guest_runtime: Handle,
-        observers: AttemptObserverAndTracer,
+        observers: AttemptListeners,
         status: &RunnerStatus,
         loops: &LoopMonitor,
     ) -> anyhow::Result<(Self, OutcomeReceiver)> {

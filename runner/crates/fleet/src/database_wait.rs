@@ -6,7 +6,7 @@ use hourhand_util::schema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::delay::DelayOrProblemCause;
+use crate::delay::ProblemCause;
 
 /// Longest cause in a heartbeat, in bytes: all runners read it once a second.
 pub const MESSAGE_BYTES_MAX: usize = 500;
@@ -24,10 +24,10 @@ spelled! {
 
 impl DependencyDownOrBusy {
     /// The reason of jobs that wait for a database in this state.
-    pub fn delay_cause(self) -> DelayOrProblemCause {
+    pub fn delay_cause(self) -> ProblemCause {
         match self {
-            Self::Unavailable => DelayOrProblemCause::UnavailableDatabase,
-            Self::Busy => DelayOrProblemCause::BusyDatabase,
+            Self::Unavailable => ProblemCause::UnavailableDatabase,
+            Self::Busy => ProblemCause::BusyDatabase,
         }
     }
 }

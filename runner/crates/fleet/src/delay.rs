@@ -6,7 +6,7 @@ use serde::Serialize;
 spelled! {
     /// Why a job has not started, or the cause of another problem.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-    pub enum DelayOrProblemCause: Serialize {
+    pub enum ProblemCause: Serialize {
         /// Its due time has not come.
         DueTime = "due_time",
         /// It is a run that sleeps, or waits for an event or for child jobs.
@@ -86,7 +86,7 @@ spelled! {
     }
 }
 
-impl DelayOrProblemCause {
+impl ProblemCause {
     /// Whether its explanation can name runners, modules and databases.
     pub fn is_about_runners(self) -> bool {
         !matches!(

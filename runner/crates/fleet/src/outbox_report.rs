@@ -10,7 +10,7 @@ use hourhand_util::phrases::human_duration;
 use hourhand_util::units::count_with_noun;
 use serde::{Deserialize, Serialize};
 
-use crate::delay::DelayOrProblemCause;
+use crate::delay::ProblemCause;
 
 /// The dashboard and the doctor call a table stuck after this time. Alerts have `alert_after`.
 pub const STUCK_AFTER: Duration = Duration::from_secs(5);
@@ -48,12 +48,12 @@ impl OutboxTableHealthReport {
     }
 
     /// Why its rows wait, if they do.
-    pub fn delay_cause(&self) -> DelayOrProblemCause {
+    pub fn delay_cause(&self) -> ProblemCause {
         match self.obstacle {
-            Some((OutboxDrainFailureSource::Store, _)) => DelayOrProblemCause::UnavailableStore,
-            None if self.is_readable => DelayOrProblemCause::TooSlow,
+            Some((OutboxDrainFailureSource::Store, _)) => ProblemCause::UnavailableStore,
+            None if self.is_readable => ProblemCause::TooSlow,
             Some((OutboxDrainFailureSource::Database, _)) | None => {
-                DelayOrProblemCause::UnavailableDatabase
+                ProblemCause::UnavailableDatabase
             }
         }
     }

@@ -8,7 +8,7 @@ use hourhand_handlers::patterns::{COVERED_KINDS_MAX, covers};
 use hourhand_store::{BrokenModule, Lane, LaneBacklog};
 use hourhand_util::phrases::human_duration;
 
-use crate::delay::DelayOrProblemCause;
+use crate::delay::ProblemCause;
 use crate::liveness::serves_lane;
 use crate::report::{JobStartObstacles, LiveRunner, ReportedFleetLimitUsage};
 use crate::work::{AttemptCounts, KindSlotUsage};
@@ -34,7 +34,7 @@ pub enum LaneWaitReason<'a> {
     BrokenModule(&'a str, &'a BrokenModule),
     /// A database, a webhook's server or an outbox table holds back the jobs. The text follows the
     /// words "waits for".
-    Dependency(DelayOrProblemCause, String),
+    Dependency(ProblemCause, String),
     /// The claims of all its runners fail, the first with this error.
     FailingClaims(&'a str),
     /// The kind is at a fleet-wide limit, other than a rate alone.
@@ -94,22 +94,22 @@ impl<'a> SlotUsageOfLaneRunners<'a> {
 
 impl LaneWaitReason<'_> {
     /// The cause as it appears in JSON.
-    pub fn delay_cause(&self) -> DelayOrProblemCause {
+    pub fn delay_cause(&self) -> ProblemCause {
         match self {
-            Self::NoRunner => DelayOrProblemCause::NoRunner,
+            Self::NoRunner => ProblemCause::NoRunner,
             Self::OtherQueues(_) | Self::NoHandler(_) | Self::TooManyKinds(_) => {
-                DelayOrProblemCause::NoHandler
+                ProblemCause::NoHandler
             }
-            Self::BrokenModule(..) => DelayOrProblemCause::BrokenModule,
+            Self::BrokenModule(..) => ProblemCause::BrokenModule,
             Self::Dependency(delay, _) => *delay,
-            Self::FailingClaims(_) => DelayOrProblemCause::FailingClaims,
-            Self::FleetLimit => DelayOrProblemCause::FleetLimit,
-            Self::Rate { .. } => DelayOrProblemCause::Rate,
-            Self::SlotsFull(_) => DelayOrProblemCause::FullRunners,
-            Self::RunnerLimit(_) => DelayOrProblemCause::Limit,
-            Self::Turn(_) => DelayOrProblemCause::Turn,
-            Self::Failing(_) => DelayOrProblemCause::Failing,
-            Self::TooSlow => DelayOrProblemCause::TooSlow,
+            Self::FailingClaims(_) => ProblemCause::FailingClaims,
+            Self::FleetLimit => ProblemCause::FleetLimit,
+            Self::Rate { .. } => ProblemCause::Rate,
+            Self::SlotsFull(_) => ProblemCause::FullRunners,
+            Self::RunnerLimit(_) => ProblemCause::Limit,
+            Self::Turn(_) => ProblemCause::Turn,
+            Self::Failing(_) => ProblemCause::Failing,
+            Self::TooSlow => ProblemCause::TooSlow,
         }
     }
 
@@ -135,9 +135,7 @@ impl LaneWaitReason<'_> {
     pub fn is_unserved(&self) -> bool {
         matches!(
             self.delay_cause(),
-            DelayOrProblemCause::NoRunner
-                | DelayOrProblemCause::NoHandler
-                | DelayOrProblemCause::BrokenModule
+            ProblemCause::NoRunner | ProblemCause::NoHandler | ProblemCause::BrokenModule
         )
     }
 }
@@ -190,7 +188,7 @@ pub fn why_waiting<'a>(
     }
 
     if let Some(text) = waits_for_outbox(kind, &runners) {
-        return LaneWaitReason::Dependency(DelayOrProblemCause::Outbox, text);
+        return LaneWaitReason::Dependency(ProblemCause::Outbox, text);
     }
     if let Some(reason) = fleet_limit_reason(lane, due_ms, live) {
         return reason;

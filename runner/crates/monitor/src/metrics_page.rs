@@ -17,7 +17,7 @@ use hourhand_fleet::outbox_report::OutboxTableHealthReport;
 use hourhand_handlers::canary::CanaryEventType;
 use hourhand_sandbox::HttpConnectionStats;
 use hourhand_store::records::minutes::{OTHERS, OUTCOMES, STEP_OUTCOMES};
-use hourhand_telemetry::metrics::recorded::RunnerCountersAndHistograms;
+use hourhand_telemetry::metrics::recorded::RecordedRunnerMetrics;
 use hourhand_telemetry::metrics::{DatabaseMetricsSample, OutboxTableMetrics, RunnerSlotCounts};
 use hourhand_telemetry::status::RunnerStatus;
 use parking_lot::Mutex;
@@ -140,7 +140,7 @@ impl MetricsPageRenderer {
 /// All values of one response.
 #[derive(Debug)]
 struct MetricsSnapshot {
-    recorded: RunnerCountersAndHistograms,
+    recorded: RecordedRunnerMetrics,
     slots: Option<RunnerSlotCounts>,
     connections: Option<HttpConnectionStats>,
     databases: Vec<DatabaseMetricsSample>,
@@ -206,7 +206,7 @@ impl MetricsSnapshot {
 
     /// The latency of this runner's claims and heartbeats.
     fn encode_claims(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
-        let RunnerCountersAndHistograms {
+        let RecordedRunnerMetrics {
             claim_latency,
             heartbeat_latency,
             due_together,
@@ -240,7 +240,7 @@ impl MetricsSnapshot {
 
     /// The start delays, durations and outcomes of jobs.
     fn encode_jobs(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
-        let RunnerCountersAndHistograms {
+        let RecordedRunnerMetrics {
             kinds, reclaimed, ..
         } = &self.recorded;
 
@@ -438,7 +438,7 @@ impl MetricsSnapshot {
 
     /// The loads of modules, and the canaries.
     fn encode_handlers(&self, metrics: &mut PrometheusWriter<'_>) -> fmt::Result {
-        let RunnerCountersAndHistograms {
+        let RecordedRunnerMetrics {
             modules_loaded,
             modules_failed,
             ..

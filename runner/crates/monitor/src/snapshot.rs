@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::events::FleetEventRecord;
 use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::report::LiveRunner;
@@ -47,7 +47,7 @@ pub(crate) struct UnreadableSnapshotPart {
     pub name: &'static str,
     pub error: StoreError,
     /// The causes that can't be judged without it.
-    pub causes: &'static [DelayOrProblemCause],
+    pub causes: &'static [ProblemCause],
 }
 
 impl FleetSnapshot {

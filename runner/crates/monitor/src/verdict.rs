@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::differences::{VersionDifference, find_version_differences};
 use hourhand_fleet::events::FleetEventRecord;
 use hourhand_fleet::report::LiveRunner;
@@ -53,7 +53,7 @@ pub struct FleetHealthVerdict {
     pub events: Vec<FleetEventRecord>,
     pub retries: Arc<RetryingJobs>,
     /// The causes whose problems may be missing, because their data is unavailable at the moment.
-    pub(crate) unjudged_causes: Vec<DelayOrProblemCause>,
+    pub(crate) unjudged_causes: Vec<ProblemCause>,
 }
 
 /// Finds all problems in a snapshot, including jobs that wait on purpose.
@@ -78,10 +78,7 @@ pub(crate) fn judge(snapshot: FleetSnapshot) -> FleetHealthVerdict {
         unjudged_causes.extend(part.causes);
     }
     if !unserved::are_handlers_known(&snapshot) {
-        unjudged_causes.extend([
-            DelayOrProblemCause::NoHandler,
-            DelayOrProblemCause::UnservedSchedule,
-        ]);
+        unjudged_causes.extend([ProblemCause::NoHandler, ProblemCause::UnservedSchedule]);
     }
 
     FleetHealthVerdict {
@@ -100,16 +97,12 @@ pub(crate) fn judge(snapshot: FleetSnapshot) -> FleetHealthVerdict {
 fn severity_rank(problem: &FleetProblem) -> impl Ord + use<> {
     let severity = match (problem.state, problem.cause) {
         // A store that refuses or loses jobs is the cause of much else.
-        (_, DelayOrProblemCause::RefusingStore | DelayOrProblemCause::DataLost) => {
-            FleetProblemCategory::Unknown
-        }
+        (_, ProblemCause::RefusingStore | ProblemCause::DataLost) => FleetProblemCategory::Unknown,
         // These jobs aren't due yet.
-        (FleetProblemCategory::Held, DelayOrProblemCause::NoHandler) => {
-            FleetProblemCategory::Broken
-        }
+        (FleetProblemCategory::Held, ProblemCause::NoHandler) => FleetProblemCategory::Broken,
         (state, _) => state,
     };
-    let is_past = problem.cause == DelayOrProblemCause::DeadLetters;
+    let is_past = problem.cause == ProblemCause::DeadLetters;
 
     (
         severity,

@@ -59,7 +59,7 @@ pub use module::format::HandlerFileFormat;
 pub use module::handler_metadata::{BuildTimeEnvRead, HandlerMetadata, RequestedGrants};
 pub use module::inspect::{ModuleInspection, check_sections, inspect, read_handler_metadata};
 pub use module::load::{CompilationInfo, HandlerModule, ModuleLoadError, sha256_of};
-pub use module::module_info::{HandlerOrWasiCommand, WasmEncoding};
+pub use module::module_info::{ModuleEntryPoint, WasmEncoding};
 pub use module::script::{SCRIPT_BYTES_MAX, SqlScript, SqlScriptCheckError, check_script};
 pub use module::snapshot::{InterpreterSnapshotError, PreparedInterpreter};
 pub use scrub::SecretScrubber;

@@ -25,7 +25,7 @@ pub use loads::{ModuleLoadCounter, ModuleLoadCounts};
 pub use outboxes::{
     DrainedOutboxRowCounts, OutboxMonitorRegistry, OutboxTableMetrics, OutboxTableMonitor,
 };
-use recorded::{EnqueueRejectionReason, RunnerCountersAndHistograms};
+use recorded::{EnqueueRejectionReason, RecordedRunnerMetrics};
 
 /// The maximum number of canaries with a series of their own.
 const CANARIES_MAX: usize = 100;
@@ -34,7 +34,7 @@ const CANARIES_MAX: usize = 100;
 #[derive(Default)]
 pub struct RunnerMetrics {
     /// One lock is enough: each loop takes it only once for each call of the store.
-    recorded: Mutex<RunnerCountersAndHistograms>,
+    recorded: Mutex<RecordedRunnerMetrics>,
     slots: OnceLock<Box<dyn Fn() -> RunnerSlotCounts + Send + Sync>>,
     /// It counts the connections of handlers. Weak, so that it ends with the runner.
     sandbox: OnceLock<Weak<Sandbox>>,
@@ -65,7 +65,7 @@ pub struct RunnerSlotCounts {
 
 impl RunnerMetrics {
     /// A copy of the counters and histograms.
-    pub fn snapshot(&self) -> RunnerCountersAndHistograms {
+    pub fn snapshot(&self) -> RecordedRunnerMetrics {
         self.recorded.lock().clone()
     }
 

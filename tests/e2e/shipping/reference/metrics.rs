@@ -58,7 +58,7 @@ impl<'a> Metric<'a> {
         let (name, help) = help.split_once(' ').expect("a name and a help");
         assert!(
             !series.is_empty(),
-            "the labels of {name} are unknown: give it a series in MetricsPage::specimen"
+            "the labels of {name} are unknown: give it a series in MetricsPageRenderer::specimen"
         );
         let mut labels: Vec<(&str, Vec<&str>)> = Vec::new();
         let pairs = series

@@ -2,7 +2,7 @@
 
 use hourhand_core::job::{BlockedByKey, ConcurrencyKey, JobState, JobView};
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::why_waiting::{
     LaneWaitReason, SlotUsageOfLaneRunners, too_many_kinds_message, why_waiting,
@@ -20,7 +20,7 @@ use serde::Serialize;
 pub struct WaitReasonOut {
     /// For programs: the word stays the same.
     #[schemars(with = "schema::WaitReasonSchema")]
-    pub reason: DelayOrProblemCause,
+    pub reason: ProblemCause,
     /// For people, with what helps. It follows the words "waits for".
     pub message: String,
 }
@@ -55,20 +55,20 @@ pub fn wait_reasons(
             "its due time"
         };
         add(
-            DelayOrProblemCause::DueTime,
+            ProblemCause::DueTime,
             format!("{moment}, {}", rfc3339(view.due_ms)),
         );
     }
     if let Some(text) = describe_key_wait(view, predecessor) {
-        add(DelayOrProblemCause::Key, text);
+        add(ProblemCause::Key, text);
     }
     if let Some(message) = describe_missing_step_support(view, live) {
-        add(DelayOrProblemCause::Versions, message);
+        add(ProblemCause::Versions, message);
     }
     if is_queue_paused {
         let queue = &lane.queue;
         let text = format!("its queue, which is paused: hourhand queue resume {queue}");
-        add(DelayOrProblemCause::PausedQueue, text);
+        add(ProblemCause::PausedQueue, text);
     }
 
     let ready_since_ms = view.due_ms.max(view.job.enqueued_ms);
@@ -81,7 +81,7 @@ pub fn wait_reasons(
     let could_start_now = waits.is_empty();
     let is_outage = matches!(
         cause.delay_cause(),
-        DelayOrProblemCause::UnavailableDatabase | DelayOrProblemCause::UnavailableOrigin
+        ProblemCause::UnavailableDatabase | ProblemCause::UnavailableOrigin
     );
     if could_start_now || cause.is_unserved() || is_outage {
         waits.push(WaitReasonOut {

@@ -2,7 +2,7 @@
 
 use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::report::{LiveRunner, live_runners};
 use hourhand_fleet::work::{AttemptCounts, RECENT_MINUTES};
 use hourhand_store::checks::{is_lasting_name_of, lasting_name};
@@ -197,18 +197,15 @@ pub async fn read_wait_reasons(
             .history
             .last()
             .is_some_and(|event| event.event == "rescheduled");
-        waits.retain(|wait| wait.reason != DelayOrProblemCause::DueTime || was_rescheduled);
-        waits.insert(0, wait(DelayOrProblemCause::Step, message));
+        waits.retain(|wait| wait.reason != ProblemCause::DueTime || was_rescheduled);
+        waits.insert(0, wait(ProblemCause::Step, message));
     }
     if let Some(earlier) = unfinished_earlier_job(store, view).await? {
-        waits.insert(
-            0,
-            wait(DelayOrProblemCause::Key, earlier_job_text(&earlier)),
-        );
+        waits.insert(0, wait(ProblemCause::Key, earlier_job_text(&earlier)));
     }
     if let Some(by_ms) = missed_start_deadline_ms(store, view, now_ms).await? {
         let message = format!("a runner to end it: it can't start by {}", rfc3339(by_ms));
-        waits.insert(0, wait(DelayOrProblemCause::Expired, message));
+        waits.insert(0, wait(ProblemCause::Expired, message));
     }
 
     Ok((waits, now_ms))

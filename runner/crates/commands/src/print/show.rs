@@ -331,7 +331,7 @@ mod tests {
             at_us: 1_796_115_601_002_000,
         });
         let waits = [WaitReasonOut {
-            reason: hourhand_fleet::delay::DelayOrProblemCause::NoRunner,
+            reason: hourhand_fleet::delay::ProblemCause::NoRunner,
             message: "a runner: none is live".to_owned(),
         }];
         print_job_details(&mut out, &view, &waits, &[], view.due_ms + 60_000);

@@ -7,7 +7,7 @@ use clap::Args;
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_monitor::verdict::{EXPIRED_MIN, FleetProblem, FleetProblemCategory};
 use hourhand_monitor::verdict_cache::HealthVerdictCache;
 use hourhand_store::maintain::examination::{DiagnosticValue, DiagnosticValues};
@@ -222,14 +222,14 @@ fn fails_strict(problem: &FleetProblem) -> bool {
         // Scripts run the doctor before the runners start, and while they are replaced.
         (
             _,
-            DelayOrProblemCause::NoRunner
-            | DelayOrProblemCause::NoHandler
-            | DelayOrProblemCause::Versions
-            | DelayOrProblemCause::LostRunner,
+            ProblemCause::NoRunner
+            | ProblemCause::NoHandler
+            | ProblemCause::Versions
+            | ProblemCause::LostRunner,
         ) => false,
         // A healthy fleet gets bad jobs too.
-        (_, DelayOrProblemCause::DeadLetters | DelayOrProblemCause::RefusedRows) => false,
-        (_, DelayOrProblemCause::Expired) if problem.size < EXPIRED_MIN => false,
+        (_, ProblemCause::DeadLetters | ProblemCause::RefusedRows) => false,
+        (_, ProblemCause::Expired) if problem.size < EXPIRED_MIN => false,
         (FleetProblemCategory::Late, _) => problem.age >= Some(LATE_MAX),
         (state, _) => state != FleetProblemCategory::Waiting,
     }
@@ -368,52 +368,42 @@ mod tests {
         for (state, cause, seconds, fails) in [
             (
                 FleetProblemCategory::Late,
-                DelayOrProblemCause::FullRunners,
+                ProblemCause::FullRunners,
                 42,
                 true,
             ),
             (
                 FleetProblemCategory::Late,
-                DelayOrProblemCause::FullRunners,
+                ProblemCause::FullRunners,
                 2,
                 false,
             ),
             (
                 FleetProblemCategory::Late,
-                DelayOrProblemCause::NoRunner,
+                ProblemCause::NoRunner,
                 42,
                 false,
             ),
             (
                 FleetProblemCategory::Failing,
-                DelayOrProblemCause::Failing,
+                ProblemCause::Failing,
                 0,
                 true,
             ),
             (
                 FleetProblemCategory::Failing,
-                DelayOrProblemCause::Expired,
+                ProblemCause::Expired,
                 0,
                 false,
             ),
-            (
-                FleetProblemCategory::Held,
-                DelayOrProblemCause::HeldKey,
-                0,
-                true,
-            ),
+            (FleetProblemCategory::Held, ProblemCause::HeldKey, 0, true),
             (
                 FleetProblemCategory::Broken,
-                DelayOrProblemCause::Versions,
+                ProblemCause::Versions,
                 42,
                 false,
             ),
-            (
-                FleetProblemCategory::Waiting,
-                DelayOrProblemCause::Rate,
-                42,
-                false,
-            ),
+            (FleetProblemCategory::Waiting, ProblemCause::Rate, 42, false),
         ] {
             let problem = FleetProblem {
                 state,

@@ -238,7 +238,7 @@ impl JobClaimer {
                 drop(restore_guard);
                 return match claim_error {
                     ClaimError::NeedsHeartbeat => self.heartbeat_before_claim().await,
-                    ClaimError::Store(error) => self.back_off_after_error("claim", &error),
+                    ClaimError::Store(error) => self.on_claim_error(&error),
                 };
             }
         };
@@ -517,21 +517,27 @@ impl JobClaimer {
         }
     }
 
+    /// Records a claim that may have leased jobs despite its error, and returns the backoff.
+    fn on_claim_error(&mut self, error: &StoreError) -> ClaimerWait {
+        let had_no_effect = matches!(
+            error,
+            StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_)
+        );
+        if !had_no_effect {
+            // Record the loss before ending the claim, or a shutdown might see neither a pending
+            // nor a lost claim.
+            self.session.record_lost_claim();
+        }
+
+        self.back_off_after_error("claim", error)
+    }
+
     /// Reports the failed store call `verb`, ends the claim, and returns the backoff.
     fn back_off_after_error(&mut self, verb: &'static str, error: &StoreError) -> ClaimerWait {
         self.store_handle.health.record_failure(verb, error);
         self.lane_watcher.served.obstacles.on_claim_failed(error);
         self.health.record_failure(error);
 
-        let had_no_effect = matches!(
-            error,
-            StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_)
-        );
-        if verb == "claim" && !had_no_effect {
-            // Record the loss before ending the claim, or a shutdown might see neither a pending
-            // nor a lost claim.
-            self.session.record_lost_claim();
-        }
         self.session.end_claim();
         ClaimerWait::Backoff(self.retry_delay.after_failure())
     }

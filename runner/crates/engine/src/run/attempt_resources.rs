@@ -20,7 +20,7 @@ use super::webhook_key;
 use super::webhook_run::WebhookAttempt;
 use crate::shared::active_job::ActiveJob;
 
-pub(super) struct AttemptSqlAndWebhookState<'a> {
+pub(super) struct AttemptResources<'a> {
     executor: &'a JobExecutor,
     job: &'a Arc<ActiveJob>,
     handler: &'a Handler,
@@ -28,7 +28,7 @@ pub(super) struct AttemptSqlAndWebhookState<'a> {
     webhook: Option<Box<WebhookAttempt<'a>>>,
 }
 
-impl<'a> AttemptSqlAndWebhookState<'a> {
+impl<'a> AttemptResources<'a> {
     /// Acquires what the handler needs, and adds metadata to `guest_job`. `None` if the job must be
     /// released.
     ///

@@ -57,7 +57,7 @@ impl<J: Send + 'static> ExecutorPool<J> {
     /// Whether all guest threads have work now.
     pub(crate) fn is_saturated(&self) -> bool {
         let metrics = self.runtime.metrics();
-        // The count is odd while a thread sleeps.
+        // Tokio documents that this count is odd while the thread is parked.
         (0..metrics.num_workers())
             .all(|thread| metrics.worker_park_unpark_count(thread).is_multiple_of(2))
     }

@@ -13,7 +13,7 @@ use hourhand_handlers::route::{HandlerVersionRoute, RoutingWaitReason};
 use hourhand_sandbox::SandboxAttemptReport;
 use hourhand_store::{AttemptDetails, ClaimedJob, Settlement};
 
-use super::attempt_resources::AttemptSqlAndWebhookState;
+use super::attempt_resources::AttemptResources;
 use super::deadline::{self, JobExpiryStatus};
 use super::executor::{JobExecutor, JobWithExecutor};
 use super::finished_attempt::FinishedAttempt;
@@ -29,7 +29,7 @@ use crate::random_unit;
 use crate::settle::pending_outcomes::settlement_bytes;
 use crate::shared::active_job::ActiveJob;
 use crate::steps::call::send_result;
-use crate::steps::turn::{SettlementWithNewStep, WorkflowStepDriver};
+use crate::steps::turn::{AttemptSettlement, WorkflowStepDriver};
 
 /// Runs a job on a guest thread, and sends its outcome to be settled. A panic of the runner costs
 /// the job an attempt, never the slot.
@@ -90,8 +90,8 @@ fn free_slot(executor: &JobExecutor, job: &ActiveJob, settlement: &Settlement) {
 }
 
 /// The result of an attempt that releases its job without a run in the history.
-fn released(executor: &JobExecutor, job: &ActiveJob) -> SettlementWithNewStep {
-    SettlementWithNewStep {
+fn released(executor: &JobExecutor, job: &ActiveJob) -> AttemptSettlement {
+    AttemptSettlement {
         settlement: executor.retention.release(job),
         step: None,
     }
@@ -137,7 +137,7 @@ async fn finish_without_new_work(
     job: &Arc<ActiveJob>,
     handler: &Arc<Handler>,
     start_by_ms: u64,
-) -> SettlementWithNewStep {
+) -> AttemptSettlement {
     let started_at = monotonic();
     let started_boot_time = boot_time();
 
@@ -167,7 +167,7 @@ async fn finish_without_new_work(
             return released(executor, job);
         }
         None => {
-            return SettlementWithNewStep {
+            return AttemptSettlement {
                 settlement: deadline::expired_settlement(executor, job, start_by_ms),
                 step: None,
             };
@@ -189,7 +189,7 @@ async fn finish_without_new_work(
         .retention
         .settlement(job, Some(handler), outcome, Some(details));
     settlement.effects = report.effects;
-    SettlementWithNewStep {
+    AttemptSettlement {
         settlement,
         step: report.step,
     }
@@ -247,11 +247,10 @@ async fn run_attempt(
     executor: &Arc<JobExecutor>,
     job: &Arc<ActiveJob>,
     route: HandlerVersionRoute,
-) -> SettlementWithNewStep {
+) -> AttemptSettlement {
     let handler = &route.handler;
     let mut guest_job = build_guest_job(job, handler);
-    let Some(resources) =
-        AttemptSqlAndWebhookState::acquire(executor, job, &route, &mut guest_job).await
+    let Some(resources) = AttemptResources::acquire(executor, job, &route, &mut guest_job).await
     else {
         return released(executor, job);
     };
@@ -341,7 +340,7 @@ async fn run_attempt(
         .retention
         .settlement(job, Some(handler), outcome, Some(details));
     settlement.effects = report.effects;
-    SettlementWithNewStep {
+    AttemptSettlement {
         settlement,
         step: report.step,
     }

@@ -32,7 +32,7 @@ use crate::shared::active_job::ActiveJob;
 const RECHECK_DELAY_MS: u64 = 1_000;
 
 /// The settlement of an attempt as if it were a whole job, and its step.
-pub(crate) struct SettlementWithNewStep {
+pub(crate) struct AttemptSettlement {
     pub(crate) settlement: Settlement,
     pub(crate) step: Option<Box<AttemptedWorkflowStep>>,
 }
@@ -61,7 +61,7 @@ impl WorkflowStepDriver {
     /// Makes the run's next step with `attempt`, unless it still waits.
     pub(crate) fn advance_run(
         self,
-        attempt: impl Future<Output = SettlementWithNewStep>,
+        attempt: impl Future<Output = AttemptSettlement>,
     ) -> impl Future<Output = Settlement> {
         let has_expired = false;
         self.advance(attempt, has_expired)
@@ -70,7 +70,7 @@ impl WorkflowStepDriver {
     /// Like [`Self::advance_run`], but an expired run doesn't wait.
     pub(crate) fn advance_expired_run(
         self,
-        attempt: impl Future<Output = SettlementWithNewStep>,
+        attempt: impl Future<Output = AttemptSettlement>,
     ) -> impl Future<Output = Settlement> {
         let has_expired = true;
         self.advance(attempt, has_expired)
@@ -78,7 +78,7 @@ impl WorkflowStepDriver {
 
     async fn advance(
         self,
-        attempt: impl Future<Output = SettlementWithNewStep>,
+        attempt: impl Future<Output = AttemptSettlement>,
         has_expired: bool,
     ) -> Settlement {
         let advancing = async {
@@ -206,10 +206,10 @@ impl WorkflowStepDriver {
     async fn settle_attempt(
         &self,
         mut run: StoredWorkflowRun,
-        attempted: SettlementWithNewStep,
+        attempted: AttemptSettlement,
         is_retried: bool,
     ) -> Result<Settlement, StoreError> {
-        let SettlementWithNewStep {
+        let AttemptSettlement {
             mut settlement,
             step: new_step,
         } = attempted;

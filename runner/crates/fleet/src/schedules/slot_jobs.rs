@@ -9,7 +9,7 @@ use hourhand_handlers::schedule::{
 };
 use hourhand_store::{FindJobs, JobRef, QueueSelection, Store, StoreError};
 
-use crate::delay::DelayOrProblemCause;
+use crate::delay::ProblemCause;
 use crate::liveness::{is_lane_served, serving_runners};
 use crate::runners;
 use crate::why_waiting::{LaneWaitReason, why_waiting};
@@ -188,7 +188,7 @@ pub async fn find_piling_up<'a>(
         } else if has_runners && !is_lane_served(kind, queue, &sessions, counts.now_ms) {
             format!("no live runner serves kind {kind} in queue {queue}")
         } else if let LaneWaitReason::Dependency(
-            DelayOrProblemCause::UnavailableDatabase | DelayOrProblemCause::UnavailableOrigin,
+            ProblemCause::UnavailableDatabase | ProblemCause::UnavailableOrigin,
             _,
         ) = why_waiting(&record.lane(), None, &runners)
         {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_util::phrases::human_duration;
 
-use crate::delay::DelayOrProblemCause;
+use crate::delay::ProblemCause;
 use crate::report::LiveRunner;
 
 /// Why a kind waits for a database, with a text that follows the words "waits for". `runners` are those that take its
@@ -13,7 +13,7 @@ use crate::report::LiveRunner;
 pub(super) fn waits_for_database(
     kind: &Name,
     runners: &[&LiveRunner],
-) -> Option<(DelayOrProblemCause, String)> {
+) -> Option<(ProblemCause, String)> {
     // `Unavailable` sorts before `Busy`. Each runner's worst wait counts, and of these the mildest.
     let mut waits = Vec::new();
     for runner in runners {
@@ -39,7 +39,7 @@ pub(super) fn waits_for_database(
 pub(super) fn waits_for_origin(
     kind: &Name,
     runners: &[&LiveRunner],
-) -> Option<(DelayOrProblemCause, String)> {
+) -> Option<(ProblemCause, String)> {
     let mut waits = Vec::new();
     for runner in runners {
         let wait = runner
@@ -51,9 +51,9 @@ pub(super) fn waits_for_origin(
     let (runner, wait) = waits.into_iter().max_by_key(|(_, wait)| wait.state)?;
 
     let delay = if wait.is_unavailable() {
-        DelayOrProblemCause::UnavailableOrigin
+        ProblemCause::UnavailableOrigin
     } else {
-        DelayOrProblemCause::BusyOrigin
+        ProblemCause::BusyOrigin
     };
     let text = format!(
         "{}, which is {} on {runner}: {}",
@@ -112,11 +112,11 @@ mod tests {
         let text = "database shop, which is unavailable on host:7: why".to_owned();
         assert_eq!(
             reason("a", &[&down, &down]),
-            Some((DelayOrProblemCause::UnavailableDatabase, text))
+            Some((ProblemCause::UnavailableDatabase, text))
         );
         assert_eq!(
             reason("b", &[&busy, &down]).map(|wait| wait.0),
-            Some(DelayOrProblemCause::BusyDatabase)
+            Some(ProblemCause::BusyDatabase)
         );
         assert_eq!(
             [

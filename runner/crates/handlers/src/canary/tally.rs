@@ -126,6 +126,7 @@ impl CanaryAttemptTally {
     }
 
     fn add_minute(&mut self, counts: &KindMinuteCounts) {
+        // The stored order, as `KindMinuteCounts::of_canary` writes it.
         let [
             completed,
             failed,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::open_alert::{AlertCategory, OpenAlert};
 
 use crate::verdict::{FleetProblem, FleetProblemCategory};
@@ -22,7 +22,7 @@ pub(super) fn alert_covers_problem(
     let has_same_cause = alert.cause.as_deref() == Some(problem.cause.as_str());
 
     match alert.alert {
-        AlertCategory::Claims => problem.cause == DelayOrProblemCause::FailingClaims,
+        AlertCategory::Claims => problem.cause == ProblemCause::FailingClaims,
         AlertCategory::Overdue | AlertCategory::Outbox if problem.age < Some(alert_after / 2) => {
             false
         }
@@ -46,17 +46,17 @@ mod tests {
     #[test]
     fn a_shared_alert_lasts_while_any_problem_of_its_sort_does() {
         let late = FleetProblem {
-            cause: DelayOrProblemCause::NoHandler,
+            cause: ProblemCause::NoHandler,
             ..problems_of_late_job(60_000).remove(0)
         };
         let paused = FleetProblem {
             state: FleetProblemCategory::Held,
-            cause: DelayOrProblemCause::PausedQueue,
+            cause: ProblemCause::PausedQueue,
             ..late.clone()
         };
         let differs = FleetProblem {
             state: FleetProblemCategory::Broken,
-            cause: DelayOrProblemCause::Versions,
+            cause: ProblemCause::Versions,
             ..late.clone()
         };
         for (key, subject, cause, urgent, expected) in [
@@ -77,21 +77,21 @@ mod tests {
             (
                 "s/runners",
                 AlertCategory::Overdue,
-                Some(DelayOrProblemCause::NoRunner),
+                Some(ProblemCause::NoRunner),
                 true,
                 [false; 3],
             ),
             (
                 "s/overdue/other",
                 AlertCategory::Overdue,
-                Some(DelayOrProblemCause::NoHandler),
+                Some(ProblemCause::NoHandler),
                 true,
                 [false; 3],
             ),
             (
                 "s/versions",
                 AlertCategory::Versions,
-                Some(DelayOrProblemCause::Versions),
+                Some(ProblemCause::Versions),
                 false,
                 [false, false, true],
             ),

@@ -2,7 +2,7 @@
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::FailureReason;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::open_alert::{AlertCategory, OpenAlert};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
@@ -46,7 +46,7 @@ pub(super) struct AlertMessage {
     pub(super) alert: AlertCategory,
     /// The state of its problem. A message about a canary has no problem.
     pub(super) state: Option<FleetProblemCategory>,
-    pub(super) cause: Option<DelayOrProblemCause>,
+    pub(super) cause: Option<ProblemCause>,
     pub(super) next_step: Option<String>,
     pub(super) size: Option<u64>,
     /// The kind, module, schedule or database that its problem is about.
@@ -161,7 +161,7 @@ impl AlertMessage {
             ($level:ident, $prefix:literal) => {
                 tracing::$level!(
                     alert = self.alert.as_str(),
-                    cause = self.cause.map(DelayOrProblemCause::as_str),
+                    cause = self.cause.map(ProblemCause::as_str),
                     queue = self.queue.as_ref().map(Name::as_str),
                     kind = self.kind.as_ref().map(Name::as_str),
                     overdue = self.overdue,

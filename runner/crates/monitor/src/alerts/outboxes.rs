@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::open_alert::AlertCategory;
 use hourhand_fleet::outbox_report::{OutboxTableHealthReport, refused_rows};
 
@@ -146,9 +146,8 @@ impl OutboxTableAlertState {
             .dispatcher
             .firing_message(&message.key)
             .and_then(|open| open.cause);
-        let is_reported = open_cause.is_some_and(|cause| {
-            [cause, DelayOrProblemCause::TooSlow].contains(&report.delay_cause())
-        });
+        let is_reported = open_cause
+            .is_some_and(|cause| [cause, ProblemCause::TooSlow].contains(&report.delay_cause()));
         if !is_reported {
             publisher.publish(message);
         }

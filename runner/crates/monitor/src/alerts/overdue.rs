@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 
 use crate::verdict::FleetProblem;
 
@@ -40,11 +40,7 @@ pub(super) struct OverdueQueue<'a> {
 
 /// Whether its jobs keep to a limit over all runners.
 pub(super) fn waits_for_fleet_limit(problem: &FleetProblem) -> bool {
-    problem.is_on_time()
-        && matches!(
-            problem.cause,
-            DelayOrProblemCause::Rate | DelayOrProblemCause::FleetLimit
-        )
+    problem.is_on_time() && matches!(problem.cause, ProblemCause::Rate | ProblemCause::FleetLimit)
 }
 
 fn affected_lanes(problem: &FleetProblem) -> impl Iterator<Item = (Name, Name)> {
@@ -147,7 +143,7 @@ impl LateQueueDetector {
             (
                 delay >= Some(self.alert_after),
                 problem.is_urgent(),
-                problem.cause != DelayOrProblemCause::NoHandler,
+                problem.cause != ProblemCause::NoHandler,
                 delay,
             )
         };
@@ -223,7 +219,7 @@ mod tests {
         let start = monotonic();
         let mut limited = problems_of_late_job(1_200_000);
         limited[0].state = crate::verdict::FleetProblemCategory::Waiting;
-        limited[0].cause = DelayOrProblemCause::Rate;
+        limited[0].cause = ProblemCause::Rate;
         detector.find_stuck_queues(&limited, start);
         let is_found = |s| {
             !detector

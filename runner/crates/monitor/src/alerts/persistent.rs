@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::troubles;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::open_alert::AlertCategory;
 use hourhand_util::phrases::abbreviated_list;
 
@@ -35,7 +35,7 @@ pub(super) struct PersistentProblemAlerter {
 
 struct TrackedProblemAlert {
     subject: AlertCategory,
-    cause: DelayOrProblemCause,
+    cause: ProblemCause,
     /// The queue, kind or file that the alert is about; `None` if several problems share it.
     target: Option<String>,
     /// When it may next be sent.
@@ -90,7 +90,7 @@ fn target_name(problem: &FleetProblem) -> &str {
 
 /// The subject of a problem's alert; `None` if other rules decide about it.
 fn alert_subject(problem: &FleetProblem) -> Option<AlertCategory> {
-    use DelayOrProblemCause::*;
+    use ProblemCause::*;
     match (problem.state, problem.cause) {
         // An alert about the webhook could only arrive once the webhook works again.
         _ if problem.is_runner_problem(troubles::RunnerProblemKind::AlertWebhook) => None,
@@ -201,7 +201,7 @@ impl PersistentProblemAlerter {
         };
 
         // Expired jobs are a problem only for some minutes, which `alert_after` can exceed.
-        let delay = if cause == DelayOrProblemCause::Expired {
+        let delay = if cause == ProblemCause::Expired {
             self.alert_after.min(EXPIRED_WAIT_MAX)
         } else {
             self.alert_after
@@ -231,10 +231,10 @@ fn continues_as_other_problem(alert: &TrackedProblemAlert, problems: &[FleetProb
         .iter()
         .filter(|problem| target.is_empty() || target == target_name(problem))
         .any(|problem| match alert.cause {
-            DelayOrProblemCause::NoHandler | DelayOrProblemCause::NoRunner => {
+            ProblemCause::NoHandler | ProblemCause::NoRunner => {
                 problem.is_overdue() && problem.cause == alert.cause
             }
-            DelayOrProblemCause::Failing => problem.cause == DelayOrProblemCause::Retrying,
+            ProblemCause::Failing => problem.cause == ProblemCause::Retrying,
             _ => false,
         })
 }
@@ -282,40 +282,40 @@ fn resolution_text(alert: &TrackedProblemAlert) -> String {
     };
 
     match cause {
-        DelayOrProblemCause::HeldKey => {
+        ProblemCause::HeldKey => {
             format!("no dead letter holds jobs of queue {target} any more")
         }
-        DelayOrProblemCause::NoHandler => {
+        ProblemCause::NoHandler => {
             format!("no job of queue {target} lacks a handler any more")
         }
-        DelayOrProblemCause::NoRunner => "no job lacks a runner any more".to_owned(),
-        DelayOrProblemCause::DataLost => {
+        ProblemCause::NoRunner => "no job lacks a runner any more".to_owned(),
+        ProblemCause::DataLost => {
             "the events have no unacknowledged loss of data any more".to_owned()
         }
-        DelayOrProblemCause::LostRunner => "lost runners are no longer reported".to_owned(),
-        DelayOrProblemCause::SkippedSchedule => {
+        ProblemCause::LostRunner => "lost runners are no longer reported".to_owned(),
+        ProblemCause::SkippedSchedule => {
             format!("schedule {target} is no longer blocked, or that is acknowledged")
         }
-        DelayOrProblemCause::RefusedEnqueues => {
+        ProblemCause::RefusedEnqueues => {
             format!("enqueues are no longer refused with status {target}")
         }
-        DelayOrProblemCause::RefusingStore => "the store takes new jobs again".to_owned(),
-        DelayOrProblemCause::Trouble
-        | DelayOrProblemCause::IgnoredFile
-        | DelayOrProblemCause::NotGranted
-        | DelayOrProblemCause::UnservedSchedule
-        | DelayOrProblemCause::StoreAtRisk => {
+        ProblemCause::RefusingStore => "the store takes new jobs again".to_owned(),
+        ProblemCause::Trouble
+        | ProblemCause::IgnoredFile
+        | ProblemCause::NotGranted
+        | ProblemCause::UnservedSchedule
+        | ProblemCause::StoreAtRisk => {
             format!("the problem {cause} ({target}) has ended")
         }
-        DelayOrProblemCause::Failing => format!("kind {target} has few or no new failures"),
-        DelayOrProblemCause::Expired => format!("kind {target} has few or no newly expired jobs"),
-        DelayOrProblemCause::Retrying => {
+        ProblemCause::Failing => format!("kind {target} has few or no new failures"),
+        ProblemCause::Expired => format!("kind {target} has few or no newly expired jobs"),
+        ProblemCause::Retrying => {
             format!("long retries of kind {target} are no longer reported")
         }
-        DelayOrProblemCause::UnavailableDatabase => {
+        ProblemCause::UnavailableDatabase => {
             format!("no live runner finds database {target} unavailable any more")
         }
-        DelayOrProblemCause::UnavailableOrigin => {
+        ProblemCause::UnavailableOrigin => {
             format!("no live runner finds {target} unavailable any more")
         }
         _ => format!("no live runner fails to load {target} any more"),
@@ -420,7 +420,7 @@ mod tests {
             let queue = Some(name(&format!("q{n}")));
             FleetProblem {
                 state: FleetProblemCategory::Held,
-                cause: DelayOrProblemCause::HeldKey,
+                cause: ProblemCause::HeldKey,
                 queue,
                 ..problems_of_late_job(9_000).remove(0)
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::liveness::{is_live, serving_runners};
 use hourhand_fleet::open_alert::AlertCategory;
 use hourhand_fleet::report::LiveRunner;
@@ -81,8 +81,7 @@ impl LateQueueAlerter {
             .iter()
             .any(|session| has_started(session, reading_ms));
         let mut causes = verdict.problems.iter().map(|problem| problem.cause);
-        if has_no_runner
-            && (is_runner || causes.any(|cause| cause == DelayOrProblemCause::FailingClaims))
+        if has_no_runner && (is_runner || causes.any(|cause| cause == ProblemCause::FailingClaims))
         {
             // Runners only seem lost, because their heartbeats fail. The alert about the claims or
             // the store covers that.
@@ -102,7 +101,7 @@ impl LateQueueAlerter {
                 let message = shared_message(
                     no_runner_key,
                     &stuck,
-                    Some(DelayOrProblemCause::NoRunner),
+                    Some(ProblemCause::NoRunner),
                     publisher,
                 );
                 publisher.publish(message);
@@ -159,8 +158,7 @@ impl LateQueueAlerter {
                 urgent_count += usize::from(is_urgent);
             }
 
-            let may_be_loading_handler =
-                cause == DelayOrProblemCause::NoHandler && is_runner_loading;
+            let may_be_loading_handler = cause == ProblemCause::NoHandler && is_runner_loading;
             if !may_be_loading_handler {
                 publisher.publish(single_queue_message(late, publisher));
             }
@@ -304,8 +302,8 @@ fn single_queue_message(
     } = *stuck;
 
     let reason = match problem.cause {
-        DelayOrProblemCause::PausedQueue => "the queue is paused",
-        DelayOrProblemCause::NoRunner => NO_RUNNER,
+        ProblemCause::PausedQueue => "the queue is paused",
+        ProblemCause::NoRunner => NO_RUNNER,
         _ => &problem.detail,
     };
     let text = format!(
@@ -328,7 +326,7 @@ fn single_queue_message(
 fn shared_message(
     key: String,
     stuck: &[OverdueQueue<'_>],
-    cause: Option<DelayOrProblemCause>,
+    cause: Option<ProblemCause>,
     publisher: &StoreAlertPublisher<'_>,
 ) -> AlertMessage {
     let max_delay = stuck

@@ -9,8 +9,8 @@ use hourhand_fleet::differences::VersionDifferenceType;
 use super::problems::ProblemMetricLabels;
 use super::{
     DatabaseMetricsSample, MetricsPageRenderer, MetricsSnapshot, OutboxTableHealthReport,
-    OutboxTableMetrics, ProblemMetrics, RunnerCountersAndHistograms, RunnerSlotCounts,
-    StoreMetrics, VerdictMetrics,
+    OutboxTableMetrics, ProblemMetrics, RecordedRunnerMetrics, RunnerSlotCounts, StoreMetrics,
+    VerdictMetrics,
 };
 use crate::verdict::FleetProblemCategory;
 
@@ -23,7 +23,7 @@ impl MetricsPageRenderer {
     pub fn specimen(placeholder: &'static str) -> String {
         let name = || Name::new(placeholder).expect("a valid name");
 
-        let mut recorded = RunnerCountersAndHistograms::default();
+        let mut recorded = RecordedRunnerMetrics::default();
         recorded.kinds.others.run_duration.observe(Duration::ZERO);
         recorded.kinds.others.outcomes.fill(1);
         recorded.canary_shares.push((name(), 0.0));

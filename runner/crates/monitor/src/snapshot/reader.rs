@@ -5,7 +5,7 @@ use std::time::Duration;
 use hourhand_admin::operate::schedules;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayOrProblemCause::{self, *};
+use hourhand_fleet::delay::ProblemCause::{self, *};
 use hourhand_fleet::events;
 use hourhand_fleet::liveness::is_lane_served;
 use hourhand_fleet::report::live_runners;
@@ -146,7 +146,7 @@ impl FleetSnapshotReader {
 fn or_note_unreadable<T: Default>(
     result: Result<T, StoreError>,
     name: &'static str,
-    causes: &'static [DelayOrProblemCause],
+    causes: &'static [ProblemCause],
     unreadable: &mut Vec<UnreadableSnapshotPart>,
 ) -> T {
     match result {

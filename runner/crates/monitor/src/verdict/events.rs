@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::events::{FleetEventRecord, FleetEventType, latest_unacknowledged};
 use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::schedules::skipping::ScheduleBlockedByOverlap;
@@ -66,7 +66,7 @@ fn lost_data_problem(event: &FleetEventRecord) -> FleetProblem {
 
     FleetProblem::new(
         FleetProblemCategory::Failing,
-        DelayOrProblemCause::DataLost,
+        ProblemCause::DataLost,
         summary,
     )
     .with_subject("store", event.count)
@@ -141,7 +141,7 @@ fn lost_runners_problem(
                      acknowledge its entry in `hourhand events`";
     let problem = FleetProblem::new(
         FleetProblemCategory::Failing,
-        DelayOrProblemCause::LostRunner,
+        ProblemCause::LostRunner,
         summary,
     )
     .with_detail(abbreviated_list(&details))
@@ -206,7 +206,7 @@ fn skipping_schedule_problem(skipping: &ScheduleBlockedByOverlap) -> FleetProble
 
     FleetProblem::new(
         FleetProblemCategory::Failing,
-        DelayOrProblemCause::SkippedSchedule,
+        ProblemCause::SkippedSchedule,
         summary,
     )
     .with_subject(schedule.as_str(), skipped)
@@ -228,7 +228,7 @@ fn refused_enqueues_problem(event: &FleetEventRecord) -> Option<FleetProblem> {
         "read the answers in the application's log, remove the cause, and enqueue those jobs again";
     let problem = FleetProblem::new(
         FleetProblemCategory::Failing,
-        DelayOrProblemCause::RefusedEnqueues,
+        ProblemCause::RefusedEnqueues,
         summary,
     )
     .with_subject(&event.name, event.count)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::FailureReason;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::work::{AttemptCounts, RECENT_EXPIRY_MINUTES, RECENT_MINUTES};
 use hourhand_store::KindMinuteCounts;
 use hourhand_util::phrases::{abbreviated_list, human_duration, job_count};
@@ -67,7 +67,7 @@ pub(super) fn problems(
     problems
 }
 
-fn kind_problem(kind: &str, cause: DelayOrProblemCause, size: u64, summary: &str) -> FleetProblem {
+fn kind_problem(kind: &str, cause: ProblemCause, size: u64, summary: &str) -> FleetProblem {
     FleetProblem::new(
         FleetProblemCategory::Failing,
         cause,
@@ -145,18 +145,13 @@ fn failing_problem(
         count_with_noun(attempts.failed, "attempt"),
         attempts.failure_percent()
     );
-    let problem = kind_problem(
-        kind,
-        DelayOrProblemCause::Failing,
-        attempts.failed,
-        &summary,
-    )
-    .with_age(failure_streak_age(&minutes, snapshot.now_ms()))
-    .with_detail(details.join("; "))
-    .with_next_step(format!(
-        "{} shows the errors",
-        job_list_command(filter, kind)
-    ));
+    let problem = kind_problem(kind, ProblemCause::Failing, attempts.failed, &summary)
+        .with_age(failure_streak_age(&minutes, snapshot.now_ms()))
+        .with_detail(details.join("; "))
+        .with_next_step(format!(
+            "{} shows the errors",
+            job_list_command(filter, kind)
+        ));
     Some(problem)
 }
 
@@ -243,8 +238,7 @@ fn retrying_problem(
             && (few_complete || now_ms >= retry.first_failure_ms + LONG_RETRY_MS);
         let may_block = retry.has_ordering_key
             && queue_problems.iter().any(|problem| {
-                problem.cause == DelayOrProblemCause::Key
-                    && problem.queue.as_ref() == Some(&retry.queue)
+                problem.cause == ProblemCause::Key && problem.queue.as_ref() == Some(&retry.queue)
             });
         keeps_failing || waits_long && (few_complete || may_block)
     });
@@ -263,7 +257,7 @@ fn retrying_problem(
     );
 
     let summary = format!("{} delayed by retries", job_count(size));
-    let problem = kind_problem(kind, DelayOrProblemCause::Retrying, size, &summary)
+    let problem = kind_problem(kind, ProblemCause::Retrying, size, &summary)
         .with_age(snapshot.age(Some(oldest.first_failure_ms)))
         .with_detail(detail)
         .with_next_step(
@@ -275,7 +269,7 @@ fn retrying_problem(
 
 pub(crate) fn dead_letters_problem(kind: &str, count: u64) -> FleetProblem {
     let summary = count_with_noun(count, "new dead letter");
-    kind_problem(kind, DelayOrProblemCause::DeadLetters, count, &summary).with_next_step(format!(
+    kind_problem(kind, ProblemCause::DeadLetters, count, &summary).with_next_step(format!(
         "`hourhand dead list --kind {kind} --by message` shows why; then retry or delete them"
     ))
 }
@@ -292,7 +286,7 @@ fn expired_problem(kind: &str, history: &KindAttemptHistory<'_>) -> Option<Fleet
         "{} expired in the last {RECENT_EXPIRY_MINUTES} minutes",
         job_count(size)
     );
-    let mut problem = kind_problem(kind, DelayOrProblemCause::Expired, size, &summary);
+    let mut problem = kind_problem(kind, ProblemCause::Expired, size, &summary);
     let list = job_list_command("--state cancelled", kind);
 
     let failed = counts.expired_after_failure();

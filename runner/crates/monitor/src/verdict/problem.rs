@@ -5,7 +5,7 @@ use std::time::Duration;
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::spelled;
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_util::phrases::{LISTED_NAMES_MAX, human_duration};
 use serde::{Serialize, Serializer};
 
@@ -34,7 +34,7 @@ pub struct FleetProblem {
     /// Its sort.
     pub state: FleetProblemCategory,
     /// Its cause. No two problems have the same state, cause, queue and name.
-    pub cause: DelayOrProblemCause,
+    pub cause: ProblemCause,
     /// The queue of its jobs, if it is about one.
     pub queue: Option<Name>,
     /// Otherwise, the kind, module, schedule, database or origin that it is about.
@@ -71,7 +71,7 @@ fn serialize_seconds<S: Serializer>(
 impl FleetProblem {
     pub(super) fn new(
         state: FleetProblemCategory,
-        cause: DelayOrProblemCause,
+        cause: ProblemCause,
         summary: impl Into<String>,
     ) -> Self {
         Self {
@@ -135,12 +135,12 @@ impl FleetProblem {
     /// Whether it should wake an operator, once it has lasted.
     pub fn is_urgent(&self) -> bool {
         match self.cause {
-            DelayOrProblemCause::HeldKey
-            | DelayOrProblemCause::FailingClaims
-            | DelayOrProblemCause::RefusingStore
-            | DelayOrProblemCause::DataLost => true,
+            ProblemCause::HeldKey
+            | ProblemCause::FailingClaims
+            | ProblemCause::RefusingStore
+            | ProblemCause::DataLost => true,
             // Clients repeat requests that exceed the rate limit.
-            DelayOrProblemCause::RefusedEnqueues => self.name.as_deref() != Some("429"),
+            ProblemCause::RefusedEnqueues => self.name.as_deref() != Some("429"),
             _ if self.is_runner_problem(RunnerProblemKind::NoSteps)
                 || self.is_runner_problem(RunnerProblemKind::OldRunner) =>
             {
@@ -153,8 +153,7 @@ impl FleetProblem {
     /// Whether its jobs are due in a queue, and no key or limit over all runners holds them back. A pause may be
     /// forgotten, so its due jobs count.
     pub fn is_overdue(&self) -> bool {
-        let is_paused_with_due_jobs =
-            self.cause == DelayOrProblemCause::PausedQueue && self.age.is_some();
+        let is_paused_with_due_jobs = self.cause == ProblemCause::PausedQueue && self.age.is_some();
         self.queue.is_some()
             && (self.state == FleetProblemCategory::Late || is_paused_with_due_jobs)
     }
@@ -163,7 +162,7 @@ impl FleetProblem {
     pub fn is_on_time(&self) -> bool {
         self.state == FleetProblemCategory::Waiting
             && !self.is_overdue()
-            && self.cause != DelayOrProblemCause::Expired
+            && self.cause != ProblemCause::Expired
     }
 
     /// Its age for people. Failures are counted by minute, and only their last minutes are known.
@@ -171,7 +170,7 @@ impl FleetProblem {
         let age = self.age?;
         match self.state {
             FleetProblemCategory::Failing
-                if self.cause == DelayOrProblemCause::Failing && age.as_secs() < 60 =>
+                if self.cause == ProblemCause::Failing && age.as_secs() < 60 =>
             {
                 None
             }

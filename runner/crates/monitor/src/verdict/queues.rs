@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::FailureReason;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::events::{FleetEventRecord, FleetEventType};
 use hourhand_fleet::why_waiting::{LaneWaitReason, why_waiting};
 use hourhand_fleet::work::RECENT_MINUTES;
@@ -42,9 +42,9 @@ struct WaitingJobGroup<'a> {
 fn group_waiting_jobs<'a>(
     snapshot: &'a FleetSnapshot,
     histories: &AttemptHistoriesByKind<'_>,
-) -> BTreeMap<(&'a Name, DelayOrProblemCause), WaitingJobGroup<'a>> {
+) -> BTreeMap<(&'a Name, ProblemCause), WaitingJobGroup<'a>> {
     let now_ms = snapshot.now_ms();
-    let mut groups: BTreeMap<(&Name, DelayOrProblemCause), WaitingJobGroup<'_>> = BTreeMap::new();
+    let mut groups: BTreeMap<(&Name, ProblemCause), WaitingJobGroup<'_>> = BTreeMap::new();
 
     for (lane, backlog) in &snapshot.reading.backlogs.0 {
         let mut add = |cause, waiting: JobCountWithOldestTime, reason| {
@@ -84,7 +84,7 @@ fn group_waiting_jobs<'a>(
     for queue in &snapshot.reading.counts.queues {
         if queue.paused && queue.overdue == 0 {
             let group = groups
-                .entry((&queue.queue, DelayOrProblemCause::PausedQueue))
+                .entry((&queue.queue, ProblemCause::PausedQueue))
                 .or_default();
             group.waiting.jobs = queue.scheduled + queue.ready;
         }
@@ -135,32 +135,30 @@ fn cause_of_overdue(
     lane: &Lane,
     reason: &LaneWaitReason<'_>,
     snapshot: &FleetSnapshot,
-) -> DelayOrProblemCause {
+) -> ProblemCause {
     match reason {
-        _ if snapshot.is_paused(&lane.queue) && !reason.is_unserved() => {
-            DelayOrProblemCause::PausedQueue
-        }
+        _ if snapshot.is_paused(&lane.queue) && !reason.is_unserved() => ProblemCause::PausedQueue,
         LaneWaitReason::NoRunner | LaneWaitReason::TooSlow if snapshot.claim_error().is_some() => {
-            DelayOrProblemCause::FailingClaims
+            ProblemCause::FailingClaims
         }
         // The module has a problem of its own, with the cause `broken_module`.
-        LaneWaitReason::BrokenModule(..) => DelayOrProblemCause::NoHandler,
+        LaneWaitReason::BrokenModule(..) => ProblemCause::NoHandler,
         // Only the next jobs of keys are overdue in their turn.
-        LaneWaitReason::Turn(_) => DelayOrProblemCause::Key,
+        LaneWaitReason::Turn(_) => ProblemCause::Key,
         _ => reason.delay_cause(),
     }
 }
 
 /// A lost runner's jobs hold their keys until another runner reclaims them.
-fn cause_of_blocked(queue: &Name, snapshot: &FleetSnapshot) -> DelayOrProblemCause {
+fn cause_of_blocked(queue: &Name, snapshot: &FleetSnapshot) -> ProblemCause {
     let has_running_jobs = snapshot
         .queue(queue)
         .is_some_and(|queue| queue.running > 0 && !queue.paused);
 
     if has_running_jobs && snapshot.has_no_runner() {
-        DelayOrProblemCause::NoRunner
+        ProblemCause::NoRunner
     } else {
-        DelayOrProblemCause::Key
+        ProblemCause::Key
     }
 }
 
@@ -192,7 +190,7 @@ fn is_hanging(history: &KindAttemptHistory<'_>, oldest_running_for: Option<Durat
 /// The state and the texts of a group's problem.
 fn group_problem(
     queue: &Name,
-    cause: DelayOrProblemCause,
+    cause: ProblemCause,
     group: &WaitingJobGroup<'_>,
     snapshot: &FleetSnapshot,
     histories: &AttemptHistoriesByKind<'_>,
@@ -213,11 +211,7 @@ fn group_problem(
     };
 
     // Jobs wait for a limit or a key on purpose only while the jobs ahead of them end in their usual time.
-    if matches!(
-        cause,
-        DelayOrProblemCause::FleetLimit | DelayOrProblemCause::Key
-    ) && !snapshot.is_paused(queue)
-    {
+    if matches!(cause, ProblemCause::FleetLimit | ProblemCause::Key) && !snapshot.is_paused(queue) {
         for kind in &group.kinds {
             if is_hanging(
                 &histories[kind.as_str()],
@@ -240,19 +234,17 @@ fn group_problem(
     };
 
     match (cause, &group.reason) {
-        (DelayOrProblemCause::NoRunner, _) => {
-            late("no runner is live").with_next_step(START_A_RUNNER)
-        }
-        (DelayOrProblemCause::NoHandler, Some(reason)) => {
+        (ProblemCause::NoRunner, _) => late("no runner is live").with_next_step(START_A_RUNNER),
+        (ProblemCause::NoHandler, Some(reason)) => {
             explain_no_handler(late("no runner serves it"), reason, queue, &kinds)
         }
-        (DelayOrProblemCause::PausedQueue, _) => {
+        (ProblemCause::PausedQueue, _) => {
             waiting("because it is paused").with_next_step(format!("hourhand queue resume {queue}"))
         }
-        (DelayOrProblemCause::Key, _) => waiting("for a key or batch").with_next_step(format!(
+        (ProblemCause::Key, _) => waiting("for a key or batch").with_next_step(format!(
             "wait; `hourhand job list --queue {queue} --state blocked` lists them"
         )),
-        (DelayOrProblemCause::FleetLimit, _) => {
+        (ProblemCause::FleetLimit, _) => {
             let mut detail = format!("the limits of {kinds} over all runners are used up");
             if let Some(kind) = group.kinds.first() {
                 detail += &age_of_oldest(kind);
@@ -261,7 +253,7 @@ fn group_problem(
                 .with_detail(detail)
                 .with_next_step("wait, or raise them in `[fleet]` of the manifest")
         }
-        (DelayOrProblemCause::FailingClaims, reason) => {
+        (ProblemCause::FailingClaims, reason) => {
             let error = match reason {
                 Some(LaneWaitReason::FailingClaims(error)) => error.to_string(),
                 _ => abbreviated_list(snapshot.claim_error()),
@@ -348,18 +340,18 @@ fn group_problem(
 }
 
 /// The reason and the next step for jobs that wait for a database, an application or an outbox table.
-fn dependency_texts(cause: DelayOrProblemCause) -> (&'static str, &'static str) {
+fn dependency_texts(cause: ProblemCause) -> (&'static str, &'static str) {
     match cause {
-        DelayOrProblemCause::UnavailableDatabase => (
+        ProblemCause::UnavailableDatabase => (
             "a database is unavailable",
             "remove this cause; the jobs use no attempts meanwhile",
         ),
-        DelayOrProblemCause::BusyDatabase => (
+        ProblemCause::BusyDatabase => (
             "all connections to a database are busy",
             "shorten the transactions, or raise the database's `connections`",
         ),
-        DelayOrProblemCause::UnavailableOrigin => ("its application is unavailable", REPAIR_ORIGIN),
-        DelayOrProblemCause::BusyOrigin => (
+        ProblemCause::UnavailableOrigin => ("its application is unavailable", REPAIR_ORIGIN),
+        ProblemCause::BusyOrigin => (
             "its application is busy",
             "after a burst of jobs, wait; else give the application more workers, or set `parallel` in `[webhook]`",
         ),
@@ -402,20 +394,16 @@ fn held_keys_problem(
         job_count(held.jobs)
     );
 
-    let problem = FleetProblem::new(
-        FleetProblemCategory::Held,
-        DelayOrProblemCause::HeldKey,
-        summary,
-    )
-    .in_queue(queue, held.jobs)
-    .affecting([&holder.kind])
-    .with_age(snapshot.age(held.since_ms))
-    .with_detail(format!(
-        "the dead letter {} holds its ordering key, \
+    let problem = FleetProblem::new(FleetProblemCategory::Held, ProblemCause::HeldKey, summary)
+        .in_queue(queue, held.jobs)
+        .affecting([&holder.kind])
+        .with_age(snapshot.age(held.since_ms))
+        .with_detail(format!(
+            "the dead letter {} holds its ordering key, \
              and the jobs behind it never start by themselves",
-        holder.id
-    ))
-    .with_next_step(format!("retry it, edit and retry it, or delete it{more}"));
+            holder.id
+        ))
+        .with_next_step(format!("retry it, edit and retry it, or delete it{more}"));
     FleetProblem {
         job: Some(holder.id.clone()),
         ..problem

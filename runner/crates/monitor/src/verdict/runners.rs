@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::differences::{VersionDifference, VersionDifferenceType};
 use hourhand_fleet::outbox_report::{OutboxTableHealthReport, STUCK_AFTER, refused_rows};
 use hourhand_fleet::report::{LiveRunner, merged_outbox_reports};
@@ -43,7 +43,7 @@ pub(super) fn problems(
     }
     if let Some(error) = &snapshot.own_claim_error {
         fleet_faults
-            .entry((DelayOrProblemCause::FailingClaims, "claims"))
+            .entry((ProblemCause::FailingClaims, "claims"))
             .or_insert((error.to_string(), vec!["this runner"]));
     }
 
@@ -64,18 +64,14 @@ pub(super) fn problems(
 fn reported_faults<'a>(
     runner: &'a LiveRunner,
     tables: &BTreeMap<Name, OutboxTableHealthReport>,
-) -> BTreeMap<(DelayOrProblemCause, &'a str), String> {
+) -> BTreeMap<(ProblemCause, &'a str), String> {
     let mut faults = BTreeMap::new();
     let mut add = |cause, name: &'a str, error: &str| {
         faults.entry((cause, name)).or_insert(error.to_owned());
     };
 
     for module in &runner.info.broken {
-        add(
-            DelayOrProblemCause::BrokenModule,
-            &module.kind,
-            &module.error,
-        );
+        add(ProblemCause::BrokenModule, &module.kind, &module.error);
     }
     let Some(report) = &runner.report else {
         return faults;
@@ -83,38 +79,30 @@ fn reported_faults<'a>(
 
     for schedule in &report.schedules {
         add(
-            DelayOrProblemCause::BrokenSchedule,
+            ProblemCause::BrokenSchedule,
             &schedule.name,
             &schedule.error,
         );
     }
     for ignored in &report.ignored {
-        add(
-            DelayOrProblemCause::IgnoredFile,
-            &ignored.file,
-            &ignored.reason,
-        );
+        add(ProblemCause::IgnoredFile, &ignored.file, &ignored.reason);
     }
     for (kind, notes) in &report.not_granted {
-        add(DelayOrProblemCause::NotGranted, kind, notes);
+        add(ProblemCause::NotGranted, kind, notes);
     }
     for (trouble, error) in &report.troubles {
-        add(DelayOrProblemCause::Trouble, trouble, error);
+        add(ProblemCause::Trouble, trouble, error);
     }
     if let Some(error) = &report.obstacles.claims {
-        add(DelayOrProblemCause::FailingClaims, "claims", error);
+        add(ProblemCause::FailingClaims, "claims", error);
     }
 
     for wait in report.origins.iter().filter(|wait| wait.is_unavailable()) {
-        add(
-            DelayOrProblemCause::UnavailableOrigin,
-            &wait.origin,
-            &wait.message,
-        );
+        add(ProblemCause::UnavailableOrigin, &wait.origin, &wait.message);
     }
     for wait in report.databases.iter().filter(|wait| wait.is_unavailable()) {
         add(
-            DelayOrProblemCause::UnavailableDatabase,
+            ProblemCause::UnavailableDatabase,
             wait.database.as_str(),
             &wait.message,
         );
@@ -124,7 +112,7 @@ fn reported_faults<'a>(
         let is_drained_elsewhere = tables[database].waited() < STUCK_AFTER;
         if !own_report.is_readable && own_report.waited() >= STUCK_AFTER && is_drained_elsewhere {
             add(
-                DelayOrProblemCause::UnavailableDatabase,
+                ProblemCause::UnavailableDatabase,
                 database.as_str(),
                 &own_report.explanation(),
             );
@@ -133,7 +121,7 @@ fn reported_faults<'a>(
     for (database, hold) in &report.holds {
         if hold.has_expired() {
             add(
-                DelayOrProblemCause::Outbox,
+                ProblemCause::Outbox,
                 database.as_str(),
                 "`outbox.hold` has passed, so cancels can come too late",
             );
@@ -142,7 +130,7 @@ fn reported_faults<'a>(
     faults
 }
 
-fn fault_problem(cause: DelayOrProblemCause, name: &str) -> FleetProblem {
+fn fault_problem(cause: ProblemCause, name: &str) -> FleetProblem {
     let broken = |summary| FleetProblem::new(FleetProblemCategory::Broken, cause, summary);
     let unavailable = |dependency| {
         let summary = format!("{dependency} {name} is unavailable");
@@ -150,29 +138,25 @@ fn fault_problem(cause: DelayOrProblemCause, name: &str) -> FleetProblem {
     };
 
     match cause {
-        DelayOrProblemCause::BrokenModule => broken(format!("module {name} doesn’t load"))
-            .with_next_step(
-                "replace or remove its file; `hourhand handler list` has the whole error",
-            ),
-        DelayOrProblemCause::BrokenSchedule => broken(format!("schedule {name} doesn’t load"))
+        ProblemCause::BrokenModule => broken(format!("module {name} doesn’t load")).with_next_step(
+            "replace or remove its file; `hourhand handler list` has the whole error",
+        ),
+        ProblemCause::BrokenSchedule => broken(format!("schedule {name} doesn’t load"))
             .with_next_step(
                 "correct or remove it; `hourhand cron list` shows whether it still fires",
             ),
-        DelayOrProblemCause::IgnoredFile => broken(format!("file {name} has no effect"))
+        ProblemCause::IgnoredFile => broken(format!("file {name} has no effect"))
             .with_next_step("remove this cause; `hourhand handler list` shows what serves"),
-        DelayOrProblemCause::NotGranted => {
-            broken(format!("handler {name} gets less than it asks for")).with_next_step(
+        ProblemCause::NotGranted => broken(format!("handler {name} gets less than it asks for"))
+            .with_next_step(
                 "allow it in the manifest and in `[ceiling]`, or let the handler ask for less",
-            )
-        }
-        DelayOrProblemCause::FailingClaims => failing_claims_problem(),
-        DelayOrProblemCause::UnavailableOrigin => {
-            unavailable("application").with_next_step(REPAIR_ORIGIN)
-        }
-        DelayOrProblemCause::UnavailableDatabase => unavailable("database").with_next_step(
+            ),
+        ProblemCause::FailingClaims => failing_claims_problem(),
+        ProblemCause::UnavailableOrigin => unavailable("application").with_next_step(REPAIR_ORIGIN),
+        ProblemCause::UnavailableDatabase => unavailable("database").with_next_step(
             "remove this cause; its jobs wait or go to other runners, and use no attempts",
         ),
-        DelayOrProblemCause::Outbox => {
+        ProblemCause::Outbox => {
             let summary = format!("jobs start although the outbox of {name} is not drained");
             FleetProblem::new(FleetProblemCategory::Held, cause, summary)
                 .with_next_step(DRAIN_OUTBOX)
@@ -184,7 +168,7 @@ fn fault_problem(cause: DelayOrProblemCause, name: &str) -> FleetProblem {
 pub(crate) fn failing_claims_problem() -> FleetProblem {
     FleetProblem::new(
         FleetProblemCategory::Failing,
-        DelayOrProblemCause::FailingClaims,
+        ProblemCause::FailingClaims,
         "claims fail",
     )
     .with_next_step("run `hourhand doctor` on that runner's machine")
@@ -206,7 +190,7 @@ pub(crate) fn refused_rows_problem(database: &Name, rows: u64) -> FleetProblem {
     let summary = format!("the outbox of {database} has {}", refused_rows(rows));
     FleetProblem::new(
         FleetProblemCategory::Held,
-        DelayOrProblemCause::RefusedRows,
+        ProblemCause::RefusedRows,
         summary,
     )
     .with_subject(database.as_str(), rows)
@@ -242,7 +226,7 @@ pub(crate) fn version_difference_problem(difference: &VersionDifference) -> Flee
 
     FleetProblem::new(
         FleetProblemCategory::Broken,
-        DelayOrProblemCause::Versions,
+        ProblemCause::Versions,
         summary,
     )
     .with_subject(name, runners.values().flatten().count() as u64)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_store::{FindingSeverity, StoreError};
 
 use super::{FleetProblem, FleetProblemCategory};
@@ -24,7 +24,7 @@ pub(super) fn problems(snapshot: &FleetSnapshot) -> Vec<FleetProblem> {
         let summary = "the store takes no new jobs";
         let problem = FleetProblem::new(
             FleetProblemCategory::Failing,
-            DelayOrProblemCause::RefusingStore,
+            ProblemCause::RefusingStore,
             summary,
         )
         .with_subject("store", 1)
@@ -46,7 +46,7 @@ pub(super) fn problems(snapshot: &FleetSnapshot) -> Vec<FleetProblem> {
             let summary = format!("the store is at risk ({check})");
             let problem = FleetProblem::new(
                 FleetProblemCategory::Failing,
-                DelayOrProblemCause::StoreAtRisk,
+                ProblemCause::StoreAtRisk,
                 summary,
             )
             .with_subject(check, 1)
@@ -63,7 +63,7 @@ pub fn unavailable_store_problem(error: &StoreError) -> FleetProblem {
     let summary = "the store doesn’t answer";
     FleetProblem::new(
         FleetProblemCategory::Unknown,
-        DelayOrProblemCause::UnavailableStore,
+        ProblemCause::UnavailableStore,
         summary,
     )
     .with_detail(error.to_string())

@@ -1,7 +1,7 @@
 //! Names the release or the reload with which a problem began, and the way back.
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::events::{FleetEventRecord, FleetEventType};
 use hourhand_fleet::work::AttemptCounts;
 use hourhand_store::KindMinuteCounts;
@@ -113,8 +113,8 @@ fn began_with_change(
     is_recent && precedes_problem && history.sum_where(exonerates_change).runs() == 0
 }
 
-fn can_come_from_handlers(cause: DelayOrProblemCause) -> bool {
-    use DelayOrProblemCause::*;
+fn can_come_from_handlers(cause: ProblemCause) -> bool {
+    use ProblemCause::*;
     matches!(
         cause,
         Failing

@@ -42,43 +42,43 @@ fn a_late_job_waits_for_the_cause_of_its_problem() {
     };
 
     for (builder, expected) in [
-        (TestSnapshotBuilder::new(), DelayOrProblemCause::TooSlow),
+        (TestSnapshotBuilder::new(), ProblemCause::TooSlow),
         (
             TestSnapshotBuilder::new().ran(0, 0, 1),
-            DelayOrProblemCause::Failing,
+            ProblemCause::Failing,
         ),
         (
             TestSnapshotBuilder::new().using_limit(rate),
-            DelayOrProblemCause::Rate,
+            ProblemCause::Rate,
         ),
         (
             TestSnapshotBuilder::new().using_limit(places),
-            DelayOrProblemCause::FleetLimit,
+            ProblemCause::FleetLimit,
         ),
         (
             TestSnapshotBuilder::new().edit_report(|it| it.obstacles.no_room = vec![name("k")]),
-            DelayOrProblemCause::Limit,
+            ProblemCause::Limit,
         ),
         (
             TestSnapshotBuilder::new()
                 .edit_report(|it| it.obstacles.claims = Some("NOPERM".to_owned())),
-            DelayOrProblemCause::FailingClaims,
+            ProblemCause::FailingClaims,
         ),
         (
             TestSnapshotBuilder::new().running(128, 1),
-            DelayOrProblemCause::FullRunners,
+            ProblemCause::FullRunners,
         ),
         (
             TestSnapshotBuilder::new().edit_info(|info| info.queues = vec![name("vip")]),
-            DelayOrProblemCause::NoHandler,
+            ProblemCause::NoHandler,
         ),
         (
             TestSnapshotBuilder::new().edit_info(|info| info.stopping = true),
-            DelayOrProblemCause::NoRunner,
+            ProblemCause::NoRunner,
         ),
         (
             TestSnapshotBuilder::without_runners(),
-            DelayOrProblemCause::NoRunner,
+            ProblemCause::NoRunner,
         ),
     ] {
         let snapshot = builder.overdue(5, 9_000).snapshot();
@@ -94,10 +94,7 @@ fn a_late_job_waits_for_the_cause_of_its_problem() {
         let verdict = judge(snapshot);
 
         assert_eq!([verdict.problems[0].cause, waits[0].reason], [expected; 2]);
-        let is_limited = matches!(
-            expected,
-            DelayOrProblemCause::Rate | DelayOrProblemCause::FleetLimit
-        );
+        let is_limited = matches!(expected, ProblemCause::Rate | ProblemCause::FleetLimit);
         assert_eq!(
             verdict
                 .overdue_ages()
@@ -148,7 +145,7 @@ fn a_low_failure_rate_is_a_problem_while_it_lasts() {
             .verdict()
             .problems
             .iter()
-            .any(|problem| problem.cause == DelayOrProblemCause::Failing)
+            .any(|problem| problem.cause == ProblemCause::Failing)
     };
 
     for minutes in [
@@ -221,7 +218,7 @@ fn long_retries_are_a_problem_and_occasional_ones_are_not() {
             .verdict();
 
         let expected = is_problem.then_some((
-            DelayOrProblemCause::Retrying,
+            ProblemCause::Retrying,
             Some(Duration::from_secs(failed_ago_s)),
         ));
         assert_eq!(
@@ -311,7 +308,7 @@ fn lost_runners_are_a_problem_if_they_are_missed_or_keep_crashing() {
             .verdict()
             .problems
             .into_iter()
-            .find(|one| one.cause == DelayOrProblemCause::LostRunner);
+            .find(|one| one.cause == ProblemCause::LostRunner);
         assert_eq!(
             problem.map(|one| one.detail).unwrap_or_default(),
             expected,

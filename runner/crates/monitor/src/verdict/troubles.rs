@@ -2,14 +2,14 @@
 
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_core::words::named;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 
 use super::{FleetProblem, FleetProblemCategory};
 
 impl FleetProblem {
     /// Whether it is a runner's problem of this kind.
     pub fn is_runner_problem(&self, kind: RunnerProblemKind) -> bool {
-        self.cause == DelayOrProblemCause::Trouble && self.name.as_deref() == Some(kind.as_str())
+        self.cause == ProblemCause::Trouble && self.name.as_deref() == Some(kind.as_str())
     }
 }
 
@@ -20,12 +20,8 @@ pub(super) fn problem(name: &str) -> FleetProblem {
         Some(kind) => summary_and_next_step(kind),
         None => ("a runner has trouble", "read its log"),
     };
-    FleetProblem::new(
-        FleetProblemCategory::Broken,
-        DelayOrProblemCause::Trouble,
-        summary,
-    )
-    .with_next_step(next_step)
+    FleetProblem::new(FleetProblemCategory::Broken, ProblemCause::Trouble, summary)
+        .with_next_step(next_step)
 }
 
 fn summary_and_next_step(kind: RunnerProblemKind) -> (&'static str, &'static str) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::liveness::is_lane_served;
 use hourhand_fleet::why_waiting::{LaneWaitReason, too_many_kinds_message, why_waiting};
 use hourhand_store::Lane;
@@ -62,13 +62,10 @@ pub(super) fn problems(
         let size = lanes.iter().map(|lane| snapshot.waiting.0[lane]).sum();
         let kinds = lanes.iter().map(|lane| &lane.kind);
         let summary = format!("{queue}: {} without a handler", job_count(size));
-        let problem = FleetProblem::new(
-            FleetProblemCategory::Held,
-            DelayOrProblemCause::NoHandler,
-            summary,
-        )
-        .in_queue(queue, size)
-        .affecting(kinds.clone());
+        let problem =
+            FleetProblem::new(FleetProblemCategory::Held, ProblemCause::NoHandler, summary)
+                .in_queue(queue, size)
+                .affecting(kinds.clone());
 
         let reason = why_waiting(lanes[0], None, &snapshot.runners);
         problems.push(explain_no_handler(
@@ -123,14 +120,14 @@ fn no_runner_problem(
         || !snapshot.has_no_runner()
         || queue_problems
             .iter()
-            .any(|problem| problem.cause == DelayOrProblemCause::NoRunner)
+            .any(|problem| problem.cause == ProblemCause::NoRunner)
     {
         return None;
     }
 
     let problem = FleetProblem::new(
         FleetProblemCategory::Held,
-        DelayOrProblemCause::NoRunner,
+        ProblemCause::NoRunner,
         "no runner is live",
     )
     .with_detail(format!(
@@ -145,7 +142,7 @@ fn unserved_schedule_problem(name: &Name, Lane { queue, kind }: &Lane) -> FleetP
     let summary = format!("schedule {name} has no handler");
     FleetProblem::new(
         FleetProblemCategory::Broken,
-        DelayOrProblemCause::UnservedSchedule,
+        ProblemCause::UnservedSchedule,
         summary,
     )
     .with_subject(name.as_str(), 1)

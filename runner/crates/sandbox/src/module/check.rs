@@ -3,7 +3,7 @@
 //! Each check covers one kind of file that people put into the handlers directory, before anything is compiled. Files
 //! that are not WebAssembly are refused in `file_type`.
 
-use super::module_info::{HandlerOrWasiCommand, WasmEncoding, WasmModuleInfo};
+use super::module_info::{ModuleEntryPoint, WasmEncoding, WasmModuleInfo};
 use crate::ModuleLoadError;
 
 /// The version of `hourhand:job` that this runner serves.
@@ -26,9 +26,7 @@ const WASI_PREVIEW1: &str = "wasi_snapshot_preview1.";
 ///
 /// # Errors
 /// [`ModuleLoadError::Refused`] when it cannot serve.
-pub(crate) fn determine_role(
-    info: &WasmModuleInfo,
-) -> Result<HandlerOrWasiCommand, ModuleLoadError> {
+pub(crate) fn determine_role(info: &WasmModuleInfo) -> Result<ModuleEntryPoint, ModuleLoadError> {
     const WITHOUT_THREADS: &str =
         "build it for wasm32-wasip1, without threads (no -pthread, no wasm32-wasip1-threads)";
 
@@ -56,7 +54,7 @@ pub(crate) fn determine_role(
             return refuse_version(&version);
         }
         refuse_foreign_imports(info)?;
-        return Ok(HandlerOrWasiCommand::Handler);
+        return Ok(ModuleEntryPoint::Handler);
     }
 
     refuse_foreign_imports(info)?;
@@ -66,14 +64,14 @@ pub(crate) fn determine_role(
     }
 }
 
-fn core_role(info: &WasmModuleInfo) -> Result<HandlerOrWasiCommand, ModuleLoadError> {
+fn core_role(info: &WasmModuleInfo) -> Result<ModuleEntryPoint, ModuleLoadError> {
     let exports = |name: &str| info.exports.iter().any(|export| export == name);
     if exports("_start") {
         return match info.imports.iter().find(|import| !is_wasi(import)) {
-            None if is_plain_program(info, HandlerOrWasiCommand::Command) => {
-                Ok(HandlerOrWasiCommand::Command)
+            None if is_plain_program(info, ModuleEntryPoint::Command) => {
+                Ok(ModuleEntryPoint::Command)
             }
-            None => refuse_old_libc(info).map(|()| HandlerOrWasiCommand::Command),
+            None => refuse_old_libc(info).map(|()| ModuleEntryPoint::Command),
             Some(import) => refused(
                 &format!(
                     "it is a command (exports _start) that imports {import}, and commands are given WASI only"
@@ -94,8 +92,8 @@ fn core_role(info: &WasmModuleInfo) -> Result<HandlerOrWasiCommand, ModuleLoadEr
 }
 
 /// Whether the module is a plain program: a command that runs unchanged, without an adapter to WASI 0.2.
-pub(crate) fn is_plain_program(info: &WasmModuleInfo, role: HandlerOrWasiCommand) -> bool {
-    role == HandlerOrWasiCommand::Command
+pub(crate) fn is_plain_program(info: &WasmModuleInfo, role: ModuleEntryPoint) -> bool {
+    role == ModuleEntryPoint::Command
         && info.encoding == WasmEncoding::Core
         && info
             .imports
@@ -142,13 +140,13 @@ fn clang_version(producer: &str) -> Option<[u32; 3]> {
     Some([major, minor, patch])
 }
 
-fn component_role(info: &WasmModuleInfo) -> Result<HandlerOrWasiCommand, ModuleLoadError> {
+fn component_role(info: &WasmModuleInfo) -> Result<ModuleEntryPoint, ModuleLoadError> {
     let version = info
         .exports
         .iter()
         .find_map(|export| export.strip_prefix(COMMAND_PREFIX));
     match version {
-        Some(version) if version.starts_with("0.2.") => return Ok(HandlerOrWasiCommand::Command),
+        Some(version) if version.starts_with("0.2.") => return Ok(ModuleEntryPoint::Command),
         Some(version) => {
             return refused(
                 &format!("it is a command of WASI {version}; this runner runs those of WASI 0.2"),

@@ -6,7 +6,7 @@ use wasmtime::{Engine, Module, Precompiled, ResourcesRequired};
 use super::module_info::{WasmEncoding, WasmModuleInfo};
 use super::{check, image, return_checks, sections, stack_pointer, wrap};
 use crate::attempt::direct;
-use crate::{HandlerOrWasiCommand, ModuleLoadError};
+use crate::{ModuleEntryPoint, ModuleLoadError};
 
 /// The input of the compiler.
 pub(crate) enum CompilerInput {
@@ -21,7 +21,7 @@ impl CompilerInput {
     pub(crate) fn from_module(
         bytes: &[u8],
         info: &WasmModuleInfo,
-        role: HandlerOrWasiCommand,
+        role: ModuleEntryPoint,
     ) -> Result<Self, ModuleLoadError> {
         match info.encoding {
             WasmEncoding::Component if image::is_engine(bytes) => Self::from_interpreter(bytes),
@@ -30,7 +30,7 @@ impl CompilerInput {
                 Ok(Self::Core(bytes.to_vec()))
             }
             WasmEncoding::Core
-                if role == HandlerOrWasiCommand::Handler && direct::can_run_unwrapped(info) =>
+                if role == ModuleEntryPoint::Handler && direct::can_run_unwrapped(info) =>
             {
                 // The wrapped result is discarded: wrapping only validates the module's world and function types.
                 wrap::core_module(bytes, info, role)?;

@@ -18,7 +18,7 @@ use super::image::SplitInterpreterComponent;
 use super::load::sha256_of;
 use super::module_info::WasmModuleInfo;
 use crate::limits::engine::{CodegenSettings, MEMORIES_MAX, TABLE_ELEMENTS_MAX, TABLES_MAX};
-use crate::{CompilationInfo, HandlerOrWasiCommand, ModuleLoadError, SandboxConfig};
+use crate::{CompilationInfo, ModuleEntryPoint, ModuleLoadError, SandboxConfig};
 
 /// Compiled code whose memory is prepared, so that the first job doesn't have to.
 pub(crate) struct LinkableCode {
@@ -94,7 +94,7 @@ impl CompiledCodeProvider {
         &self,
         bytes: &[u8],
         info: &WasmModuleInfo,
-        role: HandlerOrWasiCommand,
+        role: ModuleEntryPoint,
         sha256: &str,
     ) -> Result<LinkableCode, ModuleLoadError> {
         if !self.is_cached(sha256)

@@ -256,6 +256,7 @@ impl WasmCompiler {
             .rfind(|line| !line.trim().is_empty())
             .unwrap_or("it wrote no message");
         let text = match status.signal() {
+            // The words of `default_alloc_error_hook` in Rust's `std::alloc`.
             Some(libc::SIGABRT) if stderr.contains("memory allocation") => {
                 self.memory_limit_message()
             }

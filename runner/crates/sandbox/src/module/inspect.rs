@@ -5,7 +5,7 @@ use std::path::Path;
 use super::cache::CodeCache;
 use super::image::SplitInterpreterComponent;
 use super::load::{CompilationInfo, HandlerModule, ModuleLoader, sha256_of};
-use super::module_info::{self, HandlerOrWasiCommand, WasmEncoding};
+use super::module_info::{self, ModuleEntryPoint, WasmEncoding};
 use super::script::check_script;
 use super::{check, file_type, return_checks, sections, size_limits};
 use crate::limits::engine;
@@ -21,7 +21,7 @@ pub struct ModuleInspection {
     /// Core module or component; `None` if it is not WebAssembly.
     pub encoding: Option<WasmEncoding>,
     /// What it serves as; `None` if it cannot serve.
-    pub role: Option<HandlerOrWasiCommand>,
+    pub role: Option<ModuleEntryPoint>,
     /// The version of `hourhand:job` that it was built for.
     pub interface: Option<String>,
     /// The metadata of its handlers; empty if it serves the kind in its file name.

@@ -25,7 +25,7 @@ use crate::attempt::imports;
 use crate::attempt::preview1::{self, LinkedWasiProgram};
 use crate::capabilities::HostLinkers;
 use crate::limits::engine::CodegenSettings;
-use crate::{HandlerFileFormat, HandlerMetadata, HandlerOrWasiCommand, SandboxConfig};
+use crate::{HandlerFileFormat, HandlerMetadata, ModuleEntryPoint, SandboxConfig};
 
 /// Why a module is not loaded. The message names the cause and, if there is one, the fix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -300,7 +300,7 @@ impl ModuleLoader {
     pub(crate) fn read_and_check(
         &self,
         bytes: &[u8],
-    ) -> Result<(WasmModuleInfo, HandlerOrWasiCommand), ModuleLoadError> {
+    ) -> Result<(WasmModuleInfo, ModuleEntryPoint), ModuleLoadError> {
         file_type::check_wasm_header(bytes)?;
         let info = module_info::read(bytes)?;
         if let Err(error) = &info.declared {
@@ -317,11 +317,11 @@ impl ModuleLoader {
     fn link(
         &self,
         linkable: &LinkableCode,
-        role: HandlerOrWasiCommand,
+        role: ModuleEntryPoint,
     ) -> Result<HandlerEntryPoint, ModuleLoadError> {
         let component = match &*linkable.code {
             CompiledCode::Component(component) => component,
-            CompiledCode::Core(module) if role == HandlerOrWasiCommand::Handler => {
+            CompiledCode::Core(module) if role == ModuleEntryPoint::Handler => {
                 return CoreModuleHandler::link(&self.linkers.direct, module)
                     .map(HandlerEntryPoint::Direct);
             }
@@ -347,7 +347,7 @@ impl ModuleLoader {
             ))
         })?;
 
-        if role == HandlerOrWasiCommand::Command {
+        if role == ModuleEntryPoint::Command {
             let command = CommandPre::new(linked).map(HandlerEntryPoint::Command);
             return command.map_err(|error| {
                 ModuleLoadError::Refused(format!(

@@ -30,7 +30,7 @@ pub enum WasmEncoding {
 
 /// What a module serves as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HandlerOrWasiCommand {
+pub enum ModuleEntryPoint {
     /// It exports the handler of `hourhand:job`.
     Handler,
     /// It is a plain WASI command, with stdin, stdout and an exit code.

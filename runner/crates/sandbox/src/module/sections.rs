@@ -13,7 +13,7 @@ use wasmparser::{ImportSectionReader, Parser, Payload};
 use super::file_type::HEADER_BYTES;
 use super::world;
 use super::world::WasiImportNeeds;
-use crate::{HandlerOrWasiCommand, ModuleLoadError};
+use crate::{ModuleEntryPoint, ModuleLoadError};
 
 // The module and the name of an import, each after its length.
 const PROC_EXIT: &[u8] = b"\x16wasi_snapshot_preview1\x09proc_exit";
@@ -25,7 +25,7 @@ const WASI_VERSION: &str = "@0.2.";
 /// The module for wit-component. The world of a handler is checked first; a command needs none.
 pub(crate) fn prepare_for_wrapping(
     bytes: &[u8],
-    role: HandlerOrWasiCommand,
+    role: ModuleEntryPoint,
 ) -> Result<Vec<u8>, ModuleLoadError> {
     let mut prepared = bytes[..HEADER_BYTES].to_vec();
     let mut worlds = Vec::new();
@@ -53,7 +53,7 @@ pub(crate) fn prepare_for_wrapping(
         }
     }
 
-    if role == HandlerOrWasiCommand::Handler {
+    if role == ModuleEntryPoint::Handler {
         world::check(&worlds)?;
     }
     world::embed(&mut prepared, role, needs)?;

@@ -12,7 +12,7 @@ use wit_component::{StringEncoding, embed_component_metadata};
 use wit_parser::abi::{AbiVariant, WasmSignature};
 use wit_parser::{Function, Interface, Resolve, Type, TypeDefKind, WorldId, WorldItem};
 
-use crate::{HandlerOrWasiCommand, ModuleLoadError};
+use crate::{ModuleEntryPoint, ModuleLoadError};
 
 /// The interface between host and handler.
 pub(crate) const JOB_WIT: &str = include_str!("../../wit/job.wit");
@@ -133,10 +133,10 @@ fn built_in(
 /// Adds our world to the core module of a handler, and to any module what it needs of WASI.
 pub(crate) fn embed(
     module: &mut Vec<u8>,
-    role: HandlerOrWasiCommand,
+    role: ModuleEntryPoint,
     needs: WasiImportNeeds,
 ) -> Result<(), ModuleLoadError> {
-    let job = if role == HandlerOrWasiCommand::Handler {
+    let job = if role == ModuleEntryPoint::Handler {
         Some(built_in(&JOB)?)
     } else {
         None

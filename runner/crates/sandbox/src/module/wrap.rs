@@ -8,7 +8,7 @@ use wit_component::ComponentEncoder;
 
 use super::module_info::WasmModuleInfo;
 use super::sections;
-use crate::{HandlerOrWasiCommand, ModuleLoadError};
+use crate::{ModuleEntryPoint, ModuleLoadError};
 
 /// Part of the cache keys: change it with the versions of wit-component and the adapter in Cargo.toml, and with
 /// the rule for which modules are wrapped, or what the others get.
@@ -18,12 +18,12 @@ pub(crate) const WRAPPER: &str = "wit-component 0.254, adapter 48.0.12, wasi 0.2
 pub(crate) fn core_module(
     bytes: &[u8],
     info: &WasmModuleInfo,
-    role: HandlerOrWasiCommand,
+    role: ModuleEntryPoint,
 ) -> Result<Vec<u8>, ModuleLoadError> {
     let prepared = sections::prepare_for_wrapping(bytes, role)?;
     let adapter = match role {
-        HandlerOrWasiCommand::Handler => WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER,
-        HandlerOrWasiCommand::Command => WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
+        ModuleEntryPoint::Handler => WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER,
+        ModuleEntryPoint::Command => WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
     };
 
     ComponentEncoder::default()
@@ -35,17 +35,13 @@ pub(crate) fn core_module(
 }
 
 /// Chooses a fix by words in wit-component's message. If those change, the fix is only less exact.
-fn explain_error(
-    error: &str,
-    info: &WasmModuleInfo,
-    role: HandlerOrWasiCommand,
-) -> ModuleLoadError {
+fn explain_error(error: &str, info: &WasmModuleInfo, role: ModuleEntryPoint) -> ModuleLoadError {
     let first_line = error.lines().next().unwrap_or_default();
     let is_type_error = error.contains("type mismatch")
         || error.contains("has type")
         || error.contains("expected type");
 
-    let fix = if role == HandlerOrWasiCommand::Command {
+    let fix = if role == ModuleEntryPoint::Command {
         "rebuild it for wasm32-wasip1 or wasm32-wasip2"
     } else if is_type_error {
         "its handler has another signature than hourhand:job asks for: build it with the hourhand-sdk of this \

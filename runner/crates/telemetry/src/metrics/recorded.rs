@@ -11,7 +11,7 @@ use super::histogram::DurationHistogram;
 use super::kinds::MetricsByJobKind;
 
 #[derive(Debug, Clone, Default)]
-pub struct RunnerCountersAndHistograms {
+pub struct RecordedRunnerMetrics {
     /// Time until the store answered a claim.
     pub claim_latency: DurationHistogram,
     /// Time until it answered a heartbeat.
@@ -60,7 +60,7 @@ impl EnqueueRejectionReason {
     }
 }
 
-impl RunnerCountersAndHistograms {
+impl RecordedRunnerMetrics {
     pub(super) fn count_rejections(&mut self, reason: EnqueueRejectionReason, count: u64) {
         self.rejected[reason as usize] += count;
     }

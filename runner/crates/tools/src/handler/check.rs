@@ -15,7 +15,7 @@ use hourhand_handlers::which_serves::ServingVersionSource;
 use hourhand_handlers::{HandlerRegistryConfig, HandlerVersionCache, check_file};
 use hourhand_sandbox::grants::SecretText;
 use hourhand_sandbox::{
-    CompilationInfo, HandlerFileFormat, HandlerMetadata, HandlerOrWasiCommand, RequestedGrants,
+    CompilationInfo, HandlerFileFormat, HandlerMetadata, ModuleEntryPoint, RequestedGrants,
     WasmEncoding,
 };
 use serde::Serialize;
@@ -269,8 +269,8 @@ pub(super) fn run(context: &mut CommandContext, file: &Path) -> Result<ExitCode,
             None => None,
         },
         role: inspection.role.map(|role| match role {
-            HandlerOrWasiCommand::Handler => "handler",
-            HandlerOrWasiCommand::Command => "command",
+            ModuleEntryPoint::Handler => "handler",
+            ModuleEntryPoint::Command => "command",
         }),
         interface: inspection.interface.as_deref(),
         kinds: check.kinds.iter().map(ToString::to_string).collect(),

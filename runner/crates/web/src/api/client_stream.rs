@@ -19,7 +19,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Clone)]
 pub(super) struct ClientDisconnectSignal(pub(super) watch::Receiver<()>);
 
-pub(super) struct WriteTimeoutStream<S> {
+pub(super) struct WatchedClientStream<S> {
     stream: S,
     slot: ConnectionSlot,
     write_timeout: Duration,
@@ -31,7 +31,7 @@ pub(super) struct WriteTimeoutStream<S> {
     peeked_byte: Option<u8>,
 }
 
-impl<S> WriteTimeoutStream<S> {
+impl<S> WatchedClientStream<S> {
     pub(super) fn new(stream: S, slot: ConnectionSlot) -> (Self, ClientDisconnectSignal) {
         let (sender, receiver) = watch::channel(());
         let stream = Self {
@@ -64,7 +64,7 @@ impl<S> WriteTimeoutStream<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> WriteTimeoutStream<S> {
+impl<S: AsyncRead + Unpin> WatchedClientStream<S> {
     /// Peeks for the end of the stream. With `half_close`, hyper reads nothing while a route runs,
     /// but it flushes whenever it wakes, so `poll_flush` calls this. If an upgrade of hyper changes
     /// that, the half-closed long poll in tests/e2e/web/results.rs fails.
@@ -85,7 +85,7 @@ impl<S: AsyncRead + Unpin> WriteTimeoutStream<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeoutStream<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WatchedClientStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -105,7 +105,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeoutStream<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WriteTimeoutStream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WatchedClientStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -155,9 +155,9 @@ mod tests {
     async fn write_times_out_if_the_client_reads_nothing() {
         let (ours, _theirs) = duplex(4);
         let (slot, _) = ConnectionSlots::new().acquire().expect("a place");
-        let mut client_stream = WriteTimeoutStream {
+        let mut client_stream = WatchedClientStream {
             write_timeout: Duration::from_millis(20),
-            ..WriteTimeoutStream::new(ours, slot).0
+            ..WatchedClientStream::new(ours, slot).0
         };
 
         let error = client_stream

@@ -23,7 +23,7 @@ use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
-use super::client_stream::WriteTimeoutStream;
+use super::client_stream::WatchedClientStream;
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::dispatch::RequestThreadDispatcher;
 use super::{ApiState, LONG_POLLS_MAX, REQUESTS_MAX, ServerCertificate};
@@ -151,7 +151,7 @@ async fn serve_connection(
         }
     };
 
-    let (stream, disconnect) = WriteTimeoutStream::new(stream, slot.clone());
+    let (stream, disconnect) = WatchedClientStream::new(stream, slot.clone());
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(disconnect.clone());
         let busy = slot.mark_busy();

@@ -231,7 +231,7 @@ mod tests {
     use crate::print::output::tests::captured;
 
     #[test]
-    fn only_what_is_new_is_printed() {
+    fn only_new_log_text_is_printed() {
         assert_eq!(unseen_text("", "a\n"), "a\n");
         assert_eq!(unseen_text("a\n", "a\nb\n"), "b\n");
         assert_eq!(unseen_text("a\n", "a\n"), "");

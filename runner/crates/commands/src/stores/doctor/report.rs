@@ -1,6 +1,6 @@
 //! The doctor's answer as text.
 
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_monitor::verdict::FleetProblemCategory;
 use hourhand_store::maintain::examination::DiagnosticValue;
 use hourhand_store::maintain::finding::REPAIR;
@@ -42,7 +42,7 @@ fn summary_line(report: &DoctorReportOut) -> Option<String> {
     let warning_count = count_findings(FindingSeverity::Warning);
     let has_lost_data = problems
         .iter()
-        .any(|problem| problem.cause == DelayOrProblemCause::DataLost);
+        .any(|problem| problem.cause == ProblemCause::DataLost);
 
     let mut counts = Vec::new();
     for (count, noun) in [(problem_count, "problem"), (warning_count, "warning")] {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_monitor::verdict::FleetProblem;
 use hourhand_store::{DoctorFinding, FindingSeverity};
 use hourhand_util::phrases::{abbreviated_list, job_count};
@@ -14,9 +14,9 @@ pub(super) const CHECK: &str = "unserved";
 
 pub(super) fn findings(problems: &[FleetProblem]) -> Vec<DoctorFinding> {
     [
-        DelayOrProblemCause::NoRunner,
-        DelayOrProblemCause::PausedQueue,
-        DelayOrProblemCause::NoHandler,
+        ProblemCause::NoRunner,
+        ProblemCause::PausedQueue,
+        ProblemCause::NoHandler,
     ]
     .into_iter()
     .filter_map(|cause| finding_for_cause(problems, cause))
@@ -24,10 +24,7 @@ pub(super) fn findings(problems: &[FleetProblem]) -> Vec<DoctorFinding> {
 }
 
 /// One warning that sums up all problems of overdue jobs with this cause.
-fn finding_for_cause(
-    problems: &[FleetProblem],
-    cause: DelayOrProblemCause,
-) -> Option<DoctorFinding> {
+fn finding_for_cause(problems: &[FleetProblem], cause: ProblemCause) -> Option<DoctorFinding> {
     let matching: Vec<&FleetProblem> = problems
         .iter()
         .filter(|problem| problem.cause == cause && problem.is_overdue())
@@ -42,12 +39,12 @@ fn finding_for_cause(
     };
 
     Some(match cause {
-        DelayOrProblemCause::NoRunner => warning(
+        ProblemCause::NoRunner => warning(
             "runners",
             format!("none is live, and {due}"),
             "hourhand run",
         ),
-        DelayOrProblemCause::PausedQueue => {
+        ProblemCause::PausedQueue => {
             let names = abbreviated_list(matching.iter().flat_map(|problem| &problem.queue));
             let message = format!("{due} in paused queues: {names}");
             warning("queues", message, &first.next_step)

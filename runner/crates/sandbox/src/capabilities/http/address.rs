@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_operator_lists_is_reached_and_its_neighbours_are_not() {
+    fn listed_networks_are_allowed_but_not_their_neighbours() {
         let nets: Vec<IpNet> = ["10.1.2.0/24", "::1/128", "fd00:1::/32"]
             .map(|n| n.parse().unwrap())
             .to_vec();

@@ -86,6 +86,9 @@ impl HttpRequestError {
     }
 
     /// A failure before the response's head was complete.
+    ///
+    /// Only hyper's text shows a wrong version. If its test fails after an upgrade, see
+    /// `Parse::Version` in hyper's `error.rs`. The trace exporter reads the same text.
     pub(super) fn from_head_error(error: &hyper::Error) -> Self {
         let code = if error.is_parse_too_large() {
             Error::HttpResponseHeaderSectionSize(None)

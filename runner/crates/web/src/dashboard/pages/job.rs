@@ -7,7 +7,7 @@ use hourhand_admin::operate::find::{self, read_wait_reasons};
 use hourhand_admin::operate::steps::{read_steps, retry_or_reschedule_advice};
 use hourhand_core::job::facts::MAY_HAVE_WORKED;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, JobView};
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::liveness::is_live;
 use hourhand_store::store_view::StoreStatsSnapshot;
 use hourhand_store::{JobAmendment, JobChange, JobRef};
@@ -81,7 +81,7 @@ async fn render_job_page(
     let superseded = find::superseded_warning(&*backend.store, &job_ref).await;
     let held = related::keys_held_by(&*backend.store, std::slice::from_ref(&view)).await;
     // The line above has the due time, in the zone of the viewer.
-    waits.retain(|wait| wait.reason != DelayOrProblemCause::DueTime);
+    waits.retain(|wait| wait.reason != ProblemCause::DueTime);
     let fields = FormFieldRenderer::new(request, form_error);
     // The logs of a run are shown with its steps.
     let shows_attempt_logs = steps.is_empty() && request.caller().may_read_payloads;

@@ -4,7 +4,7 @@
 use hourhand_admin::operate::queues;
 use hourhand_core::clock::wall_ms;
 use hourhand_core::names::Name;
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::report::RunnerReport;
 use hourhand_fleet::work::{AttemptCounts, RECENT_MINUTES};
@@ -114,9 +114,10 @@ fn snapshot_time(verdict: &FleetHealthVerdict) -> Markup {
 /// Without the store, the charts and the tables are empty: old numbers would mislead, and so would
 /// zeros.
 fn last_hour_charts(verdict: &FleetHealthVerdict, caller: &ApiCaller) -> Markup {
-    let at_limits = verdict.worst_problems().iter().filter(|problem| {
-        [DelayOrProblemCause::Rate, DelayOrProblemCause::FleetLimit].contains(&problem.cause)
-    });
+    let at_limits = verdict
+        .worst_problems()
+        .iter()
+        .filter(|problem| [ProblemCause::Rate, ProblemCause::FleetLimit].contains(&problem.cause));
     let throttled_kinds: Vec<&str> = at_limits
         .flat_map(|problem| &problem.kinds)
         .map(Name::as_str)

@@ -10,7 +10,7 @@ use hourhand_core::job::facts::{
 };
 use hourhand_core::job::{ConcurrencyKey, Job, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_store::{ConcurrencyKeyRef, ConcurrencyKeyStatus, OperatorStore};
 use maud::{Markup, html};
 
@@ -94,10 +94,7 @@ pub(crate) fn metadata_url(job: &Job, name: &str, value: &str) -> String {
 pub(crate) fn linked_wait(view: &JobView, wait: &WaitReasonOut) -> Markup {
     let job = &view.job;
     let text = wait.message.as_str();
-    let Some(key) = job
-        .key()
-        .filter(|_| wait.reason == DelayOrProblemCause::Key)
-    else {
+    let Some(key) = job.key().filter(|_| wait.reason == ProblemCause::Key) else {
         return html! { (text) };
     };
 

@@ -1,6 +1,6 @@
 //! The top of the overview: the verdict, as far as the viewer may see it.
 
-use hourhand_fleet::delay::DelayOrProblemCause;
+use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::events::FleetEventType;
 use hourhand_monitor::snapshot::retries::{RetryingJobCount, RetryingJobs};
 use hourhand_monitor::verdict::{FleetHealthVerdict, FleetProblem, FleetProblemCategory};
@@ -46,9 +46,7 @@ impl<'a> VisibleFleetProblems<'a> {
                 None => {
                     let is_failure = matches!(
                         problem.cause,
-                        DelayOrProblemCause::Failing
-                            | DelayOrProblemCause::Retrying
-                            | DelayOrProblemCause::Expired
+                        ProblemCause::Failing | ProblemCause::Retrying | ProblemCause::Expired
                     );
                     is_failure && problem.kinds.iter().any(|kind| counts.kinds.contains(kind))
                 }
@@ -213,47 +211,43 @@ impl<'a> VisibleFleetProblems<'a> {
             |sort: FleetEventType, text| vec![(link("/events", &[("sort", sort.as_str())]), text)];
 
         match problem.cause {
-            DelayOrProblemCause::Failing | DelayOrProblemCause::Retrying if is_bound => {
+            ProblemCause::Failing | ProblemCause::Retrying if is_bound => {
                 vec![retries()]
             }
-            DelayOrProblemCause::Failing | DelayOrProblemCause::Retrying
-                if !problem.kinds.is_empty() =>
-            {
+            ProblemCause::Failing | ProblemCause::Retrying if !problem.kinds.is_empty() => {
                 vec![
                     retries(),
                     (link("/charts", &[("kind", name)]), "Show its charts"),
                 ]
             }
-            DelayOrProblemCause::DeadLetters if self.caller.may_read_payloads => {
+            ProblemCause::DeadLetters if self.caller.may_read_payloads => {
                 vec![(link("/dead", &[("kind", name)]), "Show them")]
             }
-            DelayOrProblemCause::DeadLetters => {
+            ProblemCause::DeadLetters => {
                 vec![(
                     link("/jobs", &[("state", "dead"), ("kind", name)]),
                     "Show them",
                 )]
             }
-            DelayOrProblemCause::Expired => vec![(
+            ProblemCause::Expired => vec![(
                 link("/jobs", &[("state", "cancelled"), ("kind", name)]),
                 "Show them",
             )],
-            DelayOrProblemCause::BrokenModule
-            | DelayOrProblemCause::Versions
-            | DelayOrProblemCause::NotGranted => {
+            ProblemCause::BrokenModule | ProblemCause::Versions | ProblemCause::NotGranted => {
                 vec![handlers_link()]
             }
-            DelayOrProblemCause::DataLost if !is_bound => {
+            ProblemCause::DataLost if !is_bound => {
                 events(FleetEventType::DataLost, "Review and acknowledge")
             }
-            DelayOrProblemCause::LostRunner => {
+            ProblemCause::LostRunner => {
                 events(FleetEventType::RunnerLost, "Review and acknowledge")
             }
-            DelayOrProblemCause::RefusedEnqueues => {
+            ProblemCause::RefusedEnqueues => {
                 events(FleetEventType::EnqueuesRefused, "Show the events")
             }
-            DelayOrProblemCause::BrokenSchedule
-            | DelayOrProblemCause::SkippedSchedule
-            | DelayOrProblemCause::UnservedSchedule => {
+            ProblemCause::BrokenSchedule
+            | ProblemCause::SkippedSchedule
+            | ProblemCause::UnservedSchedule => {
                 vec![(link("/schedules", &[]), "Show the schedules")]
             }
             _ => Vec::new(),
@@ -271,7 +265,7 @@ impl<'a> VisibleFleetProblems<'a> {
         let keys = (link("/keys", &[queue]), "Show the keys");
 
         match (problem.cause, &problem.job) {
-            (DelayOrProblemCause::HeldKey, Some(id)) if !is_bound => {
+            (ProblemCause::HeldKey, Some(id)) if !is_bound => {
                 vec![
                     (
                         link("/job", &[queue, ("id", id.as_str())]),
@@ -280,8 +274,8 @@ impl<'a> VisibleFleetProblems<'a> {
                     keys,
                 ]
             }
-            (DelayOrProblemCause::HeldKey, _) => vec![keys],
-            (DelayOrProblemCause::Key, _) => vec![
+            (ProblemCause::HeldKey, _) => vec![keys],
+            (ProblemCause::Key, _) => vec![
                 (
                     link("/jobs", &[queue, ("state", "blocked")]),
                     "Show the jobs",
@@ -289,18 +283,18 @@ impl<'a> VisibleFleetProblems<'a> {
                 keys,
                 (link("/batches", &[]), "Show the batches"),
             ],
-            (DelayOrProblemCause::PausedQueue, _) => {
+            (ProblemCause::PausedQueue, _) => {
                 vec![(format!("#queue-{queue_name}"), "Go to the queue")]
             }
-            (DelayOrProblemCause::NoHandler, _) if problem.state == FleetProblemCategory::Held => {
+            (ProblemCause::NoHandler, _) if problem.state == FleetProblemCategory::Held => {
                 let kind = problem.kinds.first().map_or("", |kind| kind.as_str());
                 vec![(
                     link("/jobs", &[queue, ("state", "scheduled"), ("kind", kind)]),
                     "Show the jobs",
                 )]
             }
-            (DelayOrProblemCause::NoHandler, _) if !is_bound => vec![handlers_link(), due],
-            (DelayOrProblemCause::Failing, _) => {
+            (ProblemCause::NoHandler, _) if !is_bound => vec![handlers_link(), due],
+            (ProblemCause::Failing, _) => {
                 vec![(link("/retries", &[queue]), "Show the retries"), due]
             }
             _ => vec![due],
@@ -320,9 +314,9 @@ fn is_visible(problem: &FleetProblem, verdict: &FleetHealthVerdict, caller: &Api
 
     let affects_all_queues = problem.state == FleetProblemCategory::Unknown
         || [
-            DelayOrProblemCause::NoRunner,
-            DelayOrProblemCause::RefusingStore,
-            DelayOrProblemCause::DataLost,
+            ProblemCause::NoRunner,
+            ProblemCause::RefusingStore,
+            ProblemCause::DataLost,
         ]
         .contains(&problem.cause);
     if !caller.is_bound() || affects_all_queues {
@@ -346,10 +340,10 @@ fn is_about_exclusive_kind(
     };
     let is_about_failures = matches!(
         problem.cause,
-        DelayOrProblemCause::Failing
-            | DelayOrProblemCause::Retrying
-            | DelayOrProblemCause::Expired
-            | DelayOrProblemCause::DeadLetters
+        ProblemCause::Failing
+            | ProblemCause::Retrying
+            | ProblemCause::Expired
+            | ProblemCause::DeadLetters
     );
     if !is_about_failures || !caller.may_use_kind(kind) || counts.left_out {
         return false;
@@ -370,10 +364,8 @@ pub(super) fn css_class(problem: &FleetProblem) -> &'static str {
         FleetProblemCategory::Late
         | FleetProblemCategory::Broken
         | FleetProblemCategory::Waiting => "late",
-        FleetProblemCategory::Failing if problem.cause == DelayOrProblemCause::DeadLetters => {
-            "late"
-        }
-        FleetProblemCategory::Held if problem.cause == DelayOrProblemCause::NoHandler => "late",
+        FleetProblemCategory::Failing if problem.cause == ProblemCause::DeadLetters => "late",
+        FleetProblemCategory::Held if problem.cause == ProblemCause::NoHandler => "late",
         FleetProblemCategory::Unknown
         | FleetProblemCategory::Held
         | FleetProblemCategory::Failing => "bad",
@@ -409,21 +401,21 @@ fn headline(problem: &FleetProblem) -> String {
         _ if problem.state == FleetProblemCategory::Late && problem.queue.is_some() => {
             format!("{name}: {jobs} late")
         }
-        DelayOrProblemCause::HeldKey => format!("{name}: {jobs} held"),
-        DelayOrProblemCause::NoHandler => format!("{name}: no handler"),
-        DelayOrProblemCause::PausedQueue => format!("{name}: paused"),
-        DelayOrProblemCause::Failing => format!("{name}: attempts fail"),
-        DelayOrProblemCause::Retrying => format!("{name}: {jobs} retrying"),
-        DelayOrProblemCause::Expired => format!("{name}: {jobs} expired"),
-        DelayOrProblemCause::DeadLetters => format!(
+        ProblemCause::HeldKey => format!("{name}: {jobs} held"),
+        ProblemCause::NoHandler => format!("{name}: no handler"),
+        ProblemCause::PausedQueue => format!("{name}: paused"),
+        ProblemCause::Failing => format!("{name}: attempts fail"),
+        ProblemCause::Retrying => format!("{name}: {jobs} retrying"),
+        ProblemCause::Expired => format!("{name}: {jobs} expired"),
+        ProblemCause::DeadLetters => format!(
             "{name}: {}",
             count_with_noun(problem.size, "new dead letter")
         ),
-        DelayOrProblemCause::SkippedSchedule => format!("Schedule {name} is blocked"),
-        DelayOrProblemCause::NotGranted => format!("Handler {name} lacks a grant"),
-        DelayOrProblemCause::Outbox => format!("The outbox of {name} is behind"),
-        DelayOrProblemCause::UnavailableOrigin => "An application is unavailable".to_owned(),
-        DelayOrProblemCause::DataLost => "The store lost data".to_owned(),
+        ProblemCause::SkippedSchedule => format!("Schedule {name} is blocked"),
+        ProblemCause::NotGranted => format!("Handler {name} lacks a grant"),
+        ProblemCause::Outbox => format!("The outbox of {name} is behind"),
+        ProblemCause::UnavailableOrigin => "An application is unavailable".to_owned(),
+        ProblemCause::DataLost => "The store lost data".to_owned(),
         _ => sentence(problem),
     }
 }
