@@ -3,5 +3,6 @@
 pub(crate) mod canary_keeper;
 pub(crate) mod known;
 mod orphans;
+pub(crate) mod record_cache;
 pub(crate) mod runs;
 pub(crate) mod shadows;

@@ -1,17 +1,20 @@
 //! Starts claimed jobs on time, runs them, and decides their outcomes.
 
 mod attempt_resources;
+pub(crate) mod attempt_settlement;
 mod deadline;
 pub(crate) mod events;
 pub(crate) mod executor;
 pub(crate) mod executor_pool;
+mod expired_job;
 mod finished_attempt;
 mod guest_job;
 pub(crate) mod receipt;
 mod recording;
 pub(crate) mod retry_policy;
 mod routing;
-pub(crate) mod run_job;
+mod run_job;
+pub(crate) mod sql_retries;
 pub(crate) mod sql_run;
 mod sql_spans;
 pub(crate) mod start_check;

@@ -33,7 +33,7 @@ use super::process::systemd::SystemdStatusSources;
 use super::run::events::AttemptObserver;
 use super::run::executor::JobExecutor;
 use super::run::executor_pool::ExecutorPool;
-use super::run::sql_run::SqlRetryCounter;
+use super::run::sql_retries::SqlRetryCounter;
 use super::run::start_check::CronJobStartGate;
 use super::schedules::declared_schedules::{DeclaredScheduleSyncer, RELEASES_HOME};
 use super::schedules::schedule_keeper::ScheduleMaintenanceLoop;

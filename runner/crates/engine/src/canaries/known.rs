@@ -1,16 +1,15 @@
-//! This runner's copy of the canaries' record: reads it, changes it, and hands it to the registry.
+//! Reads and changes the canaries' record in the store, and hands it to the cache and the registry.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use hourhand_core::names::Name;
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_fleet::release_event::record_release_switch;
 use hourhand_handlers::canary::{CanariesRecord, CanaryEvent, CanaryEventType};
 use hourhand_store::{StoreError, StoredCanaries};
-use tokio::sync::{Mutex, watch};
 
+use super::record_cache::CachedCanariesRecord;
 use crate::liveness::store_health::RetryDelay;
 use crate::liveness::store_link::StoreHandle;
 use crate::shared::served::ServedHandlers;
@@ -19,34 +18,6 @@ use crate::shared::served::ServedHandlers;
 const CHANGE_TRIES_MAX: usize = 5;
 /// How long a new record waits until its promotions are in the cache directory.
 const SAVE_PROMOTIONS_TIMEOUT: Duration = Duration::from_secs(2);
-
-#[derive(Default)]
-pub(crate) struct CanariesRecordCache {
-    current: ArcSwap<CachedCanariesRecord>,
-    adopted: watch::Sender<()>,
-    /// Held from a call of the store until its answer is adopted, so that no older answer replaces a newer one.
-    store_call_lock: Mutex<()>,
-}
-
-#[derive(Default)]
-pub(crate) struct CachedCanariesRecord {
-    /// The record's version in the store.
-    pub(crate) version: u64,
-    pub(crate) canaries: Arc<CanariesRecord>,
-    /// A newer version of Hourhand wrote the record: this runner ignores all canaries and changes nothing.
-    pub(crate) is_unreadable: bool,
-}
-
-impl CanariesRecordCache {
-    pub(crate) fn get(&self) -> Arc<CachedCanariesRecord> {
-        self.current.load_full()
-    }
-
-    /// Subscribes to each record that this runner adopts.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
-        self.adopted.subscribe()
-    }
-}
 
 /// Reads the canaries of the store.
 ///
@@ -188,8 +159,7 @@ async fn adopt_record(
             tokio::time::timeout(SAVE_PROMOTIONS_TIMEOUT, served.registry.flush_history()).await;
     }
 
-    served.canaries.current.store(Arc::new(record));
-    served.canaries.adopted.send_replace(());
+    served.canaries.set(record);
 }
 
 fn log_event(kind: &Name, event: &CanaryEvent) {

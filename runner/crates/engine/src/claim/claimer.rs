@@ -68,6 +68,12 @@ struct LaneListReadTiming {
     generation: u64,
 }
 
+/// What the claimer does after it has checked its lanes and capacity.
+enum ClaimerNextStep {
+    Claim(Vec<LaneClaimRequest>),
+    Wait(ClaimerWait),
+}
+
 /// What the claimer waits for before its next claim.
 enum ClaimerWait {
     /// Nothing: there may be more jobs, and room for them.
@@ -203,16 +209,18 @@ impl JobClaimer {
         };
 
         let lanes = match self.select_lanes(&mut capacity, horizon_ms, look_ahead_ms) {
-            Ok(lanes) => lanes,
-            Err(ClaimerWait::UntilDue(_)) if self.has_backlog => {
+            ClaimerNextStep::Claim(lanes) => lanes,
+            ClaimerNextStep::Wait(ClaimerWait::UntilDue(_)) if self.has_backlog => {
                 // Nothing is due any more: the next jobs can be prefetched.
                 self.has_backlog = false;
                 return ClaimerWait::NoWait;
             }
-            Err(_) if capacity.due > 0 && self.health.next_claim_in().is_zero() => {
+            ClaimerNextStep::Wait(_)
+                if capacity.due > 0 && self.health.next_claim_in().is_zero() =>
+            {
                 vec![self.probe_lane()]
             }
-            Err(wait) => return wait,
+            ClaimerNextStep::Wait(wait) => return wait,
         };
 
         let mut request = ClaimRequest {
@@ -249,13 +257,13 @@ impl JobClaimer {
         ClaimerWait::NoWait
     }
 
-    /// The lanes to claim from now. May lower `capacity`. Without any, `Err` has what to wait for.
+    /// The lanes to claim from now, or what to wait for if there are none. May lower `capacity`.
     fn select_lanes(
         &mut self,
         capacity: &mut ClaimCapacity,
         horizon_ms: u64,
         look_ahead_ms: u64,
-    ) -> Result<Vec<LaneClaimRequest>, ClaimerWait> {
+    ) -> ClaimerNextStep {
         let lane_watcher = Arc::clone(&self.lane_watcher);
         lane_watcher
             .lanes()
@@ -263,7 +271,7 @@ impl JobClaimer {
 
         if capacity.due == 0 {
             self.report_no_capacity();
-            return Err(ClaimerWait::UntilSlotFree(None));
+            return ClaimerNextStep::Wait(ClaimerWait::UntilSlotFree(None));
         }
 
         let is_held_by_outbox = Cell::new(false);
@@ -282,7 +290,8 @@ impl JobClaimer {
         let claim_max = capacity.due.min(BATCH_MAX) + capacity.prefetch.min(BATCH_MAX);
 
         let mut lanes = lane_watcher.lanes();
-        let webhook_limits = lane_watcher.served.webhook_claim_limits(
+        let webhook_limits = lane_watcher.served.origins.webhook_claim_limits(
+            &lane_watcher.served.registry.snapshot(),
             lanes.claimable_kinds(),
             kind_limit,
             &self.in_flight,
@@ -298,7 +307,7 @@ impl JobClaimer {
 
         if !selection.lanes.is_empty() {
             webhook_limits.restrict_claim(capacity, &mut selection.lanes);
-            return Ok(selection.lanes);
+            return ClaimerNextStep::Claim(selection.lanes);
         }
 
         let has_suspects = lane_watcher.lanes().has_suspects();
@@ -316,9 +325,9 @@ impl JobClaimer {
             webhook_limits.pause_ends_at,
         );
         if selection.has_skipped_kinds || has_suspects {
-            Err(ClaimerWait::UntilSlotFree(wake_at))
+            ClaimerNextStep::Wait(ClaimerWait::UntilSlotFree(wake_at))
         } else {
-            Err(ClaimerWait::UntilDue(wake_at))
+            ClaimerNextStep::Wait(ClaimerWait::UntilDue(wake_at))
         }
     }
 

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::events::AttemptObserver;
 use super::executor_pool::ExecutorPool;
 use super::run_job::run_in_slot;
-use super::sql_run::SqlRetryCounter;
+use super::sql_retries::SqlRetryCounter;
 use super::start_check::CronJobStartGate;
 use super::timer::PrefetchTimer;
 use crate::canaries::shadows::ShadowRunQueue;

@@ -7,6 +7,7 @@ use hourhand_core::outcome::{
     MESSAGE_BYTES_MAX, Outcome, RESULT_KEPT_BYTES, SandboxOutcome, capped,
 };
 use hourhand_sandbox::GuestJob;
+use hourhand_store::ClaimedJob;
 
 /// Shortest snooze, in milliseconds: a handler that asks for less would spin through the store.
 const SNOOZE_MS_MIN: u64 = 1_000;
@@ -22,6 +23,16 @@ pub struct AttemptRetrySettings {
     pub backoff: Backoff,
     /// Keep results above [`RESULT_KEPT_BYTES`].
     pub keep_results: bool,
+}
+
+/// The job's attempt, with the default backoff and result retention.
+pub(crate) fn default_retry_settings(claimed: &ClaimedJob) -> AttemptRetrySettings {
+    AttemptRetrySettings {
+        number: claimed.attempt,
+        max_attempts: claimed.max_attempts,
+        backoff: Backoff::default(),
+        keep_results: false,
+    }
 }
 
 /// The outcome of a run that ended with `end`. `random` returns a uniform number in 0.0..1.0 for

@@ -4,32 +4,32 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use hourhand_core::backoff::Backoff;
-use hourhand_core::clock::{BootTime, Monotonic, boot_time, monotonic};
+use hourhand_core::clock::{boot_time, monotonic};
 use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome, capped};
 use hourhand_handlers::Handler;
-use hourhand_handlers::route::{HandlerVersionRoute, RoutingWaitReason};
-use hourhand_sandbox::SandboxAttemptReport;
+use hourhand_handlers::route::HandlerVersionRoute;
 use hourhand_store::{AttemptDetails, ClaimedJob, Settlement};
 
 use super::attempt_resources::AttemptResources;
+use super::attempt_settlement::{AttemptSettlement, build_attempt_details, released};
 use super::deadline::{self, JobExpiryStatus};
 use super::executor::{JobExecutor, JobWithExecutor};
+use super::expired_job::end_expired_job;
 use super::finished_attempt::FinishedAttempt;
 use super::guest_job::build_guest_job;
 use super::recording;
 use super::retry_policy::{
-    AttemptRetrySettings, decide_outcome, dropped_result_note, make_retryable_on_stable,
+    AttemptRetrySettings, decide_outcome, default_retry_settings, dropped_result_note,
+    make_retryable_on_stable,
 };
 use super::routing::route_job;
-use super::sql_run::{DatabaseBackedAttempt, receipt_database};
 use crate::canaries::runs;
 use crate::random_unit;
 use crate::settle::pending_outcomes::settlement_bytes;
 use crate::shared::active_job::ActiveJob;
 use crate::steps::call::send_result;
-use crate::steps::turn::{AttemptSettlement, WorkflowStepDriver};
+use crate::steps::turn::WorkflowStepDriver;
 
 /// Runs a job on a guest thread, and sends its outcome to be settled. A panic of the runner costs
 /// the job an attempt, never the slot.
@@ -87,112 +87,6 @@ pub(crate) async fn run_in_slot(JobWithExecutor { executor, job }: JobWithExecut
 fn free_slot(executor: &JobExecutor, job: &ActiveJob, settlement: &Settlement) {
     let outcome_bytes = job.log.bytes() + settlement_bytes(settlement);
     executor.in_flight.free_slot(job.token(), outcome_bytes);
-}
-
-/// The result of an attempt that releases its job without a run in the history.
-fn released(executor: &JobExecutor, job: &ActiveJob) -> AttemptSettlement {
-    AttemptSettlement {
-        settlement: executor.retention.release(job),
-        step: None,
-    }
-}
-
-/// Ends a job that has expired. If it has a receipt, it completes. After a loss of data, even a
-/// first attempt may have one.
-async fn end_expired_job(
-    executor: &Arc<JobExecutor>,
-    job: &Arc<ActiveJob>,
-    start_by_ms: u64,
-) -> Settlement {
-    let handler = match route_job(executor, job).await {
-        Some(Ok(route)) if job.job.has_stepped() => Some(route.handler),
-        Some(Err(RoutingWaitReason::NoVersionWithSteps)) => {
-            return deadline::expired_settlement(executor, job, start_by_ms);
-        }
-        // No canary tries a job that has expired.
-        _ => executor.served.handler(&job.job.kind),
-    };
-    let Some(handler) = handler else {
-        return executor.retention.release(job);
-    };
-
-    let may_have_finished = receipt_database(&handler).is_some() || handler.has_steps;
-    if !may_have_finished || job.job.event().is_some() {
-        return deadline::expired_settlement(executor, job, start_by_ms);
-    }
-
-    let ending = finish_without_new_work(executor, job, &handler, start_by_ms);
-    if handler.has_steps {
-        WorkflowStepDriver::new(executor, job, &handler)
-            .advance_expired_run(ending)
-            .await
-    } else {
-        ending.await.settlement
-    }
-}
-
-/// Completes an expired job from its receipt or its finished steps. Otherwise ends it as expired.
-async fn finish_without_new_work(
-    executor: &Arc<JobExecutor>,
-    job: &Arc<ActiveJob>,
-    handler: &Arc<Handler>,
-    start_by_ms: u64,
-) -> AttemptSettlement {
-    let started_at = monotonic();
-    let started_boot_time = boot_time();
-
-    let mut finished = None;
-    if receipt_database(handler).is_some() {
-        let may_have_run = true;
-        let Some(run) = DatabaseBackedAttempt::start(executor, job, handler, may_have_run).await
-        else {
-            return released(executor, job);
-        };
-        // The handler could start only if there is neither a receipt nor a database error.
-        if run.sql_executor().is_none() {
-            let empty_report =
-                SandboxAttemptReport::before_start(SandboxOutcome::Released(String::new()));
-            finished = Some(run.finish(empty_report).await);
-        }
-    }
-    if finished.is_none() {
-        finished = deadline::finish_expired_run(executor, job, handler)
-            .await
-            .map(FinishedAttempt::Ran);
-    }
-
-    let mut report = match finished {
-        Some(FinishedAttempt::FromReceipt(report) | FinishedAttempt::Ran(report)) => report,
-        Some(FinishedAttempt::NotStarted(_) | FinishedAttempt::Postponed(..)) => {
-            return released(executor, job);
-        }
-        None => {
-            return AttemptSettlement {
-                settlement: deadline::expired_settlement(executor, job, start_by_ms),
-                step: None,
-            };
-        }
-    };
-    send_result(job, &mut report);
-
-    // If the receipts can't be read, the job becomes a dead letter: after a retry, `expires_in`
-    // would no longer apply.
-    let last_attempt = AttemptRetrySettings {
-        max_attempts: job.attempt,
-        keep_results: handler.keep_results,
-        ..default_retry_settings(job)
-    };
-    let outcome = decide_outcome(report.outcome, last_attempt, random_unit);
-    let details = build_attempt_details(executor, job, handler, started_at, started_boot_time);
-
-    let mut settlement = executor
-        .retention
-        .settlement(job, Some(handler), outcome, Some(details));
-    settlement.effects = report.effects;
-    AttemptSettlement {
-        settlement,
-        step: report.step,
-    }
 }
 
 /// Chooses the handler's version and runs the job, or releases it if it may no longer start.
@@ -380,16 +274,6 @@ fn settlement_after_panic(executor: &JobExecutor, job: &ActiveJob) -> Settlement
     )
 }
 
-/// The job's attempt, with the default backoff and result retention.
-pub(crate) fn default_retry_settings(claimed: &ClaimedJob) -> AttemptRetrySettings {
-    AttemptRetrySettings {
-        number: claimed.attempt,
-        max_attempts: claimed.max_attempts,
-        backoff: Backoff::default(),
-        keep_results: false,
-    }
-}
-
 /// Adds to a timeout's message whether the job's or the handler's limit applied.
 fn explain_timeout(end: SandboxOutcome, claimed: &ClaimedJob, handler: &Handler) -> SandboxOutcome {
     let SandboxOutcome::Failed {
@@ -413,25 +297,5 @@ fn explain_timeout(end: SandboxOutcome, claimed: &ClaimedJob, handler: &Handler)
         reason: FailureReason::Timeout,
         message: format!("{message} ({source})"),
         after_ms,
-    }
-}
-
-/// The attempt's details, with times on the store's clock. The start is also given on the boot
-/// clock, because an attempt's duration includes time in which the machine slept.
-pub(crate) fn build_attempt_details(
-    executor: &JobExecutor,
-    job: &ActiveJob,
-    handler: &Handler,
-    started_at: Monotonic,
-    started_boot_time: BootTime,
-) -> AttemptDetails {
-    let started_us = job.clock.us_at(started_at);
-    AttemptDetails {
-        started_us,
-        duration_us: boot_time().since(started_boot_time).as_micros() as u64,
-        lateness_us: started_us.saturating_sub(job.ready_ms().saturating_mul(1_000)),
-        runner: executor.runner_name.clone(),
-        handler: handler.hash.clone(),
-        note: None,
     }
 }

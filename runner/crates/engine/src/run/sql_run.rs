@@ -1,8 +1,6 @@
 //! An attempt whose handler has databases: the lookup of its receipt before the handler starts, and
 //! the commit or rollback afterwards.
 
-use std::collections::HashMap;
-use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +19,6 @@ use hourhand_sql::{
     JobHistoryReadError, SqlExecutor,
 };
 use hourhand_store::checks::lasting_name;
-use parking_lot::Mutex;
 
 use super::executor::JobExecutor;
 use super::finished_attempt::FinishedAttempt;
@@ -30,59 +27,16 @@ use super::receipt::{
     OutcomeStoredInReceipt, batch_job_alias, job_receipt_key, receipt_label, step_receipt_key,
 };
 use super::retry_policy::result_to_keep;
+use super::sql_retries::REPEATS_MAX;
 use super::sql_spans::{self, TracedSqlExecutor};
 use crate::shared::active_job::ActiveJob;
 use crate::steps::call::has_caller;
 
-/// After this many of [`DatabaseAttemptVerdict::Retry`] in a row, the job counts as their cause, and the last one
-/// uses an attempt.
-const REPEATS_MAX: u32 = 10;
-/// The maximum number of jobs whose repeats are counted. Other runners may have ended them.
-const COUNTED_JOBS_MAX: usize = 10_000;
 /// After this many of [`DatabaseAttemptVerdict::Wait`] in a row, a job snoozes so that others can pass. Either its
 /// database works again each time, or only its candidate lacks one.
 const WAITS_MAX: u32 = 3;
 /// How long a job snoozes after [`WAITS_MAX`].
 const SNOOZE_MS: u64 = 5_000;
-
-/// Counts how often in a row a database made the runner release each job, by record number.
-#[derive(Default)]
-pub(crate) struct SqlRetryCounter(Mutex<HashMap<u64, ConsecutiveSqlRetries>>);
-
-struct ConsecutiveSqlRetries {
-    variant: Discriminant<DatabaseAttemptVerdict>,
-    count: u32,
-}
-
-impl SqlRetryCounter {
-    /// Records the verdict of a run. Returns how often in a row the job was released with such a
-    /// verdict, up to [`REPEATS_MAX`].
-    fn count_verdict(&self, record: u64, verdict: Option<&DatabaseAttemptVerdict>) -> u32 {
-        let mut streaks = self.0.lock();
-        let old_streak = streaks.remove(&record);
-        let Some(verdict @ (DatabaseAttemptVerdict::Wait(_) | DatabaseAttemptVerdict::Retry(_))) =
-            verdict
-        else {
-            return 0;
-        };
-
-        let variant = discriminant(verdict);
-        let count = match old_streak {
-            Some(streak) if streak.variant == variant => streak.count + 1,
-            _ => 1,
-        };
-
-        if streaks.len() >= COUNTED_JOBS_MAX {
-            streaks.clear();
-        }
-        let streak = ConsecutiveSqlRetries {
-            variant,
-            count: count % REPEATS_MAX,
-        };
-        streaks.insert(record, streak);
-        count
-    }
-}
 
 pub(super) struct DatabaseBackedAttempt {
     context: Arc<JobWithReceiptKey>,
@@ -546,36 +500,5 @@ impl hourhand_sql::JobWithReceipt for JobWithReceiptKey {
             let completed_us = self.job.job.completed_us(&view.history, self.job.taken_ms);
             written.predates_completion(completed_us)
         }))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_same_verdicts_of_one_job_count_in_a_row() {
-        let repeats = SqlRetryCounter::default();
-        let again = DatabaseAttemptVerdict::Retry(String::new());
-        let wait = DatabaseAttemptVerdict::Wait(String::new());
-        let counts = |verdict, times| {
-            (0..times)
-                .map(|_| repeats.count_verdict(7, verdict))
-                .collect::<Vec<u32>>()
-        };
-
-        assert_eq!(
-            counts(Some(&again), 12),
-            [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 1, 2]
-        );
-        assert_eq!(repeats.count_verdict(8, Some(&again)), 1);
-        assert_eq!(
-            [
-                counts(Some(&wait), 2),
-                counts(None, 2),
-                counts(Some(&wait), 2)
-            ],
-            [[1, 2], [0, 0], [1, 2]]
-        );
     }
 }

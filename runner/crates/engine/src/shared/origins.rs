@@ -21,7 +21,6 @@ pub(crate) use self::server::{OpenWebhookRequest, WebhookRequestResult};
 use self::server::{WebhookKindDemand, WebhookServerState};
 use super::earliest;
 use super::in_flight::{ClaimCapacity, InFlightJobs};
-use super::served::ServedHandlers;
 
 mod isolation;
 mod limit;
@@ -92,16 +91,16 @@ pub(crate) fn webhook_origin(handler: &Handler) -> Option<&OriginPattern> {
     Some(&handler.grants.webhook.as_ref()?.url.origin)
 }
 
-impl ServedHandlers {
+impl WebhookServerStatesByOrigin {
     /// How many jobs one claim may take of each of these kinds that is a webhook. `other_limit`
     /// returns a kind's limit without regard to its server.
     pub(crate) fn webhook_claim_limits<'a>(
         &self,
+        snapshot: &HandlersSnapshot,
         kinds: impl Iterator<Item = &'a Name>,
         other_limit: impl Fn(&Name) -> Option<u32>,
         in_flight: &InFlightJobs,
     ) -> WebhookClaimLimits {
-        let snapshot = self.registry.snapshot();
         let mut limits = WebhookClaimLimits::default();
 
         let mut demands_by_origin: HashMap<&OriginPattern, Vec<WebhookKindDemand<'_>>> =
@@ -139,7 +138,7 @@ impl ServedHandlers {
                 .sum();
 
             let now = monotonic();
-            let capacity = self.origins.with_server(origin, |server| {
+            let capacity = self.with_server(origin, |server| {
                 let capacity = server.allocate_capacity(&mut demands, claimed, fixed_limit, now);
                 limits.pause_ends_at = earliest(limits.pause_ends_at, server.pause_ends_at(now));
                 capacity
@@ -158,9 +157,7 @@ impl ServedHandlers {
         }
         limits
     }
-}
 
-impl WebhookServerStatesByOrigin {
     fn with_server<T>(
         &self,
         origin: &OriginPattern,

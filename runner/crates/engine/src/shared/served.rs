@@ -11,7 +11,7 @@ use hourhand_store::Lane;
 use tokio::sync::Notify;
 
 use super::origins::WebhookServerStatesByOrigin;
-use crate::canaries::known::CanariesRecordCache;
+use crate::canaries::record_cache::CanariesRecordCache;
 
 mod databases;
 pub(crate) mod file_reports;

@@ -19,8 +19,7 @@ use super::call::ParentWorkflowCallRef;
 use super::recipient::EventRecipientJob;
 use super::turn::WorkflowStepDriver;
 use crate::random_unit;
-use crate::run::retry_policy::{AttemptRetrySettings, decide_outcome};
-use crate::run::run_job::default_retry_settings;
+use crate::run::retry_policy::{AttemptRetrySettings, decide_outcome, default_retry_settings};
 
 /// How often an event reads a run that keeps changing, before it pauses.
 const DELIVERY_TRIES_MAX: usize = 10;

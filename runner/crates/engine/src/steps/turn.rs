@@ -22,20 +22,14 @@ use hourhand_store::{AttemptDetails, Settlement, Store, StoreError};
 use super::complete::complete_run;
 use super::reopen::{FailureInsideOrOutsideStep, reopen_failed_step};
 use super::{call, pending};
+use crate::run::attempt_settlement::{AttemptSettlement, build_attempt_details};
 use crate::run::executor::JobExecutor;
 use crate::run::receipt::run_receipt_key;
-use crate::run::run_job::build_attempt_details;
 use crate::run::sql_run::{read_job_views, record_caught_failure};
 use crate::shared::active_job::ActiveJob;
 
 /// The snooze of a job after an error of the store, and of a wait whose event is still undelivered.
 const RECHECK_DELAY_MS: u64 = 1_000;
-
-/// The settlement of an attempt as if it were a whole job, and its step.
-pub(crate) struct AttemptSettlement {
-    pub(crate) settlement: Settlement,
-    pub(crate) step: Option<Box<AttemptedWorkflowStep>>,
-}
 
 /// Advances a claimed run by one step, or delivers a claimed event.
 #[derive(Clone)]
