@@ -17,7 +17,8 @@ use super::{
 };
 use crate::canary::CanaryVersions;
 use crate::directory::file_check::{self, stem_of};
-use crate::versions::candidate::{is_candidate, missing_stable_message, served_stem, stable_stem};
+use crate::files::module_path::missing_stable_message;
+use crate::versions::candidate::{is_candidate, served_stem, stable_stem};
 use crate::versions::history_file::{HistoryFileWriteRequest, VersionHistoryChange};
 use crate::versions::version::{HandlerVersionHashes, LoadedHandlerVersion};
 

@@ -14,9 +14,7 @@ use super::manifest_file::manifest_beside;
 use crate::MODULE_BYTES_MAX;
 use crate::files::module_path;
 use crate::manifest::{self, EffectiveHandlerSettings, Manifest, RuntimeOperatorSettings};
-use crate::versions::candidate::{
-    is_candidate, missing_stable_message, served_stem, stable_path_of, stable_stem,
-};
+use crate::versions::candidate::{is_candidate, served_stem, stable_stem};
 
 const NO_WEBHOOK_MESSAGE: &str =
     "it has no table [webhook], so it is no handler by itself: name its .wasm or .sql file";
@@ -91,14 +89,14 @@ pub fn check_file(
         }
     }
 
-    if let Some(stable) = stable_path_of(path) {
+    if let Some(stable) = module_path::stable_path_of(path) {
         let stable_kinds = kinds_of_file(&stable).unwrap_or_default();
         let shares_a_kind = report.kinds.iter().any(|kind| stable_kinds.contains(kind));
         if report.refusal.is_none() && !shares_a_kind {
             report.refusal = report
                 .kinds
                 .first()
-                .map(|kind| missing_stable_message(path, kind));
+                .map(|kind| module_path::missing_stable_message(path, kind));
         }
     }
 

@@ -3,6 +3,7 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use hourhand_core::names::Name;
 use hourhand_sandbox::HandlerFileFormat;
 
 use super::path_state::PathState;
@@ -78,6 +79,30 @@ pub(crate) fn resolve(dir: &Path, stem: &str, was_webhook: WasWebhookPredicate<'
 /// Like [`resolve`], but ignores which version served last.
 pub(crate) fn resolve_from_files(dir: &Path, stem: &str) -> PathBuf {
     resolve(dir, stem, &|_| false)
+}
+
+/// The module file of the stable version; `None` if the module is not a candidate.
+pub(crate) fn stable_path_of(path: &Path) -> Option<PathBuf> {
+    let stem = path.file_stem()?.to_string_lossy();
+    let stable = resolve_from_files(path.parent()?, stable_stem(&stem)?);
+    if stable.exists() {
+        return Some(stable);
+    }
+
+    // A missing stable file is expected in the candidate's format.
+    Some(stable.with_extension(path.extension()?))
+}
+
+/// The message for a candidate whose stable version is missing, or serves none of its kinds.
+pub(crate) fn missing_stable_message(path: &Path, kind: &Name) -> String {
+    let stable = stable_path_of(path).unwrap_or_default();
+    let name = stable.file_name().unwrap_or_default().to_string_lossy();
+
+    if stable.exists() {
+        format!("it is a candidate for {name}, which does not serve {kind}")
+    } else {
+        format!("it is a candidate for {name}, which is missing")
+    }
 }
 
 /// The message for a file that is ignored because `first` has the same name.
