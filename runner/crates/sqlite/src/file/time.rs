@@ -26,12 +26,32 @@ pub(crate) enum AccessMode {
     Write,
 }
 
+/// A reading of the boot clock. Unlike the store's and the wall clock, it doesn't count from 1970.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct MicrosSinceBoot(u64);
+
+impl MicrosSinceBoot {
+    /// This moment on the store's clock, given the anchor's offset.
+    fn to_store_us(self, offset_us: i64) -> u64 {
+        self.0.saturating_add_signed(offset_us)
+    }
+
+    /// The offset with which the store's clock shows `store_us` at this moment.
+    fn offset_to(self, store_us: u64) -> i64 {
+        store_us as i64 - self.0 as i64
+    }
+
+    fn us_since(self, earlier: Self) -> u64 {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
 /// Both clocks of the machine at nearly the same moment. The most exact sample sorts first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct HostClockSample {
     /// How long taking the sample took.
     spread_us: u64,
-    since_boot_us: u64,
+    since_boot: MicrosSinceBoot,
     wall_us: u64,
 }
 
@@ -44,7 +64,7 @@ impl HostClockSample {
         let spread_us = after_us.saturating_sub(before_us);
         Self {
             spread_us,
-            since_boot_us: before_us + spread_us / 2,
+            since_boot: MicrosSinceBoot(before_us + spread_us / 2),
             wall_us,
         }
     }
@@ -53,8 +73,8 @@ impl HostClockSample {
 /// Reads the store's clock.
 pub(crate) struct AnchoredClock {
     clock: Arc<dyn HostClock>,
-    /// Since when the wall clock differs, in microseconds since the boot.
-    disagrees_since: Mutex<Option<u64>>,
+    /// Since when the wall clock differs.
+    disagrees_since: Mutex<Option<MicrosSinceBoot>>,
     /// The offset from the time since boot that the last transaction used.
     offset_us: AtomicI64,
 }
@@ -90,9 +110,7 @@ impl AnchoredClock {
     /// The current time in microseconds since 1970, using the offset of the last transaction. Callers read it at the
     /// end of a call, after the commit has waited for the disk.
     pub(crate) fn latest_us(&self) -> u64 {
-        self.clock
-            .boot_us()
-            .saturating_add_signed(self.offset_us.load(Relaxed))
+        MicrosSinceBoot(self.clock.boot_us()).to_store_us(self.offset_us.load(Relaxed))
     }
 
     /// Reads the clock within a transaction. With write access, this may set a new anchor.
@@ -109,7 +127,7 @@ impl AnchoredClock {
         // An offset from an earlier boot is meaningless.
         let anchored_us = stored
             .filter(|stored| stored.boot_id == self.clock.boot_id())
-            .map(|stored| sample.since_boot_us.saturating_add_signed(stored.offset_us));
+            .map(|stored| sample.since_boot.to_store_us(stored.offset_us));
 
         // An unfinished correction ends before the next one.
         let may_write = access == AccessMode::Write;
@@ -123,7 +141,7 @@ impl AnchoredClock {
             Some(anchored_us) => anchored_us,
             None => sample.wall_us,
         };
-        let offset_us = now_us as i64 - sample.since_boot_us as i64;
+        let offset_us = sample.since_boot.offset_to(now_us);
 
         let needs_new_anchor = anchor == 0 || anchored_us.is_none() || wrong_now_us.is_some();
         if may_write && needs_new_anchor {
@@ -166,8 +184,8 @@ impl AnchoredClock {
             return false;
         }
 
-        let began_us = *since.get_or_insert(sample.since_boot_us);
-        let disagreed_for_us = sample.since_boot_us.saturating_sub(began_us);
+        let began_at = *since.get_or_insert(sample.since_boot);
+        let disagreed_for_us = sample.since_boot.us_since(began_at);
         if disagreed_for_us < CORRECT_AFTER_US {
             return false;
         }

@@ -13,7 +13,8 @@ use hourhand_store::{ExportJobs, ExportedItem, JobRef, Page, StoreError};
 
 use crate::SqliteStore;
 use crate::file::tx::Tx;
-use crate::operate::view::{find_record, load_job};
+use crate::operate::ids::find_record;
+use crate::operate::view::load_job;
 use crate::tables::gates::export_gate_state;
 use crate::tables::rows::{JobHistoryRow, LeaseRow};
 use crate::work::heartbeat::runner_name;

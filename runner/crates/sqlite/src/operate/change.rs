@@ -12,8 +12,8 @@ use hourhand_store::{
 };
 
 use super::edit;
-use super::ids::id_retention_for;
-use super::view::{JobWithPayload, find_record, load_job};
+use super::ids::{find_record, id_retention_for};
+use super::view::{JobWithPayload, load_job};
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
 use crate::file::disk::check_free_space;

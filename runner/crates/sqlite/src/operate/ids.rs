@@ -115,6 +115,17 @@ pub(crate) fn resolve_id(
     }
 }
 
+/// The record of a job.
+pub(crate) fn find_record(tx: &Tx<'_>, job: &JobRef) -> Result<Option<u64>, StoreError> {
+    let Some(queue) = tx.find_queue(&job.queue)? else {
+        return Ok(None);
+    };
+    Ok(match resolve_id(tx, queue, &job.id)? {
+        Some(ResolvedJobId::Record { record, .. }) => Some(record),
+        _ => None,
+    })
+}
+
 /// Reads a row of `ids`; `None` if it is damaged.
 fn read_id_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<ResolvedJobId>> {
     let letter: Option<String> = row.get(1)?;

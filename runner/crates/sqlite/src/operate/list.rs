@@ -13,7 +13,8 @@ use hourhand_store::operate::listing::{
 };
 use hourhand_store::{FindJobs, JobListQuery, JobRanOrRequeuedFlags, JobRef, Page, StoreError};
 
-use super::view::{find_record, selected_queues, view_job};
+use super::ids::find_record;
+use super::view::{selected_queues, view_job};
 use crate::SqliteStore;
 use crate::file::tx::{SQL_INTEGER_MAX, Tx};
 use crate::tables::lanes::read_lane;

@@ -1,14 +1,13 @@
-//! Looks up jobs by id, and builds their `JobView`.
+//! Loads jobs, and builds their `JobView`.
 
 use hourhand_core::job::{BlockedByKey, Job, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
+use hourhand_store::StoreError;
 use hourhand_store::checks::lasting_name;
 use hourhand_store::history::{
     JobHistory, LeaseDetails, LeaseSessionAndToken, StoredJob, finished_state, read_event, view,
 };
-use hourhand_store::{JobRef, StoreError};
 
-use super::ids::{ResolvedJobId, resolve_id};
 use crate::file::tx::Tx;
 use crate::tables::lanes::parse_lane;
 use crate::tables::rows::{JOB_COLUMNS, JobHistoryRow, LeaseRow, read_job};
@@ -34,17 +33,6 @@ pub(crate) fn selected_queues(tx: &Tx<'_>, queue: Option<&Name>) -> Result<Vec<N
         .iter()
         .filter_map(|name| Name::new(name).ok())
         .collect())
-}
-
-/// The record of a job.
-pub(crate) fn find_record(tx: &Tx<'_>, job: &JobRef) -> Result<Option<u64>, StoreError> {
-    let Some(queue) = tx.find_queue(&job.queue)? else {
-        return Ok(None);
-    };
-    Ok(match resolve_id(tx, queue, &job.id)? {
-        Some(ResolvedJobId::Record { record, .. }) => Some(record),
-        _ => None,
-    })
 }
 
 /// A job with its payload, under its original id.

@@ -9,7 +9,7 @@ use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
 use crate::file::disk::check_free_space;
 use crate::file::tx::Tx;
-use crate::operate::view::find_record;
+use crate::operate::ids::find_record;
 use crate::tables::finish::update_retained_size;
 use crate::tables::rows::JobRow;
 

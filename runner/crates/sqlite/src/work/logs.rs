@@ -11,7 +11,7 @@ use hourhand_store::{AttemptLog, JobLogStore, JobRef, LogWrite, SettleReply, Sto
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
 use crate::file::tx::Tx;
-use crate::operate::view::find_record;
+use crate::operate::ids::find_record;
 
 /// The logs of this many last attempts are kept.
 const ATTEMPTS_KEPT: u32 = 20;

@@ -23,7 +23,7 @@ use crate::file::database::NeedsFsync;
 use crate::file::disk::check_free_space;
 use crate::file::tx::Tx;
 use crate::operate::change::change_one;
-use crate::operate::view::find_record;
+use crate::operate::ids::find_record;
 use crate::records::state::{StateBucketWriter, load_state_entry};
 use crate::tables::holders::JobWithoutPayload;
 
