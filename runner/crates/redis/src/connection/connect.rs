@@ -188,13 +188,38 @@ fn check_probe_replies(
     }
 
     logged_in.check_database(label)?;
-    layout::check(layout, keys, label)?;
+    check_layout(layout, keys, label)?;
 
     let is_denied =
         |reply: &HandshakeReply| matches!(reply, Err(reason) if reason.starts_with("NOPERM "));
     keys.set_gates_permitted(!is_denied(gates));
     keys.set_journals_permitted(!is_denied(journals));
     Ok(())
+}
+
+/// Rejects data with a newer layout. `reply` is the reply to [`layout::read_command`].
+///
+/// # Errors
+/// [`StoreError::Refused`] with both versions, or the server's error if it is not ready.
+fn check_layout(
+    reply: &HandshakeReply,
+    keys: &RedisKeyNames,
+    label: &str,
+) -> Result<(), StoreError> {
+    match reply {
+        Ok(version) => match version.parse::<u64>() {
+            Ok(layout) if layout > layout::max_supported(keys) => {
+                Err(StoreError::Refused(layout::too_new_message(label, version)))
+            }
+            _ => Ok(()),
+        },
+        Err(reason) => match error_from_line(reason, label) {
+            // A missing permission, or another program's data in our key. Later calls will report
+            // it.
+            StoreError::Refused(_) => Ok(()),
+            error => Err(error),
+        },
+    }
 }
 
 /// Checks the server's product, version and mode in its reply to INFO.

@@ -1,4 +1,4 @@
-//! Checks the layout version, which defines the Redis keys that exist and what they hold.
+//! The layout version, which defines the Redis keys that exist and what they hold.
 //!
 //! A program rejects data with a newer layout before it writes anything. It reads the version on
 //! each new connection. A runner also sends its own version with each heartbeat
@@ -9,12 +9,9 @@
 //! newer ones. So data that they cannot handle must be stored where they do not look, whatever the
 //! version is.
 
-use hourhand_store::StoreError;
 use redis::Cmd;
 
 use super::keys::RedisKeyNames;
-use crate::connection::errors::error_from_line;
-use crate::connection::login::HandshakeReply;
 
 /// The layout version of a namespace with shards. Without shards it stays 1, so that earlier
 /// releases can work on the namespace. Any change of keys or values that the previous release would
@@ -39,31 +36,6 @@ pub(crate) fn read_command(keys: &RedisKeyNames) -> Cmd {
     let mut cmd = redis::cmd("HGET");
     cmd.arg(keys.global("meta")).arg(LAYOUT_FIELD);
     cmd
-}
-
-/// Rejects data with a newer layout. `reply` is the reply to [`read_command`].
-///
-/// # Errors
-/// [`StoreError::Refused`] with both versions, or the server's error if it is not ready.
-pub(crate) fn check(
-    reply: &HandshakeReply,
-    keys: &RedisKeyNames,
-    label: &str,
-) -> Result<(), StoreError> {
-    match reply {
-        Ok(version) => match version.parse::<u64>() {
-            Ok(layout) if layout > max_supported(keys) => {
-                Err(StoreError::Refused(too_new_message(label, version)))
-            }
-            _ => Ok(()),
-        },
-        Err(reason) => match error_from_line(reason, label) {
-            // A missing permission, or another program's data in our key. Later calls will report
-            // it.
-            StoreError::Refused(_) => Ok(()),
-            error => Err(error),
-        },
-    }
 }
 
 /// The error message for data with a newer layout.
