@@ -5,6 +5,7 @@ pub(crate) mod checkpoint;
 pub(crate) mod classify;
 pub(crate) mod command;
 pub(crate) mod direct;
+mod error_cause;
 pub(crate) mod guest;
 pub(crate) mod imports;
 pub(crate) mod log;

@@ -26,7 +26,7 @@ use self::linkers::HostFunctionName;
 use self::state::HandlerStateBuffer;
 use crate::GuestJob;
 use crate::grants::Grants;
-use crate::limits::host_usage::HeldHostResources;
+use crate::limits::held_resources::HeldHostResources;
 
 pub(crate) use linkers::HostLinkers;
 

@@ -2,9 +2,9 @@
 //!
 //! The default grants nothing. A capability's `grant.rs` reads its keys of the manifest, and makes its grant.
 
-mod narrowing;
+pub(crate) mod narrowing;
+pub(crate) mod secret_text;
 
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ pub use crate::capabilities::jobs::grant::{
 pub use crate::capabilities::sql::grant::{SqlAllowSettings, database_name};
 pub use crate::capabilities::state::grant::{StateAllowSettings, StateGrant};
 pub use narrowing::{GrantNarrower, intersect_grants};
+pub use secret_text::SecretText;
 
 /// All grants of one handler.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -54,29 +55,6 @@ impl Grants {
         self.manifest
             .clone()
             .unwrap_or_else(|| format!("{module}.toml"))
-    }
-}
-
-/// A text that is never printed.
-#[derive(Clone, PartialEq, Eq)]
-pub struct SecretText(pub String);
-
-impl SecretText {
-    /// For a header or a signing key, where a final line break can only be a mistake.
-    #[must_use]
-    pub fn without_line_end(self) -> Self {
-        Self(self.0.trim_end_matches(['\r', '\n']).to_owned())
-    }
-
-    /// The placeholder that replaces the named secret in messages, logs and journals.
-    pub fn placeholder(name: &str) -> Self {
-        Self(format!("(secret {name})"))
-    }
-}
-
-impl fmt::Debug for SecretText {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod cpu_slots;
 pub(crate) mod engine;
+pub(crate) mod held_resources;
 pub(crate) mod host_usage;
 pub(crate) mod kernel;
 pub(crate) mod limiter;

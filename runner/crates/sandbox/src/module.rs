@@ -9,6 +9,7 @@ pub(crate) mod compile_process;
 pub(crate) mod file_type;
 pub(crate) mod format;
 pub(crate) mod handler_metadata;
+pub(crate) mod hash;
 pub(crate) mod image;
 pub(crate) mod inspect;
 pub(crate) mod load;

@@ -16,6 +16,9 @@ wasmtime::component::bindgen!({
 /// What a handler returns: the job's result, or the failure that the handler reports.
 pub(crate) type HandlerResult = Result<Vec<u8>, hourhand::job::types::Failure>;
 
+/// What the handler returned, or the trap that ended it.
+pub(super) type GuestCallResult = wasmtime::Result<HandlerResult>;
+
 impl hourhand::job::types::Failure {
     /// A failure that is retried after `after_ms`, or else after the usual backoff.
     pub(super) fn retry(message: String, after_ms: Option<u64>) -> Self {

@@ -12,6 +12,7 @@ use super::bindings::HandlerResult;
 use super::bindings::hourhand::job::types::Failure;
 use super::command;
 use super::direct::GuestCopyLimitError;
+use super::error_cause::cause_beginning_with;
 use super::guest::GuestInstanceData;
 use super::output::OutputLimitError;
 use super::stack_overflow;
@@ -287,15 +288,6 @@ fn output_limit_failure(subject: &str, limits: &JobLimits) -> SandboxOutcome {
             limits.output_bytes
         ),
     )
-}
-
-/// Finds a cause by wasmtime's message, for errors that have no type of their own. Only the prefix is compared, because
-/// names that the module chose may follow.
-pub(super) fn cause_beginning_with(error: &wasmtime::Error, prefix: &str) -> Option<String> {
-    error
-        .chain()
-        .map(ToString::to_string)
-        .find(|cause| cause.starts_with(prefix))
 }
 
 fn exceeds_copy_limit(error: &wasmtime::Error) -> bool {

@@ -18,7 +18,7 @@ use wasmtime_wasi::{I32Exit, WasiCtxBuilder};
 
 use crate::grants::Grants;
 
-use super::bindings::HandlerResult;
+use super::bindings::GuestCallResult;
 use super::bindings::hourhand::job::types::Job;
 use super::checkpoint::{self, CANCEL_GRACE};
 use super::classify::{self, GuestCallEnd};
@@ -119,9 +119,6 @@ impl SandboxAttemptReport {
         }
     }
 }
-
-/// What the handler returned, or the trap that ended it.
-pub(super) type GuestCallResult = wasmtime::Result<HandlerResult>;
 
 /// The engine, and all else that the attempts of a process share.
 pub(crate) struct SharedSandboxResources {

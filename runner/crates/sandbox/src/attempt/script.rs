@@ -13,10 +13,10 @@ use hourhand_sql::{
 use serde::ser::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
+use super::bindings::GuestCallResult;
 use super::bindings::hourhand::job::types::Failure;
 use super::direct::GuestCopyLimitError;
 use super::guest::GuestInstanceData;
-use super::run::GuestCallResult;
 use crate::capabilities::sql::{self, StatementError};
 use crate::module::script::{self, SqlScript, SqlScriptStatement};
 use crate::{GuestJob, HandlerFileFormat, SqlScriptCheckError};

@@ -9,7 +9,7 @@
 use hourhand_util::units::exact_size;
 use wasmtime::{Trap, WasmBacktrace};
 
-use super::classify::cause_beginning_with;
+use super::error_cause::cause_beginning_with;
 use crate::limits::engine::STACK_BYTES;
 
 /// A function that appears this many times among the innermost frames counts as recursive.

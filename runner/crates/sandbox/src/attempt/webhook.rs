@@ -12,9 +12,9 @@ use http::{HeaderMap, HeaderName, StatusCode};
 use serde::de::IgnoredAny;
 use serde_json::json;
 
+use super::bindings::GuestCallResult;
 use super::bindings::hourhand::job::types::Failure;
 use super::guest::GuestInstanceData;
-use super::run::GuestCallResult;
 use crate::capabilities::http::webhook::{
     WebhookDeliveryStatus, WebhookOutcomeHeader, WebhookRequest, is_proxy_timeout,
 };

@@ -42,7 +42,7 @@ use crate::HandlerFileFormat;
 use crate::attempt::log::JobLog;
 use crate::capabilities::HostLinkers;
 use crate::capabilities::gateway::RecordReplayGateway;
-use crate::limits::host_usage::HeldHostResources;
+use crate::limits::held_resources::HeldHostResources;
 use crate::module::load::HandlerModule;
 
 pub(crate) use client::HttpLeaseGate;

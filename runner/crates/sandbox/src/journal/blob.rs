@@ -65,3 +65,9 @@ impl RecordedBytes {
         }
     }
 }
+
+pub(super) fn visit_text(blob: &mut RecordedBytes, change: &mut dyn FnMut(&mut String)) {
+    if let RecordedBytes::Text(text) = blob {
+        change(text);
+    }
+}

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::scrub::{visit_input_blobs, visit_text};
+use super::blob::visit_text;
+use super::scrub::visit_input_blobs;
 use super::{Journal, RecordedBytes};
 use crate::capabilities::sql::log::RecordedSqlResult;
 use crate::scrub::{HIDDEN_MARK, SecretScrubber};

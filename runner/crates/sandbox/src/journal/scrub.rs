@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use hourhand_core::steps::Step;
 use serde_json::Value;
 
+use super::blob::visit_text;
 use super::outputs::RecordedStateChange;
 use super::{Journal, RecordedBytes, RecordedInputs, RecordedOutputs, scrub_sql};
 use crate::capabilities::http::log::RecordedRequest;
@@ -287,12 +288,6 @@ fn visit_output_texts(journal: &mut Journal, change: &mut dyn FnMut(&mut String)
     }
 
     visit_output_blobs(journal, &mut |_, blob| visit_text(blob, change));
-}
-
-pub(super) fn visit_text(blob: &mut RecordedBytes, change: &mut dyn FnMut(&mut String)) {
-    if let RecordedBytes::Text(text) = blob {
-        change(text);
-    }
 }
 
 fn visit_blobs(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut RecordedBytes)) {

@@ -195,13 +195,6 @@ fn set_host_memory(state: &mut GuestInstanceData, bytes: u64) -> wasmtime::Resul
     }
 }
 
-/// What capabilities hold for a job.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct HeldHostResources {
-    pub(crate) bytes: usize,
-    pub(crate) connections: usize,
-}
-
 #[derive(Default)]
 struct ResourceTableUsage {
     bytes: usize,

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use super::cache::CodeCache;
+use super::hash::sha256_of;
 use super::image::SplitInterpreterComponent;
-use super::load::{CompilationInfo, HandlerModule, ModuleLoader, sha256_of};
+use super::load::{CompilationInfo, HandlerModule, ModuleLoader};
 use super::module_info::{self, ModuleEntryPoint, WasmEncoding};
 use super::script::check_script;
 use super::{check, file_type, return_checks, sections, size_limits};

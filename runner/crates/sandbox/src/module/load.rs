@@ -4,16 +4,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use hourhand_core::hex;
 use hourhand_core::outcome::capped;
 use hourhand_util::units::exact_size;
-use ring::digest::{SHA256, digest};
 use wasmtime::Engine;
 use wasmtime_wasi::p2::bindings::CommandPre;
 
 use super::cache::CodeCache;
 use super::code::CompiledCode;
 use super::code_store::{CompiledCodeProvider, LinkableCode};
+use super::hash::sha256_of;
 use super::image::IMAGE_IMPORT;
 use super::module_info::{self, WasmModuleInfo};
 use super::script::SqlScript;
@@ -386,10 +385,4 @@ impl ModuleLoader {
         }
         Ok(())
     }
-}
-
-/// The hash of some bytes: 64 hex digits.
-pub fn sha256_of(bytes: &[u8]) -> String {
-    // On a processor without SHA instructions, ring is twice as fast as sha2.
-    hex::encode(digest(&SHA256, bytes))
 }

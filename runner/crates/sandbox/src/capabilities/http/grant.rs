@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
 use super::origin::OriginPattern;
-use crate::grants::{GrantNarrower, intersect_grants};
+use crate::grants::narrowing::{GrantNarrower, intersect_grants};
 
 /// The largest values that a manifest or the operator may set.
 const REQUESTS_MAX: u32 = 100_000;

@@ -13,7 +13,8 @@ use wasmtime_wasi_http::{Error, RequestOptions};
 use crate::attempt::log::JobLog;
 use crate::capabilities::gateway::RecordReplayGateway;
 use crate::grants::HttpGrant;
-use crate::limits::host_usage::{HeldHostResources, fields_bytes};
+use crate::limits::held_resources::HeldHostResources;
+use crate::limits::host_usage::fields_bytes;
 
 use super::BODY_BYTES;
 use super::client::HttpLeaseGate;

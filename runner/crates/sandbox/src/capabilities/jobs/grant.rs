@@ -6,7 +6,7 @@ use hourhand_util::document::{LocatedTomlValue, TomlTableReader};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::grants::GrantNarrower;
+use crate::grants::narrowing::GrantNarrower;
 
 /// The jobs of one attempt, and the longest chain of jobs, unless the manifest sets others.
 const JOBS_DEFAULT: u32 = 1_000;

@@ -6,7 +6,8 @@ use hourhand_core::names::Name;
 use hourhand_sql::DatabaseAccess;
 use hourhand_util::document::{LocatedTomlValue, TomlTableReader};
 
-use crate::grants::{GrantNarrower, StateAllowSettings};
+use crate::capabilities::state::grant::StateAllowSettings;
+use crate::grants::narrowing::GrantNarrower;
 
 /// The key `sql`, as a manifest or the operator wrote it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

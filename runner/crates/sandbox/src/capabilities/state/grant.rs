@@ -6,7 +6,7 @@ use hourhand_util::document::{LocatedTomlValue, TomlTableReader, format_size_byt
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::grants::GrantNarrower;
+use crate::grants::narrowing::GrantNarrower;
 
 /// The entries and bytes of a bucket, unless the manifest sets others.
 const ENTRIES_DEFAULT: u64 = 10_000;

@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::HttpSettingError;
-use crate::grants::SecretText;
+use crate::grants::secret_text::SecretText;
 
 /// A certificate with its chain and its private key. It is never printed.
 #[derive(Clone)]
