@@ -17,6 +17,7 @@ mod form;
 mod overview_snapshot;
 mod pages;
 mod parts;
+mod request;
 mod security_headers;
 mod visit;
 

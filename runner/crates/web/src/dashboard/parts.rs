@@ -1,6 +1,7 @@
 //! The parts that pages are made of.
 
 pub(crate) mod attempts;
+pub(crate) mod badges;
 pub(crate) mod charts;
 pub(crate) mod content;
 pub(crate) mod fields;

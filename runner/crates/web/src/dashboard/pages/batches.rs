@@ -18,7 +18,7 @@ use crate::dashboard::parts::related::linked_job;
 use crate::dashboard::parts::text::{
     RETENTION_NOTE, format_count, format_jobs, from_now, link, live_timestamp,
 };
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 pub(crate) const LIST_PARAMS: &[&str] = &["prefix", "cursor"];
 pub(crate) const DETAIL_PARAMS: &[&str] = &["name", "jobs", "cursor"];

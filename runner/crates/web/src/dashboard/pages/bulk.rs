@@ -12,7 +12,7 @@ use crate::api::call::BufferedHttpResponse;
 use crate::api::query::QueryParams;
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::text::{format_count, format_jobs, from_now, link};
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 /// Starts an operation, and redirects to its progress on the page with this path and query.
 pub(super) fn start(

@@ -23,7 +23,7 @@ use crate::dashboard::parts::charts::{format_quantile, range_charts};
 use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::marks::ChartEventMarkers;
 use crate::dashboard::parts::text::{format_count, full_time, link};
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 mod sums;
 

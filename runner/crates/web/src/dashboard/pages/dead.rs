@@ -23,13 +23,14 @@ use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::filter::JobFilter;
 use crate::api::{ApiError, StoreWithCaches};
 use crate::dashboard::address::redirect_to;
-use crate::dashboard::parts::frame::{PageLayout, count_dead_letters};
+use crate::dashboard::parts::badges::count_dead_letters;
+use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::question::confirmation_dialog;
 use crate::dashboard::parts::related;
 use crate::dashboard::parts::text::{
     format_count, format_count_with_noun, format_failure, job_url, link, time, truncated_link,
 };
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 pub(crate) const PARAMS: &[&str] = &["queue", "kind", "bulk"];
 

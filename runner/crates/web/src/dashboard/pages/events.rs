@@ -14,7 +14,7 @@ use crate::api::call::BufferedHttpResponse;
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::text::{format_count_with_noun, link, time};
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
     request.check_unbound()?;

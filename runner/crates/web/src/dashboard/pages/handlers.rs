@@ -23,7 +23,7 @@ use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::text::{
     format_count, format_count_with_noun, format_size, from_now, link,
 };
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 mod releases;
 mod versions;

@@ -30,7 +30,7 @@ use crate::dashboard::parts::text::{
     format_micros, from_now, full_time, job_url, link, live_timestamp,
 };
 use crate::dashboard::parts::{attempts, related, steps, timeline};
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 pub(crate) const PARAMS: &[&str] = &["queue", "id", "payload", "result"];
 pub(crate) const DOWNLOAD_PARAMS: &[&str] = &["queue", "id", "view"];

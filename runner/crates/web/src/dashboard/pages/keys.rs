@@ -20,7 +20,7 @@ use crate::api::{ApiError, StoreWithCaches};
 use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::related::{key_url, linked_job};
 use crate::dashboard::parts::text::{format_count, format_jobs, link, truncated_link};
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 pub(crate) const LIST_PARAMS: &[&str] = &["queue", "key"];
 pub(crate) const DETAIL_PARAMS: &[&str] = &["queue", "kind", "key"];

@@ -23,7 +23,7 @@ use crate::dashboard::parts::fields::{
 };
 use crate::dashboard::parts::frame::{PageLayout, notice_page};
 use crate::dashboard::parts::text::{job_url, link};
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 pub(crate) const PARAMS: &[&str] = &["kind", "queue"];
 

@@ -22,7 +22,7 @@ use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::fields::{self, FormError, FormFieldRenderer, trimmed_field};
 use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::text::link;
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 const PREVIEWED_TIMES: usize = 5;
 

@@ -18,7 +18,7 @@ use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::search_visible_jobs;
 use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::text::{link, time};
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 /// Jobs in each list.
 const JOBS_SHOWN: usize = 20;

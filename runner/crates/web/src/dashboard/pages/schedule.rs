@@ -27,7 +27,7 @@ use crate::api::routes::schedules::visible_schedules;
 use crate::dashboard::parts::content::escape_keeping_cr;
 use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::text::{format_micros, job_url, last_error, link};
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 /// How many past times the page looks up.
 const PAST_RUNS_SHOWN: usize = 10;

@@ -21,7 +21,7 @@ use crate::dashboard::form::ShownItemFingerprint;
 use crate::dashboard::parts::frame::PageLayout;
 use crate::dashboard::parts::question::confirmation_dialog;
 use crate::dashboard::parts::text::{format_count, full_time, job_url, link};
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 pub(crate) const PARAMS: &[&str] = &["name"];
 /// Schedules on the page. A search finds the others.

@@ -6,7 +6,7 @@ use maud::{Markup, PreEscaped, html};
 
 use super::json_tree;
 use super::text::{format_size, job_url};
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 /// Bytes of a text that a page shows. The rest is in the download.
 const TEXT_SHOWN: usize = 64 << 10;

@@ -12,7 +12,7 @@ use maud::{Markup, html};
 
 use crate::api::ApiError;
 use crate::api::call::BufferedHttpResponse;
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 const SUGGESTED_KINDS_MAX: usize = 500;
 const DAY_MS: u64 = 86_400_000;

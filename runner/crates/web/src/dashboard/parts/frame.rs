@@ -4,20 +4,18 @@ use std::collections::BTreeSet;
 
 use axum::body::Body;
 use hourhand_core::names::Name;
-use hourhand_monitor::snapshot::retries::RetryingJobCount;
-use hourhand_monitor::verdict::FleetHealthVerdict;
-use hourhand_store::NamespaceCounts;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use maud::{DOCTYPE, Markup, html};
 
-use super::text::{format_count, format_retrying, link};
+use super::badges::NavigationBadges;
+use super::text::link;
 use crate::api::ApiError;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
 use crate::api::call::BufferedHttpResponse;
 use crate::dashboard::address::rebase_links;
 use crate::dashboard::assets::asset_url;
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 const HTML: &str = "text/html; charset=utf-8";
 
@@ -210,43 +208,6 @@ fn navigation(
 
 pub(crate) fn title_element(text: &str) -> Markup {
     html! { title #title { (text) " · Hourhand" } }
-}
-
-/// The numbers in the navigation, of the viewer's queues.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct NavigationBadges {
-    retrying: RetryingJobCount,
-    pub(crate) dead: u64,
-}
-
-impl NavigationBadges {
-    pub(crate) fn new(verdict: &FleetHealthVerdict, caller: &ApiCaller) -> Self {
-        let dead = verdict
-            .reading
-            .as_ref()
-            .map_or(0, |snapshot| count_dead_letters(&snapshot.counts, caller));
-        let retrying = verdict.retries.count(|queue| caller.may_use_queue(queue));
-        Self { retrying, dead }
-    }
-
-    pub(crate) fn retries(self) -> Markup {
-        html! {
-            span.badge.late #retry-count { @if self.retrying.jobs > 0 { (format_retrying(self.retrying)) } }
-        }
-    }
-
-    pub(crate) fn dead(self) -> Markup {
-        html! { span.badge.bad #dead-count { @if self.dead > 0 { (format_count(self.dead)) } } }
-    }
-}
-
-/// The number of dead letters in the viewer's queues.
-pub(crate) fn count_dead_letters(counts: &NamespaceCounts, caller: &ApiCaller) -> u64 {
-    let visible_queues = counts
-        .queues
-        .iter()
-        .filter(|counts| caller.may_use_queue(&counts.queue));
-    visible_queues.map(|counts| counts.dead).sum()
 }
 
 /// A page that reports the result of an action.

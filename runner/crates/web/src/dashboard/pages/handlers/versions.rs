@@ -16,7 +16,7 @@ use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::frame::notice_page;
 use crate::dashboard::parts::question::confirmation_dialog;
 use crate::dashboard::parts::text::{format_count, format_count_with_noun, link, time};
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 /// The last decisions about a canary.
 const EVENTS_SHOWN: usize = 5;

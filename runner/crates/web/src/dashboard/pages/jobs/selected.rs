@@ -13,7 +13,7 @@ use super::JobListPageRequest;
 use crate::api::{ApiError, StoreWithCaches};
 use crate::dashboard::form::ShownItemFingerprint;
 use crate::dashboard::parts::question::confirmation_dialog;
-use crate::dashboard::visit::DashboardRequest;
+use crate::dashboard::request::DashboardRequest;
 
 /// The buttons for the selected jobs, beside the links for all jobs of the filter.
 pub(super) fn buttons(list: &JobListPageRequest, for_all: &Markup) -> Markup {
