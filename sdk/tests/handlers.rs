@@ -552,7 +552,7 @@ mod reach {
     }
 
     #[test]
-    fn without_a_host_nothing_is_there() {
+    fn context_calls_without_a_host_return_unavailable() {
         let ctx = TestHost::new().enter(Context::clone);
         assert!(!ctx.is_cancelled());
         ctx.progress(1, "to nobody");

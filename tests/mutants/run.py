@@ -30,7 +30,7 @@ SUITES = {
 }
 # The bulk tests take half of the suite's time and find nothing that the others do not; of the runs against the
 # model, one of each mix is enough.
-SKIP = ["a_backlog_of_many_batches", "operators_verbs_take_thousands", "a_lost_runner_with_thousands",
+SKIP = ["a_backlog_of_many_batches", "operators_verbs_take_thousands", "thousands_of_jobs_of_a_lost_runner",
         "dead_letters_without_a_cap", "ten_thousand_and_fifty_dead_letters", "model_2", "model_4"]
 PATIENCE_SECONDS = 180
 

@@ -124,7 +124,7 @@ fn a_module_that_takes_too_much_memory_is_refused_and_nothing_else_suffers() {
 }
 
 #[test]
-fn a_refusal_from_there_reads_as_one_from_here() {
+fn compile_process_reports_why_it_rejects_a_module() {
     let sandbox = sandbox(SandboxConfig::default());
     let error = sandbox.load("k", &echo().build_bare()).unwrap_err();
     assert!(

@@ -121,7 +121,7 @@ fn faults_of_rust_handlers_report_their_reason_and_message() {
 }
 
 #[test]
-fn limits_meet_rust_handlers() {
+fn memory_stack_and_log_limits_apply_to_rust_handlers() {
     in_a_guest_runtime(async {
         let limits = JobLimits {
             memory_bytes: 64 << 20,

@@ -17,7 +17,7 @@ use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     every_part_is_measured_and_nothing_is_left
-    one_that_is_interrupted_leaves_nothing
+    interrupted_benchmark_leaves_no_data
 }
 
 /// A job of a deployment that works on the same store.
@@ -271,7 +271,7 @@ fn recovery_is_measured_and_nothing_is_left() {
     assert!(all == 0.0 || done - all >= 2_900.0, "{said:#}");
 }
 
-fn one_that_is_interrupted_leaves_nothing(on: StoreKind) {
+fn interrupted_benchmark_leaves_no_data(on: StoreKind) {
     let (store, here) = start(on);
     // While it enqueues, and while jobs run, also on a runner in another process. Those keep their lease.
     for (part, wanted) in [("backlog", "scheduled"), ("recovery", "running")] {

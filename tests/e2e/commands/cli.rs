@@ -205,7 +205,7 @@ fn following_a_silent_log_ends_when_stdout_closes(on: StoreKind) {
 }
 
 #[test]
-fn a_server_that_is_no_redis_is_one_line() {
+fn non_redis_server_causes_a_one_line_error() {
     use std::io::Write;
     let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let port = listener.local_addr().unwrap().port();

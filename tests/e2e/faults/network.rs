@@ -95,7 +95,7 @@ fn a_narrow_network_is_only_slow() {
 }
 
 #[test]
-fn connections_that_say_nothing_any_more_are_left() {
+fn runners_replace_half_open_connections() {
     let mut scene = scene();
     // One job at a time, and somebody who waits for each: so the next one shows whether its runner is back.
     scene.under_load("half-open connections", work(), |scene, links, _, _| {

@@ -212,7 +212,7 @@ fn frozen() {
 /// An enqueue needs so few round trips of 300 ms that the spool's second is enough.
 #[test]
 #[ignore = "a measurement: make cost"]
-fn a_store_far_away_is_no_store_that_is_away() {
+fn high_store_latency_does_not_send_jobs_to_the_spool() {
     let store = StoreKind::Redis.start();
     let Backing::Redis(server) = &store else {
         unreachable!("it was asked for")

@@ -57,7 +57,7 @@ pub async fn operators_verbs_take_thousands_at_once<B: Fixture>(fixture: B) {
     assert_eq!(tally(store, "a").await.len(), 0);
 }
 
-pub async fn a_lost_runner_with_thousands_of_jobs_is_no_burden<B: Fixture>(fixture: B) {
+pub async fn thousands_of_jobs_of_a_lost_runner_are_reclaimed_in_order<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let expected = enqueue_all(store, &vec![job("a"); 3_000]).await;
     let mut lost = Hand::new(store, "lost");

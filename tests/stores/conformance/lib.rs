@@ -166,13 +166,13 @@ macro_rules! conformance {
                 crashes_count_in_a_row
                 a_crash_in_the_last_attempt_is_the_end
                 a_job_that_was_only_held_is_given_back_unharmed
-                one_suspect_at_a_time
+                a_claim_takes_at_most_one_suspected_poison_pill
                 a_cancelled_job_does_not_come_back
                 an_old_recall_does_not_touch_a_new_lease
                 a_dead_letter_of_a_lost_runner_follows_retention;
             work::offer:
                 acknowledged_beat_is_lost_only_in_a_store_rollback
-                a_claim_takes_nothing_from_a_store_that_knows_less
+                a_claim_takes_nothing_from_a_store_that_lost_the_last_beat
                 an_offer_to_a_store_that_has_lost_nothing_changes_nothing
                 a_job_whose_lease_is_lost_is_leased_again
                 a_lost_job_is_made_again_as_it_was
@@ -208,7 +208,7 @@ macro_rules! conformance {
                 prune_leaves_other_namespaces_alone
                 prune_never_touches_a_job_that_came_back
                 a_finished_id_is_remembered_after_its_record
-                ids_that_need_no_memory_take_none_of_others
+                ids_with_zero_retention_evict_no_remembered_ids
                 the_memory_of_ids_is_bounded_in_bytes
                 dead_letters_without_a_cap_all_stay
                 a_deleted_job_leaves_nothing_to_count;
@@ -234,7 +234,7 @@ macro_rules! conformance {
                 a_rescheduled_retry_keeps_its_attempts
                 delete_spares_running_jobs
                 dead_letter_actions_spare_jobs_requeued_since_the_listing
-                held_jobs_answer_to_operators
+                operator_actions_recall_a_prefetched_job_and_cancel_wins
                 the_history_names_who_made_a_change
                 the_history_names_who_cancels_a_running_job;
             records::tokens:
@@ -269,8 +269,8 @@ macro_rules! conformance {
                 blocked_job_names_its_blocker
                 a_claimed_job_may_get_a_key
                 a_lost_job_gets_its_key_back
-                other_limits_hold_at_once
-                payloads_say_nothing_of_keys
+                changed_key_limits_apply_to_the_next_claim
+                reserved_metadata_names_in_a_payload_have_no_effect
                 keys_against_the_rules_are_refused;
             work::batches:
                 a_job_comes_after_all_of_its_batch
@@ -304,7 +304,7 @@ macro_rules! conformance {
                 many_keys_hide_no_held_key_and_no_long_backlog;
             operate::id_until:
                 a_job_says_how_long_its_id_is_taken
-                a_job_is_put_off_so_long_and_no_longer;
+                debounce_postpones_a_job_only_until_at_latest;
             random_keys:
                 random_steps_exceed_no_limit_and_leave_nothing;
             records::minutes:
@@ -349,7 +349,7 @@ macro_rules! conformance {
             work::keys_from:
                 a_job_that_is_claimed_for_its_key_has_not_started;
             work::lanes:
-                queues_at_rest_leave_the_way_and_are_found_all_the_same
+                idle_queues_leave_the_lane_list_but_keep_their_jobs_and_counts
                 claim_reports_the_remaining_work_of_each_lane;
             maintain::doctor:
                 a_store_in_use_has_no_findings
@@ -387,7 +387,7 @@ macro_rules! conformance {
             bulk:
                 a_backlog_of_many_batches_is_claimed_in_order
                 operators_verbs_take_thousands_at_once
-                a_lost_runner_with_thousands_of_jobs_is_no_burden;
+                thousands_of_jobs_of_a_lost_runner_are_reclaimed_in_order;
         }
     };
 }

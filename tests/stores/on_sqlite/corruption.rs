@@ -263,12 +263,12 @@ async fn each_is_found_and_mended(wounds: &[Wound]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jobs_that_are_nowhere_or_cannot_be_read() {
+async fn unindexed_or_unreadable_jobs_are_found_and_repaired() {
     each_is_found_and_mended(&JOBS).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entries_and_leases_without_their_jobs() {
+async fn orphaned_entries_and_leases_are_found_and_repaired() {
     each_is_found_and_mended(&ENTRIES).await;
 }
 
@@ -283,7 +283,7 @@ async fn damaged_state_is_found_and_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tables_of_others_and_tables_that_are_gone() {
+async fn foreign_and_missing_tables_are_found_and_repaired() {
     each_is_found_and_mended(&TABLES).await;
 }
 
@@ -328,7 +328,7 @@ async fn doctor_leaves_schema_objects_of_other_programs_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_was_nowhere_goes_on_as_it_was() {
+async fn doctor_reindexes_jobs_without_changing_them() {
     let fixture = SqliteFixture::start().await;
     let store = fixture.store();
     populate(store).await;

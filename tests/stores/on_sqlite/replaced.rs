@@ -81,7 +81,7 @@ async fn a_file_that_is_deleted_is_made_anew_and_its_listener_follows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_another_takes_the_place_of_is_left_for_it() {
+async fn replaced_file_is_rejected_until_the_old_wal_is_removed() {
     let folder = tempfile::tempdir().expect("a folder");
     let (file, backup) = (
         folder.path().join("jobs.db"),

@@ -362,7 +362,7 @@ async fn each_is_found_and_mended(wounds: &[Wound]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jobs_that_are_nowhere() {
+async fn unindexed_jobs_are_found_and_repaired() {
     each_is_found_and_mended(&LOST).await;
 }
 
@@ -372,12 +372,12 @@ async fn orphaned_entries_are_found_and_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entries_in_the_wrong_place() {
+async fn misplaced_entries_are_found_and_repaired() {
     each_is_found_and_mended(&ENTRIES).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ids_that_lead_astray() {
+async fn wrong_id_mappings_are_found_and_repaired() {
     each_is_found_and_mended(&IDS).await;
 }
 
@@ -387,12 +387,12 @@ async fn unreadable_entries_are_found_and_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lanes_and_numbers() {
+async fn wrong_lanes_and_counters_are_found_and_repaired() {
     each_is_found_and_mended(&NUMBERS).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_and_types() {
+async fn wrong_key_names_and_types_are_found_and_repaired() {
     each_is_found_and_mended(&NAMES).await;
 }
 
@@ -428,7 +428,7 @@ async fn foreign_keys_are_reported_and_left_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_was_nowhere_goes_on_as_it_was() {
+async fn doctor_reindexes_jobs_without_changing_them() {
     let fixture = RedisFixture::start().await;
     let store = fixture.store();
     populate(store).await;

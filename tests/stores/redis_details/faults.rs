@@ -535,7 +535,7 @@ async fn restart_keeps_acknowledged_jobs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_may_be_there_before_its_server() {
+async fn store_opened_while_redis_is_down_connects_once_redis_starts() {
     let mut server = RedisServer::start();
     let url = server.url();
     server.kill();
@@ -711,7 +711,7 @@ async fn a_loading_server_is_not_ready_and_then_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_database_number_is_a_world_of_its_own() {
+async fn database_numbers_share_no_jobs() {
     let server = RedisServer::start();
     let base = format!("redis://127.0.0.1:{}", server.port());
     connect(&format!("{base}/3"))

@@ -8,7 +8,7 @@ use hourhand_harness::servers::web::{Reply, Web};
 const LOOPBACK: &[&str] = &["127.0.0.0/8"];
 
 #[tokio::test]
-async fn so_many_requests_and_no_more() {
+async fn request_over_the_count_limit_is_not_sent() {
     let server = Web::start(|_| Reply::text("ok"));
     let at = server.url("");
     let mut grants = grants(&[&at], LOOPBACK);
@@ -82,7 +82,7 @@ async fn oversized_request_fields_are_rejected() {
 }
 
 #[tokio::test]
-async fn so_many_bytes_sent_by_all_requests_together() {
+async fn sent_bytes_limit_covers_all_requests_of_a_job() {
     let server = Web::start(|_| Reply::text("ok"));
     let at = server.url("");
     let mut grants = grants(&[&at], LOOPBACK);

@@ -271,7 +271,7 @@ async fn redirect_targets_are_checked_like_requests() {
 }
 
 #[tokio::test]
-async fn headers_that_are_the_host_s_to_say_are_refused() {
+async fn reserved_or_malformed_headers_and_methods_are_rejected() {
     let server = untouched();
     let origin = format!("http://127.0.0.1:{}", server.port());
     let grants = grants(&[&origin], &["127.0.0.0/8"]);

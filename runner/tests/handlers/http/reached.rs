@@ -67,7 +67,7 @@ async fn a_request_arrives_as_it_was_meant_and_its_response_comes_back() {
 }
 
 #[tokio::test]
-async fn methods_bodies_and_sizes() {
+async fn various_methods_and_empty_chunked_or_large_bodies_pass_through() {
     let server = Web::start(|seen| {
         match seen.method.as_str() {
         "HEAD" => Reply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n".to_vec()),

@@ -310,7 +310,7 @@ pub async fn delete_spares_running_jobs<B: Fixture>(fixture: B) {
     );
 }
 
-pub async fn held_jobs_answer_to_operators<B: Fixture>(fixture: B) {
+pub async fn operator_actions_recall_a_prefetched_job_and_cancel_wins<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(
         store,

@@ -93,7 +93,7 @@ pub async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub async fn a_job_is_put_off_so_long_and_no_longer<B: Fixture>(fixture: B) {
+pub async fn debounce_postpones_a_job_only_until_at_latest<B: Fixture>(fixture: B) {
     let store = fixture.store();
     for on_conflict in [OnConflict::Reschedule, OnConflict::Replace] {
         let kind = on_conflict.as_str();

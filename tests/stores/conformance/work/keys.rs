@@ -755,7 +755,7 @@ pub async fn a_lost_job_gets_its_key_back<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub async fn other_limits_hold_at_once<B: Fixture>(fixture: B) {
+pub async fn changed_key_limits_apply_to_the_next_claim<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let rate = |interval_us| FleetLimits {
         key: ThroughputLimits {
@@ -808,7 +808,7 @@ pub async fn other_limits_hold_at_once<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub async fn payloads_say_nothing_of_keys<B: Fixture>(fixture: B) {
+pub async fn reserved_metadata_names_in_a_payload_have_no_effect<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let payload =
         br#"{"n":["hourhand.batch","a\"b"],"m":["hourhand.after_batch","x"],"o":"hourhand.ordering_key"}"#;

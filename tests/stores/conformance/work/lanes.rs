@@ -42,7 +42,9 @@ async fn rested_of(store: &dyn Store) -> usize {
         .expect("one at rest")
 }
 
-pub async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: Fixture>(fixture: B) {
+pub async fn idle_queues_leave_the_lane_list_but_keep_their_jobs_and_counts<B: Fixture>(
+    fixture: B,
+) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = (0..QUEUES).map(of_customer).collect();
     for batch in jobs.chunks(200) {

@@ -136,7 +136,7 @@ pub async fn acknowledged_beat_is_lost_only_in_a_store_rollback<B: Fixture>(fixt
     );
 }
 
-pub async fn a_claim_takes_nothing_from_a_store_that_knows_less<B: Fixture>(fixture: B) {
+pub async fn a_claim_takes_nothing_from_a_store_that_lost_the_last_beat<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 3]).await;
     let mut hand = Hand::new(store, "s");

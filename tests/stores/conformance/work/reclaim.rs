@@ -243,7 +243,7 @@ pub async fn a_job_that_was_only_held_is_given_back_unharmed<B: Fixture>(fixture
     assert_eq!(hand.hold(&["a"], 1).await[0].attempt, 1);
 }
 
-pub async fn one_suspect_at_a_time<B: Fixture>(fixture: B) {
+pub async fn a_claim_takes_at_most_one_suspected_poison_pill<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,

@@ -329,7 +329,7 @@ pub async fn prune_never_touches_a_job_that_came_back<B: Fixture>(fixture: B) {
     assert_eq!(state(store, &id("x")).await, JobState::Ready);
 }
 
-pub async fn ids_that_need_no_memory_take_none_of_others<B: Fixture>(fixture: B) {
+pub async fn ids_with_zero_retention_evict_no_remembered_ids<B: Fixture>(fixture: B) {
     const CHILDREN: usize = 60;
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
