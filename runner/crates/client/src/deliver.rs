@@ -26,7 +26,7 @@ pub(super) trait EnqueueStore: Send + Sync {
     /// As [`Store::alive_until`].
     fn alive_until(&self, silence: Duration) -> Option<Monotonic>;
 
-    /// As [`Store::enqueue`], but a prefetched job is no conflict.
+    /// As [`hourhand_store::EnqueueJobs::enqueue`], but a prefetched job is no conflict.
     async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<EnqueueReply>, StoreError>;
 
     /// The job with this id in this queue.

@@ -218,7 +218,7 @@ impl OutboxDrainer {
 
     /// Polls the table, sends a batch, and deletes old rows. True if there may be more to do now.
     async fn drain_once(&mut self) -> Result<bool, OutboxDrainError> {
-        let began_at = StoreTimestamp::now(&self.store_handle);
+        let began_at = StoreTimestamp::current(&self.store_handle);
         let is_publish_due = monotonic() >= self.next_count;
         let oldest_age = self
             .poll_table()
@@ -282,7 +282,7 @@ impl OutboxDrainer {
 
     /// Records that the store has all rows committed before `until`, which may end a hold.
     fn record_drained_until(&self, until: StoreTimestamp) {
-        let now = StoreTimestamp::now(&self.store_handle);
+        let now = StoreTimestamp::current(&self.store_handle);
         let was_behind = self
             .store_handle
             .outbox_gate
@@ -336,7 +336,7 @@ impl OutboxDrainer {
         mut locked_table: LockedOutboxTable,
     ) -> Result<bool, OutboxDrainError> {
         let store_handle = &self.store_handle;
-        let store_now = || StoreTimestamp::now(store_handle);
+        let store_now = || StoreTimestamp::current(store_handle);
         let result = self
             .processor
             .send_batch(

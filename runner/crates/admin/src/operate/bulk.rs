@@ -26,7 +26,7 @@ use super::{actions, removal};
 
 pub mod order;
 
-/// How many jobs that [held their keys](BulkChangeTarget::held_key) a retry keeps in memory.
+/// How many jobs that [held their keys](ListedJobWithSortKey::held_key) a retry keeps in memory.
 const KEY_HOLDERS_MAX: usize = 100_000;
 
 spelled! {
@@ -319,7 +319,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
     /// A first pass walks to the end of the list and saves the cursors. A second pass reads the pages
     /// again, backwards. These jobs stay in memory between the passes:
     /// - the first page, which has no cursor, and would shift as more jobs end;
-    /// - the jobs that [held their keys](BulkChangeTarget::held_key), which may sort into an older
+    /// - the jobs that [held their keys](ListedJobWithSortKey::held_key), which may sort into an older
     ///   page.
     async fn change_oldest_first(&mut self) -> Result<(), ActionError> {
         let first_page = self.read_page(None).await?;

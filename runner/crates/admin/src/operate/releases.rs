@@ -1,4 +1,4 @@
-//! The steps of a deploy, a rollback or any other change of the releases: [`begin`], then [`advance`]
+//! The steps of a deploy, a rollback or any other change of the releases: [`begin`], then [`advance()`]
 //! until it is done, with [`upload_part`] for the missing files; or [`abandon`].
 //!
 //! Only one change can be pending. It holds the deploy lock, which has a lease. Each step renews
@@ -395,7 +395,7 @@ fn make_room(
     )))
 }
 
-/// Writes a part of a file that [`advance`] has named: [`files::PUT_BYTES_MAX`] bytes at a multiple of that, or the rest.
+/// Writes a part of a file that [`advance()`] has named: [`files::PUT_BYTES_MAX`] bytes at a multiple of that, or the rest.
 ///
 /// # Errors
 /// When the change has lost the deploy lock, or the part is of no such file.

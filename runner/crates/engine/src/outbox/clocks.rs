@@ -84,7 +84,7 @@ impl StoreTimestamp {
     }
 
     /// [`Self::MIN`] until the first heartbeat has read the store's clock.
-    pub(super) fn now(store_handle: &StoreHandle) -> Self {
+    pub(super) fn current(store_handle: &StoreHandle) -> Self {
         store_handle.now_ms().map_or(Self::MIN, Self::from_ms)
     }
 

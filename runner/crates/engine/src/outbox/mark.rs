@@ -240,7 +240,7 @@ impl OutboxDataLossDetector {
             .unwrap_or(DatabaseTimestamp::MAX);
         self.suspicion = SuspectedDataLoss {
             intact_until: Some(previous.min(intact_until)),
-            lost_at: StoreTimestamp::now(store_handle),
+            lost_at: StoreTimestamp::current(store_handle),
         };
     }
 

@@ -1,5 +1,5 @@
 //! Sends the requests of a batch to the store: reads their jobs and earlier results, makes a
-//! [`plan`], and sends its commands.
+//! [`plan`](super::plan), and sends its commands.
 
 use std::time::Duration;
 

@@ -101,12 +101,12 @@ impl CanaryVersions {
             .filter(|manifest| *manifest != SHARED_MANIFEST)
     }
 
-    /// Whether the version with this [full name](VersionKey::full_name) is the stable one.
+    /// Whether the version with this [full name](HandlerVersionHashes::full_name) is the stable one.
     pub fn is_stable(&self, full_name: &str) -> bool {
         full_name.starts_with(&self.stable_name())
     }
 
-    /// Whether the version with this [full name](VersionKey::full_name) is the candidate.
+    /// Whether the version with this [full name](HandlerVersionHashes::full_name) is the candidate.
     pub fn is_candidate(&self, full_name: &str) -> bool {
         full_name.starts_with(&self.candidate_name())
     }

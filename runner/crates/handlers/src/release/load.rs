@@ -61,7 +61,7 @@ pub struct CompiledRelease {
     pub(crate) schedules: Arc<ParsedSchedulesFile>,
     problems: Vec<String>,
     failed_modules: Vec<String>,
-    /// The handlers of the [new](ModuleFiles::is_new) modules, each with the notes on its limits and grants.
+    /// The handlers of the [new](ReleaseModuleFiles::is_new) modules, each with the notes on its limits and grants.
     pub new_handlers: Vec<(Handler, Vec<String>)>,
 }
 

@@ -278,7 +278,7 @@ impl RedisKeyNames {
         &self.globals[GLOBALS.len()..JOURNALS_START]
     }
 
-    /// A pattern for all keys of gates, for messages.
+    /// A pattern for all keys of gates.
     pub(crate) fn gates_pattern(&self) -> String {
         format!("{}:keyed:{}:*", self.namespace, self.tag)
     }

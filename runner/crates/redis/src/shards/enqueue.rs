@@ -155,7 +155,7 @@ impl ClusterStore {
         combine_shard_errors(&errors, was_any_rejected)
     }
 
-    /// Whether a job whose id is [taken](ShardPlacement::IdTaken) is a duplicate. Otherwise it is
+    /// Whether a job whose id is [taken](ShardChoiceForNewJob::IdTaken) is a duplicate. Otherwise it is
     /// in conflict.
     pub(super) async fn is_duplicate(&self, job: &NewJob, id: &JobId) -> Result<bool, StoreError> {
         let holders = self.find(Some(&job.queue), id).await?;

@@ -1,7 +1,7 @@
 //! Copies a namespace between any two stores: all its data, except runner sessions.
 //!
 //! A copy is a three-way merge. It reads both stores ([`StoreInventory`]) and the last copy between them
-//! ([`CopyBaseline`]). [`merge`] decides about each item, a [`CopyPlan`] applies the rules that span several
+//! ([`CopyBaseline`]). [`merge()`] decides about each item, a [`CopyPlan`] applies the rules that span several
 //! items, and [`CopyWriter`] writes the result. The stores only read and write.
 //!
 //! A copied id always counts as chosen by the caller, even if the source generated it. So the

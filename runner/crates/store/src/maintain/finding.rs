@@ -1,5 +1,5 @@
-//! Findings: damage inside a store ([`Store::doctor`](crate::Store::doctor)), or a problem of its
-//! environment ([`Store::examine`](crate::Store::examine)).
+//! Findings: damage inside a store ([`RepairStore::doctor`](crate::RepairStore::doctor)), or a problem of its
+//! environment ([`ExamineStore::examine`](crate::ExamineStore::examine)).
 
 use serde::Serialize;
 
