@@ -40,6 +40,7 @@ fn scenario(kind: DatabaseKind) {
     values_do_not_depend_on_settings(&shop);
     odd_statements_get_clear_errors_and_take_no_memory(&shop, &runner);
     autocommit_runs_statements_forbidden_in_a_transaction(&shop);
+    an_expired_statement_is_closed_on_the_server(&shop);
     changed_tables_and_dropped_statements_fail_no_job(&shop);
     the_receipt_is_out_of_reach_of_role_and_search_path(&shop);
     no_lock_outlasts_an_error(&shop);
@@ -222,6 +223,18 @@ fn autocommit_runs_statements_forbidden_in_a_transaction(shop: &Shop) {
     let jobs = shop.run_in_order(vec![job("autocommit", "unwrapped", &steps)]);
     assert_ne!(rows(&jobs["unwrapped"])[0], json!(["0"]));
     assert_eq!(shop.writes("piece"), 1);
+}
+
+fn an_expired_statement_is_closed_on_the_server(shop: &Shop) {
+    let steps = [
+        sql("select pg_sleep(0)"),
+        sql("select pg_sleep(1.1)"),
+        sql("select count(*) from pg_prepared_statements where statement = 'select pg_sleep(0)'"),
+    ];
+
+    let jobs = shop.run_in_order(vec![job("autocommit", "expires", &steps)]);
+
+    assert_eq!(rows(&jobs["expires"])[2], json!([0]));
 }
 
 /// The handler changes the tables itself, so that its named statements have no time to expire.

@@ -157,7 +157,14 @@ fn starts_with(text: &str, words: &str) -> bool {
     Statement::new(text).starts_with(SqlDialect::Postgres, words)
 }
 
-/// Whether a statement surely returns no rows. Then no limit can fail it, so the commit need not wait for its answer.
+/// Whether the commit must wait for a statement's rows, because too many of them undo its writes.
+fn commit_waits_for_rows(text: &str, mode: TransactionAccessMode) -> bool {
+    mode == TransactionAccessMode::ReadWrite
+        && !returns_nothing(text)
+        && !Statement::new(text).surely_writes_nothing(SqlDialect::Postgres)
+}
+
+/// Whether a statement surely returns no rows.
 fn returns_nothing(text: &str) -> bool {
     const RETURNING: &[u8] = b"returning";
     let mut windows = text.as_bytes().windows(RETURNING.len());
@@ -292,7 +299,7 @@ impl PostgresConnection {
 
         check_sendable(query.text, query.parameters)?;
         let commits = commit_timing == PipelineCommitTiming::AsSoonAsPossible
-            && (mode == TransactionAccessMode::ReadOnly || returns_nothing(query.text));
+            && !commit_waits_for_rows(query.text, mode);
 
         let mut reply = loop {
             let mut steps = self.begin_steps(
@@ -734,5 +741,34 @@ impl DriverConnection for PostgresConnection {
             }
         };
         drop(tokio::time::timeout(CONNECT_TIMEOUT, closing).await);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_commit_waits_only_for_the_rows_of_a_statement_that_may_write() {
+        for (text, waits) in [
+            ("select cents from orders where id = $1", false),
+            ("update orders set paid_at = now()", false),
+            ("update orders set paid_at = now() returning id", true),
+            ("select close_order($1)", true),
+            (
+                "with gone as (delete from orders returning id) table gone",
+                true,
+            ),
+        ] {
+            assert_eq!(
+                commit_waits_for_rows(text, TransactionAccessMode::ReadWrite),
+                waits,
+                "{text}"
+            );
+            assert!(!commit_waits_for_rows(
+                text,
+                TransactionAccessMode::ReadOnly
+            ));
+        }
     }
 }

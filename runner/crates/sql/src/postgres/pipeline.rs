@@ -3,12 +3,17 @@
 
 use std::borrow::Cow;
 use std::io;
+use std::sync::Arc;
 
 use bytes::BytesMut;
+use hourhand_core::clock::{Monotonic, monotonic};
 use postgres_protocol::message::frontend;
 use postgres_protocol::{IsNull, Oid};
 
-use super::prepared::{PreparedStatementCache, PreparedStatementName};
+use super::prepared::{
+    CachedPreparedStatement, PreparedStatementCache, PreparedStatementName,
+    TABLE_STATEMENT_LIFETIME,
+};
 use super::values::{self, BYTEA, INFERRED};
 use super::wire::{
     KEPT_BYTES_MAX, PostgresMessageReader, PostgresMessageStream, TRANSACTION_TIMEOUT,
@@ -231,6 +236,14 @@ impl PostgresPipelineClient {
         }
     }
 
+    /// Lets the next pipeline begin by closing the named statements that have expired.
+    pub(super) fn close_expired_statements(&mut self, now: Monotonic) {
+        for name in self.prepared.remove_expired(now) {
+            frontend::close(b'S', &name, &mut self.wire.output)
+                .expect("the driver's names are short, and have no zero byte");
+        }
+    }
+
     pub(super) async fn run_pipeline(
         &mut self,
         steps: &[SqlPipelineStep<'_>],
@@ -351,7 +364,10 @@ impl PostgresPipelineClient {
                     self.pending_replies -= 1;
                     return Ok(reply);
                 }
-                (tags::NO_DATA | tags::ROW_DESCRIPTION | tags::DATA_ROW, _) => {}
+                (
+                    tags::CLOSE_COMPLETE | tags::NO_DATA | tags::ROW_DESCRIPTION | tags::DATA_ROW,
+                    _,
+                ) => {}
                 _ => return Err(protocol_error()),
             }
         }
@@ -381,7 +397,17 @@ impl PostgresPipelineClient {
             .collect::<Result<Vec<_>, _>>()?;
 
         if let PreparedStatementName::New(name) = &step.naming {
-            self.prepared.insert(step.text, name, &step.types, &types);
+            let depends_on_table = matches!(
+                step.role,
+                SqlPipelineStepRole::Statement | SqlPipelineStepRole::Outcome
+            );
+            self.prepared.insert(CachedPreparedStatement {
+                text: step.text.to_owned(),
+                name: Arc::clone(name),
+                expires_at: depends_on_table.then(|| monotonic() + TABLE_STATEMENT_LIFETIME),
+                declared: step.types.clone(),
+                resolved: types.clone(),
+            });
         }
         if step.role == SqlPipelineStepRole::Statement
             && values::has_misread_string(&step.parameters, &types)

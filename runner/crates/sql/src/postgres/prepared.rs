@@ -1,16 +1,19 @@
 //! The named statements of a connection without a pooler. They save the server parsing and planning.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::clock::Monotonic;
 use postgres_protocol::Oid;
 
 use super::values::{BOOL, INTEGERS, TEXTS};
 use crate::SqlValue;
 
-/// The server plans a named statement again after `ALTER TABLE`, but keeps the types of its parameters. So all are
-/// dropped after this time, which also makes room for others.
-const LIFETIME: Duration = Duration::from_secs(1);
+/// After this time, all named statements are dropped, in case a function has replaced one.
+const CACHE_LIFETIME: Duration = Duration::from_secs(60);
+/// The lifetime of a statement that depends on a table. The server keeps the types of its
+/// parameters after `ALTER TABLE`, and keeps a full scan of a small table while that table grows.
+pub(super) const TABLE_STATEMENT_LIFETIME: Duration = Duration::from_secs(1);
 const STATEMENTS_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 8 << 10;
 
@@ -24,20 +27,22 @@ pub(super) struct PreparedStatementCache {
     name_counter: u64,
 }
 
-struct CachedPreparedStatement {
-    text: String,
-    name: String,
+pub(super) struct CachedPreparedStatement {
+    pub(super) text: String,
+    pub(super) name: Arc<str>,
+    /// `None` if it lasts until all statements are dropped.
+    pub(super) expires_at: Option<Monotonic>,
     /// The types of its parameters, as they were sent.
-    declared: Vec<Oid>,
+    pub(super) declared: Vec<Oid>,
     /// The types of its parameters, as the server has resolved them.
-    resolved: Vec<Oid>,
+    pub(super) resolved: Vec<Oid>,
 }
 
 /// How a statement is sent.
 pub(super) enum PreparedStatementName {
     Unnamed,
-    New(String),
-    Cached(String),
+    New(Arc<str>),
+    Cached(Arc<str>),
 }
 
 impl PreparedStatementCache {
@@ -51,16 +56,24 @@ impl PreparedStatementCache {
     }
 
     /// Call it when a transaction begins. If it returns true, send `deallocate all`.
-    pub(super) fn renew_if_due(&mut self) -> bool {
+    pub(super) fn renew_if_due(&mut self, now: Monotonic) -> bool {
         let is_due = self.is_allowed
             && self
                 .valid_since
-                .is_none_or(|since| since.elapsed() >= LIFETIME);
+                .is_none_or(|since| since + CACHE_LIFETIME <= now);
         if is_due {
             self.known.clear();
-            self.valid_since = Some(monotonic());
+            self.valid_since = Some(now);
         }
         is_due
+    }
+
+    /// Forgets the statements that have expired. Returns their names, to be closed.
+    pub(super) fn remove_expired(&mut self, now: Monotonic) -> Vec<Arc<str>> {
+        self.known
+            .extract_if(.., |known| known.expires_at.is_some_and(|at| at <= now))
+            .map(|expired| expired.name)
+            .collect()
     }
 
     /// Decides whether a statement reuses a name, gets a new one, or has none. A name is reused only
@@ -94,25 +107,83 @@ impl PreparedStatementCache {
                 if known.declared == declared
                     && handler_values.iter().zip(&known.resolved).all(is_lossless) =>
             {
-                PreparedStatementName::Cached(known.name.clone())
+                PreparedStatementName::Cached(Arc::clone(&known.name))
             }
             None if self.known.len() < STATEMENTS_MAX => {
                 self.name_counter += 1;
-                PreparedStatementName::New(format!("hourhand {}", self.name_counter))
+                PreparedStatementName::New(format!("hourhand {}", self.name_counter).into())
             }
             _ => PreparedStatementName::Unnamed,
         }
     }
 
     /// Notes a statement that the server has parsed and described.
-    pub(super) fn insert(&mut self, text: &str, name: &str, declared: &[Oid], resolved: &[Oid]) {
-        let named = CachedPreparedStatement {
-            text: text.to_owned(),
-            name: name.to_owned(),
-            declared: declared.to_vec(),
-            resolved: resolved.to_vec(),
+    pub(super) fn insert(&mut self, statement: CachedPreparedStatement) {
+        self.known.retain(|known| known.text != statement.text);
+        self.known.push(statement);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hourhand_core::clock::monotonic;
+
+    use super::*;
+
+    const READ: &str = "select * from orders";
+
+    fn cache_with_commit_and_read(now: Monotonic) -> PreparedStatementCache {
+        let mut cache = PreparedStatementCache {
+            is_allowed: true,
+            ..PreparedStatementCache::default()
         };
-        self.known.retain(|known| known.text != text);
-        self.known.push(named);
+        assert!(cache.renew_if_due(now));
+
+        for (text, expires_at) in [
+            ("commit", None),
+            (READ, Some(now + TABLE_STATEMENT_LIFETIME)),
+        ] {
+            let PreparedStatementName::New(name) = cache.choose_name(text, &[], &[]) else {
+                panic!("{text} gets no name");
+            };
+            cache.insert(CachedPreparedStatement {
+                text: text.to_owned(),
+                name,
+                expires_at,
+                declared: Vec::new(),
+                resolved: Vec::new(),
+            });
+        }
+        cache
+    }
+
+    fn is_reused(cache: &mut PreparedStatementCache, text: &str) -> bool {
+        matches!(
+            cache.choose_name(text, &[], &[]),
+            PreparedStatementName::Cached(_)
+        )
+    }
+
+    #[test]
+    fn a_statement_on_a_table_expires_alone() {
+        let start = monotonic();
+        let mut cache = cache_with_commit_and_read(start);
+        assert!(cache.remove_expired(start).is_empty());
+        assert!(is_reused(&mut cache, READ));
+
+        let later = start + TABLE_STATEMENT_LIFETIME;
+        assert!(!cache.renew_if_due(later));
+        assert_eq!(cache.remove_expired(later), ["hourhand 2".into()]);
+        assert!(!is_reused(&mut cache, READ));
+        assert!(is_reused(&mut cache, "commit"));
+    }
+
+    #[test]
+    fn all_statements_are_dropped_after_a_minute() {
+        let start = monotonic();
+        let mut cache = cache_with_commit_and_read(start);
+
+        assert!(cache.renew_if_due(start + Duration::from_secs(60)));
+        assert!(!is_reused(&mut cache, "commit"));
     }
 }

@@ -57,6 +57,9 @@ const RECEIPT_CHECKS: [&str; 2] = [
 ];
 
 /// With [`UNLOCK`] and `deallocate all`, this is `DISCARD ALL`, which cannot share a pipeline with the commit.
+///
+/// Fewer statements cost the server more: `DISCARD ALL` drops the named statements, a `DO` block is
+/// compiled each time, and a query for leftovers takes longer than these six.
 const RESETS: [&str; 6] = [
     "reset all",
     "reset session authorization",
@@ -210,12 +213,14 @@ impl PostgresConnection {
         self.needs_reset = true;
         self.asks_to_write = !is_read_only;
 
-        let mut steps = if self.session.prepared.renew_if_due() {
+        let now = monotonic();
+        let mut steps = if self.session.prepared.renew_if_due(now) {
             vec![
                 SqlPipelineStep::unnamed(SqlPipelineStepRole::Internal, begin, &[]),
                 SqlPipelineStep::unnamed(SqlPipelineStepRole::Internal, "deallocate all", &[]),
             ]
         } else {
+            self.session.close_expired_statements(now);
             vec![self.cached_step(SqlPipelineStepRole::Internal, begin, vec![])]
         };
         steps.push(self.setup_step(scope, deadline));

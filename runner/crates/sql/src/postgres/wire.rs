@@ -26,6 +26,7 @@ pub(super) mod tags {
     pub(crate) const AUTHENTICATION: u8 = b'R';
     pub(crate) const BACKEND_KEY: u8 = b'K';
     pub(crate) const BIND_COMPLETE: u8 = b'2';
+    pub(crate) const CLOSE_COMPLETE: u8 = b'3';
     pub(crate) const COMMAND_COMPLETE: u8 = b'C';
     pub(crate) const DATA_ROW: u8 = b'D';
     pub(crate) const EMPTY_QUERY: u8 = b'I';
