@@ -20,12 +20,14 @@ from pathlib import Path
 import nginx
 import posts
 import queues
+import receivers
 import steps
 import updates
 import whole
 from postgres import Postgres
 from posts import Post
 from processes import REDIS_SETTINGS, Failure, Redis, run
+from queues import GUESTS, RELEASED
 from report import NONE_PARKED, Measurement, percentile, summary, table
 
 FULL = {"rounds": 5, "posts": 20_000, "python": 5_000, "distant": 100, "waiting": 2_000, "updates": 20_000,
@@ -35,15 +37,17 @@ QUICK = {"rounds": 1, "posts": 1_000, "python": 200, "distant": 20, "waiting": 2
          "connections": 10, "jobs": 10_000, "single": 500, "late": 100, "spread_ms": 1_000, "far": 10_000,
          "step_runs": 40, "events": 20, "parked": 500, "javascript": 1_000, "javascript_whole": 500, "python_whole": 200}
 RATES = ["https", "released", "http"]
-# The parts with a handler of the directory handlers, and the peer of each.
-WHOLE = {"javascript_whole": "bullmq", "python_whole": "celery"}
+# The parts with whole jobs, and the peer of each.
+WHOLE = {"rust_whole": "bullmq", "javascript_whole": "bullmq", "javascript_receiver": "bullmq",
+         "python_whole": "celery", "python_receiver": "celery"}
+# All parts beside one peer have the same size, so that they can share its run.
+WHOLE_SIZES = {"bullmq": "javascript_whole", "celery": "python_whole"}
+# The parts that POST with a handler of the directory handlers, and the peer of each.
 LANGUAGES = {"javascript": "bullmq", "python": "celery", "requests": "celery"}
 POSTING = [*RATES, "distant", "waiting", *LANGUAGES]
 NO_OP = ["runs", "singles", "lateness", "memory"]
 UPDATING = ["autocommit", "transaction", "receipt", "module"]
 PARTS = [*WHOLE, *POSTING, *UPDATING, "steps", *NO_OP]
-GUESTS = queues.ROOT / "target/guests"
-RELEASED = queues.ROOT / "tests/released/6014989/fetch.wasm"
 
 
 def options() -> argparse.Namespace:
@@ -56,8 +60,8 @@ def options() -> argparse.Namespace:
     parser.add_argument("--posts", type=number, help=f"jobs of a run that POST from Rust [default: {FULL['posts']}]")
     parser.add_argument("--javascript", type=number, help=f"jobs of a run that POST from TypeScript [default: {FULL['javascript']}]")
     parser.add_argument("--python", type=number, help=f"jobs of a run that POST from Python [default: {FULL['python']}]")
-    parser.add_argument("--javascript-whole", type=number, help=f"whole jobs of a run in TypeScript [default: {FULL['javascript_whole']}]")
-    parser.add_argument("--python-whole", type=number, help=f"whole jobs of a run in Python [default: {FULL['python_whole']}]")
+    parser.add_argument("--javascript-whole", type=number, help=f"whole jobs of a run beside BullMQ, also in Rust [default: {FULL['javascript_whole']}]")
+    parser.add_argument("--python-whole", type=number, help=f"whole jobs of a run beside Celery [default: {FULL['python_whole']}]")
     parser.add_argument("--updates", type=number,
                         help=f"jobs of a run that update a row; DBOS gets a part of them [default: {FULL['updates']}]")
     parser.add_argument("--connections", type=number,
@@ -77,7 +81,7 @@ def options() -> argparse.Namespace:
     if unknown:
         parser.error(f"expected peers of {', '.join(names)}, got {', '.join(unknown)}")
     given.sizes = dict(QUICK if given.quick else FULL)
-    chosen = ("rounds", "jobs", "posts", "javascript", "python", *WHOLE, "updates", "connections")
+    chosen = ("rounds", "jobs", "posts", "javascript", "python", *WHOLE_SIZES.values(), "updates", "connections")
     given.sizes.update({name: value for name in chosen if (value := getattr(given, name))})
     if given.sizes["connections"] % 2:
         parser.error(f"expected an even number of connections, which two workers can share, got {given.connections}")
@@ -200,22 +204,28 @@ class Bench:
             return []
         print(f"building the handler of the part {part}", flush=True)
         try:
+            if part == "rust_whole":
+                return [queues.Hourhand(binary, whole.RUST_MODULE)]
+            if part in receivers.SERVERS:
+                return [receivers.HourhandWithReceiver(binary, part)]
             return [posts.built(binary, part)]
         except Failure as why:
             self.failure(part, "not built", why)
             return []
 
     def whole_jobs(self, binary: Path, peers: list[queues.Peer], https: Post) -> None:
-        """All rounds of the whole jobs."""
+        """All rounds of the whole jobs. A peer runs once in each, before the parts that are compared with it."""
         ours = {part: self.built(binary, part) for part in WHOLE}
         if not any(ours.values()):
             return
         try:
             with Postgres() as postgres:
                 for turn in range(1, self.sizes["rounds"] + 1):
-                    for part in WHOLE:
+                    known: dict[str, dict] = {}
+                    for part, peer in WHOLE.items():
                         job = whole.charge(part, https.authority, postgres, self.sizes["connections"])
-                        self.rates(turn, part, ours[part], peers, partial(whole.rate, job=job, count=self.sizes[part]), {})
+                        rate = partial(whole.rate, job=job, count=self.sizes[WHOLE_SIZES[peer]])
+                        known |= self.rates(turn, part, ours[part], peers, rate, known)
         except Failure as why:
             self.failure("postgres", "not set up", why)
 
@@ -295,7 +305,7 @@ def machine() -> dict:
 def explain(sizes: dict, here: dict, hourhand: queues.Hourhand, peers: list[queues.Peer]) -> None:
     print(f"""Machine: {here['cores']} cores, {here['cpu']}, Linux {here['kernel']}; Redis {here['redis']} on the same cores, a new server for
 every measurement: {', '.join(f'{name} {value or "off"}' for name, value in REDIS_SETTINGS.items())}. Payload: {len(queues.PAYLOAD)} bytes of JSON.
-Whole: {sizes['javascript_whole']:,} jobs in TypeScript and {sizes['python_whole']:,} in Python, at least once; nginx's log times the second half, and the rows are checked.
+Whole: {sizes['javascript_whole']:,} jobs beside BullMQ and {sizes['python_whole']:,} beside Celery, at least once; nginx's log times the second half, and the rows are checked.
 POST: {sizes['posts']:,} jobs send the payload to nginx on the same cores, whose log counts and times them; Hourhand runs between the peers.
 From TypeScript: {sizes['javascript']:,} such jobs. From Python: {sizes['python']:,}.
 Distant: {sizes['distant']} jobs one after another, with a round trip of {posts.ROUND_TRIP_MS} ms. Waiting: {sizes['waiting']:,} requests are open at once.

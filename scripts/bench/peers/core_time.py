@@ -1,6 +1,5 @@
 """Measures the core time of a job in two builds, whose runners work in turns."""
 
-import http.client
 import json
 import resource
 import shutil
@@ -8,7 +7,7 @@ import signal
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,7 +17,7 @@ import whole
 from nginx import make_certificates, served
 from postgres import Postgres
 from processes import Embedded, Failure, Redis, free_port
-from queues import HOME, NOOP, PAYLOAD, ROOT, Hourhand, Job
+from queues import GUESTS, HOME, NOOP, Hourhand, Job
 
 # The turns of a round. In each four of them, a steady drift of the machine's speed hits both builds alike.
 TURNS = [0, 1, 1, 0] * 2
@@ -51,11 +50,13 @@ PARTS = {
     "typescript": Part("POST from TypeScript", "javascript"),
     "python": Part("POST from Python", "python"),
     "requests": Part("POST from Python with requests", "requests"),
+    "rust-whole": Part("whole job in Rust", "order_charge"),
     "typescript-whole": Part("whole job in TypeScript", "javascript_whole"),
     "python-whole": Part("whole job in Python", "python_whole"),
 }
-WHOLE = ("javascript_whole", "python_whole")
-LANGUAGES = ("javascript", "python", "requests", *WHOLE)
+# The handlers of whole jobs, each with its part in whole.py.
+WHOLE = {"order_charge": "rust_whole", "javascript_whole": "javascript_whole", "python_whole": "python_whole"}
+LANGUAGES = ("javascript", "python", "requests", "javascript_whole", "python_whole")
 UPDATING = ("order_update", "sql")
 
 
@@ -111,7 +112,7 @@ class Side:
         self.switch_queue("pause")
         self.book("run")
         if self.part.single:
-            self.enqueue_singly(count)
+            self.hourhand.enqueue_by_api(self.port, self.token, count)
         else:
             before_s = commands_core_s()
             self.hourhand.enqueue(self.store, count, lambda _: 0, first)
@@ -120,17 +121,6 @@ class Side:
         self.jobs += count
         self.switch_queue("resume")
         self.until_completed()
-
-    def enqueue_singly(self, count: int) -> None:
-        body = f'{{"kind":"{self.hourhand.kind}","payload":{PAYLOAD}}}'.encode()
-        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
-        with closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=60)) as api:
-            for _ in range(count):
-                api.request("POST", "/v1/jobs", body, headers)
-                answer = api.getresponse()
-                text = answer.read().decode()
-                if answer.status != 201:
-                    raise Failure(f"expected status 201 for an enqueue, got {answer.status}: {text}")
 
     def until_completed(self) -> None:
         """Asks the store only while the runner is idle, because the questions would cost a slower build more."""
@@ -154,8 +144,12 @@ def with_handler(binary: Path, handler: str, folder: Path) -> Hourhand:
     if handler in LANGUAGES:
         folder.mkdir()
         return Hourhand(binary, Path(shutil.copy(posts.built(binary, handler).module, folder)))
-    guests = binary.with_name("guests") if binary.with_name("guests").is_dir() else ROOT / "target/guests"
-    return Hourhand(binary, updates.HANDLER if handler == "sql" else guests / f"{handler}.wasm")
+    if handler == "sql":
+        return Hourhand(binary, updates.HANDLER)
+
+    # An earlier build lacks the modules that were added since.
+    own_module = binary.with_name("guests") / f"{handler}.wasm"
+    return Hourhand(binary, own_module if own_module.exists() else GUESTS / own_module.name)
 
 
 class Trial:
@@ -168,9 +162,9 @@ class Trial:
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=HOME)))
         self.builds = [with_handler(binary, part.handler, self.folder / f"built{n}") for n, binary in enumerate(binaries)]
         self.shop = updates.Shop(stack.enter_context(Postgres()), self.builds[0], 10) if part.handler in UPDATING else None
-        self.post = posts.Post("http", make_certificates(self.folder)) if part.handler in ("fetch", *LANGUAGES) else None
+        self.post = posts.Post("http", make_certificates(self.folder)) if part.handler in ("fetch", *LANGUAGES, *WHOLE) else None
         if self.post and part.handler in WHOLE:
-            self.post = whole.charge(part.handler, self.post.authority, stack.enter_context(Postgres()), 10)
+            self.post = whole.charge(WHOLE[part.handler], self.post.authority, stack.enter_context(Postgres()), 10)
 
     @contextmanager
     def job(self, folder: Path, count: int) -> Iterator[Job]:

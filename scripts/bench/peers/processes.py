@@ -76,9 +76,17 @@ class Process:
         return memory_bytes(self.child.pid, "smaps_rollup", "Pss:")
 
     def core_s(self) -> float:
-        """The core time of all its threads so far, in user code and in the kernel. Unlike /proc, this clock counts nanoseconds."""
+        """The core time of all its threads so far, in user code and in the kernel."""
+        return self.core_s_of(self.child.pid)
+
+    def session_core_s(self) -> float:
+        """Its core time, with that of its running children."""
+        return sum(self.core_s_of(pid) for pid in session(self.child.pid))
+
+    def core_s_of(self, pid: int) -> float:
+        # Unlike /proc, this clock counts nanoseconds.
         clock = ctypes.c_int()
-        if LIBC.clock_getcpuclockid(self.child.pid, ctypes.byref(clock)):
+        if LIBC.clock_getcpuclockid(pid, ctypes.byref(clock)):
             raise Failure(f"a process has ended; its log ends:\n{tail(self.log)}")
         return time.clock_gettime(clock.value)
 

@@ -9,10 +9,12 @@ Every peer has a program of its own in node, celery, dbos or apalis, which takes
 """
 
 import copy
+import http.client
 import json
 import os
 import time
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
@@ -22,6 +24,8 @@ from processes import Failure, Process, Redis, Store, free_port, run
 
 ROOT = Path(__file__).resolve().parents[3]
 HOME = ROOT / "target" / "peers"
+GUESTS = ROOT / "target/guests"
+RELEASED = ROOT / "tests/released/6014989/fetch.wasm"
 LEAD_S = 3
 SETTLE_S = 3
 
@@ -190,6 +194,7 @@ class Hourhand:
     share = update_share = 1.0
     receipts = "hourhand_receipts"
     job = NOOP
+    cache = HOME / "cache"
 
     def __init__(self, binary: Path, module: Path, name: str = "hourhand"):
         self.binary = binary.resolve()
@@ -225,7 +230,7 @@ class Hourhand:
                 if not name.startswith("HOURHAND_") and name != "REDIS_URL" and not name.lower().endswith("_proxy")}
         home = self.home(store)
         return dict(ours | self.job.env, HOURHAND_STORE=store.url, HOURHAND_STATE_DIR=str(home / "state"),
-                    HOURHAND_CACHE_DIR=str(HOME / "cache"))
+                    HOURHAND_CACHE_DIR=str(self.cache))
 
     def ask(self, store: Store, *words: str) -> str:
         return run([str(self.binary), *words], self.home(store), self.env(store))
@@ -239,6 +244,18 @@ class Hourhand:
         begun = time.monotonic()
         self.ask(store, "enqueue", "--ndjson", str(lines))
         return count / (time.monotonic() - begun)
+
+    def enqueue_by_api(self, port: int, token: str, count: int) -> None:
+        """Sends one request for each job."""
+        body = f'{{"kind":"{self.kind}","payload":{self.job.payload}}}'.encode()
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as api:
+            for _ in range(count):
+                api.request("POST", "/v1/jobs", body, headers)
+                answer = api.getresponse()
+                text = answer.read().decode()
+                if answer.status != 201:
+                    raise Failure(f"expected status 201 for an enqueue, got {answer.status}: {text}")
 
     def single(self, redis: Redis, count: int) -> float | None:
         """By `hourhand bench`, which enqueues a tenth of its jobs one at a time. None in a build without it."""

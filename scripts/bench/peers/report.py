@@ -33,8 +33,11 @@ NONE_PARKED = "none parked"
 
 # Name in JSON, what it is, and how a value is written.
 FIGURES = [
+    ("rust_whole_warm_per_second", "whole jobs a second in Rust, warm: check, read a row, POST, update the row", "{:,.0f}"),
     ("javascript_whole_warm_per_second", "whole jobs a second in TypeScript, warm: check with zod, read a row, POST, update the row", "{:,.0f}"),
     ("python_whole_warm_per_second", "whole jobs a second in Python, warm: check with pydantic, read a row, call Stripe, update the row", "{:,.0f}"),
+    ("javascript_receiver_warm_per_second", "whole jobs a second in the receiver for Node.js, warm: the code of BullMQ's job", "{:,.0f}"),
+    ("python_receiver_warm_per_second", "whole jobs a second in the receiver for Python, warm: the code of Celery's job", "{:,.0f}"),
     ("https_per_second", "jobs a second that each POST over HTTPS, by the server's log", "{:,.0f}"),
     ("http_per_second", "jobs a second that each POST over HTTP, by the server's log", "{:,.0f}"),
     ("javascript_per_second", "jobs a second that each POST over HTTPS from JavaScript", "{:,.0f}"),

@@ -4,7 +4,8 @@ import json
 import random
 import shutil
 import time
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from http.client import HTTPConnection
 
@@ -20,17 +21,24 @@ WAITING = Job(MODULE.stem, '{"id":0,"waits":true}')
 PATIENCE_S = 300
 
 
+@contextmanager
+def counters(shop: Shop, count: int) -> Iterator[None]:
+    """A new database with a row for each run. Afterwards, each step must have updated its row once."""
+    shop.postgres.renew(shop.receipts_table, "create table counters (id bigint primary key, n integer not null)",
+                        f"insert into counters select id, 0 from generate_series(0, {count - 1}) id")
+    yield
+    if wrong := int(shop.postgres.ask(f"select count(*) from counters where n <> {STEPS}")):
+        raise Failure(f"expected {STEPS} updates of each row, got another number in {wrong} rows")
+
+
 def rate(queue: Hourhand | Peer, redis: Redis, shop: Shop, count: int, figures: list[str]) -> dict[str, float]:
     """Steps a second, until all runs are settled. The rows can't time that: a run has one more attempt after its last step."""
     queue = shop.doing(queue, RECEIPT)
     queue.job = replace(queue.job, env=queue.job.env | {"BENCH_STATEMENT": STATEMENT, "BENCH_STEPS": str(STEPS)})
-    shop.postgres.renew(shop.receipts_table, "create table counters (id bigint primary key, n integer not null)",
-                        f"insert into counters select id, 0 from generate_series(0, {count - 1}) id")
-    queue.fill(redis, count)
-    shop.postgres.ask("vacuum analyze counters", "checkpoint")
-    per_second = queue.work(redis, count, EVERY_S).per_second * STEPS
-    if wrong := int(shop.postgres.ask(f"select count(*) from counters where n <> {STEPS}")):
-        raise Failure(f"expected {STEPS} updates of each row, got another number in {wrong} rows")
+    with counters(shop, count):
+        queue.fill(redis, count)
+        shop.postgres.ask("vacuum analyze counters", "checkpoint")
+        per_second = queue.work(redis, count, EVERY_S).per_second * STEPS
     return dict.fromkeys(figures, per_second)
 
 

@@ -11,10 +11,11 @@ import posts
 import updates
 from nginx import Nginx
 from postgres import Postgres
-from processes import Failure, Redis
-from queues import Hourhand, Job, Peer
+from processes import Failure, Redis, free_port
+from queues import GUESTS, Hourhand, Job, Peer
 
-# The handlers have this port in their code, because Stripe's client gets its address during the build.
+RUST_MODULE = GUESTS / "order_charge.wasm"
+# The handlers in TypeScript and Python have this port in their code, because Stripe's client gets its address during the build.
 PORT = 21443
 PAYLOAD = json.dumps({"id": 0, "card": "pm_card_visa", "currency": "eur", "email": "ada@example.com",
                       "items": [{"sku": "tea-250", "quantity": 2}, {"sku": "cup-blue", "quantity": 1}]}, separators=(",", ":"))
@@ -27,8 +28,11 @@ PAYMENT = {"id": "pi_000000000000000000000001", "object": "payment_intent", "amo
            "payment_method_types": ["card"], "receipt_email": "ada@example.com", "status": "succeeded"}
 REQUEST = {"amount": 1250, "currency": "eur", "customer": "cus_ada", "payment_method": "pm_card_visa", "receipt_email": "ada@example.com",
            "confirm": True}
-# For each part. Stripe's client sends a form.
-BODY_BYTES = {"javascript_whole": len(json.dumps(REQUEST, separators=(",", ":"))), "python_whole": len(urlencode(REQUEST))}
+JSON_BYTES = len(json.dumps(REQUEST, separators=(",", ":")))
+# Stripe's client sends a form.
+FORM_BYTES = len(urlencode(REQUEST))
+BODY_BYTES = {"rust_whole": JSON_BYTES, "javascript_whole": JSON_BYTES, "javascript_receiver": JSON_BYTES,
+              "python_whole": FORM_BYTES, "python_receiver": FORM_BYTES}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -37,15 +41,22 @@ class Charge(posts.Post):
 
     postgres: Postgres
     connections: int
+    part: str
 
     def server(self, folder: Path, upstream: int | None = None) -> Nginx:
-        return Nginx(folder / "nginx", self.scheme, self.authority, upstream, PORT, json.dumps(PAYMENT))
+        port = PORT if self.part in ("javascript_whole", "python_whole") else free_port()
+        return Nginx(folder / "nginx", self.scheme, self.authority, upstream, port, json.dumps(PAYMENT))
 
     def to(self, port: int) -> Job:
         post = super().to(port)
-        env = {"BENCH_API": f"https://127.0.0.1:{port}", "BENCH_DATABASE": self.postgres.url, "BENCH_CONNECTIONS": str(self.connections)}
-        return Job(post.kind, PAYLOAD, post.manifest + 'allow.sql.shop = "autocommit"\n', post.env | env,
-                   post.settings + updates.SETTINGS % (self.postgres.url, self.connections, "false"))
+        api = f"https://127.0.0.1:{port}"
+        env = post.env | {"BENCH_API": api, "BENCH_DATABASE": self.postgres.url, "BENCH_CONNECTIONS": str(self.connections)}
+        manifest = post.manifest + 'allow.sql.shop = "autocommit"\n'
+        settings = post.settings + updates.SETTINGS % (self.postgres.url, self.connections, "false")
+
+        if self.part == "rust_whole":
+            return Job(RUST_MODULE.stem, PAYLOAD, manifest + f'allow.env.API = "{api}"\n', env, settings)
+        return Job(post.kind, PAYLOAD, manifest, env, settings)
 
     @contextmanager
     def orders(self, count: int) -> Iterator[None]:
@@ -59,7 +70,7 @@ class Charge(posts.Post):
 
 
 def charge(part: str, authority: Path, postgres: Postgres, connections: int) -> Charge:
-    return Charge("https", authority, body_bytes=BODY_BYTES[part], postgres=postgres, connections=connections)
+    return Charge("https", authority, body_bytes=BODY_BYTES[part], postgres=postgres, connections=connections, part=part)
 
 
 def rate(queue: Hourhand | Peer, redis: Redis, job: Charge, count: int) -> dict[str, float]:
