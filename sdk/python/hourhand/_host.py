@@ -31,11 +31,17 @@ class Case(Generic[T]):
     value: T
 
 
+def refusal(reason: str) -> str:
+    """Returns the text for an exception. A module replaces this function, to log what a library may swallow."""
+    return reason
+
+
 def _no_job(what: str) -> RuntimeError:
-    return RuntimeError(
+    reason = (
         f"cannot {what}: no job is running. Code at the top of a file runs when the module is built, so move the call "
         "into a handler. In a test, run the handler with hourhand.testing.TestHost"
     )
+    return RuntimeError(refusal(reason))
 
 
 class Types:

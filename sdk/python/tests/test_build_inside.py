@@ -4,6 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from hourhand.build.inside.boot import used_package
 from hourhand.build.project import Project
 
 LAZY = """
@@ -36,7 +37,27 @@ def __getattr__(name):
         import fast
     raise AttributeError(name)
 """
+TRACKER = """
+import _thread, contextlib, socket, subprocess, threading
+import shop.late
+with contextlib.suppress(OSError):
+    socket.socket(socket.AF_INET6)
+def send():
+    with contextlib.suppress(RuntimeError):
+        threading.Thread().start()
+    with contextlib.suppress(RuntimeError):
+        _thread.start_new_thread(int, ())
+    with contextlib.suppress(OSError):
+        shop.late.connect()
+    with contextlib.suppress(OSError):
+        subprocess.run(["true"])
+"""
 FILES = {
+    "/site-packages/tracker.py": TRACKER,
+    "/reports.py": "import tracker\ndef report():\n    tracker.send()\n",
+    "/site-packages/mailer.py": "import fast",
+    "/site-packages/desktop.py": "import registry",
+    "/site-packages/registry.py": "try:\n    import winreg\nexcept ImportError:\n    raise ImportError('own')\n",
     "/site-packages/slow.py": LAZY,
     "/site-packages/slow_settings.py": "import os\nMODE = os.getenv('MODE', 'test')",
     "/handlers.py": "def fail():\n    import shop.late\n    raise ValueError('boom')\n",
@@ -133,12 +154,17 @@ def explained(module):
 
 assert explained("wants_fast").startswith("wants_fast.py:2: fast 2.0 needs its C extension fast._c,")
 assert explained("wants_absent").startswith("wants_absent.py:1: needy imports absent, which was not found. Add")
+assert "mailer needs the C extension fast._c of fast 2.0," in explained("mailer")
+assert "desktop imports winreg, which Python" in explained("desktop")
+for package in ("mailer", "desktop"):
+    assert all(advice in explained(package) for advice in (f"Replace {package}", "HTTP API", "webhook receiver"))
+assert boot.extension_refusal("pydantic_core._c", "core 2", "openai").endswith("Add pydantic<2 to requirements.txt")
 
 import shop.late
 refusals.install()
-pytest.raises(OSError, shop.late.connect).match("^shop needs a socket")
+pytest.raises(OSError, shop.late.connect).match("^shop needs a socket.*HTTP API.*webhook receiver")
 pytest.raises(RuntimeError, threading.Thread().start).match("needs a thread")
-pytest.raises(RuntimeError, threading.Event().wait).match("^the code needs a thread")
+pytest.raises(RuntimeError, threading.Event().wait).match("^the code needs a thread.*asyncio.gather")
 
 generators = start.track_generators()
 unseeded, seeded = random.Random(), random.Random(7)
@@ -148,6 +174,40 @@ state, repeated = seeded.getstate(), seeded.gauss(0, 1)
 seeded.setstate(state)
 start.reseed(seeded)
 assert seeded.gauss(0, 1) != repeated
+""")
+
+
+def test_a_refusal_names_the_package_that_the_project_imports() -> None:
+    inner = [f"/site-packages/{name}/a.py" for name in ("s3transfer", "boto3", "botocore", "hourhand")]
+    stack = [*inner, "handlers.py", "/site-packages/tenacity/a.py"]
+    assert used_package(stack, {"boto3", "hourhand", "tenacity"}) == "boto3"
+    assert used_package(stack) == "botocore"
+
+
+def test_a_swallowed_refusal_is_logged_once_and_a_probe_is_not() -> None:
+    inside("""
+import platform, subprocess, uuid
+from hourhand import log
+from hourhand.build.inside.refusal_log import refusal_log
+
+lines = []
+log.warning = lines.append
+refusals.install()
+setattr(*refusals.of_subprocess(subprocess)[0])
+import reports
+assert platform.processor() == "" and uuid._arp_getnode() is None
+assert not refusal_log.warnings
+
+reports.report()
+of_build = list(refusal_log.warnings.values())
+prefix = "reports.py:3 (through tracker) made a call that the sandbox refused: tracker needs "
+assert [line.removeprefix(prefix).partition(",")[0] for line in of_build] == ["a thread", "a socket", "another process"]
+assert not lines
+
+refusal_log.end_build()
+reports.report()
+reports.report()
+assert lines == of_build
 """)
 
 
@@ -171,7 +231,7 @@ for code, uses in {uses!r}.items():
         [start.preload(*use[1:]) for use in uses]
         assert code in {accepted!r}, code
     except ImportError as error:
-        assert code in {refused!r} and "fast 2.0 needs its C extension" in start.explain(error, ""), code
+        assert code in {refused!r} and "slow needs the C extension fast._c" in start.explain(error, ""), code
 assert "space.part" in sys.modules
 """)
 

@@ -3,6 +3,7 @@
 import asyncio
 import atexit
 import concurrent.futures.thread
+import contextlib
 import contextvars
 import io
 import json
@@ -45,6 +46,13 @@ KEY = secrets.token_hex()  # draws random numbers
 DICE = random.randint(1, 6)  # draws random numbers
 SHARE = random.random()  # draws random numbers
 
+
+def swallow_refusal() -> None:
+    with contextlib.suppress(OSError):
+        requests.adapters.HTTPAdapter().cert_verify(None, "", True, "absent.pem")  # made a call that the sandbox
+
+
+swallow_refusal()
 ENVIRONMENT = os.environ
 os.environ.setdefault("DEFAULT", "code")
 os.environ["ASSIGNED"] = "code"
@@ -62,6 +70,8 @@ os.register_at_fork(before=lambda: HOOKS.append("before"), after_in_child=lambda
 def forked() -> dict[str, object]:
     assert "dns.update" not in sys.modules, "the module has kept the lazy import of the next line"
     dns.message._maybe_import_update()
+    swallow_refusal()
+    swallow_refusal()
     variables = [ENVIRONMENT.get(name) for name in ("LATE", "DEFAULT", "ASSIGNED")]
     return {"id": str(bson.ObjectId())[8:], "same": [os.getpid() == os.getpid(), HOOKS, variables]}
 

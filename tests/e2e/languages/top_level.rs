@@ -27,7 +27,7 @@ fn no_job_in_python_gets_a_value_of_the_build_in_silence() {
     .expect("a file");
     let warnings = build_warnings(&source);
     let expected: Vec<String> = (SOURCE.lines().zip(1..))
-        .filter(|(line, _)| !line.starts_with(' '))
+        .filter(|(line, _)| !line.trim_start().starts_with('#'))
         .filter_map(|(line, number)| {
             Some(format!(
                 "top_level.py:{number} {} ",
@@ -73,6 +73,10 @@ fn no_job_in_python_gets_a_value_of_the_build_in_silence() {
         first["same"],
         json!([true, ["before", "child"], ["set", "set", "code"]])
     );
+    for id in ["first", "second"] {
+        let log = here.ok(&["job", "logs", id]);
+        assert_eq!(log.matches("the sandbox refused").count(), 1, "{log}");
+    }
     assert_eq!(here.json(&["job", "replay", "first"])["same"], true);
     // `date.today()` has used the zone, which is only a warning.
     runner.logs("allow.env.TZ: top_level.py:");

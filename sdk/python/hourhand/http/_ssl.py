@@ -3,6 +3,8 @@
 from enum import IntEnum
 from typing import Any, NoReturn
 
+from .. import _host
+
 NO_CLIENT_CERTIFICATE = (
     "a handler cannot load a client certificate. Let the runner present it, with a line in the manifest such as "
     'secrets.shop = { to = "https://api.example.com", certificate = true }'
@@ -70,10 +72,10 @@ class SSLContext:
     set_alpn_protocols = set_ciphers = _accept
 
     def load_cert_chain(self, *_: object, **_named: object) -> NoReturn:
-        raise SSLError(NO_CLIENT_CERTIFICATE)
+        raise SSLError(_host.refusal(NO_CLIENT_CERTIFICATE))
 
     def wrap_socket(self, *_: object, **_named: object) -> NoReturn:
-        raise SSLError("a handler has no sockets: use job.http, requests, httpx or urllib.request")
+        raise SSLError(_host.refusal("a handler has no sockets: use job.http, requests, httpx or urllib.request"))
 
     wrap_bio = wrap_socket
 

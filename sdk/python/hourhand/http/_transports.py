@@ -9,6 +9,7 @@ from http import HTTPStatus
 from types import SimpleNamespace
 from typing import Any, Literal
 
+from .. import _host
 from .._values import duration_ms
 from ._error import HttpError
 from ._exchange import Prepared, prepare, send
@@ -56,6 +57,10 @@ def _prepare(method: str, url: str, headers: Iterable[tuple[Any, Any]], body: by
     return prepare(method, target, fields, body, ms)
 
 
+def _refused(reason: str) -> HttpError:
+    return HttpError("invalid", _host.refusal(reason))
+
+
 def _explained(error: HttpError) -> str:
     hint = "`verify` has no effect in a handler: the runner trusts the authorities of its machine or SSL_CERT_FILE"
     return f"{error}. {hint}" if _failure(error) == "certificate" else str(error)
@@ -73,7 +78,7 @@ def _text(what: str, value: object) -> str:
     try:
         return (value if isinstance(value, bytes) else str(value).encode("latin-1")).decode()
     except UnicodeError:
-        raise HttpError("invalid", f"{what}: expected ASCII, or bytes in UTF-8, as from value.encode()") from None
+        raise _refused(f"{what}: expected ASCII, or bytes in UTF-8, as from value.encode()") from None
 
 
 def _without_port(authority: str) -> str:
@@ -107,7 +112,7 @@ def _whole(body: Any, encoding: str) -> bytes | None:
 def _refuse_proxy(host: str | None) -> None:
     """A proxy from the environment passes: it belongs to the machine of a test, or is the runner's own."""
     if host and not any(name.lower() in _PROXIES and host in url.lower() for name, url in os.environ.items()):
-        raise HttpError("invalid", "a handler cannot choose a proxy: remove it, and set the proxy of the runner")
+        raise _refused("a handler cannot choose a proxy: remove it, and set the proxy of the runner")
 
 
 def _failure(error: HttpError) -> _Failure:
@@ -153,7 +158,7 @@ def of_http_client(client: Any) -> list[Patch]:
         return outcome
 
     def refuse(*_: object) -> None:
-        raise OSError("a handler has no sockets: call request() in place of putrequest() and send()")
+        raise OSError(_host.refusal("a handler has no sockets: call request() in place of putrequest() and send()"))
 
     base = client.HTTPConnection
     connects = [(kind, "connect", _nothing) for kind in (base, getattr(client, "HTTPSConnection", base))]
@@ -184,9 +189,9 @@ def of_urllib3(pools: Any) -> list[Patch]:
         try:
             _refuse_proxy(pool.proxy and pool.proxy.host)
             if getattr(pool, "cert_file", None):
-                raise HttpError("invalid", NO_CLIENT_CERTIFICATE)
+                raise _refused(NO_CLIENT_CERTIFICATE)
             if getattr(pool, "assert_fingerprint", None):
-                raise HttpError("invalid", "a handler cannot check a fingerprint: the runner verifies certificates")
+                raise _refused("a handler cannot check a fingerprint: the runner verifies certificates")
             target = _url(pool.scheme, pool.host, pool.port, url)
             timeout_ms = _timeout_ms(timeout.read_timeout, timeout.connect_timeout)
             response = send(_prepare(method, target, headers, body, timeout_ms))
@@ -232,7 +237,7 @@ def of_requests(adapters: Any) -> list[Patch]:
     def cert_verify(_adapter: object, conn: Any, url: str, verify: object, cert: object) -> None:
         """The original looks for the file of authorities, which only the runner needs."""
         if cert:
-            raise adapters.SSLError(NO_CLIENT_CERTIFICATE)
+            raise adapters.SSLError(_host.refusal(NO_CLIENT_CERTIFICATE))
 
     return [(adapters.HTTPAdapter, "cert_verify", cert_verify)]
 
@@ -248,7 +253,7 @@ def of_httpx(httpx: Any) -> list[Patch]:
             proxy = getattr(transport._pool, "_proxy_url", None)
             _refuse_proxy(proxy and _text("the proxy", proxy.host))
             if transport._pool._uds:
-                raise HttpError("invalid", "a handler has no Unix sockets: use the server's URL")
+                raise _refused("a handler has no Unix sockets: use the server's URL")
             timeout_ms = _timeout_ms(timeouts.get("read"), timeouts.get("connect"))
             yield _prepare(request.method, target, request.headers.raw, body, timeout_ms)
         except HttpError as error:
@@ -284,7 +289,7 @@ def of_httpx_without_pool(httpx: Any) -> list[Patch]:
 
     def init(transport: Any, verify: object = True, cert: object = None, *_: object, **options: Any) -> None:
         if cert:
-            raise httpx.LocalProtocolError(NO_CLIENT_CERTIFICATE)
+            raise httpx.LocalProtocolError(_host.refusal(NO_CLIENT_CERTIFICATE))
         proxy: Any = options.get("proxy")
         proxy_url = proxy and httpx.URL(getattr(proxy, "url", proxy))
         transport._pool = SimpleNamespace(_proxy_url=proxy_url, _uds=options.get("uds"), close=_nothing)

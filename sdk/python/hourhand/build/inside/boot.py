@@ -9,9 +9,9 @@ import marshal
 import sys
 import warnings
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from importlib.machinery import ModuleSpec, SourceFileLoader
-from types import CodeType
+from types import CodeType, FrameType
 from typing import Any
 
 PACKAGES = "/site-packages"
@@ -20,6 +20,11 @@ BUILD_AGAIN = "the trial of lazy imports has changed the snapshot"
 # The newest format of `marshal` that Python 3.10 reads.
 MARSHAL_VERSION = 4
 NOT_PACKED = "No such file or directory (the module has only the project's code, templates/ and data/)"
+WITHOUT_PACKAGE = "call the service's HTTP API with job.http, or run the job in your application, in a webhook receiver"
+INSTEAD_OF_EXTENSION = {
+    "pydantic_core": "Add pydantic<2 to requirements.txt",
+    "psycopg2": "Use job.sql for a database",
+}
 FILE_EVENTS = {
     "open",
     *(f"os.{name}" for name in "chdir link mkdir remove rename rmdir symlink truncate utime".split()),
@@ -45,6 +50,50 @@ def unpack(archives: bytes | memoryview) -> dict[str, bytes | memoryview]:
             files[path] = view[at : at + size]
             at += size
     return files
+
+
+def call_stack() -> list[FrameType]:
+    """The frames of the callers, the innermost first."""
+    frames: list[FrameType] = []
+    # The direct caller's frame would make a cycle, and the build doesn't collect those.
+    frame = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
+    while frame:
+        frames.append(frame)
+        frame = frame.f_back
+    return frames
+
+
+def is_project_file(filename: str) -> bool:
+    return not filename.startswith(("/", "<"))
+
+
+def used_package(filenames: Iterable[str], imported: Container[str] = ()) -> str | None:
+    """The outermost package that the project's code has called, in a stack that begins with its innermost frame.
+
+    One that the project has `imported` comes first: a call of boto3 begins in a decorator of botocore.
+    """
+    packages: list[str] = []
+    for filename in filenames:
+        if is_project_file(filename):
+            break
+        is_hourhand = filename.startswith((f"{PACKAGES}/hourhand/", f"{PACKAGES}/_hourhand/"))
+        if filename.startswith(f"{PACKAGES}/") and not is_hourhand:
+            packages.append(filename.split("/")[2].removesuffix(".py"))
+
+    candidates = [package for package in packages if package in imported] or packages
+    return candidates[-1] if candidates else None
+
+
+def extension_refusal(extension: str, distribution: str, package: str | None) -> str:
+    """`distribution` contains the C extension, and `package` is the one that the project uses."""
+    owner = extension.partition(".")[0]
+    if package in (None, owner):
+        need = f"{distribution} needs its C extension {extension}"
+    else:
+        need = f"{package} needs the C extension {extension} of {distribution}"
+
+    advice = INSTEAD_OF_EXTENSION.get(owner, f"Replace {package or owner} with pure Python, {WITHOUT_PACKAGE}")
+    return f"{need}, and the sandbox runs only Python code. {advice}"
 
 
 class Store:
@@ -105,13 +154,11 @@ class Loader(SourceFileLoader):
         if not self.path.startswith("/python/"):
             self.store.imports += 1
         if self.path.endswith(".so"):
+            package = used_package(frame.f_code.co_filename for frame in call_stack())
+            reason = extension_refusal(self.name, self.store.read(self.path).decode(), package)
             # PyJWT does without cryptography only after this kind of error.
-            raise (ModuleNotFoundError if self.name.startswith("cryptography.") else ImportError)(
-                f"{self.store.read(self.path).decode()} needs its C extension {self.name}, and the sandbox runs only "
-                "Python code. Use a package or a version that is written in Python alone",
-                name=self.name,
-                path=self.path,
-            )
+            kind = ModuleNotFoundError if self.name.startswith("cryptography.") else ImportError
+            raise kind(reason, name=self.name, path=self.path)
         if f"{self.path}c" in self.store.files:
             return marshal.loads(self.store.read(f"{self.path}c"))
         return self.store.compile(self.path)

@@ -5,6 +5,7 @@ import json
 import sys
 from typing import Any, NoReturn
 
+from .refusal_log import refusal_log
 from .refusals import check
 
 HOST: Any = sys.modules.get("wit_world.imports.crypto")
@@ -97,8 +98,10 @@ def of_jwt(jwt: Any) -> list[Any]:
 
     class Algorithms(dict[str, object]):
         def __missing__(self, name: str) -> NoReturn:
-            kind = jwt.InvalidKeyError if name in lacking else KeyError
-            raise kind(f"{name} needs the C extension of cryptography, which the sandbox lacks. Use RS256 or HS256")
+            reason = f"{name} needs the C extension of cryptography, which the sandbox lacks. Use RS256 or HS256"
+            if name in lacking:
+                raise jwt.InvalidKeyError(refusal_log.add(reason))
+            raise KeyError(reason)
 
     known = jwt.get_default_algorithms() | {f"RS{bits}": RSAAlgorithm(f"sha{bits}") for bits in (256, 384, 512)}
     lacking = jwt.requires_cryptography

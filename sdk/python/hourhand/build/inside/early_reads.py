@@ -13,7 +13,7 @@ from types import FrameType
 from typing import Any
 
 from . import local_time, patches
-from .boot import PACKAGES
+from .boot import PACKAGES, is_project_file
 
 SHARED = "during the build, so all jobs get the same value"
 
@@ -32,7 +32,7 @@ class Reader:
         frame = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
         while frame and not self.is_own:
             self.frames.append(frame)
-            self.is_own = not frame.f_code.co_filename.startswith(("/", "<"))
+            self.is_own = is_project_file(frame.f_code.co_filename)
             is_import = frame.f_code.co_name == "<module>" and frame.f_code.co_filename.startswith("/")
             frame = None if is_import else frame.f_back
         self.modules = [str(frame.f_globals.get("__name__")) for frame in self.frames]

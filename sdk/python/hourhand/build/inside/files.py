@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from .boot import NOT_PACKED, Store
+from .refusal_log import refusal_log
 
 HOME = "/nonexistent"
 NO_TMP = "No temporary directory. Use io.BytesIO, or grant a writable /tmp in the manifest's allow.dirs"
@@ -142,7 +143,7 @@ def of_tempfile(module: Any) -> list[tuple[Any, str, Any]]:
     def directory(*candidates: Any) -> str:
         with suppress(FileNotFoundError):
             return real(*candidates)
-        raise FileNotFoundError(errno.ENOENT, NO_TMP)
+        raise FileNotFoundError(errno.ENOENT, refusal_log.add(NO_TMP))
 
     return [(module, "_get_default_tempdir", directory)]
 

@@ -1,15 +1,18 @@
 """What the sandbox can't do, and the errors that say so. The build checks names; the rest raises when it is called."""
 
-import sys
-from collections.abc import Callable
-from typing import NoReturn
+import errno
+from typing import Any, NoReturn
 
-from .boot import PACKAGES
+from .boot import WITHOUT_PACKAGE, call_stack, is_project_file
+from .refusal_log import refusal_log
 
 SOCKET = "a socket, and a handler has none"
-USE_HTTP = "Use job.http, requests or httpx for HTTP, and job.sql for a database"
-THREAD = "a thread, and a handler has only one. Do the steps in turn, use asyncio.gather, or enqueue a job for each"
-PROCESS = "another process, and a handler can't start one. Use a Python package, or call a service over HTTP"
+THREAD = "a thread, and a handler has only one"
+PROCESS = "another process, and a handler can't start one"
+USE_HTTP = "Use job.http, requests or httpx for HTTP, job.sql for a database, or else a webhook receiver"
+USE_TASKS = "Do the steps in turn, use asyncio.gather, or enqueue a job for each"
+USE_SERVICE = "Use a Python package, or call a service over HTTP"
+ADVICE_FOR_OWN_CODE = {SOCKET: USE_HTTP, THREAD: USE_TASKS, PROCESS: USE_SERVICE}
 
 # A name is listed only if it is useless without the thing. A package that can open a socket may never do it.
 NEEDS = {
@@ -23,9 +26,10 @@ NEEDS = {
     "aiohttp cassandra ftplib http.server.HTTPServer ldap3 paramiko pymongo.MongoClient socket.create_connection "
     "socket.create_server socket.socket socketserver websocket websockets": f"{SOCKET}. {USE_HTTP}",
     "asyncio.open_connection asyncio.start_server": f"{SOCKET}. {USE_HTTP}",
-    "asyncio.create_subprocess_exec asyncio.create_subprocess_shell": PROCESS,
-    "concurrent.futures.ThreadPoolExecutor threading.Thread threading.Timer": THREAD,
-    "concurrent.futures.ProcessPoolExecutor multiprocessing os.fork os.popen os.system subprocess": PROCESS,
+    "asyncio.create_subprocess_exec asyncio.create_subprocess_shell": f"{PROCESS}. {USE_SERVICE}",
+    "concurrent.futures.ThreadPoolExecutor threading.Thread threading.Timer": f"{THREAD}. {USE_TASKS}",
+    "concurrent.futures.ProcessPoolExecutor multiprocessing os.fork os.popen os.system "
+    "subprocess": f"{PROCESS}. {USE_SERVICE}",
 }
 _BY_NAME = {name: need for names, need in NEEDS.items() for name in names.split()}
 
@@ -37,47 +41,66 @@ def check(dotted: str) -> str | None:
     return next((f"{name} needs {_BY_NAME[name]}" for name in names if name in _BY_NAME), None)
 
 
-def package_of(filenames: list[str]) -> str | None:
-    """The innermost package in a stack that begins with its innermost frame. A file of the project ends the search."""
-    for filename in filenames:
-        if filename.startswith(f"{PACKAGES}/"):
-            return filename.split("/")[2].removesuffix(".py")
-        if not filename.startswith(("/", "<")):
-            break
-    return None
+def _reason(need: str) -> str:
+    """The user can't change the code of a package, so a package gets other advice."""
+    package = refusal_log.calling_package()
+    if package:
+        return f"{package} needs {need}. Configure {package} to do without, {WITHOUT_PACKAGE}"
+    return f"the code needs {need}. {ADVICE_FOR_OWN_CODE[need]}"
 
 
-def _refuse(kind: type[Exception], need: str) -> Callable[..., NoReturn]:
-    def refuse(*_: object, **__: object) -> NoReturn:
-        filenames: list[str] = []
-        frame = sys._getframe(1)  # pyright: ignore[reportPrivateUsage]
-        while frame:
-            if frame.f_globals is not globals():
-                filenames.append(frame.f_code.co_filename)
-            frame = frame.f_back
-        raise kind(f"{package_of(filenames) or 'the code'} needs {need}")
+def _is_importing_package() -> bool:
+    for frame in call_stack():
+        if is_project_file(frame.f_code.co_filename):
+            return False
+        if frame.f_code.co_name == "<module>":
+            return True
+    return False
 
-    return refuse
+
+def _refuse_thread(*_: object, **__: object) -> NoReturn:
+    raise RuntimeError(refusal_log.add(_reason(THREAD)))
+
+
+def _refuse_network(*_: object, **__: object) -> NoReturn:
+    raise OSError(refusal_log.add(_reason(SOCKET)))
+
+
+def _refuse_socket(*_: object, **__: object) -> NoReturn:
+    """During its import, a package makes a socket to probe for a feature, as urllib3 does for IPv6."""
+    reason = _reason(SOCKET)
+    if not _is_importing_package():
+        refusal_log.add(reason)
+    raise OSError(reason)
+
+
+def _refuse_process(*_: object, **__: object) -> NoReturn:
+    raise OSError(errno.ENOTSUP, refusal_log.add(_reason(PROCESS)))
+
+
+def of_subprocess(subprocess: Any) -> list[tuple[Any, str, Any]]:
+    return [(subprocess.Popen, "__init__", _refuse_process)]
 
 
 def install() -> None:
     """The errors have the types that libraries expect, so those that can do without go on."""
+    import _thread
     import select
     import socket
     import threading
 
     # The import of `selectors` would try it out, and the snapshot can't wait for anything.
     select.__dict__.pop("poll", None)
-    no_socket = _refuse(OSError, f"{SOCKET}. {USE_HTTP}")
-    socket.socket.__init__ = no_socket
+    socket.socket.__init__ = _refuse_socket
     for name in ("getaddrinfo", "gethostbyname", "socketpair"):
-        setattr(socket, name, no_socket)
-    no_thread = _refuse(RuntimeError, THREAD)
+        setattr(socket, name, _refuse_network)
+
     real_wait = threading.Condition.wait
 
     def wait(self: threading.Condition, timeout: float | None = None) -> bool:
         """Events, queues and futures wait here. Without a timeout, the C library would trap."""
-        return no_thread() if timeout is None else real_wait(self, timeout)
+        return _refuse_thread() if timeout is None else real_wait(self, timeout)
 
-    threading.Thread.start = no_thread
+    _thread.start_new_thread = _refuse_thread
+    threading.Thread.start = _refuse_thread
     threading.Condition.wait = wait

@@ -14,8 +14,9 @@ from types import ModuleType
 from typing import Any
 
 from . import crypto, files, fork, heap, lazy, linux, local_time, patches, refusals, shortcuts
-from .boot import BUILD_AGAIN, PACKAGES, Store, Use
+from .boot import BUILD_AGAIN, PACKAGES, WITHOUT_PACKAGE, Store, Use, is_project_file, used_package
 from .early_reads import EarlyReads, NeedsJob
+from .refusal_log import refusal_log
 from .warm import WarmUp, is_watched
 
 # Modules that a loaded module imports on its first use, which would be in each job.
@@ -32,7 +33,6 @@ LATE_IMPORTS = {
     "httpx": "encodings.idna",
     "stripe": "stripe._object_classes stripe._telemetry_id",
 }
-INSTEAD = {"pydantic_core": ": add pydantic<2 to requirements.txt", "psycopg2": ". For a database, use job.sql"}
 
 
 def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]) -> bytes:
@@ -41,6 +41,7 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
     gc.disable()
     files.install(store)
     refusals.install()
+    refusal_log.project_imports = {name.partition(".")[0] for _, name, _, _ in uses}
     generators = track_generators()
     generators.add(vars(random)["_inst"])
     fork.install(store)
@@ -51,8 +52,11 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
     try:
         runtime: Any = importlib.import_module("hourhand._runtime")
         runtime.connect(imports)
+        runtime._host.refusal = refusal_log.add
         sys.__dict__.update(__stdout__=sys.stdout, __stderr__=sys.stderr)
-        others = crypto.PATCHES | shortcuts.PATCHES | {"tempfile": files.of_tempfile}
+        others = (
+            crypto.PATCHES | shortcuts.PATCHES | {"tempfile": files.of_tempfile, "subprocess": refusals.of_subprocess}
+        )
         importlib.import_module("hourhand.http.adapters").install(others)
         importlib.import_module(module)
         for path in imported:
@@ -67,7 +71,9 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
             place = use[0]
             preload(*use[1:])
         if store.imports > imports_before:
-            reads.warnings.clear()  # The next build prints them.
+            # The next build prints them.
+            reads.warnings.clear()
+            refusal_log.warnings.clear()
             raise RuntimeError(BUILD_AGAIN)
         reads.can_wait = False
         place = entry
@@ -78,6 +84,8 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
     finally:
         sys.stdout.flush()
         reads.finish()
+        for warning in refusal_log.warnings.values():
+            print(f"warning: {warning}", file=sys.__stderr__)
     patches.restore()
 
     def handle(job: Any) -> bytes:
@@ -100,6 +108,7 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
         tune(WarmUp(runtime, imports), heap.Heap(), locals())
     local_time.tzset()
     store.building = False
+    refusal_log.end_build()
     # A collection in a job would write to each page that has an object of the snapshot, and so copy it.
     gc.freeze()
     gc.enable()
@@ -175,7 +184,7 @@ def explain(error: BaseException, place: str) -> str:
     for part in parts:
         part.stack[:] = [frame for frame in part.stack if not frame.filename.startswith(hidden)]
         parts += filter(None, [part.__cause__, part.__context__])
-    own = [frame for frame in whole.stack if not frame.filename.startswith(("/", "<"))]
+    own = [frame for frame in whole.stack if is_project_file(frame.filename)]
     place = f"{own[-1].filename}:{own[-1].lineno}" if own else place
     reason = _why_not_imported(error)
     if isinstance(error, SyntaxError) and not own:
@@ -191,17 +200,27 @@ def explain(error: BaseException, place: str) -> str:
 def _why_not_imported(error: BaseException | None) -> str | None:
     """Packages wrap the error of an import in their own. The first one has the reason."""
     reason = None
+    filenames: list[str] = []
     while isinstance(error, ImportError):
+        # The traceback of a wrapped error begins where the package caught it.
+        filenames += [frame.filename for frame in traceback.extract_tb(error.__traceback__)]
         if error.path and error.path.endswith(".so"):
-            return error.msg + INSTEAD.get(str(error.name).partition(".")[0], "")
+            return error.msg
         if isinstance(error, ModuleNotFoundError) and error.name:
-            stack = [frame.filename for frame in reversed(traceback.extract_tb(error.__traceback__))]
-            user = refusals.package_of([name for name in stack if not name.startswith(f"{PACKAGES}/_hourhand/")])
-            start = f"{user or 'the code'} imports {error.name}, which"
-            if error.name.partition(".")[0] in sys.stdlib_module_names:
-                instead = "gzip, zlib or zipfile" if error.name in ("_bz2", "_lzma", "_zstd") else "something else"
-                reason = f"{start} Python 3.14 in the sandbox doesn't have. Use {instead}"
-            else:
-                reason = f"{start} was not found. Add its package to requirements.txt, and install it"
+            reason = _why_not_found(error.name, used_package(reversed(filenames)))
         error = error.__cause__ or error.__context__
     return reason
+
+
+def _why_not_found(module: str, package: str | None) -> str:
+    start = f"{package or 'the code'} imports {module}, which"
+    if module.partition(".")[0] not in sys.stdlib_module_names:
+        return f"{start} was not found. Add its package to requirements.txt, and install it"
+
+    if package:
+        advice = f"Replace {package}, {WITHOUT_PACKAGE}"
+    elif module in ("_bz2", "_lzma", "_zstd"):
+        advice = "Use gzip, zlib or zipfile"
+    else:
+        advice = "Use something else"
+    return f"{start} Python 3.14 in the sandbox doesn't have. {advice}"
