@@ -10,6 +10,7 @@ import { isInstalled, nodeModules, nodePaths } from "./node.js";
 import { OPTIONS } from "./options.js";
 import { patternsOf } from "./patterns.js";
 import { COMPUTED, explainImports, MARKS, refuseImports, unmark } from "./refusals.js";
+import { sizeNote } from "./sizes.js";
 import { BuildError, loadEsbuild } from "./tools.js";
 import { unicodeClasses } from "./unicode.js";
 import { zod } from "./zod.js";
@@ -22,7 +23,7 @@ const TAIL = "))\n//# sourceURL=bundle";
 /**
  * @param {string} source An absolute path.
  * @param {boolean} hasBuffer Whether to add the global `Buffer`. A first pass finds out whether any code uses it.
- * @returns {Promise<Uint8Array>}
+ * @returns {Promise<{ input: Uint8Array, sizeNote: string | undefined }>}
  */
 export async function bundle(source, hasBuffer = false) {
   if (!existsSync(source)) throw new BuildError(`expected the source of a handler, and ${source} does not exist`);
@@ -51,7 +52,8 @@ export async function bundle(source, hasBuffer = false) {
   const intl = `function __intl(){${intlScript(script, source)}}`;
   const tables = JSON.stringify([unicodeClasses(script), patterns]);
   const text = Buffer.from(`${script}\n${RENAME}${intl}})(...${tables})${TAIL}`);
-  return Buffer.concat([new Uint8Array(Uint32Array.of(text.length).buffer), text, lines]);
+  const input = Buffer.concat([new Uint8Array(Uint32Array.of(text.length).buffer), text, lines]);
+  return { input, sizeNote: sizeNote(built.metafile.outputs["bundle.js"].inputs) };
 }
 
 /** @param {string} source */
@@ -87,6 +89,7 @@ function optionsFor(source, hasBuffer = false) {
     minifyWhitespace: true,
     charset: "utf8",
     legalComments: "none",
+    metafile: true,
     sourcemap: "external",
   });
 }

@@ -13,13 +13,14 @@ if (!source || !target?.endsWith(".wasm") || rest.length > 0) {
 }
 
 try {
-  const input = await bundle(resolve(source));
+  const { input, sizeNote } = await bundle(resolve(source));
   const hourhand = process.env.HOURHAND_BIN || "hourhand";
   const command = ["handler", "snapshot", await engine(resolve(source)), "--output", target];
   const { status, error } = spawnSync(hourhand, command, { input, stdio: ["pipe", "inherit", "inherit"] });
   if (error && status === null) {
     throw new BuildError(`cannot run ${hourhand} (${error.message}): put it on the PATH, or set HOURHAND_BIN`);
   }
+  if (status !== 0 && sizeNote) console.error(`note: ${sizeNote}`);
   process.exit(status ?? 1);
 } catch (error) {
   if (!(error instanceof BuildError)) throw error;

@@ -11,6 +11,8 @@ const NO_SOCKETS =
   "A handler has no sockets. Use job.sql() for a database, and fetch() for a service with an HTTP API.";
 const NO_ADDONS =
   "A handler cannot load machine code. Use a package in plain JavaScript, or call a service with fetch().";
+const USE_RECEIVER = "Or run this job in Node.js, with a webhook receiver (hourhand/receiver).";
+const REPLACE_PACKAGE = "Call the service's HTTP API with fetch(), or use a package that runs in edge workers.";
 const NO_THREADS = "A handler has one thread. Call the function directly, or use an EventTarget or job.enqueue().";
 const THREADS = ["Atomics", "BroadcastChannel", "MessageChannel", "MessagePort", "SharedArrayBuffer", "Worker"];
 const MEASURES = ["performance.mark", "performance.measure", "PerformanceObserver"];
@@ -24,6 +26,11 @@ const PARTS = {
 /** @type {(place: string, name: string, remedy: string) => string} */
 const lacks = (place, name, remedy) => `${place} uses ${name}, which the sandbox lacks.\n  ${remedy}`;
 /** @type {[RegExp, string][]} */
+const STAND_IN_ADVICE = [
+  [/^path$/, "npm has a stand-in: run `npm install path-browserify`."],
+  [/^(buffer|events|punycode|string_decoder|util)$/, "npm has a stand-in: run `npm install $&`."],
+];
+/** @type {[RegExp, string][]} For the project's own code. */
 const ADVICE = [
   [/^https?$/, "Use fetch(), or a client that is built on it."],
   [/^(child_process|cluster|worker_threads)$/, "A handler cannot start programs or threads."],
@@ -37,8 +44,7 @@ const ADVICE = [
   [/^(querystring|url)$/, "Use the globals URL and URLSearchParams."],
   [/^timers\b/, "Use the global timers, as in: await new Promise((resolve) => setTimeout(resolve, ms))."],
   [/^assert\b/, "Throw an error instead."],
-  [/^path$/, "npm has a stand-in: run `npm install path-browserify`."],
-  [/^(buffer|events|punycode|string_decoder|util)$/, "npm has a stand-in: run `npm install $&`."],
+  ...STAND_IN_ADVICE,
   [/^.*$/, "A handler has web APIs only. Use a package that also runs in browsers or edge workers."],
 ];
 /** The dependencies by which packages load their addons. */
@@ -160,14 +166,20 @@ export async function explainImports(esbuild, options, errors) {
  */
 function reasonOf(missing) {
   const addon = missing.find(({ name, file }) => name.endsWith(".node") || hasAddon(file));
-  if (addon) return `needs a native addon (in ${shortName(addon.file)}).\n  ${NO_ADDONS}`;
+  if (addon) return `needs a native addon (in ${shortName(addon.file)}).\n  ${NO_ADDONS} ${USE_RECEIVER}`;
   const needs = missing.map(({ name, file }) => ({
     name: name.replace("node:", ""),
     file: shortName(file),
     given: name,
   }));
   const socket = needs.find(({ name }) => SOCKETS.includes(name));
-  if (socket) return `needs a socket ("${socket.given}" in ${socket.file}).\n  ${NO_SOCKETS}`;
+  if (socket) return `needs a socket ("${socket.given}" in ${socket.file}).\n  ${NO_SOCKETS} ${USE_RECEIVER}`;
+
+  // The user can't change the code of a package.
+  const hasStandIn = (/** @type {string} */ name) => STAND_IN_ADVICE.some(([pattern]) => pattern.test(name));
+  const unmet = needs.find(({ name, file, given }) => packageOf(file) && isBuiltin(given) && !hasStandIn(name));
+  if (unmet) return `needs Node.js ("${unmet.given}" in ${unmet.file}).\n  ${REPLACE_PACKAGE} ${USE_RECEIVER}`;
+
   for (const [pattern, advice] of ADVICE) {
     const need = needs.find(({ name, given }) => isBuiltin(given) && pattern.test(name));
     if (need) return `needs Node.js ("${need.given}" in ${need.file}).\n  ${need.name.replace(/^.*$/, advice)}`;
@@ -207,7 +219,7 @@ function subject(file, line) {
  * The directory and the name of the package that has the file.
  * @param {string} file
  */
-function packageOf(file) {
+export function packageOf(file) {
   return /^.*node_modules\/((?:@[^/]+\/)?[^/]+)/.exec(file);
 }
 

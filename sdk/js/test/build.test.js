@@ -48,9 +48,10 @@ function project(files) {
 
 async function built(files) {
   project(files);
-  const bytes = Buffer.from(await bundle(join(process.cwd(), "handler.ts")));
+  const { input, sizeNote } = await bundle(join(process.cwd(), "handler.ts"));
+  const bytes = Buffer.from(input);
   const end = 4 + bytes.readUInt32LE(0);
-  return { bytes, script: bytes.toString("utf8", 4, end), locate: locator(bytes.subarray(end)) };
+  return { bytes, sizeNote, script: bytes.toString("utf8", 4, end), locate: locator(bytes.subarray(end)) };
 }
 
 const IMPORTS = {
@@ -136,6 +137,17 @@ test("the AWS SDK gets its XML parser that needs no browser", async () => {
   assert.ok(script.includes("a plain parser"));
 });
 
+test("the note for a large bundle names its largest packages first", async () => {
+  const code = (bytes) => `console.log("${" ".repeat(bytes)}");`;
+  const packages = { "node_modules/pdf/index.js": code(10_000), "node_modules/@a/sheets/index.js": code(3_000_000) };
+
+  const large = await built({ ...packages, "handler.ts": 'import "pdf"; import "@a/sheets";' });
+  assert.match(large.sizeNote, /are @a\/sheets \(3000 kB\), .*pdf \(10 kB\).*\n.*second project/);
+
+  const small = await built({ ...packages, "handler.ts": 'import "pdf";' });
+  assert.equal(small.sizeNote, undefined);
+});
+
 const PACKAGES = {
   "node_modules/@db/driver/index.js": 'require("fs"); require("wire");',
   "node_modules/wire/index.js": 'exports.connect = () => require("node:net");',
@@ -145,6 +157,8 @@ const PACKAGES = {
   "node_modules/hash/package.json": { dependencies: { "node-gyp-build": "4" } },
   "node_modules/hash/index.js": 'require("path");',
   "node_modules/shell/index.js": 'import "child_process";',
+  "node_modules/mail/index.js": 'require("util"); require("fs");',
+  "node_modules/format/index.js": 'require("util");',
 };
 const REFUSALS = [
   [
@@ -152,11 +166,13 @@ const REFUSALS = [
     /^the package @db\/driver, which handler.ts imports, needs a socket .*wire.*\n.*job\.sql[^\n]*$/,
   ],
   ['import "lazy"', /^the package lazy, .* needs a socket/],
+  ['import "mail"', /^the package mail, .* needs Node\.js \("fs".*\n.*HTTP API.*webhook receiver/],
+  ['import "format"', /^the package format, .*\n.*npm install util/],
   ['import "images"', /^the package images, .* needs a native addon/],
   ['import "hash"', /^the package hash, .* needs a native addon/],
   [
     'import "shell"; import "hash"',
-    /package hash, .*addon.*package shell, .* needs Node\.js \("child_process".*programs/s,
+    /package hash, .*addon.*package shell, .* needs Node\.js \("child_process".*receiver/s,
   ],
   ['\nawait import("node:fs/promises")', /^handler\.ts:2 needs Node\.js.*\n.*Import them instead/],
   ["export const load = (name) => import(name)", /^handler\.ts:1 imports a name .*\n.*as a pattern/],

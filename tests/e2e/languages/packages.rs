@@ -21,11 +21,8 @@ fn project(source: &str) -> Hourhand {
     succeeds(&here, Command::new("sh").args(["-c", script]).args(sources));
     let packages = here.dir.path().join("node_modules");
     fs::create_dir(&packages).expect("a directory");
-    fs::write(
-        packages.join("lazy.js"),
-        "export const load = () => import('node:fs');",
-    )
-    .expect("a file");
+    let library = here.dir.path().join("library.js");
+    fs::rename(library, packages.join("library.js")).expect("move the file");
     build(&here.dir.path().join(source)).unwrap_or_else(|error| panic!("{error}"));
     here
 }
@@ -72,6 +69,13 @@ fn result(run: &Value) -> Value {
 #[test]
 fn drizzle_kysely_and_jose_work_as_in_node() {
     let here = project("handler.ts");
+    let module = fs::metadata(here.dir.path().join("handler.wasm")).expect("the module");
+    assert!(
+        module.len() < 26_000_000,
+        "{} bytes: the parser's freed memory adds about 10 MB, unless the build clears it",
+        module.len()
+    );
+
     let signed = run(&here, "handler.wasm", "signatures", "@keys.json", &[]);
     assert_eq!(result(&signed), true);
     assert_eq!(
@@ -81,6 +85,13 @@ fn drizzle_kysely_and_jose_work_as_in_node() {
     );
     let lazy = run(&here, "handler.wasm", "lazy", "", &[]).to_string();
     assert!(lazy.contains("a job can't load the module"), "{lazy}");
+
+    let swallowed = run(&here, "handler.wasm", "swallowed", "", &[]).to_string();
+    for reason in ["a job can't load the module", "the sandbox lacks maximize"] {
+        assert_eq!(swallowed.matches(reason).count(), 1, "{swallowed}");
+    }
+    let downloads = run(&here, "handler.wasm", "downloads", "", &[]);
+    assert_eq!(result(&downloads), true);
 
     assert_eq!(
         result(&run(&here, "handler.wasm", "schema_calls", "", &[])),

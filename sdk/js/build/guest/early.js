@@ -1,6 +1,6 @@
 // Reports reads of variables, time and randomness during the build: all jobs share what it read.
 import { current, imports, needJob } from "./job.js";
-import { frames } from "./stack.js";
+import { caller } from "./stack.js";
 
 /** A stack takes time, and a loop may draw a million numbers. */
 const TRACED_CALLS_MAX = 1000;
@@ -16,21 +16,9 @@ const variables = new Map();
 /** @type {Set<string>} */
 const warnings = new Set();
 
-/** Who is reading: the project's own code, a package that it called, or a package that is being imported. */
-function reader() {
-  const stack = frames(new Error());
-  if (stack.length === 0) return undefined;
-  const own = stack.findIndex(({ place }) => !place.startsWith("node_modules/"));
-  if (own === 0) return { place: stack[0].place, isOwn: true, isImport: false };
-  // esbuild names the wrapper of a CommonJS file after its path, and calls it where the file is imported.
-  const isImport = own < 0 || /\.[cm]?js$/.test(stack[own - 1].name);
-  const name = /\/((@[^/]+\/)?[^/]+)/.exec(stack[isImport ? 0 : own - 1].place)?.[1];
-  return { place: isImport ? `the package ${name}` : `${stack[own].place} (through ${name})`, isOwn: false, isImport };
-}
-
 /** @param {string} name `*` for all variables. */
 export function noteVariable(name) {
-  const { place, isOwn, isImport } = reader() ?? {};
+  const { place, isOwn, isImport } = caller() ?? {};
   if (!place) return;
   const warn_only = isImport || (name === "*" && !isOwn);
   if (!variables.has(name + warn_only)) variables.set(name + warn_only, { name, place, warn_only });
@@ -51,7 +39,7 @@ function watcher(text, ofImport) {
   let calls = 0;
   const note = () => {
     if (current.job || calls++ >= TRACED_CALLS_MAX) return;
-    const who = reader();
+    const who = caller();
     const warning = who?.isImport ? ofImport : text;
     if (who && warning) warn(`${who.place} ${warning}`);
   };

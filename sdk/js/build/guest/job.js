@@ -18,6 +18,7 @@
  * @property {Uint8Array} data The line table.
  * @property {(job: WitJob) => Promise<Uint8Array>} handle
  * @property {(name: string) => string} whyNoModule
+ * @property {(reason: string) => string} logRefusal Also for intl/, which is a bundle of its own.
  * @property {(loading: Promise<void>) => Promise<Uint8Array>} finish Waits for the top-level code, and ends the build.
  */
 
@@ -35,5 +36,6 @@ export const current = { job: undefined, fail() {}, beforeEffect() {}, beforeRan
 /** @param {string} what */
 export function needJob(what) {
   if (current.job) return;
-  throw new Error(`${what} works only inside a handler. Code outside a handler runs once, when the module is built.`);
+  const reason = `${what} works only inside a handler. Code outside a handler runs once, when the module is built.`;
+  throw new Error(engine.logRefusal(reason));
 }

@@ -3,8 +3,10 @@
 /** @typedef {[string, string][]} Fields Names are in lower case. */
 /** @typedef {string | Uint8Array<ArrayBuffer> | Blob | ReadableStream<Uint8Array<ArrayBuffer>> | null} Source */
 import { wrong } from "../../src/values.js";
+import { streamOfPieces, withBufferMethods } from "./downloads.js";
 import { tracePromises } from "./internals.js";
 import { REDIRECT_STATUSES } from "./redirects.js";
+import { caller } from "./stack.js";
 
 const EngineResponse = globalThis.Response;
 export const encoder = new TextEncoder();
@@ -100,20 +102,25 @@ class Message {
 
   get body() {
     if (this.#own.source === null) return null;
+    if (this.#own.stream) return this.#own.stream;
+
+    const isForPackage = isCalledByPackage();
     /** @type {ReadableStreamDefaultReader<Uint8Array> | undefined} */
     let reader;
     const open = () => {
       if (this.bodyUsed) throw new TypeError("the body has been read already");
       this.bodyUsed = true;
       const source = this.#own.source ?? "";
+      if (source instanceof Uint8Array) return streamOfPieces(source).getReader();
       return (source instanceof ReadableStream ? source : new Blob([source]).stream()).getReader();
     };
-    this.#own.stream ??= new ReadableStream(
+    this.#own.stream = new ReadableStream(
       {
         async pull(controller) {
           reader ??= open();
           const { done, value } = await reader.read();
           if (done) controller.close();
+          else if (isForPackage && value?.constructor === Uint8Array) controller.enqueue(withBufferMethods(value));
           else controller.enqueue(value);
         },
         cancel: () => {
@@ -131,7 +138,9 @@ class Message {
   }
 
   async arrayBuffer() {
-    return (await this.bytes()).buffer;
+    const isForPackage = isCalledByPackage();
+    const { buffer } = await this.bytes();
+    return isForPackage ? withBufferMethods(buffer) : buffer;
   }
 
   text() {
@@ -244,6 +253,11 @@ export class Response extends Message {
   get [Symbol.toStringTag]() {
     return "Response";
   }
+}
+
+/** The project's own code gets plain bytes from `fetch`, as in Node.js. */
+function isCalledByPackage() {
+  return caller()?.isOwn === false;
 }
 
 /** @param {Request} request */

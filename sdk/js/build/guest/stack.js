@@ -28,6 +28,20 @@ export function frames(error) {
   return found;
 }
 
+/** Who is calling: the project's own code, a package that it called, or a package that is being imported. */
+export function caller() {
+  const stack = frames(new Error());
+  // The helpers of esbuild, such as its `require`, have no file.
+  if (stack[0]?.place.startsWith("<")) stack.shift();
+  if (stack.length === 0) return undefined;
+  const own = stack.findIndex(({ place }) => !place.startsWith("node_modules/"));
+  if (own === 0) return { place: stack[0].place, isOwn: true, isImport: false };
+  // esbuild names the wrapper of a CommonJS file after its path, and calls it where the file is imported.
+  const isImport = own < 0 || /\.[cm]?js$/.test(stack[own - 1].name);
+  const name = /\/((@[^/]+\/)?[^/:]+)/.exec(stack[isImport ? 0 : own - 1].place)?.[1];
+  return { place: isImport ? `the package ${name}` : `${stack[own].place} (through ${name})`, isOwn: false, isImport };
+}
+
 /** @type {(error: object, origin: unknown) => string} */
 function format(error, origin) {
   const lines = frames(origin).map(({ name, place }) => `    at ${name ? `${name} (${place})` : place}`);

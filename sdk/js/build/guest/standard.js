@@ -1,4 +1,5 @@
 // What packages need and the engine lacks.
+import { logRefusal } from "./refusal-log.js";
 
 /** @type {Record<string, string>} From ../unicode.js. */
 // @ts-expect-error: bundle.js wraps the bundle in a function with this parameter.
@@ -53,7 +54,8 @@ const importKey = crypto.subtle.importKey.bind(crypto.subtle);
 crypto.subtle.importKey = (format, key, ...rest) =>
   importKey(format, format === "jwk" ? JSON.parse(JSON.stringify(key)) : key, ...rest).catch((error) => {
     if (error.name !== "NotSupportedError") throw error;
-    throw new DOMException(`${error.message}. Use @noble/curves, @noble/ciphers or @noble/hashes`, error.name);
+    const reason = `${error.message}. Use @noble/curves, @noble/ciphers or @noble/hashes`;
+    throw new DOMException(logRefusal(reason), error.name);
   });
 
 /** @type {(call: Function, convert: (error: any) => Error) => (...values: unknown[]) => any} */

@@ -5,7 +5,7 @@ import { connect, declarations } from "../../src/runtime.js";
 import "./console.js";
 import { withEarlyReads } from "./early.js";
 import { fetch } from "./fetch.js";
-import { scheduleCollection } from "./heap.js";
+import { clearFreeMemory, scheduleCollection } from "./heap.js";
 import { idle } from "./idle.js";
 import { tracePromises } from "./internals.js";
 import { engine, imports } from "./job.js";
@@ -13,6 +13,7 @@ import { handle } from "./loop.js";
 import { Request, Response } from "./message.js";
 import "./pipes.js";
 import "./process.js";
+import { logRefusal } from "./refusal-log.js";
 import { unhandled } from "./rejections.js";
 import "./standard.js";
 import "./rsa.js";
@@ -29,9 +30,10 @@ connect(imports);
 Object.assign(globalThis, { fetch, Request, Response });
 
 engine.handle = handle;
+engine.logRefusal = logRefusal;
 
 engine.whyNoModule = (name) =>
-  `a job can't load the module "${name}": avoid this feature of the package, or use a package for edge workers`;
+  logRefusal(`a job can't load the module "${name}": avoid this feature of the package, or use a webhook receiver`);
 
 engine.finish = async (loading) => {
   let isLoaded = false;
@@ -49,6 +51,9 @@ engine.finish = async (loading) => {
     throw error.message;
   }
 };
+
+// Before the warm-up, because it causes collections, which discard compiled patterns.
+clearFreeMemory();
 
 // Before the top-level code of the project, which must not run while there is a job.
 const warming = warmUp();

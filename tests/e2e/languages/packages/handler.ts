@@ -5,6 +5,8 @@ import { drizzleMysql, drizzlePostgres, drizzleSqlite } from "hourhand/drizzle";
 import { mysqlDialect, postgresDialect, sqliteDialect } from "hourhand/kysely";
 import { compactVerify, importJWK, importPKCS8, importSPKI, type JWK, SignJWT } from "jose";
 import { Kysely, sql as raw } from "kysely";
+// @ts-expect-error: the test installs this package.
+import * as library from "library";
 import { configOf, withDrizzle, withKysely } from "./queries.js";
 import "./schemas.ts";
 
@@ -101,5 +103,28 @@ handler("signatures", async ({ pkcs8, spki, jwk, short, ofShort, tokens }: Keys)
   return crypto.subtle.verify(algorithm, key, new Uint8Array(ofShort), new Uint8Array(1));
 });
 
-// @ts-expect-error: the test writes this package.
-handler("lazy", async () => (await import("lazy")).load());
+handler("lazy", () => library.load());
+
+handler("swallowed", async () => {
+  await library.swallowRefusals();
+  await library.swallowRefusals();
+});
+
+handler("downloads", async () => {
+  const response = (text: string) => new Response(new TextEncoder().encode(text));
+  const texts = (bytes: Buffer) => [`${bytes}`, bytes.toString("base64"), bytes.slice(1).toString("hex", 1, 3), bytes];
+  const whole = await library.whole(response("hello"));
+  same(texts(whole), texts(Buffer.from("hello")));
+  await fails((async () => whole.toString("utf16le"))(), "Buffer.from");
+
+  const long = "€😀".repeat(5_000);
+  let joined = "";
+  for await (const piece of library.pieces(response(long))) joined += piece.subarray(0).toString();
+  same(joined, long);
+
+  // Without a package in between, Node.js has no Buffer either.
+  same(String(await response("hi").arrayBuffer()), "[object ArrayBuffer]");
+  same(String((await response("hi").body?.getReader().read())?.value), "104,105");
+  same(String(new Uint8Array(whole, 0, 2)), "104,101");
+  return true;
+});

@@ -1,5 +1,6 @@
 // The object Intl, the locales of a module, and refusals.
 /** @import { Locale, Options } from "./tables.js" */
+import { engine } from "../job.js";
 
 const LOCALE_LACKS = `maximize minimize calendars collations hourCycles numberingSystems textInfo timeZones
   getCalendars getCollations getHourCycles getNumberingSystems getTextInfo getTimeZones`.split(/\s+/);
@@ -20,7 +21,7 @@ export function addLocales(/** @type {Locale[]} */ all) {
 
 /** @type {(what: string, remedy?: string) => never} */
 export function refuse(what, remedy = "Use a package that has its own locale data.") {
-  throw new RangeError(`the sandbox lacks ${what}. ${remedy}`);
+  throw new RangeError(engine.logRefusal(`the sandbox lacks ${what}. ${remedy}`));
 }
 
 /** @type {(options: Options, allowed: Record<string, unknown[]>) => void} */

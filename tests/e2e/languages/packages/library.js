@@ -1,0 +1,14 @@
+// The test installs this file as a package.
+export const load = () => import("node:fs");
+
+/** @param {Response} response */
+export const whole = (response) => response.arrayBuffer();
+/** @param {Response} response */
+export const pieces = (response) => response.body;
+
+export async function swallowRefusals() {
+  await load().catch(() => {});
+  try {
+    new Intl.Locale("en-US").maximize();
+  } catch {}
+}
