@@ -16,4 +16,5 @@ pub(crate) mod run;
 pub(crate) mod script;
 mod stack_overflow;
 pub(crate) mod stop;
+mod wasi_context;
 pub(crate) mod webhook;

@@ -75,8 +75,17 @@ impl<J: Send + 'static> ExecutorPool<J> {
         drop(state);
 
         for _ in 0..new_workers {
-            self.runtime.spawn(Arc::clone(self).run_worker(run, 0));
+            self.spawn_worker(run, 0);
         }
+    }
+
+    fn spawn_worker<F>(self: &Arc<Self>, run: fn(J) -> F, spent_budget: usize)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        // Boxed, because tokio copies a task's future several times, and this one holds a job's.
+        let worker = Box::pin(Arc::clone(self).run_worker(run, spent_budget));
+        self.runtime.spawn(worker);
     }
 
     /// Runs queued jobs until none is left, or until other workers have all permits.
@@ -156,8 +165,7 @@ impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> WorkerPermit<J,
         } else {
             self.spent_budget + WAITING_JOB_COST
         };
-        let next_worker = Arc::clone(&self.pool).run_worker(self.run, spent_budget);
-        self.pool.runtime.spawn(next_worker);
+        self.pool.spawn_worker(self.run, spent_budget);
     }
 
     /// Takes a permit again if one is free and jobs are queued. True if it did.

@@ -268,6 +268,10 @@ impl OutcomeStoredInReceipt {
     /// The follow-up jobs, with the metadata that gives each the same key, however often it is
     /// enqueued from this receipt.
     pub(crate) fn marked_children(&self, parent: &ReceiptKey) -> Vec<NewJob> {
+        if self.children.is_empty() {
+            return Vec::new();
+        }
+
         let hash = Sha256::new()
             .chain_update(parent)
             .chain_update(self.taken_ms.to_le_bytes())

@@ -32,7 +32,7 @@ pub(super) fn finish_recording(
     executor: &JobExecutor,
     job: &Arc<ActiveJob>,
     route: &HandlerVersionRoute,
-    journal: Option<Result<Journal, JournalError>>,
+    journal: Option<Result<Box<Journal>, JournalError>>,
     outcome: &Outcome,
 ) {
     let Some(journal) = journal else {
@@ -44,7 +44,7 @@ pub(super) fn finish_recording(
         _ => return,
     };
 
-    if let Err(reason) = keep_journal(job, &route.handler, journal.as_ref(), has_failed) {
+    if let Err(reason) = keep_journal(job, &route.handler, journal.as_deref(), has_failed) {
         job.log
             .warn_uncounted(&format!("no journal of this attempt is kept: {reason}"));
     }
@@ -54,7 +54,7 @@ pub(super) fn finish_recording(
         let services = Arc::<ActiveJob>::clone(job);
         // Without a journal, the job is counted as left out.
         let run = journal.ok().map(|journal| ShadowRun {
-            journal,
+            journal: *journal,
             limits,
             services,
         });

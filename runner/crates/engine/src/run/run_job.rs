@@ -165,8 +165,10 @@ async fn run_attempt(
 
     // The journal gets the handler's own report: a replay commits nothing, and has the names of
     // batches as the handler gave them.
-    let mut journal =
-        recorder.map(|recorder| recorder.journal(&report, boot_time().since(started_boot_time)));
+    let mut journal = recorder.map(|recorder| {
+        let duration = boot_time().since(started_boot_time);
+        recorder.journal(&report, duration).map(Box::new)
+    });
     // After a commit, a further attempt on the stable version would write again.
     let retries_on_stable = route.is_trial && !resources.has_committed();
     let mut wait_reason = match &report.outcome {

@@ -1,6 +1,7 @@
 //! An attempt whose handler has databases: the lookup of its receipt before the handler starts, and
 //! the commit or rollback afterwards.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,7 +78,7 @@ impl DatabaseBackedAttempt {
             &job.job,
         );
 
-        let starting = async {
+        let starting = pin!(async {
             // The last job of a batch keeps the key that it had first.
             let key = if let Some(alias) = batch_job_alias(&served.namespace, &job.job)
                 && step_key.is_none()
@@ -88,7 +89,8 @@ impl DatabaseBackedAttempt {
                     key: &key,
                     job: &label,
                 };
-                first_key(databases, &database, &alias, receipt).await
+                // Boxed, so that the future of other jobs stays small.
+                Box::pin(first_key(databases, &database, &alias, receipt)).await
             } else {
                 Ok(key)
             };
@@ -97,7 +99,7 @@ impl DatabaseBackedAttempt {
                 executor: Arc::clone(executor),
                 job: Arc::clone(job),
                 receipt_key: key.clone().unwrap_or_default(),
-                receipt_label: label.clone(),
+                receipt_label: label,
             });
             let attempt = match key {
                 Ok(_) => {
@@ -119,7 +121,7 @@ impl DatabaseBackedAttempt {
                 handler: Arc::clone(handler),
                 attempt: attempt.map(Arc::new),
             }
-        };
+        });
 
         tokio::select! {
             biased;
@@ -243,7 +245,7 @@ impl DatabaseBackedAttempt {
             && report.step.is_none()
             && matches!(report.outcome, SandboxOutcome::Completed(_));
         if is_end_of_run && last_wait.is_none() && report.effects.is_none() {
-            return (report, attempt.stop().await);
+            return (report, Box::pin(attempt.stop()).await);
         }
 
         let mut outcome = Vec::new();
@@ -271,6 +273,7 @@ impl DatabaseBackedAttempt {
         // Before the commit, because this can fail the job.
         let report = inherit_batch_scope(job, report);
 
+        // Rollbacks are boxed, so that the future of a commit stays small.
         let verdict = match &report.outcome {
             SandboxOutcome::Completed(_) => self.commit(attempt, &outcome).await,
             SandboxOutcome::Failed {
@@ -279,13 +282,13 @@ impl DatabaseBackedAttempt {
             } => {
                 let timeout =
                     Duration::from_millis(effective_limits(job, &self.handler).timeout_ms);
-                attempt.fail(Some(timeout)).await
+                Box::pin(attempt.fail(Some(timeout))).await
             }
             SandboxOutcome::Failed { .. }
             | SandboxOutcome::Permanent { .. }
-            | SandboxOutcome::Snoozed(_) => attempt.fail(None).await,
+            | SandboxOutcome::Snoozed(_) => Box::pin(attempt.fail(None)).await,
             SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_) | SandboxOutcome::Cancelled => {
-                attempt.stop().await
+                Box::pin(attempt.stop()).await
             }
         };
         (report, verdict)

@@ -143,19 +143,17 @@ impl RedisStore {
     pub(crate) async fn run_claim(
         &self,
         script: &LuaScript,
-        keys: &[String],
-        args: &[String],
+        keys: &[&str],
+        args: &[&[u8]],
     ) -> Result<Value, StoreError> {
         let connection = &self.connection;
-        let keys = byte_slices(keys);
-        let args = byte_slices(args);
         let deadline = connection.deadline();
         let lost_reply = LostReplyStatus::NoReplyLost;
         let script_reply = connection
             .run_script_until(
                 script,
-                keys,
-                &args,
+                byte_slices(keys),
+                args,
                 ResendPolicy::Never,
                 deadline,
                 lost_reply,

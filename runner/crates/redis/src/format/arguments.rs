@@ -26,6 +26,10 @@ impl ScriptArguments {
         self.ends.push(self.bytes.len());
     }
 
+    pub(crate) fn push_number(&mut self, number: impl fmt::Display) {
+        self.push_fmt(format_args!("{number}"));
+    }
+
     pub(crate) fn push_fmt(&mut self, text: fmt::Arguments<'_>) {
         self.append_fmt(text);
         self.ends.push(self.bytes.len());

@@ -194,11 +194,8 @@ impl RedisKeyNames {
     }
 
     /// The global keys with these names, for scripts that need only a few.
-    pub(crate) fn globals_named(&self, names: &[&str]) -> Vec<String> {
-        names
-            .iter()
-            .map(|name| self.global(name).to_owned())
-            .collect()
+    pub(crate) fn globals_named(&self, names: &[&str]) -> Vec<&str> {
+        names.iter().map(|name| self.global(name)).collect()
     }
 
     /// All keys that every shard has, in the order of the scripts.
@@ -303,7 +300,7 @@ impl RedisKeyNames {
 
     /// A lane's due indexes: high, normal, low, suspects.
     pub(crate) fn due_indexes(&self, lane: &Lane) -> [String; 4] {
-        DUE_INDEX_LETTERS.map(|letter| self.due_index(lane, letter))
+        DUE_INDEX_LETTERS.map(|letter| self.due_index(lane, letter.encode_utf8(&mut [0; 4])))
     }
 
     /// A lane's due indexes without that of suspects: high, normal, low.
@@ -313,14 +310,33 @@ impl RedisKeyNames {
     }
 
     /// One due index of a lane, by its letter.
-    pub(crate) fn due_index(&self, lane: &Lane, letter: impl std::fmt::Display) -> String {
-        format!("{}due:{}:{}:{letter}", self.prefix, lane.queue, lane.kind)
+    pub(crate) fn due_index(&self, lane: &Lane, letter: &str) -> String {
+        let queue = lane.queue.as_str();
+        let kind = lane.kind.as_str();
+        [&self.prefix, "due:", queue, ":", kind, ":", letter].concat()
     }
 
     /// A lane's finished indexes: completed, cancelled, dead. See [`finished_index_name`].
     pub(crate) fn finished_indexes(&self, lane: &Lane) -> [String; 3] {
         let name = finished_index_name(lane);
-        FINISHED_INDEX_LETTERS.map(|state| format!("{}done:{name}:{state}", self.prefix))
+        FINISHED_INDEX_LETTERS.map(|state| self.finished_index(&name, state))
+    }
+
+    /// The first of a lane's [`Self::finished_indexes`].
+    pub(crate) fn completed_index(&self, lane: &Lane) -> String {
+        let [completed, ..] = FINISHED_INDEX_LETTERS;
+        self.finished_index(&finished_index_name(lane), completed)
+    }
+
+    fn finished_index(&self, name: &str, state: char) -> String {
+        [
+            &self.prefix,
+            "done:",
+            name,
+            ":",
+            state.encode_utf8(&mut [0; 4]),
+        ]
+        .concat()
     }
 
     /// The finished index whose bytes this field of `sizes` counts.

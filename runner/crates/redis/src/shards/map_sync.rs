@@ -271,7 +271,7 @@ impl RedisStore {
         on_missing: OnMissingShardMap,
     ) -> Result<ShardMapReply, StoreError> {
         let keys = [
-            &self.keys.globals_named(&["meta"])[..],
+            &[self.keys.global("meta").to_owned()][..],
             &self.keys.sharding_keys(),
         ]
         .concat();

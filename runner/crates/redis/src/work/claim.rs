@@ -17,6 +17,7 @@ use redis::Value;
 use super::commit::due_index_number;
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
+use crate::format::arguments::ScriptArguments;
 use crate::format::lanes::{NumberedLanes, push_lanes};
 use crate::format::record::{
     FIELD_SEPARATOR, encode_record_around_id, parse_lease_fields, parse_record_with, record_id_text,
@@ -25,6 +26,8 @@ use crate::format::reply::{ArrayReplyReader, into_number, unexpected_data};
 
 /// The items for each job in the reply to a claim: record id, record and lease.
 const ITEMS_PER_JOB: usize = 3;
+/// Room for the arguments of a claim of one lane.
+const TYPICAL_ARGUMENTS: usize = 13;
 
 #[async_trait]
 impl ClaimJobs for RedisStore {
@@ -108,20 +111,6 @@ impl RedisStore {
             self.require_gates().await?;
         }
 
-        let mut keys = self.keys.globals().to_vec();
-        let mut args: Vec<String> = vec![
-            request.session.to_string(),
-            request.first_token.to_string(),
-            request.due_max.to_string(),
-            request.ahead_max.to_string(),
-            request.look_ahead_ms.to_string(),
-            u8::from(request.suspect).to_string(),
-            BATCH_PAYLOAD_BYTES_MAX.to_string(),
-            request.beat.to_string(),
-            u8::from(self.publishes_due_times.load(Relaxed)).to_string(),
-            due_index_number(lowest).to_owned(),
-        ];
-
         // Keyed lanes (lanes for jobs with keys), if there are any, follow the requested lanes,
         // unless they are among them.
         let mut with_keyed_lane =
@@ -130,23 +119,6 @@ impl RedisStore {
             let for_keys = request.lanes[*index].lane.for_keys();
             request.lanes.iter().all(|claim| claim.lane != for_keys)
         });
-        let lanes = request
-            .lanes
-            .iter()
-            .map(|claim| (claim, claim.lane.clone()));
-        let keyed = with_keyed_lane.iter().map(|index| {
-            let claim = &request.lanes[*index];
-            (claim, claim.lane.for_keys())
-        });
-
-        for (claim, lane) in lanes.chain(keyed) {
-            keys.extend(self.keys.due_indexes(&lane));
-            args.extend([
-                lane.queue.to_string(),
-                lane.kind.to_string(),
-                lane_settings_text(claim),
-            ]);
-        }
 
         // A claim is never retried after a lost reply: it would take jobs twice. The runner finds
         // those jobs in the list of leases and releases them, which doesn't count as an attempt.
@@ -157,7 +129,9 @@ impl RedisStore {
             _ => Ok(Value::Nil),
         };
         if reply == Ok(Value::Nil) {
-            reply = self.run_claim(&self.scripts.claim, &keys, &args).await;
+            reply = self
+                .claim_with_general_script(request, &with_keyed_lane, lowest)
+                .await;
         }
 
         if matches!(reply, Err(StoreError::Unreachable(_))) {
@@ -179,24 +153,70 @@ impl RedisStore {
             "jobs", "running", "paused", "totals", "sessions", "holders", "meta", "past", "sizes",
             "recalls",
         ]);
-        keys.extend(self.keys.due_indexes(&claim.lane));
-        let args = [
-            request.session.to_string(),
-            request.first_token.to_string(),
-            request.due_max.to_string(),
-            request.ahead_max.to_string(),
-            request.look_ahead_ms.to_string(),
-            BATCH_PAYLOAD_BYTES_MAX.to_string(),
-            request.beat.to_string(),
-            u8::from(self.publishes_due_times.load(Relaxed)).to_string(),
-            claim.lane.queue.to_string(),
-            claim.lane.kind.to_string(),
-            claim.max_attempts.to_string(),
-            due_index_number(lowest).to_owned(),
-        ];
+        let indexes = self.keys.due_indexes(&claim.lane);
+        keys.extend(indexes.iter().map(String::as_str));
 
-        self.run_claim(&self.scripts.claim_lane, &keys, &args).await
+        let mut args = leading_arguments(request);
+        args.push_number(BATCH_PAYLOAD_BYTES_MAX);
+        args.push_number(request.beat);
+        args.push_number(u8::from(self.publishes_due_times.load(Relaxed)));
+        args.push(claim.lane.queue.as_str());
+        args.push(claim.lane.kind.as_str());
+        args.push_number(claim.max_attempts);
+        args.push(due_index_number(lowest));
+
+        self.run_claim(&self.scripts.claim_lane, &keys, &args.slices())
+            .await
     }
+
+    /// Runs lua/work/claim.lua. `with_keyed_lane` has the indexes of the requested lanes whose keyed
+    /// lanes are added to the call.
+    async fn claim_with_general_script(
+        &self,
+        request: &ClaimRequest,
+        with_keyed_lane: &[usize],
+        lowest: Priority,
+    ) -> Result<Value, StoreError> {
+        let mut args = leading_arguments(request);
+        args.push_number(u8::from(request.suspect));
+        args.push_number(BATCH_PAYLOAD_BYTES_MAX);
+        args.push_number(request.beat);
+        args.push_number(u8::from(self.publishes_due_times.load(Relaxed)));
+        args.push(due_index_number(lowest));
+
+        let lanes = request
+            .lanes
+            .iter()
+            .map(|claim| (claim, claim.lane.clone()));
+        let keyed = with_keyed_lane.iter().map(|index| {
+            let claim = &request.lanes[*index];
+            (claim, claim.lane.for_keys())
+        });
+
+        let mut indexes = Vec::new();
+        for (claim, lane) in lanes.chain(keyed) {
+            indexes.extend(self.keys.due_indexes(&lane));
+            args.push(lane.queue.as_str());
+            args.push(lane.kind.as_str());
+            args.push(lane_settings_text(claim));
+        }
+
+        let keys = self.keys.globals().iter().chain(&indexes);
+        let keys: Vec<&str> = keys.map(String::as_str).collect();
+        self.run_claim(&self.scripts.claim, &keys, &args.slices())
+            .await
+    }
+}
+
+/// The arguments with which both scripts begin.
+fn leading_arguments(request: &ClaimRequest) -> ScriptArguments {
+    let mut args = ScriptArguments::with_capacity(TYPICAL_ARGUMENTS);
+    args.push(&*request.session.0);
+    args.push_number(request.first_token);
+    args.push_number(request.due_max);
+    args.push_number(request.ahead_max);
+    args.push_number(request.look_ahead_ms);
+    args
 }
 
 /// The lane of a claim that can take the fast path: the claim has exactly one lane, and that lane

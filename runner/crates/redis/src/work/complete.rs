@@ -99,14 +99,16 @@ impl RedisStore {
         ]);
         // Without the permission for journals, `logs` stands in for their key.
         let journals = self.keys.permitted_journals();
-        keys.push(journals.unwrap_or(self.keys.global("logs")).to_owned());
+        keys.push(journals.unwrap_or(self.keys.global("logs")));
 
         let argument_count = ARGUMENTS_PER_GROUP * groups.len() + ARGUMENTS_PER_JOB * job_count;
         let mut args = ScriptArguments::with_capacity(argument_count);
+        let mut indexes = Vec::new();
         for group in groups {
-            keys.extend(self.completed_indexes(group));
+            indexes.extend(self.completed_indexes(group));
             group.push_arguments(&mut args);
         }
+        keys.extend(indexes.iter().map(String::as_str));
 
         // Safe to retry: a second run finds no lease, and reports the job as unknown.
         let reply = self
@@ -167,10 +169,8 @@ impl RedisStore {
 
     /// The indexes of completed jobs of a group's lane, and of its twin.
     fn completed_indexes(&self, group: &CompletionGroup<'_>) -> [String; 2] {
-        [&group.first.lane, &twin_lane(&group.first.lane)].map(|lane| {
-            let [completed, ..] = self.keys.finished_indexes(lane);
-            completed
-        })
+        [&group.first.lane, &twin_lane(&group.first.lane)]
+            .map(|lane| self.keys.completed_index(lane))
     }
 }
 
@@ -234,7 +234,7 @@ impl CompletionGroup<'_> {
             args.push(argument);
         }
 
-        args.push(self.jobs.len().to_string());
+        args.push_number(self.jobs.len());
         for (_, completion) in &self.jobs {
             completion.push_arguments(args);
         }
@@ -311,7 +311,7 @@ impl<'a> FastPathCompletion<'a> {
         args.push_fmt(format_args!(
             "c {attempt} {max_attempts} {crashes} {due_ms} {order:014} "
         ));
-        args.push_fmt(format_args!("{bytes}"));
+        args.push_number(bytes);
         args.append_fmt(format_args!("{session} {token} 1\n{}:", result.len()));
         args.append(result);
         args.push_fmt(format_args!(
@@ -320,7 +320,7 @@ impl<'a> FastPathCompletion<'a> {
 
         match lease.id {
             "" => args.push(""),
-            _ => args.push_fmt(format_args!("{due_ms}")),
+            _ => args.push_number(due_ms),
         }
         args.push(lease.id);
     }

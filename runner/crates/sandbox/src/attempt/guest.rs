@@ -3,41 +3,33 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use hourhand_core::clock::{self, Monotonic};
+use hourhand_core::clock::Monotonic;
 use wasmtime::component::Resource;
-use wasmtime_wasi::p1::WasiP1Ctx;
 use wasmtime_wasi::p2::bindings::io::poll::HostPollable;
 use wasmtime_wasi::p2::bindings::io::streams::HostInputStream;
 use wasmtime_wasi::p2::{DynInputStream, DynPollable};
-use wasmtime_wasi::{WasiCtxBuilder, WasiCtxView, WasiView};
+use wasmtime_wasi::{WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
 
 use super::command::WasiCommandIo;
 use super::direct::GuestHeap;
 use super::log::JobLog;
-use super::output::GuestOutputSink;
 use super::preview1::DirectoryListing;
 use super::stop::StopSignal;
-use crate::JournalRecorder;
+use super::wasi_context::LazyWasiContext;
 use crate::capabilities::AttemptCapabilityData;
 use crate::capabilities::files::calls::OpenFiles;
-use crate::grants::Grants;
-use crate::journal::{RecordedMonotonicClock, RecordedWallClock, SeededRng};
+use crate::journal::SeededRng;
 use crate::limits::cpu_slots::PreemptionFlag;
 use crate::limits::host_usage::HostResourceUsage;
 use crate::limits::limiter::JobMemoryLimiter;
 use crate::limits::ticker::EpochTickGuard;
 use crate::module::load::HandlerModule;
 
-/// Host resources (streams, pollables) that a guest may hold.
-const RESOURCES_MAX: usize = 1_000;
-/// The lower limit for guests with directories, because each open file uses one of the runner's file descriptors.
-const RESOURCES_MAX_WITH_DIRS: usize = 128;
-
 /// The data in the wasmtime store of one attempt.
 pub(crate) struct GuestInstanceData {
     /// WASI, with the table of the resources that the host holds for the guest.
-    pub(crate) wasi: WasiP1Ctx,
+    pub(crate) wasi: LazyWasiContext,
     pub(crate) memory: JobMemoryLimiter,
     pub(crate) usage: HostResourceUsage,
     pub(crate) open_files: Option<OpenFiles>,
@@ -87,46 +79,11 @@ pub(crate) struct AttemptLimiters {
     pub(crate) log: Arc<JobLog>,
 }
 
-/// WASI for one guest, without its directories.
-pub(crate) fn wasi_builder(
-    grants: &Grants,
-    recorder: Option<&Arc<JournalRecorder>>,
-    command: Option<&WasiCommandIo>,
-    log: &Arc<JobLog>,
-) -> WasiCtxBuilder {
-    // The builder's defaults grant nothing: no files, no network, no environment, no arguments, an empty stdin. Clock
-    // and random numbers are real.
-    let mut wasi = WasiCtxBuilder::new();
-    let log = GuestOutputSink::Log(Arc::clone(log));
-    wasi.stdout(log.clone()).stderr(log);
-
-    // Set the command's variables before the manifest's: if two have the same name, guests use the first.
-    if let Some(command) = command {
-        command.configure_wasi(&mut wasi);
-    }
-    wasi.envs(&grants.env);
-
-    if let Some(recorder) = recorder {
-        wasi.wall_clock(RecordedWallClock(Arc::clone(recorder)));
-        wasi.monotonic_clock(RecordedMonotonicClock(
-            Arc::clone(recorder),
-            clock::monotonic(),
-        ));
-        wasi.secure_random(recorder.rng("secure"))
-            .insecure_random(recorder.rng("insecure"));
-        let mut seed = [0; 16];
-        recorder.rng("seed").fill(&mut seed);
-        wasi.insecure_random_seed(u128::from_le_bytes(seed));
-    }
-    wasi
-}
-
 impl GuestInstanceData {
-    /// `wasi` comes from [`wasi_builder`], with the directories added.
     pub(crate) fn new(
         module: &HandlerModule,
         limiters: AttemptLimiters,
-        mut wasi: WasiP1Ctx,
+        wasi: LazyWasiContext,
         capabilities: AttemptCapabilityData,
         command: Option<WasiCommandIo>,
     ) -> Self {
@@ -139,14 +96,6 @@ impl GuestInstanceData {
             stop,
             log,
         } = limiters;
-
-        let has_dirs = !capabilities.grants().dirs.is_empty();
-        let resources_max = if has_dirs {
-            RESOURCES_MAX_WITH_DIRS
-        } else {
-            RESOURCES_MAX
-        };
-        wasi.ctx().table.set_max_capacity(resources_max);
 
         Self {
             wasi,

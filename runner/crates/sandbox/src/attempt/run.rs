@@ -4,6 +4,7 @@
 //! the memory limit. After any of them, the store is dropped and never entered again.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,10 +24,10 @@ use super::bindings::hourhand::job::types::Job;
 use super::checkpoint::{self, CANCEL_GRACE};
 use super::classify::{self, GuestCallEnd};
 use super::command::WasiCommandIo;
-use super::guest::{self, AttemptLimiters, GuestInstanceData};
+use super::guest::{AttemptLimiters, GuestInstanceData};
 use super::log::JobLog;
 use super::stop::{AttemptStopReason, StopSignal};
-use super::{preview1, script, webhook};
+use super::{preview1, script, wasi_context, webhook};
 use crate::capabilities::AttemptCapabilityData;
 use crate::capabilities::files::calls::{
     FileThreadPool, FileThreadPools, OpenFiles, with_thread_pool,
@@ -215,48 +216,66 @@ impl Sandbox {
             }
         };
         let hard_deadline = Instant::from_std(deadline + CHECKPOINT_GRACE);
-        let mut wasi =
-            guest::wasi_builder(&gateway.grants, recorder.as_ref(), command.as_ref(), &log);
-        let mut file_threads = None;
-        if !gateway.grants.dirs.is_empty() {
-            match open_dirs(shared, module, &gateway.grants, wasi, hard_deadline, &stop).await {
-                Ok((wasi_with_dirs, threads)) => {
-                    wasi = wasi_with_dirs;
-                    file_threads = Some(threads);
-                }
-                Err(outcome) => return SandboxAttemptReport::before_start(outcome),
-            }
-        }
 
-        let http = GuestHttpState::new(&shared.http_lease_gate, &gateway, module, deadline, &log);
-        let capabilities = AttemptCapabilityData::new(gateway, http, &job);
-        let needs_accounting = host_usage::needs_accounting(module, &capabilities);
-        let usage = HostResourceUsage::new(Arc::clone(&shared.file_budget), needs_accounting);
-        let open_files = file_threads.clone().map(OpenFiles::new);
-        let limiters = AttemptLimiters {
-            memory,
-            usage,
-            open_files,
-            deadline,
-            tick_guard,
-            stop: stop.clone(),
-            log,
+        let grants = &gateway.grants;
+        let mut file_threads = None;
+        let wasi = if grants.dirs.is_empty() && recorder.is_none() && command.is_none() {
+            wasi_context::plain(grants, &log)
+        } else {
+            let mut wasi = Box::new(wasi_context::builder(
+                grants,
+                recorder.as_ref(),
+                command.as_ref(),
+                &log,
+            ));
+            if !grants.dirs.is_empty() {
+                match open_dirs(shared, module, grants, wasi, hard_deadline, &stop).await {
+                    Ok((wasi_with_dirs, threads)) => {
+                        wasi = wasi_with_dirs;
+                        file_threads = Some(threads);
+                    }
+                    Err(outcome) => return SandboxAttemptReport::before_start(outcome),
+                }
+            }
+            wasi_context::from_builder(wasi, grants)
         };
 
-        let mut state =
-            GuestInstanceData::new(module, limiters, wasi.build_p1(), capabilities, command);
-        state.rng = recorder.as_ref().map(|recorder| recorder.rng("program"));
-        let preempted = state.preempted.clone();
-        let mut store = new_store(&shared.engine, state, limits);
+        // The block keeps the parts of the store out of this function's future.
+        let mut store = {
+            let http =
+                GuestHttpState::new(&shared.http_lease_gate, &gateway, module, deadline, &log);
+            let capabilities = AttemptCapabilityData::new(gateway, http, &job);
+            let needs_accounting = host_usage::needs_accounting(module, &capabilities);
+            let usage = HostResourceUsage::new(Arc::clone(&shared.file_budget), needs_accounting);
+            let open_files = file_threads.clone().map(OpenFiles::new);
+            let limiters = AttemptLimiters {
+                memory,
+                usage,
+                open_files,
+                deadline,
+                tick_guard,
+                stop: stop.clone(),
+                log,
+            };
 
+            let mut state = GuestInstanceData::new(module, limiters, wasi, capabilities, command);
+            state.rng = recorder.as_ref().map(|recorder| recorder.rng("program"));
+            new_store(&shared.engine, state, limits)
+        };
+
+        let preempted = store.data().preempted.clone();
         let deadline_ms = wall_deadline_ms(timeout, recorder.as_deref());
         let guest = cpu_slots.schedule(
             preempted,
             call_entry_point(&mut store, module, &job, limits, deadline_ms),
         );
         let guest = with_thread_pool(file_threads.as_deref(), guest);
-        let ended =
-            wait_for_end(AssertUnwindSafe(guest).catch_unwind(), hard_deadline, &stop).await;
+        let ended = wait_for_end(
+            pin!(AssertUnwindSafe(guest).catch_unwind()),
+            hard_deadline,
+            &stop,
+        )
+        .await;
 
         let state = store.data_mut();
         module.record_peak_usage(state.memory.requested_peak(), state.usage.files_wanted());
@@ -264,9 +283,9 @@ impl Sandbox {
 
         if let Some(open_files) = state.open_files.take() {
             // Close the files on the file-call threads, because closing can block as long as a read.
-            let wasi = std::mem::replace(&mut state.wasi, WasiCtxBuilder::new().build_p1());
+            let wasi = std::mem::replace(&mut *state.wasi, WasiCtxBuilder::new().build_p1());
             let grace_end = Instant::from_std(clock::monotonic() + CANCEL_GRACE);
-            open_files.close(wasi, hard_deadline.min(grace_end)).await;
+            Box::pin(open_files.close(wasi, hard_deadline.min(grace_end))).await;
         }
 
         // wasmtime's code drops the instance: a panic there must not end the worker.
@@ -356,10 +375,10 @@ async fn open_dirs(
     shared: &SharedSandboxResources,
     module: &HandlerModule,
     grants: &Arc<Grants>,
-    mut wasi: WasiCtxBuilder,
+    mut wasi: Box<WasiCtxBuilder>,
     deadline: Instant,
     stop: &StopSignal,
-) -> Result<(WasiCtxBuilder, Arc<FileThreadPool>), SandboxOutcome> {
+) -> Result<(Box<WasiCtxBuilder>, Arc<FileThreadPool>), SandboxOutcome> {
     let failed = |reason, message| SandboxOutcome::Failed {
         reason,
         message,
@@ -402,11 +421,14 @@ async fn open_dirs(
 }
 
 /// Waits for the guest's call to return, for its timeout, or for a stop.
-async fn wait_for_end<F>(guest: F, hard_deadline: Instant, stop: &StopSignal) -> GuestCallEnd
+async fn wait_for_end<F>(
+    mut guest: Pin<&mut F>,
+    hard_deadline: Instant,
+    stop: &StopSignal,
+) -> GuestCallEnd
 where
     F: Future<Output = std::thread::Result<GuestCallResult>>,
 {
-    let mut guest = std::pin::pin!(guest);
     let reason = tokio::select! {
         biased;
         called = timeout_at(hard_deadline, &mut guest) => {
@@ -486,10 +508,10 @@ async fn call_entry_point(
             Err(I32Exit(i32::from(status.is_err())).into())
         }
         HandlerEntryPoint::Program(program) => Err(preview1::run(program, store).await),
+        // These two are boxed, so that the future of other jobs stays small.
         HandlerEntryPoint::SqlScript(sql) => {
-            script::run(store.data_mut(), sql, job, limits.output_bytes).await
+            Box::pin(script::run(store.data_mut(), sql, job, limits.output_bytes)).await
         }
-        // Boxed, so that the future of other jobs stays small.
         HandlerEntryPoint::Webhook => Box::pin(webhook::run(store.data_mut(), job, limits)).await,
     }
 }

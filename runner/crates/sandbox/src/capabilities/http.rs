@@ -95,8 +95,8 @@ pub(crate) struct WasiHttpSendHooks {
 
 struct HttpContextAndTasks {
     job: Arc<AttemptHttpTracker>,
-    /// One task for each request of `wasi:http`. Dropping the set aborts them.
-    tasks: JoinSet<()>,
+    /// One task for each request of `wasi:http`; `None` before the first. Dropping the set aborts them.
+    tasks: Option<JoinSet<()>>,
 }
 
 /// Denies requests of `wasi:http` while a handler with steps is outside a step.
@@ -178,7 +178,7 @@ impl WasiHttpSendHooks {
 
             HttpContextAndTasks {
                 job: Arc::new(job),
-                tasks: JoinSet::new(),
+                tasks: None,
             }
         })
     }

@@ -11,6 +11,7 @@
 //!   file names of a very large directory while a component lists it.
 
 use std::any::Any;
+use std::cell::LazyCell;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -166,7 +167,10 @@ pub(crate) fn enforce_after_host_call(state: &mut GuestInstanceData) -> wasmtime
 
 /// Sums up the host's memory and connections for the job, and charges them to its limits.
 fn recount(state: &mut GuestInstanceData, files: usize) -> wasmtime::Result<()> {
-    let mut objects = ResourceTableUsage::measure(state.wasi.ctx().table);
+    let mut objects = match LazyCell::get_mut(&mut state.wasi) {
+        Some(wasi) => ResourceTableUsage::measure(wasi.ctx().table),
+        None => ResourceTableUsage::default(),
+    };
     if state.open_files.is_some() {
         objects.bytes += objects.streams * STREAM_BYTES;
     }

@@ -128,7 +128,7 @@ impl FileIoOperation {
             result_address,
         } = args;
         let memory = &mut GuestMemory::Unshared(bytes);
-        let ctx = &mut state.wasi;
+        let ctx = &mut *state.wasi;
 
         super::refill_hostcall_fuel(ctx);
         match self {

@@ -101,7 +101,7 @@ impl PooledHttpClient {
         &self,
         job: &Arc<AttemptHttpTracker>,
         target: &RequestTarget,
-        request: Request<GuestRequestBody>,
+        request: Box<Request<GuestRequestBody>>,
         timeouts: RequestTimeouts,
         exchange: Option<HttpExchangeRecorder>,
     ) -> Result<Response<NetworkResponseBody>, HttpRequestError> {

@@ -83,7 +83,9 @@ impl RunnerHttpClient {
         request.headers_mut().insert(CONTENT_LENGTH, length.into());
         let request = request.map(|body| GuestRequestBody::from_bytes(body, Handle::current()));
 
-        let sent = tokio::time::timeout_at(deadline.into(), send::send(job, request, None)).await;
+        let sent =
+            tokio::time::timeout_at(deadline.into(), send::send(job, Box::new(request), None))
+                .await;
         let response = sent.map_err(|_| HttpSendError::TimedOut(timeout))?;
         let (head, mut body) = response
             .map_err(|error| HttpSendError::Failed(error.reason))?

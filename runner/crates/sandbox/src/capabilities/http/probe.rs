@@ -63,7 +63,7 @@ impl Sandbox {
             Arc::new(JobLog::new(0)),
         );
 
-        let response = match send::send(Arc::new(requests), request, None).await {
+        let response = match send::send(Arc::new(requests), Box::new(request), None).await {
             Ok(response) => response,
             Err(error) if error.is_unsent || matches!(error.code, Error::ConnectionReadTimeout) => {
                 return Some(WebhookProbeResult::Unanswered(error.reason));

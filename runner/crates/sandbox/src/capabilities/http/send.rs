@@ -24,9 +24,11 @@ use crate::capabilities::gateway::{
 use crate::journal::JournalRecorder;
 
 /// Sends a request, and waits for the head of its response. A failure is logged and recorded.
+///
+/// The request is boxed, because the future of each function on its way would hold a copy.
 pub(super) async fn send(
     job: Arc<AttemptHttpTracker>,
-    request: Request<GuestRequestBody>,
+    request: Box<Request<GuestRequestBody>>,
     options: Option<RequestOptions>,
 ) -> Result<Response<ResponseBody>, HttpRequestError> {
     let mut reporter = HttpRequestEndReporter {
@@ -187,7 +189,7 @@ impl ResponseBody {
 /// on the way, so that the caller can report a request that fails or is stopped.
 async fn dispatch_request(
     job: &Arc<AttemptHttpTracker>,
-    request: Request<GuestRequestBody>,
+    request: Box<Request<GuestRequestBody>>,
     options: Option<RequestOptions>,
     parsed_target: &mut Option<RequestTarget>,
     exchange: &mut Option<HttpExchangeRecorder>,
@@ -221,7 +223,7 @@ struct HttpRequestCall<'a> {
 }
 
 impl ReplayableCall for HttpRequestCall<'_> {
-    type Request = Request<GuestRequestBody>;
+    type Request = Box<Request<GuestRequestBody>>;
     type Answer = Response<ResponseBodySource>;
     type Error = HttpRequestError;
 
@@ -263,7 +265,7 @@ impl ReplayableCall for HttpRequestCall<'_> {
         match &live.http {
             HttpNetworkOrMock::Mock(mock) => {
                 let response =
-                    Box::pin(answers::mock_response(&**mock, job, target, request)).await?;
+                    Box::pin(answers::mock_response(&**mock, job, target, *request)).await?;
                 Ok(response
                     .map(|body| ResponseBodySource::Memory(body, ResponseBodyEnding::Complete)))
             }
@@ -299,7 +301,7 @@ impl ReplayableCall for HttpRequestCall<'_> {
             .as_ref()
             .ok_or_else(|| HttpRequestError::limit("too many requests".to_owned()))?;
         let (response, end) =
-            Box::pin(answers::replay_response(exchange, self.job, request)).await?;
+            Box::pin(answers::replay_response(exchange, self.job, *request)).await?;
         Ok(response.map(|body| ResponseBodySource::Memory(body, end)))
     }
 }

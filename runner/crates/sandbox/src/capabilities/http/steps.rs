@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use hourhand_core::clock::{self, Monotonic};
 use http::header::CONTENT_LENGTH;
 use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri};
 use hyper::body::Frame;
 use tokio::runtime::Handle;
 use wasmtime_wasi_http::{DEFAULT_FORBIDDEN_HEADERS, Error};
@@ -84,15 +84,15 @@ impl RequestWriter {
         mut request: wit::Request,
         encoding: HttpHeaderCharset,
     ) -> Result<(Self, Vec<u8>), Fault> {
-        let head = parse_head(&request, encoding)?;
         let mut first_piece = std::mem::take(&mut request.body);
+        let bytes_left = request.body_length.unwrap_or(0);
+        let head = parse_head(request, encoding)?;
 
         let job = Arc::clone(&hooks.requests().job);
         if let Some(code) = job.refuse_early(head.method(), 0) {
             return Err(guest_fault(&HttpRequestError::new(code, "")));
         }
 
-        let bytes_left = request.body_length.unwrap_or(0);
         check_piece(&first_piece, bytes_left)?;
         let is_whole_body = first_piece.len() as u64 == bytes_left;
         let (rest, body) = if is_whole_body {
@@ -110,7 +110,7 @@ impl RequestWriter {
         let reservation = job.reserve_for_request(&head);
         let request = head.map(|()| body);
         let writer = Self {
-            response: Box::pin(send::send(job, request, None)),
+            response: Box::pin(send::send(job, Box::new(request), None)),
             rest,
             _reservation: reservation,
         };
@@ -247,13 +247,13 @@ pub(super) async fn with_io_runtime<F: Future>(
 }
 
 /// Checks the head of a request by the rules of `wasi:http`.
-fn parse_head(request: &wit::Request, encoding: HttpHeaderCharset) -> Result<Request<()>, Fault> {
-    fn parse<'a, T: TryFrom<&'a str>>(
-        text: &'a str,
+fn parse_head(request: wit::Request, encoding: HttpHeaderCharset) -> Result<Request<()>, Fault> {
+    fn parse<S: AsRef<str>, T: TryFrom<S>>(
+        text: S,
         bytes_max: usize,
         what: &str,
     ) -> Result<T, Fault> {
-        if text.len() <= bytes_max
+        if text.as_ref().len() <= bytes_max
             && let Ok(parsed) = T::try_from(text)
         {
             return Ok(parsed);
@@ -272,15 +272,15 @@ fn parse_head(request: &wit::Request, encoding: HttpHeaderCharset) -> Result<Req
             ));
         }
     }
-    *head.method_mut() = parse::<Method>(&request.method, METHOD_BYTES_MAX, "its method")?;
+    *head.method_mut() = parse(request.method.as_str(), METHOD_BYTES_MAX, "its method")?;
 
     let scheme = if request.https {
         Scheme::HTTPS
     } else {
         Scheme::HTTP
     };
-    let authority: Authority = parse(&request.authority, AUTHORITY_BYTES_MAX, "its host and port")?;
-    let path: PathAndQuery = parse(&request.path, PATH_BYTES_MAX, "its path and query")?;
+    let authority: Authority = parse(request.authority, AUTHORITY_BYTES_MAX, "its host and port")?;
+    let path: PathAndQuery = parse(request.path, PATH_BYTES_MAX, "its path and query")?;
     *head.uri_mut() = Uri::builder()
         .scheme(scheme)
         .authority(authority)

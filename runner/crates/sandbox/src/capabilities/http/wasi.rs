@@ -72,6 +72,7 @@ impl WasiHttpHooks for WasiHttpSendHooks {
         let io = self.io_runtime();
         let (reply, receiver) = oneshot::channel();
         let HttpContextAndTasks { job, tasks } = self.requests();
+        let tasks = tasks.get_or_insert_default();
         // Removes requests that have ended.
         while tasks.try_join_next().is_some() {}
         if let Some(code) = job.refuse_early(request.method(), tasks.len()) {
@@ -106,7 +107,7 @@ pub(super) async fn relay_request(
     let response = tokio::select! {
         biased;
         () = reply.closed() => return,
-        response = send(job, request, options) => response,
+        response = send(job, Box::new(request), options) => response,
     };
     let (head, mut source) = match response {
         Ok(response) => response.into_parts(),

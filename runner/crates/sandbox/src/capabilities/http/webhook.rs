@@ -330,7 +330,9 @@ impl WebhookRequest<'_> {
             first_byte_timeout: Some(self.timeout),
             between_bytes_timeout: None,
         };
-        let (head, mut body) = match send::send(Arc::clone(&job), request, Some(options)).await {
+        let (head, mut body) = match send::send(Arc::clone(&job), Box::new(request), Some(options))
+            .await
+        {
             Ok(response) => response.into_parts(),
             Err(error) => {
                 let delivery = WebhookDeliveryStatus::from_error(&error, self.webhook);

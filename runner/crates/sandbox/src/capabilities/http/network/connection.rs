@@ -78,17 +78,17 @@ impl HttpConnection {
         }))
     }
 
-    /// Sends a request, and waits for the head of its response.
-    pub(super) async fn send(
+    /// Queues a request. The future sends it, and waits for the head of its response.
+    pub(super) fn send(
         &mut self,
         request: Request<NetworkRequestBody>,
-    ) -> hyper::Result<Response<Incoming>> {
+    ) -> impl Future<Output = hyper::Result<Response<Incoming>>> {
         self.written_before = self.stream.written_bytes();
         request
             .body()
             .begin(super::content_length(request.headers()));
         let response = self.sender.send_request(request);
-        self.drive(response).await
+        self.drive(response)
     }
 
     /// Sends what an early response has left of the request. False if the server closes, or the upload stalls.
