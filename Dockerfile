@@ -1,14 +1,27 @@
 # A runner with its store and its handlers in one volume: docs/operate/deploy.md has the line that starts it.
 
+# The engines for JavaScript and Python, as WebAssembly.
+FROM node:20-bookworm-slim AS engines
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3 python3-venv
+WORKDIR /src
+COPY wit wit
+COPY sdk sdk
+COPY runner/crates/tools/templates/js runner/crates/tools/templates/js
+COPY scripts/build/engines.sh scripts/build/
+RUN scripts/build/engines.sh /engines
+
 FROM rust:1.95-slim-bookworm AS build
 # Python collects the notices of third parties.
 RUN apt-get update && apt-get install -y --no-install-recommends python3
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked -p hourhand \
-    && install -s -D target/release/hourhand /out/hourhand \
+    && install -s -D target/release/hourhand /out/bin/hourhand \
     && install -D -m 644 LICENSE /out/doc/LICENSE \
     && python3 scripts/build/notices.py "$(rustc --print host-tuple)" /out/doc
+COPY --from=engines /engines /engines
+# The binary writes them into /out/lib/hourhand/engines.
+RUN /out/bin/hourhand __compile-engines /engines/javascript.wasm /engines/python.wasm
 
 FROM debian:bookworm-slim
 # Certificates: for a Redis behind TLS.
@@ -17,7 +30,8 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 10001 --user-group --no-create-home --home-dir /var/lib/hourhand --shell /usr/sbin/nologin hourhand \
     && install -d -o hourhand -g hourhand -m 755 /var/lib/hourhand /var/lib/hourhand/handlers
-COPY --from=build /out/hourhand /usr/local/bin/hourhand
+COPY --from=build /out/bin/hourhand /usr/local/bin/hourhand
+COPY --from=build /out/lib /usr/local/lib
 COPY --from=build /out/doc /usr/share/doc/hourhand
 
 # Defaults: the settings file, other variables and REDIS_URL come first.

@@ -31,6 +31,10 @@ jobs:
             { echo "::error::the tag $GITHUB_REF_NAME is not the version in Cargo.toml"; exit 1; }
       # The packages take the time of the commit, and the checkout belongs to another user than the container's.
       - run: git config --global --add safe.directory "$PWD"
+      # Debian 12 has Node.js 18, which is too old for the JavaScript SDK.
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 20
       - run: make package try-package ARCH=amd64
       - run: make package try-package ARCH=arm64
       - uses: actions/upload-artifact@v6

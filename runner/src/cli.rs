@@ -64,11 +64,10 @@ struct GlobalArgs {
 /// Runs the command of this process.
 pub fn main() -> std::process::ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    let is_compiler_process = args
-        .get(1)
-        .is_some_and(|word| word == sandbox::COMPILE_COMMAND);
-    if is_compiler_process {
-        return sandbox::run_compile_process(&args[2..]);
+    match args.get(1).and_then(|word| word.to_str()) {
+        Some(sandbox::COMPILE_COMMAND) => return sandbox::run_compile_process(&args[2..]),
+        Some(sandbox::COMPILE_ENGINES_COMMAND) => return sandbox::run_compile_engines(&args[2..]),
+        _ => {}
     }
     compile_in_child_processes();
 

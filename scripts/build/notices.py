@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the notices of the third parties in the binary and the manual into a directory.
+"""Writes the notices of the third parties in the binary, the engines and the manual into a directory.
 
 usage: scripts/build/notices.py RUST_TARGET DIR
 """
@@ -9,6 +9,7 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,6 +19,12 @@ NOTICE_FILE = re.compile(r"((un)?licen[cs]e|copying|copyright|notice)(?!.*\.rs$)
 INTRODUCTION = """\
 Hourhand contains work of the third parties below. Each text follows the list of the parts that it applies to.
 THIRD-PARTY-RUST.html has the notices of Rust's standard library. SQLite and IANA's time zones are in the public domain.
+
+lib/hourhand/engines has the JavaScript and Python interpreters as machine code. These projects have their source,
+and the notices of the libraries in them:
+https://github.com/bytecodealliance/ComponentizeJS, https://github.com/bytecodealliance/StarlingMonkey and
+https://github.com/bytecodealliance/componentize-py
+StarlingMonkey contains SpiderMonkey, under MPL-2.0: https://mozilla.org/MPL/2.0/
 
 The .deb and the tarball have the manual in html/.
 It has scripts and styles of mdBook, in source form, under MPL-2.0: https://mozilla.org/MPL/2.0/
@@ -68,13 +75,21 @@ def others(texts: Path) -> Iterator[tuple[str, str]]:
     yield "highlight.js, in the manual", (ROOT / "runner/packaging/highlight.js.LICENSE").read_text("utf-8")
 
 
+def engines(texts: Path) -> Iterator[tuple[str, str]]:
+    """The same for the main parts of the engines."""
+    for name in ("ComponentizeJS", "StarlingMonkey", "componentize-py", "wasi-libc"):
+        yield f"{name}, in the engines", standard_text("Apache-2.0 WITH LLVM-exception", name, texts)
+    yield "OpenSSL, in the engines", standard_text("Apache-2.0", "OpenSSL", texts)
+    yield "CPython, in the engines", Path(sysconfig.get_path("stdlib"), "LICENSE.txt").read_text("utf-8")
+
+
 def main(target: str, out: Path) -> None:
     rust = Path(output("rustc", "--print=sysroot").strip()) / "share/doc/rust"
     texts = rust / "licenses"
     if not texts.is_dir():
         sys.exit(f"notices: {texts} is missing: build the packages with a Rust toolchain from rustup")
     parts: defaultdict[str, set[str]] = defaultdict(set)
-    for part, text in [*crates(target, texts), *others(texts)]:
+    for part, text in [*crates(target, texts), *others(texts), *engines(texts)]:
         parts[text.strip("\n")].add(part)
     sections = sorted("\n".join(["=" * 80, *sorted(names), "-" * 80, text, ""]) for text, names in parts.items())
     (out / "THIRD-PARTY.txt").write_text("\n".join([INTRODUCTION, *sections]), "utf-8")

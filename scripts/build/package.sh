@@ -3,6 +3,7 @@
 #   package.sh [DIR]   into target/package, or DIR
 # PACKAGE_ARCH names the architecture, amd64 or arm64. Packages of the other one stay if they have the same version.
 # HOURHAND_BIN names a binary that is built already. PACKAGE_COMPRESSION=fast is for tests, whose binary is large.
+# PACKAGE_ENGINES lists files of engines to ship in place of those for JavaScript and Python. If it is empty, none is shipped.
 set -eu
 cd "$(dirname "$0")/../.."
 . scripts/build/architecture.sh
@@ -18,6 +19,10 @@ fail() {
 for tool in dpkg-deb gzip "${cross}objdump" "${cross}strip" ${emulator%% *}; do
     command -v "$tool" >/dev/null || fail "$tool is missing: apt-get install binutils dpkg gzip${cross:+, and run make package ARCH=$architecture}"
 done
+
+# Before the long build, because this step needs a recent Node.js.
+[ -n "${PACKAGE_ENGINES+set}" ] || scripts/build/engines.sh target/engines
+engines=${PACKAGE_ENGINES-target/engines/javascript.wasm target/engines/python.wasm}
 
 binary=${HOURHAND_BIN:-}
 if [ -z "$binary" ]; then
@@ -54,6 +59,9 @@ scripts/build/package-clients.sh "$out"
 usr=$staged/deb/usr
 install -D -m 755 "$binary" "$usr/bin/hourhand"
 "${cross}strip" "$usr/bin/hourhand"
+# The binary writes them into usr/lib/hourhand/engines.
+# shellcheck disable=SC2086 # a list of files
+$emulator "$usr/bin/hourhand" __compile-engines $engines
 mkdir -p "$usr/share/man/man1" "$usr/share/doc/hourhand"
 hourhand man-pages "$usr/share/man/man1"
 gzip -9n "$usr/share/man/man1"/*
@@ -73,7 +81,7 @@ cp -r target/manual "$usr/share/doc/hourhand/html"
 
 name=hourhand-$version-$machine-linux
 mkdir "$staged/$name"
-cp -r "$usr/bin" "$usr/share" "$staged/$name/"
+cp -r "$usr"/* "$staged/$name/"
 install -m 644 runner/packaging/hourhand.service "$staged/$name/"
 tar -C "$staged" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -cf - "$name" | gzip "-${gzip_level}n" >"$out/$name.tar.gz"
 

@@ -25,7 +25,7 @@ tar -C "$dir" --strip-components=1 -xzf "$1"
 cd "$dir"
 
 # No settings but those of the trial.
-for name in $(env | sed -n 's/^\(HOURHAND_[A-Z_]*\)=.*/\1/p') REDIS_URL; do
+for name in $(env | sed -n 's/^\(HOURHAND_[A-Z_]*\)=.*/\1/p' | grep -vx HOURHAND_BUILD_CACHE) REDIS_URL; do
     unset "$name"
 done
 export HOURHAND_STATE_DIR="$dir/state" HOURHAND_CACHE_DIR="$dir/cache" HOURHAND_HTTP=off
@@ -49,6 +49,14 @@ for name in echo spin recurse command; do
     cp "$root/target/guests/$name.wasm" handlers/
     printf '[retry]\nattempts = 1\n' >"handlers/$name.toml"
 done
+# The handlers of new projects. Their builds leave nothing in the runner's cache.
+mkdir project
+sed 's/{{kind}}/javascript/' "$root/runner/crates/tools/templates/js/handler.js.txt" >project/javascript.js
+sed 's/{{kind}}/python/' "$root/runner/crates/tools/templates/python/handlers.py.txt" >project/python.py
+for source in javascript.js python.py; do
+    HOURHAND_BIN=$dir/hourhand HOURHAND_CACHE_DIR=$dir/build-cache "$root/scripts/build/languages.sh" --build "project/$source"
+done
+cp project/*.wasm handlers/
 sed -i '1i timeout = "1s"' handlers/spin.toml
 { cat "$root/examples/shop/orders.sql" && ./hourhand database schema shop; } | sqlite3 shop.db
 
@@ -61,6 +69,12 @@ until grep -qs "the runner serves" runner.log; do
 done
 grep -q 'kinds="command,.*echo,.*order_close,.*recurse,.*spin"' runner.log || fail "the runner doesn't serve all handlers"
 job echo '"first job"' 'first job'
+for language in javascript python; do
+    job "$language" '{"name": "Ada"}' 'hello, Ada'
+    grep -q "handler loaded.*/$language.wasm.*cached=true" runner.log ||
+        fail "$language: expected that the runner uses the package's engine, but it compiled one"
+    echo "ok  $language: the package's engine serves, with an empty cache"
+done
 job spin null timeout
 job recurse null 'stack'
 job command 'do trap' 'out of bounds'

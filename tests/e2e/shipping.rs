@@ -11,6 +11,7 @@ pub(crate) mod docker;
 pub(crate) mod docs;
 mod docs_json;
 pub(crate) mod docs_log_lines;
+mod engines;
 mod express;
 mod kubernetes;
 mod newcomer;

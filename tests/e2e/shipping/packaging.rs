@@ -15,6 +15,8 @@ use tempfile::TempDir;
 use hourhand_harness::guests::guest;
 use hourhand_harness::servers::redis_server::RedisServer;
 
+use super::engines;
+
 const BINARY: &str = env!("CARGO_BIN_EXE_hourhand");
 
 fn from_root(path: &str) -> String {
@@ -357,7 +359,11 @@ fn a_binary_that_cannot_start_itself_compiles_through_its_launcher() {
 fn the_debian_package_has_all_that_a_service_needs_and_deletes_nothing() {
     let out = tempfile::tempdir().expect("a directory");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/build/package.sh");
+    // The real engines would take minutes.
+    let engine = out.path().join("engine.wasm");
+    fs::write(&engine, engines::module(0, "the engine")).expect("a file");
     let built = Command::new(script)
+        .env("PACKAGE_ENGINES", &engine)
         .arg(out.path())
         .envs([("HOURHAND_BIN", BINARY), ("PACKAGE_COMPRESSION", "fast")])
         .output()
@@ -406,14 +412,18 @@ fn the_debian_package_has_all_that_a_service_needs_and_deletes_nothing() {
             "{path}"
         );
     }
+    let load = engines::first_load(&at("usr/bin/hourhand"), &engines::module(0, "a handler"));
+    assert!(!load.has_compiled, "{}", load.log);
+
     let notices =
         fs::read_to_string(at("usr/share/doc/hourhand/THIRD-PARTY.txt")).expect("the notices");
-    // A crate, the text of another one, a crate without a licence file, and data.
+    // A crate, the text of another one, a crate without a licence file, data, and an engine.
     for part in [
         "\nwasmtime v",
         "Tokio Contributors",
         "Copyright (c) Chris Wong",
         "Unicode CLDR",
+        "PYTHON SOFTWARE FOUNDATION LICENSE",
     ] {
         assert!(notices.contains(part), "{part}");
     }

@@ -62,6 +62,7 @@ pub use module::inspect::{ModuleInspection, check_sections, inspect, read_handle
 pub use module::load::{CompilationInfo, HandlerModule, ModuleLoadError};
 pub use module::module_info::{ModuleEntryPoint, WasmEncoding};
 pub use module::script::{SCRIPT_BYTES_MAX, SqlScript, SqlScriptCheckError, check_script};
+pub use module::shipped::command::{COMPILE_ENGINES_COMMAND, run_compile_engines};
 pub use module::snapshot::{InterpreterSnapshotError, PreparedInterpreter};
 pub use scrub::SecretScrubber;
 pub use trace::{
@@ -253,7 +254,7 @@ impl Sandbox {
         }
     }
 
-    /// Whether the compiled code of this module, which has this hash, is cached.
+    /// Whether the compiled code of this module, which has this hash, is cached or came with the package.
     pub fn has_cached_code(&self, bytes: &[u8], sha256: &str) -> bool {
         self.loader.code.is_compiled(bytes, sha256)
     }

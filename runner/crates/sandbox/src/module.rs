@@ -17,6 +17,7 @@ pub(crate) mod module_info;
 pub(crate) mod return_checks;
 pub(crate) mod script;
 pub(crate) mod sections;
+pub(crate) mod shipped;
 pub(crate) mod size_limits;
 pub(crate) mod snapshot;
 pub(crate) mod stack_pointer;

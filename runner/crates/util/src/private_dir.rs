@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The mode bits that let the group or all users write.
-const OTHERS_WRITE: u32 = 0o022;
+pub const OTHERS_WRITE: u32 = 0o022;
 /// The mode bit with which only a file's owner may remove it from the directory.
 const STICKY: u32 = 0o1000;
-const ROOT_UID: u32 = 0;
+/// The user id of root.
+pub const ROOT_UID: u32 = 0;
 
 /// The fix for volumes on which `chmod` doesn't last: Kubernetes opens them to all users, or to a
 /// group, at each mount.

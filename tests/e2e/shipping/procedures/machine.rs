@@ -69,6 +69,7 @@ impl<'a> Machine<'a> {
             cp '{unit}' opt
             echo {EARLIER} >opt/earlier.deb; echo {INSTALLED} >opt/installed.deb; echo {NEWER} >root/hourhand_{version}_amd64.deb
             mkdir -p root/bin && ln -s "$ROOT/opt/3/hourhand" root/bin
+            install -D /dev/null root/lib/hourhand/engines/engine.code
             echo 'cd "$ROOT/root"' >run/terminal; echo 0 >run/version; : >etc/hourhand/env"#,
             ledger = guest("ledger").display(),
             binary = env!("CARGO_BIN_EXE_hourhand"),

@@ -124,6 +124,22 @@ pub(crate) fn build_for_compiling(settings: CodegenSettings) -> Result<Engine, S
         .map_err(|error| SandboxSetupError::Engine(format!("{error:#}")))
 }
 
+/// An engine that only compiles, for any processor with x86-64-v3 or ARMv8.0 instead of this machine's.
+pub(crate) fn build_for_baseline_processor(settings: CodegenSettings) -> wasmtime::Result<Engine> {
+    let mut config = code_config(settings);
+    // With a named target, wasmtime doesn't detect the features of this processor.
+    config.target(&format!("{}-unknown-linux-gnu", std::env::consts::ARCH))?;
+
+    if cfg!(target_arch = "x86_64") {
+        // Cranelift's preset leaves out AVX, which is part of that level.
+        for flag in ["x86-64-v3", "has_avx"] {
+            // SAFETY: these flags only select instructions, and wasmtime loads no code that the processor can't run.
+            unsafe { config.cranelift_flag_enable(flag) };
+        }
+    }
+    Engine::new(&config)
+}
+
 fn warn_about_fallback(allocation: WasmInstancePoolingMode, config: &SandboxConfig, error: &str) {
     RunnerProblemKind::Resources.begin("address space for the sandbox's pool", error);
     let concurrency = config.concurrency;

@@ -1,4 +1,4 @@
-//! Finds the compiled code of a module: in memory, in the cache, or by compiling it.
+//! Finds the compiled code of a module: in memory, in the package, in the cache, or by compiling it.
 //!
 //! Code is kept by the hash of exactly the bytes that were compiled. So modules can share an
 //! interpreter (an *engine*, see `image`), and none can change the code of another.
@@ -17,6 +17,7 @@ use super::compile::{CompileLimits, CompilerOutput, WasmCompiler};
 use super::hash::sha256_of;
 use super::image::SplitInterpreterComponent;
 use super::module_info::WasmModuleInfo;
+use super::shipped::ShippedInterpreters;
 use crate::limits::engine::{CodegenSettings, MEMORIES_MAX, TABLE_ELEMENTS_MAX, TABLES_MAX};
 use crate::{CompilationInfo, ModuleEntryPoint, ModuleLoadError, SandboxConfig};
 
@@ -31,6 +32,8 @@ pub(crate) struct LinkableCode {
 pub(crate) struct CompiledCodeProvider {
     engine: Engine,
     cache: Option<CodeCache>,
+    /// `None` if this binary's path is unknown, as without `/proc`.
+    shipped: Option<ShippedInterpreters>,
     /// The interpreters of loaded modules, by their hash.
     interpreters: Mutex<HashMap<String, Weak<CompiledCode>>>,
     /// Compiles one module at a time: each compilation uses all threads, and gigabytes of memory.
@@ -55,6 +58,7 @@ impl CompiledCodeProvider {
         Self {
             engine: engine.clone(),
             cache,
+            shipped: ShippedInterpreters::locate(settings).ok(),
             interpreters: Mutex::default(),
             compiler: Mutex::new(WasmCompiler::new(engine, settings, limits)),
             compile_time_max: limits.time_max,
@@ -73,7 +77,14 @@ impl CompiledCodeProvider {
 
         let interpreter_sha256 = sha256_of(&component.without_data());
         self.loaded_interpreter(&interpreter_sha256).is_some()
+            || self.is_shipped(&interpreter_sha256)
             || self.is_cached(&interpreter_sha256)
+    }
+
+    fn is_shipped(&self, interpreter_sha256: &str) -> bool {
+        self.shipped
+            .as_ref()
+            .is_some_and(|shipped| shipped.contains(interpreter_sha256))
     }
 
     fn is_cached(&self, sha256: &str) -> bool {
@@ -152,6 +163,7 @@ impl CompiledCodeProvider {
                 }
                 (code, None)
             }
+            None if let Some(code) = self.shipped_interpreter(&sha256) => (code, None),
             None => self.get_or_compile(
                 &interpreter,
                 &sha256,
@@ -184,6 +196,11 @@ impl CompiledCodeProvider {
 
     fn loaded_interpreter(&self, interpreter_sha256: &str) -> Option<Arc<CompiledCode>> {
         self.interpreters.lock().get(interpreter_sha256)?.upgrade()
+    }
+
+    fn shipped_interpreter(&self, interpreter_sha256: &str) -> Option<Arc<CompiledCode>> {
+        let shipped = self.shipped.as_ref()?;
+        shipped.get(interpreter_sha256, &self.engine).map(Arc::new)
     }
 
     /// The code from the cache, or compiled now; and the time of the compilation, in milliseconds.

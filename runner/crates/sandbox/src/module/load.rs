@@ -125,7 +125,7 @@ pub(crate) enum HandlerEntryPoint {
 /// How the code was compiled, and what it needs of the pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CompilationInfo {
-    /// The time of the compilation, in milliseconds; `None` for code from the cache.
+    /// The time of the compilation, in milliseconds; `None` for code from the cache or the package.
     pub compile_ms: Option<u64>,
     /// Memories of one instance.
     pub memories: u32,
