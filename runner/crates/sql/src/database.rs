@@ -8,7 +8,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use parking_lot::Mutex;
 
-use crate::driver::{self, CONNECT_TIMEOUT, DriverQuery};
+use crate::driver::{self, CONNECT_TIMEOUT, DriverConnection, DriverQuery};
 use crate::pool::{ConnectionPool, ConnectionPoolSlot, PoolUsage};
 use crate::{
     DatabaseAccess, DatabaseAttemptVerdict, DatabaseOutage, DatabaseSettings, DatabaseUrl,
@@ -239,10 +239,7 @@ impl Database {
     /// Whether the server accepts a login, after a statement has timed out. If the server does not
     /// respond, returns the attempt's verdict. Bypasses the pool, whose connections may all hang.
     pub(crate) async fn accepts_login(self: &Arc<Self>) -> Result<bool, DatabaseAttemptVerdict> {
-        let connecting =
-            async { driver::connect(&*self.url()?, &self.settings, &self.last_host_index).await };
-
-        match tokio::time::timeout(LOGIN_PROBE_TIMEOUT, connecting).await {
+        match tokio::time::timeout(LOGIN_PROBE_TIMEOUT, self.new_connection()).await {
             Ok(Ok(connection)) => {
                 tokio::spawn(connection.close());
                 Ok(true)
@@ -302,14 +299,20 @@ impl Database {
             return Ok(false);
         }
 
-        let connection =
-            driver::connect(&*self.url()?, &self.settings, &self.last_host_index).await?;
+        let connection = self.new_connection().await?;
 
         let mut health = self.health.lock();
         health.caveat = connection.caveat();
         health.is_pooled = Some(connection.is_pooled());
         slot.set_connection(connection);
         Ok(true)
+    }
+
+    async fn new_connection(&self) -> Result<Box<dyn DriverConnection>, DatabaseOutage> {
+        let url = self.url()?;
+
+        // Boxed, so that the future of a job that reuses a connection stays small.
+        Box::pin(driver::connect(&url, &self.settings, &self.last_host_index)).await
     }
 
     /// After a failure to connect, limits the pool to its open connections for a while. Returns

@@ -117,7 +117,7 @@ impl AttemptTransaction {
             self.idle_since = Some(monotonic());
             self.roll_back().await;
             match error {
-                SqlDriverError::HasReceipt => self.read_receipt().await?,
+                SqlDriverError::HasReceipt => Box::pin(self.read_receipt()).await?,
                 SqlDriverError::ConnectionLost(_) if !is_new_connection => {}
                 _ => break,
             }
@@ -176,7 +176,8 @@ impl AttemptTransaction {
     /// Begins without a statement of the handler.
     async fn begin_with_receipt(&mut self) -> Result<(), DatabaseAttemptVerdict> {
         let query = internal_query("select 1", &[]);
-        let begin = async { Ok(self.begin(query).await) };
+        // Boxed, so that the futures of a usual start and commit stay small.
+        let begin = Box::pin(async { Ok(self.begin(query).await) });
 
         let error = match with_timeout(begin).await {
             Ok(Ok(_)) => return Ok(()),
