@@ -21,8 +21,15 @@ fn project(source: &str) -> Hourhand {
     succeeds(&here, Command::new("sh").args(["-c", script]).args(sources));
     let packages = here.dir.path().join("node_modules");
     fs::create_dir(&packages).expect("a directory");
-    let library = here.dir.path().join("library.js");
-    fs::rename(library, packages.join("library.js")).expect("move the file");
+
+    // This function gives the parser as much work as several large packages.
+    let padding = format!(
+        "globalThis.pad = (a) => {{ {} }};",
+        "a=a+a;".repeat(200_000)
+    );
+    let library = include_str!("packages/library.js");
+    fs::write(packages.join("library.js"), format!("{library}{padding}")).expect("a file");
+
     build(&here.dir.path().join(source)).unwrap_or_else(|error| panic!("{error}"));
     here
 }
@@ -71,8 +78,8 @@ fn drizzle_kysely_and_jose_work_as_in_node() {
     let here = project("handler.ts");
     let module = fs::metadata(here.dir.path().join("handler.wasm")).expect("the module");
     assert!(
-        module.len() < 26_000_000,
-        "{} bytes: the parser's freed memory adds about 10 MB, unless the build clears it",
+        module.len() < 40_000_000,
+        "{} bytes: the parser's freed memory stays in the module, unless the build clears it",
         module.len()
     );
 
@@ -87,7 +94,11 @@ fn drizzle_kysely_and_jose_work_as_in_node() {
     assert!(lazy.contains("a job can't load the module"), "{lazy}");
 
     let swallowed = run(&here, "handler.wasm", "swallowed", "", &[]).to_string();
-    for reason in ["a job can't load the module", "the sandbox lacks maximize"] {
+    for reason in [
+        "a job can't load the module",
+        "the sandbox lacks maximize",
+        "@noble/curves",
+    ] {
         assert_eq!(swallowed.matches(reason).count(), 1, "{swallowed}");
     }
     let downloads = run(&here, "handler.wasm", "downloads", "", &[]);

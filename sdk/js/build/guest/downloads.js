@@ -33,9 +33,6 @@ const BUFFER_METHODS = {
   toString(encoding = "utf8", start = 0, end = Infinity) {
     return toText(viewOf(this).subarray(Math.max(start, 0), Math.max(end, 0)), encoding);
   },
-  toJSON() {
-    return { type: "Buffer", data: Array.from(viewOf(this)) };
-  },
   slice(start, end) {
     return withBufferMethods(Object.getPrototypeOf(this).slice.call(this, start, end));
   },
@@ -47,11 +44,19 @@ function subarray(start, end) {
 }
 
 /**
+ * Not for an `ArrayBuffer`: a client that finds this method on one uploads JSON in place of the bytes.
+ * @type {(this: Uint8Array) => object}
+ */
+function toJSON() {
+  return { type: "Buffer", data: Array.from(this) };
+}
+
+/**
  * Adds the methods to the object itself. A subclass would fail in packages that compare `constructor`.
  * @type {<T extends Bytes>(bytes: T) => T}
  */
 export function withBufferMethods(bytes) {
-  const methods = bytes instanceof ArrayBuffer ? BUFFER_METHODS : { ...BUFFER_METHODS, subarray };
+  const methods = bytes instanceof ArrayBuffer ? BUFFER_METHODS : { ...BUFFER_METHODS, subarray, toJSON };
   for (const [name, value] of Object.entries(methods)) {
     Object.defineProperty(bytes, name, { value, writable: true, configurable: true });
   }

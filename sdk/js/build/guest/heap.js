@@ -1,14 +1,11 @@
 // Lets objects use the job's memory. The engine would stop them at 32 MiB, and would let more garbage pile up than a
 // small limit holds.
-import { emptyNursery, find, memory, words } from "./internals.js";
+import { emptyNursery, find, words } from "./internals.js";
 
 const MIB = 1 << 20;
 /** A collection begins when a heap has grown by this factor since the last one, or since it had `BASE_BYTES`. */
 const GROWTH = 1.5;
 const BASE_BYTES = 4 * MIB;
-/** A smaller memory is far from the limit of a module. */
-const CLEARED_MEMORY_BYTES_MIN = 24 * MIB;
-const CLEARED_BLOCK_BYTES = 64 << 10;
 
 /** Fields of `GCSchedulingTunables`, as offsets in words. */
 const HEAP_MAX = 0;
@@ -36,42 +33,10 @@ words.set(new Uint32Array(Float64Array.of(GROWTH).buffer), tunables + FAST_GROWT
 // Collect each time that the memory is full, and not once a minute.
 words.set([0, 0], tunables + LAST_DITCH_PAUSE);
 
-/**
- * The parser frees many times the size of the bundle, and a module stores all memory that isn't zero. So this
- * fills the free memory with empty buffers until the memory grows, and then frees them.
- */
-export function clearFreeMemory() {
-  if (memory.buffer.byteLength < CLEARED_MEMORY_BYTES_MIN) return;
-
-  freeParserMemory();
-
-  const memoryBytes = memory.buffer.byteLength;
-  const blocks = [];
-  while (memory.buffer.byteLength === memoryBytes) blocks.push(new ArrayBuffer(CLEARED_BLOCK_BYTES));
-  for (const block of blocks) block.transfer(0);
-
-  // The buffers have raised the thresholds.
-  scheduleCollection();
-}
-
-/** A full collection releases that memory. The engine then frees it together with the next long text that dies young. */
-function freeParserMemory() {
-  setThresholds(() => 0);
-  emptyNursery();
-
-  "a".repeat(4096).toUpperCase();
-  emptyNursery();
-}
-
-/** If the build ended just before a collection, each job would begin with one. */
+/** Ends the build. If it ended just before a collection, each job would begin with one. */
 export function scheduleCollection() {
   emptyNursery();
-  setThresholds((heapBytes) => heapBytes * GROWTH + BASE_BYTES);
-}
-
-/** @param {(heapBytes: number) => number} thresholdOf The size of a heap at which the next collection begins. */
-function setThresholds(thresholdOf) {
   for (const zone of zones) {
-    for (const { size, threshold } of HEAPS) words[zone + threshold] = thresholdOf(words[zone + size]);
+    for (const { size, threshold } of HEAPS) words[zone + threshold] = words[zone + size] * GROWTH + BASE_BYTES;
   }
 }

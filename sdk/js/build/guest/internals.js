@@ -13,7 +13,7 @@ const ASYNC_STACK = 0x100;
 const OBJECT_TAG = 0xffff_ff8c;
 
 /** @type {{ buffer: ArrayBuffer }} */
-export const memory = imports.state.increment.constructor("return $memory")();
+const memory = imports.state.increment.constructor("return $memory")();
 const MARK = 0x5eed_cafe;
 // Too large for the nursery, so its elements don't move.
 const probe = Array(1024).fill(0).fill(MARK, 0, 2);

@@ -51,12 +51,16 @@ AbortSignal.any = (signals) => {
 // The engine misreads a member of a JSON Web Key that is `undefined`.
 const importKey = crypto.subtle.importKey.bind(crypto.subtle);
 /** @type {(format: any, key: any, ...rest: [any, boolean, any]) => Promise<CryptoKey>} */
-crypto.subtle.importKey = (format, key, ...rest) =>
-  importKey(format, format === "jwk" ? JSON.parse(JSON.stringify(key)) : key, ...rest).catch((error) => {
+crypto.subtle.importKey = async (format, key, ...rest) => {
+  try {
+    // After an `await`, the stack still has the caller, whom the log names.
+    return await importKey(format, format === "jwk" ? JSON.parse(JSON.stringify(key)) : key, ...rest);
+  } catch (/** @type {any} */ error) {
     if (error.name !== "NotSupportedError") throw error;
     const reason = `${error.message}. Use @noble/curves, @noble/ciphers or @noble/hashes`;
     throw new DOMException(logRefusal(reason), error.name);
-  });
+  }
+};
 
 /** @type {(call: Function, convert: (error: any) => Error) => (...values: unknown[]) => any} */
 const rethrowing =

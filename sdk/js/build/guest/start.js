@@ -5,9 +5,10 @@ import { connect, declarations } from "../../src/runtime.js";
 import "./console.js";
 import { withEarlyReads } from "./early.js";
 import { fetch } from "./fetch.js";
-import { clearFreeMemory, scheduleCollection } from "./heap.js";
+import { clearFreeMemory } from "./free-memory.js";
+import { scheduleCollection } from "./heap.js";
 import { idle } from "./idle.js";
-import { tracePromises } from "./internals.js";
+import { tracePromises, words } from "./internals.js";
 import { engine, imports } from "./job.js";
 import { handle } from "./loop.js";
 import { Request, Response } from "./message.js";
@@ -53,7 +54,7 @@ engine.finish = async (loading) => {
 };
 
 // Before the warm-up, because it causes collections, which discard compiled patterns.
-clearFreeMemory();
+clearFreeMemory(words.byteLength);
 
 // Before the top-level code of the project, which must not run while there is a job.
 const warming = warmUp();

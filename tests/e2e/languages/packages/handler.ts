@@ -112,10 +112,12 @@ handler("swallowed", async () => {
 
 handler("downloads", async () => {
   const response = (text: string) => new Response(new TextEncoder().encode(text));
-  const texts = (bytes: Buffer) => [`${bytes}`, bytes.toString("base64"), bytes.slice(1).toString("hex", 1, 3), bytes];
+  const texts = (bytes: Buffer) => [`${bytes}`, bytes.toString("base64"), bytes.slice(1).toString("hex", 1, 3)];
   const whole = await library.whole(response("hello"));
   same(texts(whole), texts(Buffer.from("hello")));
   await fails((async () => whole.toString("utf16le"))(), "Buffer.from");
+  same("toJSON" in whole, false);
+  for await (const piece of library.pieces(response("hi"))) same(piece, Buffer.from("hi"));
 
   const long = "€😀".repeat(5_000);
   let joined = "";
