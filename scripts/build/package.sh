@@ -3,7 +3,7 @@
 #   package.sh [DIR]   into target/package, or DIR
 # PACKAGE_ARCH names the architecture, amd64 or arm64. Packages of the other one stay if they have the same version.
 # HOURHAND_BIN names a binary that is built already. PACKAGE_COMPRESSION=fast is for tests, whose binary is large.
-# PACKAGE_ENGINES lists files of engines to ship in place of those for JavaScript and Python. If it is empty, none is shipped.
+# PACKAGE_ENGINES lists files of engines to ship in place of those for JavaScript and Python. It is for tests too.
 set -eu
 cd "$(dirname "$0")/../.."
 . scripts/build/architecture.sh
@@ -20,9 +20,8 @@ for tool in dpkg-deb gzip "${cross}objdump" "${cross}strip" ${emulator%% *}; do
     command -v "$tool" >/dev/null || fail "$tool is missing: apt-get install binutils dpkg gzip${cross:+, and run make package ARCH=$architecture}"
 done
 
-# Before the long build, because this step needs a recent Node.js.
 [ -n "${PACKAGE_ENGINES+set}" ] || scripts/build/engines.sh target/engines
-engines=${PACKAGE_ENGINES-target/engines/javascript.wasm target/engines/python.wasm}
+engines=${PACKAGE_ENGINES-target/engines/*.wasm}
 
 binary=${HOURHAND_BIN:-}
 if [ -z "$binary" ]; then

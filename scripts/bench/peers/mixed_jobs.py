@@ -1,13 +1,11 @@
 #!/usr/bin/env python3
 """Runs mixed jobs, from which an instrumented binary records a profile for profile-guided optimisation.
 
-Needs `make guests`, Redis, PostgreSQL, nginx and openssl. Each command and runner gets LLVM_PROFILE_FILE, and exits normally.
-A compile process has no environment, so it writes to the directory of -Cprofile-generate, which must be absolute.
+Needs `make guests`, Redis, PostgreSQL, nginx and openssl. Each command and runner exits normally, and so writes its profile.
 The exit code is 1 unless all jobs end as expected."""
 
 import argparse
 import json
-import os
 import signal
 import sys
 import tempfile
@@ -164,10 +162,6 @@ def main() -> None:
     given = parser.parse_args()
     for ending in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(ending, lambda *_: sys.exit(1))
-
-    # The processes run in temporary directories, where a relative path would lose the profile.
-    if profile := os.environ.get("LLVM_PROFILE_FILE"):
-        os.environ["LLVM_PROFILE_FILE"] = os.path.abspath(profile)
 
     HOME.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=HOME) as folder, Postgres() as postgres:

@@ -40,6 +40,7 @@ fn scenario(kind: DatabaseKind) {
     values_do_not_depend_on_settings(&shop);
     odd_statements_get_clear_errors_and_take_no_memory(&shop, &runner);
     autocommit_runs_statements_forbidden_in_a_transaction(&shop);
+    a_view_that_writes_commits_once_and_only_within_the_limit(&shop);
     an_expired_statement_is_closed_on_the_server(&shop);
     changed_tables_and_dropped_statements_fail_no_job(&shop);
     the_receipt_is_out_of_reach_of_role_and_search_path(&shop);
@@ -223,6 +224,21 @@ fn autocommit_runs_statements_forbidden_in_a_transaction(shop: &Shop) {
     let jobs = shop.run_in_order(vec![job("autocommit", "unwrapped", &steps)]);
     assert_ne!(rows(&jobs["unwrapped"])[0], json!(["0"]));
     assert_eq!(shop.writes("piece"), 1);
+}
+
+fn a_view_that_writes_commits_once_and_only_within_the_limit(shop: &Shop) {
+    shop.db.sql(
+        "create function audited(name text, bytes int) returns text language sql as
+        $$ insert into writes values (name, 0) returning repeat('v', bytes) $$;
+        create view small as select audited('small', 1);
+        create view large as select audited('large', 20000000)",
+    );
+    let steps = [swallowed("select * from large"), sql("select * from small")];
+
+    let jobs = shop.run_in_order(vec![job("autocommit", "views", &steps)]);
+
+    assert_eq!(rows(&jobs["views"]), [Value::Null, json!(["v"])]);
+    assert_eq!((shop.writes("large"), shop.writes("small")), (0, 1));
 }
 
 fn an_expired_statement_is_closed_on_the_server(shop: &Shop) {

@@ -69,11 +69,26 @@ struct PostgresConnection {
 }
 
 /// Whether the pipeline that begins a transaction may also commit it.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PipelineCommitTiming {
-    /// The transaction has only one statement.
-    AsSoonAsPossible,
+    AtOnce,
+    /// For a statement that looks like a read. A view can still call a function that writes.
+    AtOnceUnlessWritten,
     Later,
+}
+
+impl PipelineCommitTiming {
+    /// For the only statement of a transaction. The commit of a write must wait for its rows,
+    /// because too many of them undo it.
+    fn for_standalone(text: &str, mode: TransactionAccessMode) -> Self {
+        if mode == TransactionAccessMode::ReadOnly || returns_nothing(text) {
+            Self::AtOnce
+        } else if Statement::new(text).surely_writes_nothing(SqlDialect::Postgres) {
+            Self::AtOnceUnlessWritten
+        } else {
+            Self::Later
+        }
+    }
 }
 
 pub(crate) async fn connect(
@@ -155,13 +170,6 @@ fn probe_limits() -> StatementLimits {
 
 fn starts_with(text: &str, words: &str) -> bool {
     Statement::new(text).starts_with(SqlDialect::Postgres, words)
-}
-
-/// Whether the commit must wait for a statement's rows, because too many of them undo its writes.
-fn commit_waits_for_rows(text: &str, mode: TransactionAccessMode) -> bool {
-    mode == TransactionAccessMode::ReadWrite
-        && !returns_nothing(text)
-        && !Statement::new(text).surely_writes_nothing(SqlDialect::Postgres)
 }
 
 /// Whether a statement surely returns no rows.
@@ -298,8 +306,7 @@ impl PostgresConnection {
         }
 
         check_sendable(query.text, query.parameters)?;
-        let commits = commit_timing == PipelineCommitTiming::AsSoonAsPossible
-            && !commit_waits_for_rows(query.text, mode);
+        let commits = commit_timing != PipelineCommitTiming::Later;
 
         let mut reply = loop {
             let mut steps = self.begin_steps(
@@ -320,6 +327,9 @@ impl PostgresConnection {
                 .with_types(self.parameter_type_cache.get_or_guess(query))
                 .named_if_possible(&mut self.session.prepared),
             );
+            if commit_timing == PipelineCommitTiming::AtOnceUnlessWritten {
+                steps.push(self.no_write_check_step());
+            }
             if commits {
                 steps.extend(self.commit_steps(None));
             }
@@ -338,8 +348,14 @@ impl PostgresConnection {
             self.rollback().await?;
         };
 
-        if reply.failure.as_ref().is_some_and(is_type_error) {
+        let failure = reply.failure.as_ref();
+        let has_wrong_types = failure.is_some_and(is_type_error);
+        let has_written =
+            failure.is_some_and(|failure| failure.role == SqlPipelineStepRole::NoWriteCheck);
+        if has_wrong_types {
             self.parameter_type_cache.forget(query);
+        }
+        if has_wrong_types || has_written {
             self.rollback().await?;
             self.open_transaction(mode, receipt, query.limits).await?;
             return self.run(query).await;
@@ -526,7 +542,8 @@ impl DriverConnection for PostgresConnection {
             self.run_outside_transaction(query).await
         } else {
             let mode = TransactionAccessMode::read_only_if(is_read_only);
-            self.begin_with_statement(mode, PipelineCommitTiming::AsSoonAsPossible, None, query)
+            let commit_timing = PipelineCommitTiming::for_standalone(query.text, mode);
+            self.begin_with_statement(mode, commit_timing, None, query)
                 .await
         };
 
@@ -750,25 +767,18 @@ mod tests {
 
     #[test]
     fn the_commit_waits_only_for_the_rows_of_a_statement_that_may_write() {
-        for (text, waits) in [
-            ("select cents from orders where id = $1", false),
-            ("update orders set paid_at = now()", false),
-            ("update orders set paid_at = now() returning id", true),
-            ("select close_order($1)", true),
-            (
-                "with gone as (delete from orders returning id) table gone",
-                true,
-            ),
+        use PipelineCommitTiming::{AtOnce, AtOnceUnlessWritten, Later};
+        use TransactionAccessMode::{ReadOnly, ReadWrite};
+
+        for (text, mode, expected) in [
+            ("select cents from orders", ReadWrite, AtOnceUnlessWritten),
+            ("update orders set paid_at = now()", ReadWrite, AtOnce),
+            ("delete from orders returning id", ReadWrite, Later),
+            ("select close_order($1)", ReadWrite, Later),
+            ("select close_order($1)", ReadOnly, AtOnce),
         ] {
-            assert_eq!(
-                commit_waits_for_rows(text, TransactionAccessMode::ReadWrite),
-                waits,
-                "{text}"
-            );
-            assert!(!commit_waits_for_rows(
-                text,
-                TransactionAccessMode::ReadOnly
-            ));
+            let timing = PipelineCommitTiming::for_standalone(text, mode);
+            assert_eq!(timing, expected, "{text}");
         }
     }
 }

@@ -3,7 +3,6 @@
 //! Events are stored as text. Parsing never fails: it skips damaged events.
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
 
 use bytes::Bytes;
 use hourhand_core::effects::StoredProgress;
@@ -18,8 +17,6 @@ use hourhand_core::steps::stored::split_summary;
 use super::Settlement;
 use crate::operate::change::CANCELLING;
 
-/// Room for the event of a run without a message.
-const TYPICAL_EVENT_BYTES: usize = 128;
 /// Separates the parts of an event.
 const SEPARATOR: char = '\u{1f}';
 /// The reason of a completion whose result was not kept. It is no [`FailureReason`], so no version shows a
@@ -567,16 +564,11 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
 
     let runner = plain(&run.runner);
     let handler = plain(&run.handler);
-
-    let mut text = String::with_capacity(TYPICAL_EVENT_BYTES);
-    // Writing to a `String` cannot fail.
-    _ = write!(
-        text,
+    format!(
         "R{}{SEPARATOR}{}{SEPARATOR}{}{SEPARATOR}{runner}{SEPARATOR}{handler}{SEPARATOR}\
          {word}{SEPARATOR}{summary}{reason}{SEPARATOR}{message}",
         run.started_us, run.duration_us, run.lateness_us
-    );
-    text
+    )
 }
 
 /// The reason and the message of a completion's event.

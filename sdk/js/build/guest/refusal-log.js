@@ -21,7 +21,7 @@ export function logRefusal(reason) {
   if (isProbe || logged.has(reason)) return reason;
 
   logged.add(reason);
-  const line = `the sandbox refused a call by ${who.place}: ${reason}`;
+  const line = `${who.place} made a call that the sandbox refused: ${reason}`;
   imports.host.log("warn", current.job ? line : `warning: ${line}`);
   return reason;
 }

@@ -300,7 +300,7 @@ impl RedisKeyNames {
 
     /// A lane's due indexes: high, normal, low, suspects.
     pub(crate) fn due_indexes(&self, lane: &Lane) -> [String; 4] {
-        DUE_INDEX_LETTERS.map(|letter| self.due_index(lane, letter.encode_utf8(&mut [0; 4])))
+        DUE_INDEX_LETTERS.map(|letter| self.due_index(lane, letter))
     }
 
     /// A lane's due indexes without that of suspects: high, normal, low.
@@ -310,10 +310,8 @@ impl RedisKeyNames {
     }
 
     /// One due index of a lane, by its letter.
-    pub(crate) fn due_index(&self, lane: &Lane, letter: &str) -> String {
-        let queue = lane.queue.as_str();
-        let kind = lane.kind.as_str();
-        [&self.prefix, "due:", queue, ":", kind, ":", letter].concat()
+    pub(crate) fn due_index(&self, lane: &Lane, letter: impl std::fmt::Display) -> String {
+        format!("{}due:{}:{}:{letter}", self.prefix, lane.queue, lane.kind)
     }
 
     /// A lane's finished indexes: completed, cancelled, dead. See [`finished_index_name`].
@@ -329,14 +327,7 @@ impl RedisKeyNames {
     }
 
     fn finished_index(&self, name: &str, state: char) -> String {
-        [
-            &self.prefix,
-            "done:",
-            name,
-            ":",
-            state.encode_utf8(&mut [0; 4]),
-        ]
-        .concat()
+        format!("{}done:{name}:{state}", self.prefix)
     }
 
     /// The finished index whose bytes this field of `sizes` counts.

@@ -220,7 +220,7 @@ impl Sandbox {
         let grants = &gateway.grants;
         let mut file_threads = None;
         let wasi = if grants.dirs.is_empty() && recorder.is_none() && command.is_none() {
-            wasi_context::plain(grants, &log)
+            wasi_context::without_extras(grants, &log)
         } else {
             let mut wasi = Box::new(wasi_context::builder(
                 grants,

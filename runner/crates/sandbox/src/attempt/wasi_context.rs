@@ -24,7 +24,7 @@ const RESOURCES_MAX_WITH_DIRS: usize = 128;
 pub(crate) type LazyWasiContext = LazyCell<WasiP1Ctx, Box<dyn FnOnce() -> WasiP1Ctx + Send>>;
 
 /// The context of a guest that has no directories, no recorder, and is no command.
-pub(super) fn plain(grants: &Arc<Grants>, log: &Arc<JobLog>) -> LazyWasiContext {
+pub(super) fn without_extras(grants: &Arc<Grants>, log: &Arc<JobLog>) -> LazyWasiContext {
     let grants = Arc::clone(grants);
     let log = Arc::clone(log);
     // The guest's clock counts from the start of the attempt.
@@ -33,7 +33,7 @@ pub(super) fn plain(grants: &Arc<Grants>, log: &Arc<JobLog>) -> LazyWasiContext 
     LazyCell::new(Box::new(move || {
         let mut wasi = builder(&grants, None, None, &log);
         wasi.monotonic_clock(clock);
-        build(&mut wasi, RESOURCES_MAX)
+        build_with_limit(&mut wasi, RESOURCES_MAX)
     }))
 }
 
@@ -45,10 +45,10 @@ pub(super) fn from_builder(mut wasi: Box<WasiCtxBuilder>, grants: &Grants) -> La
         RESOURCES_MAX_WITH_DIRS
     };
 
-    LazyCell::new(Box::new(move || build(&mut wasi, resources_max)))
+    LazyCell::new(Box::new(move || build_with_limit(&mut wasi, resources_max)))
 }
 
-fn build(wasi: &mut WasiCtxBuilder, resources_max: usize) -> WasiP1Ctx {
+fn build_with_limit(wasi: &mut WasiCtxBuilder, resources_max: usize) -> WasiP1Ctx {
     let mut context = wasi.build_p1();
     context.ctx().table.set_max_capacity(resources_max);
     context
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_context_that_is_built_late_has_the_clock_and_the_limit_of_its_attempt() {
-        let mut wasi = plain(&Arc::default(), &Arc::new(JobLog::new(0)));
+        let mut wasi = without_extras(&Arc::default(), &Arc::new(JobLog::new(0)));
         std::thread::sleep(Duration::from_millis(5));
 
         assert!(wasi.clocks().now().unwrap() >= 5_000_000);

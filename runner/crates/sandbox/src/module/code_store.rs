@@ -84,7 +84,7 @@ impl CompiledCodeProvider {
     fn is_shipped(&self, interpreter_sha256: &str) -> bool {
         self.shipped
             .as_ref()
-            .is_some_and(|shipped| shipped.contains(interpreter_sha256))
+            .is_some_and(|shipped| shipped.has_usable_file(interpreter_sha256))
     }
 
     fn is_cached(&self, sha256: &str) -> bool {

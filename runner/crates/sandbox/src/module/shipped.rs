@@ -28,7 +28,7 @@ pub(crate) struct ShippedInterpreters {
     prefix: PathBuf,
     binary_owner: u32,
     /// Has the settings of this process, and the oldest processor that packages are for.
-    baseline: Engine,
+    baseline_compiler: Engine,
 }
 
 impl ShippedInterpreters {
@@ -40,12 +40,12 @@ impl ShippedInterpreters {
         Ok(Self {
             prefix: prefix.to_owned(),
             binary_owner: fs::metadata(&binary)?.uid(),
-            baseline: engine::build_for_baseline_processor(settings)?,
+            baseline_compiler: engine::build_for_baseline_processor(settings)?,
         })
     }
 
     /// Whether this process may use a file for the interpreter with this hash, damaged or not.
-    pub(crate) fn contains(&self, sha256: &str) -> bool {
+    pub(crate) fn has_usable_file(&self, sha256: &str) -> bool {
         self.usable_file(sha256).is_ok()
     }
 
@@ -93,7 +93,8 @@ impl ShippedInterpreters {
         }
 
         // wasmtime compares its settings with the processor before it loads any module.
-        Module::new(&self.baseline, EMPTY_MODULE).context("this processor is too old for it")?;
+        Module::new(&self.baseline_compiler, EMPTY_MODULE)
+            .context("this processor is too old for it")?;
         Ok(path)
     }
 
@@ -102,7 +103,7 @@ impl ShippedInterpreters {
     }
 
     fn path_in_prefix(&self, sha256: &str) -> PathBuf {
-        let compatibility = cache::engine_compatibility(&self.baseline);
+        let compatibility = cache::engine_compatibility(&self.baseline_compiler);
         Path::new(DIR_IN_PREFIX).join(format!("{VERSION}-{sha256}-{compatibility:016x}.code"))
     }
 }

@@ -76,10 +76,8 @@ impl PooledConnectionRouteKey {
             keep_alive: Duration::from_millis(grant.keep_alive_ms),
         };
 
-        if let TargetHost::Address(address) = target.host
-            && let Some(denial) = route.denial_for(address::canonical(address))
-        {
-            return Err(denial);
+        if let TargetHost::Address(address) = target.host {
+            allowed_addresses(&route, &[address])?;
         }
         Ok(route)
     }

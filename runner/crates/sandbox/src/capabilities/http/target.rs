@@ -4,7 +4,7 @@
 //! hexadecimal addresses. So one text is compared with the grants, resolved, connected to, and named in TLS and in the
 //! Host header.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::net::IpAddr;
 
 use http::Uri;
@@ -110,14 +110,12 @@ impl RequestTarget {
 
     /// The value of the Host header.
     pub(super) fn host_header(&self) -> String {
-        let mut header = String::with_capacity(self.host_text.len() + "[]:65535".len());
-
-        // Writing to a `String` cannot fail.
-        _ = write!(header, "{}", self.host);
-        if self.port != self.scheme.default_port() {
-            _ = write!(header, ":{}", self.port);
+        let host = self.host.to_string();
+        if self.port == self.scheme.default_port() {
+            host
+        } else {
+            format!("{host}:{}", self.port)
         }
-        header
     }
 }
 

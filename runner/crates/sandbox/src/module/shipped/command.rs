@@ -48,7 +48,8 @@ fn compile_and_install(file: &Path) -> wasmtime::Result<()> {
         .without_data();
 
     let shipped = ShippedInterpreters::locate(USUAL_SETTINGS)?;
-    let code = CompilerInput::from_interpreter(&interpreter)?.compile(&shipped.baseline)?;
+    let code =
+        CompilerInput::from_interpreter(&interpreter)?.compile(&shipped.baseline_compiler)?;
 
     let dir = shipped.prefix.join(DIR_IN_PREFIX);
     let created = DirBuilder::new().recursive(true).mode(0o755).create(&dir);
