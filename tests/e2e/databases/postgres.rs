@@ -226,18 +226,22 @@ fn autocommit_runs_statements_forbidden_in_a_transaction(shop: &Shop) {
     assert_eq!(shop.writes("piece"), 1);
 }
 
+/// The large array exceeds the limit only when it is decoded, after the server has sent it all.
 fn a_view_that_writes_commits_once_and_only_within_the_limit(shop: &Shop) {
     shop.db.sql(
-        "create function audited(name text, bytes int) returns text language sql as
-        $$ insert into writes values (name, 0) returning repeat('v', bytes) $$;
+        "create function audited(name text, length int) returns text[] language sql as
+        $$ insert into writes values (name, 0) returning array_fill('v'::text, array[length]) $$;
         create view small as select audited('small', 1);
-        create view large as select audited('large', 20000000)",
+        create view large as select audited('large', 2000000)",
     );
     let steps = [swallowed("select * from large"), sql("select * from small")];
 
     let jobs = shop.run_in_order(vec![job("autocommit", "views", &steps)]);
 
-    assert_eq!(rows(&jobs["views"]), [Value::Null, json!(["v"])]);
+    assert_eq!(
+        rows(&jobs["views"]),
+        [Value::Null, json!([{"texts": ["v"]}])]
+    );
     assert_eq!((shop.writes("large"), shop.writes("small")), (0, 1));
 }
 
