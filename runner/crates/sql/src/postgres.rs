@@ -69,26 +69,11 @@ struct PostgresConnection {
 }
 
 /// Whether the pipeline that begins a transaction may also commit it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum PipelineCommitTiming {
-    AtOnce,
-    /// For a statement that looks like a read. A view can still call a function that writes.
-    AtOnceUnlessWritten,
+    /// The transaction has only one statement.
+    AsSoonAsPossible,
     Later,
-}
-
-impl PipelineCommitTiming {
-    /// For the only statement of a transaction. The commit of a write must wait for its rows,
-    /// because too many of them undo it.
-    fn for_standalone(text: &str, mode: TransactionAccessMode) -> Self {
-        if mode == TransactionAccessMode::ReadOnly || returns_nothing(text) {
-            Self::AtOnce
-        } else if Statement::new(text).surely_writes_nothing(SqlDialect::Postgres) {
-            Self::AtOnceUnlessWritten
-        } else {
-            Self::Later
-        }
-    }
 }
 
 pub(crate) async fn connect(
@@ -172,7 +157,7 @@ fn starts_with(text: &str, words: &str) -> bool {
     Statement::new(text).starts_with(SqlDialect::Postgres, words)
 }
 
-/// Whether a statement surely returns no rows.
+/// Whether a statement surely returns no rows. Then no limit can fail it, so the commit need not wait for its answer.
 fn returns_nothing(text: &str) -> bool {
     const RETURNING: &[u8] = b"returning";
     let mut windows = text.as_bytes().windows(RETURNING.len());
@@ -306,7 +291,8 @@ impl PostgresConnection {
         }
 
         check_sendable(query.text, query.parameters)?;
-        let commits = commit_timing != PipelineCommitTiming::Later;
+        let commits = commit_timing == PipelineCommitTiming::AsSoonAsPossible
+            && (mode == TransactionAccessMode::ReadOnly || returns_nothing(query.text));
 
         let mut reply = loop {
             let mut steps = self.begin_steps(
@@ -327,9 +313,6 @@ impl PostgresConnection {
                 .with_types(self.parameter_type_cache.get_or_guess(query))
                 .named_if_possible(&mut self.session.prepared),
             );
-            if commit_timing == PipelineCommitTiming::AtOnceUnlessWritten {
-                steps.push(self.no_write_check_step());
-            }
             if commits {
                 steps.extend(self.commit_steps(None));
             }
@@ -348,14 +331,8 @@ impl PostgresConnection {
             self.rollback().await?;
         };
 
-        let failure = reply.failure.as_ref();
-        let has_wrong_types = failure.is_some_and(is_type_error);
-        let has_written =
-            failure.is_some_and(|failure| failure.role == SqlPipelineStepRole::NoWriteCheck);
-        if has_wrong_types {
+        if reply.failure.as_ref().is_some_and(is_type_error) {
             self.parameter_type_cache.forget(query);
-        }
-        if has_wrong_types || has_written {
             self.rollback().await?;
             self.open_transaction(mode, receipt, query.limits).await?;
             return self.run(query).await;
@@ -542,8 +519,7 @@ impl DriverConnection for PostgresConnection {
             self.run_outside_transaction(query).await
         } else {
             let mode = TransactionAccessMode::read_only_if(is_read_only);
-            let commit_timing = PipelineCommitTiming::for_standalone(query.text, mode);
-            self.begin_with_statement(mode, commit_timing, None, query)
+            self.begin_with_statement(mode, PipelineCommitTiming::AsSoonAsPossible, None, query)
                 .await
         };
 
@@ -758,27 +734,5 @@ impl DriverConnection for PostgresConnection {
             }
         };
         drop(tokio::time::timeout(CONNECT_TIMEOUT, closing).await);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_commit_waits_only_for_the_rows_of_a_statement_that_may_write() {
-        use PipelineCommitTiming::{AtOnce, AtOnceUnlessWritten, Later};
-        use TransactionAccessMode::{ReadOnly, ReadWrite};
-
-        for (text, mode, expected) in [
-            ("select cents from orders", ReadWrite, AtOnceUnlessWritten),
-            ("update orders set paid_at = now()", ReadWrite, AtOnce),
-            ("delete from orders returning id", ReadWrite, Later),
-            ("select close_order($1)", ReadWrite, Later),
-            ("select close_order($1)", ReadOnly, AtOnce),
-        ] {
-            let timing = PipelineCommitTiming::for_standalone(text, mode);
-            assert_eq!(timing, expected, "{text}");
-        }
     }
 }

@@ -78,10 +78,10 @@ impl ShippedInterpreters {
         unsafe { CompiledCode::deserialize(engine, code) }
     }
 
-    /// The path of an interpreter's file, if it exists, no other user can change it, and its code fits this processor.
+    /// The path of an interpreter's file, if it is readable, no other user can change it, and its code fits this processor.
     fn usable_file(&self, sha256: &str) -> wasmtime::Result<PathBuf> {
         // A missing file is reported first, because permissions don't matter then.
-        fs::metadata(self.path(sha256))?;
+        fs::File::open(self.path(sha256))?;
 
         // From the top down, so that no part can be replaced after its check. The prefix itself may be /tmp.
         let mut path = self.prefix.clone();

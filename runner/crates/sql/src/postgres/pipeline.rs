@@ -41,8 +41,6 @@ pub(super) enum SqlPipelineStepRole {
     /// Is described, and not run.
     DescribeOnly,
     Outcome,
-    /// Fails if the transaction has written.
-    NoWriteCheck,
     Commit,
     /// Cleans the session. Returns true if a handler has left a prepared statement.
     Reset,

@@ -50,9 +50,6 @@ const OUTCOME_WITHOUT_READ: &str = "with changed as (insert into hourhand_receip
     select 1 / count(outcome), set_config('search_path', current_setting('hourhand.path'), true), \
     set_config('role', current_setting('hourhand.role'), true) from changed";
 
-/// Divides by zero if the transaction has written, so that the server skips the commit.
-const NO_WRITE_CHECK: &str = "select 1 / (txid_current_if_assigned() is null)::int4";
-
 /// After a job's statements on the table, these need the primary key, the other columns and the last right.
 const RECEIPT_CHECKS: [&str; 2] = [
     "insert into hourhand_receipts (job_key, job) values ($1, '') on conflict (job_key) do nothing",
@@ -283,10 +280,6 @@ impl PostgresConnection {
             ));
         }
         steps
-    }
-
-    pub(super) fn no_write_check_step(&mut self) -> SqlPipelineStep<'static> {
-        self.cached_step(SqlPipelineStepRole::NoWriteCheck, NO_WRITE_CHECK, vec![])
     }
 
     /// Commits, and resets the session.
