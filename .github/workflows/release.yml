@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     # Binaries that are built on Debian 12 also run on Ubuntu 22.04.
     container: rust:1.95-bookworm
-    timeout-minutes: 120
+    timeout-minutes: 240
     permissions:
       contents: read
     steps:

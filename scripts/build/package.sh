@@ -24,10 +24,15 @@ done
 engines=${PACKAGE_ENGINES-target/engines/*.wasm}
 
 binary=${HOURHAND_BIN:-}
-if [ -z "$binary" ]; then
-    [ -z "$cross" ] || export "CARGO_TARGET_$(echo "$rust_target" | tr 'a-z-' 'A-Z_')_LINKER=${cross}gcc"
-    cargo build --release --locked --package hourhand ${cross:+--target "$rust_target"}
-    binary=${CARGO_TARGET_DIR:-target}/${cross:+$rust_target/}release/hourhand
+if [ -z "$binary" ] && [ -z "$cross" ]; then
+    scripts/build/setup.sh profile
+    scripts/build/profiled.sh
+    binary=target/profiled/hourhand
+elif [ -z "$binary" ]; then
+    # An emulator can't hold the sandboxes of the jobs that make a profile.
+    export "CARGO_TARGET_$(echo "$rust_target" | tr 'a-z-' 'A-Z_')_LINKER=${cross}gcc"
+    cargo build --release --locked --package hourhand --target "$rust_target"
+    binary=${CARGO_TARGET_DIR:-target}/$rust_target/release/hourhand
 fi
 hourhand() {
     $emulator "$binary" "$@"
@@ -39,7 +44,7 @@ deb_version=$(echo "$version" | tr - '~')
 glibc=$("${cross}objdump" -T "$binary" | grep -o 'GLIBC_[0-9.]*' | cut -d_ -f2 | sort -uV | tail -1)
 [ "$(printf '%s\n' "$glibc" "$newest_glibc" | sort -V | tail -1)" = "$newest_glibc" ] ||
     fail "this binary needs glibc $glibc: build it on Debian 12 or Ubuntu 22.04, whose programs run on newer systems too"
-# All files get the time of the commit, so that the same source gives the same package.
+# All files get the time of the commit, so that the same binary gives the same package.
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct 2>/dev/null || date +%s)
 export SOURCE_DATE_EPOCH
 

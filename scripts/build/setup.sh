@@ -3,6 +3,7 @@
 #   setup.sh build   what the build needs
 #   setup.sh demo    that, and sqlite3
 #   setup.sh package that, and the tools that build and try the packages for PACKAGE_ARCH
+#   setup.sh profile what the build needs, and the servers and the tool of profiled.sh
 #   setup.sh tests   what the build needs, and rustfmt, clippy and Redis for make test
 #   setup.sh further that, and the databases, the toolchains and the browser of make test-all
 #   setup.sh peers   the same, for make bench-peers
@@ -71,6 +72,18 @@ for_package() {
     want "qemu-$machine" qemu-user
 }
 
+for_profile() {
+    want python3 python3
+    want redis-server redis-server
+    want openssl openssl
+    ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || missing="$missing postgresql"
+    has_server nginx || missing="$missing nginx-light"
+
+    # shellcheck source=scripts/build/llvm-profdata.sh
+    . "$(dirname "$0")/llvm-profdata.sh"
+    [ -n "$llvm_profdata" ] || rustup component add llvm-tools || missing="$missing llvm-$llvm_version"
+}
+
 for_tests() {
     # A toolchain of the minimal profile has neither.
     for component in rustfmt clippy; do
@@ -110,10 +123,10 @@ for_further() {
 
 case ${1:-} in
 build) ;;
-demo | package | tests | further) "for_$1" ;;
+demo | package | profile | tests | further) "for_$1" ;;
 peers) for_further ;;
 *)
-    echo "usage: scripts/build/setup.sh build|demo|package|tests|further|peers" >&2
+    echo "usage: scripts/build/setup.sh build|demo|package|profile|tests|further|peers" >&2
     exit 2
     ;;
 esac
