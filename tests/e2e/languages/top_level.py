@@ -49,7 +49,8 @@ SHARE = random.random()  # draws random numbers
 
 def swallow_refusal() -> None:
     with contextlib.suppress(OSError):
-        requests.adapters.HTTPAdapter().cert_verify(None, "", True, "absent.pem")  # made a call that the sandbox
+        adapter = requests.adapters.HTTPAdapter()
+        adapter.cert_verify(adapter, "", True, "absent.pem")  # made a call that the sandbox
 
 
 swallow_refusal()
