@@ -1,4 +1,4 @@
-//! The procedures of backup.md, upgrade.md and downgrade.md in docs/operate, with the commands that the pages have, on a [machine](machine) of their own.
+//! The procedures of backup.md and upgrade.md in docs/operate, with the commands that the pages have, on a [machine](machine) of their own.
 //!
 //! No binary of an earlier release is in the tree. So every package has today's binary, and only stored data is that of a release.
 

@@ -20,7 +20,6 @@ impl Manual {
         for block in [
             "docs/operate/backup.md",
             "docs/operate/upgrade.md",
-            "docs/operate/downgrade.md",
             "docs/upgrade/from-0.1.md",
         ]
         .into_iter()

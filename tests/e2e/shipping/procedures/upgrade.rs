@@ -1,4 +1,4 @@
-//! The procedures of docs/operate/upgrade.md and downgrade.md, and of docs/upgrade.
+//! The procedures of docs/operate/upgrade.md, and of docs/upgrade.
 
 use std::path::Path;
 
