@@ -17,7 +17,9 @@ PAGE = Path(__file__).parents[3] / "docs/handlers/python.md"
 def test_the_tests_of_the_page_pass_with_its_handlers(monkeypatch):
     module = ModuleType("handlers")
     monkeypatch.setitem(sys.modules, "handlers", module)
-    for block in re.findall("```python\n(.*?)```", PAGE.read_text(), re.DOTALL):
+    # The later blocks need packages such as boto3.
+    page, _packages = PAGE.read_text().split("\n## Python packages\n")
+    for block in re.findall("```python\n(.*?)```", page, re.DOTALL):
         exec(block, vars(module))
     tests = [test for name, test in vars(module).items() if name.startswith("test_")]
     assert tests
@@ -42,7 +44,8 @@ def test_the_examples_of_the_clients_work(monkeypatch):
 def test_the_examples_of_the_receiver_work() -> None:
     engine, metadata = sa.create_engine("sqlite://"), sa.MetaData()
     names = {"engine": engine, "metadata": metadata, "text": sa.text}
-    page = (PAGE.parents[1] / "guide/receiver-python.md").read_text()
+    # tests/e2e/shipping/django.rs follows the tutorial.
+    page, _tutorial = (PAGE.parents[1] / "guide/receiver-python.md").read_text().split("\n## Django\n")
     exec("".join(re.findall("```python\n(.*?)```", page, re.DOTALL)), names)
     with engine.begin() as db:
         metadata.create_all(db)

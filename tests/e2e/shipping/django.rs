@@ -52,7 +52,7 @@ fn the_tutorial_for_django_does_what_it_shows() {
     reader.types("touch requirements.txt");
     lend_packages(reader.home.path());
     reader.types(PROJECT);
-    for block in blocks("docs/guide/django.md", None) {
+    for block in blocks("docs/guide/receiver-python.md", Some("Django")) {
         if block.language == "python" {
             appends(&reader, &block.text());
             continue;
@@ -81,7 +81,7 @@ fn the_tutorial_for_django_does_what_it_shows() {
         }
     }
     waits_for_orders(&reader, "closed");
-    // The page's last two blocks, which the running receiver hasn't loaded.
+    // The tutorial's last two blocks, which the running receiver hasn't loaded.
     let twice = "from mysite.urls import TaskReceiver\n\
                  for _ in 1, 2: TaskReceiver().run('app.shop.tasks.renew_subscription', id=1)";
     reader.types(&format!(

@@ -38,7 +38,7 @@ fn the_tutorial_for_express_does_what_it_shows() {
     let mut dev: Option<Dev> = None;
     reader.ports.push((3000, port));
     reader.types("echo {} >package.json");
-    for block in blocks("docs/guide/express.md", None) {
+    for block in blocks("docs/guide/receiver-typescript.md", Some("Express")) {
         reader.types(&profile);
         match block.language.as_str() {
             "js" => saves(
