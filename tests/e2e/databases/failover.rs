@@ -1,4 +1,4 @@
-//! The Sentinel settings of docs/operate/redis-failover.md, and a primary that is killed while its replicas lag.
+//! The Sentinel settings of docs/operate/redis.md, and a primary that is killed while its replicas lag.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::servers::sentinel::Watched;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
-const PAGE: &str = include_str!("../../../docs/operate/redis-failover.md");
+const PAGE: &str = include_str!("../../../docs/operate/redis.md");
 const NO_SPARE: &str = "no replica to spare";
 
 fn advised(start: &str) -> impl Iterator<Item = &str> {
