@@ -1,14 +1,16 @@
-//! The cookbook's recipes with commands, typed as they stand. Of the source, they get only the examples, as in a package.
+//! The cookbook's recipes with commands, and the first workflow of the guide to steps, typed as they stand.
+//! Of the source, they get only the examples, as in a package.
 
 use std::fs;
 
-use super::newcomer::Newcomer;
+use super::newcomer::{Newcomer, WITHIN};
 use super::pages::{Block, blocks};
 use super::tutorials::saves;
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
 use hourhand_harness::servers::redis_server::free_port;
+use hourhand_harness::waiting::eventually;
 
 fn recipe(heading: &str) -> Vec<Block> {
     blocks("docs/guide/cookbook.md", Some(heading))
@@ -31,6 +33,7 @@ fn follows(newcomer: &mut Newcomer, recipe: impl IntoIterator<Item = Block>) {
                 printed = text(&output.stdout);
             }
             "text" => assert_eq!(printed.trim_end(), code),
+            "rust" => saves(newcomer, &code),
             _ if code.starts_with("# ") => saves(newcomer, &code),
             _ => newcomer.follows(&[block]),
         }
@@ -68,19 +71,40 @@ fn the_application_runs_its_own_function() {
     follows(&mut newcomer, recipe("Call your application"));
 }
 
-/// In one project, because its installation takes longer than a recipe.
+#[test]
+fn the_recipes_in_rust_do_what_they_show() {
+    follows_the_recipes_with_modules(with_project("A Rust project"), "python");
+}
+
 #[test]
 fn the_recipes_in_python_do_what_they_show() {
+    let mut newcomer = with_project("A Python project");
+    follows(&mut newcomer, recipe("Deliver webhooks"));
+    follows_the_recipes_with_modules(newcomer, "rust");
+}
+
+/// A newcomer in the project that the commands below this heading create.
+fn with_project(heading: &str) -> Newcomer {
+    let mut setup = recipe("Before you start");
+    setup.retain(|block| block.heading == heading);
+
     let mut newcomer = Newcomer::new();
-    newcomer.follows(&recipe("Before you start"));
+    newcomer.follows(&setup);
+    newcomer
+}
+
+/// In one project, because its installation takes longer than a recipe.
+fn follows_the_recipes_with_modules(mut newcomer: Newcomer, skipped_language: &str) {
     for heading in [
         "Send a reminder by e-mail",
         "Call a rate-limited API",
-        "Deliver webhooks",
         "Fan-out: split a job into many",
     ] {
-        newcomer.types("rm -f handlers.py *.toml *.wasm");
-        follows(&mut newcomer, recipe(heading));
+        let mut steps = recipe(heading);
+        steps.retain(|block| block.language != skipped_language);
+
+        newcomer.types("rm -f src/lib.rs handlers.py recipe.toml hourhand.toml mock.toml *.wasm");
+        follows(&mut newcomer, steps);
     }
     follows(&mut newcomer, recipe("Run a job every night"));
     let reports = newcomer.types("hourhand job list --kind report_close --state completed");
@@ -127,4 +151,33 @@ fn the_test_case_of_the_example_shop_passes() {
 
     let shown = newcomer.types("hourhand handler test handlers/order_close.sql");
     assert!(shown.contains("unpaid  passed"), "{shown}");
+}
+
+#[test]
+fn the_first_workflow_ships_a_paid_order_and_passes_its_test() {
+    let page = "docs/guide/steps.md";
+    let unit_test = blocks(page, Some("Tests"))[0].text();
+
+    let mut newcomer = Newcomer::new();
+    for block in blocks(page, Some("A first workflow")) {
+        let code = block.text();
+        match block.language.as_str() {
+            "rust" => saves(&mut newcomer, &format!("{code}\n\n{unit_test}")),
+            "toml" => saves(&mut newcomer, &code),
+            // The page shortens the output of these commands.
+            "console" => {
+                for (command, _) in block.transcript() {
+                    newcomer.types(&command);
+                }
+            }
+            _ => newcomer.follows(&[block]),
+        }
+    }
+    eventually("the order is shipped", WITHIN, || {
+        let shown = newcomer.runs("hourhand job show order-7");
+        text(&shown.stdout).contains("shipped").then_some(())
+    });
+
+    let printed = newcomer.types("cargo test");
+    assert!(printed.contains("1 passed"), "{printed}");
 }

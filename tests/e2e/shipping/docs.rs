@@ -299,7 +299,7 @@ fn every_variable_exists() {
 
 #[test]
 fn the_exit_codes_are_those_of_the_help() {
-    let page = fs::read_to_string(root().join("docs/reference/cli.md")).expect("a page");
+    let page = fs::read_to_string(root().join("docs/reference/configuration.md")).expect("a page");
     let table = page
         .split_once("| code | meaning |\n")
         .expect("a table of exit codes")
