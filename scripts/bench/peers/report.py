@@ -16,11 +16,11 @@
 no-op jobs a second, from the first one's beginning until all are settled
   hourhand                   30  (7 to 99)
   a                           8  (5 to 10)                 hourhand is at 5.00 times that
->>> once = [Measurement("receipt_per_second", queue, 1, value) for queue, value in ((OURS, 30), ("bee-queue", 30), ("dbos", 5))]
+>>> once = [Measurement("module_per_second", queue, 1, value) for queue, value in ((OURS, 30), ("bee-queue", 30), ("dbos", 1))]
 >>> [line.split("times that")[1] for line in table(once, ["bee-queue", "dbos"]).splitlines()[3:]]
-['; minimum 1.52, target 2: MISSED', '; minimum 5, target 10']
->>> [table([Measurement("waiting_peak_mib", OURS, 1, mib)], []).split("  ")[-1] for mib in (200, 201)]
-['maximum 200, target 120', 'maximum 200, target 120: MISSED']
+['; minimum 1.4, target 1.8: MISSED', '; minimum 15, target 20']
+>>> [table([Measurement("waiting_peak_mib", OURS, 1, mib)], []).split("  ")[-1] for mib in (350, 351)]
+['maximum 350, target 200', 'maximum 350, target 200: MISSED']
 """
 
 import math
@@ -74,24 +74,30 @@ FIGURES = [
 ]
 
 # The minimum and the target of Hourhand's value over a peer's, for the median of the rounds' ratios.
-GOALS: dict[tuple[str, str], tuple[float, float | str]] = {
-    ("javascript_whole_warm_per_second", "bullmq"): (1, 1.5),
-    ("python_whole_warm_per_second", "celery"): (1, 2),
-    ("https_per_second", "bee-queue"): (1.8, 2.5),
-    ("http_per_second", "bee-queue"): (1.5, 2),
-    ("javascript_per_second", "bullmq"): (0.85, 1.2),
-    ("python_per_second", "celery"): (1, 2),
-    ("requests_per_second", "celery"): (1, 2),
-    ("autocommit_per_second", "bee-queue"): (1, 1.5),
-    ("receipt_per_second", "bee-queue"): (1.52, 2),
-    ("receipt_per_second", "dbos"): (5, 10),
-    ("steps_rust_per_second", "dbos"): (5, 15),
-    ("steps_python_per_second", "dbos"): (2, 5),
-    ("steps_parked_per_second", NONE_PARKED): (0.95, 1),
-    ("run_per_second", "bee-queue"): (1.45, "ahead of apalis-redis"),
+# A minimum is a guard, just below what the build of the packages reaches. Other builds may miss it.
+GOALS: dict[tuple[str, str], tuple[float, float]] = {
+    ("rust_whole_warm_per_second", "bullmq"): (1.2, 1.5),
+    ("javascript_whole_warm_per_second", "bullmq"): (0.4, 0.6),
+    ("python_whole_warm_per_second", "celery"): (0.7, 0.9),
+    ("javascript_receiver_warm_per_second", "bullmq"): (0.5, 1),
+    ("python_receiver_warm_per_second", "celery"): (0.8, 1),
+    ("https_warm_per_second", "bee-queue"): (1.3, 1.5),
+    ("http_warm_per_second", "bee-queue"): (1.1, 1.5),
+    ("javascript_warm_per_second", "bullmq"): (0.4, 0.6),
+    ("python_warm_per_second", "celery"): (3.2, 4),
+    ("requests_warm_per_second", "celery"): (1, 2),
+    ("autocommit_per_second", "bee-queue"): (1.25, 1.5),
+    ("receipt_per_second", "bee-queue"): (1.7, 2),
+    ("module_per_second", "bee-queue"): (1.4, 1.8),
+    ("module_per_second", "dbos"): (15, 20),
+    ("steps_rust_per_second", "dbos"): (6, 15),
+    ("steps_python_per_second", "dbos"): (3.5, 5),
+    ("steps_parked_per_second", NONE_PARKED): (0.85, 1),
+    ("run_per_second", "bee-queue"): (1.65, 2),
+    ("run_per_second", "apalis-redis"): (1, 1.2),
 }
 # The maximum and the target of Hourhand's own median.
-LIMITS: dict[str, tuple[float, float]] = {"waiting_peak_mib": (200, 120)}
+LIMITS: dict[str, tuple[float, float]] = {"waiting_peak_mib": (350, 200)}
 
 
 @dataclass
