@@ -23,4 +23,5 @@ pub(crate) mod readme;
 mod reference;
 mod released;
 mod terminals;
+mod tutorial_rust;
 mod tutorials;

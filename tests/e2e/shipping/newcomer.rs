@@ -216,7 +216,7 @@ impl Newcomer {
         })
     }
 
-    fn stops(&mut self) {
+    pub(super) fn stops(&mut self) {
         if let Some(mut runner) = self.runner.take() {
             let _ = runner.kill();
             let _ = runner.wait();
@@ -311,8 +311,8 @@ fn is_the_example(block: &Block, file: &str) {
     assert_eq!(block.text(), text.trim_end(), "examples/{file}");
 }
 
-/// What of an output is the same each time: words, in lines, with numbers and generated ids left out.
-fn shape(output: &str) -> Vec<String> {
+/// What of an output is the same each time: words, in lines, with numbers, hashes and generated ids left out.
+pub(super) fn shape(output: &str) -> Vec<String> {
     let lines = output.lines().filter(|line| !line.trim().is_empty());
     lines
         .map(|line| {
@@ -366,6 +366,10 @@ fn shape_of_word(word: &str) -> String {
     });
     if is_id {
         return "<id>".to_owned();
+    }
+    let digits = word.trim_end_matches([';', ',']);
+    if digits.len() == 12 && digits.bytes().all(|b| b.is_ascii_hexdigit()) {
+        return "<hash>".to_owned();
     }
     let mut shape = String::new();
     let mut in_number = false;

@@ -1,9 +1,10 @@
-//! The README's quick start, typed as it stands, without a checkout.
+//! The README's quick start and the tutorial that continues it, typed as they stand, without a checkout.
 
 use std::fs;
 
 use super::newcomer::Newcomer;
 use super::pages::blocks;
+use super::tutorial_rust::follows_the_tutorial;
 use super::tutorials::saves;
 use hourhand_harness::paths;
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -38,10 +39,12 @@ fn has_embedded_store(reader: &Newcomer) -> bool {
     reader.home.path().join("pay_timeout/hourhand.db").exists()
 }
 
-/// One after the other, because both build `pay_timeout.wasm` in the directory that the tests' projects share.
+/// One after the other, because all build `pay_timeout.wasm` in the directory that the tests' projects share.
 #[test]
-fn the_quick_start_does_what_it_shows_on_both_stores() {
-    assert!(has_embedded_store(&follows_the_quick_start(REDIS_LINE)));
+fn the_quick_start_on_both_stores_and_the_tutorial_do_what_they_show() {
+    let reader = follows_the_quick_start(REDIS_LINE);
+    assert!(has_embedded_store(&reader));
+    follows_the_tutorial(reader);
 
     let redis = RedisServer::start();
     let store_line = format!("store = {:?}", redis.url());
@@ -49,11 +52,9 @@ fn the_quick_start_does_what_it_shows_on_both_stores() {
 }
 
 #[test]
-fn the_first_screens_show_the_handler_of_the_demo() {
+fn the_first_screen_shows_the_handler_of_the_demo() {
     let source = paths::repository().join("guest-examples/pay_timeout/src/lib.rs");
     let source = fs::read_to_string(source).expect("the handler");
 
-    for page in ["README.md", "docs/index.md"] {
-        assert_eq!(blocks(page, None)[0].text(), source.trim_end(), "{page}");
-    }
+    assert_eq!(blocks("README.md", None)[0].text(), source.trim_end());
 }

@@ -1,4 +1,5 @@
-//! The four tutorials, followed without a checkout. Where a page tells its reader to wait, the test waits for the event.
+//! The tutorial for SQL, TypeScript and Python, followed without a checkout.
+//! Where the page tells its reader to wait, the test waits for the event.
 
 use std::fs;
 use std::path::Path;
@@ -9,47 +10,105 @@ use super::terminals::Dev;
 use crate::web::dashboard::Browser;
 use hourhand_harness::api::Api;
 use hourhand_harness::output::text;
+use hourhand_harness::paths;
 use hourhand_harness::waiting::eventually;
 
-/// `source` is the file with the handler's code.
-fn follows_the_tutorial(language: &str, source: &str) {
+const PAGE: &str = "docs/guide/tutorial-languages.md";
+
+struct Language {
+    /// As in the page's headings and tables.
+    name: &'static str,
+    /// The file with the handler's code.
+    source: &'static str,
+    /// Stands before the database's error. The page leaves it out.
+    error_prefix: &'static str,
+    has_client: bool,
+}
+
+impl Language {
+    /// Whether the block is in the section of another language.
+    fn skips(&self, block: &Block) -> bool {
+        match block.heading.split_once(' ') {
+            Some(("In" | "From", name)) => name != self.name,
+            _ => false,
+        }
+    }
+
+    /// The commands in this language's rows of the page's two tables.
+    fn test_and_deploy_commands(&self) -> [String; 2] {
+        let page = fs::read_to_string(paths::repository().join(PAGE)).expect(PAGE);
+        let row_start = format!("| {} | `", self.name);
+        let commands: Vec<String> = page
+            .lines()
+            .filter_map(|line| line.strip_prefix(&row_start)?.strip_suffix("` |"))
+            .map(str::to_owned)
+            .collect();
+
+        commands.try_into().expect("two rows")
+    }
+}
+
+fn follows_the_tutorial(language: &Language) {
+    let [test, deploy] = language.test_and_deploy_commands();
+    let error = format!("error: {}", language.error_prefix);
     let mut reader = Newcomer::new();
     let mut dev: Option<Dev> = None;
-    for block in blocks(&format!("docs/guide/tutorial-{language}.md"), None) {
-        let code = block.text();
+
+    for block in blocks(PAGE, None) {
+        if language.skips(&block) {
+            continue;
+        }
         if block.heading.ends_with("Test it") && dev.is_some() {
             // The retry for order 9 prints the same lines as the job for order 10.
             waits_for_closed_orders(&reader, "8\n10\n");
             dev = None;
         }
+
+        let code = block.text();
         match block.language.as_str() {
             "sh" if code == "hourhand dev" => dev = Some(Dev::start(&reader, &code)),
-            "text" => dev.as_mut().expect("dev runs").follows(&code),
-            "diff" => edits(&mut reader, source, &code),
-            // This command prints its link only in a terminal.
-            "sh" if code == "hourhand dashboard" => {
-                let browser = Browser::sign_in(&api(&reader));
-                eventually("the dashboard lists the job", WITHIN, || {
-                    browser
-                        .get("/jobs?state=completed")
-                        .text
-                        .contains("order-7")
-                        .then_some(())
-                });
-            }
-            "sh" if code.ends_with(" test") => {
-                let printed = reader.types(&format!("{code} 2>&1"));
-                assert!(
-                    printed.contains("1 passed, 0 failed"),
-                    "no case ran in the sandbox:\n{printed}"
-                );
-            }
+            "text" => dev
+                .as_mut()
+                .expect("dev runs")
+                .follows(&code.replace("error: ", &error)),
+            "diff" => edits(&mut reader, language.source, &code),
+            "sh" if code == "hourhand dashboard" => finds_in_the_dashboard(&reader, "order-7"),
             "console" => waits_for_the_rows(&reader, &block),
             "sh" => reader.follows(&[block]),
             _ => saves(&mut reader, &code),
         }
+
+        // A table follows each of these blocks.
+        if code.starts_with("# fixtures/") {
+            passes_one_case(&mut reader, &test);
+        } else if code == "mkdir handlers" {
+            reader.types(&format!("{deploy} || exit"));
+        }
     }
-    waits_for_closed_orders(&reader, "7\n8\n10\n");
+
+    let closed = if language.has_client {
+        "7\n8\n10\n11\n"
+    } else {
+        "7\n8\n10\n"
+    };
+    waits_for_closed_orders(&reader, closed);
+}
+
+pub(super) fn passes_one_case(reader: &mut Newcomer, command: &str) {
+    let printed = reader.types(&format!("{command} 2>&1"));
+    assert!(
+        printed.contains("1 passed, 0 failed"),
+        "no case ran in the sandbox:\n{printed}"
+    );
+}
+
+/// Stands in for `hourhand dashboard`, which prints its link only in a terminal.
+pub(super) fn finds_in_the_dashboard(reader: &Newcomer, id: &str) {
+    let browser = Browser::sign_in(&api(reader));
+    eventually("the dashboard lists the job", WITHIN, || {
+        let page = browser.get("/jobs?state=completed");
+        page.text.contains(id).then_some(())
+    });
 }
 
 /// Ignores order 9, whose retry may come before or after `dev` stops.
@@ -62,7 +121,7 @@ fn waits_for_closed_orders(reader: &Newcomer, ids: &str) {
 }
 
 /// Applies a diff of one line. With a rename, `dev` never builds half of the file.
-fn edits(reader: &mut Newcomer, name: &str, diff: &str) {
+pub(super) fn edits(reader: &mut Newcomer, name: &str, diff: &str) {
     let (old, new) = diff
         .strip_prefix('-')
         .and_then(|diff| diff.split_once("\n+"))
@@ -108,20 +167,30 @@ pub(super) fn waits_for_the_rows(reader: &Newcomer, block: &Block) {
 
 #[test]
 fn the_tutorial_for_sql_does_what_it_shows() {
-    follows_the_tutorial("sql", "order_close.sql");
+    follows_the_tutorial(&Language {
+        name: "SQL",
+        source: "order_close.sql",
+        error_prefix: "order_close.sql:2: ",
+        has_client: false,
+    });
 }
 
 #[test]
 fn the_tutorial_for_typescript_does_what_it_shows() {
-    follows_the_tutorial("typescript", "handler.ts");
+    follows_the_tutorial(&Language {
+        name: "TypeScript",
+        source: "handler.ts",
+        error_prefix: "",
+        has_client: true,
+    });
 }
 
 #[test]
 fn the_tutorial_for_python_does_what_it_shows() {
-    follows_the_tutorial("python", "handlers.py");
-}
-
-#[test]
-fn the_tutorial_for_rust_does_what_it_shows() {
-    follows_the_tutorial("rust", "src/lib.rs");
+    follows_the_tutorial(&Language {
+        name: "Python",
+        source: "handlers.py",
+        error_prefix: "SqlError: ",
+        has_client: true,
+    });
 }
