@@ -147,12 +147,14 @@ class Project:
         """One round: the module that `dev` builds is the runner's next version."""
         greeting = f"{GREETING}{secrets.token_hex(4)} "
         source = self.source()
-        text = source.read_text().replace(GREETING, greeting)
+        # With a rename, `dev` never builds half of the file, however slow the disk is.
+        staged = self.home / "staged"
+        staged.write_text(source.read_text().replace(GREETING, greeting))
         # `dev` backs off if files keep changing within a second of its last output.
         time.sleep(1.1)
         served, loaded = logged(self.dev, SERVED), logged(self.runner, LOADED)
         begun = time.monotonic()
-        source.write_text(text)
+        staged.rename(source)
         until_logged(self.dev, SERVED, served + 1)
         self.until_result(self.folder, greeting, *DEV_STORE)
         self.seconds[SAVE].append(time.monotonic() - begun)
