@@ -113,7 +113,7 @@ enum OutboxDrainMode {
     RowByRow,
 }
 
-/// The jobs, results and writes of random rows, after a transaction whose jobs have partly run.
+/// The jobs, results and writes of random rows, after earlier rows whose jobs have partly run.
 async fn drain_random_rows(
     stores: &mut RestorableTestStore,
     table: &TestOutboxDatabase,
@@ -125,9 +125,13 @@ async fn drain_random_rows(
     let mut simulation = OutboxSimulation::begin(stores, table, dice.apart()).await;
     simulation.works_between_calls = false;
 
-    simulation.commit(generator.transaction(&mut dice));
-    simulation.drain().await;
-    simulation.let_rows_fall_due().await;
+    // Both modes must start the same job of a limit key here. In one batch, any of them may be due first.
+    for row in generator.transaction(&mut dice) {
+        simulation.commit(vec![row]);
+        simulation.drain().await;
+        simulation.let_rows_fall_due().await;
+        tokio::time::sleep(Duration::from_millis(3)).await;
+    }
     simulation.run_due_jobs().await;
 
     let rows: Vec<SimulatedOutboxRow> = (0..4)
