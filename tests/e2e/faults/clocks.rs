@@ -151,27 +151,30 @@ fn a_wall_clock_that_was_set_right_counts_for_the_embedded_store_after_a_minute(
     let store = StoreKind::Sqlite.start();
     store.make();
     let site = Site::new(&store.url());
-    let work = serde_json::json!({"key": "later"}).to_string();
-    site.here.ok(&[
-        "enqueue", "ledger", &work, "--id", "later", "--delay", "50m",
-    ]);
+    let in_50_minutes = (jiff::Timestamp::now() + Duration::from_secs(3_000)).to_string();
+    for (id, flag, due) in [
+        ("absolute", "--at", in_50_minutes.as_str()),
+        ("relative", "--delay", "50m"),
+    ] {
+        let work = serde_json::json!({"key": id}).to_string();
+        site.here
+            .ok(&["enqueue", "ledger", &work, "--id", id, flag, due]);
+    }
+
     let mut fleet = Fleet::start(&site.here, &site.ledger, 1, &[], |_, command| {
         command.envs(clock.variables());
     });
+    let set_at_us = wall_us();
     clock.set(3_600);
     let clerks = site
         .clerks(Work { ..Work::default() })
         .with(clock.variables());
     clerks.during(vec![(Dice::new(1), site.here.store.clone())], || {
-        std::thread::sleep(Duration::from_secs(50));
-        assert_eq!(
-            site.here.job("later")["state"],
-            "scheduled",
-            "nobody believes it yet"
-        );
-        eventually("it counts in the end", Duration::from_secs(60), || {
-            (site.here.job("later")["state"] == "completed").then_some(())
-        });
+        site.here.job_in("absolute", "completed", PATIENCE);
     });
+
+    let waited = Duration::from_micros(wall_us() - set_at_us);
+    assert!(waited >= Duration::from_secs(59), "early: {waited:?}");
+    assert_eq!(site.here.job("relative")["state"], "scheduled");
     fleet.assert_alive();
 }
