@@ -111,6 +111,12 @@ package-tools: toolchain
 
 ##@ Long tests
 
+FULL_AREAS = $(filter-out full-all,$(shell sed -n 's/^\(full-[a-z-]*\):.*/\1/p' Makefile))
+TESTS = faults cluster mutants mutants-crossings soak soak-handlers fuzz newest-servers live-upgrade $(FULL_AREAS) bench-cost
+
+long-tests: setup guests ## each test and area of this group, and PART=cost, with a table of the results (some three hours): TESTS="fuzz full-keys"
+	@scripts/test/long-tests.sh $(TESTS)
+
 faults: setup guests ## every fault at full size, with ledger and doctor: SEED=7 SCENARIO=kills (half an hour for all)
 	@scripts/test/faults.sh "$(SEED)" "$(SCENARIO)"
 
@@ -128,6 +134,10 @@ cluster: setup guests ## the rules of the stores on a Redis Cluster, and what a 
 
 newest-servers: setup ## the suite of the stores on the newest Redis and the newest Valkey of conda-forge; needs micromamba
 	@scripts/test/newest-servers.sh
+
+live-upgrade: setup ## a fleet of the last release, upgraded runner by runner under load: BEFORE=a binary of that release (two minutes after the builds)
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
+	@before=$$(scripts/bench/earlier.sh "$(or $(BEFORE),release)") && scripts/test/live_upgrade.py "$$before" "$(or $(HOURHAND_BIN),target/release/hourhand)"
 
 mutants: setup guests ## deliberate faults in the stores: the conformance suite must notice each
 	python3 tests/mutants/run.py
@@ -203,7 +213,8 @@ bench-application: setup ## webhook jobs on two gunicorn workers and on Node.js:
 	@scripts/bench/peers/application.py $(BENCH)
 
 bench-cost: setup guests ## measure a runner that is idle, cut off from its store, and flooded (some fifteen minutes)
-	@scripts/bench/cost.sh $(COST_SECONDS) $(JOBS)
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
+	@scripts/bench/cost.sh "$(or $(HOURHAND_BIN),target/release/hourhand)" $(COST_SECONDS) $(JOBS)
 
 bench-loop: setup ## how soon a change in JavaScript or Python shows, and what their jobs cost: BEFORE=path/to/an/earlier/hourhand (some five minutes)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)

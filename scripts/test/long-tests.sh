@@ -1,0 +1,32 @@
+#!/bin/sh
+# Runs make targets one after the other, goes on after a failure, and prints a table of the results: long-tests.sh faults full-keys
+# The output of each target is in target/long-tests/NAME.log.
+set -eu
+cd "$(dirname "$0")/../.."
+[ "$#" -gt 0 ] || { echo "error: expected make targets such as 'faults fuzz', got none" >&2; exit 2; }
+logs=target/long-tests
+mkdir -p "$logs"
+
+table="| test | result | seconds |
+|---|---|---|"
+status=0
+for name in "$@"; do
+    log=$logs/$name.log
+    echo "long-tests: make $name >$log" >&2
+
+    started=$(date +%s)
+    if make --no-print-directory "$name" >"$log" 2>&1; then
+        result=passed
+    else
+        result=FAILED
+        status=1
+        tail -n 20 "$log" >&2
+    fi
+    seconds=$(($(date +%s) - started))
+
+    table="$table
+| $name | $result | $seconds |"
+done
+
+echo "$table" | tee "$logs/results.md"
+exit "$status"
