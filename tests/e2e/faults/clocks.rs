@@ -15,7 +15,6 @@ use hourhand_harness::scenario::fleet::Fleet;
 use hourhand_harness::scenario::ledger::{Answer, Order};
 use hourhand_harness::scenario::site::Site;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     the_wall_clocks_of_runners_and_command_lines_do_not_matter

@@ -10,6 +10,11 @@ use hourhand_config::settings;
 use super::pages::anchor;
 use hourhand_harness::output::text;
 
+/// Pages that messages of 0.1 and 0.2 name. They only link to today's pages.
+const FORWARDING_PAGES: [&str; 4] = ["backup.md", "deploy.md", "handlers.md", "handlers-wasi.md"];
+/// Pages that messages and the systemd unit name since 0.3.
+const PRINTED_PAGES: [&str; 3] = ["handlers/wasi.md", "operate/backup.md", "operate/deploy.md"];
+
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("..")
@@ -103,11 +108,19 @@ fn the_contents_list_every_page() {
     for page in pages()
         .keys()
         .filter_map(|path| path.strip_prefix(&docs).ok()?.to_str())
+        .filter(|page| !FORWARDING_PAGES.contains(page))
     {
         assert!(
             page == "SUMMARY.md" || contents.contains(&format!("]({page})")),
             "docs/SUMMARY.md lacks {page}"
         );
+    }
+}
+
+#[test]
+fn the_pages_that_released_binaries_name_exist() {
+    for page in FORWARDING_PAGES.iter().chain(&PRINTED_PAGES) {
+        assert!(root().join("docs").join(page).is_file(), "docs/{page}");
     }
 }
 

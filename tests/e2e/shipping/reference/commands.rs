@@ -12,8 +12,8 @@ use crate::shipping::pages::anchor;
 const INTRODUCTION: &str = "\
 # Commands
 
-This page has the `--help` of every command. All commands share the conventions for [output](cli.md#output),
-[durations, sizes and times](cli.md#durations-sizes-and-times) and [exit codes](cli.md#exit-codes).
+This page has the `--help` of every command. All commands share the conventions for [output](configuration.md#output),
+[durations, sizes and times](configuration.md#durations-sizes-and-times) and [exit codes](configuration.md#exit-codes).
 
 ";
 

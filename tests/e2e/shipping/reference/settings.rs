@@ -10,7 +10,7 @@ const INTRODUCTION: &str = "\
 Each setting is a key of `hourhand.toml`, a flag and a variable. The file and the variables apply to all commands, and
 [each command](commands.md) lists the flags that it takes. [Configuration](configuration.md#where-settings-come-from) explains which source wins.
 
-Values are [durations and sizes](cli.md#durations-sizes-and-times), whole numbers (`N`), lists (`A,B`), or as described.
+Values are [durations and sizes](configuration.md#durations-sizes-and-times), whole numbers (`N`), lists (`A,B`), or as described.
 The keys of [databases](configuration.md#databases) and [other variables](configuration.md#other-variables) have their own tables.
 
 ";
@@ -35,7 +35,7 @@ fn is_shared(section: &SettingsHelpSection) -> bool {
 fn explanation(heading: &str) -> &'static str {
     match heading {
         "Store and log" => {
-            "[store URLs](configuration.md#store-urls) and [durability](../operate/reliability.md#durability)"
+            "[store URLs](configuration.md#store-urls) and [durability](../operate/deploy.md#durability)"
         }
         "Runner" => "the [default directories](configuration.md#cache-and-state-directories)",
         "Releases" => "[deploying releases](../handlers/releases.md)",
