@@ -135,7 +135,7 @@ cluster: setup guests ## the rules of the stores on a Redis Cluster, and what a 
 newest-servers: setup ## the suite of the stores on the newest Redis and the newest Valkey of conda-forge; needs micromamba
 	@scripts/test/newest-servers.sh
 
-live-upgrade: setup ## a fleet of the last release, upgraded runner by runner under load: BEFORE=a binary of that release (two minutes after the builds)
+live-upgrade: setup ## a fleet of the last release, upgraded runner by runner under load: BEFORE=its binary, beside its directory guests (two minutes after the builds)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@before=$$(scripts/bench/earlier.sh "$(or $(BEFORE),release)") && scripts/test/live_upgrade.py "$$before" "$(or $(HOURHAND_BIN),target/release/hourhand)"
 

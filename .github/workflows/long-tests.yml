@@ -34,7 +34,7 @@ jobs:
         with:
           init-shell: none
       - run: make long-tests
-      - if: ${{ !cancelled() }}
+      - if: ${{ always() }}
         run: cat target/long-tests/results.md >>"$GITHUB_STEP_SUMMARY"
       - if: ${{ always() }}
         uses: actions/upload-artifact@v6

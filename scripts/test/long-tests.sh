@@ -7,8 +7,9 @@ cd "$(dirname "$0")/../.."
 logs=target/long-tests
 mkdir -p "$logs"
 
-table="| test | result | seconds |
-|---|---|---|"
+table=$logs/results.md
+printf '| test | result | seconds |\n|---|---|---|\n' >"$table"
+
 status=0
 for name in "$@"; do
     log=$logs/$name.log
@@ -24,9 +25,8 @@ for name in "$@"; do
     fi
     seconds=$(($(date +%s) - started))
 
-    table="$table
-| $name | $result | $seconds |"
+    echo "| $name | $result | $seconds |" >>"$table"
 done
 
-echo "$table" | tee "$logs/results.md"
+cat "$table"
 exit "$status"

@@ -158,7 +158,8 @@ fn calls(line: &str) -> Vec<Vec<String>> {
             "" | "|" | "&" | ";" | "(" | "exec" | "do" | "then" | "--" | "!" | "time"
         ) || before.contains('=')
     };
-    let words = words(line);
+    // The number of a redirected stream is no argument.
+    let words = words(&line.replace(" 2>", " >"));
     let mut found = Vec::new();
     for (at, word) in words.iter().enumerate() {
         let before = at.checked_sub(1).map_or("", |at| words[at].as_str());
