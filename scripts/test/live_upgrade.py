@@ -1,0 +1,373 @@
+#!/usr/bin/env python3
+"""Upgrades three runners on Redis under load, as docs/operate/upgrade.md describes. Each job must write once.
+
+Every job and step inserts a row into a table of PostgreSQL that has no unique key. The row names the version of its
+runner. The handlers, the tables, the receiver and the enqueuing command stay those of the old release.
+A failed test keeps its directory, with the logs.
+"""
+
+import argparse
+import base64
+import json
+import os
+import shutil
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Generator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPException
+from itertools import permutations
+from pathlib import Path
+from threading import Event
+from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "bench/peers"))
+
+from postgres import Postgres
+from processes import Failure, Process, Redis, free_port, run
+
+ROOT = Path(__file__).resolve().parents[2]
+RELEASE = "b9a36f1f"
+FIXTURES = ROOT / "tests/released" / RELEASE
+RUNNERS = ["a", "b", "c"]
+# The column `job` of a write begins with its sort of work.
+SORTS = ["cli", "api", "outbox", "rescheduled", "ordered", "webhook", "autocommit", "run", "child"]
+ROUND_PAUSE_S = 0.3
+WAKE_AFTER_ROUNDS = 6
+# Only ends a test that hangs.
+PATIENCE_S = 300
+
+SETTINGS = """
+[ceiling]
+env = ["HOURHAND_WEBHOOK_URL"]
+
+[secrets]
+webhook = { env = "HOURHAND_WEBHOOK_SECRET" }
+
+[databases.shop]
+url = { env = "SHOP_URL" }
+outbox = { kinds = ["credit", "saga"] }
+"""
+
+# The sleep keeps transactions open while a runner stops.
+SQL_HANDLER = "insert into writes (job, step) select :hourhand.job_id, 'sql' from pg_sleep(0.1);"
+HANDLER_FILES = {
+    "credit.sql": SQL_HANDLER,
+    "credit.toml": 'allow.sql.shop = "write"',
+    # No receipt hides a second attempt of this kind.
+    "autocommit.sql": SQL_HANDLER,
+    "autocommit.toml": 'allow.sql.shop = "autocommit"',
+    "saga.toml": 'allow = { sql.shop = "write", enqueue = ["app.label"] }',
+}
+
+TABLES = """
+create table writes (seq serial, job text, step text, version text default current_setting('application_name'));
+create table drains (version text default current_setting('application_name'));
+create function record_drain() returns trigger language plpgsql
+    as 'begin insert into drains default values; return null; end';
+create trigger record_drain after update of state on hourhand_outbox for each row execute function record_drain();
+"""
+
+Json = dict[str, Any]
+
+
+class Fleet:
+    """The servers, the receivers and the runners. A version is `old` or `new`."""
+
+    def __init__(self, binaries: dict[str, Path], directory: Path, stack: ExitStack) -> None:
+        self.binaries = binaries
+        self.directory = directory
+        self.stack = stack
+        self.redis = stack.enter_context(Redis(directory / "redis", {"auto-aof-rewrite-percentage": "100"}))
+        self.shop = stack.enter_context(Postgres())
+        self.secret = "whsec_" + base64.b64encode(os.urandom(32)).decode()
+        self.receiver_ports = {version: free_port() for version in binaries}
+        self.api_ports: dict[str, int] = {}
+        self.runners: dict[str, Process] = {}
+
+    def install(self) -> None:
+        self.shop.renew((FIXTURES / "tables/postgres.sql").read_text(), TABLES)
+        (self.directory / "hourhand.toml").write_text(SETTINGS)
+
+        handlers = self.directory / "handlers"
+        handlers.mkdir()
+        shutil.copy(FIXTURES / "handlers/app.toml", handlers)
+        shutil.copy(self.binaries["old"].parent / "guests/saga.wasm", handlers)
+        for name, text in HANDLER_FILES.items():
+            (handlers / name).write_text(text)
+
+    def environment(self, version: str, machine: str) -> dict[str, str]:
+        return {
+            "HOURHAND_STORE": self.redis.url,
+            "HOURHAND_CACHE_DIR": str(self.directory / machine / "cache"),
+            "HOURHAND_STATE_DIR": str(self.directory / machine / "state"),
+            "HOURHAND_WEBHOOK_URL": f"http://127.0.0.1:{self.receiver_ports[version]}",
+            "HOURHAND_WEBHOOK_SECRET": self.secret,
+            "SHOP_URL": f"{self.shop.url}?application_name={version}",
+        }
+
+    def start_receivers(self) -> None:
+        """Each version of the runners posts to its own process, so that the rows of webhooks name that version."""
+        package = self.directory / "package.zip"
+        run(["git", "archive", "--output", str(package), f"{RELEASE}:sdk/python"], ROOT)
+        tools = run(["scripts/build/languages.sh", "--tools", "pip"], ROOT).strip()
+        serve = [f"{tools}/bin/python", "-B", "-m", "hourhand.receiver", "live_upgrade_receiver:receiver"]
+
+        for version, port in self.receiver_ports.items():
+            command = [*serve, "--listen", f"127.0.0.1:{port}"]
+            env = self.environment(version, "application") | {"PYTHONPATH": str(package), "RUNNER_VERSION": version}
+            log = self.directory / f"receiver-{version}.log"
+            receiver = self.stack.enter_context(Process(command, log, ROOT / "scripts/test", env))
+            receiver.wait_for(f"127.0.0.1:{port}", PATIENCE_S)
+
+    def start_runner(self, name: str, version: str) -> None:
+        port = free_port()
+        # A lease that expires on a busy machine would rightly repeat a job without a receipt.
+        flags = ["--name", f"{name}-{version}", "--http", f"127.0.0.1:{port}", "--lease", "1m"]
+        command = [str(self.binaries[version]), "run", *flags]
+        log = self.directory / f"runner-{name}-{version}.log"
+        runner = Process(command, log, self.directory, self.environment(version, name))
+        self.runners[name] = self.stack.enter_context(runner)
+
+        self.wait_until(f"runner {name} is live and {version}", lambda: {f"{name}-{version}"} - self.live_runners())
+        self.api_ports[name] = port
+
+    def stop_runner(self, name: str) -> None:
+        del self.api_ports[name]
+        runner = self.runners.pop(name)
+        runner.end(PATIENCE_S)
+        expect_equal(f"exit code of runner {name}", runner.child.returncode, 0)
+
+    def live_runners(self) -> set[str]:
+        return {runner["runner"] for runner in self.command("old", "runner", "list")["items"] if runner["live"]}
+
+    def command(self, version: str, *arguments: str) -> Json:
+        command = [str(self.binaries[version]), *arguments, "--json"]
+        return json.loads(run(command, self.directory, self.environment(version, "operator")))
+
+    def job_ids(self, states: str) -> list[str]:
+        return [job["id"] for job in self.command("new", "job", "list", "--state", states)["items"]]
+
+    def rows(self, query: str) -> list[str]:
+        return self.shop.ask(query).splitlines()
+
+    def wait_until(self, goal: str, list_pending: Callable[[], Collection[str]]) -> None:
+        """Waits until nothing is pending."""
+        print(f"waiting until {goal}", flush=True)
+        give_up = time.monotonic() + PATIENCE_S
+        while pending := list_pending():
+            for runner in self.runners.values():
+                runner.check()
+            if time.monotonic() > give_up:
+                raise Failure(f"gave up waiting until {goal}; pending: {sorted(pending)}")
+            time.sleep(0.5)
+
+
+class Load:
+    """Enqueues jobs in numbered rounds, and lists the rows that they must write, as `JOB|STEP`."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        self.fleet = fleet
+        self.token = fleet.command("old", "token", "add", "load", "--role", "enqueue")["token"]
+        self.rounds = 0
+        self.parked_rounds: set[int] = set()
+        self.expected_writes: list[str] = []
+
+    @contextmanager
+    def running(self) -> Generator[None, None, None]:
+        stop = Event()
+        with ThreadPoolExecutor() as threads:
+            self.sender = threads.submit(self.send_rounds, stop)
+            try:
+                yield
+            finally:
+                stop.set()
+        self.sender.result()
+
+    def send_rounds(self, stop: Event) -> None:
+        while not stop.wait(ROUND_PAUSE_S):
+            self.enqueue_jobs(self.rounds)
+            self.park(self.rounds)
+
+            # Every third round stays parked until the upgrade is over.
+            earlier = self.rounds - WAKE_AFTER_ROUNDS
+            if earlier >= 0 and earlier % 3 != 0:
+                self.wake(earlier)
+            self.rounds += 1
+
+    def enqueue_jobs(self, number: int) -> None:
+        self.send_by_cli(
+            self.sql_job(f"cli-{number}"),
+            self.sql_job(f"autocommit-{number}", kind="autocommit"),
+            self.sql_job(f"ordered-{number}", ordering_key="account"),
+            self.webhook("app.label", f"webhook-{number}"),
+            self.webhook("app.repeat", f"repeat-{number}"),
+        )
+        self.send_by_api(self.sql_job(f"api-{number}"))
+        self.send_by_outbox(
+            ("enqueue", self.sql_job(f"outbox-{number}")),
+            ("enqueue", {"kind": "credit", "id": f"withdrawn-{number}"}),
+            ("cancel", {"id": f"withdrawn-{number}"}),
+        )
+
+    def park(self, number: int) -> None:
+        """Enqueues a run and two jobs that wait for `wake`."""
+        run_id = f"run-{number}"
+        children = [self.webhook("app.label", f"child-{number}-{index}") for index in range(2)]
+        steps = [
+            self.step(run_id, "parked"),
+            {"wait": "wake"},
+            self.step(run_id, "woken"),
+            {"wait": "early"},
+            {"call": "children", "children": children},
+            self.step(run_id, "ended"),
+        ]
+        self.send_by_api({"kind": "saga", "id": run_id, "payload": steps})
+        # One version may store this event, and the other read it.
+        self.send_by_api(event(number, "early"))
+
+        self.send_by_outbox(
+            ("enqueue", self.sql_job(f"rescheduled-{number}", delay="1d")),
+            ("enqueue", {"kind": "credit", "id": f"cancelled-{number}", "delay": "1d"}),
+        )
+        self.parked_rounds.add(number)
+
+    def wake(self, number: int) -> None:
+        self.send_by_outbox(
+            ("enqueue", event(number, "wake")),
+            ("reschedule", {"id": f"rescheduled-{number}", "delay": "0s"}),
+            ("cancel", {"id": f"cancelled-{number}"}),
+        )
+        self.parked_rounds.remove(number)
+
+    def sql_job(self, job_id: str, **settings: str) -> Json:
+        self.expected_writes.append(f"{job_id}|sql")
+        return {"kind": "credit", "id": job_id, **settings}
+
+    def webhook(self, kind: str, name: str) -> Json:
+        self.expected_writes.append(f"{name}|webhook")
+        return {"kind": kind, "payload": name}
+
+    def step(self, run_id: str, name: str) -> Json:
+        self.expected_writes.append(f"{run_id}|{name}")
+        return {"step": name, "sql": f"insert into writes (job, step) values ('{run_id}', '{name}')"}
+
+    def send_by_cli(self, *jobs: Json) -> None:
+        (self.fleet.directory / "jobs.json").write_text(json.dumps(jobs))
+        self.fleet.command("old", "enqueue", "--ndjson", "jobs.json")
+
+    def send_by_api(self, job: Json) -> None:
+        """Posts the job to every runner, so each version gets repeats of ids that the other has stored."""
+        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
+        statuses: list[int] = []
+        for port in list(self.fleet.api_ports.values()):
+            # One runner may be stopping.
+            with suppress(OSError, HTTPException), closing(HTTPConnection("127.0.0.1", port, PATIENCE_S)) as api:
+                api.request("POST", "/v1/jobs", json.dumps(job), headers)
+                statuses.append(api.getresponse().status)
+
+        if 200 not in statuses and 201 not in statuses:
+            raise Failure(f"no runner accepted {job}: {statuses}")
+
+    def send_by_outbox(self, *rows: tuple[str, Json]) -> None:
+        values = ", ".join(f"('{action}', '{json.dumps(job)}')" for action, job in rows)
+        self.fleet.shop.ask(f"insert into hourhand_outbox (action, job) values {values}")
+
+
+def event(number: int, name: str) -> Json:
+    return {"kind": "saga", "to": f"run-{number}", "event": name}
+
+
+def expect_equal(subject: str, actual: object, expected: object) -> None:
+    if actual != expected:
+        raise Failure(f"{subject}: expected {expected}, got {actual}")
+
+
+def wait_for_work(fleet: Fleet, load: Load, versions: list[str]) -> None:
+    """Waits until each version has done each sort of work from now on, and has woken a run of the other version."""
+    last_seq = fleet.shop.ask("select coalesce(max(seq), 0) from writes")
+    work_query = f"""
+        select version, split_part(job, '-', 1) from writes where seq > {last_seq}
+        union
+        select woken.version, 'run of ' || parked.version from writes parked join writes woken using (job)
+        where parked.step = 'parked' and woken.step = 'woken' and woken.seq > {last_seq}
+    """
+    expected = {f"{version}|{sort}" for version in versions for sort in SORTS}
+    expected |= {f"{waker}|run of {parker}" for waker, parker in permutations(versions, 2)}
+
+    def missing_work() -> set[str]:
+        # Raises the error that has stopped the load.
+        if load.sender.done():
+            load.sender.result()
+        return expected.difference(fleet.rows(work_query))
+
+    fleet.wait_until(f"{' and '.join(versions)} runners have done each sort of work", missing_work)
+
+
+def upgrade(fleet: Fleet, load: Load) -> None:
+    wait_for_work(fleet, load, ["old"])
+    run(["redis-cli", "-u", fleet.redis.url, "--rdb", "backup.rdb"], fleet.directory)
+
+    for name in RUNNERS:
+        fleet.stop_runner(name)
+        fleet.start_runner(name, "new")
+        fleet.command("new", "doctor", "--smoke")
+        wait_for_work(fleet, load, ["new"] if name == RUNNERS[-1] else ["old", "new"])
+
+
+def finish_jobs(fleet: Fleet, load: Load) -> None:
+    for number in sorted(load.parked_rounds):
+        load.wake(number)
+
+    fleet.wait_until("the outbox is drained", lambda: fleet.rows("select seq from hourhand_outbox where state = 0"))
+    expected = set(load.expected_writes)
+    fleet.wait_until("all jobs have written", lambda: expected.difference(fleet.rows("select job, step from writes")))
+    fleet.wait_until("all jobs have ended", lambda: fleet.job_ids("scheduled,ready,running,blocked"))
+
+
+def check_results(fleet: Fleet, load: Load) -> None:
+    writes = Counter(fleet.rows("select job, step from writes"))
+    expected = Counter(load.expected_writes)
+    expect_equal("surplus writes", list(writes - expected), [])
+
+    ordered = fleet.rows("select job from writes where job like 'ordered-%' order by seq")
+    expect_equal("jobs of the ordering key", ordered, [f"ordered-{number}" for number in range(load.rounds)])
+    expect_equal("dead letters", fleet.job_ids("dead"), [])
+    expect_equal("refused outbox rows", fleet.rows("select job, error from hourhand_outbox where state <> 1"), [])
+    expect_equal("versions that drained the outbox", set(fleet.rows("select version from drains")), {"old", "new"})
+    expect_equal("the doctor's problems", fleet.command("new", "doctor", "--smoke")["problems"], [])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("old_binary", type=Path, help="with the directory `guests` of its release beside it")
+    parser.add_argument("new_binary", type=Path)
+    arguments = parser.parse_args()
+    binaries = {"old": arguments.old_binary.resolve(), "new": arguments.new_binary.resolve()}
+    directory = Path(tempfile.mkdtemp(prefix="hourhand-live-upgrade-"))
+
+    try:
+        with ExitStack() as stack:
+            fleet = Fleet(binaries, directory, stack)
+            fleet.install()
+            fleet.start_receivers()
+            for name in RUNNERS:
+                fleet.start_runner(name, "old")
+
+            load = Load(fleet)
+            with load.running():
+                upgrade(fleet, load)
+            finish_jobs(fleet, load)
+            check_results(fleet, load)
+    except Failure as failure:
+        sys.exit(f"error: {failure}\nThe logs are in {directory}")
+
+    shutil.rmtree(directory)
+    print(f"passed: each of {len(load.expected_writes)} jobs and steps wrote once")
+
+
+if __name__ == "__main__":
+    main()
