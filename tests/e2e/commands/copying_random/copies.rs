@@ -110,7 +110,7 @@ impl World {
             self.hits.add(Rule::IdIsRemembered, What::Job);
         }
         for key in KEYS {
-            order::check_merged_line(key, &source, &before, &after);
+            order::check_merged_line(key, &source, &before, &after, &self.copied_jobs);
             let mut disputed = merge
                 .disputed
                 .iter()
@@ -122,6 +122,7 @@ impl World {
                 self.hits.add(Rule::OrderOfKey, What::Job);
             }
         }
+        self.copied_jobs.extend(source.jobs.keys());
         self.last_copy = merge.done(&after);
         true
     }

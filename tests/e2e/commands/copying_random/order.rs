@@ -36,7 +36,13 @@ pub fn check_same_line(key: &str, source: &Contents, after: &Contents) -> bool {
 }
 
 /// Checks any key. Only a waiting job blocks others. Of the jobs with one due time, those that were there keep their order, and the new ones follow in theirs.
-pub fn check_merged_line(key: &str, source: &Contents, before: &Contents, after: &Contents) {
+pub fn check_merged_line(
+    key: &str,
+    source: &Contents,
+    before: &Contents,
+    after: &Contents,
+    copied_earlier: &BTreeSet<u64>,
+) {
     for (serial, job) in line(after, key) {
         let by = job
             .view
@@ -57,6 +63,8 @@ pub fn check_merged_line(key: &str, source: &Contents, before: &Contents, after:
         let (is_new, position) = match before.jobs.get(&serial) {
             Some(old) if old.is_like(job) => (false, old.position),
             Some(_) => return None,
+            // A job that comes back is not new: it may be older than those that stayed.
+            None if copied_earlier.contains(&serial) => return None,
             None => (true, source.jobs[&serial].position),
         };
         Some((job.view.due_ms, is_new, position, serial))

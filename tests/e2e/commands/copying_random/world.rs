@@ -36,6 +36,8 @@ pub struct World {
     pub batch: u64,
     pub ledger: Ledger,
     pub last_copy: LastCopy,
+    /// The serial numbers of the jobs that the source of any copy had.
+    pub copied_jobs: BTreeSet<u64>,
     /// The ordering keys whose jobs may have another order in each store.
     pub mixed_keys: BTreeSet<&'static str>,
     pub hits: Hits,
@@ -72,6 +74,7 @@ pub fn play(seed: u64) -> Hits {
             batch: 0,
             ledger: Ledger::default(),
             last_copy: LastCopy::default(),
+            copied_jobs: BTreeSet::new(),
             mixed_keys: BTreeSet::new(),
             hits: Hits::default(),
             diary: vec![title],
