@@ -104,7 +104,16 @@ impl Model {
             dead_dropped_total: totals.dropped.0,
         };
         // A job does not wait before its enqueue, even if its due time is earlier.
-        let since_ms = |key: &Key| Some(self.jobs[key].enqueued.lo.max(*starts.get(key)?));
+        let since_ms = |key: &Key| {
+            let start_ms = *starts.get(key)?;
+            let enqueued_ms = self.jobs[key].enqueued.lo;
+            let clock_was_set_back = enqueued_ms > now_ms;
+            Some(if clock_was_set_back {
+                start_ms
+            } else {
+                start_ms.max(enqueued_ms)
+            })
+        };
         let late = starts
             .keys()
             .filter(|key| key.0 == *queue && since_ms(key).is_some_and(|ms| ms + 1_000 <= now_ms));
