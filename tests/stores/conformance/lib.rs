@@ -61,6 +61,7 @@ macro_rules! conformance {
             work::claim:
                 jobs_of_one_millisecond_are_claimed_in_the_order_of_their_enqueue
                 a_claim_removes_exactly_what_it_returns
+                claim_takes_the_earliest_due_job_first
                 nothing_is_claimed_before_its_due_time
                 prefetch_claims_only_jobs_due_within_the_look_ahead
                 priorities_are_strict_over_all_lanes
@@ -88,6 +89,7 @@ macro_rules! conformance {
                 a_snooze_and_a_release_use_no_attempt
                 a_release_keeps_the_due_time
                 a_retry_waits_its_delay
+                a_job_cancelled_while_it_runs_is_not_retried
                 the_record_tells_the_last_run
                 messages_of_any_kind_survive
                 history_keeps_the_first_ten_and_the_last_forty
@@ -151,6 +153,7 @@ macro_rules! conformance {
                 progress_of_an_older_attempt_is_not_shown
                 progress_of_an_earlier_run_of_the_attempt_is_not_shown
                 progress_goes_with_its_job
+                requeue_deletes_the_stored_progress
                 a_copy_brings_progress;
             work::heartbeat:
                 a_heartbeat_shows_every_session
@@ -158,6 +161,7 @@ macro_rules! conformance {
                 a_session_is_known_by_its_leases_alone;
             work::reclaim:
                 every_lease_is_listed
+                leases_and_lanes_of_another_namespace_are_not_listed
                 a_crash_uses_an_attempt_and_keeps_the_place
                 late_settle_counts_if_the_job_was_not_reclaimed
                 a_session_that_is_back_keeps_its_jobs
@@ -188,7 +192,9 @@ macro_rules! conformance {
                 a_full_batch_of_offers_is_one_step;
             work::expiry:
                 a_job_that_has_started_keeps_its_id_until_a_runner_ends_it_as_expired
-                a_cancelled_job_keeps_its_id_beyond_its_deadline;
+                a_cancelled_job_keeps_its_id_beyond_its_deadline
+                a_job_that_never_started_frees_its_id_at_its_deadline
+                debounce_beyond_the_deadline_is_a_conflict;
             work::outbox_rows:
                 the_last_job_of_a_batch_waits_for_a_busy_row
                 a_lost_row_takes_its_id_from_a_finished_job
@@ -258,7 +264,9 @@ macro_rules! conformance {
                 jobs_of_an_ordering_key_run_one_at_a_time_in_order
                 a_job_that_has_run_keeps_its_ordering_key_until_its_end
                 a_job_that_never_ran_holds_no_key
+                a_replaced_retry_keeps_its_ordering_key
                 a_dead_letter_lets_the_next_job_go_or_keeps_the_key
+                a_completion_frees_a_key_that_a_dead_letter_would_keep
                 a_crash_keeps_the_key_and_frees_the_place
                 a_job_that_comes_while_another_runs_waits
                 limits_of_a_key_hold_for_each_key
@@ -304,7 +312,10 @@ macro_rules! conformance {
                 many_keys_hide_no_held_key_and_no_long_backlog;
             operate::id_until:
                 a_job_says_how_long_its_id_is_taken
-                debounce_postpones_a_job_only_until_at_latest;
+                debounce_postpones_a_job_only_until_at_latest
+                debounce_keeps_the_due_time_of_a_job_that_stays_due
+                a_job_waits_for_an_earlier_job_of_its_id
+                cancel_also_ends_the_earlier_jobs_of_an_id;
             random_keys:
                 random_steps_exceed_no_limit_and_leave_nothing;
             records::minutes:
@@ -317,6 +328,7 @@ macro_rules! conformance {
                 a_paused_queue_is_left_alone
                 pause_recalls_prefetched_jobs
                 purge_deletes_only_waiting_jobs
+                purge_deletes_suspected_poison_pills
                 purge_recalls_prefetched_jobs
                 stepwise_purge_spares_jobs_enqueued_after_its_first_step;
             operate::removal:
@@ -331,6 +343,7 @@ macro_rules! conformance {
                 the_memory_of_ids_is_that_of_the_store;
             operate::list:
                 every_job_is_listed_once_whatever_the_page
+                pages_miss_no_job_that_ended_in_the_same_millisecond
                 filters_exclude_nonmatching_jobs
                 waiting_jobs_are_listed_by_due_time_and_finished_ones_newest_first
                 a_listing_misses_nothing_that_stays

@@ -16,7 +16,7 @@ use redis::Commands;
 use crate::record::{OPTIONS, damage_record};
 use conformance::fixture::*;
 use conformance::fixtures::redis::{RedisFixture, key};
-use conformance::work::commit::{committing, parent};
+use conformance::work::commit::{children, committing, parent};
 
 /// Calls of scripts and reads of whole sets until now.
 fn calls(fixture: &RedisFixture) -> u64 {
@@ -916,4 +916,23 @@ async fn journals_that_an_earlier_version_wrote_are_removed_by_one_prune_after_t
     store.prune().await.expect("pruned");
     let left: usize = client.hlen(&all).expect("a count");
     assert_eq!(left, stay.len());
+}
+
+/// Early versions requeue jobs without listing their lane.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_child_lists_an_unlisted_lane_that_has_jobs() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    enqueue_one(store, &job("child")).await;
+    let (hand, claimed) = parent(store, "p").await;
+    let mut client = fixture.client();
+    let removed: u32 = client.srem(key("lanes"), "child:child").expect("removed");
+    assert_eq!(removed, 1);
+
+    let effects = children(&[job_with_id("child", "x")]);
+    hand.settle_all(&[committing(&claimed, effects)]).await;
+    let is_listed: bool = client
+        .sismember(key("lanes"), "child:child")
+        .expect("an answer");
+    assert!(is_listed);
 }

@@ -308,6 +308,7 @@ pub async fn delete_spares_running_jobs<B: Fixture>(fixture: B) {
         ),
         (0, 0, 0, 0, 0)
     );
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
 pub async fn operator_actions_recall_a_prefetched_job_and_cancel_wins<B: Fixture>(fixture: B) {

@@ -1,6 +1,6 @@
 //! How long a job keeps others from having its id, and how long it can be put off.
 
-use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, NewJob, OnConflict};
+use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict};
 use hourhand_store::{EnqueueDisposition, JobChange};
 
 use crate::fixture::*;
@@ -123,4 +123,53 @@ pub async fn debounce_postpones_a_job_only_until_at_latest<B: Fixture>(fixture: 
         );
         store.delete(&[job_ref(kind, "7")]).await.expect("deleted");
     }
+}
+
+pub async fn debounce_keeps_the_due_time_of_a_job_that_stays_due<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let overdue = NewJob {
+        due: DueTime::At(10_000),
+        ..job_with_id("a", "7")
+    };
+    enqueue_one(store, &overdue).await;
+
+    for on_conflict in [OnConflict::Reschedule, OnConflict::Replace] {
+        let due_now = NewJob {
+            on_conflict,
+            ..job_with_id("a", "7")
+        };
+        enqueue_one(store, &due_now).await;
+        assert_eq!(view(store, &id("7")).await.due_ms, 10_000);
+    }
+}
+
+/// Leaves two jobs with the id 7: the earlier one waits for its retry, and the later one is due.
+async fn enqueue_behind_a_retry(hand: &mut Hand<'_>) {
+    let job = job_with_id("a", "7").id_until(IdReservation::Started);
+    enqueue_one(hand.store, &job).await;
+    let earlier = hand.claim_one("a").await;
+
+    enqueue_one(hand.store, &job).await;
+    hand.settle(&earlier, retry(SOON_MS)).await;
+    assert_eq!(state(hand.store, &id("7")).await, JobState::Ready);
+}
+
+pub async fn a_job_waits_for_an_earlier_job_of_its_id<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    enqueue_behind_a_retry(&mut hand).await;
+
+    assert_eq!(hand.claim(&["a"], 10).await, []);
+}
+
+pub async fn cancel_also_ends_the_earlier_jobs_of_an_id<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    enqueue_behind_a_retry(&mut hand).await;
+
+    store
+        .cancel(&[job_ref("a", "7")], KEEP)
+        .await
+        .expect("cancelled");
+    assert_eq!(tally(store, "a").await, [(JobState::Cancelled, 2)].into());
 }

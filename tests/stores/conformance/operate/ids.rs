@@ -164,6 +164,9 @@ pub async fn a_job_whose_id_a_newer_one_has_is_found_by_its_record<B: Fixture>(f
         (Conflict, JobState::Dead)
     );
 
+    let other_id = id(&format!("y~{}", old.lease.record));
+    assert_eq!(store.find(None, &other_id).await, Ok(vec![]));
+
     // Verbs reach the named job, and never the newer one.
     assert_eq!(
         store.requeue(&[job_ref("a", &named)]).await,

@@ -484,3 +484,17 @@ pub async fn hundreds_of_lanes_are_counted_and_listed<B: Fixture>(fixture: B) {
     assert_eq!(listed.len(), 400);
     assert_eq!(store.find(None, &id("399")).await.expect("find").len(), 1);
 }
+
+pub async fn pages_miss_no_job_that_ended_in_the_same_millisecond<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    enqueue_all(store, &vec![job("a"); 5]).await;
+    let mut hand = Hand::new(store, "s");
+    let running = hand.claim(&["a"], 5).await;
+    let completions: Vec<Settlement> = running
+        .iter()
+        .map(|job| settlement(job, completed(b"")))
+        .collect();
+    hand.settle_all(&completions).await;
+
+    assert_eq!(ids(store, &query(2)).await.len(), 5);
+}

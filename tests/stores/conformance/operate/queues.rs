@@ -6,6 +6,7 @@ use hourhand_store::{EnqueueDisposition, Settlement};
 
 use crate::fixture::*;
 use crate::operate::change::one_in_each_state;
+use crate::work::reclaim::reclaim_all;
 
 pub async fn a_paused_queue_is_left_alone<B: Fixture>(fixture: B) {
     let store = fixture.store();
@@ -135,6 +136,7 @@ pub async fn purge_deletes_only_waiting_jobs<B: Fixture>(fixture: B) {
         "the id of a job that never finished is free"
     );
     drop(hand);
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
 pub async fn purge_recalls_prefetched_jobs<B: Fixture>(fixture: B) {
@@ -200,4 +202,17 @@ pub async fn stepwise_purge_spares_jobs_enqueued_after_its_first_step<B: Fixture
     assert_eq!(purged, 1_200);
     assert_eq!(tally(store, "a").await, [(JobState::Ready, 700)].into());
     assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
+pub async fn purge_deletes_suspected_poison_pills<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let suspect = enqueue_one(store, &job("a")).await;
+    let mut hand = Hand::new(store, "s");
+    for _ in 0..2 {
+        hand.claim_one("a").await;
+        assert_eq!(reclaim_all(store).await.ready, 1);
+    }
+
+    store.purge(&name("a")).await.expect("purged");
+    assert_eq!(store.find(None, &suspect).await, Ok(vec![]));
 }

@@ -39,7 +39,7 @@ async fn since(store: &dyn Store, minute: u64) -> Vec<KindMinuteCounts> {
 }
 
 /// Whether a text is anywhere in the store.
-async fn holds<B: Fixture>(fixture: &B, text: &str) -> bool {
+pub(crate) async fn holds<B: Fixture>(fixture: &B, text: &str) -> bool {
     let contents = String::from_utf8_lossy(&fixture.contents().await).into_owned();
     // SQLite's texts are shown as lists of bytes.
     let bytes = format!("{:?}", text.as_bytes());

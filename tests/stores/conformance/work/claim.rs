@@ -575,3 +575,17 @@ pub async fn sixty_four_lanes_fit_one_claim<B: Fixture>(fixture: B) {
     let first: HashSet<&str> = claimed[..64].iter().map(|c| c.job.kind.as_str()).collect();
     assert_eq!(first.len(), 64, "each lane has its turn before any has two");
 }
+
+pub async fn claim_takes_the_earliest_due_job_first<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let jobs = [30_000, 10_000, 20_000].map(|ms| NewJob {
+        due: DueTime::At(ms),
+        ..job("a")
+    });
+    enqueue_all(store, &jobs).await;
+
+    let mut hand = Hand::new(store, "s");
+    for due_ms in [10_000, 20_000, 30_000] {
+        assert_eq!(hand.claim_one("a").await.due_ms, due_ms);
+    }
+}

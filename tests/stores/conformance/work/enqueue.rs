@@ -596,6 +596,7 @@ pub async fn replace_takes_the_place_of_a_job_that_waits<B: Fixture>(fixture: B)
         (EnqueueDisposition::Created, JobState::Ready),
         "there is nothing to replace"
     );
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
 pub async fn a_replaced_retry_starts_clean<B: Fixture>(fixture: B) {

@@ -1,7 +1,7 @@
 //! An id is free when its job has really expired, and not when a time has passed.
 
 use hourhand_core::job::facts::META_DEADLINE;
-use hourhand_core::job::{JobState, NewJob};
+use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{ClaimedJob, EnqueueDisposition, IdRetention, Settlement, Store};
 
@@ -72,4 +72,31 @@ pub async fn a_cancelled_job_keeps_its_id_beyond_its_deadline<B: Fixture>(fixtur
 
     hand.settle(&running, Outcome::Cancelled).await;
     assert_eq!(repeat(store, &running).await, EnqueueDisposition::Kept);
+}
+
+pub async fn a_job_that_never_started_frees_its_id_at_its_deadline<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut job = job_with_id("a", "x");
+    job.meta.push((META_DEADLINE.to_owned(), "20".to_owned()));
+    enqueue_one(store, &job).await;
+    pass(store, 21).await;
+
+    let replies = store.enqueue(&[job]).await.expect("an answer");
+    assert_eq!(replies[0].disposition, EnqueueDisposition::Created);
+}
+
+pub async fn debounce_beyond_the_deadline_is_a_conflict<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut job = job_with_id("a", "x");
+    job.meta
+        .push((META_DEADLINE.to_owned(), SOON_MS.to_string()));
+    enqueue_one(store, &job).await;
+
+    let too_late = NewJob {
+        due: DueTime::In(2 * SOON_MS),
+        on_conflict: OnConflict::Reschedule,
+        ..job_with_id("a", "x")
+    };
+    let replies = store.enqueue(&[too_late]).await.expect("an answer");
+    assert_eq!(replies[0].disposition, EnqueueDisposition::Conflict);
 }

@@ -833,3 +833,33 @@ pub async fn reserved_metadata_names_in_a_payload_have_no_effect<B: Fixture>(fix
     }
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
+
+pub async fn a_replaced_retry_keeps_its_ordering_key<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    enqueue_all(store, &[ordered("a", "one", "7"), ordered("a", "two", "7")]).await;
+    let mut hand = Hand::new(store, "s");
+    let one = hand.claim_one("a").await;
+    hand.settle(&one, retry(SOON_MS)).await;
+
+    let replacement = NewJob {
+        due: DueTime::In(SOON_MS),
+        on_conflict: OnConflict::Replace,
+        ..ordered("a", "one", "7")
+    };
+    enqueue_one(store, &replacement).await;
+    assert_eq!(hand.claim(&["a"], 10).await, []);
+}
+
+pub async fn a_completion_frees_a_key_that_a_dead_letter_would_keep<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let limits = FleetLimits {
+        dead_keeps_key: true,
+        ..FleetLimits::default()
+    };
+    enqueue_all(store, &[ordered("a", "one", "7"), ordered("a", "two", "7")]).await;
+    let mut hand = Hand::new(store, "s");
+    let one = claim_with(&mut hand, "a", limits).await.remove(0);
+
+    hand.complete(&one).await;
+    assert_eq!(ids(&claim_with(&mut hand, "a", limits).await), ["two"]);
+}

@@ -7,6 +7,7 @@ use hourhand_store::{ClaimedJob, LogWrite, SettleReply, Store, StoreError};
 
 use crate::fixture::*;
 use crate::maintain::copy::copy;
+use crate::records::minutes::holds;
 
 fn says(job: &ClaimedJob, percent: u8, message: &str) -> LogWrite {
     let progress = Some(JobProgress {
@@ -309,4 +310,17 @@ pub async fn a_copy_brings_progress<B: Fixture>(fixture: B) {
         "the next attempt has said nothing"
     );
     assert_eq!(to.doctor(false).await, Ok(vec![]));
+}
+
+pub async fn requeue_deletes_the_stored_progress<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    enqueue_one(store, &job_with_id("a", "x")).await;
+    let mut hand = Hand::new(store, "s");
+    let claimed = hand.claim_one("a").await;
+    tell(store, &claimed, 50, "half of the rows").await;
+    hand.settle(&claimed, dead()).await;
+    assert!(holds(&fixture, "half of the rows").await);
+
+    store.requeue(&[job_ref("a", "x")]).await.expect("requeued");
+    assert!(!holds(&fixture, "half of the rows").await);
 }

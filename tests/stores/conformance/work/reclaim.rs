@@ -513,3 +513,14 @@ pub async fn a_dead_letter_of_a_lost_runner_follows_retention<B: Fixture>(fixtur
     );
     assert_eq!(store.find(None, &id).await, Ok(vec![]));
 }
+
+pub async fn leases_and_lanes_of_another_namespace_are_not_listed<B: Fixture>(fixture: B) {
+    let ours = fixture.open("ours").await;
+    let theirs = fixture.open("theirs").await;
+    enqueue_one(&ours, &job("a")).await;
+    enqueue_one(&theirs, &job("b")).await;
+    Hand::new(&theirs, "s").claim_one("b").await;
+
+    assert_eq!(leases(&ours).await, []);
+    assert_eq!(ours.lanes().await.expect("lanes"), [lane("a")]);
+}

@@ -623,6 +623,7 @@ pub async fn a_deleted_job_leaves_nothing_to_count<B: Fixture>(fixture: B) {
         EnqueueDisposition::Created,
         "the id of a job that never finished is free"
     );
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
 /// Jobs can keep their ids for different times. The stores may write these in several steps.

@@ -633,3 +633,17 @@ pub async fn logs_need_the_lease_and_belong_to_their_attempt<B: Fixture>(fixture
         "nothing is left of the deleted one"
     );
 }
+
+pub async fn a_job_cancelled_while_it_runs_is_not_retried<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    enqueue_one(store, &job_with_id("a", "x")).await;
+    let mut hand = Hand::new(store, "s");
+    let running = hand.claim_one("a").await;
+
+    store
+        .cancel(&[job_ref("a", "x")], KEEP)
+        .await
+        .expect("requested");
+    hand.settle(&running, retry(0)).await;
+    assert_eq!(state(store, &id("x")).await, JobState::Cancelled);
+}
