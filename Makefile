@@ -139,7 +139,7 @@ live-upgrade: setup ## a fleet of the last release, upgraded runner by runner un
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@before=$$(scripts/bench/earlier.sh "$(or $(BEFORE),release)") && scripts/test/live_upgrade.py "$$before" "$(or $(HOURHAND_BIN),target/release/hourhand)"
 
-mutants: setup guests ## deliberate faults in the stores: the conformance suite must notice each
+mutants: setup guests ## deliberate faults in the stores: the conformance suite must notice each (some three minutes)
 	python3 tests/mutants/run.py
 
 mutants-crossings: setup guests ## deliberate faults where features meet: the random test of whole runners must notice each (some ten minutes)
