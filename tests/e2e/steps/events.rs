@@ -30,6 +30,8 @@ fn send(sagas: &Sagas, line: &str) -> Value {
 
 fn events_with_ids_are_read_once_in_order_on_two_runners(store: StoreKind) {
     let sagas = Sagas::new(store);
+    // At full size, the list of events has over 4 KiB.
+    sagas.manifest("retention.results = true");
     let _runners = [sagas.here.runner(&[]), sagas.here.runner(&[])];
     let count = small_or_full(20, 300);
     sagas.enqueue(&[saga(
