@@ -33,7 +33,9 @@ local arrived, record_max = tonumber(meta[1] or '0'), tonumber(meta[2] or '0')
 if arrived < tonumber(must_have_arrived) then
   return { err = 'HOURHAND_GAP earlier jobs of the outbox were lost here, and must come first' }
 end
-local sequence, taken, skipped = sequence_read(), {}, {}
+local sequence, skipped = sequence_read(), {}
+-- By `queue/id`: the jobs that this call has staged.
+local taken = {}
 -- Foreign data must show before the first write.
 redis.call('SCARD', KEY.lanes)
 
@@ -45,7 +47,7 @@ local function create(job, record, more, field)
   hset(KEY.jobs, rid, record)
   record_max = math.max(record_max, #record)
   if field then
-    taken[field] = true
+    taken[field] = { rid = rid, record = record }
     hset(KEY.ids, field, rid)
     if string.find(job.id, '^[1-9]%d*%-%w%w%w%w%w$') then
       hset(KEY.meta, 'lookalikes', '1')
@@ -82,9 +84,10 @@ local function arrive(letter, more, record, is_taken)
   local job = record_parse('', record)
   local field = job.queue .. '/' .. job.id
   local owner = owner_here(job, field)
+  local staged = taken[field] or {}
   local event_takes, event_follows = false, false
-  if owner and not taken[field] then
-    event_takes, event_follows = event_takes_id(record, owner.rid and redis.call('HGET', KEY.jobs, owner.rid))
+  if owner then
+    event_takes, event_follows = event_takes_id(record, staged.record or owner.rid and redis.call('HGET', KEY.jobs, owner.rid))
   end
 
   if letter == 'm' or letter == 'l' then
@@ -97,7 +100,8 @@ local function arrive(letter, more, record, is_taken)
   elseif is_taken or owner and not event_takes and not (owner.state and letter == 'c') then
     skipped[#skipped + 1] = field
   else
-    local earlier = (event_follows or not event_takes) and follows(stored(redis.call('HGET', KEY.ids, field) or ''))
+    local holder = staged.rid or redis.call('HGET', KEY.ids, field) or ''
+    local earlier = (event_follows or not event_takes) and follows(stored(holder, staged.record))
     create(job, record_with(record, 'hourhand.follows', earlier), more, field)
     hincr(KEY.totals, job.queue .. ':enqueued', 1)
   end
