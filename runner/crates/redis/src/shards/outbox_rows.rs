@@ -20,7 +20,11 @@ impl ApplyOutboxRows for ClusterStore {
     async fn apply_rows(&self, batch: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, StoreError> {
         batch.check()?;
 
-        let mut answers = vec![None; batch.rows.len()];
+        // A shard knows only the results that it has recorded, and the row's id may be in another shard by now.
+        let rows: Vec<OutboxRowId> = batch.rows.iter().map(|command| command.row).collect();
+        let recorded = self.row_results(&batch.database, &rows).await?;
+        let mut answers = recorded_answers(batch, &recorded);
+
         for attempt in 0..PLACEMENT_TRIES {
             let is_retry = attempt > 0;
             self.apply_unanswered(batch, &mut answers, is_retry).await?;
@@ -51,6 +55,29 @@ impl ApplyOutboxRows for ClusterStore {
             .await
             .map(drop)
     }
+}
+
+/// The answer of each row that must not apply again. A cancel or a reschedule may, after a new row of its job.
+fn recorded_answers(
+    batch: &OutboxRowBatch,
+    recorded: &HashMap<OutboxRowId, OutboxRowResult>,
+) -> Vec<Option<OutboxRowReply>> {
+    let mut jobs_with_new_row = HashSet::new();
+    let mut answers = Vec::new();
+    for command in &batch.rows {
+        let job = command.action.queue_and_id();
+        let is_enqueue = matches!(command.action, OutboxRowAction::Enqueue(..));
+        let may_apply_again = !is_enqueue && jobs_with_new_row.contains(&job);
+
+        match recorded.get(&command.row) {
+            Some(result) if !may_apply_again => answers.push(Some(OutboxRowReply::Result(*result))),
+            _ => {
+                jobs_with_new_row.insert(job);
+                answers.push(None);
+            }
+        }
+    }
+    answers
 }
 
 impl ClusterStore {
