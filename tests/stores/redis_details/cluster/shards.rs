@@ -557,3 +557,37 @@ async fn a_child_whose_id_is_reserved_in_its_own_shard_arrives_in_shard_0() {
         .await;
     assert_eq!(waiting(store).await, (vec![1, 0, 0], 0));
 }
+
+#[tokio::test]
+async fn the_repeat_of_an_event_waits_behind_it_in_shard_0() {
+    let fixture = Three::start().await;
+    let store = connect(&fixture.cluster, NAMESPACE, RedisOptions::default());
+    let event_and_repeat = |run: &str| {
+        ["first", "second"].map(|payload| {
+            let job = NewJob {
+                payload: payload.into(),
+                ..NewJob::new(name("a"))
+            };
+            job.into_event(&id(run), "paid").expect("an event")
+        })
+    };
+
+    store
+        .enqueue(&event_and_repeat("direct"))
+        .await
+        .expect("answers");
+
+    let mut hand = Hand::new(&store, "s");
+    enqueue_one(&store, &job("b")).await;
+    let sender = hand.claim_one("b").await;
+    hand.settle_all(&[committing(&sender, children(&event_and_repeat("relayed")))])
+        .await;
+
+    assert_eq!(waiting(&store).await, (vec![4, 0, 0], 0));
+    for holder in ["direct@paid", "relayed@paid"] {
+        let repeat = view(&store, &id(holder)).await.job;
+        assert_eq!(repeat.payload, "second");
+        assert_eq!(repeat.follows().count(), 1);
+    }
+    assert_sound(&fixture).await;
+}

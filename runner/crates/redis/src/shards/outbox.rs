@@ -95,6 +95,7 @@ impl ShardOutboxEntry {
             queue: &self.job.queue,
             id: is_new.then_some(&self.job.id),
             has_gate: self.has_gate() || !is_new,
+            is_event: self.job.event().is_some(),
             takes_id: self.letter == NEW_JOB_TAKING_ID,
             relayed: Some(ShardOutboxEntryRef {
                 from,

@@ -244,6 +244,7 @@ fn shard_routing(action: &OutboxRowAction) -> JobShardRoutingFields<'_> {
         queue,
         id,
         has_gate: false,
+        is_event: false,
         takes_id: false,
         relayed: None,
     }

@@ -37,6 +37,8 @@ pub(super) struct JobShardRoutingFields<'a> {
     pub(super) id: Option<&'a JobId>,
     /// Whether it has a key or a batch, and so must be in shard 0.
     pub(super) has_gate: bool,
+    /// An event runs in shard 0. It waits there too, because a move would let its repeat overtake it.
+    pub(super) is_event: bool,
     /// Whether the job may take over the id of a finished job. Without a gate, it does so
     /// atomically, in the finished job's shard.
     pub(super) takes_id: bool,
@@ -84,6 +86,7 @@ impl<'a> From<&'a NewJob> for JobShardRoutingFields<'a> {
             queue: &job.queue,
             id: job.id.as_ref(),
             has_gate: needs_gates(job),
+            is_event: job.facts().event_name().is_some(),
             takes_id: matches!(
                 job.on_conflict,
                 OnConflict::Replace | OnConflict::Reschedule
@@ -215,7 +218,10 @@ impl ClusterStore {
 
         let (jobs, job_indexes) = deduplicate(jobs);
         let random = getrandom::u64().unwrap_or(0);
-        let mut needs_home: Vec<bool> = jobs.iter().map(|job| job.has_gate).collect();
+        let mut needs_home: Vec<bool> = jobs
+            .iter()
+            .map(|job| job.has_gate || job.is_event)
+            .collect();
 
         loop {
             let map = self.cached_map();
@@ -445,6 +451,7 @@ fn deduplicate<'a>(
 
         let entry = &mut merged[index];
         entry.has_gate |= job.has_gate;
+        entry.is_event |= job.is_event;
         entry.takes_id |= job.takes_id;
         entry.relayed = entry.relayed.max(job.relayed);
         indexes.push(index);
