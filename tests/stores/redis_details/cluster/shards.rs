@@ -591,3 +591,14 @@ async fn the_repeat_of_an_event_waits_behind_it_in_shard_0() {
     }
     assert_sound(&fixture).await;
 }
+
+#[tokio::test]
+async fn the_first_job_gives_the_store_the_id_by_which_a_copy_recognises_its_backup() {
+    let fixture = Three::start().await;
+    let store = connect(&fixture.cluster, "other", RedisOptions::default());
+
+    enqueue_one(&store, &job("a")).await;
+
+    let source = store.export_source().await.expect("a source");
+    assert_eq!(source.name, Some(store.identity().await.expect("an id")));
+}

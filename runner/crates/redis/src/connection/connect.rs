@@ -117,7 +117,8 @@ pub(crate) async fn connect_to_primary(
     let logged_in = log_in(server, label, connect_traffic, &commands).await?;
 
     check_probe_replies(&logged_in, keys, label, mode)?;
-    if mode == ServerMode::Standalone {
+    // A cluster has only database 0, but its store gets an id together with that number.
+    if keys.is_home_shard() {
         let database_reply = &logged_in.replies[PROBE_COUNT - 1];
         database::check(database_reply, server, keys, label, connect_traffic).await?;
     }

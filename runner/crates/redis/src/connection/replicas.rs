@@ -74,13 +74,22 @@ impl RedisStore {
         reply_key: &mut String,
         size: SingleOrBulkEnqueue,
     ) -> Result<Value, StoreError> {
+        let reply = self.run_guarded(call, reply_key, size).await?;
+        // Nil means that nothing was written.
+        if reply != Value::Nil {
+            self.connection.store_database_number().await;
+        }
+        Ok(reply)
+    }
+
+    async fn run_guarded(
+        &self,
+        call: IdempotentScriptCall<'_>,
+        reply_key: &mut String,
+        size: SingleOrBulkEnqueue,
+    ) -> Result<Value, StoreError> {
         let Some(guard) = &self.guard else {
-            let reply = self.run_and_wait(call, reply_key, size).await?;
-            // Nil means that nothing was written.
-            if reply != Value::Nil {
-                self.connection.store_database_number().await;
-            }
-            return Ok(reply);
+            return self.run_and_wait(call, reply_key, size).await;
         };
 
         let [meta, reserved] = ShardWritePreconditions::keys(&self.keys);

@@ -181,6 +181,11 @@ impl RedisKeyNames {
         }
     }
 
+    /// Whether these are the keys of shard 0, or of a store without shards.
+    pub(crate) fn is_home_shard(&self) -> bool {
+        matches!(self.shard, None | Some(0))
+    }
+
     /// The namespace, which the keys begin with.
     pub(crate) fn namespace(&self) -> &Name {
         &self.namespace
