@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::versions::marked;
 use hourhand_harness::scenario::dice::{Dice, soaked};
@@ -23,6 +23,7 @@ on_both_stores! {
 
 on_one_store! {
     Redis:
+        rollbacks_go_through_promotions_back_to_the_file
         random_rollouts_from_directories_match_the_model;
 }
 
@@ -362,8 +363,8 @@ fn has_not_reached_all(answers: &[Value]) -> bool {
         .is_some_and(|lines| !lines.is_empty())
 }
 
-fn happens(on: StoreKind, from_store: bool, seed: u64, is_soak: bool) {
-    let store = on.start();
+/// Two runners that serve the first version.
+fn start_fleet(store: &Backing, from_store: bool, seed: u64) -> Fleet {
     let machine = |_| {
         let here = Hourhand::patient(&store.url(), &[]);
         let settings = format!(
@@ -399,8 +400,30 @@ fn happens(on: StoreKind, from_store: bool, seed: u64, is_soak: bool) {
     fleet.start(0);
     fleet.deploy(stable);
     fleet.start(1);
-    let mut done = vec![format!("{stable:?} is deployed")];
-    fleet.check(&done, true);
+    fleet.check(&[], true);
+    fleet
+}
+
+fn rollbacks_go_through_promotions_back_to_the_file(on: StoreKind) {
+    let store = on.start();
+    let mut fleet = start_fleet(&store, false, 1);
+    for _ in 0..2 {
+        let version = fleet.offer();
+        fleet.decide("promote");
+        fleet.becomes_stable(version);
+        fleet.check(&[], true);
+    }
+
+    for _ in 0..2 {
+        let (step, takes_time) = fleet.roll_back();
+        fleet.check(&[step], takes_time);
+    }
+}
+
+fn happens(on: StoreKind, from_store: bool, seed: u64, is_soak: bool) {
+    let store = on.start();
+    let mut fleet = start_fleet(&store, from_store, seed);
+    let mut done = vec![format!("{:?} is deployed", fleet.stable)];
     for _ in 0..if is_soak { 25 } else { small_or_full(5, 25) } {
         let (step, takes_time) = fleet.step();
         println!("{step}");

@@ -253,8 +253,14 @@ impl<'a> ModuleVersions<'a> {
         let mut about_to_serve = Vec::new();
         // Behind a pin, the directory may have a fix already.
         if self.surveyed().pin.is_none() {
-            about_to_serve.extend(self.promoted_version());
-            about_to_serve.extend(self.directory_version());
+            let promoted = self.promoted_version();
+            // Such a file may be older than the target. If it is newer, the history has it.
+            let was_replaced_by_promotion = |file| promoted.is_some() && self.has_served(file);
+            about_to_serve.extend(promoted);
+            about_to_serve.extend(
+                self.directory_version()
+                    .filter(|&file| !was_replaced_by_promotion(file)),
+            );
         }
         self.history.versions_to_roll_back(target, &about_to_serve)
     }
