@@ -250,17 +250,22 @@ impl<'a> ModuleVersions<'a> {
         &self,
         target: &HandlerVersionHashes,
     ) -> Vec<HandlerVersionHashes> {
+        let promoted = self.promoted_version();
+        let is_target_in_history = self
+            .history
+            .served()
+            .iter()
+            .any(|served| served.version == *target && !served.rolled_back);
+        // The file behind a promotion may be older than the target, and a later rollback may need it.
+        let does_history_decide =
+            |file| promoted.is_some() && is_target_in_history && self.has_served(file);
+
         let mut about_to_serve = Vec::new();
         // Behind a pin, the directory may have a fix already.
         if self.surveyed().pin.is_none() {
-            let promoted = self.promoted_version();
-            // Such a file may be older than the target. If it is newer, the history has it.
-            let was_replaced_by_promotion = |file| promoted.is_some() && self.has_served(file);
+            let file = self.directory_version();
             about_to_serve.extend(promoted);
-            about_to_serve.extend(
-                self.directory_version()
-                    .filter(|&file| !was_replaced_by_promotion(file)),
-            );
+            about_to_serve.extend(file.filter(|&file| !does_history_decide(file)));
         }
         self.history.versions_to_roll_back(target, &about_to_serve)
     }
