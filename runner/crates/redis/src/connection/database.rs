@@ -74,6 +74,7 @@ pub(super) async fn check(
             // The other database is separate, or doesn't exist: the data was moved or restored.
             [Ok(_), Ok(_), Ok(_), _] => {}
             [_, Err(reason), ..] if reason.contains("out of range") => {}
+            [_, Err(reason), ..] if reason.contains("cluster mode") => {}
             // Once the server accepts writes again, this connection could take the jobs of the
             // other number.
             [Err(reason), Ok(_), _, other_reply]
