@@ -265,6 +265,7 @@ macro_rules! conformance {
                 a_job_that_has_run_keeps_its_ordering_key_until_its_end
                 a_job_that_never_ran_holds_no_key
                 a_replaced_retry_keeps_its_ordering_key
+                a_requeued_job_starts_when_no_other_job_has_a_key
                 a_dead_letter_lets_the_next_job_go_or_keeps_the_key
                 a_completion_frees_a_key_that_a_dead_letter_would_keep
                 a_crash_keeps_the_key_and_frees_the_place

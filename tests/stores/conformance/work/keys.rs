@@ -850,6 +850,21 @@ pub async fn a_replaced_retry_keeps_its_ordering_key<B: Fixture>(fixture: B) {
     assert_eq!(hand.claim(&["a"], 10).await, []);
 }
 
+pub async fn a_requeued_job_starts_when_no_other_job_has_a_key<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    enqueue_all(store, &[ordered("a", "one", "7")]).await;
+    let mut hand = Hand::new(store, "s");
+    let one = hand.claim_one("a").await;
+    hand.complete(&one).await;
+
+    store
+        .requeue(&[job_ref("a", "one")])
+        .await
+        .expect("verdicts");
+
+    assert_eq!(ids(&hand.claim(&["a"], 10).await), ["one"]);
+}
+
 pub async fn a_completion_frees_a_key_that_a_dead_letter_would_keep<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let limits = FleetLimits {
