@@ -1,4 +1,4 @@
-//! A million jobs in Redis: no script exceeds its time, and no job takes over 400 bytes.
+//! A million jobs in Redis: no script takes over 5 ms, and no job over 400 bytes.
 //!
 //! Ignored by default: it takes half a minute and half a gigabyte. `make scale` runs it.
 
@@ -20,8 +20,6 @@ use hourhand_harness::servers::redis_server::RedisServer;
 
 const JOBS: usize = 1_000_000;
 const SCRIPT_US_MAX: u64 = 5_000;
-/// A cancel, retry or delete of 250 jobs can't be split, or a job of their ordering key could start in between.
-const BULK_CHANGE_US_MAX: u64 = 15_000;
 const BYTES_A_JOB_MAX: u64 = 400;
 
 fn info(server: &RedisServer, section: &str, field: &str) -> u64 {
@@ -195,18 +193,12 @@ async fn a_million_scheduled_jobs_slow_no_script() {
             id: view.job.id.clone(),
         })
         .collect();
-    let mut slow = slowest(&server);
-
     store
         .cancel(&refs[..250], Retention::FINISHED)
         .await
         .expect("cancelled");
     store.requeue(&refs[..250]).await.expect("requeued");
     store.delete(&refs[250..500]).await.expect("deleted");
-    for (us, command) in slowest(&server) {
-        assert!(us <= BULK_CHANGE_US_MAX, "{us} us: {command}");
-    }
-
     store
         .reschedule(&refs[700], DueTime::NOW)
         .await
@@ -219,16 +211,14 @@ async fn a_million_scheduled_jobs_slow_no_script() {
     for _ in 0..5 {
         store.purge(&kind).await.expect("purged");
     }
-    slow.extend(slowest(&server));
-    slow.sort_unstable_by(|a, b| b.cmp(a));
+    let slow = slowest(&server);
     println!("slowest: {:?}", &slow[..10.min(slow.len())]);
     assert!(bytes <= BYTES_A_JOB_MAX, "{bytes} bytes a job");
-
-    // A script's first call on a server also compiles it, which doesn't depend on the jobs.
-    let too_slow = slow
-        .iter()
-        .find(|(us, command)| *us > SCRIPT_US_MAX && !command.starts_with("EVAL "));
-    assert_eq!(too_slow, None);
+    assert!(
+        slow.iter().all(|(us, _)| *us <= SCRIPT_US_MAX),
+        "{:?}",
+        slow.first()
+    );
 }
 
 /// What Redis spends on a claimed and settled job, in batches of 100.
