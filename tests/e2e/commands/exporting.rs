@@ -4,10 +4,13 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::StoreKind;
+use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
+use hourhand_harness::waiting::{PATIENCE, eventually};
+
+on_both_stores!(an_export_names_the_keys_that_lose_their_order);
 
 #[test]
 fn exported_jobs_are_enqueued_with_the_same_payloads_and_options() {
@@ -132,4 +135,61 @@ fn an_export_fails_for_a_job_whose_expires_in_would_count_again() {
         "would count again from the import, such as code",
     );
     assert_eq!(text(&output.stdout), "");
+}
+
+fn an_export_names_the_keys_that_lose_their_order(store: StoreKind) {
+    let store = store.start();
+    let here = Hourhand::patient(&store.url(), &["saga"]);
+    here.manifest(
+        "saga",
+        "retry = { attempts = 2, base = '1h' }\nfleet.on_dead = 'hold'",
+    );
+
+    // The first job of each key fails, and holds the key. The second is due before or after a retry.
+    let keys = [
+        ("due", r#"[{"fail": 1}]"#, "0s"),
+        ("soon", r#"[{"fail": 1}]"#, "20m"),
+        ("later", r#"[{"fail": 1}]"#, "1d"),
+        ("dead", r#"[{"fail_for_good": true}]"#, "0s"),
+    ];
+    for (key, actions, delay) in keys {
+        here.ok(&[
+            "enqueue",
+            "errand",
+            actions,
+            "--ordering-key",
+            key,
+            "--id",
+            key,
+        ]);
+        here.ok(&[
+            "enqueue",
+            "errand",
+            "1",
+            "--ordering-key",
+            key,
+            "--delay",
+            delay,
+        ]);
+    }
+    let before_any_start = here.run(&["job", "list", "--ndjson"]);
+    assert_eq!(text(&before_any_start.stderr), "");
+
+    let mut runner = here.runner(&[]);
+    for (key, ..) in keys {
+        eventually("the first job fails", PATIENCE, || {
+            here.job(key)["error"].is_object().then_some(())
+        });
+    }
+    runner.stop();
+
+    let export = here.run(&["job", "list", "--ndjson"]);
+    check(&export, 0, "may lose its order");
+    assert_eq!(text(&export.stdout).lines().count(), 7);
+
+    let warnings = text(&export.stderr);
+    for (key, ..) in keys {
+        let is_named = warnings.contains(&format!("key {key} of queue errand"));
+        assert_eq!(is_named, key != "later", "{key}: {warnings}");
+    }
 }

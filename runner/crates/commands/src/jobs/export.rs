@@ -1,5 +1,7 @@
 //! `job list --ndjson`: prints jobs as lines for `enqueue --ndjson`, and says what those lines lack.
 
+mod key_order;
+
 use std::collections::{BTreeMap, HashMap};
 
 use hourhand_admin::json::job_line::{ExportSkipReason, ExportedJobLine};
@@ -9,6 +11,7 @@ use hourhand_core::job::JobView;
 use hourhand_store::checks::lasting_record;
 use hourhand_store::{JobListQuery, JobRef, QueueSelection, Store, StoreError};
 
+use self::key_order::ExportedKeyOrder;
 use super::listing::PAGE_MAX;
 use crate::context::CommandContext;
 use crate::print::output::{escape_line, print_note};
@@ -31,6 +34,7 @@ pub(super) async fn export_jobs(
         store,
         now_ms: store.counts_of(QueueSelection::None).await?.now_ms,
         printed_per_batch: HashMap::new(),
+        key_order: ExportedKeyOrder::default(),
         losses: BTreeMap::new(),
     };
 
@@ -50,6 +54,7 @@ pub(super) async fn export_jobs(
     }
 
     exporter.print_last_jobs(context, last_jobs).await?;
+    exporter.report_keys_out_of_order();
     exporter.report_losses()
 }
 
@@ -58,6 +63,7 @@ struct JobExporter<'a> {
     now_ms: u64,
     /// The number of printed jobs of each batch.
     printed_per_batch: HashMap<String, u64>,
+    key_order: ExportedKeyOrder,
     /// For each loss: the number of its jobs, and the id of the first.
     losses: BTreeMap<JobExportLoss, (u64, String)>,
 }
@@ -78,6 +84,7 @@ impl JobExporter<'_> {
         };
         context.out.json_line(&line);
 
+        self.key_order.record_line(view, self.now_ms);
         if let Some(batch) = view.job.batch() {
             *self.printed_per_batch.entry(batch.to_owned()).or_default() += 1;
         }
@@ -151,6 +158,15 @@ impl JobExporter<'_> {
             .entry(loss)
             .or_insert_with(|| (0, view.job.id.to_string()));
         *count += 1;
+    }
+
+    fn report_keys_out_of_order(&self) {
+        for (queue, key) in self.key_order.keys_out_of_order() {
+            print_note(&format!(
+                "warning: the ordering key {} of queue {queue} may lose its order, because other lines can overtake its first job",
+                escape_line(key)
+            ));
+        }
     }
 
     /// Fails if a job is missing that would have run.
