@@ -33,6 +33,7 @@ pub fn in_every_language(store: StoreKind) {
     if store == StoreKind::Sqlite {
         only_a_permanent_failure_of_the_first_attempt_is_a_refusal(store);
         super::changes::a_marker_skips_the_past_turns_of_a_loop(store);
+        super::changes::mismatches::a_run_outlasts_a_runner_with_older_code(store);
     }
 }
 

@@ -1,5 +1,7 @@
 //! Parked runs meet changed code. The unit tests of `core/steps/replay.rs` have the table of changes.
 
+pub mod mismatches;
+
 use serde_json::{Value, json};
 
 use super::acceptance::{with_database, write, written};

@@ -142,12 +142,16 @@ fn store_finished_steps(sagas: &Sagas, count: usize) {
         ended_ms: Some(1),
         ..Step::default()
     };
+    store_steps(sagas, "run", vec![step; count]);
+}
 
+/// Gives these steps to a run that has not started.
+pub(super) fn store_steps(sagas: &Sagas, id: &str, steps: Vec<Step>) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let store = sagas.store.open();
-        let views = store.find(None, &"run".parse().unwrap()).await.unwrap();
+        let views = store.find(None, &id.parse().unwrap()).await.unwrap();
         let mut run = StoredWorkflowRun::of(&*store, &views[0].job).await.unwrap();
-        run.steps = vec![step; count];
+        run.steps = steps;
         assert!(store.change_state(&run.into_effects()).await.unwrap());
     });
 }

@@ -41,17 +41,33 @@ struct CodeChangeMarkerReplayState {
 
 /// The handler's code doesn't match the run's stored steps, so that continuing would be unsafe.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{kind}, and the code has not reached the stored {ahead} (number {number}). Roll back the change, or put it under the \
-     marker `changed` with the old steps in the other branch. Then retry the run. If the code is the same, read the clock and \
-     random numbers in a step"
-)]
+#[error("{kind}, and the code has not reached the stored {ahead} (number {number}). {advice}")]
 pub struct StepMismatchError {
     pub kind: StepMismatchKind,
     /// The title of the stored step.
     ahead: String,
     /// Its number, from 1.
     number: usize,
+    advice: StepMismatchAdvice,
+}
+
+/// How the handler's author lets the run continue.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum StepMismatchAdvice {
+    #[error(
+        "Roll back the change, or put it under the marker `changed` with the old steps in the other branch. Then retry the \
+         run. If the code is the same, read the clock and random numbers in a step"
+    )]
+    AddMarker,
+    #[error(
+        "The run has passed the marker \"{0}\" on another version. Let all runners serve that version, and then retry the run"
+    )]
+    ServeVersionWithMarker(String),
+    #[error(
+        "The marker before it is false for this run. Roll back the change, or keep only the old steps in that branch. Then \
+         retry the run"
+    )]
+    KeepOldBranch,
 }
 
 /// What the handler would do in the run's past.
@@ -299,6 +315,25 @@ impl StepReplay {
             kind,
             ahead: self.stored[index].to_string(),
             number: index + 1,
+            advice: self.advice(),
+        }
+    }
+
+    /// Advises a marker only if neither the stored steps nor the code have one at this place.
+    fn advice(&self) -> StepMismatchAdvice {
+        let reached_steps = match self.steps_ahead().next() {
+            Some(next) => &self.stored[..=next],
+            None => &self.stored[..],
+        };
+        let missing_marker = reached_steps
+            .iter()
+            .flat_map(|step| &step.markers)
+            .find(|marker| !self.markers.contains_key(&marker.name));
+
+        match missing_marker {
+            Some(marker) => StepMismatchAdvice::ServeVersionWithMarker(marker.name.clone()),
+            None if self.is_after_false_marker => StepMismatchAdvice::KeepOldBranch,
+            None => StepMismatchAdvice::AddMarker,
         }
     }
 }

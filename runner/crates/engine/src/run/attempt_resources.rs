@@ -15,6 +15,7 @@ use hourhand_sandbox::{
 use super::executor::JobExecutor;
 use super::finished_attempt::FinishedAttempt;
 use super::guest_job::{effective_limits, inherit_batch_scope};
+use super::retry_policy::make_mismatch_retryable;
 use super::sql_run::DatabaseBackedAttempt;
 use super::webhook_key;
 use super::webhook_run::WebhookAttempt;
@@ -123,7 +124,12 @@ impl<'a> AttemptResources<'a> {
     }
 
     /// Commits or rolls back what the handler wrote outside the store, or ends its request.
-    pub(super) async fn finish(self, report: SandboxAttemptReport) -> FinishedAttempt {
+    pub(super) async fn finish(self, mut report: SandboxAttemptReport) -> FinishedAttempt {
+        // Not in the sandbox: trials, replays and shadows have only one version, so a mismatch is permanent there.
+        if report.is_step_mismatch {
+            report.outcome = make_mismatch_retryable(report.outcome);
+        }
+
         match (self.sql, self.webhook) {
             (Some(sql), _) => Box::pin(sql.finish(report)).await,
             (None, Some(mut webhook)) => webhook.finish(self.job, self.handler, report),

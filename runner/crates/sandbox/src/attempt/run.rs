@@ -106,6 +106,8 @@ pub struct SandboxAttemptReport {
     pub delivery: Option<WebhookDeliveryStatus>,
     /// With a step, a completion is the end of that step, and its result is the step's value.
     pub step: Option<Box<AttemptedWorkflowStep>>,
+    /// The attempt has failed permanently, because its code doesn't match the stored steps. No step has run.
+    pub is_step_mismatch: bool,
 }
 
 impl SandboxAttemptReport {
@@ -117,6 +119,7 @@ impl SandboxAttemptReport {
             effects: None,
             delivery: None,
             step: None,
+            is_step_mismatch: false,
         }
     }
 }
@@ -305,10 +308,10 @@ fn build_report(
     let memory_bytes_peak = state.memory.peak();
     let delivery = state.capabilities.http.delivery;
 
-    let (ended, step) = state.capabilities.end_step(ended);
-    let mut outcome = classify::attempt_outcome(ended, state, limits);
+    let end = state.capabilities.end_step(ended);
+    let mut outcome = classify::attempt_outcome(end.ended, state, limits);
     if let SandboxOutcome::Completed(result) = &mut outcome
-        && let Some(new_step) = &step
+        && let Some(new_step) = &end.new_step
         && let Some(value) = &new_step.step.value
     {
         *result = value.as_str().to_owned().into();
@@ -332,7 +335,8 @@ fn build_report(
         memory_bytes_peak,
         effects,
         delivery,
-        step,
+        step: end.new_step,
+        is_step_mismatch: end.is_mismatch,
     }
 }
 

@@ -1,6 +1,6 @@
 //! The interface `steps` of `wit/job.wit`. The finished steps come with the job, so it calls nothing outside.
 //!
-//! A new step, a broken rule and a limit each end the attempt with a trap, which no code of the handler can catch.
+//! A new step, a mismatch, a broken rule and a limit each end the attempt with a trap, which no code of the handler can catch.
 
 use std::sync::Arc;
 
@@ -84,6 +84,15 @@ enum StepEndTrap {
     Failed(Failure),
     /// The handler has broken a rule or a limit. No step catches that.
     Refused(String),
+    /// The code doesn't match the stored steps. No step catches that, but another version may match.
+    Mismatch(Failure),
+}
+
+/// The end of a guest, after the trap of a step has become the handler's return.
+pub(crate) struct GuestEndWithStep {
+    pub(crate) ended: GuestCallEnd,
+    pub(crate) new_step: Option<Box<AttemptedWorkflowStep>>,
+    pub(crate) is_mismatch: bool,
 }
 
 variant!(wit::Begun { Run(key), Value(json), Failed(message) });
@@ -146,7 +155,16 @@ fn complete_step(guest: &mut GuestInstanceData, (value,): (String,)) -> Result<(
     Err(StepEndTrap::Completed.into())
 }
 
-fn fail_step(_: &mut GuestInstanceData, (failure,): (Failure,)) -> Result<()> {
+/// Fails the open step. The SDKs also call it if they can't decode a stored value.
+fn fail_step(guest: &mut GuestInstanceData, (failure,): (Failure,)) -> Result<()> {
+    let cursor = guest.capabilities.steps.as_deref();
+    let replayed = cursor.and_then(WorkflowStepCursor::last_replayed);
+
+    // Another version may have stored a step's value. Events and the results of children come from outside.
+    let has_own_value = replayed.is_some_and(|step| step.kind == StepKind::Step);
+    if has_own_value && matches!(failure, Failure::Decode(_)) {
+        return Err(StepEndTrap::Mismatch(failure).into());
+    }
     Err(StepEndTrap::Failed(failure).into())
 }
 
@@ -161,8 +179,7 @@ fn sleep(guest: &mut GuestInstanceData, (name, duration_ms): (String, u64)) -> R
 
 /// The failure reason of the step that was replayed last, and whether that step was refused.
 async fn caught_failure(guest: &mut GuestInstanceData, (): ()) -> Result<(String, bool)> {
-    let cursor = step_cursor(guest)?;
-    let step = cursor.last_found.map(|index| &cursor.run.done[index]);
+    let step = step_cursor(guest)?.last_replayed();
 
     // Version 0.4 stores no reason.
     let reason = step
@@ -229,7 +246,7 @@ async fn wait_any(
         .as_ref()
         .map_or(&done.name, |event| &event.name);
     if !names.contains(name) {
-        return Err(refusal_trap(format!(
+        return Err(mismatch_trap(format!(
             "the stored {done} has read \"{name}\", which the code no longer waits for: keep that name for open runs, and \
              retry the run"
         )));
@@ -268,7 +285,7 @@ pub(super) fn admit_enqueue(
         ));
     }
 
-    cursor.replay.admit_hand_over().map_err(refusal_trap)?;
+    cursor.replay.admit_hand_over().map_err(mismatch_trap)?;
     cursor.has_handed_over = true;
     Ok(None)
 }
@@ -341,6 +358,11 @@ impl WorkflowStepCursor {
         }))
     }
 
+    /// The stored step that the handler has got last. `None` once it has begun a new step.
+    fn last_replayed(&self) -> Option<&Step> {
+        self.last_found.map(|index| &self.run.done[index])
+    }
+
     /// The next finished step of this kind and name. If there is none, the step becomes the attempt's new one.
     fn find_or_begin(&mut self, mut step: Step) -> Result<Option<&Step>> {
         check_name(&step.name).map_err(refusal_trap)?;
@@ -381,7 +403,7 @@ impl WorkflowStepCursor {
             )));
         }
 
-        self.replay.admit_new_step(step).map_err(refusal_trap)?;
+        self.replay.admit_new_step(step).map_err(mismatch_trap)?;
         check_count(self.run.done.len(), self.run.is_retried).map_err(refusal_trap)
     }
 
@@ -413,34 +435,23 @@ impl WorkflowStepCursor {
 
 impl AttemptCapabilityData {
     /// Turns the trap of a step into the handler's return, and takes the attempt's new step.
-    pub(crate) fn end_step(
-        &mut self,
-        ended: GuestCallEnd,
-    ) -> (GuestCallEnd, Option<Box<AttemptedWorkflowStep>>) {
+    pub(crate) fn end_step(&mut self, ended: GuestCallEnd) -> GuestEndWithStep {
         let mut new_step = self.steps.take().and_then(|cursor| cursor.new_step);
-        let GuestCallEnd::Returned(called) = ended else {
-            return (ended, new_step);
-        };
-
-        let end = if self.http.hooks.step_check == HttpOutsideStepCheck::Violated {
-            StepEndTrap::Refused(outside_step_message(HTTP_REQUEST_EFFECT))
-        } else if new_step.is_some() && is_success(&called) {
-            StepEndTrap::Refused(
-                "the handler ended while this step was open: await each step".to_owned(),
-            )
-        } else {
-            let Err(trap) = called else {
-                return (GuestCallEnd::Returned(called), new_step);
-            };
-            match trap.downcast::<StepEndTrap>() {
-                Ok(end) => end,
-                Err(other_trap) => return (GuestCallEnd::Returned(Err(other_trap)), new_step),
+        let end = match self.step_end(ended, new_step.is_some()) {
+            Ok(end) => end,
+            Err(ended) => {
+                return GuestEndWithStep {
+                    ended,
+                    new_step,
+                    is_mismatch: false,
+                };
             }
         };
 
+        let is_mismatch = matches!(end, StepEndTrap::Mismatch(_));
         let returned = match end {
             StepEndTrap::Completed => Ok(Vec::new()),
-            StepEndTrap::Failed(failure) => Err(failure),
+            StepEndTrap::Failed(failure) | StepEndTrap::Mismatch(failure) => Err(failure),
             StepEndTrap::Refused(reason) => {
                 if let Some(new_step) = &mut new_step {
                     new_step.catches_failure = false;
@@ -448,7 +459,41 @@ impl AttemptCapabilityData {
                 Err(Failure::Permanent(reason))
             }
         };
-        (GuestCallEnd::Returned(Ok(returned)), new_step)
+
+        GuestEndWithStep {
+            ended: GuestCallEnd::Returned(Ok(returned)),
+            new_step,
+            is_mismatch,
+        }
+    }
+
+    /// How a step or a rule of steps has ended the guest.
+    ///
+    /// # Errors
+    /// Any other end, unchanged.
+    fn step_end(
+        &self,
+        ended: GuestCallEnd,
+        has_new_step: bool,
+    ) -> Result<StepEndTrap, GuestCallEnd> {
+        let GuestCallEnd::Returned(called) = ended else {
+            return Err(ended);
+        };
+
+        if self.http.hooks.step_check == HttpOutsideStepCheck::Violated {
+            let reason = outside_step_message(HTTP_REQUEST_EFFECT);
+            return Ok(StepEndTrap::Refused(reason));
+        }
+        if has_new_step && is_success(&called) {
+            let reason = "the handler ended while this step was open: await each step";
+            return Ok(StepEndTrap::Refused(reason.to_owned()));
+        }
+
+        let Err(trap) = called else {
+            return Err(GuestCallEnd::Returned(called));
+        };
+        trap.downcast::<StepEndTrap>()
+            .map_err(|other_trap| GuestCallEnd::Returned(Err(other_trap)))
     }
 }
 
@@ -482,4 +527,8 @@ fn outside_step_message(effect: &str) -> String {
 
 fn refusal_trap(reason: impl ToString) -> Error {
     StepEndTrap::Refused(reason.to_string()).into()
+}
+
+fn mismatch_trap(reason: impl ToString) -> Error {
+    StepEndTrap::Mismatch(Failure::Permanent(reason.to_string())).into()
 }

@@ -251,6 +251,33 @@ fn no_run_takes_both_branches_of_a_marker() {
 }
 
 #[test]
+fn a_mismatch_advises_no_marker_that_is_there_already() {
+    let serve_version = StepMismatchAdvice::ServeVersionWithMarker("added".to_owned());
+
+    for (stored, code, advice) in [
+        ("a ~pause", "a a ~pause", StepMismatchAdvice::AddMarker),
+        (
+            "a ~pause +b",
+            "a a ~pause +b",
+            StepMismatchAdvice::AddMarker,
+        ),
+        ("a +fee", "a ~pause", serve_version.clone()),
+        ("+fee a ~pause", "a a ~pause", serve_version),
+        (
+            "bill ~pause",
+            "+bill -charge ~pause",
+            StepMismatchAdvice::KeepOldBranch,
+        ),
+    ] {
+        let stored_code = parse_workflow(stored);
+        let mut run = SimulatedRun::parked(&stored_code, stored_code.len());
+
+        let mismatch = run.attempt(&parse_workflow(code)).unwrap_err();
+        assert_eq!(mismatch.advice, advice, "{stored}, then {code}");
+    }
+}
+
+#[test]
 fn a_further_use_of_a_helper_names_the_stored_step() {
     let mut run = SimulatedRun::parked(&parse_workflow("book=debit book=credit ?go"), 3);
     let mismatch = run.attempt(&parse_workflow("book=fee book=debit book=credit ?go"));
