@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
-use hourhand_harness::released::{FIRST, FOURTH, SECOND, THIRD};
+use hourhand_harness::released::{FIFTH, FIRST, FOURTH, SECOND, THIRD};
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
+mod fifth;
 mod first;
 mod fourth;
 mod scripts;
@@ -18,7 +20,7 @@ mod third;
 #[test]
 fn every_command_has_the_flags_that_it_had() {
     let here = Hourhand::new("", &[]);
-    let lines = [FIRST, SECOND, THIRD, FOURTH]
+    let lines = [FIRST, SECOND, THIRD, FOURTH, FIFTH]
         .map(|release| release.text("flags.txt"))
         .concat();
     let mut commands: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -64,4 +66,39 @@ fn every_variable_is_still_read() {
             );
         }
     }
+}
+
+#[test]
+fn a_test_case_of_a_workflow_passes() {
+    for release in [FOURTH, FIFTH] {
+        let here = Hourhand::new("sqlite://jobs.db", &[]);
+        release.copy("files", here.dir.path(), &[]);
+        for file in ["handlers/flow.wasm", "handlers/flow.toml"] {
+            release.copy(file, &here.dir.path().join(file), &[]);
+        }
+        here.settings("[databases.shop]\nurl = \"sqlite:shop.db\"\n");
+
+        here.ok(&[
+            "handler",
+            "test",
+            "handlers/flow.wasm",
+            "--fixtures",
+            "cases",
+        ]);
+    }
+}
+
+/// Starts a runner, and fails unless it records a new loss of data. The doctor would report that loss until it is acknowledged.
+fn acknowledge_the_loss_that_a_runner_finds(here: &Hourhand) {
+    let _runner = here.runner(&[]);
+
+    let loss = eventually("the runner records the loss", PATIENCE, || {
+        let events = here.json(&["events", "--only", "data_lost"]);
+        let losses = events["items"].as_array().expect("events");
+        losses
+            .iter()
+            .find(|loss| loss["acknowledged_by"].is_null())
+            .cloned()
+    });
+    here.ok(&["events", "ack", loss["id"].as_str().expect("an id")]);
 }

@@ -6,6 +6,7 @@ use std::process::Output;
 
 use rusqlite::Connection;
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
 use self::answers::{assert_answer, metrics_of};
@@ -48,6 +49,9 @@ pub const THIRD_RELEASES: Release = Release("4b33cb5b/releases");
 pub const FOURTH: Release = Release("b9a36f1f");
 /// The stores of [`FOURTH`] with the journal of a step.
 pub const FOURTH_JOURNALS: Release = Release("b9a36f1f/journals");
+pub const FIFTH: Release = Release("1847ae33");
+/// The handlers and the kept versions of [`FIFTH`] after a rollback.
+pub const FIFTH_ROLLBACK: Release = Release("1847ae33/rollback");
 
 /// A copy of a store that a release has written.
 pub struct Stored {
@@ -207,6 +211,19 @@ impl Release {
         });
         assert!(missing.is_empty(), "these metrics are gone: {missing:#?}");
     }
+}
+
+/// The name that a release gives to the record of an address or a path.
+pub fn short_hash(text: &str) -> String {
+    let hash = format!("{:x}", Sha256::digest(text));
+    hash[..16].to_owned()
+}
+
+/// Copies a runner's record of its last start on this store into the state directory.
+pub fn copy_last_start(release: Release, name: &str, here: &Hourhand, store: &Backing) {
+    let file_name = short_hash(&store.open().describe());
+    let record = here.dir.path().join("state/stores").join(file_name);
+    release.copy(name, &record, &[]);
 }
 
 /// Runs a command with [`VARIABLES`].

@@ -8,36 +8,45 @@ use hourhand_harness::waiting::{PATIENCE, eventually};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::ends::Ends;
+use super::workflows::{self, RUN_KINDS};
 use crate::STORE;
 
-mod ends;
 mod receiver;
 
-/// Both kinds have the same module and the same runs. Only `flow` writes receipts.
-const RUN_KINDS: [&str; 2] = ["flow", "plain"];
+const ENDS: Ends = Ends {
+    release: FOURTH,
+    first_unsent_row: 8,
+    is_recorded,
+};
+
+/// The jobs of other queues have ids that Hourhand has generated.
+const NAMED_QUEUES: [&str; 4] = ["flow", "plain", "shop", "frozen"];
 
 #[test]
 fn stored_data_reads_unchanged_and_its_jobs_continue() {
     let stored = FOURTH.store(STORE);
-    let here = deployment(&stored.store.url());
+    let here = workflows::deployment(FOURTH, &stored.store.url());
     FOURTH.assert_answers(&here, name_of(STORE));
 
     let receiver = receiver::start(database(&here));
-    let variables = [
-        ("HOURHAND_WEBHOOK_URL", &*receiver.url("/")),
-        ("HOURHAND_WEBHOOK_SECRET", receiver::SECRET),
-    ];
-    let runner = here.runner_with(&["--http", "127.0.0.1:0"], &variables);
+    let runner = workflows::start_runner(&here, &receiver);
     let api = api_of(&runner, &here);
 
     enqueue_new_jobs(&here);
     resume_stored_jobs(&here);
     // Meanwhile, the jobs that must wait have the time to start by mistake.
-    ends::wait_for_all_but(&here, &["far", "waiting", "twins"]);
+    ENDS.wait_for_all_but(&here, &["far", "waiting", "twins"]);
     end_the_twins(&here);
     send_the_awaited_events(&here, &api);
 
-    ends::assert_as_released(&here);
+    ENDS.wait_for_all_but(&here, &["sleeping-far", "deadline-far"]);
+    // A retried run is briefly ready before it sleeps again.
+    for id in ["flow-sleeping-far", "plain-sleeping-far"] {
+        here.job_in(id, "scheduled", PATIENCE);
+    }
+
+    ENDS.assert_as_released(&here);
     assert_step_keys(&here);
     assert_in_order(&here, &["flow-waiting", "flow-behind-waiting"]);
     assert_in_order(&here, &["plain-waiting", "plain-behind-waiting"]);
@@ -47,21 +56,18 @@ fn stored_data_reads_unchanged_and_its_jobs_continue() {
     FOURTH.assert_metrics(&api);
 }
 
-/// The deployment that wrote the stores. Its lease is long, because a step of `plain` writes again if its runner counts as lost.
-fn deployment(store: &str) -> Hourhand {
-    let here = Hourhand::patient(store, &[]);
-    let plain = here.handlers().join("plain.wasm");
+fn is_recorded(job: &Value) -> bool {
+    let id = job["id"].as_str().expect("an id");
+    let is_named = NAMED_QUEUES.iter().any(|queue| job["queue"] == *queue);
+    // Other events than `paid` report the end of a child to its run.
+    let is_report = id.contains('@') && !id.ends_with("@paid");
 
-    FOURTH.copy("hourhand.toml", &here.dir.path().join("hourhand.toml"), &[]);
-    FOURTH.copy("handlers", &here.handlers(), &[]);
-    FOURTH.copy("handlers/flow.wasm", &plain, &[]);
-    FOURTH.restore_database(&here, STORE);
-    here
+    is_named && !is_report
 }
 
 /// The event `paid` for a run.
 fn paid(kind: &str, run: &str, payload: &str) -> Value {
-    json!({"kind": kind, "to": format!("{kind}-{run}"), "event": "paid", "payload": payload})
+    workflows::event(kind, run, "paid", payload)
 }
 
 /// New jobs for the release's module and receiver, and events for runs that have ended.
@@ -106,16 +112,8 @@ fn resume_stored_jobs(here: &Hourhand) {
     here.ok(&["queue", "resume", "frozen-labels"]);
 }
 
-/// Twins are two jobs with one id. The newer job waits until the older job has ended.
 fn end_the_twins(here: &Hourhand) {
-    eventually("the newer twin completes", PATIENCE, || {
-        let state = here.job("twins")["state"].clone();
-        // The runner postpones a newer twin for up to 30 s at a time.
-        if state == "scheduled" {
-            here.run(&["job", "reschedule", "twins", "--delay", "0s"]);
-        }
-        (state == "completed").then_some(())
-    });
+    workflows::complete_the_newer_twin(here, "twins");
 
     // The cancel fails while a runner has claimed the newer twin to postpone it.
     eventually("the far twins are cancelled", PATIENCE, || {

@@ -11,6 +11,9 @@ const BUILDER_DIRECTORIES: [&str; 7] = [
     "/root/", "/home/", "/Users/", "/work/", "/tmp/", "/mnt/", "/.cargo/",
 ];
 
+/// Comments in released scripts name these directories of the repository, which only resemble a builder's.
+const REPOSITORY_DIRECTORIES: [&str; 2] = ["lua/work/", "src/work/"];
+
 /// In a fixture, each of these markers is followed by one of its neutral texts.
 const NEUTRAL_TEXTS: [(&str, &[&str]); 3] = [
     // Cargo names this directory after the host of its registry.
@@ -63,7 +66,11 @@ fn files_in(directory: &Path) -> Vec<PathBuf> {
 
 /// An excerpt of each place that names a builder.
 fn builder_traces(bytes: &[u8]) -> Vec<String> {
-    let text = String::from_utf8_lossy(bytes);
+    let mut text = String::from_utf8_lossy(bytes).into_owned();
+    for directory in REPOSITORY_DIRECTORIES {
+        text = text.replace(directory, "");
+    }
+
     let directories = BUILDER_DIRECTORIES.map(|directory| (directory, &[][..]));
 
     let mut traces = Vec::new();

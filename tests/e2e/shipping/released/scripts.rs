@@ -1,6 +1,6 @@
 //! Programs that have a copy of the `enqueue.lua` of a release.
 
-use hourhand_harness::released::{FIRST, FOURTH, Release, SECOND, THIRD};
+use hourhand_harness::released::{FIFTH, FIRST, FOURTH, Release, SECOND, THIRD};
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::waiting::PATIENCE;
 use serde_json::json;
@@ -58,6 +58,8 @@ fn programs_with_the_released_scripts_enqueue() {
         (FOURTH, "g", None, "ready"),
         (FOURTH, "h", key, "blocked"),
         (FOURTH, "in-time", Some((DEADLINE, "86400000")), "ready"),
+        (FIFTH, "i", None, "ready"),
+        (FIFTH, "j", key, "blocked"),
     ];
 
     for (release, id, pair, state) in jobs {

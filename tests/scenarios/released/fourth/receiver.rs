@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 use serde_json::{Value, json};
 
-pub(super) const SECRET: &str = "whsec_dGhlIG5ldyBtYWRlLXVwIGtleSBvZiB0aGUgdGVzdHM=";
+use crate::released::workflows::completed;
 
 struct Receiver {
     database: Connection,
@@ -89,12 +89,4 @@ impl Receiver {
         let inserted = self.database.execute(insert, [webhook_id]);
         inserted.expect("an insert") == 1
     }
-}
-
-fn completed(result: &Value) -> Reply {
-    let headers = vec![
-        ("Hourhand-Outcome", "completed".to_owned()),
-        ("Content-Type", "application/json".to_owned()),
-    ];
-    Reply::Plain(200, headers, result.to_string().into())
 }
