@@ -30,7 +30,7 @@ from postgres import Postgres
 from processes import Failure, Process, Redis, free_port, run
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASE = "b9a36f1f"
+RELEASE = "1847ae33"
 FIXTURES = ROOT / "tests/released" / RELEASE
 RUNNERS = ["a", "b", "c"]
 # The column `job` of a write begins with its sort of work.

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_store::checks::random_text;
-use hourhand_store::{IdRetention, Store, StoreError};
+use hourhand_store::{ApplyOutboxRows, IdRetention, Store, StoreError};
 
 pub use self::connection::cluster_address::is_cluster;
 use self::connection::primary::{PrimaryFinder, with_keepalive};
@@ -220,6 +220,10 @@ impl RedisStore {
 impl Store for RedisStore {
     fn describe(&self) -> String {
         format!("{} (namespace {})", self.connection.label(), self.namespace)
+    }
+
+    fn outbox_rows(&self) -> Result<&dyn ApplyOutboxRows, StoreError> {
+        Ok(self)
     }
 
     fn address(&self) -> String {

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_store::checks::RECORDS;
-use hourhand_store::{Lease, SessionId, Store, StoreError};
+use hourhand_store::{ApplyOutboxRows, Lease, SessionId, Store, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -236,6 +236,10 @@ fn localize_leases<I: Clone>(items: &[I], lease_of: fn(&mut I) -> &mut Lease) ->
 impl Store for ClusterStore {
     fn describe(&self) -> String {
         self.home_shard().describe()
+    }
+
+    fn outbox_rows(&self) -> Result<&dyn ApplyOutboxRows, StoreError> {
+        Ok(self)
     }
 
     fn address(&self) -> String {

@@ -31,7 +31,7 @@ use hourhand_core::names::Name;
 use hourhand_core::spelled;
 use hourhand_core::words;
 use hourhand_store::checks::random_text;
-use hourhand_store::{IdRetention, Store, StoreError};
+use hourhand_store::{ApplyOutboxRows, IdRetention, Store, StoreError};
 
 use self::file::database::{NeedsFsync, StoreDatabase};
 pub use self::file::open::copy_if_older;
@@ -161,6 +161,10 @@ impl Store for SqliteStore {
             pool.namespace,
             pool.options.durability.as_str()
         )
+    }
+
+    fn outbox_rows(&self) -> Result<&dyn ApplyOutboxRows, StoreError> {
+        Ok(self)
     }
 
     fn address(&self) -> String {

@@ -5,10 +5,15 @@
 //! and use only the store's own clock. Every store keeps the rules of ARCHITECTURE.md; the
 //! conformance suite (`tests/stores/conformance`) tests them on each store.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand_core::clock::Monotonic;
+use hourhand_core::names::Name;
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
+
+use self::work::outbox_rows::{OutboxRowBatch, OutboxRowReply};
 
 pub use self::batch::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX};
 pub use self::error::{StoreError, StoreErrorCause};
@@ -90,12 +95,7 @@ pub mod work;
 /// `Store`: `dyn Store` has all methods, and both stores deref to it.
 #[async_trait]
 pub trait Store:
-    JobLifecycleStore
-    + OperatorStore
-    + AuxiliaryDataStore
-    + MaintenanceStore
-    + ApplyOutboxRows
-    + 'static
+    JobLifecycleStore + OperatorStore + AuxiliaryDataStore + MaintenanceStore + 'static
 {
     /// A human-readable name of the store, without any password.
     fn describe(&self) -> String;
@@ -114,5 +114,46 @@ pub trait Store:
     fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
         let _ = silence;
         None
+    }
+
+    /// The part of the store that applies the rows of outbox tables. Only runners need it, so a
+    /// program's own store can leave it out.
+    ///
+    /// # Errors
+    /// The default is a refusal.
+    fn outbox_rows(&self) -> Result<&dyn ApplyOutboxRows, StoreError> {
+        Err(StoreError::Refused(
+            "this store takes no rows of outbox tables: implement Store::outbox_rows".to_owned(),
+        ))
+    }
+}
+
+/// The methods of [`ApplyOutboxRows`], through [`Store::outbox_rows`].
+impl dyn Store {
+    /// See [`ApplyOutboxRows::apply_rows`].
+    pub async fn apply_rows(
+        &self,
+        batch: &OutboxRowBatch,
+    ) -> Result<Vec<OutboxRowReply>, StoreError> {
+        self.outbox_rows()?.apply_rows(batch).await
+    }
+
+    /// See [`ApplyOutboxRows::row_results`].
+    pub async fn row_results(
+        &self,
+        database: &Name,
+        rows: &[OutboxRowId],
+    ) -> Result<HashMap<OutboxRowId, OutboxRowResult>, StoreError> {
+        self.outbox_rows()?.row_results(database, rows).await
+    }
+
+    /// See [`ApplyOutboxRows::forget_row_results`].
+    pub async fn forget_row_results(
+        &self,
+        database: &Name,
+        first_kept: OutboxRowId,
+    ) -> Result<(), StoreError> {
+        let results = self.outbox_rows()?;
+        results.forget_row_results(database, first_kept).await
     }
 }

@@ -70,8 +70,12 @@ pub trait HandlerStateStore: Send + Sync {
     async fn set_state(&self, bucket: &Name, key: &str, value: &[u8]) -> Result<u64, StoreError>;
 
     /// Applies all changes atomically, as a completion would. False after a conflict, which changes
-    /// nothing.
-    async fn change_state(&self, effects: &StateEffects) -> Result<bool, StoreError>;
+    /// nothing. The default is a refusal, because single changes can't be made atomic.
+    async fn change_state(&self, _effects: &StateEffects) -> Result<bool, StoreError> {
+        Err(StoreError::Refused(
+            "this store can't change several entries at once: implement change_state".to_owned(),
+        ))
+    }
 
     /// Deletes an entry of a bucket. False when there was none.
     async fn delete_state(&self, bucket: &Name, key: &str) -> Result<bool, StoreError>;
