@@ -1,4 +1,4 @@
--- Cancels jobs that have not ended. The runner of a leased job is asked to stop it.
+-- Cancels jobs that have not ended. The runner of a leased job is asked to stop it. See also deferred_cancel.lua.
 --- @include flush
 --- @include metadata
 --- @include record
@@ -6,6 +6,8 @@
 --- @include holders
 --- @include finish
 --- @include job
+--- @include waiting
+--- @include deferred_cancel
 
 -- Returns `cancel(job, lane)`, which stages the cancel and answers done, asked, or the state that does not allow it.
 -- Cancelling the job that has an id also cancels the earlier jobs of that id and kind.
@@ -31,6 +33,12 @@ local function new_canceller(message, policy)
       return job_state(job)
     end
     zrem(lane[job.part], job.member)
+    if must_defer_cancel(job.past) then
+      defer_cancel(job.past, message)
+      hset(KEY.past, job.rid, past_text(job.past))
+      wait_in(lane[job.part], lane.name, job.past.due, job.member)
+      return 'asked'
+    end
     past_note(job.past, 'cancelled', '', '', message)
     finish(lane, job, job.past, 'x', policy_for(job.rid, policy))
     return 'done'

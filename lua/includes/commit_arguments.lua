@@ -7,9 +7,9 @@
 --- @include finish
 --- @include commit_state
 
--- Returns { lanes, places, buckets, completions }. The places are the lanes of the new jobs.
+-- Returns { lanes, lanes_by_name, places, buckets, completions }. The places are the lanes of the new jobs.
 local function commit_read(arguments)
-  local lanes = lanes_read(arguments)
+  local lanes, lanes_by_name = lanes_read(arguments)
   local keys_taken = GLOBALS + 7 * #lanes
   local function next_key()
     keys_taken = keys_taken + 1
@@ -64,5 +64,5 @@ local function commit_read(arguments)
     completions[#completions + 1] = completion
   end
 
-  return { lanes = lanes, places = places, buckets = buckets, completions = completions }
+  return { lanes = lanes, lanes_by_name = lanes_by_name, places = places, buckets = buckets, completions = completions }
 end

@@ -11,7 +11,8 @@
 --- @include outbox
 
 -- Stages the new jobs of the completion `item`, in their order. Those for other shards go into `outbox`.
--- Returns the text about skipped ones or '', and the last number of the sequence.
+-- Returns the text about skipped ones or '', and the last number of the sequence. If the job of `item` was cancelled, the
+-- record id of a new job with its id goes into `item.cancelled_hand_over`.
 local function enqueue_children(item, places, outbox, sequence)
   if #item.jobs == 0 then
     return '', sequence
@@ -79,6 +80,7 @@ local function enqueue_children(item, places, outbox, sequence)
     local class, id, field = job.class, job.id, fields[i]
     local other = taken[field] and 'not ended' or ((ids[i] or class.numbered) and in_the_way(class, id, ids[i]))
     local record = class.before .. id .. class.after .. job.payload
+    local is_cancelled = item.is_cancelled and record_value(record, 'hourhand.parent') == field
     local event_takes, event_follows = false, false
     if other and (taken[field] or ids[i]) then
       event_takes, event_follows = event_takes_id(record, records[field] or redis.call('HGET', KEY.jobs, ids[i]))
@@ -88,6 +90,9 @@ local function enqueue_children(item, places, outbox, sequence)
       local kind = (taken[field] or stored(ids[i] or rid_in(class, id)) or class.place).kind
       left.is_conflict = left.is_conflict or string.gsub(kind, '%.%-$', '') ~= string.gsub(class.place.kind, '%.%-$', '')
       left[#left + 1] = field .. ' (' .. other .. ')'
+    elseif class.shard and is_cancelled then
+      -- This step can't cancel a job in another shard.
+      left[#left + 1] = field .. ' (cancelled)'
     elseif class.shard then
       local letter = (ids[i] == item.rid or was_enqueued_by(field)) and 'c' or 'n'
       local past = class.due < NOW_MS and cmsgpack.pack(past_text(past_fresh(0, 0, class.due_text, '0'))) or ''
@@ -102,6 +107,9 @@ local function enqueue_children(item, places, outbox, sequence)
         record = record_with(record, 'hourhand.follows', follows(stored(holder, records[field]), item.rid))
       end
       records[field], rids[field] = record, rid
+      if is_cancelled then
+        item.cancelled_hand_over = rid
+      end
       jobs_set[n + 1], jobs_set[n + 2], n = rid, record, n + 2
       ids_set[m + 1], ids_set[m + 2], m = field, rid, m + 2
       if #record > largest then

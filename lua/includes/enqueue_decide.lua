@@ -6,6 +6,7 @@
 --- @include memoized
 --- @include metadata
 --- @include marks
+--- @include unconfirmed
 --- @include holders
 
 -- Returns the reply of enqueue.lua, and the changes for `write_enqueued`. `id_suffix` is the random part of generated ids.
@@ -96,10 +97,19 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
   end
 
   -- Whether a new job may have the id of this one. It may once the job has ended, at once if the new one replaces or
-  -- reschedules.
+  -- reschedules. For such a new job, a job whose cancel is deferred counts as ended.
   local function has_left(old, on_conflict)
-    return not old.lasting and (old.rid and frees_id(old)
-      or (STATES[old.letter] and (old.forget <= NOW_MS or on_conflict == 'replace' or on_conflict == 'reschedule')))
+    if old.lasting then
+      return false
+    elseif old.rid and frees_id(old) then
+      return true
+    end
+
+    local moves_holder = on_conflict == 'replace' or on_conflict == 'reschedule'
+    if STATES[old.letter] then
+      return old.forget <= NOW_MS or moves_holder
+    end
+    return moves_holder and old.letter == 'w' and (old.crashes or 0) > 0 and is_cancel_asked(history_in(old.past))
   end
 
   -- Whether a batch has got jobs since the last start of a job that comes after it.

@@ -2,6 +2,7 @@
 --- @include clock
 --- @include metadata
 --- @include marks
+--- @include unconfirmed
 
 local RECORD_HEADER = '^(%d*)\31([^\31]*)\31([^\31]*)\31([^\31]*)\31(%w+)\31(%w*)\31([^\31]*)'
 
@@ -61,10 +62,10 @@ end
 
 -- Whether a job has given up its id before the usual time. A number of milliseconds counts from its enqueue.
 --
--- An expired job that has started may have written, so only the runner that ends it frees its id.
+-- An expired job that may have a receipt can still complete, so only the runner that ends it frees its id.
 local function frees_id(job)
   local id_until = meta_value(meta_in(job.options), 'hourhand.id_until')
-  if not string.find(job.letter, '[cdx]') and has_expired(job) and not has_started(job.past)
+  if not string.find(job.letter, '[cdx]') and has_expired(job) and not may_have_committed(history_in(job.past))
     and not meta_value(meta_in(job.options), 'hourhand.stepped_us') then
     return true
   elseif string.find(job.letter, '[cdx]') then

@@ -2,7 +2,7 @@
 -- commit: writes completions together with their effects (rule 12): new jobs, and changes of state. A step is written
 -- like a completion, but its job returns to its lane.
 --
--- KEYS  the globals; seven for each lane (see includes/lanes.lua); the due indexes high, normal and low of each
+-- KEYS  the globals; seven for each lane (see includes/lanes.lua), also for that of a hand-over; the due indexes high, normal and low of each
 --       lane of the new jobs; each bucket's entries; in a cluster the outbox; the once key
 -- ARGV  seconds for which the answer is kept; lanes; lanes of the new jobs, in the same form; count of buckets,
 --       and for each its name and its limits in entries and bytes (a bucket may come twice, with other limits); count
@@ -25,6 +25,8 @@
 --
 -- A new job is skipped if another job has its id (includes/ids.lua). The history of the completed job names it. A chain
 -- of jobs may reuse the id of the completed job, or of the one that enqueued that.
+--
+-- A cancel means an id. So if a job completes despite its cancel, the new job with its id (a hand-over) is cancelled.
 --- @include globals
 --- @include arguments
 --- @include clock
@@ -37,6 +39,8 @@
 --- @include waiting
 --- @include finish
 --- @include logs
+--- @include job
+--- @include deferred_cancel
 --- @include commit_arguments
 --- @include commit_state
 --- @include commit_jobs
@@ -110,13 +114,31 @@ local function mark_stepped(lease)
   end
 end
 
+-- Adds to a completion the past of its job, its recall, and whether it was cancelled.
+local function read_job_of(item, lease)
+  local text = redis.call('HGET', KEY.past, item.rid)
+  item.past = text and past_parse(text) or past_fresh(lease.max, lease.crashes, lease.due, lease.order)
+  item.recall = redis.call('HGET', KEY.recalls, item.rid)
+  item.is_cancelled = is_cancel_requested(lease, item.recall, item.past)
+end
+
+-- Stages the cancel of the new job that `enqueue_children` has named in `item.cancelled_hand_over`. The message is
+-- CANCELLED_AT_HAND_OVER in runner/crates/store/src/operate/change.rs.
+local function cancel_hand_over(item)
+  flush()
+  local job = job_load(item.cancelled_hand_over)
+  local lane = call.lanes_by_name[job.queue .. ':' .. job.kind]
+  zrem(lane[job.part], job.member)
+  past_note(job.past, 'cancelled', '', '', 'its id was cancelled while the job before it ran')
+  finish(lane, job, job.past, 'x', policy_for(job.rid, item.policy))
+end
+
 -- Stages the end of a job, or its return to its lane. Returns false if the job keeps no trace of it.
 local function settle(item, lease, why, note)
   -- The wait doubles from the second conflict in a row to the eleventh: 20 ms to 10 s, and up to the same again.
   local CONFLICTS_COUNTED, CONFLICT_MS, SPREAD = 10, 10, 7919
 
-  local text, recall = redis.call('HGET', KEY.past, item.rid), redis.call('HGET', KEY.recalls, item.rid)
-  local past = text and past_parse(text) or past_fresh(lease.max, lease.crashes, lease.due, lease.order)
+  local past = item.past
   local conflicts = why and #string.match(past.session, '^' .. CONFLICTED .. '*') or 0
   local marks = why and string.rep(CONFLICTED, math.min(conflicts, CONFLICTS_COUNTED) + 1) or ''
   past.session, past.token, past.max = marks .. lease.session, lease.token, lease.max
@@ -127,7 +149,7 @@ local function settle(item, lease, why, note)
   end
   past_event(past, settled_event(lease.attempt, why and item.conflict .. why or item.event .. note))
   hdel(KEY.running, lease.rid)
-  if recall then
+  if item.recall then
     hdel(KEY.recalls, lease.rid)
   end
   hincr(KEY.totals, lease.queue .. ':running', -1)
@@ -136,7 +158,7 @@ local function settle(item, lease, why, note)
     hincr(KEY.totals, lease.queue .. ':completed', 1)
     past.result = item.result
     return finish(item.lane, lease, past, 'c', item.policy)
-  elseif recall == lease.session .. ' ' .. lease.token .. ' c' then
+  elseif item.is_cancelled then
     past_note(past, 'cancelled')
     return finish(item.lane, lease, past, 'x', item.policy)
   end
@@ -179,6 +201,7 @@ local function commit_all()
       answers[n] = told[owner] or known(item)
       stale = stale + (answers[n] == 'S' and 1 or 0)
     else
+      read_job_of(item, lease)
       local values, why = judge_state(item)
       local note = ''
       if values and item.step_due then
@@ -187,6 +210,9 @@ local function commit_all()
       if values then
         note, sequence = enqueue_children(item, call.places, KEYS[#KEYS - 1], sequence)
         sequence = change_state(item, values, sequence)
+      end
+      if item.cancelled_hand_over then
+        cancel_hand_over(item)
       end
       if note ~= '' then
         notes[#notes + 1] = '\n' .. n .. ' ' .. note

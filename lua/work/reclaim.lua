@@ -3,13 +3,14 @@
 --
 -- KEYS  the globals, then seven for each lane (see includes/lanes.lua)
 -- ARGV  lanes; retention of dead letters, then of cancelled jobs, five arguments each; the last known beat of the
---       sessions (0 for none), or ''; then for each lease: lane, record id, session, token
+--       sessions (0 for none), or ''; then for each lease: lane, record id, session, token, 1 if its kind has receipts
 -- Returns { ready, dead, cancelled, stale }, counts. A lease is also stale if its session has another beat by
 --       now.
 --
 -- A job that ran gets a crash on its record. It goes back to its place, or to the dead letters after the third crash or
 -- the last attempt. A job that has not started goes back unchanged. A job that an operator has cancelled
--- is cancelled. runner/crates/store/src/work/recovery.rs has the same rule.
+-- is cancelled, unless it may have a receipt (includes/deferred_cancel.lua). runner/crates/store/src/work/recovery.rs has
+-- the same rule.
 --
 -- Only progress of this lease stays. An earlier run may have had the same attempt number, and nothing else would tell
 -- them apart.
@@ -24,6 +25,7 @@
 --- @include waiting
 --- @include finish
 --- @include logs
+--- @include deferred_cancel
 
 local CRASHES_MAX = 3
 local lanes = lanes_read(arguments)
@@ -34,8 +36,8 @@ local beat_told = arguments.text()
 local items, rids = {}, {}
 while arguments.remain() do
   local lane = lanes[arguments.number()]
-  local rid, session, token = arguments.texts(3)
-  items[#items + 1] = { lane = lane, session = session, token = token }
+  local rid, session, token, receipts = arguments.texts(4)
+  items[#items + 1] = { lane = lane, session = session, token = token, has_receipts = receipts == '1' }
   rids[#rids + 1] = rid
 end
 local leases, pasts, recalls = hmget(KEY.running, rids), hmget(KEY.past, rids), hmget(KEY.recalls, rids)
@@ -68,7 +70,7 @@ local function drop_progress_of_others(lease)
   end
 end
 
-local function reclaim(lease, lane, past, recall)
+local function reclaim(lease, lane, past, recall, has_receipts)
   hdel(KEY.running, lease.rid)
   hdel(KEY.recalls, lease.rid)
   hincr(KEY.totals, lease.queue .. ':running', -1)
@@ -79,15 +81,21 @@ local function reclaim(lease, lane, past, recall)
   local started = not is_held(lease)
   if started then
     past.attempt, past.crashes = lease.attempt, lease.crashes + 1
-    past_note(past, 'reclaimed', runner_of(lease.session), 'lost', 'its runner went away')
+    past_note(past, 'reclaimed', runner_of(lease.session), 'lost', 'its runner went away' .. (has_receipts and MAY_HAVE_COMMITTED or ''))
     hincr(KEY.totals, lease.queue .. ':failed', 1)
   end
+  local is_cancelled = is_cancel_requested(lease, recall, past)
+  local is_deferred = is_cancelled and past.crashes < CRASHES_MAX and must_defer_cancel(past)
+  if is_deferred then
+    defer_cancel(past, '')
+  end
+
   local kept = true
-  if recall == lease.session .. ' ' .. lease.token .. ' c' then
+  if is_cancelled and not is_deferred then
     past_note(past, 'cancelled')
     kept = finish(lane, lease, past, 'x', policy_for(lease.rid, cancelled_policy))
     cancelled = cancelled + 1
-  elseif started and (past.crashes >= CRASHES_MAX or past.attempt >= lease.max) then
+  elseif not is_deferred and started and (past.crashes >= CRASHES_MAX or past.attempt >= lease.max) then
     local why = past.crashes >= CRASHES_MAX and past.crashes .. ' runners went away while they had it'
       or 'its runner went away in its last attempt'
     past_note(past, 'dead', '', 'lost', why)
@@ -111,7 +119,7 @@ for n, rid in ipairs(rids) do
   if lease and not seen[rid] and lease.session == item.session and lease.token == item.token
     and lease.queue == lane.queue and lease.kind == lane.kind and is_silent(lease.session) then
     seen[rid] = true
-    reclaim(lease, lane, pasts[n] and past_parse(pasts[n]), recalls[n])
+    reclaim(lease, lane, pasts[n] and past_parse(pasts[n]), recalls[n], item.has_receipts)
   else
     stale = stale + 1
   end

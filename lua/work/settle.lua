@@ -11,7 +11,7 @@
 -- A settlement counts only with the lease's own session and token (rule 2). If the same lease has settled already, the
 -- answer is the same again. The answer is kept for a repeat only if the data does not show what the first call did:
 -- after a removed job, or a late settlement, which is counted. A job that was cancelled while it ran does not come
--- back.
+-- back, unless it is released before its runner has looked for its receipt (includes/deferred_cancel.lua).
 --- @include globals
 --- @include arguments
 --- @include clock
@@ -22,6 +22,7 @@
 --- @include lanes
 --- @include waiting
 --- @include finish
+--- @include deferred_cancel
 
 local once = KEYS[#KEYS]
 local answered = redis.call('GET', once)
@@ -78,7 +79,11 @@ local function settle(item, lease, past)
   local recall = recalls and redis.call('HGET', KEY.recalls, lease.rid)
   if recall then
     hdel(KEY.recalls, lease.rid)
-    if not JOB_ENDS[op] and recall == lease.session .. ' ' .. lease.token .. ' c' then
+  end
+  if not JOB_ENDS[op] and is_cancel_requested(lease, recall, past) then
+    if op == 'l' and must_defer_cancel(past) then
+      defer_cancel(past, '')
+    else
       op, past.attempt = 'x', attempts_made
       past_note(past, 'cancelled')
     end

@@ -28,6 +28,7 @@ export function call(target, name, args) {
     return target.enqueue(kind, payload, options);
   }
   const { id, ...options } = native(args);
+  if (name === "cancel_with_details") return target.cancelWithDetails(id, options);
   return target[name](id, options);
 }
 

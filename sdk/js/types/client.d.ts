@@ -28,6 +28,8 @@ export class Client<Kinds = AnyKinds> {
     options?: EventOptions & Abortable,
   ): Promise<Enqueued>;
   cancel(id: Id, options?: Target & Abortable): Promise<Cancelled>;
+  /** Like `cancel`, and also returns whether an attempt had started. */
+  cancelWithDetails(id: Id, options?: Target & Abortable): Promise<CancelDetails>;
   reschedule(id: Id, options: Target & DueOptions & Abortable): Promise<Rescheduled>;
   /**
    * Waits until the job has ended, also if its outbox row is not sent yet. Returns its result, read as JSON. A result
@@ -141,8 +143,13 @@ export interface Enqueued {
   state: string;
   dueAt: Date;
 }
-/** `"asked"`: the job runs, and its runner was asked to stop it. */
+/** `"asked"`: a runner has not stopped the job yet. */
 export type Cancelled = "cancelled" | "asked" | "too_late" | "not_found";
+export interface CancelDetails {
+  result: Cancelled;
+  /** Whether an attempt had started, whose requests the cancel doesn't undo. `undefined` if the answer doesn't show it. */
+  started: boolean | undefined;
+}
 export type Rescheduled = "rescheduled" | "too_late" | "not_found";
 
 /** The runner rejected a request, gave no answer, or no longer has a result. */

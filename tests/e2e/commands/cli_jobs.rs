@@ -38,7 +38,7 @@ pub(crate) fn cancels(here: &Hourhand, id: &str, cancel: impl FnOnce() -> Value)
     let queue = here.job_in(id, "cancelled", SOON)["queue"].take();
     assert_eq!(
         answer,
-        json!({"id": id, "queue": queue, "result": result, "state": state, "id_taken_until": null})
+        json!({"id": id, "queue": queue, "result": result, "state": state, "started": true, "id_taken_until": null})
     );
 }
 

@@ -5,6 +5,7 @@ use hourhand::clock::wall_ms;
 use super::shop::{PATIENCE, Shop, events, job, with};
 use hourhand_harness::backing::StoreKind;
 use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::servers::links::Links;
 use hourhand_harness::waiting::eventually;
 
 /// Plays a scenario with a duration in milliseconds. It returns false if the machine was too slow to set it up within that
@@ -38,6 +39,39 @@ fn after_its_deadline_a_job_completes_from_its_receipt_and_no_other_starts() {
     assert_eq!(jobs["wrote"]["state"], "completed");
     assert_eq!(jobs["new"]["error"]["reason"], "expired");
     assert_eq!([shop.writes("wrote"), shop.writes("new")], [1, 0]);
+}
+
+#[test]
+fn after_an_unanswered_commit_a_job_keeps_its_id_beyond_its_deadline() {
+    let shop = Shop::new(StoreKind::Sqlite, DatabaseKind::Postgres.start());
+    let links = Links::to(shop.db.port(), 1);
+    let proxy = links.link(0);
+    shop.configure_at(proxy.port(), "connections = 1");
+    let order = job("write", "order", &[shop.write(), shop.gates.step("order")]);
+    shop.enqueue(std::slice::from_ref(&order));
+    let _runner = shop.runner();
+    shop.gates.wait_for("order", 1);
+
+    proxy.refuse(true);
+    proxy.lose_next_reply();
+    shop.gates.open("order");
+    eventually("the job is released", PATIENCE, || {
+        let shown = shop.here.ok(&["job", "show", "order"]);
+        shown.contains("; it may have committed").then_some(())
+    });
+    eventually("the job gets a deadline", PATIENCE, || {
+        let edit = shop
+            .here
+            .run(&["job", "edit", "order", "--deadline", "1ms"]);
+        edit.status.success().then_some(())
+    });
+    wait_until(wall_ms() + 1);
+    shop.enqueue(&[order]);
+
+    proxy.refuse(false);
+    let jobs = shop.ended();
+    assert_eq!((jobs.len(), shop.writes("order")), (1, 1));
+    assert_eq!(jobs["order"]["state"], "completed");
 }
 
 #[test]

@@ -190,8 +190,21 @@ macro_rules! conformance {
                 offers_against_the_rules_are_refused
                 a_lost_outbox_row_gets_one_job
                 a_full_batch_of_offers_is_one_step;
+            work::cancels:
+                a_cancel_of_a_running_job_ends_its_hand_over
+                a_cancelled_hand_over_of_another_kind_frees_its_key
+                only_the_cancel_of_a_lost_job_with_receipts_is_deferred
+                a_cancel_is_immediate_again_after_a_later_attempt
+                a_reclaim_defers_a_cancel_even_in_the_last_attempt
+                a_deferred_cancel_outlasts_a_release_and_a_crash_but_not_the_third
+                a_cancel_during_the_search_for_a_receipt_is_deferred
+                a_retry_ends_a_deferred_cancel
+                a_replace_follows_a_job_whose_cancel_is_deferred;
             work::expiry:
-                a_job_that_has_started_keeps_its_id_until_a_runner_ends_it_as_expired
+                a_job_that_has_failed_or_snoozed_frees_its_id_at_its_deadline
+                an_expired_job_keeps_its_id_after_a_crash_only_if_it_has_receipts
+                a_failure_after_an_unanswered_commit_frees_the_id
+                a_job_that_may_have_committed_keeps_its_id_until_a_runner_ends_it_as_expired
                 a_cancelled_job_keeps_its_id_beyond_its_deadline
                 a_job_that_never_started_frees_its_id_at_its_deadline
                 debounce_beyond_the_deadline_is_a_conflict;

@@ -1,6 +1,7 @@
 //! Claims about the way of a job: enqueue, claim, settle, and recovery after a crash.
 
 pub mod batches;
+pub mod cancels;
 pub mod claim;
 pub mod commit;
 pub mod enqueue;

@@ -3,7 +3,7 @@
 //! Each claim rewrites the heartbeat in the store, so the report has a short form there. It names no kind: its versions are
 //! in the order of [`RunnerInfo::kinds`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hourhand_core::names::Name;
 use hourhand_handlers::ModuleOnCanaryTrial;
@@ -27,6 +27,9 @@ pub struct RunnerReport {
     /// The version of each kind that it serves.
     #[serde(skip)]
     pub versions: BTreeMap<Name, ReportedKindVersion>,
+    /// The kinds among those whose jobs write no receipts, in any version that it has. Runners before 0.6 report none.
+    #[serde(skip)]
+    pub without_receipts: BTreeSet<Name>,
     /// The candidates that it has loaded, one for each module.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trials: Vec<ModuleOnCanaryTrial>,
@@ -330,6 +333,8 @@ pub fn merged_outbox_reports(runners: &[LiveRunner]) -> BTreeMap<Name, OutboxTab
 
 /// The number of the format of [`CompactRunnerReport`]. The reports of 0.3 have none.
 const FORMAT_VERSION: u32 = 2;
+const NO_RECEIPTS: char = '-';
+const RECEIPTS: char = 'r';
 
 /// A report in a heartbeat.
 #[derive(Serialize, Deserialize)]
@@ -341,6 +346,9 @@ struct CompactRunnerReport {
     /// The kinds whose source is not the [usual](RunnerReport::usual_source) one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     sources: BTreeMap<Name, ServingVersionSource>,
+    /// One character for each kind: [`NO_RECEIPTS`] or [`RECEIPTS`].
+    #[serde(default)]
+    receipts: String,
     #[serde(flatten)]
     rest: RunnerReport,
 }
@@ -354,6 +362,7 @@ impl RunnerReport {
         let mut version_list = Vec::new();
         let mut previous = "";
         let mut unusual_sources = BTreeMap::new();
+        let mut receipts = String::new();
         for (kind, ReportedKindVersion { version, source }) in &versions {
             let entry = if version == previous { "" } else { version };
             version_list.push(entry);
@@ -362,12 +371,16 @@ impl RunnerReport {
             if *source != self.usual_source() {
                 unusual_sources.insert(kind.clone(), *source);
             }
+
+            let has_receipts = !self.without_receipts.contains(kind);
+            receipts.push(if has_receipts { RECEIPTS } else { NO_RECEIPTS });
         }
 
         let compact = CompactRunnerReport {
             format: FORMAT_VERSION,
             versions: version_list.join(","),
             sources: unusual_sources,
+            receipts,
             rest: self,
         };
         let json = serde_json::value::to_raw_value(&compact).expect("names and numbers are JSON");
@@ -382,6 +395,7 @@ impl RunnerReport {
 
         let mut version_list = compact.versions.split(',');
         let mut version = "";
+        let mut receipts = compact.receipts.chars();
         for kind in &snapshot.info.as_ref()?.kinds {
             // An empty entry repeats the previous version.
             let entry = version_list.next()?;
@@ -395,6 +409,10 @@ impl RunnerReport {
                 source: unusual_source.unwrap_or(report.usual_source()),
             };
             report.versions.insert(kind.clone(), serving);
+
+            if receipts.next() == Some(NO_RECEIPTS) {
+                report.without_receipts.insert(kind.clone());
+            }
         }
         Some(report)
     }

@@ -210,7 +210,9 @@ impl AttemptTransaction {
         if let SqlDriverError::ConnectionLost(_) = error {
             // Only the receipt shows whether the transaction has committed.
             self.is_receipt_absent = false;
-            self.check_for_receipt().await?;
+            self.check_for_receipt()
+                .await
+                .map_err(DatabaseAttemptVerdict::after_unanswered_commit)?;
         }
         Err(match StatementError::classify(&self.database, error) {
             StatementError::EndsAttempt(verdict) => verdict,

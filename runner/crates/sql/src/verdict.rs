@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use hourhand_core::job::notes::MAY_HAVE_COMMITTED_NOTE;
+
 use crate::{Database, DatabaseOutage, DbError, SqlDriverError};
 
 /// An outcome of an attempt that overrides the handler's.
@@ -33,6 +35,14 @@ impl DatabaseAttemptVerdict {
 
     pub(crate) fn failed(database: &Database, reason: String) -> Self {
         Self::Failed(format!("database {}: {reason}", database.name()))
+    }
+
+    /// The same verdict of a search for the receipt, after a commit without a reply.
+    pub(crate) fn after_unanswered_commit(mut self) -> Self {
+        if let Self::Wait(reason) | Self::Retry(reason) | Self::Failed(reason) = &mut self {
+            reason.push_str(MAY_HAVE_COMMITTED_NOTE);
+        }
+        self
     }
 
     /// The verdict for an error while reading the receipt.

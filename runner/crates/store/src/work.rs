@@ -11,10 +11,14 @@ pub(crate) mod retention;
 pub mod session;
 pub(crate) mod settlement;
 pub mod skipped_children;
+pub mod unconfirmed;
 pub(crate) mod wake;
+
+use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use hourhand_core::job::NewJob;
+use hourhand_core::names::Name;
 use serde_json::value::RawValue;
 use tokio::sync::mpsc;
 
@@ -199,6 +203,18 @@ pub trait ReclaimJobs: Send + Sync {
         beat: Option<u64>,
         dead_retention: Retention,
     ) -> Result<ReclaimCounts, StoreError>;
+
+    /// Like `reclaim_silent`, and records that the started jobs of these kinds
+    /// [may have committed](unconfirmed). The default records nothing.
+    async fn reclaim_with_receipts(
+        &self,
+        leases: &[ListedLease],
+        beat: Option<u64>,
+        dead_retention: Retention,
+        _kinds_with_receipts: &BTreeSet<Name>,
+    ) -> Result<ReclaimCounts, StoreError> {
+        self.reclaim_silent(leases, beat, dead_retention).await
+    }
 }
 
 /// Restores jobs to a store that has lost data.

@@ -1,6 +1,6 @@
 // The client of the HTTP API.
 /** @import { Abortable, ClientOptions, DueOptions, Enqueued, Id, JobOptions, NewJob, Target } from "../../types/client.js" */
-/** @import { Cancelled, Rescheduled, ResultOptions, SendOptions } from "../../types/client.js" */
+/** @import { CancelDetails, Cancelled, Rescheduled, ResultOptions, SendOptions } from "../../types/client.js" */
 /** @import { Handler } from "../../types/index.js" */
 /** @import { Change, CheckedJob } from "./calls.js" */
 /** @import { Answer } from "./http.js" */
@@ -87,10 +87,16 @@ export class Client {
 
   /** @type {(id: Id, options?: Target & Abortable) => Promise<Cancelled>} */
   async cancel(id, options = {}) {
+    const { result } = await this.cancelWithDetails(id, options);
+    return result;
+  }
+
+  /** @type {(id: Id, options?: Target & Abortable) => Promise<CancelDetails>} */
+  async cancelWithDetails(id, options = {}) {
     const { json } = await this.#change("cancel", checkedTarget("cancel", id, options, ["signal"]), options);
     // An earlier call, or a try whose answer was lost, may have cancelled the job.
-    if (json.state === "cancelled") return "cancelled";
-    return wordOf(json);
+    const result = json.state === "cancelled" ? "cancelled" : wordOf(json);
+    return { result, started: json.started };
   }
 
   /** @type {(id: Id, options: Target & DueOptions & Abortable) => Promise<Rescheduled>} */

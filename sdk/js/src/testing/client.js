@@ -1,6 +1,6 @@
 // Takes the place of the client and the outbox in tests.
 /** @import { Abortable, DueOptions, Enqueued, Id, NewJob, Target } from "../../types/client.js" */
-/** @import { Cancelled, Rescheduled, ResultOptions } from "../../types/client.js" */
+/** @import { CancelDetails, Rescheduled, ResultOptions } from "../../types/client.js" */
 /** @import { FakeClientOptions, FakeJob } from "../../types/testing.js" */
 /** @import { Change, CheckedJob } from "../client/calls.js" */
 import { missesDeadline } from "../checks.js";
@@ -49,11 +49,12 @@ export class FakeClient extends Client {
     return checked.map((job) => this.#add(job));
   }
 
-  /** @type {(id: Id, options?: Target & Abortable) => Promise<Cancelled>} */
-  async cancel(id, options = {}) {
+  /** @type {(id: Id, options?: Target & Abortable) => Promise<CancelDetails>} */
+  async cancelWithDetails(id, options = {}) {
     checkAborted([String(id)], options);
     const entry = this.#change(checkedTarget("cancel", id, options, ["signal"]));
-    return !entry ? "not_found" : entry.state === "cancelled" ? "cancelled" : "too_late";
+    if (entry?.state === "cancelled") return { result: "cancelled", started: false };
+    return { result: entry ? "too_late" : "not_found", started: undefined };
   }
 
   /** @type {(id: Id, options: Target & DueOptions & Abortable) => Promise<Rescheduled>} */

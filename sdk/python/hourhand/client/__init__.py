@@ -7,7 +7,7 @@ Outbox(connection).enqueue("order_close", {"id": 7}, id="order-7", delay="30m")
 """
 
 from ._async import AsyncClient
-from ._client import Client, Enqueued
+from ._client import CancelDetails, Client, Enqueued
 from ._errors import ClientError, JobFailed, RequestError, ResultTimeout
 from ._jobs import JobOptions, NewJob
 from ._outbox import AsyncOutbox, Outbox
@@ -15,6 +15,7 @@ from ._outbox import AsyncOutbox, Outbox
 __all__ = [
     "AsyncClient",
     "AsyncOutbox",
+    "CancelDetails",
     "Client",
     "ClientError",
     "Enqueued",

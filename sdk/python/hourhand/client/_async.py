@@ -48,5 +48,6 @@ class AsyncClient:
     enqueue_many = _coroutine(Client.enqueue_many)
     send = _coroutine(Client.send)
     cancel = _coroutine(Client.cancel)
+    cancel_with_details = _coroutine(Client.cancel_with_details)
     reschedule = _coroutine(Client.reschedule)
     result = _coroutine(Client.result)

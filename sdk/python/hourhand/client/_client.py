@@ -42,6 +42,15 @@ class Enqueued:
     due_at: datetime
 
 
+@dataclass(frozen=True)
+class CancelDetails:
+    """The runner's answer to a cancel."""
+
+    result: Cancelled
+    started: bool | None = None
+    """Whether an attempt had started, whose requests the cancel doesn't undo. None if the answer doesn't show it."""
+
+
 class Ended(NamedTuple):
     state: Literal["completed", "dead", "cancelled"]
     result: bytes
@@ -109,7 +118,11 @@ class Client:
         return "repeat" if sent.result == "kept" and answer in ("delivered", "late") else answer
 
     def cancel(self, id: str | int, *, queue: str | None = None) -> Cancelled:
-        """Cancels a job. "asked" means that the job runs, and that its runner has not stopped it yet."""
+        """Cancels a job. "asked" means that a runner has not stopped the job yet."""
+        return self.cancel_with_details(id, queue=queue).result
+
+    def cancel_with_details(self, id: str | int, *, queue: str | None = None) -> CancelDetails:
+        """Like `cancel`, and also returns whether an attempt had started."""
         return self._cancel(target(id, queue))
 
     def reschedule(
@@ -164,15 +177,16 @@ class Client:
         is_taken = all(end[0] == "@" or end.isdecimal() and int(end) / 1000 > 2 * self._timeout_s for end in ends)
         return is_taken and not changes_another(job)
 
-    def _cancel(self, job: Checked) -> Cancelled:
-        def read(answer: Answer) -> Cancelled | None:
+    def _cancel(self, job: Checked) -> CancelDetails:
+        def read(answer: Answer) -> CancelDetails | None:
             match answer.status, answer.json:
                 case (200, {"result": "cancelled"}) | (404 | 409, {"state": "cancelled"}):
-                    return "cancelled"
+                    return CancelDetails("cancelled", answer.json.get("started"))
                 case 200, {"result": "asked"}:
-                    return "asked"
+                    return CancelDetails("asked", answer.json.get("started"))
                 case _:
-                    return _missed(answer)
+                    missed = _missed(answer)
+                    return None if missed is None else CancelDetails(missed)
 
         return self._change("cancelled", [job], _target(job, "cancel"), read)
 

@@ -11,7 +11,7 @@ from typing import Literal
 
 from .._values import from_json, instant, to_bytes
 from ..testing._run import EnqueuedJob
-from ._client import Cancelled, Client, Ended, Enqueued, Rescheduled, Result, parse_time
+from ._client import CancelDetails, Client, Ended, Enqueued, Rescheduled, Result, parse_time
 from ._driver import Driver
 from ._errors import RequestError, ResultTimeout
 from ._jobs import Checked, changes_another, target
@@ -116,12 +116,12 @@ class FakeClient(Client):
         state = job.state if job.state != "waiting" else "scheduled" if due_at > now else "ready"
         return Enqueued(job.id, result, state, due_at)
 
-    def _cancel(self, job: Checked) -> Cancelled:
+    def _cancel(self, job: Checked) -> CancelDetails:
         found = self._to_change(job)
         if found and found.state in ("waiting", "cancelled"):
             found.state = "cancelled"
-            return "cancelled"
-        return "too_late" if found else "not_found"
+            return CancelDetails("cancelled", started=False)
+        return CancelDetails("too_late" if found else "not_found")
 
     def _reschedule(self, job: Checked) -> Rescheduled:
         found = self._to_change(job)

@@ -47,7 +47,7 @@ rules! {
     DueJobKeepsPlace
     RunIsNoStart
     ExpiryFreesId
-    StartedJobKeepsId
+    FailedJobFreesId
     OtherKindConflicts
     JobFollowsEarlierJob
     ClaimPostponesLaterJob

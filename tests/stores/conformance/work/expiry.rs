@@ -1,10 +1,12 @@
 //! An id is free when its job has really expired, and not when a time has passed.
 
 use hourhand_core::job::facts::META_DEADLINE;
+use hourhand_core::job::notes::MAY_HAVE_COMMITTED_NOTE;
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{ClaimedJob, EnqueueDisposition, IdRetention, Settlement, Store};
 
+use super::cancels::{WRITING, lose_runner};
 use crate::fixture::*;
 
 /// Enqueues and claims a job whose deadline passes right afterwards.
@@ -34,7 +36,62 @@ async fn repeat(store: &dyn Store, job: &ClaimedJob) -> EnqueueDisposition {
     store.enqueue(&[again]).await.expect("an answer")[0].disposition
 }
 
-pub async fn a_job_that_has_started_keeps_its_id_until_a_runner_ends_it_as_expired<B: Fixture>(
+fn unanswered_commit() -> Outcome {
+    Outcome::Released {
+        message: Some(format!("connection lost{MAY_HAVE_COMMITTED_NOTE}")),
+    }
+}
+
+pub async fn a_job_that_has_failed_or_snoozed_frees_its_id_at_its_deadline<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+
+    for (kind, outcome) in [("a", retry(0)), ("b", Outcome::Snoozed { delay_ms: 0 })] {
+        let running = claimed_just_in_time(&mut hand, kind).await;
+        assert_eq!(repeat(store, &running).await, EnqueueDisposition::Kept);
+
+        hand.settle(&running, outcome).await;
+        assert_eq!(repeat(store, &running).await, EnqueueDisposition::Created);
+        assert_eq!(
+            hand.claim(&[kind], 2).await.len(),
+            2,
+            "the new job waits for nothing"
+        );
+    }
+}
+
+pub async fn an_expired_job_keeps_its_id_after_a_crash_only_if_it_has_receipts<B: Fixture>(
+    fixture: B,
+) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    let writing = claimed_just_in_time(&mut hand, WRITING).await;
+    let other = claimed_just_in_time(&mut hand, "other").await;
+
+    lose_runner(store).await;
+    assert_eq!(repeat(store, &writing).await, EnqueueDisposition::Kept);
+    assert_eq!(repeat(store, &other).await, EnqueueDisposition::Created);
+}
+
+pub async fn a_failure_after_an_unanswered_commit_frees_the_id<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    let first = claimed_just_in_time(&mut hand, "a").await;
+    hand.settle(&first, unanswered_commit()).await;
+
+    let waiting_for_database = hand.claim_one("a").await;
+    hand.settle(&waiting_for_database, Outcome::Snoozed { delay_ms: 0 })
+        .await;
+    assert_eq!(repeat(store, &first).await, EnqueueDisposition::Kept);
+
+    let without_receipt = hand.claim_one("a").await;
+    hand.settle(&without_receipt, retry(0)).await;
+    assert_eq!(repeat(store, &first).await, EnqueueDisposition::Created);
+}
+
+pub async fn a_job_that_may_have_committed_keeps_its_id_until_a_runner_ends_it_as_expired<
+    B: Fixture,
+>(
     fixture: B,
 ) {
     let store = fixture.store();
@@ -42,7 +99,7 @@ pub async fn a_job_that_has_started_keeps_its_id_until_a_runner_ends_it_as_expir
     let running = claimed_just_in_time(&mut hand, "a").await;
     assert_eq!(repeat(store, &running).await, EnqueueDisposition::Kept);
 
-    hand.settle(&running, retry(0)).await;
+    hand.settle(&running, unanswered_commit()).await;
     assert_eq!(repeat(store, &running).await, EnqueueDisposition::Kept);
 
     let late = hand.claim_one("a").await;
@@ -60,8 +117,8 @@ pub async fn a_job_that_has_started_keeps_its_id_until_a_runner_ends_it_as_expir
     };
     hand.settle_all(&[expired]).await;
     let ended = view(store, &late.job.id).await;
-    assert_eq!((ended.state, ended.attempt), (JobState::Cancelled, 1));
-    assert_eq!(ended.history.last().map(|event| event.attempt), Some(1));
+    assert_eq!((ended.state, ended.attempt), (JobState::Cancelled, 0));
+    assert_eq!(ended.history.last().map(|event| event.attempt), Some(0));
     assert_eq!(repeat(store, &running).await, EnqueueDisposition::Created);
 }
 

@@ -24,9 +24,9 @@ use super::find::{
     describe_removed_job, earlier_job_warning, locate_job, missing_job_error, removed_job,
     removed_jobs, state_word, superseded_warning,
 };
-use super::follow::reread_job;
 use super::removal::{self, JobBlockingProperties, cancels_or_deletes};
 
+mod cancel;
 mod deadline;
 mod reschedule;
 mod wake;
@@ -36,8 +36,6 @@ pub use wake::wake;
 
 /// How long a runner may take to release a prefetched job.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a runner may take to stop a cancelled job.
-const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two store calls while waiting for a runner.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -49,13 +47,18 @@ pub struct JobChangeOut<'a> {
     id: &'a str,
     #[schemars(with = "Option<String>")]
     queue: Option<Name>,
-    /// `asked` means that the job's runner was asked to stop it, and has not answered. `freed` means that the id of a removed
+    /// `asked` means that a runner was asked to stop the job, and has not answered. `freed` means that the id of a removed
     /// job is free again.
     #[schemars(extend("enum" = ["cancelled", "requeued", "edited", "deleted", "freed", "asked"]))]
     result: &'static str,
     /// The state after the change. A retried job is `ready` here, even if it is blocked.
     #[schemars(extend("enum" = schema::STATES))]
     pub state: Option<&'static str>,
+    /// Only after a cancel: whether an attempt had started, whose requests the cancel doesn't undo. It is missing if the
+    /// job's record can't be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "bool")]
+    started: Option<bool>,
     /// Until when the id of a deleted job stays taken.
     #[schemars(with = "Option<schema::TimestampSchema>")]
     id_taken_until: Option<String>,
@@ -179,7 +182,7 @@ async fn change_chunk<'a>(
 
         // Once the store has failed, don't wait for runners, but still report the changes.
         if result.is_err() && outcome == JobChangeOutcome::Asked {
-            answers[answer_index] = JobChangeOut::stop_requested(id, job, None);
+            answers[answer_index] = JobChangeOut::stop_requested(id, job);
             continue;
         }
 
@@ -187,7 +190,7 @@ async fn change_chunk<'a>(
             Ok(answer) => answers[answer_index] = answer,
             Err(error) => {
                 answers[answer_index] = match change {
-                    JobChange::Cancel(_) => JobChangeOut::stop_requested(id, job, None),
+                    JobChange::Cancel(_) => JobChangeOut::stop_requested(id, job),
                     _ => JobChangeOut::outcome_unknown(change, id, job),
                 };
                 result = Err(error.into());
@@ -295,7 +298,11 @@ async fn answer_for_outcome<'a>(
     let outcome = match (outcome, change) {
         (JobChangeOutcome::Asked, JobChange::Cancel(_)) => {
             actions::report_job(&job, "asked to stop");
-            return wait_until_stopped(store, id, job).await;
+            return cancel::wait_until_stopped(store, id, job).await;
+        }
+        (JobChangeOutcome::Done, JobChange::Cancel(_)) => {
+            actions::report_job(&job, change.done());
+            return Ok(cancel::answer_for_waiting_job(store, id, job).await);
         }
         (JobChangeOutcome::Asked, _) => change_job_once_released(store, &job, change, by).await?,
         (outcome, _) => outcome,
@@ -451,44 +458,6 @@ async fn retry_warning(store: &dyn OperatorStore, job: &JobRef) -> Option<String
     superseded_text.or(waiting_text).or(restart_text)
 }
 
-/// Waits up to [`STOP_TIMEOUT`] until a cancelled job has stopped, and answers with its state.
-async fn wait_until_stopped<'a>(
-    store: &dyn OperatorStore,
-    id: &'a JobId,
-    job: JobRef,
-) -> Result<JobChangeOut<'a>, StoreError> {
-    let began = clock::monotonic();
-    let mut view = store.find(Some(&job.queue), id).await?.into_iter().next();
-    while let Some(last_view) = &view
-        && !last_view.state.is_finished()
-        && clock::monotonic().duration_since(began) < STOP_TIMEOUT
-    {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        view = reread_job(store, last_view).await?;
-    }
-
-    let state = match view {
-        Some(view) => Some(view.state),
-        None => removed_job(store, &job.queue, id)
-            .await?
-            .map(|reservation| reservation.state),
-    };
-    let mut answer = match state {
-        // Without a record: retention may have removed it since.
-        Some(JobState::Cancelled) | None => {
-            JobChangeOut::done(id, "cancelled", format!("{id} cancelled"))
-        }
-        Some(state) if state.is_finished() => {
-            JobChangeOut::conflict(id, format!("{id} is {state}: it finished first"))
-        }
-        Some(state) => return Ok(JobChangeOut::stop_requested(id, job, Some(state))),
-    };
-
-    answer.queue = Some(job.queue);
-    answer.state = Some(state.unwrap_or(JobState::Cancelled).as_str());
-    Ok(answer)
-}
-
 /// Changes several jobs. Retries the prefetched ones until their runners have released them, for up
 /// to [`RELEASE_TIMEOUT`]. A cancel is never retried.
 pub async fn change_jobs_once_released(
@@ -547,6 +516,7 @@ impl<'a> JobChangeOut<'a> {
             queue: None,
             result,
             state: None,
+            started: None,
             id_taken_until: None,
             warning: None,
             code,
@@ -610,15 +580,11 @@ impl<'a> JobChangeOut<'a> {
         }
     }
 
-    /// The runner was asked to stop the job. `state` is the last known state.
-    fn stop_requested(id: &'a JobId, job: JobRef, state: Option<JobState>) -> Self {
-        let state_text = state
-            .map(|state| format!(" is {state}"))
-            .unwrap_or_default();
-        let message = format!("{id}{state_text}: its runner was asked to stop it");
+    /// A runner was asked to stop the job, whose state is unknown.
+    fn stop_requested(id: &'a JobId, job: JobRef) -> Self {
+        let message = format!("{id}: its runner was asked to stop it");
         Self {
             queue: Some(job.queue),
-            state: state.map(JobState::as_str),
             ..Self::done(id, "asked", message)
         }
     }

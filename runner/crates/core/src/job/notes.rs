@@ -11,6 +11,9 @@ pub const WARNINGS_NOTE: &str = "warnings in its log: ";
 /// The start of the note of a snooze, or of an error, after a webhook's request that may have
 /// started the function.
 pub const MAY_HAVE_RUN_NOTE: &str = "may have run: ";
+/// Ends the message of an attempt whose transaction has an unknown result: its runner was lost, or
+/// its commit got no reply. Only the job's receipt shows whether it has written.
+pub const MAY_HAVE_COMMITTED_NOTE: &str = "; it may have committed";
 /// Encloses the number of warnings.
 const WARNINGS_MARK: char = '\u{1d}';
 

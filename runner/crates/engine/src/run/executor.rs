@@ -191,8 +191,13 @@ impl JobExecutor {
             .in_flight
             .take_prefetched(|job| job.lease.token == token);
         for job in &taken {
-            let settlement = self.settlement_without_run(job, Outcome::Cancelled);
-            self.outcomes.send(settlement, None);
+            if job.crashes > 0 {
+                // It may have a receipt. The store then defers the cancel, and otherwise applies it.
+                self.release(job);
+            } else {
+                let settlement = self.settlement_without_run(job, Outcome::Cancelled);
+                self.outcomes.send(settlement, None);
+            }
         }
         !taken.is_empty()
     }

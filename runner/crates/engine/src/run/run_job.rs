@@ -13,9 +13,8 @@ use hourhand_store::{AttemptDetails, ClaimedJob, Settlement};
 
 use super::attempt_resources::AttemptResources;
 use super::attempt_settlement::{AttemptSettlement, build_attempt_details, released};
-use super::deadline::{self, JobExpiryStatus};
+use super::deadline;
 use super::executor::{JobExecutor, JobWithExecutor};
-use super::expired_job::end_expired_job;
 use super::finished_attempt::FinishedAttempt;
 use super::guest_job::build_guest_job;
 use super::recording;
@@ -24,6 +23,7 @@ use super::retry_policy::{
     make_retryable_on_stable,
 };
 use super::routing::route_job;
+use super::stopped_job::settle_if_stopped;
 use crate::canaries::runs;
 use crate::random_unit;
 use crate::settle::pending_outcomes::settlement_bytes;
@@ -36,15 +36,12 @@ use crate::steps::turn::WorkflowStepDriver;
 pub(crate) async fn run_in_slot(JobWithExecutor { executor, job }: JobWithExecutor) {
     executor.store_handle.schedule_runs.record_start(&job);
 
-    let refusal = match deadline::check_expiry(&executor, &job).await {
-        JobExpiryStatus::InTime => {
+    let refusal = match settle_if_stopped(&executor, &job).await {
+        Some(settlement) => Some(settlement),
+        None => {
             let outcome = executor.schedule_gate.refusal(&job).await;
             outcome.map(|outcome| executor.settlement_without_run(&job, outcome))
         }
-        JobExpiryStatus::Expired(start_by_ms) => {
-            Some(Box::pin(end_expired_job(&executor, &job, start_by_ms)).await)
-        }
-        JobExpiryStatus::Unknown => Some(executor.retention.release(&job)),
     };
     if let Some(mut settlement) = refusal {
         deadline::cap_delay_at_expiry(&job, &mut settlement);

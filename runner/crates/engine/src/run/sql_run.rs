@@ -425,7 +425,7 @@ pub(crate) async fn record_caught_failure(
 }
 
 /// The database in which the handler's jobs have receipts.
-pub(super) fn receipt_database(handler: &Handler) -> Option<&Arc<DatabaseSettings>> {
+pub(crate) fn receipt_database(handler: &Handler) -> Option<&Arc<DatabaseSettings>> {
     let settings = write_grant(handler)?.settings.as_ref()?;
     settings.receipts.then_some(settings)
 }

@@ -10,8 +10,8 @@ use hourhand_core::effects::HandlerEffects;
 use hourhand_core::hex;
 use hourhand_core::job::facts::has_life;
 use hourhand_core::job::{Job, NewJob};
-use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, Outcome, capped};
-use hourhand_core::steps::history::event_word;
+use hourhand_core::outcome::{FailureReason, HistoryEvent, MESSAGE_BYTES_MAX, Outcome, capped};
+use hourhand_core::steps::history::{is_mismatch, may_have_run_step, since_last_step};
 use hourhand_core::steps::stored::{STEPS_ROOM_BYTES, WorkflowRunKey};
 use hourhand_core::steps::{Step, StepKind, TIMED_OUT, check_size, stored_bytes};
 use hourhand_handlers::Handler;
@@ -61,8 +61,8 @@ impl WorkflowStepDriver {
         self.advance(attempt, has_expired)
     }
 
-    /// Like [`Self::advance_run`], but an expired run doesn't wait.
-    pub(crate) fn advance_expired_run(
+    /// Like [`Self::advance_run`], but an expired or cancelled run doesn't wait.
+    pub(crate) fn advance_stopped_run(
         self,
         attempt: impl Future<Output = AttemptSettlement>,
     ) -> impl Future<Output = Settlement> {
@@ -117,25 +117,25 @@ impl WorkflowStepDriver {
 
     /// Whether an operator has retried the run since its last step.
     async fn is_retried(&self) -> Result<bool, StoreError> {
-        Ok(has_life(&self.job.job.meta) && self.has_event_since_last_step(&["requeued"]).await?)
+        if !has_life(&self.job.job.meta) {
+            return Ok(false);
+        }
+
+        let history = self.read_history().await?;
+        Ok(since_last_step(&history).any(|event| event.event == "requeued"))
     }
 
     /// Whether the open step may have run before, also without using an attempt.
     async fn has_run_step_before(&self) -> Result<bool, StoreError> {
-        let events = ["released", "snoozed", "requeued"];
-        Ok(self.job.attempt > 1 || self.has_event_since_last_step(&events).await?)
+        let history = self.read_history().await?;
+        Ok(may_have_run_step(&history, self.job.attempt))
     }
 
-    /// Whether the job's history has one of these events after its last stored step.
-    async fn has_event_since_last_step(&self, events: &[&str]) -> Result<bool, StoreError> {
+    async fn read_history(&self) -> Result<Vec<HistoryEvent>, StoreError> {
         let views = read_job_views(&self.executor, &self.job).await;
         let views = views.map_err(StoreError::NotReady)?;
 
-        let latest_first = views.iter().flat_map(|view| view.history.iter().rev());
-        let mut since_last_step = latest_first
-            .map(event_word)
-            .take_while(|word| *word != "step");
-        Ok(since_last_step.any(|word| events.contains(&word)))
+        Ok(views.into_iter().flat_map(|view| view.history).collect())
     }
 
     /// Refuses the retry of a completed run that has handed over. It would take the events of the present run.
@@ -211,10 +211,14 @@ impl WorkflowStepDriver {
             return Ok(settlement);
         };
 
-        let has_failed = matches!(
-            settlement.outcome,
-            Outcome::Dead { .. } | Outcome::Retry { .. }
-        );
+        // Code that doesn't match the stored steps shows nothing about the failure that they hold.
+        let has_failed = match &settlement.outcome {
+            Outcome::Dead { reason, message }
+            | Outcome::Retry {
+                reason, message, ..
+            } => !is_mismatch(*reason, message),
+            _ => false,
+        };
         if has_failed
             && is_retried
             && let Some(last) = run.steps.last_mut().filter(|step| step.holds_failure())

@@ -124,6 +124,7 @@ includes!(
     "commit_arguments",
     "commit_jobs",
     "commit_state",
+    "deferred_cancel",
     "done",
     "due_since",
     "ended",
@@ -170,6 +171,7 @@ includes!(
     "state",
     "text_checks",
     "trimming",
+    "unconfirmed",
     "waiting"
 );
 

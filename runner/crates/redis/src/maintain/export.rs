@@ -297,6 +297,8 @@ fn read_exported_job(
             place: lease.order,
             runner: &runner,
             cancel: recall == format!("{} {} c", lease.session, lease.token),
+            has_receipts: false,
+            may_have_committed_before: false,
         };
         exported.take_back(&lost, id_retention, now_us);
         owner = Some(LeaseSessionAndToken {

@@ -5,7 +5,7 @@
 //! never reused, so a job that is deleted in between is simply not found.
 
 use async_trait::async_trait;
-use hourhand_core::job::DueTime;
+use hourhand_core::job::{DueTime, JobState};
 use hourhand_store::operate::change::message_of;
 use hourhand_store::{ChangeJobs, JobAmendment, JobChange, JobChangeOutcome, JobRef, StoreError};
 use redis::Value;
@@ -109,13 +109,17 @@ impl RedisStore {
     ) -> Result<Vec<JobChangeOutcome>, StoreError> {
         let mut outcomes = vec![JobChangeOutcome::NotFound; jobs.len()];
         let mut pending: Vec<usize> = (0..jobs.len()).collect();
+        let mut tried_records = vec![None; jobs.len()];
 
         for _ in 0..LOOKUPS_MAX {
             let refs: Vec<JobRef> = pending.iter().map(|index| jobs[*index].clone()).collect();
             let locations = self.locate(&refs).await?;
             let mut located = Vec::new();
             for (&index, location) in pending.iter().zip(locations) {
-                if let Some(location) = location {
+                if let Some(location) = location
+                    && tried_records[index] != Some(location.record)
+                {
+                    tried_records[index] = Some(location.record);
                     located.push((index, location));
                 }
             }
@@ -124,8 +128,10 @@ impl RedisStore {
             let answers = self.change_located(script, options, &located).await?;
             for ((index, _), outcome) in located.iter().zip(answers) {
                 outcomes[*index] = outcome;
-                // The job existed a moment ago. A newer job may have its id now.
-                if outcome == JobChangeOutcome::NotFound {
+                // A newer job may have the id by now, such as the one to which this job has handed over.
+                let is_late_cancel = script.name == "cancel"
+                    && outcome == JobChangeOutcome::Conflict(JobState::Completed);
+                if outcome == JobChangeOutcome::NotFound || is_late_cancel {
                     pending.push(*index);
                 }
             }

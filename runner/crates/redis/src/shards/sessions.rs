@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
+use hourhand_core::names::Name;
 use hourhand_store::checks::{check_heartbeat, check_offer, too_many};
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::work::continuity::{DataLossVerdict, StoreDataLossDetector};
@@ -317,6 +318,17 @@ impl ReclaimJobs for ClusterStore {
         beat: Option<u64>,
         dead_retention: Retention,
     ) -> Result<ReclaimCounts, StoreError> {
+        self.reclaim_with_receipts(leases, beat, dead_retention, &BTreeSet::new())
+            .await
+    }
+
+    async fn reclaim_with_receipts(
+        &self,
+        leases: &[ListedLease],
+        beat: Option<u64>,
+        dead_retention: Retention,
+        kinds_with_receipts: &BTreeSet<Name>,
+    ) -> Result<ReclaimCounts, StoreError> {
         if leases.len() > BATCH_MAX {
             return Err(too_many(leases.len()));
         }
@@ -337,7 +349,7 @@ impl ReclaimJobs for ClusterStore {
 
             let reclaimed = self
                 .shard(shard)
-                .reclaim_silent(&group, shard_beat, dead_retention)
+                .reclaim_with_receipts(&group, shard_beat, dead_retention, kinds_with_receipts)
                 .await?;
             total.ready += reclaimed.ready;
             total.dead += reclaimed.dead;

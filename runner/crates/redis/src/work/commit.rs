@@ -62,9 +62,10 @@ impl RedisStore {
         &self,
         settlements: &[Settlement],
     ) -> Result<Vec<SettleReply>, StoreError> {
-        let lanes =
-            NumberedLanes::new(settlements.iter().map(|settlement| settlement.lane.clone()))
-                .with_twins();
+        // The script may have to cancel a hand-over.
+        let hand_overs = follow_up_jobs(settlements).filter(|job| job.is_hand_over());
+        let own_lanes = settlements.iter().map(|settlement| settlement.lane.clone());
+        let lanes = NumberedLanes::new(own_lanes.chain(hand_overs.map(Lane::from))).with_twins();
         let child_lanes = NumberedLanes::new(follow_up_jobs(settlements).map(Lane::from));
         let buckets = distinct_buckets(settlements);
 

@@ -3,7 +3,10 @@
 //! All leases are in one hash. There are only as many as all runners have slots, so it is cheap to
 //! list.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
+use hourhand_core::names::Name;
 use hourhand_store::checks::too_many;
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::{
@@ -41,6 +44,17 @@ impl ReclaimJobs for RedisStore {
         beat: Option<u64>,
         dead_retention: Retention,
     ) -> Result<ReclaimCounts, StoreError> {
+        self.reclaim_with_receipts(leases, beat, dead_retention, &BTreeSet::new())
+            .await
+    }
+
+    async fn reclaim_with_receipts(
+        &self,
+        leases: &[ListedLease],
+        beat: Option<u64>,
+        dead_retention: Retention,
+        kinds_with_receipts: &BTreeSet<Name>,
+    ) -> Result<ReclaimCounts, StoreError> {
         if leases.is_empty() {
             return Ok(ReclaimCounts::default());
         }
@@ -62,6 +76,9 @@ impl ReclaimJobs for RedisStore {
             args.push(record_id_text(listed.lease.record).into());
             args.push(listed.lease.session.0.as_bytes().to_vec());
             args.push(listed.lease.token.to_string().into());
+
+            let has_receipts = kinds_with_receipts.contains(&listed.lane.served_kind());
+            args.push(if has_receipts { "1" } else { "" }.into());
         }
 
         // Safe to retry: a second run finds the leases gone. The first run's counts may be lost,

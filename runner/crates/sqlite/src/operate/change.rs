@@ -246,6 +246,13 @@ impl<'a> JobChanger<'a> {
 
         job.waiting_row().delete(self.tx)?;
         let mut past = job.past_or_new();
+        if past.must_defer_cancel() {
+            past.defer_cancel(self.tx, self.message);
+            past.save(self.tx, job.record)?;
+            self.inserter
+                .insert(self.tx, &job.waiting_row_with(&past, self.tx.anchor))?;
+            return Ok(JobChangeOutcome::Asked);
+        }
         past.append_event(self.tx, "cancelled", self.message);
 
         let policy = JobAndIdRetention {

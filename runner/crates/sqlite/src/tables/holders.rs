@@ -4,7 +4,7 @@ use hourhand_core::job::{IdReservation, Job, JobState, id_until};
 use hourhand_core::names::Name;
 use hourhand_store::{Lane, StoreError};
 
-use super::rows::{JOB_COLUMNS, JobRow, read_job};
+use super::rows::{JOB_COLUMNS, JobHistoryRow, JobRow, read_job};
 use crate::file::tx::Tx;
 
 /// A job's rows and metadata, which is enough to decide whether it holds its id.
@@ -59,11 +59,10 @@ impl JobWithoutPayload {
 
     /// Whether the job's expiry or its `id_until` has freed its id before the usual time.
     ///
-    /// An expired job that has started may have written, so only the runner that ends it frees its id.
+    /// An expired job that may have a receipt can still complete, so only the runner that ends it frees its id.
     pub(crate) fn has_freed_id_early(&self, tx: &Tx<'_>) -> bool {
         let state = self.row.state(tx);
-        let may_have_written = self.job.is_run() || self.row.has_started_before();
-        if !state.is_finished() && !may_have_written && self.has_expired(tx) {
+        if !state.is_finished() && self.has_expired(tx) && !self.may_have_written() {
             return true;
         }
 
@@ -74,6 +73,11 @@ impl JobWithoutPayload {
                 state.is_finished() && until.stays_ms(self.job.enqueued_ms, tx.now_ms) == 0
             }
         }
+    }
+
+    fn may_have_written(&self) -> bool {
+        let past = self.row.past.as_ref();
+        self.job.is_run() || past.is_some_and(JobHistoryRow::may_have_committed)
     }
 
     pub(crate) fn may_run(&self, tx: &Tx<'_>) -> bool {

@@ -368,6 +368,17 @@ impl JobRow {
         self.past.as_ref().is_some_and(|past| past.started)
     }
 
+    /// See [`JobHistoryRow::has_deferred_cancel`].
+    pub(crate) fn has_deferred_cancel(&self) -> bool {
+        let past = self.past.as_ref();
+        past.is_some_and(JobHistoryRow::has_deferred_cancel)
+    }
+
+    /// Whether the job was cancelled during this lease, or by a deferred cancel before it.
+    pub(crate) fn is_cancel_requested(&self, lease: &LeaseRow) -> bool {
+        lease.is_cancel_requested() || self.has_deferred_cancel()
+    }
+
     /// The current due time.
     pub(crate) fn due_ms(&self) -> u64 {
         match (&self.lease, &self.past) {

@@ -1,10 +1,9 @@
 //! Commits the jobs and state that a handler wrote, together with its completion.
 
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects, whole_number};
-use hourhand_core::names::Name;
-use hourhand_store::{EnqueueReply, Settlement, StoreError};
+use hourhand_store::{Settlement, StoreError};
 
-use super::enqueue::enqueue_children;
+use super::enqueue::{EnqueuedChildren, enqueue_children};
 use crate::file::disk::check_free_space;
 use crate::file::tx::Tx;
 use crate::operate::edit::mark_stepped;
@@ -19,8 +18,8 @@ enum HandlerStateWriteCheck {
 
 /// The result of writing a handler's jobs and state.
 pub(crate) enum EffectsCommitOutcome {
-    /// The effects are written, except for the `skipped` jobs, whose ids are taken.
-    Done { skipped: Vec<(Name, EnqueueReply)> },
+    /// The effects are written, except for the jobs whose ids are taken.
+    Done(EnqueuedChildren),
     /// Nothing is written, because of this conflict.
     Conflict(String),
 }
@@ -41,14 +40,14 @@ pub(crate) fn commit_effects(
         },
     };
 
-    let skipped = enqueue_children(tx, settlement, &effects.children)?;
+    let children = enqueue_children(tx, settlement, &effects.children)?;
     if settlement.is_step() {
         mark_stepped(tx, settlement.lease.record)?;
     }
     if let Some((state, values, writer)) = checked_state {
         write_state(tx, state, &values, writer)?;
     }
-    Ok(EffectsCommitOutcome::Done { skipped })
+    Ok(EffectsCommitOutcome::Done(children))
 }
 
 /// Writes changes of state without a job. False after a conflict.

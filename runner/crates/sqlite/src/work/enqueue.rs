@@ -9,7 +9,9 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::event;
 use hourhand_store::checks::{check_batch, is_same_row, random_text};
 use hourhand_store::work::outbox_rows::IdCollisionRule;
-use hourhand_store::{EnqueueDisposition, EnqueueJobs, EnqueueReply, Lane, Settlement, StoreError};
+use hourhand_store::{
+    EnqueueDisposition, EnqueueJobs, EnqueueReply, JobRef, Lane, Settlement, StoreError,
+};
 
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
@@ -53,15 +55,24 @@ impl EnqueueJobs for SqliteStore {
     }
 }
 
-/// Enqueues the jobs of a completion or a step. All have ids. Returns those that were
-/// skipped because another job has the id, each with its queue.
+/// What became of the jobs of a completion or a step.
+#[derive(Default)]
+pub(crate) struct EnqueuedChildren {
+    /// Those that were skipped because another job has the id, each with its queue.
+    pub(crate) skipped: Vec<(Name, EnqueueReply)>,
+    /// The new job that has the id of its parent.
+    pub(crate) hand_over: Option<JobRef>,
+}
+
+/// Enqueues the jobs of a completion or a step. All have ids.
 pub(crate) fn enqueue_children(
     tx: &Tx<'_>,
     parent: &Settlement,
     children: &[NewJob],
-) -> Result<Vec<(Name, EnqueueReply)>, StoreError> {
+) -> Result<EnqueuedChildren, StoreError> {
+    let mut enqueued = EnqueuedChildren::default();
     if children.is_empty() {
-        return Ok(Vec::new());
+        return Ok(enqueued);
     }
 
     // All of these jobs have ids.
@@ -69,16 +80,20 @@ pub(crate) fn enqueue_children(
     enqueuer.parent_record = Some(parent.lease.record);
     enqueuer.is_step = parent.is_step();
 
-    let mut skipped = Vec::new();
     for (index, child) in children.iter().enumerate() {
         let reply = enqueuer.enqueue(index, child)?;
         if reply.disposition != EnqueueDisposition::Created {
-            skipped.push((child.queue.clone(), reply));
+            enqueued.skipped.push((child.queue.clone(), reply));
+        } else if child.is_hand_over() {
+            enqueued.hand_over = Some(JobRef {
+                queue: child.queue.clone(),
+                id: reply.id,
+            });
         }
     }
 
     enqueuer.end()?;
-    Ok(skipped)
+    Ok(enqueued)
 }
 
 /// Enqueues jobs of schedules, which all have ids. Skips a job if an unfinished job has its id.
@@ -344,8 +359,8 @@ impl<'a> JobEnqueuer<'a> {
     }
 
     /// Whether a new job may take over the id of `owner`. It may once the owner has ended and its reservation has
-    /// expired. It need not wait for the expiry if it replaces or reschedules. A child job may also reuse the id of the
-    /// job that is completing, or of that job's parent.
+    /// expired. If it replaces or reschedules, it need not wait for the expiry, nor for a deferred cancel. A child job may
+    /// also reuse the id of the job that is completing, or of that job's parent.
     fn may_take_id(
         &self,
         job: &NewJob,
@@ -363,16 +378,18 @@ impl<'a> JobEnqueuer<'a> {
         if owner.has_freed_id(self.tx) {
             return Ok(true);
         }
+
+        let moves_holder = matches!(
+            job.on_conflict,
+            OnConflict::Replace | OnConflict::Reschedule
+        );
         let is_in_use = owner.reserved_until_ms().is_none();
         if is_in_use {
-            return Ok(false);
+            return Ok(moves_holder && waits_for_its_cancel(owner));
         }
 
         let Some(parent_record) = self.parent_record else {
-            return Ok(matches!(
-                job.on_conflict,
-                OnConflict::Replace | OnConflict::Reschedule
-            ));
+            return Ok(moves_holder);
         };
         let qualified_id = format!("{}/{id}", job.queue);
         let parent = JobWithoutPayload::load(self.tx, parent_record)?;
@@ -457,6 +474,16 @@ impl<'a> JobEnqueuer<'a> {
             state,
             due_ms,
         }
+    }
+}
+
+fn waits_for_its_cancel(owner: &JobIdOwner) -> bool {
+    match owner {
+        JobIdOwner::Job {
+            job: holder,
+            by_lasting_name: false,
+        } => holder.row.is_waiting() && holder.row.has_deferred_cancel(),
+        _ => false,
     }
 }
 

@@ -1,12 +1,14 @@
 //! Leases, and reclaiming those of lost runners.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use hourhand_core::job::JobState;
+use hourhand_core::names::Name;
 use hourhand_store::checks::too_many;
 use hourhand_store::operate::listing::invalid_cursor;
-use hourhand_store::work::recovery::ReclaimDecision;
+use hourhand_store::work::recovery::{LeaseOfLostRunner, ReclaimDecision};
 use hourhand_store::{
     BATCH_MAX, Lease, ListedLease, Page, ReclaimCounts, ReclaimJobs, Retention, SessionId,
     StoreError,
@@ -42,11 +44,23 @@ impl ReclaimJobs for SqliteStore {
         beat: Option<u64>,
         dead_retention: Retention,
     ) -> Result<ReclaimCounts, StoreError> {
+        self.reclaim_with_receipts(leases, beat, dead_retention, &BTreeSet::new())
+            .await
+    }
+
+    async fn reclaim_with_receipts(
+        &self,
+        leases: &[ListedLease],
+        beat: Option<u64>,
+        dead_retention: Retention,
+        kinds_with_receipts: &BTreeSet<Name>,
+    ) -> Result<ReclaimCounts, StoreError> {
         if leases.len() > BATCH_MAX {
             return Err(too_many(leases.len()));
         }
 
         let leases = leases.to_vec();
+        let kinds_with_receipts = kinds_with_receipts.clone();
         self.database
             .write(NeedsFsync::Yes, move |tx| {
                 let mut reclaimer = LeaseReclaimer::new(tx, dead_retention);
@@ -58,7 +72,8 @@ impl ReclaimJobs for SqliteStore {
                     if has_new_heartbeat {
                         reclaimer.counts.stale += 1;
                     } else {
-                        reclaimer.reclaim_lease(listed)?;
+                        let has_receipts = kinds_with_receipts.contains(&listed.lane.served_kind());
+                        reclaimer.reclaim_lease(listed, has_receipts)?;
                     }
                 }
                 reclaimer.end()
@@ -101,7 +116,7 @@ fn lease_page(tx: &Tx<'_>, after: u64) -> Result<Page<ListedLease>, StoreError> 
 
 /// Takes leases from lost sessions.
 ///
-/// [`LeaseOfLostRunner::fate`](hourhand_store::work::recovery::LeaseOfLostRunner::fate) decides what becomes of their jobs.
+/// [`LeaseOfLostRunner::fate`] decides what becomes of their jobs.
 struct LeaseReclaimer<'a> {
     tx: &'a Tx<'a>,
     dead_retention: Retention,
@@ -121,7 +136,11 @@ impl<'a> LeaseReclaimer<'a> {
         }
     }
 
-    fn reclaim_lease(&mut self, listed: &ListedLease) -> Result<(), StoreError> {
+    fn reclaim_lease(
+        &mut self,
+        listed: &ListedLease,
+        has_receipts: bool,
+    ) -> Result<(), StoreError> {
         let tx = self.tx;
         let lease = LeaseRow::load_matching(tx, &listed.lease)?;
         let lane = tx.find_lane(&listed.lane)?;
@@ -139,10 +158,15 @@ impl<'a> LeaseReclaimer<'a> {
             self.counts.stale += 1;
             return Ok(());
         };
-        self.requeue_or_end_job(&lease, &job)
+        self.requeue_or_end_job(&lease, &job, has_receipts)
     }
 
-    fn requeue_or_end_job(&mut self, lease: &LeaseRow, job: &JobRow) -> Result<(), StoreError> {
+    fn requeue_or_end_job(
+        &mut self,
+        lease: &LeaseRow,
+        job: &JobRow,
+        has_receipts: bool,
+    ) -> Result<(), StoreError> {
         let tx = self.tx;
         let mut past = job.past_or_from_lease(lease);
         past.last_settled_lease = None;
@@ -150,12 +174,18 @@ impl<'a> LeaseReclaimer<'a> {
         past.due_ms = lease.due_ms;
 
         let runner = runner_name(tx, &lease.session)?;
+        let lost = LeaseOfLostRunner {
+            cancel: job.is_cancel_requested(lease),
+            has_receipts,
+            may_have_committed_before: past.must_defer_cancel(),
+            ..lease.to_lost_lease(&runner)
+        };
         let ReclaimDecision {
             attempt,
             crashes,
             events,
             end,
-        } = lease.to_lost_lease(&runner).fate(tx.now_ms);
+        } = lost.fate(tx.now_ms);
 
         past.crashes = crashes;
         if let Some(attempt) = attempt {
@@ -187,6 +217,9 @@ impl<'a> LeaseReclaimer<'a> {
                 .finish(tx, job.to_finish(), &mut past, state, policy);
         }
 
+        if lost.cancel {
+            past.defer_cancel(tx, "");
+        }
         past.save(tx, job.record)?;
         self.counts.ready += 1;
         self.inserter

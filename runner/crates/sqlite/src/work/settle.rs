@@ -9,14 +9,17 @@ use hourhand_core::job::{DELAY_MS_MAX, JobState};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::check_settlements;
 use hourhand_store::history::event_text;
+use hourhand_store::operate::change::CANCELLED_AT_HAND_OVER;
 use hourhand_store::work::skipped_children;
-use hourhand_store::{SettleJobs, SettleReply, Settlement, StoreError};
+use hourhand_store::{JobRef, SettleJobs, SettleReply, Settlement, StoreError};
 
 use super::commit::{EffectsCommitOutcome, commit_effects};
+use super::enqueue::EnqueuedChildren;
 use super::logs::start_log_series;
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
 use crate::file::tx::{LaneAndQueueIds, Tx};
+use crate::operate::ids::{find_record, id_retention_for};
 use crate::tables::finish::{JobAndIdRetention, JobFinisher};
 use crate::tables::lane_heads::WaitingJobInserter;
 use crate::tables::rates::refund_rates;
@@ -190,15 +193,14 @@ impl SettlementWriter<'_> {
 
         // Commit the effects before the job ends, because its record may be removed then.
         let mut conflict = None;
-        let mut skipped_note = String::new();
+        let mut children = EnqueuedChildren::default();
         if let Some(effects) = settlement.commits() {
             match commit_effects(tx, settlement, effects)? {
                 EffectsCommitOutcome::Conflict(reason) => conflict = Some(reason),
-                EffectsCommitOutcome::Done { skipped } => {
-                    skipped_note = skipped_children::text(&skipped)
-                }
+                EffectsCommitOutcome::Done(enqueued) => children = enqueued,
             }
         }
+        let skipped_note = skipped_children::text(&children.skipped);
         if !skipped_note.is_empty() {
             skipped_children::log(settlement, &skipped_note);
         }
@@ -214,9 +216,40 @@ impl SettlementWriter<'_> {
 
         // If the job's record is lost, deleting the lease is all there is to do.
         if let Some(job) = JobRow::load_without_lease(tx, lease.record, lane)? {
+            if let Some(hand_over) = &children.hand_over
+                && job.is_cancel_requested(lease)
+            {
+                self.cancel_hand_over(hand_over, settlement)?;
+            }
             self.write_outcome(settlement, lease, &job, conflict, &skipped_note)?;
         }
         Ok(reply)
+    }
+
+    /// Cancels the new job that has the id of a cancelled one, because a cancel means an id.
+    fn cancel_hand_over(
+        &mut self,
+        hand_over: &JobRef,
+        parent: &Settlement,
+    ) -> Result<(), StoreError> {
+        let tx = self.tx;
+        let Some(record) = find_record(tx, hand_over)? else {
+            return Ok(());
+        };
+        let Some(job) = JobRow::load(tx, record)? else {
+            return Ok(());
+        };
+
+        job.waiting_row().delete(tx)?;
+        let mut past = job.past_or_new();
+        past.append_event(tx, "cancelled", CANCELLED_AT_HAND_OVER);
+
+        let policy = JobAndIdRetention {
+            retention: parent.retention,
+            id_retention: id_retention_for(tx, record, parent.id_memory)?,
+        };
+        self.finisher
+            .finish(tx, job.to_finish(), &mut past, JobState::Cancelled, policy)
     }
 
     fn count_outcome(&mut self, queue: i64, outcome: &Outcome) {
@@ -267,6 +300,8 @@ impl SettlementWriter<'_> {
         append_settlement_event(tx, &mut past, settlement, outcome, skipped_note);
         past.started |= settlement.is_start();
 
+        let is_cancelled = job.is_cancel_requested(lease);
+        let is_released = matches!(settlement.outcome, Outcome::Released { .. });
         let state = match outcome {
             Outcome::Completed { result } => {
                 past.result = result
@@ -277,15 +312,20 @@ impl SettlementWriter<'_> {
             }
             Outcome::Dead { .. } => JobState::Dead,
             Outcome::Cancelled | Outcome::NotStarted { .. } => JobState::Cancelled,
-            // A job that was cancelled while it ran does not come back.
-            _ if lease.is_cancel_requested() => {
+            // The runner has not looked for the job's receipt yet.
+            _ if is_cancelled && is_released && past.must_defer_cancel() => {
+                past.defer_cancel(tx, "");
+                return self.return_to_lane(job, lease, past, outcome, None);
+            }
+            // Any other job that was cancelled while it ran does not come back.
+            _ if is_cancelled => {
                 past.attempt = attempts_made;
                 past.append_event(tx, "cancelled", "");
                 JobState::Cancelled
             }
             _ => {
                 // Only consecutive crashes count (rule 11). Any run that finished resets them, even one in conflict.
-                if !matches!(settlement.outcome, Outcome::Released { .. }) {
+                if !is_released {
                     past.crashes = 0;
                 }
 

@@ -10,15 +10,22 @@ const ACTOR_PREFIX: &str = "by ";
 /// Maximum length of an actor's name, in bytes.
 const ACTOR_BYTES_MAX: usize = 256;
 
-/// The event of a running job whose runner was asked to stop it. The job is cancelled once its
-/// runner has done so.
+/// The event of a job that a runner is to cancel: a running job, or one whose cancel is
+/// [deferred](crate::work::unconfirmed).
 pub const CANCELLING: &str = "cancelling";
+/// The message of the cancel of a [hand-over](hourhand_core::job::Job::is_hand_over) whose parent
+/// has completed despite a cancel. Keep in sync with lua/work/commit.lua.
+pub const CANCELLED_AT_HAND_OVER: &str = "its id was cancelled while the job before it ran";
 
 /// A change to a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JobChange {
     /// Cancels a scheduled, ready or running job, and keeps its record for this time. A cancelled
     /// job is [`JobChangeOutcome::Done`](crate::JobChangeOutcome::Done); other finished jobs are in conflict.
+    ///
+    /// The outcome is [`JobChangeOutcome::Asked`](crate::JobChangeOutcome::Asked) if a runner has the
+    /// job, or if the cancel is [deferred](crate::work::unconfirmed). The job may then still complete,
+    /// but a follow-up job with its id is cancelled.
     Cancel(Retention),
     /// Changes the due time of a scheduled or ready job. [`DueTime::NOW`] postpones no job, so an
     /// overdue one keeps its place.

@@ -10,6 +10,7 @@
 //! with a poison pill, only the pill crashes a third time. After one crash, jobs still run
 //! concurrently: otherwise all jobs of a killed runner would recover one after the other.
 
+use hourhand_core::job::notes::MAY_HAVE_COMMITTED_NOTE;
 use hourhand_core::job::{CRASHES_MAX, JobState};
 
 use crate::{Lane, Lease};
@@ -71,6 +72,10 @@ pub struct LeaseOfLostRunner<'a> {
     pub cancel: bool,
     /// Whether the job was claimed only to get its key.
     pub for_key: bool,
+    /// Whether the job's kind has receipts.
+    pub has_receipts: bool,
+    /// Whether an earlier lost attempt [may have committed](super::unconfirmed).
+    pub may_have_committed_before: bool,
 }
 
 /// What a reclaim does with the job of a lost runner.
@@ -84,7 +89,8 @@ pub struct ReclaimDecision<'a> {
     pub crashes: u32,
     /// The events for its history: word, runner, reason and message of each.
     pub events: Vec<(&'static str, &'a str, &'static str, String)>,
-    /// Its end, cancelled or dead. `None` if it goes back to its lane.
+    /// Its end, cancelled or dead. `None` if it goes back to its lane. If it was cancelled, that
+    /// cancel is then [deferred](super::unconfirmed).
     pub end: Option<JobState>,
 }
 
@@ -98,17 +104,24 @@ impl<'a> LeaseOfLostRunner<'a> {
         let is_poison_pill = crashes >= CRASHES_MAX;
         let was_last_attempt = self.attempt >= self.max_attempts;
 
+        let may_have_committed =
+            self.may_have_committed_before || (has_started && self.has_receipts);
+        let defers_cancel = self.cancel && may_have_committed && !is_poison_pill;
+
         let mut events = Vec::new();
         if has_started {
-            let message = "its runner went away".to_owned();
+            let mut message = "its runner went away".to_owned();
+            if self.has_receipts {
+                message += MAY_HAVE_COMMITTED_NOTE;
+            }
             events.push(("reclaimed", self.runner, "lost", message));
         }
 
         let mut end = None;
-        if self.cancel {
+        if self.cancel && !defers_cancel {
             events.push(("cancelled", "", "", String::new()));
             end = Some(JobState::Cancelled);
-        } else if has_started && (is_poison_pill || was_last_attempt) {
+        } else if !defers_cancel && has_started && (is_poison_pill || was_last_attempt) {
             let message = if is_poison_pill {
                 format!("{crashes} runners went away while they had it")
             } else {
@@ -149,6 +162,8 @@ mod tests {
             runner: "r",
             cancel,
             for_key: false,
+            has_receipts: false,
+            may_have_committed_before: false,
         };
         let decide = |lease: LeaseOfLostRunner<'_>, now_ms| {
             let ReclaimDecision {

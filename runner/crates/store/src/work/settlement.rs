@@ -49,15 +49,23 @@ impl Settlement {
         matches!(self.outcome, Outcome::Snoozed { .. }) && self.commits().is_some()
     }
 
-    /// The outcome's label in metrics. It is `step` for a step, and `event` for a job that has
-    /// completed without a module.
-    pub fn word(&self) -> &'static str {
+    /// Whether it completes the job of an event, which has a result and no module.
+    pub fn completes_event(&self) -> bool {
         match (&self.outcome, &self.run) {
-            (Outcome::Completed { result: Some(_) }, Some(run)) if run.handler.is_empty() => {
-                "event"
-            }
-            _ if self.is_step() => "step",
-            (outcome, _) => outcome.as_str(),
+            (Outcome::Completed { result: Some(_) }, Some(run)) => run.handler.is_empty(),
+            _ => false,
+        }
+    }
+
+    /// The outcome's label in metrics. It is `step` for a step, and `event` for the completion of an
+    /// event's job.
+    pub fn word(&self) -> &'static str {
+        if self.completes_event() {
+            "event"
+        } else if self.is_step() {
+            "step"
+        } else {
+            self.outcome.as_str()
         }
     }
 

@@ -30,11 +30,13 @@ impl Model {
         }
         let Some(old) = old else { return false };
         if old.finished().is_none() && old.has_expired(now.lo) && !old.life.has_steps {
-            if !old.has_run {
-                self.hits.add(Rule::ExpiryFreesId);
-                return true;
-            }
-            self.hits.add(Rule::StartedJobKeepsId);
+            // No job of the model may have committed.
+            self.hits.add(if old.has_run {
+                Rule::FailedJobFreesId
+            } else {
+                Rule::ExpiryFreesId
+            });
+            return true;
         }
         let is_free = match id_until(&old.job.meta) {
             None => false,

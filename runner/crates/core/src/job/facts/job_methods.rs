@@ -3,6 +3,7 @@
 
 use super::{META_AWAITED, META_MADE_ID, META_REQUEST, ReservedMetadata, is_hidden, set};
 use crate::job::{Job, JobState, JobView, NewJob, SOURCE_BYTES_MAX};
+use crate::names::{JobId, Name};
 use crate::outcome::{HistoryEvent, capped};
 
 /// The marks in `source` of `enqueue --wait` and of the doctor's smoke job.
@@ -53,7 +54,25 @@ pub fn set_made_ids(jobs: &mut [NewJob], prefix: &str) {
     }
 }
 
+fn has_id_of_parent(facts: ReservedMetadata<'_>, queue: &Name, id: &JobId) -> bool {
+    let parent = facts.parent().and_then(|parent| parent.split_once('/'));
+    parent == Some((queue.as_str(), id.as_str()))
+}
+
+impl NewJob {
+    /// See [`Job::is_hand_over`].
+    pub fn is_hand_over(&self) -> bool {
+        let has_parents_id = |id| has_id_of_parent(self.facts(), &self.queue, id);
+        self.id.as_ref().is_some_and(has_parents_id)
+    }
+}
+
 impl Job {
+    /// Whether it has the id of the job that enqueued it, and so continues that job.
+    pub fn is_hand_over(&self) -> bool {
+        has_id_of_parent(self.facts(), &self.queue, &self.id)
+    }
+
     /// The job's metadata without the hidden keys.
     pub fn shown_meta(&self) -> impl Iterator<Item = &(String, String)> {
         self.meta.iter().filter(|(key, _)| !is_hidden(key))
@@ -150,7 +169,6 @@ mod tests {
     use super::*;
     use crate::job::META_BYTES_MAX;
     use crate::job::facts::META_COMPLETED;
-    use crate::names::{JobId, Name};
 
     fn new_job() -> NewJob {
         NewJob::new(Name::new("k").unwrap())

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 
 use super::ServedHandlers;
 use super::file_reports::{FILES_MAX, HandlerFileProblems};
+use crate::run::sql_run::receipt_database;
 
 /// Most candidates in a heartbeat.
 const CANDIDATES_MAX: usize = 50;
@@ -237,6 +238,13 @@ impl ServedHandlers {
             .filter(|(kind, handler)| handler.has_steps && self.allows_kind(kind))
             .map(|(kind, _)| kind.clone());
         report.steps = Some(kinds_with_steps.collect());
+
+        report.without_receipts = report.versions.keys().cloned().collect();
+        for (kind, handler) in snapshot.handlers_and_candidates() {
+            if receipt_database(handler).is_some() {
+                report.without_receipts.remove(kind);
+            }
+        }
         report.not_granted = self.missing_grants(snapshot);
 
         // Once all stable versions of a release have loaded, only candidates and modules outside

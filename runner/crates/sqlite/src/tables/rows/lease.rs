@@ -116,6 +116,8 @@ impl LeaseRow {
             runner,
             cancel: self.is_cancel_requested(),
             for_key: self.for_key,
+            has_receipts: false,
+            may_have_committed_before: false,
         }
     }
 }

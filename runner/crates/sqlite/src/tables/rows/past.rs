@@ -3,6 +3,8 @@
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST};
 use hourhand_store::StoreError;
 use hourhand_store::history::{StoredHistoryEvent, add_event, netstring, read_event};
+use hourhand_store::operate::change::CANCELLING;
+use hourhand_store::work::unconfirmed;
 
 use crate::file::tx::{Tx, is_keyed_lane};
 
@@ -153,6 +155,37 @@ impl JobHistoryRow {
     pub(crate) fn raw_events(&self) -> impl Iterator<Item = &[u8]> {
         let mut unread = &self.history[..];
         std::iter::from_fn(move || netstring(&mut unread))
+    }
+
+    /// See [`unconfirmed::may_have_committed`].
+    pub(crate) fn may_have_committed(&self) -> bool {
+        unconfirmed::may_have_committed(self.raw_events().filter_map(read_event))
+    }
+
+    /// Whether a runner must look for the job's receipt before the job is cancelled.
+    pub(crate) fn must_defer_cancel(&self) -> bool {
+        self.crashes > 0 && self.may_have_committed()
+    }
+
+    /// Whether a job that has not ended is to be cancelled, although its runner was lost.
+    pub(crate) fn has_deferred_cancel(&self) -> bool {
+        self.crashes > 0 && self.is_cancel_asked()
+    }
+
+    /// Records a [deferred](unconfirmed) cancel, and makes the job due.
+    pub(crate) fn defer_cancel(&mut self, tx: &Tx<'_>, message: &str) {
+        if !self.is_cancel_asked() {
+            self.append_event(tx, CANCELLING, message);
+        }
+        self.due_ms = self.due_ms.min(tx.now_ms);
+    }
+
+    fn is_cancel_asked(&self) -> bool {
+        let words = self.raw_events().filter_map(|raw| match read_event(raw)? {
+            StoredHistoryEvent::Other { event, .. } => Some(event),
+            StoredHistoryEvent::Run { .. } => None,
+        });
+        unconfirmed::is_cancel_asked(words)
     }
 
     /// Writes the row, replacing any existing one.

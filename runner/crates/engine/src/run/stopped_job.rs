@@ -1,39 +1,84 @@
-//! Ends a job that has expired, without starting new work for it.
+//! Ends a job that has expired or whose cancel is deferred, without starting new work for it.
 
 use std::sync::Arc;
 
 use hourhand_core::clock::{boot_time, monotonic};
-use hourhand_core::outcome::SandboxOutcome;
+use hourhand_core::outcome::{Outcome, SandboxOutcome};
 use hourhand_handlers::Handler;
 use hourhand_handlers::route::RoutingWaitReason;
 use hourhand_sandbox::SandboxAttemptReport;
 use hourhand_store::Settlement;
+use hourhand_store::work::unconfirmed::is_cancel_asked;
 
 use super::attempt_settlement::{AttemptSettlement, build_attempt_details, released};
-use super::deadline;
+use super::deadline::{self, JobExpiryStatus};
 use super::executor::JobExecutor;
 use super::finished_attempt::FinishedAttempt;
 use super::retry_policy::{AttemptRetrySettings, decide_outcome, default_retry_settings};
 use super::routing::route_job;
-use super::sql_run::{DatabaseBackedAttempt, receipt_database};
+use super::sql_run::{DatabaseBackedAttempt, read_job_views, receipt_database};
 use crate::random_unit;
 use crate::shared::active_job::ActiveJob;
 use crate::steps::call::send_result;
 use crate::steps::turn::WorkflowStepDriver;
 
-/// Ends a job that has expired. If it has a receipt, it completes. After a loss of data, even a
-/// first attempt may have one.
-pub(super) async fn end_expired_job(
+/// Why a job gets no further attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum JobStopCause {
+    /// The job was to start by this time, in milliseconds since 1970.
+    Expired(u64),
+    Cancelled,
+}
+
+impl JobStopCause {
+    /// The end of a job whose work is not done.
+    fn settlement(self, executor: &JobExecutor, job: &ActiveJob) -> Settlement {
+        match self {
+            Self::Expired(start_by_ms) => deadline::expired_settlement(executor, job, start_by_ms),
+            Self::Cancelled => executor.settlement_without_run(job, Outcome::Cancelled),
+        }
+    }
+}
+
+/// The settlement of a job that must not start an attempt. `None` for any other job.
+pub(super) async fn settle_if_stopped(
     executor: &Arc<JobExecutor>,
     job: &Arc<ActiveJob>,
-    start_by_ms: u64,
+) -> Option<Settlement> {
+    // Only the cancel of a job whose runner was lost is deferred.
+    if job.crashes > 0 {
+        let Ok(views) = Box::pin(read_job_views(executor, job)).await else {
+            return Some(executor.retention.release(job));
+        };
+
+        let events = views.iter().flat_map(|view| &view.history);
+        if is_cancel_asked(events.map(|event| &event.event)) {
+            return Some(Box::pin(end_job(executor, job, JobStopCause::Cancelled)).await);
+        }
+    }
+
+    match deadline::check_expiry(executor, job).await {
+        JobExpiryStatus::InTime => None,
+        JobExpiryStatus::Expired(start_by_ms) => {
+            Some(Box::pin(end_job(executor, job, JobStopCause::Expired(start_by_ms))).await)
+        }
+        JobExpiryStatus::Unknown => Some(executor.retention.release(job)),
+    }
+}
+
+/// Ends a stopped job. If it has a receipt, it completes. After a loss of data, even a first attempt
+/// may have one.
+async fn end_job(
+    executor: &Arc<JobExecutor>,
+    job: &Arc<ActiveJob>,
+    cause: JobStopCause,
 ) -> Settlement {
     let handler = match route_job(executor, job).await {
         Some(Ok(route)) if job.job.has_stepped() => Some(route.handler),
         Some(Err(RoutingWaitReason::NoVersionWithSteps)) => {
-            return deadline::expired_settlement(executor, job, start_by_ms);
+            return cause.settlement(executor, job);
         }
-        // No canary tries a job that has expired.
+        // No canary tries a stopped job.
         _ => executor.served.handler(&job.job.kind),
     };
     let Some(handler) = handler else {
@@ -42,25 +87,26 @@ pub(super) async fn end_expired_job(
 
     let may_have_finished = receipt_database(&handler).is_some() || handler.has_steps;
     if !may_have_finished || job.job.event().is_some() {
-        return deadline::expired_settlement(executor, job, start_by_ms);
+        return cause.settlement(executor, job);
     }
 
-    let ending = finish_without_new_work(executor, job, &handler, start_by_ms);
+    let ending = finish_without_new_work(executor, job, &handler, cause);
     if handler.has_steps {
         WorkflowStepDriver::new(executor, job, &handler)
-            .advance_expired_run(ending)
+            .advance_stopped_run(ending)
             .await
     } else {
         ending.await.settlement
     }
 }
 
-/// Completes an expired job from its receipt or its finished steps. Otherwise ends it as expired.
+/// Completes a job from its receipt, or an expired run from its finished steps. Otherwise ends the
+/// job as cancelled.
 async fn finish_without_new_work(
     executor: &Arc<JobExecutor>,
     job: &Arc<ActiveJob>,
     handler: &Arc<Handler>,
-    start_by_ms: u64,
+    cause: JobStopCause,
 ) -> AttemptSettlement {
     let started_at = monotonic();
     let started_boot_time = boot_time();
@@ -79,7 +125,7 @@ async fn finish_without_new_work(
             finished = Some(run.finish(empty_report).await);
         }
     }
-    if finished.is_none() {
+    if finished.is_none() && cause != JobStopCause::Cancelled {
         finished = deadline::finish_expired_run(executor, job, handler)
             .await
             .map(FinishedAttempt::Ran);
@@ -92,7 +138,7 @@ async fn finish_without_new_work(
         }
         None => {
             return AttemptSettlement {
-                settlement: deadline::expired_settlement(executor, job, start_by_ms),
+                settlement: cause.settlement(executor, job),
                 step: None,
             };
         }
@@ -100,7 +146,7 @@ async fn finish_without_new_work(
     send_result(job, &mut report);
 
     // If the receipts can't be read, the job becomes a dead letter: after a retry, `expires_in`
-    // would no longer apply.
+    // would no longer apply, and a cancel would hide that the job may have written.
     let last_attempt = AttemptRetrySettings {
         max_attempts: job.attempt,
         keep_results: handler.keep_results,

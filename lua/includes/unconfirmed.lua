@@ -1,0 +1,46 @@
+-- What the history of a job shows of a commit whose result is unknown, and of a cancel that waits for that result.
+-- runner/crates/store/src/work/unconfirmed.rs has the same rules. `history` is the text of the events in a past.
+
+local MAY_HAVE_COMMITTED = '; it may have committed'
+
+-- Iterates over the events, the oldest first.
+local function events_in(history)
+  local at = 1
+  return function()
+    local length, start = string.match(history, '^(%d+):()', at)
+    if not length then
+      return nil
+    end
+    at = start + length + 1
+    return string.sub(history, start, start + length - 1)
+  end
+end
+
+-- The history in the past of a job that has not ended, and so has no result.
+local function history_in(past)
+  return string.match(past or '', '\n0:,(.*)') or ''
+end
+
+-- Whether the job may have a receipt that no later attempt has looked for.
+local function may_have_committed(history)
+  local is_unconfirmed = false
+  for event in events_in(history) do
+    local outcome, reason = string.match(event, '^R%d+\31%d+\31%d+\31%d+\31[^\31]*\31[^\31]*\31(%a*)\31([^\31]*)')
+    if string.find(event, MAY_HAVE_COMMITTED, 1, true) then
+      is_unconfirmed = true
+    elseif outcome == 'completed' or (reason or '') ~= '' then
+      is_unconfirmed = false
+    end
+  end
+  return is_unconfirmed
+end
+
+-- Whether a job that has not ended is to be cancelled.
+local function is_cancel_asked(history)
+  local is_asked = false
+  for event in events_in(history) do
+    local word = string.match(event, '^E%d+\31%d+\31(%a+)\31')
+    is_asked = word == 'cancelling' or is_asked and word ~= 'requeued'
+  end
+  return is_asked
+end

@@ -1,0 +1,59 @@
+//! What the history of a job shows of a commit whose result is unknown, and of a cancel that waits
+//! for that result. No IO. lua/includes/unconfirmed.lua has the same rules.
+//!
+//! A job that may have committed may have a receipt with follow-up jobs, which only a runner can
+//! read. So the job keeps its id beyond its deadline. If its runner was lost, its cancel is
+//! *deferred*: the job stays in its lane with the event [`CANCELLING`], until a runner cancels it or
+//! completes it from the receipt.
+
+use hourhand_core::job::notes::MAY_HAVE_COMMITTED_NOTE;
+
+use crate::history::StoredHistoryEvent;
+use crate::operate::change::CANCELLING;
+
+/// Whether the job may have a receipt that no later attempt has looked for. The events begin with
+/// the oldest.
+///
+/// An attempt that fails, completes or stores a step has looked. A snooze or a release may only
+/// mean that the database is down.
+pub fn may_have_committed(events: impl IntoIterator<Item = StoredHistoryEvent>) -> bool {
+    let mut is_unconfirmed = false;
+
+    for event in events {
+        let (message, has_looked) = match event {
+            StoredHistoryEvent::Run {
+                message,
+                outcome,
+                reason,
+                is_step,
+                ..
+            } => (
+                message,
+                outcome == "completed" || reason.is_some() || is_step,
+            ),
+            StoredHistoryEvent::Other { message, .. } => (message, false),
+        };
+
+        if message.is_some_and(|message| message.contains(MAY_HAVE_COMMITTED_NOTE)) {
+            is_unconfirmed = true;
+        } else if has_looked {
+            is_unconfirmed = false;
+        }
+    }
+    is_unconfirmed
+}
+
+/// Whether a job that has not ended is to be cancelled, by the words of its events from the oldest
+/// on.
+pub fn is_cancel_asked(words: impl IntoIterator<Item = impl AsRef<str>>) -> bool {
+    let mut is_asked = false;
+
+    for word in words {
+        match word.as_ref() {
+            CANCELLING => is_asked = true,
+            "requeued" => is_asked = false,
+            _ => {}
+        }
+    }
+    is_asked
+}

@@ -1,0 +1,241 @@
+//! A cancel means an id: it reaches a hand-over, and waits for a job that may have a receipt.
+
+use std::collections::BTreeSet;
+
+use hourhand_core::effects::META_PARENT;
+use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, OnConflict};
+use hourhand_core::outcome::Outcome;
+use hourhand_store::operate::change::{CANCELLED_AT_HAND_OVER, CANCELLING};
+use hourhand_store::{
+    ClaimedJob, EnqueueDisposition, JobChange, JobChangeOutcome, ReclaimCounts, Store,
+};
+
+use super::commit::{children, committing};
+use crate::fixture::*;
+
+/// The kind whose jobs have receipts.
+pub const WRITING: &str = "a";
+
+/// Reclaims all leases.
+pub async fn lose_runner(store: &dyn Store) -> ReclaimCounts {
+    let with_receipts = BTreeSet::from([name(WRITING)]);
+    let all = leases(store).await;
+    let counts = store.reclaim_with_receipts(&all, None, KEEP, &with_receipts);
+    counts.await.expect("a reclaim")
+}
+
+async fn cancel(store: &dyn Store, kind: &str) -> JobChangeOutcome {
+    let outcomes = store.cancel(&[job_ref(kind, "7")], KEEP).await;
+    outcomes.expect("an answer")[0]
+}
+
+/// Enqueues and claims the job `a/7`.
+async fn start(hand: &mut Hand<'_>) -> ClaimedJob {
+    enqueue_one(hand.store, &job_with_id(WRITING, "7")).await;
+    hand.claim_one(WRITING).await
+}
+
+/// Leaves the job `a/7` with a deferred cancel.
+async fn start_lose_and_cancel(hand: &mut Hand<'_>) {
+    start(hand).await;
+    lose_runner(hand.store).await;
+    assert_eq!(cancel(hand.store, WRITING).await, JobChangeOutcome::Asked);
+}
+
+/// A follow-up job of `a/7`, in the same queue.
+fn follow_up(kind: &str, id: &str) -> NewJob {
+    NewJob {
+        queue: name(WRITING),
+        meta: vec![(META_PARENT.to_owned(), "a/7".to_owned())],
+        ..job_with_id(kind, id)
+    }
+}
+
+/// Completes `a/7` with a hand-over and another follow-up job.
+async fn hand_over(hand: &Hand<'_>, parent: &ClaimedJob, next: NewJob) {
+    let follow_ups = children(&[next, follow_up("mail", "other")]);
+    hand.settle_all(&[committing(parent, follow_ups)]).await;
+}
+
+async fn assert_only_the_hand_over_is_cancelled<B: Fixture>(fixture: &B) {
+    let store = fixture.store();
+    assert_eq!(state(store, &id("other")).await, JobState::Ready);
+
+    let next = view(store, &id("7")).await;
+    let message = next.error.map(|error| error.message);
+    assert_eq!(next.state, JobState::Cancelled);
+    assert_eq!(message.as_deref(), Some(CANCELLED_AT_HAND_OVER));
+
+    let states = [JobState::Completed, JobState::Cancelled, JobState::Ready];
+    assert_eq!(
+        tally(store, WRITING).await,
+        states.map(|state| (state, 1)).into()
+    );
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
+pub async fn a_cancel_of_a_running_job_ends_its_hand_over<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    let running = start(&mut hand).await;
+
+    assert_eq!(cancel(store, WRITING).await, JobChangeOutcome::Asked);
+    hand_over(&hand, &running, follow_up(WRITING, "7")).await;
+    assert_only_the_hand_over_is_cancelled(&fixture).await;
+
+    store
+        .requeue(&[job_ref(WRITING, "7")])
+        .await
+        .expect("a retry");
+    assert!(hand.claim_one(WRITING).await.job.is_hand_over());
+}
+
+pub async fn a_cancelled_hand_over_of_another_kind_frees_its_key<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    let key = ConcurrencyKey::Ordering("k");
+    enqueue_one(store, &job_with_id(WRITING, "7").with_key(key)).await;
+    let running = hand.claim_one(WRITING).await;
+
+    cancel(store, WRITING).await;
+    hand_over(&hand, &running, follow_up("next", "7").with_key(key)).await;
+    assert_only_the_hand_over_is_cancelled(&fixture).await;
+
+    enqueue_one(store, &job_with_id(WRITING, "later").with_key(key)).await;
+    assert_eq!(hand.claim_one(WRITING).await.job.id, id("later"));
+}
+
+pub async fn only_the_cancel_of_a_lost_job_with_receipts_is_deferred<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    start(&mut hand).await;
+    enqueue_one(store, &job_with_id("other", "7")).await;
+    hand.claim_one("other").await;
+
+    lose_runner(store).await;
+    assert_eq!(cancel(store, "other").await, JobChangeOutcome::Done);
+
+    let writing = [job_ref(WRITING, "7")];
+    let later = JobChange::Reschedule(DueTime::In(SOON_MS));
+    store.change(&writing, later, "").await.expect("a change");
+    for _ in 0..2 {
+        assert_eq!(cancel(store, WRITING).await, JobChangeOutcome::Asked);
+    }
+
+    let found = store.find(Some(&name(WRITING)), &id("7")).await;
+    let deferred = found.expect("the job").remove(0);
+    let requests = deferred
+        .history
+        .iter()
+        .filter(|event| event.event == CANCELLING);
+    assert_eq!((deferred.state, requests.count()), (JobState::Ready, 1));
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+}
+
+pub async fn a_cancel_is_immediate_again_after_a_later_attempt<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    start(&mut hand).await;
+    lose_runner(store).await;
+
+    let next_attempt = hand.claim_one(WRITING).await;
+    hand.settle(&next_attempt, Outcome::Snoozed { delay_ms: SOON_MS })
+        .await;
+    assert_eq!(cancel(store, WRITING).await, JobChangeOutcome::Done);
+}
+
+pub async fn a_reclaim_defers_a_cancel_even_in_the_last_attempt<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    let once = NewJob {
+        max_attempts: Some(1),
+        ..job_with_id(WRITING, "7")
+    };
+    enqueue_one(store, &once).await;
+    hand.claim_one(WRITING).await;
+
+    assert_eq!(cancel(store, WRITING).await, JobChangeOutcome::Asked);
+    assert_eq!(lose_runner(store).await.ready, 1);
+
+    let with_receipt = hand.claim_one(WRITING).await;
+    hand_over(&hand, &with_receipt, follow_up(WRITING, "7")).await;
+    assert_only_the_hand_over_is_cancelled(&fixture).await;
+}
+
+pub async fn a_deferred_cancel_outlasts_a_release_and_a_crash_but_not_the_third<B: Fixture>(
+    fixture: B,
+) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    start_lose_and_cancel(&mut hand).await;
+
+    let waiting_for_database = hand.claim_one(WRITING).await;
+    hand.settle(&waiting_for_database, Outcome::Released { message: None })
+        .await;
+    hand.claim_one(WRITING).await;
+    assert_eq!(lose_runner(store).await.ready, 1);
+
+    hand.claim_one(WRITING).await;
+    assert_eq!(lose_runner(store).await.cancelled, 1);
+}
+
+pub async fn a_cancel_during_the_search_for_a_receipt_is_deferred<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    start(&mut hand).await;
+    lose_runner(store).await;
+
+    let searching = hand.claim_one(WRITING).await;
+    assert_eq!(cancel(store, WRITING).await, JobChangeOutcome::Asked);
+    hand.settle(&searching, Outcome::Released { message: None })
+        .await;
+
+    // A runner of an earlier version starts the job despite the cancel.
+    let started = hand.claim_one(WRITING).await;
+    hand.settle(&started, retry(0)).await;
+    assert_eq!(state(store, &id("7")).await, JobState::Cancelled);
+}
+
+pub async fn a_retry_ends_a_deferred_cancel<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    start_lose_and_cancel(&mut hand).await;
+    let without_receipt = hand.claim_one(WRITING).await;
+    hand.settle(&without_receipt, Outcome::Cancelled).await;
+
+    store
+        .requeue(&[job_ref(WRITING, "7")])
+        .await
+        .expect("a retry");
+    hand.claim_one(WRITING).await;
+    lose_runner(store).await;
+
+    let next_attempt = hand.claim_one(WRITING).await;
+    hand.settle(&next_attempt, retry(SOON_MS)).await;
+    assert_eq!(state(store, &id("7")).await, JobState::Scheduled);
+}
+
+pub async fn a_replace_follows_a_job_whose_cancel_is_deferred<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    start_lose_and_cancel(&mut hand).await;
+
+    for (on_conflict, expected) in [
+        (OnConflict::Keep, EnqueueDisposition::Kept),
+        (OnConflict::Replace, EnqueueDisposition::Created),
+    ] {
+        let again = NewJob {
+            on_conflict,
+            ..job_with_id(WRITING, "7")
+        };
+        let replies = store.enqueue(&[again]).await.expect("an answer");
+        assert_eq!(replies[0].disposition, expected);
+    }
+
+    let with_receipt = hand.claim_one(WRITING).await;
+    hand_over(&hand, &with_receipt, follow_up(WRITING, "7")).await;
+    let new_job = view(store, &id("7")).await;
+    assert!(!new_job.job.is_hand_over() && !new_job.state.is_finished());
+    assert_eq!(state(store, &id("other")).await, JobState::Ready);
+}
