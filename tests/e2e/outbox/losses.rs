@@ -1,9 +1,13 @@
 //! When the store loses data, the rows that it has lost are sent again, and no others.
 
+use std::thread::sleep;
+use std::time::Duration;
+
 use hourhand::clock::monotonic;
 use serde_json::{Value, json};
 
-use super::{cancel, enqueue, order, reschedule};
+use super::{SENT, WAITING, cancel, enqueue, order, reschedule};
+use crate::databases::deadlines::with_enough_time;
 use crate::databases::shop::{PATIENCE, Shop, job, on_pairs, with};
 use hourhand_harness::backing::StoreKind;
 use hourhand_harness::servers::cluster::Cluster;
@@ -90,6 +94,36 @@ fn only_lost_rows_are_sent_again(kind: DatabaseKind, store: StoreKind) {
         shop.runner()
     };
     completed(&shop);
+}
+
+#[test]
+fn sent_rows_outlast_an_outage_of_the_store_that_is_longer_than_keep() {
+    with_enough_time(|keep_ms| {
+        let mut shop = Shop::with_outbox(StoreKind::Redis, Sqlite.start());
+        shop.configure(&format!(
+            "outbox = {{ kinds = ['order_*'], keep = '{keep_ms}ms' }}"
+        ));
+        let runner = shop.runner();
+        let backup = shop.store.backup();
+        shop.send(&[enqueue(order("lost"))]);
+
+        shop.store.take_away();
+        runner.logs("store unavailable");
+        if shop.rows_in(SENT) == 0 {
+            return false;
+        }
+
+        // Runners look for old rows twice within `keep`, and read the mark every two seconds.
+        sleep(Duration::from_millis(keep_ms * 3));
+        shop.store.go_back(&backup);
+        eventually("the job is back", PATIENCE, || {
+            shop.jobs().contains_key("lost").then_some(())
+        });
+        eventually("its row is deleted", PATIENCE, || {
+            (shop.rows_in(SENT) + shop.rows_in(WAITING) == 0).then_some(())
+        });
+        true
+    });
 }
 
 #[test]

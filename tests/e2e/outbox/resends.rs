@@ -2,15 +2,17 @@
 
 use serde_json::{Value, json};
 
-use super::{Row, enqueue, reschedule};
-use crate::databases::shop::{PATIENCE, Shop, with};
+use super::{Row, enqueue, order, reschedule};
+use crate::databases::shop::{PATIENCE, Shop, events, job, with};
 use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::servers::database::DatabaseKind::Sqlite;
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     each_row_that_made_a_job_writes_once_after_a_loss
     a_job_that_an_operator_had_cancelled_does_not_come_back_before_its_successor
     after_a_loss_a_row_still_moves_a_job_that_was_never_due
+    after_a_loss_a_job_that_has_started_still_drops_a_repeat
     a_resent_row_that_moved_a_job_makes_no_second_one
     a_replaced_job_keeps_its_place_in_its_key
     a_cancel_does_not_delay_its_id_in_another_queue
@@ -92,6 +94,44 @@ fn after_a_loss_a_row_still_moves_a_job_that_was_never_due(store: StoreKind) {
 
     assert_eq!(shop.ended().len(), 1);
     assert_eq!(written(&shop), ["x"]);
+}
+
+fn after_a_loss_a_job_that_has_started_still_drops_a_repeat(store: StoreKind) {
+    let mut shop = Shop::with_outbox(store, Sqlite.start());
+    let resting = job(
+        "write",
+        "customer",
+        &[json!({"do": "snooze", "ms": 3_600_000})],
+    );
+    let row = || enqueue(with(resting.clone(), "id_until", "ended"));
+    let mut runner = shop.runner();
+    shop.send(&[row()]);
+    eventually("the job snoozes", PATIENCE, || {
+        events(&shop.here.job("customer"), "snoozed")
+            .pop()
+            .map(drop)
+    });
+
+    let backup = shop.store.backup();
+    shop.send(&[row(), enqueue(order("lost"))]);
+    runner.stop();
+    shop.store.go_back(&backup);
+
+    // This row shares a batch with the resent ones.
+    shop.insert(&[row()]);
+    let _runner = shop.runner();
+    eventually("the lost row is resent", PATIENCE, || {
+        shop.jobs().contains_key("lost").then_some(())
+    });
+
+    shop.send(&[row()]);
+    let results = shop
+        .db
+        .rows("select result from hourhand_outbox order by seq");
+    assert_eq!(
+        results.concat(),
+        ["created", "kept", "created", "kept", "kept"]
+    );
 }
 
 #[test]

@@ -340,7 +340,7 @@ impl OutboxDrainer {
         let result = self
             .processor
             .send_batch(
-                &*store_handle.store,
+                store_handle.store.outbox_rows()?,
                 &store_now,
                 &mut locked_table,
                 self.loss_detector.suspicion,
@@ -396,7 +396,7 @@ impl OutboxDrainer {
             monotonic() + DELETE_INTERVAL_MAX.min(self.processor.outbox_settings.keep / 2);
 
         // Rows that the store has lost must not be deleted before they are sent again.
-        if self.loss_detector.suspects_loss() {
+        if !self.loss_detector.rules_out_loss(&self.store_handle) {
             return Ok(false);
         }
 

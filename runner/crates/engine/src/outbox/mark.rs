@@ -167,6 +167,8 @@ pub(super) struct OutboxDataLossDetector {
     next_read: Monotonic,
     /// The last two marks that were read, the older first.
     recent_marks: Option<[DatabaseTimestamp; 2]>,
+    /// Whether the store has answered the last read of the mark.
+    has_read_mark: bool,
     /// The losses that the heartbeat has reported.
     reported_losses: u64,
     pub(super) suspicion: SuspectedDataLoss,
@@ -185,6 +187,7 @@ impl OutboxDataLossDetector {
             read_interval,
             next_read: monotonic(),
             recent_marks: None,
+            has_read_mark: false,
             reported_losses: 0,
             suspicion: SuspectedDataLoss {
                 intact_until: Some(DatabaseTimestamp::MAX),
@@ -215,8 +218,16 @@ impl OutboxDataLossDetector {
         .await;
         self.next_read = monotonic() + self.read_interval;
         let Ok(Ok(mark)) = mark else {
+            self.has_read_mark = false;
             return;
         };
+
+        // The store is back. It may lack batches that came after the last read.
+        if !self.has_read_mark {
+            let intact_until = &mut self.suspicion.intact_until;
+            intact_until.get_or_insert(DatabaseTimestamp::MAX);
+        }
+        self.has_read_mark = true;
 
         let current = mark.entry.sent_at;
         let [older, newer] = self.recent_marks.unwrap_or([current; 2]);
@@ -246,6 +257,11 @@ impl OutboxDataLossDetector {
 
     pub(super) fn suspects_loss(&self) -> bool {
         self.suspicion.intact_until.is_some()
+    }
+
+    /// Whether the store is known to have all sent rows. One that can't be asked may return without them.
+    pub(super) fn rules_out_loss(&self, store_handle: &StoreHandle) -> bool {
+        self.has_read_mark && !store_handle.health.is_failing() && !self.suspects_loss()
     }
 
     /// Call it once the rows that may be lost are waiting again.

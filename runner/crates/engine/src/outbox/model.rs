@@ -17,7 +17,7 @@ use hourhand_harness::scenario::dice::Dice;
 use hourhand_harness::seeds::seeds_or;
 use hourhand_harness::servers::database::DatabaseKind;
 
-use self::rows::{RandomOutboxRowGenerator, SimulatedOutboxRow};
+use self::rows::{RandomOutboxRowGenerator, SimulatedDeadlines, SimulatedOutboxRow};
 use self::site::{RestorableTestStore, TestOutboxDatabase};
 use self::world::OutboxSimulation;
 
@@ -26,18 +26,19 @@ const STEPS: usize = 24;
 /// Runs the random steps of one seed, and checks the writes of the jobs.
 async fn simulate_seed(stores: &mut RestorableTestStore, table: &TestOutboxDatabase, seed: u64) {
     let mut dice = Dice::new(seed);
-    let generator = RandomOutboxRowGenerator::new(&mut dice);
+    let generator = RandomOutboxRowGenerator::new(&mut dice, SimulatedDeadlines::MayPass);
     let mut simulation = OutboxSimulation::begin(stores, table, dice.apart()).await;
     simulation.log_step(format!("HOURHAND_TEST_SEED={seed} {generator:?}"));
 
     for _ in 0..STEPS {
-        match dice.below(20) {
+        match dice.below(21) {
             0..=5 => simulation.commit(generator.transaction(&mut dice)),
             6..=9 => simulation.drain().await,
             10..=12 => simulation.take_turn_with_crash(dice.of(1..=8)).await,
             13..=15 => simulation.run_due_jobs().await,
             16 => simulation.back_up().await,
             17 | 18 => simulation.lose_data().await,
+            19 => simulation.let_deadlines_pass().await,
             _ => simulation.resend_all(),
         }
     }
@@ -121,7 +122,7 @@ async fn drain_random_rows(
     mode: OutboxDrainMode,
 ) -> impl PartialEq + std::fmt::Debug + use<> {
     let mut dice = Dice::new(seed);
-    let generator = RandomOutboxRowGenerator::new(&mut dice);
+    let generator = RandomOutboxRowGenerator::new(&mut dice, SimulatedDeadlines::NeverPass);
     let mut simulation = OutboxSimulation::begin(stores, table, dice.apart()).await;
     simulation.works_between_calls = false;
 

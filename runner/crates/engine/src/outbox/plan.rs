@@ -10,7 +10,9 @@ mod target;
 
 use std::collections::{HashMap, HashSet};
 
-use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, JobView, NewJob};
+use hourhand_core::job::{
+    DELAY_MS_MAX, DueTime, IdReservation, JobState, JobView, NewJob, OnConflict,
+};
 use hourhand_core::names::JobId;
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_input::job_in::CancelOrRescheduleTarget;
@@ -188,8 +190,13 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
             let is_later = view.job.enqueued_ms >= request.due_ms(DueTime::NOW);
             is_from_elsewhere && is_later && view.state.is_finished()
         });
+        let meets_started_job = holder.is_some_and(has_started_and_keeps_id);
+        let replaces = job.on_conflict == OnConflict::Replace;
         let id_rule = match request.send_state.first_result() {
             Some(OutboxRowResult::Created) if is_done_by_later_job => IdCollisionRule::Usual,
+            Some(OutboxRowResult::Created) if meets_started_job && replaces => {
+                IdCollisionRule::Usual
+            }
             Some(OutboxRowResult::Created) => self.lost_jobs.rule_for_resend(request, job),
             Some(OutboxRowResult::Replaced) if is_running => IdCollisionRule::Take,
             Some(OutboxRowResult::Replaced) => IdCollisionRule::Usual,
@@ -199,7 +206,11 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
         };
 
         self.targets.record_enqueue(job);
-        self.lost_jobs.record_enqueue(request, job, id_rule);
+        let joins_holder =
+            !replaces && matches!(id_rule, IdCollisionRule::Usual | IdCollisionRule::Merge);
+        if !(meets_started_job && joins_holder) {
+            self.lost_jobs.record_enqueue(request, job, id_rule);
+        }
         OutboxRowDecision::Command(PlannedOutboxAction::Enqueue(job, id_rule))
     }
 
@@ -231,7 +242,8 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
                 return OutboxRowDecision::Outcome(Err(reason));
             }
         };
-        target.only_after_change |= decided.is_some();
+        target.only_after_change |=
+            decided.is_some() || newer::may_continue_later_row(self.holders, request, self.rows);
 
         let Some(due) = due else {
             self.targets.record_cancel(&target.job.queue);
@@ -276,6 +288,16 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
             .iter()
             .any(|earlier| had_effect || earlier.request.is_new())
     }
+}
+
+fn is_waiting(view: &JobView) -> bool {
+    matches!(view.state, JobState::Scheduled | JobState::Ready)
+}
+
+/// Whether a job waits after an attempt, as a parked workflow does. Rows join it as usual, also after a loss of data.
+fn has_started_and_keeps_id(view: &JobView) -> bool {
+    let has_freed_id = view.job.facts().id_until() == Some(IdReservation::Started);
+    is_waiting(view) && view.started_us.is_some() && !has_freed_id
 }
 
 /// Refuses a due time over 100 years ahead. The store would refuse the whole call for it.

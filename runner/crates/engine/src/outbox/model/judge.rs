@@ -145,7 +145,7 @@ impl OutboxInvariantChecker {
             let is_cancelled_later = self
                 .later_rows(index)
                 .any(|later| self.rows[later].report == cancelled);
-            if is_cancelled_later {
+            if is_cancelled_later || row.row.may_expire() {
                 continue;
             }
 

@@ -1,11 +1,16 @@
 //! Generates the random rows of a simulation.
 
+use std::time::Duration;
+
 use hourhand_core::job::OnConflict;
 use hourhand_harness::scenario::dice::Dice;
 use serde_json::{Value, json};
 
 pub(super) const KIND: &str = "write";
 const ID_COUNT: usize = 3;
+const SHORT_DEADLINE: &str = "30ms";
+/// The time after which the short deadlines of all rows have passed.
+pub(super) const DEADLINES_PASS: Duration = Duration::from_millis(40);
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum SimulatedRowAction {
@@ -32,6 +37,11 @@ impl SimulatedOutboxRow {
         }
     }
 
+    /// Whether its job may miss its deadline.
+    pub(super) fn may_expire(&self) -> bool {
+        self.settings["deadline"] == SHORT_DEADLINE
+    }
+
     /// Whether it asks for work that begins after it, also if it makes no job.
     pub(super) fn is_debounce(&self) -> bool {
         let frees_id = ["started", "ended"]
@@ -41,14 +51,18 @@ impl SimulatedOutboxRow {
             || self.action == SimulatedRowAction::Enqueue(OnConflict::Keep) && frees_id
     }
 
-    /// Its columns `action` and `job`. The payload is the row's index in the story.
+    /// Its columns `action` and `job`. The metadata `row` is the row's index in the story.
     pub(super) fn columns(&self, index: usize) -> (&'static str, Value) {
         let mut job = self.settings.clone();
         job["kind"] = KIND.into();
         job["id"] = self.id.clone().into();
         match self.action {
             SimulatedRowAction::Enqueue(on_conflict) => {
-                job["payload"] = index.into();
+                // The store writes the payload of a batch's last job.
+                if job["after_batch"].is_null() {
+                    job["payload"] = index.into();
+                }
+                job["meta"] = json!({"row": index.to_string()});
                 job["on_conflict"] = on_conflict.as_str().into();
                 ("enqueue", job)
             }
@@ -58,6 +72,13 @@ impl SimulatedOutboxRow {
     }
 }
 
+/// Whether a simulation has jobs whose end depends on its speed.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum SimulatedDeadlines {
+    MayPass,
+    NeverPass,
+}
+
 #[derive(Debug)]
 pub(super) struct RandomOutboxRowGenerator {
     /// All rows of an id have the same settings.
@@ -65,20 +86,22 @@ pub(super) struct RandomOutboxRowGenerator {
 }
 
 impl RandomOutboxRowGenerator {
-    pub(super) fn new(dice: &mut Dice) -> Self {
-        let mut settings = || {
-            let id_until =
-                [None, Some("started"), Some("ended"), Some("1h")][dice.below(4) as usize];
-            match dice.below(4) {
-                0 | 1 => json!({"id_until": id_until}),
-                2 => json!({"id_until": id_until, "ordering_key": "k"}),
-                _ => json!({"id_until": id_until, "limit_key": "l"}),
-            }
-        };
+    pub(super) fn new(dice: &mut Dice, deadlines: SimulatedDeadlines) -> Self {
+        let mut settings_by_id =
+            Vec::from_iter((0..ID_COUNT).map(|_| job_settings(dice, deadlines)));
 
-        Self {
-            settings_by_id: (0..ID_COUNT).map(|_| settings()).collect(),
+        match dice.below(4) {
+            0 => {
+                settings_by_id[0]["batch"] = "b".into();
+                settings_by_id[1] = json!({"after_batch": "b"});
+            }
+            1 => {
+                settings_by_id[0] = json!({"to": "run", "event": "paid"});
+                settings_by_id[1] = json!({"to": "run", "event": "paid", "event_id": "1"});
+            }
+            _ => {}
         }
+        Self { settings_by_id }
     }
 
     pub(super) fn transaction(&self, dice: &mut Dice) -> Vec<SimulatedOutboxRow> {
@@ -87,6 +110,11 @@ impl RandomOutboxRowGenerator {
 
     fn row(&self, dice: &mut Dice) -> SimulatedOutboxRow {
         let number = dice.below(ID_COUNT as u64) as usize;
+        let mut settings = self.settings_by_id[number].clone();
+        if settings["event"].is_string() {
+            return event_row(settings);
+        }
+
         let action = match dice.below(12) {
             0 => SimulatedRowAction::Cancel,
             1 | 2 => SimulatedRowAction::Reschedule,
@@ -95,13 +123,44 @@ impl RandomOutboxRowGenerator {
             9 | 10 => SimulatedRowAction::Enqueue(OnConflict::Replace),
             _ => SimulatedRowAction::Enqueue(OnConflict::Reject),
         };
-
-        let mut settings = self.settings_by_id[number].clone();
         settings["delay"] = if dice.percent(75) { "0s" } else { "10h" }.into();
+
         SimulatedOutboxRow {
             id: format!("job-{number}"),
             action,
             settings,
         }
+    }
+}
+
+fn job_settings(dice: &mut Dice, deadlines: SimulatedDeadlines) -> Value {
+    let id_until = [None, Some("started"), Some("ended"), Some("1h")][dice.below(4) as usize];
+    let mut settings = json!({"id_until": id_until});
+
+    match dice.below(4) {
+        0 => settings["ordering_key"] = "k".into(),
+        1 => settings["limit_key"] = "l".into(),
+        _ => {}
+    }
+    match dice.below(8) {
+        0 if deadlines == SimulatedDeadlines::MayPass => {
+            settings["deadline"] = SHORT_DEADLINE.into();
+        }
+        1 => settings["deadline"] = "100h".into(),
+        _ => {}
+    }
+    settings
+}
+
+fn event_row(settings: Value) -> SimulatedOutboxRow {
+    let id = match settings["event_id"].as_str() {
+        Some(event_id) => format!("run@paid@{event_id}"),
+        None => "run@paid".to_owned(),
+    };
+
+    SimulatedOutboxRow {
+        id,
+        action: SimulatedRowAction::Enqueue(OnConflict::Keep),
+        settings,
     }
 }

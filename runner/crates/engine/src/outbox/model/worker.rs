@@ -1,7 +1,9 @@
-//! Runs jobs as a runner with receipts does. A job's work is to write the index of the row that it has its payload from.
+//! Runs jobs as a runner with receipts does. A job's work is to write the index of the row that has made it.
 
 use std::collections::HashSet;
 
+use hourhand_core::clock::wall_ms;
+use hourhand_core::job::{Job, facts};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_harness::scenario::dice::Dice;
 use hourhand_sql::receipts::ReceiptKey;
@@ -11,7 +13,7 @@ use hourhand_store::{
 };
 
 use super::site::name;
-use crate::run::receipt::job_receipt_key;
+use crate::run::receipt::{batch_job_alias, job_receipt_key};
 
 const RETRY_MS: u64 = 36_000_000;
 
@@ -54,17 +56,20 @@ impl SimulatedRunner {
         self.complete_running(store).await;
 
         let mut jobs = self.claim(store).await;
-        jobs.sort_by_key(row_index);
+        jobs.sort_by_key(|job| row_index(&job.job));
         let has_jobs = !jobs.is_empty();
         for job in jobs {
+            let key = receipt_key(&job);
+            let has_expired = job.job.deadline_ms().is_some_and(|ms| ms < wall_ms());
+            if has_expired && !self.receipts.contains(&key) {
+                settle(store, &job, expired()).await;
+                continue;
+            }
+
             let outcome = self.draw_outcome();
             let reaches_write = outcome != SimulatedJobOutcome::FailsBeforeWrite;
-            if reaches_write
-                && self
-                    .receipts
-                    .insert(job_receipt_key(&name("hourhand"), &job.job))
-            {
-                self.writes.push(row_index(&job));
+            if reaches_write && self.receipts.insert(key) {
+                self.writes.push(row_index(&job.job));
             }
 
             match outcome {
@@ -104,7 +109,7 @@ impl SimulatedRunner {
 
     async fn complete(&mut self, store: &dyn Store, job: &ClaimedJob) {
         settle(store, job, Outcome::Completed { result: None }).await;
-        self.completed.insert(row_index(job));
+        self.completed.insert(row_index(&job.job));
     }
 
     async fn claim(&mut self, store: &dyn Store) -> Vec<ClaimedJob> {
@@ -134,8 +139,21 @@ impl SimulatedRunner {
     }
 }
 
-fn row_index(job: &ClaimedJob) -> usize {
-    serde_json::from_slice(&job.job.payload).expect("the index of a row")
+pub(super) fn row_index(job: &Job) -> usize {
+    let index = facts::value(&job.meta, "row").and_then(|index| index.parse().ok());
+    index.expect("the index of a row")
+}
+
+fn receipt_key(job: &ClaimedJob) -> ReceiptKey {
+    let namespace = name("hourhand");
+    batch_job_alias(&namespace, &job.job).unwrap_or_else(|| job_receipt_key(&namespace, &job.job))
+}
+
+fn expired() -> Outcome {
+    Outcome::NotStarted {
+        reason: FailureReason::Expired,
+        message: "too late".to_owned(),
+    }
 }
 
 fn retry() -> Outcome {

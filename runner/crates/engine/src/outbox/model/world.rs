@@ -14,17 +14,17 @@ use tokio::sync::Mutex;
 
 use super::crashing::CrashingStore;
 use super::judge::{OutboxInvariantChecker, ReportedRowStatus};
-use super::rows::{KIND, SimulatedOutboxRow, SimulatedRowAction};
+use super::rows::{DEADLINES_PASS, KIND, SimulatedOutboxRow, SimulatedRowAction};
 use super::site::{RestorableTestStore, StoreBackup, TestOutboxDatabase, name};
-use super::worker::SimulatedRunner;
+use super::worker::{SimulatedRunner, row_index};
 use crate::outbox::batch::OutboxBatchReader;
 use crate::outbox::clocks::StoreTimestamp;
 use crate::outbox::mark::SuspectedDataLoss;
 use crate::outbox::turn::OutboxBatchProcessor;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct JobPayloadAndState {
-    payload: Vec<u8>,
+pub(super) struct JobOutline {
+    row: usize,
     state: &'static str,
     has_ordering_key: bool,
 }
@@ -171,6 +171,14 @@ impl<'a> OutboxSimulation<'a> {
         }
     }
 
+    pub(super) async fn let_deadlines_pass(&mut self) {
+        let mut rows = self.checker.rows.iter();
+        if rows.any(|checked| checked.row.may_expire()) {
+            tokio::time::sleep(DEADLINES_PASS).await;
+            self.log_step("the short deadlines have passed".to_owned());
+        }
+    }
+
     pub(super) async fn back_up(&mut self) {
         self.worker.get_mut().complete_running(&*self.store).await;
         self.backups.push(self.stores.back_up());
@@ -249,14 +257,14 @@ impl<'a> OutboxSimulation<'a> {
     }
 
     /// All jobs in the store, sorted so that two simulations can be compared.
-    pub(super) async fn jobs(&self) -> Vec<JobPayloadAndState> {
+    pub(super) async fn jobs(&self) -> Vec<JobOutline> {
         let outline = |view: JobView| {
             let has_ordering_key = matches!(view.job.key(), Some(ConcurrencyKey::Ordering(_)));
             // The clocks of table and store may differ by some milliseconds.
             let is_due = view.state == JobState::Scheduled && view.due_ms < wall_ms() + 60_000;
             let state = if is_due { JobState::Ready } else { view.state };
-            JobPayloadAndState {
-                payload: view.job.payload.to_vec(),
+            JobOutline {
+                row: row_index(&view.job),
                 state: state.as_str(),
                 has_ordering_key,
             }

@@ -1,17 +1,17 @@
-//! The waiting jobs of one id that may have run before the store lost data.
+//! The unstarted jobs of one id that may have run before the store lost data.
 //!
 //! Such a job completes from its receipt. So a new row that merged into it would lead to no work, and needs a job of its own.
 //! A job that was not yet due can't have run, and a row must still be able to postpone it.
 
 use std::collections::{HashMap, HashSet};
 
-use hourhand_core::job::{DueTime, IdReservation, JobState, JobView, NewJob, OnConflict};
+use hourhand_core::job::{DueTime, IdReservation, JobView, NewJob, OnConflict};
 use hourhand_core::names::Name;
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_store::work::outbox_rows::IdCollisionRule;
 
-use super::OutboxPlanContext;
 use super::newer::is_after_insert;
+use super::{OutboxPlanContext, is_waiting};
 use crate::outbox::request::{OutboxRowSendState, ParsedOutboxRow};
 
 /// How far ahead a claim can postpone a job that waits for an earlier one of its id, with some room.
@@ -59,8 +59,7 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
         let lost_ms = context.lost_at.as_ms();
         let mut by_queue = HashMap::new();
         for view in holders {
-            let is_waiting = matches!(view.state, JobState::Scheduled | JobState::Ready);
-            if is_waiting && view.job.enqueued_ms <= lost_ms {
+            if is_waiting(view) && view.started_us.is_none() && view.job.enqueued_ms <= lost_ms {
                 let job = JobMaybeRunBeforeDataLoss::from_stored(view, context.now.as_ms());
                 by_queue.insert(view.job.queue.clone(), job);
             }
@@ -196,15 +195,14 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
 
 impl JobMaybeRunBeforeDataLoss {
     fn from_stored(view: &JobView, now_ms: u64) -> Self {
-        // An attempt overwrites the due time, and so does a wait for an earlier job.
+        // A wait for an earlier job overwrites the due time.
         let may_be_postponed =
             view.job.follows().next().is_some() && view.due_ms <= now_ms + POSTPONED_MS_MAX;
-        let is_due_time_unknown = view.started_us.is_some() || may_be_postponed;
 
         let enqueued_ms = view.job.enqueued_ms;
         Self {
             enqueued_ms,
-            due_ms: if is_due_time_unknown {
+            due_ms: if may_be_postponed {
                 enqueued_ms
             } else {
                 view.due_ms

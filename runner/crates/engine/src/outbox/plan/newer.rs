@@ -75,6 +75,8 @@ fn would_change_unstarted(
 
 /// Whether the job was enqueued, or retried by an operator, after this cancel or reschedule was inserted. Nor does a
 /// reschedule undo a later `job reschedule`, or one over HTTP.
+///
+/// A cancel means an id, so for a cancel a hand-over is as old as the job that it continues.
 pub(super) fn overrides_change(view: &JobView, request: &ParsedOutboxRow) -> bool {
     let overrules = |event: &&HistoryEvent| match (&*event.event, &request.action) {
         ("requeued", _) => true,
@@ -85,11 +87,31 @@ pub(super) fn overrides_change(view: &JobView, request: &ParsedOutboxRow) -> boo
     };
     let mut overruling = view.history.iter().filter(overrules);
 
+    let is_cancel = matches!(request.action, RequestedOutboxAction::Cancel(_));
     let is_enqueued_later = match view.job.facts().outbox_row() {
         Some(creating_row) => creating_row.is_at_or_after(request.row),
+        None if view.job.is_hand_over() && is_cancel => false,
         None => is_after_insert(view.job.enqueued_ms, request),
     };
     is_enqueued_later || overruling.any(|event| is_after_insert(event.at_us / 1_000, request))
+}
+
+/// Whether the holder of the id is a hand-over that may continue the job of a row after this resent one. A runner restores such
+/// a job after a loss of data.
+pub(super) fn may_continue_later_row(
+    holders: &[JobView],
+    request: &ParsedOutboxRow,
+    rows: &[&ParsedOutboxRow],
+) -> bool {
+    let is_later_hand_over =
+        |view: &JobView| view.job.is_hand_over() && is_after_insert(view.job.enqueued_ms, request);
+    let is_later_resent_enqueue = |row: &&ParsedOutboxRow| {
+        row.row.seq > request.row.seq && row.job().is_some() && !row.is_new()
+    };
+
+    !request.is_new()
+        && holders.iter().any(is_later_hand_over)
+        && rows.iter().any(is_later_resent_enqueue)
 }
 
 /// Whether a time of the store is surely after the row's insert.
