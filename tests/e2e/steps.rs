@@ -2,10 +2,12 @@
 
 mod acceptance;
 mod calls;
+mod cancels;
 mod changes;
 mod crossings;
 mod events;
 mod examples;
+mod losses;
 mod moving;
 mod python;
 mod races;

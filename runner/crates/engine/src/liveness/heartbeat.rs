@@ -26,6 +26,7 @@ use super::store_link::StoreHandle;
 use crate::claim::fleet_share::FleetShareLimiter;
 use crate::shared::in_flight::InFlightJobs;
 use crate::shared::lane_watcher::DueLaneWatcher;
+use crate::shared::retention_policy::RetentionPolicy;
 use crate::shared::shutdown::ShutdownSignal;
 
 /// The data about schedules in the last heartbeat reply. Times are on the store's clock, in
@@ -108,7 +109,7 @@ impl HeartbeatSender {
             shutdown: parts.shutdown,
             election: parts.election,
             share: Arc::new(FleetShareLimiter::new(settings.share)),
-            loss_recovery: DataLossRecovery::default(),
+            loss_recovery: DataLossRecovery::new(RetentionPolicy::new(settings)),
             loss_recorder: Arc::default(),
             older_peers: LegacyHeartbeatAdapter::default(),
             store_identity: watch::Sender::new(store_identity),

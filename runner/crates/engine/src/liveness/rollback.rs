@@ -2,23 +2,25 @@
 //!
 //! A restore is exclusive: it waits for claims and settles in progress, and new ones wait for it.
 //! Otherwise it would recreate jobs that were settled meanwhile, and miss jobs that were claimed.
+//!
+//! The job of an event doesn't continue after a restore. The store may have lost the earlier events
+//! of its workflow, and it would overtake them.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
 use hourhand_store::batch::calls;
 use hourhand_store::work::continuity::{DataLossVerdict, StoreDataLossDetector, StoreWatermark};
-use hourhand_store::{
-    ClaimedJob, HeartbeatReply, JobRestoreOutcome, RestoreJobs, Store, StoreError,
-};
+use hourhand_store::{ClaimedJob, HeartbeatReply, JobRestoreOutcome, Store, StoreError};
 use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use crate::shared::in_flight::InFlightJobs;
+use crate::shared::retention_policy::RetentionPolicy;
 
-#[derive(Default)]
 pub(crate) struct DataLossRecovery {
+    retention: RetentionPolicy,
     state: Mutex<DataLossDetectionState>,
     /// Locked for writing during a restore, and for reading during a claim or settle.
     restoring: RwLock<()>,
@@ -42,6 +44,15 @@ struct RestoredJobCounts {
 }
 
 impl DataLossRecovery {
+    pub(crate) fn new(retention: RetentionPolicy) -> Self {
+        Self {
+            retention,
+            state: Mutex::default(),
+            restoring: RwLock::default(),
+            restore_count: AtomicU64::default(),
+        }
+    }
+
     /// The heartbeat counter that a claim relies on. A store with a lower counter returns no jobs,
     /// so that no job starts twice. `None` when a heartbeat must come first.
     pub(crate) fn trusted_beat(&self) -> Option<u64> {
@@ -118,9 +129,14 @@ impl DataLossRecovery {
         let mut counts = RestoredJobCounts::default();
         {
             let _restore_guard = self.restoring.write().await;
-            for batch in calls(in_flight.all_jobs(), |job| job.job.payload.len()) {
-                restore_batch(store, in_flight, &batch, monitored, &mut counts).await?;
-            }
+            let mut restorer = JobRestorer {
+                store,
+                in_flight,
+                retention: &self.retention,
+                monitored,
+                counts: &mut counts,
+            };
+            restorer.restore_all().await?;
             self.restore_count.fetch_add(1, SeqCst);
         }
 
@@ -140,67 +156,104 @@ impl DataLossRecovery {
     }
 }
 
-/// Offers jobs to the store, and skips those that it refuses. Fails only on a transient error.
-async fn restore_batch(
-    store: &dyn RestoreJobs,
-    in_flight: &InFlightJobs,
-    jobs: &[ClaimedJob],
-    monitored: Option<&LoopProgressReporter>,
-    counts: &mut RestoredJobCounts,
-) -> Result<(), StoreError> {
-    if let Some(monitored) = monitored {
-        monitored.step();
+/// One restore of the jobs in flight.
+struct JobRestorer<'a> {
+    store: &'a dyn Store,
+    in_flight: &'a InFlightJobs,
+    retention: &'a RetentionPolicy,
+    monitored: Option<&'a LoopProgressReporter>,
+    counts: &'a mut RestoredJobCounts,
+}
+
+impl JobRestorer<'_> {
+    async fn restore_all(&mut self) -> Result<(), StoreError> {
+        let mut jobs = self.in_flight.all_jobs();
+        for event in jobs.iter().filter(|job| is_event(job)) {
+            self.in_flight.give_up(event.lease.token);
+        }
+
+        // An outbox table resends its lost events itself, in their order.
+        jobs.retain(|job| !is_event(job) || job.job.facts().outbox_row().is_none());
+
+        for batch in calls(jobs, |job| job.job.payload.len()) {
+            self.restore_batch(&batch).await?;
+        }
+        Ok(())
     }
 
-    match store.offer(jobs).await {
-        Ok(answers) => {
-            for (job, answer) in jobs.iter().zip(answers) {
-                apply_restore_result(in_flight, job.lease.token, answer, counts);
-            }
-            Ok(())
+    /// Offers jobs to the store, and skips those that it refuses. Fails only on a transient error.
+    async fn restore_batch(&mut self, jobs: &[ClaimedJob]) -> Result<(), StoreError> {
+        if let Some(monitored) = self.monitored {
+            monitored.step();
         }
-        Err(error) if error.is_passing() => Err(error),
-        // One of them may be at fault: restore each alone.
-        Err(_) if jobs.len() > 1 => {
-            for job in jobs {
-                let single = std::slice::from_ref(job);
-                Box::pin(restore_batch(store, in_flight, single, monitored, counts)).await?;
+
+        match self.store.offer(jobs).await {
+            Ok(answers) => {
+                for (job, answer) in jobs.iter().zip(answers) {
+                    self.apply_answer(job, answer).await?;
+                }
+                Ok(())
             }
-            Ok(())
+            Err(error) if error.is_passing() => Err(error),
+            // One of them may be at fault: restore each alone.
+            Err(_) if jobs.len() > 1 => {
+                for job in jobs {
+                    Box::pin(self.restore_batch(std::slice::from_ref(job))).await?;
+                }
+                Ok(())
+            }
+            Err(error) => {
+                // Waiting does not help. Without a lease the job is stopped, and the others go on.
+                tracing::warn!(
+                    %error,
+                    job.id = %jobs[0].job.id,
+                    job.kind = %jobs[0].job.kind,
+                    "the store refuses to restore a job"
+                );
+                self.counts.refused += 1;
+                Ok(())
+            }
         }
-        Err(error) => {
-            // Waiting does not help. Without a lease the job is stopped, and the others go on.
-            tracing::warn!(
-                %error,
-                job.id = %jobs[0].job.id,
-                job.kind = %jobs[0].job.kind,
-                "the store refuses to restore a job"
-            );
-            counts.refused += 1;
-            Ok(())
+    }
+
+    /// Gives a job its record number, or gives it up if another runner has it. Returns an event to
+    /// its lane.
+    async fn apply_answer(
+        &mut self,
+        job: &ClaimedJob,
+        answer: JobRestoreOutcome,
+    ) -> Result<(), StoreError> {
+        let token = job.lease.token;
+        let record = match answer {
+            JobRestoreOutcome::Kept { record } => {
+                self.counts.kept += 1;
+                record
+            }
+            JobRestoreOutcome::Restored { record } => {
+                self.counts.restored += 1;
+                record
+            }
+            JobRestoreOutcome::Taken => {
+                self.counts.taken += 1;
+                self.in_flight.give_up(token);
+                return Ok(());
+            }
+        };
+        self.in_flight.renumber(token, record);
+
+        if !is_event(job) {
+            return Ok(());
+        }
+        let mut release = self.retention.release(job);
+        release.lease.record = record;
+        match self.store.settle(&[release]).await {
+            Err(error) if error.is_passing() => Err(error),
+            // The job's own outcome meets the same refusal, and reports it.
+            _ => Ok(()),
         }
     }
 }
 
-/// Gives a job its record number after a restore, or gives it up if another runner has it.
-fn apply_restore_result(
-    in_flight: &InFlightJobs,
-    token: u64,
-    answer: JobRestoreOutcome,
-    counts: &mut RestoredJobCounts,
-) {
-    match answer {
-        JobRestoreOutcome::Kept { record } => {
-            counts.kept += 1;
-            in_flight.renumber(token, record);
-        }
-        JobRestoreOutcome::Restored { record } => {
-            counts.restored += 1;
-            in_flight.renumber(token, record);
-        }
-        JobRestoreOutcome::Taken => {
-            counts.taken += 1;
-            in_flight.give_up(token);
-        }
-    }
+fn is_event(job: &ClaimedJob) -> bool {
+    job.job.event().is_some()
 }

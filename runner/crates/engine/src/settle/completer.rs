@@ -289,8 +289,21 @@ impl OutcomeWriter {
                 }
                 Err(error) => {
                     self.store_handle.health.record_failure("settle", &error);
+                    self.release_events(&mut settlements);
                     tokio::time::sleep(delay.after_failure()).await;
                 }
+            }
+        }
+    }
+
+    /// Lets the jobs of events run again instead of completing. A store that has failed may return
+    /// with an event, but without the call that woke its workflow.
+    fn release_events(&self, settlements: &mut [Settlement]) {
+        for settlement in settlements {
+            if settlement.completes_event() {
+                let lease = settlement.lease.clone();
+                let lane = settlement.lane.clone();
+                *settlement = self.executor.retention.release_lease(lease, lane);
             }
         }
     }

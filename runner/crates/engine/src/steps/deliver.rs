@@ -2,15 +2,19 @@
 //!
 //! One change of state stores the event and the job's result, if the run has not changed since it was read. So the result is
 //! true, and a job that runs again after a crash can't reach a later run of the same id.
+//!
+//! The store can lose that change and still accept the job's completion. So the completion depends on the stored result, and
+//! conflicts without it. `liveness/rollback.rs` keeps the order of events through such a loss.
 
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
-use hourhand_core::job::{DueTime, JobView};
+use hourhand_core::job::{DueTime, JobState, JobView};
 use hourhand_core::names::JobId;
 use hourhand_core::outcome::{FailureReason, Outcome, SandboxOutcome};
 use hourhand_core::steps::RawJson;
 use hourhand_core::steps::event::{EventDeliveryResult, WorkflowEventRef, check_payload};
 use hourhand_core::steps::inbox::IncomingWorkflowEvent;
 use hourhand_core::steps::stored::{WorkflowRunKey, WorkflowStateEntryHeader, bucket};
+use hourhand_sandbox::AttemptStopReason;
 use hourhand_store::run::{StoredWorkflowRun, find_job, read_json};
 use hourhand_store::{AttemptDetails, JobChange, JobChangeOutcome, JobRef, Settlement, StoreError};
 use serde::{Deserialize, Serialize};
@@ -20,6 +24,7 @@ use super::recipient::EventRecipientJob;
 use super::turn::WorkflowStepDriver;
 use crate::random_unit;
 use crate::run::retry_policy::{AttemptRetrySettings, decide_outcome, default_retry_settings};
+use crate::run::sql_run::read_job_views;
 
 /// How often an event reads a run that keeps changing, before it pauses.
 const DELIVERY_TRIES_MAX: usize = 10;
@@ -96,7 +101,12 @@ impl WorkflowStepDriver {
             return Ok(None);
         };
 
-        let stored_value = run.unread_value(store, event).await?;
+        let (stored_value, has_its_turn) =
+            tokio::try_join!(run.unread_value(store, event), self.has_its_turn(event))?;
+        if !has_its_turn {
+            return Ok(Some(self.released_settlement()));
+        }
+
         let wakes = recipient.is_parked_for(&run, event);
         let arrival = IncomingWorkflowEvent {
             event,
@@ -127,6 +137,23 @@ impl WorkflowStepDriver {
 
         let parked = wakes.then_some(recipient.view);
         self.finish_delivery(delivery, parked).await.map(Some)
+    }
+
+    /// False if the store has lost the claim of an event with an id. It may then have lost the delivery of earlier events too.
+    ///
+    /// Call this after the inbox is read: a later loss of an earlier event then makes the delivery conflict.
+    async fn has_its_turn(&self, event: &WorkflowEventRef) -> Result<bool, StoreError> {
+        if event.id.is_none() {
+            return Ok(true);
+        }
+
+        let views = read_job_views(&self.executor, &self.job).await;
+        let views = views.map_err(StoreError::NotReady)?;
+        let is_leased = views.iter().any(|view| view.state == JobState::Running);
+
+        // A restore leases the job for a moment, and stops it before that.
+        let is_given_up = self.job.stop.reason() == Some(AttemptStopReason::LeaseLost);
+        Ok(is_leased && !is_given_up)
     }
 
     /// Stores the inbox, the event and the decision. False if the run has changed since it was read.
@@ -169,7 +196,7 @@ impl WorkflowStepDriver {
         self.finish_delivery(decision.delivery, parked).await
     }
 
-    /// Wakes the run, and completes the job. The completion deletes the decision.
+    /// Wakes the run, and completes the job if the store still has the decision. The completion deletes that.
     async fn finish_delivery(
         &self,
         delivery: EventDeliveryResult,
@@ -181,16 +208,19 @@ impl WorkflowStepDriver {
             return Ok(pause);
         }
 
-        let mut state = StateEffects::unbounded(bucket());
-        state.changes = vec![(self.decision_key(), StateChange::Delete)];
-        let effects = HandlerEffects {
-            children: Vec::new(),
-            state: Some(state),
+        let key = self.decision_key();
+        let keys = std::slice::from_ref(&key);
+        let mut found = self.store().read_state(&bucket(), keys).await?;
+        let Some(decision) = found.values.pop().flatten() else {
+            return Ok(self.released_settlement());
         };
-        Ok(Settlement {
-            effects: Some(Box::new(effects)),
-            ..self.completed_settlement(delivery)
-        })
+
+        let state = StateEffects {
+            reads: vec![(key.clone(), decision.version)],
+            changes: vec![(key, StateChange::Delete)],
+            ..StateEffects::unbounded(bucket())
+        };
+        Ok(with_state(self.completed_settlement(delivery), state))
     }
 
     /// Completes the event's job if the id of its run is still reserved, and fails it otherwise.
@@ -246,21 +276,31 @@ impl WorkflowStepDriver {
 
         let key = caller.run.call_event_key(name);
         let entry = caller.head.encode_event(job.enqueued_ms, &job.payload);
-        store.set_state(&bucket(), &key, &entry).await?;
-
-        let run = caller.read_run(store).await?;
-        if !caller.is_needed_by(&run) {
-            store.delete_state(&bucket(), &key).await?;
-        } else if caller.wakes(&run)
-            && let Some(view) = find_job(store, &run.key, &run.head).await?
-            && let Some(pause) = self.wake_run(view, "the end of its child jobs").await?
-        {
-            return Ok(pause);
-        }
+        let version = store.set_state(&bucket(), &key, &entry).await?;
 
         // The records of these jobs would push those of runs out of the kind's retention.
         let mut settlement = self.completed_settlement(EventDeliveryResult::Delivered);
         settlement.retention.age_ms = Some(0);
+
+        let run = caller.read_run(store).await?;
+        if !caller.is_needed_by(&run) {
+            store.delete_state(&bucket(), &key).await?;
+            return Ok(settlement);
+        }
+        if !caller.wakes(&run) {
+            let state = StateEffects {
+                reads: vec![(key, version)],
+                ..StateEffects::unbounded(bucket())
+            };
+            return Ok(with_state(settlement, state));
+        }
+
+        // The woken run deletes the event, so this completion can't depend on it.
+        if let Some(view) = find_job(store, &run.key, &run.head).await?
+            && let Some(pause) = self.wake_run(view, "the end of its child jobs").await?
+        {
+            return Ok(pause);
+        }
         Ok(settlement)
     }
 
@@ -314,5 +354,22 @@ impl WorkflowStepDriver {
         };
         let result = Some(format!("\"{delivery}\"").into());
         self.settlement(Outcome::Completed { result }, details)
+    }
+
+    /// Returns the job to its place without a run, so that it doesn't keep its ordering key.
+    fn released_settlement(&self) -> Settlement {
+        self.executor.retention.release(&self.job)
+    }
+}
+
+/// A completion that commits these reads and changes.
+fn with_state(completion: Settlement, state: StateEffects) -> Settlement {
+    let effects = HandlerEffects {
+        children: Vec::new(),
+        state: Some(state),
+    };
+    Settlement {
+        effects: Some(Box::new(effects)),
+        ..completion
     }
 }

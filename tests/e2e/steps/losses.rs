@@ -1,0 +1,249 @@
+//! A steady stream of events and cancels from an outbox table, while the store loses its last writes again and again. The
+//! rows that the workflows write are the judge.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::{Sagas, saga};
+use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::hourhand::Runner;
+use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::servers::database::{Database, DatabaseKind};
+use hourhand_harness::servers::redis_server::free_port;
+use hourhand_harness::servers::sentinel::Watched;
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually, poll};
+
+on_both_stores! {
+    events_arrive_once_in_order_and_cancels_hold_through_losses
+}
+
+/// The workflows that get events.
+const ACCOUNTS: usize = 4;
+/// How many events of each account may be sent and not yet booked.
+const BACKLOG_MAX: usize = 3;
+/// The rounds of the stream between a backup and the loss of all that came after it.
+const LOST_ROUNDS: usize = 5;
+
+/// An application with two runners. Each round sends an event to each account, starts an endless loop, and cancels the
+/// loop of the round before.
+struct Stream {
+    sagas: Sagas,
+    db: Database,
+    runners: Vec<Runner>,
+    rounds: usize,
+}
+
+impl Stream {
+    /// Starts the accounts. `url` names a store in place of that of `sagas`.
+    fn begin(store: StoreKind, url: Option<String>) -> Self {
+        let db = small_or_full(DatabaseKind::Sqlite, DatabaseKind::Postgres).start();
+        db.sql("create table bookings (account text, event integer); create table turns (job text, turn text)");
+        db.sql(hourhand_sql::outbox::schema(db.kind.dialect()));
+
+        let mut sagas = Sagas::on(store.start_lasting(), Some(&db));
+        if let Some(url) = url {
+            sagas.here.store = url;
+        }
+        let outbox = "outbox = { kinds = ['saga'], hold = '1h' }";
+        sagas.here.settings(&format!("{}\n{outbox}", db.settings()));
+
+        let runners = vec![sagas.here.runner(&[]), sagas.here.runner(&[])];
+        let stream = Self {
+            sagas,
+            db,
+            runners,
+            rounds: 0,
+        };
+
+        // Each workflow books two events, and hands over.
+        let book = json!({"step": "book", "sql": "insert into bookings values ('{id}', {event})"});
+        let turn = json!([{"wait": "paid", "then": [book], "times": 2}]);
+        let accounts = (0..ACCOUNTS).map(|number| ("enqueue", endless(&account_id(number), &turn)));
+        stream.insert(accounts.collect());
+        stream
+    }
+
+    fn insert(&self, rows: Vec<(&str, Value)>) {
+        let to_values = |(action, job): (&str, Value)| {
+            format!("('{action}', '{}')", job.to_string().replace('\'', "''"))
+        };
+        let values = Vec::from_iter(rows.into_iter().map(to_values));
+        self.db.sql(&format!(
+            "insert into hourhand_outbox (action, job) values {}",
+            values.join(", ")
+        ));
+    }
+
+    fn advance(&mut self, rounds: usize) {
+        for _ in 0..rounds {
+            self.wait_until_booked(self.rounds.saturating_sub(BACKLOG_MAX));
+            let round = self.rounds;
+            self.rounds += 1;
+
+            let payment = |number| json!({"kind": "saga", "to": account_id(number), "event": "paid", "event_id": round.to_string(), "payload": round});
+            let mut rows = Vec::from_iter((0..ACCOUNTS).map(|number| ("enqueue", payment(number))));
+
+            let turn =
+                json!([{"step": "turn", "sql": "insert into turns values ('{id}', '{key}')"}]);
+            rows.push(("enqueue", endless(&loop_id(round), &turn)));
+            rows.extend(round.checked_sub(1).map(cancel_loop));
+            self.insert(rows);
+        }
+    }
+
+    /// Plays the rounds that the store is about to lose. It returns when their rows are sent, and their events in flight.
+    ///
+    /// A test's store can be back so soon that a drainer's turn spans the loss without an error. So no turn is left open.
+    fn advance_until_loss(&mut self) {
+        self.advance(LOST_ROUNDS);
+
+        let waiting_rows = "select count(*) from hourhand_outbox where state = 0";
+        eventually("the rows are sent", PATIENCE, || {
+            (self.db.number(waiting_rows) == 0).then_some(())
+        });
+    }
+
+    /// The events that each account has booked, in the order of their rows.
+    fn bookings(&self) -> BTreeMap<String, Vec<usize>> {
+        let place = small_or_full("rowid", "xmin::text::bigint");
+        let query = format!("select account, event from bookings order by {place}");
+
+        let mut bookings: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+        for row in self.db.rows(&query) {
+            let events = bookings.entry(row[0].clone()).or_default();
+            events.push(row[1].parse().unwrap());
+        }
+        bookings
+    }
+
+    /// Waits until each account has booked so many events. Fails at the first booking that is out of order.
+    #[track_caller]
+    fn wait_until_booked(&self, count: usize) {
+        let booked = poll(PATIENCE, || {
+            let bookings = self.bookings();
+            for (account, events) in &bookings {
+                assert_eq!(*events, Vec::from_iter(0..events.len()), "{account}");
+            }
+
+            let booked_by = |number| bookings.get(&account_id(number)).map_or(0, Vec::len);
+            (0..ACCOUNTS)
+                .all(|number| booked_by(number) >= count)
+                .then_some(())
+        });
+        assert!(
+            booked.is_some(),
+            "expected {count} bookings each, got {:?}\n{}",
+            self.bookings(),
+            self.logs()
+        );
+    }
+
+    /// The loops that have a waiting or running job.
+    fn open_loops(&self) -> Vec<Value> {
+        let mut open = self
+            .sagas
+            .here
+            .all_jobs(&["--state", "scheduled,ready,blocked,running"]);
+        open.retain(|job| job["id"].as_str().unwrap().starts_with("loop-"));
+        open
+    }
+
+    fn finish_and_check(self) {
+        self.insert(vec![cancel_loop(self.rounds - 1)]);
+        self.wait_until_booked(self.rounds);
+
+        // A list is no snapshot, so a loop that goes on may be missing in one.
+        let turns = || self.db.number("select count(*) from turns");
+        let ended = poll(PATIENCE, || {
+            let before = turns();
+            let is_idle = (0..3).all(|_| self.open_loops().is_empty());
+            (is_idle && turns() == before).then_some(())
+        });
+        assert!(
+            ended.is_some(),
+            "loops go on: {:#}\n{}",
+            json!(self.open_loops()),
+            self.logs()
+        );
+
+        let repeated = self
+            .db
+            .rows("select job from turns group by job, turn having count(*) > 1");
+        assert_eq!(repeated, Vec::<Vec<String>>::new());
+        assert!(turns() > 0);
+
+        let all_events = Vec::from_iter(0..self.rounds);
+        let expected = (0..ACCOUNTS).map(|number| (account_id(number), all_events.clone()));
+        assert_eq!(self.bookings(), BTreeMap::from_iter(expected));
+        assert!(self.logs().contains("the store may have lost rows"));
+    }
+
+    fn logs(&self) -> String {
+        self.runners.iter().map(Runner::log).collect()
+    }
+}
+
+fn account_id(number: usize) -> String {
+    format!("account-{number}")
+}
+
+fn loop_id(round: usize) -> String {
+    format!("loop-{round}")
+}
+
+fn endless(id: &str, turn: &Value) -> Value {
+    saga(id, json!([{"forever": turn}]))
+}
+
+fn cancel_loop(round: usize) -> (&'static str, Value) {
+    ("cancel", json!({"kind": "saga", "id": loop_id(round)}))
+}
+
+fn events_arrive_once_in_order_and_cancels_hold_through_losses(store: StoreKind) {
+    let mut stream = Stream::begin(store, None);
+    stream.advance(BACKLOG_MAX + 1);
+
+    for _ in 0..small_or_full(4, 30) {
+        stream.advance(2);
+        let backup = stream.sagas.store.backup();
+        stream.advance_until_loss();
+        stream.sagas.store.go_back(&backup);
+    }
+    stream.finish_and_check();
+}
+
+#[test]
+fn events_and_cancels_hold_when_a_shard_loses_data() {
+    let mut cluster = Cluster::start();
+    let mut stream = Stream::begin(StoreKind::Sqlite, Some(cluster.url()));
+    stream.sagas.here.ok(&["shards", "set", "3"]);
+    stream.sagas.here.ok(&["shards", "buckets", "saga", "3"]);
+    stream.advance(BACKLOG_MAX + 3);
+
+    let shard_0 = &mut cluster.nodes[2];
+    shard_0.ask(&["SAVE"]);
+    stream.advance_until_loss();
+    shard_0.restart();
+
+    stream.advance(2);
+    stream.finish_and_check();
+}
+
+#[test]
+fn events_and_cancels_hold_when_a_sentinel_promotes_a_stale_replica() {
+    let mut watched = Watched::start(1);
+    let mut stream = Stream::begin(StoreKind::Sqlite, Some(watched.url(None)));
+    stream.advance(BACKLOG_MAX + 3);
+
+    let nowhere = free_port().to_string();
+    watched.servers[1].ask(&["REPLICAOF", "127.0.0.1", &nowhere]);
+    stream.advance_until_loss();
+    let old_primary = watched.servers[0].port();
+    watched.servers[0].kill();
+    watched.wait_for_another(old_primary);
+
+    stream.advance(2);
+    stream.finish_and_check();
+}
