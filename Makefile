@@ -112,7 +112,7 @@ package-tools: toolchain
 ##@ Long tests
 
 FULL_AREAS = $(filter-out full-all,$(shell sed -n 's/^\(full-[a-z-]*\):.*/\1/p' Makefile))
-TESTS = faults cluster mutants mutants-crossings soak soak-handlers fuzz newest-servers live-upgrade $(FULL_AREAS) bench-cost
+TESTS = faults cluster mutants mutants-crossings mutants-rust soak soak-handlers fuzz newest-servers live-upgrade $(FULL_AREAS) bench-cost
 
 long-tests: setup guests ## each test and area of this group, and PART=cost, with a table of the results (some three hours): TESTS="fuzz full-keys"
 	@scripts/test/long-tests.sh $(TESTS)
@@ -144,6 +144,9 @@ mutants: setup guests ## deliberate faults in the stores: the conformance suite 
 
 mutants-crossings: setup guests ## deliberate faults where features meet: the random test of whole runners must notice each (some ten minutes)
 	python3 tests/mutants/crossings.py
+
+mutants-rust: setup guests ## deliberate faults in the Rust source, with one build for each: a fixed test must notice each (some fifteen minutes)
+	python3 tests/mutants/rust.py
 
 full: full-$(or $(AREA),all) ## all tests at their full sizes, or one area at length: make full AREA=keys
 

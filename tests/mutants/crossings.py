@@ -9,19 +9,15 @@ usage: tests/mutants/crossings.py [words that the description must contain]
 """
 
 import json
-import os
 import re
-import shutil
 import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from run import HERE, ROOT, build, clean_up_on_signals, run_program
+from run import HERE, build, clean_up_on_signals, run_program
+from source_edits import BINARY, MUTANT, build_mutant, edited_texts
 
-BINARY = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug" / "hourhand"
-MUTANT = BINARY.with_name("hourhand-mutant")
-ORIGINAL = BINARY.with_name("hourhand-original")
 TEST = "order_and_limits_hold_and_no_job_waits_without_a_reason"
 
 
@@ -35,17 +31,6 @@ class Fault:
     def needs_build(self) -> bool:
         return not all(edit["file"].endswith(".lua") for edit in self.edits)
 
-    def edited_texts(self) -> dict[Path, str]:
-        """The new text of each file that the fault changes."""
-        texts: dict[Path, str] = {}
-        for edit in self.edits:
-            path = ROOT / edit["file"]
-            text = texts.get(path) or path.read_text()
-            if text.count(edit["find"]) != 1:
-                raise SystemExit(f"{self.what}: expected this once in {edit['file']}: {edit['find']}")
-            texts[path] = text.replace(edit["find"], edit["replace"])
-        return texts
-
 
 def patch_mutant(texts: dict[Path, str]) -> None:
     """Copies the binary with other scripts. Each keeps its length, at the cost of its comments."""
@@ -58,21 +43,6 @@ def patch_mutant(texts: dict[Path, str]) -> None:
         data = data.replace(old, new.ljust(len(old), b"\n"))
     MUTANT.write_bytes(data)
     MUTANT.chmod(0o755)
-
-
-def build_mutant(texts: dict[Path, str]) -> None:
-    """Builds a binary from other sources, then restores the real sources and the real binary."""
-    originals = {path: path.read_text() for path in texts}
-    shutil.copy(BINARY, ORIGINAL)
-    try:
-        for path, text in texts.items():
-            path.write_text(text)
-        subprocess.run(["cargo", "build", "-q", "--bin", "hourhand"], cwd=ROOT, check=True)
-        shutil.copy(BINARY, MUTANT)
-    finally:
-        for path, text in originals.items():
-            path.write_text(text)
-        ORIGINAL.replace(BINARY)
 
 
 def broken_rules(program: str, binary: Path, store: str | None = None) -> list[str]:
@@ -93,10 +63,11 @@ def broken_rules(program: str, binary: Path, store: str | None = None) -> list[s
 
 
 def is_caught(program: str, fault: Fault) -> bool:
+    texts = edited_texts(fault.what, fault.edits)
     if fault.needs_build():
-        build_mutant(fault.edited_texts())
+        build_mutant(texts)
     else:
-        patch_mutant(fault.edited_texts())
+        patch_mutant(texts)
 
     found = broken_rules(program, MUTANT, fault.store)
     expected = [rule for rule in found if fault.expect in rule]
