@@ -8,18 +8,19 @@ local function must_defer_cancel(past)
   return past.crashes > 0 and may_have_committed(past.tail)
 end
 
--- Records the cancel in a past, and makes the job due.
+-- Records the cancel in a past, and makes the job due. Call it each time that the job returns to its lane.
 local function defer_cancel(past, message)
-  if not is_cancel_asked(past.tail) then
+  if not has_pending_cancel(past.tail) then
     past_note(past, 'cancelling', '', '', message)
   end
   past.due = digits(math.min(tonumber(past.due), NOW_MS))
 end
 
--- Whether a leased job was cancelled: during this lease, or by a deferred cancel before it.
+-- Whether a leased job was cancelled: during this lease, or by a deferred cancel before it. Call it before the past
+-- gets the event of this lease.
 local function is_cancel_requested(lease, recall, past)
   if recall and recall == lease.session .. ' ' .. lease.token .. ' c' then
     return true
   end
-  return lease.crashes > 0 and is_cancel_asked(past.tail)
+  return has_deferred_cancel(lease.crashes, past.tail)
 end

@@ -105,11 +105,11 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
       return true
     end
 
-    local moves_holder = on_conflict == 'replace' or on_conflict == 'reschedule'
+    local replaces_or_reschedules = on_conflict == 'replace' or on_conflict == 'reschedule'
     if STATES[old.letter] then
-      return old.forget <= NOW_MS or moves_holder
+      return old.forget <= NOW_MS or replaces_or_reschedules
     end
-    return moves_holder and old.letter == 'w' and (old.crashes or 0) > 0 and is_cancel_asked(history_in(old.past))
+    return replaces_or_reschedules and old.letter == 'w' and has_deferred_cancel(old.crashes or 0, history_in(old.past))
   end
 
   -- Whether a batch has got jobs since the last start of a job that comes after it.

@@ -60,13 +60,19 @@ local function has_expired(job)
     and (job.due <= expires or meta_value(meta_in(job.options), 'hourhand.follows'))
 end
 
+-- Any crash counts, because runners before 0.6 don't record whether the lost attempt may have committed.
+local function may_have_written(job)
+  local crashes = tonumber(string.match(job.past or '', '^%a %d+ %d+ (%d+)') or 0)
+  return crashes > 0 or may_have_committed(history_in(job.past))
+    or meta_value(meta_in(job.options), 'hourhand.stepped_us')
+end
+
 -- Whether a job has given up its id before the usual time. A number of milliseconds counts from its enqueue.
 --
 -- An expired job that may have a receipt can still complete, so only the runner that ends it frees its id.
 local function frees_id(job)
   local id_until = meta_value(meta_in(job.options), 'hourhand.id_until')
-  if not string.find(job.letter, '[cdx]') and has_expired(job) and not may_have_committed(history_in(job.past))
-    and not meta_value(meta_in(job.options), 'hourhand.stepped_us') then
+  if not string.find(job.letter, '[cdx]') and has_expired(job) and not may_have_written(job) then
     return true
   elseif string.find(job.letter, '[cdx]') then
     local ms = tonumber(id_until or '')

@@ -67,13 +67,19 @@ local function publish_recalls()
 end
 
 -- Returns `decide(job, lane)` for each `lane, record id` in the rest of the arguments. It stops once it has read more than
--- `bytes_max` of records, so it may answer for fewer jobs.
-local function each_job(arguments, bytes_max, lanes, decide)
+-- `bytes_max` of records, so it may answer for fewer jobs. `read_rid(lane)` can read other arguments for the record id.
+local function each_job(arguments, bytes_max, lanes, decide, read_rid)
   local answers, bytes, seen = {}, 0, {}
   while arguments.remain() and bytes <= bytes_max do
     local lane = lanes[arguments.number()]
-    local job = job_load(arguments.text())
-    if not job or seen[job.rid] then
+    local rid = (read_rid or arguments.text)(lane)
+    local job = rid and job_load(rid)
+    -- A job that has got a key since the caller's lookup is in another lane.
+    if job and job.kind ~= lane.kind then
+      lane = lane.twin and lane.twin.kind == job.kind and lane.twin
+    end
+
+    if not (job and lane) or seen[job.rid] then
       answers[#answers + 1] = job and seen[job.rid] or 'notfound'
     else
       answers[#answers + 1] = decide(job, lane)

@@ -35,12 +35,21 @@ local function may_have_committed(history)
   return is_unconfirmed
 end
 
--- Whether a job that has not ended is to be cancelled.
-local function is_cancel_asked(history)
-  local is_asked = false
+-- Whether a cancel is newer than the last attempt. Older events don't count, because a long history loses its middle.
+local function has_pending_cancel(history)
+  local is_pending = false
   for event in events_in(history) do
-    local word = string.match(event, '^E%d+\31%d+\31(%a+)\31')
-    is_asked = word == 'cancelling' or is_asked and word ~= 'requeued'
+    local word = string.match(event, '^E%d+\31%d+\31(%a+)\31') or 'started'
+    if word == 'cancelling' then
+      is_pending = true
+    elseif word == 'started' or word == 'reclaimed' or word == 'requeued' then
+      is_pending = false
+    end
   end
-  return is_asked
+  return is_pending
+end
+
+-- Whether a job that has not ended is to be cancelled, although its runner was lost.
+local function has_deferred_cancel(crashes, history)
+  return crashes > 0 and has_pending_cancel(history)
 end

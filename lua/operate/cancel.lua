@@ -4,11 +4,13 @@
 -- (includes/deferred_cancel.lua).
 --
 -- KEYS  the globals, then seven for each lane (see includes/lanes.lua)
--- ARGV  bytes_max, lanes, the message of the events, retention in five arguments, then lane and record id of each job
+-- ARGV  bytes_max, lanes, the message of the events, retention in five arguments, then for each job its lane, its name, and
+--       the record id in the name or '' (see includes/name.lua)
 -- Returns for each job done, asked, notfound, or the state that does not allow it; may stop early (each_job)
 --- @include globals
 --- @include arguments
 --- @include lanes
+--- @include name
 --- @include cancelling
 
 local bytes_max = arguments.number()
@@ -16,7 +18,12 @@ local lanes = lanes_read(arguments)
 local message = arguments.text()
 local policy = policy_read(arguments)
 
-local answers = each_job(arguments, bytes_max, lanes, new_canceller(message, policy))
+-- The job that the caller has found may have handed over since, so the name counts.
+local function read_rid(lane)
+  return rid_named(lane.queue, arguments.texts(2))
+end
+
+local answers = each_job(arguments, bytes_max, lanes, new_canceller(message, policy), read_rid)
 finish_counts()
 flush()
 retain()

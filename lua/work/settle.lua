@@ -73,14 +73,15 @@ local function settle(item, lease, past)
   if op == 'x' then
     past.attempt = attempts_made
   end
-  if item.event ~= '' then
-    past_event(past, settled_event(past.attempt, item.event), is_no_start)
-  end
   local recall = recalls and redis.call('HGET', KEY.recalls, lease.rid)
   if recall then
     hdel(KEY.recalls, lease.rid)
   end
-  if not JOB_ENDS[op] and is_cancel_requested(lease, recall, past) then
+  local is_cancelled = is_cancel_requested(lease, recall, past)
+  if item.event ~= '' then
+    past_event(past, settled_event(past.attempt, item.event), is_no_start)
+  end
+  if not JOB_ENDS[op] and is_cancelled then
     if op == 'l' and must_defer_cancel(past) then
       defer_cancel(past, '')
     else

@@ -12,7 +12,7 @@ on_both_stores! {
     each_row_that_made_a_job_writes_once_after_a_loss
     a_job_that_an_operator_had_cancelled_does_not_come_back_before_its_successor
     after_a_loss_a_row_still_moves_a_job_that_was_never_due
-    after_a_loss_a_job_that_has_started_still_drops_a_repeat
+    after_a_loss_only_an_overdue_retry_gives_way_to_a_repeat
     a_resent_row_that_moved_a_job_makes_no_second_one
     a_replaced_job_keeps_its_place_in_its_key
     a_cancel_does_not_delay_its_id_in_another_queue
@@ -96,42 +96,36 @@ fn after_a_loss_a_row_still_moves_a_job_that_was_never_due(store: StoreKind) {
     assert_eq!(written(&shop), ["x"]);
 }
 
-fn after_a_loss_a_job_that_has_started_still_drops_a_repeat(store: StoreKind) {
+fn after_a_loss_only_an_overdue_retry_gives_way_to_a_repeat(store: StoreKind) {
     let mut shop = Shop::with_outbox(store, Sqlite.start());
-    let resting = job(
-        "write",
-        "customer",
-        &[json!({"do": "snooze", "ms": 3_600_000})],
-    );
-    let row = || enqueue(with(resting.clone(), "id_until", "ended"));
+    let row = |id| {
+        let resting = job("write", id, &[json!({"do": "snooze", "ms": 3_600_000})]);
+        enqueue(with(resting, "id_until", "ended"))
+    };
     let mut runner = shop.runner();
-    shop.send(&[row()]);
-    eventually("the job snoozes", PATIENCE, || {
-        events(&shop.here.job("customer"), "snoozed")
-            .pop()
-            .map(drop)
-    });
+    shop.send(&[row("far"), row("overdue")]);
+    for id in ["far", "overdue"] {
+        eventually("the job snoozes", PATIENCE, || {
+            events(&shop.here.job(id), "snoozed").pop().map(drop)
+        });
+    }
+    shop.here.ok(&["queue", "pause", "write"]);
+    shop.here
+        .ok(&["job", "reschedule", "overdue", "--delay", "0s"]);
 
     let backup = shop.store.backup();
-    shop.send(&[row(), enqueue(order("lost"))]);
+    shop.send(&[enqueue(order("lost"))]);
     runner.stop();
     shop.store.go_back(&backup);
-
-    // This row shares a batch with the resent ones.
-    shop.insert(&[row()]);
     let _runner = shop.runner();
     eventually("the lost row is resent", PATIENCE, || {
         shop.jobs().contains_key("lost").then_some(())
     });
 
-    shop.send(&[row()]);
-    let results = shop
-        .db
-        .rows("select result from hourhand_outbox order by seq");
-    assert_eq!(
-        results.concat(),
-        ["created", "kept", "created", "kept", "kept"]
-    );
+    // The overdue job may have completed in the lost period.
+    shop.send(&[row("far"), row("overdue")]);
+    let query = "select result from hourhand_outbox where seq > 3 order by seq";
+    assert_eq!(shop.db.rows(query).concat(), ["kept", "created"]);
 }
 
 #[test]

@@ -256,7 +256,8 @@ fn every_deliberate_fault_has_its_place() {
             .expect(file);
         assert!(read(path).contains(find), "{find:?} is not in {path}");
     }
-    for fault in faults("tests/mutants/crossings.json") {
+    let source_faults = ["tests/mutants/crossings.json", "tests/mutants/rust.json"];
+    for fault in source_faults.into_iter().flat_map(faults) {
         for edit in fault["edits"].as_array().expect("edits") {
             let [path, find] = ["file", "find"].map(|name| edit[name].as_str().expect("a text"));
             assert_eq!(read(path).matches(find).count(), 1, "{find:?} in {path}");

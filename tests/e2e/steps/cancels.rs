@@ -163,6 +163,16 @@ fn only_a_lost_attempt_with_a_transaction_defers_a_cancel(store: StoreKind) {
     );
     assert_eq!(cancel(&sagas, "writing"), json!(["asked", "ready", true]));
 
+    for change in [
+        ["reschedule", "writing", "--delay=1h"],
+        ["edit", "writing", "[]"],
+    ] {
+        let refused = sagas.here.run(&[&["job"], &change[..]].concat());
+        assert_eq!(refused.status.code(), Some(4), "{change:?}");
+    }
+    let exported = sagas.here.ok(&["job", "list", "--ndjson"]);
+    assert_eq!(exported, "");
+
     sagas.gates.open("started");
     sagas.here.ok(&["queue", "resume", "shop"]);
     assert_eq!(sagas.ended("writing")["state"], "cancelled");

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use super::acceptance::with_database;
 use super::{Sagas, saga};
+use crate::databases::shop::with;
 use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Runner;
 use hourhand_harness::servers::cluster::Cluster;
@@ -17,6 +19,7 @@ use hourhand_harness::waiting::{PATIENCE, eventually, poll};
 
 on_both_stores! {
     events_arrive_once_in_order_and_cancels_hold_through_losses
+    after_a_loss_a_parked_workflow_still_drops_repeated_rows
 }
 
 /// The workflows that get events.
@@ -246,4 +249,48 @@ fn events_and_cancels_hold_when_a_sentinel_promotes_a_stale_replica() {
 
     stream.advance(2);
     stream.finish_and_check();
+}
+
+fn after_a_loss_a_parked_workflow_still_drops_repeated_rows(store: StoreKind) {
+    let (mut sagas, db) = with_database(store);
+    db.sql(hourhand_sql::outbox::schema(db.kind.dialect()));
+    let outbox = "outbox = { kinds = ['saga'] }";
+    sagas.here.settings(&format!("{}\n{outbox}", db.settings()));
+
+    let workflow = with(
+        saga("customer", json!([{"sleep": "month"}])),
+        "id_until",
+        "ended",
+    );
+    let insert_row = || {
+        db.sql(&format!(
+            "insert into hourhand_outbox (job) values ('{workflow}')"
+        ))
+    };
+    let wait_for_results = || {
+        eventually("the rows are sent", PATIENCE, || {
+            let waiting = db.number("select count(*) from hourhand_outbox where state = 0");
+            (waiting == 0).then(|| db.rows("select result from hourhand_outbox order by seq"))
+        })
+    };
+
+    let mut runner = sagas.here.runner(&[]);
+    insert_row();
+    wait_for_results();
+    sagas.parked("customer", 1);
+    let backup = sagas.store.backup();
+    insert_row();
+    wait_for_results();
+    runner.stop();
+    sagas.store.go_back(&backup);
+
+    // The first of these rows shares a batch with the resent one.
+    insert_row();
+    let _runner = sagas.here.runner(&[]);
+    wait_for_results();
+    insert_row();
+    assert_eq!(
+        wait_for_results().concat(),
+        ["created", "kept", "kept", "kept"]
+    );
 }

@@ -199,10 +199,12 @@ macro_rules! conformance {
                 a_deferred_cancel_outlasts_a_release_and_a_crash_but_not_the_third
                 a_cancel_during_the_search_for_a_receipt_is_deferred
                 a_retry_ends_a_deferred_cancel
+                a_retry_ends_a_cancel_even_if_a_long_history_loses_the_retry
+                a_deferred_cancel_outlasts_a_long_history_and_a_copy
                 a_replace_follows_a_job_whose_cancel_is_deferred;
             work::expiry:
                 a_job_that_has_failed_or_snoozed_frees_its_id_at_its_deadline
-                an_expired_job_keeps_its_id_after_a_crash_only_if_it_has_receipts
+                an_expired_job_keeps_its_id_after_any_crash
                 a_failure_after_an_unanswered_commit_frees_the_id
                 a_job_that_may_have_committed_keeps_its_id_until_a_runner_ends_it_as_expired
                 a_cancelled_job_keeps_its_id_beyond_its_deadline

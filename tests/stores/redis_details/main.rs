@@ -10,6 +10,7 @@ mod heads;
 mod internals;
 mod late_repeats;
 mod mixed_versions;
+mod moved_jobs;
 mod record;
 mod scale;
 mod script_room;

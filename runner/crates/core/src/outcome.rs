@@ -185,6 +185,13 @@ pub struct HistoryEvent {
     pub message: Option<String>,
 }
 
+impl HistoryEvent {
+    /// Whether it shows an attempt, even one that was released or lost.
+    pub fn shows_attempt(&self) -> bool {
+        matches!(self.event.as_str(), "started" | "reclaimed")
+    }
+}
+
 /// The end of a text that [`capped`] has cut.
 pub const CUT_MARK: &str = "... (cut)";
 

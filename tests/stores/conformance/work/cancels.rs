@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use hourhand_core::effects::META_PARENT;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, OnConflict};
-use hourhand_core::outcome::Outcome;
+use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, Outcome};
 use hourhand_store::operate::change::{CANCELLED_AT_HAND_OVER, CANCELLING};
 use hourhand_store::{
     ClaimedJob, EnqueueDisposition, JobChange, JobChangeOutcome, ReclaimCounts, Store,
@@ -12,6 +12,7 @@ use hourhand_store::{
 
 use super::commit::{children, committing};
 use crate::fixture::*;
+use crate::maintain::copy::copy;
 
 /// The kind whose jobs have receipts.
 pub const WRITING: &str = "a";
@@ -238,4 +239,56 @@ pub async fn a_replace_follows_a_job_whose_cancel_is_deferred<B: Fixture>(fixtur
     let new_job = view(store, &id("7")).await;
     assert!(!new_job.job.is_hand_over() && !new_job.state.is_finished());
     assert_eq!(state(store, &id("other")).await, JobState::Ready);
+}
+
+pub async fn a_retry_ends_a_cancel_even_if_a_long_history_loses_the_retry<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    enqueue_one(store, &job_with_id(WRITING, "7")).await;
+    snooze(&mut hand, HISTORY_FIRST - 2).await;
+
+    // The request is the last of the first events that a history keeps.
+    let running = hand.claim_one(WRITING).await;
+    cancel(store, WRITING).await;
+    hand.settle(&running, Outcome::Cancelled).await;
+    let job = [job_ref(WRITING, "7")];
+    store.requeue(&job).await.expect("a retry");
+    snooze(&mut hand, HISTORY_LAST).await;
+
+    hand.claim_one(WRITING).await;
+    lose_runner(store).await;
+    snooze(&mut hand, 1).await;
+    assert_eq!(state(store, &id("7")).await, JobState::Ready);
+}
+
+async fn snooze(hand: &mut Hand<'_>, times: usize) {
+    for _ in 0..times {
+        let running = hand.claim_one(WRITING).await;
+        hand.settle(&running, Outcome::Snoozed { delay_ms: 0 })
+            .await;
+    }
+}
+
+pub async fn a_deferred_cancel_outlasts_a_long_history_and_a_copy<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    enqueue_one(store, &job_with_id(WRITING, "7")).await;
+    snooze(&mut hand, HISTORY_FIRST).await;
+    hand.claim_one(WRITING).await;
+    lose_runner(store).await;
+    assert_eq!(cancel(store, WRITING).await, JobChangeOutcome::Asked);
+
+    for _ in 0..HISTORY_LAST {
+        let waiting_for_database = hand.claim_one(WRITING).await;
+        hand.settle(&waiting_for_database, Outcome::Released { message: None })
+            .await;
+    }
+    hand.claim_one(WRITING).await;
+
+    let target = fixture.open("target").await;
+    copy(store, &target).await;
+    let mut hand = Hand::new(&target, "t");
+    let with_receipt = hand.claim_one(WRITING).await;
+    hand_over(&hand, &with_receipt, follow_up(WRITING, "7")).await;
+    assert_eq!(state(&target, &id("7")).await, JobState::Cancelled);
 }

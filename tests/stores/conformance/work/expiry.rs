@@ -60,9 +60,7 @@ pub async fn a_job_that_has_failed_or_snoozed_frees_its_id_at_its_deadline<B: Fi
     }
 }
 
-pub async fn an_expired_job_keeps_its_id_after_a_crash_only_if_it_has_receipts<B: Fixture>(
-    fixture: B,
-) {
+pub async fn an_expired_job_keeps_its_id_after_any_crash<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let writing = claimed_just_in_time(&mut hand, WRITING).await;
@@ -70,7 +68,7 @@ pub async fn an_expired_job_keeps_its_id_after_a_crash_only_if_it_has_receipts<B
 
     lose_runner(store).await;
     assert_eq!(repeat(store, &writing).await, EnqueueDisposition::Kept);
-    assert_eq!(repeat(store, &other).await, EnqueueDisposition::Created);
+    assert_eq!(repeat(store, &other).await, EnqueueDisposition::Kept);
 }
 
 pub async fn a_failure_after_an_unanswered_commit_frees_the_id<B: Fixture>(fixture: B) {

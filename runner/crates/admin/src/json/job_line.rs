@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hourhand_core::job::{JobView, Priority, facts};
 use hourhand_store::checks::lasting_record;
+use hourhand_store::work::unconfirmed::has_deferred_cancel;
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -42,6 +43,8 @@ pub struct ExportedJobLine<'a> {
 pub enum ExportSkipReason {
     /// The job of a schedule, or of a run's call. Only Hourhand enqueues those.
     Internal,
+    /// It only waits for a runner to cancel it.
+    Cancelled,
     /// It would never start.
     Expired,
     /// Its `expires_in` would count again from the import.
@@ -66,6 +69,9 @@ impl<'a> ExportedJobLine<'a> {
             facts.schedule().is_some() || facts.event_name().is_some() && facts.has_caller();
         if is_internal {
             return Err(ExportSkipReason::Internal);
+        }
+        if has_deferred_cancel(view) {
+            return Err(ExportSkipReason::Cancelled);
         }
 
         // A run starts again without its steps, so the end of its sleep or wait doesn't apply.

@@ -177,6 +177,9 @@ impl JobExporter<'_> {
                 JobExportLoss::LeftOut(ExportSkipReason::Internal) => {
                     "left out, because schedules and runs enqueue them"
                 }
+                JobExportLoss::LeftOut(ExportSkipReason::Cancelled) => {
+                    "left out, because their cancel waits for a runner"
+                }
                 JobExportLoss::LeftOut(ExportSkipReason::Expired) => {
                     "left out, because they have expired"
                 }

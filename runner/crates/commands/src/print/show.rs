@@ -7,6 +7,7 @@ use hourhand_admin::operate::steps::retry_or_reschedule_advice;
 use hourhand_core::job::facts::MAY_HAVE_WORKED;
 use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::steps::history::event_word;
+use hourhand_store::work::unconfirmed::has_deferred_cancel;
 use hourhand_util::units::rfc3339;
 
 use super::output::{StdoutPrinter, escape_line};
@@ -187,6 +188,10 @@ fn attempt_fields(view: &JobView, steps: &[WorkflowStepOut]) -> JobDetailFields 
         fields.push(("warning", escape_line(warning)));
     }
 
+    if has_deferred_cancel(view) {
+        let text = "it was cancelled, and a runner checks its receipt first";
+        fields.push(("note", text.to_owned()));
+    }
     if view.may_have_worked() {
         fields.push(("note", MAY_HAVE_WORKED.to_owned()));
     }

@@ -35,6 +35,11 @@ pub fn mark_as_mismatch(message: String) -> String {
     capped(message, MESSAGE_BYTES_MAX / 2) + MISMATCH_MARK
 }
 
+/// A child's error for its parent. If the parent fails with that text, it has no mismatch of its own.
+pub fn without_mismatch_mark(message: &str) -> String {
+    message.replace(MISMATCH_MARK, "")
+}
+
 /// Whether an attempt has failed because its code didn't match the stored steps. It has run no step.
 pub fn is_mismatch(reason: FailureReason, message: &str) -> bool {
     // A step that fails with another reason may quote the error of a child.

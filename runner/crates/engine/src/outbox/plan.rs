@@ -190,13 +190,11 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
             let is_later = view.job.enqueued_ms >= request.due_ms(DueTime::NOW);
             is_from_elsewhere && is_later && view.state.is_finished()
         });
-        let meets_started_job = holder.is_some_and(has_started_and_keeps_id);
+        let meets_workflow = holder.is_some_and(is_parked_workflow_with_id);
         let replaces = job.on_conflict == OnConflict::Replace;
         let id_rule = match request.send_state.first_result() {
             Some(OutboxRowResult::Created) if is_done_by_later_job => IdCollisionRule::Usual,
-            Some(OutboxRowResult::Created) if meets_started_job && replaces => {
-                IdCollisionRule::Usual
-            }
+            Some(OutboxRowResult::Created) if meets_workflow && replaces => IdCollisionRule::Usual,
             Some(OutboxRowResult::Created) => self.lost_jobs.rule_for_resend(request, job),
             Some(OutboxRowResult::Replaced) if is_running => IdCollisionRule::Take,
             Some(OutboxRowResult::Replaced) => IdCollisionRule::Usual,
@@ -206,9 +204,9 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
         };
 
         self.targets.record_enqueue(job);
-        let joins_holder =
+        let merges_into_holder =
             !replaces && matches!(id_rule, IdCollisionRule::Usual | IdCollisionRule::Merge);
-        if !(meets_started_job && joins_holder) {
+        if !(meets_workflow && merges_into_holder) {
             self.lost_jobs.record_enqueue(request, job, id_rule);
         }
         OutboxRowDecision::Command(PlannedOutboxAction::Enqueue(job, id_rule))
@@ -294,10 +292,18 @@ fn is_waiting(view: &JobView) -> bool {
     matches!(view.state, JobState::Scheduled | JobState::Ready)
 }
 
-/// Whether a job waits after an attempt, as a parked workflow does. Rows join it as usual, also after a loss of data.
-fn has_started_and_keeps_id(view: &JobView) -> bool {
-    let has_freed_id = view.job.facts().id_until() == Some(IdReservation::Started);
-    is_waiting(view) && view.started_us.is_some() && !has_freed_id
+fn has_freed_id_at_start(view: &JobView) -> bool {
+    view.started_us.is_some() && view.job.facts().id_until() == Some(IdReservation::Started)
+}
+
+/// Whether [`lost_jobs`] judges this job by its due time. That time shows nothing about the end of a workflow.
+fn is_subject_of_guess(view: &JobView) -> bool {
+    is_waiting(view) && !view.job.has_stepped() && !has_freed_id_at_start(view)
+}
+
+/// Rows meet such a job by the usual rules, also after a loss of data.
+fn is_parked_workflow_with_id(view: &JobView) -> bool {
+    is_waiting(view) && view.job.has_stepped() && !has_freed_id_at_start(view)
 }
 
 /// Refuses a due time over 100 years ahead. The store would refuse the whole call for it.

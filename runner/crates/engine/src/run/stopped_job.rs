@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use hourhand_core::clock::{boot_time, monotonic};
-use hourhand_core::outcome::{Outcome, SandboxOutcome};
+use hourhand_core::outcome::{FailureReason, Outcome, SandboxOutcome};
 use hourhand_handlers::Handler;
 use hourhand_handlers::route::RoutingWaitReason;
 use hourhand_sandbox::SandboxAttemptReport;
 use hourhand_store::Settlement;
-use hourhand_store::work::unconfirmed::is_cancel_asked;
+use hourhand_store::work::unconfirmed::has_deferred_cancel;
 
 use super::attempt_settlement::{AttemptSettlement, build_attempt_details, released};
 use super::deadline::{self, JobExpiryStatus};
@@ -51,8 +51,7 @@ pub(super) async fn settle_if_stopped(
             return Some(executor.retention.release(job));
         };
 
-        let events = views.iter().flat_map(|view| &view.history);
-        if is_cancel_asked(events.map(|event| &event.event)) {
+        if views.iter().any(has_deferred_cancel) {
             return Some(Box::pin(end_job(executor, job, JobStopCause::Cancelled)).await);
         }
     }
@@ -145,14 +144,21 @@ async fn finish_without_new_work(
     };
     send_result(job, &mut report);
 
-    // If the receipts can't be read, the job becomes a dead letter: after a retry, `expires_in`
+    // If the receipts can't be read, an expired job becomes a dead letter: after a retry, `expires_in`
     // would no longer apply, and a cancel would hide that the job may have written.
     let last_attempt = AttemptRetrySettings {
         max_attempts: job.attempt,
         keep_results: handler.keep_results,
         ..default_retry_settings(job)
     };
-    let outcome = decide_outcome(report.outcome, last_attempt, random_unit);
+    let outcome = match decide_outcome(report.outcome, last_attempt, random_unit) {
+        // A retry of all dead letters must not run cancelled work.
+        Outcome::Dead { message, .. } if cause == JobStopCause::Cancelled => Outcome::NotStarted {
+            reason: FailureReason::Cancelled,
+            message,
+        },
+        outcome => outcome,
+    };
     let details = build_attempt_details(executor, job, handler, started_at, started_boot_time);
 
     let mut settlement = executor

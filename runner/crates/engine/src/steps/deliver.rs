@@ -101,9 +101,9 @@ impl WorkflowStepDriver {
             return Ok(None);
         };
 
-        let (stored_value, has_its_turn) =
-            tokio::try_join!(run.unread_value(store, event), self.has_its_turn(event))?;
-        if !has_its_turn {
+        let (stored_value, is_still_leased) =
+            tokio::try_join!(run.unread_value(store, event), self.is_still_leased(event))?;
+        if !is_still_leased {
             return Ok(Some(self.released_settlement()));
         }
 
@@ -142,7 +142,7 @@ impl WorkflowStepDriver {
     /// False if the store has lost the claim of an event with an id. It may then have lost the delivery of earlier events too.
     ///
     /// Call this after the inbox is read: a later loss of an earlier event then makes the delivery conflict.
-    async fn has_its_turn(&self, event: &WorkflowEventRef) -> Result<bool, StoreError> {
+    async fn is_still_leased(&self, event: &WorkflowEventRef) -> Result<bool, StoreError> {
         if event.id.is_none() {
             return Ok(true);
         }
@@ -220,7 +220,10 @@ impl WorkflowStepDriver {
             changes: vec![(key, StateChange::Delete)],
             ..StateEffects::unbounded(bucket())
         };
-        Ok(with_state(self.completed_settlement(delivery), state))
+        Ok(with_state_effects(
+            self.completed_settlement(delivery),
+            state,
+        ))
     }
 
     /// Completes the event's job if the id of its run is still reserved, and fails it otherwise.
@@ -292,7 +295,7 @@ impl WorkflowStepDriver {
                 reads: vec![(key, version)],
                 ..StateEffects::unbounded(bucket())
             };
-            return Ok(with_state(settlement, state));
+            return Ok(with_state_effects(settlement, state));
         }
 
         // The woken run deletes the event, so this completion can't depend on it.
@@ -363,7 +366,7 @@ impl WorkflowStepDriver {
 }
 
 /// A completion that commits these reads and changes.
-fn with_state(completion: Settlement, state: StateEffects) -> Settlement {
+fn with_state_effects(completion: Settlement, state: StateEffects) -> Settlement {
     let effects = HandlerEffects {
         children: Vec::new(),
         state: Some(state),

@@ -2,10 +2,12 @@
 //!
 //! A script must be given every key that it touches, and a job's keys depend on its lane. So each
 //! action first looks the jobs up, and then passes their record ids to the script. Record ids are
-//! never reused, so a job that is deleted in between is simply not found.
+//! never reused, so a job that is deleted in between is simply not found. A cancel passes names instead,
+//! because it is meant for whichever job has the id by then.
 
 use async_trait::async_trait;
-use hourhand_core::job::{DueTime, JobState};
+use hourhand_core::job::DueTime;
+use hourhand_store::checks::named_record;
 use hourhand_store::operate::change::message_of;
 use hourhand_store::{ChangeJobs, JobAmendment, JobChange, JobChangeOutcome, JobRef, StoreError};
 use redis::Value;
@@ -109,29 +111,23 @@ impl RedisStore {
     ) -> Result<Vec<JobChangeOutcome>, StoreError> {
         let mut outcomes = vec![JobChangeOutcome::NotFound; jobs.len()];
         let mut pending: Vec<usize> = (0..jobs.len()).collect();
-        let mut tried_records = vec![None; jobs.len()];
 
         for _ in 0..LOOKUPS_MAX {
             let refs: Vec<JobRef> = pending.iter().map(|index| jobs[*index].clone()).collect();
             let locations = self.locate(&refs).await?;
             let mut located = Vec::new();
             for (&index, location) in pending.iter().zip(locations) {
-                if let Some(location) = location
-                    && tried_records[index] != Some(location.record)
-                {
-                    tried_records[index] = Some(location.record);
+                if let Some(location) = location {
                     located.push((index, location));
                 }
             }
 
             pending.clear();
-            let answers = self.change_located(script, options, &located).await?;
+            let answers = self.change_located(script, options, jobs, &located).await?;
             for ((index, _), outcome) in located.iter().zip(answers) {
                 outcomes[*index] = outcome;
-                // A newer job may have the id by now, such as the one to which this job has handed over.
-                let is_late_cancel = script.name == "cancel"
-                    && outcome == JobChangeOutcome::Conflict(JobState::Completed);
-                if outcome == JobChangeOutcome::NotFound || is_late_cancel {
+                // The job existed a moment ago. A newer job may have its id now, or it is in another lane.
+                if outcome == JobChangeOutcome::NotFound {
                     pending.push(*index);
                 }
             }
@@ -146,6 +142,7 @@ impl RedisStore {
         &self,
         script: &LuaScript,
         options: &[Vec<u8>],
+        jobs: &[JobRef],
         located: &[(usize, JobRecordIdAndLane)],
     ) -> Result<Vec<JobChangeOutcome>, StoreError> {
         if located
@@ -155,13 +152,14 @@ impl RedisStore {
             self.require_gates().await?;
         }
 
+        let is_cancel = script.name == "cancel";
         let mut outcomes = Vec::with_capacity(located.len());
         while outcomes.len() < located.len() {
             let remaining = &located[outcomes.len()..];
             let step = &remaining[..remaining.len().min(JOBS_PER_SCRIPT)];
             let lanes = NumberedLanes::new(step.iter().map(|(_, location)| location.lane.clone()));
             // Only a cancel ends jobs, and it changes no finished one.
-            let lanes = if script.name == "cancel" {
+            let lanes = if is_cancel {
                 lanes.with_twins()
             } else {
                 lanes.with_queue_named_lanes()
@@ -170,9 +168,15 @@ impl RedisStore {
             let mut args: Vec<Vec<u8>> = vec![READ_BYTES_MAX.to_string().into()];
             push_lanes(&mut args, &lanes);
             args.extend_from_slice(options);
-            for (_, location) in step {
+            for (index, location) in step {
                 args.push(lanes.number(&location.lane).to_string().into());
-                args.push(record_id_text(location.record).into());
+                if is_cancel {
+                    let name = &jobs[*index].id;
+                    let record = named_record(name).map(record_id_text);
+                    args.extend([name.as_str().into(), record.unwrap_or_default().into()]);
+                } else {
+                    args.push(record_id_text(location.record).into());
+                }
             }
 
             // A retry would report on jobs that the first call already changed, so a lost reply is

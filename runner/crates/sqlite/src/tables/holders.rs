@@ -75,9 +75,10 @@ impl JobWithoutPayload {
         }
     }
 
+    /// Any crash counts, because runners before 0.6 don't record whether the lost attempt may have committed.
     fn may_have_written(&self) -> bool {
-        let past = self.row.past.as_ref();
-        self.job.is_run() || past.is_some_and(JobHistoryRow::may_have_committed)
+        let is_in_doubt = |past: &JobHistoryRow| past.crashes > 0 || past.may_have_committed();
+        self.job.is_run() || self.row.past.as_ref().is_some_and(is_in_doubt)
     }
 
     pub(crate) fn may_run(&self, tx: &Tx<'_>) -> bool {

@@ -379,17 +379,17 @@ impl<'a> JobEnqueuer<'a> {
             return Ok(true);
         }
 
-        let moves_holder = matches!(
+        let replaces_or_reschedules = matches!(
             job.on_conflict,
             OnConflict::Replace | OnConflict::Reschedule
         );
         let is_in_use = owner.reserved_until_ms().is_none();
         if is_in_use {
-            return Ok(moves_holder && waits_for_its_cancel(owner));
+            return Ok(replaces_or_reschedules && waits_for_its_cancel(owner));
         }
 
         let Some(parent_record) = self.parent_record else {
-            return Ok(moves_holder);
+            return Ok(replaces_or_reschedules);
         };
         let qualified_id = format!("{}/{id}", job.queue);
         let parent = JobWithoutPayload::load(self.tx, parent_record)?;

@@ -177,7 +177,7 @@ impl<'a> LeaseReclaimer<'a> {
         let lost = LeaseOfLostRunner {
             cancel: job.is_cancel_requested(lease),
             has_receipts,
-            may_have_committed_before: past.must_defer_cancel(),
+            may_have_committed_before: past.may_have_committed(),
             ..lease.to_lost_lease(&runner)
         };
         let ReclaimDecision {

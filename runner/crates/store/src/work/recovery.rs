@@ -74,7 +74,7 @@ pub struct LeaseOfLostRunner<'a> {
     pub for_key: bool,
     /// Whether the job's kind has receipts.
     pub has_receipts: bool,
-    /// Whether an earlier lost attempt [may have committed](super::unconfirmed).
+    /// Whether an earlier attempt [may have committed](super::unconfirmed).
     pub may_have_committed_before: bool,
 }
 
@@ -106,7 +106,7 @@ impl<'a> LeaseOfLostRunner<'a> {
 
         let may_have_committed =
             self.may_have_committed_before || (has_started && self.has_receipts);
-        let defers_cancel = self.cancel && may_have_committed && !is_poison_pill;
+        let defers_cancel = self.cancel && crashes > 0 && may_have_committed && !is_poison_pill;
 
         let mut events = Vec::new();
         if has_started {

@@ -6,6 +6,7 @@
 //! *deferred*: the job stays in its lane with the event [`CANCELLING`], until a runner cancels it or
 //! completes it from the receipt.
 
+use hourhand_core::job::JobView;
 use hourhand_core::job::notes::MAY_HAVE_COMMITTED_NOTE;
 
 use crate::history::StoredHistoryEvent;
@@ -43,17 +44,33 @@ pub fn may_have_committed(events: impl IntoIterator<Item = StoredHistoryEvent>) 
     is_unconfirmed
 }
 
-/// Whether a job that has not ended is to be cancelled, by the words of its events from the oldest
-/// on.
-pub fn is_cancel_asked(words: impl IntoIterator<Item = impl AsRef<str>>) -> bool {
-    let mut is_asked = false;
+/// Whether a cancel is newer than the last attempt, by the words of the events from the oldest on.
+///
+/// Older events don't count, because a long history loses its middle. So a deferred cancel is
+/// recorded again each time that its job returns to its lane.
+pub fn has_pending_cancel(words: impl IntoIterator<Item = impl AsRef<str>>) -> bool {
+    let mut is_pending = false;
 
     for word in words {
         match word.as_ref() {
-            CANCELLING => is_asked = true,
-            "requeued" => is_asked = false,
+            CANCELLING => is_pending = true,
+            "started" | "reclaimed" | "requeued" => is_pending = false,
             _ => {}
         }
     }
-    is_asked
+    is_pending
+}
+
+/// Whether a job that has not ended is to be cancelled, although its runner was lost.
+pub fn has_deferred_cancel(view: &JobView) -> bool {
+    let words = view.history.iter().map(|event| &event.event);
+    !view.state.is_finished() && view.crashes > 0 && has_pending_cancel(words)
+}
+
+/// The word with which a view of the history begins this event.
+pub fn first_word(event: StoredHistoryEvent) -> String {
+    match event {
+        StoredHistoryEvent::Run { .. } => "started".to_owned(),
+        StoredHistoryEvent::Other { event, .. } => event,
+    }
 }

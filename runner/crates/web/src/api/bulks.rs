@@ -43,8 +43,16 @@ pub(crate) struct BulkRequest {
     pub(crate) matched_at_cutoff: Box<dyn Fn(&JobView) -> bool + Send + Sync>,
 }
 
+/// The time at which the jobs of a bulk operation must have matched, in milliseconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BulkCutoff {
+    AtRequest(u64),
+    /// The caller's `until`, or the time of a dashboard's page.
+    Given(u64),
+}
+
 impl BulkRequest {
-    /// Selects the jobs that matched at `until_ms`. `params` are those of the filter.
+    /// Selects the jobs that matched at the cutoff. `params` are those of the filter.
     ///
     /// # Errors
     /// When the caller may not list these jobs and change each of them, the action applies to none
@@ -55,8 +63,9 @@ impl BulkRequest {
         action: BulkAction,
         mut filter: JobFilter,
         params: &QueryParams,
-        until_ms: u64,
+        cutoff: BulkCutoff,
     ) -> Result<Self, ApiError> {
+        let (BulkCutoff::AtRequest(until_ms) | BulkCutoff::Given(until_ms)) = cutoff;
         let role = match action {
             BulkAction::Retry | BulkAction::Delete => TokenRole::Admin,
             BulkAction::RunNow | BulkAction::Cancel => TokenRole::Cancel,
@@ -106,9 +115,12 @@ impl BulkRequest {
             || filter.search.names_a_runner();
         let follows_retries =
             action == BulkAction::Cancel && covers_waiting_states && !filters_by_failure;
+        // A hand-over doesn't show when its loop began, so it could be newer than an old cutoff.
+        let follows_hand_overs = follows_retries && cutoff == BulkCutoff::AtRequest(until_ms);
         let matched_at_cutoff = Box::new(move |view: &JobView| {
             is_unchanged_since(view, &states, until_ms)
                 || follows_retries && was_retrying(view, &states, until_ms)
+                || follows_hand_overs && view.job.is_hand_over()
         });
 
         Ok(Self {

@@ -146,9 +146,8 @@ async fn has_any_job_started(
 fn has_started(view: &JobView) -> bool {
     let latest_first = view.history.iter().rev();
     let mut since_completion = latest_first.take_while(|event| event.event != "completed");
-    let shows_attempt = |event: &HistoryEvent| {
-        matches!(event.event.as_str(), "started" | "reclaimed") || is_cancel_at_hand_over(event)
-    };
+    let shows_attempt =
+        |event: &HistoryEvent| event.shows_attempt() || is_cancel_at_hand_over(event);
 
     view.state == JobState::Running || since_completion.any(shows_attempt)
 }

@@ -1,6 +1,7 @@
-//! Refuses a change after which a job could only expire.
+//! Refuses a change after which a job could only expire, or be cancelled.
 
 use hourhand_core::job::{DueTime, JobState};
+use hourhand_store::work::unconfirmed::has_deferred_cancel;
 use hourhand_store::{JobChange, JobRef, OperatorStore, QueueSelection};
 use hourhand_util::units::rfc3339;
 
@@ -19,6 +20,12 @@ pub(super) async fn ensure_can_start(
     };
 
     let is_waiting = matches!(view.state, JobState::Scheduled | JobState::Ready);
+    if is_waiting && has_deferred_cancel(&view) {
+        return Err(ActionError::conflict(format!(
+            "{id} was cancelled, and waits for a runner to check its receipt: change it once it has ended"
+        )));
+    }
+
     let due = match change {
         Some(JobChange::Reschedule(due)) => is_waiting.then_some(due),
         None if is_waiting => Some(DueTime::At(view.due_ms)),

@@ -49,10 +49,7 @@ impl ExportedKeyOrder {
 
 /// A job holds its key from its first start. With `on_dead = "hold"`, it even keeps the key through a requeue.
 fn may_hold_key(view: &JobView) -> bool {
-    let has_run = view
-        .history
-        .iter()
-        .any(|event| matches!(event.event.as_str(), "started" | "reclaimed"));
+    let has_run = view.history.iter().any(|event| event.shows_attempt());
     has_run || view.state == JobState::Running
 }
 

@@ -1,4 +1,4 @@
-//! The unstarted jobs of one id that may have run before the store lost data.
+//! The waiting jobs of one id that may have run before the store lost data.
 //!
 //! Such a job completes from its receipt. So a new row that merged into it would lead to no work, and needs a job of its own.
 //! A job that was not yet due can't have run, and a row must still be able to postpone it.
@@ -11,7 +11,7 @@ use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_store::work::outbox_rows::IdCollisionRule;
 
 use super::newer::is_after_insert;
-use super::{OutboxPlanContext, is_waiting};
+use super::{OutboxPlanContext, is_subject_of_guess};
 use crate::outbox::request::{OutboxRowSendState, ParsedOutboxRow};
 
 /// How far ahead a claim can postpone a job that waits for an earlier one of its id, with some room.
@@ -59,7 +59,7 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
         let lost_ms = context.lost_at.as_ms();
         let mut by_queue = HashMap::new();
         for view in holders {
-            if is_waiting(view) && view.started_us.is_none() && view.job.enqueued_ms <= lost_ms {
+            if is_subject_of_guess(view) && view.job.enqueued_ms <= lost_ms {
                 let job = JobMaybeRunBeforeDataLoss::from_stored(view, context.now.as_ms());
                 by_queue.insert(view.job.queue.clone(), job);
             }

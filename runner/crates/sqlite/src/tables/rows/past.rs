@@ -169,23 +169,20 @@ impl JobHistoryRow {
 
     /// Whether a job that has not ended is to be cancelled, although its runner was lost.
     pub(crate) fn has_deferred_cancel(&self) -> bool {
-        self.crashes > 0 && self.is_cancel_asked()
+        self.crashes > 0 && self.has_pending_cancel()
     }
 
     /// Records a [deferred](unconfirmed) cancel, and makes the job due.
     pub(crate) fn defer_cancel(&mut self, tx: &Tx<'_>, message: &str) {
-        if !self.is_cancel_asked() {
+        if !self.has_pending_cancel() {
             self.append_event(tx, CANCELLING, message);
         }
         self.due_ms = self.due_ms.min(tx.now_ms);
     }
 
-    fn is_cancel_asked(&self) -> bool {
-        let words = self.raw_events().filter_map(|raw| match read_event(raw)? {
-            StoredHistoryEvent::Other { event, .. } => Some(event),
-            StoredHistoryEvent::Run { .. } => None,
-        });
-        unconfirmed::is_cancel_asked(words)
+    fn has_pending_cancel(&self) -> bool {
+        let events = self.raw_events().filter_map(read_event);
+        unconfirmed::has_pending_cancel(events.map(unconfirmed::first_word))
     }
 
     /// Writes the row, replacing any existing one.

@@ -6,8 +6,12 @@ use hourhand_core::job::{Job, JobState};
 use hourhand_core::names::{JobId, Name};
 
 use crate::checks::lasting_name;
-use crate::history::{JobProgressWithLease, LeaseSessionAndToken, add_event, netstring};
+use crate::history::{
+    JobProgressWithLease, LeaseSessionAndToken, add_event, netstring, read_event,
+};
+use crate::operate::change::CANCELLING;
 use crate::work::recovery::LeaseOfLostRunner;
+use crate::work::unconfirmed;
 use crate::{AttemptLog, BatchState, IdRetention, JobRef, QueueCounts, Retention};
 
 /// The message of the event by which a copy cancels a job.
@@ -315,6 +319,17 @@ impl ExportedJob {
         self.due_ms = lease.due_ms;
         self.place = lease.place;
 
+        let events = || self.stored_events().into_iter().filter_map(read_event);
+        let words = Vec::from_iter(events().map(unconfirmed::first_word));
+        let has_deferred_cancel = lease.crashes > 0 && unconfirmed::has_pending_cancel(words);
+        let lease = LeaseOfLostRunner {
+            cancel: lease.cancel || has_deferred_cancel,
+            // A copy has no report of the lost runner, so any kind may have receipts.
+            has_receipts: true,
+            may_have_committed_before: unconfirmed::may_have_committed(events()),
+            ..*lease
+        };
+
         let decision = lease.fate(now_us / 1_000);
         self.attempt = decision.attempt.unwrap_or(self.attempt);
         self.crashes = decision.crashes;
@@ -329,6 +344,8 @@ impl ExportedJob {
                 Retention::FINISHED
             };
             self.finish(state, retention, id_retention, now_us);
+        } else if lease.cancel {
+            self.append_event(now_us, CANCELLING, "", "", "");
         }
     }
 

@@ -14,7 +14,7 @@ use tokio::time::sleep_until;
 use super::filter::JobFilter;
 use super::result;
 use crate::api::ApiError;
-use crate::api::bulks::{BulkOperation, BulkRequest};
+use crate::api::bulks::{BulkCutoff, BulkOperation, BulkRequest};
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::query::QueryParams;
 
@@ -60,8 +60,12 @@ pub(crate) async fn change_jobs(
     }
     let wait_until = result::wait_deadline(&call)?.unwrap_or(call.started_at + DEFAULT_WAIT);
     let until_ms = parse_cutoff_ms(params, &*backend.store).await?;
+    let cutoff = match params.text("until") {
+        Some(_) => BulkCutoff::Given(until_ms),
+        None => BulkCutoff::AtRequest(until_ms),
+    };
 
-    let order = BulkRequest::new(&call.api, &caller, action, filter, params, until_ms)?;
+    let order = BulkRequest::new(&call.api, &caller, action, filter, params, cutoff)?;
     let bulk = call.api.bulk_operations.start(&call.api, caller, order)?;
     if wait_until > call.started_at && call.try_begin_long_poll() {
         let mut stopping = call.api.stopping.subscribe();

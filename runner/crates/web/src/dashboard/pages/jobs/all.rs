@@ -13,7 +13,7 @@ use maud::{Markup, html};
 use super::{JobListPageRequest, bulk, filters};
 use crate::api::ApiError;
 use crate::api::access::tokens::TokenRole;
-use crate::api::bulks::BulkRequest;
+use crate::api::bulks::{BulkCutoff, BulkRequest};
 use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::search_visible_jobs;
@@ -56,7 +56,8 @@ async fn bulk_request(
     let mut filter = list.filter(&[]).await?;
     // A bulk operation takes ready and blocked jobs only together. The confirmation explains that.
     filter.query.blocked = None;
-    BulkRequest::new(api, caller, action, filter, &list.params, until_ms)
+    let cutoff = BulkCutoff::Given(until_ms);
+    BulkRequest::new(api, caller, action, filter, &list.params, cutoff)
 }
 
 /// The page that confirms an action, with the filter and the number of its jobs.
