@@ -33,8 +33,8 @@ local function new_canceller(message, policy)
       return job_state(job)
     end
     zrem(lane[job.part], job.member)
-    if must_defer_cancel(job.past) then
-      defer_cancel(job.past, message)
+    if deferred_cancel.is_needed(job.past) then
+      deferred_cancel.record(job.past, message)
       hset(KEY.past, job.rid, past_text(job.past))
       wait_in(lane[job.part], lane.name, job.past.due, job.member)
       return 'asked'

@@ -4,23 +4,26 @@
 --- @include past
 --- @include unconfirmed
 
-local function must_defer_cancel(past)
-  return past.crashes > 0 and may_have_committed(past.tail)
+local deferred_cancel = {}
+
+function deferred_cancel.is_needed(past)
+  return past.crashes > 0 and unconfirmed.may_have_committed(past.tail)
 end
 
--- Records the cancel in a past, and makes the job due. Call it each time that the job returns to its lane.
-local function defer_cancel(past, message)
-  if not has_pending_cancel(past.tail) then
-    past_note(past, 'cancelling', '', '', message)
+-- Records the cancel in a past, and makes the job due. Call it without a message each time that the job returns to its lane:
+-- a long history loses the earlier events. That message is STILL_UNCONFIRMED in runner/crates/store/src/work/unconfirmed.rs.
+function deferred_cancel.record(past, message)
+  if not unconfirmed.has_pending_cancel(past.tail) then
+    past_note(past, 'cancelling', '', '', message or 'its receipt is not read yet' .. unconfirmed.NOTE)
   end
   past.due = digits(math.min(tonumber(past.due), NOW_MS))
 end
 
 -- Whether a leased job was cancelled: during this lease, or by a deferred cancel before it. Call it before the past
 -- gets the event of this lease.
-local function is_cancel_requested(lease, recall, past)
+function deferred_cancel.is_requested(lease, recall, past)
   if recall and recall == lease.session .. ' ' .. lease.token .. ' c' then
     return true
   end
-  return has_deferred_cancel(lease.crashes, past.tail)
+  return unconfirmed.has_deferred_cancel(lease.crashes, past.tail)
 end

@@ -109,7 +109,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     if STATES[old.letter] then
       return old.forget <= NOW_MS or replaces_or_reschedules
     end
-    return replaces_or_reschedules and old.letter == 'w' and has_deferred_cancel(old.crashes or 0, history_in(old.past))
+    return replaces_or_reschedules and old.letter == 'w' and unconfirmed.has_deferred_cancel(old.crashes or 0, unconfirmed.history_in(old.past))
   end
 
   -- Whether a batch has got jobs since the last start of a job that comes after it.

@@ -63,7 +63,7 @@ end
 -- Any crash counts, because runners before 0.6 don't record whether the lost attempt may have committed.
 local function may_have_written(job)
   local crashes = tonumber(string.match(job.past or '', '^%a %d+ %d+ (%d+)') or 0)
-  return crashes > 0 or may_have_committed(history_in(job.past))
+  return crashes > 0 or unconfirmed.may_have_committed(unconfirmed.history_in(job.past))
     or meta_value(meta_in(job.options), 'hourhand.stepped_us')
 end
 

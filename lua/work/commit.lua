@@ -39,7 +39,7 @@
 --- @include waiting
 --- @include finish
 --- @include logs
---- @include job
+--- @include job_load
 --- @include deferred_cancel
 --- @include commit_arguments
 --- @include commit_state
@@ -119,7 +119,7 @@ local function read_job_of(item, lease)
   local text = redis.call('HGET', KEY.past, item.rid)
   item.past = text and past_parse(text) or past_fresh(lease.max, lease.crashes, lease.due, lease.order)
   item.recall = redis.call('HGET', KEY.recalls, item.rid)
-  item.is_cancelled = is_cancel_requested(lease, item.recall, item.past)
+  item.is_cancelled = deferred_cancel.is_requested(lease, item.recall, item.past)
 end
 
 -- Stages the cancel of the new job that `enqueue_children` has named in `item.cancelled_hand_over`. The message is

@@ -78,16 +78,16 @@ local function reclaim(lease, lane, past, recall, has_receipts)
   held_by[lease.session] = true
   past = past or past_fresh(lease.max, lease.crashes, lease.due, lease.order)
   past.session, past.token, past.max, past.due, past.crashes = '-', '0', lease.max, lease.due, lease.crashes
-  local is_cancelled = is_cancel_requested(lease, recall, past)
+  local is_cancelled = deferred_cancel.is_requested(lease, recall, past)
   local started = not is_held(lease)
   if started then
     past.attempt, past.crashes = lease.attempt, lease.crashes + 1
-    past_note(past, 'reclaimed', runner_of(lease.session), 'lost', 'its runner went away' .. (has_receipts and MAY_HAVE_COMMITTED or ''))
+    past_note(past, 'reclaimed', runner_of(lease.session), 'lost', 'its runner went away' .. (has_receipts and unconfirmed.NOTE or ''))
     hincr(KEY.totals, lease.queue .. ':failed', 1)
   end
-  local is_deferred = is_cancelled and past.crashes < CRASHES_MAX and must_defer_cancel(past)
+  local is_deferred = is_cancelled and past.crashes < CRASHES_MAX and deferred_cancel.is_needed(past)
   if is_deferred then
-    defer_cancel(past, '')
+    deferred_cancel.record(past)
   end
 
   local kept = true

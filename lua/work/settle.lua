@@ -77,13 +77,13 @@ local function settle(item, lease, past)
   if recall then
     hdel(KEY.recalls, lease.rid)
   end
-  local is_cancelled = is_cancel_requested(lease, recall, past)
+  local is_cancelled = deferred_cancel.is_requested(lease, recall, past)
   if item.event ~= '' then
     past_event(past, settled_event(past.attempt, item.event), is_no_start)
   end
   if not JOB_ENDS[op] and is_cancelled then
-    if op == 'l' and must_defer_cancel(past) then
-      defer_cancel(past, '')
+    if op == 'l' and deferred_cancel.is_needed(past) then
+      deferred_cancel.record(past)
     else
       op, past.attempt = 'x', attempts_made
       past_note(past, 'cancelled')

@@ -159,27 +159,18 @@ fn a_mismatch_reopens_no_stored_failure(store: StoreKind) {
 
 fn a_run_that_quotes_the_mismatch_of_its_child_still_retries_it(store: StoreKind) {
     let sagas = Sagas::new(store);
-    let child = json!({"kind": "saga", "payload": replaced_step()});
+    let child = json!({"kind": "saga", "id": "child", "payload": replaced_step()});
     let call = json!([{"call": "child", "children": [child], "rethrow": true}]);
 
     sagas.manifest(NEW_VERSION);
     let mut new_runner = sagas.here.runner(&[]);
     sagas.enqueue(&[saga("parent", call)]);
-    let child_id = eventually("the child exists", PATIENCE, || {
-        let mut jobs = sagas.here.all_jobs(&[]).into_iter();
-        jobs.find_map(|job| {
-            job["id"]
-                .as_str()
-                .filter(|id| *id != "parent")
-                .map(str::to_owned)
-        })
-    });
-    sagas.parked(&child_id, 2);
+    sagas.parked("child", 2);
     new_runner.stop();
 
     sagas.manifest("");
     let mut old_runner = sagas.here.runner(&[]);
-    sagas.enqueue(&[event(&child_id, "go", 1)]);
+    sagas.enqueue(&[event("child", "go", 1)]);
     assert!(sagas.failure("parent").contains("it could repeat"));
     old_runner.stop();
 

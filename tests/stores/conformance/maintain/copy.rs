@@ -438,8 +438,7 @@ pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
         ("only", JobState::Dead, 1, 1),
         ("pill", JobState::Dead, 3, 3),
         ("held", JobState::Scheduled, 0, 0),
-        // Its cancel is deferred, because it may have a receipt.
-        ("stopped", JobState::Ready, 1, 1),
+        ("stopped", JobState::Cancelled, 1, 1),
     ] {
         let view = view(&to, &id(text)).await;
         assert_eq!(
@@ -458,9 +457,8 @@ pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
     }
     let lost = view(&to, &id("only")).await.error.map(|error| error.reason);
     assert_eq!(lost, Some(FailureReason::Lost));
-    // A reclaim has the same result, if all kinds have receipts.
-    let all_kinds = ["a", "pill", "held"].map(name).into();
-    from.reclaim_with_receipts(&leases(from).await, None, KEEP, &all_kinds)
+    // A reclaim has the same result.
+    from.reclaim(&leases(from).await, KEEP)
         .await
         .expect("reclaimed");
     for text in ["ran", "only", "pill", "held", "stopped"] {

@@ -145,18 +145,23 @@ async fn finish_without_new_work(
     send_result(job, &mut report);
 
     // If the receipts can't be read, an expired job becomes a dead letter: after a retry, `expires_in`
-    // would no longer apply, and a cancel would hide that the job may have written.
+    // would no longer apply. A cancelled job doesn't, because a retry of all dead letters would run it.
     let last_attempt = AttemptRetrySettings {
         max_attempts: job.attempt,
         keep_results: handler.keep_results,
         ..default_retry_settings(job)
     };
     let outcome = match decide_outcome(report.outcome, last_attempt, random_unit) {
-        // A retry of all dead letters must not run cancelled work.
-        Outcome::Dead { message, .. } if cause == JobStopCause::Cancelled => Outcome::NotStarted {
-            reason: FailureReason::Cancelled,
-            message,
-        },
+        Outcome::Dead { message, .. } if cause == JobStopCause::Cancelled => {
+            tracing::warn!(
+                job.id = %job.job.id,
+                job.kind = %job.job.kind,
+                error = message,
+                "a cancelled job may have written, but its receipt can't be read"
+            );
+            let reason = FailureReason::Cancelled;
+            Outcome::NotStarted { reason, message }
+        }
         outcome => outcome,
     };
     let details = build_attempt_details(executor, job, handler, started_at, started_boot_time);

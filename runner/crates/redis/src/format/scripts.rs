@@ -141,6 +141,7 @@ includes!(
     "holders",
     "ids",
     "job",
+    "job_load",
     "job_reader",
     "journals",
     "key_lines",

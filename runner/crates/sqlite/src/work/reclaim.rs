@@ -9,6 +9,7 @@ use hourhand_core::names::Name;
 use hourhand_store::checks::too_many;
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::work::recovery::{LeaseOfLostRunner, ReclaimDecision};
+use hourhand_store::work::unconfirmed::STILL_UNCONFIRMED;
 use hourhand_store::{
     BATCH_MAX, Lease, ListedLease, Page, ReclaimCounts, ReclaimJobs, Retention, SessionId,
     StoreError,
@@ -218,7 +219,7 @@ impl<'a> LeaseReclaimer<'a> {
         }
 
         if lost.cancel {
-            past.defer_cancel(tx, "");
+            past.defer_cancel(tx, STILL_UNCONFIRMED);
         }
         past.save(tx, job.record)?;
         self.counts.ready += 1;

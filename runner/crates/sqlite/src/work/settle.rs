@@ -11,6 +11,7 @@ use hourhand_store::checks::check_settlements;
 use hourhand_store::history::event_text;
 use hourhand_store::operate::change::CANCELLED_AT_HAND_OVER;
 use hourhand_store::work::skipped_children;
+use hourhand_store::work::unconfirmed::STILL_UNCONFIRMED;
 use hourhand_store::{JobRef, SettleJobs, SettleReply, Settlement, StoreError};
 
 use super::commit::{EffectsCommitOutcome, commit_effects};
@@ -314,7 +315,7 @@ impl SettlementWriter<'_> {
             Outcome::Cancelled | Outcome::NotStarted { .. } => JobState::Cancelled,
             // The runner has not looked for the job's receipt yet.
             _ if is_cancelled && is_released && past.must_defer_cancel() => {
-                past.defer_cancel(tx, "");
+                past.defer_cancel(tx, STILL_UNCONFIRMED);
                 return self.return_to_lane(job, lease, past, outcome, None);
             }
             // Any other job that was cancelled while it ran does not come back.

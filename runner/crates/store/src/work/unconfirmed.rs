@@ -12,6 +12,10 @@ use hourhand_core::job::notes::MAY_HAVE_COMMITTED_NOTE;
 use crate::history::StoredHistoryEvent;
 use crate::operate::change::CANCELLING;
 
+/// The message with which a deferred cancel is recorded again. It repeats the
+/// [note](MAY_HAVE_COMMITTED_NOTE), because a long history loses the earlier events.
+pub const STILL_UNCONFIRMED: &str = "its receipt is not read yet; it may have committed";
+
 /// Whether the job may have a receipt that no later attempt has looked for. The events begin with
 /// the oldest.
 ///

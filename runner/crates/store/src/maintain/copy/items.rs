@@ -324,8 +324,6 @@ impl ExportedJob {
         let has_deferred_cancel = lease.crashes > 0 && unconfirmed::has_pending_cancel(words);
         let lease = LeaseOfLostRunner {
             cancel: lease.cancel || has_deferred_cancel,
-            // A copy has no report of the lost runner, so any kind may have receipts.
-            has_receipts: true,
             may_have_committed_before: unconfirmed::may_have_committed(events()),
             ..*lease
         };
@@ -345,7 +343,7 @@ impl ExportedJob {
             };
             self.finish(state, retention, id_retention, now_us);
         } else if lease.cancel {
-            self.append_event(now_us, CANCELLING, "", "", "");
+            self.append_event(now_us, CANCELLING, "", "", unconfirmed::STILL_UNCONFIRMED);
         }
     }
 
