@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Puts the faults of rust.json into the Rust source, one at a time, and fails unless the test that each names catches it.
+"""Puts the faults of rust.json into the Rust source, one at a time, and fails unless a named test catches each.
 
 Each fault needs one build. Its files are changed for that time, so don't edit, build or test the tree meanwhile.
 

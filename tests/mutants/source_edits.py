@@ -1,4 +1,4 @@
-"""Faults that change source files. The files stay changed during one build, so don't edit, build or test the tree meanwhile."""
+"""Faults that change source files for one build. Don't edit, build or test the tree meanwhile."""
 
 import contextlib
 import os

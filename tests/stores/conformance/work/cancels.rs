@@ -247,11 +247,12 @@ pub async fn a_retry_ends_a_cancel_even_if_a_long_history_loses_the_retry<B: Fix
     enqueue_one(store, &job_with_id(WRITING, "7")).await;
     snooze(&mut hand, HISTORY_FIRST - 2).await;
 
-    // The request is the last of the first events that a history keeps.
+    // The request and the end of the attempt are the last of the first events that a history keeps.
     let running = hand.claim_one(WRITING).await;
-    cancel(store, WRITING).await;
-    hand.settle(&running, Outcome::Cancelled).await;
     let job = [job_ref(WRITING, "7")];
+    let request = store.change(&job, JobChange::Cancel(KEEP), "operator");
+    request.await.expect("an answer");
+    hand.settle(&running, Outcome::Cancelled).await;
     store.requeue(&job).await.expect("a retry");
     snooze(&mut hand, HISTORY_LAST).await;
 
