@@ -159,18 +159,19 @@ fn a_mismatch_reopens_no_stored_failure(store: StoreKind) {
 
 fn a_run_that_quotes_the_mismatch_of_its_child_still_retries_it(store: StoreKind) {
     let sagas = Sagas::new(store);
-    let child = json!({"kind": "saga", "id": "child", "payload": replaced_step()});
+    let child = json!({"kind": "saga", "payload": replaced_step()});
     let call = json!([{"call": "child", "children": [child], "rethrow": true}]);
 
     sagas.manifest(NEW_VERSION);
     let mut new_runner = sagas.here.runner(&[]);
     sagas.enqueue(&[saga("parent", call)]);
-    sagas.parked("child", 2);
+    let (_, child_id) = sagas.parked("parent", 1).children.remove(0);
+    sagas.parked(child_id.as_str(), 2);
     new_runner.stop();
 
     sagas.manifest("");
     let mut old_runner = sagas.here.runner(&[]);
-    sagas.enqueue(&[event("child", "go", 1)]);
+    sagas.enqueue(&[event(child_id.as_str(), "go", 1)]);
     assert!(sagas.failure("parent").contains("it could repeat"));
     old_runner.stop();
 
