@@ -145,7 +145,7 @@ mutants: setup guests ## deliberate faults in the stores: the conformance suite 
 mutants-crossings: setup guests ## deliberate faults where features meet: the random test of whole runners must notice each (some ten minutes)
 	python3 tests/mutants/crossings.py
 
-mutants-rust: setup guests ## deliberate faults in the Rust source, with one build for each: a fixed test must notice each (some fifteen minutes)
+mutants-rust: setup guests ## deliberate faults in the Rust source, with one build for each: a fixed test must notice each
 	python3 tests/mutants/rust.py
 
 full: full-$(or $(AREA),all) ## all tests at their full sizes, or one area at length: make full AREA=keys

@@ -121,7 +121,7 @@ impl Stream {
         bookings
     }
 
-    /// Waits until each account has booked so many events. Fails at the first booking that is out of order.
+    /// Waits until each account has booked `count` events. Fails at the first booking that is out of order.
     #[track_caller]
     fn wait_until_booked(&self, count: usize) {
         let booked = poll(PATIENCE, || {
