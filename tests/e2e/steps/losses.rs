@@ -3,16 +3,19 @@
 
 use std::collections::BTreeMap;
 
+use redis::Commands;
 use serde_json::{Value, json};
 
 use super::acceptance::with_database;
-use super::{Sagas, saga};
+use super::{Sagas, event, saga};
 use crate::databases::shop::with;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Runner;
 use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
-use hourhand_harness::servers::redis_server::free_port;
+use hourhand_harness::servers::links::Links;
+use hourhand_harness::servers::proxy::Fate;
+use hourhand_harness::servers::redis_server::{RedisServer, free_port};
 use hourhand_harness::servers::sentinel::Watched;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::{PATIENCE, eventually, poll};
@@ -249,6 +252,45 @@ fn events_and_cancels_hold_when_a_sentinel_promotes_a_stale_replica() {
 
     stream.advance(2);
     stream.finish_and_check();
+}
+
+/// The runner has read its stored decision, and no call fails. So only the completion itself can notice the loss.
+#[test]
+fn an_event_that_is_lost_just_before_its_completion_is_delivered_again() {
+    let server = RedisServer::start();
+    let links = Links::to(server.port(), 1);
+    let proxy = links.link(0);
+    let mut redis = server.client();
+
+    let sagas = Sagas::on(Backing::Redis(server), None);
+    let _runner = sagas.here.runner(&["--store", &proxy.url()]);
+    sagas.enqueue(&[saga("order", json!([{"sleep": "rest"}, {"wait": "paid"}]))]);
+    sagas.parked("order", 1);
+
+    let [bucket]: [String; 1] = redis.keys("*state:hourhand.steps").unwrap();
+    let entries_before_event: Vec<(String, Vec<u8>)> = redis.hgetall(&bucket).unwrap();
+
+    proxy.decide(|piece| {
+        let request = String::from_utf8_lossy(piece);
+        if request.contains("@@decision") && request.contains("completed") {
+            Fate::IsHeld
+        } else {
+            Fate::Passes
+        }
+    });
+    sagas.enqueue(&[event("order", "paid", 450)]);
+    eventually("the completion is sent", PATIENCE, || {
+        proxy.holds().then_some(())
+    });
+
+    () = redis.del(&bucket).unwrap();
+    () = redis.hset_multiple(&bucket, &entries_before_event).unwrap();
+    proxy.decide(|_| Fate::Passes);
+    proxy.hold(false, false);
+
+    assert_eq!(sagas.result("order@paid"), "delivered");
+    sagas.here.ok(&["job", "wake", "order"]);
+    assert_eq!(sagas.result("order")[1], 450);
 }
 
 fn after_a_loss_a_parked_workflow_still_drops_repeated_rows(store: StoreKind) {

@@ -157,7 +157,7 @@ async fn finish_without_new_work(
                 job.id = %job.job.id,
                 job.kind = %job.job.kind,
                 error = message,
-                "a cancelled job may have written, but its receipt can't be read"
+                "a cancelled job may have written, but its receipt can't be used"
             );
             let reason = FailureReason::Cancelled;
             Outcome::NotStarted { reason, message }

@@ -44,11 +44,22 @@ pub(crate) struct BulkRequest {
 }
 
 /// The time at which the jobs of a bulk operation must have matched, in milliseconds since 1970.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(crate) enum BulkCutoff {
     AtRequest(u64),
     /// The caller's `until`, or the time of a dashboard's page.
     Given(u64),
+}
+
+impl BulkCutoff {
+    /// Whether a job continues one that was in these states at the cutoff, as its retry or its hand-over.
+    fn is_continued_by(self, view: &JobView, states: &[JobState]) -> bool {
+        match self {
+            Self::AtRequest(ms) => view.job.is_hand_over() || was_retrying(view, states, ms),
+            // A hand-over doesn't show when its loop began, so the loop could be newer than this cutoff.
+            Self::Given(ms) => was_retrying(view, states, ms),
+        }
+    }
 }
 
 impl BulkRequest {
@@ -115,12 +126,9 @@ impl BulkRequest {
             || filter.search.names_a_runner();
         let follows_retries =
             action == BulkAction::Cancel && covers_waiting_states && !filters_by_failure;
-        // A hand-over doesn't show when its loop began, so it could be newer than an old cutoff.
-        let follows_hand_overs = follows_retries && cutoff == BulkCutoff::AtRequest(until_ms);
         let matched_at_cutoff = Box::new(move |view: &JobView| {
             is_unchanged_since(view, &states, until_ms)
-                || follows_retries && was_retrying(view, &states, until_ms)
-                || follows_hand_overs && view.job.is_hand_over()
+                || follows_retries && cutoff.is_continued_by(view, &states)
         });
 
         Ok(Self {
@@ -325,5 +333,30 @@ impl BulkOperationRegistry {
             .filter(|bulk| sees_all || caller.is_same_token(&bulk.started_by))
             .cloned()
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hourhand_core::effects::META_PARENT;
+    use hourhand_fleet::samples::dead_job;
+
+    use super::*;
+
+    #[test]
+    fn only_a_cancel_without_until_follows_a_later_hand_over() {
+        let states = [JobState::Scheduled, JobState::Ready];
+        let mut later = JobView {
+            state: JobState::Ready,
+            history: Vec::new(),
+            ..dead_job()
+        };
+        let cutoff_ms = later.job.enqueued_ms - 1;
+        assert!(!BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later, &states));
+
+        let own_name = format!("{}/{}", later.job.queue, later.job.id);
+        later.job.meta = vec![(META_PARENT.to_owned(), own_name)];
+        assert!(BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later, &states));
+        assert!(!BulkCutoff::Given(cutoff_ms).is_continued_by(&later, &states));
     }
 }
