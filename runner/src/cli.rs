@@ -9,7 +9,7 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser};
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::binary::compile_in_child_processes;
-use hourhand_commands::context::CommandContext;
+use hourhand_commands::context::{CommandContext, print_store_origin};
 use hourhand_commands::jobs::job::JobCommand;
 use hourhand_commands::print::output::{print_clap_message, print_error};
 use hourhand_config::{LogFormat, LogSettings};
@@ -116,6 +116,14 @@ fn run_with_logging(cli: &CliArgs) -> Result<ExitCode, ActionError> {
     let result = run_and_record_events(cli, &mut context);
     logging::flush();
     let written = context.out.finish();
+
+    // A copy names both of its stores.
+    let is_unavailable = result
+        .as_ref()
+        .is_err_and(|error| error.code == ExitCode::Unavailable);
+    if is_unavailable && !matches!(cli.command, CliCommand::Store { .. }) {
+        print_store_origin(&context.layers);
+    }
 
     let code = result?;
     written?;

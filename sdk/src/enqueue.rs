@@ -1,13 +1,15 @@
 //! Jobs that a handler enqueues.
 
+use std::any::type_name_of_val;
 use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
 use crate::spans::millis_rounded_up;
-use crate::{Context, Raw, Refused, host};
+use crate::{Context, Raw, Refused, host, log};
 
 pub(crate) const META_DEADLINE: &str = "hourhand.deadline";
+const META_EVENT: &str = "hourhand.event";
 
 /// How urgent a job is among the jobs of its queue and kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -85,6 +87,8 @@ pub struct Enqueue {
     job: NewJob,
     /// Set if the payload could not be serialized. `send` returns this error.
     payload_error: Option<Refused>,
+    /// Whether the payload was bytes, and has become a JSON list of numbers.
+    has_bytes_as_json: bool,
 }
 
 impl Context {
@@ -112,6 +116,7 @@ impl Context {
     /// assert_eq!(run.enqueued[1].kind, "picture_scale");
     /// ```
     pub fn enqueue(&self, kind: impl Into<String>, payload: impl IntoPayload) -> Enqueue {
+        let has_bytes_as_json = is_bytes_type(type_name_of_val(&payload));
         let (payload, payload_error) = match payload.into_payload() {
             Ok(bytes) => (bytes, None),
             Err(refused) => (Vec::new(), Some(refused)),
@@ -128,7 +133,28 @@ impl Context {
             meta: Vec::new(),
             payload,
         };
-        Enqueue { job, payload_error }
+        Enqueue {
+            job,
+            payload_error,
+            has_bytes_as_json,
+        }
+    }
+
+    /// Like [`enqueue`](Self::enqueue), with these bytes as the payload. Use it for a handler that
+    /// takes `Vec<u8>`, `&[u8]` or [`Raw`], because `enqueue` writes a `Vec<u8>` as a JSON list.
+    ///
+    /// ```
+    /// use hourhand_sdk::prelude::*;
+    ///
+    /// #[handler]
+    /// fn upload(ctx: &Context, picture: Vec<u8>) -> Result<String, Failure> {
+    ///     Ok(ctx.enqueue_bytes("thumbnail", picture).send()?)
+    /// }
+    ///
+    /// assert_eq!(TestHost::new().run::<upload>("GIF").enqueued[0].payload, b"GIF");
+    /// ```
+    pub fn enqueue_bytes(&self, kind: impl Into<String>, bytes: impl AsRef<[u8]>) -> Enqueue {
+        self.enqueue(kind, Raw(bytes.as_ref().to_vec()))
     }
 
     /// Sends an event to the run of this kind and id. Returns the id of the event's job.
@@ -252,7 +278,7 @@ impl Enqueue {
 
     /// Makes the job an event for the run with this id, which has the same kind and queue.
     pub fn event(self, id: &str, name: &str) -> Self {
-        self.meta("hourhand.to", id).meta("hourhand.event", name)
+        self.meta("hourhand.to", id).meta(META_EVENT, name)
     }
 
     /// Gives an [`event`](Self::event) an id of at most 100 bytes. The run reads each event with an id once, in order, and drops
@@ -272,6 +298,16 @@ impl Enqueue {
 
     pub(crate) fn into_host_job(self) -> Result<host::jobs::NewJob, Refused> {
         let job = self.job;
+
+        // A workflow reads its events as JSON, so it gets the same bytes back.
+        if self.has_bytes_as_json && !job.meta.iter().any(|(key, _)| key == META_EVENT) {
+            log::warn_once(&format!(
+                "the bytes for a job of {:?} were enqueued as a JSON list of numbers, and a handler that takes Vec<u8> gets \
+                 the text of that list: use enqueue_bytes or Raw(bytes). To keep the list, pass sql::Json(bytes)",
+                job.kind
+            ));
+        }
+
         #[cfg(target_family = "wasm")]
         let job = to_wit_job(job);
 
@@ -280,6 +316,17 @@ impl Enqueue {
             None => Ok(job),
         }
     }
+}
+
+/// Whether the type of this name is a sequence of bytes, or a reference to one.
+fn is_bytes_type(name: &str) -> bool {
+    let name = name.trim_start_matches('&').trim_start_matches("mut ");
+    let is_owned_slice =
+        name.starts_with("alloc::") && name.ends_with("[u8]>") && !name.contains('&');
+
+    is_owned_slice
+        || name.starts_with("[u8")
+        || matches!(name, "alloc::vec::Vec<u8>" | "bytes::bytes::Bytes")
 }
 
 /// Milliseconds since 1970, rounded up. An earlier time becomes 0, which is in the past too.

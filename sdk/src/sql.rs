@@ -36,10 +36,12 @@
 //! | `Vec<u8>`, `&[u8]`, `[u8; N]` | bytes |
 //! | other lists of these | the elements of `in ($1)`. Elsewhere an array, or JSON |
 //! | structs, maps, nested lists, and anything in [`Json`] | JSON |
+//! | `serde_json::Value` | as the Rust value that it holds, so its `null` is `NULL`. For a JSON column, wrap it in [`Json`] |
 //!
 //! # Rows
-//! A row is read as a struct or a map by the names of its columns, or as a tuple by their order. A row of one column is also read
-//! as that column's value.
+//! A row is read as a struct or a map by the names of its columns, or as a tuple by their order. To read a single value,
+//! use [`Sql::scalar`], or a tuple such as `(T,)` for each row. The other calls also read a row of one column as that column's
+//! value, except into a map or a `serde_json::Value`: those get the whole row, with the column's name as the key.
 //!
 //! | Rust | read from |
 //! |---|---|
@@ -48,7 +50,7 @@
 //! | integers | any number that fits exactly, also a decimal |
 //! | floats | a float, or an integer that fits exactly. Never a decimal: read that as `String` or as a decimal type |
 //! | `String` | text, numbers, the text of JSON, and every type that has no [`Value`] of its own |
-//! | `SystemTime`, and the dates and times of chrono, jiff and time | a time column, or its text. A time without a zone counts as UTC |
+//! | `SystemTime`, and the dates and times of chrono, jiff and time | a time column, or its text. A time without a zone counts as UTC. In a MySQL session outside UTC, only types without a zone can read a `DATETIME` |
 //! | `Vec<u8>` | bytes |
 //! | enums | the name of a variant, or JSON |
 //! | lists, structs, maps | an array, JSON, or text that holds JSON |
@@ -60,13 +62,14 @@ mod error;
 pub(crate) mod exchange;
 pub(crate) mod parameters;
 mod row;
+mod row_warnings;
 mod times;
 mod value;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{Context, host};
+use crate::{Context, host, log};
 
 pub use error::SqlError;
 pub use value::{Column, Json, Rows, Value};
@@ -138,12 +141,43 @@ impl Sql {
         Ok(rows.read()?.pop())
     }
 
+    /// Runs a statement, and returns its only value: one row of one column. Unlike [`one`](Self::one),
+    /// it never reads the row itself, so a JSON column arrives as it is stored.
+    ///
+    /// ```
+    /// use hourhand_sdk::prelude::*;
+    /// use serde_json::{Value, json};
+    ///
+    /// let host = TestHost::new().sql(|_| SqlAnswer::rows(["prefs"], [(json!({"lang": "de"}),)]));
+    /// let prefs = host.enter(|ctx| ctx.sql("shop").scalar::<Value>("select prefs from users where id = $1", (7,)));
+    /// assert_eq!(prefs, Ok(json!({"lang": "de"})));
+    /// ```
+    ///
+    /// # Errors
+    /// As [`one`](Self::one), and [`SqlError::Decode`] for several columns.
+    pub fn scalar<T: DeserializeOwned>(
+        &self,
+        statement: &str,
+        parameters: impl Serialize,
+    ) -> Result<T, SqlError> {
+        let (value,) = self.one(statement, parameters)?;
+        Ok(value)
+    }
+
     /// Runs a statement, and returns the whole answer: columns, values, matched rows, and the generated id.
     ///
     /// # Errors
     /// [`SqlError::Failed`] or [`SqlError::Refused`].
     pub fn run(&self, statement: &str, parameters: impl Serialize) -> Result<Rows, SqlError> {
-        let values = parameters::to_values(&parameters)?;
-        host::sql(&self.database, statement, values)
+        let parameters = parameters::serialize(&parameters)?;
+        if let Some(index) = parameters.ambiguous_json_index {
+            log::warn_once(&format!(
+                "parameter {} is a serde_json::Value that is sent as plain text, a boolean or NULL, so a JSON column can get \
+                 another value: pass sql::Json(value) for a JSON column, and value.as_str(), as_bool() or as_i64() for any other",
+                index + 1
+            ));
+        }
+
+        host::sql(&self.database, statement, parameters.values)
     }
 }

@@ -1,6 +1,7 @@
 //! The commands of operators.
 
 pub(crate) mod bench;
+mod causes;
 pub(crate) mod cli;
 pub(crate) mod cli_input;
 pub(crate) mod cli_jobs;

@@ -14,6 +14,7 @@ mod matrix;
 mod mysql;
 mod names;
 mod once;
+mod poolers;
 mod postgres;
 mod recipes;
 mod replays;

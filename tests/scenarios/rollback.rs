@@ -1,6 +1,7 @@
 //! A rollback in a handlers directory, and the deploys after it. Files without effect are problems.
 
 use std::fs;
+use std::path::PathBuf;
 
 use hourhand_handlers::sha256_of;
 use hourhand_harness::hourhand::{Hourhand, Runner};
@@ -333,5 +334,86 @@ fn a_rollback_to_the_mixture_of_a_slow_copy_names_the_earlier_manifest() {
     let versions = here.json(&["handler", "versions", "echo"]);
     for version in versions["items"].as_array().unwrap() {
         assert_eq!(version["rolled_back"], version["in_folder"], "{version}");
+    }
+}
+
+/// The file of this name beside the kept versions of `echo`.
+fn kept_file(here: &Hourhand, name: &str) -> PathBuf {
+    let versions = here.cache.updated_path().join("versions");
+    let of_handlers_dir = fs::read_dir(versions).unwrap().next().unwrap().unwrap();
+    of_handlers_dir.path().join("echo").join(name)
+}
+
+fn waits_for_damaged_file(here: &Hourhand, is_expected: bool) {
+    eventually("the problem begins or ends", PATIENCE, || {
+        let problems = here.json(&["stats"])["problems"].to_string();
+        (problems.contains("damaged_file") == is_expected).then_some(())
+    });
+}
+
+#[test]
+fn a_rolled_back_module_that_serves_with_another_manifest_gets_a_warning() {
+    let store = STORE.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let runner = here.runner(&[]);
+    serves_good_and_then_bad(&here);
+    here.ok(&["handler", "rollback", "echo"]);
+    waits_for_version(&here, "good");
+    assert!(!runner.log().contains("serves echo again"));
+
+    delete_all_but(&here, "echo.wasm");
+    here.manifest("echo", "# only a comment");
+    runner.logs(&format!(
+        "the module {} was rolled back, and serves echo again",
+        hash_of("bad")
+    ));
+}
+
+#[test]
+fn a_damaged_list_of_rollbacks_is_a_problem_and_keeps_the_bad_version_out() {
+    let store = STORE.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let mut runner = here.runner(&[]);
+    serves_good_and_then_bad(&here);
+    here.ok(&["handler", "rollback", "echo"]);
+    eventually("the history has the rollback", PATIENCE, || {
+        let history = fs::read_to_string(kept_file(&here, "served")).unwrap();
+        history.contains("left").then_some(())
+    });
+    runner.stop();
+
+    delete_all_but(&here, "echo.wasm");
+    fs::write(kept_file(&here, "rolled-back"), "").unwrap();
+    let _runner = here.runner(&[]);
+    assert_eq!(version_of_next_job(&here), hash_of("good"));
+    waits_for_damaged_file(&here, true);
+
+    here.ok(&["handler", "unpin", "echo"]);
+    waits_for_damaged_file(&here, false);
+    waits_for_version(&here, "bad");
+}
+
+#[test]
+fn a_damaged_history_is_reported_and_a_damaged_kept_module_is_written_again() {
+    let store = STORE.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let mut runner = here.runner(&[]);
+    serves_good_and_then_bad(&here);
+    runner.stop();
+
+    let module = marked("echo", "bad", 0);
+    let kept_module = kept_file(&here, &format!("{}.wasm", sha256_of(&module)));
+    for damage in [&b""[..], b"\0\xff"] {
+        fs::write(kept_file(&here, "served"), damage).unwrap();
+        fs::write(&kept_module, damage).unwrap();
+
+        let mut runner = here.runner(&[]);
+        waits_for_damaged_file(&here, true);
+        eventually("both files are repaired", PATIENCE, || {
+            let history = fs::read_to_string(kept_file(&here, "served")).ok()?;
+            (history.starts_with(&hash_of("bad")) && fs::read(&kept_module).ok()? == module)
+                .then_some(())
+        });
+        runner.stop();
     }
 }

@@ -92,6 +92,7 @@ fn module_declares_the_settings_of_the_handler_attribute() {
         backoff: None,
         keep_results: false,
         steps: false,
+        checks_local_times: true,
         requested: RequestedGrants::default(),
         early_env: Vec::new(),
     };
@@ -376,4 +377,27 @@ fn assert_failed(module: &HandlerModule, kind: &str, wanted: FailureReason, word
         } if reason == wanted && message.contains(words) => message,
         other => panic!("{kind}: wanted {wanted} with {words:?}, got {other:?}"),
     }
+}
+
+#[test]
+fn recursion_with_local_arrays_is_a_stack_overflow_in_a_module_that_uses_files() {
+    assert_failed(
+        &load("faults"),
+        "recurse_with_arrays",
+        FailureReason::Stack,
+        "-zstack-size",
+    );
+}
+
+#[test]
+fn a_missing_socket_or_thread_names_its_replacement() {
+    let faults = load("faults");
+
+    assert_failed(&faults, "connect", FailureReason::Error, "use ctx.http()");
+    assert_failed(
+        &faults,
+        "spawn_thread",
+        FailureReason::Panic,
+        "enqueue a job for each part",
+    );
 }

@@ -4,6 +4,7 @@ mod address_space;
 mod checkpoints;
 mod commands;
 mod compile_process;
+mod diagnoses;
 mod direct;
 mod ends;
 mod engines;

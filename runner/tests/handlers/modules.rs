@@ -288,7 +288,7 @@ fn refused() -> Vec<(&'static str, Vec<u8>, &'static str, &'static str)> {
             echo()
                 .import("wasi:http/types@0.3.0", "f", &[], &[])
                 .build(),
-            "cannot be wrapped",
+            "it uses WASI 0.3",
             "wasm32-wasip1",
         ),
         (
@@ -694,7 +694,7 @@ fn a_module_with_types_of_garbage_collection_is_refused() {
         .map(drop)
         .unwrap_err()
         .to_string();
-    assert!(refusal.contains("gc"), "{refusal}");
+    assert!(refusal.contains("it uses garbage collection"), "{refusal}");
     assert_eq!(
         inspect("k", CALLS_BY_A_DERIVED_TYPE)
             .refusal

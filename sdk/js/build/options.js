@@ -1,5 +1,6 @@
 // How imports are resolved, in the build and in native tests.
 import { readFileSync } from "node:fs";
+import { axios } from "./axios.js";
 
 const TEXT_FILES = "txt md html hbs handlebars mustache liquid ejs njk css svg xml csv yaml yml sql".split(" ");
 
@@ -21,7 +22,7 @@ export const OPTIONS = {
   platform: "browser",
   conditions: ["worker", "module"],
   loader: Object.fromEntries(TEXT_FILES.map((extension) => [`.${extension}`, /** @type {const} */ ("text")])),
-  plugins: [AWS_XML],
+  plugins: [AWS_XML, axios],
   sourcesContent: false,
   logLevel: "silent",
 };

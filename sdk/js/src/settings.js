@@ -75,7 +75,7 @@ const name = text(NAME, NAME_RULE);
 const target = text(/^https?:\/\/[\w.:*[\]-]+$/, 'scheme, host and port, such as "https://*.example.com"');
 const kinds = text(/^\*$|^\w[\w.-]{0,127}\*?$/, 'a kind, or the beginning of kinds such as "mail_*"');
 const cron = text(
-  /^(?=[\w */,#+@:.?()=-]+$)(.*[@(].*| *(\S+ +){4,7}\S+ *)$/,
+  /^(?=[\w */,#+@:.?()=-]+$)(.*[@(].*|every .+| *(\S+ +){4,7}\S+ *)$/,
   'an expression such as "0 2 * * *", "@daily" or "@every 30s"',
 );
 

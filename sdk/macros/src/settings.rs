@@ -7,6 +7,8 @@ use syn::ext::IdentExt;
 use syn::parse::{Parse, ParseStream};
 use syn::{Error, LitBool, LitInt, LitStr, Result, Token};
 
+/// The keys of each declaration that describe the SDK, and not a setting. Older runners ignore them.
+const SDK_FEATURES: &str = ",\"checks_local_times\":true";
 /// Longest kind, in bytes; the runner has the same rule.
 const KIND_BYTES_MAX: usize = 128;
 const MAX_ATTEMPTS_MAX: u32 = 1_000;
@@ -203,6 +205,7 @@ impl HandlerSettings {
             }
         }
 
+        line.push_str(SDK_FEATURES);
         line.push_str("}\n");
         line
     }
@@ -292,7 +295,8 @@ fn parse_string_list(
 /// Checks a cron expression roughly. The runner applies the exact rule when it loads the module.
 fn parse_cron(text: &str) -> std::result::Result<String, String> {
     let field_count = text.split_whitespace().count();
-    let has_known_form = text.contains(['@', '(']) || (5..=8).contains(&field_count);
+    let has_known_form =
+        text.contains(['@', '(']) || text.starts_with("every ") || (5..=8).contains(&field_count);
     let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b" */,-#+@:.?()=_".contains(&b);
     if has_known_form && text.bytes().all(is_allowed) {
         return Ok(text.to_owned());
@@ -463,7 +467,7 @@ mod tests {
     fn declared(settings: &str) -> std::result::Result<String, String> {
         let settings: HandlerSettings =
             syn::parse_str(settings).map_err(|error: Error| error.to_string())?;
-        Ok(settings.declaration("k"))
+        Ok(settings.declaration("k").replace(SDK_FEATURES, ""))
     }
 
     #[test]
@@ -503,6 +507,7 @@ mod tests {
 
     #[test]
     fn a_schedule_is_declared_with_its_time_zone() {
+        assert!(declared(r#"cron = "every 15s""#).is_ok());
         assert_eq!(
             declared(r#"cron = "0 2 * * MON-FRI", tz = "Europe/Berlin""#).unwrap(),
             "{\"kind\":\"k\",\"cron\":\"0 2 * * MON-FRI\",\"tz\":\"Europe/Berlin\"}\n"

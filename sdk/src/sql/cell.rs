@@ -1,13 +1,15 @@
 //! Deserializes the value of one column.
 
+use std::any::type_name;
 use std::{fmt, vec};
 
 use serde::de::value::SeqDeserializer;
 use serde::de::{self, Deserializer, Expected, IntoDeserializer, Unexpected, Visitor};
 use serde::forward_to_deserialize_any;
 
-use super::Value;
 use super::times::RustDateTimeType;
+use super::{Column, Json, Value};
+use crate::log;
 
 /// An `f64` represents every integer up to this one exactly.
 const EXACT_INTEGER_MAX: u64 = 1 << f64::MANTISSA_DIGITS;
@@ -19,6 +21,8 @@ pub(super) struct ColumnDecodeError {
     pub(super) reason: String,
     /// The index of the column, once it is known.
     pub(super) column: Option<usize>,
+    /// Whether two columns were meant for one field.
+    pub(super) is_duplicate_field: bool,
 }
 
 impl ColumnDecodeError {
@@ -26,6 +30,7 @@ impl ColumnDecodeError {
         Self {
             reason: reason.to_string(),
             column: None,
+            is_duplicate_field: false,
         }
     }
 }
@@ -82,15 +87,19 @@ impl de::Error for ColumnDecodeError {
     }
 
     fn duplicate_field(field: &str) -> Self {
-        Self::new(format_args!("{field:?} is there twice: rename one with AS"))
+        Self {
+            is_duplicate_field: true,
+            ..Self::new(format_args!("{field:?} is there twice: rename one with AS"))
+        }
     }
 }
 
 /// The value of a column, or an element of an array.
 pub(super) struct CellDeserializer<'a> {
     pub(super) value: Value,
-    /// The type of the column.
-    pub(super) type_name: &'a str,
+    pub(super) column: &'a Column,
+    /// Whether the value is a time without a zone that may not be in UTC.
+    pub(super) is_local_time: bool,
     /// Whether the value is an element of an array. Elements arrive as text, whatever their type.
     pub(super) is_element: bool,
 }
@@ -126,6 +135,18 @@ fn redact_json_error(error: serde_json::Error) -> ColumnDecodeError {
 }
 
 impl CellDeserializer<'_> {
+    /// Refuses to take a local time for UTC. Only the application knows in which zone it has written the column.
+    fn check_zone(&self, target: Option<RustDateTimeType>) -> Result<(), ColumnDecodeError> {
+        if !self.is_local_time || !target.is_some_and(RustDateTimeType::is_instant) {
+            return Ok(());
+        }
+
+        Err(ColumnDecodeError::new(
+            "it has no time zone, and the session is not in UTC. Select cast(convert_tz(COLUMN, @@time_zone, '+00:00') as char), \
+             or cast(COLUMN as char) if the column holds UTC, or read it as a type without a zone, such as NaiveDateTime",
+        ))
+    }
+
     /// The cell's time as the list of numbers from which `target` deserializes.
     /// `None` if the cell has no time, or if `target` reads no such list.
     fn time_numbers(
@@ -176,7 +197,7 @@ impl CellDeserializer<'_> {
         self,
         visitor: V,
     ) -> Result<V::Value, ColumnDecodeError> {
-        let type_name = self.type_name.to_ascii_lowercase();
+        let type_name = self.column.type_name.to_ascii_lowercase();
         let is_decimal = type_name.contains("numeric") || type_name.contains("decimal");
 
         match &self.value {
@@ -219,7 +240,9 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
     type Error = ColumnDecodeError;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ColumnDecodeError> {
-        if let Some(numbers) = self.time_numbers(RustDateTimeType::detect::<V::Value>()) {
+        let time_type = RustDateTimeType::detect::<V::Value>();
+        self.check_zone(time_type)?;
+        if let Some(numbers) = self.time_numbers(time_type) {
             return numbers.deserialize_any(visitor);
         }
 
@@ -234,7 +257,8 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
             Value::Texts(texts) => {
                 let cell = |text: Option<String>| CellDeserializer {
                     value: text.map_or(Value::Null, Value::Text),
-                    type_name: self.type_name,
+                    column: self.column,
+                    is_local_time: self.is_local_time,
                     is_element: true,
                 };
                 SeqDeserializer::new(texts.into_iter().map(cell)).deserialize_any(visitor)
@@ -258,13 +282,15 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         self,
         visitor: V,
     ) -> Result<V::Value, ColumnDecodeError> {
+        let time_type = RustDateTimeType::detect::<V::Value>();
+        self.check_zone(time_type)?;
+
         match self.value {
             Value::Integer(number) => visitor.visit_string(number.to_string()),
             Value::Real(number) => visitor.visit_string(number.to_string()),
             Value::Json(text) => visitor.visit_string(text),
             Value::Text(text) => {
-                let time = RustDateTimeType::detect::<V::Value>()
-                    .and_then(|time_type| time_type.text_from_column(&text));
+                let time = time_type.and_then(|time_type| time_type.text_from_column(&text));
                 visitor.visit_string(time.unwrap_or(text))
             }
             _ => self.deserialize_byte_buf(visitor),
@@ -285,11 +311,22 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         self,
         visitor: V,
     ) -> Result<V::Value, ColumnDecodeError> {
-        if is_null(&self.value) {
-            visitor.visit_none()
-        } else {
-            visitor.visit_some(self)
+        if !is_null(&self.value) {
+            return visitor.visit_some(self);
         }
+
+        let can_hold_json_null = [
+            type_name::<Option<serde_json::Value>>(),
+            type_name::<Option<Json<serde_json::Value>>>(),
+        ];
+        if self.value != Value::Null && can_hold_json_null.contains(&type_name::<V::Value>()) {
+            log::warn_once(&format!(
+                "JSON's null in the column {:?} was read as None, which is written back as SQL's NULL: read it without Option, \
+                 or cast the column to text and read Option<sql::Json<_>>",
+                self.column.name
+            ));
+        }
+        visitor.visit_none()
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
@@ -300,6 +337,13 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         match &self.value {
             Value::Text(text) | Value::Json(text) if is_json_wrapper(name) => {
                 from_json(text, |json| json.deserialize_newtype_struct(name, visitor))
+            }
+            Value::Null if type_name::<V::Value>() == type_name::<Json<serde_json::Value>>() => {
+                log::warn_once(&format!(
+                    "SQL's NULL in the column {:?} was read as JSON's null, and is written back as that: read it as an Option",
+                    self.column.name
+                ));
+                visitor.visit_newtype_struct(self)
             }
             _ => visitor.visit_newtype_struct(self),
         }
@@ -321,7 +365,9 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ColumnDecodeError> {
-        if let Some(numbers) = self.time_numbers(RustDateTimeType::detect::<V::Value>()) {
+        let time_type = RustDateTimeType::detect::<V::Value>();
+        self.check_zone(time_type)?;
+        if let Some(numbers) = self.time_numbers(time_type) {
             return numbers.deserialize_any(visitor);
         }
 
@@ -338,6 +384,7 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         visitor: V,
     ) -> Result<V::Value, ColumnDecodeError> {
         let time_type = (name == "SystemTime").then_some(RustDateTimeType::System);
+        self.check_zone(time_type)?;
         match self.time_numbers(time_type) {
             Some(numbers) => numbers.deserialize_any(visitor),
             None => self.deserialize_map(visitor),

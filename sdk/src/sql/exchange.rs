@@ -1,8 +1,12 @@
 //! Passes a statement from WebAssembly to the runner, and reads the result.
 
+use super::value::DATETIME;
 use super::{Column, Rows, SqlError, Value};
 use crate::bindings::hourhand::job::sql::{self, DbError, Error};
 use crate::host;
+
+/// The runner's name for a [`DATETIME`] in a session outside UTC. A module gets it because it declares `checks_local_times`.
+const LOCAL_DATETIME: &str = "local datetime";
 
 /// Converts a list between the SDK's `Value` and that of the bindings, which has the same variants.
 macro_rules! convert_values {
@@ -31,13 +35,19 @@ pub(crate) fn exchange(
     let parameters = convert_values!(parameters, Value => WitValue);
     let rows = sql::run(database, statement, &parameters).map_err(from_wit_error)?;
 
-    let columns = rows
-        .columns
-        .into_iter()
-        .map(|(name, type_name)| Column { name, type_name })
-        .collect();
+    let mut columns = Vec::with_capacity(rows.columns.len());
+    let mut has_local_times = false;
+    for (name, mut type_name) in rows.columns {
+        if type_name == LOCAL_DATETIME {
+            type_name = DATETIME.to_owned();
+            has_local_times = true;
+        }
+        columns.push(Column { name, type_name });
+    }
+
     Ok(Rows {
         columns,
+        has_local_times,
         values: convert_values!(rows.values, WitValue => Value),
         changed: rows.changed,
         last_id: rows.last_id,

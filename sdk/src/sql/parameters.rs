@@ -4,6 +4,7 @@ use std::any::type_name;
 use std::fmt;
 use std::time::SystemTime;
 
+use serde::de::IgnoredAny;
 use serde::ser::{self, Impossible, Serialize, Serializer};
 
 use super::times::{self, RustDateTimeType};
@@ -13,20 +14,39 @@ use crate::Refused;
 /// `TestHost` shows decimals and the elements of lists as texts. A runner gets them as JSON, which has numbers.
 const NUMBERS_KEEP_THEIR_TYPE: bool = cfg!(target_family = "wasm");
 
+/// The parameters of a statement.
+pub(crate) struct StatementParameters {
+    pub(crate) values: Vec<Value>,
+    /// The first one that [`is_ambiguous_json`].
+    pub(crate) ambiguous_json_index: Option<usize>,
+}
+
 /// Converts a tuple or a list to one value for each parameter. A plain value is one parameter,
 /// because `(id)` is likely meant to be `(id,)`.
-pub(crate) fn to_values<T: Serialize + ?Sized>(parameters: &T) -> Result<Vec<Value>, Refused> {
+pub(crate) fn serialize<T: Serialize + ?Sized>(
+    parameters: &T,
+) -> Result<StatementParameters, Refused> {
+    let single = |value| StatementParameters {
+        ambiguous_json_index: is_ambiguous_json::<T>(&value).then_some(0),
+        values: vec![value],
+    };
     if let Some(time) = to_time_value(parameters) {
-        return Ok(vec![time]);
+        return Ok(single(time));
     }
 
     match parameters.serialize(SERIALIZER) {
-        Ok(SerializedParameter::Unit) => Ok(Vec::new()),
+        Ok(SerializedParameter::Unit) => Ok(StatementParameters {
+            values: Vec::new(),
+            ambiguous_json_index: None,
+        }),
         Ok(SerializedParameter::Single(Value::Text(digits))) if is_decimal::<T>() => {
-            Ok(vec![exact_number(digits)])
+            Ok(single(exact_number(digits)))
         }
-        Ok(SerializedParameter::Single(value)) => Ok(vec![value]),
-        Ok(SerializedParameter::List(list)) => Ok(list.values),
+        Ok(SerializedParameter::Single(value)) => Ok(single(value)),
+        Ok(SerializedParameter::List(list)) => Ok(StatementParameters {
+            values: list.values,
+            ambiguous_json_index: list.ambiguous_json_index,
+        }),
         Err(SqlParameterError::Nested | SqlParameterError::SystemTime) => {
             Err(Refused::Invalid(format!(
                 "parameters: expected a tuple, a slice or (), got {}: write one parameter as (value,)",
@@ -92,6 +112,19 @@ fn to_system_time_value<T: Serialize + ?Sized>(value: &T) -> Option<Value> {
     times::system_time_text(time).map(Value::Text)
 }
 
+/// Whether `T` is a `serde_json::Value` that was sent as a value which a JSON column accepts, but stores as another.
+fn is_ambiguous_json<T: ?Sized>(sent: &Value) -> bool {
+    let is_json = || type_name::<T>().contains(type_name::<serde_json::Value>());
+
+    match sent {
+        // In an `Option`, it is most likely `None`.
+        Value::Null => times::crate_and_name::<T>() == Some(("serde_json", "Value")),
+        Value::Boolean(_) => is_json(),
+        Value::Text(text) => is_json() && serde_json::from_str::<IgnoredAny>(text).is_ok(),
+        _ => false,
+    }
+}
+
 fn is_decimal<T: ?Sized>() -> bool {
     matches!(
         times::crate_and_name::<T>(),
@@ -146,6 +179,7 @@ struct ParameterListSerializer {
     values: Vec<Value>,
     /// The values that were `u8`.
     bytes: Vec<u8>,
+    ambiguous_json_index: Option<usize>,
 }
 
 /// Serde writes bytes like any other list. Only the element type distinguishes empty bytes from an
@@ -169,6 +203,10 @@ impl ParameterListSerializer {
             && let Some(byte) = as_byte(&value)
         {
             self.bytes.push(byte);
+        }
+
+        if is_ambiguous_json::<T>(&value) {
+            self.ambiguous_json_index.get_or_insert(self.values.len());
         }
 
         self.values.push(value);

@@ -7,8 +7,11 @@ use std::vec;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, Visitor};
 
 use super::cell::{CellDeserializer, ColumnDecodeError, is_json_wrapper, is_null};
+use super::row_warnings::SuspectRowRead;
 use super::times::RustDateTimeType;
+use super::value::DATETIME;
 use super::{Column, Rows, SqlError, Value};
+use crate::log;
 
 impl Rows {
     /// Reads each row as a `T`.
@@ -25,19 +28,47 @@ impl Rows {
         let mut values = self.values.into_iter();
 
         let mut rows = Vec::new();
-        for _ in 0..row_count {
+        let mut suspect = None;
+        for index in 0..row_count {
             let deserializer = RowDeserializer {
                 columns: &columns,
                 values: &mut values,
                 next_column: 0,
+                has_local_times: self.has_local_times,
+                suspect: (index == 0).then_some(&mut suspect),
             };
             match T::deserialize(deserializer) {
                 Ok(row) => rows.push(row),
                 Err(error) => return Err(to_sql_error(&error, &columns, type_name::<T>())),
             }
         }
+
+        let is_alias = |row: &[Value], field: &str| is_already_filled::<T>(&columns, row, field);
+        if let Some(suspect) = suspect
+            && let Some(warning) = suspect.warning(type_name::<T>(), is_alias)
+        {
+            log::warn_once(&warning);
+        }
         Ok(rows)
     }
+}
+
+/// Whether `row` fills the field of this name under another name. Serde lists aliases like fields, so only a read with
+/// one more column shows that.
+fn is_already_filled<T: DeserializeOwned>(columns: &[Column], row: &[Value], field: &str) -> bool {
+    let extra_column = Column {
+        name: field.to_owned(),
+        type_name: String::new(),
+    };
+    let deserializer = RowDeserializer {
+        columns: &[columns, &[extra_column]].concat(),
+        values: &mut Vec::from(row).into_iter(),
+        next_column: 0,
+        has_local_times: false,
+        suspect: None,
+    };
+
+    T::deserialize(deserializer).is_err_and(|error| error.is_duplicate_field)
 }
 
 /// Adds the failed column to the error's message, or all columns if the failed one is unknown.
@@ -68,6 +99,9 @@ struct RowDeserializer<'a> {
     columns: &'a [Column],
     values: &'a mut vec::IntoIter<Value>,
     next_column: usize,
+    has_local_times: bool,
+    /// Gets a read that deserves a warning. Only the first row has it.
+    suspect: Option<&'a mut Option<SuspectRowRead>>,
 }
 
 /// Skips the unread columns, so that the next row begins at its first column.
@@ -80,14 +114,22 @@ impl Drop for RowDeserializer<'_> {
 
 impl<'a> RowDeserializer<'a> {
     fn next_cell(&mut self) -> Option<CellDeserializer<'a>> {
-        let type_name = &self.columns.get(self.next_column)?.type_name;
+        let column = self.columns.get(self.next_column)?;
         self.next_column += 1;
 
         Some(CellDeserializer {
             value: self.values.next()?,
-            type_name,
+            column,
+            is_local_time: self.has_local_times && column.type_name == DATETIME,
             is_element: false,
         })
+    }
+
+    /// Records what `find` sees in the columns and values of the first row. Call it before the first cell is read.
+    fn record_suspect(&mut self, find: impl FnOnce(&[Column], &[Value]) -> Option<SuspectRowRead>) {
+        if let Some(suspect) = self.suspect.take() {
+            *suspect = find(self.columns, &self.values.as_slice()[..self.columns.len()]);
+        }
     }
 
     /// The cell of a row that is read as a single value. Fails unless the row has one column.
@@ -159,7 +201,10 @@ macro_rules! forward_to_only_cell {
 impl<'de> Deserializer<'de> for RowDeserializer<'_> {
     type Error = ColumnDecodeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ColumnDecodeError> {
+    fn deserialize_any<V: Visitor<'de>>(
+        mut self,
+        visitor: V,
+    ) -> Result<V::Value, ColumnDecodeError> {
         if RustDateTimeType::detect::<V::Value>().is_some() {
             return self.into_only_cell()?.deserialize_any(visitor);
         }
@@ -173,15 +218,18 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
             }
         }
 
+        self.record_suspect(SuspectRowRead::of_map);
         visitor.visit_map(self)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
-        self,
+        mut self,
         name: &'static str,
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, ColumnDecodeError> {
+        self.record_suspect(|columns, row| SuspectRowRead::of_struct(columns, row, fields));
+
         match self.columns {
             // A single column that matches no field holds the whole struct, for example as JSON.
             [only] if !fields.contains(&&*only.name) => self
@@ -207,6 +255,7 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
         match self.columns.len() {
             count if count == length => visitor.visit_seq(self),
             1 => self.into_only_cell()?.deserialize_seq(visitor),
+            count if length == 1 => Err(de::Error::invalid_length(count, &"one column")),
             count => Err(de::Error::invalid_length(count, &visitor)),
         }
     }
@@ -227,7 +276,7 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
         let is_single_null =
             self.columns.len() == 1 && self.values.as_slice().first().is_some_and(is_null);
         if is_single_null {
-            visitor.visit_none()
+            self.into_only_cell()?.deserialize_option(visitor)
         } else {
             visitor.visit_some(self)
         }

@@ -45,6 +45,14 @@ impl RustDateTimeType {
         })
     }
 
+    /// Whether the type is a point in time, and so needs to know the zone of a column.
+    pub(super) fn is_instant(self) -> bool {
+        !matches!(
+            self,
+            Self::TextWithoutOffset | Self::PlainDateTime | Self::Date | Self::TimeOfDay
+        )
+    }
+
     /// A column's text as this type parses it. `None` if the text needs no change, or is no time.
     pub(super) fn text_from_column(self, column: &str) -> Option<String> {
         let (time, offset_seconds) = DateTimeWithoutZone::parse(column)?;

@@ -51,8 +51,9 @@ impl SqlAnswer {
         };
 
         for row in rows {
-            let values = parameters::to_values(&row)
-                .unwrap_or_else(|error| panic!("an answer's row: {error}"));
+            let values = parameters::serialize(&row)
+                .unwrap_or_else(|error| panic!("an answer's row: {error}"))
+                .values;
             assert_eq!(
                 values.len(),
                 answer.columns.len(),

@@ -4,6 +4,7 @@
 //! rejects the literal of a number, a parameter may still work, as that number in quotes.
 
 mod cases;
+mod round_trips;
 
 use std::collections::BTreeMap;
 use std::fs;

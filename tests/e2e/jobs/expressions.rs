@@ -125,6 +125,10 @@ const TAKEN: &[(&str, &str, &str)] = &[
     ("rate(90 minutes)", "@every 90m", ""),
     ("5 seconds", "@every 5s", ""),
     ("every 30 minutes", "@every 30m", ""),
+    ("every 15s", "@every 15s", ""),
+    ("every 1h30m", "@every 1h30m", ""),
+    ("every hour", "@every 1h", ""),
+    ("Every 5 mins", "@every 5m", ""),
     ("@every 1 hour", "@every 1h", ""),
     ("0 12 $ * *", "0 12 L * *", ""),
     (

@@ -201,3 +201,29 @@ fn a_redis_near_its_memory_limit_is_a_problem_before_it_refuses_jobs() {
     command(&redis, &["DEL", "ballast"]);
     ends(&here, "memory");
 }
+
+#[test]
+fn emptied_files_of_the_state_directory_are_reported_or_replaced() {
+    let store = StoreKind::Redis.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let with_api = ["--http", "unix:api.sock"];
+    here.runner(&with_api).stop();
+
+    let state = here.dir.path().join("state");
+    let checkpoint = fs::read_dir(state.join("stores"))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap();
+    let token = state.join("api-token");
+    fs::write(checkpoint.path(), "").unwrap();
+    fs::write(&token, "").unwrap();
+
+    let mut runner = here.runner(&with_api);
+    begins(&here, "damaged_file", "whether the store lost data");
+    assert!(!fs::read(token).unwrap().is_empty());
+    runner.stop();
+
+    let runner = here.runner(&with_api);
+    assert!(!runner.log().contains("damaged file"));
+}

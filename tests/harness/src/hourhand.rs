@@ -21,7 +21,7 @@ use crate::paths;
 pub struct Hourhand {
     pub store: String,
     pub dir: TempDir,
-    cache: CacheDir,
+    pub cache: CacheDir,
     started: std::sync::atomic::AtomicU32,
     /// The lease of its runners, unless they get one as a flag.
     lease: Option<&'static str>,

@@ -41,7 +41,12 @@ const JOBS: [Wound; 9] = [
     ),
 ];
 
-const ENTRIES: [Wound; 10] = [
+const ENTRIES: [Wound; 11] = [
+    // The last row has the lowest valid position.
+    (
+        "orphan-entry",
+        "DELETE FROM waiting; INSERT INTO waiting VALUES (0, 0, 0, 0, 901, 0, 0, 0)",
+    ),
     ("orphan-entry", "DELETE FROM jobs WHERE record = $waits"),
     (
         "orphan-entry",

@@ -92,6 +92,18 @@ pub(super) fn open_or_create(settings: &StoreSettings) -> Result<Arc<dyn Store>,
     Ok(store)
 }
 
+/// Names `REDIS_URL` if it has chosen the store. Applications set it for their own use, so the choice can be a surprise.
+pub fn print_store_origin(layers: &SettingLayers) {
+    if layers
+        .find("store")
+        .is_some_and(|store| store.origin == "REDIS_URL")
+    {
+        print_note(
+            "the store comes from the variable REDIS_URL: --store, HOURHAND_STORE or `store` in hourhand.toml overrides it",
+        );
+    }
+}
+
 /// The flags with which other commands use the same store, from any working directory. A password is never shown.
 pub fn store_flags(store: &StoreSettings) -> String {
     let absolute_file = store

@@ -31,6 +31,7 @@ spelled! {
         AlertWebhook = "alert_webhook",
         Api = "api",
         CacheDir = "cache_dir",
+        DamagedFile = "damaged_file",
         HandlersDir = "handlers_dir",
         NoSteps = "no_steps",
         OldRunner = "old_runner",

@@ -22,11 +22,12 @@ use std::ops::RangeInclusive;
 
 use hourhand_core::job::{MAX_ATTEMPTS_MAX, TIMEOUT_MS_MAX};
 use hourhand_core::names::Name;
-use hourhand_sandbox::MEMORY_BYTES;
+use hourhand_core::words::named;
 use hourhand_sandbox::grants::{
     DirGrant, EnqueueAllowSettings, HttpAllowSettings, OriginPattern, SecretHeader,
     SqlAllowSettings, StateAllowSettings,
 };
+use hourhand_sandbox::{ExceededLimitPolicy, MEMORY_BYTES};
 use hourhand_store::Retention;
 use hourhand_util::document;
 use hourhand_util::document::{LocatedTomlValue, TomlDocument, TomlTableReader};
@@ -71,6 +72,8 @@ pub struct Manifest {
     pub output_bytes: Option<u64>,
     /// The size limit of an attempt's log, in bytes.
     pub log_bytes: Option<u64>,
+    /// What follows a failure at a limit on counts or bytes.
+    pub on_limit: Option<ExceededLimitPolicy>,
     /// Jobs of each kind that one runner runs at once.
     pub concurrency: Option<u32>,
     /// Jobs of each kind that are claimed for each job of a kind of weight 1.
@@ -224,6 +227,7 @@ pub fn parse(file_name: &str, text: &str) -> Result<Manifest, ValidationErrors> 
         record_without: keys
             .take("record_without", rollout::read_hidden_pointers)
             .unwrap_or_default(),
+        on_limit: keys.take("on_limit", |item| read_limit_policy(item, is_webhook)),
         allow,
         webhook,
     };
@@ -283,6 +287,20 @@ pub(crate) fn read_output_limit(item: LocatedTomlValue<'_>) -> Option<u64> {
 
 pub(crate) fn read_log_limit(item: LocatedTomlValue<'_>) -> Option<u64> {
     item.size_bytes(LOG_BYTES)
+}
+
+fn read_limit_policy(item: LocatedTomlValue<'_>, is_webhook: bool) -> Option<ExceededLimitPolicy> {
+    const EXPECTED: &str = "\"permanent\" or \"retry\"";
+
+    if is_webhook {
+        return item.report_error(
+            "a webhook's response decides whether its job is retried: remove this key",
+        );
+    }
+    item.parsed(EXPECTED, |text| {
+        named(&ExceededLimitPolicy::ALL, ExceededLimitPolicy::as_str, text)
+            .ok_or_else(|| format!("expected {EXPECTED}, got {text:?}"))
+    })
 }
 
 #[derive(Default)]

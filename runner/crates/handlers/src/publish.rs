@@ -45,6 +45,8 @@ pub(crate) struct ModuleVersionToServe {
     pub(crate) version: LoadedHandlerVersion,
     pub(crate) source: ServingVersionSource,
     pub(crate) pin: Option<VersionPinStatus>,
+    /// Whether a rollback has replaced this module before.
+    pub(crate) was_rolled_back: bool,
 }
 
 /// The last snapshot, and the replaced handlers that are still draining.
@@ -143,8 +145,18 @@ impl ServingVersion {
             .iter()
             .zip(notes)
             .map(move |(handler, notes)| {
+                let mut notes = notes.clone();
+                if chosen.was_rolled_back {
+                    let kind = &handler.kind;
+                    let hash = &chosen.version.module.sha256()[..SHORT_HASH_LEN];
+                    notes.push(format!(
+                        "the module {hash} was rolled back, and serves {kind} again: roll it back once more, or accept it with \
+                         `hourhand handler unpin {kind}`"
+                    ));
+                }
+
                 let status = HandlerStatus {
-                    notes: notes.clone(),
+                    notes,
                     pin: chosen.pin.clone(),
                     source: Some(chosen.source),
                     ..HandlerStatus::active(handler, chosen.version.since_ms)
@@ -656,8 +668,11 @@ pub(crate) fn build_handlers(
 
     let mut handlers = Vec::new();
     for (kind, mut settings) in effective {
-        let notes =
+        let mut notes =
             file_check::take_notes(&name.to_string(), version.module.script(), &mut settings);
+        let warnings = version.module.warnings().iter();
+        notes.extend(warnings.map(|warning| format!("{name}: {warning}")));
+
         settings.limits.memory_bytes = settings.limits.memory_bytes.min(sandbox.memory_bytes_max());
         handlers.push((Handler::new(&kind, path, version, settings), notes));
     }

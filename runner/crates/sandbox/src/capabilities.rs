@@ -23,6 +23,7 @@ use self::gateway::RecordReplayGateway;
 use self::http::{GuestHttpState, HttpOutsideStepCheck};
 use self::jobs::ChildJobBuffer;
 use self::linkers::HostFunctionName;
+use self::sql::local_times::LocalTimeUse;
 use self::state::HandlerStateBuffer;
 use crate::GuestJob;
 use crate::grants::Grants;
@@ -56,7 +57,8 @@ pub(crate) struct AttemptCapabilityData {
     /// The last refusal for lack of a grant.
     last_denial: Option<String>,
     /// The last refusal for a limit.
-    pub(crate) last_limit_refusal: Option<String>,
+    last_limit_refusal: Option<String>,
+    local_times: LocalTimeUse,
     pub(crate) http: GuestHttpState,
     /// `None` without a grant.
     jobs: Option<Box<ChildJobBuffer>>,
@@ -85,6 +87,7 @@ impl AttemptCapabilityData {
             host_calls: 0,
             last_denial: None,
             last_limit_refusal: None,
+            local_times: LocalTimeUse::default(),
             http,
             jobs,
             state: None,
@@ -117,6 +120,12 @@ impl AttemptCapabilityData {
         self.http.last_denial().or_else(|| self.last_denial.clone())
     }
 
+    /// The last refusal for a limit on counts or bytes, with the same precedence.
+    pub(crate) fn last_limit_refusal(&self) -> Option<String> {
+        let of_request = self.http.last_limit_refusal();
+        of_request.or_else(|| self.last_limit_refusal.clone())
+    }
+
     /// Takes the jobs and state to commit with the job's completion; `None` if there are none.
     pub(crate) fn take_effects(&mut self) -> Option<Box<HandlerEffects>> {
         let enqueued_jobs = self.jobs.take();
@@ -139,6 +148,7 @@ impl AttemptCapabilityData {
 
         self.host_calls += 1;
         if self.host_calls > HOST_CALLS_MAX {
+            self.last_limit_refusal = Some(TooManyHostCallsError.to_string());
             return Err(TooManyHostCallsError.into());
         }
         Ok(())

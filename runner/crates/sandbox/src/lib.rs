@@ -33,6 +33,7 @@ use self::limits::{engine, kernel};
 use self::module::cache::CodeCache;
 use self::module::load::{HandlerEntryPoint, ModuleLoader};
 
+pub use attempt::exceeded_limit::ExceededLimitPolicy;
 pub use attempt::log::JobLog;
 pub use attempt::run::{GuestJob, SandboxAttemptReport};
 pub use attempt::script::StatementPrepareFailure;
@@ -114,6 +115,8 @@ pub struct JobLimits {
     pub output_bytes: usize,
     /// stdout, stderr and log lines together, in bytes. More is cut from the middle.
     pub log_bytes: usize,
+    /// What follows a failure at a limit on counts or bytes. `None` is a retry with a warning.
+    pub on_limit: Option<ExceededLimitPolicy>,
 }
 
 impl Default for JobLimits {
@@ -123,6 +126,7 @@ impl Default for JobLimits {
             memory_bytes: MEMORY_BYTES_DEFAULT,
             output_bytes: 1 << 20,
             log_bytes: 64 << 10,
+            on_limit: None,
         }
     }
 }

@@ -21,5 +21,7 @@ pub(crate) mod shipped;
 pub(crate) mod size_limits;
 pub(crate) mod snapshot;
 pub(crate) mod stack_pointer;
+mod unsupported;
+mod warnings;
 pub(crate) mod world;
 pub(crate) mod wrap;

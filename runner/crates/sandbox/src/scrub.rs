@@ -5,6 +5,7 @@
 //! journal (`journal/scrub.rs`). Records, the runner's log and shadow examples only repeat these. Results, enqueued jobs and state
 //! stay as they are, because programs read them.
 
+pub(crate) mod colours;
 mod decodings;
 mod marks;
 #[cfg(test)]
@@ -171,7 +172,8 @@ impl SecretScrubber {
     /// A message with its marks, cut to `bytes_max`. The marks come first, so that the cut splits no value.
     pub fn redact_and_truncate(&self, text: String, bytes_max: usize) -> String {
         // The first cut bounds the work.
-        let mut text = capped(text, 2 * bytes_max);
+        let plain = colours::without_colours(capped(text, 2 * bytes_max).into_bytes());
+        let mut text = String::from_utf8_lossy(&plain).into_owned();
         self.redact_message(&mut text);
         capped(text, bytes_max)
     }

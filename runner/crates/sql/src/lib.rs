@@ -43,6 +43,7 @@ pub use statement::{
 };
 pub use statement_checker::StatementPrepareChecker;
 pub use value::{
-    ANSWER_BYTES_MAX, OversizeResultPolicy, ROWS_MAX, ResultSet, SqlValue, StatementLimits,
+    ANSWER_BYTES_MAX, LOCAL_DATETIME, OversizeResultPolicy, ROWS_MAX, ResultSet, SqlValue,
+    StatementLimits,
 };
 pub use verdict::DatabaseAttemptVerdict;

@@ -33,7 +33,7 @@ use self::state::{
     ConnectionHealth, KeepOrResetSession, MysqlSessionState, MysqlTransactionMode, RowCountMode,
 };
 pub(crate) use self::statement_kind::fits_in_transaction;
-pub(crate) use self::times::is_rfc3339_text;
+pub(crate) use self::values::rfc3339_to_utc;
 use crate::address::ServerConnectOptions;
 use crate::driver::{AttemptConnectionOptions, CONNECT_TIMEOUT, DriverConnection, DriverQuery};
 use crate::receipts::{self, Receipt, ReceiptKey};

@@ -101,7 +101,8 @@ pub(crate) async fn connect(
         .postgres
         .is_pooled
         .unwrap_or(!probe.has_login_process_id);
-    session.prepared.is_allowed = !is_pooled;
+    // The URL may be wrong about its proxy, and named statements only save time.
+    session.prepared.is_allowed = !is_pooled && probe.has_login_process_id;
 
     let target = server.postgres.target;
     if let Some(reason) = target.mismatch_reason(probe.is_standby, probe.is_read_only) {

@@ -4,11 +4,15 @@ use hourhand_core::clock::Monotonic;
 use serde::de::IgnoredAny;
 
 use crate::SqlDriverError;
+use crate::mysql::rfc3339_to_utc;
 
 /// The most rows of one answer.
 pub const ROWS_MAX: usize = 10_000;
 /// The largest answer, in bytes.
 pub const ANSWER_BYTES_MAX: usize = 16 << 20;
+
+/// The type of a MySQL `DATETIME` column in a session outside UTC. `sdk/src/sql/exchange.rs` has the same name.
+pub const LOCAL_DATETIME: &str = "local datetime";
 
 /// A parameter, or the value of a column.
 #[derive(Debug, Clone, PartialEq)]
@@ -63,6 +67,11 @@ impl SqlValue {
         } else {
             Self::Json(json)
         }
+    }
+
+    /// Whether it is a time with an offset, as the SDKs send an instant.
+    pub fn is_instant(&self) -> bool {
+        matches!(self, Self::Text(text) if rfc3339_to_utc(text).is_some())
     }
 
     pub(crate) fn is_list_or_object(&self) -> bool {

@@ -92,7 +92,7 @@ fn write_escaped_field(
     value: &dyn fmt::Debug,
 ) -> fmt::Result {
     let value = format!("{value:?}");
-    let value = escaped(&value);
+    let value = escaped(&value).replace('\n', "\\n");
 
     match field.name() {
         "message" => write!(writer, "{value}"),
@@ -133,13 +133,13 @@ mod tests {
             .finish();
 
         tracing::subscriber::with_default(log, || {
-            tracing::warn!(file = %"a\u{1b}[2J", error = "b\u{7}", n = 1, "not read:\r{}", "\u{9b}x");
+            tracing::warn!(file = %"a\n\u{1b}[2J", error = "b\u{7}", n = 1, "not read:\r{}", "\u{9b}x");
         });
 
         let line = std::io::read_to_string(&mut reader).unwrap();
         assert_eq!(
             line,
-            " WARN not read:\\r\\u{9b}x file=a\\u{1b}[2J error=\"b\\u{7}\" n=1\n"
+            " WARN not read:\\r\\u{9b}x file=a\\n\\u{1b}[2J error=\"b\\u{7}\" n=1\n"
         );
     }
 }

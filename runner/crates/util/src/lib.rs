@@ -1,5 +1,6 @@
 //! Helpers of the runner that programs which only enqueue don't need: units, text files, TOML documents, the loop monitor.
 
+pub mod damaged_file;
 pub mod document;
 pub mod file;
 pub mod happy_eyeballs;

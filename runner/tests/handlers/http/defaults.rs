@@ -135,6 +135,12 @@ async fn damaged_gzip_is_no_response() {
             assert!(ran.log.contains("gzip is damaged"), "{}", ran.log);
         }
     }
+
+    // `wasi:http` has only codes, but the SDK's error has the cause too.
+    let [with_sdk, _] = both();
+    let server = Server::first(in_gzip(&changed));
+    let ran = run(&with_sdk, &server.grants(), &json!([{"url": server.url()}])).await;
+    assert!(ran.got().to_string().contains("gzip is damaged"));
 }
 
 #[tokio::test]

@@ -1,3 +1,4 @@
+import axios from "axios";
 import { sql } from "drizzle-orm";
 import { integer, pgTable, timestamp } from "drizzle-orm/pg-core";
 import { handler } from "hourhand";
@@ -116,6 +117,9 @@ handler("downloads", async () => {
   const whole = await library.whole(response("hello"));
   same(texts(whole), texts(Buffer.from("hello")));
   await fails((async () => whole.toString("utf16le"))(), "Buffer.from");
+  await fails(axios.get("https://api.example", { responseEncoding: "latin1" }), 'responseType: "arraybuffer"');
+  const adapter = async (config: any) => ({ data: "sent", status: 200, statusText: "", headers: {}, config });
+  same((await axios.get("https://api.example", { adapter, responseEncoding: "utf8" })).data, "sent");
   same("toJSON" in whole, false);
   for await (const piece of library.pieces(response("hi"))) same(piece, Buffer.from("hi"));
 

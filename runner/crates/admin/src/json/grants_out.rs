@@ -3,10 +3,10 @@
 use std::fmt;
 
 use hourhand_handlers::manifest::FleetLimitSettings;
-use hourhand_sandbox::JobLimits;
 use hourhand_sandbox::grants::{
     CertificateGrant, DirGrant, EnqueueGrant, Grants, HttpGrant, SecretGrant, StateGrant,
 };
+use hourhand_sandbox::{ExceededLimitPolicy, JobLimits};
 use hourhand_store::{FleetLimits, ThroughputLimits};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -19,6 +19,8 @@ pub struct HandlerLimitsOut {
     pub memory_bytes: u64,
     output_bytes: usize,
     log_bytes: usize,
+    /// What follows a failure at a limit on counts or bytes: `retry` or `permanent`.
+    on_limit: &'static str,
     /// Jobs of the kind that one runner runs at once; `null` without a limit of its own.
     concurrency: Option<u32>,
     weight: u32,
@@ -68,6 +70,7 @@ impl HandlerLimitsOut {
             memory_bytes,
             output_bytes,
             log_bytes,
+            on_limit,
         } = *limits;
         let fleet = (*fleet != FleetLimitSettings::default()).then(|| FleetLimitsOut::from(fleet));
 
@@ -76,6 +79,7 @@ impl HandlerLimitsOut {
             memory_bytes,
             output_bytes,
             log_bytes,
+            on_limit: on_limit.unwrap_or(ExceededLimitPolicy::Retry).as_str(),
             concurrency,
             weight,
             fleet,

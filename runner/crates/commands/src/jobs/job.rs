@@ -51,7 +51,7 @@ pub enum JobCommand {
     Replay(JobReplayArgs),
     /// Cancel waiting or running jobs. A running job is asked to stop
     Cancel(JobIdsArgs),
-    /// Run finished jobs again as new, and scheduled ones now, in the order of the given ids
+    /// Run finished jobs again as new, and scheduled ones now, in the order of the given ids. Attempts count from 1 again
     Retry(JobIdsArgs),
     /// Change the due time of a waiting job
     Reschedule {

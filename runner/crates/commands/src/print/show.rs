@@ -92,7 +92,7 @@ type JobDetailFields = Vec<(&'static str, String)>;
 fn summary_fields(view: &JobView) -> JobDetailFields {
     let job = &view.job;
     let mut fields = vec![
-        ("id", job.id.to_string()),
+        ("id", escape_line(job.id.as_str())),
         ("kind", job.kind.to_string()),
         ("queue", job.queue.to_string()),
         ("state", view.state_word().to_owned()),

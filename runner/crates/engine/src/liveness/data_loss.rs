@@ -14,7 +14,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_fleet::events::{self, FleetEventRecord, FleetEventType};
 use hourhand_handlers::sha256_of;
 use hourhand_store::{FleetDowntime, HeartbeatReply, Store};
-use hourhand_util::private_dir;
+use hourhand_util::{damaged_file, private_dir};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -90,8 +90,9 @@ impl DataLossRecorder {
 
         let mut state = self.state.lock();
         state.is_from_file = true;
-        let bytes = fs::read(file).unwrap_or_default();
-        state.checkpoint = serde_json::from_slice(&bytes).ok();
+
+        let loss = "the runner can't tell whether the store lost data before this start: check that your jobs are there";
+        state.checkpoint = damaged_file::read_json_or_report(file, loss).flatten();
     }
 
     pub(crate) fn has_file(&self) -> bool {
@@ -115,8 +116,9 @@ impl DataLossRecorder {
         state.unrecorded += 1;
 
         let intact_until_ms = state.checkpoint.as_ref().map_or(0, |last| last.beat_ms);
-        let text =
-            format!("the store has lost writes in a restart, a failover or a restore ({evidence})");
+        let text = format!(
+            "the store has lost writes in a restart, a failover, a restore or a FLUSHDB ({evidence})"
+        );
         let event = FleetEventRecord::new(FleetEventType::DataLost, "store", text)
             .happened_after(intact_until_ms);
 

@@ -16,7 +16,7 @@ use hourhand_handlers::release::{
     FileHash, FileHashAndSize, HandlerSetIndex, HandlerSetsById, Release, ReleaseHistory,
 };
 use hourhand_handlers::sha256_of;
-use hourhand_util::private_dir;
+use hourhand_util::{damaged_file, private_dir};
 use parking_lot::Mutex;
 
 const LIST_FILE: &str = "releases.json";
@@ -62,8 +62,9 @@ impl LocalReleaseCache {
     }
 
     pub(super) fn read_list(&self) -> ReleaseHistory {
-        self.read(LIST_FILE)
-            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+        let loss = "the runner has lost its copy of the list of releases: deploy again if the store has none";
+        self.checked_dir()
+            .and_then(|dir| damaged_file::read_json_or_report(&dir.join(LIST_FILE), loss))
             .unwrap_or_default()
     }
 

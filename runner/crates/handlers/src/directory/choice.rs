@@ -293,11 +293,12 @@ impl HandlerFilesTracker {
                 self.pairing.usable()
             }
             ServingVersionSource::Last => self.last_served.as_ref(),
-        };
+        }?;
 
         Some(ModuleVersionToServe {
             path: path.to_owned(),
-            version: version?.clone(),
+            version: version.clone(),
+            was_rolled_back: self.rolled_back.contains_module(version.module.sha256()),
             source,
             pin: self.pin_status(),
         })

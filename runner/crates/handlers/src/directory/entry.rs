@@ -24,7 +24,7 @@ use crate::versions::restore::{
     RestoredVersion, VersionRestoreError, VersionRestoreRequest, VersionRestoreTracker,
     VersionToRestore,
 };
-use crate::versions::rolled_back::RolledBackVersions;
+use crate::versions::rolled_back::{DAMAGE_EFFECT, RolledBackVersions};
 use crate::versions::version::{HandlerVersionHashes, LoadedHandlerVersion};
 use crate::{SHORT_HASH_LEN, manifest};
 
@@ -102,6 +102,10 @@ impl HandlerFilesTracker {
         if let Some(rolled_back) = &scanned.rolled_back
             && *rolled_back != self.rolled_back
         {
+            if let Some(path) = rolled_back.damaged_file() {
+                tracing::warn!(file = %path.display(), effect = DAMAGE_EFFECT, "damaged file");
+            }
+
             self.rolled_back = rolled_back.clone();
             // The restored version may be rolled back now.
             self.restore = VersionRestoreTracker::default();

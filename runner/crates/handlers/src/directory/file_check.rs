@@ -32,7 +32,7 @@ pub struct HandlerCheckReport {
     pub effective: Vec<(Name, EffectiveHandlerSettings)>,
     /// Why a runner does not serve it.
     pub refusal: Option<String>,
-    /// Warnings about statements that may behave unexpectedly.
+    /// Warnings about a module or statements that may behave unexpectedly.
     pub warnings: Vec<String>,
 }
 
@@ -50,12 +50,17 @@ pub fn check_file(
     let inspection = inspect(format, &stem, bytes, memory_bytes_max, cache_dir);
     let refusal = refusal_of_module(path, bytes.len() as u64, &inspection);
 
+    let warnings = inspection
+        .warnings
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     let mut report = HandlerCheckReport {
         inspection,
         kinds: Vec::new(),
         effective: Vec::new(),
         refusal,
-        warnings: Vec::new(),
+        warnings,
     };
     if is_reserved(&stem) {
         return report;
@@ -80,7 +85,7 @@ pub fn check_file(
 
     let script = parse_if_script(format, bytes);
     match review_script(script.as_ref(), &report.effective) {
-        Ok(warnings) => report.warnings = warnings,
+        Ok(warnings) => report.warnings.extend(warnings),
         Err(reason) => {
             // The inspection lacks the database, so its error may be that of another dialect.
             if report.refusal.is_none() || report.inspection.refusal.is_some() {

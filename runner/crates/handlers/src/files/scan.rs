@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
+use hourhand_core::troubles::RunnerProblemKind;
 use parking_lot::Mutex;
 
 use super::module_path::{self, WasWebhookPredicate};
@@ -19,7 +20,7 @@ use super::writers::FileWriteTracker;
 use crate::directory::file_check;
 use crate::versions::candidate::manifest_path_of;
 use crate::versions::pins::{self, VersionPin};
-use crate::versions::rolled_back::RolledBackVersions;
+use crate::versions::rolled_back::{DAMAGE_EFFECT, RolledBackVersions};
 use crate::versions::version::HandlerVersionHashes;
 use crate::{HandlerRegistryConfig, IgnoredFile, PAIRING_TIMEOUT};
 
@@ -75,6 +76,12 @@ impl HandlersDirScanner {
             self.writers
                 .mark_if_being_written(&manifest, &mut entry.manifest, is_first_scan);
         }
+
+        let damaged = entries
+            .iter()
+            .find_map(|entry| entry.rolled_back.as_ref()?.damaged_file());
+        let error = damaged.map(|path| format!("{DAMAGE_EFFECT} ({})", path.display()));
+        RunnerProblemKind::DamagedFile.set("a list of rollbacks", error);
 
         Ok(entries)
     }

@@ -305,6 +305,7 @@ impl GrantResolver<'_> {
             memory_bytes,
             output_bytes: output_bytes as usize,
             log_bytes: log_bytes as usize,
+            on_limit: manifest.on_limit,
         }
     }
 }

@@ -115,6 +115,7 @@ fn module_metadata(asks: RequestedGrants) -> HandlerMetadata {
         backoff: None,
         keep_results: false,
         steps: false,
+        checks_local_times: false,
         requested: asks,
         early_env: Vec::new(),
     }
@@ -740,6 +741,7 @@ fn smallest_limit_of_module_manifest_and_operator_applies() {
         memory_bytes: 512 << 20,
         output_bytes: 2 << 20,
         log_bytes: 8 << 10,
+        on_limit: None,
     };
     assert_eq!(capped.limits, expected);
     assert_eq!(
@@ -1397,4 +1399,13 @@ fn a_secret_for_a_wildcard_is_sent_by_one_rule_however_many_targets_are_below_it
         .map(|it| it.to.to_string())
         .collect();
     assert_eq!(targets, ["https://*.b.test"]);
+}
+
+#[test]
+fn on_limit_takes_two_words_and_no_webhook() {
+    let error = |text| parse("k.toml", text).unwrap_err().to_string();
+
+    assert!(error("on_limit = 'dead'").contains(r#"expected "permanent" or "retry", got "dead""#));
+    let webhook = "on_limit = 'retry'\nwebhook = { url = 'https://a.example' }";
+    assert!(error(webhook).contains("a webhook's response decides"));
 }

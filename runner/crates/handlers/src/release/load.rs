@@ -304,6 +304,7 @@ pub(crate) fn prepare(
                     version,
                     source: ServingVersionSource::Release,
                     pin: None,
+                    was_rolled_back: false,
                 };
                 chosen.push((stem, serving));
             }

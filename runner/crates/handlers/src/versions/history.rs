@@ -11,6 +11,8 @@ use super::version::{HandlerVersionHashes, ManifestIdentity, is_sha256};
 const LENGTH_MAX: usize = crate::VERSIONS_KEPT;
 /// The line in the history file that marks the module as removed from the handlers directory.
 const REMOVED_MARKER: &str = "removed";
+/// The only line while no version has served. It tells that file from one that a power cut has emptied.
+const EMPTY_MARKER: &str = "none";
 /// The last word in the line of a version that was rolled back.
 const ROLLED_BACK_MARKER: &str = "left";
 
@@ -83,6 +85,8 @@ impl VersionHistoryEntry {
 pub struct ModuleVersionHistory {
     served: Vec<VersionHistoryEntry>,
     is_removed: bool,
+    /// Whether its file was empty, or had an invalid line.
+    is_damaged: bool,
 }
 
 impl ModuleVersionHistory {
@@ -90,18 +94,23 @@ impl ModuleVersionHistory {
     pub(crate) fn from_versions(served: Vec<VersionHistoryEntry>) -> Self {
         Self {
             served,
-            is_removed: false,
+            ..Self::default()
         }
     }
 
     /// Parses what [`to_text`](Self::to_text) wrote. Other lines are skipped.
     pub(crate) fn parse(text: &str) -> Self {
-        let mut history = Self::default();
+        let mut history = Self {
+            is_damaged: text.is_empty(),
+            ..Self::default()
+        };
         for line in text.lines() {
             if line == REMOVED_MARKER {
                 history.is_removed = true;
             } else if let Some(served) = VersionHistoryEntry::parse_line(line) {
                 history.served.push(served);
+            } else if line != EMPTY_MARKER {
+                history.is_damaged = true;
             }
         }
 
@@ -118,8 +127,15 @@ impl ModuleVersionHistory {
         if self.is_removed {
             text += &format!("{REMOVED_MARKER}\n");
         }
+        if text.is_empty() {
+            text = format!("{EMPTY_MARKER}\n");
+        }
 
         text
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged
     }
 
     /// The versions that have served, the oldest first.

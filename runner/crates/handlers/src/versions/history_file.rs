@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use hourhand_core::clock;
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_sandbox::HandlerFileFormat;
-use hourhand_util::private_dir;
+use hourhand_util::{damaged_file, private_dir};
 
 use super::candidate::candidate_stem;
 use super::history::{ModuleVersionHistory, VersionHistoryEntry};
@@ -64,8 +64,10 @@ impl HandlerVersionCache {
             checked => checked?,
         };
 
-        match fs::read_to_string(dir.join(HISTORY_FILE)) {
-            Ok(text) => Ok(ModuleVersionHistory::parse(&text)),
+        match fs::read(dir.join(HISTORY_FILE)) {
+            Ok(bytes) => Ok(ModuleVersionHistory::parse(&String::from_utf8_lossy(
+                &bytes,
+            ))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.infer_history(stem),
             Err(error) => Err(error),
         }
@@ -98,12 +100,21 @@ impl HandlerVersionCache {
 
     /// The promotions of a module that this machine has followed. None if they can't be read: the store has them too.
     pub(crate) fn promotions(&self, stem: &str) -> ModulePromotionHistory {
-        let bytes = private_dir::check(&self.dir().join(stem))
-            .and_then(|dir| fs::read(dir.join(PROMOTIONS_FILE)));
-        bytes
-            .ok()
-            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
-            .unwrap_or_default()
+        let Ok(dir) = private_dir::check(&self.dir().join(stem)) else {
+            return ModulePromotionHistory::default();
+        };
+        let path = dir.join(PROMOTIONS_FILE);
+
+        // A command leaves a damaged file for the runner to report.
+        let promotions = if self.is_writable() {
+            let loss = "the runner takes the promoted version from the store: check it with `hourhand handler list`";
+            damaged_file::read_json_or_report(&path, loss)
+        } else {
+            fs::read(path)
+                .ok()
+                .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+        };
+        promotions.unwrap_or_default()
     }
 
     /// A kept module of a name or of its candidate.
@@ -241,7 +252,10 @@ impl HandlerVersionCache {
             VersionHistoryChange::Removed => history.record_removal(),
         }
 
-        if history == before {
+        if before.is_damaged() {
+            let loss = "the order of earlier versions is lost, so a rollback needs --to";
+            damaged_file::report(&dir.join(HISTORY_FILE), loss);
+        } else if history == before {
             return Ok(());
         }
         write_with_current_mtime(&dir.join(HISTORY_FILE), history.to_text().as_bytes())?;

@@ -185,7 +185,7 @@ impl HandlerVersionCache {
     fn try_keep(&self, stem: &str, sha256: &str, bytes: &[u8]) -> io::Result<()> {
         let kept = self.list(stem)?;
         let is_newest = kept.first().is_some_and(|newest| newest.sha256 == sha256);
-        if is_newest {
+        if is_newest && self.read_module(stem, sha256)?.is_some() {
             return Ok(());
         }
 

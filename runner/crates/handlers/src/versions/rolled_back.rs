@@ -5,6 +5,7 @@
 //! list, as the JSON file `rolled-back` beside the kept versions. A runner treats a listed version like one that doesn't
 //! load: the version that served last keeps serving.
 
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use hourhand_util::private_dir;
@@ -18,16 +19,35 @@ const FILE: &str = "rolled-back";
 /// The length of the list at which its oldest versions are dropped.
 const LENGTH_MAX: usize = 100;
 
+/// What follows from a damaged list, and how to replace it.
+pub(crate) const DAMAGE_EFFECT: &str = "a rolled-back version may serve again. Check `hourhand handler versions KIND`, then run \
+    `handler rollback KIND --to VERSION` or `handler unpin KIND`";
+
 /// The rolled-back versions of one module name, the oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolledBackVersions {
     versions: Vec<HandlerVersionHashes>,
+    /// The hashes of the modules that a rollback has replaced by another module, and not only by another manifest.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    modules: Vec<String>,
+    /// The list's file, if it is damaged. The versions then come from the history, which has those that a runner saw replaced.
+    #[serde(skip)]
+    damaged_file: Option<PathBuf>,
 }
 
 impl RolledBackVersions {
     /// Whether no version was rolled back.
     pub fn is_empty(&self) -> bool {
-        self.versions.is_empty()
+        self.versions.is_empty() && self.damaged_file.is_none()
+    }
+
+    pub(crate) fn damaged_file(&self) -> Option<&Path> {
+        self.damaged_file.as_deref()
+    }
+
+    /// Whether this module was rolled back, with any manifest.
+    pub fn contains_module(&self, sha256: &str) -> bool {
+        self.modules.iter().any(|listed| listed == sha256)
     }
 
     /// Whether this version was rolled back.
@@ -44,11 +64,22 @@ impl RolledBackVersions {
         for version in replaced {
             self.remove(version);
             self.versions.push(version.clone());
+            if !self.contains_module(&version.sha256) {
+                self.modules.push(version.sha256.clone());
+            }
         }
         self.remove(target);
 
         let excess = self.versions.len().saturating_sub(LENGTH_MAX);
         self.versions.drain(..excess);
+
+        let is_listed = |module: &String| {
+            self.versions
+                .iter()
+                .any(|version| version.sha256 == *module)
+        };
+        self.modules
+            .retain(|module| *module != target.sha256 && is_listed(module));
     }
 
     fn remove(&mut self, version: &HandlerVersionHashes) {
@@ -60,7 +91,7 @@ impl HandlerVersionCache {
     /// The rolled-back versions of a module.
     ///
     /// # Errors
-    /// When the list cannot be read, or other users may write its directory.
+    /// When its directory cannot be read, or other users may write it.
     pub fn rolled_back(&self, stem: &str) -> io::Result<RolledBackVersions> {
         let dir = self.dir().join(stem);
         // Each scan asks for each module, and the check of the directory costs several system calls.
@@ -68,8 +99,23 @@ impl HandlerVersionCache {
             return Ok(RolledBackVersions::default());
         }
 
-        let bytes = fs::read(private_dir::check(&dir)?.join(FILE))?;
-        Ok(serde_json::from_slice(&bytes)?)
+        let path = private_dir::check(&dir)?.join(FILE);
+        let stored = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(error),
+            Err(_) => None,
+            Ok(bytes) => serde_json::from_slice(&bytes).ok(),
+        };
+        if let Some(stored) = stored {
+            return Ok(stored);
+        }
+
+        let history = self.history(stem).unwrap_or_default();
+        let replaced = history.served().iter().filter(|served| served.rolled_back);
+        Ok(RolledBackVersions {
+            versions: replaced.map(|served| served.version.clone()).collect(),
+            modules: Vec::new(),
+            damaged_file: Some(path),
+        })
     }
 
     /// Replaces the rolled-back versions of a module. Only commands call this, so it also writes if `self` is read-only.
@@ -119,5 +165,14 @@ mod tests {
 
         assert!(rolled_back.contains(&version("a", None)));
         assert_eq!(serde_json::to_string(&rolled_back).unwrap(), text);
+    }
+
+    #[test]
+    fn a_rollback_of_only_the_manifest_does_not_blame_the_module() {
+        let good = version("good", Some("a"));
+        let mut rolled_back = RolledBackVersions::default();
+        rolled_back.record_rollback(&[version("bad", None), version("good", Some("b"))], &good);
+
+        assert_eq!(rolled_back.modules, ["bad"]);
     }
 }

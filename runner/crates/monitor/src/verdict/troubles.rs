@@ -39,6 +39,10 @@ fn summary_and_next_step(kind: RunnerProblemKind) -> (&'static str, &'static str
             "a runner can’t write its cache",
             "make `cache_dir` writable, and restart the runner",
         ),
+        DamagedFile => (
+            "a file of a runner is damaged",
+            "do what the error says, and check that machine's disk",
+        ),
         HandlersDir => (
             "a handlers directory can’t be read",
             "restore it before its runner restarts",

@@ -185,8 +185,9 @@ fn error_from_code(code: &str, detail: &str, label: &str) -> StoreError {
         "ERR" if detail.contains("compiling script") => Refused(format!(
             "{label} cannot run Hourhand's scripts ({detail}): {SUPPORTED_SERVERS}"
         )),
-        "ERR" if detail.starts_with("unknown command") => Refused(format!(
-            "{label} lacks a command of Redis ({detail}): {SUPPORTED_SERVERS}"
+        "ERR" if is_unknown_command(detail) => Refused(format!(
+            "{label} has a command disabled or renamed that Hourhand needs ({detail}): remove its `rename-command` line from \
+             redis.conf, or ask your provider to allow it. Hourhand's scripts need EVAL, EVALSHA and SCRIPT"
         )),
         "READONLY" => NotReady(format!(
             "{label} is a replica, which takes no writes: expected the primary, or its sentinels \
@@ -223,6 +224,11 @@ fn error_from_code(code: &str, detail: &str, label: &str) -> StoreError {
         }
         code => Refused(format!("{label}: {code} {detail}")),
     }
+}
+
+/// The second form is for a command inside a script. The server's version was checked at the login.
+fn is_unknown_command(detail: &str) -> bool {
+    detail.starts_with("unknown command") || detail.contains("command called from script")
 }
 
 /// The error for a rejected login. `rest` ends the sentence.

@@ -14,13 +14,14 @@ use super::command;
 use super::direct::GuestCopyLimitError;
 use super::error_cause::cause_beginning_with;
 use super::guest::GuestInstanceData;
+use super::missing_feature;
 use super::output::OutputLimitError;
 use super::stack_overflow;
 use super::stop::AttemptStopReason;
-use crate::JobLimits;
 use crate::capabilities::TooManyHostCallsError;
 use crate::limits::limiter::{RunnerMemoryFullError, RunnerOpenFileLimitError};
 use crate::module::load::HandlerEntryPoint;
+use crate::{HandlerFileFormat, JobLimits};
 
 /// The shortest snooze, in milliseconds.
 const SNOOZE_MS_MIN: u64 = 1_000;
@@ -109,7 +110,10 @@ pub(crate) fn attempt_outcome(
                 | FailureReason::Exit
         );
         if may_follow_refusal {
-            add_refusals(state, reason, message);
+            add_denial_and_advice(state, reason, message);
+        }
+        if let Some(refusal) = state.capabilities.last_limit_refusal() {
+            add_cause(message, &refusal);
         }
 
         let scrubber = state.log.scrubber();
@@ -118,17 +122,26 @@ pub(crate) fn attempt_outcome(
     outcome
 }
 
-/// Refused calls explain why a guest then fails by itself. Only a missing grant changes the reason.
-fn add_refusals(state: &GuestInstanceData, reason: &mut FailureReason, message: &mut String) {
-    let denial = state.capabilities.last_denial();
-    if denial.is_some() {
-        *reason = FailureReason::Denied;
+/// A missing grant, socket or thread explains why a guest fails by itself. Only a grant changes the reason.
+fn add_denial_and_advice(
+    state: &GuestInstanceData,
+    reason: &mut FailureReason,
+    message: &mut String,
+) {
+    let is_module = state.module.format() == HandlerFileFormat::Wasm;
+    if is_module && let Some(advice) = missing_feature::advice(message) {
+        *message += &format!(" ({advice})");
     }
 
-    for refusal in denial.iter().chain(&state.capabilities.last_limit_refusal) {
-        if !message.contains(refusal) {
-            *message += &format!(" (after: {refusal})");
-        }
+    if let Some(denial) = state.capabilities.last_denial() {
+        *reason = FailureReason::Denied;
+        add_cause(message, &denial);
+    }
+}
+
+fn add_cause(message: &mut String, refusal: &str) {
+    if !message.contains(refusal) {
+        *message += &format!(" (after: {refusal})");
     }
 }
 
@@ -284,7 +297,7 @@ fn output_limit_failure(subject: &str, limits: &JobLimits) -> SandboxOutcome {
     failed(
         FailureReason::Output,
         format!(
-            "{subject} is over the output limit {} bytes",
+            "{subject} is over the output limit {} bytes (`output` in the manifest)",
             limits.output_bytes
         ),
     )
@@ -333,11 +346,12 @@ fn trap_text(error: &wasmtime::Error, trap: Option<&Trap>) -> String {
     let Some(trace) = error.downcast_ref::<WasmBacktrace>() else {
         return text;
     };
-    let frames: Vec<&str> = trace
+    let frames: Vec<String> = trace
         .frames()
         .iter()
         .filter_map(|frame| frame.func_name())
         .take(FRAMES_SHOWN)
+        .map(|name| format!("{:#}", rustc_demangle::demangle(name)))
         .collect();
     if frames.is_empty() {
         text

@@ -44,7 +44,7 @@ pub(crate) struct GuestInstanceData {
     pub(crate) capabilities: AttemptCapabilityData,
     /// The end of the grace period of a cancelled guest that has called `is-cancelled`.
     pub(crate) cancel_grace_end: Option<Monotonic>,
-    pub(super) module: HandlerModule,
+    pub(crate) module: HandlerModule,
     pub(crate) command: Option<WasiCommandIo>,
     /// The seeded random generator of a plain program, if its attempt is recorded or replayed.
     pub(crate) rng: Option<SeededRng>,

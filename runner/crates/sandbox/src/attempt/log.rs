@@ -11,6 +11,7 @@ use hourhand_sql::{NoticeLevel, ServerNoticeLog};
 use parking_lot::Mutex;
 
 use crate::SecretScrubber;
+use crate::scrub::colours::without_colours;
 
 /// The log of one attempt: stdout, stderr and log lines in their order.
 #[derive(Debug)]
@@ -121,7 +122,6 @@ impl JobLog {
         if cut_bytes == 0 {
             tail = [std::mem::take(&mut head), tail].concat();
         }
-        // Before scrubbing, because a colour may lie inside a secret.
         head = without_colours(head);
         tail = without_colours(tail);
 
@@ -261,31 +261,6 @@ impl LogBuffer {
             cut_bytes: self.cut_bytes,
         }
     }
-}
-
-/// Removes the sequences that set a terminal's colours, `ESC [ 1;31 m`. Many loggers print them wherever they run.
-fn without_colours(output: Vec<u8>) -> Vec<u8> {
-    const ESCAPE: u8 = 0x1b;
-    if !output.contains(&ESCAPE) {
-        return output;
-    }
-
-    let mut plain = Vec::with_capacity(output.len());
-    let mut rest = output.as_slice();
-    while let [first, after_first @ ..] = rest {
-        if let [ESCAPE, b'[', sequence @ ..] = rest
-            && let Some(end) = sequence
-                .iter()
-                .position(|byte| !b"0123456789;".contains(byte))
-            && sequence[end] == b'm'
-        {
-            rest = &sequence[end + 1..];
-        } else {
-            plain.push(*first);
-            rest = after_first;
-        }
-    }
-    plain
 }
 
 /// All of `bytes` as text. Its middle is cut if escaping makes it longer than `cap`.

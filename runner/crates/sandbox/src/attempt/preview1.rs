@@ -7,6 +7,7 @@ use wasmtime::{Caller, Engine, Error, Extern, InstancePre, Linker, Memory, Modul
 use wasmtime_wasi::I32Exit;
 use wasmtime_wasi::p1::wasi_snapshot_preview1::WasiSnapshotPreview1;
 use wasmtime_wasi::p1::{self, WasiP1Ctx};
+use wiggle::GuestMemory;
 
 use super::guest::GuestInstanceData;
 use super::random::{self, RandomGeneratorKind};
@@ -26,6 +27,8 @@ const COPY_BYTES_MAX: usize = 4 << 20;
 const SUCCESS: i32 = 0;
 /// The error code of all calls to sockets.
 const ERRNO_NOTSOCK: i32 = 57;
+/// The error code for a descriptor that is not open.
+const ERRNO_BADF: i32 = 8;
 
 pub(crate) type LinkedWasiProgram = InstancePre<GuestInstanceData>;
 
@@ -124,8 +127,20 @@ fn override_sockets(linker: &mut Linker<GuestInstanceData>) -> wasmtime::Result<
         "sock_send",
         |_: i32, _: i32, _: i32, _: i32, _: i32| ERRNO_NOTSOCK,
     )?;
-    linker.func_wrap(WASI, "sock_shutdown", |_: i32, _: i32| ERRNO_NOTSOCK)?;
+    linker.func_wrap_async(WASI, "sock_shutdown", |caller, (fd, _): (i32, i32)| {
+        Box::new(socket_errno(caller, fd))
+    })?;
     Ok(())
+}
+
+async fn socket_errno(mut caller: Caller<'_, GuestInstanceData>, fd: i32) -> i32 {
+    let context: &mut WasiP1Ctx = &mut caller.data_mut().wasi;
+    let mut no_memory = GuestMemory::Unshared(&mut []);
+
+    match context.fd_fdstat_get(&mut no_memory, fd.into()).await {
+        Ok(_) => ERRNO_NOTSOCK,
+        Err(_) => ERRNO_BADF,
+    }
 }
 
 /// Links a program.

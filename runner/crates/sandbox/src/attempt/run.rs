@@ -24,6 +24,7 @@ use super::bindings::hourhand::job::types::Job;
 use super::checkpoint::{self, CANCEL_GRACE};
 use super::classify::{self, GuestCallEnd};
 use super::command::WasiCommandIo;
+use super::exceeded_limit::AttemptLimitUse;
 use super::guest::{AttemptLimiters, GuestInstanceData};
 use super::log::JobLog;
 use super::stop::{AttemptStopReason, StopSignal};
@@ -324,6 +325,15 @@ fn build_report(
         || (stop.reason() == Some(AttemptStopReason::Cancel) && !is_completed)
     {
         outcome = SandboxOutcome::Cancelled;
+    }
+
+    // A webhook has no handler that could ignore a limit, and its response decides about a retry.
+    if state.capabilities.grants().webhook.is_none() {
+        let used = AttemptLimitUse {
+            refusal: state.capabilities.last_limit_refusal(),
+            requests: state.capabilities.http.request_count(),
+        };
+        outcome = used.apply_policy(outcome, limits.on_limit, &state.log);
     }
 
     let effects = match outcome {

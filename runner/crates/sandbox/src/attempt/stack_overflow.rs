@@ -10,7 +10,7 @@ use hourhand_util::units::exact_size;
 use wasmtime::{Trap, WasmBacktrace};
 
 use super::error_cause::cause_beginning_with;
-use crate::limits::engine::STACK_BYTES;
+use crate::limits::engine::{BACKTRACE_FRAMES_MAX, STACK_BYTES};
 
 /// A function that appears this many times among the innermost frames counts as recursive.
 const FRAMES_RECURSIVE: usize = 4;
@@ -51,8 +51,13 @@ pub(super) fn message(error: &wasmtime::Error) -> Option<String> {
 fn recursed_below_zero(error: &wasmtime::Error) -> bool {
     let address =
         cause_beginning_with(error, FAULT_PREFIX).and_then(|text| parse_fault_address(&text));
-    address.is_some_and(|address| address >= BELOW_ZERO)
-        && error.downcast_ref().is_some_and(is_recursive)
+    let Some(trace) = error.downcast_ref::<WasmBacktrace>() else {
+        return false;
+    };
+
+    // `memory.fill` and `memory.copy`, which initialise local arrays, fail without an address.
+    let is_deep = trace.frames().len() >= BACKTRACE_FRAMES_MAX;
+    address.map_or(is_deep, |address| address >= BELOW_ZERO) && is_recursive(trace)
 }
 
 fn is_recursive(trace: &WasmBacktrace) -> bool {

@@ -156,6 +156,17 @@ impl GuestHttpState {
     pub(crate) fn last_denial(&self) -> Option<String> {
         self.hooks.requests.as_ref()?.job.last_denial()
     }
+
+    /// The message of the last request that exceeded a limit on counts or bytes.
+    pub(crate) fn last_limit_refusal(&self) -> Option<String> {
+        self.hooks.requests.as_ref()?.job.last_limit_refusal()
+    }
+
+    /// The requests that the attempt has begun within its limit.
+    pub(crate) fn request_count(&self) -> u32 {
+        let requests = self.hooks.requests.as_ref();
+        requests.map_or(0, |requests| requests.job.request_count())
+    }
 }
 
 impl WasiHttpSendHooks {

@@ -4,6 +4,7 @@
 
 pub(crate) mod grant;
 mod host;
+pub(super) mod local_times;
 pub(crate) mod log;
 
 pub(crate) use host::{StatementError, dialect, link, run_statement};

@@ -19,6 +19,8 @@ use crate::{BACKGROUND_RUNS_MAX, SandboxConfig, SandboxSetupError};
 /// Stack of a guest, in bytes. Deeper recursion ends as [`Trap::StackOverflow`]. Released versions had half of it, and
 /// the checks before returns make a frame up to two thirds larger.
 pub(crate) const STACK_BYTES: usize = 1 << 20;
+/// The innermost calls that the backtrace of a trap has.
+pub(crate) const BACKTRACE_FRAMES_MAX: usize = 64;
 /// Stack of a guest and of the host functions that it calls, in bytes.
 const FIBER_BYTES: usize = STACK_BYTES + (1_536 << 10);
 /// The written memory that a slot may keep between two jobs, in bytes. wasmtime unmaps all pages above the last kept one,
@@ -185,7 +187,7 @@ fn code_config(settings: CodegenSettings) -> Config {
         // With many modules, registering unwind information costs more than it saves.
         .native_unwind_info(false)
         .wasm_backtrace_details(WasmBacktraceDetails::Disable)
-        .wasm_backtrace_max_frames(NonZeroUsize::new(64))
+        .wasm_backtrace_max_frames(NonZeroUsize::new(BACKTRACE_FRAMES_MAX))
         .shared_memory(false)
         .wasm_memory64(false)
         // Building without a garbage collector is not enough to refuse modules that need one.

@@ -139,7 +139,7 @@ impl JobMemoryLimiter {
                 exact_size(cap)
             );
         }
-        exact_size(self.limit)
+        format!("{} (`memory` in the manifest)", exact_size(self.limit))
     }
 
     /// Whether a growth was denied. Later failures then count as out of memory.

@@ -211,7 +211,7 @@ fn refuse_foreign_imports(info: &WasmModuleInfo) -> Result<(), ModuleLoadError> 
             "it was built for JavaScript (wasm-bindgen, wasm32-unknown-unknown)",
             &format!(
                 "{HOW_TO_BUILD}, and without the features of dependencies that need a browser (chrono's \
-                 wasmbind, getrandom's js)"
+                 wasmbind, getrandom's js). Replace reqwest with ctx.http()"
             ),
         );
     }

@@ -36,6 +36,8 @@ pub struct HandlerMetadata {
     pub keep_results: bool,
     /// Its jobs are runs, which consist of steps.
     pub steps: bool,
+    /// Its SDK knows the column type [`hourhand_sql::LOCAL_DATETIME`].
+    pub checks_local_times: bool,
     /// The schedule of this kind: a cron expression and its time zone.
     pub cron: Option<(String, Option<String>)>,
     /// The memory and grants that the handler requests.
@@ -92,6 +94,8 @@ struct RawHandlerMetadata {
     keep_results: bool,
     #[serde(default)]
     steps: bool,
+    #[serde(default)]
+    checks_local_times: bool,
     memory_bytes: Option<u64>,
     http: Option<Vec<String>>,
     env: Option<Vec<String>>,
@@ -209,6 +213,7 @@ fn validate_handler(unchecked: RawHandlerMetadata) -> Result<HandlerMetadata, St
         backoff,
         keep_results: unchecked.keep_results,
         steps: unchecked.steps,
+        checks_local_times: unchecked.checks_local_times,
         requested,
         early_env: unchecked.early_env,
     })

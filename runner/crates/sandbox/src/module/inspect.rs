@@ -39,6 +39,8 @@ pub struct ModuleInspection {
     pub compilation: Option<CompilationInfo>,
     /// Why a runner does not load it.
     pub refusal: Option<ModuleLoadError>,
+    /// See [`HandlerModule::warnings`].
+    pub warnings: Vec<&'static str>,
 }
 
 /// The metadata of the handlers in a module, without compiling it.
@@ -95,6 +97,7 @@ pub fn inspect(
         memory_bytes_initial: None,
         compilation: None,
         refusal: None,
+        warnings: Vec::new(),
     };
 
     match format {
@@ -124,7 +127,10 @@ pub fn inspect(
     inspection.producers = info.producers;
 
     match try_load(name, bytes, memory_bytes_max, cache_dir) {
-        Ok(module) => inspection.compilation = Some(module.compilation().clone()),
+        Ok(module) => {
+            inspection.compilation = Some(module.compilation().clone());
+            inspection.warnings = module.warnings().to_vec();
+        }
         Err(refusal) => inspection.refusal = Some(refusal),
     }
     inspection

@@ -16,7 +16,7 @@ use super::hash::sha256_of;
 use super::image::IMAGE_IMPORT;
 use super::module_info::{self, WasmModuleInfo};
 use super::script::SqlScript;
-use super::{check, file_type, size_limits};
+use super::{check, file_type, size_limits, unsupported, warnings};
 use crate::attempt::bindings::InterpreterPre;
 use crate::attempt::direct::CoreModuleHandler;
 use crate::attempt::guest::GuestInstanceData;
@@ -99,6 +99,7 @@ struct LoadedModuleData {
     _code: Option<Arc<CompiledCode>>,
     name: String,
     declared: Vec<HandlerMetadata>,
+    warnings: Vec<&'static str>,
     sha256: String,
     compilation: CompilationInfo,
     memory_needed: AtomicU64,
@@ -143,6 +144,7 @@ impl HandlerModule {
             _code: None,
             name: name.to_owned(),
             declared: Vec::new(),
+            warnings: Vec::new(),
             sha256: sha256_of(bytes),
             compilation: CompilationInfo {
                 compile_ms: Some(0),
@@ -175,6 +177,11 @@ impl HandlerModule {
     /// The metadata of its handlers; may be empty.
     pub fn declared(&self) -> &[HandlerMetadata] {
         &self.0.declared
+    }
+
+    /// Why it may not work as its author meant, each with the remedy.
+    pub fn warnings(&self) -> &[&'static str] {
+        &self.0.warnings
     }
 
     /// The hash of the file's bytes: 64 hex digits.
@@ -275,8 +282,12 @@ impl ModuleLoader {
         let declared = info.declared.clone()?;
 
         let sha256 = sha256_of(bytes);
-        let linkable = self.code.for_module(bytes, &info, role, &sha256)?;
-        let entry = self.link(&linkable, role)?;
+        let explain = |error| unsupported::explain(error, &info);
+        let linkable = self
+            .code
+            .for_module(bytes, &info, role, &sha256)
+            .map_err(explain)?;
+        let entry = self.link(&linkable, role).map_err(explain)?;
 
         let imports_http = info
             .imports
@@ -287,6 +298,7 @@ impl ModuleLoader {
             _code: Some(linkable.code),
             name: name.to_owned(),
             declared,
+            warnings: warnings::of_module(&info),
             sha256,
             compilation: linkable.compilation,
             memory_needed: info.memory_bytes_initial.into(),

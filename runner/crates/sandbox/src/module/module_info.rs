@@ -4,6 +4,7 @@ use hourhand_util::units::exact_size;
 use wasmparser::{Encoding, KnownCustom, Parser, Payload, TypeRef};
 
 use super::handler_metadata;
+use super::warnings::ToolchainTraces;
 use crate::{HandlerMetadata, ModuleLoadError};
 
 /// The custom section with the metadata of the handlers.
@@ -56,6 +57,7 @@ pub(crate) struct WasmModuleInfo {
     pub(crate) declared: Result<Vec<HandlerMetadata>, ModuleLoadError>,
     /// Language and tools with their versions, for messages.
     pub(crate) producers: Vec<String>,
+    pub(crate) traces: ToolchainTraces,
 }
 
 impl WasmModuleInfo {
@@ -71,6 +73,7 @@ impl WasmModuleInfo {
             memory_bytes_initial: 0,
             declared: Ok(Vec::new()),
             producers: Vec::new(),
+            traces: ToolchainTraces::default(),
         }
     }
 }
@@ -152,11 +155,14 @@ fn read_section(
                 record_memory(info, memory.map_err(malformed)?);
             }
         }
-        Payload::ExportSection(exports) if is_top_level => {
+        Payload::ExportSection(exports) => {
             for export in exports {
                 let name = export.map_err(malformed)?.name;
-                count_name(info, name.len())?;
-                info.exports.push(name.to_owned());
+                info.traces.record_export(name);
+                if is_top_level {
+                    count_name(info, name.len())?;
+                    info.exports.push(name.to_owned());
+                }
             }
         }
         Payload::ComponentImportSection(imports) if is_top_level => {

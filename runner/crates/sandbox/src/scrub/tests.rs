@@ -247,3 +247,12 @@ fn many_values_and_repetitive_ones_take_linear_time() {
 fn a_handler_without_secrets_and_pointers_has_no_scrubber() {
     assert!(!SecretScrubber::new(&[&Grants::default()]).is_active());
 }
+
+#[test]
+fn a_colour_inside_a_secret_does_not_hide_it_in_an_error() {
+    let scrub = SecretScrubber::for_test(&[("k", KEY)], &[]);
+    let (start, end) = KEY.split_at(10);
+
+    let coloured = format!("rejected {start}\u{1b}[1;31m{end}\u{1b}[0m");
+    assert_eq!(message(&scrub, &coloured), "rejected (secret k)");
+}

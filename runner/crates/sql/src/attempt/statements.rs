@@ -19,8 +19,8 @@ use crate::transaction::AttemptTransaction;
 use crate::verdict::StatementError;
 use crate::{
     DatabaseAccess, DatabaseAttemptVerdict, DatabaseGrant, DbError, IsolationLevel, NoticeLevel,
-    ResultSet, SqlCallError, SqlDialect, SqlDriverError, SqlExecutor, Statement, StatementLimits,
-    mysql,
+    ResultSet, SqlCallError, SqlDialect, SqlDriverError, SqlExecutor, SqlValue, Statement,
+    StatementLimits,
 };
 
 /// How often a statement with a transaction of its own is tried, if it has surely changed nothing.
@@ -185,7 +185,7 @@ impl DatabaseAttempt {
         state.is_one_statement = file.len() == 1;
 
         let loses_count = |pair: &[Statement<'_>]| {
-            pair[0].parameters.iter().any(mysql::is_rfc3339_text)
+            pair[0].parameters.iter().any(SqlValue::is_instant)
                 && pair[1].has_word(dialect, "row_count")
         };
         if state.counts_only_changed_rows

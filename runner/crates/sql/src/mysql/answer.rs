@@ -38,7 +38,10 @@ impl MysqlConnection {
 
         self.session.survives_reset |=
             matches!(kind, MysqlStatementKind::Other | MysqlStatementKind::Use);
-        if Statement::new(query.text).has_word(SqlDialect::Mysql, "time_zone @@time_zone execute") {
+        let statement = Statement::new(query.text);
+        let may_change_zone =
+            statement.has_word(SqlDialect::Mysql, "time_zone @@time_zone execute");
+        if may_change_zone {
             self.session.is_in_utc = false;
         }
 
@@ -80,7 +83,11 @@ impl MysqlConnection {
         }
 
         self.remember_warnings(query.parameters);
+        if may_change_zone && statement.starts_with(SqlDialect::Mysql, "set") {
+            self.record_chosen_zone().await?;
+        }
         if !rows.values.is_empty() {
+            self.mark_local_times(&mut rows);
             self.timestamps_to_utc(&mut rows).await?;
             self.detect_json_columns(&mut rows, &columns).await?;
         }

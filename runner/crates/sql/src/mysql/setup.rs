@@ -5,6 +5,7 @@ use mysql_async::Conn;
 
 use super::errors::{DUPLICATE_ENTRY, classify_receipt_error, classify_setup_error};
 use super::state::RowCountMode;
+use super::times::names_utc;
 use super::{
     MysqlConnection, PACKET_BYTES_MAX, init_connect, insert_receipt_sql, login, query_strings,
 };
@@ -136,6 +137,7 @@ impl MysqlConnection {
 
         let zone = &self.server_info.zone;
         self.session.is_in_utc = zone == "+00:00";
+        self.session.is_outside_utc = !names_utc(zone);
         let initial = &self.server_info.initial_settings;
         // This is a single statement, because ProxySQL tracks the settings of no further one.
         let text = format!(

@@ -9,7 +9,7 @@ use super::state::{ConnectionHealth, MysqlTransactionMode};
 use super::statement_kind::{MysqlStatementKind, calls_function};
 use super::{MysqlConnection, query_strings, values};
 use crate::driver::DriverQuery;
-use crate::{ResultSet, SqlDriverError, SqlValue};
+use crate::{LOCAL_DATETIME, NoticeLevel, ResultSet, SqlDriverError, SqlValue};
 
 /// The most such parameters in a statement that is repeated. It is repeated at most twice for each.
 const TIMES_MAX: usize = 10;
@@ -23,6 +23,8 @@ const CODES_QUOTING_VALUE: [&str; 3] = ["1292", "1411", "1525"];
 const CODES_OF_ALTERED_VALUE: [&str; 2] = ["1264", "1265"];
 /// Functions that answer differently in a repetition.
 const UNREPEATABLE_FUNCTIONS: [&str; 3] = ["row_count", "found_rows", "str_to_date"];
+const REPEATED_HOUR_WARNING: &str = "a time lies in the hour that the session's zone repeats at the end of summer time, and \
+    the server takes it for the other one: to keep them apart, use TIMESTAMP columns with time_zone = \"UTC\"";
 
 /// A parameter that may be used as a time.
 struct TimestampParameter<'a> {
@@ -63,8 +65,12 @@ fn timestamp_parameter(index: usize, value: &SqlValue) -> Option<TimestampParame
     values::rfc3339_to_utc(text).map(|utc| TimestampParameter { index, text, utc })
 }
 
-pub(crate) fn is_rfc3339_text(value: &SqlValue) -> bool {
-    timestamp_parameter(0, value).is_some()
+/// Whether this value of `time_zone` is UTC.
+pub(super) fn names_utc(zone: &str) -> bool {
+    let name = zone.strip_prefix("Etc/").unwrap_or(zone);
+    ["+00:00", "-00:00", "UTC", "GMT"]
+        .iter()
+        .any(|utc| name.eq_ignore_ascii_case(utc))
 }
 
 fn dropped_offset_error(reason: &str) -> SqlDriverError {
@@ -163,6 +169,52 @@ impl MysqlConnection {
             results.extend(query_strings(self.conn()?, &select).await?);
         }
         Ok(results)
+    }
+
+    /// Converts a parameter to the session's zone. Warns if the server takes the result for another instant.
+    async fn parameter_in_session_zone(&mut self, utc: String) -> Result<String, SqlDriverError> {
+        if self.session.is_in_utc {
+            return Ok(utc);
+        }
+
+        let local = self
+            .convert_zone(&[&utc], UtcConversionDirection::FromUtc)
+            .await?
+            .pop();
+        let Some(local) = local else {
+            return Ok(utc);
+        };
+
+        let read_back = self
+            .convert_zone(&[&local], UtcConversionDirection::ToUtc)
+            .await?
+            .pop();
+        if read_back.is_some_and(|time| time.get(..SECONDS_END) != utc.get(..SECONDS_END)) {
+            self.options
+                .notice_log
+                .log(NoticeLevel::Warning, REPEATED_HOUR_WARNING, &[]);
+        }
+        Ok(local)
+    }
+
+    /// Call it after a handler's statement that has set the time zone.
+    pub(super) async fn record_chosen_zone(&mut self) -> Result<(), SqlDriverError> {
+        let select = "select if(@@time_zone = 'SYSTEM', @@system_time_zone, @@time_zone)";
+        self.log_warnings("").await?;
+        let zone = query_strings(self.conn()?, select).await?.pop();
+
+        self.session.is_outside_utc = zone.is_some_and(|zone| !names_utc(&zone));
+        self.session.clobbered_function = Some("found_rows");
+        Ok(())
+    }
+
+    /// Marks the `DATETIME` columns of a session outside UTC, so that no handler takes their values for UTC.
+    pub(super) fn mark_local_times(&self, rows: &mut ResultSet) {
+        for (_, type_name) in &mut rows.columns {
+            if self.session.is_outside_utc && type_name == "datetime" {
+                LOCAL_DATETIME.clone_into(type_name);
+            }
+        }
     }
 
     /// Converts the values of `TIMESTAMP` columns, which arrive in the session's zone.
@@ -268,14 +320,7 @@ impl MysqlConnection {
             }
 
             for (_, time) in blamed {
-                let local = if self.session.is_in_utc {
-                    None
-                } else {
-                    self.convert_zone(&[&time.utc], UtcConversionDirection::FromUtc)
-                        .await?
-                        .pop()
-                };
-                parameters[time.index] = local.unwrap_or(time.utc).into();
+                parameters[time.index] = self.parameter_in_session_zone(time.utc).await?.into();
             }
         }
     }

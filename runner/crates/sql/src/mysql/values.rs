@@ -32,7 +32,7 @@ pub(super) fn encode(value: &SqlValue) -> Result<MysqlValue, SqlDriverError> {
 }
 
 /// Converts an RFC 3339 timestamp to UTC, in MySQL's format.
-pub(super) fn rfc3339_to_utc(text: &str) -> Option<String> {
+pub(crate) fn rfc3339_to_utc(text: &str) -> Option<String> {
     const TEXT_BYTES_LIMIT: usize = 40;
 
     let (year, rest) = text.split_at_checked("2026".len())?;

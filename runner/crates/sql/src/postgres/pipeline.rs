@@ -228,7 +228,7 @@ impl PostgresPipelineClient {
     pub(super) fn new(wire: PostgresMessageStream) -> Self {
         Self {
             wire,
-            prepared: PreparedStatementCache::default(),
+            prepared: PreparedStatementCache::new(),
             notice_log: ServerNoticeLog::default(),
             status: TransactionStatus::Idle,
             pending_replies: 0,

@@ -1,5 +1,6 @@
 //! The named statements of a connection without a pooler. They save the server parsing and planning.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,13 +18,14 @@ pub(super) const TABLE_STATEMENT_LIFETIME: Duration = Duration::from_secs(1);
 const STATEMENTS_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 8 << 10;
 
-#[derive(Default)]
 pub(super) struct PreparedStatementCache {
     pub(super) is_allowed: bool,
     /// When the server's statements were last dropped. `None` if they may differ from `known`, which is then not used.
     valid_since: Option<Monotonic>,
     /// Most texts differ in length, so a search is faster than a hash of the text.
     known: Vec<CachedPreparedStatement>,
+    /// Begins at a random number, because an undetected pooler can give two connections one session of the server. With
+    /// equal names, each would run the other's statements.
     name_counter: u64,
 }
 
@@ -46,6 +48,15 @@ pub(super) enum PreparedStatementName {
 }
 
 impl PreparedStatementCache {
+    pub(super) fn new() -> Self {
+        Self {
+            is_allowed: false,
+            valid_since: None,
+            known: Vec::new(),
+            name_counter: RandomState::new().hash_one(()),
+        }
+    }
+
     pub(super) fn is_in_use(&self) -> bool {
         self.valid_since.is_some()
     }
@@ -109,9 +120,9 @@ impl PreparedStatementCache {
             {
                 PreparedStatementName::Cached(Arc::clone(&known.name))
             }
-            None if self.known.len() < STATEMENTS_MAX => {
-                self.name_counter += 1;
-                PreparedStatementName::New(format!("hourhand {}", self.name_counter).into())
+            None if self.known.len() < STATEMENTS_MAX && !has_relative_time(text) => {
+                self.name_counter = self.name_counter.wrapping_add(1);
+                PreparedStatementName::New(format!("hourhand {:x}", self.name_counter).into())
             }
             _ => PreparedStatementName::Unnamed,
         }
@@ -122,6 +133,14 @@ impl PreparedStatementCache {
         self.known.retain(|known| known.text != statement.text);
         self.known.push(statement);
     }
+}
+
+/// Whether a statement has a literal such as `'now'`, which the server evaluates only once, when it parses the statement.
+fn has_relative_time(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    ["'now", "'today", "'tomorrow", "'yesterday"]
+        .iter()
+        .any(|start| text.contains(start))
 }
 
 #[cfg(test)]
@@ -135,7 +154,7 @@ mod tests {
     fn cache_with_commit_and_read(now: Monotonic) -> PreparedStatementCache {
         let mut cache = PreparedStatementCache {
             is_allowed: true,
-            ..PreparedStatementCache::default()
+            ..PreparedStatementCache::new()
         };
         assert!(cache.renew_if_due(now));
 
@@ -173,7 +192,8 @@ mod tests {
 
         let later = start + TABLE_STATEMENT_LIFETIME;
         assert!(!cache.renew_if_due(later));
-        assert_eq!(cache.remove_expired(later), ["hourhand 2".into()]);
+        let name = Arc::clone(&cache.known[1].name);
+        assert_eq!(cache.remove_expired(later), [name]);
         assert!(!is_reused(&mut cache, READ));
         assert!(is_reused(&mut cache, "commit"));
     }
@@ -185,5 +205,23 @@ mod tests {
 
         assert!(cache.renew_if_due(start + Duration::from_secs(60)));
         assert!(!is_reused(&mut cache, "commit"));
+    }
+
+    #[test]
+    fn two_connections_share_no_name() {
+        let one = cache_with_commit_and_read(monotonic());
+        let other = cache_with_commit_and_read(monotonic());
+
+        for statement in &one.known {
+            assert!(other.known.iter().all(|known| known.name != statement.name));
+        }
+    }
+
+    #[test]
+    fn a_statement_with_a_relative_time_is_parsed_each_time() {
+        let mut cache = cache_with_commit_and_read(monotonic());
+        let name = cache.choose_name("update orders set at = 'NOW'", &[], &[]);
+
+        assert!(matches!(name, PreparedStatementName::Unnamed));
     }
 }

@@ -31,6 +31,8 @@ const EPOCH_SECONDS: Range<f64> = 1e8..1e10;
 const JULIAN_DAYS: Range<f64> = 2_441_700.0..2_556_300.0;
 /// A value in the form that SQLite's `datetime` returns.
 const DATETIME_RESULT: &str = "1970-01-01 00:00:00";
+const MIXED_COLUMN_ADVICE: &str = "at least some of its values can't be ordered with it. Pass the time in the column's form. If the \
+    column has both numbers and text, convert its values to one form, or choose the rows with typeof(COLUMN)";
 
 /// The form of a parameter.
 #[derive(Debug, Clone, Copy)]
@@ -112,11 +114,23 @@ pub(super) fn add_time_collations<'a>(
             continue;
         }
 
+        let orders_all_values =
+            operator == ColumnOperator::Order && !statement.has_word(SqlDialect::Sqlite, "typeof");
         let sample = samples
             .entry(column)
             .or_insert_with(|| sample::column_values(connection, &tokenized.tokens, column));
         let decision = match sample {
-            Some(values) => decide_collation(form, values, is_time_of_job),
+            Some(tables) => match decide_collation(form, &tables.concat(), is_time_of_job) {
+                refusal @ CollationDecision::Refuse(_) => refusal,
+                _ if orders_all_values
+                    && tables
+                        .iter()
+                        .all(|table| has_incomparable_time(form, table)) =>
+                {
+                    CollationDecision::Refuse(MIXED_COLUMN_ADVICE)
+                }
+                decision => decision,
+            },
             None if matches!(form, TimeParameterFormat::Time(_)) => CollationDecision::Collate,
             None => CollationDecision::Keep,
         };
@@ -125,7 +139,7 @@ pub(super) fn add_time_collations<'a>(
             (CollationDecision::Refuse(advice), _) => {
                 return Err(format_mismatch_error(column, advice));
             }
-            (CollationDecision::Collate, ColumnOperator::Comparison) => {
+            (CollationDecision::Collate, ColumnOperator::Order | ColumnOperator::Equality) => {
                 collated_ends.insert(range.end);
             }
             (CollationDecision::Collate, ColumnOperator::In { column_end }) => {
@@ -211,8 +225,8 @@ fn decide_collation(
     let has_only_time_text = !sample.is_empty() && sample.iter().all(is_time_text);
 
     // A search may compare any text with an id.
-    let may_be_time = |number: &f64| *number >= EPOCH_SECONDS.start || JULIAN_DAYS.contains(number);
-    let has_numeric_times = has_only_numbers && (is_time_of_job || numbers.iter().any(may_be_time));
+    let has_numeric_times =
+        has_only_numbers && (is_time_of_job || numbers.iter().copied().any(may_be_time));
     let has_seconds = !sample.is_empty() && sample.iter().all(is_in_seconds);
 
     match form {
@@ -242,6 +256,21 @@ fn decide_collation(
     }
 }
 
+/// Whether a sample has a time that SQLite orders before or after this parameter, whatever their values are.
+fn has_incomparable_time(form: TimeParameterFormat<'_>, sample: &[SqliteValue]) -> bool {
+    sample.iter().any(|stored| match form {
+        TimeParameterFormat::Time(_) | TimeParameterFormat::Date => {
+            to_number_or_digits(stored).is_some_and(may_be_time)
+        }
+        TimeParameterFormat::Milliseconds => is_time_text(stored) || is_in_seconds(stored),
+        TimeParameterFormat::List => false,
+    })
+}
+
+fn may_be_time(number: f64) -> bool {
+    number >= EPOCH_SECONDS.start || JULIAN_DAYS.contains(&number)
+}
+
 fn sorts_with(stored: &SqliteValue, parameter: &TimestampText<'_>) -> bool {
     match stored {
         SqliteValue::Text(text) => {
@@ -259,12 +288,16 @@ fn to_number(stored: &SqliteValue) -> Option<f64> {
     }
 }
 
-fn is_in_seconds(stored: &SqliteValue) -> bool {
-    let number = match stored {
-        SqliteValue::Text(text) => text.parse().ok(),
+/// Like [`to_number`], also for a number that a column of text has stored as its digits.
+fn to_number_or_digits(stored: &SqliteValue) -> Option<f64> {
+    match stored {
+        SqliteValue::Text(text) => text.parse().ok().filter(|number: &f64| number.is_finite()),
         other => to_number(other),
-    };
-    number.is_some_and(|number| EPOCH_SECONDS.contains(&number))
+    }
+}
+
+fn is_in_seconds(stored: &SqliteValue) -> bool {
+    to_number_or_digits(stored).is_some_and(|number| EPOCH_SECONDS.contains(&number))
 }
 
 fn is_time_text(stored: &SqliteValue) -> bool {

@@ -17,7 +17,7 @@ use hourhand_util::terminal::escaped;
 use crate::context::CommandContext;
 use crate::jobs::listing;
 use crate::jobs::outage::StoreOutageTracker;
-use crate::print::output::StdoutPrinter;
+use crate::print::output::{StdoutPrinter, escape_line};
 
 /// The pause between two reads.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -163,7 +163,7 @@ impl JobLogPrinter {
             }
             if let Some(StepLogText { number, step, .. }) = step_log {
                 let title = match step {
-                    Some(step) => step.title(),
+                    Some(step) => escape_line(&step.title()),
                     None => format!("after step {}", number - 1),
                 };
                 out.line(&format!("== {title}, attempt {} ==", log.attempt));

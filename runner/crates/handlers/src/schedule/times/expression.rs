@@ -3,6 +3,8 @@
 //! Plain cron, with or without seconds, is stored as it is. Other forms become plain cron, which earlier versions read too.
 //! Only a year and `L-3` have no such form. Translating a stored form changes nothing.
 
+use hourhand_util::units::parse_duration_ms;
+
 use super::pattern::CronPattern;
 use super::zones;
 
@@ -155,10 +157,14 @@ pub(super) fn translate(text: &str) -> Result<String, String> {
     }
 
     let first_word = text.split_whitespace().next();
-    if first_word.is_some_and(|word| word.eq_ignore_ascii_case("every")) {
+    let is_meant_as_interval = first_word.is_some_and(|word| word.eq_ignore_ascii_case("every"))
+        || text.starts_with("PT")
+        || text.ends_with(char::is_alphabetic) && parse_duration_ms(text).is_ok();
+    if is_meant_as_interval {
         return Err(format!(
-            "expected a number and a unit after every, as in \"every 30 minutes\", got {text:?}. For times of the clock, write \
-             cron: \"0 * * * *\" is every hour, \"50 * * * *\" every hour at minute 50, and \"2 4 * * *\" every day at 04:02"
+            "expected an interval in seconds, minutes, hours or days, as in \"every 30 minutes\" or \"every 15s\", got {text:?}. \
+             For times of the clock or the calendar, write cron: \"50 * * * *\" is every hour at minute 50, \"2 4 * * *\" every \
+             day at 04:02, and \"@weekly\" every Sunday"
         ));
     }
 
@@ -291,16 +297,45 @@ fn translate_fields(text: &str, words: &[&str]) -> Result<String, String> {
     })
 }
 
-/// The stored form of `5 seconds`, also after `every` or `@every`.
+/// The stored form of `5 seconds` or `5 min`, also after `every` or `@every`, and of `every 15s` and `every hour`.
 fn translate_interval(text: &str) -> Option<String> {
     let words: Vec<&str> = text.split_whitespace().take(4).collect();
-    let (["every" | "@every", count, unit] | [count, unit]) = words[..] else {
-        return None;
-    };
+    let is_every = |word: &str| word.eq_ignore_ascii_case("every") || word == "@every";
 
-    let is_unit =
-        ["second", "minute", "hour", "day"].contains(&unit.strip_suffix('s').unwrap_or(unit));
-    (is_unit && count.parse::<f64>().is_ok()).then(|| format!("@every {count}{}", &unit[..1]))
+    match words[..] {
+        [first, word] if is_every(first) => match unit_letter(word) {
+            // Other schedulers mean local midnight, and an interval counts in UTC.
+            Some('d') => None,
+            Some(letter) => Some(format!("@every 1{letter}")),
+            // In fugit, `1M` is a month.
+            None if word.contains('M') => None,
+            None => parse_duration_ms(word)
+                .is_ok()
+                .then(|| format!("@every {word}")),
+        },
+        [first, count, unit] if is_every(first) => counted_interval(count, unit),
+        [count, unit] => counted_interval(count, unit),
+        _ => None,
+    }
+}
+
+fn counted_interval(count: &str, unit: &str) -> Option<String> {
+    let letter = unit_letter(unit)?;
+    count
+        .parse::<f64>()
+        .is_ok()
+        .then(|| format!("@every {count}{letter}"))
+}
+
+fn unit_letter(word: &str) -> Option<char> {
+    let word = word.to_ascii_lowercase();
+    match word.strip_suffix('s').unwrap_or(&word) {
+        "second" | "sec" => Some('s'),
+        "minute" | "min" => Some('m'),
+        "hour" | "hr" => Some('h'),
+        "day" => Some('d'),
+        _ => None,
+    }
 }
 
 /// Whether a whole expression is followed by a word that is no field.

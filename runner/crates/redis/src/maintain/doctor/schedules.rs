@@ -93,7 +93,8 @@ impl DoctorRun<'_> {
             index_times.insert(name, items.next_score()?);
         }
 
-        let mut faults = BTreeMap::new();
+        // By name, because HSCAN may return an entry twice.
+        let mut schedules = BTreeMap::new();
         let mut cursor = Some(SCAN_START.to_owned());
         while let Some(from) = cursor {
             let cmd = scan_command("HSCAN", &hash_key, &from, SCHEDULES_PER_STEP);
@@ -101,19 +102,23 @@ impl DoctorRun<'_> {
             while !items.is_empty() {
                 let name = items.next_text()?;
                 let text = items.next_text()?;
-                let index_ms = index_times.remove(&name).flatten();
-
-                let fault = match Name::new(&name)
+                let schedule = Name::new(&name)
                     .ok()
-                    .and_then(|name| parse_schedule(name, &text))
-                {
-                    None => ScheduleFault::Unreadable,
-                    Some(schedule) if schedule.wake_ms == index_ms => continue,
-                    Some(schedule) => ScheduleFault::WrongIndexTime(schedule.wake_ms),
-                };
-                faults.insert(name, fault);
+                    .and_then(|name| parse_schedule(name, &text));
+                schedules.insert(name, schedule.map(|schedule| schedule.wake_ms));
             }
             cursor = next;
+        }
+
+        let mut faults = BTreeMap::new();
+        for (name, wake_time) in schedules {
+            let index_ms = index_times.remove(&name).flatten();
+            let fault = match wake_time {
+                None => ScheduleFault::Unreadable,
+                Some(wake_ms) if wake_ms == index_ms => continue,
+                Some(wake_ms) => ScheduleFault::WrongIndexTime(wake_ms),
+            };
+            faults.insert(name, fault);
         }
 
         // The remaining index entries have no schedule.

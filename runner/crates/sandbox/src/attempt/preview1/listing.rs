@@ -21,11 +21,12 @@ use wasmtime_wasi::filesystem::Descriptor;
 use wasmtime_wasi::p1::{WasiP1Ctx, wasi_snapshot_preview1 as wasi};
 use wiggle::GuestMemory;
 
-use super::{AlignedScratchMemory, SUCCESS, exported_memory, guest_slice, read_u32, write_u32};
+use super::{
+    AlignedScratchMemory, ERRNO_BADF, SUCCESS, exported_memory, guest_slice, read_u32, write_u32,
+};
 use crate::attempt::guest::GuestInstanceData;
 
-// Error codes of preview 1.
-const ERRNO_BADF: i32 = 8;
+/// The error code of preview 1 for a failed read.
 const ERRNO_IO: i32 = 29;
 
 /// The entries of a directory, in the format of preview 1.

@@ -157,7 +157,7 @@ async fn start_request(
     let http = &mut guest.capabilities.http;
     if http.concurrent.open_count() >= max as usize {
         return Ok(Err(Fault::Limit(format!(
-            "an attempt may have at most {max} open requests"
+            "an attempt may have at most {max} open requests (`connections` in [allow.http_limits])"
         ))));
     }
 

@@ -48,6 +48,7 @@ pub(crate) struct AttemptHttpTracker {
     received_bytes: AtomicU64,
     connections: Arc<Semaphore>,
     last_denial: Mutex<Option<String>>,
+    last_limit_refusal: Mutex<Option<String>>,
 }
 
 /// The timeouts of a request.
@@ -85,6 +86,7 @@ impl AttemptHttpTracker {
             received_bytes: AtomicU64::new(0),
             connections,
             last_denial: Mutex::new(None),
+            last_limit_refusal: Mutex::new(None),
         }
     }
 
@@ -100,7 +102,21 @@ impl AttemptHttpTracker {
         self.last_denial.lock().clone()
     }
 
-    /// Logs why a request failed. A denial is also recorded, to explain a later failure of the job.
+    pub(super) fn last_limit_refusal(&self) -> Option<String> {
+        self.last_limit_refusal.lock().clone()
+    }
+
+    pub(super) fn request_count(&self) -> u32 {
+        self.requests.load(Relaxed)
+    }
+
+    pub(super) fn record_if_limit(&self, error: &HttpRequestError) {
+        if error.is_limit() {
+            *self.last_limit_refusal.lock() = Some(error.reason.clone());
+        }
+    }
+
+    /// Logs why a request failed. A denial or a limit is also recorded, to explain a later failure of the job.
     pub(super) fn log_failure(
         &self,
         method: &Method,
@@ -114,6 +130,7 @@ impl AttemptHttpTracker {
         let line = format!("http: {method} {destination}: {}", error.reason);
 
         self.log.add_line("WARN", &line);
+        self.record_if_limit(error);
         if error.is_denied {
             *self.last_denial.lock() = Some(line);
         }
@@ -207,7 +224,13 @@ impl AttemptHttpTracker {
         }
 
         let is_at_limit = self.requests.load(Relaxed) >= self.grant().requests_max;
-        (is_at_limit && refused >= LOGGED_REFUSALS_MAX).then(|| self.request_limit_error().code)
+        if !is_at_limit || refused < LOGGED_REFUSALS_MAX {
+            return None;
+        }
+
+        let error = self.request_limit_error();
+        self.record_if_limit(&error);
+        Some(error.code)
     }
 
     /// The denial for a target that is not allowed. It names the missing line of the manifest.
@@ -275,8 +298,8 @@ impl AttemptHttpTracker {
             _ => {
                 let max = self.grant().connections_max.max(1);
                 let reason = format!(
-                    "an attempt may have at most {max} connections, and none was closed in time: read \
-                     each response to its end, or drop it"
+                    "an attempt may have at most {max} connections (`connections` in [allow.http_limits]), and none was closed \
+                     in time: read each response to its end, or drop it"
                 );
                 Err(HttpRequestError::new(
                     Error::ConnectionLimitReached,

@@ -48,6 +48,16 @@ impl HttpRequestError {
         }
     }
 
+    /// Whether the attempt has used up its requests or bytes. The code decides, because a journal keeps only that.
+    pub(super) fn is_limit(&self) -> bool {
+        matches!(
+            self.code,
+            Error::InternalError(_)
+                | Error::HttpRequestBodySize(_)
+                | Error::HttpResponseBodySize(_)
+        )
+    }
+
     /// The runner has lost contact with its store, so another runner may have reclaimed the job.
     pub(super) fn store_unreachable() -> Self {
         let reason = "the runner is out of touch with its store: requests of its jobs are stopped";
@@ -111,7 +121,10 @@ impl HttpRequestError {
     pub(super) fn from_body_error(error: &hyper::Error) -> Self {
         Self::new(
             Error::HttpResponseIncomplete,
-            &format!("the response is incomplete: {}", message_with_cause(error)),
+            &format!(
+                "the response ends in the middle: {}",
+                message_with_cause(error)
+            ),
         )
     }
 }

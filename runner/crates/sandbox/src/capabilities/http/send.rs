@@ -122,7 +122,10 @@ impl ResponseBody {
             ResponseBodySource::Memory(_, end) => {
                 return match std::mem::replace(end, ResponseBodyEnding::Complete) {
                     ResponseBodyEnding::Complete => Ok(None),
-                    ResponseBodyEnding::Failed(failure) => Err(failure),
+                    ResponseBodyEnding::Failed(failure) => {
+                        self.reporter.job.record_if_limit(&failure);
+                        Err(failure)
+                    }
                     ResponseBodyEnding::Stalled => std::future::pending().await,
                 };
             }

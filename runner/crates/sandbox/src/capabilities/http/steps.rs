@@ -365,9 +365,9 @@ fn guest_fault(error: &HttpRequestError) -> Fault {
             "denied: the job's log says what its manifest lacks",
         ),
         Error::InternalError(Some(reason)) => (Fault::Limit, reason),
-        Error::ConnectionLimitReached => (Fault::Limit, "no connection was free in time"),
-        Error::HttpRequestBodySize(_) => (Fault::Limit, "too many bytes sent"),
-        Error::HttpResponseBodySize(_) => (Fault::Limit, "too many bytes received"),
+        Error::ConnectionLimitReached
+        | Error::HttpRequestBodySize(_)
+        | Error::HttpResponseBodySize(_) => (Fault::Limit, &error.reason),
         Error::ConnectionTimeout => (Fault::TimedOut, "no connection in time"),
         Error::ConnectionReadTimeout => (Fault::TimedOut, "the server does not answer in time"),
         Error::DnsError { .. } | Error::DestinationNotFound => {
@@ -388,11 +388,11 @@ fn guest_fault(error: &HttpRequestError) -> Fault {
             Fault::Invalid,
             "it cannot be sent as it is: the job's log says why",
         ),
-        Error::HttpResponseIncomplete => (Fault::Response, "the response ends in the middle"),
+        Error::HttpResponseIncomplete => (Fault::Response, &error.reason),
         Error::HttpResponseHeaderSectionSize(_) => {
             (Fault::Response, "the response's header fields are too many")
         }
-        Error::HttpProtocolError => (Fault::Response, "what came is no HTTP"),
+        Error::HttpProtocolError => (Fault::Response, &error.reason),
         _ => (Fault::Connection, &error.reason),
     };
     kind(message.to_owned())

@@ -319,7 +319,7 @@ impl ChildJobBuffer {
         let jobs_max = CHILDREN_MAX.min(grant.jobs_max as usize);
         if self.jobs.len() >= jobs_max {
             return Err(Refusal::Limit(format!(
-                "{manifest} lets an attempt enqueue at most {jobs_max} jobs"
+                "{manifest} lets an attempt enqueue at most {jobs_max} jobs (`jobs` in [allow.enqueue], up to {CHILDREN_MAX})"
             )));
         }
 

@@ -89,7 +89,14 @@ async fn run_for_guest(
     };
 
     let error = match run_statement(guest, &database, statement, OversizeResultPolicy::Fail).await {
-        Ok(rows) => return Ok(Ok(guest_rows(rows))),
+        Ok(mut rows) => {
+            let mut handlers = guest.module.declared().iter();
+            if !handlers.any(|handler| handler.checks_local_times) {
+                let local_times = &mut guest.capabilities.local_times;
+                local_times.unmark_and_warn(&parameters, &mut rows, &guest.log);
+            }
+            return Ok(Ok(guest_rows(rows)));
+        }
         Err(error) => error,
     };
 

@@ -350,7 +350,7 @@ impl HandlerStateBuffer {
         let check = |unit: &str, before: u64, after: u64, max: u64| {
             if after > before && after > max {
                 return Err(Refusal::Limit(format!(
-                    "the state {bucket} would have {after} {unit}, and may have at most {max}"
+                    "the state {bucket} would have {after} {unit}, and may have at most {max} (`{unit}` in [allow.state])"
                 )));
             }
             Ok(())

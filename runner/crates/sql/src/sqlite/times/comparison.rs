@@ -15,8 +15,10 @@ pub(super) struct ColumnReference<'a> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ColumnOperator {
-    /// `<`, `=`, `BETWEEN` and the like.
-    Comparison,
+    /// `<`, `>=`, `BETWEEN` and the like.
+    Order,
+    /// `=`, `<>`, `IS` and the like.
+    Equality,
     /// `IN` takes its collation from the column, whose name ends at this offset.
     In { column_end: usize },
     /// `SET column = value`.
@@ -36,7 +38,7 @@ pub(super) fn compared_column<'a>(
         let operator = if is_assignment {
             ColumnOperator::Assignment
         } else {
-            ColumnOperator::Comparison
+            comparison_operator(&before[left.len()..])
         };
         return Some((last_column(left)?, operator));
     }
@@ -46,8 +48,8 @@ pub(super) fn compared_column<'a>(
         .take_while(|token| token.is_any_of(OPERATORS))
         .count();
     if operator_count > 0 {
-        let right = &after[operator_count..];
-        return Some((first_column(right)?, ColumnOperator::Comparison));
+        let (operator, right) = after.split_at(operator_count);
+        return Some((first_column(right)?, comparison_operator(operator)));
     }
 
     if !operand.is_argument_of("in") {
@@ -57,6 +59,15 @@ pub(super) fn compared_column<'a>(
     let left = without_operators(left);
     let column_end = left.last()?.end();
     Some((last_column(left)?, ColumnOperator::In { column_end }))
+}
+
+fn comparison_operator(tokens: &[SqlToken<'_>]) -> ColumnOperator {
+    // `<>` has two of them.
+    let ordering = tokens.iter().filter(|token| token.is_any_of("< > between"));
+    match ordering.count() {
+        1 => ColumnOperator::Order,
+        _ => ColumnOperator::Equality,
+    }
 }
 
 /// Cuts `low AND` from `column BETWEEN low AND`.

@@ -14,20 +14,21 @@ const VALUES_MAX: usize = 16;
 /// The words after which a table is named.
 const BEFORE_TABLE: &str = "from update join into , . abort fail ignore replace rollback";
 
-/// Values of this column, from each table of the statement that has it. Empty if it has only `NULL`, and `None` if
-/// that is unknown.
+/// Values of this column, for each table of the statement that has it. A sample is empty if the column has only `NULL`.
+/// `None` if no table has a sample.
 pub(super) fn column_values(
     connection: &Connection,
     tokens: &[SqlToken<'_>],
     column: ColumnReference<'_>,
-) -> Option<Vec<SqliteValue>> {
+) -> Option<Vec<Vec<SqliteValue>>> {
     let in_tables = |qualifier| {
         let tables = possible_tables(tokens, qualifier);
-        let samples = tables
+        let samples: Vec<_> = tables
             .into_iter()
-            .filter_map(|table| sample_table(connection, table, column.name));
+            .filter_map(|table| sample_table(connection, table, column.name))
+            .collect();
 
-        samples.reduce(|one, other| [one, other].concat())
+        (!samples.is_empty()).then_some(samples)
     };
 
     // The qualifier may name a subquery, whose column comes from a table.

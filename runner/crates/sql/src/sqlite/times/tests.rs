@@ -172,3 +172,48 @@ fn a_form_that_no_collation_helps_is_refused() {
         assert!(refusal.contains(expected), "{condition}: {refusal}");
     }
 }
+
+#[test]
+fn one_value_in_another_form_refuses_an_order_but_not_a_search() {
+    let noon = SqlValue::Text("2026-03-01 12:00:00".into());
+    let noon_ms = SqlValue::Milliseconds(1_772_366_400_000);
+
+    for (change, condition, value, expected) in [
+        ("ms = ''", "ms < ?", &noon, None),
+        ("ms = plain", "? >= ms", &noon, None),
+        ("ms = plain", "ms between $1 and $1", &noon, None),
+        ("ms = plain", "ms < ?", &noon_ms, None),
+        ("iso = unixepoch(plain)", "iso < ?", &noon, None),
+        ("ms = ''", "ms < ?", &noon_ms, Some(1)),
+        ("plain = 0", "plain > ?", &noon, Some(1)),
+        ("iso = 'infinity'", "iso > ?", &noon, Some(2)),
+        ("ms = plain", "ms = ?", &noon, Some(1)),
+        ("ms = plain", "ms <> ?", &noon, Some(2)),
+        (
+            "ms = plain",
+            "typeof(ms) = 'text' and ms <= ?",
+            &noon,
+            Some(1),
+        ),
+    ] {
+        let connection = database();
+        connection
+            .execute_batch(&format!("update t set {change} where rowid = 2"))
+            .unwrap();
+
+        let count = count(&connection, condition, value);
+        assert_eq!(count.ok(), expected, "{condition} after {change}");
+    }
+}
+
+#[test]
+fn numbers_in_a_column_of_the_same_name_in_another_table_refuse_nothing() {
+    let connection = database();
+    connection
+        .execute_batch("create table other as select ms as plain from t")
+        .unwrap();
+
+    let condition = "plain < ? and exists (select 1 from other)";
+    let noon = SqlValue::Text("2026-03-01 12:00:00".into());
+    assert_eq!(count(&connection, condition, &noon), Ok(1));
+}

@@ -99,14 +99,10 @@ pub(super) fn check_lane_entries(
     step: &mut DoctorStepFindings,
     after: Option<PositionInLane>,
 ) -> Result<Option<PositionInLane>, StoreError> {
-    let zero = PositionInLane::default();
-    let after = match after {
-        Some(after) if after != zero => after,
-        _ => PositionInLane {
-            lane: i64::MIN,
-            ..zero
-        },
-    };
+    let after = after.unwrap_or(PositionInLane {
+        lane: i64::MIN,
+        ..PositionInLane::default()
+    });
     let entries = tx.rows(
         "SELECT lane, part, due_ms, place, record, attempt, crashes FROM waiting \
          WHERE (lane, part, due_ms, place) > (?1, ?2, ?3, ?4) ORDER BY lane, part, due_ms, place LIMIT ?5",

@@ -33,12 +33,12 @@ impl LocalTokenFile {
         Self(state_dir.join(LOCAL_FILE))
     }
 
-    /// Creates the file with a new token, unless it exists.
+    /// Creates the file with a new token, unless it has one.
     ///
     /// # Errors
     /// When the directory cannot be made or written.
     pub fn create_if_missing(&self) -> io::Result<()> {
-        if self.0.try_exists()? {
+        if self.0.try_exists()? && !self.is_damaged() {
             return Ok(());
         }
         if let Some(dir) = self.0.parent() {
@@ -65,6 +65,12 @@ impl LocalTokenFile {
             let _ = fs::remove_file(&staged);
         }
         result
+    }
+
+    /// A power cut can leave the file empty, or full of zeros.
+    fn is_damaged(&self) -> bool {
+        fs::read(&self.0)
+            .is_ok_and(|bytes| !bytes.trim_ascii().starts_with(TOKEN_PREFIX.as_bytes()))
     }
 
     /// If this process runs as root, makes the owner of the state directory own the file.

@@ -1,0 +1,47 @@
+//! MySQL's `DATETIME` in a session outside UTC, for a module that can't check how its handler reads one.
+//!
+//! The driver writes an instant in the session's zone, and the column comes back as text without a zone. The Rust SDK refuses
+//! to read that as an instant. Its earlier versions and JavaScript's `Date` take it for UTC, so those modules get a warning.
+
+use hourhand_sql::{LOCAL_DATETIME, ResultSet, SqlValue};
+
+use crate::JobLog;
+
+const WARNING: &str = "this attempt has written a time with a zone, and has read a DATETIME, which is in the session's zone and not \
+    in UTC. new Date(…) and Rust modules from before 0.6 take it for UTC, and are then hours off: select \
+    cast(convert_tz(COLUMN, @@time_zone, '+00:00') as char) for UTC, or cast(COLUMN as char) for the stored text";
+
+/// What one attempt has done with times.
+#[derive(Default)]
+pub(crate) struct LocalTimeUse {
+    has_read_local_time: bool,
+    has_written_instant: bool,
+}
+
+impl LocalTimeUse {
+    /// Gives local times their usual type, and warns once if the attempt also writes instants.
+    pub(super) fn unmark_and_warn(
+        &mut self,
+        parameters: &[SqlValue],
+        rows: &mut ResultSet,
+        log: &JobLog,
+    ) {
+        let has_warned = self.is_mixed();
+
+        for (_, type_name) in &mut rows.columns {
+            if type_name == LOCAL_DATETIME {
+                "datetime".clone_into(type_name);
+                self.has_read_local_time = true;
+            }
+        }
+        self.has_written_instant |= rows.changed > 0 && parameters.iter().any(SqlValue::is_instant);
+
+        if self.is_mixed() && !has_warned {
+            log.warn(WARNING);
+        }
+    }
+
+    fn is_mixed(&self) -> bool {
+        self.has_read_local_time && self.has_written_instant
+    }
+}

@@ -1,0 +1,41 @@
+//! Warnings about a module that loads, but may not work as its author meant.
+
+use super::module_info::WasmModuleInfo;
+
+/// What `#[handler]` exports for each kind.
+const RUST_HANDLER_PREFIX: &str = "the handler of the kind ";
+const WASM_BINDGEN_PREFIX: &str = "__wbindgen_";
+
+const STRIPPED: &str = "its section hourhand.handlers was stripped, so it has lost its kinds and all settings of #[handler], such \
+    as max_attempts, timeout, cron and steps. Deploy the module as Cargo builds it (strip = true in the profile is safe), or keep \
+    the sections hourhand.handlers and component-type";
+const WASM_BINDGEN: &str = "it contains wasm-bindgen, which panics when it is called, because the sandbox has no JavaScript. \
+    `cargo tree --target wasm32-wasip1 --invert wasm-bindgen` names the crate: replace reqwest with ctx.http(), and turn off \
+    features such as js or wasmbind";
+
+/// What the exports of a file's core modules show of its build.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ToolchainTraces {
+    has_rust_handler: bool,
+    has_wasm_bindgen: bool,
+}
+
+impl ToolchainTraces {
+    pub(super) fn record_export(&mut self, name: &str) {
+        self.has_rust_handler |= name.starts_with(RUST_HANDLER_PREFIX);
+        self.has_wasm_bindgen |= name.starts_with(WASM_BINDGEN_PREFIX);
+    }
+}
+
+/// Neither is a refusal: a stripped module may have had only default settings, and a crate may never call wasm-bindgen.
+pub(super) fn of_module(info: &WasmModuleInfo) -> Vec<&'static str> {
+    let mut warnings = Vec::new();
+
+    if info.traces.has_rust_handler && info.declared.as_ref().is_ok_and(Vec::is_empty) {
+        warnings.push(STRIPPED);
+    }
+    if info.traces.has_wasm_bindgen {
+        warnings.push(WASM_BINDGEN);
+    }
+    warnings
+}

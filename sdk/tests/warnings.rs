@@ -1,0 +1,192 @@
+//! Where a released meaning is a trap, the SDK keeps it and warns once. Its successor, and ordinary code, get no warning.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use hourhand_sdk::prelude::*;
+use hourhand_sdk::sql::Json;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+thread_local! {
+    static WORK: Cell<fn(&Context)> = const { Cell::new(|_| ()) };
+}
+
+#[handler]
+fn work_twice(ctx: &Context) {
+    WORK.get()(ctx);
+    WORK.get()(ctx);
+}
+
+/// The only warning of some work; empty without one. A statement is the list of the columns that it selects.
+fn warning(work: fn(&Context)) -> String {
+    let host = TestHost::new().sql(|statement| {
+        let columns = Vec::from_iter(statement.text.split(", "));
+        let row = Vec::from_iter(columns.iter().map(|column| value_of(column)));
+        SqlAnswer::rows(columns, [row])
+    });
+    WORK.set(work);
+
+    let mut run = host.run::<work_twice>("");
+    assert_eq!(run.result_text(), "");
+    assert!(run.logs.len() <= 1, "{:?}", run.logs);
+    run.logs.pop().map(|line| line.message).unwrap_or_default()
+}
+
+fn value_of(column: &str) -> hourhand_sdk::sql::Value {
+    use hourhand_sdk::sql::Value;
+
+    match column {
+        "id" => Value::Integer(7),
+        "prefs" | "user_prefs" => Value::Json(r#"{"lang":"de"}"#.to_owned()),
+        "prefs_text" => Value::Text(r#"{"lang":"de"}"#.to_owned()),
+        "json_null" => Value::Json("null".to_owned()),
+        "sql_null" => Value::Null,
+        _ => Value::Text("today".to_owned()),
+    }
+}
+
+fn one<T: DeserializeOwned>(ctx: &Context, columns: &str) -> T {
+    ctx.sql("shop").one(columns, ()).unwrap()
+}
+
+fn send(ctx: &Context, parameters: impl Serialize) {
+    ctx.sql("shop").execute("id", parameters).unwrap();
+}
+
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Invoice {
+    id: i64,
+    paid_at: Option<String>,
+    user_prefs: Option<Value>,
+}
+
+#[test]
+fn a_json_column_that_is_read_as_a_row_stays_nested_with_a_warning() {
+    let traps: [fn(&Context); 4] = [
+        |ctx| assert_eq!(one::<Value>(ctx, "prefs"), json!({"prefs": {"lang": "de"}})),
+        |ctx| drop(one::<Option<Value>>(ctx, "prefs")),
+        |ctx| drop(one::<BTreeMap<String, Value>>(ctx, "prefs")),
+        |ctx| drop(one::<Value>(ctx, "prefs_text")),
+    ];
+    for trap in traps {
+        assert!(warning(trap).contains("use scalar"));
+    }
+
+    let ordinary = warning(|ctx| {
+        assert_eq!(
+            ctx.sql("shop").scalar("prefs", ()),
+            Ok(json!({"lang": "de"}))
+        );
+        one::<(Value,)>(ctx, "prefs");
+        one::<Json<Value>>(ctx, "prefs");
+        one::<Invoice>(ctx, "prefs");
+        one::<Value>(ctx, "id");
+        one::<Value>(ctx, "id, prefs");
+    });
+    assert_eq!(ordinary, "");
+}
+
+#[test]
+fn scalar_refuses_a_second_column() {
+    warning(|ctx| {
+        let error = ctx
+            .sql("shop")
+            .scalar::<Value>("id, prefs", ())
+            .unwrap_err();
+        assert!(
+            error.to_string().contains("expected one column, got 2"),
+            "{error}"
+        );
+    });
+}
+
+#[test]
+fn a_field_without_a_column_is_named_if_a_column_has_no_field() {
+    let unpaid = warning(|ctx| assert_eq!(one::<Invoice>(ctx, "id, paid_at").paid_at, None));
+    assert!(
+        unpaid.contains(r#""paidAt""#) && unpaid.contains(r#"["paid_at"]"#),
+        "{unpaid}"
+    );
+    assert!(warning(|ctx| drop(one::<Invoice>(ctx, "user_prefs"))).contains("userPrefs"));
+
+    #[derive(Deserialize)]
+    struct WithAlias {
+        #[serde(rename = "paidAt", alias = "paid_at")]
+        paid_at: Option<String>,
+    }
+    let ordinary = warning(|ctx| {
+        one::<Invoice>(ctx, "id, paidAt");
+        one::<Invoice>(ctx, "id, paidAt, userPrefs, note");
+        assert!(one::<WithAlias>(ctx, "id, paid_at").paid_at.is_some());
+    });
+    assert_eq!(ordinary, "");
+}
+
+#[test]
+fn one_null_that_would_be_written_back_as_the_other_gets_a_warning() {
+    assert!(
+        warning(|ctx| drop(one::<Option<Json<Value>>>(ctx, "json_null")))
+            .contains("was read as None")
+    );
+    assert!(
+        warning(|ctx| drop(one::<Json<Value>>(ctx, "sql_null"))).contains("read it as an Option")
+    );
+
+    let ordinary = warning(|ctx| {
+        one::<(Option<Json<Value>>, Json<Value>)>(ctx, "sql_null, json_null");
+        one::<Option<String>>(ctx, "json_null");
+    });
+    assert_eq!(ordinary, "");
+}
+
+#[test]
+fn a_bare_json_parameter_gets_a_warning_if_a_json_column_would_change_it() {
+    let traps: [fn(&Context); 3] = [
+        |ctx| send(ctx, (7, json!("123"))),
+        |ctx| send(ctx, (7, &Value::Null)),
+        |ctx| send(ctx, (7, Some(json!(true)))),
+    ];
+    for trap in traps {
+        assert!(warning(trap).starts_with("parameter 2 is a serde_json::Value"));
+    }
+
+    let ordinary = warning(|ctx| {
+        send(
+            ctx,
+            (Json(json!("123")), Json(Value::Null), None::<Value>, "123"),
+        );
+        send(
+            ctx,
+            (
+                json!("ada"),
+                json!(7),
+                json!([null, "1"]),
+                json!({"a": null}),
+            ),
+        );
+    });
+    assert_eq!(ordinary, "");
+}
+
+#[test]
+fn bytes_that_are_enqueued_as_json_get_a_warning() {
+    let traps: [fn(&Context); 3] = [
+        |ctx| drop(ctx.enqueue("k", vec![1_u8, 2, 3]).send()),
+        |ctx| drop(ctx.enqueue("k", "abc".as_bytes()).send()),
+        |ctx| drop(ctx.enqueue("k", b"abc").send()),
+    ];
+    for trap in traps {
+        assert!(warning(trap).contains("use enqueue_bytes"));
+    }
+
+    let ordinary = warning(|ctx| {
+        ctx.enqueue_bytes("k", vec![1, 2, 3]).send().unwrap();
+        ctx.enqueue("k", Json(b"abc")).send().unwrap();
+        ctx.enqueue("k", vec![1_u32]).send().unwrap();
+        ctx.enqueue("k", vec![vec![1_u8]]).send().unwrap();
+        ctx.send("k", "7", "signed", vec![1_u8]).unwrap();
+    });
+    assert_eq!(ordinary, "");
+}

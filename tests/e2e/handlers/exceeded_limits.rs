@@ -1,0 +1,88 @@
+//! A limit doesn't multiply requests in silence. The server's count of requests is the judge.
+
+use serde_json::{Value, json};
+
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::waiting::{PATIENCE, eventually};
+
+struct Mailing {
+    job: Value,
+    log: String,
+    mails: usize,
+}
+
+/// Runs a job with three attempts that sends five mails. `keys` go to the top of its manifest.
+fn send_mails(keys: &str, skips_errors: bool) -> Mailing {
+    let server = Web::start(|_| Reply::text("sent"));
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &["mailing"]);
+    here.settings("[ceiling]\nprivate = ['127.0.0.0/8']");
+    let manifest = format!(
+        "{keys}\ntimeout = '10m'\nretry = {{ attempts = 3, base = '10ms' }}\nallow.http = ['{}']",
+        server.url("")
+    );
+    here.manifest("mailing", &manifest);
+    let _runner = here.runner(&[]);
+
+    let payload = json!({"url": server.url("/"), "recipients": 5, "skips_errors": skips_errors});
+    here.ok(&["enqueue", "mailing", &payload.to_string(), "--id", "j"]);
+    let job = eventually("the job ends", PATIENCE, || {
+        Some(here.job("j")).filter(|job| !job["finished_at"].is_null())
+    });
+
+    Mailing {
+        job,
+        log: here.ok(&["job", "logs", "j"]),
+        mails: server.seen().len(),
+    }
+}
+
+#[test]
+fn by_default_the_job_is_retried_and_its_log_warns_of_the_repeats() {
+    let Mailing { job, log, mails } = send_mails("allow.http_limits.requests = 3", false);
+
+    assert_eq!((&job["state"], mails), (&json!("dead"), 9));
+    assert!(
+        log.contains("each retry repeats its requests (3 in this attempt)"),
+        "{log}"
+    );
+}
+
+#[test]
+fn with_the_key_the_first_failure_is_permanent_and_names_its_limit() {
+    for (key, limit) in [("requests", "3"), ("sent", "'3B'"), ("received", "'3B'")] {
+        let keys = format!("on_limit = 'permanent'\nallow.http_limits.{key} = {limit}");
+        let Mailing { job, mails, .. } = send_mails(&keys, false);
+
+        assert_eq!(
+            (&job["state"], &job["attempt"]),
+            (&json!("dead"), &json!(1)),
+            "{job:#}"
+        );
+        assert!(mails <= 3, "{mails}");
+        let message = job["error"]["message"].as_str().unwrap();
+        assert!(
+            message.contains("at most 3") && !message.contains("after:"),
+            "{message}"
+        );
+        assert!(
+            message.contains(&format!("`{key}` in [allow.http_limits]")),
+            "{message}"
+        );
+    }
+}
+
+#[test]
+fn a_job_that_swallows_the_error_completes_with_a_warning() {
+    for (requests, warnings) in [(3, 1), (5, 0)] {
+        let keys = format!("on_limit = 'permanent'\nallow.http_limits.requests = {requests}");
+        let Mailing { job, mails, .. } = send_mails(&keys, true);
+
+        assert_eq!(
+            (&job["state"], &job["warnings"], mails),
+            (&json!("completed"), &json!(warnings), requests)
+        );
+    }
+}
