@@ -5,6 +5,9 @@ use std::collections::BTreeSet;
 use hourhand_core::effects::META_PARENT;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, Outcome};
+use hourhand_store::maintain::copy::{
+    CopyBaseline, CopyOptions, CopyPlan, MergeDecision, StoreInventory, merge,
+};
 use hourhand_store::operate::change::{CANCELLED_AT_HAND_OVER, CANCELLING};
 use hourhand_store::{
     ClaimedJob, EnqueueDisposition, JobChange, JobChangeOutcome, ReclaimCounts, Store,
@@ -307,4 +310,41 @@ pub async fn the_cancel_of_a_job_that_a_copy_has_reclaimed_is_deferred<B: Fixtur
     hand_over(&hand, &with_receipt, follow_up(WRITING, "7")).await;
     assert_eq!(state(&target, &id("other")).await, JobState::Ready);
     assert_eq!(state(&target, &id("7")).await, JobState::Cancelled);
+}
+
+async fn inventory_of(store: &dyn Store) -> StoreInventory {
+    let mut inventory = StoreInventory::default();
+    inventory.read(store, 0, 0).await.expect("an inventory");
+    inventory
+}
+
+pub async fn a_deferred_cancel_wins_a_merge_against_a_later_reclaim<B: Fixture>(fixture: B) {
+    let original = fixture.store();
+    start(&mut Hand::new(original, "s")).await;
+
+    let moved = fixture.open("target").await;
+    copy(original, &moved).await;
+    assert_eq!(cancel(&moved, WRITING).await, JobChangeOutcome::Asked);
+    lose_runner(original).await;
+
+    let source = inventory_of(&moved).await;
+    let target = inventory_of(original).await;
+    let plan = CopyPlan::new(
+        source,
+        target,
+        &CopyBaseline::default(),
+        CopyOptions::default(),
+    );
+    let step = plan
+        .steps
+        .values()
+        .find(|step| step.source_job().is_some())
+        .expect("a job");
+
+    let cancelled = step.source.as_ref().map(|item| &item.version);
+    let reclaimed = &step.target.as_ref().expect("a job").version;
+    assert_eq!(
+        merge(cancelled, Some(reclaimed), Some(reclaimed.decided)),
+        MergeDecision::Take
+    );
 }

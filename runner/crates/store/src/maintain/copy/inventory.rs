@@ -370,9 +370,15 @@ fn job_version(
     let payload: &[u8] = if is_last_job { &[] } else { &job.payload };
     let enqueue_digest = digest(&[payload, first_due, job.priority.as_str().as_bytes()]);
 
+    // A deferred cancel leaves the job waiting, but must not get lost any more than an end.
+    let state = match exported.end {
+        Some(end) => letter_of(end.state),
+        None if exported.has_deferred_cancel() => "w, cancelling",
+        None => "w",
+    };
+
     // A completion outranks any other end, and then the later event wins. The lowest bit shows that
     // a last job's batch has ended, which leaves no event.
-    let state = exported.end.map_or("w", |end| letter_of(end.state));
     let is_completed = state == letter_of(JobState::Completed);
     let progress =
         (u64::from(is_completed) << 63) | (history.latest_us << 1) | u64::from(exported.is_freed);

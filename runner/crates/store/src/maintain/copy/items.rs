@@ -399,6 +399,16 @@ impl ExportedJob {
         }
     }
 
+    /// Whether it waits for a runner to cancel it, also after [`take_back`](Self::take_back).
+    pub(super) fn has_deferred_cancel(&self) -> bool {
+        let events = split_events(&self.history)
+            .into_iter()
+            .filter_map(read_event);
+        let words = events.map(unconfirmed::first_word);
+
+        self.end.is_none() && self.crashes > 0 && unconfirmed::has_pending_cancel(words)
+    }
+
     /// The events that are stored in the source, without those that the copy has added.
     pub(super) fn stored_events(&self) -> Vec<&[u8]> {
         let mut events = split_events(&self.history);
