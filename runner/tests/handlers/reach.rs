@@ -438,7 +438,7 @@ fn progress_is_reported_at_once_and_sanitized() {
     let told = fixture.runner.told.lock();
     assert_eq!(
         (told[0].percent, told[0].message.as_str()),
-        (7, "line [31m line")
+        (7, "line line")
     );
     assert_eq!(told[1].percent, 100);
     assert!(

@@ -9,10 +9,14 @@ use hourhand_harness::waiting::{PATIENCE, eventually};
 
 #[test]
 fn a_renamed_command_is_not_blamed_on_the_version_of_redis() {
+    // The harness runs the doctor on its own store, so that one has all commands.
+    let intact = RedisServer::start();
+    let here = Hourhand::new(&intact.url(), &[]);
+
     // The second one is called only inside scripts.
     for command in ["EVALSHA", "ZADD"] {
         let server = RedisServer::start_with(&["--rename-command", command, "hidden"]);
-        let output = Hourhand::new(&server.url(), &[]).run(&["enqueue", "k"]);
+        let output = here.run(&["enqueue", "k", "--store", &server.url()]);
 
         check(&output, 1, "`rename-command`");
         assert!(!text(&output.stderr).contains("7.0"), "{output:?}");

@@ -16,22 +16,22 @@ pub fn report(path: &Path, loss: &str) {
     RunnerProblemKind::DamagedFile.begin(&path.display().to_string(), error);
 }
 
-/// Reads a JSON file; `None` if there is none. A damaged one is [reported](report) and deleted.
-pub fn read_json_or_report<T: DeserializeOwned>(path: &Path, loss: &str) -> Option<T> {
-    let value = match fs::read(path) {
-        Ok(bytes) => serde_json::from_slice(&bytes).ok(),
+/// Reads a JSON file; `None` if there is none, or if it is [reported](report).
+pub fn read_json_or_discard<T: DeserializeOwned>(path: &Path, loss: &str) -> Option<T> {
+    let bytes = match fs::read(path).map_err(|error| error.kind()) {
+        Ok(bytes) => bytes,
         // A directory that the runner can't use has a problem of its own.
-        Err(error)
-            if matches!(
-                error.kind(),
-                ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied
-            ) =>
-        {
+        Err(ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied) => {
             return None;
         }
-        Err(_) => None,
+        // The error may pass, so the file stays.
+        Err(_) => {
+            report(path, loss);
+            return None;
+        }
     };
 
+    let value = serde_json::from_slice(&bytes).ok();
     if value.is_none() {
         report(path, loss);
         let _ = fs::remove_file(path);

@@ -42,9 +42,11 @@ async fn requests_over_the_limit_are_rejected_with_bounded_logging() {
             "{got:#}"
         );
     }
+
+    // 16 refusals, and the warning that the handler has ignored them.
     assert_eq!(
         (ran.log.matches("2 requests").count(), server.seen().len()),
-        (16, 2),
+        (16 + 1, 2),
         "{}",
         ran.log
     );

@@ -165,7 +165,12 @@ async fn both_kinds_of_modules_get_the_same_answers_and_errors() {
         {"url": "http://other.test/"},
     ]);
     let [now, released] = both();
-    let now = run(&now, &server.grants(), &asks).await.got();
+    let mut now = run(&now, &server.grants(), &asks).await.got();
+    let mut released = run(&released, &server.grants(), &asks).await.got();
     assert_eq!(now[0]["status"], 201);
-    assert_eq!(now, run(&released, &server.grants(), &asks).await.got());
+
+    // `wasi:http` has only a code for the large body, so its error can't name the limit.
+    assert!(now[11]["text"].take().to_string().contains("`sent`"));
+    released[11]["text"].take();
+    assert_eq!(now, released);
 }

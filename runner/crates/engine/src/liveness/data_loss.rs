@@ -92,7 +92,7 @@ impl DataLossRecorder {
         state.is_from_file = true;
 
         let loss = "the runner can't tell whether the store lost data before this start: check that your jobs are there";
-        state.checkpoint = damaged_file::read_json_or_report(file, loss).flatten();
+        state.checkpoint = damaged_file::read_json_or_discard(file, loss).flatten();
     }
 
     pub(crate) fn has_file(&self) -> bool {

@@ -64,7 +64,7 @@ impl LocalReleaseCache {
     pub(super) fn read_list(&self) -> ReleaseHistory {
         let loss = "the runner has lost its copy of the list of releases: deploy again if the store has none";
         self.checked_dir()
-            .and_then(|dir| damaged_file::read_json_or_report(&dir.join(LIST_FILE), loss))
+            .and_then(|dir| damaged_file::read_json_or_discard(&dir.join(LIST_FILE), loss))
             .unwrap_or_default()
     }
 

@@ -295,10 +295,14 @@ impl HandlerFilesTracker {
             ServingVersionSource::Last => self.last_served.as_ref(),
         }?;
 
+        // During a rollback, the last version serves until its successor has loaded.
+        let was_rolled_back = source != ServingVersionSource::Last
+            && self.rolled_back.contains_module(version.module.sha256());
+
         Some(ModuleVersionToServe {
             path: path.to_owned(),
             version: version.clone(),
-            was_rolled_back: self.rolled_back.contains_module(version.module.sha256()),
+            was_rolled_back,
             source,
             pin: self.pin_status(),
         })

@@ -467,9 +467,13 @@ mod tests {
 
     #[test]
     fn invalid_history_lines_are_skipped() {
+        let damaged_and_empty = ModuleVersionHistory {
+            is_damaged: true,
+            ..ModuleVersionHistory::default()
+        };
         assert_eq!(
             ModuleVersionHistory::parse("x\n1 2 3\nremoved 1\n\n"),
-            ModuleVersionHistory::default()
+            damaged_and_empty
         );
     }
 }

@@ -108,7 +108,7 @@ impl HandlerVersionCache {
         // A command leaves a damaged file for the runner to report.
         let promotions = if self.is_writable() {
             let loss = "the runner takes the promoted version from the store: check it with `hourhand handler list`";
-            damaged_file::read_json_or_report(&path, loss)
+            damaged_file::read_json_or_discard(&path, loss)
         } else {
             fs::read(path)
                 .ok()

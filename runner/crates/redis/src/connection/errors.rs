@@ -187,7 +187,7 @@ fn error_from_code(code: &str, detail: &str, label: &str) -> StoreError {
         )),
         "ERR" if is_unknown_command(detail) => Refused(format!(
             "{label} has a command disabled or renamed that Hourhand needs ({detail}): remove its `rename-command` line from \
-             redis.conf, or ask your provider to allow it. Hourhand's scripts need EVAL, EVALSHA and SCRIPT"
+             redis.conf, or ask your provider to allow it"
         )),
         "READONLY" => NotReady(format!(
             "{label} is a replica, which takes no writes: expected the primary, or its sentinels \

@@ -291,9 +291,15 @@ fn to_number(stored: &SqliteValue) -> Option<f64> {
 /// Like [`to_number`], also for a number that a column of text has stored as its digits.
 fn to_number_or_digits(stored: &SqliteValue) -> Option<f64> {
     match stored {
-        SqliteValue::Text(text) => text.parse().ok().filter(|number: &f64| number.is_finite()),
+        SqliteValue::Text(text) if is_stored_number(text) => text.parse().ok(),
         other => to_number(other),
     }
+}
+
+/// SQLite writes a number without a plus or a leading zero, which a telephone number has.
+fn is_stored_number(text: &str) -> bool {
+    text.starts_with(|first| matches!(first, '1'..='9'))
+        && text.chars().all(|c| matches!(c, '0'..='9' | '.'))
 }
 
 fn is_in_seconds(stored: &SqliteValue) -> bool {

@@ -187,6 +187,7 @@ fn one_value_in_another_form_refuses_an_order_but_not_a_search() {
         ("ms = ''", "ms < ?", &noon_ms, Some(1)),
         ("plain = 0", "plain > ?", &noon, Some(1)),
         ("iso = 'infinity'", "iso > ?", &noon, Some(2)),
+        ("iso = '+4915112345678'", "iso > ?", &noon, Some(1)),
         ("ms = plain", "ms = ?", &noon, Some(1)),
         ("ms = plain", "ms <> ?", &noon, Some(2)),
         (
