@@ -270,9 +270,10 @@ fn an_event_that_is_lost_just_before_its_completion_is_delivered_again() {
     let [bucket]: [String; 1] = redis.keys("*state:hourhand.steps").unwrap();
     let entries_before_event: Vec<(String, Vec<u8>)> = redis.hgetall(&bucket).unwrap();
 
+    // Without its separator, the word would also match the source of a script.
     proxy.decide(|piece| {
         let request = String::from_utf8_lossy(piece);
-        if request.contains("@@decision") && request.contains("completed") {
+        if request.contains("@@decision") && request.contains("\u{1f}completed") {
             Fate::IsHeld
         } else {
             Fate::Passes
@@ -283,6 +284,8 @@ fn an_event_that_is_lost_just_before_its_completion_is_delivered_again() {
         proxy.holds().then_some(())
     });
 
+    let entries_with_event: usize = redis.hlen(&bucket).unwrap();
+    assert!(entries_with_event > entries_before_event.len());
     () = redis.del(&bucket).unwrap();
     () = redis.hset_multiple(&bucket, &entries_before_event).unwrap();
     proxy.decide(|_| Fate::Passes);
