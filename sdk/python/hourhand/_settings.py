@@ -117,9 +117,7 @@ _CHECKS: dict[str, _Check] = {
     "secrets": _each(_name),
     "state": _flag,
     "enqueue": _each(_matching(rf"{NAME}\*?|\*", 'a kind, or the beginning of kinds as in "report_*"')),
-    "cron": _matching(
-        r"([ -~]*[@(]|every )[ -~]+| *([!-~]+ +){4,7}[!-~]+ *", '"0 2 * * *", "@every 30s" or the like'
-    ),
+    "cron": _matching(r"([ -~]*[@(]|every )[ -~]+| *([!-~]+ +){4,7}[!-~]+ *", '"0 2 * * *", "@every 30s" or the like'),
     "tz": _matching("[A-Za-z0-9/_+-]+", 'a time zone such as "Europe/Berlin"'),
 }
 _DECLARED_AS = {"timeout": "timeout_ms", "memory": "memory_bytes"}

@@ -118,7 +118,7 @@ handler("downloads", async () => {
   same(texts(whole), texts(Buffer.from("hello")));
   await fails((async () => whole.toString("utf16le"))(), "Buffer.from");
   await fails(axios.get("https://api.example", { responseEncoding: "latin1" }), 'responseType: "arraybuffer"');
-  const adapter = async (config: any) => ({ data: "sent", status: 200, statusText: "", headers: {}, config });
+  const adapter = async <T>(config: T) => ({ data: "sent", status: 200, statusText: "", headers: {}, config });
   same((await axios.get("https://api.example", { adapter, responseEncoding: "utf8" })).data, "sent");
   same("toJSON" in whole, false);
   for await (const piece of library.pieces(response("hi"))) same(piece, Buffer.from("hi"));
