@@ -19,7 +19,7 @@ fn a_renamed_command_is_not_blamed_on_the_version_of_redis() {
         let output = here.run(&["enqueue", "k", "--store", &server.url()]);
 
         check(&output, 1, "`rename-command`");
-        assert!(!text(&output.stderr).contains("7.0"), "{output:?}");
+        assert!(!text(&output.stderr).contains(" 7.0"), "{output:?}");
     }
 }
 

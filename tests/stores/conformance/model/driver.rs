@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::JobState;
 use hourhand_harness::seeds::SEED_VARIABLE;
-use hourhand_store::{BatchQuery, JobListQuery, JobRef, Lane, Store};
+use hourhand_store::{BatchQuery, BatchSnapshot, JobListQuery, JobRef, Lane, Store};
 
 use super::actors::{Actors, Mix};
 use super::generate::next;
@@ -132,6 +132,11 @@ impl<'a, B: Fixture> World<'a, B> {
             None
         };
         let store = command.as_ref().unwrap_or(&side.handles[handle]);
+        // On SQLite, a heartbeat in the other namespace also deletes the idle batches of this one.
+        if side.actors.is_crossed && side.model.has_old_batch(Window::exact(before)) {
+            let batches = all_batches(store).await?;
+            side.model.check_batches(&batches, Window::exact(before))?;
+        }
         let answer = perform(store, &op).await?;
         side.actors.remember(&op, &answer, &side.model);
         // The store corrects its clock at the beginning of the step.
@@ -143,13 +148,7 @@ impl<'a, B: Fixture> World<'a, B> {
         let store = &side.handles[handle];
         let mut seen = look_after(store, &side.model, &op, answer).await?;
         if side.actors.is_crossed {
-            seen.batches = store
-                .batches(&BatchQuery {
-                    limit: 1_000,
-                    ..BatchQuery::default()
-                })
-                .await?
-                .items;
+            seen.batches = all_batches(store).await?;
         }
         let counts = store.counts().await?;
         let told = format!("    at {}: {:?}", counts.now_ms, seen.answer);
@@ -314,4 +313,12 @@ async fn index(store: &dyn Store, lane: &Lane, state: JobState) -> BTreeSet<Key>
         .into_iter()
         .map(|view| (view.job.queue, view.job.id))
         .collect()
+}
+
+async fn all_batches(store: &dyn Store) -> Result<Vec<BatchSnapshot>> {
+    let query = BatchQuery {
+        limit: 1_000,
+        ..BatchQuery::default()
+    };
+    Ok(store.batches(&query).await?.items)
 }

@@ -297,21 +297,6 @@ pub async fn a_deferred_cancel_outlasts_a_long_history_and_a_copy<B: Fixture>(fi
     assert_eq!(state(&target, &id("7")).await, JobState::Cancelled);
 }
 
-pub async fn the_cancel_of_a_job_that_a_copy_has_reclaimed_is_deferred<B: Fixture>(fixture: B) {
-    let store = fixture.store();
-    start(&mut Hand::new(store, "s")).await;
-
-    let target = fixture.open("target").await;
-    copy(store, &target).await;
-    assert_eq!(cancel(&target, WRITING).await, JobChangeOutcome::Asked);
-
-    let mut hand = Hand::new(&target, "t");
-    let with_receipt = hand.claim_one(WRITING).await;
-    hand_over(&hand, &with_receipt, follow_up(WRITING, "7")).await;
-    assert_eq!(state(&target, &id("other")).await, JobState::Ready);
-    assert_eq!(state(&target, &id("7")).await, JobState::Cancelled);
-}
-
 async fn inventory_of(store: &dyn Store) -> StoreInventory {
     let mut inventory = StoreInventory::default();
     inventory.read(store, 0, 0).await.expect("an inventory");
@@ -320,11 +305,14 @@ async fn inventory_of(store: &dyn Store) -> StoreInventory {
 
 pub async fn a_deferred_cancel_wins_a_merge_against_a_later_reclaim<B: Fixture>(fixture: B) {
     let original = fixture.store();
-    start(&mut Hand::new(original, "s")).await;
+    let mut hand = Hand::new(original, "s");
+    start(&mut hand).await;
+    lose_runner(original).await;
 
     let moved = fixture.open("target").await;
     copy(original, &moved).await;
     assert_eq!(cancel(&moved, WRITING).await, JobChangeOutcome::Asked);
+    hand.claim_one(WRITING).await;
     lose_runner(original).await;
 
     let source = inventory_of(&moved).await;

@@ -3,7 +3,7 @@
 //! The only write to the source is a mark of the copy. If a runner works on the source, the copy is refused: a job could
 //! run in both stores. Jobs of lost runners are copied as if they had been reclaimed. docs/operate/backup.md has the rules.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -154,11 +154,7 @@ fn leased_records_to_overwrite(plan: &CopyPlan) -> HashSet<u64> {
 async fn reclaim_records(store: &dyn Store, records: &HashSet<u64>) -> Result<(), ActionError> {
     for listed in all_leases(store).await? {
         if records.contains(&listed.lease.record) {
-            // A copy has no manifests, so any kind may have receipts.
-            let kinds = BTreeSet::from([listed.lane.served_kind().into_owned()]);
-            store
-                .reclaim_with_receipts(&[listed], None, Retention::DEAD, &kinds)
-                .await?;
+            store.reclaim(&[listed], Retention::DEAD).await?;
         }
     }
     Ok(())

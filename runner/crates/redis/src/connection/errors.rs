@@ -226,9 +226,11 @@ fn error_from_code(code: &str, detail: &str, label: &str) -> StoreError {
     }
 }
 
-/// The second form is for a command inside a script. The server's version was checked at the login.
+/// The later forms are for a command inside a script. The server's version was checked at the login.
 fn is_unknown_command(detail: &str) -> bool {
-    detail.starts_with("unknown command") || detail.contains("command called from script")
+    detail.starts_with("unknown command")
+        || detail.contains("command called from script")
+        || detail.contains("Invalid command passed to")
 }
 
 /// The error for a rejected login. `rest` ends the sentence.

@@ -75,6 +75,10 @@ impl Model {
             && !self.is_in_use(name)
     }
 
+    pub(crate) fn has_old_batch(&self, now: Window) -> bool {
+        self.batches.keys().any(|name| self.is_old(name, now))
+    }
+
     /// Whether a batch has got members, and has not ended.
     pub(crate) fn has_begun(&self, name: &str) -> bool {
         let batch = self

@@ -324,8 +324,6 @@ impl ExportedJob {
         let has_deferred_cancel = lease.crashes > 0 && unconfirmed::has_pending_cancel(words);
         let lease = LeaseOfLostRunner {
             cancel: lease.cancel || has_deferred_cancel,
-            // A copy doesn't have the kind's manifest, so a runner of the target checks for a receipt.
-            has_receipts: true,
             may_have_committed_before: unconfirmed::may_have_committed(events()),
             ..*lease
         };
