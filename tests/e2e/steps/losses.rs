@@ -269,6 +269,8 @@ fn an_event_that_is_lost_just_before_its_completion_is_delivered_again() {
 
     let [bucket]: [String; 1] = redis.keys("*state:hourhand.steps").unwrap();
     let entries_before_event: Vec<(String, Vec<u8>)> = redis.hgetall(&bucket).unwrap();
+    let [sizes]: [String; 1] = redis.keys("*:holdings").unwrap();
+    let sizes_before_event: Vec<(String, String)> = redis.hgetall(&sizes).unwrap();
 
     // Without its separator, the word would also match the source of a script.
     proxy.decide(|piece| {
@@ -288,6 +290,7 @@ fn an_event_that_is_lost_just_before_its_completion_is_delivered_again() {
     assert!(entries_with_event > entries_before_event.len());
     () = redis.del(&bucket).unwrap();
     () = redis.hset_multiple(&bucket, &entries_before_event).unwrap();
+    () = redis.hset_multiple(&sizes, &sizes_before_event).unwrap();
     proxy.decide(|_| Fate::Passes);
     proxy.hold(false, false);
 
