@@ -109,7 +109,9 @@ fn declared(module: &Path) -> Vec<HandlerMetadata> {
     let mut handlers =
         read_handler_metadata(&fs::read(module).expect("a module")).expect("valid settings");
     for handler in &mut handlers {
+        // These depend on the SDK, and not on the handler's settings.
         handler.early_env.clear();
+        handler.checks_local_times = false;
     }
     handlers.sort_by(|a, b| a.kind.as_str().cmp(b.kind.as_str()));
     handlers
