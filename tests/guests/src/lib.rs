@@ -279,7 +279,8 @@ impl Guest {
         exports.export(&self.export, ExportKind::Func, handle);
         exports.export("cabi_realloc", ExportKind::Func, realloc);
         if self.is_of_sdk {
-            exports.export("the handler of the kind k", ExportKind::Func, start);
+            // With a kind, a guest that declares no handlers would count as stripped.
+            exports.export("the handler of the kind ", ExportKind::Func, start);
         }
         if self.post_return.is_some() {
             exports.export(

@@ -22,7 +22,8 @@ pub(crate) struct ToolchainTraces {
 
 impl ToolchainTraces {
     pub(super) fn record_export(&mut self, name: &str) {
-        self.has_rust_handler |= name.starts_with(RUST_HANDLER_PREFIX);
+        let kind = name.strip_prefix(RUST_HANDLER_PREFIX).unwrap_or_default();
+        self.has_rust_handler |= !kind.is_empty();
         self.has_wasm_bindgen |= name.starts_with(WASM_BINDGEN_PREFIX);
     }
 }
