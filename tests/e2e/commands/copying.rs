@@ -9,6 +9,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
 use hourhand_harness::servers::at_redis;
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
 
@@ -453,6 +454,11 @@ fn reclaimed_job_finished_in_the_target_is_finished_after_copying_back(on: Store
     let (store, other) = (on.start(), the_other(on).start());
     let here = Hourhand::new(&store.url(), &["nap"]);
     let mut runner = here.runner(&[]);
+    // That heartbeat also shows that the kind has no receipts, so the cancel is immediate.
+    eventually("a heartbeat has the kind", SOON, || {
+        let runners = here.ok(&["runner", "list", "--json"]);
+        runners.contains("\"nap\"").then_some(())
+    });
     here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--id", "n"]);
     here.job_in("n", "running", SOON);
     runner.kill();

@@ -6,7 +6,7 @@ use super::acceptance::{with_database, write, written};
 use super::{Sagas, saga};
 use crate::databases::shop::with;
 use hourhand_harness::backing::{StoreKind, on_both_stores};
-use hourhand_harness::hourhand::Runner;
+use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::database::Database;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
@@ -15,6 +15,7 @@ on_both_stores! {
     each_cancel_of_a_quick_loop_ends_it
     a_cancelled_job_completes_from_its_receipt_without_its_hand_over
     a_cancelled_run_stores_the_step_of_its_receipt_and_starts_no_other
+    a_job_that_is_cancelled_after_a_copy_completes_from_its_receipt
     only_a_lost_attempt_with_a_transaction_defers_a_cancel
     a_cancel_whose_row_is_older_than_a_hand_over_ends_the_loop
 }
@@ -129,6 +130,33 @@ fn a_cancelled_run_stores_the_step_of_its_receipt_and_starts_no_other(store: Sto
 
     assert_eq!(sagas.here.job("invoice")["state"], "ready");
     assert_eq!(written(&db, "order"), "charge");
+}
+
+fn a_job_that_is_cancelled_after_a_copy_completes_from_its_receipt(store: StoreKind) {
+    let (mut sagas, db) = with_database(store);
+    let work = json!([
+        {"sql": "insert into writes values ('{id}', 'close')", "get": sagas.gate("commit")},
+        {"enqueue": {"kind": "mail", "id": "confirmation"}},
+    ]);
+    sagas.enqueue(&[errand("order", work)]);
+    let runner = sagas.here.runner(&[]);
+    crash_after_commit(&mut sagas, &db, runner);
+
+    let target = store.start();
+    let url = target.url();
+    sagas
+        .here
+        .ok(&["store", "copy", "--from", &sagas.store.url(), "--to", &url]);
+    let answer = sagas
+        .here
+        .json(&["job", "cancel", "order", "--store", &url]);
+    assert_eq!(answer["items"][0]["result"], "asked");
+
+    let _runner = sagas.here.runner(&["--store", &url]);
+    let there = Hourhand::new(&url, &[]);
+    there.job_in("order", "completed", PATIENCE);
+    assert_eq!(there.job("confirmation")["state"], "ready");
+    assert_eq!(written(&db, "order"), "close");
 }
 
 fn only_a_lost_attempt_with_a_transaction_defers_a_cancel(store: StoreKind) {

@@ -9,6 +9,7 @@ use hourhand_core::names::Name;
 use hourhand_handlers::ModuleOnCanaryTrial;
 use hourhand_handlers::canary::CanaryVersions;
 use hourhand_handlers::which_serves::ServingVersionSource;
+use hourhand_store::work::session::NO_RECEIPTS;
 use hourhand_store::{ReportsBySession, RunnerInfo, SessionId, SessionSnapshot};
 use hourhand_util::schema;
 use schemars::JsonSchema;
@@ -27,7 +28,8 @@ pub struct RunnerReport {
     /// The version of each kind that it serves.
     #[serde(skip)]
     pub versions: BTreeMap<Name, ReportedKindVersion>,
-    /// The kinds among those whose jobs write no receipts, in any version that it has. Runners before 0.6 report none.
+    /// The kinds among those whose jobs write no receipts, in any version that it has.
+    /// Only [`hourhand_store::RegisteredSessions::may_have_receipts`] reads them from a heartbeat.
     #[serde(skip)]
     pub without_receipts: BTreeSet<Name>,
     /// The candidates that it has loaded, one for each module.
@@ -333,7 +335,6 @@ pub fn merged_outbox_reports(runners: &[LiveRunner]) -> BTreeMap<Name, OutboxTab
 
 /// The number of the format of [`CompactRunnerReport`]. The reports of 0.3 have none.
 const FORMAT_VERSION: u32 = 2;
-const NO_RECEIPTS: char = '-';
 const RECEIPTS: char = 'r';
 
 /// A report in a heartbeat.
@@ -395,7 +396,6 @@ impl RunnerReport {
 
         let mut version_list = compact.versions.split(',');
         let mut version = "";
-        let mut receipts = compact.receipts.chars();
         for kind in &snapshot.info.as_ref()?.kinds {
             // An empty entry repeats the previous version.
             let entry = version_list.next()?;
@@ -409,10 +409,6 @@ impl RunnerReport {
                 source: unusual_source.unwrap_or(report.usual_source()),
             };
             report.versions.insert(kind.clone(), serving);
-
-            if receipts.next() == Some(NO_RECEIPTS) {
-                report.without_receipts.insert(kind.clone());
-            }
         }
         Some(report)
     }

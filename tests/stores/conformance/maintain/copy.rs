@@ -14,6 +14,7 @@ use hourhand_store::{
 
 use crate::fixture::*;
 use crate::maintain::doctor::populate;
+use crate::work::cancels::lose_runner;
 
 /// Everything that a store exports.
 pub async fn export_all(store: &dyn Store) -> Vec<ExportedItem> {
@@ -438,7 +439,8 @@ pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
         ("only", JobState::Dead, 1, 1),
         ("pill", JobState::Dead, 3, 3),
         ("held", JobState::Scheduled, 0, 0),
-        ("stopped", JobState::Cancelled, 1, 1),
+        // Its cancel is deferred.
+        ("stopped", JobState::Ready, 1, 1),
     ] {
         let view = view(&to, &id(text)).await;
         assert_eq!(
@@ -457,10 +459,8 @@ pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
     }
     let lost = view(&to, &id("only")).await.error.map(|error| error.reason);
     assert_eq!(lost, Some(FailureReason::Lost));
-    // A reclaim has the same result.
-    from.reclaim(&leases(from).await, KEEP)
-        .await
-        .expect("reclaimed");
+    // A reclaim of kinds with receipts has the same result.
+    lose_runner(from).await;
     for text in ["ran", "only", "pill", "held", "stopped"] {
         let (copied, reclaimed) = (view(&to, &id(text)).await, view(from, &id(text)).await);
         assert_eq!(

@@ -336,3 +336,18 @@ pub async fn a_deferred_cancel_wins_a_merge_against_a_later_reclaim<B: Fixture>(
         MergeDecision::Take
     );
 }
+
+pub async fn the_cancel_of_a_job_that_a_copy_has_reclaimed_is_deferred<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    start(&mut Hand::new(store, "s")).await;
+
+    let target = fixture.open("target").await;
+    copy(store, &target).await;
+    assert_eq!(cancel(&target, WRITING).await, JobChangeOutcome::Asked);
+
+    let mut hand = Hand::new(&target, "t");
+    let with_receipt = hand.claim_one(WRITING).await;
+    hand_over(&hand, &with_receipt, follow_up(WRITING, "7")).await;
+    assert_eq!(state(&target, &id("other")).await, JobState::Ready);
+    assert_eq!(state(&target, &id("7")).await, JobState::Cancelled);
+}

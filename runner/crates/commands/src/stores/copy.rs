@@ -152,9 +152,15 @@ fn leased_records_to_overwrite(plan: &CopyPlan) -> HashSet<u64> {
 }
 
 async fn reclaim_records(store: &dyn Store, records: &HashSet<u64>) -> Result<(), ActionError> {
+    let sessions = store.registered().await?;
+
     for listed in all_leases(store).await? {
         if records.contains(&listed.lease.record) {
-            store.reclaim(&[listed], Retention::DEAD).await?;
+            let leases = [listed];
+            let kinds = sessions.kinds_with_receipts(&leases);
+            store
+                .reclaim_with_receipts(&leases, None, Retention::DEAD, &kinds)
+                .await?;
         }
     }
     Ok(())

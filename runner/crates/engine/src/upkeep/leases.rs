@@ -1,13 +1,11 @@
 //! Lists the store's leases, releases orphaned ones, and reclaims those of lost sessions.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 
-use hourhand_core::names::Name;
 use hourhand_fleet::events::{FleetEventRecord, FleetEventType};
-use hourhand_fleet::report::RunnerReport;
 use hourhand_store::{
-    BATCH_MAX, ListedLease, Page, QueueSelection, ReclaimJobs, RegisteredSessions, Retention,
-    SessionId, SessionSnapshot, SettleJobs, Settlement, Store, StoreError,
+    BATCH_MAX, ListedLease, Page, QueueSelection, ReclaimJobs, Retention, SessionId,
+    SessionSnapshot, SettleJobs, Settlement, Store, StoreError,
 };
 use hourhand_telemetry::metrics::RunnerMetrics;
 
@@ -74,7 +72,7 @@ pub(crate) async fn reclaim_session(
         .collect();
 
     for batch in lost_leases.chunks(BATCH_MAX) {
-        let kinds_with_receipts = kinds_with_receipts(store, session, batch).await?;
+        let kinds_with_receipts = store.registered().await?.kinds_with_receipts(batch);
         // Other runners' jobs may have died in the same lanes a moment ago.
         let since_ms = store.counts_of(QueueSelection::None).await?.now_ms;
         let counts = store
@@ -109,23 +107,6 @@ pub(crate) async fn reclaim_session(
         }
         _ => Ok(None),
     }
-}
-
-/// The kinds of these leases, except those that had no receipts by the session's last heartbeat. This
-/// runner's own handlers may be others, or still be loading.
-async fn kinds_with_receipts(
-    store: &dyn Store,
-    session: &SessionId,
-    leases: &[ListedLease],
-) -> Result<BTreeSet<Name>, StoreError> {
-    let RegisteredSessions { sessions, reports } = store.registered().await?;
-    let snapshot = sessions.iter().find(|other| other.session == *session);
-    let report = snapshot.and_then(|snapshot| RunnerReport::from_heartbeat(snapshot, &reports));
-    let without_receipts = report.unwrap_or_default().without_receipts;
-
-    let served_kind = |listed: &ListedLease| listed.lane.served_kind().into_owned();
-    let kinds = BTreeSet::from_iter(leases.iter().map(served_kind));
-    Ok(&kinds - &without_receipts)
 }
 
 /// `None` for a runner that was stopping anyway.

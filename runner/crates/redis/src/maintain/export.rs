@@ -13,7 +13,10 @@ use hourhand_store::maintain::copy::{
 };
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::work::recovery::LeaseOfLostRunner;
-use hourhand_store::{AttemptLog, ExportJobs, ExportedItem, IdRetention, JobRef, Page, StoreError};
+use hourhand_store::{
+    AttemptLog, ExportJobs, ExportedItem, IdRetention, JobRef, Page, RegisteredSessions,
+    RunnerSessionStore, StoreError,
+};
 
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
@@ -137,9 +140,11 @@ impl RedisStore {
         &self,
         jobs: &[JobRecordIdAndLane],
     ) -> Result<Vec<Option<ExportedJob>>, StoreError> {
+        let sessions = self.registered().await?;
+
         let mut items = Vec::with_capacity(jobs.len());
         while items.len() < jobs.len() {
-            self.export_records_step(&jobs[items.len()..], &mut items)
+            self.export_records_step(&jobs[items.len()..], &sessions, &mut items)
                 .await?;
         }
         Ok(items)
@@ -149,6 +154,7 @@ impl RedisStore {
     async fn export_records_step(
         &self,
         jobs: &[JobRecordIdAndLane],
+        sessions: &RegisteredSessions,
         items: &mut Vec<Option<ExportedJob>>,
     ) -> Result<(), StoreError> {
         let lanes =
@@ -175,7 +181,8 @@ impl RedisStore {
         }
 
         for JobRecordIdAndLane { record, .. } in &jobs[..answered] {
-            let mut job = read_exported_job(*record, &mut reply, now_us, self.id_retention)?;
+            let mut job =
+                read_exported_job(*record, &mut reply, sessions, now_us, self.id_retention)?;
 
             // The waiting last job of a batch carries the counts of the batch's ended jobs.
             if let Some(job) = &mut job
@@ -259,6 +266,7 @@ impl RedisStore {
 fn read_exported_job(
     record: u64,
     reply: &mut ArrayReplyReader,
+    sessions: &RegisteredSessions,
     now_us: u64,
     id_retention: IdRetention,
 ) -> Result<Option<ExportedJob>, StoreError> {
@@ -297,7 +305,7 @@ fn read_exported_job(
             place: lease.order,
             runner: &runner,
             cancel: recall == format!("{} {} c", lease.session, lease.token),
-            has_receipts: false,
+            has_receipts: sessions.may_have_receipts(&lease.session, &exported.job.kind),
             may_have_committed_before: false,
         };
         exported.take_back(&lost, id_retention, now_us);

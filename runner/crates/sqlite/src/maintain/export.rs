@@ -17,7 +17,7 @@ use crate::operate::ids::find_record;
 use crate::operate::view::load_job;
 use crate::tables::gates::export_gate_state;
 use crate::tables::rows::{JobHistoryRow, LeaseRow};
-use crate::work::heartbeat::runner_name;
+use crate::work::heartbeat::{registered_sessions, runner_name};
 use crate::work::logs::{load_logs, load_progress};
 
 /// A page ends at this many jobs, or at about `PAGE_BYTES` bytes.
@@ -151,7 +151,11 @@ fn export_job(tx: &Tx<'_>, record: u64) -> Result<Option<ExportedJob>, StoreErro
     }
     if let Some(lease) = LeaseRow::load(tx, record)? {
         let runner = runner_name(tx, &lease.session)?;
-        exported.take_back(&lease.to_lost_lease(&runner), tx.id_retention, tx.now_us);
+        let sessions = registered_sessions(tx)?;
+        let has_receipts = sessions.may_have_receipts(&lease.session, &exported.job.kind);
+        let lost = lease.to_lost_lease(&runner, has_receipts);
+
+        exported.take_back(&lost, tx.id_retention, tx.now_us);
         owner = Some(LeaseSessionAndToken {
             session: lease.session,
             token: lease.token,

@@ -182,7 +182,7 @@ fn lane_list_version(tx: &Tx<'_>) -> Result<u64, StoreError> {
     )
 }
 
-fn registered_sessions(tx: &Tx<'_>) -> Result<RegisteredSessions, StoreError> {
+pub(crate) fn registered_sessions(tx: &Tx<'_>) -> Result<RegisteredSessions, StoreError> {
     let rows = tx.rows(
         "SELECT session, beat, beat_ms, info FROM sessions WHERE ns = ?1",
         [tx.ns],

@@ -177,9 +177,8 @@ impl<'a> LeaseReclaimer<'a> {
         let runner = runner_name(tx, &lease.session)?;
         let lost = LeaseOfLostRunner {
             cancel: job.is_cancel_requested(lease),
-            has_receipts,
             may_have_committed_before: past.may_have_committed(),
-            ..lease.to_lost_lease(&runner)
+            ..lease.to_lost_lease(&runner, has_receipts)
         };
         let ReclaimDecision {
             attempt,

@@ -1,6 +1,6 @@
 //! Sessions of runners: what a heartbeat sends and returns, and how long a lease lasts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::heartbeats_of_0_3;
-use crate::{FleetDowntime, StoreError};
+use crate::{FleetDowntime, ListedLease, StoreError};
 
 /// The default lease: how long a runner may miss heartbeats before other runners reclaim its jobs.
 pub const LEASE_DEFAULT: Duration = Duration::from_secs(5);
@@ -117,7 +117,11 @@ pub struct SessionSnapshot {
     pub lease_ms: u64,
 }
 
-/// The report in each session's heartbeat, opaque to a store. Runners of 0.1 and 0.2 send none.
+/// The key `receipts` of a report has one character for each of [`RunnerInfo::kinds`]. This one
+/// marks a kind whose jobs write no receipts.
+pub const NO_RECEIPTS: char = '-';
+
+/// The report in each session's heartbeat. Runners of 0.1 and 0.2 send none.
 pub type ReportsBySession = BTreeMap<SessionId, Box<RawValue>>;
 
 /// The registered sessions, with the reports of their last heartbeats.
@@ -234,6 +238,42 @@ impl RegisteredSessions {
             self.reports.insert(snapshot.session.clone(), report);
         }
         self.sessions.push(snapshot);
+    }
+
+    /// Whether the session's jobs of this kind may write receipts. Only its last heartbeat can rule
+    /// that out, because other runners may have other handlers.
+    pub fn may_have_receipts(&self, session: &str, kind: &Name) -> bool {
+        self.receipts_mark(session, kind) != Some(NO_RECEIPTS)
+    }
+
+    fn receipts_mark(&self, session: &str, kind: &Name) -> Option<char> {
+        #[derive(Deserialize)]
+        struct ReportedReceipts {
+            receipts: String,
+        }
+
+        let snapshot = self
+            .sessions
+            .iter()
+            .find(|other| *other.session.0 == *session)?;
+        let kinds = &snapshot.info.as_ref()?.kinds;
+        let index = kinds.iter().position(|other| other == kind)?;
+
+        let report = self.reports.get(&snapshot.session)?;
+        let reported: ReportedReceipts = serde_json::from_str(report.get()).ok()?;
+        reported.receipts.chars().nth(index)
+    }
+
+    /// The kinds of those leases that [may have receipts](Self::may_have_receipts).
+    pub fn kinds_with_receipts(&self, leases: &[ListedLease]) -> BTreeSet<Name> {
+        let mut kinds = BTreeSet::new();
+        for listed in leases {
+            let kind = listed.lane.served_kind();
+            if self.may_have_receipts(&listed.lease.session.0, &kind) {
+                kinds.insert(kind.into_owned());
+            }
+        }
+        kinds
     }
 }
 

@@ -106,7 +106,11 @@ impl LeaseRow {
     }
 
     /// Converts the lease for a reclaim. `runner` is the name of the lost runner.
-    pub(crate) fn to_lost_lease<'a>(&self, runner: &'a str) -> LeaseOfLostRunner<'a> {
+    pub(crate) fn to_lost_lease<'a>(
+        &self,
+        runner: &'a str,
+        has_receipts: bool,
+    ) -> LeaseOfLostRunner<'a> {
         LeaseOfLostRunner {
             attempt: self.attempt,
             max_attempts: self.max_attempts,
@@ -116,7 +120,7 @@ impl LeaseRow {
             runner,
             cancel: self.is_cancel_requested(),
             for_key: self.for_key,
-            has_receipts: false,
+            has_receipts,
             may_have_committed_before: false,
         }
     }
