@@ -37,6 +37,7 @@ local function read_offer()
   }
   offer.owner = offer.session .. ' ' .. offer.token .. ' '
   offer.field = offer.lane.queue .. '/' .. offer.id
+  offer.options = string.match(rest, '^\31%w+\31%w*\31([^\31]*)')
   return offer
 end
 
@@ -61,14 +62,20 @@ local function with_id(offer, rid)
   return job, job.kind == offer.lane.kind and job.enqueued == offer.enqueued
 end
 
+-- Whether a holder of the id in this state ends the offered job. A cancel means the id, and may have come just after the loss.
+local function ends_hand_over(letter, offer)
+  return letter == 'x' and meta_value(meta_in(offer.options), 'hourhand.parent') == offer.field
+end
+
 -- The offered job, or nil and whether another job has its id. A job that had ended before the offered one was enqueued
--- does not count, unless both are from one outbox row.
+-- does not count, unless both are from one outbox row, or its cancel ends the offered one.
 local function find(offer)
   local job, same = with_id(offer, offer.rid)
   local value = not same and redis.call('HGET', KEY.ids, offer.field)
   if value then
-    local due, forget = string.match(value, '^~%a (%d+) (%d+)$')
-    if forget and tonumber(forget) > NOW_MS and (tonumber(due) >= offer.enqueued or due == offer.due) then
+    local letter, due, forget = string.match(value, '^~(%a) (%d+) (%d+)$')
+    local is_reserved = forget and tonumber(forget) > NOW_MS and (tonumber(due) >= offer.enqueued or due == offer.due)
+    if is_reserved or ends_hand_over(letter, offer) then
       return nil, true
     elseif not forget then
       job, same = with_id(offer, entry_record(value))
@@ -77,7 +84,7 @@ local function find(offer)
     job, same = with_id(offer, (made_id(offer.id)))
   end
   local before = job and not job.lease and job.letter ~= 'w' and job.enqueued < offer.enqueued
-    and not is_same_row(job.options, string.match(offer.rest, '^\31%w+\31%w*\31([^\31]*)'))
+    and not is_same_row(job.options, offer.options) and not ends_hand_over(job.letter, offer)
   return same and job or nil, job ~= nil and not before
 end
 

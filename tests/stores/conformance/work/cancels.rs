@@ -10,7 +10,8 @@ use hourhand_store::maintain::copy::{
 };
 use hourhand_store::operate::change::{CANCELLED_AT_HAND_OVER, CANCELLING};
 use hourhand_store::{
-    ClaimedJob, EnqueueDisposition, JobChange, JobChangeOutcome, ReclaimCounts, Store,
+    ClaimedJob, EnqueueDisposition, JobChange, JobChangeOutcome, JobRestoreOutcome, ReclaimCounts,
+    Retention, Store,
 };
 
 use super::commit::{children, committing};
@@ -350,4 +351,43 @@ pub async fn the_cancel_of_a_job_that_a_copy_has_reclaimed_is_deferred<B: Fixtur
     hand_over(&hand, &with_receipt, follow_up(WRITING, "7")).await;
     assert_eq!(state(&target, &id("other")).await, JobState::Ready);
     assert_eq!(state(&target, &id("7")).await, JobState::Cancelled);
+}
+
+pub async fn a_lost_hand_over_is_not_restored_after_a_cancel_of_its_id<B: Fixture>(fixture: B) {
+    let mut hand = Hand::new(fixture.store(), "s");
+    let first = start(&mut hand).await;
+    hand_over(&hand, &first, follow_up(WRITING, "7")).await;
+
+    // It must be newer than the jobs below, which stand for `first` in a store that has gone back.
+    let mut in_flight = hand.claim_one(WRITING).await;
+    in_flight.job.enqueued_ms += 3_600_000;
+    let mut unrelated = in_flight.clone();
+    unrelated.job.meta.clear();
+
+    let only_the_id = Retention {
+        count: Some(0),
+        ..KEEP
+    };
+    for (namespace, retention) in [("kept", KEEP), ("remembered", only_the_id)] {
+        let store = fixture.open(namespace).await;
+        let later = NewJob {
+            due: DueTime::In(60_000),
+            ..job_with_id(WRITING, "7")
+        };
+        enqueue_one(&store, &later).await;
+        let cancelled = store.cancel(&[job_ref(WRITING, "7")], retention).await;
+        cancelled.expect("an answer");
+
+        let answers = store
+            .offer(&[in_flight.clone(), unrelated.clone()])
+            .await
+            .expect("answers");
+        assert!(
+            matches!(
+                answers[..],
+                [JobRestoreOutcome::Taken, JobRestoreOutcome::Restored { .. }]
+            ),
+            "{namespace}: {answers:?}"
+        );
+    }
 }

@@ -1,7 +1,7 @@
 //! Restores jobs to a store that has lost data. A waiting job is leased again; a missing job is recreated.
 
 use async_trait::async_trait;
-use hourhand_core::job::Job;
+use hourhand_core::job::{Job, JobState};
 use hourhand_store::checks::{check_offer, generated_record, is_same_row};
 use hourhand_store::{ClaimedJob, JobRestoreOutcome, RestoreJobs, StoreError};
 
@@ -135,9 +135,21 @@ fn find_job_to_restore(
         Some(JobIdOwner::Job { job, .. }) if is_same_job(job.row.record)? => {
             Ok(JobToRestoreLookup::Stored(Box::new(job.row)))
         }
+        // A cancel means the id, and may have come just after the loss.
+        Some(owner) if job.is_hand_over() && is_cancelled(tx, &owner) => {
+            Ok(JobToRestoreLookup::IdTaken)
+        }
         Some(owner) if !came_before(tx, &owner, claimed) => Ok(JobToRestoreLookup::IdTaken),
         _ => Ok(JobToRestoreLookup::Missing),
     }
+}
+
+fn is_cancelled(tx: &Tx<'_>, owner: &JobIdOwner) -> bool {
+    let state = match owner {
+        JobIdOwner::Job { job, .. } => job.row.state(tx),
+        JobIdOwner::Remembered { state, .. } => *state,
+    };
+    state == JobState::Cancelled
 }
 
 /// Whether the id's owner is a finished job that is older than `later`, or whose remembered id has expired.
