@@ -50,13 +50,14 @@
 //! | integers | any number that fits exactly, also a decimal |
 //! | floats | a float, or an integer that fits exactly. Never a decimal: read that as `String` or as a decimal type |
 //! | `String` | text, numbers, the text of JSON, and every type that has no [`Value`] of its own |
-//! | `SystemTime`, and the dates and times of chrono, jiff and time | a time column, or its text. A time without a zone counts as UTC. In a MySQL session outside UTC, only types without a zone can read a `DATETIME` |
+//! | `SystemTime`, and the dates and times of chrono, jiff and time | a time column, or its text. A time without a zone counts as UTC. In a session outside UTC, use a type with a zone if and only if the column has one |
 //! | `Vec<u8>` | bytes |
 //! | enums | the name of a variant, or JSON |
 //! | lists, structs, maps | an array, JSON, or text that holds JSON |
 //! | `serde_json::Value` | anything. Text stays a string, unless it is read as [`Json`] |
 
 mod cell;
+mod cell_checks;
 mod error;
 #[cfg(target_family = "wasm")]
 pub(crate) mod exchange;
@@ -142,7 +143,8 @@ impl Sql {
     }
 
     /// Runs a statement, and returns its only value: one row of one column. Unlike [`one`](Self::one),
-    /// it never reads the row itself, so a JSON column arrives as it is stored.
+    /// it never reads the row itself, so a JSON column arrives as it is stored. For JSON in a column
+    /// of text, read a [`Json`].
     ///
     /// ```
     /// use hourhand_sdk::prelude::*;

@@ -89,6 +89,24 @@ fn a_json_column_that_is_read_as_a_row_stays_nested_with_a_warning() {
 }
 
 #[test]
+fn json_in_text_that_is_read_as_one_string_gets_a_warning() {
+    let traps: [fn(&Context); 2] = [
+        |ctx| assert!(one::<(Value,)>(ctx, "prefs_text").0.is_string()),
+        |ctx| drop(one::<(i64, Option<Value>)>(ctx, "id, prefs_text")),
+    ];
+    for trap in traps {
+        assert!(warning(trap).contains("has read as one string"));
+    }
+
+    let ordinary = warning(|ctx| {
+        assert_eq!(one::<Json<Value>>(ctx, "prefs_text").0["lang"], "de");
+        one::<(String, Value, Value)>(ctx, "prefs_text, note, sql_null");
+        one::<Value>(ctx, "id, prefs_text");
+    });
+    assert_eq!(ordinary, "");
+}
+
+#[test]
 fn scalar_refuses_a_second_column() {
     warning(|ctx| {
         let error = ctx

@@ -22,7 +22,7 @@ mod scripts;
 mod sessions;
 mod settings;
 pub(crate) mod shop;
-mod site;
+pub(crate) mod site;
 mod sqlite;
 mod testing;
 mod times;

@@ -417,3 +417,19 @@ fn a_damaged_history_is_reported_and_a_damaged_kept_module_is_written_again() {
         runner.stop();
     }
 }
+
+#[test]
+fn a_damaged_copy_of_the_last_version_is_reported_when_a_runner_needs_it() {
+    let store = STORE.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let mut runner = here.runner(&[]);
+    serves_good_and_then_bad(&here);
+    runner.stop();
+
+    let hash = sha256_of(&marked("echo", "bad", 0));
+    fs::write(kept_file(&here, &format!("{hash}.wasm")), "").unwrap();
+    fs::write(here.handlers().join("echo.wasm"), "no module").unwrap();
+
+    here.runner(&[])
+        .logs("the version that served last is lost");
+}

@@ -21,8 +21,6 @@ use crate::{Target, meter};
 /// The quick run: its random inputs for each target, and its longest input.
 const QUICK_INPUTS: u64 = 300;
 const QUICK_BYTES_MAX: usize = 64 << 10;
-/// The quick run must also pass on a slow and busy machine, so its caps on time are this much higher.
-const QUICK_TIME_FACTOR: u32 = 5;
 /// What any input may take, beside what its size allows.
 const TIME_BASE: Duration = Duration::from_secs(1);
 const MEMORY_BASE: usize = 4 << 20;
@@ -41,7 +39,6 @@ struct Run {
     file: File,
     /// The thread's processor time at which the current input has reached its cap.
     deadline: Arc<Mutex<Duration>>,
-    time_factor: u32,
     tally: Tally,
 }
 
@@ -68,7 +65,6 @@ pub(crate) fn fuzz(name: &'static str, target: Target) {
         target,
         file,
         deadline: Arc::clone(&deadline),
-        time_factor: if long.is_some() { 1 } else { QUICK_TIME_FACTOR },
         tally: Tally::default(),
     };
     let thread = std::thread::Builder::new()
@@ -144,8 +140,7 @@ impl Run {
             memory,
             ..
         } = self.target;
-        let time_for_size = Duration::from_micros(micros * input.len() as u64);
-        let time_max = (TIME_BASE + time_for_size) * self.time_factor;
+        let time_max = TIME_BASE + Duration::from_micros(micros * input.len() as u64);
         let memory_max = MEMORY_BASE + memory * input.len();
         let began = meter::own_time();
         *self.deadline.lock() = began + time_max;
@@ -203,7 +198,7 @@ fn a_panic_a_hang_too_much_memory_and_an_endless_message_are_reported_with_the_i
     assert!(report(|_| Err("x".repeat(2 * LINE_BYTES_MAX))).contains("a line of its message"));
     let hangs = |_: &[u8]| {
         // It stops computing once it is over its cap, but never returns.
-        while meter::own_time() < TIME_BASE * QUICK_TIME_FACTOR + Duration::from_millis(100) {}
+        while meter::own_time() < TIME_BASE + Duration::from_millis(100) {}
         loop {
             std::thread::park();
         }

@@ -27,6 +27,11 @@ fn a_proposal_that_is_switched_off_is_named_with_its_remedy() {
             "garbage collection",
         ),
         (vec![I::AtomicFence], "atomic instructions"),
+        (
+            vec![I::Unreachable, I::I64MulWideU, I::Drop, I::Drop],
+            "wide arithmetic",
+        ),
+        (vec![I::Suspend(0)], "stack switching"),
     ] {
         let module = guest([instructions, ok(0, 0)].concat()).build();
         let refusal = sandbox().load("k", &module).unwrap_err().to_string();

@@ -28,6 +28,7 @@ test("the declaration has what was set, and no more", () => {
   ]) {
     assert.deepEqual(JSON.parse(declared({ backoff })).backoff, { base_ms, max_ms, jitter });
   }
+  assert.match(declared({ cron: "every 15s" }), /"cron":"every 15s"/);
   assert.match(declared({ timeout: 1, cron: "0 0/5 9 ? * 2-6 *", memory: "4GiB" }), /"timeout_ms":1,/);
 });
 

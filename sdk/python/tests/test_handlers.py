@@ -51,6 +51,8 @@ def test_the_declaration_holds_only_what_was_given():
     handler(timeout="1m30s", memory="64MiB", backoff="exp(15s, 1h, 10%)", **lists, **same)(bare)
     backoff = {"base_ms": 15_000, "max_ms": 3_600_000, "jitter": 0.1}
     assert handlers[-1].declared == {"timeout_ms": 90_000, "memory_bytes": 64 << 20, "backoff": backoff} | lists | same
+    handler(cron="every 15s")(bare)
+    assert handlers[-1].declared["cron"] == "every 15s"
     for text, numbers in {"none": [0, 0, 0], "fixed(2s)": [2000, 2000, 0.2], "exp(1s,2s,0%)": [1000, 2000, 0]}.items():
         handler(backoff=text)(bare)
         assert list(handlers[-1].declared["backoff"].values()) == numbers

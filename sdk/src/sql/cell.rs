@@ -1,6 +1,5 @@
 //! Deserializes the value of one column.
 
-use std::any::type_name;
 use std::{fmt, vec};
 
 use serde::de::value::SeqDeserializer;
@@ -8,8 +7,7 @@ use serde::de::{self, Deserializer, Expected, IntoDeserializer, Unexpected, Visi
 use serde::forward_to_deserialize_any;
 
 use super::times::RustDateTimeType;
-use super::{Column, Json, Value};
-use crate::log;
+use super::{Column, Value, cell_checks};
 
 /// An `f64` represents every integer up to this one exactly.
 const EXACT_INTEGER_MAX: u64 = 1 << f64::MANTISSA_DIGITS;
@@ -98,8 +96,10 @@ impl de::Error for ColumnDecodeError {
 pub(super) struct CellDeserializer<'a> {
     pub(super) value: Value,
     pub(super) column: &'a Column,
-    /// Whether the value is a time without a zone that may not be in UTC.
-    pub(super) is_local_time: bool,
+    /// Whether the session has another time zone than UTC.
+    pub(super) is_outside_utc: bool,
+    /// Whether its row is read as a map, so that the handler has chosen no type for this column.
+    pub(super) is_in_map: bool,
     /// Whether the value is an element of an array. Elements arrive as text, whatever their type.
     pub(super) is_element: bool,
 }
@@ -135,16 +135,14 @@ fn redact_json_error(error: serde_json::Error) -> ColumnDecodeError {
 }
 
 impl CellDeserializer<'_> {
-    /// Refuses to take a local time for UTC. Only the application knows in which zone it has written the column.
     fn check_zone(&self, target: Option<RustDateTimeType>) -> Result<(), ColumnDecodeError> {
-        if !self.is_local_time || !target.is_some_and(RustDateTimeType::is_instant) {
-            return Ok(());
+        match (&self.value, target) {
+            (Value::Text(text), Some(target)) if self.is_outside_utc => {
+                cell_checks::check_time_outside_utc(self.column, text, target)
+                    .map_err(ColumnDecodeError::new)
+            }
+            _ => Ok(()),
         }
-
-        Err(ColumnDecodeError::new(
-            "it has no time zone, and the session is not in UTC. Select cast(convert_tz(COLUMN, @@time_zone, '+00:00') as char), \
-             or cast(COLUMN as char) if the column holds UTC, or read it as a type without a zone, such as NaiveDateTime",
-        ))
     }
 
     /// The cell's time as the list of numbers from which `target` deserializes.
@@ -246,6 +244,10 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
             return numbers.deserialize_any(visitor);
         }
 
+        if !self.is_in_map && !self.is_element {
+            cell_checks::warn_of_changed_json::<V::Value>(self.column, &self.value);
+        }
+
         match self.value {
             Value::Null => visitor.visit_unit(),
             Value::Boolean(value) => visitor.visit_bool(value),
@@ -258,7 +260,8 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
                 let cell = |text: Option<String>| CellDeserializer {
                     value: text.map_or(Value::Null, Value::Text),
                     column: self.column,
-                    is_local_time: self.is_local_time,
+                    is_outside_utc: self.is_outside_utc,
+                    is_in_map: self.is_in_map,
                     is_element: true,
                 };
                 SeqDeserializer::new(texts.into_iter().map(cell)).deserialize_any(visitor)
@@ -315,17 +318,7 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
             return visitor.visit_some(self);
         }
 
-        let can_hold_json_null = [
-            type_name::<Option<serde_json::Value>>(),
-            type_name::<Option<Json<serde_json::Value>>>(),
-        ];
-        if self.value != Value::Null && can_hold_json_null.contains(&type_name::<V::Value>()) {
-            log::warn_once(&format!(
-                "JSON's null in the column {:?} was read as None, which is written back as SQL's NULL: read it without Option, \
-                 or cast the column to text and read Option<sql::Json<_>>",
-                self.column.name
-            ));
-        }
+        cell_checks::warn_of_changed_json::<V::Value>(self.column, &self.value);
         visitor.visit_none()
     }
 
@@ -334,16 +327,11 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         name: &'static str,
         visitor: V,
     ) -> Result<V::Value, ColumnDecodeError> {
+        cell_checks::warn_of_changed_json::<V::Value>(self.column, &self.value);
+
         match &self.value {
             Value::Text(text) | Value::Json(text) if is_json_wrapper(name) => {
                 from_json(text, |json| json.deserialize_newtype_struct(name, visitor))
-            }
-            Value::Null if type_name::<V::Value>() == type_name::<Json<serde_json::Value>>() => {
-                log::warn_once(&format!(
-                    "SQL's NULL in the column {:?} was read as JSON's null, and is written back as that: read it as an Option",
-                    self.column.name
-                ));
-                visitor.visit_newtype_struct(self)
             }
             _ => visitor.visit_newtype_struct(self),
         }

@@ -1,12 +1,11 @@
 //! Passes a statement from WebAssembly to the runner, and reads the result.
 
-use super::value::DATETIME;
 use super::{Column, Rows, SqlError, Value};
 use crate::bindings::hourhand::job::sql::{self, DbError, Error};
 use crate::host;
 
-/// The runner's name for a [`DATETIME`] in a session outside UTC. A module gets it because it declares `checks_local_times`.
-const LOCAL_DATETIME: &str = "local datetime";
+/// Begins the type of a time column in a session outside UTC. A module gets it because it declares `checks_local_times`.
+const LOCAL_MARK: &str = "local ";
 
 /// Converts a list between the SDK's `Value` and that of the bindings, which has the same variants.
 macro_rules! convert_values {
@@ -36,18 +35,18 @@ pub(crate) fn exchange(
     let rows = sql::run(database, statement, &parameters).map_err(from_wit_error)?;
 
     let mut columns = Vec::with_capacity(rows.columns.len());
-    let mut has_local_times = false;
+    let mut is_outside_utc = false;
     for (name, mut type_name) in rows.columns {
-        if type_name == LOCAL_DATETIME {
-            type_name = DATETIME.to_owned();
-            has_local_times = true;
+        if let Some(plain) = type_name.strip_prefix(LOCAL_MARK) {
+            type_name = plain.to_owned();
+            is_outside_utc = true;
         }
         columns.push(Column { name, type_name });
     }
 
     Ok(Rows {
         columns,
-        has_local_times,
+        is_outside_utc,
         values: convert_values!(rows.values, WitValue => Value),
         changed: rows.changed,
         last_id: rows.last_id,

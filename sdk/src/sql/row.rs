@@ -9,7 +9,6 @@ use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeser
 use super::cell::{CellDeserializer, ColumnDecodeError, is_json_wrapper, is_null};
 use super::row_warnings::SuspectRowRead;
 use super::times::RustDateTimeType;
-use super::value::DATETIME;
 use super::{Column, Rows, SqlError, Value};
 use crate::log;
 
@@ -34,7 +33,8 @@ impl Rows {
                 columns: &columns,
                 values: &mut values,
                 next_column: 0,
-                has_local_times: self.has_local_times,
+                is_map: false,
+                is_outside_utc: self.is_outside_utc,
                 suspect: (index == 0).then_some(&mut suspect),
             };
             match T::deserialize(deserializer) {
@@ -43,7 +43,7 @@ impl Rows {
             }
         }
 
-        let is_alias = |row: &[Value], field: &str| is_already_filled::<T>(&columns, row, field);
+        let is_alias = |row: &[Value], field: &str| is_alias_in_row::<T>(&columns, row, field);
         if let Some(suspect) = suspect
             && let Some(warning) = suspect.warning(type_name::<T>(), is_alias)
         {
@@ -55,7 +55,7 @@ impl Rows {
 
 /// Whether `row` fills the field of this name under another name. Serde lists aliases like fields, so only a read with
 /// one more column shows that.
-fn is_already_filled<T: DeserializeOwned>(columns: &[Column], row: &[Value], field: &str) -> bool {
+fn is_alias_in_row<T: DeserializeOwned>(columns: &[Column], row: &[Value], field: &str) -> bool {
     let extra_column = Column {
         name: field.to_owned(),
         type_name: String::new(),
@@ -64,7 +64,8 @@ fn is_already_filled<T: DeserializeOwned>(columns: &[Column], row: &[Value], fie
         columns: &[columns, &[extra_column]].concat(),
         values: &mut Vec::from(row).into_iter(),
         next_column: 0,
-        has_local_times: false,
+        is_map: false,
+        is_outside_utc: false,
         suspect: None,
     };
 
@@ -99,7 +100,9 @@ struct RowDeserializer<'a> {
     columns: &'a [Column],
     values: &'a mut vec::IntoIter<Value>,
     next_column: usize,
-    has_local_times: bool,
+    /// Whether the row is read as a map, whose values all have one type.
+    is_map: bool,
+    is_outside_utc: bool,
     /// Gets a read that deserves a warning. Only the first row has it.
     suspect: Option<&'a mut Option<SuspectRowRead>>,
 }
@@ -120,7 +123,8 @@ impl<'a> RowDeserializer<'a> {
         Some(CellDeserializer {
             value: self.values.next()?,
             column,
-            is_local_time: self.has_local_times && column.type_name == DATETIME,
+            is_outside_utc: self.is_outside_utc,
+            is_in_map: self.is_map,
             is_element: false,
         })
     }
@@ -219,6 +223,7 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
         }
 
         self.record_suspect(SuspectRowRead::of_map);
+        self.is_map = true;
         visitor.visit_map(self)
     }
 

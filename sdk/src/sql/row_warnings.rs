@@ -1,7 +1,6 @@
 //! Recognises reads that succeed, but most likely give the handler other data than its author meant.
 
-use serde::de::IgnoredAny;
-
+use super::cell_checks::is_json;
 use super::{Column, Value};
 
 pub(super) enum SuspectRowRead {
@@ -75,7 +74,7 @@ impl SuspectRowRead {
         match self {
             Self::JsonColumnAsRow { column } => Some(format!(
                 "the JSON column {column:?} was read as a whole row, so its value is nested as {{{column:?}: …}}: to get the \
-                 value itself, use scalar, or read each row as a tuple (T,). To keep the row, read it into a struct"
+                 value itself, use scalar::<sql::Json<_>>, or read each row as sql::Json<_>. To keep the row, read it into a struct"
             )),
             Self::UnmatchedNames {
                 mut fields,
@@ -93,17 +92,6 @@ impl SuspectRowRead {
                 ))
             }
         }
-    }
-}
-
-/// SQLite and MariaDB often keep JSON as text, so an object or an array counts there too.
-fn is_json(column: &Column, value: &Value) -> bool {
-    match value {
-        Value::Json(_) => true,
-        Value::Text(text) if text.starts_with(['{', '[']) => {
-            serde_json::from_str::<IgnoredAny>(text).is_ok()
-        }
-        _ => column.type_name.starts_with("json"),
     }
 }
 

@@ -5,8 +5,6 @@ use serde::{Deserialize, Serialize, Serializer};
 /// The newtype names that distinguish [`Json`] and [`Value::Json`] from other wrappers in serde.
 pub(super) const JSON_NEWTYPE: &str = "$hourhand::Json";
 pub(super) const JSON_TEXT_NEWTYPE: &str = "$hourhand::JsonText";
-/// MySQL's type for a time without a zone.
-pub(super) const DATETIME: &str = "datetime";
 
 /// The value of a column, or a parameter. A `Vec` of them suits parameters whose number and types vary.
 #[derive(Debug, Clone, PartialEq)]
@@ -74,8 +72,8 @@ pub struct Rows {
     pub changed: u64,
     /// The id that MySQL or SQLite generated for an inserted row. On PostgreSQL, use `RETURNING`.
     pub last_id: Option<u64>,
-    /// Whether its `datetime` columns are from a MySQL session outside UTC.
-    pub(crate) has_local_times: bool,
+    /// Whether its time columns are from a session outside UTC.
+    pub(crate) is_outside_utc: bool,
 }
 
 impl Rows {

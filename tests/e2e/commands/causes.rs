@@ -47,6 +47,11 @@ fn a_store_that_redis_url_has_chosen_names_the_variable() {
 
     command.env_remove("HOURHAND_STORE");
     check(&command.output().unwrap(), 0, "the variable REDIS_URL");
+
+    let mut run = here.command(&["run", "--until-idle"]);
+    run.env("REDIS_URL", &url).env_remove("HOURHAND_STORE");
+    check(&run.output().unwrap(), 0, "the variable REDIS_URL");
+
     server.kill();
     check(&command.output().unwrap(), 5, "the variable REDIS_URL");
 }

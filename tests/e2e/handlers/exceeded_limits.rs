@@ -1,9 +1,14 @@
 //! A limit doesn't multiply requests in silence. The server's count of requests is the judge.
 
+use std::fs;
+
 use serde_json::{Value, json};
 
+use crate::databases::shop::{sql, with};
+use crate::databases::site::Site;
 use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::servers::web::{Reply, Web};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
@@ -85,4 +90,56 @@ fn a_job_that_swallows_the_error_completes_with_a_warning() {
             (&json!("completed"), &json!(warnings), requests)
         );
     }
+}
+
+#[test]
+fn the_key_covers_follow_up_jobs_and_a_swallowed_limit_that_prevents_the_commit() {
+    let site = Site::new(DatabaseKind::Sqlite);
+    let manifest = "on_limit = 'permanent'\ntimeout = '10m'\nretry = { attempts = 2, base = '10ms' }\n\
+        allow = { sql.shop = 'write', enqueue = { kinds = ['mail'], jobs = 1 } }";
+    site.here.manifest("sql_steps", manifest);
+    site.here.install("sql_steps", "sql_steps");
+    let _runner = site.here.runner(&[]);
+
+    let many_rows = sql(
+        "with recursive n(i) as (select 1 union all select i + 1 from n where i < 20000) select i from n",
+    );
+    let swallowed = |statement| with(statement, "swallow", true);
+    let mail = json!({"do": "enqueue", "kind": "mail"});
+
+    for (steps, attempts) in [
+        (json!([mail, mail]), 1),
+        (json!([many_rows]), 1),
+        (json!([swallowed(many_rows)]), 1),
+        (json!([swallowed(sql("select * from nowhere"))]), 2),
+    ] {
+        let job = site.job("sql_steps", &json!({"steps": steps}).to_string());
+        assert_eq!(
+            (&job["state"], &job["attempt"]),
+            (&json!("dead"), &json!(attempts)),
+            "{job:#}"
+        );
+    }
+}
+
+#[test]
+fn a_new_project_sets_the_key_and_needs_no_ceiling_until_it_has_a_target() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &["mailing"]);
+    here.ok(&["handler", "new", "mailing"]);
+    let template = fs::read_to_string(here.dir.path().join("mailing/mailing.toml")).unwrap();
+
+    here.settings("[ceiling.allow]\nhttp = ['https://*']\nhttp_limits.requests = 500");
+    let check = |manifest: &str| {
+        here.manifest("mailing", manifest);
+        here.json(&["handler", "check", "handlers/mailing.wasm"])
+            .to_string()
+    };
+
+    let report = check(&template);
+    assert!(report.contains(r#""on_limit":"permanent""#), "{report}");
+    assert!(!report.contains("1000 is more"), "{report}");
+
+    let report = check(&template.replace("# [allow]\n# http", "[allow]\nhttp"));
+    assert!(report.contains("requests: 1000 is more"), "{report}");
 }

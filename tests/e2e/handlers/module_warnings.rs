@@ -7,6 +7,7 @@ use serde_json::json;
 use hourhand_harness::backing::StoreKind;
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::check;
 use hourhand_harness::waiting::PATIENCE;
 
 /// The example `echo`, in which a section or an export has another name of the same length.
@@ -47,4 +48,16 @@ fn a_stripped_module_and_one_with_wasm_bindgen_serve_with_a_warning() {
         let id = here.ok(&["enqueue", "echo", "1"]);
         here.job_in(id.trim(), "completed", PATIENCE);
     }
+}
+
+#[test]
+fn a_strict_deploy_prints_the_warning_and_succeeds() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let stripped = echo_with("hourhand.handlers", "something.removed");
+    fs::write(here.handlers().join("echo.wasm"), stripped).unwrap();
+    let _runner = here.runner(&["--handlers-from", "store"]);
+
+    let output = here.run(&["deploy", "handlers", "--strict"]);
+    check(&output, 0, "hourhand.handlers was stripped");
 }

@@ -39,7 +39,14 @@ fn cases() -> Map<String, Value> {
 
 /// Runs all cases with `handler test`.
 pub(super) fn check_module(here: &Hourhand, module: &str) {
-    let (cases, fixtures) = (cases(), here.dir.path().join("fixtures"));
+    let mut cases = cases();
+    for case in cases.values_mut() {
+        if let Some(log) = case.as_object_mut().expect("a case").remove("runner_log") {
+            case["expect"]["log"] = log;
+        }
+    }
+
+    let fixtures = here.dir.path().join("fixtures");
     fs::create_dir(&fixtures).expect("a directory");
     for (name, case) in &cases {
         let keys = case.as_object().expect("a case").iter();

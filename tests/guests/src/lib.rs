@@ -279,8 +279,7 @@ impl Guest {
         exports.export(&self.export, ExportKind::Func, handle);
         exports.export("cabi_realloc", ExportKind::Func, realloc);
         if self.is_of_sdk {
-            // With a kind, a guest that declares no handlers would count as stripped.
-            exports.export("the handler of the kind ", ExportKind::Func, start);
+            exports.export("the handler of the kind k", ExportKind::Func, start);
         }
         if self.post_return.is_some() {
             exports.export(
@@ -320,7 +319,8 @@ impl Guest {
             });
         }
         module.section(&code).section(&data);
-        if let Some(lines) = &self.handlers {
+        // Without this section, a module of the SDK counts as stripped.
+        if let Some(lines) = self.handlers.as_deref().or(self.is_of_sdk.then_some("")) {
             let section = CustomSection {
                 name: "hourhand.handlers".into(),
                 data: lines.as_bytes().into(),

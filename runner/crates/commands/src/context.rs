@@ -93,14 +93,15 @@ pub(super) fn open_or_create(settings: &StoreSettings) -> Result<Arc<dyn Store>,
 }
 
 /// Names `REDIS_URL` if it has chosen the store. Applications set it for their own use, so the choice can be a surprise.
+pub(crate) fn store_origin_note(layers: &SettingLayers) -> Option<&'static str> {
+    let note = "the store comes from the variable REDIS_URL: --store, HOURHAND_STORE or `store` in hourhand.toml overrides it";
+    (layers.find("store")?.origin == "REDIS_URL").then_some(note)
+}
+
+/// Prints a note if `REDIS_URL` has chosen the store.
 pub fn print_store_origin(layers: &SettingLayers) {
-    if layers
-        .find("store")
-        .is_some_and(|store| store.origin == "REDIS_URL")
-    {
-        print_note(
-            "the store comes from the variable REDIS_URL: --store, HOURHAND_STORE or `store` in hourhand.toml overrides it",
-        );
+    if let Some(note) = store_origin_note(layers) {
+        print_note(note);
     }
 }
 

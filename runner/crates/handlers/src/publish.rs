@@ -49,6 +49,27 @@ pub(crate) struct ModuleVersionToServe {
     pub(crate) was_rolled_back: bool,
 }
 
+impl ModuleVersionToServe {
+    /// The warnings about the module itself. Unlike a handler's notes, they don't stop `deploy --strict`.
+    fn module_warnings(&self, kind: &Name) -> Vec<String> {
+        let module = &self.version.module;
+        let stem = stem_of(&self.path);
+
+        let mut warnings = Vec::new();
+        for warning in module.warnings() {
+            warnings.push(format!("{stem}.wasm: {warning}"));
+        }
+        if self.was_rolled_back {
+            let hash = &module.sha256()[..SHORT_HASH_LEN];
+            warnings.push(format!(
+                "the module {hash} was rolled back, and serves {kind} again: roll it back once more, or accept it with \
+                 `hourhand handler unpin {kind}`"
+            ));
+        }
+        warnings
+    }
+}
+
 /// The last snapshot, and the replaced handlers that are still draining.
 #[derive(Debug, Default)]
 pub(crate) struct HandlersSnapshotBuilder {
@@ -145,18 +166,8 @@ impl ServingVersion {
             .iter()
             .zip(notes)
             .map(move |(handler, notes)| {
-                let mut notes = notes.clone();
-                if chosen.was_rolled_back {
-                    let kind = &handler.kind;
-                    let hash = &chosen.version.module.sha256()[..SHORT_HASH_LEN];
-                    notes.push(format!(
-                        "the module {hash} was rolled back, and serves {kind} again: roll it back once more, or accept it with \
-                         `hourhand handler unpin {kind}`"
-                    ));
-                }
-
                 let status = HandlerStatus {
-                    notes,
+                    notes: [notes.clone(), chosen.module_warnings(&handler.kind)].concat(),
                     pin: chosen.pin.clone(),
                     source: Some(chosen.source),
                     ..HandlerStatus::active(handler, chosen.version.since_ms)
@@ -668,11 +679,8 @@ pub(crate) fn build_handlers(
 
     let mut handlers = Vec::new();
     for (kind, mut settings) in effective {
-        let mut notes =
+        let notes =
             file_check::take_notes(&name.to_string(), version.module.script(), &mut settings);
-        let warnings = version.module.warnings().iter();
-        notes.extend(warnings.map(|warning| format!("{name}: {warning}")));
-
         settings.limits.memory_bytes = settings.limits.memory_bytes.min(sandbox.memory_bytes_max());
         handlers.push((Handler::new(&kind, path, version, settings), notes));
     }

@@ -22,6 +22,6 @@ pub(crate) mod size_limits;
 pub(crate) mod snapshot;
 pub(crate) mod stack_pointer;
 mod unsupported;
-mod warnings;
+pub(crate) mod warnings;
 pub(crate) mod world;
 pub(crate) mod wrap;

@@ -8,6 +8,7 @@ mod database;
 pub mod driver;
 mod error;
 mod grant;
+pub mod local_times;
 mod mask;
 mod mysql;
 mod notice_log;
@@ -43,7 +44,6 @@ pub use statement::{
 };
 pub use statement_checker::StatementPrepareChecker;
 pub use value::{
-    ANSWER_BYTES_MAX, LOCAL_DATETIME, OversizeResultPolicy, ROWS_MAX, ResultSet, SqlValue,
-    StatementLimits,
+    ANSWER_BYTES_MAX, OversizeResultPolicy, ROWS_MAX, ResultSet, SqlValue, StatementLimits,
 };
 pub use verdict::DatabaseAttemptVerdict;

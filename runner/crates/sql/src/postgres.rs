@@ -34,7 +34,7 @@ use crate::receipts::{self, Receipt};
 use crate::{
     ANSWER_BYTES_MAX, DatabaseOutage, DatabaseSettings, IsolationLevel, OversizeResultPolicy,
     ResultSet, SessionTimeZone, SqlDialect, SqlDriverError, SqlValue, Statement, StatementLimits,
-    TransactionAccessMode,
+    TransactionAccessMode, local_times,
 };
 
 /// The first words of statements that may need to run outside a transaction block.
@@ -58,6 +58,8 @@ struct PostgresConnection {
     application_name: SqlValue,
     /// `Null` keeps the time zone of the login.
     time_zone: SqlValue,
+    /// Whether the settings or the login have chosen another zone than UTC.
+    marks_local_times: bool,
     /// Whether the reset waits for the rollback, also between transactions.
     is_in_session: bool,
     /// From the beginning of a transaction until the session has been reset.
@@ -111,6 +113,13 @@ pub(crate) async fn connect(
         return Err(connect_error(reason.to_owned()));
     }
 
+    let marks_local_times = match &settings.time_zone {
+        None | Some(SessionTimeZone::Server) => probe.is_outside_utc,
+        Some(SessionTimeZone::Named(zone) | SessionTimeZone::Offset(zone)) => {
+            !local_times::names_utc(zone)
+        }
+    };
+
     let search_path = server.postgres.search_path.clone();
     Ok(Box::new(PostgresConnection {
         session,
@@ -125,6 +134,7 @@ pub(crate) async fn connect(
         idle_timeout: settings.idle_timeout,
         search_path: search_path.map_or(SqlValue::Null, SqlValue::Text),
         time_zone: time_zone_parameter(settings),
+        marks_local_times,
         is_in_session: false,
         application_name: SqlValue::Text(login::application_name(server).to_owned()),
         needs_reset: false,
@@ -370,9 +380,15 @@ impl PostgresConnection {
             let restored = self.session.run_pipeline(&[step], None).await?;
             self.check_reply(restored)?;
         }
-        self.type_catalog
+
+        let mut rows = self
+            .type_catalog
             .resolve_column_types(&mut self.session, reply, query.limits)
-            .await
+            .await?;
+        if self.marks_local_times {
+            local_times::mark(&mut rows);
+        }
+        Ok(rows)
     }
 
     /// Runs a statement outside a transaction block, as `VACUUM` and procedures that commit need it. Its settings are

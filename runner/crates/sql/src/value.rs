@@ -11,9 +11,6 @@ pub const ROWS_MAX: usize = 10_000;
 /// The largest answer, in bytes.
 pub const ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// The type of a MySQL `DATETIME` column in a session outside UTC. `sdk/src/sql/exchange.rs` has the same name.
-pub const LOCAL_DATETIME: &str = "local datetime";
-
 /// A parameter, or the value of a column.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SqlValue {

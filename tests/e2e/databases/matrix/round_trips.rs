@@ -58,7 +58,6 @@ const OF_POSTGRES: &[Column] = &[
     ("bigint[]", "'{1,-2}'", "Vec<i64>"),
     ("text[]", r#"'{"a,b",NULL,"NULL"}'"#, "Vec<Option<String>>"),
     ("timestamptz", TIME, INSTANTS),
-    ("timestamp", TIME, INSTANTS),
     ("timestamp", TIME, PLAIN_TIMES),
 ];
 const OF_MYSQL: &[Column] = &[
@@ -85,6 +84,7 @@ const OF_SQLITE: &[Column] = &[
     ),
     ("datetime", TIME, "String time::PrimitiveDateTime"),
 ];
+const TIMESTAMP_AS_INSTANT: Column = ("timestamp", TIME, INSTANTS);
 const DATETIME_AS_INSTANT: Column = ("datetime(6)", TIME, INSTANTS);
 
 fn site(kind: DatabaseKind, zone_setting: &str) -> Site {
@@ -124,8 +124,13 @@ fn log_of(site: &Site, job: &Value) -> String {
     site.here.ok(&["job", "logs", job["id"].as_str().unwrap()])
 }
 
-/// Describes each trip that has failed or changed its value. No trip may log a warning.
-fn faults(site: &Site, selected: &str, columns: &[Column]) -> Vec<String> {
+struct TripReport {
+    /// Describes each trip that has failed or changed its value.
+    faults: Vec<String>,
+    log: String,
+}
+
+fn run_trips(site: &Site, selected: &str, columns: &[Column]) -> TripReport {
     let mut trips = Vec::new();
     let mut setup = String::new();
     let mut dump = String::new();
@@ -145,7 +150,6 @@ fn faults(site: &Site, selected: &str, columns: &[Column]) -> Vec<String> {
 
     let job = site.job("round_trip", &json!(trips).to_string());
     let errors: Vec<Option<String>> = serde_json::from_value(result(&job)).unwrap();
-    assert_eq!(log_of(site, &job), "");
     let rows = site.db.rows(&dump);
     assert_eq!((rows.len(), errors.len()), (trips.len(), trips.len()));
 
@@ -155,22 +159,60 @@ fn faults(site: &Site, selected: &str, columns: &[Column]) -> Vec<String> {
             faults.push(format!("{trip}: {row:?} {error:?}"));
         }
     }
-    faults
+    TripReport {
+        faults,
+        log: log_of(site, &job),
+    }
 }
 
 #[track_caller]
 fn assert_unchanged(site: &Site, selected: &str, columns: &[Column]) {
-    let faults = faults(site, selected, columns);
+    let TripReport { faults, log } = run_trips(site, selected, columns);
     assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert_eq!(log, "");
+}
+
+fn assert_types_without_a_zone_warn(site: &Site, zoned_column: &'static str) {
+    for plain_type in ["chrono::NaiveDateTime", "time::PrimitiveDateTime"] {
+        let log = run_trips(site, "original", &[(zoned_column, TIME, plain_type)]).log;
+        assert!(log.contains("read it as a type with a zone"), "{log}");
+    }
 }
 
 #[test]
-fn on_postgres() {
-    for zone in ["timezone=UTC", "timezone=Asia/Shanghai"] {
-        let site = site(Postgres, zone);
-        let _runner = site.here.runner(&[]);
-        assert_unchanged(&site, "original", &all_columns(OF_POSTGRES, "jsonb"));
-    }
+fn on_postgres_in_utc() {
+    let site = site(Postgres, "timezone=UTC");
+    let _runner = site.here.runner(&[]);
+
+    assert_unchanged(&site, "original", &all_columns(OF_POSTGRES, "jsonb"));
+    assert_unchanged(
+        &site,
+        "original",
+        &[TIMESTAMP_AS_INSTANT, ("timestamptz", TIME, PLAIN_TIMES)],
+    );
+}
+
+#[test]
+fn on_postgres_outside_utc_a_read_that_adds_or_drops_a_zone_warns() {
+    let site = site(Postgres, "timezone=Asia/Shanghai");
+    let _runner = site.here.runner(&[]);
+    assert_unchanged(&site, "original", &all_columns(OF_POSTGRES, "jsonb"));
+
+    let TripReport { faults, log } = run_trips(&site, "original", &[TIMESTAMP_AS_INSTANT]);
+    assert!(faults.is_empty(), "{faults:#?}");
+    assert!(log.contains("COLUMN at time zone 'UTC'"), "{log}");
+    assert_unchanged(
+        &site,
+        "original at time zone 'UTC'",
+        &[TIMESTAMP_AS_INSTANT],
+    );
+
+    assert_types_without_a_zone_warn(&site, "timestamptz");
+
+    // A module without the SDK gets the types as they were released.
+    let steps = json!({"steps": [sql("select now()")]});
+    let answer = result(&site.job("sql_steps", &steps.to_string()));
+    assert!(answer.to_string().contains(r#""timestamptz""#), "{answer}");
 }
 
 #[test]
@@ -200,7 +242,9 @@ fn on_mariadb_outside_utc_a_datetime_is_no_instant_until_it_is_converted() {
     let _runner = site.here.runner(&[]);
     assert_unchanged(&site, "original", OF_MYSQL);
 
-    let refusals = faults(&site, "original", &[DATETIME_AS_INSTANT]);
+    assert_types_without_a_zone_warn(&site, "timestamp(6) null");
+
+    let refusals = run_trips(&site, "original", &[DATETIME_AS_INSTANT]).faults;
     let remedy = "cast(convert_tz(COLUMN, @@time_zone, '+00:00') as char)";
     assert_eq!(refusals.len(), INSTANTS.split(' ').count());
     assert!(

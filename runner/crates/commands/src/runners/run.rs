@@ -18,7 +18,7 @@ use hourhand_web::dashboard;
 
 use super::background_thread::BackgroundThread;
 use super::dashboard::announce_sign_in_link;
-use crate::context::{CommandContext, store_flags};
+use crate::context::{CommandContext, store_flags, store_origin_note};
 
 /// Runs a runner until it ends.
 pub fn run(context: &mut CommandContext, until_idle: bool) -> Result<ExitCode, ActionError> {
@@ -33,6 +33,10 @@ pub fn run(context: &mut CommandContext, until_idle: bool) -> Result<ExitCode, A
         .map(ServerCertificate::load)
         .transpose()
         .map_err(ActionError::usage)?;
+
+    if let Some(note) = store_origin_note(&context.layers) {
+        tracing::info!("{note}");
+    }
 
     let runner = Runner::new(settings.clone())
         .rereading_settings(rereader)

@@ -169,18 +169,22 @@ impl HandlerVersionCache {
         &self,
         stem: &str,
     ) -> Result<Option<ModuleBytesAndManifest>, String> {
-        let last = self.history_with_rollbacks(stem).and_then(|history| {
-            match history.newest_unless_removed() {
-                Some(last) => self.read_version(stem, &last.version),
-                None => Ok(None),
-            }
-        });
-        last.map_err(|error| {
-            format!(
-                "{} cannot be read: {error}",
-                self.dir().join(stem).display()
-            )
-        })
+        let dir = self.dir().join(stem);
+        let unreadable = |error| format!("{} cannot be read: {error}", dir.display());
+
+        let history = self.history_with_rollbacks(stem).map_err(unreadable)?;
+        let last = history.newest_unless_removed();
+        let kept = match last {
+            Some(last) => self.read_version(stem, &last.version).map_err(unreadable)?,
+            None => None,
+        };
+
+        let has_served = last.is_some() || history.is_damaged();
+        if has_served && kept.is_none() && self.is_writable() {
+            let loss = "the version that served last is lost, so it can't stand in for a module that doesn't load";
+            damaged_file::report(&dir, loss);
+        }
+        Ok(kept)
     }
 
     /// The version that a rollback keeps in service, even if its module was removed since. `None` without a rollback.

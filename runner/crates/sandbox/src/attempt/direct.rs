@@ -18,6 +18,7 @@ use super::preview1;
 use super::stack_overflow::StackPointerWrappedError;
 use crate::ModuleLoadError;
 use crate::module::module_info::WasmModuleInfo;
+use crate::module::warnings::SDK_EXPORT_PREFIX;
 use crate::module::{stack_pointer, world};
 
 mod core_function;
@@ -41,8 +42,6 @@ const HANDLE: &str = "hourhand:job/handler@0.1.0#handle";
 const POST_RETURN: &str = "cabi_post_hourhand:job/handler@0.1.0#handle";
 const INITIALIZE: &str = "_initialize";
 const REALLOC: &str = "cabi_realloc";
-/// The SDK exports a function whose name is this prefix followed by the kind.
-const SDK_EXPORT_PREFIX: &str = "the handler of the kind ";
 const MEMORY: &str = "memory";
 /// The WASI preview 1 functions that behave the same with and without the adapter, for valid arguments.
 const SUPPORTED_WASI_FUNCTIONS: [&str; 11] = [

@@ -109,6 +109,8 @@ pub struct SandboxAttemptReport {
     pub step: Option<Box<AttemptedWorkflowStep>>,
     /// The attempt has failed permanently, because its code doesn't match the stored steps. No step has run.
     pub is_step_mismatch: bool,
+    /// A limit on counts or bytes has refused a call, even if the handler has ignored that.
+    pub has_exceeded_limit: bool,
 }
 
 impl SandboxAttemptReport {
@@ -121,6 +123,7 @@ impl SandboxAttemptReport {
             delivery: None,
             step: None,
             is_step_mismatch: false,
+            has_exceeded_limit: false,
         }
     }
 }
@@ -327,12 +330,12 @@ fn build_report(
         outcome = SandboxOutcome::Cancelled;
     }
 
+    let used = AttemptLimitUse {
+        refusal: state.capabilities.last_limit_refusal(),
+        requests: state.capabilities.http.request_count(),
+    };
     // A webhook has no handler that could ignore a limit, and its response decides about a retry.
     if state.capabilities.grants().webhook.is_none() {
-        let used = AttemptLimitUse {
-            refusal: state.capabilities.last_limit_refusal(),
-            requests: state.capabilities.http.request_count(),
-        };
         outcome = used.apply_policy(outcome, limits.on_limit, &state.log);
     }
 
@@ -347,6 +350,7 @@ fn build_report(
         delivery,
         step: end.new_step,
         is_step_mismatch: end.is_mismatch,
+        has_exceeded_limit: used.refusal.is_some(),
     }
 }
 

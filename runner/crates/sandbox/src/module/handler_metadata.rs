@@ -36,7 +36,7 @@ pub struct HandlerMetadata {
     pub keep_results: bool,
     /// Its jobs are runs, which consist of steps.
     pub steps: bool,
-    /// Its SDK knows the column type [`hourhand_sql::LOCAL_DATETIME`].
+    /// Its SDK reads the marks of [`hourhand_sql::local_times`].
     pub checks_local_times: bool,
     /// The schedule of this kind: a cron expression and its time zone.
     pub cron: Option<(String, Option<String>)>,

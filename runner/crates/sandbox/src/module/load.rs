@@ -16,7 +16,7 @@ use super::hash::sha256_of;
 use super::image::IMAGE_IMPORT;
 use super::module_info::{self, WasmModuleInfo};
 use super::script::SqlScript;
-use super::{check, file_type, size_limits, unsupported, warnings};
+use super::{check, file_type, size_limits, unsupported};
 use crate::attempt::bindings::InterpreterPre;
 use crate::attempt::direct::CoreModuleHandler;
 use crate::attempt::guest::GuestInstanceData;
@@ -298,7 +298,7 @@ impl ModuleLoader {
             _code: Some(linkable.code),
             name: name.to_owned(),
             declared,
-            warnings: warnings::of_module(&info),
+            warnings: info.traces.warnings(),
             sha256,
             compilation: linkable.compilation,
             memory_needed: info.memory_bytes_initial.into(),

@@ -182,6 +182,7 @@ fn read_section(
         Payload::CustomSection(section) => {
             info.object_file |= is_top_level && section.name() == "linking";
             if section.name() == HANDLERS_SECTION {
+                info.traces.has_handlers_section = true;
                 if let Ok(declared) = &mut info.declared
                     && let Err(refusal) = handler_metadata::append_section(declared, section.data())
                 {

@@ -12,7 +12,7 @@ struct DisabledProposal {
     fix: &'static str,
 }
 
-const DISABLED_PROPOSALS: [DisabledProposal; 4] = [
+const DISABLED_PROPOSALS: [DisabledProposal; 6] = [
     DisabledProposal {
         texts: &[
             "exceptions proposal",
@@ -38,6 +38,16 @@ const DISABLED_PROPOSALS: [DisabledProposal; 4] = [
         texts: &["threads support", "threads must be enabled"],
         name: "atomic instructions",
         fix: "build it for wasm32-wasip1, without +atomics or -pthread",
+    },
+    DisabledProposal {
+        texts: &["wide arithmetic"],
+        name: "wide arithmetic",
+        fix: "build it without +wide-arithmetic or -mwide-arithmetic",
+    },
+    DisabledProposal {
+        texts: &["stack switching"],
+        name: "stack switching",
+        fix: "build it without that feature, or run the job behind a webhook",
     },
     DisabledProposal {
         texts: &["component model async"],

@@ -16,7 +16,7 @@ use super::{MysqlConnection, PACKET_OVERHEAD_BYTES};
 use crate::driver::DriverQuery;
 use crate::{
     DatabaseOutage, DbError, OversizeResultPolicy, ResultSet, ServerNoticeLog, SqlDialect,
-    SqlDriverError, SqlValue, Statement, StatementLimits,
+    SqlDriverError, SqlValue, Statement, StatementLimits, local_times,
 };
 
 pub(super) type RowsWithMysqlColumns = (ResultSet, Arc<[Column]>);
@@ -87,9 +87,11 @@ impl MysqlConnection {
             self.record_chosen_zone().await?;
         }
         if !rows.values.is_empty() {
-            self.mark_local_times(&mut rows);
             self.timestamps_to_utc(&mut rows).await?;
             self.detect_json_columns(&mut rows, &columns).await?;
+            if self.session.marks_local_times {
+                local_times::mark(&mut rows);
+            }
         }
         Ok(rows)
     }

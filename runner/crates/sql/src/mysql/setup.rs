@@ -5,11 +5,11 @@ use mysql_async::Conn;
 
 use super::errors::{DUPLICATE_ENTRY, classify_receipt_error, classify_setup_error};
 use super::state::RowCountMode;
-use super::times::names_utc;
 use super::{
     MysqlConnection, PACKET_BYTES_MAX, init_connect, insert_receipt_sql, login, query_strings,
 };
 use crate::driver::CONNECT_TIMEOUT;
+use crate::local_times::names_utc;
 use crate::receipts::{self, Receipt};
 use crate::{DatabaseAccess, DatabaseOutage, DatabaseSettings, SessionTimeZone, SqlDriverError};
 
@@ -137,7 +137,7 @@ impl MysqlConnection {
 
         let zone = &self.server_info.zone;
         self.session.is_in_utc = zone == "+00:00";
-        self.session.is_outside_utc = !names_utc(zone);
+        self.session.marks_local_times = !names_utc(zone);
         let initial = &self.server_info.initial_settings;
         // This is a single statement, because ProxySQL tracks the settings of no further one.
         let text = format!(

@@ -9,7 +9,8 @@ use super::state::{ConnectionHealth, MysqlTransactionMode};
 use super::statement_kind::{MysqlStatementKind, calls_function};
 use super::{MysqlConnection, query_strings, values};
 use crate::driver::DriverQuery;
-use crate::{LOCAL_DATETIME, NoticeLevel, ResultSet, SqlDriverError, SqlValue};
+use crate::local_times::names_utc;
+use crate::{NoticeLevel, ResultSet, SqlDriverError, SqlValue};
 
 /// The most such parameters in a statement that is repeated. It is repeated at most twice for each.
 const TIMES_MAX: usize = 10;
@@ -63,14 +64,6 @@ fn timestamp_parameter(index: usize, value: &SqlValue) -> Option<TimestampParame
         return None;
     };
     values::rfc3339_to_utc(text).map(|utc| TimestampParameter { index, text, utc })
-}
-
-/// Whether this value of `time_zone` is UTC.
-pub(super) fn names_utc(zone: &str) -> bool {
-    let name = zone.strip_prefix("Etc/").unwrap_or(zone);
-    ["+00:00", "-00:00", "UTC", "GMT"]
-        .iter()
-        .any(|utc| name.eq_ignore_ascii_case(utc))
 }
 
 fn dropped_offset_error(reason: &str) -> SqlDriverError {
@@ -203,18 +196,9 @@ impl MysqlConnection {
         self.log_warnings("").await?;
         let zone = query_strings(self.conn()?, select).await?.pop();
 
-        self.session.is_outside_utc = zone.is_some_and(|zone| !names_utc(&zone));
+        self.session.marks_local_times = zone.is_some_and(|zone| !names_utc(&zone));
         self.session.clobbered_function = Some("found_rows");
         Ok(())
-    }
-
-    /// Marks the `DATETIME` columns of a session outside UTC, so that no handler takes their values for UTC.
-    pub(super) fn mark_local_times(&self, rows: &mut ResultSet) {
-        for (_, type_name) in &mut rows.columns {
-            if self.session.is_outside_utc && type_name == "datetime" {
-                LOCAL_DATETIME.clone_into(type_name);
-            }
-        }
     }
 
     /// Converts the values of `TIMESTAMP` columns, which arrive in the session's zone.

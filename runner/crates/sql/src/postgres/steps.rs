@@ -7,13 +7,14 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use super::PostgresConnection;
 use super::pipeline::{SqlPipelineStep, SqlPipelineStepRole};
 use crate::driver::CONNECT_TIMEOUT;
+use crate::local_times::names_utc;
 use crate::receipts::{self, Receipt};
 use crate::{IsolationLevel, SqlDialect, SqlValue, Statement, TransactionAccessMode, tokens};
 
 /// Selects the values for [`PostgresServerInfo`].
 pub(super) const PROBE: &str = "select pg_backend_pid(), current_setting('transaction_isolation'), \
     current_setting('client_connection_check_interval', true) is not null and version() like '%linux%', \
-    pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
+    pg_is_in_recovery(), current_setting('transaction_read_only')::bool, current_setting('timezone')";
 
 /// Comes before a handler's first statement. A pooler would drop these settings from a login, or pass them on to its other
 /// clients.
@@ -81,6 +82,8 @@ pub(super) struct PostgresServerInfo {
     pub(super) can_watch_client: bool,
     pub(super) is_standby: bool,
     pub(super) is_read_only: bool,
+    /// Whether the time zone of the login is another than UTC.
+    pub(super) is_outside_utc: bool,
 }
 
 impl PostgresServerInfo {
@@ -93,6 +96,7 @@ impl PostgresServerInfo {
             can_watch_client: is_true(2),
             is_standby: is_true(3),
             is_read_only: is_true(4),
+            is_outside_utc: matches!(row.get(5), Some(SqlValue::Text(zone)) if !names_utc(zone)),
         }
     }
 }

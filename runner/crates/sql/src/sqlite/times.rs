@@ -40,6 +40,8 @@ enum TimeParameterFormat<'a> {
     Time(TimestampText<'a>),
     Date,
     Milliseconds,
+    /// An integer that is large enough to be a time.
+    Number,
     /// Modules of 0.4 send the types of the crate time as lists.
     List,
 }
@@ -113,6 +115,10 @@ pub(super) fn add_time_collations<'a>(
         if operator == ColumnOperator::Assignment && !is_time_of_job {
             continue;
         }
+        // Most such numbers are ids.
+        if matches!(form, TimeParameterFormat::Number) && operator != ColumnOperator::Order {
+            continue;
+        }
 
         let orders_all_values =
             operator == ColumnOperator::Order && !statement.has_word(SqlDialect::Sqlite, "typeof");
@@ -167,6 +173,9 @@ fn time_format(value: &SqlValue) -> Option<TimeParameterFormat<'_>> {
             TimestampText::parse(text).map(TimeParameterFormat::Time)
         }
         SqlValue::Milliseconds(_) => Some(TimeParameterFormat::Milliseconds),
+        SqlValue::Integer(number) if *number as f64 >= EPOCH_SECONDS.start => {
+            Some(TimeParameterFormat::Number)
+        }
         SqlValue::Texts(_) => Some(TimeParameterFormat::List),
         _ => None,
     }
@@ -238,6 +247,9 @@ fn decide_collation(
         TimeParameterFormat::Milliseconds if has_only_time_text => {
             CollationDecision::Refuse("it has text, so use a parameter that ends in _utc")
         }
+        TimeParameterFormat::Number if has_only_time_text => CollationDecision::Refuse(
+            "it has text, so pass a time and not a number, or convert seconds with datetime(…, 'unixepoch')",
+        ),
         TimeParameterFormat::Milliseconds if has_seconds => CollationDecision::Refuse(
             "it has seconds, so divide the parameter that ends in _ms by 1000",
         ),
@@ -263,7 +275,7 @@ fn has_incomparable_time(form: TimeParameterFormat<'_>, sample: &[SqliteValue]) 
             to_number_or_digits(stored).is_some_and(may_be_time)
         }
         TimeParameterFormat::Milliseconds => is_time_text(stored) || is_in_seconds(stored),
-        TimeParameterFormat::List => false,
+        TimeParameterFormat::Number | TimeParameterFormat::List => false,
     })
 }
 

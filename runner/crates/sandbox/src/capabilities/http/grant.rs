@@ -178,6 +178,9 @@ impl HttpAllowSettings {
             }
         }
 
+        // New projects set this limit before they have a target, which is no conflict with a lower ceiling.
+        let requests = self.requests.filter(|_| !allow.is_empty());
+
         let default = HttpGrant::default();
         let key = |key| format!("allow.http_limits.{key}");
         HttpGrant {
@@ -186,7 +189,7 @@ impl HttpAllowSettings {
             private: private.to_vec(),
             requests_max: narrower.limit_u32(
                 &key("requests"),
-                self.requests,
+                requests,
                 default.requests_max,
                 ceiling.requests,
             ),

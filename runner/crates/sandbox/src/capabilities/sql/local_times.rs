@@ -3,7 +3,7 @@
 //! The driver writes an instant in the session's zone, and the column comes back as text without a zone. The Rust SDK refuses
 //! to read that as an instant. Its earlier versions and JavaScript's `Date` take it for UTC, so those modules get a warning.
 
-use hourhand_sql::{LOCAL_DATETIME, ResultSet, SqlValue};
+use hourhand_sql::{ResultSet, SqlValue, local_times};
 
 use crate::JobLog;
 
@@ -29,9 +29,9 @@ impl LocalTimeUse {
         let has_warned = self.is_mixed();
 
         for (_, type_name) in &mut rows.columns {
-            if type_name == LOCAL_DATETIME {
-                "datetime".clone_into(type_name);
-                self.has_read_local_time = true;
+            if let Some(plain) = local_times::without_mark(type_name) {
+                self.has_read_local_time |= plain == "datetime";
+                *type_name = plain.to_owned();
             }
         }
         self.has_written_instant |= rows.changed > 0 && parameters.iter().any(SqlValue::is_instant);

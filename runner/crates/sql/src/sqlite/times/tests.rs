@@ -218,3 +218,21 @@ fn numbers_in_a_column_of_the_same_name_in_another_table_refuse_nothing() {
     let noon = SqlValue::Text("2026-03-01 12:00:00".into());
     assert_eq!(count(&connection, condition, &noon), Ok(1));
 }
+
+#[test]
+fn seconds_are_not_ordered_with_times_in_text() {
+    let noon = SqlValue::Integer(1_772_366_400);
+
+    for (condition, expected) in [
+        ("plain < ?", None),
+        ("? > iso", None),
+        ("plain < datetime(?, 'unixepoch')", Some(1)),
+        ("unixepoch(plain) < ?", Some(1)),
+        ("ms / 1000 < ?", Some(1)),
+        ("rowid > ?", Some(0)),
+        ("plain = ?", Some(0)),
+    ] {
+        let count = count(&database(), condition, &noon);
+        assert_eq!(count.ok(), expected, "{condition}");
+    }
+}

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use hourhand_util::private_dir;
 
+use super::record::SECRET_BYTES;
 use super::{LOCAL_TOKEN_NAME, TOKEN_PREFIX, random_secret};
 
 /// The file, in the state directory.
@@ -67,10 +68,17 @@ impl LocalTokenFile {
         result
     }
 
-    /// A power cut can leave the file empty, or full of zeros.
+    /// A power cut can leave the file empty, cut short, or with zeros.
     fn is_damaged(&self) -> bool {
-        fs::read(&self.0)
-            .is_ok_and(|bytes| !bytes.trim_ascii().starts_with(TOKEN_PREFIX.as_bytes()))
+        let Ok(bytes) = fs::read(&self.0) else {
+            return false;
+        };
+        let prefix = format!("{TOKEN_PREFIX}{LOCAL_TOKEN_NAME}_");
+
+        match bytes.trim_ascii().strip_prefix(prefix.as_bytes()) {
+            Some(secret) => secret.len() < 2 * SECRET_BYTES || secret.contains(&0),
+            None => true,
+        }
     }
 
     /// If this process runs as root, makes the owner of the state directory own the file.
@@ -114,5 +122,26 @@ impl LocalTokenFile {
 
     pub fn path(&self) -> &Path {
         &self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_whole_token_stays_and_a_cut_one_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = LocalTokenFile::new(dir.path());
+        let token_at_start = || {
+            file.create_if_missing().unwrap();
+            file.read().unwrap().token
+        };
+
+        let token = token_at_start();
+        assert_eq!(token_at_start(), token);
+
+        fs::write(file.path(), &token[..token.len() - 1]).unwrap();
+        assert_eq!(token_at_start().len(), token.len());
     }
 }

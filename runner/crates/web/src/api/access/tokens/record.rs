@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{LOCAL_TOKEN_NAME, TOKEN_PREFIX, hash_secret, key};
 
 /// Random bytes of a secret.
-const SECRET_BYTES: usize = 32;
+pub(super) const SECRET_BYTES: usize = 32;
 
 spelled! {
     /// What a token allows. A runner rejects a token with a role that it doesn't know.
