@@ -62,8 +62,9 @@ local function with_id(offer, rid)
   return job, job.kind == offer.lane.kind and job.enqueued == offer.enqueued
 end
 
--- Whether a holder of the id in this state ends the offered job. A cancel means the id, and may have come just after the loss.
-local function ends_hand_over(letter, offer)
+-- Whether the offered job is a hand-over, and `letter` shows that the holder of its id is cancelled.
+-- A cancel means the id, and may have come just after the loss.
+local function is_cancelled_hand_over(letter, offer)
   return letter == 'x' and meta_value(meta_in(offer.options), 'hourhand.parent') == offer.field
 end
 
@@ -75,7 +76,7 @@ local function find(offer)
   if value then
     local letter, due, forget = string.match(value, '^~(%a) (%d+) (%d+)$')
     local is_reserved = forget and tonumber(forget) > NOW_MS and (tonumber(due) >= offer.enqueued or due == offer.due)
-    if is_reserved or ends_hand_over(letter, offer) then
+    if is_reserved or is_cancelled_hand_over(letter, offer) then
       return nil, true
     elseif not forget then
       job, same = with_id(offer, entry_record(value))
@@ -84,7 +85,7 @@ local function find(offer)
     job, same = with_id(offer, (made_id(offer.id)))
   end
   local before = job and not job.lease and job.letter ~= 'w' and job.enqueued < offer.enqueued
-    and not is_same_row(job.options, offer.options) and not ends_hand_over(job.letter, offer)
+    and not is_same_row(job.options, offer.options) and not is_cancelled_hand_over(job.letter, offer)
   return same and job or nil, job ~= nil and not before
 end
 

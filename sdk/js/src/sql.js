@@ -3,7 +3,7 @@
 /** @import { Answer, Database, Statement } from "../types/index.js" */
 /** @import { Imports, WitRows, WitSqlError, WitValue } from "../types/runtime.js" */
 import { SqlError } from "./errors.js";
-import { asBytes, exact, fromJson, toPlainJson } from "./values.js";
+import { asBytes, exact, fromJson, toWholeJson } from "./values.js";
 
 /** The key under which a database gives its host and its name to the adapters. */
 export const SOURCE = Symbol();
@@ -130,7 +130,7 @@ function toTypedValue(value, number) {
   const elements = [...value];
   const hasTypes = elements.some((element) => ["number", "bigint", "boolean"].includes(typeof element));
   const fitsJson = elements.every((element) => typeof element !== "number" || Number.isFinite(element));
-  return hasTypes && fitsJson ? { tag: "json", val: toPlainJson(elements) } : plain;
+  return hasTypes && fitsJson ? { tag: "json", val: toWholeJson(elements) } : plain;
 }
 
 /** @type {(value: any, number: number) => WitValue} */
@@ -147,24 +147,25 @@ export function toValue(value, number) {
   if (typeof value !== "object") {
     throw new TypeError(`parameter ${number}: expected a value, or null for NULL, got ${typeof value}`);
   }
-  if (value instanceof Json) return { tag: "json", val: toPlainJson(value.value) };
+  if (value instanceof Json) return { tag: "json", val: toWholeJson(value.value) };
   if (value instanceof Date) return { tag: "text", val: value.toISOString() };
   const bytes = asBytes(value);
   if (bytes) return { tag: "bytes", val: bytes };
-  if (ArrayBuffer.isView(value)) {
-    const got = value.constructor.name;
-    throw new TypeError(`parameter ${number}: expected a Uint8Array for bytes, or an Array for numbers, got a ${got}`);
-  }
   if (Array.isArray(value) || value instanceof Set) {
     const elements = Array.from(value, (element) => toValue(element, number));
     const isNested = elements.some(({ tag }) => ["bytes", "json", "texts"].includes(tag));
-    if (isNested) return { tag: "json", val: toPlainJson([...value]) };
+    if (isNested) return { tag: "json", val: toWholeJson([...value]) };
     return { tag: "texts", val: elements.map(({ tag, val }) => (tag === "null" ? undefined : String(val))) };
   }
   // The decimals and times of libraries write themselves as a string.
   const written = value.toJSON?.();
   if (typeof written === "string") return toValue(written, number);
-  return { tag: "json", val: toPlainJson(value instanceof Map ? Object.fromEntries(value) : value) };
+  // Their JSON doesn't have their bytes.
+  const type = value[Symbol.toStringTag];
+  if (ArrayBuffer.isView(value) || type === "Blob" || type === "File") {
+    throw new TypeError(`parameter ${number}: expected a Uint8Array for bytes, or an Array for numbers, got ${type}`);
+  }
+  return { tag: "json", val: toWholeJson(value instanceof Map ? Object.fromEntries(value) : value) };
 }
 
 /** @type {(value: WitValue, type: string) => unknown} */

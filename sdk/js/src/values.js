@@ -53,12 +53,7 @@ export function toBytes(value, write = toJson) {
 
 /** @type {(value: unknown) => Uint8Array} */
 export function toPayload(value) {
-  return toBytes(value, toPlainJson);
-}
-
-/** @type {(value: unknown) => string} Like `toWholeJson`, and it also throws for an object such as a `Blob`. */
-export function toPlainJson(value) {
-  return toWholeJson(value, checkPayloadObject);
+  return toBytes(value, (json) => toWholeJson(json, checkPayloadObject));
 }
 
 /** @type {(value: unknown) => Uint8Array} */

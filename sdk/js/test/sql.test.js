@@ -44,8 +44,8 @@ test("the test answers with rows, or with an error", async () => {
       assert.throws(() => shop.optional`two`, /SqlError: expected one row, got 2/);
       assert.throws(() => shop.execute`duplicate`, { name: "SqlError", sqlstate: "23505" });
       assert.throws(() => shop.execute`${undefined}`, /parameter 1: expected a value/);
-      assert.throws(() => shop.execute`${new Blob(["a"])}`, /got a Blob/);
-      assert.throws(() => shop.execute`${new Float32Array(2)}`, /parameter 1: .* got a Float32Array/);
+      assert.throws(() => shop.execute`${new Blob(["a"])}`, /got Blob/);
+      assert.throws(() => shop.execute`${new Float32Array(2)}`, /parameter 1: .* got Float32Array/);
       assert.throws(() => shop.execute`forgotten`, /the option sql of TestHost: expected .*, got undefined/);
     },
     { sql },

@@ -8,7 +8,7 @@ use hourhand_harness::backing::StoreKind;
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
-use hourhand_harness::waiting::PATIENCE;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// The example `echo`, in which a section or an export has another name of the same length.
 fn echo_with(old: &str, new: &str) -> Vec<u8> {
@@ -56,7 +56,10 @@ fn a_strict_deploy_prints_the_warning_and_succeeds() {
     let here = Hourhand::patient(&store.url(), &[]);
     let stripped = echo_with("hourhand.handlers", "something.removed");
     fs::write(here.handlers().join("echo.wasm"), stripped).unwrap();
-    let _runner = here.runner(&["--handlers-from", "store"]);
+    let _runner = here.process(&["run", "--handlers-from", "store"], |_| ());
+    eventually("the runner has a heartbeat", PATIENCE, || {
+        here.json(&["runner", "list"])["items"].get(0).map(drop)
+    });
 
     let output = here.run(&["deploy", "handlers", "--strict"]);
     check(&output, 0, "hourhand.handlers was stripped");

@@ -139,7 +139,8 @@ fn a_job_that_is_cancelled_after_a_copy_completes_from_its_receipt(store: StoreK
         {"enqueue": {"kind": "mail", "id": "confirmation"}},
     ]);
     sagas.enqueue(&[errand("order", work)]);
-    let runner = sagas.here.runner(&[]);
+    // The copy waits for this lease to expire.
+    let runner = sagas.here.runner(&["--lease", "15s"]);
     crash_after_commit(&mut sagas, &db, runner);
 
     let target = store.start();

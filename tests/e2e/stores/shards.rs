@@ -394,3 +394,24 @@ fn the_backup_of_one_shard_is_no_source_of_a_copy() {
         "{output:?}"
     );
 }
+
+#[test]
+fn a_lost_job_without_receipts_is_cancelled_at_once_after_a_copy_from_shard_1() {
+    let cluster = Cluster::start();
+    let here = Hourhand::new(&cluster.url(), &["nap"]);
+    here.ok(&["shards", "set", "3"]);
+
+    let mut runner = here.runner(&[]);
+    eventually("a heartbeat has the kind", PATIENCE, || {
+        let runners = here.ok(&["runner", "list", "--json"]);
+        runners.contains("\"nap\"").then_some(())
+    });
+    here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--queue=b", "--id=n"]);
+    here.job_in("n", "running", PATIENCE);
+    runner.kill();
+
+    let target = "sqlite://copy.db";
+    here.ok(&["store", "copy", "--from", &cluster.url(), "--to", target]);
+    let answer = here.json(&["job", "cancel", "n", "--store", target]);
+    assert_eq!(answer["items"][0]["result"], "cancelled");
+}

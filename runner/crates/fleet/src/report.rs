@@ -532,4 +532,31 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn only_the_heartbeat_of_its_own_session_rules_out_receipts_for_a_kind() {
+        let version = ReportedKindVersion {
+            version: "1".to_owned(),
+            source: ServingVersionSource::Directory,
+        };
+        let report = RunnerReport {
+            versions: ["charge", "mail"]
+                .map(|kind| (name(kind), version.clone()))
+                .into(),
+            without_receipts: [name("mail")].into(),
+            ..RunnerReport::default()
+        };
+
+        let snapshot = session(&["charge", "mail"], 0);
+        let id = snapshot.session.clone();
+        let registered = RegisteredSessions {
+            sessions: vec![snapshot],
+            reports: [(id.clone(), report.into_heartbeat().1)].into(),
+        };
+
+        let answers = ["charge", "mail", "unknown"]
+            .map(|kind| registered.may_have_receipts(&id.0, &name(kind)));
+        assert_eq!(answers, [true, false, true]);
+        assert!(registered.may_have_receipts("unknown", &name("mail")));
+    }
 }

@@ -107,6 +107,8 @@ pub struct RedisStore {
     /// In a cluster: lets the scripts that create jobs check first that this is still the right
     /// shard.
     guard: Option<Arc<ShardWritePreconditions>>,
+    /// In a shard that is the source of a copy: shard 0, which alone has the runners' reports.
+    home_shard: Option<Arc<Self>>,
     /// Whether each claim publishes the next due times of its lanes to all runners.
     publishes_due_times: Arc<AtomicBool>,
     /// Progress of the current round of pruning.
@@ -209,6 +211,7 @@ impl RedisStore {
             lease_duration: options.lease,
             keyed_lanes: Arc::default(),
             guard: shard.map(|_| Arc::new(ShardWritePreconditions::permissive())),
+            home_shard: None,
             publishes_due_times: Arc::default(),
             prune_round: Arc::default(),
             journals_pruned_at: Arc::default(),

@@ -59,7 +59,7 @@ struct PostgresConnection {
     /// `Null` keeps the time zone of the login.
     time_zone: SqlValue,
     /// Whether the settings or the login have chosen another zone than UTC.
-    marks_local_times: bool,
+    is_outside_utc: bool,
     /// Whether the reset waits for the rollback, also between transactions.
     is_in_session: bool,
     /// From the beginning of a transaction until the session has been reset.
@@ -113,7 +113,7 @@ pub(crate) async fn connect(
         return Err(connect_error(reason.to_owned()));
     }
 
-    let marks_local_times = match &settings.time_zone {
+    let is_outside_utc = match &settings.time_zone {
         None | Some(SessionTimeZone::Server) => probe.is_outside_utc,
         Some(SessionTimeZone::Named(zone) | SessionTimeZone::Offset(zone)) => {
             !local_times::names_utc(zone)
@@ -134,7 +134,7 @@ pub(crate) async fn connect(
         idle_timeout: settings.idle_timeout,
         search_path: search_path.map_or(SqlValue::Null, SqlValue::Text),
         time_zone: time_zone_parameter(settings),
-        marks_local_times,
+        is_outside_utc,
         is_in_session: false,
         application_name: SqlValue::Text(login::application_name(server).to_owned()),
         needs_reset: false,
@@ -385,7 +385,7 @@ impl PostgresConnection {
             .type_catalog
             .resolve_column_types(&mut self.session, reply, query.limits)
             .await?;
-        if self.marks_local_times {
+        if self.is_outside_utc {
             local_times::mark(&mut rows);
         }
         Ok(rows)

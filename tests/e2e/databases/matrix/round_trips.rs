@@ -244,7 +244,11 @@ fn on_mariadb_outside_utc_a_datetime_is_no_instant_until_it_is_converted() {
 
     assert_types_without_a_zone_warn(&site, "timestamp(6) null");
 
-    let refusals = run_trips(&site, "original", &[DATETIME_AS_INSTANT]).faults;
+    let TripReport {
+        faults: refusals,
+        log,
+    } = run_trips(&site, "original", &[DATETIME_AS_INSTANT]);
+    assert_eq!(log, "");
     let remedy = "cast(convert_tz(COLUMN, @@time_zone, '+00:00') as char)";
     assert_eq!(refusals.len(), INSTANTS.split(' ').count());
     assert!(

@@ -11,8 +11,8 @@ use hourhand_core::job::JobView;
 use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{
-    AttemptStopReason, AttemptedWorkflowStep, ExceededLimitPolicy, HandlerFileFormat,
-    SandboxAttemptReport, WorkflowRunHistory, recheck_enqueued_jobs,
+    AttemptStopReason, AttemptedWorkflowStep, HandlerFileFormat, SandboxAttemptReport,
+    WorkflowRunHistory, recheck_enqueued_jobs,
 };
 use hourhand_sql::receipts::{Receipt, ReceiptKey, first_key};
 use hourhand_sql::{
@@ -173,9 +173,6 @@ impl DatabaseBackedAttempt {
             _ => FinishedAttempt::Postponed(without_effects(report, end), scrubbed(reason)),
         };
 
-        let is_failure_permanent = report.has_exceeded_limit
-            && self.handler.limits.on_limit == Some(ExceededLimitPolicy::Permanent);
-
         let end = match verdict {
             None => return FinishedAttempt::Ran(report),
             Some(DatabaseAttemptVerdict::AlreadyCommitted(outcome)) => {
@@ -193,7 +190,7 @@ impl DatabaseBackedAttempt {
                 let end = SandboxOutcome::Released(scrubbed(reason.clone()));
                 return postponed(end, reason, report);
             }
-            Some(DatabaseAttemptVerdict::Failed(reason)) if is_failure_permanent => {
+            Some(DatabaseAttemptVerdict::Failed(reason)) if report.is_failure_permanent => {
                 SandboxOutcome::Permanent {
                     reason: FailureReason::Error,
                     message: scrubbed(reason),

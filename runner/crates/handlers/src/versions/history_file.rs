@@ -181,7 +181,7 @@ impl HandlerVersionCache {
 
         let has_served = last.is_some() || history.is_damaged();
         if has_served && kept.is_none() && self.is_writable() {
-            let loss = "the version that served last is lost, so it can't stand in for a module that doesn't load";
+            let loss = "the version that served last is lost: first install a module that loads";
             damaged_file::report(&dir, loss);
         }
         Ok(kept)

@@ -140,7 +140,8 @@ impl RedisStore {
         &self,
         jobs: &[JobRecordIdAndLane],
     ) -> Result<Vec<Option<ExportedJob>>, StoreError> {
-        let sessions = self.registered().await?;
+        let home_shard = self.home_shard.as_deref().unwrap_or(self);
+        let sessions = home_shard.registered().await?;
 
         let mut items = Vec::with_capacity(jobs.len());
         while items.len() < jobs.len() {

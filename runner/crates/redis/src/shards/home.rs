@@ -32,7 +32,10 @@ impl ClusterStore {
 
         let mut stores: Vec<Arc<dyn Store>> = Vec::new();
         for shard in self.cached_map().used_shards() {
-            stores.push(Arc::new(self.shard(shard).clone()));
+            stores.push(Arc::new(RedisStore {
+                home_shard: Some(Arc::new(self.home_shard().clone())),
+                ..self.shard(shard).clone()
+            }));
         }
         Ok(stores)
     }

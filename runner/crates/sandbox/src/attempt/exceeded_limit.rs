@@ -72,6 +72,10 @@ impl AttemptLimitUse {
         }
     }
 
+    pub(super) fn rules_out_retry(&self, policy: Option<ExceededLimitPolicy>) -> bool {
+        self.refusal.is_some() && policy == Some(ExceededLimitPolicy::Permanent)
+    }
+
     fn retry_warning(&self) -> String {
         let work = match self.requests {
             0 => "work".to_owned(),

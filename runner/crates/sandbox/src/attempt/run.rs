@@ -109,8 +109,8 @@ pub struct SandboxAttemptReport {
     pub step: Option<Box<AttemptedWorkflowStep>>,
     /// The attempt has failed permanently, because its code doesn't match the stored steps. No step has run.
     pub is_step_mismatch: bool,
-    /// A limit on counts or bytes has refused a call, even if the handler has ignored that.
-    pub has_exceeded_limit: bool,
+    /// Whether `on_limit` rules out a retry, should the commit fail after the handler has ignored a limit.
+    pub is_failure_permanent: bool,
 }
 
 impl SandboxAttemptReport {
@@ -123,7 +123,7 @@ impl SandboxAttemptReport {
             delivery: None,
             step: None,
             is_step_mismatch: false,
-            has_exceeded_limit: false,
+            is_failure_permanent: false,
         }
     }
 }
@@ -350,7 +350,7 @@ fn build_report(
         delivery,
         step: end.new_step,
         is_step_mismatch: end.is_mismatch,
-        has_exceeded_limit: used.refusal.is_some(),
+        is_failure_permanent: used.rules_out_retry(limits.on_limit),
     }
 }
 

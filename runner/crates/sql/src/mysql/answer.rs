@@ -89,7 +89,7 @@ impl MysqlConnection {
         if !rows.values.is_empty() {
             self.timestamps_to_utc(&mut rows).await?;
             self.detect_json_columns(&mut rows, &columns).await?;
-            if self.session.marks_local_times {
+            if self.session.is_outside_utc {
                 local_times::mark(&mut rows);
             }
         }

@@ -137,7 +137,7 @@ impl MysqlConnection {
 
         let zone = &self.server_info.zone;
         self.session.is_in_utc = zone == "+00:00";
-        self.session.marks_local_times = !names_utc(zone);
+        self.session.is_outside_utc = !names_utc(zone);
         let initial = &self.server_info.initial_settings;
         // This is a single statement, because ProxySQL tracks the settings of no further one.
         let text = format!(

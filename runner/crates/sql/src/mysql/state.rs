@@ -10,7 +10,7 @@ pub(super) struct MysqlSessionState {
     /// Whether the session's time zone is surely UTC.
     pub(super) is_in_utc: bool,
     /// Whether the settings or a handler's `SET` have chosen another zone.
-    pub(super) marks_local_times: bool,
+    pub(super) is_outside_utc: bool,
     /// Whether the session may have state that a reset keeps: another default database, or a role.
     pub(super) survives_reset: bool,
     pub(super) unread_warnings: Option<UnreadWarnings>,

@@ -196,7 +196,7 @@ impl MysqlConnection {
         self.log_warnings("").await?;
         let zone = query_strings(self.conn()?, select).await?.pop();
 
-        self.session.marks_local_times = zone.is_some_and(|zone| !names_utc(&zone));
+        self.session.is_outside_utc = zone.is_some_and(|zone| !names_utc(&zone));
         self.session.clobbered_function = Some("found_rows");
         Ok(())
     }

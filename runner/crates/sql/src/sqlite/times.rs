@@ -115,7 +115,7 @@ pub(super) fn add_time_collations<'a>(
         if operator == ColumnOperator::Assignment && !is_time_of_job {
             continue;
         }
-        // Most such numbers are ids.
+        // A large integer that is compared with `=` is usually an id.
         if matches!(form, TimeParameterFormat::Number) && operator != ColumnOperator::Order {
             continue;
         }

@@ -15,7 +15,7 @@ pub(super) struct DeployReviewArgs {
     /// Print the changes and let the runners check them, but don't switch
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Fail before the switch if there is a warning
+    /// Fail before the switch if there is a warning, except one about how a module was built
     #[arg(long)]
     pub(super) strict: bool,
     /// Remove handlers and schedules without a question or a warning

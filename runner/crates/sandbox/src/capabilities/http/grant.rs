@@ -178,7 +178,7 @@ impl HttpAllowSettings {
             }
         }
 
-        // New projects set this limit before they have a target, which is no conflict with a lower ceiling.
+        // New projects set this limit. Without a target it has no effect, so it isn't checked against the ceiling.
         let requests = self.requests.filter(|_| !allow.is_empty());
 
         let default = HttpGrant::default();

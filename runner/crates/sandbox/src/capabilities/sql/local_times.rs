@@ -1,4 +1,4 @@
-//! MySQL's `DATETIME` in a session outside UTC, for a module that can't check how its handler reads one.
+//! Removes the marks of times outside UTC for a module that can't read them, and warns of MySQL's `DATETIME`.
 //!
 //! The driver writes an instant in the session's zone, and the column comes back as text without a zone. The Rust SDK refuses
 //! to read that as an instant. Its earlier versions and JavaScript's `Date` take it for UTC, so those modules get a warning.

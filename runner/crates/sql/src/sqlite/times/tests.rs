@@ -223,16 +223,22 @@ fn numbers_in_a_column_of_the_same_name_in_another_table_refuse_nothing() {
 fn seconds_are_not_ordered_with_times_in_text() {
     let noon = SqlValue::Integer(1_772_366_400);
 
+    for condition in ["plain < ?", "? > iso"] {
+        let refusal = count(&database(), condition, &noon).unwrap_err();
+        assert!(
+            refusal.contains("pass a time and not a number"),
+            "{refusal}"
+        );
+    }
+
     for (condition, expected) in [
-        ("plain < ?", None),
-        ("? > iso", None),
-        ("plain < datetime(?, 'unixepoch')", Some(1)),
-        ("unixepoch(plain) < ?", Some(1)),
-        ("ms / 1000 < ?", Some(1)),
-        ("rowid > ?", Some(0)),
-        ("plain = ?", Some(0)),
+        ("plain < datetime(?, 'unixepoch')", 1),
+        ("unixepoch(plain) < ?", 1),
+        ("ms / 1000 < ?", 1),
+        ("rowid > ?", 0),
+        ("plain = ?", 0),
     ] {
         let count = count(&database(), condition, &noon);
-        assert_eq!(count.ok(), expected, "{condition}");
+        assert_eq!(count, Ok(expected), "{condition}");
     }
 }
