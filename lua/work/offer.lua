@@ -18,6 +18,7 @@
 --- @include record
 --- @include past
 --- @include lanes
+--- @include done
 --- @include job
 --- @include holders
 
@@ -62,21 +63,34 @@ local function with_id(offer, rid)
   return job, job.kind == offer.lane.kind and job.enqueued == offer.enqueued
 end
 
--- Whether the offered job is a hand-over, and `letter` shows that the holder of its id is cancelled.
--- A cancel means the id, and may have come just after the loss.
-local function is_cancelled_hand_over(letter, offer)
-  return letter == 'x' and meta_value(meta_in(offer.options), 'hourhand.parent') == offer.field
+-- Whether a cancel of the id also applies to the offered job, because it came after the loss. If the time of the cancel is
+-- unknown, it applies only to a hand-over.
+local function cancel_applies(offer, cancelled_ms)
+  if cancelled_ms then
+    return tonumber(cancelled_ms) > offer.enqueued
+  end
+  return meta_value(meta_in(offer.options), 'hourhand.parent') == offer.field
+end
+
+local function has_ended_before(job, offer)
+  if job.lease or job.letter == 'w' or job.enqueued >= offer.enqueued or is_same_row(job.options, offer.options) then
+    return false
+  elseif job.letter ~= 'x' then
+    return true
+  end
+  local cancelled_ms = redis.call('ZSCORE', offer.lane[DONE.x], done_member(job.past, job.rid, job.id))
+  return not cancel_applies(offer, cancelled_ms)
 end
 
 -- The offered job, or nil and whether another job has its id. A job that had ended before the offered one was enqueued
--- does not count, unless both are from one outbox row, or its cancel ends the offered one.
+-- does not count, unless both are from one outbox row.
 local function find(offer)
   local job, same = with_id(offer, offer.rid)
   local value = not same and redis.call('HGET', KEY.ids, offer.field)
   if value then
     local letter, due, forget = string.match(value, '^~(%a) (%d+) (%d+)$')
-    local is_reserved = forget and tonumber(forget) > NOW_MS and (tonumber(due) >= offer.enqueued or due == offer.due)
-    if is_reserved or is_cancelled_hand_over(letter, offer) then
+    local is_reserved = forget and tonumber(forget) > NOW_MS
+    if is_reserved and (tonumber(due) >= offer.enqueued or due == offer.due or letter == 'x' and cancel_applies(offer)) then
       return nil, true
     elseif not forget then
       job, same = with_id(offer, entry_record(value))
@@ -84,9 +98,10 @@ local function find(offer)
   elseif not same then
     job, same = with_id(offer, (made_id(offer.id)))
   end
-  local before = job and not job.lease and job.letter ~= 'w' and job.enqueued < offer.enqueued
-    and not is_same_row(job.options, offer.options) and not is_cancelled_hand_over(job.letter, offer)
-  return same and job or nil, job ~= nil and not before
+  if same then
+    return job, true
+  end
+  return nil, job ~= nil and not has_ended_before(job, offer)
 end
 
 local function lease(offer, rid, order, member, record_bytes, id, record)

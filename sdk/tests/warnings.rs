@@ -102,6 +102,7 @@ fn json_in_text_that_is_read_as_one_string_gets_a_warning() {
         assert_eq!(one::<Json<Value>>(ctx, "prefs_text").0["lang"], "de");
         one::<(String, Value, Value)>(ctx, "prefs_text, note, sql_null");
         one::<Value>(ctx, "id, prefs_text");
+        one::<Vec<Value>>(ctx, "id, prefs_text");
     });
     assert_eq!(ordinary, "");
 }

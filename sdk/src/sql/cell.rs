@@ -98,8 +98,8 @@ pub(super) struct CellDeserializer<'a> {
     pub(super) column: &'a Column,
     /// Whether the session has another time zone than UTC.
     pub(super) is_outside_utc: bool,
-    /// Whether its row is read as a map, so that the handler has chosen no type for this column.
-    pub(super) is_in_map: bool,
+    /// Whether its row is read as a map or a list, so that the handler has chosen no type for this column.
+    pub(super) is_in_collection: bool,
     /// Whether the value is an element of an array. Elements arrive as text, whatever their type.
     pub(super) is_element: bool,
 }
@@ -244,7 +244,7 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
             return numbers.deserialize_any(visitor);
         }
 
-        if !self.is_in_map && !self.is_element {
+        if !self.is_in_collection && !self.is_element {
             cell_checks::warn_of_changed_json::<V::Value>(self.column, &self.value);
         }
 
@@ -261,7 +261,7 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
                     value: text.map_or(Value::Null, Value::Text),
                     column: self.column,
                     is_outside_utc: self.is_outside_utc,
-                    is_in_map: self.is_in_map,
+                    is_in_collection: self.is_in_collection,
                     is_element: true,
                 };
                 SeqDeserializer::new(texts.into_iter().map(cell)).deserialize_any(visitor)

@@ -9,9 +9,9 @@ use super::times::RustDateTimeType;
 use super::{Column, Json, Value};
 use crate::log;
 
-const LOCAL_DATETIME_ERROR: &str = "it has no time zone, and the session is not in UTC. Select \
-    cast(convert_tz(COLUMN, @@time_zone, '+00:00') as char), or cast(COLUMN as char) if the column holds UTC, or read it as a \
-    type without a zone, such as NaiveDateTime";
+const LOCAL_DATETIME_ERROR: &str = "it has no time zone, and the session is not in UTC. Read and write it as a type without a \
+    zone, such as NaiveDateTime. Or, if it holds the session's local times, select \
+    cast(convert_tz(COLUMN, @@time_zone, '+00:00') as char) as COLUMN. If it holds UTC, set time_zone = \"UTC\" for the database";
 
 /// Checks that either both or neither of a time and its `target` have a zone.
 ///
@@ -32,7 +32,8 @@ pub(super) fn check_time_outside_utc(
     if is_timestamp && !has_zone && target.is_instant() {
         log::warn_once(&format!(
             "the column {name:?} has no time zone and was read as UTC, but this session's now() is in another zone: select \
-             COLUMN at time zone 'UTC' if it holds UTC. If it holds local times, select COLUMN::timestamptz, and write $1::timestamptz"
+             COLUMN at time zone 'UTC' as COLUMN if it holds UTC. If it holds local times, select COLUMN::timestamptz, and write \
+             and compare with $1::timestamptz"
         ));
     }
     if is_timestamp && has_zone && !target.is_instant() {

@@ -33,7 +33,7 @@ impl Rows {
                 columns: &columns,
                 values: &mut values,
                 next_column: 0,
-                is_map: false,
+                is_collection: false,
                 is_outside_utc: self.is_outside_utc,
                 suspect: (index == 0).then_some(&mut suspect),
             };
@@ -64,7 +64,7 @@ fn is_alias_in_row<T: DeserializeOwned>(columns: &[Column], row: &[Value], field
         columns: &[columns, &[extra_column]].concat(),
         values: &mut Vec::from(row).into_iter(),
         next_column: 0,
-        is_map: false,
+        is_collection: false,
         is_outside_utc: false,
         suspect: None,
     };
@@ -100,8 +100,8 @@ struct RowDeserializer<'a> {
     columns: &'a [Column],
     values: &'a mut vec::IntoIter<Value>,
     next_column: usize,
-    /// Whether the row is read as a map, whose values all have one type.
-    is_map: bool,
+    /// Whether the row is read as a map or a list, whose values all have one type.
+    is_collection: bool,
     is_outside_utc: bool,
     /// Gets a read that deserves a warning. Only the first row has it.
     suspect: Option<&'a mut Option<SuspectRowRead>>,
@@ -124,7 +124,7 @@ impl<'a> RowDeserializer<'a> {
             value: self.values.next()?,
             column,
             is_outside_utc: self.is_outside_utc,
-            is_in_map: self.is_map,
+            is_in_collection: self.is_collection,
             is_element: false,
         })
     }
@@ -223,7 +223,7 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
         }
 
         self.record_suspect(SuspectRowRead::of_map);
-        self.is_map = true;
+        self.is_collection = true;
         visitor.visit_map(self)
     }
 
@@ -244,10 +244,14 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
         }
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ColumnDecodeError> {
+    fn deserialize_seq<V: Visitor<'de>>(
+        mut self,
+        visitor: V,
+    ) -> Result<V::Value, ColumnDecodeError> {
         if self.columns.len() == 1 {
             self.into_only_cell()?.deserialize_seq(visitor)
         } else {
+            self.is_collection = true;
             visitor.visit_seq(self)
         }
     }

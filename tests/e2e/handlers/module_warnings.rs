@@ -61,6 +61,9 @@ fn a_strict_deploy_prints_the_warning_and_succeeds() {
         here.json(&["runner", "list"])["items"].get(0).map(drop)
     });
 
-    let output = here.run(&["deploy", "handlers", "--strict"]);
-    check(&output, 0, "hourhand.handlers was stripped");
+    // The last two find the module serving.
+    for flag in ["--dry-run", "--yes", "--yes", "--dry-run"] {
+        let output = here.run(&["deploy", "handlers", "--strict", flag]);
+        check(&output, 0, "hourhand.handlers was stripped");
+    }
 }

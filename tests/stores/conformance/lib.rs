@@ -203,7 +203,7 @@ macro_rules! conformance {
                 a_deferred_cancel_outlasts_a_long_history_and_a_copy
                 a_deferred_cancel_wins_a_merge_against_a_later_reclaim
                 the_cancel_of_a_job_that_a_copy_has_reclaimed_is_deferred
-                a_lost_hand_over_is_not_restored_after_a_cancel_of_its_id
+                a_lost_job_is_not_restored_after_a_later_cancel_of_its_id
                 a_replace_follows_a_job_whose_cancel_is_deferred;
             work::expiry:
                 a_job_that_has_failed_or_snoozed_frees_its_id_at_its_deadline

@@ -59,7 +59,9 @@ pub use module::compile_process::{COMMAND as COMPILE_COMMAND, run_compile_proces
 pub use module::format::HandlerFileFormat;
 pub use module::handler_metadata::{BuildTimeEnvRead, HandlerMetadata, RequestedGrants};
 pub use module::hash::sha256_of;
-pub use module::inspect::{ModuleInspection, check_sections, inspect, read_handler_metadata};
+pub use module::inspect::{
+    ModuleInspection, check_sections, inspect, read_handler_metadata, read_module_warnings,
+};
 pub use module::load::{CompilationInfo, HandlerModule, ModuleLoadError};
 pub use module::module_info::{ModuleEntryPoint, WasmEncoding};
 pub use module::script::{SCRIPT_BYTES_MAX, SqlScript, SqlScriptCheckError, check_script};

@@ -190,6 +190,9 @@ async fn deploy_directory(
     if !problems.is_empty() {
         return Err(ActionError::usage(problems.join("\n")));
     }
+    for warning in upload.module_warnings() {
+        print_note(&warning);
+    }
 
     let index = upload.index.clone();
     let signature = key.map(|key| key.sign(&upload.id));

@@ -1,6 +1,7 @@
 //! A cancel means an id: it reaches a hand-over, and waits for a job that may have a receipt.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use hourhand_core::effects::META_PARENT;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, OnConflict};
@@ -353,41 +354,59 @@ pub async fn the_cancel_of_a_job_that_a_copy_has_reclaimed_is_deferred<B: Fixtur
     assert_eq!(state(&target, &id("7")).await, JobState::Cancelled);
 }
 
-pub async fn a_lost_hand_over_is_not_restored_after_a_cancel_of_its_id<B: Fixture>(fixture: B) {
+/// Whether a store that has only an earlier job `a/7`, cancelled, restores a job that was enqueued `gap_ms` after that one.
+async fn restores_after_cancel(
+    store: &dyn Store,
+    retention: Retention,
+    mut lost: ClaimedJob,
+    gap_ms: u64,
+) -> bool {
+    enqueue_one(store, &job_with_id(WRITING, "7")).await;
+    lost.job.enqueued_ms = view(store, &id("7")).await.job.enqueued_ms + gap_ms;
+    lost.due_ms = lost.job.enqueued_ms;
+
+    // The cancel must be later than a gap of 1 ms.
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    let cancelled = store.cancel(&[job_ref(WRITING, "7")], retention).await;
+    cancelled.expect("an answer");
+
+    store.offer(&[lost]).await.expect("an answer") != [JobRestoreOutcome::Taken]
+}
+
+pub async fn a_lost_job_is_not_restored_after_a_later_cancel_of_its_id<B: Fixture>(fixture: B) {
+    const BEFORE_CANCEL: u64 = 1;
+    const AFTER_CANCEL: u64 = 3_600_000;
+
     let mut hand = Hand::new(fixture.store(), "s");
-    let first = start(&mut hand).await;
-    hand_over(&hand, &first, follow_up(WRITING, "7")).await;
-
-    // It must be newer than the jobs below, which stand for `first` in a store that has gone back.
-    let mut in_flight = hand.claim_one(WRITING).await;
-    in_flight.job.enqueued_ms += 3_600_000;
-    let mut unrelated = in_flight.clone();
-    unrelated.job.meta.clear();
-
+    let plain = start(&mut hand).await;
+    hand_over(&hand, &plain, follow_up(WRITING, "7")).await;
+    let continuing = hand.claim_one(WRITING).await;
     let only_the_id = Retention {
         count: Some(0),
         ..KEEP
     };
-    for (namespace, retention) in [("kept", KEEP), ("remembered", only_the_id)] {
-        let store = fixture.open(namespace).await;
-        let later = NewJob {
-            due: DueTime::In(60_000),
-            ..job_with_id(WRITING, "7")
-        };
-        enqueue_one(&store, &later).await;
-        let cancelled = store.cancel(&[job_ref(WRITING, "7")], retention).await;
-        cancelled.expect("an answer");
 
-        let answers = store
-            .offer(&[in_flight.clone(), unrelated.clone()])
-            .await
-            .expect("answers");
-        assert!(
-            matches!(
-                answers[..],
-                [JobRestoreOutcome::Taken, JobRestoreOutcome::Restored { .. }]
-            ),
-            "{namespace}: {answers:?}"
-        );
+    for (case, retention, lost, gap_ms, expected) in [
+        ("loop", KEEP, &continuing, BEFORE_CANCEL, false),
+        ("replacement", KEEP, &plain, BEFORE_CANCEL, false),
+        ("restarted_loop", KEEP, &continuing, AFTER_CANCEL, true),
+        (
+            "loop_without_record",
+            only_the_id,
+            &continuing,
+            BEFORE_CANCEL,
+            false,
+        ),
+        (
+            "job_without_record",
+            only_the_id,
+            &plain,
+            AFTER_CANCEL,
+            true,
+        ),
+    ] {
+        let store = fixture.open(case).await;
+        let is_restored = restores_after_cancel(&store, retention, lost.clone(), gap_ms).await;
+        assert_eq!(is_restored, expected, "{case}");
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use hourhand_core::names::Name;
-use hourhand_sandbox::{HandlerFileFormat, read_handler_metadata};
+use hourhand_sandbox::{HandlerFileFormat, read_handler_metadata, read_module_warnings};
 use hourhand_util::problems::ValidationErrors;
 use hourhand_util::text;
 
@@ -87,6 +87,17 @@ impl HandlerSetUpload {
             set,
             files,
         })
+    }
+
+    /// Warnings about how the modules were built. Nothing is compiled.
+    pub fn module_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for module in &self.contents().modules {
+            for warning in read_module_warnings(&module.bytes) {
+                warnings.push(format!("{}: {warning}", module.file_name()));
+            }
+        }
+        warnings
     }
 
     /// Warnings about requests that this operator doesn't grant, and about scripts that can lose

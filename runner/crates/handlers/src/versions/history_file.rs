@@ -65,6 +65,10 @@ impl HandlerVersionCache {
         };
 
         match fs::read(dir.join(HISTORY_FILE)) {
+            // Version 0.5 leaves this for a module that has never served.
+            Ok(bytes) if bytes.is_empty() && self.list(stem)?.len() <= 1 => {
+                Ok(ModuleVersionHistory::default())
+            }
             Ok(bytes) => Ok(ModuleVersionHistory::parse(&String::from_utf8_lossy(
                 &bytes,
             ))),

@@ -434,4 +434,16 @@ mod tests {
         trim_to_limits(&versions, 0, 1);
         assert!(!versions.dir().exists() && versions.root.exists());
     }
+
+    #[test]
+    fn an_empty_history_counts_as_damaged_only_beside_several_modules() {
+        let cache = tempfile::tempdir().unwrap();
+        let versions = versions(cache.path());
+
+        for (module, is_damaged) in [(b"first", false), (b"later", true)] {
+            versions.keep("k", &sha256_of(module), module);
+            fs::write(versions.dir().join("k/served"), "").unwrap();
+            assert_eq!(versions.history("k").unwrap().is_damaged(), is_damaged);
+        }
+    }
 }

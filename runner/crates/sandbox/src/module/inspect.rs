@@ -53,6 +53,12 @@ pub fn read_handler_metadata(bytes: &[u8]) -> Result<Vec<HandlerMetadata>, Modul
         .map_err(ModuleLoadError::sanitised)
 }
 
+/// The [warnings](HandlerModule::warnings) of a module, without compiling it. A file of another format has none.
+pub fn read_module_warnings(bytes: &[u8]) -> Vec<&'static str> {
+    let info = module_info::read(bytes);
+    info.map(|info| info.traces.warnings()).unwrap_or_default()
+}
+
 /// Runs the checks that come before the compiler, and rewrites the module. For the fuzzer.
 ///
 /// # Errors

@@ -115,8 +115,10 @@ pub(super) fn add_time_collations<'a>(
         if operator == ColumnOperator::Assignment && !is_time_of_job {
             continue;
         }
-        // A large integer that is compared with `=` is usually an id.
-        if matches!(form, TimeParameterFormat::Number) && operator != ColumnOperator::Order {
+        // A large integer that is compared with `=` is usually an id. Under an alias, a time may have become a number.
+        let is_number = matches!(form, TimeParameterFormat::Number);
+        if is_number && (operator != ColumnOperator::Order || column.is_alias_in(&tokenized.tokens))
+        {
             continue;
         }
 
@@ -247,9 +249,6 @@ fn decide_collation(
         TimeParameterFormat::Milliseconds if has_only_time_text => {
             CollationDecision::Refuse("it has text, so use a parameter that ends in _utc")
         }
-        TimeParameterFormat::Number if has_only_time_text => CollationDecision::Refuse(
-            "it has text, so pass a time and not a number, or convert seconds with datetime(…, 'unixepoch')",
-        ),
         TimeParameterFormat::Milliseconds if has_seconds => CollationDecision::Refuse(
             "it has seconds, so divide the parameter that ends in _ms by 1000",
         ),
@@ -275,7 +274,8 @@ fn has_incomparable_time(form: TimeParameterFormat<'_>, sample: &[SqliteValue]) 
             to_number_or_digits(stored).is_some_and(may_be_time)
         }
         TimeParameterFormat::Milliseconds => is_time_text(stored) || is_in_seconds(stored),
-        TimeParameterFormat::Number | TimeParameterFormat::List => false,
+        TimeParameterFormat::Number => sample.iter().all(is_time_text),
+        TimeParameterFormat::List => false,
     })
 }
 

@@ -135,21 +135,27 @@ fn find_job_to_restore(
         Some(JobIdOwner::Job { job, .. }) if is_same_job(job.row.record)? => {
             Ok(JobToRestoreLookup::Stored(Box::new(job.row)))
         }
-        // A cancel means the id, and may have come just after the loss.
-        Some(owner) if job.is_hand_over() && is_cancelled(tx, &owner) => {
-            Ok(JobToRestoreLookup::IdTaken)
-        }
+        Some(owner) if cancel_applies(tx, &owner, job) => Ok(JobToRestoreLookup::IdTaken),
         Some(owner) if !came_before(tx, &owner, claimed) => Ok(JobToRestoreLookup::IdTaken),
         _ => Ok(JobToRestoreLookup::Missing),
     }
 }
 
-fn is_cancelled(tx: &Tx<'_>, owner: &JobIdOwner) -> bool {
-    let state = match owner {
-        JobIdOwner::Job { job, .. } => job.row.state(tx),
-        JobIdOwner::Remembered { state, .. } => *state,
-    };
-    state == JobState::Cancelled
+/// Whether a cancel of the id also applies to `lost`, because it came after the loss. If the time of the cancel is unknown, it
+/// applies only to a hand-over.
+fn cancel_applies(tx: &Tx<'_>, owner: &JobIdOwner, lost: &Job) -> bool {
+    match owner {
+        JobIdOwner::Job { job, .. } => {
+            let has_ended_later = job
+                .row
+                .end()
+                .is_some_and(|end| end.ended_ms > lost.enqueued_ms);
+            has_ended_later && job.row.state(tx) == JobState::Cancelled
+        }
+        JobIdOwner::Remembered { state, .. } => {
+            *state == JobState::Cancelled && !owner.has_freed_id(tx) && lost.is_hand_over()
+        }
+    }
 }
 
 /// Whether the id's owner is a finished job that is older than `later`, or whose remembered id has expired.

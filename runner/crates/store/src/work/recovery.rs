@@ -54,7 +54,7 @@ pub enum JobRestoreOutcome {
         record: u64,
     },
     /// The job no longer belongs to the runner: it has ended, another runner has it or had it
-    /// since, a newer job has its id, or it is a hand-over whose id is cancelled. Nothing changed.
+    /// since, a newer job has its id, or its id was cancelled since. Nothing changed.
     Taken,
 }
 

@@ -8,8 +8,8 @@ use hourhand_sql::{ResultSet, SqlValue, local_times};
 use crate::JobLog;
 
 const WARNING: &str = "this attempt has written a time with a zone, and has read a DATETIME, which is in the session's zone and not \
-    in UTC. new Date(…) and Rust modules from before 0.6 take it for UTC, and are then hours off: select \
-    cast(convert_tz(COLUMN, @@time_zone, '+00:00') as char) for UTC, or cast(COLUMN as char) for the stored text";
+    in UTC. new Date(…) and Rust modules from before 0.6 take it for UTC, and are then hours off. If it holds local times, \
+    select cast(convert_tz(COLUMN, @@time_zone, '+00:00') as char) as COLUMN. If it holds UTC, set time_zone = \"UTC\" for the database";
 
 /// What one attempt has done with times.
 #[derive(Default)]

@@ -13,6 +13,14 @@ pub(super) struct ColumnReference<'a> {
     pub(super) name: &'a str,
 }
 
+impl ColumnReference<'_> {
+    pub(super) fn is_alias_in(&self, tokens: &[SqlToken<'_>]) -> bool {
+        tokens
+            .windows(2)
+            .any(|pair| pair[0].is_any_of("as") && pair[1].text.eq_ignore_ascii_case(self.name))
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ColumnOperator {
     /// `<`, `>=`, `BETWEEN` and the like.

@@ -226,7 +226,7 @@ fn seconds_are_not_ordered_with_times_in_text() {
     for condition in ["plain < ?", "? > iso"] {
         let refusal = count(&database(), condition, &noon).unwrap_err();
         assert!(
-            refusal.contains("pass a time and not a number"),
+            refusal.contains("Pass the time in the column's form"),
             "{refusal}"
         );
     }
@@ -236,6 +236,11 @@ fn seconds_are_not_ordered_with_times_in_text() {
         ("unixepoch(plain) < ?", 1),
         ("ms / 1000 < ?", 1),
         ("rowid > ?", 0),
+        ("typeof(plain) = 'integer' and plain < ?", 0),
+        (
+            "exists (select 1 from (select unixepoch(plain) as plain from t) where plain < ?)",
+            3,
+        ),
         ("plain = ?", 0),
     ] {
         let count = count(&database(), condition, &noon);
