@@ -1,6 +1,7 @@
 //! The model's offers: jobs in flight are leased again, or made again if the store does not know them.
 
 use anyhow::{Context, Result, ensure};
+use hourhand_core::job::JobState;
 use hourhand_store::{ClaimedJob, JobRestoreOutcome, Lease, ListedLease};
 
 use super::job::{ModelJob, Spot, Taken};
@@ -107,7 +108,10 @@ impl Model {
     /// counts.
     fn fate(&self, key: &Key, offered: &ClaimedJob, said: JobRestoreOutcome, now: Window) -> bool {
         match (self.jobs.get(key), self.remembered.get(key)) {
-            (Some(job), _) if came_before(job, offered) => true,
+            (Some(job), _) if came_before(job, offered) => match is_cancelled_later(job, offered) {
+                Some(is_later) => !is_later,
+                None => said != JobRestoreOutcome::Taken,
+            },
             (Some(job), _) => {
                 let same = (&job.job.kind, job.job.enqueued_ms)
                     == (&offered.job.kind, offered.job.enqueued_ms);
@@ -131,4 +135,18 @@ impl Model {
 /// Whether a job had ended before the offered one with its id was enqueued.
 fn came_before(job: &ModelJob, offered: &ClaimedJob) -> bool {
     job.finished().is_some() && job.job.enqueued_ms < offered.job.enqueued_ms
+}
+
+/// Whether a job was cancelled after the offered one was enqueued. `None` if either answer is right.
+fn is_cancelled_later(job: &ModelJob, offered: &ClaimedJob) -> Option<bool> {
+    let finished = job.finished()?;
+    let is_later = finished.ended.reached(offered.job.enqueued_ms + 1);
+    if finished.state != JobState::Cancelled || is_later == Some(false) {
+        return Some(false);
+    }
+
+    // Redis finds the time of a cancel only in the offered job's own lane.
+    let is_same_lane =
+        job.job.kind == offered.job.kind && job.job.key().is_some() == offered.job.key().is_some();
+    is_later.filter(|_| is_same_lane)
 }
