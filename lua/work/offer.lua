@@ -18,7 +18,6 @@
 --- @include record
 --- @include past
 --- @include lanes
---- @include done
 --- @include job
 --- @include holders
 
@@ -63,23 +62,18 @@ local function with_id(offer, rid)
   return job, job.kind == offer.lane.kind and job.enqueued == offer.enqueued
 end
 
--- Whether a cancel of the id also applies to the offered job, because it came after the loss. If the time of the cancel is
--- unknown, it applies only to a hand-over.
-local function cancel_applies(offer, cancelled_ms)
-  if cancelled_ms then
-    return tonumber(cancelled_ms) > offer.enqueued
-  end
-  return meta_value(meta_in(offer.options), 'hourhand.parent') == offer.field
+-- When the last event `cancelling` or `cancelled` of a job happened, in ms.
+local function cancelled_ms(job)
+  local us = string.match(job.past.tail, '^.*%d:E%d+\31(%d+)\31cancell%a+\31')
+  return math.floor(tonumber(us or 0) / 1000)
 end
 
+-- A cancel means the id. So one that came after the loss also ends the offered job.
 local function has_ended_before(job, offer)
   if job.lease or job.letter == 'w' or job.enqueued >= offer.enqueued or is_same_row(job.options, offer.options) then
     return false
-  elseif job.letter ~= 'x' then
-    return true
   end
-  local cancelled_ms = redis.call('ZSCORE', offer.lane[DONE.x], done_member(job.past, job.rid, job.id))
-  return not cancel_applies(offer, cancelled_ms)
+  return job.letter ~= 'x' or cancelled_ms(job) <= offer.enqueued
 end
 
 -- The offered job, or nil and whether another job has its id. A job that had ended before the offered one was enqueued
@@ -88,9 +82,8 @@ local function find(offer)
   local job, same = with_id(offer, offer.rid)
   local value = not same and redis.call('HGET', KEY.ids, offer.field)
   if value then
-    local letter, due, forget = string.match(value, '^~(%a) (%d+) (%d+)$')
-    local is_reserved = forget and tonumber(forget) > NOW_MS
-    if is_reserved and (tonumber(due) >= offer.enqueued or due == offer.due or letter == 'x' and cancel_applies(offer)) then
+    local due, forget = string.match(value, '^~%a (%d+) (%d+)$')
+    if forget and tonumber(forget) > NOW_MS and (tonumber(due) >= offer.enqueued or due == offer.due) then
       return nil, true
     elseif not forget then
       job, same = with_id(offer, entry_record(value))

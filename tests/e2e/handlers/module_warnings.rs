@@ -52,11 +52,11 @@ fn a_stripped_module_and_one_with_wasm_bindgen_serve_with_a_warning() {
 
 #[test]
 fn a_strict_deploy_prints_the_warning_and_succeeds() {
-    let store = StoreKind::Sqlite.start();
+    let store = StoreKind::Redis.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let stripped = echo_with("hourhand.handlers", "something.removed");
     fs::write(here.handlers().join("echo.wasm"), stripped).unwrap();
-    let _runner = here.process(&["run", "--handlers-from", "store"], |_| ());
+    let _runner = here.spawned(here.command(&["run", "--handlers-from", "store"]), |_| ());
     eventually("the runner has a heartbeat", PATIENCE, || {
         here.json(&["runner", "list"])["items"].get(0).map(drop)
     });

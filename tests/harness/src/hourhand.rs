@@ -229,7 +229,7 @@ impl Hourhand {
     }
 
     /// A command that goes on until it is stopped, with a log of its own.
-    pub fn process(&self, args: &[&str], make: impl FnOnce(&mut Command)) -> Runner {
+    fn process(&self, args: &[&str], make: impl FnOnce(&mut Command)) -> Runner {
         self.spawned(self.command(args), make)
     }
 

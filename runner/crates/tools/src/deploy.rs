@@ -191,7 +191,7 @@ async fn deploy_directory(
         return Err(ActionError::usage(problems.join("\n")));
     }
     for warning in upload.module_warnings() {
-        print_note(&warning);
+        print_note(&format!("warning: {warning}"));
     }
 
     let index = upload.index.clone();

@@ -140,13 +140,8 @@ fn came_before(job: &ModelJob, offered: &ClaimedJob) -> bool {
 /// Whether a job was cancelled after the offered one was enqueued. `None` if either answer is right.
 fn is_cancelled_later(job: &ModelJob, offered: &ClaimedJob) -> Option<bool> {
     let finished = job.finished()?;
-    let is_later = finished.ended.reached(offered.job.enqueued_ms + 1);
-    if finished.state != JobState::Cancelled || is_later == Some(false) {
+    if finished.state != JobState::Cancelled {
         return Some(false);
     }
-
-    // Redis finds the time of a cancel only in the offered job's own lane.
-    let is_same_lane =
-        job.job.kind == offered.job.kind && job.job.key().is_some() == offered.job.key().is_some();
-    is_later.filter(|_| is_same_lane)
+    finished.ended.reached(offered.job.enqueued_ms + 1)
 }

@@ -12,7 +12,7 @@ use hourhand_store::maintain::copy::{
 use hourhand_store::operate::change::{CANCELLED_AT_HAND_OVER, CANCELLING};
 use hourhand_store::{
     ClaimedJob, EnqueueDisposition, JobChange, JobChangeOutcome, JobRestoreOutcome, ReclaimCounts,
-    Retention, Store,
+    Store,
 };
 
 use super::commit::{children, committing};
@@ -354,59 +354,32 @@ pub async fn the_cancel_of_a_job_that_a_copy_has_reclaimed_is_deferred<B: Fixtur
     assert_eq!(state(&target, &id("7")).await, JobState::Cancelled);
 }
 
-/// Whether a store that has only an earlier job `a/7`, cancelled, restores a job that was enqueued `gap_ms` after that one.
-async fn restores_after_cancel(
-    store: &dyn Store,
-    retention: Retention,
-    mut lost: ClaimedJob,
-    gap_ms: u64,
-) -> bool {
-    enqueue_one(store, &job_with_id(WRITING, "7")).await;
-    lost.job.enqueued_ms = view(store, &id("7")).await.job.enqueued_ms + gap_ms;
-    lost.due_ms = lost.job.enqueued_ms;
-
-    // The cancel must be later than a gap of 1 ms.
-    tokio::time::sleep(Duration::from_millis(5)).await;
-    let cancelled = store.cancel(&[job_ref(WRITING, "7")], retention).await;
-    cancelled.expect("an answer");
-
-    store.offer(&[lost]).await.expect("an answer") != [JobRestoreOutcome::Taken]
-}
-
 pub async fn a_lost_job_is_not_restored_after_a_later_cancel_of_its_id<B: Fixture>(fixture: B) {
     const BEFORE_CANCEL: u64 = 1;
     const AFTER_CANCEL: u64 = 3_600_000;
 
-    let mut hand = Hand::new(fixture.store(), "s");
-    let plain = start(&mut hand).await;
-    hand_over(&hand, &plain, follow_up(WRITING, "7")).await;
-    let continuing = hand.claim_one(WRITING).await;
-    let only_the_id = Retention {
-        count: Some(0),
-        ..KEEP
-    };
+    let mut lost = start(&mut Hand::new(fixture.store(), "s")).await;
 
-    for (case, retention, lost, gap_ms, expected) in [
-        ("loop", KEEP, &continuing, BEFORE_CANCEL, false),
-        ("replacement", KEEP, &plain, BEFORE_CANCEL, false),
-        ("restarted_loop", KEEP, &continuing, AFTER_CANCEL, true),
-        (
-            "loop_without_record",
-            only_the_id,
-            &continuing,
-            BEFORE_CANCEL,
-            false,
-        ),
-        (
-            "job_without_record",
-            only_the_id,
-            &plain,
-            AFTER_CANCEL,
-            true,
-        ),
+    // Each store has gone back to an earlier job of the id. The lost one was enqueued `gap_ms` after that.
+    for (case, earlier_kind, gap_ms, expected) in [
+        ("cancelled", WRITING, BEFORE_CANCEL, false),
+        ("cancelled_in_other_lane", "other", BEFORE_CANCEL, false),
+        ("restarted", WRITING, AFTER_CANCEL, true),
+        ("restarted_in_other_lane", "other", AFTER_CANCEL, true),
     ] {
         let store = fixture.open(case).await;
-        let is_restored = restores_after_cancel(&store, retention, lost.clone(), gap_ms).await;
+        enqueue_one(&store, &follow_up(earlier_kind, "7")).await;
+        lost.job.enqueued_ms = view(&store, &id("7")).await.job.enqueued_ms + gap_ms;
+        lost.due_ms = lost.job.enqueued_ms;
+
+        tokio::time::sleep(Duration::from_millis(BEFORE_CANCEL + 4)).await;
+        cancel(&store, WRITING).await;
+
+        let answers = store
+            .offer(std::slice::from_ref(&lost))
+            .await
+            .expect("an answer");
+        let is_restored = matches!(answers[0], JobRestoreOutcome::Restored { .. });
         assert_eq!(is_restored, expected, "{case}");
     }
 }

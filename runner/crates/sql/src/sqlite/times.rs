@@ -31,8 +31,9 @@ const EPOCH_SECONDS: Range<f64> = 1e8..1e10;
 const JULIAN_DAYS: Range<f64> = 2_441_700.0..2_556_300.0;
 /// A value in the form that SQLite's `datetime` returns.
 const DATETIME_RESULT: &str = "1970-01-01 00:00:00";
-const MIXED_COLUMN_ADVICE: &str = "at least some of its values can't be ordered with it. Pass the time in the column's form. If the \
-    column has both numbers and text, convert its values to one form, or choose the rows with typeof(COLUMN)";
+const MIXED_COLUMN_ADVICE: &str = "at least some of its values can't be ordered with it. Pass the time in the column's form: \
+    datetime(…, 'unixepoch') turns seconds into text. If the column has both numbers and text, convert its values to one form, \
+    or choose the rows with typeof(COLUMN)";
 
 /// The form of a parameter.
 #[derive(Debug, Clone, Copy)]
@@ -115,9 +116,10 @@ pub(super) fn add_time_collations<'a>(
         if operator == ColumnOperator::Assignment && !is_time_of_job {
             continue;
         }
-        // A large integer that is compared with `=` is usually an id. Under an alias, a time may have become a number.
+        // A large integer that is compared with `=` is usually an id. A subquery may have a number under a time's name.
         let is_number = matches!(form, TimeParameterFormat::Number);
-        if is_number && (operator != ColumnOperator::Order || column.is_alias_in(&tokenized.tokens))
+        if is_number
+            && (operator != ColumnOperator::Order || comparison::has_subquery(&tokenized.tokens))
         {
             continue;
         }

@@ -135,26 +135,8 @@ fn find_job_to_restore(
         Some(JobIdOwner::Job { job, .. }) if is_same_job(job.row.record)? => {
             Ok(JobToRestoreLookup::Stored(Box::new(job.row)))
         }
-        Some(owner) if cancel_applies(tx, &owner, job) => Ok(JobToRestoreLookup::IdTaken),
         Some(owner) if !came_before(tx, &owner, claimed) => Ok(JobToRestoreLookup::IdTaken),
         _ => Ok(JobToRestoreLookup::Missing),
-    }
-}
-
-/// Whether a cancel of the id also applies to `lost`, because it came after the loss. If the time of the cancel is unknown, it
-/// applies only to a hand-over.
-fn cancel_applies(tx: &Tx<'_>, owner: &JobIdOwner, lost: &Job) -> bool {
-    match owner {
-        JobIdOwner::Job { job, .. } => {
-            let has_ended_later = job
-                .row
-                .end()
-                .is_some_and(|end| end.ended_ms > lost.enqueued_ms);
-            has_ended_later && job.row.state(tx) == JobState::Cancelled
-        }
-        JobIdOwner::Remembered { state, .. } => {
-            *state == JobState::Cancelled && !owner.has_freed_id(tx) && lost.is_hand_over()
-        }
     }
 }
 
@@ -164,7 +146,16 @@ fn came_before(tx: &Tx<'_>, owner: &JobIdOwner, later: &ClaimedJob) -> bool {
         JobIdOwner::Job { job: holder, .. } => {
             let is_same_outbox_row = is_same_row(&holder.job.meta, &later.job.meta);
             let is_finished = owner.reserved_until_ms().is_some();
-            !is_same_outbox_row && is_finished && holder.job.enqueued_ms < later.job.enqueued_ms
+            let is_older = holder.job.enqueued_ms < later.job.enqueued_ms;
+
+            // A cancel means the id. So one that came after the loss also ends the later job.
+            let is_cancelled_since = holder.row.state(tx) == JobState::Cancelled
+                && holder
+                    .row
+                    .end()
+                    .is_some_and(|end| end.ended_ms > later.job.enqueued_ms);
+
+            !is_same_outbox_row && is_finished && is_older && !is_cancelled_since
         }
         JobIdOwner::Remembered { due_ms, .. } => {
             let was_due_earlier = *due_ms < later.job.enqueued_ms && *due_ms != later.due_ms;

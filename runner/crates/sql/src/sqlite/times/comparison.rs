@@ -13,12 +13,10 @@ pub(super) struct ColumnReference<'a> {
     pub(super) name: &'a str,
 }
 
-impl ColumnReference<'_> {
-    pub(super) fn is_alias_in(&self, tokens: &[SqlToken<'_>]) -> bool {
-        tokens
-            .windows(2)
-            .any(|pair| pair[0].is_any_of("as") && pair[1].text.eq_ignore_ascii_case(self.name))
-    }
+pub(super) fn has_subquery(tokens: &[SqlToken<'_>]) -> bool {
+    tokens
+        .windows(2)
+        .any(|pair| pair[0].is_any_of("(") && pair[1].is_any_of("select with values"))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
