@@ -62,10 +62,10 @@ local function with_id(offer, rid)
   return job, job.kind == offer.lane.kind and job.enqueued == offer.enqueued
 end
 
--- When the last event `cancelling` or `cancelled` of a job happened, in ms.
+-- When the last event `cancelling` or `cancelled` of a job happened, in ms. Without one, the cancel counts as new.
 local function cancelled_ms(job)
   local us = string.match(job.past.tail, '^.*%d:E%d+\31(%d+)\31cancell%a+\31')
-  return math.floor(tonumber(us or 0) / 1000)
+  return us and math.floor(tonumber(us) / 1000) or NOW_MS
 end
 
 -- A cancel means the id. So one that came after the loss also ends the offered job.
