@@ -15,7 +15,7 @@ use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
 use hourhand_harness::servers::links::Links;
 use hourhand_harness::servers::proxy::Fate;
-use hourhand_harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::servers::sentinel::Watched;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::{PATIENCE, eventually, poll};
@@ -243,8 +243,7 @@ fn events_and_cancels_hold_when_a_sentinel_promotes_a_stale_replica() {
     let mut stream = Stream::begin(StoreKind::Sqlite, Some(watched.url(None)));
     stream.advance(BACKLOG_MAX + 3);
 
-    let nowhere = free_port().to_string();
-    watched.servers[1].ask(&["REPLICAOF", "127.0.0.1", &nowhere]);
+    watched.detach_replica();
     stream.advance_until_loss();
     let old_primary = watched.servers[0].port();
     watched.servers[0].kill();

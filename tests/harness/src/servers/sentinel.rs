@@ -115,6 +115,14 @@ impl Watched {
         self.servers.iter().find(|server| server.port() == port)
     }
 
+    /// Cuts the first replica off from the primary's writes.
+    pub fn detach_replica(&self) {
+        let replica = &self.servers[1];
+        // This clears the time at which its link broke. The sentinel promotes no replica whose link has been down for long.
+        replica.ask(&["REPLICAOF", "NO", "ONE"]);
+        replica.ask(&["REPLICAOF", "127.0.0.1", &free_port().to_string()]);
+    }
+
     /// Waits until the sentinel has another primary than `before`, and that takes writes.
     pub fn wait_for_another(&self, before: u16) -> &RedisServer {
         let down_after = |ms| {
