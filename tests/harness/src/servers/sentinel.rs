@@ -118,6 +118,9 @@ impl Watched {
     /// Cuts the first replica off from the primary's writes.
     pub fn detach_replica(&self) {
         let replica = &self.servers[1];
+        // After ten seconds, the sentinel points it to the primary again.
+        replica.ask(&["CONFIG", "SET", "masterauth", "wrong"]);
+
         // This clears the time at which its link broke. The sentinel promotes no replica whose link has been down for long.
         replica.ask(&["REPLICAOF", "NO", "ONE"]);
         replica.ask(&["REPLICAOF", "127.0.0.1", &free_port().to_string()]);
