@@ -4,6 +4,1045 @@
 #[allow(dead_code, clippy::all)]
 pub mod hourhand {
   pub mod job {
+    /// HTTP requests to the targets that the manifest allows, one at a time. A small request takes one call, which is much
+    /// cheaper than `wasi:http`. The rules are the same.
+    #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
+    pub mod http {
+      #[used]
+      #[doc(hidden)]
+      static __FORCE_SECTION_REF: fn() =
+      super::super::super::__link_custom_section_describing_imports;
+      
+      use super::super::super::_rt;
+      #[derive(Clone)]
+      pub struct Request {
+        pub method: _rt::String,
+        pub https: bool,
+        /// Host and port.
+        pub authority: _rt::String,
+        /// With the query.
+        pub path: _rt::String,
+        pub headers: _rt::Vec::<(_rt::String,_rt::String,)>,
+        /// The length of the whole body; none without a body.
+        pub body_length: ::core::option::Option<u64>,
+        /// The first piece of the body. A piece has at most 64 KiB.
+        pub body: _rt::Vec::<u8>,
+        /// The time for the request and all of its response, in nanoseconds.
+        pub timeout_ns: ::core::option::Option<u64>,
+        /// It follows a redirect, and has only the time that the last request has left.
+        pub is_redirect: bool,
+      }
+      impl ::core::fmt::Debug for Request {
+        fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+          f.debug_struct("Request").field("method", &self.method).field("https", &self.https).field("authority", &self.authority).field("path", &self.path).field("headers", &self.headers).field("body-length", &self.body_length).field("body", &self.body).field("timeout-ns", &self.timeout_ns).field("is-redirect", &self.is_redirect).finish()
+        }
+      }
+      #[derive(Clone)]
+      pub struct Response {
+        pub status: u16,
+        /// A line `name:value` for each field, with the name in lower case. One text passes faster than many.
+        pub headers: _rt::String,
+        /// The first piece of the body.
+        pub body: _rt::Vec::<u8>,
+        /// `read` has further pieces.
+        pub has_more: bool,
+      }
+      impl ::core::fmt::Debug for Response {
+        fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+          f.debug_struct("Response").field("status", &self.status).field("headers", &self.headers).field("body", &self.body).field("has-more", &self.has_more).finish()
+        }
+      }
+      /// Why a request has no response. It ends the request.
+      #[derive(Clone)]
+      pub enum Fault {
+        Denied(_rt::String),
+        Invalid(_rt::String),
+        Limit(_rt::String),
+        TimedOut(_rt::String),
+        Connection(_rt::String),
+        /// The response is no HTTP, or is cut.
+        Response(_rt::String),
+      }
+      impl ::core::fmt::Debug for Fault {
+        fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+          match self {
+            Fault::Denied(e) => {
+              f.debug_tuple("Fault::Denied").field(e).finish()
+            }
+            Fault::Invalid(e) => {
+              f.debug_tuple("Fault::Invalid").field(e).finish()
+            }
+            Fault::Limit(e) => {
+              f.debug_tuple("Fault::Limit").field(e).finish()
+            }
+            Fault::TimedOut(e) => {
+              f.debug_tuple("Fault::TimedOut").field(e).finish()
+            }
+            Fault::Connection(e) => {
+              f.debug_tuple("Fault::Connection").field(e).finish()
+            }
+            Fault::Response(e) => {
+              f.debug_tuple("Fault::Response").field(e).finish()
+            }
+          }
+        }
+      }
+      impl ::core::fmt::Display for Fault {
+        fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+          write!(f, "{:?}", self)
+        }
+      }
+
+      impl ::core::error::Error for Fault {}
+      #[allow(unused_unsafe, clippy::all)]
+      /// Begins a request, and ends an earlier one. Returns none if it waits for the next piece of the body.
+      #[allow(async_fn_in_trait)]
+      pub fn send(request: &Request,) -> ::core::result::Result<::core::option::Option<Response>,Fault>{
+        unsafe {
+
+          #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+          #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+          struct RetArea([::core::mem::MaybeUninit::<u8>; 8*::core::mem::size_of::<*const u8>()]);
+          let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 8*::core::mem::size_of::<*const u8>()]);
+          let Request{ method:method0, https:https0, authority:authority0, path:path0, headers:headers0, body_length:body_length0, body:body0, timeout_ns:timeout_ns0, is_redirect:is_redirect0, } = request;
+          let vec1 = method0;
+          let ptr1 = vec1.as_ptr().cast::<u8>();
+          let len1 = vec1.len();
+          let vec2 = authority0;
+          let ptr2 = vec2.as_ptr().cast::<u8>();
+          let len2 = vec2.len();
+          let vec3 = path0;
+          let ptr3 = vec3.as_ptr().cast::<u8>();
+          let len3 = vec3.len();
+          let vec7 = headers0;
+          let len7 = vec7.len();
+          let layout7 = _rt::alloc::Layout::from_size_align(vec7.len() * (4*::core::mem::size_of::<*const u8>()), ::core::mem::size_of::<*const u8>()).unwrap();
+          let (result7, _cleanup7) = crate::rt::Cleanup::new(layout7);for (i, e) in vec7.into_iter().enumerate() {
+            let base = result7.add(i * (4*::core::mem::size_of::<*const u8>()));
+            {
+              let (t4_0, t4_1, ) = e;
+              let vec5 = t4_0;
+              let ptr5 = vec5.as_ptr().cast::<u8>();
+              let len5 = vec5.len();
+              *base.add(::core::mem::size_of::<*const u8>()).cast::<usize>() = len5;
+              *base.add(0).cast::<*mut u8>() = ptr5.cast_mut();
+              let vec6 = t4_1;
+              let ptr6 = vec6.as_ptr().cast::<u8>();
+              let len6 = vec6.len();
+              *base.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>() = len6;
+              *base.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr6.cast_mut();
+            }
+          }
+          let (result8_0,result8_1,) = match body_length0 {
+            Some(e) => (1i32, _rt::as_i64(e)),
+            None => {
+              (0i32, 0i64)
+            },
+          };let vec9 = body0;
+          let ptr9 = vec9.as_ptr().cast::<u8>();
+          let len9 = vec9.len();
+          let (result10_0,result10_1,) = match timeout_ns0 {
+            Some(e) => (1i32, _rt::as_i64(e)),
+            None => {
+              (0i32, 0i64)
+            },
+          };let ptr11 = ret_area.0.as_mut_ptr().cast::<u8>();
+          #[cfg(target_arch = "wasm32")]
+          #[link(wasm_import_module = "hourhand:job/http@0.1.0")]
+          unsafe extern "C" {
+            #[link_name = "send"]
+            fn wit_import12(_: *mut u8, _: usize, _: i32, _: *mut u8, _: usize, _: *mut u8, _: usize, _: *mut u8, _: usize, _: i32, _: i64, _: *mut u8, _: usize, _: i32, _: i64, _: i32, _: *mut u8, );
+          }
+
+          #[cfg(not(target_arch = "wasm32"))]
+          unsafe extern "C" fn wit_import12(_: *mut u8, _: usize, _: i32, _: *mut u8, _: usize, _: *mut u8, _: usize, _: *mut u8, _: usize, _: i32, _: i64, _: *mut u8, _: usize, _: i32, _: i64, _: i32, _: *mut u8, ) { unreachable!() }
+          wit_import12(ptr1.cast_mut(), len1, match https0 { true => 1, false => 0 }, ptr2.cast_mut(), len2, ptr3.cast_mut(), len3, result7, len7, result8_0, result8_1, ptr9.cast_mut(), len9, result10_0, result10_1, match is_redirect0 { true => 1, false => 0 }, ptr11);
+          let l13 = i32::from(*ptr11.add(0).cast::<u8>());
+          let result43 = match l13 {
+            0 => {
+              let e = {
+                let l14 = i32::from(*ptr11.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
+
+                match l14 {
+                  0 => None,
+                  1 => {
+                    let e = {
+                      let l15 = i32::from(*ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<u16>());
+                      let l16 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l17 = *ptr11.add(4*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len18 = l17;
+                      let bytes18 = _rt::Vec::from_raw_parts(l16.cast(), len18, len18);
+                      let l19 = *ptr11.add(5*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l20 = *ptr11.add(6*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len21 = l20;
+                      let l22 = i32::from(*ptr11.add(7*::core::mem::size_of::<*const u8>()).cast::<u8>());
+
+                      Response{
+                        status: l15 as u16,
+                        headers: _rt::string_lift(bytes18),
+                        body: <_ as From<_rt::Vec<_>>>::from(_rt::Vec::from_raw_parts(l19.cast(), len21, len21)),
+                        has_more: _rt::bool_lift(l22 as u8),
+                      }
+                    };
+                    Some(e)
+                  }
+                  _ => _rt::invalid_enum_discriminant(),
+                }
+              };
+              Ok(e)
+            }
+            1 => {
+              let e = {
+                let l23 = i32::from(*ptr11.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
+                let v42 = match l23 {
+                  0 => {
+                    let e42 = {
+                      let l24 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l25 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len26 = l25;
+                      let bytes26 = _rt::Vec::from_raw_parts(l24.cast(), len26, len26);
+
+                      _rt::string_lift(bytes26)
+                    };
+                    Fault::Denied(e42)
+                  }
+                  1 => {
+                    let e42 = {
+                      let l27 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l28 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len29 = l28;
+                      let bytes29 = _rt::Vec::from_raw_parts(l27.cast(), len29, len29);
+
+                      _rt::string_lift(bytes29)
+                    };
+                    Fault::Invalid(e42)
+                  }
+                  2 => {
+                    let e42 = {
+                      let l30 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l31 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len32 = l31;
+                      let bytes32 = _rt::Vec::from_raw_parts(l30.cast(), len32, len32);
+
+                      _rt::string_lift(bytes32)
+                    };
+                    Fault::Limit(e42)
+                  }
+                  3 => {
+                    let e42 = {
+                      let l33 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l34 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len35 = l34;
+                      let bytes35 = _rt::Vec::from_raw_parts(l33.cast(), len35, len35);
+
+                      _rt::string_lift(bytes35)
+                    };
+                    Fault::TimedOut(e42)
+                  }
+                  4 => {
+                    let e42 = {
+                      let l36 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l37 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len38 = l37;
+                      let bytes38 = _rt::Vec::from_raw_parts(l36.cast(), len38, len38);
+
+                      _rt::string_lift(bytes38)
+                    };
+                    Fault::Connection(e42)
+                  }
+                  n => {
+                    debug_assert_eq!(n, 5, "invalid enum discriminant");
+                    let e42 = {
+                      let l39 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l40 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len41 = l40;
+                      let bytes41 = _rt::Vec::from_raw_parts(l39.cast(), len41, len41);
+
+                      _rt::string_lift(bytes41)
+                    };
+                    Fault::Response(e42)
+                  }
+                };
+
+                v42
+              };
+              Err(e)
+            }
+            _ => _rt::invalid_enum_discriminant(),
+          };
+          result43
+        }
+      }
+      #[allow(unused_unsafe, clippy::all)]
+      /// Adds the next piece of the request's body. Returns as `send` does.
+      #[allow(async_fn_in_trait)]
+      pub fn write(piece: &[u8],) -> ::core::result::Result<::core::option::Option<Response>,Fault>{
+        unsafe {
+
+          #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+          #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+          struct RetArea([::core::mem::MaybeUninit::<u8>; 8*::core::mem::size_of::<*const u8>()]);
+          let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 8*::core::mem::size_of::<*const u8>()]);
+          let vec0 = piece;
+          let ptr0 = vec0.as_ptr().cast::<u8>();
+          let len0 = vec0.len();
+          let ptr1 = ret_area.0.as_mut_ptr().cast::<u8>();
+          #[cfg(target_arch = "wasm32")]
+          #[link(wasm_import_module = "hourhand:job/http@0.1.0")]
+          unsafe extern "C" {
+            #[link_name = "write"]
+            fn wit_import2(_: *mut u8, _: usize, _: *mut u8, );
+          }
+
+          #[cfg(not(target_arch = "wasm32"))]
+          unsafe extern "C" fn wit_import2(_: *mut u8, _: usize, _: *mut u8, ) { unreachable!() }
+          wit_import2(ptr0.cast_mut(), len0, ptr1);
+          let l3 = i32::from(*ptr1.add(0).cast::<u8>());
+          let result33 = match l3 {
+            0 => {
+              let e = {
+                let l4 = i32::from(*ptr1.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
+
+                match l4 {
+                  0 => None,
+                  1 => {
+                    let e = {
+                      let l5 = i32::from(*ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<u16>());
+                      let l6 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l7 = *ptr1.add(4*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len8 = l7;
+                      let bytes8 = _rt::Vec::from_raw_parts(l6.cast(), len8, len8);
+                      let l9 = *ptr1.add(5*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l10 = *ptr1.add(6*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len11 = l10;
+                      let l12 = i32::from(*ptr1.add(7*::core::mem::size_of::<*const u8>()).cast::<u8>());
+
+                      Response{
+                        status: l5 as u16,
+                        headers: _rt::string_lift(bytes8),
+                        body: <_ as From<_rt::Vec<_>>>::from(_rt::Vec::from_raw_parts(l9.cast(), len11, len11)),
+                        has_more: _rt::bool_lift(l12 as u8),
+                      }
+                    };
+                    Some(e)
+                  }
+                  _ => _rt::invalid_enum_discriminant(),
+                }
+              };
+              Ok(e)
+            }
+            1 => {
+              let e = {
+                let l13 = i32::from(*ptr1.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
+                let v32 = match l13 {
+                  0 => {
+                    let e32 = {
+                      let l14 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l15 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len16 = l15;
+                      let bytes16 = _rt::Vec::from_raw_parts(l14.cast(), len16, len16);
+
+                      _rt::string_lift(bytes16)
+                    };
+                    Fault::Denied(e32)
+                  }
+                  1 => {
+                    let e32 = {
+                      let l17 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l18 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len19 = l18;
+                      let bytes19 = _rt::Vec::from_raw_parts(l17.cast(), len19, len19);
+
+                      _rt::string_lift(bytes19)
+                    };
+                    Fault::Invalid(e32)
+                  }
+                  2 => {
+                    let e32 = {
+                      let l20 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l21 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len22 = l21;
+                      let bytes22 = _rt::Vec::from_raw_parts(l20.cast(), len22, len22);
+
+                      _rt::string_lift(bytes22)
+                    };
+                    Fault::Limit(e32)
+                  }
+                  3 => {
+                    let e32 = {
+                      let l23 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l24 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len25 = l24;
+                      let bytes25 = _rt::Vec::from_raw_parts(l23.cast(), len25, len25);
+
+                      _rt::string_lift(bytes25)
+                    };
+                    Fault::TimedOut(e32)
+                  }
+                  4 => {
+                    let e32 = {
+                      let l26 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l27 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len28 = l27;
+                      let bytes28 = _rt::Vec::from_raw_parts(l26.cast(), len28, len28);
+
+                      _rt::string_lift(bytes28)
+                    };
+                    Fault::Connection(e32)
+                  }
+                  n => {
+                    debug_assert_eq!(n, 5, "invalid enum discriminant");
+                    let e32 = {
+                      let l29 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l30 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len31 = l30;
+                      let bytes31 = _rt::Vec::from_raw_parts(l29.cast(), len31, len31);
+
+                      _rt::string_lift(bytes31)
+                    };
+                    Fault::Response(e32)
+                  }
+                };
+
+                v32
+              };
+              Err(e)
+            }
+            _ => _rt::invalid_enum_discriminant(),
+          };
+          result33
+        }
+      }
+      #[allow(unused_unsafe, clippy::all)]
+      /// The next piece of the response's body, and whether there are more.
+      #[allow(async_fn_in_trait)]
+      pub fn read() -> ::core::result::Result<(_rt::Vec::<u8>,bool,),Fault>{
+        unsafe {
+
+          #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+          #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+          struct RetArea([::core::mem::MaybeUninit::<u8>; 4*::core::mem::size_of::<*const u8>()]);
+          let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 4*::core::mem::size_of::<*const u8>()]);
+          let ptr0 = ret_area.0.as_mut_ptr().cast::<u8>();
+          #[cfg(target_arch = "wasm32")]
+          #[link(wasm_import_module = "hourhand:job/http@0.1.0")]
+          unsafe extern "C" {
+            #[link_name = "read"]
+            fn wit_import1(_: *mut u8, );
+          }
+
+          #[cfg(not(target_arch = "wasm32"))]
+          unsafe extern "C" fn wit_import1(_: *mut u8, ) { unreachable!() }
+          wit_import1(ptr0);
+          let l2 = i32::from(*ptr0.add(0).cast::<u8>());
+          let result27 = match l2 {
+            0 => {
+              let e = {
+                let l3 = *ptr0.add(::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                let l4 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                let len5 = l4;
+                let l6 = i32::from(*ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<u8>());
+
+                (<_ as From<_rt::Vec<_>>>::from(_rt::Vec::from_raw_parts(l3.cast(), len5, len5)), _rt::bool_lift(l6 as u8))
+              };
+              Ok(e)
+            }
+            1 => {
+              let e = {
+                let l7 = i32::from(*ptr0.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
+                let v26 = match l7 {
+                  0 => {
+                    let e26 = {
+                      let l8 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l9 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len10 = l9;
+                      let bytes10 = _rt::Vec::from_raw_parts(l8.cast(), len10, len10);
+
+                      _rt::string_lift(bytes10)
+                    };
+                    Fault::Denied(e26)
+                  }
+                  1 => {
+                    let e26 = {
+                      let l11 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l12 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len13 = l12;
+                      let bytes13 = _rt::Vec::from_raw_parts(l11.cast(), len13, len13);
+
+                      _rt::string_lift(bytes13)
+                    };
+                    Fault::Invalid(e26)
+                  }
+                  2 => {
+                    let e26 = {
+                      let l14 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l15 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len16 = l15;
+                      let bytes16 = _rt::Vec::from_raw_parts(l14.cast(), len16, len16);
+
+                      _rt::string_lift(bytes16)
+                    };
+                    Fault::Limit(e26)
+                  }
+                  3 => {
+                    let e26 = {
+                      let l17 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l18 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len19 = l18;
+                      let bytes19 = _rt::Vec::from_raw_parts(l17.cast(), len19, len19);
+
+                      _rt::string_lift(bytes19)
+                    };
+                    Fault::TimedOut(e26)
+                  }
+                  4 => {
+                    let e26 = {
+                      let l20 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l21 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len22 = l21;
+                      let bytes22 = _rt::Vec::from_raw_parts(l20.cast(), len22, len22);
+
+                      _rt::string_lift(bytes22)
+                    };
+                    Fault::Connection(e26)
+                  }
+                  n => {
+                    debug_assert_eq!(n, 5, "invalid enum discriminant");
+                    let e26 = {
+                      let l23 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l24 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len25 = l24;
+                      let bytes25 = _rt::Vec::from_raw_parts(l23.cast(), len25, len25);
+
+                      _rt::string_lift(bytes25)
+                    };
+                    Fault::Response(e26)
+                  }
+                };
+
+                v26
+              };
+              Err(e)
+            }
+            _ => _rt::invalid_enum_discriminant(),
+          };
+          result27
+        }
+      }
+
+    }
+
+    /// Like `http`, with several requests open at once, for an event loop. They advance during `wait`.
+    ///
+    /// A header's value has one character for each byte, in both directions. Each request has its own timeout, also a redirect.
+    #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
+    pub mod requests {
+      #[used]
+      #[doc(hidden)]
+      static __FORCE_SECTION_REF: fn() =
+      super::super::super::__link_custom_section_describing_imports;
+      
+      use super::super::super::_rt;
+      pub type Request = super::super::super::hourhand::job::http::Request;
+      pub type Response = super::super::super::hourhand::job::http::Response;
+      pub type Fault = super::super::super::hourhand::job::http::Fault;
+      #[derive(Clone)]
+      pub enum Event {
+        /// The request waits for `write`.
+        Writable,
+        /// Unless it has more, it ends the request.
+        Response(Response),
+        /// The next piece of the response's body, and whether there are more.
+        Piece((_rt::Vec::<u8>,bool,)),
+        Failed(Fault),
+      }
+      impl ::core::fmt::Debug for Event {
+        fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+          match self {
+            Event::Writable => {
+              f.debug_tuple("Event::Writable").finish()
+            }
+            Event::Response(e) => {
+              f.debug_tuple("Event::Response").field(e).finish()
+            }
+            Event::Piece(e) => {
+              f.debug_tuple("Event::Piece").field(e).finish()
+            }
+            Event::Failed(e) => {
+              f.debug_tuple("Event::Failed").field(e).finish()
+            }
+          }
+        }
+      }
+      #[allow(unused_unsafe, clippy::all)]
+      /// How many requests can be open: the manifest's `connections`.
+      #[allow(async_fn_in_trait)]
+      pub fn open_max() -> u32{
+        unsafe {
+
+          #[cfg(target_arch = "wasm32")]
+          #[link(wasm_import_module = "hourhand:job/requests@0.1.0")]
+          unsafe extern "C" {
+            #[link_name = "open-max"]
+            fn wit_import0() -> i32;
+          }
+
+          #[cfg(not(target_arch = "wasm32"))]
+          unsafe extern "C" fn wit_import0() -> i32 { unreachable!() }
+          let ret = wit_import0();
+          ret as u32
+        }
+      }
+      #[allow(unused_unsafe, clippy::all)]
+      /// Opens a request, and returns its number.
+      #[allow(async_fn_in_trait)]
+      pub fn start(request: &Request,) -> ::core::result::Result<u32,Fault>{
+        unsafe {
+
+          #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+          #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+          struct RetArea([::core::mem::MaybeUninit::<u8>; 4*::core::mem::size_of::<*const u8>()]);
+          let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 4*::core::mem::size_of::<*const u8>()]);
+          let super::super::super::hourhand::job::http::Request{ method:method0, https:https0, authority:authority0, path:path0, headers:headers0, body_length:body_length0, body:body0, timeout_ns:timeout_ns0, is_redirect:is_redirect0, } = request;
+          let vec1 = method0;
+          let ptr1 = vec1.as_ptr().cast::<u8>();
+          let len1 = vec1.len();
+          let vec2 = authority0;
+          let ptr2 = vec2.as_ptr().cast::<u8>();
+          let len2 = vec2.len();
+          let vec3 = path0;
+          let ptr3 = vec3.as_ptr().cast::<u8>();
+          let len3 = vec3.len();
+          let vec7 = headers0;
+          let len7 = vec7.len();
+          let layout7 = _rt::alloc::Layout::from_size_align(vec7.len() * (4*::core::mem::size_of::<*const u8>()), ::core::mem::size_of::<*const u8>()).unwrap();
+          let (result7, _cleanup7) = crate::rt::Cleanup::new(layout7);for (i, e) in vec7.into_iter().enumerate() {
+            let base = result7.add(i * (4*::core::mem::size_of::<*const u8>()));
+            {
+              let (t4_0, t4_1, ) = e;
+              let vec5 = t4_0;
+              let ptr5 = vec5.as_ptr().cast::<u8>();
+              let len5 = vec5.len();
+              *base.add(::core::mem::size_of::<*const u8>()).cast::<usize>() = len5;
+              *base.add(0).cast::<*mut u8>() = ptr5.cast_mut();
+              let vec6 = t4_1;
+              let ptr6 = vec6.as_ptr().cast::<u8>();
+              let len6 = vec6.len();
+              *base.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>() = len6;
+              *base.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr6.cast_mut();
+            }
+          }
+          let (result8_0,result8_1,) = match body_length0 {
+            Some(e) => (1i32, _rt::as_i64(e)),
+            None => {
+              (0i32, 0i64)
+            },
+          };let vec9 = body0;
+          let ptr9 = vec9.as_ptr().cast::<u8>();
+          let len9 = vec9.len();
+          let (result10_0,result10_1,) = match timeout_ns0 {
+            Some(e) => (1i32, _rt::as_i64(e)),
+            None => {
+              (0i32, 0i64)
+            },
+          };let ptr11 = ret_area.0.as_mut_ptr().cast::<u8>();
+          #[cfg(target_arch = "wasm32")]
+          #[link(wasm_import_module = "hourhand:job/requests@0.1.0")]
+          unsafe extern "C" {
+            #[link_name = "start"]
+            fn wit_import12(_: *mut u8, _: usize, _: i32, _: *mut u8, _: usize, _: *mut u8, _: usize, _: *mut u8, _: usize, _: i32, _: i64, _: *mut u8, _: usize, _: i32, _: i64, _: i32, _: *mut u8, );
+          }
+
+          #[cfg(not(target_arch = "wasm32"))]
+          unsafe extern "C" fn wit_import12(_: *mut u8, _: usize, _: i32, _: *mut u8, _: usize, _: *mut u8, _: usize, _: *mut u8, _: usize, _: i32, _: i64, _: *mut u8, _: usize, _: i32, _: i64, _: i32, _: *mut u8, ) { unreachable!() }
+          wit_import12(ptr1.cast_mut(), len1, match https0 { true => 1, false => 0 }, ptr2.cast_mut(), len2, ptr3.cast_mut(), len3, result7, len7, result8_0, result8_1, ptr9.cast_mut(), len9, result10_0, result10_1, match is_redirect0 { true => 1, false => 0 }, ptr11);
+          let l13 = i32::from(*ptr11.add(0).cast::<u8>());
+          let result35 = match l13 {
+            0 => {
+              let e = {
+                let l14 = *ptr11.add(::core::mem::size_of::<*const u8>()).cast::<i32>();
+
+                l14 as u32
+              };
+              Ok(e)
+            }
+            1 => {
+              let e = {
+                let l15 = i32::from(*ptr11.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
+                use super::super::super::hourhand::job::http::Fault as V34;
+                let v34 = match l15 {
+                  0 => {
+                    let e34 = {
+                      let l16 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l17 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len18 = l17;
+                      let bytes18 = _rt::Vec::from_raw_parts(l16.cast(), len18, len18);
+
+                      _rt::string_lift(bytes18)
+                    };
+                    V34::Denied(e34)
+                  }
+                  1 => {
+                    let e34 = {
+                      let l19 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l20 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len21 = l20;
+                      let bytes21 = _rt::Vec::from_raw_parts(l19.cast(), len21, len21);
+
+                      _rt::string_lift(bytes21)
+                    };
+                    V34::Invalid(e34)
+                  }
+                  2 => {
+                    let e34 = {
+                      let l22 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l23 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len24 = l23;
+                      let bytes24 = _rt::Vec::from_raw_parts(l22.cast(), len24, len24);
+
+                      _rt::string_lift(bytes24)
+                    };
+                    V34::Limit(e34)
+                  }
+                  3 => {
+                    let e34 = {
+                      let l25 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l26 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len27 = l26;
+                      let bytes27 = _rt::Vec::from_raw_parts(l25.cast(), len27, len27);
+
+                      _rt::string_lift(bytes27)
+                    };
+                    V34::TimedOut(e34)
+                  }
+                  4 => {
+                    let e34 = {
+                      let l28 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l29 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len30 = l29;
+                      let bytes30 = _rt::Vec::from_raw_parts(l28.cast(), len30, len30);
+
+                      _rt::string_lift(bytes30)
+                    };
+                    V34::Connection(e34)
+                  }
+                  n => {
+                    debug_assert_eq!(n, 5, "invalid enum discriminant");
+                    let e34 = {
+                      let l31 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l32 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len33 = l32;
+                      let bytes33 = _rt::Vec::from_raw_parts(l31.cast(), len33, len33);
+
+                      _rt::string_lift(bytes33)
+                    };
+                    V34::Response(e34)
+                  }
+                };
+
+                v34
+              };
+              Err(e)
+            }
+            _ => _rt::invalid_enum_discriminant(),
+          };
+          result35
+        }
+      }
+      #[allow(unused_unsafe, clippy::all)]
+      /// Adds the next piece of a request's body.
+      #[allow(async_fn_in_trait)]
+      pub fn write(number: u32,piece: &[u8],) -> ::core::result::Result<(),Fault>{
+        unsafe {
+
+          #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+          #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+          struct RetArea([::core::mem::MaybeUninit::<u8>; 4*::core::mem::size_of::<*const u8>()]);
+          let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 4*::core::mem::size_of::<*const u8>()]);
+          let vec0 = piece;
+          let ptr0 = vec0.as_ptr().cast::<u8>();
+          let len0 = vec0.len();
+          let ptr1 = ret_area.0.as_mut_ptr().cast::<u8>();
+          #[cfg(target_arch = "wasm32")]
+          #[link(wasm_import_module = "hourhand:job/requests@0.1.0")]
+          unsafe extern "C" {
+            #[link_name = "write"]
+            fn wit_import2(_: i32, _: *mut u8, _: usize, _: *mut u8, );
+          }
+
+          #[cfg(not(target_arch = "wasm32"))]
+          unsafe extern "C" fn wit_import2(_: i32, _: *mut u8, _: usize, _: *mut u8, ) { unreachable!() }
+          wit_import2(_rt::as_i32(&number), ptr0.cast_mut(), len0, ptr1);
+          let l3 = i32::from(*ptr1.add(0).cast::<u8>());
+          let result24 = match l3 {
+            0 => {
+              let e = ();
+              Ok(e)
+            }
+            1 => {
+              let e = {
+                let l4 = i32::from(*ptr1.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
+                use super::super::super::hourhand::job::http::Fault as V23;
+                let v23 = match l4 {
+                  0 => {
+                    let e23 = {
+                      let l5 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l6 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len7 = l6;
+                      let bytes7 = _rt::Vec::from_raw_parts(l5.cast(), len7, len7);
+
+                      _rt::string_lift(bytes7)
+                    };
+                    V23::Denied(e23)
+                  }
+                  1 => {
+                    let e23 = {
+                      let l8 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l9 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len10 = l9;
+                      let bytes10 = _rt::Vec::from_raw_parts(l8.cast(), len10, len10);
+
+                      _rt::string_lift(bytes10)
+                    };
+                    V23::Invalid(e23)
+                  }
+                  2 => {
+                    let e23 = {
+                      let l11 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l12 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len13 = l12;
+                      let bytes13 = _rt::Vec::from_raw_parts(l11.cast(), len13, len13);
+
+                      _rt::string_lift(bytes13)
+                    };
+                    V23::Limit(e23)
+                  }
+                  3 => {
+                    let e23 = {
+                      let l14 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l15 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len16 = l15;
+                      let bytes16 = _rt::Vec::from_raw_parts(l14.cast(), len16, len16);
+
+                      _rt::string_lift(bytes16)
+                    };
+                    V23::TimedOut(e23)
+                  }
+                  4 => {
+                    let e23 = {
+                      let l17 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l18 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len19 = l18;
+                      let bytes19 = _rt::Vec::from_raw_parts(l17.cast(), len19, len19);
+
+                      _rt::string_lift(bytes19)
+                    };
+                    V23::Connection(e23)
+                  }
+                  n => {
+                    debug_assert_eq!(n, 5, "invalid enum discriminant");
+                    let e23 = {
+                      let l20 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l21 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len22 = l21;
+                      let bytes22 = _rt::Vec::from_raw_parts(l20.cast(), len22, len22);
+
+                      _rt::string_lift(bytes22)
+                    };
+                    V23::Response(e23)
+                  }
+                };
+
+                v23
+              };
+              Err(e)
+            }
+            _ => _rt::invalid_enum_discriminant(),
+          };
+          result24
+        }
+      }
+      #[allow(unused_unsafe, clippy::all)]
+      /// The next event of any open request, or none after so many nanoseconds.
+      /// Without a timeout, it returns none if no event can come.
+      #[allow(async_fn_in_trait)]
+      pub fn wait(timeout_ns: ::core::option::Option<u64>,) -> ::core::option::Option<(u32,Event,)>{
+        unsafe {
+
+          #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+          #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+          struct RetArea([::core::mem::MaybeUninit::<u8>; 9*::core::mem::size_of::<*const u8>()]);
+          let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 9*::core::mem::size_of::<*const u8>()]);
+          let (result0_0,result0_1,) = match timeout_ns {
+            Some(e) => (1i32, _rt::as_i64(e)),
+            None => {
+              (0i32, 0i64)
+            },
+          };let ptr1 = ret_area.0.as_mut_ptr().cast::<u8>();
+          #[cfg(target_arch = "wasm32")]
+          #[link(wasm_import_module = "hourhand:job/requests@0.1.0")]
+          unsafe extern "C" {
+            #[link_name = "wait"]
+            fn wit_import2(_: i32, _: i64, _: *mut u8, );
+          }
+
+          #[cfg(not(target_arch = "wasm32"))]
+          unsafe extern "C" fn wit_import2(_: i32, _: i64, _: *mut u8, ) { unreachable!() }
+          wit_import2(result0_0, result0_1, ptr1);
+          let l3 = i32::from(*ptr1.add(0).cast::<u8>());
+          let result39 = match l3 {
+            0 => None,
+            1 => {
+              let e = {
+                let l4 = *ptr1.add(::core::mem::size_of::<*const u8>()).cast::<i32>();
+                let l5 = i32::from(*ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<u8>());
+                let v38 = match l5 {
+                  0 => {
+                    Event::Writable
+                  }
+                  1 => {
+                    let e38 = {
+                      let l6 = i32::from(*ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<u16>());
+                      let l7 = *ptr1.add(4*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l8 = *ptr1.add(5*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len9 = l8;
+                      let bytes9 = _rt::Vec::from_raw_parts(l7.cast(), len9, len9);
+                      let l10 = *ptr1.add(6*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l11 = *ptr1.add(7*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len12 = l11;
+                      let l13 = i32::from(*ptr1.add(8*::core::mem::size_of::<*const u8>()).cast::<u8>());
+
+                      super::super::super::hourhand::job::http::Response{
+                        status: l6 as u16,
+                        headers: _rt::string_lift(bytes9),
+                        body: <_ as From<_rt::Vec<_>>>::from(_rt::Vec::from_raw_parts(l10.cast(), len12, len12)),
+                        has_more: _rt::bool_lift(l13 as u8),
+                      }
+                    };
+                    Event::Response(e38)
+                  }
+                  2 => {
+                    let e38 = {
+                      let l14 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l15 = *ptr1.add(4*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len16 = l15;
+                      let l17 = i32::from(*ptr1.add(5*::core::mem::size_of::<*const u8>()).cast::<u8>());
+
+                      (<_ as From<_rt::Vec<_>>>::from(_rt::Vec::from_raw_parts(l14.cast(), len16, len16)), _rt::bool_lift(l17 as u8))
+                    };
+                    Event::Piece(e38)
+                  }
+                  n => {
+                    debug_assert_eq!(n, 3, "invalid enum discriminant");
+                    let e38 = {
+                      let l18 = i32::from(*ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<u8>());
+                      use super::super::super::hourhand::job::http::Fault as V37;
+                      let v37 = match l18 {
+                        0 => {
+                          let e37 = {
+                            let l19 = *ptr1.add(4*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                            let l20 = *ptr1.add(5*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                            let len21 = l20;
+                            let bytes21 = _rt::Vec::from_raw_parts(l19.cast(), len21, len21);
+
+                            _rt::string_lift(bytes21)
+                          };
+                          V37::Denied(e37)
+                        }
+                        1 => {
+                          let e37 = {
+                            let l22 = *ptr1.add(4*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                            let l23 = *ptr1.add(5*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                            let len24 = l23;
+                            let bytes24 = _rt::Vec::from_raw_parts(l22.cast(), len24, len24);
+
+                            _rt::string_lift(bytes24)
+                          };
+                          V37::Invalid(e37)
+                        }
+                        2 => {
+                          let e37 = {
+                            let l25 = *ptr1.add(4*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                            let l26 = *ptr1.add(5*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                            let len27 = l26;
+                            let bytes27 = _rt::Vec::from_raw_parts(l25.cast(), len27, len27);
+
+                            _rt::string_lift(bytes27)
+                          };
+                          V37::Limit(e37)
+                        }
+                        3 => {
+                          let e37 = {
+                            let l28 = *ptr1.add(4*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                            let l29 = *ptr1.add(5*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                            let len30 = l29;
+                            let bytes30 = _rt::Vec::from_raw_parts(l28.cast(), len30, len30);
+
+                            _rt::string_lift(bytes30)
+                          };
+                          V37::TimedOut(e37)
+                        }
+                        4 => {
+                          let e37 = {
+                            let l31 = *ptr1.add(4*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                            let l32 = *ptr1.add(5*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                            let len33 = l32;
+                            let bytes33 = _rt::Vec::from_raw_parts(l31.cast(), len33, len33);
+
+                            _rt::string_lift(bytes33)
+                          };
+                          V37::Connection(e37)
+                        }
+                        n => {
+                          debug_assert_eq!(n, 5, "invalid enum discriminant");
+                          let e37 = {
+                            let l34 = *ptr1.add(4*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                            let l35 = *ptr1.add(5*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                            let len36 = l35;
+                            let bytes36 = _rt::Vec::from_raw_parts(l34.cast(), len36, len36);
+
+                            _rt::string_lift(bytes36)
+                          };
+                          V37::Response(e37)
+                        }
+                      };
+
+                      v37
+                    };
+                    Event::Failed(e38)
+                  }
+                };
+
+                (l4 as u32, v38)
+              };
+              Some(e)
+            }
+            _ => _rt::invalid_enum_discriminant(),
+          };
+          result39
+        }
+      }
+      #[allow(unused_unsafe, clippy::all)]
+      /// Ends a request, and closes its connection.
+      #[allow(async_fn_in_trait)]
+      pub fn abort(number: u32,) -> (){
+        unsafe {
+
+          #[cfg(target_arch = "wasm32")]
+          #[link(wasm_import_module = "hourhand:job/requests@0.1.0")]
+          unsafe extern "C" {
+            #[link_name = "abort"]
+            fn wit_import0(_: i32, );
+          }
+
+          #[cfg(not(target_arch = "wasm32"))]
+          unsafe extern "C" fn wit_import0(_: i32, ) { unreachable!() }
+          wit_import0(_rt::as_i32(&number));
+        }
+      }
+
+    }
+
 
     #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
     pub mod types {
@@ -1044,534 +2083,6 @@ pub mod hourhand {
             _ => _rt::invalid_enum_discriminant(),
           };
           result19
-        }
-      }
-
-    }
-
-    /// HTTP requests to the targets that the manifest allows, one at a time. A small request takes one call, which is much
-    /// cheaper than `wasi:http`. The rules are the same.
-    #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
-    pub mod http {
-      #[used]
-      #[doc(hidden)]
-      static __FORCE_SECTION_REF: fn() =
-      super::super::super::__link_custom_section_describing_imports;
-      
-      use super::super::super::_rt;
-      #[derive(Clone)]
-      pub struct Request {
-        pub method: _rt::String,
-        pub https: bool,
-        /// Host and port.
-        pub authority: _rt::String,
-        /// With the query.
-        pub path: _rt::String,
-        pub headers: _rt::Vec::<(_rt::String,_rt::String,)>,
-        /// The length of the whole body; none without a body.
-        pub body_length: ::core::option::Option<u64>,
-        /// The first piece of the body. A piece has at most 64 KiB.
-        pub body: _rt::Vec::<u8>,
-        /// The time for the request and all of its response, in nanoseconds.
-        pub timeout_ns: ::core::option::Option<u64>,
-        /// It follows a redirect, and has only the time that the last request has left.
-        pub is_redirect: bool,
-      }
-      impl ::core::fmt::Debug for Request {
-        fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-          f.debug_struct("Request").field("method", &self.method).field("https", &self.https).field("authority", &self.authority).field("path", &self.path).field("headers", &self.headers).field("body-length", &self.body_length).field("body", &self.body).field("timeout-ns", &self.timeout_ns).field("is-redirect", &self.is_redirect).finish()
-        }
-      }
-      #[derive(Clone)]
-      pub struct Response {
-        pub status: u16,
-        /// A line `name:value` for each field, with the name in lower case. One text passes faster than many.
-        pub headers: _rt::String,
-        /// The first piece of the body.
-        pub body: _rt::Vec::<u8>,
-        /// `read` has further pieces.
-        pub has_more: bool,
-      }
-      impl ::core::fmt::Debug for Response {
-        fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-          f.debug_struct("Response").field("status", &self.status).field("headers", &self.headers).field("body", &self.body).field("has-more", &self.has_more).finish()
-        }
-      }
-      /// Why a request has no response. It ends the request.
-      #[derive(Clone)]
-      pub enum Fault {
-        Denied(_rt::String),
-        Invalid(_rt::String),
-        Limit(_rt::String),
-        TimedOut(_rt::String),
-        Connection(_rt::String),
-        /// The response is no HTTP, or is cut.
-        Response(_rt::String),
-      }
-      impl ::core::fmt::Debug for Fault {
-        fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-          match self {
-            Fault::Denied(e) => {
-              f.debug_tuple("Fault::Denied").field(e).finish()
-            }
-            Fault::Invalid(e) => {
-              f.debug_tuple("Fault::Invalid").field(e).finish()
-            }
-            Fault::Limit(e) => {
-              f.debug_tuple("Fault::Limit").field(e).finish()
-            }
-            Fault::TimedOut(e) => {
-              f.debug_tuple("Fault::TimedOut").field(e).finish()
-            }
-            Fault::Connection(e) => {
-              f.debug_tuple("Fault::Connection").field(e).finish()
-            }
-            Fault::Response(e) => {
-              f.debug_tuple("Fault::Response").field(e).finish()
-            }
-          }
-        }
-      }
-      impl ::core::fmt::Display for Fault {
-        fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-          write!(f, "{:?}", self)
-        }
-      }
-
-      impl ::core::error::Error for Fault {}
-      #[allow(unused_unsafe, clippy::all)]
-      /// Begins a request, and ends an earlier one. Returns none if it waits for the next piece of the body.
-      #[allow(async_fn_in_trait)]
-      pub fn send(request: &Request,) -> ::core::result::Result<::core::option::Option<Response>,Fault>{
-        unsafe {
-
-          #[cfg_attr(target_pointer_width="64", repr(align(8)))]
-          #[cfg_attr(target_pointer_width="32", repr(align(4)))]
-          struct RetArea([::core::mem::MaybeUninit::<u8>; 8*::core::mem::size_of::<*const u8>()]);
-          let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 8*::core::mem::size_of::<*const u8>()]);
-          let Request{ method:method0, https:https0, authority:authority0, path:path0, headers:headers0, body_length:body_length0, body:body0, timeout_ns:timeout_ns0, is_redirect:is_redirect0, } = request;
-          let vec1 = method0;
-          let ptr1 = vec1.as_ptr().cast::<u8>();
-          let len1 = vec1.len();
-          let vec2 = authority0;
-          let ptr2 = vec2.as_ptr().cast::<u8>();
-          let len2 = vec2.len();
-          let vec3 = path0;
-          let ptr3 = vec3.as_ptr().cast::<u8>();
-          let len3 = vec3.len();
-          let vec7 = headers0;
-          let len7 = vec7.len();
-          let layout7 = _rt::alloc::Layout::from_size_align(vec7.len() * (4*::core::mem::size_of::<*const u8>()), ::core::mem::size_of::<*const u8>()).unwrap();
-          let (result7, _cleanup7) = crate::rt::Cleanup::new(layout7);for (i, e) in vec7.into_iter().enumerate() {
-            let base = result7.add(i * (4*::core::mem::size_of::<*const u8>()));
-            {
-              let (t4_0, t4_1, ) = e;
-              let vec5 = t4_0;
-              let ptr5 = vec5.as_ptr().cast::<u8>();
-              let len5 = vec5.len();
-              *base.add(::core::mem::size_of::<*const u8>()).cast::<usize>() = len5;
-              *base.add(0).cast::<*mut u8>() = ptr5.cast_mut();
-              let vec6 = t4_1;
-              let ptr6 = vec6.as_ptr().cast::<u8>();
-              let len6 = vec6.len();
-              *base.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>() = len6;
-              *base.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr6.cast_mut();
-            }
-          }
-          let (result8_0,result8_1,) = match body_length0 {
-            Some(e) => (1i32, _rt::as_i64(e)),
-            None => {
-              (0i32, 0i64)
-            },
-          };let vec9 = body0;
-          let ptr9 = vec9.as_ptr().cast::<u8>();
-          let len9 = vec9.len();
-          let (result10_0,result10_1,) = match timeout_ns0 {
-            Some(e) => (1i32, _rt::as_i64(e)),
-            None => {
-              (0i32, 0i64)
-            },
-          };let ptr11 = ret_area.0.as_mut_ptr().cast::<u8>();
-          #[cfg(target_arch = "wasm32")]
-          #[link(wasm_import_module = "hourhand:job/http@0.1.0")]
-          unsafe extern "C" {
-            #[link_name = "send"]
-            fn wit_import12(_: *mut u8, _: usize, _: i32, _: *mut u8, _: usize, _: *mut u8, _: usize, _: *mut u8, _: usize, _: i32, _: i64, _: *mut u8, _: usize, _: i32, _: i64, _: i32, _: *mut u8, );
-          }
-
-          #[cfg(not(target_arch = "wasm32"))]
-          unsafe extern "C" fn wit_import12(_: *mut u8, _: usize, _: i32, _: *mut u8, _: usize, _: *mut u8, _: usize, _: *mut u8, _: usize, _: i32, _: i64, _: *mut u8, _: usize, _: i32, _: i64, _: i32, _: *mut u8, ) { unreachable!() }
-          wit_import12(ptr1.cast_mut(), len1, match https0 { true => 1, false => 0 }, ptr2.cast_mut(), len2, ptr3.cast_mut(), len3, result7, len7, result8_0, result8_1, ptr9.cast_mut(), len9, result10_0, result10_1, match is_redirect0 { true => 1, false => 0 }, ptr11);
-          let l13 = i32::from(*ptr11.add(0).cast::<u8>());
-          let result43 = match l13 {
-            0 => {
-              let e = {
-                let l14 = i32::from(*ptr11.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
-
-                match l14 {
-                  0 => None,
-                  1 => {
-                    let e = {
-                      let l15 = i32::from(*ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<u16>());
-                      let l16 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l17 = *ptr11.add(4*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len18 = l17;
-                      let bytes18 = _rt::Vec::from_raw_parts(l16.cast(), len18, len18);
-                      let l19 = *ptr11.add(5*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l20 = *ptr11.add(6*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len21 = l20;
-                      let l22 = i32::from(*ptr11.add(7*::core::mem::size_of::<*const u8>()).cast::<u8>());
-
-                      Response{
-                        status: l15 as u16,
-                        headers: _rt::string_lift(bytes18),
-                        body: <_ as From<_rt::Vec<_>>>::from(_rt::Vec::from_raw_parts(l19.cast(), len21, len21)),
-                        has_more: _rt::bool_lift(l22 as u8),
-                      }
-                    };
-                    Some(e)
-                  }
-                  _ => _rt::invalid_enum_discriminant(),
-                }
-              };
-              Ok(e)
-            }
-            1 => {
-              let e = {
-                let l23 = i32::from(*ptr11.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
-                let v42 = match l23 {
-                  0 => {
-                    let e42 = {
-                      let l24 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l25 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len26 = l25;
-                      let bytes26 = _rt::Vec::from_raw_parts(l24.cast(), len26, len26);
-
-                      _rt::string_lift(bytes26)
-                    };
-                    Fault::Denied(e42)
-                  }
-                  1 => {
-                    let e42 = {
-                      let l27 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l28 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len29 = l28;
-                      let bytes29 = _rt::Vec::from_raw_parts(l27.cast(), len29, len29);
-
-                      _rt::string_lift(bytes29)
-                    };
-                    Fault::Invalid(e42)
-                  }
-                  2 => {
-                    let e42 = {
-                      let l30 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l31 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len32 = l31;
-                      let bytes32 = _rt::Vec::from_raw_parts(l30.cast(), len32, len32);
-
-                      _rt::string_lift(bytes32)
-                    };
-                    Fault::Limit(e42)
-                  }
-                  3 => {
-                    let e42 = {
-                      let l33 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l34 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len35 = l34;
-                      let bytes35 = _rt::Vec::from_raw_parts(l33.cast(), len35, len35);
-
-                      _rt::string_lift(bytes35)
-                    };
-                    Fault::TimedOut(e42)
-                  }
-                  4 => {
-                    let e42 = {
-                      let l36 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l37 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len38 = l37;
-                      let bytes38 = _rt::Vec::from_raw_parts(l36.cast(), len38, len38);
-
-                      _rt::string_lift(bytes38)
-                    };
-                    Fault::Connection(e42)
-                  }
-                  n => {
-                    debug_assert_eq!(n, 5, "invalid enum discriminant");
-                    let e42 = {
-                      let l39 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l40 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len41 = l40;
-                      let bytes41 = _rt::Vec::from_raw_parts(l39.cast(), len41, len41);
-
-                      _rt::string_lift(bytes41)
-                    };
-                    Fault::Response(e42)
-                  }
-                };
-
-                v42
-              };
-              Err(e)
-            }
-            _ => _rt::invalid_enum_discriminant(),
-          };
-          result43
-        }
-      }
-      #[allow(unused_unsafe, clippy::all)]
-      /// Adds the next piece of the request's body. Returns as `send` does.
-      #[allow(async_fn_in_trait)]
-      pub fn write(piece: &[u8],) -> ::core::result::Result<::core::option::Option<Response>,Fault>{
-        unsafe {
-
-          #[cfg_attr(target_pointer_width="64", repr(align(8)))]
-          #[cfg_attr(target_pointer_width="32", repr(align(4)))]
-          struct RetArea([::core::mem::MaybeUninit::<u8>; 8*::core::mem::size_of::<*const u8>()]);
-          let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 8*::core::mem::size_of::<*const u8>()]);
-          let vec0 = piece;
-          let ptr0 = vec0.as_ptr().cast::<u8>();
-          let len0 = vec0.len();
-          let ptr1 = ret_area.0.as_mut_ptr().cast::<u8>();
-          #[cfg(target_arch = "wasm32")]
-          #[link(wasm_import_module = "hourhand:job/http@0.1.0")]
-          unsafe extern "C" {
-            #[link_name = "write"]
-            fn wit_import2(_: *mut u8, _: usize, _: *mut u8, );
-          }
-
-          #[cfg(not(target_arch = "wasm32"))]
-          unsafe extern "C" fn wit_import2(_: *mut u8, _: usize, _: *mut u8, ) { unreachable!() }
-          wit_import2(ptr0.cast_mut(), len0, ptr1);
-          let l3 = i32::from(*ptr1.add(0).cast::<u8>());
-          let result33 = match l3 {
-            0 => {
-              let e = {
-                let l4 = i32::from(*ptr1.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
-
-                match l4 {
-                  0 => None,
-                  1 => {
-                    let e = {
-                      let l5 = i32::from(*ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<u16>());
-                      let l6 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l7 = *ptr1.add(4*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len8 = l7;
-                      let bytes8 = _rt::Vec::from_raw_parts(l6.cast(), len8, len8);
-                      let l9 = *ptr1.add(5*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l10 = *ptr1.add(6*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len11 = l10;
-                      let l12 = i32::from(*ptr1.add(7*::core::mem::size_of::<*const u8>()).cast::<u8>());
-
-                      Response{
-                        status: l5 as u16,
-                        headers: _rt::string_lift(bytes8),
-                        body: <_ as From<_rt::Vec<_>>>::from(_rt::Vec::from_raw_parts(l9.cast(), len11, len11)),
-                        has_more: _rt::bool_lift(l12 as u8),
-                      }
-                    };
-                    Some(e)
-                  }
-                  _ => _rt::invalid_enum_discriminant(),
-                }
-              };
-              Ok(e)
-            }
-            1 => {
-              let e = {
-                let l13 = i32::from(*ptr1.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
-                let v32 = match l13 {
-                  0 => {
-                    let e32 = {
-                      let l14 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l15 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len16 = l15;
-                      let bytes16 = _rt::Vec::from_raw_parts(l14.cast(), len16, len16);
-
-                      _rt::string_lift(bytes16)
-                    };
-                    Fault::Denied(e32)
-                  }
-                  1 => {
-                    let e32 = {
-                      let l17 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l18 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len19 = l18;
-                      let bytes19 = _rt::Vec::from_raw_parts(l17.cast(), len19, len19);
-
-                      _rt::string_lift(bytes19)
-                    };
-                    Fault::Invalid(e32)
-                  }
-                  2 => {
-                    let e32 = {
-                      let l20 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l21 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len22 = l21;
-                      let bytes22 = _rt::Vec::from_raw_parts(l20.cast(), len22, len22);
-
-                      _rt::string_lift(bytes22)
-                    };
-                    Fault::Limit(e32)
-                  }
-                  3 => {
-                    let e32 = {
-                      let l23 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l24 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len25 = l24;
-                      let bytes25 = _rt::Vec::from_raw_parts(l23.cast(), len25, len25);
-
-                      _rt::string_lift(bytes25)
-                    };
-                    Fault::TimedOut(e32)
-                  }
-                  4 => {
-                    let e32 = {
-                      let l26 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l27 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len28 = l27;
-                      let bytes28 = _rt::Vec::from_raw_parts(l26.cast(), len28, len28);
-
-                      _rt::string_lift(bytes28)
-                    };
-                    Fault::Connection(e32)
-                  }
-                  n => {
-                    debug_assert_eq!(n, 5, "invalid enum discriminant");
-                    let e32 = {
-                      let l29 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l30 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len31 = l30;
-                      let bytes31 = _rt::Vec::from_raw_parts(l29.cast(), len31, len31);
-
-                      _rt::string_lift(bytes31)
-                    };
-                    Fault::Response(e32)
-                  }
-                };
-
-                v32
-              };
-              Err(e)
-            }
-            _ => _rt::invalid_enum_discriminant(),
-          };
-          result33
-        }
-      }
-      #[allow(unused_unsafe, clippy::all)]
-      /// The next piece of the response's body, and whether there are more.
-      #[allow(async_fn_in_trait)]
-      pub fn read() -> ::core::result::Result<(_rt::Vec::<u8>,bool,),Fault>{
-        unsafe {
-
-          #[cfg_attr(target_pointer_width="64", repr(align(8)))]
-          #[cfg_attr(target_pointer_width="32", repr(align(4)))]
-          struct RetArea([::core::mem::MaybeUninit::<u8>; 4*::core::mem::size_of::<*const u8>()]);
-          let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 4*::core::mem::size_of::<*const u8>()]);
-          let ptr0 = ret_area.0.as_mut_ptr().cast::<u8>();
-          #[cfg(target_arch = "wasm32")]
-          #[link(wasm_import_module = "hourhand:job/http@0.1.0")]
-          unsafe extern "C" {
-            #[link_name = "read"]
-            fn wit_import1(_: *mut u8, );
-          }
-
-          #[cfg(not(target_arch = "wasm32"))]
-          unsafe extern "C" fn wit_import1(_: *mut u8, ) { unreachable!() }
-          wit_import1(ptr0);
-          let l2 = i32::from(*ptr0.add(0).cast::<u8>());
-          let result27 = match l2 {
-            0 => {
-              let e = {
-                let l3 = *ptr0.add(::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                let l4 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                let len5 = l4;
-                let l6 = i32::from(*ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<u8>());
-
-                (<_ as From<_rt::Vec<_>>>::from(_rt::Vec::from_raw_parts(l3.cast(), len5, len5)), _rt::bool_lift(l6 as u8))
-              };
-              Ok(e)
-            }
-            1 => {
-              let e = {
-                let l7 = i32::from(*ptr0.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
-                let v26 = match l7 {
-                  0 => {
-                    let e26 = {
-                      let l8 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l9 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len10 = l9;
-                      let bytes10 = _rt::Vec::from_raw_parts(l8.cast(), len10, len10);
-
-                      _rt::string_lift(bytes10)
-                    };
-                    Fault::Denied(e26)
-                  }
-                  1 => {
-                    let e26 = {
-                      let l11 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l12 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len13 = l12;
-                      let bytes13 = _rt::Vec::from_raw_parts(l11.cast(), len13, len13);
-
-                      _rt::string_lift(bytes13)
-                    };
-                    Fault::Invalid(e26)
-                  }
-                  2 => {
-                    let e26 = {
-                      let l14 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l15 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len16 = l15;
-                      let bytes16 = _rt::Vec::from_raw_parts(l14.cast(), len16, len16);
-
-                      _rt::string_lift(bytes16)
-                    };
-                    Fault::Limit(e26)
-                  }
-                  3 => {
-                    let e26 = {
-                      let l17 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l18 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len19 = l18;
-                      let bytes19 = _rt::Vec::from_raw_parts(l17.cast(), len19, len19);
-
-                      _rt::string_lift(bytes19)
-                    };
-                    Fault::TimedOut(e26)
-                  }
-                  4 => {
-                    let e26 = {
-                      let l20 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l21 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len22 = l21;
-                      let bytes22 = _rt::Vec::from_raw_parts(l20.cast(), len22, len22);
-
-                      _rt::string_lift(bytes22)
-                    };
-                    Fault::Connection(e26)
-                  }
-                  n => {
-                    debug_assert_eq!(n, 5, "invalid enum discriminant");
-                    let e26 = {
-                      let l23 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
-                      let l24 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
-                      let len25 = l24;
-                      let bytes25 = _rt::Vec::from_raw_parts(l23.cast(), len25, len25);
-
-                      _rt::string_lift(bytes25)
-                    };
-                    Fault::Response(e26)
-                  }
-                };
-
-                v26
-              };
-              Err(e)
-            }
-            _ => _rt::invalid_enum_discriminant(),
-          };
-          result27
         }
       }
 
@@ -2789,7 +3300,61 @@ pub mod hourhand {
     #![allow(dead_code, unused_imports, clippy::all)]
     pub use alloc_crate::string::String;
     pub use alloc_crate::vec::Vec;
+    pub use alloc_crate::alloc;
 
+    pub fn as_i64<T: AsI64>(t: T) -> i64 {
+      t.as_i64()
+    }
+
+    pub trait AsI64 {
+      fn as_i64(self) -> i64;
+    }
+
+    impl<'a, T: Copy + AsI64> AsI64 for &'a T {
+      fn as_i64(self) -> i64 {
+        (*self).as_i64()
+      }
+    }
+    
+    impl AsI64 for i64 {
+      #[inline]
+      fn as_i64(self) -> i64 {
+        self as i64
+      }
+    }
+    
+    impl AsI64 for u64 {
+      #[inline]
+      fn as_i64(self) -> i64 {
+        self as i64
+      }
+    }
+    pub unsafe fn string_lift(bytes: Vec<u8>) -> String {
+      if cfg!(debug_assertions) {
+        String::from_utf8(bytes).unwrap()
+      } else {
+        unsafe { String::from_utf8_unchecked(bytes) }
+      }
+    }
+    pub unsafe fn bool_lift(val: u8) -> bool {
+      if cfg!(debug_assertions) {
+        match val {
+          0 => false,
+          1 => true,
+          _ => panic!("invalid bool discriminant"),
+        }
+      } else {
+        val != 0
+      }
+    }
+    pub unsafe fn invalid_enum_discriminant<T>() -> T {
+      if cfg!(debug_assertions) {
+        panic!("invalid enum discriminant")
+      } else {
+        unsafe { core::hint::unreachable_unchecked() }
+      }
+    }
+    
     pub fn as_i32<T: AsI32>(t: T) -> i32 {
       t.as_i32()
     }
@@ -2859,61 +3424,7 @@ pub mod hourhand {
         self as i32
       }
     }
-    pub unsafe fn bool_lift(val: u8) -> bool {
-      if cfg!(debug_assertions) {
-        match val {
-          0 => false,
-          1 => true,
-          _ => panic!("invalid bool discriminant"),
-        }
-      } else {
-        val != 0
-      }
-    }
-    pub unsafe fn string_lift(bytes: Vec<u8>) -> String {
-      if cfg!(debug_assertions) {
-        String::from_utf8(bytes).unwrap()
-      } else {
-        unsafe { String::from_utf8_unchecked(bytes) }
-      }
-    }
-    pub unsafe fn invalid_enum_discriminant<T>() -> T {
-      if cfg!(debug_assertions) {
-        panic!("invalid enum discriminant")
-      } else {
-        unsafe { core::hint::unreachable_unchecked() }
-      }
-    }
     
-    pub fn as_i64<T: AsI64>(t: T) -> i64 {
-      t.as_i64()
-    }
-
-    pub trait AsI64 {
-      fn as_i64(self) -> i64;
-    }
-
-    impl<'a, T: Copy + AsI64> AsI64 for &'a T {
-      fn as_i64(self) -> i64 {
-        (*self).as_i64()
-      }
-    }
-    
-    impl AsI64 for i64 {
-      #[inline]
-      fn as_i64(self) -> i64 {
-        self as i64
-      }
-    }
-    
-    impl AsI64 for u64 {
-      #[inline]
-      fn as_i64(self) -> i64 {
-        self as i64
-      }
-    }
-    pub use alloc_crate::alloc;
-
     pub fn as_f64<T: AsF64>(t: T) -> f64 {
       t.as_f64()
     }
@@ -2970,54 +3481,63 @@ pub mod hourhand {
   #[allow(unused_macros)]
   #[doc(hidden)]
 
-  macro_rules! __export_job_handler_impl {
+  macro_rules! __export_handler_impl {
     ($ty:ident) => (self::export!($ty with_types_in self););
     ($ty:ident with_types_in $($path_to_types_root:tt)*) => (
     $($path_to_types_root)*::exports::hourhand::job::handler::__export_hourhand_job_handler_0_1_0_cabi!($ty with_types_in $($path_to_types_root)*::exports::hourhand::job::handler);
     )
   }
   #[doc(inline)]
-  pub(crate) use __export_job_handler_impl as export;
+  pub(crate) use __export_handler_impl as export;
 
   #[cfg(target_arch = "wasm32")]
-  #[unsafe(link_section = "component-type:wit-bindgen:0.61.1:hourhand:job@0.1.0:job-handler:encoded world")]
+  #[unsafe(link_section = "component-type:wit-bindgen:0.61.1:hourhand:sdk:handler:encoded world")]
   #[doc(hidden)]
   #[allow(clippy::octal_escapes)]
-  pub static __WIT_BINDGEN_COMPONENT_TYPE: [u8; 2353] = *b"\
-\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xaf\x11\x01A\x02\x01\
-A\x14\x01B\x0c\x01o\x02ss\x01p\0\x01p}\x01r\x0b\x02ids\x04kinds\x05queues\x07att\
-empty\x0cmax-attemptsy\x0benqueued-atw\x06due-atw\x08deadlinew\x04meta\x01\x05fa\
-cts\x01\x07payload\x02\x04\0\x03job\x03\0\x03\x01kw\x01r\x02\x07messages\x08afte\
-r-ms\x05\x04\0\x05retry\x03\0\x06\x01q\x04\x05retry\x01\x07\0\x09permanent\x01s\0\
-\x06snooze\x01w\0\x06decode\x01s\0\x04\0\x07failure\x03\0\x08\x01q\x04\x06denied\
-\x01s\0\x05limit\x01s\0\x07invalid\x01s\0\x0bunavailable\x01s\0\x04\0\x07refusal\
-\x03\0\x0a\x03\0\x18hourhand:job/types@0.1.0\x05\0\x02\x03\0\0\x07refusal\x01B\x0f\
-\x02\x03\x02\x01\x01\x04\0\x07refusal\x03\0\0\x01m\x05\x05error\x04warn\x04info\x05\
-debug\x05trace\x04\0\x05level\x03\0\x02\x01@\x02\x05level\x03\x07messages\x01\0\x04\
-\0\x03log\x01\x04\x01@\x03\x07messages\x04files\x04liney\x01\0\x04\0\x0creport-p\
-anic\x01\x05\x01@\x02\x07percent}\x07messages\x01\0\x04\0\x08progress\x01\x06\x01\
-@\0\0\x7f\x04\0\x0cis-cancelled\x01\x07\x01j\x01s\x01\x01\x01@\x01\x04names\0\x08\
-\x04\0\x06secret\x01\x09\x03\0\x17hourhand:job/host@0.1.0\x05\x02\x01B\x11\x02\x03\
-\x02\x01\x01\x04\0\x07refusal\x03\0\0\x01m\x03\x04high\x06normal\x03low\x04\0\x08\
-priority\x03\0\x02\x01q\x02\x02in\x01w\0\x02at\x01w\0\x04\0\x03due\x03\0\x04\x01\
-ks\x01ky\x01kw\x01o\x02ss\x01p\x09\x01p}\x01r\x09\x04kinds\x05queue\x06\x02id\x06\
-\x08priority\x03\x03due\x05\x0cmax-attempts\x07\x0atimeout-ms\x08\x04meta\x0a\x07\
-payload\x0b\x04\0\x07new-job\x03\0\x0c\x01j\x01s\x01\x01\x01@\x01\x03job\x0d\0\x0e\
-\x04\0\x07enqueue\x01\x0f\x03\0\x17hourhand:job/jobs@0.1.0\x05\x03\x01B\x0f\x02\x03\
-\x02\x01\x01\x04\0\x07refusal\x03\0\0\x01p}\x01k\x02\x01j\x01\x03\x01\x01\x01@\x01\
-\x03keys\0\x04\x04\0\x03get\x01\x05\x01j\0\x01\x01\x01@\x02\x03keys\x05value\x02\
-\0\x06\x04\0\x03set\x01\x07\x01@\x01\x03keys\0\x06\x04\0\x06delete\x01\x08\x01j\x01\
-x\x01\x01\x01@\x02\x03keys\x02byx\0\x09\x04\0\x09increment\x01\x0a\x03\0\x18hour\
-hand:job/state@0.1.0\x05\x04\x01B\x14\x01o\x02ss\x01p\0\x01kw\x01p}\x01r\x09\x06\
-methods\x05https\x7f\x09authoritys\x04paths\x07headers\x01\x0bbody-length\x02\x04\
-body\x03\x0atimeout-ns\x02\x0bis-redirect\x7f\x04\0\x07request\x03\0\x04\x01r\x04\
-\x06status{\x07headerss\x04body\x03\x08has-more\x7f\x04\0\x08response\x03\0\x06\x01\
-q\x06\x06denied\x01s\0\x07invalid\x01s\0\x05limit\x01s\0\x09timed-out\x01s\0\x0a\
-connection\x01s\0\x08response\x01s\0\x04\0\x05fault\x03\0\x08\x01k\x07\x01j\x01\x0a\
-\x01\x09\x01@\x01\x07request\x05\0\x0b\x04\0\x04send\x01\x0c\x01@\x01\x05piece\x03\
-\0\x0b\x04\0\x05write\x01\x0d\x01o\x02\x03\x7f\x01j\x01\x0e\x01\x09\x01@\0\0\x0f\
-\x04\0\x04read\x01\x10\x03\0\x17hourhand:job/http@0.1.0\x05\x05\x01B\x14\x02\x03\
-\x02\x01\x01\x04\0\x07refusal\x03\0\0\x01p}\x01ks\x01p\x03\x01q\x08\x04null\0\0\x07\
+  pub static __WIT_BINDGEN_COMPONENT_TYPE: [u8; 2669] = *b"\
+\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xef\x13\x01A\x02\x01\
+A\x19\x01B\x14\x01o\x02ss\x01p\0\x01kw\x01p}\x01r\x09\x06methods\x05https\x7f\x09\
+authoritys\x04paths\x07headers\x01\x0bbody-length\x02\x04body\x03\x0atimeout-ns\x02\
+\x0bis-redirect\x7f\x04\0\x07request\x03\0\x04\x01r\x04\x06status{\x07headerss\x04\
+body\x03\x08has-more\x7f\x04\0\x08response\x03\0\x06\x01q\x06\x06denied\x01s\0\x07\
+invalid\x01s\0\x05limit\x01s\0\x09timed-out\x01s\0\x0aconnection\x01s\0\x08respo\
+nse\x01s\0\x04\0\x05fault\x03\0\x08\x01k\x07\x01j\x01\x0a\x01\x09\x01@\x01\x07re\
+quest\x05\0\x0b\x04\0\x04send\x01\x0c\x01@\x01\x05piece\x03\0\x0b\x04\0\x05write\
+\x01\x0d\x01o\x02\x03\x7f\x01j\x01\x0e\x01\x09\x01@\0\0\x0f\x04\0\x04read\x01\x10\
+\x03\0\x17hourhand:job/http@0.1.0\x05\0\x02\x03\0\0\x07request\x02\x03\0\0\x08re\
+sponse\x02\x03\0\0\x05fault\x01B\x19\x02\x03\x02\x01\x01\x04\0\x07request\x03\0\0\
+\x02\x03\x02\x01\x02\x04\0\x08response\x03\0\x02\x02\x03\x02\x01\x03\x04\0\x05fa\
+ult\x03\0\x04\x01p}\x01o\x02\x06\x7f\x01q\x04\x08writable\0\0\x08response\x01\x03\
+\0\x05piece\x01\x07\0\x06failed\x01\x05\0\x04\0\x05event\x03\0\x08\x01@\0\0y\x04\
+\0\x08open-max\x01\x0a\x01j\x01y\x01\x05\x01@\x01\x07request\x01\0\x0b\x04\0\x05\
+start\x01\x0c\x01j\0\x01\x05\x01@\x02\x06numbery\x05piece\x06\0\x0d\x04\0\x05wri\
+te\x01\x0e\x01kw\x01o\x02y\x09\x01k\x10\x01@\x01\x0atimeout-ns\x0f\0\x11\x04\0\x04\
+wait\x01\x12\x01@\x01\x06numbery\x01\0\x04\0\x05abort\x01\x13\x03\0\x1bhourhand:\
+job/requests@0.1.0\x05\x04\x01B\x0c\x01o\x02ss\x01p\0\x01p}\x01r\x0b\x02ids\x04k\
+inds\x05queues\x07attempty\x0cmax-attemptsy\x0benqueued-atw\x06due-atw\x08deadli\
+new\x04meta\x01\x05facts\x01\x07payload\x02\x04\0\x03job\x03\0\x03\x01kw\x01r\x02\
+\x07messages\x08after-ms\x05\x04\0\x05retry\x03\0\x06\x01q\x04\x05retry\x01\x07\0\
+\x09permanent\x01s\0\x06snooze\x01w\0\x06decode\x01s\0\x04\0\x07failure\x03\0\x08\
+\x01q\x04\x06denied\x01s\0\x05limit\x01s\0\x07invalid\x01s\0\x0bunavailable\x01s\
+\0\x04\0\x07refusal\x03\0\x0a\x03\0\x18hourhand:job/types@0.1.0\x05\x05\x02\x03\0\
+\x02\x07refusal\x01B\x0f\x02\x03\x02\x01\x06\x04\0\x07refusal\x03\0\0\x01m\x05\x05\
+error\x04warn\x04info\x05debug\x05trace\x04\0\x05level\x03\0\x02\x01@\x02\x05lev\
+el\x03\x07messages\x01\0\x04\0\x03log\x01\x04\x01@\x03\x07messages\x04files\x04l\
+iney\x01\0\x04\0\x0creport-panic\x01\x05\x01@\x02\x07percent}\x07messages\x01\0\x04\
+\0\x08progress\x01\x06\x01@\0\0\x7f\x04\0\x0cis-cancelled\x01\x07\x01j\x01s\x01\x01\
+\x01@\x01\x04names\0\x08\x04\0\x06secret\x01\x09\x03\0\x17hourhand:job/host@0.1.\
+0\x05\x07\x01B\x11\x02\x03\x02\x01\x06\x04\0\x07refusal\x03\0\0\x01m\x03\x04high\
+\x06normal\x03low\x04\0\x08priority\x03\0\x02\x01q\x02\x02in\x01w\0\x02at\x01w\0\
+\x04\0\x03due\x03\0\x04\x01ks\x01ky\x01kw\x01o\x02ss\x01p\x09\x01p}\x01r\x09\x04\
+kinds\x05queue\x06\x02id\x06\x08priority\x03\x03due\x05\x0cmax-attempts\x07\x0at\
+imeout-ms\x08\x04meta\x0a\x07payload\x0b\x04\0\x07new-job\x03\0\x0c\x01j\x01s\x01\
+\x01\x01@\x01\x03job\x0d\0\x0e\x04\0\x07enqueue\x01\x0f\x03\0\x17hourhand:job/jo\
+bs@0.1.0\x05\x08\x01B\x0f\x02\x03\x02\x01\x06\x04\0\x07refusal\x03\0\0\x01p}\x01\
+k\x02\x01j\x01\x03\x01\x01\x01@\x01\x03keys\0\x04\x04\0\x03get\x01\x05\x01j\0\x01\
+\x01\x01@\x02\x03keys\x05value\x02\0\x06\x04\0\x03set\x01\x07\x01@\x01\x03keys\0\
+\x06\x04\0\x06delete\x01\x08\x01j\x01x\x01\x01\x01@\x02\x03keys\x02byx\0\x09\x04\
+\0\x09increment\x01\x0a\x03\0\x18hourhand:job/state@0.1.0\x05\x09\x01B\x14\x02\x03\
+\x02\x01\x06\x04\0\x07refusal\x03\0\0\x01p}\x01ks\x01p\x03\x01q\x08\x04null\0\0\x07\
 boolean\x01\x7f\0\x07integer\x01x\0\x04real\x01u\0\x04text\x01s\0\x05bytes\x01\x02\
 \0\x04json\x01s\0\x05texts\x01\x04\0\x04\0\x05value\x03\0\x05\x01o\x02ss\x01p\x07\
 \x01p\x06\x01kw\x01r\x04\x07columns\x08\x06values\x09\x07changedw\x07last-id\x0a\
@@ -3025,22 +3545,22 @@ boolean\x01\x7f\0\x07integer\x01x\0\x04real\x01u\0\x04text\x01s\0\x05bytes\x01\x
 t-name\x03\x04\0\x08db-error\x03\0\x0d\x01q\x02\x07refused\x01\x01\0\x06failed\x01\
 \x0e\0\x04\0\x05error\x03\0\x0f\x01j\x01\x0c\x01\x10\x01@\x03\x08databases\x09st\
 atements\x0aparameters\x09\0\x11\x04\0\x03run\x01\x12\x03\0\x16hourhand:job/sql@\
-0.1.0\x05\x06\x02\x03\0\0\x07failure\x02\x03\0\x02\x07new-job\x01B\x1e\x02\x03\x02\
-\x01\x07\x04\0\x07failure\x03\0\0\x02\x03\x02\x01\x08\x04\0\x07new-job\x03\0\x02\
-\x01q\x03\x03run\x01s\0\x05value\x01s\0\x06failed\x01s\0\x04\0\x05begun\x03\0\x04\
-\x01@\x02\x04names\x07catches\x7f\0\x05\x04\0\x05begin\x01\x06\x01@\x01\x05value\
-s\x01\0\x04\0\x03end\x01\x07\x01@\x01\x03why\x01\x01\0\x04\0\x04fail\x01\x08\x01\
-@\x02\x04names\x02msw\x01\0\x04\0\x05sleep\x01\x09\x01ks\x01@\x02\x04names\x0ati\
-meout-msw\0\x0a\x04\0\x04wait\x01\x0b\x01p\x03\x01@\x03\x04names\x08children\x0c\
+0.1.0\x05\x0a\x02\x03\0\x02\x07failure\x02\x03\0\x04\x07new-job\x01B\x1e\x02\x03\
+\x02\x01\x0b\x04\0\x07failure\x03\0\0\x02\x03\x02\x01\x0c\x04\0\x07new-job\x03\0\
+\x02\x01q\x03\x03run\x01s\0\x05value\x01s\0\x06failed\x01s\0\x04\0\x05begun\x03\0\
+\x04\x01@\x02\x04names\x07catches\x7f\0\x05\x04\0\x05begin\x01\x06\x01@\x01\x05v\
+alues\x01\0\x04\0\x03end\x01\x07\x01@\x01\x03why\x01\x01\0\x04\0\x04fail\x01\x08\
+\x01@\x02\x04names\x02msw\x01\0\x04\0\x05sleep\x01\x09\x01ks\x01@\x02\x04names\x0a\
+timeout-msw\0\x0a\x04\0\x04wait\x01\x0b\x01p\x03\x01@\x03\x04names\x08children\x0c\
 \x0atimeout-msw\0s\x04\0\x04call\x01\x0d\x01ps\x01o\x02ss\x01k\x0f\x01@\x02\x05n\
 ames\x0e\x0atimeout-msw\0\x10\x04\0\x08wait-any\x01\x11\x01@\x01\x04names\0\x7f\x04\
 \0\x07changed\x01\x12\x01o\x02s\x7f\x01@\0\0\x13\x04\0\x06caught\x01\x14\x03\0\x18\
-hourhand:job/steps@0.1.0\x05\x09\x02\x03\0\0\x03job\x01B\x08\x02\x03\x02\x01\x0a\
-\x04\0\x03job\x03\0\0\x02\x03\x02\x01\x07\x04\0\x07failure\x03\0\x02\x01p}\x01j\x01\
+hourhand:job/steps@0.1.0\x05\x0d\x02\x03\0\x02\x03job\x01B\x08\x02\x03\x02\x01\x0e\
+\x04\0\x03job\x03\0\0\x02\x03\x02\x01\x0b\x04\0\x07failure\x03\0\x02\x01p}\x01j\x01\
 \x04\x01\x03\x01@\x01\x03job\x01\0\x05\x04\0\x06handle\x01\x06\x04\0\x1ahourhand\
-:job/handler@0.1.0\x05\x0b\x04\0\x1ehourhand:job/job-handler@0.1.0\x04\0\x0b\x11\
-\x01\0\x0bjob-handler\x03\0\0\0G\x09producers\x01\x0cprocessed-by\x02\x0dwit-com\
-ponent\x070.258.3\x10wit-bindgen-rust\x060.61.1";
+:job/handler@0.1.0\x05\x0f\x04\0\x14hourhand:sdk/handler\x04\0\x0b\x0d\x01\0\x07\
+handler\x03\0\0\0G\x09producers\x01\x0cprocessed-by\x02\x0dwit-component\x070.25\
+8.3\x10wit-bindgen-rust\x060.61.1";
 
   #[inline(never)]
   #[doc(hidden)]

@@ -94,7 +94,7 @@ impl Failure {
     }
 }
 
-/// An error is a retry, unless it is or wraps a [`Permanent`]. The message includes those of its sources.
+/// An error is a retry, unless it is or wraps a [`Permanent`] or a [`Snooze`](crate::Snooze). The message includes those of its sources.
 ///
 /// This covers every [`Error`], `anyhow::Error`, `Box<dyn Error>`, `String` and `&str`.
 impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for Failure {
@@ -184,31 +184,53 @@ impl fmt::Display for Permanent {
 
 impl Error for Permanent {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
-        Some(&NoRetryMarker)
+        Some(&FailureMarker::Permanent)
     }
 }
 
-/// The source of every [`Permanent`]. Transparent wrappers, such as those of anyhow and thiserror, hide the type of the
-/// error that they wrap, but not its source.
-#[derive(Debug)]
-struct NoRetryMarker;
+/// The source of every error that chooses a [`Failure`]. Transparent wrappers, such as those of anyhow and thiserror, hide the
+/// type of the error that they wrap, but not its source.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum FailureMarker {
+    Permanent,
+    RetryAfter(Duration),
+    Snooze(Duration),
+}
 
-impl fmt::Display for NoRetryMarker {
+impl fmt::Display for FailureMarker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a retry cannot help")
+        f.write_str(match self {
+            Self::Permanent => "a retry cannot help",
+            Self::RetryAfter(_) => "the retry has its own delay",
+            Self::Snooze(_) => "it is snoozed",
+        })
     }
 }
 
-impl Error for NoRetryMarker {}
+/// A derived one would add the code that prints a duration to every module with a [`Permanent`].
+impl fmt::Debug for FailureMarker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
 
-/// A permanent failure if the error is or wraps a [`Permanent`], otherwise a retry.
+impl Error for FailureMarker {}
+
+/// The failure that the error or one of its sources has chosen, otherwise a retry.
 pub(crate) fn classify_error(error: &dyn Error) -> Failure {
     let message = message_with_sources(error);
 
-    if sources(error).any(|source| source.is::<NoRetryMarker>()) {
-        Failure::Permanent(message)
-    } else {
-        Failure::retry(message)
+    match sources(error).find_map(|source| source.downcast_ref()) {
+        Some(FailureMarker::Permanent) => Failure::Permanent(message),
+        Some(FailureMarker::Snooze(delay)) => Failure::snooze(*delay),
+        Some(FailureMarker::RetryAfter(delay)) => Failure::Retry {
+            message,
+            after: Some(*delay),
+        },
+        None => Failure::Retry {
+            message,
+            after: None,
+        },
     }
 }
 
@@ -220,7 +242,7 @@ fn sources(error: &dyn Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
 fn message_with_sources(error: &dyn Error) -> String {
     let mut text = error.to_string();
 
-    for source in sources(error).filter(|source| !source.is::<NoRetryMarker>()) {
+    for source in sources(error).filter(|source| !source.is::<FailureMarker>()) {
         let source_text = source.to_string();
         if !text.ends_with(&source_text) {
             text.push_str(": ");

@@ -5,11 +5,12 @@
 use std::time::SystemTime;
 
 #[cfg(not(target_family = "wasm"))]
-pub(crate) use crate::testing::{jobs, recorder::*, state, steps};
+pub(crate) use crate::testing::{async_host::AsyncHost, jobs, recorder::*, state, steps};
 #[cfg(target_family = "wasm")]
 pub(crate) use crate::{
     bindings::hourhand::job::{jobs, state, steps},
     guest::*,
+    http::async_host::AsyncHost,
     http::exchange as http,
     sql::exchange::exchange as sql,
 };

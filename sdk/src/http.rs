@@ -2,10 +2,14 @@
 //!
 //! The runner sends them, and only to the hosts that the manifest grants (`[allow] http`).
 
+#[cfg(target_family = "wasm")]
+pub(crate) mod async_host;
 mod date;
 mod error;
 #[cfg(target_family = "wasm")]
 mod exchange;
+#[cfg(feature = "http")]
+mod http_crate;
 mod redirect;
 mod request;
 mod response;

@@ -97,7 +97,7 @@
 //! ```
 //!
 //! A handler can also return `anyhow::Result`, `Box<dyn Error>` or an error type of its own. Such an error is a retry,
-//! unless it is a [`Permanent`], or has one as a source:
+//! unless it is a [`Permanent`], a [`Snooze`] or a [`RetryAfter`], or has one as a source:
 //!
 //! ```
 //! use hourhand_sdk::{Context, Permanent, SqlError, handler};
@@ -137,6 +137,7 @@
 //! | timeouts, retries and schedules | [`#[handler]`](macro@handler) |
 //! | parameters, rows and transactions | [`sql`] |
 //! | requests and responses | [`http`] |
+//! | async handlers, concurrent requests and timers | [`task`] |
 //! | workflows that sleep, wait for events and call other jobs | [`Context::step`] |
 //! | unit tests | [`testing`] |
 //!
@@ -146,6 +147,7 @@
 #![warn(missing_docs)]
 
 mod context;
+mod delays;
 mod enqueue;
 mod failure;
 mod handler;
@@ -162,6 +164,7 @@ mod spans;
 pub mod sql;
 mod state;
 mod steps;
+pub mod task;
 #[cfg(not(target_family = "wasm"))]
 pub mod testing;
 
@@ -180,6 +183,7 @@ mod guest;
 mod rt;
 
 pub use context::Context;
+pub use delays::{RetryAfter, Snooze};
 pub use enqueue::{Due, Enqueue, IntoPayload, Priority};
 pub use failure::{Failure, FailureExt, Permanent};
 pub use handler::Handler;

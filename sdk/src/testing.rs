@@ -29,6 +29,7 @@
 //! assert_eq!(greeting, Ok("Hello, Bob!".to_owned()));
 //! ```
 
+pub(crate) mod async_host;
 mod http;
 pub(crate) mod jobs;
 pub(crate) mod recorder;

@@ -1,5 +1,6 @@
 //! Deployed handlers: their manifests, versions and requests.
 
+mod async_rust;
 pub(crate) mod canaries;
 pub(crate) mod canary_counts;
 mod canary_modules;

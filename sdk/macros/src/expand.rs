@@ -38,6 +38,15 @@ fn generate_handler(
     settings: &HandlerSettings,
     signature: &HandlerSignature,
 ) -> Result<TokenStream> {
+    let steps = settings.steps == Some(true);
+    if steps && let Some(keyword) = signature.async_keyword {
+        return Err(Error::new(
+            keyword.span,
+            "a handler with steps cannot be async, because steps run one at a time: remove `async`, and await inside a \
+             step, as in ctx.step(\"name\", || hourhand_sdk::task::block_on(async { ... }))",
+        ));
+    }
+
     let kind = resolve_kind(settings, signature)?;
     let declaration = settings.declaration(&kind);
     let declaration_bytes = Literal::byte_string(declaration.as_bytes());
@@ -49,7 +58,6 @@ fn generate_handler(
     let ctx = hygienic_variable("ctx", Span::call_site());
     let payload = hygienic_variable("payload", Span::call_site());
     let run_body = generate_run_body(signature, &ctx, &payload);
-    let steps = settings.steps == Some(true);
     let symbol = format!("the handler of the kind {kind}");
     let type_doc = format!("The handler of the kind `{kind}`.");
 
@@ -145,6 +153,11 @@ fn generate_run_body(signature: &HandlerSignature, ctx: &Ident, payload: &Ident)
         }
     };
 
+    let mut call = quote! { #name(#ctx_argument #payload_argument) };
+    if signature.async_keyword.is_some() {
+        call = quote! { ::hourhand_sdk::task::block_on(#call) };
+    }
+
     let convert_return_value = quote_spanned! {span=>
         match ::hourhand_sdk::__private::Returned(&#returned).how().split(#returned) {
             ::std::result::Result::Ok(#value) => {
@@ -164,7 +177,7 @@ fn generate_run_body(signature: &HandlerSignature, ctx: &Ident, payload: &Ident)
         // The function may use neither, which must cause no warning.
         _ = (#ctx, &mut #payload);
         #decode_payload
-        let #returned = #name(#ctx_argument #payload_argument);
+        let #returned = #call;
         #convert_return_value
     }
 }

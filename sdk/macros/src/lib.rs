@@ -19,7 +19,9 @@ use proc_macro::TokenStream;
 ///
 /// It may return nothing, any type that implements `Serialize` (the result is its JSON), `Vec<u8>`,
 /// `&[u8]` or `Raw` (the result is the bytes), or a `Result` of one of these with any error. An error
-/// that is not a `Failure` is a retry, unless it is or wraps a `Permanent`. `()` and empty bytes are no result.
+/// that is not a `Failure` is a retry, unless it is or wraps a `Permanent` or a `Snooze`. `()` and empty bytes are no result.
+///
+/// It may be `async`, unless it has `steps`.
 ///
 /// # Settings
 /// | setting | value | default |

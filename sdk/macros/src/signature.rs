@@ -13,6 +13,7 @@ pub(crate) struct HandlerSignature {
     /// The function's `#[cfg]` attributes, which the generated items repeat.
     pub(crate) cfgs: Vec<Attribute>,
     pub(crate) vis: Visibility,
+    pub(crate) async_keyword: Option<Token![async]>,
     pub(crate) name: Ident,
     /// Whether the first parameter is the context.
     pub(crate) takes_context: bool,
@@ -27,7 +28,7 @@ impl Parse for HandlerSignature {
         let mut cfgs = input.call(Attribute::parse_outer)?;
         cfgs.retain(|attribute| attribute.path().is_ident("cfg"));
         let vis = input.parse()?;
-        parse_fn_keyword(input)?;
+        let async_keyword = parse_fn_keywords(input)?;
         let name: Ident = input.parse()?;
 
         let generics: Generics = input.parse()?;
@@ -52,6 +53,7 @@ impl Parse for HandlerSignature {
         Ok(Self {
             cfgs,
             vis,
+            async_keyword,
             name,
             takes_context,
             payload,
@@ -60,15 +62,11 @@ impl Parse for HandlerSignature {
     }
 }
 
-/// Consumes `fn` or `const fn`. Rejects `async`, `unsafe` and `extern`.
-fn parse_fn_keyword(input: ParseStream<'_>) -> Result<()> {
+/// Consumes `fn`, `const fn` or `async fn`, and returns the `async`. Rejects `unsafe` and `extern`.
+fn parse_fn_keywords(input: ParseStream<'_>) -> Result<Option<Token![async]>> {
     input.parse::<Option<Token![const]>>()?;
-    if let Some(keyword) = input.parse::<Option<Token![async]>>()? {
-        return Err(Error::new(
-            keyword.span,
-            "a handler cannot be async: a job runs alone in its sandbox",
-        ));
-    }
+    let async_keyword = input.parse()?;
+
     if let Some(keyword) = input.parse::<Option<Token![unsafe]>>()? {
         return Err(Error::new(
             keyword.span,
@@ -85,7 +83,7 @@ fn parse_fn_keyword(input: ParseStream<'_>) -> Result<()> {
     if input.parse::<Option<Token![fn]>>()?.is_none() {
         return Err(Error::new(input.span(), "#[handler] goes on a function"));
     }
-    Ok(())
+    Ok(async_keyword)
 }
 
 fn parse_parameter_types(input: ParseStream<'_>) -> Result<Vec<Type>> {

@@ -1,7 +1,10 @@
 //! Sends a request, and follows its redirects.
 
+use std::sync::Arc;
+
 use super::{HttpError, OutgoingRequest, Response};
 use crate::host;
+use crate::task::event_loop;
 
 /// Headers that must not reach another origin.
 const CREDENTIAL_HEADERS: [&str; 3] = ["authorization", "cookie", "proxy-authorization"];
@@ -19,29 +22,64 @@ pub(super) struct RedirectPolicy {
     pub(super) statuses: &'static [u16],
 }
 
+impl RedirectPolicy {
+    /// Where a request goes next that has followed `redirect_count` redirects; `None` if this response is its last.
+    fn next_location<'a>(
+        self,
+        request: &OutgoingRequest,
+        response: &'a Response,
+        redirect_count: u32,
+    ) -> Result<Option<&'a str>, HttpError> {
+        let should_follow = self.max > 0 && self.statuses.contains(&response.status());
+        let location = response.header("location").filter(|_| should_follow);
+
+        if location.is_some() && redirect_count == self.max {
+            let message = request.error_message(format_args!("more than {} redirects", self.max));
+            return Err(HttpError::Response(message));
+        }
+        Ok(location)
+    }
+}
+
 /// Sends the request, and follows redirects as the policy allows. Returns the last response.
 pub(super) fn send(
     mut request: OutgoingRequest,
     policy: RedirectPolicy,
 ) -> Result<Response, HttpError> {
+    event_loop::before_blocking_request();
     let mut redirect_count = 0;
 
     loop {
         let is_redirect = redirect_count > 0;
         let response = host::http(&request, is_redirect)?;
 
-        let should_follow = policy.max > 0 && policy.statuses.contains(&response.status());
-        let location = match response.header("location") {
-            Some(location) if should_follow => location,
-            _ => return Ok(response),
+        let Some(location) = policy.next_location(&request, &response, redirect_count)? else {
+            return Ok(response);
         };
-        if redirect_count == policy.max {
-            let message = request.error_message(format_args!("more than {} redirects", policy.max));
-            return Err(HttpError::Response(message));
-        }
-
         redirect_count += 1;
         apply_redirect(&mut request, response.status(), location)?;
+    }
+}
+
+/// Like [`send`], through the event loop.
+pub(super) async fn send_async(
+    request: OutgoingRequest,
+    policy: RedirectPolicy,
+) -> Result<Response, HttpError> {
+    let mut request = Arc::new(request);
+    let mut redirect_count = 0;
+
+    loop {
+        let (response, time_left) = event_loop::exchange(Arc::clone(&request)).await?;
+
+        let Some(location) = policy.next_location(&request, &response, redirect_count)? else {
+            return Ok(response);
+        };
+        redirect_count += 1;
+
+        let next = Arc::make_mut(&mut request);
+        next.timeout = time_left;
+        apply_redirect(next, response.status(), location)?;
     }
 }
 

@@ -1,6 +1,7 @@
 //! The builder for an HTTP request.
 
 use std::fmt::Display;
+use std::pin::Pin;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -13,9 +14,10 @@ const HEADERS_BYTES_MAX: usize = 32 << 10;
 /// The size that the runner counts for each header, in addition to its name and value.
 const HEADER_OVERHEAD_BYTES: usize = 72;
 
-/// A builder for an HTTP request. [`send`](Self::send) sends the request.
+/// A builder for an HTTP request. [`send`](Self::send) sends the request and blocks. In an [async handler](crate::task),
+/// await the request instead.
 #[derive(Debug, Clone)]
-#[must_use = "nothing is sent until `.send()`"]
+#[must_use = "nothing is sent until `.send()` or `.await`"]
 pub struct Request {
     /// The request so far, or the first error of a builder method.
     request: Result<OutgoingRequest, HttpError>,
@@ -182,6 +184,22 @@ impl Request {
         request.check_headers()?;
 
         redirect::send(request, self.redirects)
+    }
+}
+
+/// Like [`Request::send`], while other futures advance. The request first waits for one of the manifest's `connections`,
+/// which doesn't count towards its [timeout](Request::timeout). Dropping the future ends the request.
+impl IntoFuture for Request {
+    type Output = Result<Response, HttpError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send + Sync>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            let request = self.request?;
+            request.check_headers()?;
+
+            redirect::send_async(request, self.redirects).await
+        })
     }
 }
 

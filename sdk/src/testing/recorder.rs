@@ -7,7 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use super::http::{self, HttpMock};
 use super::jobs::FollowUpJobs;
@@ -123,6 +123,14 @@ pub(crate) fn refused(refused: Refused) -> Refused {
 /// The time that the test has set.
 pub(crate) fn mocked_time() -> Option<SystemTime> {
     current_host()?.now.get()
+}
+
+pub(super) fn advance_clock(duration: Duration) {
+    if let Some(host) = current_host()
+        && let Some(later) = crate::host::now().checked_add(duration)
+    {
+        host.now.set(Some(later));
+    }
 }
 
 pub(crate) fn log(level: Level, message: &str) {

@@ -10,7 +10,8 @@ use hourhand_harness::paths;
 
 #[test]
 fn the_bindings_are_those_of_the_interface() {
-    let (wit, world, file) = ("wit", "job-handler", "src/bindings.rs");
+    let wit = "wit";
+    let file = "src/bindings.rs";
     let sdk = paths::repository().join("sdk");
     let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args(["run", "--quiet", "--locked", "--manifest-path"])
@@ -19,7 +20,6 @@ fn the_bindings_are_those_of_the_interface() {
         .arg(Path::new(env!("CARGO_TARGET_TMPDIR")).join("bindgen"))
         .arg("--")
         .arg(sdk.join("..").join(wit))
-        .arg(world)
         .output()
         .expect("run cargo");
     assert!(

@@ -20,8 +20,8 @@ fn bad_kind() {}
 #[handler]
 fn größe() {} //~ say it with kind = "..."
 
-#[handler]
-async fn asynchronous() {} //~ a handler cannot be async
+#[handler(steps = true)]
+async fn asynchronous() {} //~ hourhand_sdk::task::block_on(async
 
 #[handler]
 fn generic<T>(_: T) {} //~ a handler cannot be generic

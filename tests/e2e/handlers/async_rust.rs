@@ -1,0 +1,165 @@
+//! Async handlers in Rust, on a runner: `guest-examples/fixtures/awaits`.
+
+use std::sync::Barrier;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::thread;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use hourhand_harness::backing::{Backing, StoreKind};
+use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::waiting::PATIENCE;
+
+struct Site {
+    _runner: Runner,
+    here: Hourhand,
+    server: Web,
+    _store: Backing,
+}
+
+impl Site {
+    fn start(http_limits: &str, answers: impl Fn(&Seen) -> Reply + Send + Sync + 'static) -> Self {
+        let server = Web::start(answers);
+        let store = StoreKind::Sqlite.start();
+        let here = Hourhand::patient(&store.url(), &["awaits"]);
+
+        here.settings("[ceiling]\nprivate = ['127.0.0.0/8']");
+        let manifest = format!(
+            "timeout = '10m'\nrecord = 'all'\nretry.attempts = 1\nallow.http = ['{}']\n\
+             allow.http_limits = {{ timeout = '10m', {http_limits} }}",
+            server.url("")
+        );
+        here.manifest("awaits", &manifest);
+
+        Self {
+            _runner: here.runner(&[]),
+            here,
+            server,
+            _store: store,
+        }
+    }
+
+    /// The kind is also the job's id.
+    fn enqueue(&self, kind: &str) {
+        let url = json!(self.server.url("")).to_string();
+        self.here.ok(&["enqueue", kind, &url, "--id", kind]);
+    }
+
+    /// Runs a job to this state, and checks that its replay does the same.
+    #[track_caller]
+    fn run_and_replay(&self, kind: &str, state: &str) -> Value {
+        self.enqueue(kind);
+        let job = self.here.job_in(kind, state, PATIENCE);
+
+        let replay = self.here.ok(&["job", "replay", kind]);
+        assert!(replay.contains("both did the same"), "{replay}");
+        job
+    }
+}
+
+fn echo_or_stall(seen: &Seen) -> Reply {
+    if seen.target == "/stall" {
+        return Reply::Stall(Vec::new());
+    }
+
+    let name = seen.header("x-name").unwrap_or("none").to_owned();
+    Reply::Plain(200, vec![("x-name", name)], seen.body.clone())
+}
+
+fn number_of(seen: &Seen) -> Reply {
+    Reply::text(&seen.target[1..])
+}
+
+fn error_of(job: &Value) -> &str {
+    job["error"]["message"].as_str().unwrap()
+}
+
+#[test]
+fn twenty_requests_are_open_at_once_and_their_replay_keeps_the_order_of_the_responses() {
+    let all_open = Barrier::new(20);
+    let site = Site::start("connections = 20", move |seen| {
+        all_open.wait();
+
+        // Later requests tend to be answered first.
+        let number: u64 = seen.target[1..].parse().unwrap();
+        thread::sleep(Duration::from_millis(1_000 - 40 * number));
+        number_of(seen)
+    });
+
+    let job = site.run_and_replay("twenty", "completed");
+    let mut numbers: Vec<u32> = serde_json::from_str(job["result"].as_str().unwrap()).unwrap();
+    numbers.sort_unstable();
+    assert_eq!(numbers, Vec::from_iter(0..20));
+    assert_eq!(site.server.seen().len(), 20);
+}
+
+#[test]
+fn further_requests_wait_for_a_connection() {
+    let open = AtomicUsize::new(0);
+    let batch = Barrier::new(4);
+    let site = Site::start("connections = 4", move |seen| {
+        assert!(open.fetch_add(1, SeqCst) < 4);
+        batch.wait();
+        open.fetch_sub(1, SeqCst);
+        number_of(seen)
+    });
+
+    site.run_and_replay("twenty", "completed");
+}
+
+#[test]
+fn a_dropped_or_late_request_frees_its_connection_also_for_a_blocking_one() {
+    let site = Site::start("connections = 1", echo_or_stall);
+
+    site.run_and_replay("gives_up", "completed");
+    site.run_and_replay("blocks", "completed");
+}
+
+#[test]
+fn large_bodies_and_headers_pass_through_the_types_of_the_crate_http() {
+    let site = Site::start("connections = 3", echo_or_stall);
+    site.enqueue("echoes");
+    site.here.job_in("echoes", "completed", PATIENCE);
+
+    for seen in site.server.seen() {
+        assert_eq!(seen.header("x-name"), Some("Zoë 🍵"));
+        assert_eq!(
+            seen.header("content-length"),
+            Some(&*seen.body.len().to_string())
+        );
+    }
+}
+
+#[test]
+fn a_limit_a_missing_grant_and_a_future_that_nothing_wakes_name_their_cause() {
+    let site = Site::start("requests = 5", number_of);
+
+    let limited = site.run_and_replay("twenty", "dead");
+    assert!(
+        error_of(&limited).contains("at most 5 requests"),
+        "{limited:#}"
+    );
+
+    let stuck = site.run_and_replay("stuck", "dead");
+    assert!(error_of(&stuck).contains("nothing can wake"), "{stuck:#}");
+
+    let other = Web::start(number_of);
+    let url = json!(other.url("")).to_string();
+    site.here.ok(&["enqueue", "waits", &url, "--id", "other"]);
+    let denied = site.here.job_in("other", "dead", PATIENCE);
+    assert_eq!(denied["error"]["reason"], "denied");
+    assert_eq!(other.connections(), 0);
+}
+
+#[test]
+fn a_cancel_ends_a_waiting_handler_and_its_request() {
+    let site = Site::start("connections = 1", echo_or_stall);
+    site.enqueue("waits");
+    site.server.wait_for_requests(1);
+
+    site.here.ok(&["job", "cancel", "waits"]);
+    site.here.job_in("waits", "cancelled", PATIENCE);
+    site.server.wait_until_left();
+}
