@@ -94,6 +94,7 @@ advisories-if-possible:
 format: toolchain
 	cargo fmt --all --check
 	cargo fmt --manifest-path guest-examples/Cargo.toml --all --check
+	cargo fmt --manifest-path guest-examples/ecosystem/Cargo.toml --all --check
 	cargo fmt --manifest-path examples/plain-rust/Cargo.toml --check
 	cargo fmt --manifest-path scripts/bench/peers/apalis/Cargo.toml --check
 
@@ -112,7 +113,7 @@ package-tools: toolchain
 ##@ Long tests
 
 FULL_AREAS = $(filter-out full-all,$(shell sed -n 's/^\(full-[a-z-]*\):.*/\1/p' Makefile))
-TESTS = faults cluster mutants mutants-crossings mutants-rust soak soak-handlers fuzz newest-servers live-upgrade $(FULL_AREAS) bench-cost
+TESTS = faults cluster mutants mutants-crossings mutants-rust soak soak-handlers fuzz crates newest-servers live-upgrade $(FULL_AREAS) bench-cost
 
 long-tests: setup guests ## each test and area of this group, and PART=cost, with a table of the results (some three hours): TESTS="fuzz full-keys"
 	@scripts/test/long-tests.sh $(TESTS)
@@ -131,6 +132,9 @@ soak-handlers: setup guests ## a runner's memory over 200,000 jobs and 500 repla
 
 cluster: setup guests ## the rules of the stores on a Redis Cluster, and what a runner does there (some ten minutes)
 	@scripts/test/cluster.sh
+
+crates: setup ## try each crate of the table on the page about Rust (some five minutes)
+	cargo test -q --test e2e examples::ecosystem -- --include-ignored
 
 newest-servers: setup ## the suite of the stores on the newest Redis and the newest Valkey of conda-forge; needs micromamba
 	@scripts/test/newest-servers.sh
@@ -202,6 +206,11 @@ bench-check: setup guests ## whether a job takes more core time than before your
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@before=$$(scripts/bench/earlier.sh "$(BEFORE)") && scripts/bench/peers/compare_builds.py "$$before" "$(or $(HOURHAND_BIN),target/release/hourhand)" \
 		$(addprefix --rounds ,$(ROUNDS)) $(addprefix --part ,$(filter-out check,$(PART))) $(BENCH)
+
+bench-async: setup guests ## the core time of a POST from Rust: blocking (before) and awaited (after)
+	@scripts/build/setup.sh peers
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
+	@scripts/bench/async.sh "$(or $(HOURHAND_BIN),target/release/hourhand)" $(addprefix --rounds ,$(ROUNDS))
 
 bench: bench-$(or $(firstword $(PART)),stores) ## both stores beside their budgets: BENCH="--rounds 5 --seconds 60" (half an hour and more); or one other part: make bench PART=peers
 

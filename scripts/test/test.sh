@@ -107,6 +107,7 @@ guests) attempt scripts/build/guests.sh ;;
 checks)
     attempt cargo test --locked --manifest-path guest-examples/Cargo.toml --workspace --target-dir target/guests-native
     attempt check_sdk_features
+    attempt scripts/build/ecosystem.sh
     attempt scripts/test/types.sh
     attempt luacheck --quiet lua
     attempt test_packages

@@ -2,6 +2,7 @@
 
 mod checkout;
 pub(crate) mod clients;
+mod ecosystem;
 mod newsletter;
 pub(crate) mod order_service;
 pub(crate) mod pictures;

@@ -1,0 +1,9 @@
+#!/bin/sh
+# Lints and builds the examples of guest-examples/ecosystem, without optimisation. With --workspace, also the trials of crates.
+set -eu
+cd "$(dirname "$0")/../../guest-examples/ecosystem"
+
+# RUSTFLAGS would take the place of ../.cargo/config.toml.
+unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
+RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings \
+    cargo build --locked --target wasm32-wasip1 --target-dir ../../target/ecosystem "$@"

@@ -1,0 +1,183 @@
+//! The handlers of `guest-examples/ecosystem`, with their own manifests. `make crates` also runs the ignored tests.
+
+mod s3;
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::Arc;
+
+use serde_json::json;
+
+use crate::databases::site::Site;
+use hourhand_harness::backing::StoreKind;
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::check;
+use hourhand_harness::paths;
+use hourhand_harness::servers::database::DatabaseKind::Postgres;
+use hourhand_harness::servers::web::Web;
+use hourhand_harness::waiting::PATIENCE;
+
+fn source(path: &str) -> String {
+    let directory = paths::repository().join("guest-examples/ecosystem");
+    fs::read_to_string(directory.join(path)).unwrap()
+}
+
+fn target_dir() -> PathBuf {
+    paths::repository().join("target/ecosystem")
+}
+
+/// Builds a module, and copies it into the handlers directory.
+fn install(here: &Hourhand, name: &str, cargo_flags: &[&str]) {
+    let script = paths::repository().join("scripts/build/ecosystem.sh");
+    check(
+        &Command::new(script).args(cargo_flags).output().unwrap(),
+        0,
+        "",
+    );
+
+    let file = format!("{name}.wasm");
+    let built = target_dir().join("wasm32-wasip1/debug").join(&file);
+    fs::copy(built, here.handlers().join(&file)).unwrap();
+
+    // This compiles it into the cache, which can take longer than a test waits for a runner.
+    let report = here.json(&["handler", "check", &format!("handlers/{file}")]);
+    assert_eq!(report["warnings"], json!([]));
+}
+
+#[test]
+fn object_store_downloads_and_uploads_with_valid_signatures() {
+    let large = Vec::from_iter((0..300_000_u32).map(|index| (index % 251) as u8));
+    let bucket = Arc::new(s3::Bucket::default());
+    bucket.objects.lock().unwrap().extend([
+        ("/reports/daily/1".to_owned(), large.clone()),
+        ("/reports/daily/Zo%C3%AB%202".to_owned(), b"end".to_vec()),
+    ]);
+    let server = Web::start({
+        let bucket = Arc::clone(&bucket);
+        move |seen| bucket.answer(seen)
+    });
+
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    install(&here, "report_archive", &[]);
+    here.settings("secrets = { s3_key_id.env = 'KEY_ID', s3_secret.env = 'SECRET' }\nceiling.private = ['127.0.0.0/8']");
+    let manifest =
+        source("report_archive/report_archive.toml").replace("https://s3.example", &server.url(""));
+    here.manifest("report_archive", &manifest);
+
+    let payload = json!({"parts": ["daily/1", "daily/Zoë 2"], "target": "month"}).to_string();
+    let run = |secret, state| {
+        let mut runner = here.runner_with(&[], &[("KEY_ID", s3::KEY_ID), ("SECRET", secret)]);
+        let id = here.ok(&["enqueue", "report_archive", &payload, "--max-attempts", "1"]);
+        let job = here.job_in(id.trim(), state, PATIENCE);
+        runner.stop();
+        job
+    };
+
+    let refused = run("another-secret", "dead");
+    assert!(
+        refused["error"]["message"]
+            .to_string()
+            .contains("403 Forbidden"),
+        "{refused:#}"
+    );
+
+    assert_eq!(run(s3::SECRET, "completed")["result"], "300003");
+    assert!(bucket.objects.lock().unwrap()["/reports/month"] == [&large[..], b"end"].concat());
+}
+
+#[test]
+fn sea_orm_writes_one_invoice_although_the_store_loses_the_completion() {
+    let db = Postgres.start();
+    db.sql(&source("order_invoice/schema.sql"));
+    db.sql("insert into orders values (7, 450, 'tea', null)");
+
+    let mut store = StoreKind::Sqlite.start_lasting();
+    let here = Hourhand::patient(&store.url(), &[]);
+    install(&here, "order_invoice", &[]);
+    here.settings(&db.settings());
+    here.manifest("order_invoice", &source("order_invoice/order_invoice.toml"));
+    here.ok(&["enqueue", "order_invoice", "7", "--id", "known"]);
+    here.ok(&["enqueue", "order_invoice", "8", "--id", "unknown"]);
+    let before_the_jobs = store.backup();
+
+    for _ in 0..2 {
+        store.go_back(&before_the_jobs);
+        let mut runner = here.runner(&[]);
+        assert_eq!(here.job_in("known", "completed", PATIENCE)["result"], "1");
+        assert_eq!(
+            here.job_in("unknown", "dead", PATIENCE)["error"]["message"],
+            "no such order"
+        );
+        runner.stop();
+    }
+
+    assert_eq!(
+        db.rows("select order_id, cents from invoices"),
+        [["7", "450"]]
+    );
+    assert_eq!(
+        db.rows("select note from orders where invoiced_at <= now()"),
+        [["tea"]]
+    );
+}
+
+#[test]
+#[ignore = "it compiles many crates: make crates"]
+fn each_crate_that_the_manual_recommends_works_in_a_job() {
+    let site = Site::new(Postgres);
+    install(&site.here, "trials", &["--workspace"]);
+    site.here.manifest(
+        "trials",
+        "timeout = '5m'\nretry.attempts = 1\nallow.sql.shop = 'write'",
+    );
+    let _runner = site.here.runner(&[]);
+
+    let module = fs::read(site.here.handlers().join("trials.wasm")).unwrap();
+    let handlers = hourhand_sandbox::read_handler_metadata(&module).unwrap();
+    assert!(!handlers.is_empty());
+
+    for handler in handlers {
+        let job = site.job(handler.kind.as_str(), "null");
+        assert_eq!(job["state"], "completed", "{job:#}");
+    }
+}
+
+#[test]
+#[ignore = "it compiles many crates: make crates"]
+fn each_crate_that_the_manual_rules_out_does_not_build() {
+    for (dependency, error) in [
+        (
+            "tokio = { version = '1', features = ['full'] }",
+            "supported on wasm",
+        ),
+        (
+            "reqwest = { version = '0.13', default-features = false }",
+            "supported on wasm",
+        ),
+        (
+            "sqlx = { version = '0.9', default-features = false, features = ['postgres', 'runtime-tokio'] }",
+            "supported on wasm",
+        ),
+        ("lettre = '0.11'", "openssl"),
+    ] {
+        let project = tempfile::tempdir().unwrap();
+        let manifest = format!(
+            "package = {{ name = 'trial', edition = '2024' }}\nlib.path = 'lib.rs'\n[dependencies]\n{dependency}"
+        );
+        fs::write(project.path().join("Cargo.toml"), manifest).unwrap();
+        fs::write(project.path().join("lib.rs"), "").unwrap();
+
+        let mut cargo = Command::new("cargo");
+        cargo.args([
+            "check",
+            "--quiet",
+            "--keep-going",
+            "--target",
+            "wasm32-wasip1",
+        ]);
+        cargo.env("CARGO_TARGET_DIR", target_dir().join("ruled-out"));
+        check(&cargo.current_dir(&project).output().unwrap(), 101, error);
+    }
+}
