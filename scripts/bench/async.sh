@@ -13,5 +13,9 @@ cp "$binary" "$out/hourhand"
     cargo build --locked --release --package fetch --features awaited --target wasm32-wasip1 --target-dir "../$out")
 cp "$out/wasm32-wasip1/release/fetch.wasm" "$out/guests/"
 
-# The two differ on purpose, so only exit code 2 is a failure.
-scripts/bench/peers/compare_builds.py "$binary" "$out/hourhand" --part post "$@" || [ $? -ne 2 ]
+# Its verdict is for builds that should cost the same, so only its figures count.
+scripts/bench/peers/compare_builds.py "$binary" "$out/hourhand" --part post "$@" | tee "$out/table"
+awk '/^POST from Rust: run/ { is_within_bound = $7 + 0 <= 10 } END { exit !is_within_bound }' "$out/table" || {
+    echo "error: expected the awaited POST to cost at most 10 % more" >&2
+    exit 1
+}

@@ -63,6 +63,15 @@ fn a_timeout_ends_only_a_future_that_is_late() {
 }
 
 #[test]
+fn responses_that_have_arrived_go_before_an_overdue_timer() {
+    echo_host().enter(|ctx| {
+        let request = || ctx.http().get(URL).into_future();
+        let both = timeout(Duration::ZERO, join(request(), request()));
+        assert!(block_on(both).is_ok());
+    });
+}
+
+#[test]
 fn dropped_futures_send_nothing_and_do_not_delay_the_failure_of_a_stuck_handler() {
     #[handler]
     async fn stuck(ctx: &Context) {

@@ -6,9 +6,9 @@
 //!
 //! A retry sends all requests again. Each has its own idempotency key, so the API drops the repeats.
 
-use futures::future::try_join_all;
-use hourhand_sdk::RetryAfter;
+use futures::{StreamExt, TryStreamExt, stream};
 use hourhand_sdk::prelude::*;
+use hourhand_sdk::{RetryAfter, task};
 use minijinja::{Environment, context};
 
 #[derive(Deserialize)]
@@ -50,8 +50,9 @@ async fn newsletter(ctx: &Context, letter: Newsletter) -> anyhow::Result<usize> 
         deliveries.push(deliver(ctx, &api, index, mail));
     }
 
-    // The manifest's `connections` limits how many requests are open.
-    let accepted = try_join_all(deliveries).await?;
+    // A mail that waits for the rate limit keeps its place, which holds back the later ones.
+    let deliveries = stream::iter(deliveries).buffer_unordered(20);
+    let accepted: Vec<bool> = deliveries.try_collect().await?;
     Ok(accepted
         .into_iter()
         .filter(|is_accepted| *is_accepted)
@@ -61,22 +62,27 @@ async fn newsletter(ctx: &Context, letter: Newsletter) -> anyhow::Result<usize> 
 /// Returns false for an invalid address, which must not hold up the other mails.
 async fn deliver(ctx: &Context, api: &str, index: usize, mail: Mail<'_>) -> anyhow::Result<bool> {
     let request = ctx.http().post(format!("{api}/emails")).json(&mail);
-    let response = request
-        .header("idempotency-key", format!("{}/{index}", ctx.id()))
-        .await?;
+    let request = request.header("idempotency-key", format!("{}/{index}", ctx.id()));
 
-    match response.status() {
-        422 => {
-            ctx.warn(format_args!("the address of recipient {index} is invalid"));
-            Ok(false)
-        }
-        429 => {
-            let delay = ctx.retry_delay(response.retry_after());
-            Err(RetryAfter::new(delay, "the mail API is busy").into())
-        }
-        _ => {
-            response.error_unless_success()?;
-            Ok(true)
+    loop {
+        let response = request.clone().await?;
+        let pause = response.retry_after().unwrap_or_default().max(seconds(1));
+
+        match response.status() {
+            // A retry of the job would begin with the first mail, and meet the rate limit again.
+            429 if pause < ctx.remaining() => task::sleep(pause).await,
+            429 => {
+                let delay = ctx.retry_delay(Some(pause));
+                return Err(RetryAfter::new(delay, "the mail API is busy").into());
+            }
+            422 => {
+                ctx.warn(format_args!("the address of recipient {index} is invalid"));
+                return Ok(false);
+            }
+            _ => {
+                response.error_unless_success()?;
+                return Ok(true);
+            }
         }
     }
 }

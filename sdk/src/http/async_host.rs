@@ -52,7 +52,7 @@ impl AsyncHost {
     ) -> Result<(), HttpError> {
         let mut head = to_wit_request(&request, false);
         for (_, value) in &mut head.headers {
-            bytes_to_characters(value);
+            encode_header(value);
         }
         let number = requests::start(&head).map_err(|fault| from_fault(&request, fault))?;
 
@@ -114,7 +114,7 @@ impl OpenRequest {
                 requests::write(self.number, chunk.unwrap_or_default())?;
             }
             Event::Response(mut response) => {
-                characters_to_bytes(&mut response.headers);
+                decode_header(&mut response.headers);
                 self.response = Some(response);
             }
             Event::Piece((chunk, has_more)) => {
@@ -131,13 +131,13 @@ impl OpenRequest {
 }
 
 /// In this interface, a header has one character for each byte. The SDK's headers are UTF-8.
-fn bytes_to_characters(text: &mut String) {
+fn encode_header(text: &mut String) {
     if !text.is_ascii() {
         *text = text.bytes().map(char::from).collect();
     }
 }
 
-fn characters_to_bytes(text: &mut String) {
+fn decode_header(text: &mut String) {
     if !text.is_ascii() {
         let bytes = Vec::from_iter(text.chars().map(|character| character as u8));
         *text = String::from_utf8_lossy(&bytes).into_owned();

@@ -15,7 +15,7 @@ impl Http {
     ///
     /// #[handler]
     /// async fn rename(ctx: &Context, name: String) -> anyhow::Result<u16> {
-    ///     let request = http::Request::put("https://api.example.com/name").header("host", "api.example.com").body(name)?;
+    ///     let request = http::Request::put("https://api.example.com/name").body(name)?;
     ///     let response = ctx.http().execute(request).await?;
     ///     Ok(response.status().as_u16())
     /// }
@@ -77,7 +77,7 @@ impl TryFrom<Response> for ::http::Response<Vec<u8>> {
     fn try_from(response: Response) -> Result<Self, HttpError> {
         let mut builder = ::http::Response::builder().status(response.status());
         for (name, value) in response.headers() {
-            builder = builder.header(name, value);
+            builder = builder.header(name, value.as_bytes());
         }
 
         let converted = builder.body(response.into_bytes());

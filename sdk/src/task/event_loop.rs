@@ -22,11 +22,11 @@ thread_local! {
 pub(crate) type TicketId = u64;
 
 /// A response, and the part of its request's timeout that is left for a redirect.
-pub(crate) type Answer = Result<(Response, Option<Duration>), HttpError>;
+pub(crate) type ExchangeResult = Result<(Response, Option<Duration>), HttpError>;
 
 /// How a wait for the host has ended.
 pub(crate) enum WaitEnd {
-    Answered(TicketId, Answer),
+    Answered(TicketId, ExchangeResult),
     /// A part of a body has passed.
     #[cfg(target_family = "wasm")]
     Advanced,
@@ -39,7 +39,7 @@ struct EventLoop {
     last_id: TicketId,
     /// The requests that wait for a connection, the oldest first.
     queued: BTreeMap<TicketId, Arc<OutgoingRequest>>,
-    answers: BTreeMap<TicketId, Answer>,
+    answers: BTreeMap<TicketId, ExchangeResult>,
     /// By their times on the host's monotonic clock.
     timers: BTreeSet<(Duration, TicketId)>,
     wakers: BTreeMap<TicketId, Waker>,
@@ -61,28 +61,23 @@ impl EventLoop {
     }
 
     /// Waits for one event. Returns the request or the timer that has ended by it, if any.
-    fn wait(&mut self, wait_max: Option<Duration>) -> Vec<TicketId> {
+    ///
+    /// Responses go before overdue timers, because they may have arrived in time while the handler was blocked.
+    fn wait(&mut self, wait_max: Option<Duration>) -> Option<TicketId> {
         let next_timer = self.timers.first().copied();
         let until_timer = next_timer.map(|(due, _)| due.saturating_sub(self.host.now()));
         let timeout = until_timer.into_iter().chain(wait_max).min();
 
-        let end = self.host.wait(timeout);
-        let waited = match end {
-            WaitEnd::TimedOut => timeout,
-            _ => Some(Duration::ZERO),
-        };
-
-        let mut ended = Vec::new();
-        if let WaitEnd::Answered(id, answer) = end {
-            self.answers.insert(id, answer);
-            ended.push(id);
+        match self.host.wait(timeout) {
+            WaitEnd::Answered(id, answer) => {
+                self.answers.insert(id, answer);
+                Some(id)
+            }
+            WaitEnd::TimedOut if timeout == until_timer => {
+                self.timers.pop_first().map(|(_, id)| id)
+            }
+            _ => None,
         }
-        if until_timer == waited
-            && let Some((_, id)) = self.timers.pop_first()
-        {
-            ended.push(id);
-        }
-        ended
     }
 }
 
@@ -102,6 +97,10 @@ impl Drop for RunningLoop {
     }
 }
 
+fn is_running() -> bool {
+    BEFORE_BLOCKING_REQUEST.get().is_some()
+}
+
 /// Whether a request or a timer has yet to end.
 pub(super) fn has_work() -> bool {
     EVENT_LOOP.with_borrow(|state| {
@@ -113,12 +112,12 @@ pub(super) fn has_work() -> bool {
 pub(super) fn turn(wait_max: Option<Duration>) {
     let mut ended = EVENT_LOOP.with_borrow_mut(EventLoop::open_queued);
     if ended.is_empty() && has_work() {
-        ended = EVENT_LOOP.with_borrow_mut(|state| state.wait(wait_max));
+        ended.extend(EVENT_LOOP.with_borrow_mut(|state| state.wait(wait_max)));
     }
     wake(ended);
 }
 
-fn wake(ended: Vec<TicketId>) {
+fn wake(ended: impl IntoIterator<Item = TicketId>) {
     for id in ended {
         if let Some(waker) = EVENT_LOOP.with_borrow_mut(|state| state.wakers.remove(&id)) {
             waker.wake();
@@ -155,7 +154,7 @@ pub(super) async fn sleep_until(due: Duration) {
 }
 
 /// Sends one request as soon as a connection is free.
-pub(crate) async fn exchange(request: Arc<OutgoingRequest>) -> Answer {
+pub(crate) async fn exchange(request: Arc<OutgoingRequest>) -> ExchangeResult {
     let ticket = Ticket::new(None);
     EVENT_LOOP.with_borrow_mut(|state| state.queued.insert(ticket.id, request));
 
@@ -172,9 +171,8 @@ struct Ticket {
 
 impl Ticket {
     fn new(timer_due: Option<Duration>) -> Self {
-        let is_loop_running = BEFORE_BLOCKING_REQUEST.get().is_some();
         assert!(
-            is_loop_running,
+            is_running(),
             "another executor can't run the SDK's requests and timers: make the handler async, or use hourhand_sdk::task::block_on"
         );
 

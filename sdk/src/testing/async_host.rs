@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use super::recorder;
 use crate::http::{HttpError, OutgoingRequest};
-use crate::task::event_loop::{Answer, TicketId, WaitEnd};
+use crate::task::event_loop::{ExchangeResult, TicketId, WaitEnd};
 
 #[derive(Default)]
 pub(crate) struct AsyncHost {
-    open: BTreeMap<TicketId, Answer>,
+    open: BTreeMap<TicketId, ExchangeResult>,
     now: Duration,
 }
 

@@ -135,13 +135,22 @@ fn each_crate_that_the_manual_recommends_works_in_a_job() {
     let _runner = site.here.runner(&[]);
 
     let module = fs::read(site.here.handlers().join("trials.wasm")).unwrap();
-    let handlers = hourhand_sandbox::read_handler_metadata(&module).unwrap();
-    assert!(!handlers.is_empty());
+    let mut handlers = hourhand_sandbox::read_handler_metadata(&module).unwrap();
+    handlers.retain(|handler| handler.kind.as_str().starts_with("with_"));
 
     for handler in handlers {
         let job = site.job(handler.kind.as_str(), "null");
         assert_eq!(job["state"], "completed", "{job:#}");
     }
+
+    let rolled_back = site.job("ignored_rollback", "null");
+    assert!(
+        rolled_back["error"]
+            .to_string()
+            .contains("a SeaORM transaction was rolled back"),
+        "{rolled_back:#}"
+    );
+    assert_eq!(site.db.number("select count(*) from samples"), 1);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! `newsletter` with its own manifest, against a mail API that checks the key, drops repeats, and is busy once.
+//! `newsletter` with its own manifest, against a mail API that checks the key, drops repeats, fails once, and is busy once.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ const RECIPIENTS: usize = 150;
 #[derive(Default)]
 struct MailApi {
     mails_by_key: BTreeMap<String, Value>,
-    was_busy: bool,
+    requests_for_70: u32,
 }
 
 impl MailApi {
@@ -29,9 +29,13 @@ impl MailApi {
         if mail["to"] == "7@example.com" {
             return Reply::status(422);
         }
-        if mail["to"] == "70@example.com" && !self.was_busy {
-            self.was_busy = true;
-            return Reply::Plain(429, vec![("retry-after", "1".to_owned())], Vec::new());
+        if mail["to"] == "70@example.com" {
+            self.requests_for_70 += 1;
+            match self.requests_for_70 {
+                1 => return Reply::status(503),
+                2 => return Reply::status(429),
+                _ => {}
+            }
         }
 
         let key = seen.header("idempotency-key").unwrap();

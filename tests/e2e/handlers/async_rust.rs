@@ -64,6 +64,10 @@ fn echo_or_stall(seen: &Seen) -> Reply {
         return Reply::Stall(Vec::new());
     }
 
+    if seen.target == "/slow" {
+        thread::sleep(Duration::from_secs(1));
+    }
+
     let name = seen.header("x-name").unwrap_or("none").to_owned();
     Reply::Plain(200, vec![("x-name", name)], seen.body.clone())
 }
@@ -115,6 +119,12 @@ fn a_dropped_or_late_request_frees_its_connection_also_for_a_blocking_one() {
 
     site.run_and_replay("gives_up", "completed");
     site.run_and_replay("blocks", "completed");
+}
+
+#[test]
+fn a_replay_keeps_the_order_of_a_timer_and_the_timeout_of_a_request() {
+    let site = Site::start("connections = 2", echo_or_stall);
+    site.run_and_replay("nested_timeouts", "completed");
 }
 
 #[test]

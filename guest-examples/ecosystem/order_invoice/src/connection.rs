@@ -1,19 +1,43 @@
 //! A SeaORM connection that sends its statements to PostgreSQL through the runner.
 //!
-//! **Give each field exactly the type that [`from_column`] returns**, such as `DateTimeWithTimeZone` and not `DateTimeUtc`.
-//! SeaORM's proxy takes any other type for `NULL`, so an optional field would be `None` without an error.
+//! It differs from a pool in four ways:
+//! - SeaORM's proxy reads a value of another type than its field's as `NULL`. So pass each entity to [`check_types`], and
+//!   give integers the size of their columns.
+//! - The job is one transaction. SeaORM's transactions join it, and a rollback fails the whole attempt.
+//! - `DbErr::sql_err` is always `None`. For duplicates, use `on_conflict_do_nothing`.
+//! - `into_json` has each column a second time, under its position.
 
 use std::error::Error;
 use std::sync::Arc;
 
 use hourhand_sdk::sql::{self, Column, Rows, Sql};
+use sea_orm::sea_query::{ArrayType, OptionEnum};
 use sea_orm::{
-    Database, DatabaseConnection, DbBackend, DbErr, ProxyDatabaseTrait, ProxyExecResult, ProxyRow,
-    Statement, Value,
+    Database, DatabaseConnection, DbBackend, DbErr, EntityTrait, Iterable, ModelTrait,
+    ProxyDatabaseTrait, ProxyExecResult, ProxyRow, Statement, Value,
 };
 
 pub(crate) async fn connect(sql: Sql) -> Result<DatabaseConnection, DbErr> {
     Database::connect_proxy(DbBackend::Postgres, Arc::new(Box::new(RunnerProxy(sql)))).await
+}
+
+/// Refuses an entity with a field of a type that [`from_column`] never returns. If it is optional, it would always be `None`.
+pub(crate) fn check_types<E: EntityTrait>() -> Result<(), DbErr> {
+    use ArrayType::*;
+
+    for column in E::Column::iter() {
+        match E::Model::get_value_type(column) {
+            Bool | SmallInt | Int | BigInt | Double | Decimal | String | Enum(_) | Bytes | Uuid
+            | Json => {}
+            ChronoDate | ChronoDateTime | ChronoDateTimeWithTimeZone => {}
+            other => {
+                return Err(DbErr::Type(format!(
+                    "{column:?}: expected a type of from_column, such as DateTimeWithTimeZone or i64, got {other:?}"
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 #[derive(Debug)]
@@ -26,12 +50,6 @@ impl RunnerProxy {
 
         let rows = self.0.run(&statement.sql, parameters);
         rows.map_err(|error| DbErr::Custom(error.to_string()))
-    }
-
-    /// The job is a transaction already, so SeaORM's are savepoints. Its proxy can't return their errors.
-    fn change_savepoint(&self, verb: &str) {
-        let changed = self.0.execute(&format!("{verb} sea_orm"), ());
-        changed.expect("a transaction needs the grant `write`, and a rollback after an error");
     }
 }
 
@@ -50,20 +68,20 @@ impl ProxyDatabaseTrait for RunnerProxy {
     }
 
     async fn begin(&self) {
-        self.change_savepoint("savepoint");
-    }
-
-    async fn commit(&self) {
-        self.change_savepoint("release savepoint");
+        let probe = self.0.execute("savepoint sea_orm", ());
+        probe.expect("a transaction needs the grant `write`, and no failed statement before it");
     }
 
     async fn rollback(&self) {
         self.start_rollback();
     }
 
+    /// A rollback to the savepoint would also undo the writes of concurrent futures. After this failed statement, the runner
+    /// commits nothing.
     fn start_rollback(&self) {
-        self.change_savepoint("rollback to savepoint");
-        self.change_savepoint("release savepoint");
+        _ = self
+            .0
+            .execute("select 'a SeaORM transaction was rolled back'::integer", ());
     }
 }
 
@@ -81,7 +99,7 @@ fn to_row(columns: &[Column], cells: &[sql::Value]) -> Result<ProxyRow, DbErr> {
 }
 
 fn from_column(type_name: &str, cell: sql::Value) -> Result<Value, Box<dyn Error>> {
-    use sql::Value::{Boolean, Bytes, Integer, Null, Real, Text};
+    use sql::Value::{Boolean, Bytes, Integer, Json, Null, Real, Text};
 
     Ok(match (type_name, cell) {
         (_, Null) => Value::String(None),
@@ -92,6 +110,9 @@ fn from_column(type_name: &str, cell: sql::Value) -> Result<Value, Box<dyn Error
         ("float8", Real(number)) => number.into(),
         ("text" | "varchar" | "bpchar", Text(text)) => text.into(),
         ("bytea", Bytes(bytes)) => bytes.into(),
+        ("numeric", Text(text)) => Value::Decimal(Some(text.parse()?)),
+        ("uuid", Text(text)) => Value::Uuid(Some(text.parse()?)),
+        ("json" | "jsonb", Json(text)) => Value::Json(Some(Box::new(text.parse()?))),
         ("date", Text(text)) => Value::ChronoDate(Some(text.parse()?)),
         ("timestamp", Text(text)) => Value::ChronoDateTime(Some(text.replace(' ', "T").parse()?)),
         ("timestamptz", Text(text)) => Value::ChronoDateTimeWithTimeZone(Some(text.parse()?)),
@@ -100,7 +121,7 @@ fn from_column(type_name: &str, cell: sql::Value) -> Result<Value, Box<dyn Error
 }
 
 fn to_parameter(value: Value) -> Result<sql::Value, DbErr> {
-    use sql::Value::{Boolean, Bytes, Integer, Null, Real, Text};
+    use sql::Value::{Boolean, Bytes, Integer, Json, Null, Real, Text};
 
     Ok(match value {
         _ if value == value.as_null() => Null,
@@ -112,6 +133,10 @@ fn to_parameter(value: Value) -> Result<sql::Value, DbErr> {
         Value::Double(Some(number)) => Real(number),
         Value::String(Some(text)) => Text(text),
         Value::Bytes(Some(bytes)) => Bytes(bytes),
+        Value::Enum(OptionEnum::Some(variant)) => Text(variant.value.into_owned()),
+        Value::Decimal(Some(number)) => Text(number.to_string()),
+        Value::Uuid(Some(id)) => Text(id.to_string()),
+        Value::Json(Some(json)) => Json(json.to_string()),
         Value::ChronoDate(Some(date)) => Text(date.to_string()),
         Value::ChronoDateTime(Some(time)) => Text(time.to_string()),
         Value::ChronoDateTimeUtc(Some(time)) => Text(time.to_rfc3339()),

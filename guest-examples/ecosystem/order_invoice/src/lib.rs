@@ -12,6 +12,8 @@ use sea_orm::{ActiveModelTrait, EntityTrait, IntoActiveModel, NotSet, Set};
 /// Returns the id of the invoice.
 #[handler]
 async fn order_invoice(ctx: &Context, order_id: i64) -> anyhow::Result<i64> {
+    connection::check_types::<order::Entity>()?;
+    connection::check_types::<invoice::Entity>()?;
     let db = connection::connect(ctx.sql("shop")).await?;
 
     let order = order::Entity::find_by_id(order_id).one(&db).await?;

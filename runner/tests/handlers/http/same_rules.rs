@@ -11,7 +11,11 @@ use serde_json::{Value, json};
 
 use super::support::{grants, start_with};
 
-#[allow(dead_code, reason = "a module has more than its handler")]
+#[allow(
+    dead_code,
+    unexpected_cfgs,
+    reason = "a module has more than its handler, and its own features"
+)]
 #[path = "../../../../guest-examples/fixtures/fetch/src/lib.rs"]
 mod native;
 

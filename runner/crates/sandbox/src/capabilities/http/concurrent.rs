@@ -78,6 +78,15 @@ impl GuestOpenHttpRequests {
         self.running.iter().any(|request| request.number == number)
     }
 
+    /// Whether the request that ended a recorded wait is sure to end this one, by its own timeout at the latest.
+    fn is_sure_to_end(&self, expected_end: ReplayedHttpWakeCause) -> bool {
+        let mut with_deadline = self
+            .running
+            .iter()
+            .filter(|request| request.deadline.is_some());
+        with_deadline.any(|request| expected_end == ReplayedHttpWakeCause::Request(request.number))
+    }
+
     /// Polls for the next event, and returns it with its request's number. An event of a request that
     /// `admits` rejects is kept for a later poll, so that a replay sees the recorded order.
     fn poll_next_event(
@@ -225,6 +234,8 @@ async fn wait_for_event(
     };
     let admits = |number| log.is_none_or(|log| log.lock().admits(expected_end, number));
 
+    // A replay skips the time that responses took, so a request's timeout can come later than it did.
+    let timeout_ns = timeout_ns.filter(|_| !http.concurrent.is_sure_to_end(expected_end));
     let timeout = async {
         match timeout_ns {
             // A timer would take a millisecond.
