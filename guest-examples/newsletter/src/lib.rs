@@ -1,4 +1,5 @@
 //! `newsletter`: sends a templated mail to up to 1,000 recipients through an HTTP API, 20 at a time.
+//! Split a list that the API's rate limit wouldn't let through in five minutes.
 //!
 //! ```json
 //! {"subject": "Spring", "news": "The tea is here.", "recipients": [{"address": "ada@example.com", "name": "Ada"}]}

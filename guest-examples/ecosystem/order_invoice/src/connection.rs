@@ -79,9 +79,10 @@ impl ProxyDatabaseTrait for RunnerProxy {
     /// A rollback to the savepoint would also undo the writes of concurrent futures. After this failed statement, the runner
     /// commits nothing.
     fn start_rollback(&self) {
-        _ = self
-            .0
-            .execute("select 'a SeaORM transaction was rolled back'::integer", ());
+        _ = self.0.execute(
+            "select 'a SeaORM transaction was rolled back, or dropped without commit'::integer",
+            (),
+        );
     }
 }
 
