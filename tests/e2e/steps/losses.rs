@@ -19,9 +19,11 @@ use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::servers::sentinel::Watched;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::{PATIENCE, eventually, poll};
+use hourhand_store::run::StoredWorkflowRun;
 
 on_both_stores! {
     events_arrive_once_in_order_and_cancels_hold_through_losses
+    a_run_whose_steps_were_just_lost_takes_no_event_from_before_them
     after_a_loss_a_parked_workflow_still_drops_repeated_rows
 }
 
@@ -296,6 +298,40 @@ fn an_event_that_is_lost_just_before_its_completion_is_delivered_again() {
     assert_eq!(sagas.result("order@paid"), "delivered");
     sagas.here.ok(&["job", "wake", "order"]);
     assert_eq!(sagas.result("order")[1], 450);
+}
+
+/// The loss comes between an attempt's two reads: that of its steps, and that of its events.
+fn a_run_whose_steps_were_just_lost_takes_no_event_from_before_them(store: StoreKind) {
+    let mut sagas = Sagas::on(store.start_lasting(), None);
+    let mut runner = sagas.here.runner(&[]);
+    let turn = json!([{"wait": "paid"}, {"wait": "shipped"}]);
+    sagas.enqueue(&[with(endless("account", &turn), "delay", "1h")]);
+    sagas.enqueue(&[event("account", "paid", 450)]);
+    assert_eq!(sagas.result("account@paid"), "delivered");
+    let backup = sagas.store.backup();
+
+    // The first run reads the payment and hands over. The second one waits for another payment.
+    sagas.here.ok(&["job", "retry", "account"]);
+    sagas.parked("account", 2);
+    sagas.enqueue(&[event("account", "shipped", 1)]);
+    eventually("the second run waits", PATIENCE, || {
+        (sagas.steps("account").len() == 1).then_some(())
+    });
+    runner.stop();
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut second_run = runtime.block_on(async {
+        let store = sagas.store.open();
+        let views = store.find(None, &"account".parse().unwrap()).await.unwrap();
+        StoredWorkflowRun::of(&*store, &views[0].job).await.unwrap()
+    });
+    sagas.store.go_back(&backup);
+    runtime.block_on(async {
+        let store = sagas.store.open();
+        second_run.catch_up(&*store, 0).await.unwrap();
+    });
+
+    assert_eq!(second_run.steps[0].event(), None);
 }
 
 fn after_a_loss_a_parked_workflow_still_drops_repeated_rows(store: StoreKind) {

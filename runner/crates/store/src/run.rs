@@ -153,7 +153,16 @@ impl StoredWorkflowRun {
         let key_without_id = |name| self.inbox_key.event(&WorkflowEventRef::without_id(name));
         let mut keys = Vec::from_iter(wait.event_names().map(key_without_id));
         keys.push(self.inbox_key.event_list_key());
+        keys.push(self.key.pages().remove(0));
         let mut values = store.read_state(&bucket(), &keys).await?.values;
+
+        // A store that has lost these steps may again have the events that an earlier run has read.
+        // The effects will conflict, but only after the next step has acted on its event.
+        let first_page = values.pop().flatten();
+        if first_page != self.pages[0] {
+            return Ok(None);
+        }
+
         self.set_inbox(values.pop().flatten())?;
         let mut without_id = BTreeMap::from_iter(keys.into_iter().zip(values));
 
