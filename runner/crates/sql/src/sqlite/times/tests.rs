@@ -224,7 +224,9 @@ fn seconds_are_not_ordered_with_times_in_text() {
     let noon = SqlValue::Integer(1_772_366_400);
 
     for condition in ["plain < ?", "? > iso"] {
-        let refusal = count(&database(), condition, &noon).unwrap_err();
+        let refusal = count(&database(), condition, &noon)
+            .unwrap_err()
+            .to_string();
         assert!(
             refusal.contains("Pass the time in the column's form"),
             "{refusal}"
