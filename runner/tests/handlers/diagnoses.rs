@@ -1,9 +1,14 @@
 //! Modules that need what the sandbox doesn't have get the cause and the remedy.
 
 use hourhand::outcome::{FailureReason, SandboxOutcome};
-use wasm_encoder::{BlockType, HeapType, Instruction as I, ValType};
+use wasm_encoder::{
+    BlockType, ComponentSection, ContType, HeapType, Instruction as I, Module, ModuleSection,
+    TypeSection, ValType,
+};
 
-use hourhand_test_guests::{TEXT, assert_failed, at, guest, limits, ok, run, sandbox};
+use hourhand_test_guests::{
+    TEXT, as_component, assert_failed, at, guest, limits, ok, run, sandbox,
+};
 
 #[test]
 fn a_proposal_that_is_switched_off_is_named_with_its_remedy() {
@@ -31,7 +36,6 @@ fn a_proposal_that_is_switched_off_is_named_with_its_remedy() {
             vec![I::Unreachable, I::I64MulWideU, I::Drop, I::Drop],
             "wide arithmetic",
         ),
-        (vec![I::Suspend(0)], "stack switching"),
     ] {
         let module = guest([instructions, ok(0, 0)].concat()).build();
         let refusal = sandbox().load("k", &module).unwrap_err().to_string();
@@ -39,6 +43,19 @@ fn a_proposal_that_is_switched_off_is_named_with_its_remedy() {
         assert!(refusal.starts_with(&format!("it uses {name}")), "{refusal}");
         assert!(refusal.contains("; build it"), "{refusal}");
     }
+}
+
+#[test]
+fn a_continuation_type_is_named_as_stack_switching() {
+    let mut types = TypeSection::new();
+    types.ty().function([], []);
+    types.ty().cont(&ContType(0));
+
+    let mut component = as_component(&guest(ok(0, 0)).build());
+    ModuleSection(Module::new().section(&types)).append_to_component(&mut component);
+
+    let refusal = sandbox().load("k", &component).unwrap_err().to_string();
+    assert!(refusal.starts_with("it uses stack switching"), "{refusal}");
 }
 
 #[tokio::test]
