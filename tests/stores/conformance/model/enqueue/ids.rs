@@ -29,8 +29,7 @@ impl Model {
             return true;
         }
         let Some(old) = old else { return false };
-        if old.finished().is_none() && old.has_expired(now.lo) && !old.life.has_steps {
-            // No job of the model may have committed.
+        if old.finished().is_none() && old.has_expired(now.lo) && !old.may_have_written() {
             self.hits.add(if old.has_run {
                 Rule::FailedJobFreesId
             } else {

@@ -30,7 +30,7 @@ pub(super) fn next(random: &mut Random, model: &Model, actors: &Actors, now_ms: 
 fn fitting(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Option<Op> {
     let now = Window::exact(now_ms);
     let frees_id = |job: &ModelJob| {
-        job.has_expired(now_ms) && !job.life.has_steps
+        job.has_expired(now_ms) && !job.may_have_written()
             || job.has_started(now) && id_until(&job.job.meta) == Some(IdReservation::Started)
     };
     let job = match random.below(18) {

@@ -26,6 +26,11 @@ impl ModelJob {
         self.expiry.or(self.deadline).is_some()
     }
 
+    /// Such a job keeps its id after it has expired.
+    pub(crate) fn may_have_written(&self) -> bool {
+        self.life.has_steps || self.crashes > 0
+    }
+
     /// A start, a requeue and a reschedule beyond it lift `expires_in`. Nothing lifts a deadline. A job that runs goes
     /// by the time of its claim.
     pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
