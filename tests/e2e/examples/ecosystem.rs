@@ -36,13 +36,17 @@ fn install(here: &Hourhand, name: &str, cargo_flags: &[&str]) {
         "",
     );
 
+    let profile = if cargo_flags.contains(&"--release") {
+        "release"
+    } else {
+        "debug"
+    };
     let file = format!("{name}.wasm");
-    let built = target_dir().join("wasm32-wasip1/debug").join(&file);
+    let built = target_dir().join(format!("wasm32-wasip1/{profile}/{file}"));
     fs::copy(built, here.handlers().join(&file)).unwrap();
 
     // This compiles it into the cache, which can take longer than a test waits for a runner.
-    let report = here.json(&["handler", "check", &format!("handlers/{file}")]);
-    assert_eq!(report["warnings"], json!([]));
+    here.ok(&["handler", "list"]);
 }
 
 #[test]
@@ -127,7 +131,14 @@ fn sea_orm_writes_one_invoice_although_the_store_loses_the_completion() {
 #[ignore = "it compiles many crates: make crates"]
 fn each_crate_that_the_manual_recommends_works_in_a_job() {
     let site = Site::new(Postgres);
-    install(&site.here, "trials", &["--workspace"]);
+
+    // Without optimisation, flate2 overflows the stack of a new project.
+    install(&site.here, "trials", &["--release", "--package", "trials"]);
+    let report = site
+        .here
+        .json(&["handler", "check", "handlers/trials.wasm"]);
+    assert_eq!(report["warnings"], json!([]));
+
     site.here.manifest(
         "trials",
         "timeout = '5m'\nretry.attempts = 1\nallow.sql.shop = 'write'",
