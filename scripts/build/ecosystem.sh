@@ -1,5 +1,5 @@
 #!/bin/sh
-# Lints and builds the examples of guest-examples/ecosystem, without optimisation. Flags go to cargo.
+# Lints and builds the examples of guest-examples/ecosystem, by default without optimisation. Flags go to cargo.
 set -eu
 cd "$(dirname "$0")/../../guest-examples/ecosystem"
 

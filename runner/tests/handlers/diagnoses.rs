@@ -56,6 +56,7 @@ fn a_continuation_type_is_named_as_stack_switching() {
 
     let refusal = sandbox().load("k", &component).unwrap_err().to_string();
     assert!(refusal.starts_with("it uses stack switching"), "{refusal}");
+    assert!(refusal.contains("; build it"), "{refusal}");
 }
 
 #[tokio::test]

@@ -47,6 +47,9 @@ fn install(here: &Hourhand, name: &str, cargo_flags: &[&str]) {
 
     // This compiles it into the cache, which can take longer than a test waits for a runner.
     here.ok(&["handler", "list"]);
+
+    let report = here.json(&["handler", "check", &format!("handlers/{file}")]);
+    assert_eq!(report["warnings"], json!([]));
 }
 
 #[test]
@@ -134,10 +137,6 @@ fn each_crate_that_the_manual_recommends_works_in_a_job() {
 
     // Without optimisation, flate2 overflows the stack of a new project.
     install(&site.here, "trials", &["--release", "--package", "trials"]);
-    let report = site
-        .here
-        .json(&["handler", "check", "handlers/trials.wasm"]);
-    assert_eq!(report["warnings"], json!([]));
 
     site.here.manifest(
         "trials",
