@@ -1,9 +1,9 @@
 //! Claims jobs when they are due and slots are free.
 
+mod claim_client;
 pub(crate) mod claimer;
-mod claims;
 pub(crate) mod fleet_share;
-pub(crate) mod idle;
 pub(crate) mod job_keys;
-pub(crate) mod listeners;
-pub(crate) mod stalled;
+pub(crate) mod obstacles;
+pub(crate) mod stall_log;
+pub(crate) mod wake_ups;

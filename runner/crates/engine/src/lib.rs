@@ -2,7 +2,7 @@
 //!
 //! [`Runner::start`] creates the runner's parts, each of which owns its state, and spawns the
 //! loops. A job passes through four modules: `claim::claimer` takes it from the store,
-//! `run::executor` gives it a slot, `run::run_job` runs it, and `settle::completer` writes its
+//! `run::executor` gives it a slot, `run::run_job` runs it, and `settle::outcome_writer` writes its
 //! outcome.
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
-use self::canaries::known;
+use self::canaries::record_sync;
 use self::liveness::heartbeat::HeartbeatSender;
 use self::outbox::OutboxDrainerSet;
 use self::process::reload::{self, SighupReloader};
@@ -27,11 +27,12 @@ use self::process::rotation::CredentialRotator;
 use self::process::starting;
 use self::process::stopping::StopSignalListener;
 use self::process::systemd::{RunnerReadiness, SystemdNotifier, SystemdStatusSources};
-use self::releases::release_keeper::ReleaseSynchronizer;
+use self::releases::synchronizer::ReleaseSynchronizer;
 use self::wiring::{AttemptListeners, RunnerComponents, SpawnedLoops};
 
 mod canaries;
 mod claim;
+mod databases;
 mod liveness;
 mod outbox;
 mod process;
@@ -41,12 +42,14 @@ mod schedules;
 mod settle;
 mod shared;
 mod steps;
+mod stopped_jobs;
 mod upkeep;
+mod webhooks;
 mod wiring;
 
 pub use process::handle::{RunnerHandle, RunnerServices};
 pub use process::reload::SettingsRereader;
-pub use run::events::AttemptObserver;
+pub use run::observer::AttemptObserver;
 pub use run::retry_policy::{AttemptRetrySettings, backoff_fact, decide_outcome};
 
 const IO_THREADS_MAX: usize = 4;
@@ -248,7 +251,7 @@ impl Runner {
         }
 
         tokio::select! {
-            () = known::load_at_startup(&components.store_handle, &components.executor.served) => {}
+            () = record_sync::load_at_startup(&components.store_handle, &components.executor.served) => {}
             () = signals.wait_for_first() => return Ok(RunnerExit::Clean),
             () = &mut stop => return Ok(RunnerExit::Clean),
         }

@@ -1,27 +1,27 @@
 //! Drains the outbox tables of the application's databases into the store.
 //!
 //! Each runner polls a table several times a second. If rows wait and no other runner has a
-//! [`turn`], it reads a batch, sends it, moves the store's [`mark`], and marks the rows. After a
+//! [`batch_processor`], it reads a batch, sends it, moves the store's [`mark`], and marks the rows. After a
 //! crash between these steps the batch is sent again. That is harmless, because the store records
 //! each row's result in the step that applies it.
 //!
 //! Two rules keep a job from starting before its committed cancel:
 //! 1. A row is read with the later rows of its id ([`batch`]), and the store applies them in one step ([`command`]).
-//! 2. No runner starts jobs of a table's kinds while the table is behind ([`holds`]).
+//! 2. No runner starts jobs of a table's kinds while the table is behind ([`lag_gate`]).
 
 mod batch;
+mod batch_processor;
 mod clocks;
 mod command;
 mod drainers;
 mod holders;
-mod holds;
+mod lag_gate;
 mod mark;
 #[cfg(test)]
 mod model;
 mod plan;
 mod request;
 mod send;
-mod turn;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -41,14 +41,14 @@ use hourhand_telemetry::metrics::OutboxTableMonitor;
 use hourhand_util::loop_monitor::LoopProgressReporter;
 use tokio::sync::watch;
 
+use self::batch_processor::OutboxBatchProcessor;
 use self::clocks::{DatabaseTimestamp, StoreTimestamp};
 pub(crate) use self::drainers::OutboxDrainerSet;
-pub(crate) use self::holds::OutboxLagGate;
+pub(crate) use self::lag_gate::OutboxLagGate;
 use self::mark::OutboxDataLossDetector;
-use self::turn::OutboxBatchProcessor;
 use crate::liveness::heartbeat::HeartbeatSender;
+use crate::liveness::store_handle::StoreHandle;
 use crate::liveness::store_health::RetryDelay;
-use crate::liveness::store_link::StoreHandle;
 use crate::shared::lane_watcher::DueLaneWatcher;
 use crate::shared::shutdown::ShutdownSignal;
 use crate::wiring::RunnerComponents;

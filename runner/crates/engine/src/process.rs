@@ -1,6 +1,7 @@
 //! The runner's process: start, reload, stop, and the service manager.
 
 pub(crate) mod handle;
+pub(crate) mod idle_detector;
 pub(crate) mod reload;
 pub(crate) mod rotation;
 pub(crate) mod starting;

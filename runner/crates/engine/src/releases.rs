@@ -1,6 +1,6 @@
 //! The runner's side of releases, with `handlers_from = "store"`.
 
-mod loads;
-mod own_copy;
-pub(crate) mod release_keeper;
+mod loader;
+mod local_cache;
 mod review;
+pub(crate) mod synchronizer;

@@ -1,16 +1,14 @@
 //! State that several of the runner's loops share.
 
 pub(crate) mod active_job;
+pub(crate) mod attempt_counts;
 pub(crate) mod batch_linger;
 pub(crate) mod claim_stagger;
-mod database_report;
 pub(crate) mod in_flight;
 pub(crate) mod lane_watcher;
 pub(crate) mod lanes;
 pub(crate) mod memory_pressure;
-pub(crate) mod origins;
 pub(crate) mod retention_policy;
-pub(crate) mod run_counts;
 pub(crate) mod served;
 pub(crate) mod shutdown;
 
@@ -18,3 +16,4 @@ pub(crate) mod shutdown;
 pub(crate) fn earliest<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {
     a.into_iter().chain(b).min()
 }
+pub(crate) mod guest_job;

@@ -3,9 +3,10 @@
 pub(crate) mod call;
 mod complete;
 pub(crate) mod deliver;
-pub(crate) mod guard;
+pub(crate) mod driver;
+pub(crate) mod fleet_support;
 mod pending;
 mod recipient;
 mod reopen;
+pub(crate) mod routing;
 pub(crate) mod sweep;
-pub(crate) mod turn;

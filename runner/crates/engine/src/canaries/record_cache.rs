@@ -1,4 +1,4 @@
-//! This runner's copy of the canaries' record. `known` keeps it up to date.
+//! This runner's copy of the canaries' record. `record_sync` keeps it up to date.
 
 use std::sync::Arc;
 

@@ -16,12 +16,12 @@ use hourhand_store::{
 use hourhand_telemetry::status::ClaimHealth;
 use hourhand_util::loop_monitor::LoopProgressReporter;
 
-use super::claims::{ClaimClient, ClaimError};
-use super::stalled::{ClaimStallCause, ClaimStallLogger};
+use super::claim_client::{ClaimClient, ClaimError};
+use super::stall_log::{ClaimStallCause, ClaimStallLogger};
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::session::RunnerSession;
+use crate::liveness::store_handle::StoreHandle;
 use crate::liveness::store_health::RetryDelay;
-use crate::liveness::store_link::StoreHandle;
 use crate::run::executor::JobExecutor;
 use crate::shared::batch_linger::{self, BatchLinger};
 use crate::shared::earliest;

@@ -14,7 +14,7 @@ use hourhand_store::{ClaimedJob, KindMinuteCounts, RunnerInfo, SessionId, Sessio
 use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::shared::shutdown::ShutdownSignal;
 
 /// How often the runs of the fleet are read.

@@ -19,10 +19,10 @@ use hourhand_util::loop_monitor::LoopProgressReporter;
 use serde_json::value::RawValue;
 use tokio::sync::{Notify, watch};
 
-use super::data_loss::DataLossRecorder;
-use super::rollback::DataLossRecovery;
+use super::loss_recorder::DataLossRecorder;
+use super::loss_recovery::DataLossRecovery;
 use super::session::RunnerSession;
-use super::store_link::StoreHandle;
+use super::store_handle::StoreHandle;
 use crate::claim::fleet_share::FleetShareLimiter;
 use crate::shared::in_flight::InFlightJobs;
 use crate::shared::lane_watcher::DueLaneWatcher;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use hourhand_sql::outbox::{LockedOutboxTable, OutboxRow};
 use serde::{Deserialize, Serialize};
 
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 
 /// Added to a measured offset, because the readings of both clocks are truncated to milliseconds.
 const ROUNDING_MARGIN_MS: i64 = 2;

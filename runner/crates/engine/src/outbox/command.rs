@@ -10,7 +10,7 @@ use hourhand_store::work::outbox_rows::{
     IdCollisionRule, OutboxRowAction, OutboxRowLeaseWait, OutboxRowToApply, OutboxTargetJob,
 };
 
-use super::holds::BEHIND_MS_MAX;
+use super::lag_gate::BEHIND_MS_MAX;
 use super::request::ParsedOutboxRow;
 
 /// How long a runner gets to release a job that it has claimed at the end of an outage.

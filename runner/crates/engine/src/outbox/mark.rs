@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::clocks::{DatabaseTimestamp, DatabaseToStoreClockOffset, StoreTimestamp};
 use crate::liveness::heartbeat::HeartbeatSender;
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 
 /// The time between two reads of the mark while no row comes.
 const READ_INTERVAL: Duration = Duration::from_secs(2);

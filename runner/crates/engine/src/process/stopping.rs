@@ -12,9 +12,9 @@ use tokio::task::JoinHandle;
 
 use crate::RunnerExit;
 use crate::liveness::heartbeat::HeartbeatSender;
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::run::executor::JobExecutor;
-use crate::shared::run_counts::roll_up_attempt_counts;
+use crate::shared::attempt_counts::roll_up_attempt_counts;
 use crate::shared::shutdown::ShutdownSignal;
 use crate::upkeep::leases;
 use crate::upkeep::session_lock::SessionFileLock;

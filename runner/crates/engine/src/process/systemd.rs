@@ -12,7 +12,7 @@ use hourhand_core::clock::monotonic;
 use hourhand_util::loop_monitor::{LoopMonitor, LoopStallDetector};
 use sd_notify::NotifyState;
 
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::shared::in_flight::InFlightJobs;
 use crate::shared::served::ServedHandlers;
 use crate::shared::shutdown::ShutdownSignal;

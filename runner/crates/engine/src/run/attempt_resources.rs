@@ -14,12 +14,12 @@ use hourhand_sandbox::{
 
 use super::executor::JobExecutor;
 use super::finished_attempt::FinishedAttempt;
-use super::guest_job::{effective_limits, inherit_batch_scope};
 use super::retry_policy::make_mismatch_retryable;
-use super::sql_run::DatabaseBackedAttempt;
-use super::webhook_key;
-use super::webhook_run::WebhookAttempt;
+use crate::databases::attempt::DatabaseBackedAttempt;
 use crate::shared::active_job::ActiveJob;
+use crate::shared::guest_job::{effective_limits, inherit_batch_scope};
+use crate::webhooks::attempt::WebhookAttempt;
+use crate::webhooks::key;
 
 pub(super) struct AttemptResources<'a> {
     executor: &'a JobExecutor,
@@ -44,8 +44,8 @@ impl<'a> AttemptResources<'a> {
 
         let mut webhook = None;
         if handler.grants.webhook.is_some() {
-            let history = Box::pin(webhook_key::read_history(executor, job)).await?;
-            let key = Box::pin(webhook_key::idempotency_key(executor, job, &history)).await?;
+            let history = Box::pin(key::read_history(executor, job)).await?;
+            let key = Box::pin(key::idempotency_key(executor, job, &history)).await?;
             guest_job.facts.push((GuestJob::KEY_FACT.to_owned(), key));
 
             webhook = tokio::select! {

@@ -15,7 +15,7 @@ pub(crate) struct AttemptSettlement {
 }
 
 /// The result of an attempt that releases its job without a run in the history.
-pub(super) fn released(executor: &JobExecutor, job: &ActiveJob) -> AttemptSettlement {
+pub(crate) fn released(executor: &JobExecutor, job: &ActiveJob) -> AttemptSettlement {
     AttemptSettlement {
         settlement: executor.retention.release(job),
         step: None,

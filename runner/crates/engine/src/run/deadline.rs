@@ -8,13 +8,13 @@ use hourhand_store::{JobRanOrRequeuedFlags, JobRef, Settlement};
 use hourhand_util::units::rfc3339;
 
 use super::executor::JobExecutor;
-use super::guest_job::{build_guest_job, effective_limits};
 use crate::shared::active_job::ActiveJob;
+use crate::shared::guest_job::{build_guest_job, effective_limits};
 
 /// A shortened wait ends this long after the deadline: runners only estimate the store's clock.
 const MARGIN_MS: u64 = 100;
 
-pub(super) enum JobExpiryStatus {
+pub(crate) enum JobExpiryStatus {
     InTime,
     /// The job was to start by this time, in milliseconds since 1970.
     Expired(u64),
@@ -23,7 +23,7 @@ pub(super) enum JobExpiryStatus {
 }
 
 /// Whether an attempt may start now. Calls the store only if `expires_in` has passed.
-pub(super) async fn check_expiry(executor: &JobExecutor, job: &ActiveJob) -> JobExpiryStatus {
+pub(crate) async fn check_expiry(executor: &JobExecutor, job: &ActiveJob) -> JobExpiryStatus {
     if let Some(deadline_ms) = passed_deadline_ms(job) {
         return JobExpiryStatus::Expired(deadline_ms);
     }
@@ -44,7 +44,7 @@ pub(super) async fn check_expiry(executor: &JobExecutor, job: &ActiveJob) -> Job
 }
 
 /// The job's `deadline`, if it has passed.
-pub(super) fn passed_deadline_ms(job: &ActiveJob) -> Option<u64> {
+pub(crate) fn passed_deadline_ms(job: &ActiveJob) -> Option<u64> {
     let deadline_ms = job.job.deadline_ms()?;
     let now_ms = job.taken_ms.max(job.store_now_ms());
     (deadline_ms < now_ms).then_some(deadline_ms)
@@ -52,7 +52,7 @@ pub(super) fn passed_deadline_ms(job: &ActiveJob) -> Option<u64> {
 
 /// Reads from the store whether the job has run or was requeued before. `None` if the store doesn't
 /// answer, or has lost the job.
-pub(super) async fn read_lifecycle_flags(
+pub(crate) async fn read_lifecycle_flags(
     executor: &JobExecutor,
     job: &ActiveJob,
 ) -> Option<JobRanOrRequeuedFlags> {
@@ -71,7 +71,7 @@ pub(super) async fn read_lifecycle_flags(
 
 /// Lets the handler of an expired run return if it has no step left, because its work is done.
 /// `None` for any other job.
-pub(super) async fn finish_expired_run(
+pub(crate) async fn finish_expired_run(
     executor: &JobExecutor,
     job: &ActiveJob,
     handler: &Handler,
@@ -105,7 +105,7 @@ pub(super) async fn finish_expired_run(
 }
 
 /// Ends a job as expired, and frees its id unless it has stored a step.
-pub(super) fn expired_settlement(
+pub(crate) fn expired_settlement(
     executor: &JobExecutor,
     job: &ActiveJob,
     start_by_ms: u64,
@@ -128,7 +128,7 @@ pub(super) fn expired_settlement(
 }
 
 /// Shortens a retry or snooze, so that the job ends when it expires, and frees its key and its batch.
-pub(super) fn cap_delay_at_expiry(job: &ActiveJob, settlement: &mut Settlement) {
+pub(crate) fn cap_delay_at_expiry(job: &ActiveJob, settlement: &mut Settlement) {
     let is_start = settlement.is_start();
     let (Outcome::Retry { delay_ms, .. } | Outcome::Snoozed { delay_ms }) = &mut settlement.outcome
     else {

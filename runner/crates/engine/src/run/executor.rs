@@ -15,17 +15,17 @@ use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::events::AttemptObserver;
 use super::executor_pool::ExecutorPool;
+use super::observer::AttemptObserver;
+use super::prefetch_timer::PrefetchTimer;
 use super::run_job::run_in_slot;
-use super::sql_retries::SqlRetryCounter;
-use super::start_check::CronJobStartGate;
-use super::timer::PrefetchTimer;
 use crate::canaries::shadows::ShadowRunQueue;
+use crate::databases::retries::SqlRetryCounter;
 use crate::liveness::session::RunnerSession;
-use crate::liveness::store_link::StoreHandle;
-use crate::settle::completer::OutcomeSender;
+use crate::liveness::store_handle::StoreHandle;
+use crate::schedules::start_gate::CronJobStartGate;
 use crate::settle::dead_letters::ThrottledDeadLetterLogger;
+use crate::settle::outcome_writer::OutcomeSender;
 use crate::shared::active_job::{ActiveJob, KeyValueStateReader};
 use crate::shared::in_flight::{DuePrefetchedJobAction, InFlightJobs};
 use crate::shared::memory_pressure::{MemoryHeadroom, MemoryPressure};
@@ -34,8 +34,8 @@ use crate::shared::served::ServedHandlers;
 
 /// A job that has a slot.
 pub(crate) struct JobWithExecutor {
-    pub(super) executor: Arc<JobExecutor>,
-    pub(super) job: Arc<ActiveJob>,
+    pub(crate) executor: Arc<JobExecutor>,
+    pub(crate) job: Arc<ActiveJob>,
 }
 
 pub(crate) struct JobExecutor {
@@ -161,7 +161,7 @@ impl JobExecutor {
     }
 
     /// The settlement of a job whose history gets no run.
-    pub(super) fn settlement_without_run(&self, job: &ActiveJob, outcome: Outcome) -> Settlement {
+    pub(crate) fn settlement_without_run(&self, job: &ActiveJob, outcome: Outcome) -> Settlement {
         let handler = self.served.handler(&job.job.kind);
         self.retention
             .settlement(job, handler.as_deref(), outcome, None)

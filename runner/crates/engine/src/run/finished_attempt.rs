@@ -3,7 +3,7 @@
 use hourhand_sandbox::SandboxAttemptReport;
 
 /// The report that decides a job's outcome.
-pub(super) enum FinishedAttempt {
+pub(crate) enum FinishedAttempt {
     /// The report comes from this attempt.
     Ran(SandboxAttemptReport),
     /// An earlier attempt has committed its writes, and left this report in a receipt.

@@ -10,9 +10,9 @@ use hourhand_handlers::route::HandlerVersionRoute;
 use hourhand_sandbox::{GuestJob, Journal, JournalError, JournalRecorder, SecretScrubber};
 
 use super::executor::JobExecutor;
-use super::guest_job::effective_limits;
 use crate::canaries::shadows::{ShadowComparisonVersions, ShadowRun};
 use crate::shared::active_job::ActiveJob;
+use crate::shared::guest_job::effective_limits;
 
 /// A recorder, if the manifest or a shadow needs a journal.
 pub(super) fn start_recorder(

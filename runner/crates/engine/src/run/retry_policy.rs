@@ -91,7 +91,7 @@ pub fn backoff_fact(backoff: &Backoff, attempt: u32, random: f64) -> (String, St
 
 /// Makes a mismatch of steps retryable: during a rolling deploy, the next attempt may get the version
 /// that has stored the steps. The reason stays, so the last attempt ends as a permanent failure does.
-pub(super) fn make_mismatch_retryable(end: SandboxOutcome) -> SandboxOutcome {
+pub(crate) fn make_mismatch_retryable(end: SandboxOutcome) -> SandboxOutcome {
     let SandboxOutcome::Permanent { reason, message } = end else {
         return end;
     };
@@ -133,7 +133,7 @@ pub(crate) fn make_retryable_on_stable(
 }
 
 /// The result as the record keeps it: none when it is empty, or large and not asked for.
-pub(super) fn result_to_keep(result: Bytes, keep_large: bool) -> Option<Bytes> {
+pub(crate) fn result_to_keep(result: Bytes, keep_large: bool) -> Option<Bytes> {
     (!result.is_empty() && may_keep_result(&result, keep_large)).then_some(result)
 }
 

@@ -16,20 +16,20 @@ use super::attempt_settlement::{AttemptSettlement, build_attempt_details, releas
 use super::deadline;
 use super::executor::{JobExecutor, JobWithExecutor};
 use super::finished_attempt::FinishedAttempt;
-use super::guest_job::build_guest_job;
 use super::recording;
 use super::retry_policy::{
     AttemptRetrySettings, decide_outcome, default_retry_settings, dropped_result_note,
     make_retryable_on_stable,
 };
-use super::routing::route_job;
-use super::stopped_job::settle_if_stopped;
-use crate::canaries::runs;
+use crate::canaries::attempt_counter;
 use crate::random_unit;
 use crate::settle::pending_outcomes::settlement_bytes;
 use crate::shared::active_job::ActiveJob;
+use crate::shared::guest_job::build_guest_job;
 use crate::steps::call::send_result;
-use crate::steps::turn::WorkflowStepDriver;
+use crate::steps::driver::WorkflowStepDriver;
+use crate::steps::routing::route_job;
+use crate::stopped_jobs::settle_if_stopped;
 
 /// Runs a job on a guest thread, and sends its outcome to be settled. A panic of the runner costs
 /// the job an attempt, never the slot.
@@ -151,7 +151,7 @@ async fn run_attempt(
     }
 
     let recorder = recording::start_recorder(&route, &guest_job);
-    runs::count_canary_start(executor, job, &route);
+    attempt_counter::count_canary_start(executor, job, &route);
 
     let started_at = monotonic();
     let started_boot_time = boot_time();
@@ -206,7 +206,7 @@ async fn run_attempt(
 
     if let Some(counted_as) = counted_as {
         let duration_us = details.duration_us;
-        Box::pin(runs::record_canary_end(
+        Box::pin(attempt_counter::record_canary_end(
             executor,
             job,
             counted_as.clone(),

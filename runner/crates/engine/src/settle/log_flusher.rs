@@ -8,7 +8,7 @@ use std::time::Duration;
 use hourhand_store::batch::calls;
 use hourhand_util::loop_monitor::LoopProgressReporter;
 
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::in_flight::InFlightJobs;
 use crate::shared::shutdown::ShutdownSignal;

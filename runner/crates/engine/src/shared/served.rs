@@ -10,12 +10,12 @@ use hourhand_sql::DatabaseRegistry;
 use hourhand_store::Lane;
 use tokio::sync::Notify;
 
-use super::origins::WebhookServerStatesByOrigin;
 use crate::canaries::record_cache::CanariesRecordCache;
+use crate::claim::obstacles;
+use crate::webhooks::origins::WebhookServerStatesByOrigin;
 
 mod databases;
 pub(crate) mod file_reports;
-mod obstacles;
 pub(crate) mod report;
 
 pub(crate) struct ServedHandlers {
@@ -28,7 +28,7 @@ pub(crate) struct ServedHandlers {
     pub(crate) namespace: Name,
     pub(crate) databases: Arc<DatabaseRegistry>,
     pub(crate) origins: WebhookServerStatesByOrigin,
-    pub(crate) step_support: crate::steps::guard::FleetWorkflowSupportMonitor,
+    pub(crate) step_support: crate::steps::fleet_support::FleetWorkflowSupportMonitor,
     /// Notified at SIGHUP, if the handlers come from the store.
     pub(crate) reload_requests: Option<Arc<Notify>>,
     pub(crate) obstacles: obstacles::ClaimObstacleTracker,

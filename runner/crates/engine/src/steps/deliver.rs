@@ -20,11 +20,11 @@ use hourhand_store::{AttemptDetails, JobChange, JobChangeOutcome, JobRef, Settle
 use serde::{Deserialize, Serialize};
 
 use super::call::ParentWorkflowCallRef;
+use super::driver::WorkflowStepDriver;
 use super::recipient::EventRecipientJob;
-use super::turn::WorkflowStepDriver;
+use crate::databases::attempt::read_job_views;
 use crate::random_unit;
 use crate::run::retry_policy::{AttemptRetrySettings, decide_outcome, default_retry_settings};
-use crate::run::sql_run::read_job_views;
 
 /// How often an event reads a run that keeps changing, before it pauses.
 const DELIVERY_TRIES_MAX: usize = 10;

@@ -17,7 +17,7 @@ use hourhand_store::checks::is_lasting_name_of;
 use hourhand_store::run::find_job;
 use hourhand_store::{JobListQuery, Store, StoreError};
 
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::shared::served::ServedHandlers;
 
 /// The pause between two passes, and the age from which a mark counts, in milliseconds.

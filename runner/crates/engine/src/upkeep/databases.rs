@@ -17,7 +17,9 @@ use hourhand_store::{Store, StoreError};
 use hourhand_util::loop_monitor::LoopProgressReporter;
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::run::receipt::{ReceiptJobRef, batch_job_alias, job_receipt_key, parse_receipt_label};
+use crate::databases::receipt::{
+    ReceiptJobRef, batch_job_alias, job_receipt_key, parse_receipt_label,
+};
 use crate::shared::served::ServedHandlers;
 use crate::shared::shutdown::ShutdownSignal;
 

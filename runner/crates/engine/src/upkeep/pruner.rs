@@ -8,7 +8,7 @@ use hourhand_core::clock::monotonic;
 use hourhand_store::PruneProgress;
 use hourhand_util::loop_monitor::LoopProgressReporter;
 
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::shared::in_flight::InFlightJobs;
 use crate::shared::shutdown::ShutdownSignal;
 

@@ -13,7 +13,7 @@ use hourhand_util::loop_monitor::LoopProgressReporter;
 use tokio::sync::watch;
 
 use crate::liveness::heartbeat::HeartbeatSender;
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::shared::shutdown::ShutdownSignal;
 
 /// Longest interval between checks of the spool directory. It is also checked after each heartbeat reply, which shows that the

@@ -13,7 +13,7 @@ use hourhand_store::{
 };
 
 use super::site::name;
-use crate::run::receipt::{batch_job_alias, job_receipt_key};
+use crate::databases::receipt::{batch_job_alias, job_receipt_key};
 
 const RETRY_MS: u64 = 36_000_000;
 

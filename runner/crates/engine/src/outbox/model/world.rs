@@ -18,9 +18,9 @@ use super::rows::{DEADLINES_PASS, KIND, SimulatedOutboxRow, SimulatedRowAction};
 use super::site::{RestorableTestStore, StoreBackup, TestOutboxDatabase, name};
 use super::worker::{SimulatedRunner, row_index};
 use crate::outbox::batch::OutboxBatchReader;
+use crate::outbox::batch_processor::OutboxBatchProcessor;
 use crate::outbox::clocks::StoreTimestamp;
 use crate::outbox::mark::SuspectedDataLoss;
-use crate::outbox::turn::OutboxBatchProcessor;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct JobOutline {

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 use super::ServedHandlers;
 use super::file_reports::{FILES_MAX, HandlerFileProblems};
-use crate::run::sql_run::receipt_database;
+use crate::databases::attempt::receipt_database;
 
 /// Most candidates in a heartbeat.
 const CANDIDATES_MAX: usize = 50;

@@ -38,7 +38,7 @@ pub(crate) fn run_receipt_key(namespace: &Name, job: &Job, life_us: u64) -> Rece
 ///
 /// `None` for the first step, which has the job's own key: its kind may gain or lose steps between
 /// two attempts.
-pub(super) fn step_receipt_key(run: &WorkflowRunHistory) -> Option<ReceiptKey> {
+pub(crate) fn step_receipt_key(run: &WorkflowRunHistory) -> Option<ReceiptKey> {
     if run.done.is_empty() {
         return None;
     }

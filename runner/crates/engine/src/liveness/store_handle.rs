@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use super::store_health::StoreHealth;
 use crate::outbox::OutboxLagGate;
-use crate::schedules::slot_runs::ScheduleLastRunRecorder;
-use crate::shared::run_counts::AttemptCountReporter;
+use crate::schedules::last_runs::ScheduleLastRunRecorder;
+use crate::shared::attempt_counts::AttemptCountReporter;
 
 pub(crate) struct StoreHandle {
     pub(crate) store: Arc<dyn Store>,

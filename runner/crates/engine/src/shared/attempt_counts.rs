@@ -22,9 +22,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::shutdown::ShutdownSignal;
-use crate::canaries::runs::CanaryAttemptCounter;
+use crate::canaries::attempt_counter::CanaryAttemptCounter;
 use crate::liveness::session::RunnerSession;
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 
 /// How often new counts are reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);

@@ -15,7 +15,7 @@ use hourhand_store::{
 };
 
 use crate::liveness::session::RunnerSession;
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::shared::in_flight::InFlightJobs;
 use crate::shared::lane_watcher::DueLaneWatcher;
 use crate::upkeep::leases;

@@ -10,7 +10,7 @@ use hourhand_fleet::database_wait::{
 use hourhand_sql::PoolUsage;
 use hourhand_telemetry::metrics::DatabaseMetricsSample;
 
-use super::served::ServedHandlers;
+use crate::shared::served::ServedHandlers;
 
 /// Kinds with the same cause share one entry of the heartbeat. Entries are sorted by these fields.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -7,12 +7,12 @@ use hourhand_handlers::route::{
 };
 use hourhand_store::ClaimedJob;
 
-use super::executor::JobExecutor;
+use crate::run::executor::JobExecutor;
 use crate::shared::served::ServedHandlers;
 
 /// The version that runs this job if it starts now, or why the job must wait. `None` if its kind
 /// has no handler.
-pub(super) async fn route_job(
+pub(crate) async fn route_job(
     executor: &JobExecutor,
     job: &ClaimedJob,
 ) -> Option<Result<HandlerVersionRoute, RoutingWaitReason>> {

@@ -19,8 +19,8 @@ use self::isolation::WebhookCrashIsolationLocks;
 pub(crate) use self::isolation::{WebhookCrashIsolationGuard, WebhookCrashIsolationPeriod};
 pub(crate) use self::server::{OpenWebhookRequest, WebhookRequestResult};
 use self::server::{WebhookKindDemand, WebhookServerState};
-use super::earliest;
-use super::in_flight::{ClaimCapacity, InFlightJobs};
+use crate::shared::earliest;
+use crate::shared::in_flight::{ClaimCapacity, InFlightJobs};
 
 mod isolation;
 mod limit;

@@ -15,10 +15,10 @@ const OPERATIONS: [&str; 8] = [
 ];
 
 /// Passes statements on to another executor, each within a span.
-pub(super) struct TracedSqlExecutor {
-    pub(super) sql_executor: Arc<dyn SqlExecutor>,
-    pub(super) trace: Arc<AttemptTrace>,
-    pub(super) databases: Arc<DatabaseRegistry>,
+pub(crate) struct TracedSqlExecutor {
+    pub(crate) sql_executor: Arc<dyn SqlExecutor>,
+    pub(crate) trace: Arc<AttemptTrace>,
+    pub(crate) databases: Arc<DatabaseRegistry>,
 }
 
 #[async_trait]
@@ -59,7 +59,7 @@ impl SqlExecutor for TracedSqlExecutor {
 }
 
 /// Begins the span of a statement. `None` if it gets none, or if the database's URL cannot be read.
-pub(super) fn begin_span(
+pub(crate) fn begin_span(
     trace: &Arc<AttemptTrace>,
     databases: &DatabaseRegistry,
     grant: &DatabaseGrant,

@@ -29,7 +29,7 @@ use hourhand_util::loop_monitor::LoopProgressReporter;
 use super::declared_schedules::DeclaredScheduleSyncer;
 use super::write::write_changes;
 use crate::liveness::heartbeat::{HeartbeatSender, ScheduleTimesFromHeartbeat};
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::shared::served::report::ScheduleInFileOrStore;
 use crate::shared::shutdown::ShutdownSignal;
 

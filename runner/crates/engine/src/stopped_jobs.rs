@@ -10,17 +10,17 @@ use hourhand_sandbox::SandboxAttemptReport;
 use hourhand_store::Settlement;
 use hourhand_store::work::unconfirmed::has_deferred_cancel;
 
-use super::attempt_settlement::{AttemptSettlement, build_attempt_details, released};
-use super::deadline::{self, JobExpiryStatus};
-use super::executor::JobExecutor;
-use super::finished_attempt::FinishedAttempt;
-use super::retry_policy::{AttemptRetrySettings, decide_outcome, default_retry_settings};
-use super::routing::route_job;
-use super::sql_run::{DatabaseBackedAttempt, read_job_views, receipt_database};
+use crate::databases::attempt::{DatabaseBackedAttempt, read_job_views, receipt_database};
 use crate::random_unit;
+use crate::run::attempt_settlement::{AttemptSettlement, build_attempt_details, released};
+use crate::run::deadline::{self, JobExpiryStatus};
+use crate::run::executor::JobExecutor;
+use crate::run::finished_attempt::FinishedAttempt;
+use crate::run::retry_policy::{AttemptRetrySettings, decide_outcome, default_retry_settings};
 use crate::shared::active_job::ActiveJob;
 use crate::steps::call::send_result;
-use crate::steps::turn::WorkflowStepDriver;
+use crate::steps::driver::WorkflowStepDriver;
+use crate::steps::routing::route_job;
 
 /// Why a job gets no further attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl JobStopCause {
 }
 
 /// The settlement of a job that must not start an attempt. `None` for any other job.
-pub(super) async fn settle_if_stopped(
+pub(crate) async fn settle_if_stopped(
     executor: &Arc<JobExecutor>,
     job: &Arc<ActiveJob>,
 ) -> Option<Settlement> {

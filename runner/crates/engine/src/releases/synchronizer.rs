@@ -15,10 +15,10 @@ use hourhand_store::{StoreError, StoredCanaries};
 use hourhand_util::loop_monitor::LoopProgressReporter;
 use tokio::sync::Notify;
 
-use super::loads::{ReleaseLoader, ReleaseSwitcher};
-use super::own_copy::LocalReleaseCache;
+use super::loader::{ReleaseLoader, ReleaseSwitcher};
+use super::local_cache::LocalReleaseCache;
 use crate::liveness::heartbeat::HeartbeatSender;
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::shared::served::ServedHandlers;
 
 /// The pause after the store has refused a restore.

@@ -15,7 +15,7 @@ use hourhand_util::loop_monitor::LoopProgressReporter;
 use super::leases;
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::session::RunnerSession;
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::run::executor::JobExecutor;
 use crate::shared::in_flight::InFlightJobs;
 use crate::shared::shutdown::ShutdownSignal;

@@ -7,7 +7,7 @@ use hourhand_telemetry::metrics::{ModuleLoadCounter, RunnerMetrics};
 use hourhand_util::loop_monitor::LoopProgressReporter;
 
 use crate::liveness::heartbeat::HeartbeatSender;
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::run::executor::JobExecutor;
 use crate::shared::lane_watcher::DueLaneWatcher;
 

@@ -16,7 +16,7 @@ use hourhand_handlers::versions::candidate::stable_stem;
 use hourhand_store::{Store, StoreError};
 use tokio::task::{JoinSet, spawn_blocking};
 
-use super::own_copy::LocalReleaseCache;
+use super::local_cache::LocalReleaseCache;
 use super::review::review_deploy;
 use crate::liveness::store_health::RetryDelay;
 use crate::shared::served::ServedHandlers;

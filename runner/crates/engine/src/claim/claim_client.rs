@@ -14,7 +14,7 @@ use super::job_keys::{
 };
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::session::RunnerSession;
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::shared::served::ServedHandlers;
 
 pub(super) struct ClaimClient {

@@ -18,11 +18,11 @@ use hourhand_store::StoreError;
 use hourhand_util::loop_monitor::LoopProgressReporter;
 use tokio::sync::watch;
 
-use super::known;
 use super::orphans::{OrphanedCanaryDetector, lacks_canary_versions};
+use super::record_sync;
 use super::shadows::ShadowRunQueue;
 use crate::liveness::heartbeat::HeartbeatSender;
-use crate::liveness::store_link::StoreHandle;
+use crate::liveness::store_handle::StoreHandle;
 use crate::run::executor::JobExecutor;
 use crate::shared::served::ServedHandlers;
 use crate::shared::shutdown::ShutdownSignal;
@@ -132,7 +132,7 @@ impl CanaryController {
         orphans: &mut OrphanedCanaryDetector,
     ) -> Result<(), StoreError> {
         if self.is_record_stale() {
-            known::refresh(&self.store_handle, &self.served).await?;
+            record_sync::refresh(&self.store_handle, &self.served).await?;
         }
         if self.shutdown.has_begun() {
             return Ok(());
@@ -293,7 +293,7 @@ impl CanaryController {
         &self,
         change: impl FnMut(&mut CanariesRecord, u64, u64),
     ) -> Result<(), StoreError> {
-        known::change_record(&self.store_handle, &self.served, change).await
+        record_sync::change_record(&self.store_handle, &self.served, change).await
     }
 
     /// Logs, once for each, the canaries whose versions this runner does not have.

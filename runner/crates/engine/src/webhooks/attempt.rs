@@ -10,23 +10,23 @@ use hourhand_handlers::route::HandlerVersionRoute;
 use hourhand_sandbox::grants::OriginPattern;
 use hourhand_sandbox::{SandboxAttemptReport, WebhookDeliveryStatus, WebhookProbeResult};
 
-use super::executor::JobExecutor;
-use super::finished_attempt::FinishedAttempt;
-use super::guest_job::effective_limits;
-use super::webhook_rule::{
-    ISOLATION_WAIT_NOTE, WebhookAttemptVerdict, WebhookFailureHistory, judge_delivery,
-};
-use crate::shared::active_job::ActiveJob;
-use crate::shared::origins::{
+use super::origins::{
     OpenWebhookRequest, WebhookCrashIsolationGuard, WebhookRequestResult,
     WebhookServerStatesByOrigin, webhook_origin,
 };
+use super::rule::{
+    ISOLATION_WAIT_NOTE, WebhookAttemptVerdict, WebhookFailureHistory, judge_delivery,
+};
+use crate::run::executor::JobExecutor;
+use crate::run::finished_attempt::FinishedAttempt;
+use crate::shared::active_job::ActiveJob;
+use crate::shared::guest_job::effective_limits;
 
 /// A proxy's rate limit may let a probe pass, and so reject the request directly after it. Each
 /// rejection adds this pause.
 const PAUSE_FOR_RATE_LIMIT: Duration = Duration::from_secs(1);
 
-pub(super) struct WebhookAttempt<'a> {
+pub(crate) struct WebhookAttempt<'a> {
     origins: &'a WebhookServerStatesByOrigin,
     origin: OriginPattern,
     /// `None` once it has ended.
@@ -43,7 +43,7 @@ pub(super) struct WebhookAttempt<'a> {
 
 impl<'a> WebhookAttempt<'a> {
     /// Counts the request at the origin of the stable version, for which the job was claimed.
-    pub(super) async fn begin(
+    pub(crate) async fn begin(
         executor: &'a JobExecutor,
         job: &ActiveJob,
         route: &HandlerVersionRoute,
@@ -100,7 +100,7 @@ impl<'a> WebhookAttempt<'a> {
     }
 
     /// Whether the job must not be sent now.
-    pub(super) fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.lacks_isolation_lock() || self.hold_reason.is_some()
     }
 
@@ -109,7 +109,7 @@ impl<'a> WebhookAttempt<'a> {
     }
 
     /// Reports the request's result to its origin, and decides whether it uses an attempt.
-    pub(super) fn finish(
+    pub(crate) fn finish(
         &mut self,
         job: &ActiveJob,
         handler: &Handler,

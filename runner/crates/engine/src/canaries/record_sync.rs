@@ -10,8 +10,8 @@ use hourhand_handlers::canary::{CanariesRecord, CanaryEvent, CanaryEventType};
 use hourhand_store::{StoreError, StoredCanaries};
 
 use super::record_cache::CachedCanariesRecord;
+use crate::liveness::store_handle::StoreHandle;
 use crate::liveness::store_health::RetryDelay;
-use crate::liveness::store_link::StoreHandle;
 use crate::shared::served::ServedHandlers;
 
 /// Most tries of a change that conflicts with other writers of the record.

@@ -18,8 +18,8 @@ use tokio::sync::mpsc;
 
 use super::pending_outcomes::{OutcomeBatch, PendingOutcome, PendingOutcomeQueue};
 use crate::liveness::heartbeat::HeartbeatSender;
+use crate::liveness::store_handle::StoreHandle;
 use crate::liveness::store_health::RetryDelay;
-use crate::liveness::store_link::StoreHandle;
 use crate::run::executor::JobExecutor;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::batch_linger::{self, BatchLinger};

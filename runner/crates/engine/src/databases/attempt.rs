@@ -21,16 +21,16 @@ use hourhand_sql::{
 };
 use hourhand_store::checks::lasting_name;
 
-use super::executor::JobExecutor;
-use super::finished_attempt::FinishedAttempt;
-use super::guest_job::{build_guest_job, effective_limits, inherit_batch_scope};
 use super::receipt::{
     OutcomeStoredInReceipt, batch_job_alias, job_receipt_key, receipt_label, step_receipt_key,
 };
-use super::retry_policy::result_to_keep;
-use super::sql_retries::REPEATS_MAX;
-use super::sql_spans::{self, TracedSqlExecutor};
+use super::retries::REPEATS_MAX;
+use super::spans::{self, TracedSqlExecutor};
+use crate::run::executor::JobExecutor;
+use crate::run::finished_attempt::FinishedAttempt;
+use crate::run::retry_policy::result_to_keep;
 use crate::shared::active_job::ActiveJob;
+use crate::shared::guest_job::{build_guest_job, effective_limits, inherit_batch_scope};
 use crate::steps::call::has_caller;
 
 /// After this many of [`DatabaseAttemptVerdict::Wait`] in a row, a job snoozes so that others can pass. Either its
@@ -39,7 +39,7 @@ const WAITS_MAX: u32 = 3;
 /// How long a job snoozes after [`WAITS_MAX`].
 const SNOOZE_MS: u64 = 5_000;
 
-pub(super) struct DatabaseBackedAttempt {
+pub(crate) struct DatabaseBackedAttempt {
     context: Arc<JobWithReceiptKey>,
     handler: Arc<Handler>,
     /// An error if the handler must not start.
@@ -56,7 +56,7 @@ struct JobWithReceiptKey {
 impl DatabaseBackedAttempt {
     /// Waits for a connection, and looks up a receipt if the job `may_have_run`. `None` if the job
     /// is stopped meanwhile.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         executor: &Arc<JobExecutor>,
         job: &Arc<ActiveJob>,
         handler: &Arc<Handler>,
@@ -131,7 +131,7 @@ impl DatabaseBackedAttempt {
     }
 
     /// The executor of the handler's statements. `None` if the handler must not start.
-    pub(super) fn sql_executor(&self) -> Option<Arc<dyn SqlExecutor>> {
+    pub(crate) fn sql_executor(&self) -> Option<Arc<dyn SqlExecutor>> {
         let sql_executor = Arc::clone(self.attempt.as_ref().ok()?);
         let Some(trace) = self.context.job.trace.get() else {
             return Some(sql_executor);
@@ -146,7 +146,7 @@ impl DatabaseBackedAttempt {
     }
 
     /// Commits or rolls back, and applies the database's verdict to the handler's report.
-    pub(super) async fn finish(self, report: SandboxAttemptReport) -> FinishedAttempt {
+    pub(crate) async fn finish(self, report: SandboxAttemptReport) -> FinishedAttempt {
         let JobWithReceiptKey { executor, job, .. } = &*self.context;
         let (report, verdict) = match &self.attempt {
             Ok(attempt) => self.end_transaction(attempt, report).await,
@@ -201,7 +201,7 @@ impl DatabaseBackedAttempt {
         FinishedAttempt::Ran(without_effects(report, end))
     }
 
-    pub(super) fn has_committed(&self) -> bool {
+    pub(crate) fn has_committed(&self) -> bool {
         self.attempt
             .as_ref()
             .is_ok_and(|attempt| attempt.has_committed())
@@ -308,7 +308,7 @@ impl DatabaseBackedAttempt {
     ) -> Option<DatabaseAttemptVerdict> {
         let span = self.context.job.trace.get().and_then(|trace| {
             let grant = write_grant(&self.handler)?;
-            sql_spans::begin_span(
+            spans::begin_span(
                 trace,
                 &self.context.executor.served.databases,
                 grant,

@@ -9,13 +9,13 @@ use hourhand_handlers::Handler;
 use hourhand_sandbox::{GuestJob, JobLimits, SandboxAttemptReport};
 use hourhand_store::ClaimedJob;
 
-use super::retry_policy::backoff_fact;
-use crate::shared::active_job::ActiveJob;
-use crate::shared::retention_policy::run_id;
+use super::active_job::ActiveJob;
+use super::retention_policy::run_id;
+use crate::run::retry_policy::backoff_fact;
 use crate::steps::call::has_caller;
 
 /// What the guest sees of its job.
-pub(super) fn build_guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
+pub(crate) fn build_guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
     let job = &claimed.job;
 
     // Follow-up jobs inherit the trace context, and the journal keeps it for replays.
@@ -56,7 +56,7 @@ pub(super) fn build_guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJo
 
 /// The handler's limits, lowered for this job. The timeout is the smaller of the job's and the
 /// handler's. The result of a job that a run has called must fit into an event.
-pub(super) fn effective_limits(claimed: &ClaimedJob, handler: &Handler) -> JobLimits {
+pub(crate) fn effective_limits(claimed: &ClaimedJob, handler: &Handler) -> JobLimits {
     let mut limits = handler.limits.clone();
     if let Some(timeout_ms) = claimed.job.timeout_ms {
         limits.timeout_ms = limits.timeout_ms.min(timeout_ms);
@@ -69,7 +69,7 @@ pub(super) fn effective_limits(claimed: &ClaimedJob, handler: &Handler) -> JobLi
 
 /// Keeps the follow-up jobs of a bound token's job in the batches of that token. Fails the job
 /// permanently if one of them then exceeds a size limit.
-pub(super) fn inherit_batch_scope(
+pub(crate) fn inherit_batch_scope(
     parent: &ClaimedJob,
     mut report: SandboxAttemptReport,
 ) -> SandboxAttemptReport {

@@ -22,10 +22,10 @@ use hourhand_store::{AttemptDetails, Settlement, Store, StoreError};
 use super::complete::complete_run;
 use super::reopen::{FailureInsideOrOutsideStep, reopen_failed_step};
 use super::{call, pending};
+use crate::databases::attempt::{read_job_views, record_caught_failure};
+use crate::databases::receipt::run_receipt_key;
 use crate::run::attempt_settlement::{AttemptSettlement, build_attempt_details};
 use crate::run::executor::JobExecutor;
-use crate::run::receipt::run_receipt_key;
-use crate::run::sql_run::{read_job_views, record_caught_failure};
 use crate::shared::active_job::ActiveJob;
 
 /// The snooze of a job after an error of the store, and of a wait whose event is still undelivered.
