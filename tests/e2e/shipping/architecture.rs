@@ -5,6 +5,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+mod engine;
+
 /// Every source file, with its name and its code without comments.
 fn sources() -> Vec<(String, String)> {
     let without_comments = |text: &str| {

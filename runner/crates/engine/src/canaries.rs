@@ -1,8 +1,9 @@
 //! Runs new versions of handlers as shadows and canaries.
 
-pub(crate) mod attempt_counter;
+mod attempt_counter;
 pub(crate) mod controller;
+pub(crate) mod hooks;
 mod orphans;
-pub(crate) mod record_cache;
+mod record_cache;
 pub(crate) mod record_sync;
-pub(crate) mod shadows;
+mod shadows;

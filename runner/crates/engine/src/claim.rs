@@ -2,8 +2,8 @@
 
 mod claim_client;
 pub(crate) mod claimer;
-pub(crate) mod fleet_share;
 pub(crate) mod job_keys;
 pub(crate) mod obstacles;
+pub(crate) mod reporter;
 pub(crate) mod stall_log;
 pub(crate) mod wake_ups;

@@ -3,7 +3,7 @@
 //! [`Runner::start`] creates the runner's parts, each of which owns its state, and spawns the
 //! loops. A job passes through four modules: `claim::claimer` takes it from the store,
 //! `run::executor` gives it a slot, `run::run_job` runs it, and `settle::outcome_writer` writes its
-//! outcome.
+//! outcome. None of them names an optional feature: `wiring::features` lists where those join in.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,18 +17,15 @@ use hourhand_telemetry::traces;
 use hourhand_util::loop_monitor::LoopMonitor;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use self::canaries::record_sync;
-use self::liveness::heartbeat::HeartbeatSender;
-use self::outbox::OutboxDrainerSet;
-use self::process::reload::{self, SighupReloader};
-use self::process::rotation::CredentialRotator;
 use self::process::starting;
 use self::process::stopping::StopSignalListener;
-use self::process::systemd::{RunnerReadiness, SystemdNotifier, SystemdStatusSources};
-use self::releases::synchronizer::ReleaseSynchronizer;
-use self::wiring::{AttemptListeners, RunnerComponents, SpawnedLoops};
+use self::process::systemd::SystemdNotifier;
+use self::wiring::RunnerComponents;
+use self::wiring::features::OptionalListeners;
+use self::wiring::loops::{LoopInputs, SpawnedLoops};
 
 mod canaries;
 mod claim;
@@ -47,6 +44,7 @@ mod upkeep;
 mod webhooks;
 mod wiring;
 
+pub use outbox::WhenToDrainOutboxTables;
 pub use process::handle::{RunnerHandle, RunnerServices};
 pub use process::reload::SettingsRereader;
 pub use run::observer::AttemptObserver;
@@ -61,15 +59,6 @@ pub enum RunnerExit {
     Clean,
     /// Some outcomes could not be written: their jobs are left to recovery.
     Unsettled,
-}
-
-/// Whether a runner drains the outbox tables of its databases.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WhenToDrainOutboxTables {
-    Never,
-    /// It leaves alone a table with rows that were sent to another store.
-    UnlessForeign,
-    Always,
 }
 
 /// A configured runner that has not been [started](Self::start) yet.
@@ -239,68 +228,35 @@ impl Runner {
             started,
             store,
             guest_runtime,
-            AttemptListeners { observer, tracer },
+            OptionalListeners { observer, tracer },
             &status,
             &loops,
         )?;
+        let shared = &components.shared;
         if warns_about_store {
-            components
-                .heartbeat
-                .loss_recorder
-                .open_file(&settings, &*components.store_handle.store);
+            let loss_recorder = &components.heartbeat.loss_recorder;
+            loss_recorder.open_file(&settings, &*shared.store_handle.store);
         }
 
+        let canaries = &components.features.canaries.record;
         tokio::select! {
-            () = record_sync::load_at_startup(&components.store_handle, &components.executor.served) => {}
+            () = record_sync::load_at_startup(&shared.store_handle, &shared.served, canaries) => {}
             () = signals.wait_for_first() => return Ok(RunnerExit::Clean),
             () = &mut stop => return Ok(RunnerExit::Clean),
         }
 
-        let (spool_sender, spool_receiver) =
-            watch::channel(reload::spool_to_drain(&settings.spool));
-        let served = components.executor.served.clone();
-        let components = Arc::new(components);
-        let drains_outboxes = outbox_policy != WhenToDrainOutboxTables::Never;
-        let mut drainers = drains_outboxes
-            .then(|| OutboxDrainerSet::new(&settings, &components, &loops, outbox_policy));
-        let outboxes = match &mut drainers {
-            Some(drainers) => drainers.sync_with_settings(&served.registry.operator().databases),
-            None => Vec::new(),
+        let inputs = LoopInputs {
+            outcomes,
+            outbox_policy,
+            reread_settings,
+            sighup,
+            systemd: systemd.clone(),
         };
-
         let SpawnedLoops {
             mut serving,
             mut outcome_writer,
             idle_detector,
-        } = components.start_loops(outcomes, spool_receiver, outboxes, &status, &loops);
-
-        if let Some(reloads) = served.reload_requests.clone() {
-            let synchronizer = ReleaseSynchronizer::new(
-                &settings,
-                components.store_handle.clone(),
-                components.heartbeat.clone(),
-                served.clone(),
-            );
-            serving.spawn(synchronizer.run(reloads, loops.register("releases")));
-        }
-
-        let rotator = CredentialRotator::new(&settings, served.clone(), drainers);
-        let reloader = SighupReloader {
-            served,
-            reread_settings,
-            rotator,
-            spool: settings.spool.clone(),
-            spool_sender,
-            status: status.clone(),
-        };
-        serving.spawn(reloader.run(sighup, loops.register("hang-up")));
-
-        serving.spawn(report_readiness(
-            components.systemd_status_sources(&loops),
-            components.heartbeat.clone(),
-            systemd.clone(),
-            status.clone(),
-        ));
+        } = components.start_loops(&settings, inputs);
         let _ = services_sender.send(services);
 
         let failed_loop = tokio::select! {
@@ -319,7 +275,7 @@ impl Runner {
         }
 
         status.claims.mark_stopping();
-        systemd.notify_stopping(components.in_flight.counts().running);
+        systemd.notify_stopping(shared.in_flight.counts().running);
         let stopping = components.shutdown_sequence(settings.grace);
         let exit = stopping.stop(outcome_writer, &mut signals).await;
 
@@ -366,40 +322,6 @@ fn log_start(settings: &RunnerSettings, store: &dyn Store) {
     );
 }
 
-/// Reports readiness to the log, `/readyz` and the service manager once every module found at
-/// startup has loaded or failed. Then keeps the service manager up to date.
-async fn report_readiness(
-    runner: SystemdStatusSources,
-    heartbeat: Arc<HeartbeatSender>,
-    systemd: Arc<SystemdNotifier>,
-    status: RunnerStatus,
-) {
-    tokio::select! {
-        () = runner.served.registry.wait_for_startup() => {}
-        () = systemd.run_watchdog(&runner, RunnerReadiness::Loading) => {}
-    }
-
-    // Heartbeat first, so that a job enqueued after the log line below finds its kind served.
-    if let Err(error) = heartbeat.send(None).await {
-        runner
-            .store_handle
-            .health
-            .record_failure("heartbeat", &error);
-    }
-
-    let served = Arc::clone(&runner.served);
-    status.set_handler_readiness(move || served.check_ready());
-
-    let kinds = runner.served.kinds();
-    let kinds: Vec<String> = kinds.iter().map(ToString::to_string).collect();
-    tracing::info!(kinds = kinds.join(","), session = %heartbeat.session_id(), "the runner serves");
-
-    systemd.notify_ready(&runner);
-    systemd
-        .run_watchdog(&runner, RunnerReadiness::Serving)
-        .await;
-}
-
 fn build_runtime(name: &str, threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
@@ -420,10 +342,4 @@ fn listen_for_sighup() -> anyhow::Result<Option<Signal>> {
     signal(SignalKind::hangup())
         .map(Some)
         .context("cannot listen to signals")
-}
-
-/// A uniform random number in 0.0..1.0. Returns 0.5 if the system's random source fails.
-pub(crate) fn random_unit() -> f64 {
-    // The top 53 bits fill the mantissa of an `f64`.
-    getrandom::u64().map_or(0.5, |bits| (bits >> 11) as f64 / (1u64 << 53) as f64)
 }

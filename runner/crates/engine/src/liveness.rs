@@ -2,6 +2,7 @@
 
 pub(crate) mod contact;
 pub(crate) mod heartbeat;
+pub(crate) mod heartbeat_listener;
 pub(crate) mod loss_recorder;
 pub(crate) mod loss_recovery;
 pub(crate) mod session;

@@ -44,14 +44,15 @@ use tokio::sync::watch;
 use self::batch_processor::OutboxBatchProcessor;
 use self::clocks::{DatabaseTimestamp, StoreTimestamp};
 pub(crate) use self::drainers::OutboxDrainerSet;
+pub use self::drainers::WhenToDrainOutboxTables;
 pub(crate) use self::lag_gate::OutboxLagGate;
 use self::mark::OutboxDataLossDetector;
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::store_handle::StoreHandle;
 use crate::liveness::store_health::RetryDelay;
 use crate::shared::lane_watcher::DueLaneWatcher;
+use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::shutdown::ShutdownSignal;
-use crate::wiring::RunnerComponents;
 
 /// With the counts and the deletions, an idle runner stays below ten reads a second. `NOTIFY` would
 /// be quicker, but PostgreSQL serializes the commits of transactions that use it.
@@ -88,6 +89,7 @@ struct OutboxDrainer {
     /// False while the table is known to have no row that the store lacks.
     may_have_rows: Arc<AtomicBool>,
     lane_watcher: Arc<DueLaneWatcher>,
+    gate: Arc<OutboxLagGate>,
     next_schema_check: Monotonic,
     next_count: Monotonic,
     next_delete: Monotonic,
@@ -99,14 +101,12 @@ impl OutboxDrainer {
         database: &Arc<DatabaseSettings>,
         outbox_settings: &OutboxSettings,
         settings: &RunnerSettings,
-        components: &RunnerComponents,
+        runner: &SharedRunnerState,
+        heartbeat: &Arc<HeartbeatSender>,
+        gate: &Arc<OutboxLagGate>,
         stops_for_other_store: bool,
     ) -> Self {
-        let RunnerComponents {
-            store_handle,
-            heartbeat,
-            ..
-        } = components;
+        let store_handle = &runner.store_handle;
         let name = database.name.clone();
 
         Self {
@@ -126,7 +126,8 @@ impl OutboxDrainer {
             ),
             metrics: store_handle.metrics.outboxes.watch(&name),
             may_have_rows: Arc::new(AtomicBool::new(true)),
-            lane_watcher: Arc::clone(&heartbeat.lane_watcher),
+            lane_watcher: Arc::clone(&runner.lane_watcher),
+            gate: Arc::clone(gate),
             next_schema_check: monotonic(),
             next_count: monotonic(),
             next_delete: monotonic(),
@@ -283,10 +284,7 @@ impl OutboxDrainer {
     /// Records that the store has all rows committed before `until`, which may end a hold.
     fn record_drained_until(&self, until: StoreTimestamp) {
         let now = StoreTimestamp::current(&self.store_handle);
-        let was_behind = self
-            .store_handle
-            .outbox_gate
-            .record_drained_until(&self.name, until, now);
+        let was_behind = self.gate.record_drained_until(&self.name, until, now);
         if was_behind {
             self.lane_watcher.wake_claimer();
         }

@@ -1,13 +1,16 @@
 //! Starts claimed jobs on time, runs them, and decides their outcomes.
 
-mod attempt_resources;
-pub(crate) mod attempt_settlement;
+pub(crate) mod attempt;
+pub(crate) mod attempt_listener;
 pub(crate) mod deadline;
+pub(crate) mod ended_attempt;
 pub(crate) mod executor;
 pub(crate) mod executor_pool;
-pub(crate) mod finished_attempt;
 pub(crate) mod observer;
 pub(crate) mod prefetch_timer;
-mod recording;
+pub(crate) mod recording;
 pub(crate) mod retry_policy;
-mod run_job;
+pub(crate) mod run_job;
+pub(crate) mod start_check;
+pub(crate) mod stored_job;
+mod traces;

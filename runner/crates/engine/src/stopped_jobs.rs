@@ -2,25 +2,58 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use hourhand_core::clock::{boot_time, monotonic};
 use hourhand_core::outcome::{FailureReason, Outcome, SandboxOutcome};
 use hourhand_handlers::Handler;
-use hourhand_handlers::route::RoutingWaitReason;
-use hourhand_sandbox::SandboxAttemptReport;
+use hourhand_sandbox::{AttemptGrantsAndServices, SandboxAttemptReport};
 use hourhand_store::Settlement;
 use hourhand_store::work::unconfirmed::has_deferred_cancel;
+use hourhand_util::units::rfc3339;
 
-use crate::databases::attempt::{DatabaseBackedAttempt, read_job_views, receipt_database};
-use crate::random_unit;
-use crate::run::attempt_settlement::{AttemptSettlement, build_attempt_details, released};
-use crate::run::deadline::{self, JobExpiryStatus};
+use crate::databases::attempt::{DatabaseBackedAttempt, receipt_database};
+use crate::run::attempt::build_attempt_details;
+use crate::run::deadline::passed_deadline_ms;
+use crate::run::ended_attempt::{FinalReport, ReportSource};
 use crate::run::executor::JobExecutor;
-use crate::run::finished_attempt::FinishedAttempt;
 use crate::run::retry_policy::{AttemptRetrySettings, decide_outcome, default_retry_settings};
+use crate::run::run_job::choose_version;
+use crate::run::start_check::{StartCheck, StartVerdict};
+use crate::run::stored_job::{read_job_views, read_lifecycle_flags};
 use crate::shared::active_job::ActiveJob;
+use crate::shared::guest_job::{build_guest_job, effective_limits};
+use crate::shared::random_unit;
 use crate::steps::call::send_result;
-use crate::steps::driver::WorkflowStepDriver;
-use crate::steps::routing::route_job;
+use crate::steps::driver::{AttemptSettlement, WorkflowStepDriver, released};
+use crate::steps::routing::route_workflow_job;
+
+pub(crate) struct StoppedJobCheck;
+
+impl StartCheck for StoppedJobCheck {
+    fn check_job<'a>(
+        &'a self,
+        executor: &'a Arc<JobExecutor>,
+        job: &'a Arc<ActiveJob>,
+    ) -> Option<BoxFuture<'a, StartVerdict>> {
+        let may_be_stopped = may_have_deferred_cancel(job)
+            || passed_deadline_ms(job).is_some()
+            || missed_start_by_ms(job).is_some();
+        if !may_be_stopped {
+            return None;
+        }
+
+        Some(Box::pin(async {
+            match find_stop_cause(executor, job).await {
+                Ok(None) => StartVerdict::Start,
+                Ok(Some(cause)) => StartVerdict::Settle(end_job(executor, job, cause).await),
+                Err(JobUnreadable) => StartVerdict::Settle(executor.retention.release(job)),
+            }
+        }))
+    }
+}
+
+/// The store doesn't answer, or has lost the job.
+struct JobUnreadable;
 
 /// Why a job gets no further attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,35 +67,51 @@ impl JobStopCause {
     /// The end of a job whose work is not done.
     fn settlement(self, executor: &JobExecutor, job: &ActiveJob) -> Settlement {
         match self {
-            Self::Expired(start_by_ms) => deadline::expired_settlement(executor, job, start_by_ms),
+            Self::Expired(start_by_ms) => expired_settlement(executor, job, start_by_ms),
             Self::Cancelled => executor.settlement_without_run(job, Outcome::Cancelled),
         }
     }
 }
 
-/// The settlement of a job that must not start an attempt. `None` for any other job.
-pub(crate) async fn settle_if_stopped(
-    executor: &Arc<JobExecutor>,
-    job: &Arc<ActiveJob>,
-) -> Option<Settlement> {
-    // Only the cancel of a job whose runner was lost is deferred.
-    if job.crashes > 0 {
-        let Ok(views) = Box::pin(read_job_views(executor, job)).await else {
-            return Some(executor.retention.release(job));
-        };
+/// Only the cancel of a job whose runner was lost is deferred.
+fn may_have_deferred_cancel(job: &ActiveJob) -> bool {
+    job.crashes > 0
+}
 
+/// The time by which `expires_in` wanted the job to start, if the claim came later. The stores compare
+/// in the same way: a job that was claimed in time keeps its id, so it must run.
+fn missed_start_by_ms(job: &ActiveJob) -> Option<u64> {
+    let is_first_attempt = job.attempt <= 1;
+    let start_by_ms = job.job.start_by_ms(job.due_ms, is_first_attempt)?;
+    (start_by_ms < job.taken_ms).then_some(start_by_ms)
+}
+
+async fn find_stop_cause(
+    executor: &JobExecutor,
+    job: &ActiveJob,
+) -> Result<Option<JobStopCause>, JobUnreadable> {
+    if may_have_deferred_cancel(job) {
+        let views = read_job_views(executor, job)
+            .await
+            .map_err(|_| JobUnreadable)?;
         if views.iter().any(has_deferred_cancel) {
-            return Some(Box::pin(end_job(executor, job, JobStopCause::Cancelled)).await);
+            return Ok(Some(JobStopCause::Cancelled));
         }
     }
 
-    match deadline::check_expiry(executor, job).await {
-        JobExpiryStatus::InTime => None,
-        JobExpiryStatus::Expired(start_by_ms) => {
-            Some(Box::pin(end_job(executor, job, JobStopCause::Expired(start_by_ms))).await)
-        }
-        JobExpiryStatus::Unknown => Some(executor.retention.release(job)),
+    if let Some(deadline_ms) = passed_deadline_ms(job) {
+        return Ok(Some(JobStopCause::Expired(deadline_ms)));
     }
+
+    if let Some(start_by_ms) = missed_start_by_ms(job) {
+        let life = read_lifecycle_flags(executor, job)
+            .await
+            .ok_or(JobUnreadable)?;
+        if !life.has_run && !life.was_requeued {
+            return Ok(Some(JobStopCause::Expired(start_by_ms)));
+        }
+    }
+    Ok(None)
 }
 
 /// Ends a stopped job. If it has a receipt, it completes. After a loss of data, even a first attempt
@@ -72,16 +121,20 @@ async fn end_job(
     job: &Arc<ActiveJob>,
     cause: JobStopCause,
 ) -> Settlement {
-    let handler = match route_job(executor, job).await {
-        Some(Ok(route)) if job.job.has_stepped() => Some(route.handler),
-        Some(Err(RoutingWaitReason::NoVersionWithSteps)) => {
-            return cause.settlement(executor, job);
-        }
-        // No canary tries a stopped job.
-        _ => executor.served.handler(&job.job.kind),
-    };
-    let Some(handler) = handler else {
+    let Some(chosen) = choose_version(executor, job) else {
         return executor.retention.release(job);
+    };
+    let handler = if job.job.has_stepped() {
+        // An old runner only holds back new runs.
+        let queue_has_old_runner = false;
+        match route_workflow_job(executor, job, &chosen, queue_has_old_runner).await {
+            Some(Ok(route)) => route.handler,
+            Some(Err(_)) => return cause.settlement(executor, job),
+            None => return executor.retention.release(job),
+        }
+    } else {
+        // No canary tries a stopped job.
+        chosen.stable
     };
 
     let may_have_finished = receipt_database(&handler).is_some() || handler.has_steps;
@@ -125,23 +178,23 @@ async fn finish_without_new_work(
         }
     }
     if finished.is_none() && cause != JobStopCause::Cancelled {
-        finished = deadline::finish_expired_run(executor, job, handler)
+        finished = finish_expired_run(executor, job, handler)
             .await
-            .map(FinishedAttempt::Ran);
+            .map(FinalReport::ran);
     }
 
-    let mut report = match finished {
-        Some(FinishedAttempt::FromReceipt(report) | FinishedAttempt::Ran(report)) => report,
-        Some(FinishedAttempt::NotStarted(_) | FinishedAttempt::Postponed(..)) => {
-            return released(executor, job);
-        }
-        None => {
-            return AttemptSettlement {
-                settlement: cause.settlement(executor, job),
-                step: None,
-            };
-        }
+    let Some(FinalReport { mut report, source }) = finished else {
+        return AttemptSettlement {
+            settlement: cause.settlement(executor, job),
+            step: None,
+        };
     };
+    if matches!(
+        source,
+        ReportSource::NotStarted | ReportSource::Postponed(_)
+    ) {
+        return released(executor, job);
+    }
     send_result(job, &mut report);
 
     // If the receipts can't be read, an expired job becomes a dead letter: after a retry, `expires_in`
@@ -174,4 +227,58 @@ async fn finish_without_new_work(
         settlement,
         step: report.step,
     }
+}
+
+/// Lets the handler of an expired run return if it has no step left, because its work is done.
+/// `None` for any other job.
+async fn finish_expired_run(
+    executor: &JobExecutor,
+    job: &ActiveJob,
+    handler: &Handler,
+) -> Option<SandboxAttemptReport> {
+    // Only a run whose last step has ended can be done.
+    let last_step = job.steps.get()?.done.last()?;
+    last_step.ended_ms?;
+
+    let access = AttemptGrantsAndServices {
+        grants: handler.grants.clone(),
+        ..AttemptGrantsAndServices::default()
+    };
+    let guest = build_guest_job(job, handler);
+    let limits = effective_limits(job, handler);
+    let run = executor.sandbox.run_with(
+        &handler.module,
+        guest,
+        &limits,
+        access,
+        job.stop.clone(),
+        job.log.clone(),
+    );
+    let report = run.await;
+
+    match report.outcome {
+        SandboxOutcome::Completed(_) | SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_) => {
+            Some(report)
+        }
+        _ => None,
+    }
+}
+
+/// Ends a job as expired, and frees its id unless it has stored a step.
+fn expired_settlement(executor: &JobExecutor, job: &ActiveJob, start_by_ms: u64) -> Settlement {
+    let subject = if job.job.has_stepped() {
+        "its next step"
+    } else {
+        "it"
+    };
+    let outcome = Outcome::NotStarted {
+        reason: FailureReason::Expired,
+        message: format!("{subject} was to start by {}", rfc3339(start_by_ms)),
+    };
+
+    let mut settlement = executor.settlement_without_run(job, outcome);
+    if !job.job.is_run() {
+        settlement.id_memory.age_ms = 0;
+    }
+    settlement
 }

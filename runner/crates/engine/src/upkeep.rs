@@ -1,6 +1,7 @@
 //! Background work: pruning, draining the spool, and reclaiming the jobs of lost runners.
 
 pub(crate) mod databases;
+mod election;
 pub(crate) mod lease_recovery;
 pub(crate) mod leases;
 pub(crate) mod pruner;

@@ -1,6 +1,7 @@
 //! Webhook handlers: jobs that the runner sends to an application's server.
 
-pub(crate) mod attempt;
-pub(crate) mod key;
+mod attempt;
+mod hooks;
+mod key;
 pub(crate) mod origins;
-pub(crate) mod rule;
+mod rule;

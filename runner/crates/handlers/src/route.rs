@@ -5,24 +5,12 @@ use std::sync::Arc;
 use hourhand_core::names::{JobId, Name};
 
 use crate::canary::{CanariesRecord, CanarySide, CanaryState, CanaryVersions};
+use crate::manifest::RecordingMode;
 use crate::which_serves::ServingVersionSource;
 use crate::{Handler, KindHandlerVersions};
 
 #[cfg(test)]
 mod tests;
-
-/// The facts about a job that decide its version.
-#[derive(Debug, Clone, Copy)]
-pub struct JobToRoute<'a> {
-    /// Its id.
-    pub id: &'a JobId,
-    /// Its attempt, from 1.
-    pub attempt: u32,
-    /// Its role in a run of a handler with steps.
-    pub workflow_role: JobWorkflowRole,
-    /// Whether a live runner without support for steps takes jobs of its queue.
-    pub queue_has_old_runner: bool,
-}
 
 /// The role of a job in a run of a handler with steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,20 +58,21 @@ pub enum RoutingWaitReason {
     NoVersionWithSteps,
 }
 
-/// Chooses among the versions of a job's kind.
+/// Checks the `chosen` version against the job's role in a run, and replaces it if the run needs
+/// steps. `queue_has_old_runner` is whether a live runner without support for steps takes jobs of the job's queue.
 ///
 /// # Errors
 /// The reason why the job must wait.
-pub fn route(
+pub fn route_by_steps(
     versions: &KindHandlerVersions,
-    canaries: &CanariesRecord,
-    job: &JobToRoute<'_>,
+    chosen: HandlerVersionRoute,
+    role: JobWorkflowRole,
+    queue_has_old_runner: bool,
 ) -> Result<HandlerVersionRoute, RoutingWaitReason> {
-    let chosen = route_by_canary(versions, canaries, job);
     let has_steps = chosen.handler.has_steps;
 
-    match job.workflow_role {
-        JobWorkflowRole::New if has_steps && job.queue_has_old_runner => {
+    match role {
+        JobWorkflowRole::New if has_steps && queue_has_old_runner => {
             Err(RoutingWaitReason::OldRunner)
         }
         JobWorkflowRole::OpenRun if !has_steps => {
@@ -99,10 +88,12 @@ pub fn route(
     }
 }
 
-fn route_by_canary(
+/// Chooses between the stable version and the candidate, for a job and its attempt, from 1.
+pub fn route_by_canary(
     versions: &KindHandlerVersions,
     canaries: &CanariesRecord,
-    job: &JobToRoute<'_>,
+    id: &JobId,
+    attempt: u32,
 ) -> HandlerVersionRoute {
     let to_stable = HandlerVersionRoute::direct_to(&versions.stable, versions);
     let Some(candidate) = &versions.candidate else {
@@ -114,8 +105,8 @@ fn route_by_canary(
 
     match canary.state {
         // The second attempt shows whether the stable version does any better.
-        CanaryState::Running if job.attempt <= 2 => {
-            let is_in_share = canary.is_job_in_share(job.id);
+        CanaryState::Running if attempt <= 2 => {
+            let is_in_share = canary.is_job_in_share(id);
             let side = if is_in_share {
                 CanarySide::Candidate
             } else {
@@ -128,7 +119,7 @@ fn route_by_canary(
             });
 
             // A job that has failed gets the version that is known to work.
-            if is_in_share && job.attempt == 1 {
+            if is_in_share && attempt == 1 {
                 HandlerVersionRoute {
                     is_trial: true,
                     canary_counter,
@@ -156,7 +147,7 @@ fn route_by_canary(
 
 impl HandlerVersionRoute {
     /// A route without a canary.
-    fn direct_to(handler: &Arc<Handler>, versions: &KindHandlerVersions) -> Self {
+    pub fn direct_to(handler: &Arc<Handler>, versions: &KindHandlerVersions) -> Self {
         Self {
             handler: Arc::clone(handler),
             stable: Arc::clone(&versions.stable),
@@ -164,5 +155,10 @@ impl HandlerVersionRoute {
             canary_counter: None,
             shadow: None,
         }
+    }
+
+    /// Whether the manifest or a shadow needs a journal of the attempt.
+    pub fn needs_journal(&self) -> bool {
+        self.shadow.is_some() || self.handler.record != RecordingMode::Off
     }
 }

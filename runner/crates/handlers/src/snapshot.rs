@@ -294,7 +294,7 @@ pub struct IgnoredFile {
     pub reason: String,
 }
 
-/// The versions that may run the jobs of one kind. [`route`](crate::route::route) chooses among them.
+/// The versions that may run the jobs of one kind. [`route`](crate::route) chooses among them.
 #[derive(Debug, Clone)]
 pub struct KindHandlerVersions {
     /// The version that serves the kind.

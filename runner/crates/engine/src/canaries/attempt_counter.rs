@@ -7,19 +7,18 @@ use std::time::Duration;
 use hourhand_core::outcome::{HistoryEvent, SandboxOutcome};
 use hourhand_core::steps::Step;
 use hourhand_handlers::route::{CanaryCounterKey, HandlerVersionRoute};
-use hourhand_sandbox::SandboxAttemptReport;
 use hourhand_store::records::minutes::CanaryAttemptEvent;
 use hourhand_store::{SettleReply, Settlement};
 use parking_lot::Mutex;
 
-use crate::run::executor::JobExecutor;
+use crate::liveness::store_handle::StoreHandle;
+use crate::run::ended_attempt::EndedAttempt;
 use crate::shared::active_job::ActiveJob;
 
 /// How long the end of a run waits for the history of its job.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most ids that a runner remembers. At this limit, it forgets them all.
 const IDS_MAX: usize = 100_000;
-const US_PER_MINUTE: u64 = 60_000_000;
 
 /// A run that has ended, and whose outcome the store has not yet confirmed.
 struct UnsettledCanaryAttempt {
@@ -40,18 +39,34 @@ pub(crate) struct CanaryAttemptCounter {
 }
 
 impl CanaryAttemptCounter {
+    /// Counts the ends of the runs whose outcomes the store has answered.
+    pub(super) fn count_settled(
+        &self,
+        store_handle: &StoreHandle,
+        settlements: &[Settlement],
+        answers: &[SettleReply],
+    ) {
+        if self.unsettled.lock().is_empty() {
+            return;
+        }
+        let Some(now_ms) = store_handle.now_ms() else {
+            return;
+        };
+
+        for (settlement, answer) in settlements.iter().zip(answers) {
+            if let Some((counted_as, events)) = self.take_counts(settlement, *answer) {
+                count_events(store_handle, now_ms, &counted_as, &events);
+            }
+        }
+    }
+
     /// What to count for a settled job, and under which name.
-    pub(crate) fn take_counts(
+    fn take_counts(
         &self,
         settlement: &Settlement,
         answer: SettleReply,
     ) -> Option<(CanaryCounterKey, Vec<CanaryAttemptEvent>)> {
-        let mut unsettled = self.unsettled.lock();
-        if unsettled.is_empty() {
-            return None;
-        }
-
-        let run = unsettled.remove(&settlement.lease.token)?;
+        let run = self.unsettled.lock().remove(&settlement.lease.token)?;
         let count = match answer {
             SettleReply::Done => return Some((run.counted_as, run.counts)),
             SettleReply::Conflict => CanaryAttemptEvent::TakenBack,
@@ -87,7 +102,7 @@ impl CanaryAttemptCounter {
 
 /// Counts the start of a run, unless it is a retry or belongs to no canary.
 pub(crate) fn count_canary_start(
-    executor: &JobExecutor,
+    store_handle: &StoreHandle,
     job: &ActiveJob,
     route: &HandlerVersionRoute,
 ) {
@@ -104,20 +119,33 @@ pub(crate) fn count_canary_start(
         delay_us: now_us.saturating_sub(ready_us),
     };
 
-    let minute = now_us / US_PER_MINUTE;
-    let run_counts = &executor.store_handle.run_counts;
-    run_counts.count_for_canary(minute, &counted_as.kind, &counted_as.name, count);
+    count_events(store_handle, now_us / 1_000, counted_as, &[count]);
+}
+
+fn count_events(
+    store_handle: &StoreHandle,
+    now_ms: u64,
+    counted_as: &CanaryCounterKey,
+    events: &[CanaryAttemptEvent],
+) {
+    let minute = now_ms / 60_000;
+    let run_counts = &store_handle.run_counts;
+    run_counts.update(minute, &counted_as.kind, &counted_as.name, |counts| {
+        for event in events {
+            counts.of_canary(*event);
+        }
+    });
 }
 
 /// Remembers the end of a run until its job is settled.
 pub(crate) async fn record_canary_end(
-    executor: &JobExecutor,
-    job: &ActiveJob,
+    runs: &CanaryAttemptCounter,
+    store_handle: &StoreHandle,
+    attempt: &EndedAttempt<'_>,
     counted_as: CanaryCounterKey,
-    report: &SandboxAttemptReport,
-    duration_us: u64,
 ) {
-    let runs = &executor.store_handle.run_counts.canary_runs;
+    let job = attempt.job;
+    let report = &attempt.report;
     let kind = job.job.kind.as_str();
     let is_retry = job.attempt > 1;
 
@@ -135,14 +163,14 @@ pub(crate) async fn record_canary_end(
     let count = match report.outcome {
         SandboxOutcome::Failed { .. } | SandboxOutcome::Permanent { .. }
             if is_retry
-                && first_attempt_start_ms(executor, job).await >= Some(counted_as.since_ms) =>
+                && first_attempt_start_ms(store_handle, job).await >= Some(counted_as.since_ms) =>
         {
             CanaryAttemptEvent::FailedAgain
         }
         _ if is_retry => return,
         SandboxOutcome::Completed(_) if mark_first_time("completed") => {
             CanaryAttemptEvent::Completed {
-                duration_us,
+                duration_us: attempt.details.duration_us,
                 memory_bytes: report.memory_bytes_peak,
             }
         }
@@ -151,7 +179,8 @@ pub(crate) async fn record_canary_end(
             CanaryAttemptEvent::Failed
         }
         SandboxOutcome::Snoozed(_)
-            if mark_first_time("snoozed") && has_snoozed(executor, job).await == Some(false) =>
+            if mark_first_time("snoozed")
+                && has_snoozed(store_handle, job).await == Some(false) =>
         {
             CanaryAttemptEvent::Snoozed
         }
@@ -169,7 +198,7 @@ pub(crate) async fn record_canary_end(
     // Only kinds that snooze pay for a read of the store.
     if has_ended
         && runs.has_seen(kind)
-        && has_snoozed(executor, job).await == Some(true)
+        && has_snoozed(store_handle, job).await == Some(true)
         && mark_first_time("ended")
     {
         counts.push(CanaryAttemptEvent::EndedAfterSnooze);
@@ -186,8 +215,8 @@ pub(crate) async fn record_canary_end(
 
 /// Whether an earlier run has snoozed. A snooze keeps the attempt's number, so only the history
 /// shows it.
-async fn has_snoozed(executor: &JobExecutor, job: &ActiveJob) -> Option<bool> {
-    let events = read_history(executor, job).await?;
+async fn has_snoozed(store_handle: &StoreHandle, job: &ActiveJob) -> Option<bool> {
+    let events = read_history(store_handle, job).await?;
     let Some(last_snooze) = events.iter().rfind(|entry| entry.event == "snoozed") else {
         return Some(false);
     };
@@ -198,8 +227,8 @@ async fn has_snoozed(executor: &JobExecutor, job: &ActiveJob) -> Option<bool> {
 }
 
 /// When the run began that ended the job's first attempt.
-async fn first_attempt_start_ms(executor: &JobExecutor, job: &ActiveJob) -> Option<u64> {
-    let events = read_history(executor, job).await?;
+async fn first_attempt_start_ms(store_handle: &StoreHandle, job: &ActiveJob) -> Option<u64> {
+    let events = read_history(store_handle, job).await?;
     let started = events
         .iter()
         .rfind(|entry| entry.event == "started" && entry.attempt == 1)?;
@@ -208,14 +237,14 @@ async fn first_attempt_start_ms(executor: &JobExecutor, job: &ActiveJob) -> Opti
 }
 
 /// `None` if the store doesn't answer.
-async fn read_history(executor: &JobExecutor, job: &ActiveJob) -> Option<Vec<HistoryEvent>> {
-    let store = executor.store_handle.store.clone();
+async fn read_history(store_handle: &StoreHandle, job: &ActiveJob) -> Option<Vec<HistoryEvent>> {
+    let store = store_handle.store.clone();
     let queue = job.job.queue.clone();
     let id = job.job.id.clone();
 
     let find =
         async move { tokio::time::timeout(HISTORY_TIMEOUT, store.find(Some(&queue), &id)).await };
-    let Ok(Ok(Ok(mut found))) = executor.schedule_gate.io.spawn(find).await else {
+    let Ok(Ok(Ok(mut found))) = store_handle.io.spawn(find).await else {
         return None;
     };
     Some(found.pop()?.history)

@@ -18,7 +18,9 @@ use hourhand_store::StoreError;
 use hourhand_util::loop_monitor::LoopProgressReporter;
 use tokio::sync::watch;
 
+use super::hooks::CanaryHooks;
 use super::orphans::{OrphanedCanaryDetector, lacks_canary_versions};
+use super::record_cache::CanariesRecordCache;
 use super::record_sync;
 use super::shadows::ShadowRunQueue;
 use crate::liveness::heartbeat::HeartbeatSender;
@@ -35,6 +37,7 @@ const EXAMPLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct CanaryController {
     store_handle: Arc<StoreHandle>,
     served: Arc<ServedHandlers>,
+    record: Arc<CanariesRecordCache>,
     shadows: Arc<ShadowRunQueue>,
     shutdown: Arc<ShutdownSignal>,
     heartbeat: Arc<HeartbeatSender>,
@@ -49,6 +52,7 @@ pub(crate) struct CanaryController {
 
 impl CanaryController {
     pub(crate) fn new(
+        canaries: &CanaryHooks,
         executor: &JobExecutor,
         heartbeat: &Arc<HeartbeatSender>,
         shutdown: Arc<ShutdownSignal>,
@@ -58,8 +62,9 @@ impl CanaryController {
         let served = Arc::clone(&executor.served);
         Self {
             store_handle: Arc::clone(&executor.store_handle),
-            shadows: Arc::clone(&executor.shadows),
-            record_version: heartbeat.subscribe_canaries(),
+            record: Arc::clone(&canaries.record),
+            shadows: Arc::clone(&canaries.shadows),
+            record_version: canaries.stored_version.subscribe(),
             registry_generation: served.registry.subscribe(),
             served,
             shutdown,
@@ -76,14 +81,14 @@ impl CanaryController {
         self.registry_generation.mark_changed();
         let mut next_example_check = monotonic();
         let mut orphans = OrphanedCanaryDetector::default();
-        let mut adopted = self.served.canaries.subscribe();
+        let mut adopted = self.record.subscribe();
         let mut had_clock = false;
 
         while !self.shutdown.is_finished() {
             let idle = self.monitored.idle();
             // Any runner may become the judge. Starting a ramp needs the store's clock, so polling
             // continues until one pass has had that clock.
-            let needs_polling = self.served.canaries.get().canaries.any_running()
+            let needs_polling = self.record.get().canaries.any_running()
                 || orphans.has_missing_versions()
                 || self.has_examples()
                 || self.is_record_stale()
@@ -123,7 +128,7 @@ impl CanaryController {
 
     /// Whether the record has changed since this runner has read it.
     fn is_record_stale(&self) -> bool {
-        *self.record_version.borrow() != self.served.canaries.get().version
+        *self.record_version.borrow() != self.record.get().version
     }
 
     async fn update_canaries(
@@ -132,7 +137,7 @@ impl CanaryController {
         orphans: &mut OrphanedCanaryDetector,
     ) -> Result<(), StoreError> {
         if self.is_record_stale() {
-            record_sync::refresh(&self.store_handle, &self.served).await?;
+            record_sync::refresh(&self.store_handle, &self.served, &self.record).await?;
         }
         if self.shutdown.has_begun() {
             return Ok(());
@@ -141,7 +146,7 @@ impl CanaryController {
         self.start_declared_ramps().await?;
         self.resolve_orphans(orphans).await?;
         self.flush_shadow_results().await?;
-        if self.election.is_canary_judge() && self.served.canaries.get().canaries.any_running() {
+        if self.election.is_canary_judge() && self.record.get().canaries.any_running() {
             self.judge_running_canaries().await?;
         }
 
@@ -153,7 +158,7 @@ impl CanaryController {
     }
 
     fn has_examples(&self) -> bool {
-        let cached = self.served.canaries.get();
+        let cached = self.record.get();
         let mut canaries = cached.canaries.kinds.values();
         canaries.any(|canary| !canary.shadow.examples.is_empty())
     }
@@ -164,7 +169,7 @@ impl CanaryController {
             return Ok(());
         };
 
-        let cached = self.served.canaries.get();
+        let cached = self.record.get();
         let mut expired = Vec::new();
         for canary in cached.canaries.kinds.values() {
             for example in &canary.shadow.examples {
@@ -225,7 +230,7 @@ impl CanaryController {
         &self,
         orphans: &mut OrphanedCanaryDetector,
     ) -> Result<(), StoreError> {
-        let cached = self.served.canaries.get();
+        let cached = self.record.get();
         let snapshot = self.served.registry.snapshot();
         orphans.update(&cached.canaries, &snapshot, monotonic());
         if !orphans.has_missing_versions() {
@@ -241,12 +246,12 @@ impl CanaryController {
         }
 
         // The next pass may come only after the files have changed again.
-        orphans.update(&self.served.canaries.get().canaries, &snapshot, monotonic());
+        orphans.update(&self.record.get().canaries, &snapshot, monotonic());
         Ok(())
     }
 
     async fn judge_running_canaries(&self) -> Result<(), StoreError> {
-        let cached = self.served.canaries.get();
+        let cached = self.record.get();
         let running = cached
             .canaries
             .kinds
@@ -293,12 +298,12 @@ impl CanaryController {
         &self,
         change: impl FnMut(&mut CanariesRecord, u64, u64),
     ) -> Result<(), StoreError> {
-        record_sync::change_record(&self.store_handle, &self.served, change).await
+        record_sync::change_record(&self.store_handle, &self.served, &self.record, change).await
     }
 
     /// Logs, once for each, the canaries whose versions this runner does not have.
     fn warn_about_missing_versions(&mut self) {
-        let cached = self.served.canaries.get();
+        let cached = self.record.get();
         let snapshot = self.served.registry.snapshot();
 
         // Later releases replace a promoted version on all runners, and a canary may begin with the

@@ -9,7 +9,7 @@ use hourhand_fleet::release_event::record_release_switch;
 use hourhand_handlers::canary::{CanariesRecord, CanaryEvent, CanaryEventType};
 use hourhand_store::{StoreError, StoredCanaries};
 
-use super::record_cache::CachedCanariesRecord;
+use super::record_cache::{CachedCanariesRecord, CanariesRecordCache};
 use crate::liveness::store_handle::StoreHandle;
 use crate::liveness::store_health::RetryDelay;
 use crate::shared::served::ServedHandlers;
@@ -26,8 +26,9 @@ const SAVE_PROMOTIONS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) async fn refresh(
     store_handle: &StoreHandle,
     served: &ServedHandlers,
+    cache: &CanariesRecordCache,
 ) -> Result<(), StoreError> {
-    let _guard = served.canaries.store_call_lock.lock().await;
+    let _guard = cache.store_call_lock.lock().await;
     let StoredCanaries { version, record } = store_handle.store.canaries().await?;
     let canaries = CanariesRecord::parse(&record);
     RunnerProblemKind::StoreCalls.set("reading the canaries", canaries.as_ref().err());
@@ -48,15 +49,19 @@ pub(crate) async fn refresh(
         }
     };
 
-    adopt_record(store_handle, served, cached).await;
+    adopt_record(store_handle, served, cache, cached).await;
     Ok(())
 }
 
 /// Reads the canaries before the first claim, so that no job runs on a version that a promotion has replaced. Waits while the
 /// store is unavailable.
-pub(crate) async fn load_at_startup(store_handle: &StoreHandle, served: &ServedHandlers) {
+pub(crate) async fn load_at_startup(
+    store_handle: &StoreHandle,
+    served: &ServedHandlers,
+    cache: &CanariesRecordCache,
+) {
     let mut delay = RetryDelay::default();
-    while let Err(error) = refresh(store_handle, served).await {
+    while let Err(error) = refresh(store_handle, served, cache).await {
         store_handle.health.record_failure("canaries", &error);
         if !error.is_passing() {
             return;
@@ -75,6 +80,7 @@ pub(crate) async fn load_at_startup(store_handle: &StoreHandle, served: &ServedH
 pub(crate) async fn change_record(
     store_handle: &StoreHandle,
     served: &ServedHandlers,
+    cache: &CanariesRecordCache,
     mut change: impl FnMut(&mut CanariesRecord, u64, u64),
 ) -> Result<(), StoreError> {
     let Some(now_ms) = store_handle.now_ms() else {
@@ -82,8 +88,8 @@ pub(crate) async fn change_record(
     };
 
     for _ in 0..CHANGE_TRIES_MAX {
-        let guard = served.canaries.store_call_lock.lock().await;
-        let before = served.canaries.get();
+        let guard = cache.store_call_lock.lock().await;
+        let before = cache.get();
         let mut canaries = CanariesRecord::clone(&before.canaries);
         change(&mut canaries, now_ms, before.version + 1);
         if before.is_unreadable || canaries == *before.canaries {
@@ -98,7 +104,7 @@ pub(crate) async fn change_record(
         let Some(version) = written else {
             // Another writer has changed the record.
             drop(guard);
-            refresh(store_handle, served).await?;
+            refresh(store_handle, served, cache).await?;
             continue;
         };
 
@@ -114,7 +120,7 @@ pub(crate) async fn change_record(
             canaries: Arc::new(canaries),
             is_unreadable: false,
         };
-        adopt_record(store_handle, served, record).await;
+        adopt_record(store_handle, served, cache, record).await;
         drop(guard);
 
         let old_release = before.canaries.releases.current();
@@ -146,6 +152,7 @@ fn report_new_events(store_handle: &StoreHandle, before: &CanariesRecord, after:
 async fn adopt_record(
     store_handle: &StoreHandle,
     served: &ServedHandlers,
+    cache: &CanariesRecordCache,
     record: CachedCanariesRecord,
 ) {
     store_handle.metrics.set_canary_shares(&record.canaries);
@@ -159,7 +166,9 @@ async fn adopt_record(
             tokio::time::timeout(SAVE_PROMOTIONS_TIMEOUT, served.registry.flush_history()).await;
     }
 
-    served.canaries.set(record);
+    let version = record.version;
+    cache.set(record);
+    served.report_canaries_version(version);
 }
 
 fn log_event(kind: &Name, event: &CanaryEvent) {

@@ -15,6 +15,7 @@ use super::job_keys::{
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::session::RunnerSession;
 use crate::liveness::store_handle::StoreHandle;
+use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::served::ServedHandlers;
 
 pub(super) struct ClaimClient {
@@ -35,17 +36,12 @@ pub(super) enum ClaimError {
 }
 
 impl ClaimClient {
-    pub(super) fn new(
-        store_handle: Arc<StoreHandle>,
-        session: Arc<RunnerSession>,
-        heartbeat: Arc<HeartbeatSender>,
-        served: Arc<ServedHandlers>,
-    ) -> Self {
+    pub(super) fn new(runner: &SharedRunnerState, heartbeat: Arc<HeartbeatSender>) -> Self {
         Self {
-            store_handle,
-            session,
+            store_handle: runner.store_handle.clone(),
+            session: runner.session.clone(),
+            served: runner.served.clone(),
             heartbeat,
-            served,
             round_trip_us: 500.0,
             key_limit_warnings: KeyLimitBypassWarnings::default(),
         }
@@ -83,7 +79,6 @@ impl ClaimClient {
         self.store_handle
             .metrics
             .record_claim(elapsed, &claimed.jobs);
-        self.heartbeat.share.spend_credit(&claimed.jobs);
         self.key_limit_warnings
             .warn_once_per_kind(&request.lanes, &claimed.jobs);
         Ok((claimed, sent_at))

@@ -7,26 +7,27 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
 use hourhand_core::names::Name;
-use hourhand_core::throttled::LogThrottle;
-use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::{
     BATCH_MAX, CLAIM_LANES_MAX, ClaimReply, ClaimRequest, ClaimedJob, Lane, LaneClaimRequest,
     StoreError,
 };
-use hourhand_telemetry::status::ClaimHealth;
 use hourhand_util::loop_monitor::LoopProgressReporter;
 
 use super::claim_client::{ClaimClient, ClaimError};
-use super::stall_log::{ClaimStallCause, ClaimStallLogger};
+use super::reporter::{ClaimReporter, NoClaimReason};
+use super::stall_log::ClaimStallCause;
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::session::RunnerSession;
 use crate::liveness::store_handle::StoreHandle;
 use crate::liveness::store_health::RetryDelay;
 use crate::run::executor::JobExecutor;
 use crate::shared::batch_linger::{self, BatchLinger};
+use crate::shared::claim_limits::{ClaimDemand, ClaimLimits};
 use crate::shared::earliest;
+use crate::shared::fleet_share::FleetShareLimiter;
 use crate::shared::in_flight::{ClaimCapacity, InFlightJobs};
 use crate::shared::lane_watcher::DueLaneWatcher;
+use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::shutdown::ShutdownSignal;
 
 /// The bounds of how long before its due time a job is prefetched.
@@ -48,7 +49,8 @@ pub(crate) struct JobClaimer {
     heartbeat: Arc<HeartbeatSender>,
     executor: Arc<JobExecutor>,
     shutdown: Arc<ShutdownSignal>,
-    health: Arc<ClaimHealth>,
+    share: Arc<FleetShareLimiter>,
+    reporter: ClaimReporter,
     monitored: LoopProgressReporter,
     client: ClaimClient,
     retry_delay: RetryDelay,
@@ -56,8 +58,6 @@ pub(crate) struct JobClaimer {
     /// because a job that starts on time would delay one that is late.
     has_backlog: bool,
     last_list_read: Option<LaneListReadTiming>,
-    stall_log: ClaimStallLogger,
-    damage_log_throttle: LogThrottle,
 }
 
 /// A reading of the store's list of lanes.
@@ -88,35 +88,28 @@ enum ClaimerWait {
 
 impl JobClaimer {
     pub(crate) fn new(
-        store_handle: Arc<StoreHandle>,
+        runner: &SharedRunnerState,
         heartbeat: Arc<HeartbeatSender>,
-        lane_watcher: Arc<DueLaneWatcher>,
         executor: Arc<JobExecutor>,
-        shutdown: Arc<ShutdownSignal>,
-        health: Arc<ClaimHealth>,
+        share: Arc<FleetShareLimiter>,
+        reporter: ClaimReporter,
         monitored: LoopProgressReporter,
     ) -> Self {
         Self {
-            client: ClaimClient::new(
-                store_handle.clone(),
-                executor.session.clone(),
-                heartbeat.clone(),
-                lane_watcher.served.clone(),
-            ),
-            store_handle,
-            session: executor.session.clone(),
-            in_flight: executor.in_flight.clone(),
-            lane_watcher,
+            client: ClaimClient::new(runner, heartbeat.clone()),
+            store_handle: runner.store_handle.clone(),
+            session: runner.session.clone(),
+            in_flight: runner.in_flight.clone(),
+            lane_watcher: runner.lane_watcher.clone(),
+            shutdown: runner.shutdown.clone(),
             heartbeat,
             executor,
-            shutdown,
-            health,
+            share,
+            reporter,
             monitored,
             retry_delay: RetryDelay::default(),
             has_backlog: false,
             last_list_read: None,
-            stall_log: ClaimStallLogger::default(),
-            damage_log_throttle: LogThrottle::new(),
         }
     }
 
@@ -138,7 +131,7 @@ impl JobClaimer {
             ClaimerWait::NoWait => {}
             ClaimerWait::UntilDue(due_at) => {
                 let _idle = self.monitored.idle();
-                let probe_at = monotonic() + self.health.next_claim_in();
+                let probe_at = monotonic() + self.reporter.next_probe_in();
                 let wake_at = due_at.unwrap_or(probe_at).min(probe_at);
 
                 tokio::select! {
@@ -176,7 +169,7 @@ impl JobClaimer {
     async fn claim_once(&mut self) -> ClaimerWait {
         if self.session.contact.is_lost() {
             // Jobs claimed now would be released without starting.
-            self.report_store_error();
+            self.reporter.report_no_claim(NoClaimReason::ContactLost);
             self.heartbeat.request();
             return ClaimerWait::Backoff(self.retry_delay.after_failure());
         }
@@ -216,7 +209,7 @@ impl JobClaimer {
                 return ClaimerWait::NoWait;
             }
             ClaimerNextStep::Wait(_)
-                if capacity.due > 0 && self.health.next_claim_in().is_zero() =>
+                if capacity.due > 0 && self.reporter.next_probe_in().is_zero() =>
             {
                 vec![self.probe_lane()]
             }
@@ -252,7 +245,8 @@ impl JobClaimer {
         };
 
         let clock = self.store_handle.sync_clock(claimed.answered_us, sent_at);
-        self.health.record_success(sent_at);
+        self.reporter
+            .report_claim(&request.lanes, &claimed, sent_at);
         self.accept_claimed_jobs(&request, claimed, clock, horizon_ms);
         ClaimerWait::NoWait
     }
@@ -274,14 +268,10 @@ impl JobClaimer {
             return ClaimerNextStep::Wait(ClaimerWait::UntilSlotFree(None));
         }
 
-        let is_held_by_outbox = Cell::new(false);
+        let has_blocked_kind = Cell::new(false);
         let kind_limit = |kind: &Name| {
-            if self
-                .store_handle
-                .outbox_gate
-                .blocks_kind(kind, || horizon_ms)
-            {
-                is_held_by_outbox.set(true);
+            if self.executor.is_kind_blocked(kind, &|| horizon_ms) {
+                has_blocked_kind.set(true);
                 return Some(0);
             }
             self.kind_limit(kind)
@@ -290,14 +280,14 @@ impl JobClaimer {
         let claim_max = capacity.due.min(BATCH_MAX) + capacity.prefetch.min(BATCH_MAX);
 
         let mut lanes = lane_watcher.lanes();
-        let webhook_limits = lane_watcher.served.origins.webhook_claim_limits(
-            &lane_watcher.served.registry.snapshot(),
-            lanes.claimable_kinds(),
-            kind_limit,
-            &self.in_flight,
-        );
+        let limits = self.limits_of_start_checks(&ClaimDemand {
+            lanes: &lanes,
+            kind_limit: &kind_limit,
+            snapshot: &lane_watcher.served.registry.snapshot(),
+            in_flight: &self.in_flight,
+        });
         let mut selection = lanes.select_lanes(CLAIM_LANES_MAX, |kind| {
-            let limit = match webhook_limits.max_jobs.get(kind) {
+            let limit = match limits.max_jobs.get(kind) {
                 Some(limit) => *limit,
                 None => kind_limit(kind)?,
             };
@@ -306,24 +296,27 @@ impl JobClaimer {
         drop(lanes);
 
         if !selection.lanes.is_empty() {
-            webhook_limits.restrict_claim(capacity, &mut selection.lanes);
+            limits.restrict_claim(capacity, &mut selection.lanes);
             return ClaimerNextStep::Claim(selection.lanes);
         }
 
         let has_suspects = lane_watcher.lanes().has_suspects();
         // With a limited share, due jobs are left to other runners on purpose.
-        let is_skip_intended = is_held_by_outbox.get() || self.heartbeat.share.is_limited();
+        let is_skip_intended = has_blocked_kind.get() || self.share.is_limited();
         let stall_cause = if selection.has_skipped_due_jobs && !is_skip_intended {
             Some(ClaimStallCause::KindLimits)
         } else {
             has_suspects.then_some(ClaimStallCause::Suspects)
         };
-        self.stall_log.warn_if_stalled(stall_cause);
+        self.reporter.report_no_claim(match stall_cause {
+            Some(cause) => NoClaimReason::NoRoom {
+                cause,
+                has_due_jobs: true,
+            },
+            None => NoClaimReason::NothingToClaim,
+        });
 
-        let wake_at = earliest(
-            self.next_claim_at(look_ahead_ms),
-            webhook_limits.pause_ends_at,
-        );
+        let wake_at = earliest(self.next_claim_at(look_ahead_ms), limits.pause_ends_at);
         if selection.has_skipped_kinds || has_suspects {
             ClaimerNextStep::Wait(ClaimerWait::UntilSlotFree(wake_at))
         } else {
@@ -331,35 +324,35 @@ impl JobClaimer {
         }
     }
 
-    /// Reports to the health check, the heartbeat and the log why no job can be claimed.
+    fn limits_of_start_checks(&self, demand: &ClaimDemand<'_>) -> ClaimLimits {
+        let mut limits = ClaimLimits::default();
+        for check in &self.executor.start_checks {
+            check.limit_claim(demand, &mut limits);
+        }
+        limits
+    }
+
     fn report_no_capacity(&mut self) {
         let cause = if self.in_flight.is_full() {
-            self.health.record_slots_full(self.in_flight.slots());
-            self.lane_watcher
-                .served
-                .obstacles
-                .record_slots_full(monotonic());
             ClaimStallCause::SlotsBusy(self.in_flight.slots())
         } else {
-            self.report_store_error();
             ClaimStallCause::UnsettledOutcomes
         };
 
         let has_due_jobs = self.lane_watcher.lanes().has_due();
-        self.stall_log
-            .warn_if_stalled(has_due_jobs.then_some(cause));
+        self.reporter.report_no_claim(NoClaimReason::NoRoom {
+            cause,
+            has_due_jobs,
+        });
     }
 
     /// How many jobs of a kind this runner's limits and its share allow now. `None` if unlimited.
     fn kind_limit(&self, kind: &Name) -> Option<u32> {
         let runner_limit = self.executor.max_starts(kind);
-        let share_limit = self.heartbeat.share.max_jobs(kind);
+        let share_limit = self.share.max_jobs(kind);
 
         if runner_limit == Some(0) {
-            self.lane_watcher
-                .served
-                .obstacles
-                .record_kind_at_limit(kind, monotonic());
+            self.reporter.report_kind_at_limit(kind);
         }
         [runner_limit, share_limit].into_iter().flatten().min()
     }
@@ -379,14 +372,7 @@ impl JobClaimer {
         clock: StoreClock,
         horizon_ms: u64,
     ) {
-        self.log_damage(claimed.damaged);
-        self.lane_watcher
-            .served
-            .obstacles
-            .on_claim_reply(&request.lanes, &claimed, monotonic);
-        if !claimed.jobs.is_empty() {
-            self.stall_log.reset();
-        }
+        self.share.spend_credit(&claimed.jobs);
 
         let mut lanes = self.lane_watcher.lanes();
         lanes.count_claimed_jobs(&request.lanes, &claimed.jobs);
@@ -428,8 +414,6 @@ impl JobClaimer {
         // End the claim last: a lease that is neither being claimed nor in flight is treated as one
         // whose claim reply was lost.
         self.session.end_claim();
-        self.store_handle.health.record_success("lanes");
-        self.store_handle.health.record_success("claim");
         self.retry_delay.reset();
     }
 
@@ -486,26 +470,12 @@ impl JobClaimer {
     /// Four times the measured round trip, within bounds. A runner with a limited share uses the
     /// maximum: otherwise unlimited runners always claim first, and it never gets its share.
     fn look_ahead_ms(&self) -> u64 {
-        if self.heartbeat.share.is_limited() {
+        if self.share.is_limited() {
             return LOOK_AHEAD_MS_MAX;
         }
 
         let ms = (4.0 * self.client.round_trip_us / 1_000.0).ceil() as u64;
         ms.clamp(LOOK_AHEAD_MS_MIN, LOOK_AHEAD_MS_MAX)
-    }
-
-    /// Logs, once in a while, that the store holds foreign or damaged entries.
-    fn log_damage(&mut self, damaged: u64) {
-        if damaged > 0
-            && let Some(left_out) = self.damage_log_throttle.admit(monotonic())
-        {
-            tracing::warn!(
-                damaged,
-                left_out,
-                "index entries that name no job were quarantined, or whole indexes skipped"
-            );
-            RunnerProblemKind::StoreCalls.recur("indexes", "claims keep finding damaged entries");
-        }
     }
 
     /// An empty lane, named after this session's random id. Claiming from it is a health probe
@@ -517,13 +487,6 @@ impl JobClaimer {
             kind: name,
         };
         LaneClaimRequest::new(lane, 1)
-    }
-
-    /// Marks claims as failing while they are held up by another store call that fails.
-    fn report_store_error(&self) {
-        if let Some(error) = self.store_handle.health.current_error() {
-            self.health.record_failure(&error);
-        }
     }
 
     /// Records a claim that may have leased jobs despite its error, and returns the backoff.
@@ -543,10 +506,8 @@ impl JobClaimer {
 
     /// Reports the failed store call `verb`, ends the claim, and returns the backoff.
     fn back_off_after_error(&mut self, verb: &'static str, error: &StoreError) -> ClaimerWait {
-        self.store_handle.health.record_failure(verb, error);
-        self.lane_watcher.served.obstacles.on_claim_failed(error);
-        self.health.record_failure(error);
-
+        self.reporter
+            .report_no_claim(NoClaimReason::CallFailed { verb, error });
         self.session.end_claim();
         ClaimerWait::Backoff(self.retry_delay.after_failure())
     }

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hourhand_core::clock::Monotonic;
+use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
 use hourhand_fleet::report::{JobStartObstacles, ReportedFleetLimitUsage};
 use hourhand_store::{ClaimReply, LaneClaimRequest, StoreError, ThroughputLimits};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 
+use crate::liveness::heartbeat_listener::{HeartbeatListener, OutgoingHeartbeat};
 use crate::shared::earliest;
 
 /// How long a limit is reported after it was last hit. A waiting claimer polls once a second.
@@ -24,9 +24,6 @@ const ERROR_BYTES_MAX: usize = 200;
 #[derive(Default)]
 pub(crate) struct ClaimObstacleTracker {
     state: Mutex<ClaimObstacleState>,
-    /// Notified when a kind hits a limit: the next regular heartbeat may come only after its jobs
-    /// look late.
-    pub(crate) new_limit: Notify,
 }
 
 #[derive(Default)]
@@ -172,13 +169,13 @@ impl FleetLimitUsage {
 
 impl ClaimObstacleTracker {
     /// Updates the usage of fleet limits from a claim's reply. Reads the clock only for kinds that
-    /// have such a limit.
-    pub(crate) fn on_claim_reply(
+    /// have such a limit. Returns whether a kind has newly hit its limit.
+    pub(super) fn on_claim_reply(
         &self,
         lanes: &[LaneClaimRequest],
         claimed: &ClaimReply,
         clock: impl Fn() -> Monotonic,
-    ) {
+    ) -> bool {
         let mut state = self.state.lock();
         state.claim_error = None;
 
@@ -197,6 +194,7 @@ impl ClaimObstacleTracker {
             *next_start_ms = earliest(*next_start_ms, lane_start_ms);
         }
 
+        let mut has_new_hit = false;
         for (kind, (limits, next_start_ms)) in limited_kinds {
             let now = clock();
             let usage = state
@@ -208,16 +206,14 @@ impl ClaimObstacleTracker {
             usage.count_starts(jobs.count(), now);
             usage.limits = limits;
 
-            let is_new_hit = usage.record_next_start(next_start_ms, claimed.now_us, now);
-            if is_new_hit {
-                self.new_limit.notify_one();
-            }
+            has_new_hit |= usage.record_next_start(next_start_ms, claimed.now_us, now);
         }
+        has_new_hit
     }
 
     /// Updates how many jobs of each kind run here. Updates their limits too, because a full runner
     /// makes no claims.
-    pub(crate) fn update_running_and_limits(
+    fn update_running_and_limits(
         &self,
         running: impl Fn(&Name) -> u32,
         limits: impl Fn(&Name) -> Option<ThroughputLimits>,
@@ -229,29 +225,22 @@ impl ClaimObstacleTracker {
         });
     }
 
-    pub(crate) fn on_claim_failed(&self, error: &StoreError) {
+    pub(super) fn on_claim_failed(&self, error: &StoreError) {
         self.state.lock().claim_error = Some(capped(error.to_string(), ERROR_BYTES_MAX));
     }
 
-    /// Records that a limit of this runner lets no job of a kind start.
-    pub(crate) fn record_kind_at_limit(&self, kind: &Name, now: Monotonic) {
-        if self
-            .state
-            .lock()
-            .no_room_at
-            .insert(kind.clone(), now)
-            .is_none()
-        {
-            self.new_limit.notify_one();
-        }
+    /// Records that a limit of this runner lets no job of a kind start. Returns whether that is new.
+    pub(super) fn record_kind_at_limit(&self, kind: &Name, now: Monotonic) -> bool {
+        let earlier = self.state.lock().no_room_at.insert(kind.clone(), now);
+        earlier.is_none()
     }
 
-    pub(crate) fn record_slots_full(&self, now: Monotonic) {
+    pub(super) fn record_slots_full(&self, now: Monotonic) {
         self.state.lock().full_at = Some(now);
     }
 
     /// The current obstacles, for a heartbeat. Forgets the old ones.
-    pub(crate) fn report(&self, now: Monotonic) -> JobStartObstacles {
+    fn report(&self, now: Monotonic) -> JobStartObstacles {
         let ClaimObstacleState {
             claim_error,
             fleet,
@@ -276,9 +265,18 @@ impl ClaimObstacleTracker {
     }
 }
 
+impl HeartbeatListener for ClaimObstacleTracker {
+    fn add_to_report(&self, heartbeat: &mut OutgoingHeartbeat<'_>) {
+        self.update_running_and_limits(
+            |kind| heartbeat.in_flight.active_count(kind),
+            |kind| Some(heartbeat.served.handler(kind)?.fleet.limits.kind),
+        );
+        heartbeat.report.obstacles = self.report(monotonic());
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use hourhand_core::clock::monotonic;
     use hourhand_fleet::samples::{NOW, name};
     use hourhand_store::{FleetLimits, Lane, LaneNextDue, StartRateLimit};
 

@@ -3,24 +3,25 @@
 use std::sync::Arc;
 
 use hourhand_store::WakeSignal;
-use hourhand_telemetry::metrics::{ModuleLoadCounter, RunnerMetrics};
+use hourhand_telemetry::metrics::ModuleLoadCounter;
 use hourhand_util::loop_monitor::LoopProgressReporter;
 
 use crate::liveness::heartbeat::HeartbeatSender;
-use crate::liveness::store_handle::StoreHandle;
 use crate::run::executor::JobExecutor;
-use crate::shared::lane_watcher::DueLaneWatcher;
+use crate::shared::runner_state::SharedRunnerState;
 
 #[cfg(test)]
 mod tests;
 
 /// Turns the store's signals into earlier claims and heartbeats.
 pub(crate) async fn listen_to_store(
-    store_handle: Arc<StoreHandle>,
-    lane_watcher: Arc<DueLaneWatcher>,
+    runner: SharedRunnerState,
     heartbeat: Arc<HeartbeatSender>,
     monitored: LoopProgressReporter,
 ) {
+    let store_handle = runner.store_handle;
+    let lane_watcher = runner.lane_watcher;
+
     let mut wakes = store_handle.store.wakes();
     loop {
         let idle = monitored.idle();
@@ -47,12 +48,14 @@ pub(crate) async fn listen_to_store(
 /// Reacts to each change of the handlers: wakes the claimer for new kinds, and releases prefetched
 /// jobs that may no longer start.
 pub(crate) async fn listen_to_handler_changes(
+    runner: SharedRunnerState,
     executor: Arc<JobExecutor>,
-    lane_watcher: Arc<DueLaneWatcher>,
     heartbeat: Arc<HeartbeatSender>,
-    metrics: Arc<RunnerMetrics>,
     monitored: LoopProgressReporter,
 ) {
+    let lane_watcher = runner.lane_watcher;
+    let metrics = runner.store_handle.metrics.clone();
+
     let registry = &executor.served.registry;
     let mut generations = registry.subscribe();
     let mut loads = ModuleLoadCounter::default();

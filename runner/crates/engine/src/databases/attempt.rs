@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand_core::effects::HandlerEffects;
-use hourhand_core::job::JobView;
 use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{
@@ -19,19 +18,18 @@ use hourhand_sql::{
     DatabaseAccess, DatabaseAttempt, DatabaseAttemptVerdict, DatabaseGrant, DatabaseSettings,
     JobHistoryReadError, SqlExecutor,
 };
-use hourhand_store::checks::lasting_name;
 
 use super::receipt::{
     OutcomeStoredInReceipt, batch_job_alias, job_receipt_key, receipt_label, step_receipt_key,
 };
 use super::retries::REPEATS_MAX;
 use super::spans::{self, TracedSqlExecutor};
+use crate::run::ended_attempt::{FinalReport, ReportSource};
 use crate::run::executor::JobExecutor;
-use crate::run::finished_attempt::FinishedAttempt;
 use crate::run::retry_policy::result_to_keep;
+use crate::run::stored_job::read_job_views;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::guest_job::{build_guest_job, effective_limits, inherit_batch_scope};
-use crate::steps::call::has_caller;
 
 /// After this many of [`DatabaseAttemptVerdict::Wait`] in a row, a job snoozes so that others can pass. Either its
 /// database works again each time, or only its candidate lacks one.
@@ -73,7 +71,7 @@ impl DatabaseBackedAttempt {
                 .is_some();
         let key = step_key.unwrap_or_else(|| job_receipt_key(&served.namespace, &job.job));
         let label = receipt_label(
-            &executor.store_identity.borrow(),
+            &executor.store_handle.identity.borrow(),
             job.lease.record,
             &job.job,
         );
@@ -146,7 +144,7 @@ impl DatabaseBackedAttempt {
     }
 
     /// Commits or rolls back, and applies the database's verdict to the handler's report.
-    pub(crate) async fn finish(self, report: SandboxAttemptReport) -> FinishedAttempt {
+    pub(crate) async fn finish(self, report: SandboxAttemptReport) -> FinalReport {
         let JobWithReceiptKey { executor, job, .. } = &*self.context;
         let (report, verdict) = match &self.attempt {
             Ok(attempt) => self.end_transaction(attempt, report).await,
@@ -169,14 +167,18 @@ impl DatabaseBackedAttempt {
         };
         let postponed = |end, reason, report: SandboxAttemptReport| match report.outcome {
             // A commit without a reply may have written, so the run counts as a start.
-            SandboxOutcome::Completed(_) => FinishedAttempt::Ran(without_effects(report, end)),
-            _ => FinishedAttempt::Postponed(without_effects(report, end), scrubbed(reason)),
+            SandboxOutcome::Completed(_) => FinalReport::ran(without_effects(report, end)),
+            _ => {
+                let source = ReportSource::Postponed(scrubbed(reason));
+                FinalReport::new(without_effects(report, end), source)
+            }
         };
 
         let end = match verdict {
-            None => return FinishedAttempt::Ran(report),
+            None => return FinalReport::ran(report),
             Some(DatabaseAttemptVerdict::AlreadyCommitted(outcome)) => {
-                return FinishedAttempt::FromReceipt(self.report_from_receipt(&outcome, report));
+                let report = self.report_from_receipt(&outcome, report);
+                return FinalReport::new(report, ReportSource::FromReceipt);
             }
             Some(_) if report.outcome == SandboxOutcome::Cancelled => SandboxOutcome::Cancelled,
             Some(DatabaseAttemptVerdict::Retry(reason)) if repeats >= REPEATS_MAX => {
@@ -198,7 +200,7 @@ impl DatabaseBackedAttempt {
             }
             Some(DatabaseAttemptVerdict::Failed(reason)) => failed(reason),
         };
-        FinishedAttempt::Ran(without_effects(report, end))
+        FinalReport::ran(without_effects(report, end))
     }
 
     pub(crate) fn has_committed(&self) -> bool {
@@ -258,7 +260,7 @@ impl DatabaseBackedAttempt {
         if let SandboxOutcome::Completed(result) = &report.outcome
             && receipt_database(&self.handler).is_some()
         {
-            let keeps_large_result = self.handler.keep_results || has_caller(&job.job);
+            let keeps_large_result = self.handler.keep_results || job.job.facts().has_caller();
             let result = match report.step {
                 Some(_) => None,
                 None => result_to_keep(result.clone(), keeps_large_result),
@@ -442,24 +444,6 @@ fn write_grant(handler: &Handler) -> Option<&DatabaseGrant> {
     grants
         .iter()
         .find(|grant| grant.access == DatabaseAccess::Write)
-}
-
-/// Reads a running job from the store, with its history.
-pub(crate) async fn read_job_views(
-    executor: &JobExecutor,
-    job: &ActiveJob,
-) -> Result<Vec<JobView>, String> {
-    let store = Arc::clone(&executor.store_handle.store);
-    let queue = job.job.queue.clone();
-    // A newer job may have its id.
-    let name = lasting_name(&job.job.id, job.current_lease().record);
-    let find = async move { store.find(Some(&queue), &name).await };
-
-    // Not on the guest threads: they may all be computing when the store replies.
-    match executor.state_reader.io.spawn(find).await {
-        Ok(views) => views.map_err(|error| error.to_string()),
-        Err(join_error) => Err(join_error.to_string()),
-    }
 }
 
 fn fail_permanently(

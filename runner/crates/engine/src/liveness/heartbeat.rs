@@ -1,5 +1,5 @@
 //! Sends heartbeats, which show that this session is alive, and passes their replies on to the
-//! runner's parts. An idle runner sends one every second.
+//! listeners. An idle runner sends one every second.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -10,76 +10,50 @@ use hourhand_core::clock::monotonic;
 use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::peer_reports::{self, with_runnable_kinds};
 use hourhand_fleet::report::RunnerReport;
-use hourhand_fleet::reporter::RunnerRoleElection;
-use hourhand_store::records::own::{self, OutboxWaitSettingsKey};
 use hourhand_store::work::continuity::StoreWatermark;
 use hourhand_store::work::heartbeats_of_0_3::LegacyHeartbeatAdapter;
-use hourhand_store::{FleetDowntime, HeartbeatReply, RunnerInfo, SessionId, StoreError};
+use hourhand_store::{ClaimedJob, HeartbeatReply, RunnerInfo, SessionId, StoreError};
 use hourhand_util::loop_monitor::LoopProgressReporter;
 use serde_json::value::RawValue;
 use tokio::sync::{Notify, watch};
 
+use super::heartbeat_listener::{AnsweredHeartbeat, HeartbeatListener, OutgoingHeartbeat};
 use super::loss_recorder::DataLossRecorder;
-use super::loss_recovery::DataLossRecovery;
+use super::loss_recovery::{DataLossRecovery, JobRestoreMode};
 use super::session::RunnerSession;
 use super::store_handle::StoreHandle;
-use crate::claim::fleet_share::FleetShareLimiter;
 use crate::shared::in_flight::InFlightJobs;
 use crate::shared::lane_watcher::DueLaneWatcher;
 use crate::shared::retention_policy::RetentionPolicy;
+use crate::shared::runner_state::SharedRunnerState;
+use crate::shared::send_if_changed;
 use crate::shared::shutdown::ShutdownSignal;
-
-/// The data about schedules in the last heartbeat reply. Times are on the store's clock, in
-/// milliseconds since 1970.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct ScheduleTimesFromHeartbeat {
-    pub(crate) now_ms: u64,
-    /// When the next schedule needs an update.
-    pub(crate) wake_ms: Option<u64>,
-    /// The last period in which no runner was alive.
-    pub(crate) downtime: Option<FleetDowntime>,
-}
 
 pub(crate) struct HeartbeatSender {
     /// The fixed part of the runner's report about itself.
-    pub(crate) static_info: RunnerInfo,
+    static_info: RunnerInfo,
     store_handle: Arc<StoreHandle>,
     session: Arc<RunnerSession>,
     in_flight: Arc<InFlightJobs>,
-    pub(crate) lane_watcher: Arc<DueLaneWatcher>,
+    lane_watcher: Arc<DueLaneWatcher>,
     shutdown: Arc<ShutdownSignal>,
-    election: Arc<RunnerRoleElection>,
-    pub(crate) share: Arc<FleetShareLimiter>,
+    listeners: Vec<Arc<dyn HeartbeatListener>>,
     pub(crate) loss_recovery: DataLossRecovery,
     pub(crate) loss_recorder: Arc<DataLossRecorder>,
     older_peers: LegacyHeartbeatAdapter,
-    /// The store's identity. A store that has lost its identity gets a new one.
-    store_identity: watch::Sender<String>,
     /// Allows one heartbeat at a time, because a reply is compared with the state from before its call.
     sending: tokio::sync::Mutex<()>,
-    schedules: watch::Sender<ScheduleTimesFromHeartbeat>,
-    canaries_version: watch::Sender<u64>,
     requests: Notify,
-    answered: Notify,
+    replies: watch::Sender<()>,
     /// On the store's clock, in milliseconds since 1970; 0 until the store has answered.
     started_ms: AtomicU64,
-}
-
-/// The runner's parts that heartbeats report on, or pass their replies to.
-pub(crate) struct HeartbeatDependencies {
-    pub(crate) store_handle: Arc<StoreHandle>,
-    pub(crate) session: Arc<RunnerSession>,
-    pub(crate) in_flight: Arc<InFlightJobs>,
-    pub(crate) lane_watcher: Arc<DueLaneWatcher>,
-    pub(crate) shutdown: Arc<ShutdownSignal>,
-    pub(crate) election: Arc<RunnerRoleElection>,
 }
 
 impl HeartbeatSender {
     pub(crate) fn new(
         settings: &RunnerSettings,
-        store_identity: String,
-        parts: HeartbeatDependencies,
+        runner: &SharedRunnerState,
+        listeners: Vec<Arc<dyn HeartbeatListener>>,
     ) -> Self {
         let static_info = RunnerInfo {
             name: settings.name.clone(),
@@ -102,22 +76,18 @@ impl HeartbeatSender {
 
         Self {
             static_info,
-            store_handle: parts.store_handle,
-            session: parts.session,
-            in_flight: parts.in_flight,
-            lane_watcher: parts.lane_watcher,
-            shutdown: parts.shutdown,
-            election: parts.election,
-            share: Arc::new(FleetShareLimiter::new(settings.share)),
+            store_handle: runner.store_handle.clone(),
+            session: runner.session.clone(),
+            in_flight: runner.in_flight.clone(),
+            lane_watcher: runner.lane_watcher.clone(),
+            shutdown: runner.shutdown.clone(),
+            listeners,
             loss_recovery: DataLossRecovery::new(RetentionPolicy::new(settings)),
             loss_recorder: Arc::default(),
             older_peers: LegacyHeartbeatAdapter::default(),
-            store_identity: watch::Sender::new(store_identity),
             sending: tokio::sync::Mutex::default(),
-            schedules: watch::Sender::default(),
-            canaries_version: watch::Sender::default(),
             requests: Notify::new(),
-            answered: Notify::new(),
+            replies: watch::Sender::default(),
             started_ms: AtomicU64::new(0),
         }
     }
@@ -138,10 +108,9 @@ impl HeartbeatSender {
         let _send_guard = self.sending.lock().await;
         drop(idle);
 
-        let store = &*self.store_handle.store;
-        let outbox_gate = &self.store_handle.outbox_gate;
-        let session = &self.session.id;
-        outbox_gate.load_tables_once(store).await?;
+        for listener in &self.listeners {
+            listener.before_send(&self.store_handle).await?;
+        }
 
         let watermark = self.loss_recovery.watermark();
         let lanes = self.lane_watcher.lanes().next_lanes_for_heartbeat();
@@ -149,71 +118,81 @@ impl HeartbeatSender {
         let (mut info, report) = self.build_report();
         self.older_peers.adapt(&mut info, &report);
 
+        let store = &self.store_handle.store;
+        let session = &self.session.id;
         let exchanged = store
             .exchange_reports(session, (&info, Some(&*report)), watermark.beat, &lanes)
             .await;
-        let (mut reply, reports) = exchanged.inspect_err(|_| outbox_gate.on_store_failure())?;
+        let (mut reply, reports) = exchanged.inspect_err(|_| self.publish_store_failure())?;
 
         let round_trip = monotonic().duration_since(sent_at);
         self.store_handle.metrics.record_heartbeat(round_trip);
         self.store_handle.sync_clock(reply.now_us, sent_at);
-        let store_now_ms = reply.now_us / 1_000;
 
-        // Update each part's view of the other runners.
-        self.election.elect(session, &reply.sessions, store_now_ms);
         let peers = peer_reports::parse(&reports);
-        let fleet = with_runnable_kinds(&reply.sessions, &peers);
-        self.share
-            .update_shared_kinds(session, &info, &fleet, store_now_ms);
-        let step_support = &self.lane_watcher.served.step_support;
-        step_support.on_heartbeat_reply(session, &reply, &reports, &self.lane_watcher);
-        self.answered.notify_waiters();
-
-        let live_sessions = reply
-            .sessions
-            .iter()
-            .filter(|peer| is_live(peer, store_now_ms));
-        self.older_peers.note(live_sessions, &reports);
-        let signals = self.store_handle.store.clone();
-        self.lane_watcher.lanes().stagger.update_fleet(
-            signals,
+        self.publish_reply(&AnsweredHeartbeat {
             session,
-            &info,
-            &fleet,
-            store_now_ms,
-        );
-
-        self.notify_subscribers(&reply, store_now_ms);
-        // Only the first reply sets the start time.
-        let _ = self
-            .started_ms
-            .compare_exchange(0, store_now_ms, SeqCst, SeqCst);
+            info: &info,
+            reply: &reply,
+            reports: &reports,
+            fleet: &with_runnable_kinds(&reply.sessions, &peers),
+            now_ms: reply.now_us / 1_000,
+            lane_watcher: &self.lane_watcher,
+        });
 
         self.restore_if_data_lost(watermark, &mut reply, monitored)
             .await?;
         self.loss_recorder.advance_checkpoint(&reply);
-
-        for database in outbox_gate.on_heartbeat_reply(&reply, &peers) {
-            // The setting may have been removed. A drainer writes the record again.
-            drop(own::delete(store, OutboxWaitSettingsKey(&database)).await);
+        for listener in &self.listeners {
+            listener
+                .on_store_confirmed(&self.store_handle, &reply, &peers)
+                .await;
         }
 
-        // This wakes the claimer, also for the jobs that were held.
+        // This wakes the claimer. It comes last, because a listener may have unblocked a kind.
         self.lane_watcher.on_heartbeat_reply(&lanes, &reply);
         Ok(reply)
     }
 
-    /// Passes a reply on to the loops for schedules and canaries.
-    fn notify_subscribers(&self, reply: &HeartbeatReply, store_now_ms: u64) {
-        // A period that ends in the future is from before the store's clock was set back.
-        let downtime = reply.away.filter(|away| away.to_ms <= store_now_ms);
-        self.schedules.send_replace(ScheduleTimesFromHeartbeat {
-            now_ms: store_now_ms,
-            wake_ms: reply.schedules_ms,
-            downtime,
-        });
+    /// Updates each part's view of the other runners.
+    fn publish_reply(&self, heartbeat: &AnsweredHeartbeat<'_>) {
+        let AnsweredHeartbeat {
+            session,
+            info,
+            fleet,
+            now_ms,
+            ..
+        } = *heartbeat;
 
-        send_if_changed(&self.canaries_version, reply.canaries);
+        // Only the first reply sets the start time.
+        let _ = self.started_ms.compare_exchange(0, now_ms, SeqCst, SeqCst);
+
+        let sessions = heartbeat.reply.sessions.iter();
+        let live_sessions = sessions.filter(|peer| is_live(peer, now_ms));
+        self.older_peers.note(live_sessions, heartbeat.reports);
+
+        let signals = self.store_handle.store.clone();
+        self.lane_watcher
+            .lanes()
+            .stagger
+            .update_fleet(signals, session, info, fleet, now_ms);
+
+        for listener in &self.listeners {
+            listener.on_reply(heartbeat);
+        }
+        self.replies.send_replace(());
+    }
+
+    fn publish_store_failure(&self) {
+        for listener in &self.listeners {
+            listener.on_store_failure();
+        }
+    }
+
+    fn restore_mode(&self, job: &ClaimedJob) -> JobRestoreMode {
+        let mut listeners = self.listeners.iter();
+        let special_mode = listeners.find_map(|listener| listener.restore_mode(job));
+        special_mode.unwrap_or(JobRestoreMode::Continue)
     }
 
     /// Compares a reply with the `watermark` from before its heartbeat. If the store has lost data,
@@ -241,7 +220,7 @@ impl HeartbeatSender {
             return Ok(());
         };
 
-        self.store_handle.outbox_gate.on_store_failure();
+        self.publish_store_failure();
         if !was_restoring {
             self.loss_recorder
                 .record_loss(self.store_handle.store.clone(), evidence);
@@ -251,6 +230,7 @@ impl HeartbeatSender {
             .restore(
                 &*self.store_handle.store,
                 &self.in_flight,
+                &|job| self.restore_mode(job),
                 evidence,
                 monitored,
             )
@@ -258,7 +238,7 @@ impl HeartbeatSender {
 
         // An emptied store had no identity at the heartbeat.
         reply.identity.clone_from(&identity);
-        send_if_changed(&self.store_identity, identity);
+        send_if_changed(&self.store_handle.identity, identity);
 
         // The store may have lost lanes, and gained new ones.
         self.lane_watcher.recheck_all_lanes();
@@ -281,37 +261,8 @@ impl HeartbeatSender {
     pub(crate) async fn requested(&self) {
         tokio::select! {
             () = self.requests.notified() => {}
-            () = self.lane_watcher.served.release_changed() => {}
-            () = self.lane_watcher.served.obstacles.new_limit.notified() => {}
+            () = self.lane_watcher.served.report_changed() => {}
         }
-    }
-
-    /// Subscribes to the data about schedules, which each reply updates.
-    pub(crate) fn subscribe_schedules(&self) -> watch::Receiver<ScheduleTimesFromHeartbeat> {
-        self.schedules.subscribe()
-    }
-
-    /// Subscribes to the version of the canary record.
-    pub(crate) fn subscribe_canaries(&self) -> watch::Receiver<u64> {
-        self.canaries_version.subscribe()
-    }
-
-    /// The last period without any runner, from a reply at or after `store_ms`. Sends a heartbeat
-    /// if the last reply is older.
-    ///
-    /// # Errors
-    /// As [`send`](Self::send).
-    pub(crate) async fn last_downtime_as_of(
-        &self,
-        store_ms: u64,
-    ) -> Result<Option<FleetDowntime>, StoreError> {
-        let last_reply = *self.schedules.borrow();
-        if last_reply.now_ms >= store_ms {
-            return Ok(last_reply.downtime);
-        }
-
-        self.send(None).await?;
-        Ok(self.schedules.borrow().downtime)
     }
 
     /// The id of this runner's session.
@@ -319,14 +270,15 @@ impl HeartbeatSender {
         &self.session.id
     }
 
-    /// Subscribes to the store's identity.
-    pub(crate) fn subscribe_store_identity(&self) -> watch::Receiver<String> {
-        self.store_identity.subscribe()
+    /// Subscribes to a signal at each reply.
+    pub(crate) fn subscribe_replies(&self) -> watch::Receiver<()> {
+        self.replies.subscribe()
     }
 
     /// Waits for the next heartbeat reply.
     pub(crate) async fn next_reply(&self) {
-        self.answered.notified().await;
+        // Cannot fail: `self` holds the sender.
+        let _ = self.subscribe_replies().changed().await;
     }
 
     /// What the next heartbeat sends: the runner's state, and its detailed report as JSON.
@@ -335,53 +287,44 @@ impl HeartbeatSender {
         let served = &self.lane_watcher.served;
         // Read before the handlers' report: once `loading` is false, `kinds` must be complete.
         let loading = !served.registry.is_startup_complete();
-
-        served.obstacles.update_running_and_limits(
-            |kind| self.in_flight.active_count(kind),
-            |kind| Some(served.handler(kind)?.fleet.limits.kind),
-        );
-
         let handlers = served.handler_report();
-        let now_ms = self.store_handle.now_ms().unwrap_or(0);
-        let report = RunnerReport {
-            obstacles: served.obstacles.report(monotonic()),
-            databases: served.database_waits(),
-            origins: served
-                .origins
-                .waits(&served.registry.snapshot(), monotonic()),
-            outboxes: self.store_handle.metrics.outboxes.reports(),
-            holds: self.store_handle.outbox_gate.report(),
-            troubles: hourhand_core::troubles::current(),
-            work: Some(
-                self.store_handle
-                    .run_counts
-                    .recent_work(now_ms / 60_000, self.in_flight.slots_by_kind(now_ms)),
-            ),
-            ..handlers.report.clone()
-        };
-        let (kinds, report) = report.into_heartbeat();
 
+        let now_ms = self.store_handle.now_ms().unwrap_or(0);
+        let slots = self.in_flight.slots_by_kind(now_ms);
+        let work = self
+            .store_handle
+            .run_counts
+            .recent_work(now_ms / 60_000, slots);
+
+        let mut heartbeat = OutgoingHeartbeat {
+            info: RunnerInfo {
+                started_ms: self.started_ms.load(SeqCst),
+                running: counts.running as u32,
+                held: counts.prefetched as u32,
+                loading,
+                stopping: self.shutdown.has_begun(),
+                broken: handlers.broken.clone(),
+                ..self.static_info.clone()
+            },
+            report: RunnerReport {
+                databases: served.database_waits(),
+                troubles: hourhand_core::troubles::current(),
+                work: Some(work),
+                ..handlers.report.clone()
+            },
+            store_handle: &self.store_handle,
+            served,
+            in_flight: &self.in_flight,
+        };
+        for listener in &self.listeners {
+            listener.add_to_report(&mut heartbeat);
+        }
+
+        let (kinds, report) = heartbeat.report.into_heartbeat();
         let info = RunnerInfo {
-            started_ms: self.started_ms.load(SeqCst),
-            running: counts.running as u32,
-            held: counts.prefetched as u32,
-            loading,
             kinds,
-            stopping: self.shutdown.has_begun(),
-            broken: handlers.broken.clone(),
-            candidates: served.candidates(),
-            reports: self.election.has_webhook(),
-            ..self.static_info.clone()
+            ..heartbeat.info
         };
         (info, report)
     }
-}
-
-/// Sets the value, and wakes the subscribers only if it has changed.
-fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
-    sender.send_if_modified(|current| {
-        let has_changed = *current != value;
-        *current = value;
-        has_changed
-    });
 }

@@ -2,9 +2,6 @@
 //!
 //! A restore is exclusive: it waits for claims and settles in progress, and new ones wait for it.
 //! Otherwise it would recreate jobs that were settled meanwhile, and miss jobs that were claimed.
-//!
-//! The job of an event doesn't continue after a restore. The store may have lost the earlier events
-//! of its workflow, and it would overtake them.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -32,6 +29,17 @@ struct DataLossDetectionState {
     detector: StoreDataLossDetector,
     /// Why the jobs in flight are to be restored; nothing is claimed until they are.
     loss_evidence: Option<&'static str>,
+}
+
+/// What a restore does with a job in flight.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JobRestoreMode {
+    /// The store gets the job back, and its attempt goes on.
+    Continue,
+    /// Its attempt stops, and the store gets the job back as a waiting one.
+    Release,
+    /// Its attempt stops, and the job's source enqueues it again.
+    Abandon,
 }
 
 /// Counts the results of a restore.
@@ -121,6 +129,7 @@ impl DataLossRecovery {
         &self,
         store: &dyn Store,
         in_flight: &InFlightJobs,
+        mode_of: &(dyn Fn(&ClaimedJob) -> JobRestoreMode + Sync),
         evidence: &'static str,
         monitored: Option<&LoopProgressReporter>,
     ) -> Result<String, StoreError> {
@@ -132,6 +141,7 @@ impl DataLossRecovery {
             let mut restorer = JobRestorer {
                 store,
                 in_flight,
+                mode_of,
                 retention: &self.retention,
                 monitored,
                 counts: &mut counts,
@@ -160,6 +170,7 @@ impl DataLossRecovery {
 struct JobRestorer<'a> {
     store: &'a dyn Store,
     in_flight: &'a InFlightJobs,
+    mode_of: &'a (dyn Fn(&ClaimedJob) -> JobRestoreMode + Sync),
     retention: &'a RetentionPolicy,
     monitored: Option<&'a LoopProgressReporter>,
     counts: &'a mut RestoredJobCounts,
@@ -168,12 +179,12 @@ struct JobRestorer<'a> {
 impl JobRestorer<'_> {
     async fn restore_all(&mut self) -> Result<(), StoreError> {
         let mut jobs = self.in_flight.all_jobs();
-        for event in jobs.iter().filter(|job| is_event(job)) {
-            self.in_flight.give_up(event.lease.token);
+        for job in &jobs {
+            if (self.mode_of)(job) != JobRestoreMode::Continue {
+                self.in_flight.give_up(job.lease.token);
+            }
         }
-
-        // An outbox table resends its lost events itself, in their order.
-        jobs.retain(|job| !is_event(job) || job.job.facts().outbox_row().is_none());
+        jobs.retain(|job| (self.mode_of)(job) != JobRestoreMode::Abandon);
 
         for batch in calls(jobs, |job| job.job.payload.len()) {
             self.restore_batch(&batch).await?;
@@ -216,8 +227,8 @@ impl JobRestorer<'_> {
         }
     }
 
-    /// Gives a job its record number, or gives it up if another runner has it. Returns an event to
-    /// its lane.
+    /// Gives a job its record number, or gives it up if another runner has it. Releases a job
+    /// that must not continue.
     async fn apply_answer(
         &mut self,
         job: &ClaimedJob,
@@ -241,7 +252,7 @@ impl JobRestorer<'_> {
         };
         self.in_flight.renumber(token, record);
 
-        if !is_event(job) {
+        if (self.mode_of)(job) == JobRestoreMode::Continue {
             return Ok(());
         }
         let mut release = self.retention.release(job);
@@ -252,8 +263,4 @@ impl JobRestorer<'_> {
             _ => Ok(()),
         }
     }
-}
-
-fn is_event(job: &ClaimedJob) -> bool {
-    job.job.event().is_some()
 }

@@ -13,6 +13,8 @@ const NO_CLAIM: u64 = u64::MAX;
 
 pub(crate) struct RunnerSession {
     pub(crate) id: SessionId,
+    /// This runner's name, for records.
+    pub(crate) runner_name: String,
     pub(crate) contact: StoreContactTracker,
     /// The first token that no claim has used.
     next_token: AtomicU64,
@@ -27,9 +29,10 @@ pub(crate) struct RunnerSession {
 }
 
 impl RunnerSession {
-    pub(crate) fn new(id: SessionId, contact: StoreContactTracker) -> Self {
+    pub(crate) fn new(id: SessionId, runner_name: String, contact: StoreContactTracker) -> Self {
         Self {
             id,
+            runner_name,
             contact,
             next_token: AtomicU64::new(1),
             claiming_from: AtomicU64::new(NO_CLAIM),

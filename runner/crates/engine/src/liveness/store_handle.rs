@@ -7,33 +7,36 @@ use hourhand_store::Store;
 use hourhand_telemetry::metrics::RunnerMetrics;
 use hourhand_telemetry::status::{JobEndNotifier, RunnerStatus};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 use super::store_health::StoreHealth;
-use crate::outbox::OutboxLagGate;
-use crate::schedules::last_runs::ScheduleLastRunRecorder;
 use crate::shared::attempt_counts::AttemptCountReporter;
 
 pub(crate) struct StoreHandle {
     pub(crate) store: Arc<dyn Store>,
+    /// The store's identity. A store that has lost its identity gets a new one.
+    pub(crate) identity: watch::Sender<String>,
+    /// The IO runtime, where store calls make progress even while all guest threads are busy.
+    pub(crate) io: Handle,
     pub(crate) health: StoreHealth,
     pub(crate) metrics: Arc<RunnerMetrics>,
     pub(crate) job_end_signals: Arc<JobEndNotifier>,
     pub(crate) run_counts: AttemptCountReporter,
-    pub(crate) schedule_runs: ScheduleLastRunRecorder,
-    pub(crate) outbox_gate: OutboxLagGate,
     clock: Mutex<StoreClockEstimator>,
 }
 
 impl StoreHandle {
-    pub(crate) fn new(store: Arc<dyn Store>, status: &RunnerStatus) -> Self {
+    /// Call it on the IO runtime.
+    pub(crate) fn new(store: Arc<dyn Store>, identity: String, status: &RunnerStatus) -> Self {
         Self {
             store,
+            identity: watch::Sender::new(identity),
+            io: Handle::current(),
             health: StoreHealth::default(),
             metrics: Arc::clone(&status.metrics),
             job_end_signals: Arc::clone(&status.job_ends),
             run_counts: AttemptCountReporter::default(),
-            schedule_runs: ScheduleLastRunRecorder::default(),
-            outbox_gate: OutboxLagGate::default(),
             clock: Mutex::default(),
         }
     }

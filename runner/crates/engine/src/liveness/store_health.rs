@@ -175,7 +175,7 @@ impl RetryDelay {
         let max_ms = (RETRY_MS_FIRST << doublings).min(RETRY_MS_MAX);
         self.failures = self.failures.saturating_add(1);
 
-        let jitter_ms = (crate::random_unit() * (max_ms as f64) / 2.0) as u64;
+        let jitter_ms = (crate::shared::random_unit() * (max_ms as f64) / 2.0) as u64;
         Duration::from_millis(max_ms / 2 + jitter_ms)
     }
 

@@ -10,13 +10,24 @@ use hourhand_sql::DatabaseSettings;
 use hourhand_util::loop_monitor::LoopMonitor;
 use tokio::sync::watch;
 
-use super::OutboxDrainer;
-use crate::WhenToDrainOutboxTables;
-use crate::wiring::RunnerComponents;
+use super::{OutboxDrainer, OutboxLagGate};
+use crate::liveness::heartbeat::HeartbeatSender;
+use crate::shared::runner_state::SharedRunnerState;
+
+/// Whether a runner drains the outbox tables of its databases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WhenToDrainOutboxTables {
+    Never,
+    /// It leaves alone a table with rows that were sent to another store.
+    UnlessForeign,
+    Always,
+}
 
 pub(crate) struct OutboxDrainerSet {
     settings: RunnerSettings,
-    components: Arc<RunnerComponents>,
+    runner: SharedRunnerState,
+    heartbeat: Arc<HeartbeatSender>,
+    gate: Arc<OutboxLagGate>,
     loops: LoopMonitor,
     stops_for_other_store: bool,
     /// A drainer ends when its sender is dropped.
@@ -26,13 +37,17 @@ pub(crate) struct OutboxDrainerSet {
 impl OutboxDrainerSet {
     pub(crate) fn new(
         settings: &RunnerSettings,
-        components: &Arc<RunnerComponents>,
+        runner: SharedRunnerState,
+        heartbeat: Arc<HeartbeatSender>,
+        gate: Arc<OutboxLagGate>,
         loops: &LoopMonitor,
         policy: WhenToDrainOutboxTables,
     ) -> Self {
         Self {
             settings: settings.clone(),
-            components: components.clone(),
+            runner,
+            heartbeat,
+            gate,
             loops: loops.clone(),
             stops_for_other_store: policy == WhenToDrainOutboxTables::UnlessForeign,
             running: BTreeMap::new(),
@@ -51,10 +66,7 @@ impl OutboxDrainerSet {
             let Some(outbox_settings) = &database.outbox else {
                 continue;
             };
-            self.components
-                .store_handle
-                .outbox_gate
-                .add_own_table(name, outbox_settings);
+            self.gate.add_own_table(name, outbox_settings);
 
             let sender = before.remove(name).unwrap_or_else(|| {
                 let (sender, receiver) = watch::channel(Arc::clone(database));
@@ -62,12 +74,14 @@ impl OutboxDrainerSet {
                     database,
                     outbox_settings,
                     &self.settings,
-                    &self.components,
+                    &self.runner,
+                    &self.heartbeat,
+                    &self.gate,
                     self.stops_for_other_store,
                 );
                 started.push(Arc::clone(&drainer.may_have_rows));
 
-                let shutdown = self.components.shutdown.clone();
+                let shutdown = self.runner.shutdown.clone();
                 tokio::spawn(drainer.run(receiver, shutdown, self.loops.register("outbox")));
                 sender
             });
@@ -80,10 +94,7 @@ impl OutboxDrainerSet {
         }
 
         for removed in before.keys() {
-            self.components
-                .store_handle
-                .outbox_gate
-                .remove_own_table(removed);
+            self.gate.remove_own_table(removed);
         }
         started
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 
+use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::outbox_report::ClaimPauseForOutboxLag;
@@ -17,6 +18,9 @@ use hourhand_store::{HandlerStateStore, HeartbeatReply, StoreError};
 use parking_lot::Mutex;
 
 use super::clocks::StoreTimestamp;
+use crate::liveness::heartbeat_listener::{HeartbeatListener, OutgoingHeartbeat};
+use crate::liveness::store_handle::StoreHandle;
+use crate::run::start_check::StartCheck;
 
 /// How far a table may be behind. A report takes two heartbeats to reach another runner, each up to a second.
 pub(super) const BEHIND_MS_MAX: u64 = 3_000;
@@ -93,9 +97,8 @@ impl OutboxLagGateState {
     }
 }
 
-impl OutboxLagGate {
-    /// Whether jobs of a kind must not start now.
-    pub(crate) fn blocks_kind(&self, kind: &Name, now_ms: impl FnOnce() -> u64) -> bool {
+impl StartCheck for OutboxLagGate {
+    fn blocks_kind(&self, kind: &Name, now_ms: &dyn Fn() -> u64) -> bool {
         if !self.has_tables.load(SeqCst) {
             return false;
         }
@@ -108,7 +111,38 @@ impl OutboxLagGate {
             .values()
             .any(|hold| hold.drained_ms < required_ms && hold.covers(kind))
     }
+}
 
+#[async_trait]
+impl HeartbeatListener for OutboxLagGate {
+    async fn before_send(&self, store_handle: &StoreHandle) -> Result<(), StoreError> {
+        self.load_tables_once(&*store_handle.store).await
+    }
+
+    fn add_to_report(&self, heartbeat: &mut OutgoingHeartbeat<'_>) {
+        heartbeat.report.outboxes = heartbeat.store_handle.metrics.outboxes.reports();
+        heartbeat.report.holds = self.report();
+    }
+
+    /// Requires each table to be drained again, after a failed heartbeat or a loss of data.
+    fn on_store_failure(&self) {
+        self.state.lock().available_since_ms = None;
+    }
+
+    async fn on_store_confirmed(
+        &self,
+        store_handle: &StoreHandle,
+        reply: &HeartbeatReply,
+        peers: &PeerReports,
+    ) {
+        for database in self.update_holds(reply, peers) {
+            // The setting may have been removed. A drainer writes the record again.
+            drop(own::delete(&*store_handle.store, OutboxWaitSettingsKey(&database)).await);
+        }
+    }
+}
+
+impl OutboxLagGate {
     /// Adds a table that this runner drains, or changes its settings.
     pub(super) fn add_own_table(&self, database: &Name, outbox_settings: &OutboxSettings) {
         let mut state = self.state.lock();
@@ -152,16 +186,8 @@ impl OutboxLagGate {
         was_behind
     }
 
-    /// Requires each table to be drained again, after a failed heartbeat or a loss of data.
-    pub(crate) fn on_store_failure(&self) {
-        self.state.lock().available_since_ms = None;
-    }
-
     /// Reads the store's records, once. Call it before the first claim.
-    pub(crate) async fn load_tables_once(
-        &self,
-        store: &dyn HandlerStateStore,
-    ) -> Result<(), StoreError> {
+    async fn load_tables_once(&self, store: &dyn HandlerStateStore) -> Result<(), StoreError> {
         if self.is_loaded.load(SeqCst) {
             return Ok(());
         }
@@ -185,11 +211,7 @@ impl OutboxLagGate {
     }
 
     /// Updates each table's hold. Returns the tables whose hold has just expired without a drainer.
-    pub(crate) fn on_heartbeat_reply(
-        &self,
-        reply: &HeartbeatReply,
-        reports: &PeerReports,
-    ) -> Vec<Name> {
+    fn update_holds(&self, reply: &HeartbeatReply, reports: &PeerReports) -> Vec<Name> {
         let mut state = self.state.lock();
         let now_ms = reply.now_us / 1_000;
         let elapsed_ms = match state.last_heartbeat_ms {
@@ -235,7 +257,7 @@ impl OutboxLagGate {
     }
 
     /// The tables for this runner's heartbeat.
-    pub(crate) fn report(&self) -> BTreeMap<Name, ClaimPauseForOutboxLag> {
+    fn report(&self) -> BTreeMap<Name, ClaimPauseForOutboxLag> {
         let state = self.state.lock();
         let mut tables = state.tables.clone();
         tables.retain(|name, hold| {

@@ -16,6 +16,7 @@ use hourhand_store::{
 
 use crate::liveness::session::RunnerSession;
 use crate::liveness::store_handle::StoreHandle;
+use crate::schedules::last_runs::ScheduleLastRunRecorder;
 use crate::shared::in_flight::InFlightJobs;
 use crate::shared::lane_watcher::DueLaneWatcher;
 use crate::upkeep::leases;
@@ -30,6 +31,7 @@ pub(crate) struct IdleDetector {
     pub(crate) session: Arc<RunnerSession>,
     pub(crate) in_flight: Arc<InFlightJobs>,
     pub(crate) lane_watcher: Arc<DueLaneWatcher>,
+    pub(crate) schedule_runs: Arc<ScheduleLastRunRecorder>,
     /// For the spool and each outbox table that this runner drains: whether jobs may still come from there.
     pub(crate) sources_have_jobs: Vec<Arc<AtomicBool>>,
 }
@@ -49,7 +51,7 @@ impl IdleDetector {
                 .sources_have_jobs
                 .iter()
                 .any(|has_jobs| has_jobs.load(SeqCst))
-                || !self.store_handle.schedule_runs.has_caught_up.load(SeqCst);
+                || !self.schedule_runs.has_caught_up.load(SeqCst);
             if !may_get_jobs && matches!(self.has_nothing_left(is_full_check).await, Ok(true)) {
                 tracing::info!("no jobs left");
                 return;

@@ -14,6 +14,7 @@ use crate::RunnerExit;
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::store_handle::StoreHandle;
 use crate::run::executor::JobExecutor;
+use crate::settle::dead_letters::ThrottledDeadLetterLogger;
 use crate::shared::attempt_counts::roll_up_attempt_counts;
 use crate::shared::shutdown::ShutdownSignal;
 use crate::upkeep::leases;
@@ -37,6 +38,7 @@ pub(crate) struct GracefulShutdown {
     pub(crate) heartbeat: Arc<HeartbeatSender>,
     pub(crate) session_lock: Arc<SessionFileLock>,
     pub(crate) executor: Arc<JobExecutor>,
+    pub(crate) dead_letters: Arc<ThrottledDeadLetterLogger>,
     pub(crate) shutdown: Arc<ShutdownSignal>,
     /// How long running jobs may go on.
     pub(crate) grace: Duration,
@@ -51,7 +53,7 @@ impl GracefulShutdown {
         signals: &mut StopSignalListener,
     ) -> RunnerExit {
         let exit = self.drain_and_end_session(outcome_writer, signals).await;
-        self.executor.dead_letters.log_last();
+        self.dead_letters.log_last();
 
         match exit {
             RunnerExit::Clean => self.session_lock.remove(),

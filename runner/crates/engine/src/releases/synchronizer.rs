@@ -13,7 +13,7 @@ use hourhand_handlers::canary::CanariesRecord;
 use hourhand_handlers::release::{FileHash, FileHashAndSize, Release, ReleaseHistory, files};
 use hourhand_store::{StoreError, StoredCanaries};
 use hourhand_util::loop_monitor::LoopProgressReporter;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::loader::{ReleaseLoader, ReleaseSwitcher};
 use super::local_cache::LocalReleaseCache;
@@ -79,10 +79,15 @@ impl ReleaseSynchronizer {
         }
     }
 
-    /// Runs as long as the runner. `reloads` makes it retry what has failed.
-    pub(crate) async fn run(mut self, reloads: Arc<Notify>, monitored: LoopProgressReporter) {
-        let mut versions = self.heartbeat.subscribe_canaries();
-        let mut beats = self.heartbeat.subscribe_schedules();
+    /// Runs as long as the runner. `versions` has the record's version in the store, and `reloads`
+    /// makes the loop retry what has failed.
+    pub(crate) async fn run(
+        mut self,
+        mut versions: watch::Receiver<u64>,
+        reloads: Arc<Notify>,
+        monitored: LoopProgressReporter,
+    ) {
+        let mut beats = self.heartbeat.subscribe_replies();
         let served = Arc::clone(&self.loader.served);
         let mut handled_losses = 0;
 

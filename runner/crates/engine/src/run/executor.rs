@@ -9,22 +9,18 @@ use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{JobLimits, Sandbox};
-use hourhand_store::{ClaimedJob, SettleReply, Settlement};
-use hourhand_telemetry::traces::AttemptTracer;
+use hourhand_store::{ClaimedJob, Settlement};
 use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
+use super::attempt_listener::AttemptListener;
 use super::executor_pool::ExecutorPool;
-use super::observer::AttemptObserver;
 use super::prefetch_timer::PrefetchTimer;
 use super::run_job::run_in_slot;
-use crate::canaries::shadows::ShadowRunQueue;
+use super::start_check::StartCheck;
 use crate::databases::retries::SqlRetryCounter;
 use crate::liveness::session::RunnerSession;
 use crate::liveness::store_handle::StoreHandle;
-use crate::schedules::start_gate::CronJobStartGate;
-use crate::settle::dead_letters::ThrottledDeadLetterLogger;
 use crate::settle::outcome_writer::OutcomeSender;
 use crate::shared::active_job::{ActiveJob, KeyValueStateReader};
 use crate::shared::in_flight::{DuePrefetchedJobAction, InFlightJobs};
@@ -39,24 +35,17 @@ pub(crate) struct JobWithExecutor {
 }
 
 pub(crate) struct JobExecutor {
-    /// This runner's name, for records.
-    pub(crate) runner_name: String,
+    pub(crate) store_handle: Arc<StoreHandle>,
+    pub(crate) session: Arc<RunnerSession>,
     pub(crate) served: Arc<ServedHandlers>,
     pub(crate) sandbox: Arc<Sandbox>,
-    pub(crate) session: Arc<RunnerSession>,
     pub(crate) in_flight: Arc<InFlightJobs>,
+    pub(crate) start_checks: Vec<Arc<dyn StartCheck>>,
+    pub(crate) listeners: Vec<Arc<dyn AttemptListener>>,
     pub(crate) outcomes: OutcomeSender,
     pub(crate) retention: RetentionPolicy,
-    pub(crate) observer: Option<Arc<dyn AttemptObserver>>,
-    pub(crate) tracer: Option<AttemptTracer>,
-    pub(crate) state_reader: KeyValueStateReader,
-    pub(crate) store_handle: Arc<StoreHandle>,
-    pub(crate) schedule_gate: CronJobStartGate,
     pub(crate) memory_pressure: MemoryPressure,
-    pub(crate) store_identity: watch::Receiver<String>,
     pub(crate) sql_retries: SqlRetryCounter,
-    pub(crate) dead_letters: ThrottledDeadLetterLogger,
-    pub(crate) shadows: Arc<ShadowRunQueue>,
     pub(crate) pool: Arc<ExecutorPool<JobWithExecutor>>,
     /// Starts prefetched jobs. `None` before [`Self::start_timer`] and after [`Self::close`].
     pub(crate) timer: Mutex<Option<PrefetchTimer>>,
@@ -100,13 +89,11 @@ impl JobExecutor {
             None => JobLimits::default().log_bytes,
         };
 
-        let job = ActiveJob::new(
-            claimed,
-            clock,
-            claimed_ms,
-            log_bytes,
-            self.state_reader.clone(),
-        );
+        let state_reader = KeyValueStateReader {
+            store: self.store_handle.store.clone(),
+            io: self.store_handle.io.clone(),
+        };
+        let job = ActiveJob::new(claimed, clock, claimed_ms, log_bytes, state_reader);
         Arc::new(job)
     }
 
@@ -151,15 +138,6 @@ impl JobExecutor {
         self.pool.push(runnable, run_in_slot);
     }
 
-    /// Logs the dead letters among settled jobs, which are still in flight. Does nothing if there
-    /// is an observer, which shows them itself.
-    pub(crate) fn log_dead_letters(&self, settlements: &[Settlement], answers: &[SettleReply]) {
-        if self.observer.is_none() {
-            self.dead_letters
-                .log_settled(settlements, answers, &self.in_flight);
-        }
-    }
-
     /// The settlement of a job whose history gets no run.
     pub(crate) fn settlement_without_run(&self, job: &ActiveJob, outcome: Outcome) -> Settlement {
         let handler = self.served.handler(&job.job.kind);
@@ -200,6 +178,12 @@ impl JobExecutor {
             }
         }
         !taken.is_empty()
+    }
+
+    /// Whether a start check blocks all jobs of a kind at `now_ms`, on the store's clock.
+    pub(crate) fn is_kind_blocked(&self, kind: &Name, now_ms: &dyn Fn() -> u64) -> bool {
+        let mut checks = self.start_checks.iter();
+        checks.any(|check| check.blocks_kind(kind, now_ms))
     }
 
     /// How many more jobs of a kind may start now, by its manifest, its databases, and the memory

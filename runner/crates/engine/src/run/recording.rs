@@ -1,70 +1,36 @@
-//! The journal of a run: whether it is recorded, and what it is used for afterwards.
+//! Keeps the journal of an attempt for replays, if the manifest asks for it.
 
-use std::sync::Arc;
-
+use futures_util::future::BoxFuture;
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
-use hourhand_core::outcome::Outcome;
 use hourhand_handlers::Handler;
 use hourhand_handlers::manifest::RecordingMode;
-use hourhand_handlers::route::HandlerVersionRoute;
-use hourhand_sandbox::{GuestJob, Journal, JournalError, JournalRecorder, SecretScrubber};
+use hourhand_sandbox::{Journal, JournalError, SecretScrubber};
 
-use super::executor::JobExecutor;
-use crate::canaries::shadows::{ShadowComparisonVersions, ShadowRun};
+use super::attempt_listener::AttemptListener;
+use super::ended_attempt::EndedAttempt;
 use crate::shared::active_job::ActiveJob;
-use crate::shared::guest_job::effective_limits;
 
-/// A recorder, if the manifest or a shadow needs a journal.
-pub(super) fn start_recorder(
-    route: &HandlerVersionRoute,
-    guest_job: &GuestJob,
-) -> Option<Arc<JournalRecorder>> {
-    let is_recorded = route.shadow.is_some() || route.handler.record != RecordingMode::Off;
-    if !is_recorded {
-        return None;
-    }
+pub(crate) struct JournalKeeper;
 
-    JournalRecorder::record(&route.handler.sha256, guest_job)
-}
+impl AttemptListener for JournalKeeper {
+    fn on_handler_end<'a>(
+        &'a self,
+        attempt: &'a mut EndedAttempt<'_>,
+    ) -> Option<BoxFuture<'a, ()>> {
+        let journal = attempt.journal.as_ref()?;
+        let has_failed = attempt.has_failed();
+        if !has_failed && !attempt.has_completed() {
+            return None;
+        }
 
-/// Keeps the journal of a run that has completed or failed, and queues its shadow run.
-pub(super) fn finish_recording(
-    executor: &JobExecutor,
-    job: &Arc<ActiveJob>,
-    route: &HandlerVersionRoute,
-    journal: Option<Result<Box<Journal>, JournalError>>,
-    outcome: &Outcome,
-) {
-    let Some(journal) = journal else {
-        return;
-    };
-    let has_failed = match outcome {
-        Outcome::Retry { .. } | Outcome::Dead { .. } => true,
-        Outcome::Completed { .. } => false,
-        _ => return,
-    };
-
-    if let Err(reason) = keep_journal(job, &route.handler, journal.as_deref(), has_failed) {
-        job.log
-            .warn_uncounted(&format!("no journal of this attempt is kept: {reason}"));
-    }
-
-    if let Some((versions, candidate)) = route.shadow.clone() {
-        let limits = effective_limits(job, &candidate);
-        let services = Arc::<ActiveJob>::clone(job);
-        // Without a journal, the job is counted as left out.
-        let run = journal.ok().map(|journal| ShadowRun {
-            journal: *journal,
-            limits,
-            services,
-        });
-
-        let shadow = ShadowComparisonVersions {
-            versions,
-            stable: Arc::clone(&route.handler),
-            candidate,
-        };
-        executor.shadows.submit(shadow, run);
+        let job = attempt.job;
+        if let Err(reason) =
+            keep_journal(job, &attempt.route.handler, journal.as_deref(), has_failed)
+        {
+            job.log
+                .warn_uncounted(&format!("no journal of this attempt is kept: {reason}"));
+        }
+        None
     }
 }
 

@@ -6,7 +6,6 @@ use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::outcome::{
     MESSAGE_BYTES_MAX, Outcome, RESULT_KEPT_BYTES, SandboxOutcome, capped,
 };
-use hourhand_core::steps::history::mark_as_mismatch;
 use hourhand_sandbox::GuestJob;
 use hourhand_store::ClaimedJob;
 
@@ -87,49 +86,6 @@ pub fn decide_outcome(
 pub fn backoff_fact(backoff: &Backoff, attempt: u32, random: f64) -> (String, String) {
     let delay_ms = backoff.delay_ms(attempt, 0.5 + random / 2.0);
     (GuestJob::BACKOFF_FACT.to_owned(), delay_ms.to_string())
-}
-
-/// Makes a mismatch of steps retryable: during a rolling deploy, the next attempt may get the version
-/// that has stored the steps. The reason stays, so the last attempt ends as a permanent failure does.
-pub(crate) fn make_mismatch_retryable(end: SandboxOutcome) -> SandboxOutcome {
-    let SandboxOutcome::Permanent { reason, message } = end else {
-        return end;
-    };
-
-    SandboxOutcome::Failed {
-        reason,
-        message: mark_as_mismatch(message),
-        after_ms: None,
-    }
-}
-
-/// Makes a failure on a candidate retryable: the stable version gets another attempt, even after a
-/// permanent failure or the last attempt.
-pub(crate) fn make_retryable_on_stable(
-    end: SandboxOutcome,
-    attempt: AttemptRetrySettings,
-) -> (SandboxOutcome, AttemptRetrySettings) {
-    let (reason, message, after_ms) = match end {
-        SandboxOutcome::Failed {
-            reason,
-            message,
-            after_ms,
-        } => (reason, message, after_ms),
-        SandboxOutcome::Permanent { reason, message } => (reason, message, None),
-        end => return (end, attempt),
-    };
-
-    let message = format!("{message} (on a candidate: the stable version retries it)");
-    let end = SandboxOutcome::Failed {
-        reason,
-        message,
-        after_ms,
-    };
-    let attempt = AttemptRetrySettings {
-        max_attempts: attempt.max_attempts.max(attempt.number + 1),
-        ..attempt
-    };
-    (end, attempt)
 }
 
 /// The result as the record keeps it: none when it is empty, or large and not asked for.

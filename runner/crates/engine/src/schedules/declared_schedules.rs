@@ -26,11 +26,12 @@ use hourhand_store::{
 use tokio::sync::watch;
 
 use self::log::{log_changes, log_schedule_warnings};
+use super::heartbeat_data::{
+    ScheduleHeartbeatData, ScheduleInFileOrStore, ScheduleTimesFromHeartbeat,
+};
 use super::write::write_changes;
-use crate::liveness::heartbeat::ScheduleTimesFromHeartbeat;
 use crate::shared::served::ServedHandlers;
 use crate::shared::served::file_reports::file_name;
-use crate::shared::served::report::ScheduleInFileOrStore;
 
 mod log;
 
@@ -42,7 +43,8 @@ const ORPHAN_GRACE_MS: u64 = 60_000;
 pub(crate) const RELEASES_HOME: &str = "releases";
 
 pub(crate) struct DeclaredScheduleSyncer {
-    pub(super) served: Arc<ServedHandlers>,
+    served: Arc<ServedHandlers>,
+    pub(super) heartbeat_data: Arc<ScheduleHeartbeatData>,
     /// This runner's entry, with `file_ms` left at 0.
     this_runner: ScheduleDeclaringRunner,
     /// The time of its release, or 0 without one. `None` with a directory.
@@ -97,6 +99,7 @@ impl DeclaredScheduleSyncer {
     /// `home` is this runner's machine and directory of handlers, or [`RELEASES_HOME`].
     pub(crate) fn new(
         served: Arc<ServedHandlers>,
+        heartbeat_data: Arc<ScheduleHeartbeatData>,
         session: &SessionId,
         runner: &str,
         home: String,
@@ -112,6 +115,7 @@ impl DeclaredScheduleSyncer {
                 file_ms: 0,
                 started_ms: wall_ms(),
             },
+            heartbeat_data,
             release_ms: None,
             files: BTreeSet::new(),
             is_loaded: false,
@@ -146,8 +150,8 @@ impl DeclaredScheduleSyncer {
         self.release_ms = (self.this_runner.home == RELEASES_HOME).then_some(file.changed_ms);
 
         let errors = file.errors.iter().cloned().collect();
-        self.served
-            .report_schedule_errors(ScheduleInFileOrStore::File, errors);
+        self.heartbeat_data
+            .report_errors(ScheduleInFileOrStore::File, errors);
 
         self.files = snapshot
             .files

@@ -14,6 +14,8 @@ use hourhand_store::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::run::attempt_listener::AttemptListener;
+use crate::run::executor::JobExecutor;
 use crate::shared::active_job::ActiveJob;
 
 /// A schedule, and the queue of a job that names it. A job counts only in its schedule's queue.
@@ -35,9 +37,9 @@ pub(crate) struct ScheduleLastRunRecorder {
     refusal_log_throttle: Mutex<LogThrottle>,
 }
 
-impl ScheduleLastRunRecorder {
+impl AttemptListener for ScheduleLastRunRecorder {
     /// Remembers the schedule of a job until the job is settled.
-    pub(crate) fn record_start(&self, job: &ActiveJob) {
+    fn on_slot_taken(&self, job: &ActiveJob) {
         if !job.job.meta.is_empty()
             && let Some(slot) = ScheduleSlot::from_job(&job.job.id, &job.job.meta)
         {
@@ -49,24 +51,20 @@ impl ScheduleLastRunRecorder {
         }
     }
 
-    /// Logs, rate-limited, a schedule that can't be read, such as one that a newer runner wrote.
-    pub(crate) fn log_refused(&self, error: &StoreError) {
-        if let Some(left_out) = self.refusal_log_throttle.lock().admit(monotonic()) {
-            tracing::warn!(%error, left_out, "cannot look after a schedule");
-        }
-    }
-
     /// Records the last run of each schedule whose job these outcomes finish.
-    pub(crate) fn record_settled(
+    fn on_settled(
         &self,
+        executor: &JobExecutor,
         settlements: &[Settlement],
         answers: &[SettleReply],
-        now_ms: u64,
     ) {
         let mut running = self.running.lock();
         if running.is_empty() {
             return;
         }
+        let Some(now_ms) = executor.store_handle.now_ms() else {
+            return;
+        };
 
         for (settlement, answer) in settlements.iter().zip(answers) {
             let Some((key, slot_ms)) = running.remove(&settlement.lease.token) else {
@@ -91,6 +89,15 @@ impl ScheduleLastRunRecorder {
             }
         }
         self.run_ended.notify_one();
+    }
+}
+
+impl ScheduleLastRunRecorder {
+    /// Logs, rate-limited, a schedule that can't be read, such as one that a newer runner wrote.
+    pub(crate) fn log_refused(&self, error: &StoreError) {
+        if let Some(left_out) = self.refusal_log_throttle.lock().admit(monotonic()) {
+            tracing::warn!(%error, left_out, "cannot look after a schedule");
+        }
     }
 
     /// Writes the pending last runs. Any that the store refuses are dropped: no job depends on them.

@@ -27,10 +27,11 @@ use hourhand_store::{
 use hourhand_util::loop_monitor::LoopProgressReporter;
 
 use super::declared_schedules::DeclaredScheduleSyncer;
+use super::heartbeat_data::{ScheduleInFileOrStore, ScheduleTimesFromHeartbeat};
+use super::last_runs::ScheduleLastRunRecorder;
 use super::write::write_changes;
-use crate::liveness::heartbeat::{HeartbeatSender, ScheduleTimesFromHeartbeat};
+use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::store_handle::StoreHandle;
-use crate::shared::served::report::ScheduleInFileOrStore;
 use crate::shared::shutdown::ShutdownSignal;
 
 /// Delay before the end of a schedule's job is recorded, so that jobs which end together share one write.
@@ -47,6 +48,7 @@ pub(crate) struct ScheduleMaintenanceLoop {
     store_handle: Arc<StoreHandle>,
     heartbeat: Arc<HeartbeatSender>,
     declared: DeclaredScheduleSyncer,
+    last_runs: Arc<ScheduleLastRunRecorder>,
     /// For the jobs that it cancels.
     retention: Retention,
     shutdown: Arc<ShutdownSignal>,
@@ -64,6 +66,7 @@ impl ScheduleMaintenanceLoop {
         store_handle: Arc<StoreHandle>,
         heartbeat: Arc<HeartbeatSender>,
         declared: DeclaredScheduleSyncer,
+        last_runs: Arc<ScheduleLastRunRecorder>,
         retention: Retention,
         shutdown: Arc<ShutdownSignal>,
         monitored: LoopProgressReporter,
@@ -72,6 +75,7 @@ impl ScheduleMaintenanceLoop {
             store_handle,
             heartbeat,
             declared,
+            last_runs,
             retention,
             shutdown,
             monitored,
@@ -84,12 +88,12 @@ impl ScheduleMaintenanceLoop {
 
     /// Runs until shutdown is complete. An idle runner makes no call.
     pub(crate) async fn run(mut self) {
-        let mut heartbeats = self.heartbeat.subscribe_schedules();
+        let mut heartbeats = self.declared.heartbeat_data.times.subscribe();
         while !self.shutdown.is_finished() {
             let idle = self.monitored.idle();
             tokio::select! {
                 changed = heartbeats.changed() => if changed.is_err() { return },
-                () = self.store_handle.schedule_runs.run_ended.notified() => tokio::time::sleep(LAST_RUN_WRITE_DELAY).await,
+                () = self.last_runs.run_ended.notified() => tokio::time::sleep(LAST_RUN_WRITE_DELAY).await,
                 () = self.declared.wait_for_change() => self.declared.read_files().await,
             }
             drop(idle);
@@ -106,10 +110,7 @@ impl ScheduleMaintenanceLoop {
                 // For example, the Redis user may lack access to schedules. Jobs don't depend on this.
                 Err(error) => {
                     self.store_handle.health.record_success("schedules");
-                    self.store_handle
-                        .schedule_runs
-                        .has_caught_up
-                        .store(true, Relaxed);
+                    self.last_runs.has_caught_up.store(true, Relaxed);
                     self.refused_until = Some(monotonic() + REFUSAL_BACKOFF);
                     tracing::warn!(%error, "the store refuses to look after schedules");
                     RunnerProblemKind::StoreCalls.recur("firing schedules", error);
@@ -122,12 +123,9 @@ impl ScheduleMaintenanceLoop {
     async fn maintain_schedules(&mut self) -> Result<(), StoreError> {
         let store = self.store_handle.store.clone();
         let _blocked = self.monitored.blocked_on_os();
-        self.store_handle
-            .schedule_runs
-            .flush_last_runs(&*store)
-            .await?;
+        self.last_runs.flush_last_runs(&*store).await?;
 
-        let heartbeat = *self.heartbeat.subscribe_schedules().borrow();
+        let heartbeat = *self.declared.heartbeat_data.times.borrow();
         if self.shutdown.has_begun() || heartbeat.now_ms == 0 {
             return Ok(());
         }
@@ -159,16 +157,13 @@ impl ScheduleMaintenanceLoop {
             }
         } else {
             self.declared
-                .served
-                .report_schedule_errors(ScheduleInFileOrStore::Store, BTreeMap::new());
+                .heartbeat_data
+                .report_errors(ScheduleInFileOrStore::Store, BTreeMap::new());
         }
 
         self.declared.sync_to_store(&*store, heartbeat).await?;
         if self.declared.is_synced() {
-            self.store_handle
-                .schedule_runs
-                .has_caught_up
-                .store(true, Relaxed);
+            self.last_runs.has_caught_up.store(true, Relaxed);
         }
         Ok(())
     }
@@ -204,7 +199,7 @@ impl ScheduleMaintenanceLoop {
                     }
                     Err(error) if error.is_passing() => return Err(error),
                     Err(error) => {
-                        self.store_handle.schedule_runs.log_refused(&error);
+                        self.last_runs.log_refused(&error);
                         // A runner of a later version would have updated it by now.
                         let is_stuck = stored
                             .wake_ms
@@ -222,8 +217,8 @@ impl ScheduleMaintenanceLoop {
             let has_progressed = answers.contains(&ScheduleChangeOutcome::Done);
             if is_last_batch || !has_progressed {
                 self.declared
-                    .served
-                    .report_schedule_errors(ScheduleInFileOrStore::Store, stuck);
+                    .heartbeat_data
+                    .report_errors(ScheduleInFileOrStore::Store, stuck);
                 return Ok(updated);
             }
         }

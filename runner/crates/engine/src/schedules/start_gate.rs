@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_fleet::schedules::slot_jobs::{find_holder, overlap_applies_to, read_slot_job};
@@ -14,12 +15,18 @@ use hourhand_handlers::schedule::{
     OverlapLockHolder, OverlapPolicy, ScheduleRecord, ScheduleSlot, ScheduleSlotJobState,
     format_slot,
 };
-use hourhand_store::{JobRef, ScheduleChangeOutcome, Store, StoreError, StoredSchedule};
+use hourhand_store::{
+    JobRef, ScheduleChangeOutcome, Settlement, Store, StoreError, StoredSchedule,
+};
 use tokio::runtime::Handle;
 
+use super::heartbeat_data::ScheduleHeartbeatData;
 use crate::liveness::heartbeat::HeartbeatSender;
-use crate::random_unit;
+use crate::run::attempt_listener::AttemptListener;
+use crate::run::executor::JobExecutor;
+use crate::run::start_check::{StartCheck, StartVerdict};
 use crate::shared::active_job::ActiveJob;
+use crate::shared::random_unit;
 
 /// The longest start delay that counts as punctual, in milliseconds.
 const PUNCTUAL_MS_MAX: u64 = 250;
@@ -37,17 +44,51 @@ pub(crate) struct CronJobStartGate {
     /// The IO runtime, where store calls make progress even while all guest threads are busy.
     pub(crate) io: Handle,
     pub(crate) heartbeat: Arc<HeartbeatSender>,
+    pub(crate) heartbeat_data: Arc<ScheduleHeartbeatData>,
 }
 
-impl CronJobStartGate {
-    /// The outcome of a job that must not start now, or `None` if it may. A punctual slot that may
-    /// overlap costs no store call.
-    pub(crate) async fn refusal(&self, job: &Arc<ActiveJob>) -> Option<Outcome> {
+impl StartCheck for CronJobStartGate {
+    /// A punctual slot that may overlap costs no store call.
+    fn check_job<'a>(
+        &'a self,
+        executor: &'a Arc<JobExecutor>,
+        job: &'a Arc<ActiveJob>,
+    ) -> Option<BoxFuture<'a, StartVerdict>> {
         let name = schedule_name(job)?;
         if !has_overlap_rule(job) && is_punctual(job) {
             return None;
         }
 
+        Some(Box::pin(async {
+            match self.refusal(name, job).await {
+                Some(outcome) => {
+                    StartVerdict::Settle(executor.settlement_without_run(job, outcome))
+                }
+                None => StartVerdict::Start,
+            }
+        }))
+    }
+}
+
+impl AttemptListener for CronJobStartGate {
+    fn on_end<'a>(
+        &'a self,
+        job: &'a Arc<ActiveJob>,
+        settlement: &Settlement,
+    ) -> Option<BoxFuture<'a, ()>> {
+        let name = schedule_name(job)?;
+        if !has_overlap_rule(job) {
+            return None;
+        }
+
+        let recording = self.record_attempt_end(name, job, settlement.is_start());
+        Some(Box::pin(recording))
+    }
+}
+
+impl CronJobStartGate {
+    /// The outcome of a job that must not start now, or `None` if it may.
+    async fn refusal(&self, name: Name, job: &Arc<ActiveJob>) -> Option<Outcome> {
         let gate = self.clone();
         let checked_job = job.clone();
         let task = self
@@ -73,14 +114,7 @@ impl CronJobStartGate {
     ///
     /// Call this before the outcome is settled: from then on another runner may check the next job,
     /// and this job's record may be gone.
-    pub(crate) async fn record_attempt_end(&self, job: &Arc<ActiveJob>, has_started: bool) {
-        let Some(name) = schedule_name(job) else {
-            return;
-        };
-        if !has_overlap_rule(job) {
-            return;
-        }
-
+    async fn record_attempt_end(&self, name: Name, job: &Arc<ActiveJob>, has_started: bool) {
         let gate = self.clone();
         let job = job.clone();
         let task = self.io.spawn(async move {
@@ -231,7 +265,10 @@ impl CronJobStartGate {
             return Ok(false);
         }
 
-        let Some(downtime) = self.heartbeat.last_downtime_as_of(ready_ms).await? else {
+        let last_downtime = self
+            .heartbeat_data
+            .last_downtime_as_of(&self.heartbeat, ready_ms);
+        let Some(downtime) = last_downtime.await? else {
             return Ok(false);
         };
         // An operator may have moved the job to a time after the runners were back.

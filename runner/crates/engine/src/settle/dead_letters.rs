@@ -11,8 +11,9 @@ use hourhand_core::outcome::{FailureReason, Outcome, capped};
 use hourhand_store::{FindJobs, JobListQuery, Lane, ListedLease, SettleReply, Settlement};
 use parking_lot::Mutex;
 
+use crate::run::attempt_listener::AttemptListener;
+use crate::run::executor::JobExecutor;
 use crate::shared::active_job::ActiveJob;
-use crate::shared::in_flight::InFlightJobs;
 
 /// How many dead letters in a [`PERIOD`] get a line of their own.
 const LINES_MAX: usize = 10;
@@ -51,24 +52,25 @@ struct DeadLetterSummaryLogLine {
     error: String,
 }
 
-impl ThrottledDeadLetterLogger {
-    /// Logs the dead letters among settled jobs, which are still in flight.
-    pub(crate) fn log_settled(
+impl AttemptListener for ThrottledDeadLetterLogger {
+    fn on_settled(
         &self,
+        executor: &JobExecutor,
         settlements: &[Settlement],
         answers: &[SettleReply],
-        in_flight: &InFlightJobs,
     ) {
         for (settlement, answer) in settlements.iter().zip(answers) {
             if let Outcome::Dead { reason, message } = &settlement.outcome
                 && *answer == SettleReply::Done
-                && let Some(job) = in_flight.get(settlement.lease.token)
+                && let Some(job) = executor.in_flight.get(settlement.lease.token)
             {
                 self.log_or_count(&job, *reason, message);
             }
         }
     }
+}
 
+impl ThrottledDeadLetterLogger {
     fn log_or_count(&self, claimed: &ActiveJob, reason: FailureReason, message: &str) {
         let job = &claimed.job;
         let gets_line = self

@@ -8,20 +8,17 @@ use std::time::Duration;
 use hourhand_store::batch::calls;
 use hourhand_util::loop_monitor::LoopProgressReporter;
 
-use crate::liveness::store_handle::StoreHandle;
 use crate::shared::active_job::ActiveJob;
-use crate::shared::in_flight::InFlightJobs;
-use crate::shared::shutdown::ShutdownSignal;
+use crate::shared::runner_state::SharedRunnerState;
 
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Writes changed logs periodically, until shutdown is complete.
-pub(crate) async fn flush_logs(
-    store_handle: Arc<StoreHandle>,
-    in_flight: Arc<InFlightJobs>,
-    shutdown: Arc<ShutdownSignal>,
-    monitored: LoopProgressReporter,
-) {
+pub(crate) async fn flush_logs(runner: SharedRunnerState, monitored: LoopProgressReporter) {
+    let store_handle = runner.store_handle;
+    let in_flight = runner.in_flight;
+    let shutdown = runner.shutdown;
+
     // The last written version of each log, by lease token.
     let mut flushed: HashMap<u64, u64> = HashMap::new();
 

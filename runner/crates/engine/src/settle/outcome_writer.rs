@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, Outcome, capped};
-use hourhand_core::steps::stored;
 use hourhand_core::throttled::LogThrottle;
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_store::batch::calls;
@@ -25,6 +24,7 @@ use crate::shared::active_job::ActiveJob;
 use crate::shared::batch_linger::{self, BatchLinger};
 use crate::shared::lane_watcher::DueLaneWatcher;
 use crate::shared::retention_policy::mark_generated_ids;
+use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::shutdown::ShutdownSignal;
 
 /// A lane is blocked once the store has refused this many of its outcomes.
@@ -79,30 +79,23 @@ pub(crate) struct OutcomeWriter {
     executor: Arc<JobExecutor>,
     shutdown: Arc<ShutdownSignal>,
     monitored: LoopProgressReporter,
-    /// Number of runs whose state changes conflicted with concurrent ones.
-    conflicts: u64,
-    conflict_log_throttle: LogThrottle,
     refusal_log_throttle: LogThrottle,
 }
 
 impl OutcomeWriter {
     pub(crate) fn new(
-        store_handle: Arc<StoreHandle>,
-        lane_watcher: Arc<DueLaneWatcher>,
+        runner: &SharedRunnerState,
         heartbeat: Arc<HeartbeatSender>,
         executor: Arc<JobExecutor>,
-        shutdown: Arc<ShutdownSignal>,
         monitored: LoopProgressReporter,
     ) -> Self {
         Self {
-            store_handle,
-            lane_watcher,
+            store_handle: runner.store_handle.clone(),
+            lane_watcher: runner.lane_watcher.clone(),
+            shutdown: runner.shutdown.clone(),
             heartbeat,
             executor,
-            shutdown,
             monitored,
-            conflicts: 0,
-            conflict_log_throttle: LogThrottle::new(),
             refusal_log_throttle: LogThrottle::new(),
         }
     }
@@ -238,7 +231,6 @@ impl OutcomeWriter {
                     self.store_handle
                         .job_end_signals
                         .notify(jobs.iter().map(|job| &job.job.id));
-                    self.log_conflicts(&settlements, &answers);
 
                     let stale = stale_settlements(settlements, &answers);
                     if stale.is_empty() || !self.was_restored_since(restore_count).await {
@@ -289,21 +281,11 @@ impl OutcomeWriter {
                 }
                 Err(error) => {
                     self.store_handle.health.record_failure("settle", &error);
-                    self.release_events(&mut settlements);
+                    for listener in &self.executor.listeners {
+                        listener.on_settle_failed(&self.executor, &mut settlements);
+                    }
                     tokio::time::sleep(delay.after_failure()).await;
                 }
-            }
-        }
-    }
-
-    /// Lets the jobs of events run again instead of completing. A store that has failed may return
-    /// with an event, but without the call that woke its workflow.
-    fn release_events(&self, settlements: &mut [Settlement]) {
-        for settlement in settlements {
-            if settlement.completes_event() {
-                let lease = settlement.lease.clone();
-                let lane = settlement.lane.clone();
-                *settlement = self.executor.retention.release_lease(lease, lane);
             }
         }
     }
@@ -322,7 +304,9 @@ impl OutcomeWriter {
         let answers = answers?;
 
         self.count_settled(settlements, &answers);
-        self.executor.log_dead_letters(settlements, &answers);
+        for listener in &self.executor.listeners {
+            listener.on_settled(&self.executor, settlements, &answers);
+        }
 
         let settled_tokens = settlements
             .iter()
@@ -333,7 +317,7 @@ impl OutcomeWriter {
         Ok(answers)
     }
 
-    /// Counts outcomes for the metrics, the charts and the schedules.
+    /// Counts outcomes for the metrics and the charts.
     fn count_settled(&self, settlements: &[Settlement], answers: &[SettleReply]) {
         self.store_handle
             .metrics
@@ -350,9 +334,6 @@ impl OutcomeWriter {
         self.store_handle
             .run_counts
             .count_settled(settlements, answers, minute, has_failed_before);
-        self.store_handle
-            .schedule_runs
-            .record_settled(settlements, answers, now_ms);
     }
 
     /// Writes the final log and progress of each job. Returns false if the write failed. Outcomes
@@ -469,41 +450,6 @@ impl OutcomeWriter {
             message,
         };
         settlement.effects = None;
-    }
-
-    /// Logs runs that are repeated because of a conflict: another writer changed state that they
-    /// had read, or filled the bucket. Occasional conflicts are normal, so the warning is
-    /// rate-limited.
-    fn log_conflicts(&mut self, settlements: &[Settlement], answers: &[SettleReply]) {
-        for (settlement, answer) in settlements.iter().zip(answers) {
-            if *answer != SettleReply::Conflict {
-                continue;
-            }
-
-            // Conflicts on a run's steps are expected: an event may arrive while the run parks.
-            let state = settlement
-                .commits()
-                .and_then(|effects| effects.state.as_ref());
-            if state.is_some_and(|state| state.bucket.as_str() == stored::BUCKET) {
-                continue;
-            }
-
-            self.conflicts += 1;
-            let kind = settlement.lane.served_kind();
-            let record = settlement.lease.record;
-            let total = self.conflicts;
-
-            match self.conflict_log_throttle.admit(monotonic()) {
-                Some(left_out) => tracing::warn!(
-                    %kind, record, total, left_out,
-                    "state changed while a job ran: the job runs again"
-                ),
-                None => tracing::debug!(
-                    %kind, record, total,
-                    "state changed while a job ran: the job runs again"
-                ),
-            }
-        }
     }
 }
 

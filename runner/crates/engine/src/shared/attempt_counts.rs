@@ -3,7 +3,6 @@
 //! The counts matter less than any job: if a report fails, they wait for the next report or are dropped.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -15,15 +14,13 @@ use hourhand_fleet::run_history;
 use hourhand_fleet::work::{
     AttemptCounts, KindSlotUsage, RECENT_EXPIRY_MINUTES, RECENT_MINUTES, RunnerWorkload,
 };
-use hourhand_store::records::minutes::{CanaryAttemptEvent, MINUTES_KEPT, OTHERS};
+use hourhand_store::records::minutes::{MINUTES_KEPT, OTHERS};
 use hourhand_store::{KindMinuteCounts, MinuteCountStore, SessionId, SettleReply, Settlement};
 use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::shutdown::ShutdownSignal;
-use crate::canaries::attempt_counter::CanaryAttemptCounter;
-use crate::liveness::session::RunnerSession;
+use super::runner_state::SharedRunnerState;
 use crate::liveness::store_handle::StoreHandle;
 
 /// How often new counts are reported.
@@ -44,8 +41,6 @@ pub(crate) struct AttemptCountReporter {
     reported: Mutex<BTreeMap<(u64, String), AttemptCounts>>,
     /// The expired jobs, by minute and kind, for heartbeats.
     expired: Mutex<BTreeMap<(u64, Name), u64>>,
-    /// Runs that count for canaries too.
-    pub(crate) canary_runs: CanaryAttemptCounter,
     /// Allows one report at a time.
     report: tokio::sync::Mutex<AttemptCountReport>,
     /// The first minute that the history may lack. It starts at 0, because the runner before this
@@ -101,30 +96,20 @@ impl AttemptCountReporter {
                     }
                 });
             }
-
-            if let Some((counted_as, ends)) = self.canary_runs.take_counts(settlement, *answer) {
-                for end in ends {
-                    unreported.update(minute, &counted_as.kind, &counted_as.name, |counts| {
-                        counts.of_canary(end)
-                    });
-                }
-            }
         }
         drop(unreported);
         self.arrived.notify_one();
     }
 
-    /// Adds a count for a canary, without waiting for a settlement.
-    pub(crate) fn count_for_canary(
+    /// Changes the counts of a minute and kind that are kept under `name`, in place of a handler's hash.
+    pub(crate) fn update(
         &self,
         minute: u64,
         kind: &Name,
-        counted_as: &str,
-        count: CanaryAttemptEvent,
+        name: &str,
+        change: impl FnOnce(&mut KindMinuteCounts),
     ) {
-        self.unreported
-            .lock()
-            .update(minute, kind, counted_as, |counts| counts.of_canary(count));
+        self.unreported.lock().update(minute, kind, name, change);
         self.arrived.notify_one();
     }
 
@@ -292,11 +277,13 @@ pub(crate) async fn roll_up_attempt_counts(store_handle: &StoreHandle) -> bool {
 
 /// Reports new counts and folds them, until shutdown is complete. An idle runner only reads, once for each fold.
 pub(crate) async fn report_attempt_counts(
-    store_handle: Arc<StoreHandle>,
-    session: Arc<RunnerSession>,
-    shutdown: Arc<ShutdownSignal>,
+    runner: SharedRunnerState,
     monitored: LoopProgressReporter,
 ) {
+    let store_handle = runner.store_handle;
+    let session = runner.session;
+    let shutdown = runner.shutdown;
+
     let mut fold_at = monotonic() + FOLD_INTERVAL;
     while !shutdown.is_finished() {
         let idle = monitored.idle();

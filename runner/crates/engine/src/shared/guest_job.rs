@@ -12,7 +12,6 @@ use hourhand_store::ClaimedJob;
 use super::active_job::ActiveJob;
 use super::retention_policy::run_id;
 use crate::run::retry_policy::backoff_fact;
-use crate::steps::call::has_caller;
 
 /// What the guest sees of its job.
 pub(crate) fn build_guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
@@ -61,7 +60,7 @@ pub(crate) fn effective_limits(claimed: &ClaimedJob, handler: &Handler) -> JobLi
     if let Some(timeout_ms) = claimed.job.timeout_ms {
         limits.timeout_ms = limits.timeout_ms.min(timeout_ms);
     }
-    if has_caller(&claimed.job) {
+    if claimed.job.facts().has_caller() {
         limits.output_bytes = limits.output_bytes.min(EVENT_BYTES_MAX);
     }
     limits

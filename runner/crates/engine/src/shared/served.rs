@@ -10,10 +10,6 @@ use hourhand_sql::DatabaseRegistry;
 use hourhand_store::Lane;
 use tokio::sync::Notify;
 
-use crate::canaries::record_cache::CanariesRecordCache;
-use crate::claim::obstacles;
-use crate::webhooks::origins::WebhookServerStatesByOrigin;
-
 mod databases;
 pub(crate) mod file_reports;
 pub(crate) mod report;
@@ -24,14 +20,10 @@ pub(crate) struct ServedHandlers {
     only_kinds: HashSet<Name>,
     /// Only these queues; all when empty.
     only_queues: HashSet<Name>,
-    pub(crate) canaries: CanariesRecordCache,
     pub(crate) namespace: Name,
     pub(crate) databases: Arc<DatabaseRegistry>,
-    pub(crate) origins: WebhookServerStatesByOrigin,
-    pub(crate) step_support: crate::steps::fleet_support::FleetWorkflowSupportMonitor,
     /// Notified at SIGHUP, if the handlers come from the store.
     pub(crate) reload_requests: Option<Arc<Notify>>,
-    pub(crate) obstacles: obstacles::ClaimObstacleTracker,
     reporting: report::HandlerReportCache,
 }
 
@@ -43,13 +35,9 @@ impl ServedHandlers {
             registry,
             only_kinds: to_set(&settings.kinds),
             only_queues: to_set(&settings.queues),
-            canaries: CanariesRecordCache::default(),
             namespace: settings.store.namespace.clone(),
             databases: Arc::default(),
-            origins: WebhookServerStatesByOrigin::default(),
-            step_support: Default::default(),
             reload_requests: settings.deploy.is_from_store().then(Arc::default),
-            obstacles: obstacles::ClaimObstacleTracker::default(),
             reporting: report::HandlerReportCache::new(settings.deploy.is_from_store()),
         }
     }

@@ -112,11 +112,6 @@ impl ParentWorkflowCallRef {
     }
 }
 
-/// Whether a run waits for the job's result.
-pub(crate) fn has_caller(job: &Job) -> bool {
-    job.facts().has_caller()
-}
-
 /// Makes these jobs the children of the run's new call.
 pub(super) fn attach_children(run: &mut StoredWorkflowRun, jobs: &mut Vec<NewJob>) {
     let (Some(caller), Some(step)) = (

@@ -22,9 +22,9 @@ use serde::{Deserialize, Serialize};
 use super::call::ParentWorkflowCallRef;
 use super::driver::WorkflowStepDriver;
 use super::recipient::EventRecipientJob;
-use crate::databases::attempt::read_job_views;
-use crate::random_unit;
 use crate::run::retry_policy::{AttemptRetrySettings, decide_outcome, default_retry_settings};
+use crate::run::stored_job::read_job_views;
+use crate::shared::random_unit;
 
 /// How often an event reads a run that keeps changing, before it pauses.
 const DELIVERY_TRIES_MAX: usize = 10;

@@ -22,14 +22,29 @@ use hourhand_store::{AttemptDetails, Settlement, Store, StoreError};
 use super::complete::complete_run;
 use super::reopen::{FailureInsideOrOutsideStep, reopen_failed_step};
 use super::{call, pending};
-use crate::databases::attempt::{read_job_views, record_caught_failure};
+use crate::databases::attempt::record_caught_failure;
 use crate::databases::receipt::run_receipt_key;
-use crate::run::attempt_settlement::{AttemptSettlement, build_attempt_details};
+use crate::run::attempt::build_attempt_details;
 use crate::run::executor::JobExecutor;
+use crate::run::stored_job::read_job_views;
 use crate::shared::active_job::ActiveJob;
 
 /// The snooze of a job after an error of the store, and of a wait whose event is still undelivered.
 const RECHECK_DELAY_MS: u64 = 1_000;
+
+/// The settlement of an attempt as if it were a whole job, and its step.
+pub(crate) struct AttemptSettlement {
+    pub(crate) settlement: Settlement,
+    pub(crate) step: Option<Box<AttemptedWorkflowStep>>,
+}
+
+/// The result of an attempt that releases its job without a run in the history.
+pub(crate) fn released(executor: &JobExecutor, job: &ActiveJob) -> AttemptSettlement {
+    AttemptSettlement {
+        settlement: executor.retention.release(job),
+        step: None,
+    }
+}
 
 /// Advances a claimed run by one step, or delivers a claimed event.
 #[derive(Clone)]
@@ -394,7 +409,7 @@ impl WorkflowStepDriver {
         &self,
         calls: impl Future<Output = Result<T, StoreError>> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let joined = self.executor.state_reader.io.spawn(calls).await;
+        let joined = self.executor.store_handle.io.spawn(calls).await;
         joined.map_err(|error| StoreError::NotReady(error.to_string()))?
     }
 }

@@ -8,11 +8,11 @@ use hourhand_core::troubles::{self, RunnerProblemKind};
 use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::report::{LiveRunner, live_runners};
 use hourhand_handlers::route::RoutingWaitReason;
-use hourhand_store::{HeartbeatReply, ReportsBySession, SessionId};
+use hourhand_store::SessionId;
 use parking_lot::Mutex;
 
+use crate::liveness::heartbeat_listener::AnsweredHeartbeat;
 use crate::shared::active_job::ActiveJob;
-use crate::shared::lane_watcher::DueLaneWatcher;
 
 // The bounds of the time until a job that must wait is checked again.
 const WAIT_MS_MIN: u64 = 1_000;
@@ -33,14 +33,14 @@ pub(crate) struct FleetWorkflowSupportMonitor {
 impl FleetWorkflowSupportMonitor {
     /// Sorts the live runners by their support for steps, elects the sweeper, and reports the runs
     /// that are in danger or have no version with steps.
-    pub(crate) fn on_heartbeat_reply(
-        &self,
-        own_session: &SessionId,
-        reply: &HeartbeatReply,
-        reports: &ReportsBySession,
-        lane_watcher: &DueLaneWatcher,
-    ) {
-        let now_ms = reply.now_us / 1_000;
+    pub(crate) fn on_heartbeat_reply(&self, heartbeat: &AnsweredHeartbeat<'_>) {
+        let AnsweredHeartbeat {
+            reply,
+            reports,
+            now_ms,
+            lane_watcher,
+            ..
+        } = *heartbeat;
         let handlers = lane_watcher.served.handler_report();
         let has_steps = |kind: &Name| {
             handlers
@@ -72,7 +72,7 @@ impl FleetWorkflowSupportMonitor {
             }
         }
         self.is_sweeper
-            .send_replace(with_steps.first() == Some(own_session));
+            .send_replace(with_steps.first() == Some(heartbeat.session));
 
         let serves_runs = |runner: &&LiveRunner| {
             let lanes = lane_watcher.lanes();

@@ -17,8 +17,8 @@ use hourhand_store::checks::is_lasting_name_of;
 use hourhand_store::run::find_job;
 use hourhand_store::{JobListQuery, Store, StoreError};
 
+use super::hooks::WorkflowHooks;
 use crate::liveness::store_handle::StoreHandle;
-use crate::shared::served::ServedHandlers;
 
 /// The pause between two passes, and the age from which a mark counts, in milliseconds.
 const SWEEP_INTERVAL_MS: u64 = 3_600_000;
@@ -50,9 +50,9 @@ type WorkflowStateDeletionMarks = HashMap<String, WorkflowStateDeletionMark>;
 /// read.
 pub(crate) async fn sweep_orphaned_runs(
     store_handle: Arc<StoreHandle>,
-    served: Arc<ServedHandlers>,
+    workflows: Arc<WorkflowHooks>,
 ) {
-    let mut is_sweeper = served.step_support.is_sweeper.subscribe();
+    let mut is_sweeper = workflows.fleet_support.is_sweeper.subscribe();
     while is_sweeper.wait_for(|is_sweeper| *is_sweeper).await.is_ok() {
         let pause_ms = match sweep_once(&store_handle).await {
             Ok(()) => SWEEP_INTERVAL_MS,

@@ -20,8 +20,8 @@ use tokio::task::{AbortHandle, JoinSet};
 use crate::databases::receipt::{
     ReceiptJobRef, batch_job_alias, job_receipt_key, parse_receipt_label,
 };
+use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::served::ServedHandlers;
-use crate::shared::shutdown::ShutdownSignal;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest time between two sweeps of a database. A shorter one would keep a serverless database awake.
@@ -32,12 +32,11 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 const CONCURRENT_LOOKUPS_MAX: usize = 16;
 
 /// Runs until shutdown is complete.
-pub(crate) async fn maintain_databases(
-    served: Arc<ServedHandlers>,
-    store: Arc<dyn Store>,
-    shutdown: Arc<ShutdownSignal>,
-    monitored: LoopProgressReporter,
-) {
+pub(crate) async fn maintain_databases(runner: SharedRunnerState, monitored: LoopProgressReporter) {
+    let shutdown = runner.shutdown;
+    let served = runner.served;
+    let store = runner.store_handle.store.clone();
+
     // Checks and sweeps wait for databases, and must not delay each other.
     let mut tasks = JoinSet::new();
     let mut sweeps: HashMap<Name, (Monotonic, AbortHandle)> = HashMap::new();

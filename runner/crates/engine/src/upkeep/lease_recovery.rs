@@ -17,6 +17,7 @@ use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::session::RunnerSession;
 use crate::liveness::store_handle::StoreHandle;
 use crate::run::executor::JobExecutor;
+use crate::settle::dead_letters::ThrottledDeadLetterLogger;
 use crate::shared::in_flight::InFlightJobs;
 use crate::shared::shutdown::ShutdownSignal;
 
@@ -30,6 +31,7 @@ pub(crate) struct LeaseRecoveryLoop {
     in_flight: Arc<InFlightJobs>,
     heartbeat: Arc<HeartbeatSender>,
     executor: Arc<JobExecutor>,
+    dead_letters: Arc<ThrottledDeadLetterLogger>,
     shutdown: Arc<ShutdownSignal>,
     monitored: LoopProgressReporter,
     detector: LostSessionDetector,
@@ -56,6 +58,7 @@ impl LeaseRecoveryLoop {
         store_handle: Arc<StoreHandle>,
         heartbeat: Arc<HeartbeatSender>,
         executor: Arc<JobExecutor>,
+        dead_letters: Arc<ThrottledDeadLetterLogger>,
         shutdown: Arc<ShutdownSignal>,
         monitored: LoopProgressReporter,
     ) -> Self {
@@ -71,6 +74,7 @@ impl LeaseRecoveryLoop {
             in_flight: Arc::clone(&executor.in_flight),
             heartbeat,
             executor,
+            dead_letters,
             shutdown,
             monitored,
             detector,
@@ -98,7 +102,7 @@ impl LeaseRecoveryLoop {
                 }
             };
             self.store_handle.health.log_pending();
-            self.executor.dead_letters.log_pending();
+            self.dead_letters.log_pending();
 
             let next = started + self.detector.plan_next_check(activity);
             tokio::select! {

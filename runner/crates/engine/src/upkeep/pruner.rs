@@ -1,16 +1,13 @@
 //! Prunes what retention does not keep, in bounded steps. Runs while this runner has jobs, and when the store expects something
 //! to expire.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_store::PruneProgress;
 use hourhand_util::loop_monitor::LoopProgressReporter;
 
-use crate::liveness::store_handle::StoreHandle;
-use crate::shared::in_flight::InFlightJobs;
-use crate::shared::shutdown::ShutdownSignal;
+use crate::shared::runner_state::SharedRunnerState;
 
 mod dropped;
 
@@ -24,12 +21,11 @@ const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(300);
 const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 
 /// Prunes until shutdown is complete.
-pub(crate) async fn run_pruner(
-    store_handle: Arc<StoreHandle>,
-    in_flight: Arc<InFlightJobs>,
-    shutdown: Arc<ShutdownSignal>,
-    monitored: LoopProgressReporter,
-) {
+pub(crate) async fn run_pruner(runner: SharedRunnerState, monitored: LoopProgressReporter) {
+    let store_handle = runner.store_handle;
+    let in_flight = runner.in_flight;
+    let shutdown = runner.shutdown;
+
     let mut dropped = DroppedDeadLetterTracker::default();
     let mut next_prune = monotonic();
 

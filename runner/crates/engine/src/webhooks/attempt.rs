@@ -17,8 +17,8 @@ use super::origins::{
 use super::rule::{
     ISOLATION_WAIT_NOTE, WebhookAttemptVerdict, WebhookFailureHistory, judge_delivery,
 };
+use crate::run::ended_attempt::{FinalReport, ReportSource};
 use crate::run::executor::JobExecutor;
-use crate::run::finished_attempt::FinishedAttempt;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::guest_job::effective_limits;
 
@@ -26,7 +26,7 @@ use crate::shared::guest_job::effective_limits;
 /// rejection adds this pause.
 const PAUSE_FOR_RATE_LIMIT: Duration = Duration::from_secs(1);
 
-pub(crate) struct WebhookAttempt<'a> {
+pub(super) struct WebhookAttempt<'a> {
     origins: &'a WebhookServerStatesByOrigin,
     origin: OriginPattern,
     /// `None` once it has ended.
@@ -43,15 +43,15 @@ pub(crate) struct WebhookAttempt<'a> {
 
 impl<'a> WebhookAttempt<'a> {
     /// Counts the request at the origin of the stable version, for which the job was claimed.
-    pub(crate) async fn begin(
-        executor: &'a JobExecutor,
+    pub(super) async fn begin(
+        origins: &'a WebhookServerStatesByOrigin,
+        executor: &JobExecutor,
         job: &ActiveJob,
         route: &HandlerVersionRoute,
         history: &[HistoryEvent],
-    ) -> Option<Box<Self>> {
+    ) -> Option<Self> {
         let handler = &route.handler;
         let stable = &route.stable;
-        let origins = &executor.served.origins;
         let origin = webhook_origin(stable)?;
         let has_other_endpoint = stable.version != handler.version
             && endpoint_settings(stable) != endpoint_settings(handler);
@@ -64,7 +64,7 @@ impl<'a> WebhookAttempt<'a> {
 
         let request = origins.begin_request(origin, &job.job.kind, &stable.name);
         let needs_probe = request.needs_probe || earlier_failures.isolation.is_some();
-        let mut attempt = Box::new(Self {
+        let mut attempt = Self {
             origins,
             origin: origin.clone(),
             request: Some(request),
@@ -73,7 +73,7 @@ impl<'a> WebhookAttempt<'a> {
             is_repeat_after_good_probe: false,
             hold_reason: None,
             isolation_guard,
-        });
+        };
 
         if needs_probe && !has_other_endpoint && !attempt.lacks_isolation_lock() {
             attempt.probe(executor, handler, &stable.name).await;
@@ -100,7 +100,7 @@ impl<'a> WebhookAttempt<'a> {
     }
 
     /// Whether the job must not be sent now.
-    pub(crate) fn is_held(&self) -> bool {
+    pub(super) fn is_held(&self) -> bool {
         self.lacks_isolation_lock() || self.hold_reason.is_some()
     }
 
@@ -109,12 +109,12 @@ impl<'a> WebhookAttempt<'a> {
     }
 
     /// Reports the request's result to its origin, and decides whether it uses an attempt.
-    pub(crate) fn finish(
-        &mut self,
+    pub(super) fn finish(
+        mut self,
         job: &ActiveJob,
         handler: &Handler,
         mut report: SandboxAttemptReport,
-    ) -> FinishedAttempt {
+    ) -> FinalReport {
         if self.lacks_isolation_lock() {
             return self.snooze(job, report, ISOLATION_WAIT_NOTE.to_owned());
         }
@@ -131,7 +131,7 @@ impl<'a> WebhookAttempt<'a> {
             }
         };
         let (Some(delivery), Some(webhook)) = (delivery, &handler.grants.webhook) else {
-            return FinishedAttempt::Ran(report);
+            return FinalReport::ran(report);
         };
 
         let is_about_origin = match delivery {
@@ -140,10 +140,10 @@ impl<'a> WebhookAttempt<'a> {
             _ => !self.has_other_endpoint,
         };
         if !is_about_origin {
-            return FinishedAttempt::Ran(report);
+            return FinalReport::ran(report);
         }
         let Some(request) = self.request.take() else {
-            return FinishedAttempt::Ran(report);
+            return FinalReport::ran(report);
         };
 
         let verdict = judge_delivery(delivery, self.is_repeat_after_good_probe);
@@ -168,10 +168,10 @@ impl<'a> WebhookAttempt<'a> {
 
         let reason = reason.unwrap_or_default();
         match verdict {
-            WebhookAttemptVerdict::Counts => FinishedAttempt::Ran(report),
+            WebhookAttemptVerdict::Counts => FinalReport::ran(report),
             WebhookAttemptVerdict::Release if !may_block_others => {
                 report.outcome = SandboxOutcome::Released(reason);
-                FinishedAttempt::NotStarted(report)
+                FinalReport::new(report, ReportSource::NotStarted)
             }
             WebhookAttemptVerdict::Release | WebhookAttemptVerdict::Snooze => {
                 self.snooze(job, report, reason)
@@ -183,7 +183,7 @@ impl<'a> WebhookAttempt<'a> {
                 if let SandboxOutcome::Failed { message, .. } = &mut report.outcome {
                     message.insert_str(0, MAY_HAVE_RUN_NOTE);
                 }
-                FinishedAttempt::Ran(report)
+                FinalReport::ran(report)
             }
         }
     }
@@ -193,14 +193,14 @@ impl<'a> WebhookAttempt<'a> {
         job: &ActiveJob,
         mut report: SandboxAttemptReport,
         note: String,
-    ) -> FinishedAttempt {
+    ) -> FinalReport {
         job.log.warn_uncounted(&note);
 
         // Jitter spreads the jobs that have failed together.
-        let jitter = 1.0 - crate::random_unit() / 2.0;
+        let jitter = 1.0 - crate::shared::random_unit() / 2.0;
         let delay = self.earlier_failures.next_snooze().mul_f64(jitter);
         report.outcome = SandboxOutcome::Snoozed(delay.as_millis() as u64);
-        FinishedAttempt::Postponed(report, note)
+        FinalReport::new(report, ReportSource::Postponed(note))
     }
 }
 

@@ -5,14 +5,13 @@ use hourhand_core::job::facts::has_life;
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, HistoryEvent};
 use hourhand_sandbox::sha256_of;
 
-use crate::databases::attempt::read_job_views;
 use crate::databases::receipt::job_receipt_key;
-use crate::run::deadline::read_lifecycle_flags;
 use crate::run::executor::JobExecutor;
+use crate::run::stored_job::{read_job_views, read_lifecycle_flags};
 use crate::shared::active_job::ActiveJob;
 
 /// The events that a webhook job has had. `None` if the store fails, or the job is stopped meanwhile.
-pub(crate) async fn read_history(
+pub(super) async fn read_history(
     executor: &JobExecutor,
     job: &ActiveJob,
 ) -> Option<Vec<HistoryEvent>> {
@@ -35,7 +34,7 @@ pub(crate) async fn read_history(
 /// application would drop the job as a duplicate.
 ///
 /// `None` if the store fails.
-pub(crate) async fn idempotency_key(
+pub(super) async fn idempotency_key(
     executor: &JobExecutor,
     job: &ActiveJob,
     history: &[HistoryEvent],

@@ -12,15 +12,14 @@ use hourhand_fleet::origin_wait::KindsWaitingForWebhookServer;
 use hourhand_handlers::{Handler, HandlersSnapshot};
 use hourhand_sandbox::WebhookProbeResult;
 use hourhand_sandbox::grants::OriginPattern;
-use hourhand_store::LaneClaimRequest;
 use parking_lot::Mutex;
 
 use self::isolation::WebhookCrashIsolationLocks;
 pub(crate) use self::isolation::{WebhookCrashIsolationGuard, WebhookCrashIsolationPeriod};
 pub(crate) use self::server::{OpenWebhookRequest, WebhookRequestResult};
 use self::server::{WebhookKindDemand, WebhookServerState};
+use crate::shared::claim_limits::{ClaimDemand, ClaimLimits, OversubscribedServer};
 use crate::shared::earliest;
-use crate::shared::in_flight::{ClaimCapacity, InFlightJobs};
 
 mod isolation;
 mod limit;
@@ -36,72 +35,20 @@ const BUSY_FOR: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(crate) struct WebhookServerStatesByOrigin(Mutex<HashMap<OriginPattern, WebhookServerState>>);
 
-/// How many webhook jobs one claim may take.
-#[derive(Default)]
-pub(crate) struct WebhookClaimLimits {
-    /// By kind.
-    pub(crate) max_jobs: BTreeMap<Name, u32>,
-    oversubscribed: Vec<OversubscribedOrigin>,
-    /// When the first pause ends that holds a kind back.
-    pub(crate) pause_ends_at: Option<Monotonic>,
-}
-
-/// An origin whose kinds together could take more jobs than it has capacity for.
-struct OversubscribedOrigin {
-    capacity: u32,
-    /// In the order in which they get the capacity.
-    kinds: Vec<Name>,
-}
-
-impl WebhookClaimLimits {
-    /// Cuts a claim down to the capacity of oversubscribed origins, and sorts their lanes. The
-    /// store then picks jobs by priority, and otherwise in the lanes' order.
-    pub(crate) fn restrict_claim(
-        &self,
-        capacity: &mut ClaimCapacity,
-        lanes: &mut [LaneClaimRequest],
-    ) {
-        for origin in &self.oversubscribed {
-            capacity.due = capacity.due.min(origin.capacity as usize);
-            capacity.prefetch = 0;
-
-            let rank = |claim: &LaneClaimRequest| {
-                origin
-                    .kinds
-                    .iter()
-                    .position(|kind| *kind == claim.lane.kind)
-            };
-            let mut sorted: Vec<LaneClaimRequest> = lanes
-                .iter()
-                .filter(|claim| rank(claim).is_some())
-                .cloned()
-                .collect();
-            sorted.sort_by_cached_key(rank);
-
-            // All other lanes keep their positions.
-            let positions = lanes.iter_mut().filter(|claim| rank(claim).is_some());
-            for (position, claim) in positions.zip(sorted) {
-                *position = claim;
-            }
-        }
-    }
-}
-
 pub(crate) fn webhook_origin(handler: &Handler) -> Option<&OriginPattern> {
     Some(&handler.grants.webhook.as_ref()?.url.origin)
 }
 
 impl WebhookServerStatesByOrigin {
-    /// How many jobs one claim may take of each of these kinds that is a webhook. `other_limit`
-    /// returns a kind's limit without regard to its server.
-    pub(crate) fn webhook_claim_limits<'a>(
-        &self,
-        snapshot: &HandlersSnapshot,
-        kinds: impl Iterator<Item = &'a Name>,
-        other_limit: impl Fn(&Name) -> Option<u32>,
-        in_flight: &InFlightJobs,
-    ) -> WebhookClaimLimits {
-        let mut limits = WebhookClaimLimits::default();
+    /// Limits each claimable kind that is a webhook to its share of its server's capacity.
+    pub(super) fn share_capacity(&self, claim: &ClaimDemand<'_>, limits: &mut ClaimLimits) {
+        let ClaimDemand {
+            lanes,
+            kind_limit,
+            snapshot,
+            in_flight,
+        } = *claim;
+        let kinds = lanes.claimable_kinds();
 
         let mut demands_by_origin: HashMap<&OriginPattern, Vec<WebhookKindDemand<'_>>> =
             HashMap::new();
@@ -115,7 +62,7 @@ impl WebhookServerStatesByOrigin {
                 kind,
                 manifest: &handler.name,
                 weight: handler.weight,
-                max_jobs: other_limit(kind).unwrap_or(u32::MAX),
+                max_jobs: kind_limit(kind).unwrap_or(u32::MAX),
                 claimed: in_flight.active_count(kind),
             };
             limits.max_jobs.insert(kind.clone(), 0);
@@ -152,10 +99,9 @@ impl WebhookServerStatesByOrigin {
                 let kinds = demands.iter().map(|demand| demand.kind.clone()).collect();
                 limits
                     .oversubscribed
-                    .push(OversubscribedOrigin { capacity, kinds });
+                    .push(OversubscribedServer { capacity, kinds });
             }
         }
-        limits
     }
 
     fn with_server<T>(

@@ -13,7 +13,7 @@ use hourhand_sandbox::WebhookDeliveryStatus;
 use super::origins::WebhookCrashIsolationPeriod;
 
 /// The note of a job that snoozes because another job holds [`WebhookCrashIsolationPeriod::Long`].
-pub(crate) const ISOLATION_WAIT_NOTE: &str =
+pub(super) const ISOLATION_WAIT_NOTE: &str =
     "waits for another job that may have crashed the receiver";
 /// A job snoozes for this time after its first free failure, and then for twice as long each time.
 const SNOOZE_FIRST: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ const FAILURES_REPORTED: u32 = 5;
 
 /// What the end of a request means for its job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WebhookAttemptVerdict {
+pub(super) enum WebhookAttemptVerdict {
     /// The run counts as it has ended.
     Counts,
     /// The job has not started, and keeps its position in the queue.
@@ -36,7 +36,7 @@ pub(crate) enum WebhookAttemptVerdict {
     MayHaveRunAgain,
 }
 
-pub(crate) fn judge_delivery(
+pub(super) fn judge_delivery(
     delivery: WebhookDeliveryStatus,
     is_repeat_after_good_probe: bool,
 ) -> WebhookAttemptVerdict {
@@ -58,17 +58,17 @@ pub(crate) fn judge_delivery(
 
 /// A job's failures since the receiver's last answer for it, or since an operator's retry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct WebhookFailureHistory {
+pub(super) struct WebhookFailureHistory {
     /// The failures that used no attempt.
     free_failures: u32,
     /// `Some` if the job may have run.
-    pub(crate) isolation: Option<WebhookCrashIsolationPeriod>,
+    pub(super) isolation: Option<WebhookCrashIsolationPeriod>,
     /// The rejected requests since the last request that may have started the function.
-    pub(crate) rejections: u32,
+    pub(super) rejections: u32,
 }
 
 impl WebhookFailureHistory {
-    pub(crate) fn from_history(history: &[HistoryEvent]) -> Self {
+    pub(super) fn from_history(history: &[HistoryEvent]) -> Self {
         let mut failures = Self::default();
         for event in history {
             let note = event.message.as_deref();
@@ -98,11 +98,11 @@ impl WebhookFailureHistory {
         failures
     }
 
-    pub(crate) fn are_many(self) -> bool {
+    pub(super) fn are_many(self) -> bool {
         self.free_failures >= FAILURES_REPORTED
     }
 
-    pub(crate) fn next_snooze(self) -> Duration {
+    pub(super) fn next_snooze(self) -> Duration {
         let factor = 2_u32.saturating_pow(self.free_failures);
         SNOOZE_FIRST.saturating_mul(factor).min(SNOOZE_MAX)
     }

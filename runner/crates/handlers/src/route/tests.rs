@@ -88,18 +88,15 @@ fn source_canary_attempt_and_steps_decide_the_version() {
         };
         let versions = versions(source, state != "-", with_steps);
         let canaries = canaries(state);
-        let job = JobToRoute {
-            id: &id,
-            attempt: attempt.parse().unwrap(),
-            workflow_role: match stage.trim_end_matches(", old") {
-                "new" => JobWorkflowRole::New,
-                "open" => JobWorkflowRole::OpenRun,
-                _ => JobWorkflowRole::Event,
-            },
-            queue_has_old_runner: stage.ends_with("old"),
+        let role = match stage.trim_end_matches(", old") {
+            "new" => JobWorkflowRole::New,
+            "open" => JobWorkflowRole::OpenRun,
+            _ => JobWorkflowRole::Event,
         };
+        let queue_has_old_runner = stage.ends_with("old");
 
-        let routed = match route(&versions, &canaries, &job) {
+        let chosen = route_by_canary(&versions, &canaries, &id, attempt.parse().unwrap());
+        let routed = match route_by_steps(&versions, chosen, role, queue_has_old_runner) {
             Ok(route) => describe_route(&route, &canaries),
             Err(wait) => format!("{wait:?}"),
         };

@@ -11,7 +11,7 @@ use hourhand_handlers::{HandlerFileStatus, HandlerStatus, HandlersSnapshot};
 use hourhand_store::BrokenModule;
 
 /// The maximum length of each list: all runners read the lists once a second.
-pub(super) const FILES_MAX: usize = 10;
+pub(crate) const FILES_MAX: usize = 10;
 /// Longest error of a file in a heartbeat, in bytes.
 const ERROR_BYTES_MAX: usize = 200;
 

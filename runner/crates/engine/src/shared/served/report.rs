@@ -3,26 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hourhand_core::names::{NAME_BYTES_MAX, Name};
+use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
 use hourhand_fleet::report::{
-    RejectedSchedule, ReleaseLoadProgress, ReportedKindVersion, ReportedReleaseProgress,
-    RunnerReport,
+    ReleaseLoadProgress, ReportedKindVersion, ReportedReleaseProgress, RunnerReport,
 };
 use hourhand_handlers::{HandlerStatus, HandlersSnapshot};
-use hourhand_store::{BrokenModule, ReportedCandidate};
+use hourhand_store::BrokenModule;
 use hourhand_telemetry::status::NotReadyReason;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::ServedHandlers;
-use super::file_reports::{FILES_MAX, HandlerFileProblems};
+use super::file_reports::HandlerFileProblems;
 use crate::databases::attempt::receipt_database;
 
-/// Most candidates in a heartbeat.
-const CANDIDATES_MAX: usize = 50;
-/// Longest error of a schedule in a heartbeat, in bytes.
-const SCHEDULE_ERROR_BYTES_MAX: usize = 300;
 /// Most notes in a heartbeat.
 const NOTES_MAX: usize = 5;
 /// Longest note in a heartbeat, in bytes.
@@ -33,8 +28,6 @@ const RELEASE_ERROR_BYTES_MAX: usize = 1_000;
 /// The parts of a heartbeat that come from one snapshot.
 pub(crate) struct CachedHandlerReport {
     snapshot_generation: u64,
-    /// The version of the canaries' record.
-    canaries_version: u64,
     /// The first modules that do not load, and whose kinds nothing else serves.
     pub(crate) broken: Vec<BrokenModule>,
     /// Without obstacles, databases and outbox tables, which change from one heartbeat to the next.
@@ -48,16 +41,9 @@ pub(super) struct HandlerReportCache {
 
 struct HandlerReportCacheState {
     release: Option<ReportedReleaseProgress>,
-    rejected_file_schedules: Vec<RejectedSchedule>,
-    rejected_stored_schedules: Vec<RejectedSchedule>,
+    /// The version of the canaries' record that the handlers follow.
+    canaries_version: u64,
     cached: Option<Arc<CachedHandlerReport>>,
-}
-
-/// Where a schedule was read from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ScheduleInFileOrStore {
-    File,
-    Store,
 }
 
 impl HandlerReportCache {
@@ -65,8 +51,7 @@ impl HandlerReportCache {
         let release = is_from_store.then(ReportedReleaseProgress::default);
         let state = HandlerReportCacheState {
             release,
-            rejected_file_schedules: Vec::new(),
-            rejected_stored_schedules: Vec::new(),
+            canaries_version: 0,
             cached: None,
         };
 
@@ -94,31 +79,11 @@ impl ServedHandlers {
         }
     }
 
-    /// Sets the errors that the heartbeats report for the schedules in one location, by name.
-    pub(crate) fn report_schedule_errors(
-        &self,
-        location: ScheduleInFileOrStore,
-        errors: BTreeMap<String, String>,
-    ) {
-        let rejected: Vec<_> = errors
-            .into_iter()
-            .take(FILES_MAX)
-            .map(|(name, error)| RejectedSchedule {
-                name: capped(name, NAME_BYTES_MAX),
-                error: capped(error, SCHEDULE_ERROR_BYTES_MAX),
-                is_stored: location == ScheduleInFileOrStore::Store,
-            })
-            .collect();
-
+    /// Sets the version of the canaries' record that the heartbeats report.
+    pub(crate) fn report_canaries_version(&self, version: u64) {
         let mut state = self.reporting.state.lock();
-        let reported = match location {
-            ScheduleInFileOrStore::File => &mut state.rejected_file_schedules,
-            ScheduleInFileOrStore::Store => &mut state.rejected_stored_schedules,
-        };
-        if *reported != rejected {
-            *reported = rejected;
-            state.cached = None;
-        }
+        state.canaries_version = version;
+        state.cached = None;
     }
 
     /// Checks that the handlers let the runner start a due job. A broken file doesn't count while
@@ -139,7 +104,7 @@ impl ServedHandlers {
     }
 
     /// Resolves when the report about releases has changed.
-    pub(crate) async fn release_changed(&self) {
+    pub(crate) async fn report_changed(&self) {
         self.reporting.release_changed.notified().await;
     }
 
@@ -148,17 +113,15 @@ impl ServedHandlers {
         let mut state = self.reporting.state.lock();
         // The snapshot is read last, so it is at least as new as the release and the canaries'
         // record that are reported with it.
-        let canaries_version = self.canaries.get().version;
         let snapshot = self.registry.snapshot();
 
         if let Some(cached) = &state.cached
             && cached.snapshot_generation == snapshot.generation
-            && cached.canaries_version == canaries_version
         {
             return Arc::clone(cached);
         }
 
-        let report = Arc::new(self.build_handler_report(&snapshot, &state, canaries_version));
+        let report = Arc::new(self.build_handler_report(&snapshot, &state));
         state.cached = Some(Arc::clone(&report));
         report
     }
@@ -199,14 +162,10 @@ impl ServedHandlers {
         &self,
         snapshot: &HandlersSnapshot,
         state: &HandlerReportCacheState,
-        canaries_version: u64,
     ) -> CachedHandlerReport {
-        let mut schedules = state.rejected_file_schedules.clone();
-        schedules.extend_from_slice(&state.rejected_stored_schedules);
         let mut report = RunnerReport {
             release: state.release.clone(),
-            schedules,
-            follows: canaries_version,
+            follows: state.canaries_version,
             ..RunnerReport::default()
         };
 
@@ -259,22 +218,8 @@ impl ServedHandlers {
 
         CachedHandlerReport {
             snapshot_generation: snapshot.generation,
-            canaries_version,
             broken: files.broken,
             report,
         }
-    }
-
-    /// The candidates of this runner, for its heartbeats.
-    pub(crate) fn candidates(&self) -> Vec<ReportedCandidate> {
-        let snapshot = self.registry.snapshot();
-        let candidates = snapshot
-            .candidates()
-            .map(|(kind, candidate)| ReportedCandidate {
-                kind: kind.clone(),
-                stable: candidate.trial.versions.stable.clone(),
-                candidate: candidate.trial.versions.candidate.clone(),
-            });
-        candidates.take(CANDIDATES_MAX).collect()
     }
 }

@@ -14,8 +14,8 @@ use hourhand_store::{ClaimedJob, KindMinuteCounts, RunnerInfo, SessionId, Sessio
 use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 
-use crate::liveness::store_handle::StoreHandle;
-use crate::shared::shutdown::ShutdownSignal;
+use super::runner_state::SharedRunnerState;
+use crate::liveness::heartbeat_listener::{AnsweredHeartbeat, HeartbeatListener};
 
 /// How often the runs of the fleet are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,7 +70,7 @@ impl FleetShareLimiter {
 
     /// Updates from a heartbeat's reply which kinds unlimited runners serve too. `sessions` have
     /// only the kinds that they can run now.
-    pub(crate) fn update_shared_kinds(
+    fn update_shared_kinds(
         &self,
         own_session: &SessionId,
         own_info: &RunnerInfo,
@@ -121,6 +121,17 @@ impl FleetShareLimiter {
     }
 }
 
+impl HeartbeatListener for FleetShareLimiter {
+    fn on_reply(&self, heartbeat: &AnsweredHeartbeat<'_>) {
+        self.update_shared_kinds(
+            heartbeat.session,
+            heartbeat.info,
+            heartbeat.fleet,
+            heartbeat.now_ms,
+        );
+    }
+}
+
 /// Whether `runners` together serve a kind in each of `queues`. An empty list means all queues.
 fn serve_in_every_queue(runners: &[&RunnerInfo], kind: &Name, queues: &[Name]) -> bool {
     let with_kind = || runners.iter().filter(|info| info.kinds.contains(kind));
@@ -157,11 +168,13 @@ fn index_run_counts(minutes: &[KindMinuteCounts]) -> FleetAttemptsByMinute {
 
 /// Turns the runs of the fleet into credit, if this runner's share is limited.
 pub(crate) async fn poll_fleet_runs(
-    store_handle: Arc<StoreHandle>,
+    runner: SharedRunnerState,
     share: Arc<FleetShareLimiter>,
-    shutdown: Arc<ShutdownSignal>,
     monitored: LoopProgressReporter,
 ) {
+    let store_handle = runner.store_handle;
+    let shutdown = runner.shutdown;
+
     if !share.is_limited() {
         let _idle = monitored.idle();
         return std::future::pending().await;

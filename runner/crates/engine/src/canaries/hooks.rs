@@ -1,0 +1,166 @@
+//! Connects canaries and shadows to the start of a job, to its attempt, and to heartbeats.
+
+use std::io;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use hourhand_core::outcome::SandboxOutcome;
+use hourhand_handlers::KindHandlerVersions;
+use hourhand_handlers::route::{HandlerVersionRoute, route_by_canary};
+use hourhand_sandbox::Sandbox;
+use hourhand_store::{ReportedCandidate, SettleReply, Settlement};
+use tokio::sync::watch;
+
+use super::attempt_counter::{CanaryAttemptCounter, count_canary_start, record_canary_end};
+use super::record_cache::CanariesRecordCache;
+use super::shadows::{ShadowComparisonVersions, ShadowRun, ShadowRunQueue};
+use crate::liveness::heartbeat_listener::{
+    AnsweredHeartbeat, HeartbeatListener, OutgoingHeartbeat,
+};
+use crate::liveness::store_handle::StoreHandle;
+use crate::run::attempt_listener::AttemptListener;
+use crate::run::ended_attempt::{EndedAttempt, ReportSource};
+use crate::run::executor::JobExecutor;
+use crate::run::start_check::StartCheck;
+use crate::shared::active_job::ActiveJob;
+use crate::shared::guest_job::effective_limits;
+use crate::shared::send_if_changed;
+
+/// Most candidates in a heartbeat.
+const CANDIDATES_MAX: usize = 50;
+
+pub(crate) struct CanaryHooks {
+    store_handle: Arc<StoreHandle>,
+    pub(crate) record: Arc<CanariesRecordCache>,
+    /// The version of the record in the store, as of the last heartbeat.
+    pub(crate) stored_version: watch::Sender<u64>,
+    pub(super) shadows: Arc<ShadowRunQueue>,
+    attempts: CanaryAttemptCounter,
+}
+
+impl CanaryHooks {
+    /// # Errors
+    /// When the thread for shadows cannot be created.
+    pub(crate) fn start(store_handle: Arc<StoreHandle>, sandbox: Arc<Sandbox>) -> io::Result<Self> {
+        Ok(Self {
+            store_handle,
+            record: Arc::default(),
+            stored_version: watch::Sender::default(),
+            shadows: Arc::new(ShadowRunQueue::start(sandbox)?),
+            attempts: CanaryAttemptCounter::default(),
+        })
+    }
+
+    /// Takes the journal of an attempt that has completed or failed, if a candidate is to replay it.
+    fn queue_shadow_run(&self, attempt: &mut EndedAttempt<'_>) {
+        let Some((versions, candidate)) = &attempt.route.shadow else {
+            return;
+        };
+        if !attempt.has_completed() && !attempt.has_failed() {
+            return;
+        }
+        let Some(journal) = attempt.journal.take() else {
+            return;
+        };
+
+        // If the recording has failed, the job is counted as left out.
+        let run = journal.ok().map(|journal| ShadowRun {
+            journal: *journal,
+            limits: effective_limits(attempt.job, candidate),
+            services: Arc::<ActiveJob>::clone(attempt.job),
+        });
+        let compared = ShadowComparisonVersions {
+            versions: versions.clone(),
+            stable: Arc::clone(&attempt.route.handler),
+            candidate: Arc::clone(candidate),
+        };
+        self.shadows.submit(compared, run);
+    }
+}
+
+impl StartCheck for CanaryHooks {
+    fn choose_version(
+        &self,
+        job: &ActiveJob,
+        versions: &KindHandlerVersions,
+    ) -> Option<HandlerVersionRoute> {
+        versions.candidate.is_some().then(|| {
+            let record = self.record.get();
+            route_by_canary(versions, &record.canaries, &job.job.id, job.attempt)
+        })
+    }
+}
+
+impl AttemptListener for CanaryHooks {
+    fn on_handler_start(&self, job: &ActiveJob, route: &HandlerVersionRoute) {
+        count_canary_start(&self.store_handle, job, route);
+    }
+
+    fn on_handler_end<'a>(
+        &'a self,
+        attempt: &'a mut EndedAttempt<'_>,
+    ) -> Option<BoxFuture<'a, ()>> {
+        // After a commit, a further attempt on the stable version would write again.
+        if attempt.route.is_trial && !attempt.has_committed {
+            make_retryable_on_stable(attempt);
+        }
+        self.queue_shadow_run(attempt);
+
+        // The outcome of an earlier attempt shows nothing about this version.
+        if attempt.source == ReportSource::FromReceipt {
+            return None;
+        }
+        let counted_as = attempt.route.canary_counter.clone()?;
+        let recording = record_canary_end(&self.attempts, &self.store_handle, attempt, counted_as);
+        Some(Box::pin(recording))
+    }
+
+    fn on_settled(
+        &self,
+        _executor: &JobExecutor,
+        settlements: &[Settlement],
+        answers: &[SettleReply],
+    ) {
+        self.attempts
+            .count_settled(&self.store_handle, settlements, answers);
+    }
+}
+
+impl HeartbeatListener for CanaryHooks {
+    fn add_to_report(&self, heartbeat: &mut OutgoingHeartbeat<'_>) {
+        let snapshot = heartbeat.served.registry.snapshot();
+        for (kind, candidate) in snapshot.candidates().take(CANDIDATES_MAX) {
+            heartbeat.info.candidates.push(ReportedCandidate {
+                kind: kind.clone(),
+                stable: candidate.trial.versions.stable.clone(),
+                candidate: candidate.trial.versions.candidate.clone(),
+            });
+        }
+    }
+
+    fn on_reply(&self, heartbeat: &AnsweredHeartbeat<'_>) {
+        send_if_changed(&self.stored_version, heartbeat.reply.canaries);
+    }
+}
+
+/// Makes a failure on a candidate retryable: the stable version gets another attempt, even after a
+/// permanent failure or the last attempt.
+fn make_retryable_on_stable(attempt: &mut EndedAttempt<'_>) {
+    let (reason, message, after_ms) = match &attempt.report.outcome {
+        SandboxOutcome::Failed {
+            reason,
+            message,
+            after_ms,
+        } => (*reason, message, *after_ms),
+        SandboxOutcome::Permanent { reason, message } => (*reason, message, None),
+        _ => return,
+    };
+
+    attempt.report.outcome = SandboxOutcome::Failed {
+        reason,
+        message: format!("{message} (on a candidate: the stable version retries it)"),
+        after_ms,
+    };
+    let retry = &mut attempt.retry;
+    retry.max_attempts = retry.max_attempts.max(retry.number + 1);
+}
