@@ -74,6 +74,7 @@ local function lease_text(session, token, lane, part, rid, member, due, record)
     length = ' ' .. digits(#record) .. ' '
     lengths[#record] = length
   end
-  return session .. ' ' .. digits(token) .. attempt .. max .. crashes .. due .. ' ' .. order .. (lane.claimed_text or CLAIMED) .. member
+  local claimed = lane.only_gets_keys and ' 0' .. NOW_TEXT .. ' ' or CLAIMED
+  return session .. ' ' .. digits(token) .. attempt .. max .. crashes .. due .. ' ' .. order .. claimed .. member
     .. lane.words .. priority .. length .. id
 end

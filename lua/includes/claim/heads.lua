@@ -1,0 +1,69 @@
+-- What a claim leaves: the head of each lane, which is the time at which its first job may start. Runners sleep until then.
+--- @include clock
+--- @include claim/indexes
+
+-- Returns the head of an open lane in ms, and that of its suspects; nil for none.
+local function read_head(lane, indexes, keyed_lanes)
+  local first = nil
+  local suspect = nil
+  for part = 1, SUSPECTS do
+    local head = nil
+    if lane.is_keyed then
+      head = keyed_lanes.head(lane, part)
+    else
+      head = indexes.read(lane[part], '-inf', '+inf', '0', '1')[2]
+    end
+
+    local due = head and math.max(tonumber(head), 0)
+    if part == SUSPECTS then
+      suspect = due
+    elseif due and (not first or due < first) then
+      first = due
+    end
+  end
+  return first, suspect
+end
+
+-- Returns the heads of each lane as text, for the reply. `keyed_lanes` and `limits` are only used for lanes that have such.
+local function read_heads(lanes, indexes, keyed_lanes, limits)
+  local heads = {}
+  for i, lane in ipairs(lanes) do
+    -- The lane of a paused queue is in no group.
+    if not lane.group then
+      heads[i] = '-'
+    else
+      local first, suspect = read_head(lane, indexes, keyed_lanes)
+      if lane.limits and (first or suspect) then
+        local from = limits.held_back(lane)
+        first = first and math.max(first, from)
+        suspect = suspect and math.max(suspect, from)
+      end
+      heads[i] = (first and digits(first) or '-') .. (suspect and '/' .. digits(suspect) or '')
+    end
+  end
+  return heads
+end
+
+-- Publishes the heads of the lanes whose last due jobs this claim has taken, which saves other runners a claim. Lanes with
+-- limits or suspects need that claim anyway, and so do those next to a lane for keys.
+local function publish_drained(lanes, heads)
+  local has_keyed_lane = {}
+  for _, lane in ipairs(lanes) do
+    if lane.is_keyed then
+      has_keyed_lane[lane.queue .. ':' .. lane.serves] = true
+    end
+  end
+
+  local drained = {}
+  for i, lane in ipairs(lanes) do
+    local due_ms = tonumber(heads[i])
+    local is_plain = not lane.is_keyed and not lane.limits and not has_keyed_lane[lane.name]
+    if lane.claimed > 0 and is_plain and (heads[i] == '-' or due_ms and due_ms > NOW_MS) then
+      drained[#drained + 1] = lane.name .. ' ' .. heads[i]
+    end
+  end
+
+  if #drained > 0 then
+    redis.pcall('PUBLISH', KEY.wake, 'heads ' .. table.concat(drained, ' '))
+  end
+end

@@ -1,0 +1,68 @@
+-- A claim's access to the due indexes: reads and removes entries, and counts the damaged ones.
+--- @include stage
+--- @include damaged
+
+-- The part of a lane that has its suspects. The parts before it are the priorities.
+local SUSPECTS = 4
+
+local function new_due_indexes()
+  local indexes = { damaged = 0 }
+  local unreadable = {}
+  -- The members that leave each index.
+  local leaving = {}
+
+  -- Returns the entries between two due times, as alternating members and due times. An index with foreign data has none,
+  -- and is counted once.
+  function indexes.read(key, from, to, skip, count)
+    local found = redis.pcall('ZRANGEBYSCORE', key, from, to, 'WITHSCORES', 'LIMIT', skip, count)
+    if not found.err then
+      return found
+    elseif not string.find(found.err, 'WRONGTYPE', 1, true) then
+      error(found)
+    elseif not unreadable[key] then
+      unreadable[key] = true
+      indexes.damaged = indexes.damaged + 1
+    end
+    return {}
+  end
+
+  -- Notes an entry for `stage_removals`.
+  function indexes.remove(key, member)
+    local list = leaving[key]
+    if not list then
+      list = {}
+      leaving[key] = list
+    end
+    list[#list + 1] = member
+  end
+
+  -- Moves a damaged entry out of its index, to KEY.orphans or KEY.dirt.
+  function indexes.set_aside(where, lane, part, member, due)
+    indexes.damaged = indexes.damaged + 1
+    indexes.remove(lane[part], member)
+    keep_damaged(where, lane.name, due, member)
+  end
+
+  -- `first_of` is that of the selection (sharing.lua). The first entries of an index are removed by rank, which is cheaper.
+  function indexes.stage_removals(first_of)
+    for key, list in pairs(leaving) do
+      if first_of[key] == #list then
+        stage(key, 'zset').first = #list
+      else
+        stage(key, 'zset').del = list
+      end
+    end
+  end
+
+  -- Call this after `flush`. Only the newest damaged entries are kept.
+  function indexes.trim_damaged()
+    local SET_ASIDE_MAX = 10000
+
+    if indexes.damaged > 0 then
+      redis.call('ZREMRANGEBYRANK', KEY.orphans, 0, -SET_ASIDE_MAX - 1)
+      redis.call('ZREMRANGEBYRANK', KEY.dirt, 0, -SET_ASIDE_MAX - 1)
+    end
+  end
+
+  return indexes
+end
