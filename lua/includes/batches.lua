@@ -17,7 +17,7 @@ local function new_batches(key_lines, pending, change, refresh)
       return
     end
     redis.call('HDEL', KEY.members, rid)
-    redis.call('ZREM', KEY.places, 'b/' .. batch .. '\31' .. rid)
+    redis.call('ZREM', KEY.places, key_lines.place_of('b/' .. batch, rid))
     if state then
       redis.call('HINCRBY', KEY.gates, 'n' .. state .. 'b/' .. batch, '1')
     end
@@ -74,9 +74,12 @@ local function new_batches(key_lines, pending, change, refresh)
     for gate, rids in pairs(after) do
       for _, line in ipairs(key_lines.lines_of(gate, '-1')) do
         local rid = key_lines.rid_in(gate, line)
-        local own = key_lines.own_gate(string.match(line, '^[^\31]*\31([^\31]*)', #gate + 2), rid)
+        local member, lane, part, due = string.match(line, '^([%d%.]+)\31([^\31]*)\31(%a)\31(%d+)$', #gate + 18)
+        local place = { lane = lane, part = part, member = member, due = tonumber(due) }
+        local is_first = tonumber(string.sub(line, #gate + 2, #gate + 17)) == 0
+        local own = key_lines.own_gate(lane, rid)
         redis.call('ZREM', KEY.lines, line)
-        redis.call('ZADD', KEY.lines, '0', own .. string.sub(line, #gate + 1))
+        redis.call('ZADD', KEY.lines, '0', key_lines.line_of(own, place, is_first))
         change(own)
         table.insert(rids, rid)
       end

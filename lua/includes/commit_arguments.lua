@@ -39,8 +39,8 @@ local function commit_read(arguments)
       fail('HOURHAND_INVALID', 'a job to enqueue: due time ' .. digits(due) .. ' ms: expected at most 100 years ahead')
     end
     return {
-      place = place, key = place[tonumber(part)], due = due, due_text = digits(due), before = before_id,
-      after = '\31' .. base36(NOW_MS) .. '\31' .. base36(due - NOW_MS) .. after_times, numbered = numbered == '1',
+      place = place, key = place[tonumber(part)], due = due, due_text = digits(due), head = before_id,
+      enqueued = base36(NOW_MS), delay = base36(due - NOW_MS), options = string.sub(after_times, 2, -2), numbered = numbered == '1',
       prefix = place.queue .. '/', shard = tonumber(shard),
     }
   end)

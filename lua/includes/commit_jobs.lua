@@ -9,6 +9,8 @@
 --- @include name
 --- @include waiting
 --- @include outbox
+--- @include order
+--- @include record_text
 
 -- Stages the new jobs of the completion `item`, in their order. Those for other shards go into `outbox`.
 -- Returns the text about skipped ones or '', and the last number of the sequence. If the job of `item` was cancelled, the
@@ -79,7 +81,7 @@ local function enqueue_children(item, places, outbox, sequence)
   for i, job in ipairs(item.jobs) do
     local class, id, field = job.class, job.id, fields[i]
     local other = taken[field] and 'not ended' or ((ids[i] or class.numbered) and in_the_way(class, id, ids[i]))
-    local record = class.before .. id .. class.after .. job.payload
+    local record = record_text(class.head, id, class.enqueued, class.delay, class.options, job.payload)
     local is_cancelled = item.is_cancelled and record_value(record, 'hourhand.parent') == field
     local event_takes, event_follows = false, false
     if other and (taken[field] or ids[i]) then
@@ -100,7 +102,7 @@ local function enqueue_children(item, places, outbox, sequence)
       taken[field], records[field], item.has_posted = class.place, record, true
     else
       taken[field], sequence = class.place, sequence + 1
-      local rid = string.format('%014.0f', sequence)
+      local rid = order_of(sequence)
       local member = new_member(rid, class.due, NOW_MS)
       local holder = rids[field] or ids[i]
       if holder and (event_follows or not event_takes) then

@@ -3,6 +3,7 @@
 --- @include clock
 --- @include past
 --- @include unconfirmed
+--- @include lease
 
 local deferred_cancel = {}
 
@@ -22,7 +23,7 @@ end
 -- Whether a leased job was cancelled: during this lease, or by a deferred cancel before it. Call it before the past
 -- gets the event of this lease.
 function deferred_cancel.is_requested(lease, recall, past)
-  if recall and recall == lease.session .. ' ' .. lease.token .. ' c' then
+  if recall and recall == recall_text(lease, 'c') then
     return true
   end
   return unconfirmed.has_deferred_cancel(lease.crashes, past.tail)

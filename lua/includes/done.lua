@@ -11,7 +11,6 @@
 local DONE = { c = 5, x = 6, d = 7 }
 -- Names in `sizes` after that of a finished index: how long its jobs are kept, and up to which end free ids are marked.
 local AGES, FREE = ':age', ':free'
-local PAST_COST = 128
 
 local function done_member(past, rid, id)
   local member = rid .. ':' .. past.bytes .. ':' .. past.expire
@@ -46,6 +45,8 @@ end
 
 -- What a finished job counts in the bytes of retention, and how much of that is logs and journals.
 local function job_bytes(job, past)
+  local PAST_COST = 128
+
   local attached = attached_bytes({ job.rid })[job.rid] or 0
   return job.record_bytes + #past.tail + #past.result + PAST_COST + attached, attached
 end

@@ -8,6 +8,8 @@
 --- @include marks
 --- @include unconfirmed
 --- @include holders
+--- @include member
+--- @include record_text
 
 -- Returns the reply of enqueue.lua, and the changes for `write_enqueued`. `id_suffix` is the random part of generated ids.
 local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
@@ -15,10 +17,11 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
   local STATES = { c = 'completed', x = 'cancelled', d = 'dead' }
   local due_text = memoized(digits)
   local time_text = memoized(base36)
+  local generated_id = generated_id_text(id_suffix)
 
   local function record_of(max, queue, kind, id, accepted, due, options, payload)
-    return max .. '\31' .. queue .. '\31' .. (kind == queue and '' or kind) .. '\31' .. id .. '\31' .. time_text(accepted) .. '\31'
-      .. time_text(due - accepted) .. '\31' .. options .. '\31' .. payload
+    local head = max .. '\31' .. queue .. '\31' .. (kind == queue and '' or kind) .. '\31'
+    return record_text(head, id, time_text(accepted), time_text(due - accepted), options, payload)
   end
 
   -- A user who may not use gates can't change a job in a lane for keys.
@@ -46,7 +49,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     local attempt, crashes, order, forget = string.match(old.past or '', '^%a (%d+) %d+ (%d+) %d+ (%d+) %d+ %d+ (%d+) ')
     old.lane, old.left, old.past = lane_named(lane), lane_named(lane), attempt and old.past
     old.attempt, old.crashes, old.order, old.forget = attempt or '0', tonumber(crashes or '0'), order or rid, tonumber(forget or '0')
-    old.member = attempt and order .. rid .. attempt .. '.' .. crashes or rid
+    old.member = attempt and member_long(order, rid, attempt, crashes) or rid
     old.part = old.crashes >= 2 and 4 or priority == 'h' and 1 or priority == 'l' and 3 or 2
     if string.sub(old.kind, -2) == '.-' then
       old.own, old.gate = true, key_lines.gate_of(old.queue, lane, old.options, rid)
@@ -171,7 +174,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
         target.order = target.rid
         id = digits(sequence) .. '-' .. id_suffix
       end
-      target.id = '\30' .. id_suffix
+      target.id = generated_id
     else
       target.id, target.field = id, field
       known[field] = target
@@ -237,7 +240,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     end
     old.due, old.batch, joined['b/' .. (job.batch or '')] = due, job.batch or old.batch, true
     if old.new then
-      old.record = string.gsub(old.record, '^([^\31]*\31[^\31]*\31[^\31]*\31[^\31]*\31%w+\31)%w*', '%1' .. base36(due - old.accepted), 1)
+      old.record = record_changed(old.record, { delay = base36(due - old.accepted) })
     end
     put(old, 'hourhand.batch', job.batch)
     expire_like(old, job)

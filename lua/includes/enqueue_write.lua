@@ -4,7 +4,8 @@
 --- @include chunked
 --- @include memoized
 --- @include permissions
---- @include marks
+--- @include member
+--- @include past
 
 local function write_enqueued(changes, key_lines)
   local LETTERS = { 'h', 'n', 'l', 's' }
@@ -24,33 +25,21 @@ local function write_enqueued(changes, key_lines)
   end
 
   -- The past of a job that this batch has moved: only its due time if it is new or replaced, otherwise with one more event.
-  -- The first 10 and the last 40 events are kept.
   local function moved_past(target)
+    local due = due_text(target.due)
+    local past = target.past and assert(past_parse(target.past)) or past_fresh('0', '0', due, target.order)
+    past.due = due
+
     if target.replaced and target.is_first then
       -- It holds its key as a job that has run, but has not started.
-      return 'w 0 00 0 ' .. digits(target.due) .. ' ' .. target.order .. ' 0 0 0 - 0 ' .. marked_count(0, 1) .. '\n0:,'
-    elseif target.new or target.replaced then
-      return 'w 0 0 0 ' .. digits(target.due) .. ' ' .. target.order .. ' 0 0 0 - 0 0\n0:,'
+      past.ran = true
+    elseif not target.past then
+      past.omits_marks = true
     end
-    local event = 'E' .. target.attempt .. '\31' .. NOW_US .. '\31rescheduled\31\31\31'
-    event = #event .. ':' .. event .. ','
-    if not target.past then
-      return 'w 0 0 0 ' .. digits(target.due) .. ' ' .. target.order .. ' 0 0 0 - 0 1\n0:,' .. event
+    if not target.new and not target.replaced then
+      past_note(past, 'rescheduled')
     end
-    local counts, rest, events, at = string.match(target.past, '^(%a %d+ %d+ %d+) %d+ (%d+ %d+ %d+ %d+ %S+ %d+) (%d+)\n0:,()')
-    local cut, tail = at, nil
-    if tonumber(events) >= EVENTS_FIRST + EVENTS_LAST then
-      local length, start = nil, nil
-      for _ = 0, EVENTS_FIRST do
-        cut = start and start + length + 1 or at
-        length, start = string.match(target.past, '^(%d+):()', cut)
-      end
-      tail = string.sub(target.past, at, cut - 1) .. string.sub(target.past, start + length + 1)
-    else
-      tail = string.sub(target.past, at)
-    end
-    return counts .. ' ' .. digits(target.due) .. ' ' .. rest .. ' ' .. marked_count(tonumber(events) + 1, marks_of(target.past))
-      .. '\n0:,' .. tail .. event
+    return past_text(past)
   end
 
   -- The arguments of each command that writes; by key where there are several.
@@ -95,7 +84,7 @@ local function write_enqueued(changes, key_lines)
     -- A record has no negative delay.
     if not target.new or target.due < target.accepted then
       two(pasts, rid, moved_past(target))
-      member = target.order .. rid .. target.attempt .. '.' .. target.crashes
+      member = member_long(target.order, rid, target.attempt, target.crashes)
     end
     if target.batch then
       two(members, rid, target.batch)
@@ -188,7 +177,7 @@ local function write_enqueued(changes, key_lines)
     local batch = not target.new and (target.replaced or target.batch) and redis.call('HGET', KEY.members, target.rid)
     if batch then
       redis.call('HDEL', KEY.members, target.rid)
-      redis.call('ZREM', KEY.places, 'b/' .. batch .. '\31' .. target.rid)
+      redis.call('ZREM', KEY.places, key_lines.place_of('b/' .. batch, target.rid))
       gates['b/' .. batch], key_lines.has_joined['b/' .. batch] = true, true
     end
   end

@@ -92,6 +92,11 @@ local function gates()
   local rates = new_rates(key_lines, change, refresh)
   made.batches, made.rates = batches, rates
 
+  -- The entry in KEY.holds for a place that the job keeps as a dead letter.
+  function made.kept_when_dead(gate)
+    return '!' .. gate
+  end
+
   local function take(rid, held)
     local kept = {}
     for entry in string.gmatch(held, '[^\30]+') do
@@ -101,7 +106,7 @@ local function gates()
       else
         kept[#kept + 1] = entry
         if string.sub(gate, 1, 1) ~= 'r' then
-          redis.call('ZADD', KEY.places, '0', gate .. '\31' .. rid)
+          redis.call('ZADD', KEY.places, '0', key_lines.place_of(gate, rid))
           change(gate)
         end
       end
@@ -121,7 +126,7 @@ local function gates()
         change(pending.not_run[rid] and rates.give_back(gate))
       else
         gate = string.gsub(gate, '^!', '')
-        redis.call('ZREM', KEY.places, gate .. '\31' .. rid)
+        redis.call('ZREM', KEY.places, key_lines.place_of(gate, rid))
         change(gate)
       end
     end

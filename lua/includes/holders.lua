@@ -3,6 +3,7 @@
 --- @include metadata
 --- @include marks
 --- @include unconfirmed
+--- @include record_text
 
 local RECORD_HEADER = '^(%d*)\31([^\31]*)\31([^\31]*)\31([^\31]*)\31(%w+)\31(%w*)\31([^\31]*)'
 
@@ -22,8 +23,11 @@ end
 
 -- The same for a record. Without a value, it stays as it is.
 local function record_with(record, name, value)
-  local head, options, at = string.match(record, '^(' .. string.rep('[^\31]*\31', 6) .. ')([^\31]*)()')
-  return value and head .. options_with(options, name, value) .. string.sub(record, at) or record
+  if not value then
+    return record
+  end
+  local options = string.match(record, '^' .. string.rep('[^\31]*\31', 6) .. '([^\31]*)')
+  return record_changed(record, { options = options_with(options, name, value) })
 end
 
 -- A stored job, with the texts of its past and lease; nil if its record is missing or damaged.

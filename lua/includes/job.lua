@@ -23,10 +23,9 @@ end
 -- replace a cancel: then it returns false.
 local recalled = {}
 local function job_recall(job, action)
-  local wish = job.lease.session .. ' ' .. job.lease.token .. ' '
-  local counts = redis.call('HGET', KEY.recalls, job.rid) ~= wish .. 'c'
+  local counts = redis.call('HGET', KEY.recalls, job.rid) ~= recall_text(job.lease, 'c')
   if counts then
-    hset(KEY.recalls, job.rid, wish .. action)
+    hset(KEY.recalls, job.rid, recall_text(job.lease, action))
   end
   recalled[job.lease.session] = true
   return counts

@@ -11,6 +11,7 @@ local function job_load(rid)
   if not job then
     return nil
   end
+  job.record = text
   job.record_bytes = #text
   local past, lease = redis.call('HGET', KEY.past, rid), redis.call('HGET', KEY.running, rid)
   job.past = past and past_parse(past)

@@ -2,6 +2,7 @@
 --- @include clock
 --- @include metadata
 --- @include marks
+--- @include record_text
 
 local function new_key_lines()
   -- Tells runners that a job of a lane may start before all others that they know. A user without permission for the channel may
@@ -49,6 +50,11 @@ local function new_key_lines()
       return own_gate(lane, rid)
     end
     return gate
+  end
+
+  -- The entry in KEY.places of a job that has a place in a gate.
+  local function place_of(gate, rid)
+    return gate .. '\31' .. rid
   end
 
   -- How many places of a gate are taken. Those of a batch are its jobs that have not ended.
@@ -100,7 +106,7 @@ local function new_key_lines()
       has_joined[gate] = true
     end
     redis.call('HSET', KEY.members, rid, batch)
-    redis.call('ZADD', KEY.places, '0', gate .. '\31' .. rid)
+    redis.call('ZADD', KEY.places, '0', place_of(gate, rid))
     return gate
   end
 
@@ -108,14 +114,14 @@ local function new_key_lines()
   -- from another store keeps them while the batch has none.
   local function tell_numbers(gate, rid, option)
     local numbers, record = batch_numbers(gate), redis.call('HGET', KEY.jobs, rid) or ''
-    local head, payload = string.match(record, '^(%d*\31[^\31]*\31[^\31]*\31[^\31]*\31%w+\31%w*\31[^\31]*)\31(.*)$')
+    local options, payload = string.match(record, '^%d*\31[^\31]*\31[^\31]*\31[^\31]*\31%w+\31%w*\31([^\31]*)\31(.*)$')
     local all = numbers[1] + numbers[2] + numbers[3]
     if payload == '' or all > 0 then
       payload = string.format('{"batch":%s,"jobs":%d,"completed":%d,"dead":%d,"cancelled":%d}',
         cjson.encode(string.sub(gate, 3)), all, unpack(numbers))
     end
-    if head then
-      record = head .. option .. '\31' .. payload
+    if options then
+      record = record_changed(record, { options = options .. option, payload = payload })
       redis.call('HSET', KEY.jobs, rid, record)
       if #record > tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0') then
         redis.call('HSET', KEY.meta, 'record_max', digits(#record))
@@ -212,6 +218,7 @@ local function new_key_lines()
     gate_in = gate_in,
     own_gate = own_gate,
     gate_of = gate_of,
+    place_of = place_of,
     taken = taken,
     batch_numbers = batch_numbers,
     batch_state = batch_state,

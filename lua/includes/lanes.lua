@@ -13,7 +13,7 @@ local function lanes_read(arguments)
   local lanes, by_name = {}, {}
   for i = 1, arguments.number() do
     local queue, kind = arguments.texts(2)
-    local lane = { queue = queue, kind = kind, name = queue .. ':' .. kind, words = queue .. ' ' .. kind, running = 0, done = done_name(queue, kind) }
+    local lane = { queue = queue, kind = kind, name = queue .. ':' .. kind, running = 0, done = done_name(queue, kind) }
     for part = 1, 7 do
       lane[part] = KEYS[GLOBALS + 7 * (i - 1) + part]
     end

@@ -6,9 +6,9 @@
 -- claimed_ms has a leading zero if the job is claimed only to get its key.
 --- @include clock
 
-local LEASE = '^(%S+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%S+) (%S+) (%S+) (%a) (%d+) (.*)$'
-
 local function lease_parse(rid, text)
+  local LEASE = '^(%S+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%S+) (%S+) (%S+) (%a) (%d+) (.*)$'
+
   local session, token, attempt, max, crashes, due, order, claimed, member, queue, kind, priority, bytes, id =
     string.match(text, LEASE)
   if not session then
@@ -24,6 +24,11 @@ end
 -- Whether the job of a lease has not started: it is prefetched, or only gets its key. marks.lua has the same for its text.
 local function is_held(lease)
   return tonumber(lease.due) > NOW_MS or string.sub(lease.claimed, 1, 1) == '0'
+end
+
+-- The value of `recalls` that asks the runner of a lease to cancel its job (c), or to release it (r).
+local function recall_text(lease, action)
+  return lease.session .. ' ' .. lease.token .. ' ' .. action
 end
 
 -- Call this after `flush`. Sessions without leases leave the list of holders.

@@ -49,8 +49,9 @@ end
 -- The header that was read last. Jobs of one enqueue have the same, unless their ids were chosen.
 local last_header, last_lane, last_part, last_max, last_priority = nil, nil, nil, nil, nil
 
--- The lease of a job; nil if it has no record of this lane.
-local function lease_text(session, token, lane, part, rid, member, due, record)
+-- The lease of a job; nil if it has no record of this lane. Only offer.lua passes `restored`: the attempt, max, crashes,
+-- order and priority of a lease that the store has lost.
+local function lease_text(session, token, lane, part, rid, member, due, record, restored)
   if not record then
     return nil
   end
@@ -65,7 +66,13 @@ local function lease_text(session, token, lane, part, rid, member, due, record)
     end
   end
   local order, attempt, crashes = member, ' 1 ', ' 0 '
-  if member ~= rid then
+  if restored then
+    attempt = ' ' .. restored.attempt .. ' '
+    max = restored.max
+    crashes = ' ' .. restored.crashes .. ' '
+    order = restored.order
+    priority = restored.priority
+  elseif member ~= rid then
     local _, attempts, crashed = member_parse(member)
     order, attempt, crashes = sub(member, 1, 14), ' ' .. digits(attempts + 1) .. ' ', ' ' .. digits(crashed) .. ' '
   end

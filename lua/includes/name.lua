@@ -1,6 +1,5 @@
 -- The name of a job: its id, as long as that leads to it. Once a newer job has the id, it is `<id>~<record>`.
 --- @include record
-local ID_BYTES_MAX = 200
 
 local function number_of(rid)
   return (string.gsub(rid, '^0+', ''))
@@ -14,6 +13,8 @@ end
 -- A name that always leads to this job. The id is cut if both together would be too long. As in a lease, the number begins
 -- with that of the shard, which is the start of the keys' hash tag.
 local function lasting_name(job, shard)
+  local ID_BYTES_MAX = 200
+
   local id, tail = id_of(job), '~' .. number_of((shard or string.match(KEY.ids, '{(%d+)')) .. job.rid)
   local cut = math.min(#id, ID_BYTES_MAX - #tail)
   while string.find(string.sub(id, cut + 1, cut + 1), '[\128-\191]') do

@@ -9,9 +9,10 @@
 -- has run, but no run was a start.
 --- @include clock
 --- @include marks
-local PAST_HEADER = '^(%a) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%S+) (%d+) (%d+)\n(%d+):()'
 
 local function past_parse(text)
+  local PAST_HEADER = '^(%a) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%S+) (%d+) (%d+)\n(%d+):()'
+
   local state, attempt, max, crashes, due, order, bytes, expire, forget, session, token, events, length, at =
     string.match(text, PAST_HEADER)
   if not state then
@@ -22,7 +23,7 @@ local function past_parse(text)
     state = state, attempt = tonumber(attempt), max = tonumber(max), crashes = tonumber(crashes), due = due,
     order = order, bytes = tonumber(bytes), expire = expire, forget = forget, session = session, token = token,
     events = tonumber(events), result = string.sub(text, at, at + length - 1), tail = string.sub(text, at + length + 1),
-    ran = marks % 2 == 1, started = has_started(text), requeued = marks >= 2,
+    ran = marks % 2 == 1, started = marks % 2 == 1 and has_started(text), requeued = marks >= 2,
   }
 end
 
@@ -45,8 +46,9 @@ local function past_event(past, event, is_no_start)
 end
 
 local function past_text(past)
-  -- A completed job needs no marks, and complete.lua writes none.
-  local events = past.state == 'c' and past.events or marked_count(past.events, (past.ran and 1 or 0) + (past.requeued and 2 or 0))
+  -- A completed job needs no marks, and complete.lua writes none. Nor does an enqueue, in the first past of a job.
+  local omits_marks = past.state == 'c' or past.omits_marks
+  local events = omits_marks and past.events or marked_count(past.events, (past.ran and 1 or 0) + (past.requeued and 2 or 0))
   local max = past.ran and not past.started and '0' .. past.max or past.max
   return past.state .. ' ' .. past.attempt .. ' ' .. max .. ' ' .. past.crashes .. ' ' .. past.due .. ' '
     .. past.order .. ' ' .. past.bytes .. ' ' .. past.expire .. ' ' .. past.forget .. ' ' .. past.session .. ' '
@@ -61,8 +63,8 @@ local function past_fresh(max, crashes, due, order)
   }
 end
 
--- The event of a settlement, by what the runner has sent: its letter, and what follows its attempt (and, for E, its time).
-local function settled_event(attempt, event)
+-- An event as it is stored. `event` is as runners send it: its letter, and what follows its attempt (and, for E, its time).
+local function stored_event(attempt, event)
   local letter = string.sub(event, 1, 1)
   return letter .. attempt .. '\31' .. (letter == 'E' and NOW_US .. '\31' or '') .. string.sub(event, 2)
 end
@@ -70,6 +72,6 @@ end
 -- Adds an event that is no run: `E attempt time word runner reason message`, separated by \31.
 local function past_note(past, word, runner, reason, message)
   past.started, past.requeued = past.started or word == 'reclaimed', past.requeued or word == 'requeued'
-  past_event(past, 'E' .. past.attempt .. '\31' .. NOW_US .. '\31' .. word .. '\31' .. (runner or '') .. '\31'
-    .. (reason or '') .. '\31' .. (message or ''))
+  local event = 'E' .. word .. '\31' .. (runner or '') .. '\31' .. (reason or '') .. '\31' .. (message or '')
+  past_event(past, stored_event(past.attempt, event))
 end

@@ -10,6 +10,7 @@
 --- @include done
 --- @include waiting
 --- @include logs
+--- @include order
 
 local sequence, rejoining = nil, {}
 -- The time of each requeued job's last completion goes into its metadata: see runner/crates/core/src/job/facts.rs.
@@ -64,7 +65,7 @@ local function requeue(job, lane, message)
   completions[job.rid] = completion_of(job)
   sequence = (sequence or sequence_read()) + 1
   past.state, past.attempt, past.crashes, past.result = 'w', 0, 0, ''
-  past.due, past.order = digits(NOW_MS), string.format('%014.0f', sequence)
+  past.due, past.order = digits(NOW_MS), order_of(sequence)
   past.bytes, past.expire, past.forget = 0, '0', '0'
   past_note(past, 'requeued', '', '', message)
   take_id_back(job)

@@ -52,8 +52,8 @@ local function new_row_results(name, key)
         bucket = bucket or bucket_open(name, key)
         version = version or digits(sequence_read() + 1)
         page.text = page.text .. table.concat(page.new_lines)
-        bucket_put(bucket, field, page.stored, version, page.text)
-        page.stored, page.new_lines = version .. ' ' .. page.text, {}
+        page.stored = bucket_put(bucket, field, page.stored, version, page.text)
+        page.new_lines = {}
       end
     end
     if bucket then

@@ -27,6 +27,8 @@
 --- @include finish
 --- @include job
 --- @include base36
+--- @include order
+--- @include record_text
 
 local SCHEDULES, DUE = KEYS[#KEYS - 1], KEYS[#KEYS]
 local lanes, by_name = lanes_read(arguments)
@@ -58,13 +60,19 @@ local function add(new, gone)
     return
   end
   sequence = sequence + 1
-  local rid = string.format('%014.0f', sequence)
-  local record = new.before_id .. id .. '\31' .. base36(NOW_MS) .. '\31' .. base36(due - NOW_MS) .. new.after_times
+  local rid = order_of(sequence)
+  local options, payload_at = string.match(new.after_times, '^\31([^\31]*)\31()')
+  local payload = string.sub(new.after_times, payload_at)
+  local record = record_text(new.before_id, id, base36(NOW_MS), base36(due - NOW_MS), options, payload)
   hset(KEY.jobs, rid, record)
   hset(KEY.ids, field, rid)
   hincr(KEY.totals, lane.queue .. ':enqueued', 1)
   wait_in(lane[new.part], lane.name, digits(due), new_member(rid, due, NOW_MS))
   record_max = math.max(record_max, #record)
+end
+
+local function schedule_write(name, version, wake, record)
+  hset(SCHEDULES, name, digits(version) .. ' ' .. (wake == '' and '-' or wake) .. ' ' .. record)
 end
 
 local function read_deletion()
@@ -120,7 +128,7 @@ while arguments.remain() do
       added = added - (known == '0' and 0 or 1)
     else
       sequence = sequence + 1
-      hset(SCHEDULES, name, digits(sequence) .. ' ' .. (wake == '' and '-' or wake) .. ' ' .. record)
+      schedule_write(name, sequence, wake, record)
       added = added + (known == '0' and 1 or 0)
       if wake ~= '' then
         zadd(DUE, wake, name)

@@ -49,10 +49,12 @@ local function bucket_count(bucket, key, old, value)
   end
 end
 
--- Stages a value whose size was counted.
+-- Stages a value whose size was counted. Returns the text of its entry.
 local function bucket_write(bucket, key, old, version, value)
   if value then
-    hset(bucket.key, key, version .. ' ' .. value)
+    local text = version .. ' ' .. value
+    hset(bucket.key, key, text)
+    return text
   elseif old then
     hdel(bucket.key, key)
   end
@@ -60,7 +62,7 @@ end
 
 local function bucket_put(bucket, key, old, version, value)
   bucket_count(bucket, key, old, value)
-  bucket_write(bucket, key, old, version, value)
+  return bucket_write(bucket, key, old, version, value)
 end
 
 local function bucket_close(bucket)

@@ -24,6 +24,7 @@
 --- @include finish
 --- @include job
 --- @include finding
+--- @include damaged
 
 KEY.quarantine = KEYS[#KEYS]
 local mends = arguments.text() == '1'
@@ -73,7 +74,7 @@ local ASIDE = { [KEY.orphans] = 'moved to the orphans', [KEY.dirt] = 'moved to t
 local function entry_out(lane, part, member, score, where)
   local key = lane[part]
   zrem(key, member)
-  zadd(where, NOW_TEXT, key_name(key) .. ' ' .. score .. ' ' .. member)
+  keep_damaged(where, key_name(key), score, member)
   return ASIDE[where]
 end
 

@@ -18,6 +18,7 @@
 --- @include finish
 --- @include job
 --- @include state
+--- @include logs
 
 local lanes, by_name = lanes_read(arguments)
 local put, known_lanes, buckets, batches = {}, {}, {}, {}
@@ -87,7 +88,7 @@ function put.j(lane, rid, record, past_of_job, ended_ms, progress, marks, id_fro
     hset(KEY.logs, rid .. ':' .. logs[i], logs[i + 1])
   end
   if logs[1] or progress ~= '' then
-    hset(KEY.logs, rid, table.concat(attempts, ' ') .. (progress ~= '' and '\n' .. progress or ''))
+    logs_list({ rid = rid, numbers = attempts, progress = progress })
   end
   if not past or past.state == 'w' then
     local member = past and member_long(past.order, rid, past.attempt, past.crashes) or rid
@@ -97,7 +98,7 @@ function put.j(lane, rid, record, past_of_job, ended_ms, progress, marks, id_fro
     return true
   end
   if string.find(marks, 'h') then
-    pending.taking[rid] = '!' .. gates().of(rid, record)
+    pending.taking[rid] = gates().kept_when_dead(gates().of(rid, record))
   end
   local name = lane.done .. ':' .. past.state
   zadd(lane[DONE[past.state]], ended_ms, done_member(past, rid, job.id))

@@ -23,6 +23,7 @@
 --- @include logs
 --- @include requeue
 --- @include facts
+--- @include record_text
 
 local bytes_max = arguments.number()
 local lanes = lanes_read(arguments)
@@ -73,11 +74,11 @@ local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
     return 'running'
   end
   local old = redis.call('HGET', KEY.jobs, job.rid)
-  local head, options, payload_at = string.match(old, '^(' .. string.rep('[^\31]*\31', 6) .. ')([^\31]*)\31()')
+  local options = job.options
   for _, pair in ipairs(new_pairs) do
     options = with_pair(options, pair[1], pair[2])
   end
-  local new = head .. options .. '\31' .. (payload == '' and string.sub(old, payload_at) or string.sub(payload, 2))
+  local new = record_changed(old, { options = options, payload = payload ~= '' and string.sub(payload, 2) })
   if new ~= old then
     edited, job.record_bytes = { rid = job.rid, record = new }, #new
     past_note(job.past, 'edited', '', '', message)

@@ -18,7 +18,7 @@ for i = 1, #step[2], 2 do
   if lease and lease.queue == queue and is_held(lease) and tonumber(lease.order) <= mark then
     held = held + 1
     if not redis.call('HGET', KEY.recalls, lease.rid) then
-      hset(KEY.recalls, lease.rid, lease.session .. ' ' .. lease.token .. ' r')
+      hset(KEY.recalls, lease.rid, recall_text(lease, 'r'))
       sessions[lease.session] = true
     end
   end

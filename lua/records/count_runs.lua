@@ -60,6 +60,10 @@ local function merge(known, more)
   return table.concat(kinds)
 end
 
+local function minute_text(reports, lines)
+  return table.concat(reports, ' ') .. '\n' .. lines
+end
+
 for i, key in ipairs(KEYS) do
   local minute, more = tonumber(ARGV[ARGS + 2 * i - 1]), ARGV[ARGS + 2 * i]
   if minute > now - kept and minute <= now + 1 then
@@ -69,7 +73,7 @@ for i, key in ipairs(KEYS) do
       if #list < reporters_max then
         list[#list + 1] = session .. ' ' .. digits(number)
       end
-      local text = table.concat(list, ' ') .. '\n' .. merge(lines or '', more)
+      local text = minute_text(list, merge(lines or '', more))
       redis.call('SET', key, text, 'EX', digits((minute + kept) * 60 - math.floor(NOW_MS / 1000)))
     end
   end

@@ -19,6 +19,7 @@
 --- @include logs
 --- @include outbox
 --- @include reserved
+--- @include record_text
 
 local OUTBOX, RESERVED = KEYS[#KEYS - 1], KEYS[#KEYS]
 local most = arguments.number()
@@ -30,13 +31,14 @@ local moved = 0
 local function depart(job)
   local rid, id, has_id = job.rid, id_of(job), other_name(job) == ''
   -- A generated id has the number of the record, which will be another.
-  local before, after = string.match(redis.call('HGET', KEY.jobs, rid), '^([^\31]*\31[^\31]*\31[^\31]*\31)[^\31]*(.*)$')
+  local record = record_changed(redis.call('HGET', KEY.jobs, rid), { id = id })
+  local _, id_end = string.find(record, '^[^\31]*\31[^\31]*\31[^\31]*\31[^\31]*')
   local logs = { [''] = redis.call('HGET', KEY.logs, rid) or nil }
   for _, number in ipairs(logs[''] and logs_read(rid).numbers or {}) do
     logs[':' .. number] = redis.call('HGET', KEY.logs, rid .. ':' .. number) or nil
   end
   local more = cmsgpack.pack(redis.call('HGET', KEY.past, rid), logs)
-  post(OUTBOX, 0, has_id and 'M' or 'L', more, before .. id .. after)
+  post(OUTBOX, 0, has_id and 'M' or 'L', more, record)
   hdel(KEY.jobs, rid)
   hdel(KEY.past, rid)
   drop_logs(rid)
@@ -44,7 +46,7 @@ local function depart(job)
     hdel(KEY.ids, job.queue .. '/' .. id)
     zadd(RESERVED, digits(ON_ITS_WAY + posted), job.queue .. '/' .. id)
   end
-  moved, bytes = moved + 1, bytes - #more - #after
+  moved, bytes = moved + 1, bytes - #more - (#record - id_end)
 end
 
 local function has_room()

@@ -147,7 +147,7 @@ local function settle(item, lease, why, note)
     -- The runner has a note of its own.
     note = '; ' .. note
   end
-  past_event(past, settled_event(lease.attempt, why and item.conflict .. why or item.event .. note))
+  past_event(past, stored_event(lease.attempt, why and item.conflict .. why or item.event .. note))
   hdel(KEY.running, lease.rid)
   if item.recall then
     hdel(KEY.recalls, lease.rid)

@@ -13,6 +13,7 @@
 --- @include member
 --- @include lanes
 --- @include waiting
+--- @include record_text
 
 local lanes = lanes_read(arguments)
 local record_max = tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0')
@@ -26,10 +27,10 @@ while arguments.remain() do
   local rid, session, token, before_id, after_times = arguments.texts(5)
   local text, record = redis.call('HGET', KEY.running, rid), redis.call('HGET', KEY.jobs, rid)
   local lease = text and lease_parse(rid, text)
-  local named, at = string.match(record or '', '^%d*\31[^\31]*\31[^\31]*\31([^\31]*\31%w+\31%w*)\31[^\31]*\31()')
-  if lease and named and lease.session == session and lease.token == token and lease.kind == lane.kind
-    and lease.queue == lane.queue and redis.call('HGET', KEY.recalls, rid) ~= lease.session .. ' ' .. lease.token .. ' c' then
-    local new = before_id .. named .. after_times .. string.sub(record, at)
+  local is_readable = string.find(record or '', '^%d*\31[^\31]*\31[^\31]*\31[^\31]*\31%w+\31%w*\31[^\31]*\31')
+  if lease and is_readable and lease.session == session and lease.token == token and lease.kind == lane.kind
+    and lease.queue == lane.queue and redis.call('HGET', KEY.recalls, rid) ~= recall_text(lease, 'c') then
+    local new = record_changed(record, { head = before_id, options = string.sub(after_times, 2, -2) })
     record_max = math.max(record_max, #new)
     hset(KEY.jobs, rid, new)
     hdel(KEY.running, rid)

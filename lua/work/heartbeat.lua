@@ -21,6 +21,7 @@
 --- @include globals
 --- @include clock
 --- @include flush
+--- @include session
 
 local ARGS, RECALLS_STEP = 5, 5000
 local session, info, told, layout = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
@@ -37,17 +38,15 @@ if before then
   beat = before < told and before or before + 1
 end
 local number = sequence_read() + 1
-hset(KEY.sessions, session, digits(beat) .. ' ' .. digits(NOW_MS) .. '\31' .. info)
+session_write(session, beat, digits(NOW_MS) .. '\31' .. info)
 if laid_out < 1 then
   hset(KEY.meta, 'layout', '1')
 end
 -- The rule is that of runner/crates/store/src/records/schedules.rs (`away_after`).
 local lived, away = tonumber(meta[4] or ''), meta[5] or ''
-if not lived and away == '' then
-  away = '0 ' .. NOW_TEXT
-  hset(KEY.meta, 'away', away)
-elseif lived and NOW_MS - lived > tonumber(ARGV[5]) then
-  away = digits(lived) .. ' ' .. NOW_TEXT
+local is_first_heartbeat = not lived and away == ''
+if is_first_heartbeat or lived and NOW_MS - lived > tonumber(ARGV[5]) then
+  away = digits(lived or 0) .. ' ' .. NOW_TEXT
   hset(KEY.meta, 'away', away)
 end
 hset(KEY.meta, 'lived_ms', NOW_TEXT)

@@ -20,6 +20,9 @@
 --- @include lanes
 --- @include job
 --- @include holders
+--- @include leased
+--- @include order
+--- @include record_text
 
 local lanes = lanes_read(arguments)
 local before = sequence_read()
@@ -97,13 +100,18 @@ local function find(offer)
   return nil, job ~= nil and not has_ended_before(job, offer)
 end
 
-local function lease(offer, rid, order, member, record_bytes, id, record)
+local function lease(offer, rid, order, member, record)
   leased[rid] = offer.owner
   if string.sub(offer.lane.kind, -2) == KEYED then
     pending.taking[rid] = gates().of(rid, record)
   end
-  hset(KEY.running, rid, offer.owner .. offer.attempt .. ' ' .. offer.max .. ' ' .. offer.crashes .. ' ' .. offer.due .. ' ' .. order .. ' '
-    .. NOW_TEXT .. ' ' .. member .. ' ' .. offer.lane.words .. ' ' .. offer.priority .. ' ' .. record_bytes .. ' ' .. id)
+
+  local lane = leasing_lane(offer.lane.queue, offer.lane.kind, offer.max)
+  local part = part_of(offer.priority, offer.crashes)
+  local restored = { attempt = offer.attempt, max = offer.max, crashes = offer.crashes, order = order, priority = offer.priority }
+  local text = assert(lease_text(offer.session, tonumber(offer.token), lane, part, rid, member, offer.due, record, restored))
+
+  hset(KEY.running, rid, text)
   hincr(KEY.holders, offer.session, 1)
   hincr(KEY.totals, offer.lane.queue .. ':running', 1)
   return 'restored', rid
@@ -111,7 +119,7 @@ end
 
 local function next_number()
   sequence = sequence + 1
-  return string.format('%014.0f', sequence)
+  return order_of(sequence)
 end
 
 -- A record id for a job that is made again, and its place in the order.
@@ -134,7 +142,7 @@ local function make(offer)
   used[rid], used[order] = true, true
   local number, suffix = made_id(offer.id)
   local own = number == rid
-  local record = offer.head .. (own and '\30' .. suffix or offer.id) .. offer.rest
+  local record = record_changed(offer.head .. offer.rest, { id = own and generated_id_text(suffix) or offer.id })
   hset(KEY.jobs, rid, record)
   record_max = math.max(record_max, #record)
   taken_ids[offer.field] = true
@@ -150,7 +158,7 @@ local function make(offer)
   hset(KEY.past, rid, past_text(past))
   hincr(KEY.totals, offer.lane.queue .. ':enqueued', 1)
   known_lanes[offer.lane.name] = true
-  return lease(offer, rid, order, member_long(order, rid, past.attempt, past.crashes), #record, own and '' or offer.id, record)
+  return lease(offer, rid, order, member_long(order, rid, past.attempt, past.crashes), record)
 end
 
 local function take(offer)
@@ -174,7 +182,7 @@ local function take(offer)
   zrem(offer.lane[job.part], job.member)
   -- An operator may have moved it since the claim.
   offer.due = digits(job.due)
-  return lease(offer, job.rid, job.past.order, job.member, job.record_bytes, job.id)
+  return lease(offer, job.rid, job.past.order, job.member, job.record)
 end
 
 while arguments.remain() do

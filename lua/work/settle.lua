@@ -79,7 +79,7 @@ local function settle(item, lease, past)
   end
   local is_cancelled = deferred_cancel.is_requested(lease, recall, past)
   if item.event ~= '' then
-    past_event(past, settled_event(past.attempt, item.event), is_no_start)
+    past_event(past, stored_event(past.attempt, item.event), is_no_start)
   end
   if not JOB_ENDS[op] and is_cancelled then
     if op == 'l' and deferred_cancel.is_needed(past) then

@@ -92,7 +92,7 @@ local function new_claim_limits(keyed_lanes)
       local gate = keyed_lanes.opened[member].gate
       local letter = string.sub(gate, 1, 1)
       local key_limits = group.key_limits or {}
-      held[#held + 1] = (key_limits.dead_keeps_key and letter == 'o' and '!' or '') .. gate
+      held[#held + 1] = key_limits.dead_keeps_key and letter == 'o' and gates().kept_when_dead(gate) or gate
       if key_limits.interval and letter == 'l' and gate ~= gates().own(lane.name, rid) and not expired then
         held[#held + 1] = gates().rates.draw(gate, key_limits.interval, key_limits.burst)
       end

@@ -170,6 +170,7 @@ includes!(
     "permissions",
     "rates",
     "record",
+    "record_text",
     "requeue",
     "rescheduling",
     "reserved",
