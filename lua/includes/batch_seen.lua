@@ -1,4 +1,4 @@
--- What operators see of a batch. includes/batches.lua describes its data.
+-- What operators see of a batch. lua/README.md describes its data.
 --- @include member
 --- @include record
 --- @include name

@@ -1,8 +1,5 @@
 -- The indexes of finished jobs, and removing a record with what belongs to it.
---
--- A finished index `done` has the end of each job in ms as its score, so it lists the newest first. Its member is
--- `rid:bytes:expire_ms`, and for a job with an explicit id `:due_ms:forget_ms:id` after it, so that pruning reads no
--- record. The bytes are those of the job at its end, with its logs and journals.
+-- lua/README.md has the format of their entries.
 --- @include stage
 --- @include gates
 --- @include ids

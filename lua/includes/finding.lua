@@ -1,5 +1,5 @@
 -- Findings of the doctor, and its repairs. It deletes nothing: what it removes is kept in the hash KEY.quarantine, the last
--- key of a doctor's script, under `<now in ms> <what it was> <its name>`.
+-- key of a doctor's script: see lua/README.md.
 --- @include clock
 --- @include stage
 

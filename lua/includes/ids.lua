@@ -1,7 +1,6 @@
--- Ids that callers chose.
+-- Ids that callers chose. lua/README.md has the format of their entries in the index `ids`.
 --
--- The index `ids` has for each the record id of its job or, once that record is gone, `~state due_ms forget_ms`. A job
--- has its id while it waits or runs, and until `forget` after its end, whether or not its record is kept. This is
+-- A job has its id while it waits or runs, and until `forget` after its end, whether or not its record is kept. This is
 -- decided whenever a new job wants the id, so nothing has to be removed in time.
 --
 -- The first programs of this layout, and copies of their enqueue.lua, do not look at `forget`: for them an id is taken

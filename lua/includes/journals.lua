@@ -1,8 +1,7 @@
 -- The part that the scripts of journals share. Their last two keys are the journals and their index, so that Redis refuses
 -- a user who may not use them.
 --
--- A journal is in the hash under `record id:attempt`, as its time in ms, a line break and the journal. The record id alone
--- lists the attempts (see attached.lua). The index has each field by its time; a list has that of its latest journal.
+-- lua/README.md has the formats of a journal and of a job's list of journals.
 --
 -- The second line of a list has the time in ms at which its job was enqueued. An enqueue that replaces the job has no
 -- access to journals, but changes that time. Such journals can't be read, and go with the next one or with the record.

@@ -62,9 +62,7 @@ local function new_key_lines()
     return redis.call('ZLEXCOUNT', KEY.places, '[' .. gate .. '\31', '(' .. gate .. ' ')
   end
 
-  -- The record of a batch is the field `r<gate>` of KEY.gates: `state changed_ms completed dead cancelled`. The state is o open,
-  -- g given up (its last job went away), e ended. The numbers are those at its end; until then they are counted in the
-  -- fields `nc<gate>`, `nd<gate>` and `nx<gate>`. KEY.rests has the time at which it is forgotten unless it has jobs then.
+  -- lua/README.md describes the record and the counters of a batch.
   local BATCH_KEPT_MS, LAST_JOBS_SHOWN = 43200000, 100
 
   -- How many jobs of an open batch have completed, died, and been cancelled.
@@ -140,13 +138,12 @@ local function new_key_lines()
     return #member == 14 and member or string.sub(member, 15, 28)
   end
 
-  -- The entry in KEY.lines of a waiting job: `gate \31 rank member \31 lane \31 part \31 due_ms`. The rank is its due time, or 0
-  -- for the job that comes first whatever is due: it has run, and keeps its ordering key.
+  -- The entry in KEY.lines of a waiting job. With `first`, it comes first whatever is due.
   local function line_of(gate, job, first)
     return gate .. '\31' .. rank(first and 0 or job.due) .. job.member .. '\31' .. job.lane .. '\31' .. job.part .. '\31' .. digits(job.due)
   end
 
-  -- The entry in KEY.open of a job in KEY.lines: `lane \31 part start_ms member \31 gate \31 due_ms`. A rate (the time between two
+  -- The entry in KEY.open of a job in KEY.lines. A rate (the time between two
   -- starts, and how many may come at once) may let it start later than it is due.
   local function open_entry(gate, line, interval, burst)
     local member, lane, part, due = string.match(line, '^([%d%.]+)\31([^\31]*)\31(%a)\31(%d+)$', #gate + 18)

@@ -1,9 +1,4 @@
--- A lease: the value of `running` for a leased job.
---
--- `session token attempt max_attempts crashes due_ms order claimed_ms member queue kind priority record_bytes id`. The
--- id comes last because it may have any characters. It is empty when it was generated. The five numbers from attempt to
--- order are in the same order in the header of a past, so that a settle can copy them.
--- claimed_ms has a leading zero if the job is claimed only to get its key.
+-- A lease: the value of `running` for a leased job. lua/README.md has its format.
 --- @include clock
 
 local function lease_parse(rid, text)

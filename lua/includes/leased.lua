@@ -1,4 +1,4 @@
--- The leases that claims write (see lease.lua). Every job goes through this, so it makes few texts, and no pattern has to
+-- The leases that claims write (see lua/README.md). Every job goes through this, so it makes few texts, and no pattern has to
 -- look far.
 --- @include clock
 --- @include member

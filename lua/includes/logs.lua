@@ -1,10 +1,4 @@
--- The list of a job's logs: the value of `logs` under its record id.
---
--- `number number ...`, oldest first, and after a line break the job's progress (see logs.lua). The text of each log is
--- under `record id:number`.
---
--- A requeue resets the attempts. So the number of a log is its attempt plus LIFE for each requeue since the first log.
--- An attempt of 0 marks a requeue after which no attempt has logged anything yet; its text is empty.
+-- The list of a job's logs: the value of `logs` under its record id. lua/README.md has its format.
 --- @include clock
 --- @include stage
 

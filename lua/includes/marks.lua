@@ -5,9 +5,7 @@
 local EVENTS_FIRST, EVENTS_LAST = 10, 40
 
 -- The marks of a job, by its past: 1 once it has run, 2 once an operator has requeued it, 3 for both.
---
--- Earlier versions accept no further field there. So the count of events has leading zeros: one more than the marks.
--- They write it without any: then the events tell.
+-- lua/README.md describes how they are stored.
 local function marks_of(past)
   local state, zeros, at = string.match(past or '', '^(%a)[^\n]* (0*)%d+\n()')
   if zeros ~= '' then

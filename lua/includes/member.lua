@@ -1,8 +1,5 @@
 -- A job's member in its due index. It sorts by the order of the enqueue, and has what a claim needs beyond the record.
---
--- It is `order` (14 digits) for a job without a past, whose order is its record id. Otherwise it is `order .. record id
--- .. attempt .. '.' .. crashes`. The order is not a part of the score. So the score is the exact due time, and any
--- number of jobs may be due in the same millisecond.
+-- lua/README.md has its format.
 local function member_long(order, rid, attempt, crashes)
   return order .. rid .. attempt .. '.' .. crashes
 end

@@ -1,12 +1,4 @@
--- A past: the value of `past`, which has the history of a job and its state. A job has none until its first settle,
--- reclaim, cancel or reschedule.
---
--- It has a header line, the result as a netstring, and the events as netstrings, oldest first. The header is `state
--- attempt max_attempts crashes due_ms order bytes expire_ms forget_ms session token events\n`. The state is w waiting,
--- c completed, x cancelled, d dead. bytes, expire and forget count for a finished job. session and token are those of
--- the last settled lease. One \30 stands before the session for each conflict in a row (commit.lua), 11 at most.
--- The count of events also has the job's marks: see marks.lua. max_attempts has a leading zero if the job
--- has run, but no run was a start.
+-- A past: the value of `past`, which has the history of a job and its state. lua/README.md has its format.
 --- @include clock
 --- @include marks
 
@@ -69,7 +61,7 @@ local function stored_event(attempt, event)
   return letter .. attempt .. '\31' .. (letter == 'E' and NOW_US .. '\31' or '') .. string.sub(event, 2)
 end
 
--- Adds an event that is no run: `E attempt time word runner reason message`, separated by \31.
+-- Adds an event that is no run.
 local function past_note(past, word, runner, reason, message)
   past.started, past.requeued = past.started or word == 'reclaimed', past.requeued or word == 'requeued'
   local event = 'E' .. word .. '\31' .. (runner or '') .. '\31' .. (reason or '') .. '\31' .. (message or '')

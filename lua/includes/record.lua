@@ -1,5 +1,4 @@
--- A job's record, which is written once: `max_attempts queue kind id enqueued delay options payload`, separated by \31,
--- with the payload raw to the end. enqueue.lua describes each part.
+-- A job's record: see lua/README.md.
 local function record_parse(rid, text)
   local max, queue, kind, id, enqueued, delay, options, at =
     string.match(text, '^(%d*)\31([^\31]*)\31([^\31]*)\31([^\31]*)\31(%w+)\31(%w*)\31([^\31]*)\31()')

@@ -1,6 +1,5 @@
--- Ids that are reserved for shard 0: `queue/id` by the time until which no new job may get it in this shard. That is
--- several times as long as a caller needs from asking for an id to writing its job. While a job is in the outbox, its
--- score is ON_ITS_WAY plus the number of its entry.
+-- Ids that are reserved for shard 0, so that no new job may get them in this shard: see lua/README.md. A reservation
+-- lasts several times as long as a caller needs from asking for an id to writing its job.
 --- @include clock
 
 local RESERVED_MS, ON_ITS_WAY = 30000, 1e15

@@ -1,6 +1,6 @@
 -- The recorded results of the rows of outbox tables: see runner/crates/store/src/work/outbox_rows.rs.
 --
--- They are entries of a bucket. Each is a page with lines of `row result`. Of two lines for a row, the later one counts.
+-- They are entries of a bucket, called pages. lua/README.md has their format.
 --- @include clock
 --- @include flush
 --- @include state

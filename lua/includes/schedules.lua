@@ -7,13 +7,12 @@
 --       it), the time from which on it is too late ('' for none);
 --       count of jobs to delete, and lane and id of each;
 --       count of jobs to enqueue, and for each: lane, priority (1 to 3), id, due_ms, the record up to the id, the record
---       from after the times on (see enqueue.lua)
+--       from after the times on (see lua/README.md)
 -- Returns for each change done, stale (another version, or too late) or held (a runner has prefetched one of its jobs, and
 --       is asked to release it); or full, when there would be too many schedules; or keyed, when a job to delete has
 --       moved to a lane for keys that is not among the lanes. Then nothing is written.
 --
--- SCHEDULES has `version wake_ms record` of each, where the version is a number of the sequence, and wake_ms a - for never.
--- DUE is an index of the times. `meta` has the earliest of them, so that a heartbeat needs no other key.
+-- lua/README.md describes the keys of schedules.
 --- @include globals
 --- @include arguments
 --- @include clock

@@ -1,8 +1,6 @@
--- State of handlers. A bucket is a hash of its own, key -> `version value`, with the value raw to the end.
+-- State of handlers. A bucket is a hash of its own: see lua/README.md.
 --
--- KEY.buckets lists the buckets with entries by name (all scores are 0). KEY.holdings has `entries bytes` of each, where bytes
--- are those of keys and values. Versions are numbers of the sequence, so an entry that was deleted and made again never
--- has an old one.
+-- Versions are numbers of the sequence, so an entry that was deleted and made again never has an old one.
 --- @include clock
 --- @include stage
 

@@ -4,7 +4,7 @@
 -- KEYS  the globals, then seven for each lane (see includes/lanes.lua)
 -- ARGV  bytes_max, lanes, then lane and record id of each job
 -- Returns { now_us, then for each job: record, past, lease, recall, name of the runner with the lease, the end of
---       a finished job in ms, progress (see logs.lua), its name if that is not its id (see includes/name.lua), each ''
+--       a finished job in ms, progress (see lua/README.md), its name if that is not its id (see includes/name.lua), each ''
 --       where there is none, { attempt, log, ... }, and the letters of `places_of` }.
 --       It stops after the job with which the reply exceeds bytes_max, so it may answer for fewer jobs.
 --- @include globals

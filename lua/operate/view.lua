@@ -4,7 +4,7 @@
 -- KEYS  the globals
 -- ARGV  bytes_max, then record ids
 -- Returns { now_ms, then for each job: record, past, lease, name of the runner with the lease, progress (see
---       logs.lua), its name if that is not its id (see includes/name.lua) }, each '' where there is none. It stops
+--       lua/README.md), its name if that is not its id (see includes/name.lua) }, each '' where there is none. It stops
 --       after the job with which the reply exceeds bytes_max, so it may answer for fewer jobs.
 --- @include globals
 --- @include clock

@@ -7,8 +7,7 @@
 -- Returns OK
 -- Errors Redis itself refuses with OOM when it is at its memory limit.
 --
--- A minute is a text: `session number` for the last report of each session, in one line, then a line for each kind and
--- handler: `kind handler place:count ...`. It expires by itself. runner/crates/store/src/records/minutes.rs reads it.
+-- lua/README.md has the format of a minute. runner/crates/store/src/records/minutes.rs reads it.
 --- @include clock
 
 local ARGS, LINE = 5, '(%S+ %S+) ([^\n]*)\n'

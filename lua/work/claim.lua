@@ -10,7 +10,7 @@
 --       follow: most jobs at once (-), microseconds between starts (-) and how many unused ones count (1); the same
 --       three for each key; 1 if a dead letter keeps its ordering key
 -- Returns { now_us, what is left, damaged, the session's beat or 0, then for each job: record id, record, lease
---       (see includes/lease.lua) }. Due jobs come first, in the order in which they should start. What is left has for
+--       (see lua/README.md) }. Due jobs come first, in the order in which they should start. What is left has for
 --       each lane, in order and separated by spaces, the due time of its first job, then a slash and that of its first
 --       suspect; - for none.
 --

@@ -8,7 +8,7 @@
 --       and for each its name and its limits in entries and bytes (a bucket may come twice, with other limits); count
 --       of policies, and five arguments for each (see includes/finish.lua); count of classes, and for each what its new
 --       jobs share: lane, priority (1 to 3), due time (`+ms` or `@ms`), the record up to the id, the record from after
---       the times to the payload (see enqueue.lua), 1 when their ids contain a record (see includes/name.lua), the
+--       the times to the payload (see lua/README.md), 1 when their ids contain a record (see includes/name.lua), the
 --       shard to which they go through the outbox or '';
 --       then for each completion: lane, record id, session, token, policy, its event and that of a conflict (as in settle.lua),
 --       result, the due time after a step or '', bucket or 0; count of reads, and key and version of each; count of changes, and key,

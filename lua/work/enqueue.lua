@@ -35,11 +35,7 @@
 -- Errors HOURHAND_PROTOCOL, HOURHAND_INVALID <index of the job from 0> <message>, HOURHAND_WRONGTYPE. Then nothing is
 --        written. Redis itself refuses with OOM when it is at its memory limit.
 --
--- The record is written once: `max_attempts queue kind id enqueued delay options payload`, separated by \31, with the
--- payload raw to the end. kind is empty when it is the queue's name. A generated id is \30 and its random part; the
--- rest is the record id. enqueued (ms since 1970) and delay (ms, empty for 0) are in base 36. options are `p<h|l>`,
--- `t<timeout_ms>`, `w<traceparent>`, `m<meta>`, `s<source>`, and `b` once the batch has ended that the job comes after,
--- separated by \30.
+-- lua/README.md in Hourhand's source describes the keys and records.
 
 local PROTOCOL, ID_SUFFIX, ONCE_TOKEN = unpack(ARGV, 1, 3)
 local KEY = {

@@ -3,7 +3,7 @@
 --
 -- KEYS  the globals, then seven for each lane (see includes/lanes.lua)
 -- ARGV  lanes; then for each job: its lane, that for jobs with keys beside it, record id, session, token, and its new
---       record up to the id and from after the times to the payload (see enqueue.lua)
+--       record up to the id and from after the times to the payload (see lua/README.md)
 -- Returns how many jobs have got a key. A job whose lease is another one, or that is cancelled, stays as it is
 --- @include globals
 --- @include arguments

@@ -7,8 +7,7 @@
 -- Returns a string with one letter for each log: D done, S stale
 --
 -- A late log is refused, but not counted. The settlement that follows is counted. The logs of a job's last 20 attempts
--- are kept (see includes/logs.lua). The job's progress follows their list, if it has reported any: `session token
--- attempt time percent message`, with the time in microseconds.
+-- are kept. lua/README.md has the formats of their list and of the progress.
 --- @include globals
 --- @include arguments
 --- @include clock
