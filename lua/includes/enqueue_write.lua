@@ -24,22 +24,25 @@ local function write_enqueued(changes, key_lines)
     end
   end
 
+  -- One table serves all jobs without a history, because a whole batch may be overdue.
+  local fresh = nil
+
   -- The past of a job that this batch has moved: only its due time if it is new or replaced, otherwise with one more event.
   local function moved_past(target)
     local due = due_text(target.due)
-    local past = target.past and assert(past_parse(target.past)) or past_fresh('0', '0', due, target.order)
-    past.due = due
-
-    if target.replaced and target.is_first then
+    if target.new or target.replaced then
+      fresh = fresh or past_fresh(0, 0, due, target.order)
+      fresh.due = due
+      fresh.order = target.order
       -- It holds its key as a job that has run, but has not started.
-      past.ran = true
-    elseif not target.past then
-      past.omits_marks = true
+      fresh.ran = target.replaced and target.is_first
+      return past_text(fresh, not fresh.ran)
     end
-    if not target.new and not target.replaced then
-      past_note(past, 'rescheduled')
-    end
-    return past_text(past)
+
+    local past = target.past and assert(past_parse(target.past)) or past_fresh(0, 0, due, target.order)
+    past.due = due
+    past_note(past, 'rescheduled')
+    return past_text(past, not target.past)
   end
 
   -- The arguments of each command that writes; by key where there are several.

@@ -37,14 +37,26 @@ local function past_event(past, event, is_no_start)
   past.tail = tail .. #event .. ':' .. event .. ','
 end
 
-local function past_text(past)
-  -- A completed job needs no marks, and complete.lua writes none. Nor does an enqueue, in the first past of a job.
-  local omits_marks = past.state == 'c' or past.omits_marks
-  local events = omits_marks and past.events or marked_count(past.events, (past.ran and 1 or 0) + (past.requeued and 2 or 0))
-  local max = past.ran and not past.started and '0' .. past.max or past.max
-  return past.state .. ' ' .. past.attempt .. ' ' .. max .. ' ' .. past.crashes .. ' ' .. past.due .. ' '
-    .. past.order .. ' ' .. past.bytes .. ' ' .. past.expire .. ' ' .. past.forget .. ' ' .. past.session .. ' '
-    .. past.token .. ' ' .. events .. '\n' .. #past.result .. ':' .. past.result .. ',' .. past.tail
+-- With `omits_marks`, readers derive the marks from the events. A completed job needs none, and complete.lua writes none.
+local function past_text(past, omits_marks)
+  -- Lua is slow to format a number, and most of these are 0.
+  local attempt = past.attempt == 0 and '0' or past.attempt
+  local max = past.max == 0 and '0' or past.max
+  local crashes = past.crashes == 0 and '0' or past.crashes
+  local bytes = past.bytes == 0 and '0' or past.bytes
+  local events = past.events == 0 and '0' or past.events
+  local result_bytes = past.result == '' and '0' or #past.result
+
+  if past.ran and not past.started then
+    max = '0' .. max
+  end
+  if past.state ~= 'c' and not omits_marks then
+    events = marked_count(past.events, (past.ran and 1 or 0) + (past.requeued and 2 or 0))
+  end
+
+  return past.state .. ' ' .. attempt .. ' ' .. max .. ' ' .. crashes .. ' ' .. past.due .. ' '
+    .. past.order .. ' ' .. bytes .. ' ' .. past.expire .. ' ' .. past.forget .. ' ' .. past.session .. ' '
+    .. past.token .. ' ' .. events .. '\n' .. result_bytes .. ':' .. past.result .. ',' .. past.tail
 end
 
 -- The past of a job without a history.
@@ -63,7 +75,12 @@ end
 
 -- Adds an event that is no run.
 local function past_note(past, word, runner, reason, message)
-  past.started, past.requeued = past.started or word == 'reclaimed', past.requeued or word == 'requeued'
+  if word == 'reclaimed' then
+    past.started = true
+  elseif word == 'requeued' then
+    past.requeued = true
+  end
+
   local event = 'E' .. word .. '\31' .. (runner or '') .. '\31' .. (reason or '') .. '\31' .. (message or '')
   past_event(past, stored_event(past.attempt, event))
 end
