@@ -1,4 +1,5 @@
 //! The names of all Redis keys of a shard. No other file builds a key name.
+//! lua/README.md describes the content of each key.
 //!
 //! Keys are `<namespace>:{<shard>}:<name>`. The hash tag keeps a shard's keys in one slot (rule 9).
 //! Names have no `:` or `{`, so two namespaces never share a key (rule 10). Only the key of the
@@ -20,26 +21,26 @@ pub(crate) use parse::{ParsedRedisKeyName, lane_of_size_counter, parse_lane};
 /// The keys that every shard has, with their types. Scripts refer to them by their position in this
 /// list (lua/includes/globals.lua).
 const GLOBALS: [(&str, &str); 20] = [
-    ("seq", "string"),    // the last sequence number used
-    ("jobs", "hash"),     // record id -> record, written once
-    ("past", "hash"),     // record id -> the job's history, absent before the first settle
-    ("running", "hash"),  // record id -> lease
-    ("recalls", "hash"),  // record id -> session, token, requested action (cancel or release)
-    ("ids", "hash"),      // queue/id -> record id, or what is remembered of a finished job
-    ("memory", "zset"),   // queue/id, scored by the time at which the id is forgotten
-    ("lanes", "set"), // queue:kind of every lane that ever had a job; with very many lanes, idle ones are left out (lua/work/prune.lua)
-    ("paused", "set"), // paused queues, which claims skip
-    ("totals", "hash"), // queue:enqueued, :completed, :failed, :dropped forever, and :running now
-    ("sizes", "hash"), // a finished index without `done:` -> bytes of its jobs; :age -> their retention
-    ("sessions", "hash"), // session -> beat and the runner's metadata
-    ("holders", "hash"), // session -> how many leases it has
-    ("logs", "hash"),  // record id:number -> text; record id -> its numbers and its progress
-    ("orphans", "zset"), // quarantined index entries without a record
-    ("dirt", "zset"),  // quarantined index entries that are malformed
-    ("meta", "hash"), // store_id, stale, record_max, id_bytes, made_bytes, lookalikes, layout (see layout.rs), database, unlisted: 1 once a lane was left out, canaries and their version
-    ("buckets", "zset"), // the non-empty buckets of state, all with the score 0
-    ("holdings", "hash"), // bucket -> its entries, bytes of their keys and values
-    ("made", "zset"), // like memory, for ids that clients generated; these are evicted first
+    ("seq", "string"),
+    ("jobs", "hash"),
+    ("past", "hash"),
+    ("running", "hash"),
+    ("recalls", "hash"),
+    ("ids", "hash"),
+    ("memory", "zset"),
+    ("lanes", "set"),
+    ("paused", "set"),
+    ("totals", "hash"),
+    ("sizes", "hash"),
+    ("sessions", "hash"),
+    ("holders", "hash"),
+    ("logs", "hash"),
+    ("orphans", "zset"),
+    ("dirt", "zset"),
+    ("meta", "hash"),
+    ("buckets", "zset"),
+    ("holdings", "hash"),
+    ("made", "zset"),
 ];
 
 /// The keys of gates, with their types. Scripts get them after the keys above
@@ -47,24 +48,20 @@ const GLOBALS: [(&str, &str); 20] = [
 /// for two reasons. The doctors of earlier versions would quarantine unknown keys under the usual
 /// prefix. And a Redis user who only enqueues jobs without keys needs no permission for gates.
 const GATES: [(&str, &str); 7] = [
-    ("lines", "zset"),   // waiting jobs with a key, in the order of each key
-    ("open", "zset"),    // for each key, the job that may start next
-    ("gates", "hash"),   // gate -> its entry in `open`
-    ("holds", "hash"),   // record id -> the gates in which it has a place
-    ("places", "zset"),  // gate, record id
-    ("rests", "zset"),   // gate, scored by the time when its rate limit allows a full burst again
-    ("members", "hash"), // record id -> batch
+    ("lines", "zset"),
+    ("open", "zset"),
+    ("gates", "hash"),
+    ("holds", "hash"),
+    ("places", "zset"),
+    ("rests", "zset"),
+    ("members", "hash"),
 ];
 
 /// The positions in `GATES` of the keys that lua/enqueue.lua takes.
 const ENQUEUE_GATES: [usize; 6] = [0, 1, 2, 5, 4, 6];
 
 /// Sorted sets that exist only with several shards.
-const SHARDING_KEYS: [&str; 3] = [
-    "shards",   // the shard map: facts by version. `meta` has the highest version under `shards`
-    "outbox",   // lua/includes/outbox.lua. `meta` has its last number under `posted`
-    "reserved", // lua/includes/reserved.lua
-];
+const SHARDING_KEYS: [&str; 3] = ["shards", "outbox", "reserved"];
 
 /// The keys that lua/enqueue.lua takes, in its order.
 const ENQUEUE_KEYS: [&str; 9] = [

@@ -247,7 +247,7 @@ fn job_arguments(
     args
 }
 
-/// The job's entry in the hash `past` (lua/includes/past.lua); empty for a job without a history.
+/// The job's entry in the hash `past` (lua/README.md); empty for a job without a history.
 fn encode_past(exported: &ExportedJob, record_bytes: usize) -> Vec<u8> {
     if exported.is_fresh() {
         return Vec::new();

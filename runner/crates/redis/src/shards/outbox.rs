@@ -41,7 +41,7 @@ enum ShardRelayTargetStatus {
     Failed,
 }
 
-// The letters of lua/includes/outbox.lua. A job with any other letter moves without its id.
+// The letters of an entry (lua/README.md). A job with any other letter moves without its id.
 const NEW_JOB: char = 'n';
 /// A new job that may take its id from a finished job.
 const NEW_JOB_TAKING_ID: char = 'c';

@@ -307,7 +307,7 @@ impl<'a> FastPathCompletion<'a> {
         args.push(lease.member);
         args.push(&settlement.receipt);
 
-        // The job's `past` entry in three pieces: see lua/includes/past.lua.
+        // The job's `past` entry in three pieces: see lua/README.md.
         args.push_fmt(format_args!(
             "c {attempt} {max_attempts} {crashes} {due_ms} {order:014} "
         ));

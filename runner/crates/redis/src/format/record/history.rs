@@ -12,7 +12,7 @@ use hourhand_store::history::{
 
 use super::{parse_record, with_lasting_name};
 
-/// A lease of the `running` hash: see lua/includes/lease.lua.
+/// A lease of the `running` hash: see lua/README.md.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LeaseFields<'a> {
     pub(crate) session: &'a str,
@@ -113,7 +113,7 @@ pub(crate) fn parse_lease(bytes: &[u8]) -> Option<ParsedLease> {
     })
 }
 
-/// The `past` of a job: see lua/includes/past.lua.
+/// The `past` of a job: see lua/README.md.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ParsedJobHistory<'a> {
     /// `None` while the job waits.
@@ -217,7 +217,7 @@ pub struct RawJobData<'a> {
     pub name: &'a str,
 }
 
-/// Parses the progress that a job has reported: see lua/work/logs.lua.
+/// Parses the progress that a job has reported: see lua/README.md.
 pub(crate) fn parse_progress(bytes: &[u8]) -> Option<JobProgressWithLease> {
     let text = String::from_utf8_lossy(bytes);
     let mut fields = text.splitn(6, ' ');
