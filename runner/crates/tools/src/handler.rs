@@ -14,6 +14,7 @@ mod checker;
 mod fleet;
 mod from_store;
 mod list;
+mod module_versions;
 pub(crate) mod new;
 mod pin;
 mod run;

@@ -26,8 +26,9 @@ use hourhand_util::units::rfc3339;
 
 use super::HandlerCommand;
 use super::fleet::{BestEffortFleetReader, STORE_TIMEOUT};
+use super::module_versions::names::{AmbiguousVersionPolicy, match_version_name};
 use super::pin::HandlerPinOut;
-use super::versions::{self, AmbiguousVersionPolicy, HandlerVersionOut};
+use super::versions::{self, HandlerVersionOut};
 use crate::{deploy, print_warnings};
 
 /// The word in tables for where new versions arrive, in place of "directory".
@@ -440,7 +441,7 @@ impl<'a> ModuleReleaseHistory<'a> {
         self.known_versions().into_iter().map(to_row).collect()
     }
 
-    /// The number of a release in which the version with this name served. See [`versions::match_version_name`].
+    /// The number of a release in which the version with this name served. See [`match_version_name`].
     fn release_serving_version(
         &self,
         name: &str,
@@ -448,7 +449,7 @@ impl<'a> ModuleReleaseHistory<'a> {
     ) -> Result<u64, ActionError> {
         let known = self.known_versions();
         let keys: Vec<_> = known.iter().map(|known| known.module.version()).collect();
-        let matching = versions::match_version_name(
+        let matching = match_version_name(
             name,
             keys.clone(),
             self.serving_version().as_ref(),

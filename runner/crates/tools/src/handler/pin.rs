@@ -20,7 +20,8 @@ use hourhand_sandbox::inspect;
 use serde::Serialize;
 
 use super::fleet::FOLLOW_TIMEOUT;
-use super::versions::{AmbiguousVersionPolicy, ModuleVersions};
+use super::module_versions::ModuleVersions;
+use super::module_versions::names::AmbiguousVersionPolicy;
 use crate::print_warnings;
 
 /// The JSON output of `rollback`, `pin` and `unpin`.
