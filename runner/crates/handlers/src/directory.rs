@@ -17,6 +17,7 @@ use crate::versions::promoted_version::PromotedVersionLoadState;
 use crate::versions::promotions::ModulePromotionHistory;
 use crate::versions::restore::VersionRestoreRequest;
 
+pub(crate) mod backoff;
 mod choice;
 pub(crate) mod entry;
 pub(crate) mod file_check;
@@ -24,7 +25,6 @@ pub(crate) mod manifest_file;
 pub(crate) mod module_file;
 pub(crate) mod pairing;
 pub(crate) mod problem;
-pub(crate) mod retries;
 pub(crate) mod when_to_load;
 mod without_effect;
 

@@ -10,8 +10,8 @@
 //! | How does a release get into a runner? | `contents`, `load` |
 
 mod change;
-mod changes;
 mod contents;
+mod diff;
 pub mod files;
 pub(crate) mod load;
 mod record;
@@ -20,10 +20,10 @@ mod signature;
 mod upload;
 
 pub use change::{ReleaseChangeError, ReleaseChangeRequest, total_bytes};
-pub use changes::ReleaseDiff;
 pub use contents::{
     FetchedRelease, LocalFileLookup, ReleaseFetchError, ReleaseFetcher, UnreadableReleasePart,
 };
+pub use diff::ReleaseDiff;
 pub use load::{CompiledRelease, ReleaseContents, ReleaseModuleFiles, check_contents};
 pub use record::{
     ModuleSourceSetIds, NamedFilesByHash, PENDING_RELEASE_LEASE_MS, PendingRelease, RELEASES_KEPT,

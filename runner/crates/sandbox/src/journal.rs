@@ -14,20 +14,20 @@ use crate::capabilities::http::waits::RecordedHttpWait;
 use crate::capabilities::sql::log::RecordedSqlResult;
 use crate::capabilities::state::RecordedStateEntry;
 
-mod blob;
 mod clocks;
 mod outputs;
 mod placeholders;
+mod recorded_bytes;
 mod recorder;
 mod scrub;
 mod scrub_sql;
 mod seeded_rng;
 mod steps;
 
-pub(crate) use blob::RecordedBytes;
 pub(super) use clocks::{RecordedMonotonicClock, RecordedWallClock};
 pub use outputs::RecordedOutputs;
 pub(crate) use outputs::first_mismatch;
+pub(crate) use recorded_bytes::RecordedBytes;
 pub use recorder::JournalRecorder;
 pub(super) use seeded_rng::SeededRng;
 pub(crate) use steps::RecordedStep;

@@ -23,7 +23,7 @@ use hourhand_util::loop_monitor::LoopMonitor;
 use hourhand_util::units::exact_size;
 
 use self::attempt::run::SharedSandboxResources;
-use self::capabilities::files::calls::FileThreadPools;
+use self::capabilities::files::thread_pools::FileThreadPools;
 use self::capabilities::http;
 use self::limits::cpu_slots::CpuSlots;
 use self::limits::engine::WasmInstancePoolingMode;

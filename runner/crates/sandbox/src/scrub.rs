@@ -7,7 +7,7 @@
 
 pub(crate) mod colours;
 mod decodings;
-mod marks;
+mod secret_matcher;
 #[cfg(test)]
 mod tests;
 
@@ -18,8 +18,8 @@ use hourhand_core::outcome::capped;
 use parking_lot::RwLock;
 use serde_json::Value;
 
-pub(crate) use self::marks::VALUE_BYTES_MIN;
-use self::marks::{SecretMatchMode, SecretMatcher};
+pub(crate) use self::secret_matcher::VALUE_BYTES_MIN;
+use self::secret_matcher::{SecretMatchMode, SecretMatcher};
 use crate::grants::{Grants, SecretGrant, SecretText};
 
 /// The mark of a value that `record_without` names. It needs no escaping in JSON or in a URL.

@@ -7,9 +7,9 @@
 mod errors;
 mod literals;
 mod login;
+mod own_statements;
 mod pipeline;
 mod prepared;
-mod steps;
 mod types;
 mod values;
 mod wire;
@@ -22,10 +22,10 @@ use postgres_protocol::message::frontend;
 
 use self::literals::{ParameterTypeCache, is_type_error};
 use self::login::BackendCancelHandle;
+use self::own_statements::{PROBE, PostgresServerInfo, PostgresSettingScope};
 use self::pipeline::{
     PipelineReply, PostgresPipelineClient, SqlPipelineStep, SqlPipelineStepRole, TransactionStatus,
 };
-use self::steps::{PROBE, PostgresServerInfo, PostgresSettingScope};
 use self::types::TypeCatalogCache;
 use crate::address::ServerConnectOptions;
 use crate::driver::{AttemptConnectionOptions, CONNECT_TIMEOUT, DriverConnection, DriverQuery};

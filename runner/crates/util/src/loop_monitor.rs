@@ -12,9 +12,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch::Sender;
 
-mod watch;
+mod stall_detector;
 
-pub use watch::LoopStallDetector;
+pub use stall_detector::LoopStallDetector;
 
 /// The loops of a runner. Clones share one registry.
 #[derive(Debug, Clone, Default)]

@@ -10,10 +10,10 @@ use std::time::Duration;
 use hourhand_core::clock::Monotonic;
 use hourhand_sandbox::{HandlerModule, ModuleLoadError};
 
+use super::backoff::ModuleLoadBackoff;
 use super::file_check;
 use super::pairing::FileLoadState;
 use super::problem::{HandlerFileProblem, UnreadablePath};
-use super::retries::ModuleLoadBackoff;
 use super::when_to_load::{
     CHANGING_FILE_TIMEOUT, ERROR_REPORT_DELAY, FileReadDebouncer, FileRereadPolicy, REREAD_INTERVAL,
 };

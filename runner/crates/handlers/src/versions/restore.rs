@@ -10,8 +10,8 @@ use hourhand_sandbox::HandlerModule;
 
 use super::pins::VersionPin;
 use super::version::{LoadedHandlerVersion, ParsedManifest};
+use crate::directory::backoff::ModuleLoadBackoff;
 use crate::directory::pairing::FileLoadState;
-use crate::directory::retries::ModuleLoadBackoff;
 
 #[derive(Debug, Clone)]
 pub(crate) struct VersionRestoreRequest {

@@ -18,7 +18,7 @@ use super::preview1::DirectoryListing;
 use super::stop::StopSignal;
 use super::wasi_context::LazyWasiContext;
 use crate::capabilities::AttemptCapabilityData;
-use crate::capabilities::files::calls::OpenFiles;
+use crate::capabilities::files::thread_pools::OpenFiles;
 use crate::journal::SeededRng;
 use crate::limits::cpu_slots::PreemptionFlag;
 use crate::limits::host_usage::HostResourceUsage;

@@ -30,10 +30,10 @@ use super::log::JobLog;
 use super::stop::{AttemptStopReason, StopSignal};
 use super::{preview1, script, wasi_context, webhook};
 use crate::capabilities::AttemptCapabilityData;
-use crate::capabilities::files::calls::{
+use crate::capabilities::files::preopen_dirs;
+use crate::capabilities::files::thread_pools::{
     FileThreadPool, FileThreadPools, OpenFiles, with_thread_pool,
 };
-use crate::capabilities::files::preopen_dirs;
 use crate::capabilities::gateway::RecordReplayGateway;
 use crate::capabilities::http::webhook::{CONNECT_TIMEOUT, WebhookDeliveryStatus};
 use crate::capabilities::http::{GuestHttpState, HttpLeaseGate, PooledHttpClient};

@@ -9,7 +9,7 @@ use wasmtime_wasi::{FsPerms, WasiCtxBuilder};
 
 use crate::grants::{DirGrant, Grants};
 
-pub(crate) mod calls;
+pub(crate) mod thread_pools;
 
 /// Opens the directories of a guest. Blocks for as long as their file systems take to respond.
 ///

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::blob::visit_text;
+use super::recorded_bytes::visit_text;
 use super::scrub::visit_input_blobs;
 use super::{Journal, RecordedBytes};
 use crate::capabilities::sql::log::RecordedSqlResult;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use hourhand_core::steps::Step;
 use serde_json::Value;
 
-use super::blob::visit_text;
 use super::outputs::RecordedStateChange;
+use super::recorded_bytes::visit_text;
 use super::{Journal, RecordedBytes, RecordedInputs, RecordedOutputs, scrub_sql};
 use crate::capabilities::http::log::RecordedRequest;
 use crate::scrub::{HIDDEN_MARK, SecretScrubber};

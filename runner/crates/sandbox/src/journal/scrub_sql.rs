@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::RecordedBytes;
-use super::blob::visit_text;
+use super::recorded_bytes::visit_text;
 use crate::capabilities::sql::log::{RecordedSqlResult, RecordedSqlValue, RecordedStatement};
 use crate::scrub::{HIDDEN_MARK, SecretScrubber};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::steps::{
+use super::request_phases::{
     HttpHeaderCharset, RequestDeadline, RequestPhase, RequestWriter, request_deadline,
     with_deadline, with_io_runtime,
 };

@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 
-use super::steps::{
+use super::request_phases::{
     HttpHeaderCharset, RequestDeadline, RequestPhase, RequestWriter, request_deadline,
     with_deadline, with_io_runtime,
 };
