@@ -165,6 +165,7 @@ full-all: setup guests
 E2E = cargo test -q --test e2e -- --nocapture
 
 full-canaries: setup guests ## 200 simulated ramps of each kind of bad version and 1,000 of equal ones, 100,000 jobs on each store, 100 replays (some ten minutes)
+	cargo test -q --test handlers -- --nocapture --test-threads=1 rules::
 	$(E2E) --test-threads=1 canar replays::
 
 full-copies: setup guests ## random work on two stores, copies in both directions and backups, against a model: SECONDS=600, or SEED=7 again

@@ -1,4 +1,4 @@
-//! Whole ramps are simulated in tests/e2e/handlers/canary_rule.rs.
+//! Whole ramps are simulated in runner/tests/handlers/rules/canary_rule.rs.
 
 use hourhand_store::records::minutes::CanaryAttemptEvent;
 

@@ -1,0 +1,6 @@
+//! The rules of canaries and releases. They need no store and no runner.
+
+mod canary_record;
+mod canary_rule;
+mod release_rollbacks;
+mod release_rules;
