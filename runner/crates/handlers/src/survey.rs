@@ -13,8 +13,8 @@ use hourhand_sandbox::HandlerFileFormat;
 
 use super::manifest::MANIFEST_BYTES_MAX;
 use super::which_serves::{
-    AvailableModuleVersions, KindToModuleAssignment, ServingVersionSource, VersionAvailability,
-    decide,
+    AvailableModuleVersions, ChoosableVersion, KindToModuleAssignment, ServingVersionSource,
+    VersionsOfModule, decide,
 };
 use super::{CachedModuleVersion, HandlerVersionCache, MODULE_BYTES_MAX, sha256_of};
 use crate::canary::CanariesRecord;
@@ -25,7 +25,7 @@ use crate::versions::candidate::{candidate_stem, is_candidate, manifest_path_of,
 use crate::versions::history::ModuleVersionHistory;
 use crate::versions::history_file::was_webhook;
 use crate::versions::pins::{self, ModuleBytesAndManifest, SavedManifestText, VersionPin};
-use crate::versions::promotions::VersionsInDirectory;
+use crate::versions::promotions::ModulePromotionHistory;
 use crate::versions::rolled_back::RolledBackVersions;
 use crate::versions::version::{HandlerVersionHashes, HandlerVersionMetadata, ManifestIdentity};
 
@@ -51,8 +51,8 @@ pub struct SurveyedModuleVersions {
     pub pinned: Option<InspectedHandlerVersion>,
     /// The versions that were rolled back.
     pub rolled_back: RolledBackVersions,
-    /// Whether a candidate was promoted over the version in the directory.
-    has_promotion: bool,
+    /// The candidates that were promoted over the version in the directory.
+    promotions: ModulePromotionHistory,
     /// The promoted version, if it is still kept.
     promoted: Option<(InspectedHandlerVersion, ModuleBytesAndManifest)>,
     /// Promotions that the store has withdrawn, and that no runner has taken back yet.
@@ -165,7 +165,7 @@ impl HandlersDirSurvey {
             directory,
             pin,
             pinned,
-            has_promotion: false,
+            promotions: ModulePromotionHistory::default(),
             promoted: None,
             withdrawn: Vec::new(),
             last_served,
@@ -184,10 +184,9 @@ impl HandlersDirSurvey {
         canaries: Option<&CanariesRecord>,
     ) {
         let stem = module.stem.as_str();
-        let versions = self.versions.as_ref();
-        let mut promotions = versions
-            .map(|versions| versions.promotions(stem))
-            .unwrap_or_default();
+        if let Some(versions) = &self.versions {
+            module.promotions = versions.promotions(stem);
+        }
 
         let next_stem = candidate_stem(stem);
         let stored_candidate = self.read_from_directory(&next_stem).ok();
@@ -197,32 +196,15 @@ impl HandlersDirSurvey {
         let candidate = stored_candidate.as_ref().and_then(|stored| {
             Some(HandlerVersionMetadata {
                 has_own_manifest,
-                ..self.inspect_version(&next_stem, stored).descriptor()?
+                ..self.inspect_version(&next_stem, stored).metadata()?
             })
         });
 
-        let fallback = match module.pin {
-            Some(_) => None,
-            None => module.last_served.as_ref(),
-        };
-        let in_directory = VersionsInDirectory {
-            stable: module
-                .allowed_in_directory()
-                .and_then(InspectedHandlerVersion::descriptor),
-            rolled_back: module
-                .rolled_back_in_directory()
-                .and_then(InspectedHandlerVersion::descriptor),
-            fallback: fallback.and_then(InspectedHandlerVersion::descriptor),
-            candidate,
-        };
+        let (promotions, withdrawn) = module.versions().synced_promotions(candidate, canaries);
+        module.promotions = promotions;
+        module.withdrawn = withdrawn;
 
-        module.withdrawn = promotions.sync(&in_directory, canaries);
-        if module.pin.is_none() {
-            promotions.end_rolled_back(&module.rolled_back);
-        }
-
-        if let Some(promoted) = promotions.stable() {
-            module.has_promotion = true;
+        if let Some(promoted) = module.promotions.stable() {
             module.promoted = self.read_promoted(stem, promoted, stored_candidate);
         }
     }
@@ -355,12 +337,14 @@ impl HandlersDirSurvey {
 
     /// Which versions serve.
     pub fn decide(&self) -> KindToModuleAssignment {
-        let available: Vec<_> = self
-            .modules
+        decide(&self.available_versions())
+    }
+
+    fn available_versions(&self) -> Vec<AvailableModuleVersions<'_>> {
+        self.modules
             .iter()
-            .map(SurveyedModuleVersions::available_versions)
-            .collect();
-        decide(&available)
+            .map(|module| module.versions().available())
+            .collect()
     }
 
     /// Which versions would serve if the module at `index` were pinned to `pinned`, or unpinned for
@@ -370,20 +354,16 @@ impl HandlersDirSurvey {
         index: usize,
         pinned: Option<&InspectedHandlerVersion>,
     ) -> KindToModuleAssignment {
-        let mut available: Vec<_> = self
-            .modules
-            .iter()
-            .map(SurveyedModuleVersions::available_versions)
-            .collect();
-        available[index].pinned = VersionAvailability::new(pinned.is_some(), usable_kinds(pinned));
+        let changed = VersionsOfModule {
+            has_pin: pinned.is_some(),
+            pinned,
+            // `unpin` also ends a rollback.
+            rolled_back: &RolledBackVersions::default(),
+            ..self.modules[index].versions()
+        };
 
-        // `unpin` also ends a rollback.
-        let module = &self.modules[index];
-        available[index].directory = VersionAvailability::new(
-            module.directory.is_some(),
-            usable_kinds(module.in_directory()),
-        );
-
+        let mut available = self.available_versions();
+        available[index] = changed.available();
         decide(&available)
     }
 
@@ -493,13 +473,7 @@ impl SurveyedModuleVersions {
 
     /// The version in the directory, if it was rolled back.
     pub fn rolled_back_in_directory(&self) -> Option<&InspectedHandlerVersion> {
-        self.in_directory()
-            .filter(|it| self.rolled_back.contains(&it.version))
-    }
-
-    fn allowed_in_directory(&self) -> Option<&InspectedHandlerVersion> {
-        self.in_directory()
-            .filter(|it| !self.rolled_back.contains(&it.version))
+        self.versions().rolled_back_in_directory()
     }
 
     /// The candidate that was promoted over the version in the directory, with its files.
@@ -516,39 +490,27 @@ impl SurveyedModuleVersions {
 
     /// The version that comes from this source.
     pub fn version_from(&self, source: ServingVersionSource) -> Option<&InspectedHandlerVersion> {
-        match source {
-            ServingVersionSource::Pin => self.pinned.as_ref(),
-            ServingVersionSource::Promoted => self.stable(),
-            ServingVersionSource::Directory | ServingVersionSource::Release => self.in_directory(),
-            ServingVersionSource::Last => self.last_served.as_ref(),
-        }
+        self.versions().version_from(source)
     }
 
-    /// The versions of this module among which [`decide`] chooses.
-    fn available_versions(&self) -> AvailableModuleVersions<'_> {
-        let promoted = self.promoted().map(|(version, _)| version);
-        let may_fall_back = !self.was_removed || self.rolled_back_in_directory().is_some();
-        let fallback = if may_fall_back {
-            self.last_served.as_ref()
-        } else {
-            None
+    /// The versions that a runner would have after its start.
+    fn versions(&self) -> VersionsOfModule<'_, InspectedHandlerVersion> {
+        let mut versions = VersionsOfModule {
+            stem: &self.stem,
+            has_pin: self.pin.is_some(),
+            pinned: self.pinned.as_ref(),
+            promotions: &self.promotions,
+            promoted: self.promoted().map(|(version, _)| version),
+            has_module_file: self.directory.is_some(),
+            in_directory: self.in_directory(),
+            last_served: None,
+            rolled_back: &self.rolled_back,
         };
 
-        AvailableModuleVersions {
-            stem: &self.stem,
-            pinned: VersionAvailability::new(
-                self.pin.is_some(),
-                usable_kinds(self.pinned.as_ref()),
-            ),
-            promoted: VersionAvailability::new(self.has_promotion, usable_kinds(promoted)),
-            directory: VersionAvailability::new(
-                self.directory.is_some(),
-                usable_kinds(self.allowed_in_directory()),
-            ),
-            last_served: VersionAvailability::usable_or_missing(usable_kinds(fallback)),
-            reserved_kinds: &[],
-            has_unknown_kinds: false,
+        if versions.may_restore_last_served(self.was_removed) {
+            versions.last_served = self.last_served.as_ref();
         }
+        versions
     }
 
     /// Whether the pinned version, the stable one, the one in the directory or the one that served last has the kind.
@@ -566,9 +528,17 @@ impl SurveyedModuleVersions {
     }
 }
 
-impl InspectedHandlerVersion {
-    /// Describes it as a version with the stable file's manifest; `None` if it can't serve.
-    fn descriptor(&self) -> Option<HandlerVersionMetadata> {
+impl ChoosableVersion for InspectedHandlerVersion {
+    fn hashes(&self) -> HandlerVersionHashes {
+        self.version.clone()
+    }
+
+    fn usable_kinds(&self) -> Option<&[Name]> {
+        self.kinds.as_deref().ok()
+    }
+
+    /// Describes it as a version with the stable file's manifest.
+    fn metadata(&self) -> Option<HandlerVersionMetadata> {
         Some(HandlerVersionMetadata {
             sha256: self.version.sha256.clone(),
             manifest: self.manifest.clone(),
@@ -576,14 +546,11 @@ impl InspectedHandlerVersion {
             kinds: self.kinds.clone().ok()?,
         })
     }
+}
 
+impl InspectedHandlerVersion {
     /// Whether it has the kind.
     pub fn serves(&self, kind: &Name) -> bool {
         self.kinds.as_ref().is_ok_and(|kinds| kinds.contains(kind))
     }
-}
-
-/// The kinds of a version; `None` if it is missing or can't serve.
-fn usable_kinds(version: Option<&InspectedHandlerVersion>) -> Option<&[Name]> {
-    version?.kinds.as_deref().ok()
 }

@@ -10,6 +10,10 @@ use hourhand_core::names::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+mod versions_of_module;
+
+pub(crate) use versions_of_module::{ChoosableVersion, VersionsOfModule};
+
 /// Whether a version exists and can serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VersionAvailability<'a> {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use hourhand_core::clock::Monotonic;
+use hourhand_core::names::Name;
 
 use super::HandlersDirTracker;
 use super::entry::HandlerFilesTracker;
@@ -12,10 +13,12 @@ use crate::canary::CanariesRecord;
 use crate::publish::{BuildHandlersFn, HandlersSnapshotInput, ModuleVersionToServe};
 use crate::versions::candidate::{is_candidate, manifest_path_of, served_stem, stable_stem};
 use crate::versions::history_file::{HistoryFileWriteRequest, VersionHistoryChange};
-use crate::versions::promotions::VersionsInDirectory;
-use crate::versions::version::LoadedHandlerVersion;
+use crate::versions::version::{
+    HandlerVersionHashes, HandlerVersionMetadata, LoadedHandlerVersion,
+};
 use crate::which_serves::{
-    AvailableModuleVersions, ServingVersionSource, VersionAvailability, decide,
+    AvailableModuleVersions, ChoosableVersion, ServingVersionSource, VersionAvailability,
+    VersionsOfModule, decide,
 };
 use crate::{HandlerStatus, SHORT_HASH_LEN, VersionPinStatus};
 
@@ -131,7 +134,36 @@ impl HandlersDirTracker {
     }
 }
 
+impl ChoosableVersion for LoadedHandlerVersion {
+    fn hashes(&self) -> HandlerVersionHashes {
+        self.key()
+    }
+
+    fn usable_kinds(&self) -> Option<&[Name]> {
+        Some(self.kinds())
+    }
+
+    fn metadata(&self) -> Option<HandlerVersionMetadata> {
+        Some(self.descriptor())
+    }
+}
+
 impl HandlerFilesTracker {
+    /// The versions that this entry has loaded.
+    pub(super) fn versions(&self) -> VersionsOfModule<'_, LoadedHandlerVersion> {
+        VersionsOfModule {
+            stem: &self.stem,
+            has_pin: self.pinned.is_some(),
+            pinned: self.pinned.as_ref().and_then(|it| it.usable.as_ref()),
+            promotions: &self.promoted.promotions,
+            promoted: self.promoted.usable.as_ref(),
+            has_module_file: self.module.exists(),
+            in_directory: self.pairing.usable(),
+            last_served: self.last_served.as_ref(),
+            rolled_back: &self.rolled_back,
+        }
+    }
+
     /// Makes the promoted version usable, if this entry or its candidate has loaded that module.
     fn pair_promoted(
         &mut self,
@@ -169,20 +201,6 @@ impl HandlerFilesTracker {
         !self.has_begun_serving && (may_end || may_begin || self.promoted.is_pending())
     }
 
-    /// The version in the directory, if it can serve and was not rolled back.
-    fn allowed_in_directory(&self) -> Option<&LoadedHandlerVersion> {
-        self.pairing.usable().filter(|it| !self.is_rolled_back(it))
-    }
-
-    /// The version that serves if the stable file can't. `None` under a pin or a promotion.
-    fn fallback_version(&self) -> Option<&LoadedHandlerVersion> {
-        if self.pinned.is_some() || self.promoted.promotions.stable().is_some() {
-            return None;
-        }
-
-        self.last_served.as_ref()
-    }
-
     /// Updates the promotions from the directory and the store. Returns the change to persist.
     fn sync_promotions(
         &mut self,
@@ -193,41 +211,29 @@ impl HandlerFilesTracker {
             return None;
         }
 
-        let before = self.promoted.promotions.clone();
-        let in_directory = VersionsInDirectory {
-            stable: self
-                .allowed_in_directory()
-                .map(LoadedHandlerVersion::descriptor),
-            rolled_back: self
-                .rolled_back_in_directory()
-                .map(LoadedHandlerVersion::descriptor),
-            fallback: self
-                .fallback_version()
-                .map(LoadedHandlerVersion::descriptor),
-            candidate: candidate
-                .version
-                .as_ref()
-                .map(LoadedHandlerVersion::descriptor),
-        };
-
-        let promotions = &mut self.promoted.promotions;
-        let withdrawn = promotions.sync(&in_directory, canaries);
-        if self.pinned.is_none() {
-            promotions.end_rolled_back(&self.rolled_back);
+        let candidate = candidate
+            .version
+            .as_ref()
+            .map(LoadedHandlerVersion::descriptor);
+        let (promotions, withdrawn) = self.versions().synced_promotions(candidate, canaries);
+        if promotions == self.promoted.promotions {
+            return None;
         }
 
-        (*promotions != before)
-            .then(|| VersionHistoryChange::Promotions(Box::new(promotions.clone()), withdrawn))
+        self.promoted.promotions.clone_from(&promotions);
+        Some(VersionHistoryChange::Promotions(
+            Box::new(promotions),
+            withdrawn,
+        ))
     }
 
     /// Whether the store records a promotion over this entry's stable version.
     fn has_successor(&self, canaries: Option<&CanariesRecord>) -> bool {
-        let stable = self
+        let versions = self.versions();
+        let stable = versions
             .promoted
-            .usable
-            .as_ref()
-            .or(self.allowed_in_directory())
-            .or(self.fallback_version());
+            .or(versions.allowed_in_directory())
+            .or(versions.fallback());
         let (Some(canaries), Some(stable)) = (canaries, stable) else {
             return false;
         };
@@ -235,7 +241,7 @@ impl HandlerFilesTracker {
         canaries.has_successor(&stable.kinds, &stable.module.sha256()[..SHORT_HASH_LEN])
     }
 
-    /// The versions of this entry among which [`decide`] chooses.
+    /// The versions of this entry among which [`decide`] chooses, and the kinds that wait for its loads.
     fn available_versions(&self, now: Monotonic) -> AvailableModuleVersions<'_> {
         // A canary's candidate serves no kind by itself.
         if is_candidate(&self.stem) {
@@ -251,34 +257,14 @@ impl HandlerFilesTracker {
             };
         }
 
-        let kinds = LoadedHandlerVersion::kinds;
-        let pinned = match &self.pinned {
-            Some(pinned) => {
-                VersionAvailability::usable_or_unusable(pinned.usable.as_ref().map(kinds))
-            }
-            None => VersionAvailability::Missing,
-        };
-        let promoted = if !self.module.exists() {
-            VersionAvailability::Missing
-        } else if self.awaits_promotion {
-            VersionAvailability::Awaited
-        } else {
-            let has_promotion = self.promoted.promotions.stable().is_some();
-            VersionAvailability::new(has_promotion, self.promoted.usable.as_ref().map(kinds))
-        };
-        let directory_kinds = self.allowed_in_directory().map(kinds);
-
-        AvailableModuleVersions {
-            stem: &self.stem,
-            pinned,
-            promoted,
-            directory: VersionAvailability::new(self.module.exists(), directory_kinds),
-            last_served: VersionAvailability::usable_or_missing(
-                self.last_served.as_ref().map(kinds),
-            ),
-            reserved_kinds: self.reserved_kinds(),
-            has_unknown_kinds: self.has_unknown_kinds(now),
+        let mut available = self.versions().available();
+        available.reserved_kinds = self.reserved_kinds();
+        available.has_unknown_kinds = self.has_unknown_kinds(now);
+        if self.awaits_promotion && self.module.exists() {
+            available.promoted = VersionAvailability::Awaited;
         }
+
+        available
     }
 
     fn chosen_version(
@@ -286,14 +272,7 @@ impl HandlerFilesTracker {
         path: &Path,
         source: ServingVersionSource,
     ) -> Option<ModuleVersionToServe> {
-        let version = match source {
-            ServingVersionSource::Pin => self.pinned.as_ref()?.usable.as_ref(),
-            ServingVersionSource::Promoted => self.promoted.usable.as_ref(),
-            ServingVersionSource::Directory | ServingVersionSource::Release => {
-                self.pairing.usable()
-            }
-            ServingVersionSource::Last => self.last_served.as_ref(),
-        }?;
+        let version = self.versions().version_from(source)?;
 
         // During a rollback, the last version serves until its successor has loaded.
         let was_rolled_back = source != ServingVersionSource::Last

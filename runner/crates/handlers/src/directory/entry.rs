@@ -27,6 +27,7 @@ use crate::versions::restore::{
 };
 use crate::versions::rolled_back::{DAMAGE_EFFECT, RolledBackVersions};
 use crate::versions::version::{HandlerVersionHashes, LoadedHandlerVersion};
+use crate::which_serves::ChoosableVersion;
 use crate::{SHORT_HASH_LEN, manifest};
 
 /// Tracks the module, the manifest and the pin of one name, and the versions loaded from them.
@@ -175,7 +176,9 @@ impl HandlerFilesTracker {
 
         if self.last_served.is_none()
             && let Some(restored) = &self.restore.restored
-            && (!restored.was_removed || self.rolled_back_in_directory().is_some())
+            && self
+                .versions()
+                .may_restore_last_served(restored.was_removed)
             && let Some(mut version) = restored.to_loaded_version(&manifest, wall_ms)
             && build_handlers(&mut version).is_ok()
         {
@@ -215,12 +218,7 @@ impl HandlerFilesTracker {
     }
 
     pub(crate) fn is_rolled_back(&self, version: &LoadedHandlerVersion) -> bool {
-        !self.rolled_back.is_empty() && self.rolled_back.contains(&version.key())
-    }
-
-    /// The version in the directory, if it was rolled back.
-    pub(super) fn rolled_back_in_directory(&self) -> Option<&LoadedHandlerVersion> {
-        self.pairing.usable().filter(|it| self.is_rolled_back(it))
+        version.is_rolled_back(&self.rolled_back)
     }
 
     /// The kinds reserved for this module while it loads: it was present at startup and most likely serves them.
@@ -270,7 +268,7 @@ impl HandlerFilesTracker {
                     || self.module.problem(now).is_some()
                     || self.manifest.problem(now).is_some()
                     || self.pairing.problem.is_some()
-                    || self.rolled_back_in_directory().is_some()
+                    || self.versions().rolled_back_in_directory().is_some()
             }
         };
 
