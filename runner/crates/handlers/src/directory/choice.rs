@@ -48,7 +48,10 @@ impl HandlersDirTracker {
             ));
         }
 
-        let mut candidates = self.pair_all(build_handlers, now, wall_ms);
+        self.pair_all(build_handlers, now, wall_ms);
+        self.accept_dropped_kinds(now);
+
+        let mut candidates = self.candidates(now);
         for (path, entry) in self.by_stem.values_mut() {
             if is_candidate(&entry.stem) {
                 continue;
@@ -99,20 +102,35 @@ impl HandlersDirTracker {
         }
     }
 
-    /// Pairs each module with its manifest. Returns the candidates, by their stable module's name.
-    fn pair_all(
-        &mut self,
-        build_handlers: BuildHandlersFn<'_>,
-        now: Monotonic,
-        wall_ms: u64,
-    ) -> BTreeMap<String, CandidateLoadState> {
-        let mut candidates = BTreeMap::new();
-
+    /// Pairs each module with its manifest.
+    fn pair_all(&mut self, build_handlers: BuildHandlersFn<'_>, now: Monotonic, wall_ms: u64) {
         for (path, entry) in self.by_stem.values_mut() {
             entry.pair_with_manifest(path, self.pairing_timeout, now, wall_ms, &|version| {
                 build_handlers(path, version)
             });
+        }
+    }
 
+    /// Lets the versions that drop a kind serve, once no other module is loading. So a kind moves between modules
+    /// within one snapshot. In a gap, its schedule would be removed, and a webhook's pattern could take its jobs.
+    fn accept_dropped_kinds(&mut self, now: Monotonic) {
+        let may_kinds_move = self
+            .iter()
+            .any(|(_, entry)| !entry.pairing.is_held_back() && entry.may_gain_kinds(now));
+
+        for (_, entry) in self.iter_mut() {
+            // A candidate serves no kind by itself, so it leaves no gap.
+            if !may_kinds_move || is_candidate(&entry.stem) {
+                entry.pairing.accept_held_back();
+            }
+        }
+    }
+
+    /// The candidates, by their stable module's name.
+    fn candidates(&self, now: Monotonic) -> BTreeMap<String, CandidateLoadState> {
+        let mut candidates = BTreeMap::new();
+
+        for (_, entry) in self.iter() {
             if let Some(stable) = stable_stem(&entry.stem) {
                 let version = entry
                     .pairing
@@ -282,7 +300,7 @@ impl HandlerFilesTracker {
             path: path.to_owned(),
             version: version.clone(),
             was_rolled_back,
-            is_outgoing: self.module.debouncer.is_missing() || self.pairing.is_waiting,
+            is_outgoing: self.is_outgoing(),
             source,
             pin: self.pin_status(),
         })

@@ -377,10 +377,28 @@ impl HandlerFilesTracker {
             || (self.was_present_at_startup && (waits_for_manifest || waits_for_restore))
     }
 
-    /// The kinds of a new version that is being compiled, or waits for its second file.
+    /// Whether a new version is loading that may take over kinds. Its kinds are certain only once it is paired.
+    pub(super) fn may_gain_kinds(&self, now: Monotonic) -> bool {
+        if self.pinned.is_some() || is_candidate(&self.stem) {
+            return false;
+        }
+
+        self.module.is_loading(now) || self.manifest.is_loading(now) || self.pairing.is_waiting
+    }
+
+    /// Whether the serving version is about to be removed or replaced.
+    pub(super) fn is_outgoing(&self) -> bool {
+        self.module.debouncer.is_missing()
+            || self.module.is_compiling()
+            || self.pairing.is_waiting
+            || self.pairing.is_held_back()
+    }
+
+    /// The kinds of a new version that is being compiled, or waits for its second file or for other modules.
     pub(crate) fn loading_kinds(&self, now: Monotonic) -> Vec<Name> {
         let is_pending = matches!(self.module.state(now), FileLoadState::Pending);
-        if self.pinned.is_none() && (is_pending || self.pairing.is_waiting) {
+        let is_waiting = self.pairing.is_waiting || self.pairing.is_held_back();
+        if self.pinned.is_none() && (is_pending || is_waiting) {
             self.intended_kinds(now)
         } else {
             Vec::new()

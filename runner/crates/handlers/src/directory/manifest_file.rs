@@ -74,6 +74,11 @@ impl ManifestFileTracker {
         }
     }
 
+    /// Whether a change is about to be read.
+    pub(crate) fn is_loading(&self, now: Monotonic) -> bool {
+        self.debouncer.has_recent_unread_change(now)
+    }
+
     /// Why the newest contents are unreadable or invalid.
     pub(crate) fn problem(&self, now: Monotonic) -> Option<&HandlerFileProblem> {
         match &self.unreadable {

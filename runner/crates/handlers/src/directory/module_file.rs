@@ -196,6 +196,11 @@ impl ModuleFileTracker {
         self.deferred_problem.is_some()
     }
 
+    /// Whether a change is being read or compiled, or is about to be.
+    pub(crate) fn is_loading(&self, now: Monotonic) -> bool {
+        self.loading.is_some() || self.debouncer.has_recent_unread_change(now)
+    }
+
     pub(crate) fn is_compiling(&self) -> bool {
         self.is_compiling
     }

@@ -3,6 +3,8 @@
 //! Deployments write one file after the other. When only one of the two has changed, the runner waits a while for the
 //! other. The previous version keeps serving during that wait. It also does while a file is being written, fails to
 //! load, or conflicts with the other.
+//!
+//! A version that drops a kind is also held back while other modules load, because the kind may be moving to one of them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +43,8 @@ pub(crate) struct ModuleManifestPairTracker {
     /// The version that is waiting for its second file, and when the wait began. Writing the same contents again does not restart the wait.
     incomplete: Option<(LoadedHandlerVersion, Monotonic)>,
     pub(super) is_waiting: bool,
+    /// The version that the last update has held back, because it drops a kind of `last_usable`.
+    held_back: Option<(LoadedHandlerVersion, ModuleAndManifestFingerprints)>,
 }
 
 impl ModuleManifestPairTracker {
@@ -62,6 +66,7 @@ impl ModuleManifestPairTracker {
     ) -> bool {
         self.usable = None;
         self.is_waiting = false;
+        self.held_back = None;
         if matches!(module, FileLoadState::Broken) || matches!(manifest, FileLoadState::Broken) {
             self.incomplete = None;
         }
@@ -89,20 +94,46 @@ impl ModuleManifestPairTracker {
         } else if self.waits_for_second_file(&files, &version, timeout, now) {
             self.is_waiting = true;
             return false;
-        } else {
+        } else if let Err(message) = build_handlers(&mut version) {
             self.incomplete = None;
-            if let Err(message) = build_handlers(&mut version) {
-                self.refused = Some(files);
-                return self.record_problem(message, &version, wall_ms);
-            }
+            self.refused = Some(files);
+            return self.record_problem(message, &version, wall_ms);
         }
 
+        self.refused = None;
+        self.problem = None;
+        if self.drops_kind(&version) {
+            // `incomplete` stays, so that the wait for the second file doesn't begin again.
+            self.held_back = Some((version, files));
+        } else {
+            self.accept(version, files);
+        }
+        false
+    }
+
+    fn drops_kind(&self, version: &LoadedHandlerVersion) -> bool {
+        let Some((last, _)) = &self.last_usable else {
+            return false;
+        };
+
+        last.kinds.iter().any(|kind| !version.kinds.contains(kind))
+    }
+
+    fn accept(&mut self, version: LoadedHandlerVersion, files: ModuleAndManifestFingerprints) {
         self.last_usable = Some((version.clone(), files));
         self.usable = Some(version);
         self.incomplete = None;
-        self.refused = None;
-        self.problem = None;
-        false
+    }
+
+    pub(super) fn is_held_back(&self) -> bool {
+        self.held_back.is_some()
+    }
+
+    /// Makes a version usable even though it drops a kind.
+    pub(super) fn accept_held_back(&mut self) {
+        if let Some((version, files)) = self.held_back.take() {
+            self.accept(version, files);
+        }
     }
 
     /// Records why the two files conflict. Returns whether the message is new.
@@ -183,7 +214,7 @@ impl ModuleManifestPairTracker {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::sync::LazyLock;
 
     use wasm_encoder::{
@@ -199,7 +230,7 @@ mod tests {
     const PAIRING_TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Two modules that do nothing, and differ in their hashes.
-    static MODULES: LazyLock<[Arc<HandlerModule>; 2]> = LazyLock::new(|| {
+    pub(crate) static MODULES: LazyLock<[Arc<HandlerModule>; 2]> = LazyLock::new(|| {
         let sandbox = Sandbox::new(SandboxConfig {
             concurrency: 1,
             ..SandboxConfig::default()

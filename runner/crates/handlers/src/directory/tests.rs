@@ -12,6 +12,8 @@ use super::*;
 use crate::files::loader::ModuleLoadOutcome;
 use crate::files::path_state::{PathAccessError, PathState};
 
+mod moving_kinds;
+
 const WALL_MS: u64 = 1_000_000;
 
 /// A directory with one entry.

@@ -130,6 +130,11 @@ impl FileReadDebouncer {
         now.duration_since(self.unread_since)
     }
 
+    /// Whether a change has yet to be read. A file that keeps changing counts only for [`CHANGING_FILE_TIMEOUT`].
+    pub(crate) fn has_recent_unread_change(&self, now: Monotonic) -> bool {
+        self.last_seen != self.last_read && self.unread_for(now) < CHANGING_FILE_TIMEOUT
+    }
+
     /// Whether the file should be read now.
     pub(crate) fn is_due(&self, policy: FileRereadPolicy, now: Monotonic) -> bool {
         let has_interval_passed = self

@@ -31,7 +31,7 @@ pub(crate) struct ModuleVersionToServe {
     pub(crate) pin: Option<VersionPinStatus>,
     /// Whether a rollback has replaced this module before.
     pub(crate) was_rolled_back: bool,
-    /// Whether its file is deleted, or its next version only waits for a second file.
+    /// Whether its file is deleted, or its next version is about to serve.
     pub(crate) is_outgoing: bool,
 }
 
