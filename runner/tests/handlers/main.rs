@@ -1,4 +1,5 @@
-//! Tests of the sandbox and of the registry. They are one program, because each program links the whole runner.
+//! Tests of the sandbox, the registry, and the rules of canaries and releases.
+//! They are one program, because each program links the whole runner.
 
 mod address_space;
 mod checkpoints;
@@ -23,4 +24,5 @@ mod random;
 mod reach;
 mod registry;
 mod returns;
+mod rules;
 mod sql;

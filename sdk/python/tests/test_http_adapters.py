@@ -158,7 +158,8 @@ def test_urllib3_repeats_a_post_only_if_it_has_not_left(serve, why):
 
 
 def test_the_words_for_a_request_that_has_not_left_are_the_runners():
-    source = (Path(__file__).parents[3] / "runner/crates/sandbox/src/capabilities/http/steps.rs").read_text()
+    path = Path(__file__).parents[3] / "runner/crates/sandbox/src/capabilities/http/request_phases.rs"
+    source = path.read_text()
     arms = re.findall(r'^ +(Error::.*) => [{\s]*\(\s*Fault::(\w+),\s+"(.*)",?\s*\)', source, re.MULTILINE)
     assert [(codes, fault) for codes, fault, words in arms if words in _transports._NOT_SENT] == [
         ("Error::ConnectionTimeout", "TimedOut"),

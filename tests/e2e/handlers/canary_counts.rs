@@ -1,4 +1,5 @@
-//! How real runners count the runs of a canary. canary_rule.rs has what the judge makes of the counts.
+//! How real runners count the runs of a canary.
+//! runner/tests/handlers/rules/canary_rule.rs has what the judge makes of the counts.
 
 use std::time::Duration;
 
