@@ -2,11 +2,11 @@
 
 pub mod binary;
 pub mod context;
+pub mod in_process_runner;
 pub mod input;
 pub mod jobs;
 pub mod local;
 pub mod no_op;
-pub mod own_runner;
 pub mod print;
 pub mod runners;
 pub mod stop;

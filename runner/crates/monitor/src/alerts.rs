@@ -18,31 +18,31 @@ use hourhand_sandbox::HttpProxy;
 use hourhand_store::store_view::StoreStatsCache;
 use hourhand_telemetry::status::RunnerStatus;
 
-mod board;
 mod canaries;
 mod dead_letters;
+mod dispatcher;
 mod format;
 mod history;
-mod ledger;
 mod matching;
 mod message;
+mod open_alert_store;
 mod outboxes;
 mod overdue;
 mod persistent;
-mod post;
 mod publisher;
 mod queues;
 mod versions;
 mod watcher;
+mod webhook_client;
 
-use board::AlertDispatcher;
+use dispatcher::AlertDispatcher;
 pub use history::open_alerts;
-use ledger::OpenAlertStore;
-pub use ledger::open_alert_keys;
 use message::{AlertMessage, AlertStatus, CommonAlertFields};
-use post::AlertWebhookClient;
-pub use post::WebhookCallOutcome;
+use open_alert_store::OpenAlertStore;
+pub use open_alert_store::open_alert_keys;
 use watcher::AlertWatcher;
+use webhook_client::AlertWebhookClient;
+pub use webhook_client::WebhookCallOutcome;
 
 /// Watches a store, and the runner of this process if there is one, until it is dropped.
 pub async fn watch(

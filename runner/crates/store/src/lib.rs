@@ -26,6 +26,9 @@ pub use self::operate::batches::{
     BatchQuery, BatchSnapshot, BatchState, DeleteBatchOutcome, LAST_JOBS_SHOWN,
 };
 pub use self::operate::change::JobChange;
+pub use self::operate::change_outcome::{
+    JobChangeOutcome, JobRanOrRequeuedFlags, JobRef, PurgeProgress,
+};
 pub use self::operate::counts::{
     BacklogsByLane, JobCountWithOldestTime, LISTED_MAX, LaneBacklog, NamespaceCounts,
     QueueAndLaneCounts, QueueCounts, QueueSelection, WaitingJobCountsByLane,
@@ -35,7 +38,6 @@ pub use self::operate::keys::{
     ConcurrencyKeyRef, ConcurrencyKeyStatus, HELD_KEYS_MAX, InspectJobKeys, KeyWaitReason,
 };
 pub use self::operate::listing::{JobListQuery, Page};
-pub use self::operate::verdict::{JobChangeOutcome, JobRanOrRequeuedFlags, JobRef, PurgeProgress};
 pub use self::operate::{
     BatchStore, ChangeJobs, CountJobs, FindJobs, JobIdReservationStore, ManageQueues, OperatorStore,
 };
@@ -54,7 +56,7 @@ pub use self::work::claim::{
     CLAIM_LANES_MAX, ClaimReply, ClaimRequest, ClaimedJob, FleetLimits, JobKeyAssignment,
     LaneClaimRequest, LaneNextDue, Lease, StartRateLimit, ThroughputLimits,
 };
-pub use self::work::enqueued::{EnqueueDisposition, EnqueueReply};
+pub use self::work::enqueue_reply::{EnqueueDisposition, EnqueueReply};
 pub use self::work::logs::{AttemptLog, LogWrite};
 pub use self::work::outbox_rows::ApplyOutboxRows;
 pub use self::work::recovery::{JobRestoreOutcome, ListedLease, ReclaimCounts};

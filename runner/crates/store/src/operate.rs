@@ -2,11 +2,11 @@
 
 pub(crate) mod batches;
 pub mod change;
+pub(crate) mod change_outcome;
 pub mod counts;
 pub mod edit;
 pub mod keys;
 pub mod listing;
-pub(crate) mod verdict;
 
 use async_trait::async_trait;
 use hourhand_core::job::{DueTime, JobView};

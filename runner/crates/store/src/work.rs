@@ -2,7 +2,7 @@
 
 pub(crate) mod claim;
 pub mod continuity;
-pub(crate) mod enqueued;
+pub(crate) mod enqueue_reply;
 pub mod heartbeats_of_0_3;
 pub mod logs;
 pub mod outbox_rows;

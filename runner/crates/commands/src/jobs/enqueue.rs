@@ -30,10 +30,10 @@ use crate::input::payload;
 use crate::print::output::{escape_line, print_note};
 use crate::print::show::{completion_note, outcome_line};
 
-mod items;
 pub mod lines;
 mod ndjson;
 mod remarks;
+mod splitter;
 
 pub(crate) use remarks::warn_unserved;
 use remarks::{id_taken_text, last_job_text, other_batch_warning};

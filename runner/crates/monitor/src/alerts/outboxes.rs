@@ -191,7 +191,7 @@ mod tests {
     use hourhand_fleet::samples::name;
 
     use super::*;
-    use crate::alerts::board::AlertDispatcher;
+    use crate::alerts::dispatcher::AlertDispatcher;
     use crate::alerts::message::CommonAlertFields;
 
     /// Takes a report every ten seconds: the age of the oldest row, and the number of refused rows. Returns the number in the

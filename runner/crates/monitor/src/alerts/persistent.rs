@@ -328,7 +328,7 @@ mod tests {
     use hourhand_fleet::samples::{NOW, name};
 
     use super::*;
-    use crate::alerts::board::AlertDispatcher;
+    use crate::alerts::dispatcher::AlertDispatcher;
     use crate::alerts::message::CommonAlertFields;
     use crate::snapshot_builder::{TestSnapshotBuilder, problems_of_late_job};
 

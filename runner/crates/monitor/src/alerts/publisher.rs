@@ -1,6 +1,6 @@
 //! Publishes the alerts about a store.
 
-use super::board::AlertDispatcher;
+use super::dispatcher::AlertDispatcher;
 use super::message::{AlertMessage, CommonAlertFields};
 
 /// Everything that one check needs to publish alerts.

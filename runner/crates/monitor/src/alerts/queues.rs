@@ -374,7 +374,7 @@ mod tests {
     use hourhand_fleet::samples::{NOW, session};
 
     use super::*;
-    use crate::alerts::board::AlertDispatcher;
+    use crate::alerts::dispatcher::AlertDispatcher;
     use crate::alerts::message::CommonAlertFields;
     use crate::snapshot_builder::TestSnapshotBuilder;
 

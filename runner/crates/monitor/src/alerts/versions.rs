@@ -147,7 +147,7 @@ mod tests {
     use hourhand_fleet::samples::runner_on;
 
     use super::*;
-    use crate::alerts::board::AlertDispatcher;
+    use crate::alerts::dispatcher::AlertDispatcher;
     use crate::alerts::message::CommonAlertFields;
 
     /// Checks runners with these versions once a minute, one letter for each. Returns `!` where the

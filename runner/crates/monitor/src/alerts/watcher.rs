@@ -15,11 +15,11 @@ use hourhand_telemetry::status::{NotReadyReason, READY_FOR, RunnerStatus};
 use hourhand_util::phrases::human_duration;
 use hourhand_util::units::count_with_noun;
 
-use super::board::AlertDispatcher;
 use super::canaries::{self, CanaryEventPoller};
 use super::dead_letters::{DeadLetterAlertUpdate, DeadLetterTracker, REPORT_INTERVAL};
-use super::ledger::OpenAlertStore;
+use super::dispatcher::AlertDispatcher;
 use super::message::{AlertMessage, CommonAlertFields};
+use super::open_alert_store::OpenAlertStore;
 use super::outboxes::OutboxTableAlerter;
 use super::overdue::waits_for_fleet_limit;
 use super::persistent::PersistentProblemAlerter;

@@ -3,12 +3,12 @@
 pub(crate) mod attempts;
 pub(crate) mod badges;
 pub(crate) mod charts;
+pub(crate) mod confirmation;
 pub(crate) mod content;
 pub(crate) mod fields;
-pub(crate) mod frame;
 pub(crate) mod json_tree;
+pub(crate) mod layout;
 pub(crate) mod marks;
-pub(crate) mod question;
 pub(crate) mod related;
 pub(crate) mod steps;
 pub(crate) mod text;

@@ -22,7 +22,7 @@ use super::pages::{
     overview, runner, schedule, schedules, sign_in,
 };
 use super::parts::badges::NavigationBadges;
-use super::parts::frame;
+use super::parts::layout;
 use super::request::DashboardRequest;
 use super::security_headers::with_security_headers;
 use super::{DashboardState, assets};
@@ -112,7 +112,7 @@ async fn not_found(request: Request<Body>) -> Response<Body> {
     let error = ApiError::new(StatusCode::NOT_FOUND, detail);
 
     if wants_html(request.headers()) {
-        with_security_headers(frame::error_page(request.uri().path(), None, &error))
+        with_security_headers(layout::error_page(request.uri().path(), None, &error))
     } else {
         error.to_response()
     }
@@ -150,7 +150,7 @@ async fn handle_request(
     };
     discard_body(body).await;
 
-    let response = result.unwrap_or_else(|error| frame::error_page(page.path, None, &error));
+    let response = result.unwrap_or_else(|error| layout::error_page(page.path, None, &error));
     with_security_headers(response)
 }
 
@@ -221,7 +221,7 @@ async fn check_and_run_page(
         Ok(answer) => answer.into_response(&api, Some(permit)),
         Err(error) => {
             let error = error.redacted_if_bound(caller.is_bound());
-            Ok(frame::error_page(page.path, Some(&caller), &error))
+            Ok(layout::error_page(page.path, Some(&caller), &error))
         }
     }
 }

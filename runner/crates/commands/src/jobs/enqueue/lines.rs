@@ -1,4 +1,4 @@
-//! Parses jobs and groups them into chunks, one for each call of the store. `items` divides the text.
+//! Parses jobs and groups them into chunks, one for each call of the store. `splitter` divides the text.
 //!
 //! Lines end in LF or CRLF. Blank lines are skipped, but still count.
 
@@ -12,7 +12,7 @@ use hourhand_store::batch::StoreCallSize;
 use hourhand_util::text::{not_utf8_message, paste_hint};
 use serde::de::IgnoredAny;
 
-use super::items::JobTextSplitter;
+use super::splitter::JobTextSplitter;
 
 /// Consecutive jobs of one source.
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ use crate::api::ApiError;
 use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::batches::redact_batch;
 use crate::api::routes::page::search_visible_jobs;
-use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::related::linked_job;
 use crate::dashboard::parts::text::{
     RETENTION_NOTE, format_count, format_jobs, from_now, link, live_timestamp,

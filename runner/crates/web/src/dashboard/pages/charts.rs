@@ -20,7 +20,7 @@ use self::sums::{AMONG_OTHERS, AttemptTotalsByBarAndKind, ChartTimeWindow, NO_DA
 use crate::api::ApiError;
 use crate::api::call::BufferedHttpResponse;
 use crate::dashboard::parts::charts::{format_quantile, range_charts};
-use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::marks::ChartEventMarkers;
 use crate::dashboard::parts::text::{format_count, full_time, link};
 use crate::dashboard::request::DashboardRequest;

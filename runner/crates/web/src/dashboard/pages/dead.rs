@@ -24,8 +24,8 @@ use crate::api::routes::filter::JobFilter;
 use crate::api::{ApiError, StoreWithCaches};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::badges::count_dead_letters;
-use crate::dashboard::parts::frame::PageLayout;
-use crate::dashboard::parts::question::confirmation_dialog;
+use crate::dashboard::parts::confirmation::confirmation_dialog;
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::related;
 use crate::dashboard::parts::text::{
     format_count, format_count_with_noun, format_failure, job_url, link, time, truncated_link,

@@ -12,7 +12,7 @@ use maud::{Markup, html};
 use crate::api::ApiError;
 use crate::api::call::BufferedHttpResponse;
 use crate::dashboard::address::redirect_to;
-use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::text::{format_count_with_noun, link, time};
 use crate::dashboard::request::DashboardRequest;
 

@@ -19,7 +19,7 @@ use maud::{Markup, html};
 use crate::api::ApiError;
 use crate::api::call::BufferedHttpResponse;
 use crate::dashboard::overview_snapshot::broken_modules;
-use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::text::{
     format_count, format_count_with_noun, format_size, from_now, link,
 };

@@ -22,10 +22,10 @@ use crate::api::routes::page::{check_job_visible, redact_job, redact_waits, reda
 use crate::api::{ApiError, StoreWithCaches};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::form::ShownItemFingerprint;
+use crate::dashboard::parts::confirmation::confirmation_dialog;
 use crate::dashboard::parts::content::{self, plain_text};
 use crate::dashboard::parts::fields::{self, Autofocus, FormError, FormFieldRenderer};
-use crate::dashboard::parts::frame::{PageLayout, notice_page};
-use crate::dashboard::parts::question::confirmation_dialog;
+use crate::dashboard::parts::layout::{PageLayout, notice_page};
 use crate::dashboard::parts::text::{
     format_micros, from_now, full_time, job_url, link, live_timestamp,
 };

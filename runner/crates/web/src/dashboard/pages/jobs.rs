@@ -17,7 +17,7 @@ use crate::api::call::BufferedHttpResponse;
 use crate::api::query::QueryParams;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::{redact_job, search_visible_jobs};
-use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::text::{RETENTION_NOTE, clock_time, link, time};
 use crate::dashboard::request::DashboardRequest;
 

@@ -17,7 +17,7 @@ use crate::api::access::tokens::ApiCaller;
 use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::page::redact_job;
 use crate::api::{ApiError, StoreWithCaches};
-use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::related::{key_url, linked_job};
 use crate::dashboard::parts::text::{format_count, format_jobs, link, truncated_link};
 use crate::dashboard::request::DashboardRequest;

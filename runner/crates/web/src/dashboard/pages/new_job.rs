@@ -21,7 +21,7 @@ use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::fields::{
     self, Autofocus, FormError, FormFieldRenderer, trimmed_field,
 };
-use crate::dashboard::parts::frame::{PageLayout, notice_page};
+use crate::dashboard::parts::layout::{PageLayout, notice_page};
 use crate::dashboard::parts::text::{job_url, link};
 use crate::dashboard::request::DashboardRequest;
 

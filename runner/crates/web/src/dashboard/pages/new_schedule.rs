@@ -20,7 +20,7 @@ use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::schedules::{name_taken_error, scope_to_caller};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::fields::{self, FormError, FormFieldRenderer, trimmed_field};
-use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::text::link;
 use crate::dashboard::request::DashboardRequest;
 

@@ -23,7 +23,7 @@ use crate::dashboard::address::redirect_to;
 use crate::dashboard::overview_snapshot::OverviewSnapshot;
 use crate::dashboard::parts::badges::NavigationBadges;
 use crate::dashboard::parts::charts;
-use crate::dashboard::parts::frame::{PageLayout, title_element};
+use crate::dashboard::parts::layout::{PageLayout, title_element};
 use crate::dashboard::parts::marks::ChartEventMarkers;
 use crate::dashboard::parts::text::{
     clock_time, format_count, format_retrying, from_now, link, runner_link,

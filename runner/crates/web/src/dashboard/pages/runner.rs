@@ -16,7 +16,7 @@ use crate::api::ApiError;
 use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::search_visible_jobs;
-use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::text::{link, time};
 use crate::dashboard::request::DashboardRequest;
 

@@ -25,7 +25,7 @@ use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::page::{check_job_visible, redact_job};
 use crate::api::routes::schedules::visible_schedules;
 use crate::dashboard::parts::content::escape_keeping_cr;
-use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::text::{format_micros, job_url, last_error, link};
 use crate::dashboard::request::DashboardRequest;
 

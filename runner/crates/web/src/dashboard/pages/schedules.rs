@@ -18,8 +18,8 @@ use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::schedules::{bounds_guard, visible_schedules};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::form::ShownItemFingerprint;
-use crate::dashboard::parts::frame::PageLayout;
-use crate::dashboard::parts::question::confirmation_dialog;
+use crate::dashboard::parts::confirmation::confirmation_dialog;
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::text::{format_count, full_time, job_url, link};
 use crate::dashboard::request::DashboardRequest;
 

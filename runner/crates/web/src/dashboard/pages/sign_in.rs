@@ -20,7 +20,7 @@ use crate::dashboard::address::{
     parameter, rebase_links, redirect_to_another_runner, relative_root,
 };
 use crate::dashboard::assets::asset_url;
-use crate::dashboard::parts::frame;
+use crate::dashboard::parts::layout;
 use crate::dashboard::security_headers::with_security_headers;
 use crate::dashboard::visit::is_page;
 
@@ -38,14 +38,14 @@ pub(crate) async fn show(
 ) -> Response<Body> {
     let headers = &request.headers;
     if let Err(problem) = dashboard.api.origin.check_host(headers) {
-        return with_security_headers(frame::error_page(PATH, None, &problem));
+        return with_security_headers(layout::error_page(PATH, None, &problem));
     }
 
     let api = &dashboard.api;
     let uri = &request.uri;
     let to = return_path(uri);
     let form = |status, error| {
-        with_security_headers(frame::sign_in_page(headers, PATH, &to, status, error))
+        with_security_headers(layout::sign_in_page(headers, PATH, &to, status, error))
     };
 
     // Link previews send HEAD, which must not use up the link.
@@ -101,7 +101,7 @@ pub(crate) async fn submit_token(
     let to = return_path(&parts.uri);
     with_security_headers(match exchanged {
         Ok(cookie) => start_session(&dashboard, &parts.headers, &cookie, &to),
-        Err(problem) => frame::sign_in_page(
+        Err(problem) => layout::sign_in_page(
             &parts.headers,
             PATH,
             &to,
@@ -140,7 +140,7 @@ pub(crate) async fn sign_out(
 ) -> Response<Body> {
     let headers = request.headers();
     if let Err(problem) = dashboard.api.origin.check_form(headers) {
-        return with_security_headers(frame::error_page(PATH, None, &problem));
+        return with_security_headers(layout::error_page(PATH, None, &problem));
     }
 
     let mut response = Response::new(Body::empty());
@@ -207,7 +207,7 @@ pub(crate) fn unauthenticated_response(
 
     let has_cookie = header("cookie").is_some_and(|all| all.contains(&cookie_name(headers)));
     let reason = has_cookie.then_some(problem.detail.as_str());
-    frame::sign_in_page(
+    layout::sign_in_page(
         headers,
         path,
         safe_return_path(target),

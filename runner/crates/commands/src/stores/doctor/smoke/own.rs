@@ -13,8 +13,8 @@ use hourhand_handlers::manifest::OperatorSettings;
 use tempfile::TempDir;
 
 use crate::context::CommandContext;
+use crate::in_process_runner::InProcessRunner;
 use crate::no_op::NO_OP_MODULE;
-use crate::own_runner::InProcessRunner;
 
 /// How long jobs may take to end once the runner stops.
 const GRACE: Duration = Duration::from_secs(1);

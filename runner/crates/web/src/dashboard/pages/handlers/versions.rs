@@ -13,8 +13,8 @@ use crate::api::access::tokens::TokenRole;
 use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::canaries::{decide_canary, may_decide};
 use crate::dashboard::address::redirect_to;
-use crate::dashboard::parts::frame::notice_page;
-use crate::dashboard::parts::question::confirmation_dialog;
+use crate::dashboard::parts::confirmation::confirmation_dialog;
+use crate::dashboard::parts::layout::notice_page;
 use crate::dashboard::parts::text::{format_count, format_count_with_noun, link, time};
 use crate::dashboard::request::DashboardRequest;
 

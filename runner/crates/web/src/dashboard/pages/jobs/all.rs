@@ -17,7 +17,7 @@ use crate::api::bulks::{BulkCutoff, BulkRequest};
 use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::search_visible_jobs;
-use crate::dashboard::parts::frame::PageLayout;
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::text::format_jobs;
 
 /// How long the jobs are counted one by one.

@@ -12,7 +12,7 @@ use maud::{Markup, html};
 use super::JobListPageRequest;
 use crate::api::{ApiError, StoreWithCaches};
 use crate::dashboard::form::ShownItemFingerprint;
-use crate::dashboard::parts::question::confirmation_dialog;
+use crate::dashboard::parts::confirmation::confirmation_dialog;
 use crate::dashboard::request::DashboardRequest;
 
 /// The buttons for the selected jobs, beside the links for all jobs of the filter.

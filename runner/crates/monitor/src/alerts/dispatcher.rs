@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 
 use super::history;
 use super::message::{AlertMessage, AlertStatus};
-use super::post::{AlertDeliveryError, AlertWebhookClient};
+use super::webhook_client::{AlertDeliveryError, AlertWebhookClient};
 
 /// The longest time between two calls about an open alert, for Alertmanager. It ends alerts that are not repeated.
 const REPEAT_INTERVAL_MAX: Duration = Duration::from_secs(30);

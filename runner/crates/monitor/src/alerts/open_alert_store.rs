@@ -20,7 +20,7 @@ use hourhand_store::{Store, StoreError};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::board::{AlertDispatcher, UnsavedAlertChanges};
+use super::dispatcher::{AlertDispatcher, UnsavedAlertChanges};
 use super::matching::alert_covers_problem;
 use super::message::AlertMessage;
 use super::persistent::recovery_time;
