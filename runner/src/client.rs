@@ -35,9 +35,5 @@ pub use hourhand_client::{
     SpoolDeleteOutcome, SpoolDrainSummary, SpoolEntry, SpoolError, SpoolOptions, SpooledJob,
 };
 
-// The names that released programs use.
 #[doc(hidden)]
-pub use self::{
-    AcceptedJob as Accepted, SpoolCounts as SpoolRest, SpoolDeleteOutcome as SpoolDeleted,
-    SpoolDrainSummary as Drained, SpooledJob as Spooled,
-};
+pub use crate::compat::client::*;

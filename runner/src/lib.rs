@@ -10,9 +10,10 @@
 //! With that feature, `cli` is the entry of the binary. ARCHITECTURE.md is the map of its crates.
 
 pub mod client;
+mod compat;
 pub mod queue;
 
-pub use hourhand_core::{clock, effects, job, names, outcome, throttled};
+pub use hourhand_core::compat::{clock, effects, job, names, outcome, throttled};
 
 #[cfg(feature = "runner")]
 pub mod cli;

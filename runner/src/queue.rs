@@ -1,9 +1,12 @@
 //! The stores: their contract, [`Store`], and its implementations for [`redis`] and [`sqlite`].
 
-pub use hourhand_redis as redis;
-pub use hourhand_sqlite as sqlite;
-pub use hourhand_store::maintain::{copy, examination, finding};
-pub use hourhand_store::records::{canaries, journals, minutes, schedules};
+pub use hourhand_redis::compat as redis;
+pub use hourhand_sqlite::compat as sqlite;
+pub use hourhand_store::compat::maintain::{copy, examination, finding};
+pub use hourhand_store::compat::records::{canaries, journals, minutes, schedules};
+pub use hourhand_store::compat::{
+    batch, checks, history, maintain, operate, records, run, store_view, work,
+};
 pub use hourhand_store::{
     ApiTokenStore, AttemptDetails, AttemptLog, AuxiliaryDataStore, BATCH_MAX,
     BATCH_PAYLOAD_BYTES_MAX, BacklogsByLane, BatchQuery, BatchSnapshot, BatchState, BatchStore,
@@ -24,35 +27,8 @@ pub use hourhand_store::{
     ScheduleChange, ScheduleChangeOutcome, ScheduleContent, ScheduleStore, SessionId,
     SessionSnapshot, SettleJobs, SettleReply, Settlement, StartRateLimit, Store, StoreDiagnostics,
     StoreError, StoreErrorCause, StoredApiToken, StoredCanaries, StoredJournal, StoredSchedule,
-    TOKENS_MAX, ThroughputLimits, WakeSignal, WakeSignalSource, batch, checks, history, maintain,
-    operate, quantile_us, records, run, served_kind, store_view, work,
+    TOKENS_MAX, ThroughputLimits, WakeSignal, WakeSignalSource, quantile_us, served_kind,
 };
 
-// The names that released programs use.
 #[doc(hidden)]
-pub use hourhand_store::{
-    ApiTokenStore as ApiTokens, AttemptDetails as RunFacts, AuxiliaryDataStore as Records,
-    BacklogsByLane as Backlogs, BatchSnapshot as BatchSeen, BatchStore as Batches,
-    CanaryStore as Canaries, ClaimReply as Claimed, ConcurrencyKeyRef as KeyRef,
-    ConcurrencyKeyStatus as KeySeen, CopySource as Source, DeleteBatchOutcome as BatchDeleted,
-    DoctorFinding as Finding, EnqueueDisposition as Disposition, EnqueueReply as Enqueued,
-    ExportedItem as Exported, FindingSeverity as Severity, FleetDowntime as Away,
-    HandlerStateStore as HandlerState, HeartbeatReply as Pulse, IdRetention as IdMemory,
-    ImportOutcome as Imported, InspectJobKeys as JobKeys, JobAmendment as Amendment,
-    JobChange as Change, JobChangeOutcome as Verdict, JobCountWithOldestTime as Pile,
-    JobIdReservationStore as JobIds, JobKeyAssignment as GetsKey, JobLifecycleStore as Work,
-    JobListQuery as ListQuery, JobLogStore as JobLogs, JobRanOrRequeuedFlags as Life,
-    JobRestoreOutcome as Offered, JournalStore as Journals, KeyWaitReason as KeyWait,
-    KindMinuteCounts as KindMinute, LaneBacklog as Backlog, LaneClaimRequest as LaneClaim,
-    LaneNextDue as LaneHead, LeaseRecall as Recall, ListedLease as LeaseSeen,
-    MaintenanceStore as Maintain, MinuteCountStore as MinuteCounts, NamespaceCounts as Counts,
-    OperatorStore as Operate, PayloadEdit as Edit, PruneProgress as Pruned,
-    PurgeProgress as Purged, QuarantinedEntry as SetAside, QueueSelection as Counted,
-    ReclaimCounts as Reclaimed, RegisteredSessions as Registered,
-    ReportedCandidate as CandidateSeen, ReportsBySession as Reports, ReservedJobId as KeptId,
-    RunnerSessionStore as RunnerSessions, ScheduleChangeOutcome as ScheduleChanged,
-    ScheduleContent as ScheduleText, ScheduleStore as Schedules, SessionSnapshot as SessionSeen,
-    SettleReply as Settled, StartRateLimit as Rate, StoreDiagnostics as Examination,
-    StoreErrorCause as Cause, StoredApiToken as StoredToken, ThroughputLimits as Limits,
-    WakeSignal as Wake, WakeSignalSource as WakeSignals,
-};
+pub use crate::compat::queue::*;

@@ -210,10 +210,6 @@ impl StoreClockEstimator {
 
 const DAY_US: u64 = 24 * 3_600 * 1_000_000;
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::StoreClockEstimator as ClockTracker;
-
 #[cfg(test)]
 mod tests {
     use super::*;

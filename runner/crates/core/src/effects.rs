@@ -271,13 +271,6 @@ pub fn whole_number(value: Option<&[u8]>) -> Option<i64> {
     std::str::from_utf8(value).ok()?.parse().ok()
 }
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    HandlerEffects as Effects, JobProgress as Progress, StateBucketSummary as BucketSeen,
-    StateSnapshot as StateFound, StoredProgress as ProgressSeen,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,13 +12,9 @@ use crate::words;
 mod batch_scope;
 mod deadline;
 pub mod facts;
-#[deprecated = "use `facts`"]
-pub mod hidden;
 pub mod id_until;
 mod key;
 pub mod notes;
-#[deprecated = "use `facts`"]
-pub mod reserved;
 mod view;
 
 pub use batch_scope::TokenBatchNameSuffix;
@@ -370,10 +366,3 @@ pub struct Job {
     /// Opaque bytes for the handler.
     pub payload: Bytes,
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    BlockedByKey as Blocked, ConcurrencyKey as Key, DueTime as Due, IdReservation as IdUntil,
-    JobState as State, StoredProgress as ProgressSeen, TokenBatchNameSuffix as BatchScope,
-};

@@ -3,6 +3,7 @@
 
 pub mod backoff;
 pub mod clock;
+pub mod compat;
 pub mod effects;
 pub mod hex;
 pub mod job;

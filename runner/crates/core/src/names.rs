@@ -154,10 +154,6 @@ pub fn is_for_keys(kind: &Name) -> bool {
     kind.as_str().ends_with(KEYED)
 }
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::InvalidNameError as InvalidName;
-
 #[cfg(test)]
 mod tests {
     use super::*;

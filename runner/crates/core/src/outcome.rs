@@ -210,10 +210,6 @@ pub fn capped(mut text: String, bytes_max: usize) -> String {
     text
 }
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{AttemptFailure as Failure, FailureReason as Reason, SandboxOutcome as RunEnd};
-
 #[cfg(test)]
 mod tests {
     use super::*;

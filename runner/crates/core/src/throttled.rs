@@ -48,10 +48,6 @@ impl LogThrottle {
     }
 }
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::LogThrottle as Throttled;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -34,6 +34,7 @@ use self::shards::ShardWritePreconditions;
 pub use self::shards::{ClusterStore, SHARDS_MAX, ShardStatus, ShardingOverview};
 use self::work::prune;
 
+pub mod compat;
 mod connection;
 mod format;
 mod maintain;
@@ -262,10 +263,3 @@ impl Deref for RedisStore {
         self
     }
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    LuaScriptMutation as ScriptEdit, RawJobData as Raw, ShardStatus as ShardSeen,
-    ShardingOverview as Sharding,
-};

@@ -39,6 +39,7 @@ use self::file::tx::IDENTITY_LENGTH;
 use self::file::{errors, files};
 use self::work::prune;
 
+pub mod compat;
 mod file;
 mod maintain;
 mod operate;
@@ -202,7 +203,3 @@ impl Deref for SqliteStore {
         self
     }
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::SqlFaultInjection as SqlEdit;

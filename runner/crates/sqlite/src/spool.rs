@@ -421,10 +421,3 @@ impl Spool {
             })
     }
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    SpoolCounts as SpoolRest, SpoolDeleteOutcome as SpoolDeleted, SpoolDrainLock as Drainer,
-    SpoolRowKey as RowKey, SpoolStoreStatus as Outlook, WaitingSpoolRow as Waiting,
-};

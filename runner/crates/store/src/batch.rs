@@ -54,10 +54,6 @@ pub fn calls<T>(
     calls
 }
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::StoreCallSize as CallSize;
-
 #[cfg(test)]
 mod tests {
     use super::*;

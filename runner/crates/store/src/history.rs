@@ -591,10 +591,3 @@ pub fn plain(text: &str) -> Cow<'_, str> {
         text.into()
     }
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    JobHistory as History, JobProgressWithLease as ReportedProgress, LeaseDetails as LeaseFacts,
-    LeaseSessionAndToken as Owner, StoredHistoryEvent as Event,
-};

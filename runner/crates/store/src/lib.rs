@@ -75,6 +75,7 @@ pub use self::work::{
 
 pub mod batch;
 pub mod checks;
+pub mod compat;
 mod error;
 pub mod history;
 mod lane;

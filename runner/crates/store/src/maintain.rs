@@ -139,7 +139,3 @@ pub trait ImportJobs: CopyBookkeepingStore {
         series.save(self).await
     }
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::MaintenanceStore as Maintain;

@@ -107,21 +107,6 @@ pub trait ChangeJobs: Send + Sync {
         by: &str,
     ) -> Result<JobChangeOutcome, StoreError>;
 
-    /// [Amends](Self::amend) the payload of a job.
-    async fn edit(
-        &self,
-        job: &JobRef,
-        edit: &PayloadEdit,
-        by: &str,
-    ) -> Result<JobChangeOutcome, StoreError> {
-        let amendment = JobAmendment {
-            payload: Some(edit.payload.clone()),
-            meta: Vec::from_iter(edit.meta_pair()),
-            requeue: edit.requeue,
-        };
-        self.amend(job, &amendment, by).await
-    }
-
     /// Asks the runner that has prefetched a job to release it. A job without a lease is
     /// [`JobChangeOutcome::Done`], and a running job is in conflict.
     async fn release(&self, job: &JobRef) -> Result<JobChangeOutcome, StoreError>;
@@ -176,6 +161,16 @@ pub trait ChangeJobs: Send + Sync {
     ) -> Result<Vec<JobChangeOutcome>, StoreError> {
         self.change(jobs, JobChange::DeleteDead(until_ms), "").await
     }
+
+    /// For released programs. [Amends](Self::amend) the payload of a job.
+    async fn edit(
+        &self,
+        job: &JobRef,
+        edit: &PayloadEdit,
+        by: &str,
+    ) -> Result<JobChangeOutcome, StoreError> {
+        crate::compat::wrappers::edit(self, job, edit, by).await
+    }
 }
 
 /// Operator actions on whole queues.
@@ -188,16 +183,9 @@ pub trait ManageQueues: Send + Sync {
     /// Lets claims take from a queue again.
     async fn resume(&self, queue: &Name) -> Result<(), StoreError>;
 
-    /// Deletes scheduled and ready jobs of a queue, up to a bound. Returns how many, and whether
-    /// there are more.
-    async fn purge(&self, queue: &Name) -> Result<(u64, bool), StoreError> {
-        let step = self.purge_step(queue, None).await?;
-        Ok((step.jobs, step.more))
-    }
-
-    /// Like `purge`, but only for jobs that were waiting at the first step. Later steps pass the
-    /// mark that the first step returned. So a purge ends even while new jobs arrive, and does not
-    /// delete them.
+    /// Deletes scheduled and ready jobs of a queue, up to a bound, if they were waiting at the first
+    /// step. Later steps pass the mark that the first step returned. So a purge ends even while new
+    /// jobs arrive, and does not delete them.
     async fn purge_step(
         &self,
         queue: &Name,
@@ -207,6 +195,12 @@ pub trait ManageQueues: Send + Sync {
     /// The mark that the first step of a purge would return now. Deletes nothing. A purge with this
     /// mark spares all jobs that arrive later.
     async fn purge_mark(&self, queue: &Name) -> Result<u64, StoreError>;
+
+    /// For released programs. Like a first `purge_step`. Returns how many jobs it has deleted, and
+    /// whether there are more.
+    async fn purge(&self, queue: &Name) -> Result<(u64, bool), StoreError> {
+        crate::compat::wrappers::purge(self, queue).await
+    }
 }
 
 /// Batches of jobs, by their stored names.
@@ -261,7 +255,3 @@ pub trait CountJobs: Send + Sync {
     /// Fails if the store would refuse any enqueue now, as a full one does. Writes nothing.
     async fn takes_jobs(&self) -> Result<(), StoreError>;
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{BatchStore as Batches, JobIdReservationStore as JobIds, OperatorStore as Operate};

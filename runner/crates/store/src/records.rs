@@ -180,11 +180,3 @@ pub trait MinuteCountStore: Send + Sync {
     /// last [`MINUTES_KEPT`](crate::MINUTES_KEPT).
     async fn runs_since(&self, minute: u64) -> Result<Vec<KindMinuteCounts>, StoreError>;
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    ApiTokenStore as ApiTokens, AuxiliaryDataStore as Records, CanaryStore as Canaries,
-    HandlerStateStore as HandlerState, JournalStore as Journals, MinuteCountStore as MinuteCounts,
-    ScheduleStore as Schedules,
-};

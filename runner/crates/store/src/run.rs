@@ -417,7 +417,3 @@ fn unreadable_error() -> StoreError {
         "the stored steps of this run are damaged, or a newer version has written them".to_owned(),
     )
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{StoredWorkflowRun as Run, UnreadWorkflowEvent as StoredEvent};

@@ -210,9 +210,3 @@ async fn read_snapshot(
         waiting: Arc::new(lanes.waiting),
     })
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    LastHourCounts as LastHour, StoreStatsCache as StoreView, StoreStatsSnapshot as Seen,
-};

@@ -126,33 +126,10 @@ pub trait RunnerSessionStore: Send + Sync {
     /// The store does not increment a lower stored beat, so data loss stays detectable until a
     /// reply has reported it. `lanes` are up to [`CLAIM_LANES_MAX`](crate::CLAIM_LANES_MAX) lanes
     /// for which the reply has the next due time.
-    async fn heartbeat(
-        &self,
-        session: &SessionId,
-        info: &RunnerInfo,
-        known_beat: u64,
-        lanes: &[Lane],
-    ) -> Result<HeartbeatReply, StoreError> {
-        self.heartbeat_with(session, (info, None), known_beat, lanes)
-            .await
-    }
-
-    /// Like `heartbeat`, and keeps `report` with the session until its next heartbeat. Each claim
-    /// rewrites the session, and all runners read it every second, so a report must be small.
-    async fn heartbeat_with(
-        &self,
-        session: &SessionId,
-        (info, report): (&RunnerInfo, Option<&RawValue>),
-        known_beat: u64,
-        lanes: &[Lane],
-    ) -> Result<HeartbeatReply, StoreError> {
-        let (reply, _) = self
-            .exchange_reports(session, (info, report), known_beat, lanes)
-            .await?;
-        Ok(reply)
-    }
-
-    /// Like `heartbeat_with`, and also returns the reports of the reply's sessions.
+    ///
+    /// The store keeps the report with the session until its next heartbeat, and returns the reports
+    /// of the reply's sessions. Each claim rewrites the session, and all runners read it every
+    /// second, so a report must be small.
     async fn exchange_reports(
         &self,
         session: &SessionId,
@@ -174,6 +151,29 @@ pub trait RunnerSessionStore: Send + Sync {
             ..RegisteredSessions::default()
         })
     }
+
+    /// For released programs. Like `heartbeat_with`, without a report.
+    async fn heartbeat(
+        &self,
+        session: &SessionId,
+        info: &RunnerInfo,
+        known_beat: u64,
+        lanes: &[Lane],
+    ) -> Result<HeartbeatReply, StoreError> {
+        crate::compat::wrappers::heartbeat(self, session, info, known_beat, lanes).await
+    }
+
+    /// For released programs. Like `exchange_reports`, but returns no reports.
+    async fn heartbeat_with(
+        &self,
+        session: &SessionId,
+        info_and_report: (&RunnerInfo, Option<&RawValue>),
+        known_beat: u64,
+        lanes: &[Lane],
+    ) -> Result<HeartbeatReply, StoreError> {
+        crate::compat::wrappers::heartbeat_with(self, session, info_and_report, known_beat, lanes)
+            .await
+    }
 }
 
 /// Reclaims the jobs of lost runners.
@@ -186,26 +186,13 @@ pub trait ReclaimJobs: Send + Sync {
     /// Reclaims up to [`BATCH_MAX`](crate::BATCH_MAX) leases of a lost session. Records a crash for
     /// each job, and returns the job to its position in its lane or makes it a dead letter. The
     /// caller must have verified that the session is lost.
-    async fn reclaim(
-        &self,
-        leases: &[ListedLease],
-        dead_retention: Retention,
-    ) -> Result<ReclaimCounts, StoreError> {
-        self.reclaim_silent(leases, None, dead_retention).await
-    }
-
-    /// Like `reclaim`, but only if the session still has this beat (0 when it is not registered). A
+    ///
+    /// With a `beat`, the session must still have that beat (0 when it is not registered). A
     /// different beat means that its runner is alive: the store then reclaims no lease, and counts
     /// all as stale.
-    async fn reclaim_silent(
-        &self,
-        leases: &[ListedLease],
-        beat: Option<u64>,
-        dead_retention: Retention,
-    ) -> Result<ReclaimCounts, StoreError>;
-
-    /// Like `reclaim_silent`, and records that the started jobs of these kinds
-    /// [may have committed](unconfirmed). The default records nothing.
+    ///
+    /// Records that the started jobs of the given kinds [may have committed](unconfirmed). The
+    /// default, for a program's own store, doesn't record that.
     async fn reclaim_with_receipts(
         &self,
         leases: &[ListedLease],
@@ -214,6 +201,23 @@ pub trait ReclaimJobs: Send + Sync {
         _kinds_with_receipts: &BTreeSet<Name>,
     ) -> Result<ReclaimCounts, StoreError> {
         self.reclaim_silent(leases, beat, dead_retention).await
+    }
+
+    /// For released programs. Like `reclaim_with_receipts`, without any such kind.
+    async fn reclaim_silent(
+        &self,
+        leases: &[ListedLease],
+        beat: Option<u64>,
+        dead_retention: Retention,
+    ) -> Result<ReclaimCounts, StoreError>;
+
+    /// For released programs. Like `reclaim_silent`, without a beat.
+    async fn reclaim(
+        &self,
+        leases: &[ListedLease],
+        dead_retention: Retention,
+    ) -> Result<ReclaimCounts, StoreError> {
+        crate::compat::wrappers::reclaim(self, leases, dead_retention).await
     }
 }
 
@@ -255,10 +259,3 @@ pub trait WakeSignalSource: Send + Sync {
         false
     }
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    JobLifecycleStore as Work, JobLogStore as JobLogs, RunnerSessionStore as RunnerSessions,
-    WakeSignalSource as WakeSignals,
-};

@@ -78,7 +78,3 @@ impl Job {
         Some(until.stays_ms(self.enqueued_ms, now_ms))
     }
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::IdReservation as IdUntil;

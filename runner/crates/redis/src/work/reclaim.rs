@@ -44,8 +44,7 @@ impl ReclaimJobs for RedisStore {
         beat: Option<u64>,
         dead_retention: Retention,
     ) -> Result<ReclaimCounts, StoreError> {
-        self.reclaim_with_receipts(leases, beat, dead_retention, &BTreeSet::new())
-            .await
+        hourhand_store::compat::wrappers::reclaim_silent(self, leases, beat, dead_retention).await
     }
 
     async fn reclaim_with_receipts(

@@ -123,16 +123,3 @@ pub async fn begin(
     };
     Ok(Some((source, series)))
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    CopyBaseline as Past, CopyBookkeepingStore as CopyNotes, CopyItem as Thing,
-    CopyItemVersion as Version, CopyJobSummary as JobSeen, CopyLedger as Ledger,
-    CopyOptions as Terms, CopyPlan as Plan, CopyPlanStep as Step, CopySeries as Line,
-    CopySource as Source, CopySourceInfo as Origin, CopyWriter as Transfer,
-    ExportedHandlerStateEntry as ExportedState, ExportedItem as Exported,
-    ExportedJobIdReservation as RememberedId, ImportOutcome as Imported, ImportWrite as Put,
-    MergeDecision as Merged, SequenceNumberMap as Stretches, StoreInventory as Survey,
-    VersionedCopyItem as Seen,
-};

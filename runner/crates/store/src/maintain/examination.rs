@@ -283,14 +283,6 @@ pub async fn time_claims(store: &dyn ClaimJobs) -> Result<LatencySummary, StoreE
     Ok(LatencySummary::of(durations))
 }
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    ClockSkew as ClockSeen, DiagnosticValue as Value, DiagnosticValues as Facts,
-    LatencySummary as Spread, StoreDiagnostics as Examination,
-    StoreLatencyAndClockSkew as Measures,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -192,9 +192,3 @@ impl QuarantinedEntry {
     /// The entry is malformed: Hourhand never writes such an entry.
     pub const DIRT: &'static str = "no job has such a name or due time";
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    DoctorFinding as Finding, FindingSeverity as Severity, QuarantinedEntry as SetAside,
-};

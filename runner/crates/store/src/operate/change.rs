@@ -99,7 +99,3 @@ pub fn message_of(actor: &str) -> Result<String, StoreError> {
 pub fn actor_of(event: &HistoryEvent) -> Option<&str> {
     event.message.as_deref()?.strip_prefix(ACTOR_PREFIX)
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::JobChange as Change;

@@ -234,10 +234,3 @@ pub struct NamespaceCounts {
     /// Whether queues may have been omitted.
     pub left_out: bool,
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    BacklogsByLane as Backlogs, JobCountWithOldestTime as Pile, LaneBacklog as Backlog,
-    NamespaceCounts as Counts, QueueSelection as Counted,
-};

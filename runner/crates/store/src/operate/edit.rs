@@ -62,7 +62,3 @@ fn check_payload_size(payload: &[u8]) -> Result<(), StoreError> {
     }
     Ok(())
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{JobAmendment as Amendment, PayloadEdit as Edit};

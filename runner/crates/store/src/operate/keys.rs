@@ -275,11 +275,3 @@ pub fn by_backlog(mut keys: Vec<ConcurrencyKeyStatus>) -> Vec<ConcurrencyKeyStat
     keys.sort_by(|a, b| (backlog(a), &a.name).cmp(&(backlog(b), &b.name)));
     keys
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    ConcurrencyKeyRef as KeyRef, ConcurrencyKeyStatus as KeySeen, FirstJobOfKey as FirstJob,
-    InspectJobKeys as JobKeys, KeyBacklogPage as BacklogStep, KeyWaitReason as KeyWait,
-    KeysHeldByDeadLetters as HeldKeys, MostBackloggedKeys as LongestKeys,
-};

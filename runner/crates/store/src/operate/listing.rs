@@ -305,7 +305,3 @@ pub fn entries_of(phase: ListingPhase, query: &JobListQuery) -> usize {
         FILTERED_SCAN_ENTRIES.max(query.limit)
     }
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{JobListQuery as ListQuery, ListingPhase as Phase};

@@ -524,12 +524,5 @@ fn parse_line(minute: u64, line: &str) -> Option<KindMinuteCounts> {
     Some(counts)
 }
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    CanaryAttemptEvent as CanaryCount, DurationAndMemoryHistograms as FineCounts,
-    KindMinuteCounts as KindMinute, StoredMinuteCounts as Minute,
-};
-
 #[cfg(test)]
 mod tests;

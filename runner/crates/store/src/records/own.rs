@@ -365,16 +365,6 @@ pub fn check_canaries(record: &str) -> Result<(), StoreError> {
     Ok(())
 }
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    ChartIntervalKey as ChartStep, FleetEventKey as FleetEvent, InternalRecordKey as Key,
-    InternalStateBucket as Bucket, LegacyOpenAlertsKey as FormerOpenAlerts,
-    OpenAlertsKey as OpenAlerts, OutboxMarkerKey as OutboxMark,
-    OutboxWaitSettingsKey as OutboxTerms, ReleaseChunkKey as ReleasePiece,
-    ReleaseFileKey as ReleaseFile, SignInLinkKey as SignInLink,
-};
-
 #[cfg(test)]
 mod tests {
     use hourhand_core::effects::is_reserved;

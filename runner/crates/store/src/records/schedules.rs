@@ -161,13 +161,6 @@ pub fn too_many_schedules() -> StoreError {
     ))
 }
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    FleetDowntime as Away, ScheduleChangeOutcome as ScheduleChanged,
-    ScheduleContent as ScheduleText,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

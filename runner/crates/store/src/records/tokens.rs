@@ -37,7 +37,3 @@ pub fn too_many_tokens() -> StoreError {
         "there are {TOKENS_MAX} tokens, which is the most: revoke those that are not in use"
     ))
 }
-
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::StoredApiToken as StoredToken;

@@ -96,13 +96,6 @@ impl StoreDataLossDetector {
     }
 }
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    DataLossVerdict as Continuity, StoreDataLossDetector as RollbackDetector,
-    StoreWatermark as Watermark,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -166,10 +166,6 @@ impl LegacyHeartbeatAdapter {
     }
 }
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::LegacyHeartbeatAdapter as OlderPeers;
-
 #[cfg(test)]
 mod tests {
     use super::*;

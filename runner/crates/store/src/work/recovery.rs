@@ -140,13 +140,6 @@ impl<'a> LeaseOfLostRunner<'a> {
     }
 }
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    JobRestoreOutcome as Offered, LeaseOfLostRunner as LostLease, ListedLease as LeaseSeen,
-    ReclaimCounts as Reclaimed, ReclaimDecision as Fate,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

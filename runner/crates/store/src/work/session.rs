@@ -309,14 +309,6 @@ impl SessionSnapshot {
     }
 }
 
-// The names that released programs use.
-#[doc(hidden)]
-pub use self::{
-    HeartbeatReply as Pulse, LeaseRecall as Recall, RegisteredSessions as Registered,
-    ReportedCandidate as CandidateSeen, ReportsBySession as Reports,
-    SessionSnapshot as SessionSeen,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;
