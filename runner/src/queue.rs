@@ -5,7 +5,8 @@ pub use hourhand_sqlite::compat as sqlite;
 pub use hourhand_store::compat::maintain::{copy, examination, finding};
 pub use hourhand_store::compat::records::{canaries, journals, minutes, schedules};
 pub use hourhand_store::compat::{
-    batch, checks, history, maintain, operate, records, run, store_view, work,
+    KindMinuteCounts, Settlement, batch, checks, history, maintain, operate, records, run,
+    store_view, work,
 };
 pub use hourhand_store::{
     ApiTokenStore, AttemptDetails, AttemptLog, AuxiliaryDataStore, BATCH_MAX,
@@ -17,17 +18,17 @@ pub use hourhand_store::{
     HandlerStateStore, HeartbeatReply, IdRetention, ImportJobs, ImportOutcome, InspectJobKeys,
     JobAmendment, JobChange, JobChangeOutcome, JobCountWithOldestTime, JobIdReservationStore,
     JobKeyAssignment, JobLifecycleStore, JobListQuery, JobLogStore, JobRanOrRequeuedFlags, JobRef,
-    JobRestoreOutcome, JournalStore, JournalWrite, KeyWaitReason, KindMinuteCounts,
-    LAST_JOBS_SHOWN, LEASE_DEFAULT, LEASE_MIN, LISTED_MAX, Lane, LaneBacklog, LaneClaimRequest,
-    LaneNextDue, Lease, LeaseRecall, ListedLease, LogWrite, MINUTES_KEPT, MaintenanceStore,
-    ManageQueues, MinuteCountStore, NamespaceCounts, OperatorStore, Page, PayloadEdit, PruneJobs,
-    PruneProgress, PurgeProgress, QuarantinedEntry, QueueCounts, QueueSelection, RecallAction,
-    ReclaimCounts, ReclaimJobs, RegisteredSessions, RepairStore, ReportedCandidate,
-    ReportsBySession, ReservedJobId, RestoreJobs, Retention, RunnerInfo, RunnerSessionStore,
-    ScheduleChange, ScheduleChangeOutcome, ScheduleContent, ScheduleStore, SessionId,
-    SessionSnapshot, SettleJobs, SettleReply, Settlement, StartRateLimit, Store, StoreDiagnostics,
-    StoreError, StoreErrorCause, StoredApiToken, StoredCanaries, StoredJournal, StoredSchedule,
-    TOKENS_MAX, ThroughputLimits, WakeSignal, WakeSignalSource, quantile_us, served_kind,
+    JobRestoreOutcome, JournalStore, JournalWrite, KeyWaitReason, LAST_JOBS_SHOWN, LEASE_DEFAULT,
+    LEASE_MIN, LISTED_MAX, Lane, LaneBacklog, LaneClaimRequest, LaneNextDue, Lease, LeaseRecall,
+    ListedLease, LogWrite, MINUTES_KEPT, MaintenanceStore, ManageQueues, MinuteCountStore,
+    NamespaceCounts, OperatorStore, Page, PayloadEdit, PruneJobs, PruneProgress, PurgeProgress,
+    QuarantinedEntry, QueueCounts, QueueSelection, RecallAction, ReclaimCounts, ReclaimJobs,
+    RegisteredSessions, RepairStore, ReportedCandidate, ReportsBySession, ReservedJobId,
+    RestoreJobs, Retention, RunnerInfo, RunnerSessionStore, ScheduleChange, ScheduleChangeOutcome,
+    ScheduleContent, ScheduleStore, SessionId, SessionSnapshot, SettleJobs, SettleReply,
+    StartRateLimit, Store, StoreDiagnostics, StoreError, StoreErrorCause, StoredApiToken,
+    StoredCanaries, StoredJournal, StoredSchedule, TOKENS_MAX, ThroughputLimits, WakeSignal,
+    WakeSignalSource, quantile_us, served_kind,
 };
 
 #[doc(hidden)]

@@ -1,6 +1,8 @@
 //! The modules of this crate as the library `hourhand` exports them, with the names and types that
 //! released programs use. Product code imports nothing from here.
 
+pub mod outcome;
+
 /// The clocks of this machine, and the estimate of a store's clock.
 pub mod clock {
     #[doc(hidden)]
@@ -75,16 +77,6 @@ pub mod names {
     #[doc(hidden)]
     pub use self::InvalidNameError as InvalidName;
     pub use crate::names::*;
-}
-
-/// The outcomes of attempts, their failure reasons, and the events of a job's history.
-pub mod outcome {
-    #[doc(hidden)]
-    pub use self::{AttemptFailure as Failure, FailureReason as Reason, SandboxOutcome as RunEnd};
-    pub use crate::outcome::{
-        AttemptFailure, CUT_MARK, FailureReason, HISTORY_FIRST, HISTORY_LAST, HistoryEvent,
-        MESSAGE_BYTES_MAX, Outcome, RESULT_KEPT_BYTES, SandboxOutcome, capped,
-    };
 }
 
 /// Rate-limits repeated log messages.

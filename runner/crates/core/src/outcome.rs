@@ -149,10 +149,47 @@ pub enum Outcome {
         /// The reason, for people.
         message: String,
     },
+    /// A workflow commits a step, and continues after the delay. Resets the job's attempts.
+    Step {
+        /// The delay from the end of the attempt, in milliseconds.
+        delay_ms: u64,
+    },
+    /// The job of an event has completed. No handler ran for it.
+    EventCompleted {
+        /// What has become of the event, as JSON.
+        result: Bytes,
+    },
 }
 
 impl Outcome {
-    /// The name used in all output.
+    /// Whether the job ends as completed.
+    pub fn is_completion(&self) -> bool {
+        matches!(self, Self::Completed { .. } | Self::EventCompleted { .. })
+    }
+
+    /// The result of a completion, if it has one.
+    pub fn result(&self) -> Option<&[u8]> {
+        match self {
+            Self::Completed { result } => result.as_deref(),
+            Self::EventCompleted { result } => Some(result),
+            _ => None,
+        }
+    }
+
+    /// The delay after which the job is due again, in milliseconds, if the outcome has one.
+    pub fn delay_ms_mut(&mut self) -> Option<&mut u64> {
+        match self {
+            Self::Retry { delay_ms, .. } | Self::Snoozed { delay_ms } | Self::Step { delay_ms } => Some(delay_ms),
+            _ => None,
+        }
+    }
+
+    /// Whether the jobs and state that the handler wrote are committed with this outcome.
+    pub fn commits_effects(&self) -> bool {
+        self.is_completion() || matches!(self, Self::Step { .. })
+    }
+
+    /// The outcome's label in metrics, traces and the output of commands.
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Completed { .. } => "completed",
@@ -161,6 +198,8 @@ impl Outcome {
             Self::Snoozed { .. } => "snoozed",
             Self::Released { .. } => "released",
             Self::Cancelled | Self::NotStarted { .. } => "cancelled",
+            Self::Step { .. } => "step",
+            Self::EventCompleted { .. } => "event",
         }
     }
 }

@@ -70,7 +70,7 @@ pub fn interval_start(minute: u64) -> u64 {
 pub fn total_outcomes(kinds: &[KindMinuteCounts]) -> u64 {
     kinds
         .iter()
-        .flat_map(|kind| kind.outcomes.into_iter().chain(kind.steps_and_events()))
+        .flat_map(|kind| kind.outcomes.into_iter().chain([kind.steps, kind.events]))
         .fold(0, u64::saturating_add)
 }
 
@@ -94,7 +94,9 @@ pub fn sum_by_interval(minutes: &[KindMinuteCounts]) -> BTreeMap<u64, Vec<KindMi
 /// Writes the intervals from that of this minute on, where the store's minutes have more than the entry. Returns whether it wrote
 /// any. Without attempts it only reads the minutes.
 pub async fn roll_up_minutes(store: &dyn Store, since_minute: u64) -> Result<bool, StoreError> {
-    let intervals = sum_by_interval(&store.runs_since(interval_start(since_minute)).await?);
+    let first_minute = interval_start(since_minute);
+    let minutes = store.minute_counts_since(first_minute).await?;
+    let intervals = sum_by_interval(&minutes);
     if intervals.is_empty() {
         return Ok(false);
     }

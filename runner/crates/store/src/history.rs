@@ -542,19 +542,25 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
         | Outcome::Dead { reason, message }
         | Outcome::NotStarted { reason, message } => (reason.as_str(), message.as_str()),
         Outcome::Released { message } => ("", message.as_deref().unwrap_or_default()),
-        Outcome::Completed { result } => {
+        Outcome::Completed { .. } | Outcome::EventCompleted { .. } => {
+            let has_result = outcome.result().is_some();
             summary = &full_note[..full_note.len() - note.len()];
-            completion =
-                completion_reason_and_message(CompletionNote::decode(note), result.is_some());
+            completion = completion_reason_and_message(CompletionNote::decode(note), has_result);
             let (reason, message) = &completion;
             (reason.as_str(), message.as_str())
         }
-        _ if settlement.is_step() => (REASON_STEP, note),
-        _ => ("", note),
+        Outcome::Step { .. } => (REASON_STEP, note),
+        Outcome::Snoozed { .. } | Outcome::Cancelled => ("", note),
     };
 
     let is_silent = matches!(outcome, Outcome::Released { message: None });
-    let word = if is_silent { "" } else { outcome.as_str() };
+    let word = match outcome {
+        _ if is_silent => "",
+        // The stored history has no words of its own for steps and events.
+        Outcome::Step { .. } => "snoozed",
+        Outcome::EventCompleted { .. } => "completed",
+        _ => outcome.as_str(),
+    };
     let Some(run) = run else {
         if is_silent {
             return String::new();

@@ -172,11 +172,31 @@ pub trait MinuteCountStore: Send + Sync {
         &self,
         session: &SessionId,
         number: u64,
-        minutes: &[KindMinuteCounts],
+        minutes: &[crate::compat::KindMinuteCounts],
     ) -> Result<(), StoreError>;
 
     /// The counts of all runners from this minute on, in order of minute, with one entry for each
     /// kind and handler. A minute is counted since 1970, by the store's clock. The store keeps the
     /// last [`MINUTES_KEPT`](crate::MINUTES_KEPT).
-    async fn runs_since(&self, minute: u64) -> Result<Vec<KindMinuteCounts>, StoreError>;
+    async fn runs_since(
+        &self,
+        minute: u64,
+    ) -> Result<Vec<crate::compat::KindMinuteCounts>, StoreError>;
+
+    /// Like `count_runs`, with the inner type, for product code.
+    #[doc(hidden)]
+    async fn add_minute_counts(
+        &self,
+        session: &SessionId,
+        number: u64,
+        minutes: &[KindMinuteCounts],
+    ) -> Result<(), StoreError> {
+        crate::compat::wrappers::add_minute_counts(self, session, number, minutes).await
+    }
+
+    /// Like `runs_since`, with the inner type, for product code.
+    #[doc(hidden)]
+    async fn minute_counts_since(&self, minute: u64) -> Result<Vec<KindMinuteCounts>, StoreError> {
+        crate::compat::wrappers::minute_counts_since(self, minute).await
+    }
 }

@@ -175,7 +175,7 @@ impl StoreStatsCache {
             (cached.minute + 1).saturating_sub(MINUTES_OPEN)
         };
         let first_to_read = first_open.max(start_of_hour(snapshot_minute));
-        let fresh = self.store.runs_since(first_to_read).await?;
+        let fresh = self.store.minute_counts_since(first_to_read).await?;
 
         // The snapshot may be from the previous minute.
         let minute = match fresh.last() {

@@ -91,10 +91,22 @@ pub trait SettleJobs: Send + Sync {
     /// Writes the outcomes of up to [`BATCH_MAX`](crate::BATCH_MAX) claimed jobs, and answers for
     /// each in order. Safe to repeat.
     ///
-    /// Effects (jobs and state written by a handler) are committed atomically with a completion,
-    /// and dropped for any other outcome. Settlements with effects may be written one by one: if
-    /// one is rejected, earlier ones may already be written.
-    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<SettleReply>, StoreError>;
+    /// Effects (jobs and state written by a handler) are committed atomically with a completion or a
+    /// step, and dropped for any other outcome. Settlements with effects may be written one by one:
+    /// if one is rejected, earlier ones may already be written.
+    async fn settle(
+        &self,
+        settlements: &[crate::compat::Settlement],
+    ) -> Result<Vec<SettleReply>, StoreError>;
+
+    /// Like `settle`, with the inner type. Product code calls only this method, and programs don't.
+    #[doc(hidden)]
+    async fn write_settlements(
+        &self,
+        settlements: &[Settlement],
+    ) -> Result<Vec<SettleReply>, StoreError> {
+        crate::compat::wrappers::write_settlements(self, settlements).await
+    }
 }
 
 /// Writes and reads the logs of jobs.

@@ -259,7 +259,7 @@ fn attempt_attributes(
         ),
         (
             "hourhand.outcome",
-            SpanAttributeValue::text(settlement.word()),
+            SpanAttributeValue::text(settlement.outcome.as_str()),
         ),
     ];
 

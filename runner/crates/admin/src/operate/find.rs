@@ -228,7 +228,7 @@ async fn recent_attempts_if_failing(
     }
 
     let first_minute = (now_ms / 60_000 + 1).saturating_sub(RECENT_MINUTES);
-    let minutes = store.runs_since(first_minute).await?;
+    let minutes = store.minute_counts_since(first_minute).await?;
     let minutes_of_kind = minutes
         .iter()
         .filter(|minute| minute.kind == kind.as_str() && !minute.is_of_canary());

@@ -34,7 +34,10 @@ pub fn describe_outcome(outcome: &Outcome) -> String {
             )
         }
         Outcome::Dead { reason, message } => format!("{word}: {reason}: {}", escape_line(message)),
-        Outcome::Snoozed { delay_ms } => format!("{word} for {}", format_exact_duration(*delay_ms)),
+        Outcome::EventCompleted { .. } => "completed".to_owned(),
+        Outcome::Snoozed { delay_ms } | Outcome::Step { delay_ms } => {
+            format!("snoozed for {}", format_exact_duration(*delay_ms))
+        }
         Outcome::Released {
             message: Some(message),
         } => format!("{word}: {}", escape_line(message)),
@@ -68,7 +71,7 @@ pub fn reason_and_delay(outcome: &Outcome) -> OutcomeReasonAndDelay<'_> {
             message: Some(message),
             ..none
         },
-        Outcome::Snoozed { delay_ms } => OutcomeReasonAndDelay {
+        Outcome::Snoozed { delay_ms } | Outcome::Step { delay_ms } => OutcomeReasonAndDelay {
             delay_ms: Some(*delay_ms),
             ..none
         },
@@ -76,7 +79,10 @@ pub fn reason_and_delay(outcome: &Outcome) -> OutcomeReasonAndDelay<'_> {
             message: message.as_deref(),
             ..none
         },
-        Outcome::Completed { .. } | Outcome::Cancelled | Outcome::NotStarted { .. } => none,
+        Outcome::Completed { .. }
+        | Outcome::Cancelled
+        | Outcome::NotStarted { .. }
+        | Outcome::EventCompleted { .. } => none,
     }
 }
 
@@ -236,7 +242,9 @@ pub fn trial_to_json(trial: &LocalTrialResult) -> Value {
         Outcome::Snoozed { .. }
         | Outcome::Completed { .. }
         | Outcome::Cancelled
-        | Outcome::NotStarted { .. } => Value::Null,
+        | Outcome::NotStarted { .. }
+        | Outcome::Step { .. }
+        | Outcome::EventCompleted { .. } => Value::Null,
     };
 
     let mut object = Map::new();

@@ -144,7 +144,7 @@ impl ObserveOnlyRunner {
         let runs = self
             .stats_cache
             .store()
-            .runs_since(minute.saturating_sub(2))
+            .minute_counts_since(minute.saturating_sub(2))
             .await?;
 
         let mut claimed: BTreeMap<String, KindClaimCountAndVersions> = BTreeMap::new();

@@ -175,4 +175,10 @@ impl Job {
     pub fn key(&self) -> Option<ConcurrencyKey<'_>> {
         find_key(&self.meta)
     }
+
+    /// Whether a manifest's `key_from` applies: the job has no key, and is no event for a workflow.
+    #[doc(hidden)]
+    pub fn takes_key_from_payload(&self) -> bool {
+        self.key().is_none() && self.event().is_none()
+    }
 }

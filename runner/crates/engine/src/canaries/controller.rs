@@ -261,7 +261,7 @@ impl CanaryController {
             return Ok(());
         };
 
-        let minutes = self.store_handle.store.runs_since(since).await?;
+        let minutes = self.store_handle.store.minute_counts_since(since).await?;
         self.change_record(|canaries, now_ms, version| {
             for canary in canaries.kinds.values_mut() {
                 canary.judge(&minutes, now_ms, version);

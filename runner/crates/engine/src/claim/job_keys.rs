@@ -50,13 +50,12 @@ pub(crate) fn keyed_lane_claim(claim: &LaneClaimRequest) -> LaneClaimRequest {
     }
 }
 
-/// Sets a job's key from its payload, unless the job has a key or is an event. Returns whether it
-/// set one.
+/// Sets a job's key from its payload, if the job takes one. Returns whether it set one.
 fn set_key_from_payload(served: &ServedHandlers, job: &mut Job) -> bool {
     let Some(handler) = served.handler(&job.kind) else {
         return false;
     };
-    if job.key().is_some() || job.event().is_some() {
+    if !job.takes_key_from_payload() {
         return false;
     }
 

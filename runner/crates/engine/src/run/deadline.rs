@@ -18,8 +18,7 @@ pub(crate) fn passed_deadline_ms(job: &ActiveJob) -> Option<u64> {
 /// Shortens a retry or snooze, so that the job ends when it expires, and frees its key and its batch.
 pub(crate) fn cap_delay_at_expiry(job: &ActiveJob, settlement: &mut Settlement) {
     let is_start = settlement.is_start();
-    let (Outcome::Retry { delay_ms, .. } | Outcome::Snoozed { delay_ms }) = &mut settlement.outcome
-    else {
+    let Some(delay_ms) = settlement.outcome.delay_ms_mut() else {
         return;
     };
     let now_ms = job.store_now_ms();

@@ -70,18 +70,19 @@ impl AttemptListener for ScheduleLastRunRecorder {
             let Some((key, slot_ms)) = running.remove(&settlement.lease.token) else {
                 continue;
             };
-            let is_final = matches!(
-                settlement.outcome,
-                Outcome::Completed { .. } | Outcome::Dead { .. } | Outcome::Cancelled
-            );
-            if !is_final || *answer != SettleReply::Done {
+            let state = match settlement.outcome {
+                Outcome::Completed { .. } | Outcome::EventCompleted { .. } => "completed",
+                Outcome::Dead { .. } | Outcome::Cancelled => settlement.outcome.as_str(),
+                _ => continue,
+            };
+            if *answer != SettleReply::Done {
                 continue;
             }
 
             let last = LastScheduledRun {
                 slot_ms,
                 ended_ms: now_ms,
-                state: settlement.outcome.as_str().to_owned(),
+                state: state.to_owned(),
             };
             let mut ended = self.ended.lock();
             if replaces(&last, ended.get(&key)) {

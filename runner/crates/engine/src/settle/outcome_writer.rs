@@ -299,7 +299,7 @@ impl OutcomeWriter {
 
         self.executor.in_flight.update_records(settlements);
         let blocked = self.monitored.blocked_on_os();
-        let answers = self.store_handle.store.settle(settlements).await;
+        let answers = self.store_handle.store.write_settlements(settlements).await;
         drop(blocked);
         let answers = answers?;
 
@@ -455,10 +455,8 @@ impl OutcomeWriter {
 
 /// Whether the outcome is of a sort that can write jobs or state.
 fn may_have_effects(settlement: &Settlement) -> bool {
-    match settlement.outcome {
-        Outcome::Completed { .. } | Outcome::Retry { .. } => true,
-        _ => settlement.is_step(),
-    }
+    let outcome = &settlement.outcome;
+ outcome.commits_effects() || matches!(outcome, Outcome::Retry { .. })
 }
 
 fn lease_tokens(settlements: &[Settlement]) -> impl Iterator<Item = u64> {

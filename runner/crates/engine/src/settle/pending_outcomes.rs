@@ -198,11 +198,8 @@ fn change_bytes(change: &StateChange) -> usize {
 
 fn result_bytes(outcome: &Outcome) -> usize {
     match outcome {
-        Outcome::Completed {
-            result: Some(result),
-        } => result.len(),
         Outcome::Retry { message, .. } | Outcome::Dead { message, .. } => message.len(),
-        _ => 0,
+        _ => outcome.result().map_or(0, <[u8]>::len),
     }
 }
 

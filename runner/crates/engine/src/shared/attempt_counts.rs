@@ -141,8 +141,8 @@ impl AttemptCountReporter {
 
     /// Logs the expired jobs among new counts, and keeps their number for heartbeats.
     fn record_expired(&self, new: &[KindMinuteCounts]) {
-        for counts in new.iter().filter(|counts| counts.expired() > 0) {
-            let jobs = counts.expired();
+        for counts in new.iter().filter(|counts| counts.expired > 0) {
+            let jobs = counts.expired;
             tracing::warn!(kind = %counts.kind, jobs, "jobs expired");
 
             if let Ok(kind) = Name::new(&counts.kind) {
@@ -167,7 +167,7 @@ impl AttemptCountReporter {
             }
 
             let sent = store
-                .count_runs(session, report.number, &report.counts)
+                .add_minute_counts(session, report.number, &report.counts)
                 .await;
             if let Err(error) = sent {
                 tracing::debug!(%error, "cannot report counts of runs");

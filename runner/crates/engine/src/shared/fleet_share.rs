@@ -186,7 +186,10 @@ pub(crate) async fn poll_fleet_runs(
             // Runners report their runs some seconds late.
             let previous_minute = (now_ms / 60_000).saturating_sub(1);
             let blocked = monitored.blocked_on_os();
-            let runs = store_handle.store.runs_since(previous_minute).await;
+            let runs = store_handle
+                .store
+                .minute_counts_since(previous_minute)
+                .await;
             drop(blocked);
 
             match runs {

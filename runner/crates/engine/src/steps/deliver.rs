@@ -355,8 +355,8 @@ impl WorkflowStepDriver {
             handler: String::new(),
             ..self.attempt_details()
         };
-        let result = Some(format!("\"{delivery}\"").into());
-        self.settlement(Outcome::Completed { result }, details)
+        let result = format!("\"{delivery}\"").into();
+        self.settlement(Outcome::EventCompleted { result }, details)
     }
 
     /// Returns the job to its place without a run, so that it doesn't keep its ordering key.

@@ -346,7 +346,7 @@ impl WorkflowStepDriver {
         };
         effects.validate().map_err(StoreError::Invalid)?;
 
-        let outcome = Outcome::Snoozed {
+        let outcome = Outcome::Step {
             delay_ms: delay_ms.unwrap_or(remaining_ms),
         };
         let parked = self.settlement(outcome, AttemptDetails { note, ..details });

@@ -46,7 +46,7 @@ pub(crate) async fn release_orphaned<'a>(
             "releasing jobs whose claim reply was lost"
         );
         on_progress();
-        store.settle(batch).await?;
+        store.write_settlements(batch).await?;
     }
     Ok(())
 }

@@ -277,7 +277,7 @@ pub(crate) fn dead_letters_problem(kind: &str, count: u64) -> FleetProblem {
 /// A job that fails and then expires counts like a dead letter: one is enough.
 fn expired_problem(kind: &str, history: &KindAttemptHistory<'_>) -> Option<FleetProblem> {
     let counts = history.sum_of_last(RECENT_EXPIRY_MINUTES);
-    let size = counts.expired();
+    let size = counts.expired;
     if size == 0 {
         return None;
     }
@@ -289,7 +289,7 @@ fn expired_problem(kind: &str, history: &KindAttemptHistory<'_>) -> Option<Fleet
     let mut problem = kind_problem(kind, ProblemCause::Expired, size, &summary);
     let list = job_list_command("--state cancelled", kind);
 
-    let failed = counts.expired_after_failure();
+    let failed = counts.expired_after_failure;
     if failed > 0 {
         let problem = problem.with_detail(format!("{} had failed before", job_count(failed)));
         return Some(

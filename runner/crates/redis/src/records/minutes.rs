@@ -17,7 +17,7 @@ const MINUTES_PER_SCRIPT: u64 = 20;
 
 #[async_trait]
 impl MinuteCountStore for RedisStore {
-    async fn count_runs(
+    async fn add_minute_counts(
         &self,
         session: &SessionId,
         number: u64,
@@ -56,7 +56,7 @@ impl MinuteCountStore for RedisStore {
             .map(drop)
     }
 
-    async fn runs_since(&self, minute: u64) -> Result<Vec<KindMinuteCounts>, StoreError> {
+    async fn minute_counts_since(&self, minute: u64) -> Result<Vec<KindMinuteCounts>, StoreError> {
         let mut next_minute = minute;
         let mut kinds = Vec::new();
 
@@ -80,6 +80,22 @@ impl MinuteCountStore for RedisStore {
                 return Ok(kinds);
             }
         }
+    }
+
+    async fn count_runs(
+        &self,
+        session: &SessionId,
+        number: u64,
+        minutes: &[hourhand_store::compat::KindMinuteCounts],
+    ) -> Result<(), StoreError> {
+        hourhand_store::compat::wrappers::count_runs(self, session, number, minutes).await
+    }
+
+    async fn runs_since(
+        &self,
+        minute: u64,
+    ) -> Result<Vec<hourhand_store::compat::KindMinuteCounts>, StoreError> {
+        hourhand_store::compat::wrappers::runs_since(self, minute).await
     }
 }
 

@@ -124,8 +124,10 @@ forward! {
 
 forward! {
     MinuteCountStore for store => store.home_shard();
-    fn count_runs(session: &SessionId, number: u64, minutes: &[KindMinuteCounts]) -> ();
-    fn runs_since(minute: u64) -> Vec<KindMinuteCounts>;
+    fn add_minute_counts(session: &SessionId, number: u64, minutes: &[KindMinuteCounts]) -> ();
+    fn minute_counts_since(minute: u64) -> Vec<KindMinuteCounts>;
+    fn count_runs(session: &SessionId, number: u64, minutes: &[hourhand_store::compat::KindMinuteCounts]) -> ();
+    fn runs_since(minute: u64) -> Vec<hourhand_store::compat::KindMinuteCounts>;
 }
 
 forward! {

@@ -12,7 +12,10 @@ use crate::work::settle::commit_batch_len;
 
 #[async_trait]
 impl SettleJobs for ClusterStore {
-    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<SettleReply>, StoreError> {
+    async fn write_settlements(
+        &self,
+        settlements: &[Settlement],
+    ) -> Result<Vec<SettleReply>, StoreError> {
         check_settlements(settlements)?;
 
         let settlements = localize_leases(settlements, |settlement| &mut settlement.lease);
@@ -20,6 +23,13 @@ impl SettleJobs for ClusterStore {
             self.settle_in_shard(shard, group)
         })
         .await
+    }
+
+    async fn settle(
+        &self,
+        settlements: &[hourhand_store::compat::Settlement],
+    ) -> Result<Vec<SettleReply>, StoreError> {
+        hourhand_store::compat::wrappers::settle(self, settlements).await
     }
 }
 
@@ -45,7 +55,9 @@ impl ClusterStore {
                 .count();
 
             let answers = if plain_count > 0 {
-                self.shard(shard).settle(&rest[..plain_count]).await?
+                self.shard(shard)
+                    .write_settlements(&rest[..plain_count])
+                    .await?
             } else {
                 let with_effects = &rest[..commit_batch_len(rest)];
                 self.commit_in_shard(shard, with_effects, &mut has_used_outbox)

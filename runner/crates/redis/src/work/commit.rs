@@ -182,12 +182,11 @@ fn push_completion(
     let Some(effects) = settlement.commits() else {
         return;
     };
-    let (result, due) = match (&settlement.outcome, settlement.fixed_due_ms()) {
-        (Outcome::Completed { result }, _) => (result.as_deref(), Vec::new()),
-        (Outcome::Snoozed { delay_ms }, None) => {
-            (None, due_text(DueTime::In(DELAY_MS_MAX.min(*delay_ms))))
-        }
-        (_, due_ms) => (None, due_text(DueTime::At(due_ms.unwrap_or(0)))),
+    // Only a step has a next due time, by which the script distinguishes it from a completion.
+    let due = match (&settlement.outcome, settlement.fixed_due_ms()) {
+        (Outcome::Step { .. }, Some(due_ms)) => due_text(DueTime::At(due_ms)),
+        (Outcome::Step { delay_ms }, None) => due_text(DueTime::In(DELAY_MS_MAX.min(*delay_ms))),
+        _ => Vec::new(),
     };
 
     let decimal = |number: usize| number.to_string().into_bytes();
@@ -204,7 +203,7 @@ fn push_completion(
         decimal(policy_number),
         event_text(settlement, &settlement.outcome).into(),
         event_text(settlement, &conflict).into(),
-        result.unwrap_or_default().to_vec(),
+        settlement.outcome.result().unwrap_or_default().to_vec(),
         due,
     ]);
 

@@ -3,7 +3,6 @@
 
 use std::collections::HashSet;
 
-use hourhand_core::outcome::Outcome;
 use hourhand_store::history::event_text;
 use hourhand_store::{Retention, SettleReply, Settlement, StoreError};
 use redis::Value;
@@ -252,9 +251,9 @@ struct FastPathCompletion<'a> {
 impl<'a> FastPathCompletion<'a> {
     /// `None` if the settlement needs the general script.
     fn from_settlement(settlement: &'a Settlement) -> Option<Self> {
-        let Outcome::Completed { result } = &settlement.outcome else {
+        if !settlement.outcome.is_completion() {
             return None;
-        };
+        }
         // Without a run the event has no timestamp, which lua/work/settle.lua has to add.
         settlement.run.as_ref()?;
 
@@ -272,7 +271,7 @@ impl<'a> FastPathCompletion<'a> {
 
         Some(Self {
             settlement,
-            result: result.as_deref().unwrap_or_default(),
+            result: settlement.outcome.result().unwrap_or_default(),
             lease,
         })
     }

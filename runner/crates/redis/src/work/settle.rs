@@ -34,7 +34,10 @@ const LUA_EXACT_MAX: u64 = 1 << 52;
 
 #[async_trait]
 impl SettleJobs for RedisStore {
-    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<SettleReply>, StoreError> {
+    async fn write_settlements(
+        &self,
+        settlements: &[Settlement],
+    ) -> Result<Vec<SettleReply>, StoreError> {
         check_settlements(settlements)?;
 
         let mut settled = Vec::with_capacity(settlements.len());
@@ -53,6 +56,13 @@ impl SettleJobs for RedisStore {
             settled.extend(self.settle_without_effects(&rest[..step]).await?);
         }
         Ok(settled)
+    }
+
+    async fn settle(
+        &self,
+        settlements: &[hourhand_store::compat::Settlement],
+    ) -> Result<Vec<SettleReply>, StoreError> {
+        hourhand_store::compat::wrappers::settle(self, settlements).await
     }
 }
 
@@ -88,13 +98,13 @@ fn settle_arguments(
     for settlement in settlements {
         let policy = policies.insert(settlement.retention, settlement.id_memory);
         let lease = &settlement.lease;
-        let (letter, delay_ms, result) = match &settlement.outcome {
-            Outcome::Completed { result } => ("c", 0, result.as_deref().unwrap_or_default()),
-            Outcome::Retry { delay_ms, .. } => ("r", *delay_ms, &[][..]),
-            Outcome::Dead { .. } => ("d", 0, &[][..]),
-            Outcome::Snoozed { delay_ms } => ("s", *delay_ms, &[][..]),
-            Outcome::Released { .. } => ("l", 0, &[][..]),
-            Outcome::Cancelled | Outcome::NotStarted { .. } => ("x", 0, &[][..]),
+        let (letter, delay_ms) = match &settlement.outcome {
+            Outcome::Completed { .. } | Outcome::EventCompleted { .. } => ("c", 0),
+            Outcome::Retry { delay_ms, .. } => ("r", *delay_ms),
+            Outcome::Dead { .. } => ("d", 0),
+            Outcome::Snoozed { delay_ms } | Outcome::Step { delay_ms } => ("s", *delay_ms),
+            Outcome::Released { .. } => ("l", 0),
+            Outcome::Cancelled | Outcome::NotStarted { .. } => ("x", 0),
         };
         // A capital letter marks a run that doesn't count as a start.
         let is_no_start = settlement.run.is_some() && !settlement.is_start();
@@ -115,7 +125,7 @@ fn settle_arguments(
         items.push(due_or_delay_ms.to_string().into());
         items.push(policy.to_string().into());
         items.push(event_text(settlement, &settlement.outcome).into());
-        items.push(result.to_vec());
+        items.push(settlement.outcome.result().unwrap_or_default().to_vec());
     }
 
     let mut args: Vec<Vec<u8>> = vec![token.into(), REPLY_TTL_SECONDS.into()];
@@ -164,12 +174,7 @@ pub(crate) fn commit_batch_len(settlements: &[Settlement]) -> usize {
 }
 
 fn result_bytes(settlement: &Settlement) -> usize {
-    match &settlement.outcome {
-        Outcome::Completed {
-            result: Some(result),
-        } => result.len(),
-        _ => 0,
-    }
+    settlement.outcome.result().map_or(0, <[u8]>::len)
 }
 
 /// The estimated size of a handler's follow-up jobs and changes of state.

@@ -13,7 +13,7 @@ use crate::file::tx::Tx;
 
 #[async_trait]
 impl MinuteCountStore for SqliteStore {
-    async fn count_runs(
+    async fn add_minute_counts(
         &self,
         session: &SessionId,
         number: u64,
@@ -33,8 +33,24 @@ impl MinuteCountStore for SqliteStore {
             .await
     }
 
-    async fn runs_since(&self, minute: u64) -> Result<Vec<KindMinuteCounts>, StoreError> {
+    async fn minute_counts_since(&self, minute: u64) -> Result<Vec<KindMinuteCounts>, StoreError> {
         self.database.read(move |tx| counts_since(tx, minute)).await
+    }
+
+    async fn count_runs(
+        &self,
+        session: &SessionId,
+        number: u64,
+        minutes: &[hourhand_store::compat::KindMinuteCounts],
+    ) -> Result<(), StoreError> {
+        hourhand_store::compat::wrappers::count_runs(self, session, number, minutes).await
+    }
+
+    async fn runs_since(
+        &self,
+        minute: u64,
+    ) -> Result<Vec<hourhand_store::compat::KindMinuteCounts>, StoreError> {
+        hourhand_store::compat::wrappers::runs_since(self, minute).await
     }
 }
 

@@ -28,7 +28,10 @@ use crate::tables::rows::{JobHistoryRow, JobRow, LeaseRow};
 
 #[async_trait]
 impl SettleJobs for SqliteStore {
-    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<SettleReply>, StoreError> {
+    async fn write_settlements(
+        &self,
+        settlements: &[Settlement],
+    ) -> Result<Vec<SettleReply>, StoreError> {
         if settlements.is_empty() {
             return Ok(Vec::new());
         }
@@ -38,6 +41,13 @@ impl SettleJobs for SqliteStore {
         self.database
             .write(NeedsFsync::Yes, move |tx| settle_all(tx, &settlements))
             .await
+    }
+
+    async fn settle(
+        &self,
+        settlements: &[hourhand_store::compat::Settlement],
+    ) -> Result<Vec<SettleReply>, StoreError> {
+        hourhand_store::compat::wrappers::settle(self, settlements).await
     }
 }
 
@@ -256,7 +266,7 @@ impl SettlementWriter<'_> {
     fn count_outcome(&mut self, queue: i64, outcome: &Outcome) {
         let counts = self.counts_by_queue.entry(queue).or_default();
         match outcome {
-            Outcome::Completed { .. } => counts.completed += 1,
+            Outcome::Completed { .. } | Outcome::EventCompleted { .. } => counts.completed += 1,
             Outcome::Retry { .. } | Outcome::Dead { .. } => counts.failed += 1,
             _ => {}
         }
@@ -304,9 +314,9 @@ impl SettlementWriter<'_> {
         let is_cancelled = job.is_cancel_requested(lease);
         let is_released = matches!(settlement.outcome, Outcome::Released { .. });
         let state = match outcome {
-            Outcome::Completed { result } => {
-                past.result = result
-                    .as_ref()
+            Outcome::Completed { .. } | Outcome::EventCompleted { .. } => {
+                past.result = outcome
+                    .result()
                     .filter(|result| !result.is_empty())
                     .map(|result| result.to_vec());
                 JobState::Completed
@@ -373,7 +383,12 @@ impl SettlementWriter<'_> {
         let mut anchor = tx.anchor;
         match (due_ms, outcome) {
             (Some(due_ms), _) => past.due_ms = due_ms,
-            (None, Outcome::Retry { delay_ms, .. } | Outcome::Snoozed { delay_ms }) => {
+            (
+                None,
+                Outcome::Retry { delay_ms, .. }
+                | Outcome::Snoozed { delay_ms }
+                | Outcome::Step { delay_ms },
+            ) => {
                 past.due_ms = tx.now_ms + delay_ms.min(&DELAY_MS_MAX);
             }
             (None, _) => anchor = lease.anchor,

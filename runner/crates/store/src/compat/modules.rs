@@ -11,10 +11,10 @@ pub mod batch {
 pub mod checks {
     pub use crate::checks::{
         RECORDS, check_batch, check_claim, check_heartbeat, check_logs, check_offer,
-        check_settlements, check_state_entry, check_state_keys, generated_record,
-        is_lasting_name_of, is_same_row, lasting_name, lasting_record, named_record, random_text,
-        too_many, unique_id,
+        check_state_entry, check_state_keys, generated_record, is_lasting_name_of, is_same_row,
+        lasting_name, lasting_record, named_record, random_text, too_many, unique_id,
     };
+    pub use crate::compat::settlement::check_settlements;
 }
 
 pub mod history {
@@ -23,10 +23,10 @@ pub mod history {
         JobHistory as History, JobProgressWithLease as ReportedProgress,
         LeaseDetails as LeaseFacts, LeaseSessionAndToken as Owner, StoredHistoryEvent as Event,
     };
+    pub use crate::compat::settlement::event_text;
     pub use crate::history::{
         JobHistory, JobProgressWithLease, LeaseDetails, LeaseSessionAndToken, StoredHistoryEvent,
-        StoredJob, add_event, event_text, finished_state, letter_of, netstring, plain, read_event,
-        view,
+        StoredJob, add_event, finished_state, letter_of, netstring, plain, read_event, view,
     };
 }
 
@@ -138,11 +138,12 @@ pub mod records {
             CanaryAttemptEvent as CanaryCount, DurationAndMemoryHistograms as FineCounts,
             KindMinuteCounts as KindMinute, StoredMinuteCounts as Minute,
         };
+        pub use crate::compat::minute_counts::*;
+        pub use crate::compat::settlement::outcome_place;
         pub use crate::records::minutes::{
-            BUCKETS, CanaryAttemptEvent, DurationAndMemoryHistograms, FINE_BUCKETS,
-            KindMinuteCounts, LIMITS_US, MINUTE_KINDS_MAX, MINUTES_KEPT, OTHERS, OUTCOMES,
-            REPORT_MAX, REPORTERS_MAX, STEP_OUTCOMES, StoredMinuteCounts, bucket_of, check_counts,
-            is_kept, lines, outcome_place, quantile_us,
+            BUCKETS, CanaryAttemptEvent, DurationAndMemoryHistograms, FINE_BUCKETS, LIMITS_US,
+            MINUTE_KINDS_MAX, MINUTES_KEPT, OTHERS, OUTCOMES, REPORT_MAX, REPORTERS_MAX,
+            STEP_OUTCOMES, bucket_of, is_kept, quantile_us,
         };
     }
 
@@ -178,16 +179,6 @@ pub mod run {
     #[doc(hidden)]
     pub use self::{StoredWorkflowRun as Run, UnreadWorkflowEvent as StoredEvent};
     pub use crate::run::*;
-}
-
-pub mod store_view {
-    #[doc(hidden)]
-    pub use self::{
-        LastHourCounts as LastHour, StoreStatsCache as StoreView, StoreStatsSnapshot as Seen,
-    };
-    pub use crate::store_view::{
-        LastHourCounts, StoreStatsCache, StoreStatsSnapshot, StoreStatsWithLanes,
-    };
 }
 
 pub mod work {
@@ -237,6 +228,7 @@ pub mod work {
     }
 
     pub mod skipped_children {
-        pub use crate::work::skipped_children::{log, log_arrived, text};
+        pub use crate::compat::settlement::log_skipped_children as log;
+        pub use crate::work::skipped_children::{log_arrived, text};
     }
 }

@@ -1,15 +1,20 @@
 //! The bodies of the trait methods that connect released programs with the present contract. Each
 //! function has the name of its method, whose signature must stay in the released trait.
+//!
+//! A program's own store has only the released methods, so the inner methods call those by default.
+//! Hourhand's stores go the other way, with the public functions here. A store that uses one of
+//! these must override the method that the function calls, or the two call each other forever.
 
 use std::collections::BTreeSet;
 
 use hourhand_core::names::Name;
 use serde_json::value::RawValue;
 
+use super::{KindMinuteCounts, Settlement};
 use crate::{
     ChangeJobs, HeartbeatReply, JobAmendment, JobChangeOutcome, JobRef, Lane, ListedLease,
-    ManageQueues, PayloadEdit, ReclaimCounts, ReclaimJobs, Retention, RunnerInfo,
-    RunnerSessionStore, SessionId, StoreError,
+    ManageQueues, MinuteCountStore, PayloadEdit, ReclaimCounts, ReclaimJobs, Retention, RunnerInfo,
+    RunnerSessionStore, SessionId, SettleJobs, SettleReply, StoreError,
 };
 
 /// Calls `heartbeat_with`, which a program's own store may override.
@@ -82,4 +87,59 @@ pub(crate) async fn purge(
 ) -> Result<(u64, bool), StoreError> {
     let step = store.purge_step(queue, None).await?;
     Ok((step.jobs, step.more))
+}
+
+/// Writes released settlements as inner ones.
+pub async fn settle(
+    store: &impl SettleJobs,
+    settlements: &[Settlement],
+) -> Result<Vec<SettleReply>, StoreError> {
+    let inner: Vec<_> = settlements.iter().map(Settlement::to_inner).collect();
+    store.write_settlements(&inner).await
+}
+
+pub(crate) async fn write_settlements(
+    store: &(impl SettleJobs + ?Sized),
+    settlements: &[crate::Settlement],
+) -> Result<Vec<SettleReply>, StoreError> {
+    let released: Vec<_> = settlements.iter().map(Settlement::from_inner).collect();
+    store.settle(&released).await
+}
+
+/// Adds released counts as inner ones.
+pub async fn count_runs(
+    store: &impl MinuteCountStore,
+    session: &SessionId,
+    number: u64,
+    minutes: &[KindMinuteCounts],
+) -> Result<(), StoreError> {
+    let inner: Vec<_> = minutes.iter().map(KindMinuteCounts::to_inner).collect();
+    store.add_minute_counts(session, number, &inner).await
+}
+
+pub(crate) async fn add_minute_counts(
+    store: &(impl MinuteCountStore + ?Sized),
+    session: &SessionId,
+    number: u64,
+    minutes: &[crate::KindMinuteCounts],
+) -> Result<(), StoreError> {
+    let released: Vec<_> = minutes.iter().map(KindMinuteCounts::from_inner).collect();
+    store.count_runs(session, number, &released).await
+}
+
+/// Reads inner counts as released ones.
+pub async fn runs_since(
+    store: &impl MinuteCountStore,
+    minute: u64,
+) -> Result<Vec<KindMinuteCounts>, StoreError> {
+    let inner = store.minute_counts_since(minute).await?;
+    Ok(inner.iter().map(KindMinuteCounts::from_inner).collect())
+}
+
+pub(crate) async fn minute_counts_since(
+    store: &(impl MinuteCountStore + ?Sized),
+    minute: u64,
+) -> Result<Vec<crate::KindMinuteCounts>, StoreError> {
+    let released = store.runs_since(minute).await?;
+    Ok(released.iter().map(KindMinuteCounts::to_inner).collect())
 }

@@ -4,14 +4,15 @@
 //! each minute ([`StoredMinuteCounts`]), which is limited in size and expires automatically. No job depends on
 //! these counts.
 
-use std::fmt::Write as _;
-
 use hourhand_core::names::Name;
+use hourhand_core::outcome::FailureReason;
 
+pub use self::codec::lines;
+use self::codec::parse_line;
 use crate::checks::check_session;
 use crate::{SessionId, SettleReply, Settlement, StoreError};
 
-mod causes;
+pub(crate) mod codec;
 
 /// The outcome of a run whose writes conflict with a concurrent change of state. The job runs
 /// again.
@@ -85,8 +86,6 @@ pub const REPORTERS_MAX: usize = 1_000;
 
 /// Digits of a hash that name a handler.
 const HANDLER_DIGITS: usize = 12;
-/// Stands for no handler in the text of a minute.
-const NO_HANDLER: &str = "-";
 
 /// The counts of one kind and handler version in one minute.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -101,14 +100,21 @@ pub struct KindMinuteCounts {
     pub handler: String,
     /// Numbers of outcomes, in the order of [`OUTCOMES`].
     pub outcomes: [u64; OUTCOMES.len()],
+    /// How many steps of workflows were committed.
+    pub steps: u64,
+    /// How many jobs of events completed.
+    pub events: u64,
+    /// How many jobs expired.
+    pub expired: u64,
+    /// How many of the expired jobs had a failed attempt.
+    pub expired_after_failure: u64,
+    /// Numbers of failed attempts, in the order of [`FailureReason::ALL`].
+    pub failures_by_reason: [u64; FailureReason::ALL.len()],
     /// Histogram of start delays.
     pub start_delay: [u64; BUCKETS],
     /// Histogram of run durations.
     pub run: [u64; BUCKETS],
     /// For canary counts: histograms of the durations and the peak memory of completed runs.
-    ///
-    /// Other entries reuse this space, which earlier versions don't read. It begins with the counts
-    /// of [`STEP_OUTCOMES`], and ends with the causes of failures.
     pub fine: Option<Box<DurationAndMemoryHistograms>>,
 }
 
@@ -226,30 +232,35 @@ impl KindMinuteCounts {
         dead
     }
 
-    /// The numbers of [`STEP_OUTCOMES`].
-    pub fn steps_and_events(&self) -> [u64; 2] {
-        match self.fine.as_deref() {
-            Some([[steps, events, ..], _]) => [*steps, *events],
-            None => [0; 2],
-        }
+    /// How many attempts failed for this reason.
+    pub fn failed_with(&self, reason: FailureReason) -> u64 {
+        self.failures_by_reason[reason as usize]
     }
 
     /// How many attempts completed a job, a step or an event.
     pub fn succeeded(&self) -> u64 {
-        let [steps, events] = self.steps_and_events();
         self.completed()
-            .saturating_add(steps)
-            .saturating_add(events)
+            .saturating_add(self.steps)
+            .saturating_add(self.events)
     }
 
     /// Adds the counts of another one.
     pub fn add(&mut self, other: &Self) {
-        if other.fine.is_some() {
-            self.ensure_fine_counts();
-        }
+        self.steps = self.steps.saturating_add(other.steps);
+        self.events = self.events.saturating_add(other.events);
+        self.expired = self.expired.saturating_add(other.expired);
+        self.expired_after_failure = self
+            .expired_after_failure
+            .saturating_add(other.expired_after_failure);
 
-        for (count, more) in self.counts_mut().zip(other.counts()) {
-            *count = count.saturating_add(*more);
+        add_each(&mut self.outcomes, &other.outcomes);
+        add_each(&mut self.failures_by_reason, &other.failures_by_reason);
+        add_each(&mut self.start_delay, &other.start_delay);
+        add_each(&mut self.run, &other.run);
+
+        if let Some(more) = &other.fine {
+            let fine = self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS));
+            add_each(fine.as_flattened_mut(), more.as_flattened());
         }
     }
 
@@ -259,11 +270,10 @@ impl KindMinuteCounts {
             return;
         };
 
-        if index < OUTCOMES.len() {
-            self.outcomes[index] += 1;
-        } else {
-            let [step_outcomes, _] = self.ensure_fine_counts();
-            step_outcomes[index - OUTCOMES.len()] += 1;
+        match answer {
+            SettleReply::Done if settlement.is_step() => self.steps += 1,
+            SettleReply::Done if settlement.completes_event() => self.events += 1,
+            _ => self.outcomes[index] += 1,
         }
 
         if let Some(run) = &settlement.run {
@@ -272,35 +282,25 @@ impl KindMinuteCounts {
         }
     }
 
-    fn ensure_fine_counts(&mut self) -> &mut DurationAndMemoryHistograms {
-        self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS))
+    /// Counts the reason of a failed attempt.
+    pub fn count_reason(&mut self, reason: FailureReason) {
+        self.failures_by_reason[reason as usize] += 1;
+    }
+
+    /// Counts an expired job.
+    pub fn count_expired(&mut self, has_failed: bool) {
+        self.expired += 1;
+        self.expired_after_failure += u64::from(has_failed);
     }
 
     fn has_labels(&self, kind: &str, handler: &str) -> bool {
         self.kind == kind && self.handler == handler
     }
+}
 
-    /// All counts, in the order of the fields.
-    fn counts(&self) -> impl Iterator<Item = &u64> {
-        let coarse = self
-            .outcomes
-            .iter()
-            .chain(&self.start_delay)
-            .chain(&self.run);
-        coarse.chain(self.fine.iter().flat_map(|fine| fine.iter().flatten()))
-    }
-
-    fn counts_mut(&mut self) -> impl Iterator<Item = &mut u64> {
-        let coarse = self
-            .outcomes
-            .iter_mut()
-            .chain(&mut self.start_delay)
-            .chain(&mut self.run);
-        coarse.chain(
-            self.fine
-                .iter_mut()
-                .flat_map(|fine| fine.iter_mut().flatten()),
-        )
+fn add_each(counts: &mut [u64], others: &[u64]) {
+    for (count, more) in counts.iter_mut().zip(others) {
+        *count = count.saturating_add(*more);
     }
 }
 
@@ -308,7 +308,7 @@ impl KindMinuteCounts {
 /// has not written it.
 pub fn outcome_place(settlement: &Settlement, answer: SettleReply) -> Option<usize> {
     let outcome = match answer {
-        SettleReply::Done => settlement.word(),
+        SettleReply::Done => settlement.outcome.as_str(),
         SettleReply::Conflict => CONFLICT,
         SettleReply::Stale => return None,
     };
@@ -382,9 +382,8 @@ pub fn is_kept(minute: u64, current_minute: u64) -> bool {
 }
 
 /// The counts of one minute, as text. The first line has `session number` for the last report of
-/// each session. Then follows a line for each kind and handler: `kind handler index:count …`.
-/// `index` points into [`KindMinuteCounts::counts`]; zeros are left out. lua/records/count_runs.lua adds
-/// reports to the same text.
+/// each session. Then follows a line for each kind and handler: see [`lines`].
+/// lua/records/count_runs.lua adds reports to the same text.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct StoredMinuteCounts {
     last_report_numbers: Vec<(String, u64)>,
@@ -474,54 +473,6 @@ impl StoredMinuteCounts {
     pub fn into_kinds(self) -> Vec<KindMinuteCounts> {
         self.kinds
     }
-}
-
-/// Formats counts for the text of a minute, one line for each kind and handler.
-pub fn lines<'a>(kinds: impl Iterator<Item = &'a KindMinuteCounts>) -> String {
-    let mut text = String::new();
-    for kind in kinds {
-        let handler = if kind.handler.is_empty() {
-            NO_HANDLER
-        } else {
-            &kind.handler
-        };
-        let nonzero = kind.counts().enumerate().filter(|(_, count)| **count > 0);
-
-        // Writing to a string does not fail.
-        let _ = write!(text, "{} {handler} ", kind.kind);
-        let counts: Vec<String> = nonzero
-            .map(|(index, count)| format!("{index}:{count}"))
-            .collect();
-        text.push_str(&counts.join(" "));
-        text.push('\n');
-    }
-    text
-}
-
-fn parse_line(minute: u64, line: &str) -> Option<KindMinuteCounts> {
-    let mut words = line.split(' ');
-    let kind = words.next()?;
-    let handler = match words.next()? {
-        NO_HANDLER => "",
-        handler => handler,
-    };
-    let mut counts = KindMinuteCounts::new(minute, kind, handler);
-    counts.fine = Some(Box::new(NO_FINE_COUNTS));
-
-    for word in words {
-        if let Some((index, count)) = word.split_once(':')
-            && let Ok(index) = index.parse()
-            && let Ok(count) = count.parse()
-            && let Some(counter) = counts.counts_mut().nth(index)
-        {
-            *counter = count;
-        }
-    }
-
-    if !counts.is_of_canary() && counts.steps_and_events() == [0; 2] && !counts.has_causes() {
-        counts.fine = None;
-    }
-    Some(counts)
 }
 
 #[cfg(test)]

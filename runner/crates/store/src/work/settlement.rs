@@ -24,7 +24,7 @@ pub struct Settlement {
     pub retention: Retention,
     /// How long its id is remembered if this ends the job.
     pub id_memory: IdRetention,
-    /// Jobs and state that are written together with a completion or a snooze (rule 12). Any other
+    /// Jobs and state that are written together with a completion or a step (rule 12). Any other
     /// outcome drops them.
     pub effects: Option<Box<HandlerEffects>>,
     /// The receipt from the claim ([`ClaimedJob::receipt`](crate::ClaimedJob::receipt)); it may be
@@ -36,37 +36,17 @@ impl Settlement {
     /// The effects that are written with it: those of a completion or a step, if there are any.
     pub fn commits(&self) -> Option<&HandlerEffects> {
         let effects = self.effects.as_deref()?;
-        let can_commit = matches!(
-            self.outcome,
-            Outcome::Completed { .. } | Outcome::Snoozed { .. }
-        );
-
-        (can_commit && !effects.is_empty()).then_some(effects)
+        (self.outcome.commits_effects() && !effects.is_empty()).then_some(effects)
     }
 
-    /// Whether it is a step of a run: a snooze with effects. A step resets the job's attempts.
+    /// Whether it commits a step of a workflow.
     pub fn is_step(&self) -> bool {
-        matches!(self.outcome, Outcome::Snoozed { .. }) && self.commits().is_some()
+        matches!(self.outcome, Outcome::Step { .. })
     }
 
-    /// Whether it completes the job of an event, which has a result and no module.
+    /// Whether it completes the job of an event.
     pub fn completes_event(&self) -> bool {
-        match (&self.outcome, &self.run) {
-            (Outcome::Completed { result: Some(_) }, Some(run)) => run.handler.is_empty(),
-            _ => false,
-        }
-    }
-
-    /// The outcome's label in metrics. It is `step` for a step, and `event` for the completion of an
-    /// event's job.
-    pub fn word(&self) -> &'static str {
-        if self.completes_event() {
-            "event"
-        } else if self.is_step() {
-            "step"
-        } else {
-            self.outcome.as_str()
-        }
+        matches!(self.outcome, Outcome::EventCompleted { .. })
     }
 
     /// The kind and name of the step that the attempt has stored, or in which it has failed.
@@ -90,7 +70,7 @@ impl Settlement {
         let note = run.note.as_deref();
         let may_have_run = note.is_none_or(|note| note.starts_with(MAY_HAVE_RUN_NOTE));
 
-        !is_postponed || may_have_run || self.is_step()
+        !is_postponed || may_have_run
     }
 
     /// The next due time after a step that waits, or after a snooze that doesn't count as a start,
@@ -99,16 +79,14 @@ impl Settlement {
     /// The delay counts from the end of the run. Otherwise a slow settle could move the job beyond
     /// its `expires_in`, which would lift that expiry.
     pub fn fixed_due_ms(&self) -> Option<u64> {
-        let (Outcome::Snoozed { delay_ms }, Some(run)) = (&self.outcome, &self.run) else {
-            return None;
+        let run = self.run.as_ref()?;
+        let delay_ms = match self.outcome {
+            Outcome::Step { delay_ms } if delay_ms > 0 => delay_ms,
+            Outcome::Snoozed { delay_ms } if !self.is_start() => delay_ms,
+            _ => return None,
         };
 
-        let is_fixed = if self.is_step() {
-            *delay_ms > 0
-        } else {
-            !self.is_start()
-        };
-        is_fixed.then(|| run.ended_ms() + delay_ms.min(&DELAY_MS_MAX))
+        Some(run.ended_ms() + delay_ms.min(DELAY_MS_MAX))
     }
 }
 
@@ -123,7 +101,7 @@ pub struct AttemptDetails {
     pub lateness_us: u64,
     /// The runner's name.
     pub runner: String,
-    /// First 12 hex digits of the sha256 of the module.
+    /// First 12 hex digits of the sha256 of the module. Empty for the completion of an event.
     pub handler: String,
     /// An optional human-readable note for the history event of a completion. With a completion
     /// that has no result, a note means that the handler's result was not kept, and explains why.

@@ -117,7 +117,7 @@ pub async fn list_canaries(store: &dyn Store) -> Result<Vec<CanaryOut>, StoreErr
     let Some(since) = canaries.kinds.values().map(Canary::counts_since).min() else {
         return Ok(Vec::new());
     };
-    let minutes = store.runs_since(since).await?;
+    let minutes = store.minute_counts_since(since).await?;
     let live = runners::read_live(store).await?;
 
     let mut listed = Vec::new();
@@ -149,7 +149,7 @@ pub async fn find_canary(store: &dyn Store, name: &Name) -> Result<CanaryOut, Ac
         return Err(ActionError::not_found(message));
     };
 
-    let minutes = store.runs_since(canary.counts_since()).await?;
+    let minutes = store.minute_counts_since(canary.counts_since()).await?;
     let live = runners::read_live(store).await?;
     let kind = if canary.kinds.contains(name) {
         name

@@ -183,5 +183,8 @@ async fn settle(store: &dyn Store, job: &ClaimedJob, outcome: Outcome) {
         effects: None,
         receipt: job.receipt.clone(),
     };
-    store.settle(&[settlement]).await.expect("a settle");
+    store
+        .write_settlements(&[settlement])
+        .await
+        .expect("a settle");
 }

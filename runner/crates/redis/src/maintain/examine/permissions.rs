@@ -188,7 +188,7 @@ impl RedisStore {
             (tokens, self.tokens().await.map(drop)),
             (schedules, self.schedules_due().await.map(drop)),
             // Any minute will do: the permission is the same for all.
-            (minutes, self.runs_since(u64::MAX).await.map(drop)),
+            (minutes, self.minute_counts_since(u64::MAX).await.map(drop)),
             (
                 journals,
                 try_probe(self.keys.journals_permission_probe()).await,

@@ -16,7 +16,7 @@ fn steps_and_events_are_read_summed_and_written() {
         .remove(0);
     counts.add(&counts.clone());
     assert_eq!(
-        (counts.steps_and_events(), counts.succeeded()),
+        ([counts.steps, counts.events], counts.succeeded()),
         ([8, 4], 14)
     );
     assert_eq!(lines([&counts].into_iter()), "mail - 0:2 43:8 44:4\n");
@@ -103,4 +103,49 @@ fn malformed_parts_of_a_minute_are_skipped() {
             ..KindMinuteCounts::new(7, "mail", "")
         }]
     );
+}
+
+#[test]
+fn causes_keep_their_places_in_the_stored_text() {
+    let mut counts = KindMinuteCounts::new(7, "k", "");
+    counts.count_expired(true);
+    counts.count_expired(false);
+    for reason in [
+        FailureReason::Error,
+        FailureReason::Timeout,
+        FailureReason::Expired,
+    ] {
+        counts.count_reason(reason);
+    }
+
+    let text = lines([&counts].into_iter());
+    assert_eq!(text, "k - 115:2 116:1 117:1 121:1 130:1\n");
+    assert_eq!(
+        StoredMinuteCounts::read(7, &format!("\n{text}")).into_kinds(),
+        [counts]
+    );
+}
+
+#[test]
+fn every_stored_count_is_summed_and_written_back() {
+    let line = |handler: &str, factor: usize| {
+        let words: Vec<String> = (0..139)
+            .map(|index| format!("{index}:{}", (index + 1) * factor))
+            .collect();
+        format!("k {handler} {}\n", words.join(" "))
+    };
+
+    for handler in ["-", "0123456789ab", "c1"] {
+        let mut counts = parse_line(7, line(handler, 1).trim_end()).expect("a line");
+        counts.add(&counts.clone());
+        assert_eq!(lines([&counts].into_iter()), line(handler, 2));
+    }
+}
+
+#[test]
+fn short_runs_of_a_canary_are_not_steps() {
+    let counts = parse_line(7, "k c1 43:4 44:2").expect("a line");
+
+    assert_eq!((counts.steps, counts.events), (0, 0));
+    assert_eq!(counts.fine.expect("histograms")[0][..2], [4, 2]);
 }

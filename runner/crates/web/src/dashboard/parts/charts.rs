@@ -67,12 +67,12 @@ const COMPLETED: StackedBarLayer = StackedBarLayer {
 const STEPS: StackedBarLayer = StackedBarLayer {
     class: "steps",
     label: "steps",
-    count: |counts| counts.steps_and_events()[0],
+    count: |counts| counts.steps,
 };
 const EVENTS: StackedBarLayer = StackedBarLayer {
     class: "events",
     label: "events",
-    count: |counts| counts.steps_and_events()[1],
+    count: |counts| counts.events,
 };
 const FAILED: StackedBarLayer = StackedBarLayer {
     class: "fail",

@@ -1,0 +1,61 @@
+//! The cache of a store's counts and runners, with the released counts of minutes.
+
+use std::sync::Arc;
+
+#[doc(hidden)]
+pub use self::{
+    LastHourCounts as LastHour, StoreStatsCache as StoreView, StoreStatsSnapshot as Seen,
+};
+use super::KindMinuteCounts;
+pub use crate::store_view::{StoreStatsSnapshot, StoreStatsWithLanes};
+use crate::{Store, StoreError};
+
+/// The run counts of the last 60 minutes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LastHourCounts {
+    /// The current minute, since 1970 by the store's clock. Its counts still grow.
+    pub minute: u64,
+    /// The counts of all runners, in order of minute. A minute without runs has none.
+    pub counts: Vec<KindMinuteCounts>,
+}
+
+/// Caches a store's counts and runners for several viewers.
+pub struct StoreStatsCache(crate::store_view::StoreStatsCache);
+
+impl StoreStatsCache {
+    /// An empty cache. Doesn't contact the store.
+    pub fn new(store: Arc<dyn Store>) -> Self {
+        Self(crate::store_view::StoreStatsCache::new(store))
+    }
+
+    /// The store itself.
+    pub fn store(&self) -> &Arc<dyn Store> {
+        self.0.store()
+    }
+
+    /// The snapshot or the error of the last reading.
+    pub async fn look(&self) -> Result<Arc<StoreStatsSnapshot>, StoreError> {
+        self.0.look().await
+    }
+
+    /// Like [`look`](Self::look), with the waiting jobs of each lane.
+    pub async fn snapshot_with_lanes(&self) -> Result<Arc<StoreStatsWithLanes>, StoreError> {
+        self.0.snapshot_with_lanes().await
+    }
+
+    /// Invalidates the cached snapshot.
+    pub async fn forget(&self) {
+        self.0.forget().await;
+    }
+
+    /// The run counts of the last hour, or the error of the last reading.
+    pub async fn last_hour(&self) -> Result<Arc<LastHourCounts>, StoreError> {
+        let hour = self.0.last_hour().await?;
+        let counts = hour.counts.iter().map(KindMinuteCounts::from_inner);
+
+        Ok(Arc::new(LastHourCounts {
+            minute: hour.minute,
+            counts: counts.collect(),
+        }))
+    }
+}
