@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::languages::build;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::StoreKind;
 
 const SOON: Duration = Duration::from_secs(120);
 const SOURCE: &str = include_str!("javascript_engine/web_apis.ts");
@@ -43,25 +43,25 @@ fn web_apis_work_in_jobs_and_top_level_code_is_checked() {
     }
 
     let released = OnceLock::new();
-    let web = Web::start(move |seen| match seen.target.as_str() {
-        "/silent" => Reply::Stall(Vec::new()),
-        "/held" => Reply::status(*released.wait()),
-        "/release" => Reply::status(*released.get_or_init(|| 200)),
-        "/large" => Reply::Plain(200, Vec::new(), vec![0; 12_000_000]),
-        "/moved" => Reply::Plain(302, vec![("Location", "/ü€".to_owned())], Vec::new()),
+    let web = MockHttpServer::start(move |seen| match seen.target.as_str() {
+        "/silent" => MockReply::Stall(Vec::new()),
+        "/held" => MockReply::status(*released.wait()),
+        "/release" => MockReply::status(*released.get_or_init(|| 200)),
+        "/large" => MockReply::Plain(200, Vec::new(), vec![0; 12_000_000]),
+        "/moved" => MockReply::Plain(302, vec![("Location", "/ü€".to_owned())], Vec::new()),
         "/header" => {
             let got = seen
                 .header("name")
                 .expect("the header")
                 .escape_default()
                 .to_string();
-            Reply::Plain(
+            MockReply::Plain(
                 200,
                 vec![("Got", got), ("Euro", "€".to_owned())],
                 Vec::new(),
             )
         }
-        _ => Reply::Plain(200, Vec::new(), seen.body.clone()),
+        _ => MockReply::Plain(200, Vec::new(), seen.body.clone()),
     });
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &[]);

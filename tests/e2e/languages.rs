@@ -17,10 +17,10 @@ use std::process::Command;
 use hourhand_sandbox::{HandlerMetadata, read_handler_metadata};
 use tempfile::TempDir;
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::inputs::languages::{build, lend_packages};
+use hourhand_harness::inputs::languages::{build, link_packages};
+use hourhand_harness::test_store::StoreKind;
 
 const MANIFEST: &str = include_str!("languages/manifest.toml");
 const MODULE: &str = "handlers/cases.wasm";
@@ -45,7 +45,7 @@ fn all_cases_hold_in_python() {
 #[test]
 fn the_fake_host_of_typescript_agrees_with_the_runner() {
     let dir = copies(&["cases.ts", "fake_host.ts"]);
-    lend_packages(dir.path());
+    link_packages(dir.path());
     table::check_fake_host(
         dir.path(),
         Command::new("node").args(["--import", "hourhand/register", "fake_host.ts"]),

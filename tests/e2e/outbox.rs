@@ -24,10 +24,10 @@ use std::process::{Child, ChildStdout, Stdio};
 use serde_json::{Value, json};
 
 use crate::databases::shop::{PATIENCE, Shop, job};
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Runner;
 use hourhand_harness::servers::database::Database;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::poll;
 
 /// The setting, for [`Shop::configure`]. Kinds that begin with `order_` have no handler, so their jobs wait.

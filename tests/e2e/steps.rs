@@ -30,10 +30,10 @@ use hourhand_core::steps::stored::bucket;
 use serde_json::{Value, json};
 
 use crate::databases::shop::{Gates, failure, result};
-use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::Database;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::{PATIENCE, eventually, poll};
 
 thread_local! {
@@ -45,7 +45,7 @@ thread_local! {
 /// They may enqueue any kind, and request the gates. The next runner takes the jobs of a killed one.
 pub struct Sagas {
     pub here: Hourhand,
-    pub store: Backing,
+    pub store: TestStore,
     pub gates: Gates,
 }
 
@@ -55,7 +55,7 @@ impl Sagas {
     }
 
     /// With a database, jobs may write to it.
-    pub fn on(store: Backing, db: Option<&Database>) -> Self {
+    pub fn on(store: TestStore, db: Option<&Database>) -> Self {
         let sagas = Self {
             here: Hourhand::patient(&store.url(), &["saga"]),
             store,

@@ -63,7 +63,7 @@ fn an_unpaid_order_is_closed_and_a_paid_one_stays() {
 
 #[test]
 fn a_job_writes_once_although_the_store_has_lost_its_completion() {
-    let mut store = STORE.start_lasting();
+    let mut store = STORE.start_durable();
     let here = Hourhand::patient(&store.url(), &[]);
     let database = install_shop(&here);
     here.ok(&["enqueue", "order_close", r#"{"id": 7}"#, "--id=order-7"]);
@@ -76,7 +76,7 @@ fn a_job_writes_once_although_the_store_has_lost_its_completion() {
     database
         .execute_batch("update orders set state = 'unpaid'")
         .unwrap();
-    store.go_back(&backup);
+    store.restore(&backup);
     assert_eq!(here.job("order-7")["state"], "ready");
     here.ok(&["run", "--until-idle"]);
 

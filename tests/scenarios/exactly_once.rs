@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use std::fs;
 use std::time::Duration;
 
-use hourhand_harness::gate::Gate;
+use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::PATIENCE;
@@ -27,10 +27,10 @@ fn orders_from_one_file_close_once_each_and_never_early() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &["order_close"]);
     let (count, over_ms): (usize, u64) = small_or_full((300, 1_000), (10_000, 10_000));
-    let mut dice = Dice::new(seed());
+    let mut rng = SeededRng::new(seed());
     let mut lines = String::new();
     for id in 0..count {
-        let delay = dice.below(over_ms);
+        let delay = rng.below(over_ms);
         writeln!(
             lines,
             r#"{{"kind":"order_close","id":"o{id}","delay":"{delay}ms","payload":{{"id":{id},"state":"unpaid","pay_by_ms":0}}}}"#
@@ -82,7 +82,7 @@ fn many_runners_run_each_job_exactly_once() {
         .unwrap_or(usual);
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &["nonce"]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let keep = [
         "--concurrency",
         "4",
@@ -97,10 +97,10 @@ fn many_runners_run_each_job_exactly_once() {
     // Every runner claims jobs: these need all slots.
     gate.hold(4 * runners.len());
     gate.open();
-    let mut dice = Dice::new(seed());
+    let mut rng = SeededRng::new(seed());
     let mut lines = String::new();
     for _ in 0..count {
-        let delay = dice.below(over_ms);
+        let delay = rng.below(over_ms);
         writeln!(
             lines,
             r#"{{"kind":"nonce","delay":"{delay}ms","payload":null}}"#

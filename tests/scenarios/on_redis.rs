@@ -19,6 +19,6 @@ mod steps;
 mod timing;
 mod webhook;
 
-use hourhand_harness::backing::StoreKind;
+use hourhand_harness::test_store::StoreKind;
 
 const STORE: StoreKind = StoreKind::Redis;

@@ -22,8 +22,8 @@ mod steps;
 mod timing;
 mod webhook;
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::not_tried::announce;
+use hourhand_harness::test_store::StoreKind;
 
 const STORE: StoreKind = StoreKind::Sqlite;
 

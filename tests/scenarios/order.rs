@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hourhand_harness::gate::Gate;
+use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::PATIENCE;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use crate::STORE;
 fn jobs_of_an_ordering_key_run_one_after_the_other() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let _runner = here.runner(&[]);
 
     gate.enqueue(&["--id=paid-7", "--ordering-key=order-7"]);
@@ -31,7 +31,7 @@ fn jobs_of_an_ordering_key_run_one_after_the_other() {
 fn the_last_job_of_a_batch_starts_after_all_others_and_gets_their_counts() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let _runner = here.runner(&[]);
     let jobs = json!([
         {"kind": "boom", "id": "fails", "payload": {"msg": "a bad row"}, "max_attempts": 1},

@@ -1,18 +1,18 @@
 //! No job is lost when a runner is killed or stopped, or when the store is unavailable.
 
 use hourhand::clock::wall_us;
-use hourhand_harness::backing::Backing;
-use hourhand_harness::gate::Gate;
+use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::TestStore;
 use hourhand_harness::waiting::PATIENCE;
 
 use crate::STORE;
 
 /// Kills a runner with one lease, and lets a runner with another lease and another state directory take its jobs.
-fn taken_over([first_s, second_s]: [u64; 2], meanwhile: impl FnOnce(&Backing)) {
+fn taken_over([first_s, second_s]: [u64; 2], meanwhile: impl FnOnce(&TestStore)) {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let mut first = here.runner(&["--lease", &format!("{first_s}s"), "--state-dir", "s1"]);
     gate.hold(3);
     first.kill();
@@ -39,7 +39,7 @@ fn a_short_lease_counts_for_others_with_a_long_one() {
 
 #[test]
 fn a_runner_whose_registration_was_deleted_recovers_all_the_same() {
-    taken_over([5, 5], Backing::forget_sessions);
+    taken_over([5, 5], TestStore::delete_sessions);
 }
 
 /// The lease outlasts the test.
@@ -47,7 +47,7 @@ fn a_runner_whose_registration_was_deleted_recovers_all_the_same() {
 fn a_restart_on_the_same_host_takes_its_jobs_back_at_once() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let mut first = here.runner(&["--name", "runner-0"]);
     gate.hold(3);
     first.kill();
@@ -59,7 +59,7 @@ fn a_restart_on_the_same_host_takes_its_jobs_back_at_once() {
 fn a_stop_lets_jobs_finish_and_releases_those_that_outlast_the_grace_unspent() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let mut runner = here.runner(&["--grace", "1h"]);
     gate.enqueue(&["--id", "short"]);
     gate.started(1);
@@ -97,17 +97,17 @@ fn a_stop_lets_jobs_finish_and_releases_those_that_outlast_the_grace_unspent() {
 
 #[test]
 fn a_job_that_ends_while_the_store_is_unavailable_runs_once() {
-    let mut store = STORE.start_lasting();
+    let mut store = STORE.start_durable();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let runner = here.runner(&[]);
     gate.hold(3);
 
-    store.take_away();
+    store.begin_outage();
     gate.open();
     gate.ended(3);
     runner.logs("store unavailable");
-    store.bring_back();
+    store.end_outage();
 
     gate.all_complete(3, 1);
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::{PATIENCE, eventually};
@@ -119,7 +119,7 @@ fn a_poison_pill_convicts_itself_and_not_its_neighbours() {
         .ok()
         .and_then(|n| n.parse().ok())
         .unwrap_or(small_or_full(6, 24));
-    let mut draw = Dice::new(seed());
+    let mut draw = SeededRng::new(seed());
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &["nap"]);
     let place = draw.below(neighbours + 1);

@@ -1,7 +1,7 @@
 //! A run with steps outlives its runner, and repeats no step.
 
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 use serde_json::json;
 
@@ -11,7 +11,7 @@ use crate::STORE;
 fn a_parked_run_continues_on_another_runner_with_its_event() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &["saga"]);
-    let warehouse = Web::start(|_| Reply::text("reserved"));
+    let warehouse = MockHttpServer::start(|_| MockReply::text("reserved"));
     here.settings("[ceiling]\nprivate = ['127.0.0.0/8']\n");
     here.manifest(
         "saga",
@@ -37,5 +37,5 @@ fn a_parked_run_continues_on_another_runner_with_its_event() {
     let job = here.job_in("order-7", "completed", PATIENCE);
 
     assert_eq!(job["result"], r#"["reserved",990,"shipped"]"#);
-    assert_eq!(warehouse.seen().len(), 1);
+    assert_eq!(warehouse.requests().len(), 1);
 }

@@ -1,6 +1,6 @@
 //! Jobs start when they are due, by priority, and not after their deadline.
 
-use hourhand_harness::gate::Gate;
+use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::PATIENCE;
 
@@ -40,7 +40,7 @@ fn an_idle_runner_wakes_for_jobs_of_before_and_of_others_and_never_early() {
 fn priorities_hold_for_delayed_jobs() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let _runner = here.runner(&["--concurrency", "1"]);
     for id in ["first", "low"] {
         gate.enqueue(&["--id", id, "--priority", "low"]);

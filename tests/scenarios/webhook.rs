@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::waiting::PATIENCE;
 use serde_json::{Value, json};
 
@@ -16,11 +16,11 @@ fn a_failed_request_is_retried_with_the_same_webhook_id() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let has_failed = AtomicBool::new(false);
-    let application = Web::start(move |_| {
+    let application = MockHttpServer::start(move |_| {
         if has_failed.swap(true, Ordering::SeqCst) {
-            Reply::text("closed")
+            MockReply::text("closed")
         } else {
-            Reply::status(500)
+            MockReply::status(500)
         }
     });
     here.settings("[secrets]\nshop = { env = 'SHOP_SECRET' }\n");
@@ -38,7 +38,7 @@ fn a_failed_request_is_retried_with_the_same_webhook_id() {
     assert_eq!(job["result"], "closed");
     assert_eq!(job["attempt"], 2);
 
-    let [first, second] = application.seen().try_into().expect("two requests");
+    let [first, second] = application.requests().try_into().expect("two requests");
     let body: Value = serde_json::from_slice(&second.body).unwrap();
     assert_eq!(body["payload"], json!({"id": 7}));
     assert!(first.header("webhook-id").is_some(), "{first:?}");

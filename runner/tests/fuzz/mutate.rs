@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::Target;
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 
 /// Pieces that mean something in most grammars.
 const WORDS: &[&str] = &[
@@ -58,7 +58,7 @@ pub(crate) fn filled(text: &str, bytes: usize) -> Vec<u8> {
 
 /// The source of a target's inputs.
 pub(crate) struct Mutator {
-    dice: Dice,
+    rng: SeededRng,
     target: Target,
     /// The target's own inputs, and then those that it has accepted.
     known: Vec<Vec<u8>>,
@@ -72,7 +72,7 @@ impl Mutator {
             .chain(target.files.iter().map(|file| file.to_vec()))
             .collect();
         Self {
-            dice: Dice::new(seed),
+            rng: SeededRng::new(seed),
             target,
             own: known.len(),
             known,
@@ -96,7 +96,7 @@ impl Mutator {
         for _ in 0..=self.below(3) {
             self.change(&mut input);
         }
-        if self.dice.percent(2) {
+        if self.rng.percent(2) {
             // Most are far below the limit, because a long input costs as much as thousands of short ones.
             let bytes = bytes_max >> self.below(8);
             self.blow_up(&mut input, bytes);
@@ -124,7 +124,7 @@ impl Mutator {
             _ => {
                 let other = self.any_known();
                 (
-                    if self.dice.percent(50) { part } else { before },
+                    if self.rng.percent(50) { part } else { before },
                     other[self.part_of(&other)].to_vec(),
                 )
             }
@@ -138,7 +138,7 @@ impl Mutator {
         let word = input[part.clone()]
             .iter()
             .position(u8::is_ascii_alphabetic)
-            .filter(|_| self.dice.percent(50));
+            .filter(|_| self.rng.percent(50));
         let (head, tail) = input[part.clone()].split_at(word.map_or(0, |at| at + 1));
         let mut copies = Vec::new();
         while !part.is_empty() && input.len() + copies.len() + part.len() + 8 < bytes {
@@ -165,12 +165,12 @@ impl Mutator {
         };
         let between = next(start)
             .and_then(|start| Some(start..next(start)?))
-            .filter(|_| self.dice.percent(60));
+            .filter(|_| self.rng.percent(60));
         between.unwrap_or_else(|| start..input.len().min(start + 1 + self.below(12)))
     }
 
     fn word(&mut self) -> Vec<u8> {
-        let words = if self.target.words.is_empty() || self.dice.percent(50) {
+        let words = if self.target.words.is_empty() || self.rng.percent(50) {
             WORDS
         } else {
             self.target.words
@@ -179,7 +179,7 @@ impl Mutator {
     }
 
     fn any_known(&mut self) -> Vec<u8> {
-        let among = if self.dice.percent(50) {
+        let among = if self.rng.percent(50) {
             self.own
         } else {
             self.known.len()
@@ -189,7 +189,7 @@ impl Mutator {
     }
 
     fn below(&mut self, end: usize) -> usize {
-        self.dice.below(end as u64) as usize
+        self.rng.below(end as u64) as usize
     }
 }
 

@@ -325,8 +325,8 @@ fn a_handler_with_folders_sends_requests_like_others() {
     in_its_own_process(
         "host_usage::a_handler_with_folders_sends_requests_like_others",
         || {
-            let web = hourhand_harness::servers::web::Web::start(|_| {
-                hourhand_harness::servers::web::Reply::status(204)
+            let web = hourhand_harness::servers::mock_http::MockHttpServer::start(|_| {
+                hourhand_harness::servers::mock_http::MockReply::status(204)
             });
             let folder = tempfile::tempdir().unwrap();
             let folder = fs::canonicalize(folder.path()).unwrap();

@@ -29,7 +29,7 @@ use wit_parser::abi::AbiVariant;
 
 use crate::hostile::wit::{ANSWER, ARGUMENTS, constant, store, val, wit};
 use hourhand_harness::guests::guest as guest_module;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_test_guests::*;
 
 /// What a run has reached.
@@ -105,7 +105,7 @@ const WASI: &[(&str, usize, &str)] = &[
 /// A runner, its store, a database, a server and a directory, all granted to the handler.
 struct Outside {
     calls: Arc<Calls>,
-    web: Web,
+    web: MockHttpServer,
     dir: tempfile::TempDir,
 }
 
@@ -150,7 +150,7 @@ impl Outside {
         let dir = tempfile::tempdir().expect("a directory");
         Self {
             calls: Arc::default(),
-            web: Web::start(|_| Reply::text("hello".repeat(20_000))),
+            web: MockHttpServer::start(|_| MockReply::text("hello".repeat(20_000))),
             dir,
         }
     }

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::not_tried::not_tried;
 use hourhand_harness::output::{check, text};
-use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
@@ -23,7 +23,7 @@ on_both_stores! {
 /// A job of a deployment that works on the same store.
 const OTHERS: &str = "other-7";
 
-fn start(on: StoreKind) -> (Backing, Hourhand) {
+fn start(on: StoreKind) -> (TestStore, Hourhand) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &[]);
     here.ok(&["enqueue", "bench", "--id", OTHERS, "--delay", "1h"]);
@@ -32,7 +32,7 @@ fn start(on: StoreKind) -> (Backing, Hourhand) {
 
 /// What is in the store beside the other deployment, and in the directory beside its files.
 #[track_caller]
-fn assert_nothing_is_left(store: &Backing, here: &Hourhand, said: &Output) {
+fn assert_nothing_is_left(store: &TestStore, here: &Hourhand, said: &Output) {
     let jobs = here.all_jobs(&[]);
     assert_eq!(jobs.len(), 1, "{said:?}");
     assert_eq!(
@@ -40,7 +40,7 @@ fn assert_nothing_is_left(store: &Backing, here: &Hourhand, said: &Output) {
         (&json!(OTHERS), &json!("scheduled"))
     );
     match store {
-        Backing::Redis(server) => {
+        TestStore::Redis(server) => {
             let keys = keys(server);
             let strays: Vec<&String> = keys
                 .iter()
@@ -51,7 +51,7 @@ fn assert_nothing_is_left(store: &Backing, here: &Hourhand, said: &Output) {
                 "{strays:?}: {said:?}"
             );
         }
-        Backing::Sqlite(file) => {
+        TestStore::Sqlite(file) => {
             let path = file.path();
             let beside = fs::read_dir(path.parent().expect("a folder")).expect("readable");
             let names = beside.map(|entry| {
@@ -73,7 +73,7 @@ fn assert_nothing_is_left(store: &Backing, here: &Hourhand, said: &Output) {
 }
 
 fn keys(server: &RedisServer) -> Vec<String> {
-    redis::from_redis_value(at_redis::command(server, &["KEYS", "*"])).expect("a list of names")
+    redis::from_redis_value(redis_admin::command(server, &["KEYS", "*"])).expect("a list of names")
 }
 
 /// In a directory for temporary files of its own, and with a lease that no stall outlasts.
@@ -298,9 +298,9 @@ fn interrupted_benchmark_leaves_no_data(on: StoreKind) {
 }
 
 /// Jobs of the measurement, which has namespaces and files of its own.
-fn in_worlds(store: &Backing, state: &str) -> u64 {
+fn in_worlds(store: &TestStore, state: &str) -> u64 {
     match store {
-        Backing::Redis(server) => {
+        TestStore::Redis(server) => {
             let ending = if state == "running" {
                 ":running"
             } else {
@@ -311,7 +311,7 @@ fn in_worlds(store: &Backing, state: &str) -> u64 {
                 .filter(|key| key.contains("-bench-") && key.ends_with(ending))
                 .count() as u64
         }
-        Backing::Sqlite(file) => {
+        TestStore::Sqlite(file) => {
             let path = file.path();
             let folders = fs::read_dir(path.parent().expect("a folder"))
                 .expect("readable")

@@ -1,10 +1,10 @@
 //! Messages name the real cause.
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::fake_redis::{FakeRedis, RedisCommand};
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::servers::stand_in::{StandIn, Words};
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 #[test]
@@ -58,7 +58,7 @@ fn a_store_that_redis_url_has_chosen_names_the_variable() {
 
 #[test]
 fn the_doctor_finds_no_fault_in_a_schedule_that_a_scan_returns_twice() {
-    fn repeat_schedules(words: Words) -> Words {
+    fn repeat_schedules(words: RedisCommand) -> RedisCommand {
         const TWICE: &str = "local all = redis.call('HGETALL', KEYS[1]) return { '0', { all[1], all[2], all[1], all[2] } }";
 
         if words[0] != b"HSCAN" || !words[1].ends_with(b":all") {
@@ -68,7 +68,7 @@ fn the_doctor_finds_no_fault_in_a_schedule_that_a_scan_returns_twice() {
     }
 
     let server = RedisServer::start();
-    let repeating = StandIn::rewriting(server.port(), repeat_schedules);
+    let repeating = FakeRedis::rewriting(server.port(), repeat_schedules);
     let here = Hourhand::new(&server.url(), &[]);
     here.ok(&["cron", "add", "nightly", "@daily", "report"]);
 

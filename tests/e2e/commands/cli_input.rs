@@ -5,9 +5,9 @@ use std::process::{Output, Stdio};
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 
 on_one_store! {
     Redis:
@@ -36,7 +36,7 @@ fn run_with(here: &Hourhand, args: &[&str], input: &[u8]) -> Output {
 
 fn bad_input_is_refused_with_a_clear_message_and_nothing_is_enqueued(on: StoreKind) {
     let store = on.start();
-    store.make();
+    store.initialize();
     let here = Hourhand::new(&store.url(), &[]);
     let long = "k".repeat(300);
     let cases: &[(&[&str], i32, &str)] = &[
@@ -304,7 +304,7 @@ fn a_payload_may_have_a_mebibyte_and_not_a_byte_more(on: StoreKind) {
 
 fn a_file_with_a_malformed_line_is_refused_whole_and_a_pipe_says_how_far_it_came(on: StoreKind) {
     let store = on.start();
-    store.make();
+    store.initialize();
     let here = Hourhand::new(&store.url(), &[]);
     let line = |n: u32| format!("{{\"kind\":\"k\",\"id\":\"{n}\",\"payload\":{{\"n\":{n}}}}}\n");
     let good: String = (1..=1_200).map(line).collect();

@@ -5,9 +5,9 @@ use std::time::Duration;
 use hourhand::clock::monotonic;
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{SqliteFile, StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
-use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::test_store::{SqliteFile, StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -640,7 +640,7 @@ fn a_copy_that_was_cut_short_goes_on() {
     std::fs::write(here.dir.path().join("jobs"), lines).expect("a file");
     here.ok(&["enqueue", "--ndjson", "jobs"]);
     let redis = RedisServer::start();
-    at_redis::command(&redis, &["CONFIG", "SET", "maxmemory", "4mb"]);
+    redis_admin::command(&redis, &["CONFIG", "SET", "maxmemory", "4mb"]);
     let args = [
         "store",
         "copy",
@@ -660,7 +660,7 @@ fn a_copy_that_was_cut_short_goes_on() {
         there > 0 && there < 5_000,
         "{there} jobs before the memory was full"
     );
-    at_redis::command(&redis, &["CONFIG", "SET", "maxmemory", "0"]);
+    redis_admin::command(&redis, &["CONFIG", "SET", "maxmemory", "0"]);
     let done = here.json(&args[..args.len() - 1]);
     assert_eq!(
         (&done["copied"], &done["already_there"]),

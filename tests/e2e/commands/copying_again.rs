@@ -5,10 +5,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::handlers::canaries::{deployment, does};
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
 use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 pub(super) const SOON: Duration = Duration::from_secs(90);
@@ -34,7 +34,7 @@ on_one_store! {
 }
 
 /// A store of this kind and one of the other kind.
-pub(crate) fn stores(on: StoreKind) -> [Backing; 2] {
+pub(crate) fn stores(on: StoreKind) -> [TestStore; 2] {
     let other = if on == StoreKind::Redis {
         StoreKind::Sqlite
     } else {

@@ -9,9 +9,9 @@ use super::copying_again::{
     SOON, assert_no_time_runs_again, copy, enqueue, run_until, stores, waiting, work_off,
 };
 use super::doctor::lose_jobs;
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
@@ -53,7 +53,7 @@ fn jobs_from_a_killed_copy_are_updated_from_the_source(on: StoreKind) {
         (0..JOBS).map(|n| json!({"kind": "k", "id": format!("n{n}"), "delay": "1h"})),
     );
     a.ok(&["token", "add", "t", "--role", "admin"]);
-    stores[1].make();
+    stores[1].initialize();
     let (runtime, target) = (
         tokio::runtime::Runtime::new().expect("a runtime"),
         stores[1].open(),

@@ -3,8 +3,8 @@
 use serde_json::json;
 
 use crate::web::actions::actions;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
 on_both_stores! {
     the_text_of_a_group_selects_its_dead_letters

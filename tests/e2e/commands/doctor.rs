@@ -5,11 +5,13 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::commands::copying_again::enqueue;
-use hourhand_harness::backing::{Backing, SqliteFile, StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
-use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
+use hourhand_harness::test_store::{
+    SqliteFile, StoreKind, TestStore, on_both_stores, on_one_store,
+};
 
 on_both_stores! {
     a_sound_store_has_nothing_wrong
@@ -23,12 +25,12 @@ on_one_store! {
 }
 
 /// Takes the job `lost` out of where it waits, and leaves the rest of it.
-fn lose_place(store: &Backing) {
+fn lose_place(store: &TestStore) {
     match store {
-        Backing::Redis(server) => {
-            at_redis::command(server, &["DEL", "hourhand:{0}:due:k:k:n"]);
+        TestStore::Redis(server) => {
+            redis_admin::command(server, &["DEL", "hourhand:{0}:due:k:k:n"]);
         }
-        Backing::Sqlite(file) => {
+        TestStore::Sqlite(file) => {
             file.client()
                 .execute("DELETE FROM waiting", [])
                 .expect("waiting is a table");
@@ -37,12 +39,12 @@ fn lose_place(store: &Backing) {
 }
 
 /// Takes every job away, and leaves their places.
-pub(super) fn lose_jobs(store: &Backing) {
+pub(super) fn lose_jobs(store: &TestStore) {
     match store {
-        Backing::Redis(server) => {
-            at_redis::command(server, &["DEL", "hourhand:{0}:jobs"]);
+        TestStore::Redis(server) => {
+            redis_admin::command(server, &["DEL", "hourhand:{0}:jobs"]);
         }
-        Backing::Sqlite(file) => {
+        TestStore::Sqlite(file) => {
             file.client()
                 .execute("DELETE FROM jobs", [])
                 .expect("jobs is a table");
@@ -264,7 +266,7 @@ fn foreign_data_under_our_names_is_moved_aside_whole() {
         "hourhand:{0}:totals:odd",
         "hourhand:elsewhere",
     ] {
-        at_redis::command(&redis, &["SET", key, "somebody's"]);
+        redis_admin::command(&redis, &["SET", key, "somebody's"]);
     }
     let output = here.run(&["doctor"]);
     check(&output, 1, "1 found");
@@ -277,7 +279,7 @@ fn foreign_data_under_our_names_is_moved_aside_whole() {
         "hourhand:{0}:totals:odd",
         "hourhand:elsewhere",
     ] {
-        let value = at_redis::command(&redis, &["GET", key]);
+        let value = redis_admin::command(&redis, &["GET", key]);
         assert_eq!(
             redis::from_redis_value::<String>(value).expect("a string"),
             "somebody's",

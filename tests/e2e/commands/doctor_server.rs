@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::not_tried::not_tried;
 use hourhand_harness::output::{check, text};
-use hourhand_harness::servers::at_redis::command;
+use hourhand_harness::servers::redis_admin::command;
 use hourhand_harness::servers::redis_server::RedisServer;
 
 /// What the doctor finds, as `severity check`, without what depends on how busy the machine is; and its exit code.

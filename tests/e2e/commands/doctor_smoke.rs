@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::output::{check, text};
 use hourhand_harness::servers::redis_server::free_port;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(120);
@@ -124,7 +124,7 @@ fn without_a_runner_the_doctor_runs_its_own_job_and_leaves_nothing(on: StoreKind
 fn with_a_kind_the_live_runners_run_it(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["nonce", "order_close"]);
-    store.make();
+    store.initialize();
     // It doesn't wait for a runner.
     let output = here.run(&["doctor", "--smoke=nonce", "--within", "1h", "--json"]);
     assert_eq!(output.status.code(), Some(1));

@@ -8,10 +8,10 @@ use hourhand::names::{JobId, Name};
 use hourhand::queue::redis::{RedisOptions, RedisStore};
 use serde_json::Value;
 
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::servers::sentinel::info;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
 on_both_stores! {
     finished_jobs_use_the_planned_storage
@@ -47,7 +47,7 @@ pub(crate) fn used_bytes(here: &Hourhand) -> f64 {
 /// Jobs of an hour, with ids and through the command line, as anybody would enqueue them.
 fn finished_jobs_use_the_planned_storage(on: StoreKind) {
     let store = on.start();
-    store.make();
+    store.initialize();
     let here = Hourhand::new(&store.url(), &["noop"]);
     let jobs = 9_000;
     let a_day = (jobs * 24).to_string();

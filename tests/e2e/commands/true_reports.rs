@@ -2,15 +2,15 @@
 
 use std::fs;
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
+use hourhand_harness::test_store::StoreKind;
 
 #[test]
 fn an_admin_token_is_listed_as_reading_payloads() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    store.make();
+    store.initialize();
     for (role, shown) in [("admin", " yes "), ("read", " no ")] {
         here.ok(&["token", "add", role, "--role", role]);
         let list = here.ok(&["token", "list"]);

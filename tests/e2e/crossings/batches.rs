@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::operators::{has, stderr, write_jobs};
-use hourhand_harness::api::{Api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::PATIENCE;
 
 on_one_store! {
@@ -176,7 +176,7 @@ fn enqueue_reports_the_last_job_status_and_conflicting_batch_names(on: StoreKind
 }
 
 /// The names of all batches that a token sees, read in small pages, and the text of all answers.
-fn listed(api: &Api) -> (Vec<String>, String) {
+fn listed(api: &ApiClient) -> (Vec<String>, String) {
     let (mut names, mut answers, mut path) =
         (Vec::new(), String::new(), "/v1/batches?limit=1".to_owned());
     loop {

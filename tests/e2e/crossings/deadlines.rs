@@ -4,8 +4,8 @@ use serde_json::json;
 
 use crate::databases::waiting::shows;
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -80,7 +80,7 @@ fn a_wait_reports_the_expired_job_and_not_the_next_one_of_its_id() {
         "1ms",
         "--wait",
     ]);
-    let mut waits = here.spawned(first, |_| {});
+    let mut waits = here.spawn_logged(first, |_| {});
     eventually("it is enqueued", PATIENCE, || {
         here.run(&["job", "show", "a"])
             .status

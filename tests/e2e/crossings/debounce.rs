@@ -13,9 +13,9 @@ use hourhand::queue::{
 use tokio::runtime::Runtime;
 
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -42,12 +42,12 @@ struct Site {
 }
 
 impl Site {
-    fn new(backing: &Backing, handlers: &[&str]) -> Self {
+    fn new(test_store: &TestStore, handlers: &[&str]) -> Self {
         let io = Runtime::new().expect("a runtime");
-        backing.make();
+        test_store.initialize();
         Self {
-            here: Hourhand::patient(&backing.url(), handlers),
-            store: backing.open(),
+            here: Hourhand::patient(&test_store.url(), handlers),
+            store: test_store.open(),
             io,
         }
     }
@@ -191,8 +191,8 @@ fn dispositions(site: &Site, jobs: &[NewJob]) -> Vec<EnqueueDisposition> {
 }
 
 fn an_event_changes_a_prefetched_job_by_every_way(kind: StoreKind) {
-    let backing = kind.start();
-    let site = Site::new(&backing, &["echo"]);
+    let test_store = kind.start();
+    let site = Site::new(&test_store, &["echo"]);
     for (id, words, result, payload) in [
         ("replace", "--on-conflict replace", "replaced", "new"),
         ("reschedule", "--on-conflict reschedule", "rescheduled", ""),
@@ -254,8 +254,8 @@ fn an_event_changes_a_prefetched_job_by_every_way(kind: StoreKind) {
 }
 
 fn a_stream_of_events_meets_no_conflict_and_its_last_event_runs(kind: StoreKind) {
-    let backing = kind.start();
-    let site = Site::new(&backing, &["echo"]);
+    let test_store = kind.start();
+    let site = Site::new(&test_store, &["echo"]);
     let _runner = site.here.runner(&[]);
     let meta = [
         (facts::META_ID_UNTIL, "started"),
@@ -287,8 +287,8 @@ fn a_stream_of_events_meets_no_conflict_and_its_last_event_runs(kind: StoreKind)
 }
 
 fn an_event_changes_a_job_that_got_its_key_from_its_payload(kind: StoreKind) {
-    let backing = kind.start();
-    let site = Site::new(&backing, &["echo"]);
+    let test_store = kind.start();
+    let site = Site::new(&test_store, &["echo"]);
     site.here
         .manifest("echo", "[fleet.key]\nfrom = \"/c\"\nrate = \"1/h\"\n");
     let _runner = site.here.runner(&[]);
@@ -314,8 +314,8 @@ fn an_event_changes_a_job_that_got_its_key_from_its_payload(kind: StoreKind) {
 }
 
 fn at_latest_does_not_change_the_wait_of_a_retry(kind: StoreKind) {
-    let backing = kind.start();
-    let site = Site::new(&backing, &["command"]);
+    let test_store = kind.start();
+    let site = Site::new(&test_store, &["command"]);
     let mut runner = site.here.runner(&[]);
     site.here.ok(&[
         "enqueue",
@@ -341,8 +341,8 @@ fn at_latest_does_not_change_the_wait_of_a_retry(kind: StoreKind) {
 }
 
 fn a_rescheduled_job_expires(kind: StoreKind) {
-    let backing = kind.start();
-    let site = Site::new(&backing, &["echo"]);
+    let test_store = kind.start();
+    let site = Site::new(&test_store, &["echo"]);
     for (expiry, result) in [("1h", "created"), ("1s", "rescheduled")] {
         assert_eq!(
             site.enqueue(&format!(
@@ -388,8 +388,8 @@ fn a_rescheduled_job_expires(kind: StoreKind) {
 }
 
 fn expiry_counts_from_the_last_event(kind: StoreKind) {
-    let backing = kind.start();
-    let site = Site::new(&backing, &[]);
+    let test_store = kind.start();
+    let site = Site::new(&test_store, &[]);
     for id in ["replace", "reschedule"] {
         let words = format!(
             "echo --id {id} --on-conflict {id} --delay 10m --at-latest 20m --expires-in 1h"

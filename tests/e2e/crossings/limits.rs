@@ -5,11 +5,11 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::doctor::assert_healthy;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::machine::fake_clock::FakeClock;
 use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
@@ -248,7 +248,7 @@ fn rates_go_on_when_the_clock_of_redis_is_set_back_and_batches_are_forgotten_whe
     let Some(clock) = FakeClock::new() else {
         return;
     };
-    let redis = RedisServer::start_among(clock.variables_without_allocator());
+    let redis = RedisServer::start_with_env(clock.variables_without_allocator());
     let here = with_manifest(
         &redis.url(),
         "[fleet]\nrate = '2/s'\n[fleet.key]\nrate = '1/s'",

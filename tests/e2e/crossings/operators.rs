@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 
 use crate::web::dashboard::Browser;
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 const HOLD: &str = "timeout = '1h'\n[fleet]\non_dead = 'hold'\n[retry]\nbase = '1h'\nmax = '1h'";
@@ -470,7 +470,7 @@ fn a_key_beside_another_in_the_metadata_is_refused() {
 fn a_rate_takes_any_duration() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
-    store.make();
+    store.initialize();
     let check = |fleet: &str| {
         here.manifest("echo", &format!("[fleet]\n{fleet}"));
         let output = here.run(&["handler", "check", "handlers/echo.wasm"]);

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
-use hourhand_harness::servers::at_redis::command;
 use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::servers::proxy::Proxy;
+use hourhand_harness::servers::redis_admin::command;
 use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// The payload of a job that becomes a dead letter at once.
@@ -197,12 +197,12 @@ fn spool_three_queues(here: &Hourhand, each: usize) -> [&'static str; 3] {
 }
 
 fn the_spool_keeps_the_order_of_a_key(on: StoreKind) {
-    let mut store = on.start_lasting();
-    store.make();
+    let mut store = on.start_durable();
+    store.initialize();
     let here = Hourhand::patient(&store.url(), &[]);
-    store.take_away();
+    store.begin_outage();
     let queues = spool_three_queues(&here, 150);
-    store.bring_back();
+    store.end_outage();
     here.ok(&["spool", "drain"]);
     queues
         .iter()
@@ -263,16 +263,16 @@ fn a_spooled_job_stays_behind_one_whose_call_arrived_late() {
 }
 
 fn spooled_jobs_of_a_key_run_by_their_due_times(on: StoreKind) {
-    let mut store = on.start_lasting();
-    store.make();
+    let mut store = on.start_durable();
+    store.initialize();
     let here = site(&store.url(), "");
     let mut close = ordered("close", "k");
     close["delay"] = json!("300ms");
-    store.take_away();
+    store.begin_outage();
     enqueue_with(&here, &["--spool"], [close, ordered("pay", "k")]);
     // Both are overdue after this.
     std::thread::sleep(Duration::from_millis(300));
-    store.bring_back();
+    store.end_outage();
     here.ok(&["spool", "drain"]);
     assert_eq!(
         (&here.job("pay")["state"], &here.job("close")["state"]),

@@ -5,10 +5,10 @@ use std::fs;
 use serde_json::Value;
 
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::calendar::yearly;
-use hourhand_harness::gate::{Gate, HELD, WAITS};
+use hourhand_harness::gate::{HELD, JobGate, WAITS};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -52,7 +52,7 @@ fn count(job: &Value, event: &str) -> usize {
 fn only_a_forced_job_runs_beside_the_one_that_holds_the_schedule(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let waits = |id: &str| {
         eventually("the job waits", PATIENCE, || {
             (count(&here.job(id), "snoozed") > 0).then_some(())
@@ -105,7 +105,7 @@ fn only_a_forced_job_runs_beside_the_one_that_holds_the_schedule(on: StoreKind) 
 fn times_are_counted_as_left_out_until_a_triggered_job_is_cancelled(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     add(&here, &[HELD, WAITS]);
     let holder = trigger(&here, &[]);
     let _runner = here.runner(&[]);

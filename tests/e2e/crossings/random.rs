@@ -20,9 +20,9 @@ mod world;
 use std::sync::Mutex;
 use std::thread;
 
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::seeds::seeds_or;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
 on_both_stores! {
     order_and_limits_hold_and_no_job_waits_without_a_reason

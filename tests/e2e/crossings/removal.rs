@@ -10,8 +10,8 @@ use hourhand_store::{JobChange, JobListQuery, Retention};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -20,7 +20,7 @@ on_both_stores! {
 
 /// Enqueues jobs of the kind `ship` that are blocked: in a long line behind an overdue retry, in short lines, and behind nested
 /// batches. Returns how many jobs wait.
-fn fill(here: &Hourhand, backing: &Backing) -> u64 {
+fn fill(here: &Hourhand, test_store: &TestStore) -> u64 {
     here.ok(&[
         "enqueue",
         "boom",
@@ -60,17 +60,17 @@ fn fill(here: &Hourhand, backing: &Backing) -> u64 {
         );
     }
     jobs.push(job("ship").with_key(ConcurrencyKey::AfterBatch("outer")));
-    jobs.chunks(250).for_each(|some| backing.enqueue(some));
+    jobs.chunks(250).for_each(|some| test_store.enqueue(some));
     jobs.len() as u64 + 1
 }
 
 fn a_bulk_removal_that_stops_half_way_has_unblocked_nothing(on: StoreKind) {
-    let (backing, io) = (on.start(), Runtime::new().unwrap());
-    let here = Hourhand::patient(&backing.url(), &["boom"]);
+    let (test_store, io) = (on.start(), Runtime::new().unwrap());
+    let here = Hourhand::patient(&test_store.url(), &["boom"]);
     here.manifest("boom", "retry = { attempts = 5, base = '1h', max = '1h' }");
     for change in [JobChange::Delete, JobChange::Cancel(Retention::FINISHED)] {
-        let mut left = fill(&here, &backing);
-        let store = backing.open();
+        let mut left = fill(&here, &test_store);
+        let store = test_store.open();
         while left > 0 {
             let waiting = JobListQuery {
                 states: WAITING_STATES.to_vec(),
@@ -98,8 +98,8 @@ fn a_bulk_removal_that_stops_half_way_has_unblocked_nothing(on: StoreKind) {
 
 #[test]
 fn a_bulk_delete_leaves_a_retry_until_the_later_job_of_its_id_is_gone() {
-    let (backing, io) = (StoreKind::Sqlite.start(), Runtime::new().unwrap());
-    let here = Hourhand::patient(&backing.url(), &["boom"]);
+    let (test_store, io) = (StoreKind::Sqlite.start(), Runtime::new().unwrap());
+    let here = Hourhand::patient(&test_store.url(), &["boom"]);
     here.manifest("boom", "retry = { attempts = 5, base = '1h', max = '1h' }");
     here.ok(&[
         "enqueue",
@@ -116,14 +116,14 @@ fn a_bulk_delete_leaves_a_retry_until_the_later_job_of_its_id_is_gone() {
     here.job_in("x", "scheduled", PATIENCE);
     runner.stop();
     here.ok(&["job", "retry", "x"]);
-    backing.enqueue(&vec![NewJob::new(Name::new("other").unwrap()); 250]);
+    test_store.enqueue(&vec![NewJob::new(Name::new("other").unwrap()); 250]);
     here.ok(&["enqueue", "ship", "--id", "x", "--queue", "q"]);
 
     let waiting = JobListQuery {
         states: WAITING_STATES.to_vec(),
         ..JobListQuery::default()
     };
-    let store = backing.open();
+    let store = test_store.open();
     io.block_on(change_all(
         &*store,
         JobChange::Delete,

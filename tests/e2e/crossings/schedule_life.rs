@@ -6,9 +6,9 @@ use hourhand_store::{ScheduleChange, ScheduleContent};
 use serde_json::{Value, json};
 
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::calendar::{split_command, yearly};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -202,7 +202,7 @@ fn a_cancelled_time_comes_back_on_request_and_one_that_has_run_never(on: StoreKi
 }
 
 /// Notes in all schedules that their runners have been gone for years.
-fn leave_long_ago(store: &Backing) {
+fn leave_long_ago(store: &TestStore) {
     let store = store.open();
     tokio::runtime::Runtime::new()
         .expect("a runtime")

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::machine::fake_clock::FakeClock;
 use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::{self, PATIENCE};
 
 const WAITING: &str = "scheduled,ready,blocked";
@@ -485,7 +485,7 @@ fn no_slot_runs_again_when_the_clock_of_redis_is_set_back() {
     let Some(clock) = FakeClock::new() else {
         return;
     };
-    let redis = RedisServer::start_among(clock.variables_without_allocator());
+    let redis = RedisServer::start_with_env(clock.variables_without_allocator());
     let here = Hourhand::patient(&redis.url(), &["echo"]);
     let _runner = here.runner(&[]);
     here.ok(&["cron", "add", "s", "@every 1s", "echo"]);

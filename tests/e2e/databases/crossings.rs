@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use serde_json::json;
 
 use super::shop::{PATIENCE, SAT_OUT, Shop, events, fail, job, result, with};
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
@@ -207,10 +207,10 @@ fn jobs_whose_end_the_store_has_lost_write_again_only_if_they_are_new(store: Sto
     ]);
     here.ok(&["job", "delete", "enqueued", "spooled"]);
     here.ok(&["enqueue", "write", &same, "--id", "enqueued"]);
-    shop.store.take_away();
+    shop.store.begin_outage();
     let spooled = here.json(&["enqueue", "write", &same, "--id", "spooled", "--spool"]);
     assert_eq!(spooled["result"], "spooled");
-    shop.store.bring_back();
+    shop.store.end_outage();
     here.ok(&["spool", "drain"]);
     until_idle(here, &[]);
     let second = shop.jobs();
@@ -295,7 +295,7 @@ fn times_of_a_schedule_write_once(store: StoreKind) {
     });
     runner.stop();
     let times = shop.all_writes();
-    shop.store.go_back(&backup);
+    shop.store.restore(&backup);
     let _runner = shop.runner();
     eventually("the same times complete again", PATIENCE, || {
         let jobs = shop.jobs();

@@ -3,9 +3,9 @@
 use hourhand::clock::wall_ms;
 
 use super::shop::{PATIENCE, Shop, events, job, with};
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::servers::database::DatabaseKind;
-use hourhand_harness::servers::links::Links;
+use hourhand_harness::servers::proxy_group::ProxyGroup;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 /// Plays a scenario with a duration in milliseconds. It returns false if the machine was too slow to set it up within that
@@ -44,8 +44,8 @@ fn after_its_deadline_a_job_completes_from_its_receipt_and_no_other_starts() {
 #[test]
 fn after_an_unanswered_commit_a_job_keeps_its_id_beyond_its_deadline() {
     let shop = Shop::new(StoreKind::Sqlite, DatabaseKind::Postgres.start());
-    let links = Links::to(shop.db.port(), 1);
-    let proxy = links.link(0);
+    let links = ProxyGroup::to(shop.db.port(), 1);
+    let proxy = links.proxy(0);
     shop.configure_at(proxy.port(), "connections = 1");
     let order = job("write", "order", &[shop.write(), shop.gates.step("order")]);
     shop.enqueue(std::slice::from_ref(&order));

@@ -3,9 +3,9 @@
 use std::fs;
 
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::at_redis::command;
 use hourhand_harness::servers::database::DatabaseKind;
-use hourhand_harness::servers::sentinel::Watched;
+use hourhand_harness::servers::redis_admin::command;
+use hourhand_harness::servers::sentinel::SentinelGroup;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 const PAGE: &str = include_str!("../../../docs/operate/redis.md");
@@ -37,7 +37,7 @@ fn pay(here: &Hourhand, id: &str) {
 
 #[test]
 fn with_the_advised_settings_a_repeated_enqueue_succeeds_after_a_failover_and_writes_once() {
-    let (mut watched, db) = (Watched::start(2), DatabaseKind::Sqlite.start());
+    let (mut watched, db) = (SentinelGroup::start(2), DatabaseKind::Sqlite.start());
     for (name, value) in advised("min-replicas-").filter_map(|line| line.split_once(' ')) {
         for server in &watched.servers {
             command(server, &["CONFIG", "SET", name, value]);
@@ -86,7 +86,7 @@ fn with_the_advised_settings_a_repeated_enqueue_succeeds_after_a_failover_and_wr
             .then_some(())
     });
 
-    watched.wait_for_another(old);
+    watched.wait_for_new_primary(old);
     pay(&here, "late");
     pay(&here, "early");
     assert_eq!(
@@ -102,7 +102,7 @@ fn with_the_advised_settings_a_repeated_enqueue_succeeds_after_a_failover_and_wr
 
 #[test]
 fn a_primary_without_replicas_is_reported_and_runs_its_stored_jobs() {
-    let watched = Watched::start(0);
+    let watched = SentinelGroup::start(0);
     let here = Hourhand::patient(&watched.url(None), &["nonce"]);
     let report = printed(&here, &["doctor"]);
     assert!(report.contains(NO_SPARE), "{report}");

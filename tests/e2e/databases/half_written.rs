@@ -31,7 +31,7 @@ fn scenario(is_of_another_user: bool) {
     let site = Site::new(DatabaseKind::Sqlite);
     site.put("close", "select 1 as version");
     site.file("Upper.SQL", "select 1");
-    let runner = site.here.runner_made(&[], |command| {
+    let runner = site.here.runner_configured(&[], |command| {
         // SAFETY: the call takes numbers, and may be made between fork and exec.
         unsafe { command.pre_exec(|| Ok(_ = libc::prctl(libc::PR_CAPBSET_DROP, MAY_LEASE))) };
     });

@@ -6,8 +6,8 @@ use serde_json::json;
 
 use super::shop::{PATIENCE, Shop, failure, job, result, sql};
 use super::site::Site;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres};
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 const LEVELS: [&str; 4] = [

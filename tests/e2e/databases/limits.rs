@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 use super::shop::{
     PATIENCE, SAT_OUT, Shop, add, events, failure, job, on_pairs, result, sql, swallowed, with,
 };
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Runner;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres, Sqlite};
 use hourhand_harness::servers::database::PASSWORD;
-use hourhand_harness::servers::links::Links;
+use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 #[test]
@@ -396,8 +396,8 @@ fn the_server_is_gone(shop: &mut Shop) {
 #[test]
 fn a_timeout_counts_if_it_is_the_fault_of_the_job() {
     let shop = Shop::new(StoreKind::Sqlite, Postgres.start());
-    let links = Links::to(shop.db.port(), 1);
-    let proxy = links.link(0);
+    let links = ProxyGroup::to(shop.db.port(), 1);
+    let proxy = links.proxy(0);
     shop.configure_at(proxy.port(), "connections = 1");
     let _runner = shop.runner();
 

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use super::shop::{PATIENCE, Shop, failure, job, result, sql, swallowed, with};
 use super::sqlite::{bound, wait_for_log};
 use crate::handlers::http::openssl;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Runner;
 use hourhand_harness::servers::database::{DatabaseKind, PASSWORD};
+use hourhand_harness::test_store::StoreKind;
 
 #[test]
 fn statements_troubles_and_logins_of_mariadb() {

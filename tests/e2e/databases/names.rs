@@ -3,9 +3,9 @@
 use serde_json::json;
 
 use super::shop::{PATIENCE, Shop, job, result, with};
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 #[test]

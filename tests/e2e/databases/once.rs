@@ -11,13 +11,13 @@ use serde_json::{Value, json};
 use super::shop::{
     ALL, PATIENCE, SAT_OUT, Shop, add, events, fail, failure, job, on_pairs, result, with,
 };
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::database::DatabaseKind::{
     self, MariaDb, PgBouncer, Postgres, Sqlite,
 };
-use hourhand_harness::servers::links::Links;
-use hourhand_harness::servers::proxy::Fate;
+use hourhand_harness::servers::proxy::RequestAction;
+use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::eventually;
 
@@ -37,33 +37,33 @@ fn is_commit(kind: DatabaseKind, piece: &[u8]) -> bool {
 fn each_job_writes_once_while_runners_are_killed_and_answers_to_commits_are_lost() {
     let (count, kills): (usize, usize) = small_or_full((75, 3), (5_000, 30));
     on_pairs(&ALL, |kind, store| {
-        let mut dice = Dice::new(seed());
+        let mut rng = SeededRng::new(seed());
         let shop = Shop::new(store, kind.start());
         let rows: Vec<String> = (0..count).map(|row| format!("({row}, 0, 0)")).collect();
         shop.db.sql(&format!(
             "delete from counters; insert into counters values {};",
             rows.join(", ")
         ));
-        let links = (kind != Sqlite).then(|| Links::to(shop.db.port(), 1));
+        let links = (kind != Sqlite).then(|| ProxyGroup::to(shop.db.port(), 1));
         let commits = Arc::new(AtomicUsize::new(0));
         if let Some(links) = &links {
-            let (mut dice, commits) = (dice.apart(), Arc::clone(&commits));
-            links.link(0).decide(move |piece| {
+            let (mut rng, commits) = (rng.fork(), Arc::clone(&commits));
+            links.proxy(0).filter_requests(move |piece| {
                 let is_commit = is_commit(kind, piece);
                 commits.fetch_add(is_commit.into(), SeqCst);
-                if is_commit && dice.percent(10) {
-                    Fate::LosesReply
+                if is_commit && rng.percent(10) {
+                    RequestAction::LoseReply
                 } else {
-                    Fate::Passes
+                    RequestAction::Forward
                 }
             });
-            shop.configure_at(links.link(0).port(), "connections = 4");
+            shop.configure_at(links.proxy(0).port(), "connections = 4");
         }
         let parent = |row: usize| {
             let text = "update counters set n = n + 1, attempt = $1 where id = $2";
             let steps = [
                 shop.bound(text, json!([{"job": "attempt"}, row])),
-                json!({"do": "sleep", "ms": dice.of(0..=small_or_full(10, 2))}),
+                json!({"do": "sleep", "ms": rng.in_range(0..=small_or_full(10, 2))}),
                 shop.child(&format!("child-{row}")),
             ];
             with(
@@ -82,8 +82,10 @@ fn each_job_writes_once_while_runners_are_killed_and_answers_to_commits_are_lost
             eventually("jobs of this round write", PATIENCE, || {
                 (written() > number * size).then_some(())
             });
-            sleep(Duration::from_millis(dice.of(0..=small_or_full(20, 300))));
-            runners.swap_remove(dice.below(2) as usize).kill();
+            sleep(Duration::from_millis(
+                rng.in_range(0..=small_or_full(20, 300)),
+            ));
+            runners.swap_remove(rng.below(2) as usize).kill();
             runners.push(shop.runner());
         }
         // A crash uses the only attempt of a child, and three in a row end a parent.
@@ -96,7 +98,7 @@ fn each_job_writes_once_while_runners_are_killed_and_answers_to_commits_are_lost
             .values()
             .filter(|job| !events(job, "reclaimed").is_empty())
             .count();
-        let lost = links.as_ref().map(|links| links.link(0).lost());
+        let lost = links.as_ref().map(|links| links.proxy(0).lost());
         println!(
             "{reclaimed} jobs reclaimed, {} dead letters, answers lost: {lost:?}",
             dead.len()
@@ -188,8 +190,8 @@ fn a_frozen_runner_loses_its_transaction(shop: &Shop) {
 
 /// The commit is still in the network when the next attempt begins.
 fn a_late_commit_of_a_lost_runner_counts(shop: &Shop) {
-    let links = Links::to(shop.db.port(), 1);
-    let proxy = links.link(0);
+    let links = ProxyGroup::to(shop.db.port(), 1);
+    let proxy = links.proxy(0);
     shop.configure_at(proxy.port(), "");
     let steps = [
         shop.write(),
@@ -200,11 +202,11 @@ fn a_late_commit_of_a_lost_runner_counts(shop: &Shop) {
     let mut first = shop.runner();
     shop.gates.wait_for("late", 1);
     let kind = shop.db.kind;
-    proxy.decide(move |piece| {
+    proxy.filter_requests(move |piece| {
         if is_commit(kind, piece) {
-            Fate::IsHeld
+            RequestAction::Hold
         } else {
-            Fate::Passes
+            RequestAction::Forward
         }
     });
     shop.gates.open("late");

@@ -5,9 +5,9 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::shop::{PATIENCE, Shop, failure, job, result, sql, swallowed, with};
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Runner;
 use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 #[test]

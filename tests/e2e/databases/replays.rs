@@ -6,10 +6,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::handlers::canaries::with_candidates;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::versions::marked;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(90);

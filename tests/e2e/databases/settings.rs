@@ -4,9 +4,9 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::SqliteFile;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::{DatabaseKind, PASSWORD};
+use hourhand_harness::test_store::SqliteFile;
 
 /// The exit code of a command and all that it printed, which never has a password.
 #[track_caller]

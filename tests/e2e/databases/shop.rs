@@ -11,14 +11,14 @@ use std::time::Duration;
 use hourhand_sql::SqlDialect;
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::database::Database;
 use hourhand_harness::servers::database::DatabaseKind::{
     self, MariaDb, PgBouncer, Postgres, Sqlite,
 };
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::{eventually, poll};
 
 /// How long a test waits for an event. Timeouts that must not play a part are longer.
@@ -49,7 +49,7 @@ pub fn on_pairs(few: &[DatabaseKind], scenario: impl Fn(DatabaseKind, StoreKind)
 
 pub struct Shop {
     pub here: Hourhand,
-    pub store: Backing,
+    pub store: TestStore,
     pub db: Database,
     pub gates: Gates,
 }
@@ -62,7 +62,7 @@ impl Shop {
             create table counters (id integer primary key, n integer not null, attempt integer);
             insert into counters values (1, 0, 0), (2, 0, 0);",
         );
-        let store = store.start_lasting();
+        let store = store.start_durable();
         let shop = Self {
             here: Hourhand::new(&store.url(), &[]),
             store,
@@ -220,13 +220,13 @@ impl Shop {
     /// Lets the job that waits at a gate commit, and kills its runner before the store can know of that.
     pub fn crash_after_commit(&mut self, mut runner: Runner, id: &str) {
         let before = self.writes(id);
-        self.store.take_away();
+        self.store.begin_outage();
         self.gates.open(id);
         eventually("the job commits", PATIENCE, || {
             (self.writes(id) > before).then_some(())
         });
         runner.kill();
-        self.store.bring_back();
+        self.store.end_outage();
     }
 
     /// Runs the jobs that wait, and lets the store forget that. Returns the jobs as they had ended.
@@ -235,14 +235,14 @@ impl Shop {
         let mut runner = self.runner();
         let jobs = self.ended();
         runner.stop();
-        self.store.go_back(&backup);
+        self.store.restore(&backup);
         jobs
     }
 }
 
 /// A server at which jobs wait in the middle of their steps, until the test lets them go on.
 pub struct Gates {
-    pub web: Web,
+    pub web: MockHttpServer,
     state: Arc<(Mutex<Passage>, Condvar)>,
 }
 
@@ -256,7 +256,7 @@ impl Gates {
     pub fn new() -> Self {
         let state = Arc::new((Mutex::new(Passage::default()), Condvar::new()));
         let shared = Arc::clone(&state);
-        let web = Web::start(move |seen| {
+        let web = MockHttpServer::start(move |seen| {
             let (name, mut passage) = (&seen.target[1..], shared.0.lock().unwrap());
             passage.arrivals.push(name.to_owned());
             drop(
@@ -264,7 +264,7 @@ impl Gates {
                     .1
                     .wait_while(passage, |passage| !passage.open.contains(name)),
             );
-            Reply::text("")
+            MockReply::text("")
         });
         Self { web, state }
     }

@@ -7,9 +7,9 @@ use hourhand_handlers::sha256_of;
 use serde_json::Value;
 
 use super::shop::PATIENCE;
-use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
+use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually;
 
 pub const MANIFEST: &str =
@@ -18,7 +18,7 @@ pub const MANIFEST: &str =
 pub struct Site {
     pub here: Hourhand,
     pub db: Database,
-    _store: Backing,
+    _store: TestStore,
 }
 
 impl Site {

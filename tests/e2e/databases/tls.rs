@@ -9,9 +9,9 @@ use serde_json::Value;
 
 use super::shop::{PATIENCE, Shop, job, sql};
 use crate::handlers::http::openssl;
-use hourhand_harness::backing::{SqliteFile, StoreKind};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::{Database, DatabaseKind, PASSWORD};
+use hourhand_harness::test_store::{SqliteFile, StoreKind};
 use hourhand_harness::waiting::eventually;
 
 const KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";

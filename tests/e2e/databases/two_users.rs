@@ -53,7 +53,7 @@ fn the_log_and_its_index_get_the_group_of_the_database() {
     chown(&file, None, Some(GROUP)).unwrap();
     fs::write(here.handlers().join("look.sql"), "select 1").unwrap();
     here.manifest("look", "[allow]\nsql = { shop = 'write' }");
-    let runner = here.runner_made(&["--cache-dir", "off"], |command| {
+    let runner = here.runner_configured(&["--cache-dir", "off"], |command| {
         // SAFETY: the calls may be made between fork and exec, and the pointer is to one group.
         unsafe {
             command.pre_exec(|| {

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::languages::build;
 use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 const KIND: &str = "sql_values";

@@ -6,10 +6,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::web::dashboard::Browser;
-use hourhand_harness::api::{Api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::database::{DatabaseKind, PASSWORD};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::poll;
 
 const LONG: Duration = Duration::from_secs(90);
@@ -22,7 +22,7 @@ on_both_stores! {
 struct Site<'a> {
     here: &'a Hourhand,
     runner: Runner,
-    api: Api,
+    api: ApiClient,
 }
 
 /// Waits until a text has all these parts. It never has the password.

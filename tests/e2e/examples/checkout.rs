@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::languages::{build, python};
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -46,7 +46,7 @@ const SLOW_COMMITS: &str = "
 on_both_stores!(every_order_is_shipped_or_closed_once);
 
 fn every_order_is_shipped_or_closed_once(store: StoreKind) {
-    let mut dice = Dice::new(seed());
+    let mut rng = SeededRng::new(seed());
     let store = store.start();
     let shop = Shop::new(&store.url());
     a_failed_insert_into_the_outbox_changes_nothing(&shop);
@@ -57,18 +57,18 @@ fn every_order_is_shipped_or_closed_once(store: StoreKind) {
     for round in 0..small_or_full(6, 150) {
         scope(|threads| {
             for customer in 0..CUSTOMERS {
-                let (shop, dice) = (&shop, dice.apart());
-                threads.spawn(move || buys(shop, &format!("{round}-{customer}"), dice));
+                let (shop, rng) = (&shop, rng.fork());
+                threads.spawn(move || buys(shop, &format!("{round}-{customer}"), rng));
             }
             // While orders are placed, or while they are paid and closed.
-            let moment = if dice.percent(30) {
+            let moment = if rng.percent(30) {
                 0..=120
             } else {
                 TIMEOUT_MS..=TIMEOUT_MS + 200
             };
-            sleep(Duration::from_millis(dice.of(moment)));
+            sleep(Duration::from_millis(rng.in_range(moment)));
             let (kills_app, survivors) = [(true, 2), (true, 1), (true, 0), (false, 0)][round % 4];
-            runners.rotate_left(dice.below(2) as usize);
+            runners.rotate_left(rng.below(2) as usize);
             runners.truncate(survivors);
             if kills_app {
                 let mut app = shop.app.write().unwrap();
@@ -161,11 +161,11 @@ fn the_first_of_payment_and_timeout_wins(shop: &Shop, kills_runner: bool) {
 }
 
 /// A customer who pays at once, near the timeout, or never. Some repeat a request that got no answer.
-fn buys(shop: &Shop, order: &str, mut dice: Dice) {
-    let (tries, quantity) = (dice.of(1..=3), dice.of(1..=5) as i64);
-    let near = dice.of(TIMEOUT_MS - 150..=TIMEOUT_MS);
-    let pays_after = [None, Some(0), Some(near), Some(near)][dice.below(4) as usize];
-    sleep(Duration::from_millis(dice.of(0..=80)));
+fn buys(shop: &Shop, order: &str, mut rng: SeededRng) {
+    let (tries, quantity) = (rng.in_range(1..=3), rng.in_range(1..=5) as i64);
+    let near = rng.in_range(TIMEOUT_MS - 150..=TIMEOUT_MS);
+    let pays_after = [None, Some(0), Some(near), Some(near)][rng.below(4) as usize];
+    sleep(Duration::from_millis(rng.in_range(0..=80)));
     let Some(placed) = (0..tries).find_map(|_| shop.place(order, quantity)) else {
         return;
     };

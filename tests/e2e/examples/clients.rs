@@ -10,11 +10,11 @@ use std::thread;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::languages::{language, tools};
 use hourhand_harness::output::text;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::StoreKind;
 
 /// Each program with the order that it enqueues here.
 const PROGRAMS: [(&str, u64); 4] = [
@@ -111,27 +111,27 @@ fn assert_enqueued(ends: &[(u64, Output)], result: &str) {
 #[test]
 fn programs_repeat_a_call_with_the_same_job_until_it_is_answered() {
     let calls: Mutex<HashMap<Vec<u8>, u32>> = Mutex::default();
-    let web = Web::start(move |asked| {
+    let web = MockHttpServer::start(move |asked| {
         let mut calls = calls.lock().expect("no thread has panicked");
         let call = calls.entry(asked.body.clone()).or_default();
         *call += 1;
         let problem = |status| {
             let wait = vec![("Retry-After", "1".to_owned())];
-            Reply::Plain(status, wait, br#"{"status":0,"detail":"not now"}"#.to_vec())
+            MockReply::Plain(status, wait, br#"{"status":0,"detail":"not now"}"#.to_vec())
         };
         match call {
             1 => problem(503),
             2 => problem(429),
-            3 => Reply::Close,
+            3 => MockReply::Close,
             _ => {
                 let job: Value = serde_json::from_slice(&asked.body).expect("a job");
                 let answer = json!({"id": job["id"], "created": false, "state": "scheduled", "result": "kept"});
-                Reply::Plain(200, Vec::new(), answer.to_string().into_bytes())
+                MockReply::Plain(200, Vec::new(), answer.to_string().into_bytes())
             }
         }
     });
     assert_enqueued(&run_all(&web.url("/"), "secret"), "kept");
-    let seen = web.seen();
+    let seen = web.requests();
     assert_eq!(seen.len(), 4 * PROGRAMS.len());
     for asked in seen {
         assert_eq!(
@@ -145,13 +145,13 @@ fn programs_repeat_a_call_with_the_same_job_until_it_is_answered() {
 
 #[test]
 fn programs_take_no_redirect_for_a_success() {
-    let web = Web::start(|asked| match asked.method.as_str() {
-        "POST" => Reply::Plain(
+    let web = MockHttpServer::start(|asked| match asked.method.as_str() {
+        "POST" => MockReply::Plain(
             301,
             vec![("Location", "/v1/jobs/".to_owned())],
             br#"{"detail":"moved"}"#.to_vec(),
         ),
-        _ => Reply::text(r#"{"items":[]}"#),
+        _ => MockReply::text(r#"{"items":[]}"#),
     });
     for (order, end) in run_all(&web.url("/"), "secret") {
         let said = text(&end.stderr);
@@ -160,7 +160,7 @@ fn programs_take_no_redirect_for_a_success() {
             "{said}"
         );
     }
-    assert_eq!(web.seen().len(), PROGRAMS.len());
+    assert_eq!(web.requests().len(), PROGRAMS.len());
 }
 
 #[test]

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use serde_json::json;
 
 use crate::databases::site::Site;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
 use hourhand_harness::paths;
 use hourhand_harness::servers::database::DatabaseKind::Postgres;
-use hourhand_harness::servers::web::Web;
+use hourhand_harness::servers::mock_http::MockHttpServer;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::PATIENCE;
 
 fn source(path: &str) -> String {
@@ -60,7 +60,7 @@ fn object_store_downloads_and_uploads_with_valid_signatures() {
         ("/reports/daily/1".to_owned(), large.clone()),
         ("/reports/daily/Zo%C3%AB%202".to_owned(), b"end".to_vec()),
     ]);
-    let server = Web::start({
+    let server = MockHttpServer::start({
         let bucket = Arc::clone(&bucket);
         move |seen| bucket.answer(seen)
     });
@@ -100,7 +100,7 @@ fn sea_orm_writes_one_invoice_although_the_store_loses_the_completion() {
     db.sql(&source("order_invoice/schema.sql"));
     db.sql("insert into orders values (7, 450, 'tea', null)");
 
-    let mut store = StoreKind::Sqlite.start_lasting();
+    let mut store = StoreKind::Sqlite.start_durable();
     let here = Hourhand::patient(&store.url(), &[]);
     install(&here, "order_invoice", &[]);
     here.settings(&db.settings());
@@ -110,7 +110,7 @@ fn sea_orm_writes_one_invoice_although_the_store_loses_the_completion() {
     let before_the_jobs = store.backup();
 
     for _ in 0..2 {
-        store.go_back(&before_the_jobs);
+        store.restore(&before_the_jobs);
         let mut runner = here.runner(&[]);
         assert_eq!(here.job_in("known", "completed", PATIENCE)["result"], "1");
         assert_eq!(

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::paths;
-use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::PATIENCE;
 
 const RECIPIENTS: usize = 150;
@@ -21,33 +21,33 @@ struct MailApi {
 }
 
 impl MailApi {
-    fn answer(&mut self, seen: &Seen) -> Reply {
+    fn answer(&mut self, seen: &ReceivedRequest) -> MockReply {
         let mail: Value = serde_json::from_slice(&seen.body).unwrap();
         if seen.header("authorization") != Some("Bearer made-up-key") {
-            return Reply::status(401);
+            return MockReply::status(401);
         }
         if mail["to"] == "7@example.com" {
-            return Reply::status(422);
+            return MockReply::status(422);
         }
         if mail["to"] == "70@example.com" {
             self.requests_for_70 += 1;
             match self.requests_for_70 {
-                1 => return Reply::status(503),
-                2 => return Reply::status(429),
+                1 => return MockReply::status(503),
+                2 => return MockReply::status(429),
                 _ => {}
             }
         }
 
         let key = seen.header("idempotency-key").unwrap();
         self.mails_by_key.insert(key.to_owned(), mail);
-        Reply::status(200)
+        MockReply::status(200)
     }
 }
 
 #[test]
 fn each_valid_recipient_gets_one_escaped_mail_despite_a_retry() {
     let api = Arc::new(Mutex::new(MailApi::default()));
-    let server = Web::start({
+    let server = MockHttpServer::start({
         let api = Arc::clone(&api);
         move |seen| api.lock().unwrap().answer(seen)
     });

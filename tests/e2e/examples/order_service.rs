@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::scenario::chaos::Crew;
+use hourhand_harness::scenario::chaos::ChaosFleet;
 use hourhand_harness::seeds::seed;
-use hourhand_harness::servers::orders::Orders;
+use hourhand_harness::servers::order_service::OrderService;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 const UNPAID: u64 = 60;
@@ -24,7 +24,7 @@ on_both_stores! {
 fn unpaid_orders_are_closed_once_despite_kills(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["order_close"]);
-    let orders = Orders::start(UNPAID, PAID, seed());
+    let orders = OrderService::start(UNPAID, PAID, seed());
     std::fs::write(
         here.dir.path().join("hourhand.toml"),
         "[ceiling]\nprivate = ['127.0.0.0/8']\n",
@@ -35,7 +35,7 @@ fn unpaid_orders_are_closed_once_despite_kills(on: StoreKind) {
         orders.origin()
     );
     here.manifest("order_close", &manifest);
-    let mut crew = Crew::start(&here, 2, &["--concurrency", "4"]);
+    let mut crew = ChaosFleet::start(&here, 2, &["--concurrency", "4"]);
     for id in 0..UNPAID + PAID {
         let payload = json!({"order": orders.url(id)}).to_string();
         here.ok(&[

@@ -9,9 +9,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::photographs::photographs;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
 const SOON: Duration = Duration::from_secs(30);
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::scenario::chaos::Crew;
+use hourhand_harness::scenario::chaos::ChaosFleet;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 const PARTS: u64 = 1_000;
@@ -72,7 +72,7 @@ fn children_of_a_report_run_once_each_despite_kills(on: StoreKind) {
         "--completed-bytes",
         "none",
     ];
-    let mut crew = Crew::start(&here, 2, &keep);
+    let mut crew = ChaosFleet::start(&here, 2, &keep);
     let all = ["daily_report", "report_part", "report_close"];
     let mut before = 0;
     for kill in 0..kills {

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
-use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(120);
@@ -35,7 +35,7 @@ struct Receiver {
 }
 
 impl Receiver {
-    fn answer(&self, seen: &Seen, elsewhere: &str) -> Reply {
+    fn answer(&self, seen: &ReceivedRequest, elsewhere: &str) -> MockReply {
         let key = seen.header("webhook-id").expect("a key").to_owned();
         let mut asked = self.asked.lock().expect("no thread has panicked");
         let (times, taken) = asked.entry(key.clone()).or_default();
@@ -43,7 +43,7 @@ impl Receiver {
         // A receiver that cannot tell a repetition would take an event twice: this one counts.
         if *taken > 0 {
             *taken += 1;
-            return Reply::status(200);
+            return MockReply::status(200);
         }
         let n: usize = key
             .rsplit('-')
@@ -52,20 +52,20 @@ impl Receiver {
             .expect("a number");
         if !self.recovered.load(SeqCst) || *times == 1 {
             return match n % 6 {
-                0 => Reply::status(500),
-                1 => Reply::Close,
-                2 => Reply::status(502),
-                3 => Reply::Plain(
+                0 => MockReply::status(500),
+                1 => MockReply::Close,
+                2 => MockReply::status(502),
+                3 => MockReply::Plain(
                     503,
                     vec![("Retry-After", "1".to_owned())],
                     b"later".to_vec(),
                 ),
-                4 => Reply::redirect(elsewhere),
-                _ => Reply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
+                4 => MockReply::redirect(elsewhere),
+                _ => MockReply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
             };
         }
         *taken += 1;
-        Reply::status(202)
+        MockReply::status(202)
     }
 }
 
@@ -85,7 +85,7 @@ for call in json.load(open("calls.json")):
 "#;
 
 /// Fails unless a library of Standard Webhooks accepts all these calls.
-pub(crate) fn assert_verified(here: &Hourhand, calls: &[Seen]) {
+pub(crate) fn assert_verified(here: &Hourhand, calls: &[ReceivedRequest]) {
     assert!(!calls.is_empty());
     let calls = calls
         .iter()
@@ -107,7 +107,7 @@ pub(crate) fn assert_verified(here: &Hourhand, calls: &[Seen]) {
 }
 
 /// Lets `webhook` reach this server and sign with this key. `more` is the rest of its manifest.
-fn grant(here: &Hourhand, server: &Web, key: &str, more: &str) {
+fn grant(here: &Hourhand, server: &MockHttpServer, key: &str, more: &str) {
     let origin = server.url("");
     here.manifest(
         "webhook",
@@ -169,9 +169,9 @@ fn a_receiver_sets_the_delay_only_within_bounds(on: StoreKind) {
     ];
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["webhook"]);
-    let server = Web::start(|seen| {
+    let server = MockHttpServer::start(|seen| {
         let n: usize = seen.target[1..].parse().expect("a number");
-        Reply::Plain(
+        MockReply::Plain(
             429,
             vec![("Retry-After", CASES[n].0.to_owned())],
             Vec::new(),
@@ -187,14 +187,14 @@ fn a_receiver_sets_the_delay_only_within_bounds(on: StoreKind) {
             "{asked}"
         );
     }
-    assert_eq!(server.seen().len(), CASES.len());
+    assert_eq!(server.requests().len(), CASES.len());
 }
 
 #[test]
 fn a_silent_receiver_fails_the_attempt() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &["webhook"]);
-    let server = Web::start(|_| Reply::Stall(Vec::new()));
+    let server = MockHttpServer::start(|_| MockReply::Stall(Vec::new()));
     grant(
         &here,
         &server,
@@ -210,9 +210,9 @@ fn a_silent_receiver_fails_the_attempt() {
 fn only_a_redirect_that_keeps_the_event_delivers_it(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["webhook"]);
-    let server = Web::start(|seen| match seen.target[1..].parse() {
-        Ok(status) => Reply::Plain(status, vec![("Location", "/new".to_owned())], Vec::new()),
-        Err(_) => Reply::status(200),
+    let server = MockHttpServer::start(|seen| match seen.target[1..].parse() {
+        Ok(status) => MockReply::Plain(status, vec![("Location", "/new".to_owned())], Vec::new()),
+        Err(_) => MockReply::status(200),
     });
     // The library also agrees about a secret without its prefix, and about ids with any characters.
     grant(
@@ -235,8 +235,8 @@ fn only_a_redirect_that_keeps_the_event_delivers_it(on: StoreKind) {
             );
         }
     }
-    let arrived: Vec<Seen> = server
-        .seen()
+    let arrived: Vec<ReceivedRequest> = server
+        .requests()
         .into_iter()
         .filter(|seen| seen.target == "/new")
         .collect();
@@ -254,10 +254,10 @@ fn webhooks_are_delivered_once_and_never_where_they_may_not_go(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["webhook"]);
     // What a redirect would lead to: a service of this machine that nobody is to reach.
-    let inside = Web::start(|_| Reply::text("the keys to everything"));
+    let inside = MockHttpServer::start(|_| MockReply::text("the keys to everything"));
     let receiver = Arc::new(Receiver::default());
     let (answering, elsewhere) = (Arc::clone(&receiver), inside.url("/latest/meta-data/"));
-    let server = Web::start(move |seen| answering.answer(seen, &elsewhere));
+    let server = MockHttpServer::start(move |seen| answering.answer(seen, &elsewhere));
     let origin = server.url("");
     let limits = "[retry]\nattempts = 50\nbase = '300ms'\nmax = '1s'\n";
     grant(&here, &server, KEY, limits);
@@ -321,7 +321,7 @@ fn webhooks_are_delivered_once_and_never_where_they_may_not_go(on: StoreKind) {
             );
         }
     }
-    assert_verified(&here, &server.seen());
+    assert_verified(&here, &server.requests());
     assert_eq!(inside.connections(), 0, "nobody came where nobody may go");
     let log = runner.log();
     assert!(!log.contains(KEY) && !here.ok(&["job", "logs", "event-4"]).contains(KEY));

@@ -5,16 +5,16 @@ use std::time::Duration;
 use hourhand::clock::wall_us;
 
 use super::scene::PATIENCE;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::machine::fake_clock::FakeClock;
 use hourhand_harness::not_tried::not_tried;
-use hourhand_harness::scenario::clerks::{Clerks, Work};
-use hourhand_harness::scenario::dice::Dice;
-use hourhand_harness::scenario::faults::{Plan, sized};
-use hourhand_harness::scenario::fleet::Fleet;
-use hourhand_harness::scenario::ledger::{Answer, Order};
-use hourhand_harness::scenario::site::Site;
+use hourhand_harness::random::SeededRng;
+use hourhand_harness::scenario::deployment::LedgerDeployment;
+use hourhand_harness::scenario::faults::{FaultPlan, sized};
+use hourhand_harness::scenario::fleet::RunnerFleet;
+use hourhand_harness::scenario::ledger::{EnqueueOutcome, JobRequest};
+use hourhand_harness::scenario::producers::{JobProducers, ProducerWorkload};
 use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
 on_both_stores! {
     the_wall_clocks_of_runners_and_command_lines_do_not_matter
@@ -25,20 +25,20 @@ fn step_of_the_store(offset_s: i64) {
     let Some(clock) = FakeClock::new() else {
         return;
     };
-    let redis = RedisServer::start_among(clock.variables_without_allocator());
-    let mut site = Site::new(&redis.url());
+    let redis = RedisServer::start_with_env(clock.variables_without_allocator());
+    let mut site = LedgerDeployment::new(&redis.url());
 
-    let mut work = Work {
+    let mut work = ProducerWorkload {
         pause_ms: sized(200..=600, 50..=250),
-        ..Work::default()
+        ..ProducerWorkload::default()
     };
     // Some are due before the step, and some only after it.
-    (work.mix.delay_ms_max, work.mix.ms_max) = (sized(3_500, 6_000), sized(700, 1_500));
-    let (dice, spans) = (
-        site.dice.apart(),
+    (work.mix.delay_ms_max, work.mix.duration_ms_max) = (sized(3_500, 6_000), sized(700, 1_500));
+    let (rng, spans) = (
+        site.rng.fork(),
         [
-            site.dice.of(1_500..=3_000),
-            site.dice.of(sized(4_500..=5_500, 6_500..=8_000)),
+            site.rng.in_range(1_500..=3_000),
+            site.rng.in_range(sized(4_500..=5_500, 6_500..=8_000)),
         ],
     );
     println!(
@@ -48,32 +48,32 @@ fn step_of_the_store(offset_s: i64) {
     let mut fleet = site.fleet(2, &["--concurrency", "64"]);
     if offset_s > 0 {
         // The scenario ends only if the runners start what the new clock calls due.
-        let mut far = Order::draw(&mut dice.clone(), "far".to_owned(), work.mix);
-        (far.delay_ms, far.asked_us) = (offset_s as u64 * 1_000, wall_us());
+        let mut far = JobRequest::draw(&mut rng.clone(), "far".to_owned(), work.mix);
+        (far.delay_ms, far.sent_us) = (offset_s as u64 * 1_000, wall_us());
         site.here.ok(&far
             .arguments()
             .iter()
             .map(String::as_str)
             .collect::<Vec<_>>());
-        site.ledger.enter([Order {
+        site.ledger.record_requests([JobRequest {
             answered_us: wall_us(),
-            answer: Answer::Taken,
+            outcome: EnqueueOutcome::Acknowledged,
             ..far
         }]);
     }
-    let clerks = site.clerks(work);
-    clerks.during(vec![(dice, site.here.store.clone())], || {
+    let producers = site.producers(work);
+    producers.run_during(vec![(rng, site.here.store.clone())], || {
         // One that was set ahead stays so: what was enqueued since would wait for an hour.
         for (span, offset_s) in spans.into_iter().zip([offset_s, offset_s.max(0)]) {
             std::thread::sleep(Duration::from_millis(span));
             site.ledger
-                .step(offset_s * 1_000_000, || clock.set(offset_s));
+                .step_clock(offset_s * 1_000_000, || clock.set(offset_s));
         }
         std::thread::sleep(Duration::from_secs(1));
     });
     fleet.assert_alive();
-    let balance = site.close(&format!("the store's clock {offset_s} s"), PATIENCE);
-    assert_eq!(balance.again, 0, "no double run, no take-over: {balance}");
+    let balance = site.drain_and_audit(&format!("the store's clock {offset_s} s"), PATIENCE);
+    assert_eq!(balance.reruns, 0, "no double run, no take-over: {balance}");
 }
 
 #[test]
@@ -100,23 +100,23 @@ fn the_wall_clocks_of_runners_and_command_lines_do_not_matter(on: StoreKind) {
     };
     let clocks = [&first, &second, &third];
     let store = on.start();
-    store.make();
-    let mut site = Site::new(&store.url());
-    site.ledger.by_files = true;
-    let mut work = Work {
+    store.initialize();
+    let mut site = LedgerDeployment::new(&store.url());
+    site.ledger.uses_file_times = true;
+    let mut work = ProducerWorkload {
         pause_ms: sized(200..=600, 50..=250),
-        ..Work::default()
+        ..ProducerWorkload::default()
     };
-    (work.mix.delay_ms_max, work.mix.ms_max) = (sized(2_500, 4_000), sized(700, 1_500));
+    (work.mix.delay_ms_max, work.mix.duration_ms_max) = (sized(2_500, 4_000), sized(700, 1_500));
     // Within the minute for which an embedded store disbelieves a wall clock.
-    let steps = Plan::draw(&mut site.dice, sized(8, 40), 500..=1_200, |dice| {
+    let steps = FaultPlan::draw(&mut site.rng, sized(8, 40), 500..=1_200, |rng| {
         (
-            dice.below(3) as usize,
-            [-3_600, -30, -2, 0, 2, 30, 3_600][dice.below(7) as usize],
+            rng.below(3) as usize,
+            [-3_600, -30, -2, 0, 2, 30, 3_600][rng.below(7) as usize],
         )
     });
-    let dice = site.dice.apart();
-    let mut fleet = Fleet::start(
+    let rng = site.rng.fork();
+    let mut fleet = RunnerFleet::start(
         &site.here,
         &site.ledger,
         2,
@@ -125,16 +125,16 @@ fn the_wall_clocks_of_runners_and_command_lines_do_not_matter(on: StoreKind) {
             command.envs(clocks[number].variables());
         },
     );
-    let clerks: Clerks<'_> = site.clerks(work).with(third.variables());
-    clerks.during(vec![(dice, site.here.store.clone())], || {
+    let producers: JobProducers<'_> = site.producers(work).with_env(third.variables());
+    producers.run_during(vec![(rng, site.here.store.clone())], || {
         steps.run(|(number, offset_s)| clocks[number].set(offset_s));
     });
     for clock in clocks {
         clock.set(0);
     }
     fleet.assert_alive();
-    let balance = site.close("the processes' clocks", PATIENCE);
-    assert_eq!(balance.again, 0, "{balance}");
+    let balance = site.drain_and_audit("the processes' clocks", PATIENCE);
+    assert_eq!(balance.reruns, 0, "{balance}");
 }
 
 /// The embedded store believes the wall clock only after a minute: too long for a test among many.
@@ -148,8 +148,8 @@ fn a_wall_clock_that_was_set_right_counts_for_the_embedded_store_after_a_minute(
         return;
     };
     let store = StoreKind::Sqlite.start();
-    store.make();
-    let site = Site::new(&store.url());
+    store.initialize();
+    let site = LedgerDeployment::new(&store.url());
     let in_50_minutes = (jiff::Timestamp::now() + Duration::from_secs(3_000)).to_string();
     for (id, flag, due) in [
         ("absolute", "--at", in_50_minutes.as_str()),
@@ -160,15 +160,17 @@ fn a_wall_clock_that_was_set_right_counts_for_the_embedded_store_after_a_minute(
             .ok(&["enqueue", "ledger", &work, "--id", id, flag, due]);
     }
 
-    let mut fleet = Fleet::start(&site.here, &site.ledger, 1, &[], |_, command| {
+    let mut fleet = RunnerFleet::start(&site.here, &site.ledger, 1, &[], |_, command| {
         command.envs(clock.variables());
     });
     let set_at_us = wall_us();
     clock.set(3_600);
-    let clerks = site
-        .clerks(Work { ..Work::default() })
-        .with(clock.variables());
-    clerks.during(vec![(Dice::new(1), site.here.store.clone())], || {
+    let producers = site
+        .producers(ProducerWorkload {
+            ..ProducerWorkload::default()
+        })
+        .with_env(clock.variables());
+    producers.run_during(vec![(SeededRng::new(1), site.here.store.clone())], || {
         site.here.job_in("absolute", "completed", PATIENCE);
     });
 

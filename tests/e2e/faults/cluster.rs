@@ -3,11 +3,11 @@
 use hourhand::clock::wall_us;
 
 use super::scene::PATIENCE;
-use hourhand_harness::scenario::balance::Balance;
-use hourhand_harness::scenario::clerks::Work;
-use hourhand_harness::scenario::faults::{Plan, sized};
+use hourhand_harness::scenario::audit::AuditSummary;
+use hourhand_harness::scenario::deployment::LedgerDeployment;
+use hourhand_harness::scenario::faults::{FaultPlan, sized};
 use hourhand_harness::scenario::ledger::QUEUES;
-use hourhand_harness::scenario::site::Site;
+use hourhand_harness::scenario::producers::ProducerWorkload;
 use hourhand_harness::servers::cluster::Cluster;
 
 const RUNNERS: usize = 3;
@@ -24,25 +24,23 @@ enum Step {
     Nothing,
 }
 
-fn under_load(what: &str, steps: &[Step]) -> Balance {
+fn under_load(what: &str, steps: &[Step]) -> AuditSummary {
     let mut cluster = Cluster::start();
-    let mut site = Site::new(&cluster.url());
+    let mut site = LedgerDeployment::new(&cluster.url());
     let mut next = steps.iter().copied();
-    let plan = Plan::draw(
-        &mut site.dice,
+    let plan = FaultPlan::draw(
+        &mut site.rng,
         steps.len() as u64 + 1,
         300..=sized(900, 4_000),
         |_| next.next().unwrap_or(Step::Nothing),
     );
-    let hands = [(); 2]
-        .map(|()| (site.dice.apart(), cluster.url()))
-        .to_vec();
+    let rngs_and_urls = [(); 2].map(|()| (site.rng.fork(), cluster.url())).to_vec();
     let mut fleet = site.fleet(RUNNERS, &["--concurrency", "16"]);
-    site.clerks(Work {
+    site.producers(ProducerWorkload {
         pause_ms: sized(200..=600, 30..=200),
-        ..Work::default()
+        ..ProducerWorkload::default()
     })
-    .during(hands, || {
+    .run_during(rngs_and_urls, || {
         plan.run(|step| match step {
             Step::MoveSlot(to) => cluster.move_slot(to),
             Step::ReplaceRunner(number) => fleet.replace(number),
@@ -58,14 +56,14 @@ fn under_load(what: &str, steps: &[Step]) -> Balance {
                 // The replica has all that was written before this moment. Later writes may be lost.
                 let replicated = wall_us();
                 cluster.kill_primary();
-                site.ledger.cut(replicated, wall_us());
+                site.ledger.record_data_loss(replicated, wall_us());
                 cluster.wait_for_promotion();
             }
             Step::Nothing => {}
         });
     });
     fleet.assert_alive();
-    let balance = site.close(what, PATIENCE);
+    let balance = site.drain_and_audit(what, PATIENCE);
     assert!(balance.completed > 0, "nothing was tried: {balance}");
     balance
 }
@@ -90,7 +88,7 @@ fn runners_that_are_replaced_one_after_the_other_lose_and_double_nothing() {
         .collect();
     let balance = under_load("upgrade on a cluster", &steps);
     assert_eq!(
-        (balance.again, balance.forgotten, balance.lost),
+        (balance.reruns, balance.forgotten, balance.lost),
         (0, 0, 0),
         "{balance}"
     );
@@ -104,7 +102,7 @@ fn shards_that_change_while_runners_are_replaced_lose_and_double_nothing() {
         .collect();
     let balance = under_load("changes of shards", &steps);
     assert_eq!(
-        (balance.again, balance.forgotten, balance.lost),
+        (balance.reruns, balance.forgotten, balance.lost),
         (0, 0, 0),
         "{balance}"
     );

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::scene::{PATIENCE, Scene, USUAL_LEASE};
-use hourhand_harness::scenario::clerks::Work;
-use hourhand_harness::scenario::dice::Dice;
-use hourhand_harness::scenario::faults::{Plan, full, sized};
+use hourhand_harness::random::SeededRng;
+use hourhand_harness::scenario::faults::{FaultPlan, full, sized};
+use hourhand_harness::scenario::producers::ProducerWorkload;
 use hourhand_harness::servers::proxy::Proxy;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::waiting::eventually;
@@ -15,17 +15,17 @@ fn scene() -> Scene {
 }
 
 /// As many jobs as are asked for while the faults go on.
-fn work() -> Work {
-    Work {
+fn work() -> ProducerWorkload {
+    ProducerWorkload {
         pause_ms: sized(200..=600, 50..=300),
-        ..Work::default()
+        ..ProducerWorkload::default()
     }
 }
 
 /// For faults that need much traffic.
-fn much_work() -> Work {
-    Work {
-        file_max: 40,
+fn much_work() -> ProducerWorkload {
+    ProducerWorkload {
+        max_jobs_per_file: 40,
         ..work()
     }
 }
@@ -36,23 +36,23 @@ fn seconds(small: u64, large: u64) -> Duration {
 
 #[test]
 fn connections_that_are_reset_every_second_cost_nothing() {
-    let balance = scene().under_load("resets", work(), |_, links, _, dice| {
+    let balance = scene().under_load("resets", work(), |_, links, _, rng| {
         // Now and then nobody takes new ones for a while.
-        let refused = |dice: &mut Dice| {
-            if dice.percent(20) {
-                dice.of(100..=700)
+        let refused = |rng: &mut SeededRng| {
+            if rng.percent(20) {
+                rng.in_range(100..=700)
             } else {
                 0
             }
         };
-        Plan::draw(dice, sized(8, 60), sized(500..=500, 1_000..=1_000), refused).run(|ms| {
+        FaultPlan::draw(rng, sized(8, 60), sized(500..=500, 1_000..=1_000), refused).run(|ms| {
             links.each(|link| link.refuse(ms > 0));
             links.each(Proxy::reset_all);
             std::thread::sleep(Duration::from_millis(ms));
             links.each(|link| link.refuse(false));
         });
     });
-    assert_eq!(balance.again, 0);
+    assert_eq!(balance.reruns, 0);
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn every_tenth_reply_that_is_lost_costs_nothing() {
         std::thread::sleep(seconds(2, 40));
         let lost = || {
             (0..4)
-                .map(|number| links.link(number).lost())
+                .map(|number| links.proxy(number).lost())
                 .sum::<usize>()
         };
         let lost = eventually("more than 20 replies are lost", PATIENCE, || {
@@ -71,7 +71,7 @@ fn every_tenth_reply_that_is_lost_costs_nothing() {
         links.each(|link| link.lose_every(0));
         println!("{lost} replies lost");
     });
-    assert_eq!(balance.again, 0);
+    assert_eq!(balance.reruns, 0);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_slow_network_is_only_slow() {
         std::thread::sleep(seconds(4, 40));
         links.each(|link| link.delay(Duration::ZERO, Duration::ZERO));
     });
-    assert_eq!(balance.again, 0);
+    assert_eq!(balance.reruns, 0);
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_narrow_network_is_only_slow() {
         std::thread::sleep(seconds(4, 40));
         links.each(|link| link.rate(0));
     });
-    assert_eq!(balance.again, 0);
+    assert_eq!(balance.reruns, 0);
 }
 
 #[test]
@@ -103,8 +103,8 @@ fn runners_replace_half_open_connections() {
             std::thread::sleep(Duration::from_millis(500));
             // Both runners' connections are dead, and new ones work.
             for number in 0..2 {
-                links.link(number).freeze();
-                links.link(number).thaw_for_new_connections();
+                links.proxy(number).freeze();
+                links.proxy(number).thaw_for_new_connections();
             }
             let id = format!("echo-{round}");
             let here = &scene.site.here;
@@ -124,28 +124,28 @@ fn a_runner_behind_a_frozen_link_loses_its_jobs_to_the_other_and_comes_back() {
     let mut scene = scene();
     scene.arguments = USUAL_LEASE;
     let mut work = work();
-    work.mix.ms_max = 1_000;
+    work.mix.duration_ms_max = 1_000;
     scene.under_load("a frozen link", work, |scene, links, fleet, _| {
         std::thread::sleep(Duration::from_secs(1));
         let before = hourhand::clock::wall_us();
-        links.link(0).freeze();
+        links.proxy(0).freeze();
         std::thread::sleep(seconds(7, 20));
         fleet.runner(0).logs("store unavailable");
-        links.link(0).thaw_for_new_connections();
+        links.proxy(0).thaw_for_new_connections();
         fleet.runner(0).logs("store available again");
         // What it had in hand at that time may have been run by the other.
         scene
             .site
             .ledger
-            .excuse(fleet.name(0), before, hourhand::clock::wall_us());
+            .record_runner_fault(fleet.name(0), before, hourhand::clock::wall_us());
     });
 }
 
 #[test]
 fn a_network_that_passes_one_way_only_costs_nothing() {
-    let balance = scene().under_load("one way only", work(), |_, links, _, dice| {
-        Plan::draw(dice, sized(4, 30), 300..=900, |dice| {
-            (dice.percent(50), dice.of(200..=2_000))
+    let balance = scene().under_load("one way only", work(), |_, links, _, rng| {
+        FaultPlan::draw(rng, sized(4, 30), 300..=900, |rng| {
+            (rng.percent(50), rng.in_range(200..=2_000))
         })
         .run(|(to_server, ms)| {
             links.each(|link| link.hold(to_server, !to_server));
@@ -153,5 +153,5 @@ fn a_network_that_passes_one_way_only_costs_nothing() {
             links.each(|link| link.hold(false, false));
         });
     });
-    assert_eq!(balance.again, 0);
+    assert_eq!(balance.reruns, 0);
 }

@@ -9,9 +9,9 @@ use std::time::Duration;
 use hourhand::clock::wall_us;
 
 use super::scene::PATIENCE;
-use hourhand_harness::scenario::clerks::Work;
-use hourhand_harness::scenario::faults::{Plan, sized};
-use hourhand_harness::scenario::site::Site;
+use hourhand_harness::scenario::deployment::LedgerDeployment;
+use hourhand_harness::scenario::faults::{FaultPlan, sized};
+use hourhand_harness::scenario::producers::ProducerWorkload;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::waiting::eventually;
 
@@ -79,12 +79,12 @@ impl Lengths {
     }
 }
 
-fn work() -> Work {
-    Work {
-        file_max: 40,
+fn work() -> ProducerWorkload {
+    ProducerWorkload {
+        max_jobs_per_file: 40,
         pause_ms: 30..=200,
         killed_percent: 5,
-        ..Work::default()
+        ..ProducerWorkload::default()
     }
 }
 
@@ -101,20 +101,20 @@ fn restarts(what: &str, fsync: &str, cut: bool) {
     let mut redis = RedisServer::start_with(&options);
     let (dir, lengths, over) = (redis.dir(), Lengths::default(), AtomicBool::new(false));
     let site_url = redis.url();
-    let mut site = Site::new(&site_url);
+    let mut site = LedgerDeployment::new(&site_url);
     let mut is_first = true;
-    let plan = Plan::draw(&mut site.dice, sized(2, 10), 2_200..=3_500, |dice| {
-        let cut_ms = if cut && (dice.percent(50) | std::mem::take(&mut is_first)) {
-            dice.of(200..=2_000)
+    let plan = FaultPlan::draw(&mut site.rng, sized(2, 10), 2_200..=3_500, |rng| {
+        let cut_ms = if cut && (rng.percent(50) | std::mem::take(&mut is_first)) {
+            rng.in_range(200..=2_000)
         } else {
             0
         };
-        (cut_ms, dice.of(0..=1_500))
+        (cut_ms, rng.in_range(0..=1_500))
     });
-    let hands = [(); 2]
-        .map(|()| (site.dice.apart(), site.here.store.clone()))
+    let rngs_and_urls = [(); 2]
+        .map(|()| (site.rng.fork(), site.here.store.clone()))
         .to_vec();
-    let clerks = site.clerks(work());
+    let producers = site.producers(work());
     let mut fleet = site.fleet(2, &["--concurrency", "16"]);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -141,7 +141,7 @@ fn restarts(what: &str, fsync: &str, cut: bool) {
                     _ => Some(lengths.cut_to(killed - cut_ms * 1_000)),
                 };
                 if let Some(since) = since {
-                    site.ledger.cut(since, killed);
+                    site.ledger.record_data_loss(since, killed);
                     println!("without its last {} ms", (killed - since) / 1_000);
                 }
                 std::thread::sleep(Duration::from_millis(away_ms));
@@ -150,16 +150,16 @@ fn restarts(what: &str, fsync: &str, cut: bool) {
             })
         };
         let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            clerks.during(hands, faults)
+            producers.run_during(rngs_and_urls, faults)
         }));
         over.store(true, Ordering::SeqCst);
         done.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
     fleet.assert_alive();
-    let balance = site.close(what, PATIENCE);
+    let balance = site.drain_and_audit(what, PATIENCE);
     assert!(balance.completed > 0, "nothing was tried: {balance}");
     if !cut {
-        assert_eq!(balance.again, 0, "{balance}");
+        assert_eq!(balance.reruns, 0, "{balance}");
     }
 }
 

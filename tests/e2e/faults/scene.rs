@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use hourhand_harness::scenario::balance::Balance;
-use hourhand_harness::scenario::clerks::Work;
-use hourhand_harness::scenario::dice::Dice;
-use hourhand_harness::scenario::fleet::Fleet;
-use hourhand_harness::scenario::site::Site;
-use hourhand_harness::servers::links::Links;
+use hourhand_harness::random::SeededRng;
+use hourhand_harness::scenario::audit::AuditSummary;
+use hourhand_harness::scenario::deployment::LedgerDeployment;
+use hourhand_harness::scenario::fleet::RunnerFleet;
+use hourhand_harness::scenario::producers::ProducerWorkload;
+use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::servers::redis_server::RedisServer;
 
 /// How long the rest of the work may take once the last fault is over.
@@ -15,11 +15,11 @@ pub const PATIENCE: Duration = Duration::from_secs(180);
 /// For the scenarios that are about the lease.
 pub const USUAL_LEASE: &[&str] = &["--lease", "5s"];
 const RUNNERS: usize = 2;
-const CLERKS: usize = 2;
+const PRODUCERS: usize = 2;
 
 /// A Redis and a deployment on it. The site ends first, with the doctor.
 pub struct Scene {
-    pub site: Site,
+    pub site: LedgerDeployment,
     pub redis: RedisServer,
     /// Further arguments of the runners.
     pub arguments: &'static [&'static str],
@@ -29,29 +29,29 @@ impl Scene {
     /// On a server of its own.
     pub fn on(redis: RedisServer) -> Self {
         Self {
-            site: Site::new(&redis.url()),
+            site: LedgerDeployment::new(&redis.url()),
             redis,
             arguments: &[],
         }
     }
 
-    /// Lets two runners and two clerks work through links of their own (0 and 1, 2 and 3) while `faults` does what it does, and
-    /// closes the books.
+    /// Runs two runners (through the proxies 0 and 1) and two producers (2 and 3) while `faults` runs, and then
+    /// audits the ledger.
     #[track_caller]
     pub fn under_load(
         &mut self,
         what: &str,
-        work: Work,
-        faults: impl FnOnce(&Self, &Links, &mut Fleet<'_>, &mut Dice),
-    ) -> Balance {
-        let mut dice = self.site.dice.apart();
-        let links = Links::to(self.redis.port(), RUNNERS + CLERKS);
-        let hands = (RUNNERS..RUNNERS + CLERKS)
-            .map(|number| (dice.apart(), links.url(number)))
+        work: ProducerWorkload,
+        faults: impl FnOnce(&Self, &ProxyGroup, &mut RunnerFleet<'_>, &mut SeededRng),
+    ) -> AuditSummary {
+        let mut rng = self.site.rng.fork();
+        let links = ProxyGroup::to(self.redis.port(), RUNNERS + PRODUCERS);
+        let rngs_and_urls = (RUNNERS..RUNNERS + PRODUCERS)
+            .map(|number| (rng.fork(), links.url(number)))
             .collect();
         let site = &self.site;
         let arguments = [&["--concurrency", "64"], self.arguments].concat();
-        let mut fleet = Fleet::start(
+        let mut fleet = RunnerFleet::start(
             &site.here,
             &site.ledger,
             RUNNERS,
@@ -60,16 +60,16 @@ impl Scene {
                 command.env("HOURHAND_STORE", links.url(number));
             },
         );
-        let clerks = site.clerks(work);
-        clerks.during(hands, || faults(self, &links, &mut fleet, &mut dice));
+        let producers = site.producers(work);
+        producers.run_during(rngs_and_urls, || faults(self, &links, &mut fleet, &mut rng));
         fleet.assert_alive();
-        let balance = site.close(what, PATIENCE);
+        let balance = site.drain_and_audit(what, PATIENCE);
         assert!(balance.completed > 0, "nothing was tried: {balance}");
         balance
     }
 
     /// A command to the server, past all links.
     pub fn command(&self, words: &[&str]) -> redis::Value {
-        hourhand_harness::servers::at_redis::command(&self.redis, words)
+        hourhand_harness::servers::redis_admin::command(&self.redis, words)
     }
 }

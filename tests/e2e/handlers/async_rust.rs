@@ -7,21 +7,24 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::hourhand::{Hourhand, Runner};
-use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
+use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::PATIENCE;
 
 struct Site {
     _runner: Runner,
     here: Hourhand,
-    server: Web,
-    _store: Backing,
+    server: MockHttpServer,
+    _store: TestStore,
 }
 
 impl Site {
-    fn start(http_limits: &str, answers: impl Fn(&Seen) -> Reply + Send + Sync + 'static) -> Self {
-        let server = Web::start(answers);
+    fn start(
+        http_limits: &str,
+        answers: impl Fn(&ReceivedRequest) -> MockReply + Send + Sync + 'static,
+    ) -> Self {
+        let server = MockHttpServer::start(answers);
         let store = StoreKind::Sqlite.start();
         let here = Hourhand::patient(&store.url(), &["awaits"]);
 
@@ -59,9 +62,9 @@ impl Site {
     }
 }
 
-fn echo_or_stall(seen: &Seen) -> Reply {
+fn echo_or_stall(seen: &ReceivedRequest) -> MockReply {
     if seen.target == "/stall" {
-        return Reply::Stall(Vec::new());
+        return MockReply::Stall(Vec::new());
     }
 
     if seen.target == "/slow" {
@@ -69,11 +72,11 @@ fn echo_or_stall(seen: &Seen) -> Reply {
     }
 
     let name = seen.header("x-name").unwrap_or("none").to_owned();
-    Reply::Plain(200, vec![("x-name", name)], seen.body.clone())
+    MockReply::Plain(200, vec![("x-name", name)], seen.body.clone())
 }
 
-fn number_of(seen: &Seen) -> Reply {
-    Reply::text(&seen.target[1..])
+fn number_of(seen: &ReceivedRequest) -> MockReply {
+    MockReply::text(&seen.target[1..])
 }
 
 fn error_of(job: &Value) -> &str {
@@ -96,7 +99,7 @@ fn twenty_requests_are_open_at_once_and_their_replay_keeps_the_order_of_the_resp
     let mut numbers: Vec<u32> = serde_json::from_str(job["result"].as_str().unwrap()).unwrap();
     numbers.sort_unstable();
     assert_eq!(numbers, Vec::from_iter(0..20));
-    assert_eq!(site.server.seen().len(), 20);
+    assert_eq!(site.server.requests().len(), 20);
 }
 
 #[test]
@@ -133,7 +136,7 @@ fn large_bodies_and_headers_pass_through_the_types_of_the_crate_http() {
     site.enqueue("echoes");
     site.here.job_in("echoes", "completed", PATIENCE);
 
-    for seen in site.server.seen() {
+    for seen in site.server.requests() {
         assert_eq!(seen.header("x-name"), Some("Zoë 🍵"));
         assert_eq!(
             seen.header("content-length"),
@@ -155,7 +158,7 @@ fn a_limit_a_missing_grant_and_a_future_that_nothing_wakes_name_their_cause() {
     let stuck = site.run_and_replay("stuck", "dead");
     assert!(error_of(&stuck).contains("nothing can wake"), "{stuck:#}");
 
-    let other = Web::start(number_of);
+    let other = MockHttpServer::start(number_of);
     let url = json!(other.url("")).to_string();
     site.here.ok(&["enqueue", "waits", &url, "--id", "other"]);
     let denied = site.here.job_in("other", "dead", PATIENCE);
@@ -171,5 +174,5 @@ fn a_cancel_ends_a_waiting_handler_and_its_request() {
 
     site.here.ok(&["job", "cancel", "waits"]);
     site.here.job_in("waits", "cancelled", PATIENCE);
-    site.server.wait_until_left();
+    site.server.wait_until_disconnected();
 }

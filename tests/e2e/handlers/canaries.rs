@@ -8,11 +8,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::versions::marked;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::{eventually, poll};
 
 const LONG: Duration = Duration::from_secs(90);
@@ -126,7 +126,7 @@ pub(crate) fn versions_of(here: &Hourhand, id: &str) -> Vec<String> {
 fn a_candidate_that_fails_is_aborted_and_its_jobs_complete_on_the_stable_version(on: StoreKind) {
     let store = on.start();
     let here = deployment(&store.url(), &does(""), &does("fails 100"));
-    let web = Web::start(|_| Reply::status(200));
+    let web = MockHttpServer::start(|_| MockReply::status(200));
     let args = [
         "--alert-after",
         "1s",
@@ -203,7 +203,7 @@ fn a_candidate_that_fails_is_aborted_and_its_jobs_complete_on_the_stable_version
         let is_it = |body: &[u8]| {
             String::from_utf8_lossy(body).contains("the stable version runs all jobs (jobs failed")
         };
-        web.seen()
+        web.requests()
             .iter()
             .any(|seen| is_it(&seen.body))
             .then_some(())
@@ -280,7 +280,7 @@ fn a_ramp_ends_in_a_promotion_that_survives_a_restart(on: StoreKind) {
 /// The witnesses are a server, the state, and the jobs that were enqueued.
 fn each_job_runs_once_for_real_during_a_shadow_and_a_ramp(on: StoreKind) {
     let (jobs, asking) = small_or_full((800, 40), (100_000, 2_000));
-    let web = Web::start(|_| Reply::text("yes"));
+    let web = MockHttpServer::start(|_| MockReply::text("yes"));
     let reach = format!(
         "{}state = true\nenqueue = [\"after\"]\nhttp = [\"{}\"]\n",
         "[allow]\n",
@@ -330,7 +330,7 @@ fn each_job_runs_once_for_real_during_a_shadow_and_a_ramp(on: StoreKind) {
         "nor is a job enqueued twice"
     );
     // Two requests a job; a run whose state others had changed is done again.
-    let reruns = web.seen().len().saturating_sub(2 * asking) / 2;
+    let reruns = web.requests().len().saturating_sub(2 * asking) / 2;
     let log = runner.log();
     assert!(
         reruns == 0 || log.contains("state changed while a job ran"),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::canaries::{deployment, does, enqueue, versions_of, with_candidates};
-use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(90);

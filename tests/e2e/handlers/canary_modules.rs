@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use super::canaries::{deployment, does};
 use super::promotions::put_stable;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(90);

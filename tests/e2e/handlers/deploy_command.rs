@@ -11,12 +11,12 @@ use super::deploy_fleet::{
     LONG, behind_proxy, ends, held_upload, module, over_http, prints, store_runner, unloadable,
     write_set,
 };
-use hourhand_harness::api::Api;
-use hourhand_harness::backing::{SqliteFile, StoreKind};
+use hourhand_harness::api::ApiClient;
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
-use hourhand_harness::servers::proxy::Fate;
+use hourhand_harness::servers::proxy::RequestAction;
+use hourhand_harness::test_store::{SqliteFile, StoreKind};
 use hourhand_test_guests as guests;
 
 fn version(mark: &str) -> Vec<u8> {
@@ -29,7 +29,7 @@ fn deploy_without_a_runner_validates_locally_and_prints_the_changes() {
     let here = Hourhand::new(&file.url(), &[]);
     let run = |line: &str, code: i32, words: &[&str]| {
         ends(
-            here.spawned(here.command(&Vec::from_iter(line.split(' '))), |_| ()),
+            here.spawn_logged(here.command(&Vec::from_iter(line.split(' '))), |_| ()),
             code,
             words,
         )
@@ -111,7 +111,7 @@ fn deploy_without_a_runner_validates_locally_and_prints_the_changes() {
         .env_remove("HOURHAND_STORE")
         .env("HOURHAND_TOKEN", "unused");
     ends(
-        here.spawned(forgotten, |_| ()),
+        here.spawn_logged(forgotten, |_| ()),
         5,
         &["no such file", "only with --url"],
     );
@@ -269,7 +269,8 @@ fn a_rollback_from_a_release_is_safe_to_repeat() {
         write_set(&here, name, &[("shop.wasm", &version(name))]);
         here.ok(&["deploy", name]);
     }
-    let roll_back = || here.spawned(here.command(&["deploy", "rollback", "--from", "3"]), |_| ());
+    let roll_back =
+        || here.spawn_logged(here.command(&["deploy", "rollback", "--from", "3"]), |_| ());
     ends(roll_back(), 0, &["release 4 is current"]);
     let listed = here.json(&["deploy", "list"]);
     ends(
@@ -288,12 +289,12 @@ fn a_rollback_from_a_release_is_safe_to_repeat() {
 
 #[test]
 fn over_http_only_the_role_deploys_and_outages_are_bridged() {
-    let mut store = StoreKind::Redis.start_lasting();
+    let mut store = StoreKind::Redis.start_durable();
     let here = Hourhand::patient(&store.url(), &[]);
     let (runner, local) = store_runner(&here, "only");
     let api = local.with_token(&here, "ci", &["--role", "deploy"]);
-    let start = |command: Command| here.spawned(command, |_| ());
-    let json = |api: &Api, args: &[&str]| -> Value {
+    let start = |command: Command| here.spawn_logged(command, |_| ());
+    let json = |api: &ApiClient, args: &[&str]| -> Value {
         let output = over_http(&here, api, &[args, &["--json"]].concat())
             .output()
             .expect("run the binary");
@@ -321,7 +322,7 @@ fn over_http_only_the_role_deploys_and_outages_are_bridged() {
         .expect("paths")
     {
         for (method, operation) in operations.as_object().expect("operations") {
-            let is_refused = |api: &Api| {
+            let is_refused = |api: &ApiClient| {
                 api.send(
                     &method.to_uppercase(),
                     &path.replace(['{', '}'], ""),
@@ -358,15 +359,15 @@ fn over_http_only_the_role_deploys_and_outages_are_bridged() {
     let (links, proxied) = behind_proxy(&api);
     let stable = module(&guests::echo(), "1", 800_000);
     write_set(&here, "one", &[("shop.wasm", &stable)]);
-    let deploy = held_upload(&here, links.link(0), over_http(&here, &proxied, &["one"]));
-    store.take_away();
-    links.link(0).hold(false, false);
+    let deploy = held_upload(&here, links.proxy(0), over_http(&here, &proxied, &["one"]));
+    store.begin_outage();
+    links.proxy(0).hold(false, false);
     prints(&deploy, "waiting: ");
-    store.bring_back();
+    store.end_outage();
     ends(deploy, 0, &["release 1 serves on 1 runner"]);
 
     // Every other answer is lost. A plain deploy finishes a candidate.
-    links.link(0).lose_every(2);
+    links.proxy(0).lose_every(2);
     write_set(&here, "two", &[("shop.wasm", &version("2"))]);
     let made = json(&proxied, &["two", "--candidate"]);
     assert_eq!(
@@ -391,12 +392,12 @@ fn over_http_only_the_role_deploys_and_outages_are_bridged() {
     );
 
     // A rollback gets no answer to its steps, and is interrupted after they have made the switch.
-    links.link(0).lose_every(0);
-    links.link(0).decide(|piece| {
+    links.proxy(0).lose_every(0);
+    links.proxy(0).filter_requests(|piece| {
         if text(piece).contains("/advance") {
-            Fate::LosesReply
+            RequestAction::LoseReply
         } else {
-            Fate::Passes
+            RequestAction::Forward
         }
     });
     let rollback = start(over_http(

@@ -12,13 +12,13 @@ use hourhand_handlers::sha256_of;
 use serde_json::json;
 use wasm_encoder::{CustomSection, Section};
 
-use hourhand_harness::api::{Api, api_of};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::api::{ApiClient, api_of};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::output::text;
-use hourhand_harness::servers::links::Links;
-use hourhand_harness::servers::proxy::{Fate, Proxy};
+use hourhand_harness::servers::proxy::{Proxy, RequestAction};
+use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests::{self as guests, Guest};
 
@@ -59,10 +59,10 @@ pub(super) fn write_set(here: &Hourhand, dir: &str, files: &[(&str, &[u8])]) {
 }
 
 /// Starts a runner that takes its handlers from the store, and has a cache of its own.
-pub(super) fn store_runner(here: &Hourhand, name: &str) -> (Runner, Api) {
+pub(super) fn store_runner(here: &Hourhand, name: &str) -> (Runner, ApiClient) {
     let flags =
         "run --handlers-from store --cache-dir cache --concurrency 1 --http 127.0.0.1:0 --name";
-    let runner = here.spawned(
+    let runner = here.spawn_logged(
         here.command(&Vec::from_iter(flags.split(' ').chain([name]))),
         |_| (),
     );
@@ -71,7 +71,7 @@ pub(super) fn store_runner(here: &Hourhand, name: &str) -> (Runner, Api) {
 }
 
 /// `hourhand deploy` over HTTP, on a machine that can't reach the store.
-pub(super) fn over_http(here: &Hourhand, api: &Api, args: &[&str]) -> Command {
+pub(super) fn over_http(here: &Hourhand, api: &ApiClient, args: &[&str]) -> Command {
     let mut command = here.command(
         &[
             &["deploy"],
@@ -87,8 +87,8 @@ pub(super) fn over_http(here: &Hourhand, api: &Api, args: &[&str]) -> Command {
 }
 
 /// A proxy before an API, and the API behind it.
-pub(super) fn behind_proxy(api: &Api) -> (Links, Api) {
-    let links = Links::to(
+pub(super) fn behind_proxy(api: &ApiClient) -> (ProxyGroup, ApiClient) {
+    let links = ProxyGroup::to(
         api.address
             .rsplit(':')
             .next()
@@ -96,10 +96,10 @@ pub(super) fn behind_proxy(api: &Api) -> (Links, Api) {
             .expect("a port"),
         1,
     );
-    let address = format!("127.0.0.1:{}", links.link(0).port());
+    let address = format!("127.0.0.1:{}", links.proxy(0).port());
     (
         links,
-        Api {
+        ApiClient {
             address,
             ..api.clone()
         },
@@ -109,17 +109,17 @@ pub(super) fn behind_proxy(api: &Api) -> (Links, Api) {
 /// Starts a deploy, and returns when the proxy holds back the third part of its upload.
 pub(super) fn held_upload(here: &Hourhand, proxy: &Proxy, command: Command) -> Runner {
     let mut parts = 0;
-    proxy.decide(move |piece| {
+    proxy.filter_requests(move |piece| {
         let is_part =
             piece.starts_with(b"POST") && text(&piece[..piece.len().min(60)]).contains("/parts");
         parts += usize::from(is_part);
         if is_part && parts == 3 {
-            Fate::IsHeld
+            RequestAction::Hold
         } else {
-            Fate::Passes
+            RequestAction::Forward
         }
     });
-    let deploy = here.spawned(command, |_| ());
+    let deploy = here.spawn_logged(command, |_| ());
     eventually("the upload is held back", LONG, || {
         proxy.holds().then_some(())
     });
@@ -160,7 +160,7 @@ fn interrupted_deploys_never_expose_a_partial_set_to_jobs(on: StoreKind) {
     let local = &runners[0].1;
     let api = local.with_token(&ci, "ci", &["--role", "deploy"]);
     let (links, proxied) = behind_proxy(&api);
-    let proxy = links.link(0);
+    let proxy = links.proxy(0);
 
     // Each set is a directory, in which both modules differ from those of all other sets.
     let mut set_of: BTreeMap<String, &str> = BTreeMap::new();
@@ -190,7 +190,7 @@ fn interrupted_deploys_never_expose_a_partial_set_to_jobs(on: StoreKind) {
         "[allow]\nsecrets = ['key']\n",
     )
     .expect("a file");
-    let start = |command: Command| ci.spawned(command, |_| ());
+    let start = |command: Command| ci.spawn_logged(command, |_| ());
     let direct = |args: &[&str]| start(ci.command(&[&["deploy"], args].concat()));
     let pending = || api.get("/v1/releases").json()["pending"]["id"].as_u64();
     let serves = |set: &str, check: &str| {

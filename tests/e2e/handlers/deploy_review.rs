@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use super::deploy_fleet::{
     LONG, behind_proxy, ends, held_upload, module, over_http, store_runner, write_set,
 };
-use hourhand_harness::backing::{Backing, SqliteFile, StoreKind, on_both_stores};
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{SqliteFile, StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests as guests;
 
@@ -33,14 +33,14 @@ fn version(mark: &str) -> Vec<u8> {
 #[track_caller]
 fn run(here: &Hourhand, line: &str, code: i32, words: &[&str]) -> String {
     ends(
-        here.spawned(here.command(&Vec::from_iter(line.split(' '))), |_| ()),
+        here.spawn_logged(here.command(&Vec::from_iter(line.split(' '))), |_| ()),
         code,
         words,
     )
 }
 
 /// The events of releases, oldest first.
-fn switches(store: &Backing) -> Vec<FleetEventRecord> {
+fn switches(store: &TestStore) -> Vec<FleetEventRecord> {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let all = runtime
         .block_on(async { events::list(&*store.open()).await })
@@ -58,7 +58,7 @@ fn ci_starts_promotes_and_aborts_canaries_and_each_switch_is_one_event(on: Store
     let api = local.with_token(&here, "ci", &["--role", "deploy"]);
     let ci = |line: &str, code: i32, words: &[&str]| {
         ends(
-            here.spawned(
+            here.spawn_logged(
                 over_http(&here, &api, &Vec::from_iter(line.split(' '))),
                 |_| (),
             ),
@@ -306,7 +306,7 @@ fn a_removed_schedule_that_a_directory_still_has_is_a_warning() {
     );
     write_set(&here, "part", &[("report.wasm", &version("1"))]);
     run(&here, "deploy handlers", 0, &[]);
-    let _runner = here.spawned(here.command(&["run", "--http", "127.0.0.1:0"]), |_| ());
+    let _runner = here.spawn_logged(here.command(&["run", "--http", "127.0.0.1:0"]), |_| ());
     eventually("the schedule", LONG, || {
         here.ok(&["cron", "list"]).contains("yearly").then_some(())
     });
@@ -344,9 +344,9 @@ fn a_rollback_does_not_wait_for_a_deploy() {
         "set",
         &[("shop.wasm", &module(&guests::echo(), "3", 800_000))],
     );
-    let deploy = held_upload(&here, links.link(0), over_http(&here, &api, &["set"]));
+    let deploy = held_upload(&here, links.proxy(0), over_http(&here, &api, &["set"]));
     assert!(!run(&here, "deploy rollback", 0, &["release 3 serves"]).contains("waiting for the"));
-    links.link(0).hold(false, false);
+    links.proxy(0).hold(false, false);
     ends(deploy, 4, &["has replaced", "no switch was made"]);
 }
 

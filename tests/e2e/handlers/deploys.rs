@@ -12,9 +12,9 @@ use serde_json::Value;
 
 use super::deploy_fleet;
 use super::reload_files::{HeldCompilation, child_of};
-use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::hourhand::{Hourhand, Runner};
-use hourhand_harness::scenario::dice::{Dice, soaked};
+use hourhand_harness::random::{SeededRng, run_or_soak};
+use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests as guests;
 
@@ -35,7 +35,7 @@ fn sha12(bytes: &[u8]) -> String {
     hourhand_handlers::sha256_of(bytes)[..12].to_owned()
 }
 
-fn world() -> (Backing, Hourhand) {
+fn world() -> (TestStore, Hourhand) {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
     fs::write(here.dir.path().join("hourhand.toml"), "").expect("no settings");
@@ -248,7 +248,7 @@ impl Expected {
 struct Scene {
     here: Hourhand,
     runners: [Option<Runner>; 2],
-    dice: Dice,
+    rng: SeededRng,
     expected: Expected,
     numbers: u32,
     /// A deployment took so long that its first file may have served alone. The earlier versions are unknown then.
@@ -268,11 +268,11 @@ impl Scene {
     }
 
     fn new_pair(&mut self) -> Pair {
-        let manifest = self.dice.percent(70).then(|| self.number());
+        let manifest = self.rng.percent(70).then(|| self.number());
         Pair {
             module: self.number(),
             manifest,
-            refund: manifest.is_some() && self.dice.percent(40),
+            refund: manifest.is_some() && self.rng.percent(40),
         }
     }
 
@@ -286,7 +286,7 @@ impl Scene {
             .expected
             .folder
             .is_some_and(|before| before.manifest.is_some());
-        let way = match self.dice.below(5) {
+        let way = match self.rng.below(5) {
             1 if !had_one => 0,
             way => way,
         };
@@ -305,7 +305,7 @@ impl Scene {
             }
             1 => {
                 put(&dir, "charge.wasm", &code);
-                std::thread::sleep(Duration::from_millis(self.dice.of(0..=2_000)));
+                std::thread::sleep(Duration::from_millis(self.rng.in_range(0..=2_000)));
                 write_manifest(&|text| put(&dir, "charge.toml", text.as_bytes()));
                 "by renames, the module first"
             }
@@ -316,7 +316,7 @@ impl Scene {
                 let mut file = fs::File::create(&wasm).expect("a file");
                 for piece in code.chunks(code.len() / 4 + 1) {
                     std::io::Write::write_all(&mut file, piece).expect("written");
-                    std::thread::sleep(Duration::from_millis(self.dice.of(0..=400)));
+                    std::thread::sleep(Duration::from_millis(self.rng.in_range(0..=400)));
                 }
                 "by a slow copy"
             }
@@ -358,7 +358,7 @@ impl Scene {
     /// One thing that happens; what it was.
     fn step(&mut self) -> String {
         let dir = self.here.handlers();
-        match self.dice.below(16) {
+        match self.rng.below(16) {
             0..=3 => {
                 let pair = self.new_pair();
                 format!("{pair:?} is deployed {}", self.deploy(pair))
@@ -407,7 +407,7 @@ impl Scene {
                 "both are removed".to_owned()
             }
             8..=9 => {
-                let place = self.dice.below(2) as usize;
+                let place = self.rng.below(2) as usize;
                 self.runners[place].as_mut().expect("a runner").kill();
                 self.start(place);
                 format!("runner {} restarts", QUEUES[place])
@@ -531,7 +531,7 @@ fn happens(seed: u64, steps: usize) {
     let mut scene = Scene {
         here,
         runners: [None, None],
-        dice: Dice::new(seed),
+        rng: SeededRng::new(seed),
         expected: Expected::default(),
         numbers: 0,
         has_stalled: false,
@@ -552,5 +552,5 @@ fn happens(seed: u64, steps: usize) {
 /// `make soak-handlers` does it for as long as asked.
 #[test]
 fn runners_follow_files_and_pins_through_random_changes() {
-    soaked(|seed, is_soak| happens(seed, if is_soak { 16 } else { 8 }));
+    run_or_soak(|seed, is_soak| happens(seed, if is_soak { 16 } else { 8 }));
 }

@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use crate::databases::shop::{sql, with};
 use crate::databases::site::Site;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::DatabaseKind;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 struct Mailing {
@@ -20,7 +20,7 @@ struct Mailing {
 
 /// Runs a job with three attempts that sends five mails. `keys` go to the top of its manifest.
 fn send_mails(keys: &str, skips_errors: bool) -> Mailing {
-    let server = Web::start(|_| Reply::text("sent"));
+    let server = MockHttpServer::start(|_| MockReply::text("sent"));
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["mailing"]);
     here.settings("[ceiling]\nprivate = ['127.0.0.0/8']");
@@ -40,7 +40,7 @@ fn send_mails(keys: &str, skips_errors: bool) -> Mailing {
     Mailing {
         job,
         log: here.ok(&["job", "logs", "j"]),
-        mails: server.seen().len(),
+        mails: server.requests().len(),
     }
 }
 

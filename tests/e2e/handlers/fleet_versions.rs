@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use super::deploy_fleet;
 use crate::web::dashboard::Browser;
 use hourhand_harness::api::dashboard_with_api;
-use hourhand_harness::backing::{Backing, StoreKind, on_one_store};
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::{StoreKind, TestStore, on_one_store};
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests as guests;
 
@@ -57,7 +57,7 @@ fn findings(here: &Hourhand) -> Vec<Value> {
 }
 
 /// Sends a heartbeat as a runner of 0.2 does.
-fn beat_without_report(store: &Backing) {
+fn beat_without_report(store: &TestStore) {
     let info = json!({"name": "old", "host": "h", "pid": 1, "version": "0.2.0", "started_ms": 1, "concurrency": 1,
         "running": 0, "held": 0, "kinds": ["charge"], "stopping": false});
     let info: RunnerInfo = serde_json::from_value(info).expect("a runner");
@@ -117,11 +117,11 @@ fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
                 .expect("a hash")
         )
     );
-    let web = Web::start(|_| Reply::status(200));
+    let web = MockHttpServer::start(|_| MockReply::status(200));
     let _watch = a.watch(&["--alert-after", "1s", "--alert-webhook", &web.url("/")]);
     let alerts = || -> Vec<Value> {
         let all = web
-            .seen()
+            .requests()
             .into_iter()
             .map(|seen| serde_json::from_slice(&seen.body).expect("JSON"));
         all.filter(|alert: &Value| alert["alert"] == "versions")

@@ -7,13 +7,13 @@ use hourhand::names::Name;
 use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
 use hourhand_harness::calendar::yearly_at;
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::versions::marked;
 use hourhand_harness::output::text;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 mod crossings;
@@ -28,7 +28,7 @@ on_both_stores! {
 }
 
 /// A machine without a handlers directory, with these further settings.
-fn machine(store: &Backing, settings: &str) -> Hourhand {
+fn machine(store: &TestStore, settings: &str) -> Hourhand {
     let here = Hourhand::patient(&store.url(), &[]);
     fs::remove_dir(here.handlers()).unwrap();
     configure(&here, settings);
@@ -54,7 +54,7 @@ fn set(here: &Hourhand, files: &[(&str, &[u8])]) {
 }
 
 fn runner(here: &Hourhand, args: &[&str]) -> Runner {
-    let runner = here.spawned(here.command(&[&["run"], args].concat()), |_| ());
+    let runner = here.spawn_logged(here.command(&[&["run"], args].concat()), |_| ());
     logs(&runner, "the runner serves", 1);
     runner
 }
@@ -246,7 +246,7 @@ fn an_empty_disk_serves_rolls_back_promotes_and_replays(on: StoreKind) {
         (&json!(v2), &json!(true)),
         "{replayed}"
     );
-    let observer = late.spawned(late.command(&["run", "--observe"]), |_| ());
+    let observer = late.spawn_logged(late.command(&["run", "--observe"]), |_| ());
     logs(&observer, "claims no jobs kinds=\"versioned\"", 1);
     // A runner with a directory runs nothing from the store.
     let plain = Hourhand::patient(&store.url(), &[]);
@@ -288,7 +288,7 @@ fn lost_releases_come_back_but_never_over_a_later_deploy(on: StoreKind) {
     };
     deploy("1m");
     let mut first = runner(&in_memory, &["--cache-dir", "off"]);
-    store.empty();
+    store.wipe();
     logs(&first, RESTORED, 1);
     assert_eq!(listed(), json!([["active", 60_000]]));
 
@@ -316,13 +316,13 @@ fn lost_releases_come_back_but_never_over_a_later_deploy(on: StoreKind) {
     assert_eq!(runs_on(&on_disk, "noop", "mended"), hash[..12]);
     assert!(second.stop().success());
 
-    store.empty();
+    store.wipe();
     let mut third = runner(&on_disk, &["--cache-dir", "cache"]);
     logs(&third, RESTORED, 1);
     assert_eq!(listed(), json!([["active", 60_000]]));
     assert!(third.stop().success());
 
-    store.empty();
+    store.wipe();
     deploy("2m");
     let mut fourth = runner(&on_disk, &["--cache-dir", "cache"]);
     assert!(
@@ -341,7 +341,10 @@ fn lost_releases_come_back_but_never_over_a_later_deploy(on: StoreKind) {
 }
 
 fn signatures_and_operator_limits_apply_to_direct_store_writes(on: StoreKind) {
-    let (store, web) = (on.start(), Web::start(|_| Reply::status(200)));
+    let (store, web) = (
+        on.start(),
+        MockHttpServer::start(|_| MockReply::status(200)),
+    );
     let (writer, guarded) = (machine(&store, ""), machine(&store, ""));
     let key = |file| {
         writer.json(&["deploy", "key", file])["public_key"]
@@ -456,7 +459,7 @@ fn signatures_and_operator_limits_apply_to_direct_store_writes(on: StoreKind) {
             .to_string()
             .contains("denied")
     );
-    assert!(web.seen().is_empty() && strict.stop().success());
+    assert!(web.requests().is_empty() && strict.stop().success());
     configure(
         &guarded,
         &format!("{keys}[ceiling]\nprivate = ['127.0.0.0/8']\n"),

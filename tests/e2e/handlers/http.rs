@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::servers::proxy::Proxy;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -101,17 +101,17 @@ fn a_server_must_prove_its_name_to_an_authority_of_this_machine() {
     let dir = tempfile::tempdir().unwrap();
     certificates(dir.path());
     let at = |name: &str| dir.path().join(name);
-    let right = Web::start_tls(&at("right.pem"), &at("right.key"), |seen| {
-        Reply::text(format!(
+    let right = MockHttpServer::start_tls(&at("right.pem"), &at("right.key"), |seen| {
+        MockReply::text(format!(
             "{} {}",
             seen.target,
             seen.header("host").unwrap_or_default()
         ))
     });
-    let wrong = Web::start_tls(&at("wrong.pem"), &at("wrong.key"), |_| {
-        Reply::text("trusted")
+    let wrong = MockHttpServer::start_tls(&at("wrong.pem"), &at("wrong.key"), |_| {
+        MockReply::text("trusted")
     });
-    let plain = Web::start(|_| Reply::text("not TLS at all"));
+    let plain = MockHttpServer::start(|_| MockReply::text("not TLS at all"));
     let origins: Vec<String> = [
         format!("https://localhost:{}", right.port()),
         format!("https://127.0.0.1:{}", right.port()),
@@ -164,15 +164,15 @@ fn a_server_must_prove_its_name_to_an_authority_of_this_machine() {
     assert_eq!(got[0]["error"], "Connection");
     drop(runner);
     assert!(
-        wrong.seen().is_empty(),
+        wrong.requests().is_empty(),
         "no request was sent to whom nobody trusts"
     );
 }
 
 #[test]
 fn proxies_of_the_environment_are_not_asked() {
-    let proxy = Web::start(|_| Reply::text("the proxy"));
-    let server = Web::start(|_| Reply::text("the server"));
+    let proxy = MockHttpServer::start(|_| MockReply::text("the proxy"));
+    let server = MockHttpServer::start(|_| MockReply::text("the server"));
     let store = StoreKind::Sqlite.start();
     let here = fetching(&store.url(), &[&server.url("")], "");
     let through = proxy.url("");
@@ -200,10 +200,10 @@ fn a_job_goes_on_calling_while_its_runners_own_lease_lasts() {
     let proxy = runtime.block_on(Proxy::start(redis.port()));
     let (answer, held) = mpsc::channel::<()>();
     let held = Mutex::new(held);
-    let server = Web::start(move |_| {
+    let server = MockHttpServer::start(move |_| {
         // Until `answer` is dropped.
         let _ = held.lock().unwrap().recv();
-        Reply::text("ok")
+        MockReply::text("ok")
     });
     let here = fetching(
         &redis.url(),
@@ -229,15 +229,19 @@ fn a_job_goes_on_calling_while_its_runners_own_lease_lasts() {
         "{job:#}\n{}",
         cut_off.log()
     );
-    let targets: Vec<String> = server.seen().into_iter().map(|seen| seen.target).collect();
+    let targets: Vec<String> = server
+        .requests()
+        .into_iter()
+        .map(|seen| seen.target)
+        .collect();
     assert_eq!(targets, ["/slow", "/next"], "each call is made once");
 }
 
 fn a_runner_that_is_out_of_touch_stops_its_jobs_calls(on: StoreKind) {
-    let mut store = on.start_lasting();
-    let server = Web::start(|seen| match seen.target.as_str() {
-        "/wait" => Reply::Stall(Vec::new()),
-        _ => Reply::text("ok"),
+    let mut store = on.start_durable();
+    let server = MockHttpServer::start(|seen| match seen.target.as_str() {
+        "/wait" => MockReply::Stall(Vec::new()),
+        _ => MockReply::text("ok"),
     });
     let here = fetching(
         &store.url(),
@@ -258,12 +262,12 @@ fn a_runner_that_is_out_of_touch_stops_its_jobs_calls(on: StoreKind) {
         "1",
     ]);
     server.wait_for_requests(1);
-    store.take_away();
-    server.wait_until_left();
+    store.begin_outage();
+    server.wait_until_disconnected();
     eventually("the runner says why", SOON, || {
         runner.log().contains("out of touch").then_some(())
     });
-    store.bring_back();
+    store.end_outage();
     let job = here.job_in("cut", "dead", SOON);
     assert_eq!(job["error"]["reason"], "error", "{job:#}");
     assert!(

@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::manifest::write_manifest;
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);

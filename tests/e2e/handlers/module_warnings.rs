@@ -4,10 +4,10 @@ use std::fs;
 
 use serde_json::json;
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// The example `echo`, in which a section or an export has another name of the same length.
@@ -56,7 +56,7 @@ fn a_strict_deploy_prints_the_warning_and_succeeds() {
     let here = Hourhand::patient(&store.url(), &[]);
     let stripped = echo_with("hourhand.handlers", "something.removed");
     fs::write(here.handlers().join("echo.wasm"), stripped).unwrap();
-    let _runner = here.spawned(here.command(&["run", "--handlers-from", "store"]), |_| ());
+    let _runner = here.spawn_logged(here.command(&["run", "--handlers-from", "store"]), |_| ());
     eventually("the runner has a heartbeat", PATIENCE, || {
         here.json(&["runner", "list"])["items"].get(0).map(drop)
     });

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 
 const LONG: Duration = Duration::from_secs(120);
 /// More than the buffers of two sockets take.
@@ -71,8 +71,9 @@ fn answer_after_the_head(stream: &mut BufReader<TcpStream>, answer: &str) {
 #[test]
 fn untidy_headers_do_not_hide_a_response() {
     let head = "HTTP/1.1 200\r\nPolicy: a;\r\n\t b;\n c\r\nSpaced : d\r\nno colon\r\nBad Name: e\r\nControl: \x01\r\n";
-    let web =
-        Web::start(move |_| Reply::Raw(format!("{head}Content-Length: 2\r\n\r\nok").into_bytes()));
+    let web = MockHttpServer::start(move |_| {
+        MockReply::Raw(format!("{head}Content-Length: 2\r\n\r\nok").into_bytes())
+    });
     let (got, all) = post(&site(LOOPBACK, &["fetch"]), &web.url(""), 1, &[]);
     assert_eq!(got["body"], "ok", "{all}");
     assert_eq!(
@@ -101,8 +102,8 @@ fn a_server_with_only_http_2_gets_a_remedy() {
         let (_, all) = post(&here, &format!("{scheme}://{at}"), 1, &[]);
         assert!(all.contains("turn on HTTP/1.1 there"), "{all}");
     }
-    let web = Web::start(|_| {
-        Reply::Raw("HTTP/1.1 200\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n".into())
+    let web = MockHttpServer::start(|_| {
+        MockReply::Raw("HTTP/1.1 200\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n".into())
     });
     let (_, all) = post(&here, &web.url(""), 1, &[]);
     assert!(
@@ -120,8 +121,8 @@ fn a_server_that_answers_2xx_early_gets_the_whole_upload() {
         include_bytes!("../../released/6014989/fetch.wasm"),
     )
     .unwrap();
-    let web = Web::start(|_| {
-        Reply::Raw("HTTP/1.1 200\r\nConnection: close\r\nContent-Length: 0\r\n\r\n".into())
+    let web = MockHttpServer::start(|_| {
+        MockReply::Raw("HTTP/1.1 200\r\nConnection: close\r\nContent-Length: 0\r\n\r\n".into())
     });
     for (here, bytes) in sites.iter().flat_map(|here| [(here, 0), (here, 1)]) {
         let (got, all) = post(here, &web.url(""), bytes, &[]);
@@ -178,7 +179,7 @@ fn an_upload_that_the_server_leaves_unread_after_2xx_ends_with_a_warning() {
 
 #[test]
 fn a_mock_answers_for_a_private_address_with_a_warning_if_a_runner_would_deny_it() {
-    let web = Web::start(|_| Reply::status(500));
+    let web = MockHttpServer::start(|_| MockReply::status(500));
     for (settings, warns) in [("", true), (LOOPBACK, false)] {
         let here = site(settings, &["fetch"]);
         for origin in ["127.0.0.1", "localhost"].map(|host| format!("http://{host}:{}", web.port()))
@@ -212,8 +213,8 @@ fn a_mock_answers_for_a_private_address_with_a_warning_if_a_runner_would_deny_it
 
 #[test]
 fn a_new_webhook_serves_when_it_is_whole_and_its_dead_letters_are_grouped_by_status() {
-    let web = Web::start(|seen| {
-        Reply::status(if text(&seen.body).contains("gone") {
+    let web = MockHttpServer::start(|seen| {
+        MockReply::status(if text(&seen.body).contains("gone") {
             410
         } else {
             422
@@ -246,7 +247,7 @@ fn a_new_webhook_serves_when_it_is_whole_and_its_dead_letters_are_grouped_by_sta
         here.job_in(id.trim(), "dead", LONG);
     }
     assert!(
-        web.seen()
+        web.requests()
             .iter()
             .all(|seen| seen.header("x-token") == Some("a-token"))
     );

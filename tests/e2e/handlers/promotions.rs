@@ -10,9 +10,9 @@ use crate::handlers::canaries::{
 };
 use crate::handlers::deploy_fleet::module;
 use crate::handlers::reload_files::HeldCompilation;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests as guests;
 

@@ -4,15 +4,15 @@ use std::fs;
 
 use serde_json::json;
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::tunnel::Tunnel;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::connect_proxy::ConnectProxy;
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::StoreKind;
 
 #[test]
 fn runners_trials_and_alerts_use_the_proxy_and_never_show_its_password() {
-    let server = Web::start(|_| Reply::text("behind"));
-    let tunnel = Tunnel::to(server.port());
+    let server = MockHttpServer::start(|_| MockReply::text("behind"));
+    let tunnel = ConnectProxy::to(server.port());
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["fetch"]);
     here.manifest("fetch", "[allow]\nhttp = ['http://192.0.2.1']");
@@ -51,7 +51,7 @@ fn runners_trials_and_alerts_use_the_proxy_and_never_show_its_password() {
     );
     assert!(
         server
-            .seen()
+            .requests()
             .iter()
             .all(|seen| seen.header("proxy-authorization").is_none())
     );

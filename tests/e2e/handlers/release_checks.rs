@@ -15,9 +15,9 @@ use hourhand_handlers::{HandlerRegistry, HandlerRegistryConfig};
 use hourhand_sql::SqlDialect;
 
 use super::deploy_fleet::{LONG, ends, prints, store_runner, unloadable, write_set};
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::database::{Database, DatabaseKind, on_each_database};
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests as guests;
 
@@ -45,7 +45,7 @@ fn shop(kind: DatabaseKind) -> Database {
     db
 }
 
-fn machine(store: &Backing, settings: &str) -> Hourhand {
+fn machine(store: &TestStore, settings: &str) -> Hourhand {
     let here = Hourhand::patient(&store.url(), &[]);
     fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
     here
@@ -64,7 +64,7 @@ fn scripts(here: &Hourhand, texts: &[&str]) {
 }
 
 fn start(here: &Hourhand, line: &str) -> Runner {
-    here.spawned(here.command(&Vec::from_iter(line.split(' '))), |command| {
+    here.spawn_logged(here.command(&Vec::from_iter(line.split(' '))), |command| {
         _ = command.env("MODE", "live")
     })
 }

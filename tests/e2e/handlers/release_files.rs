@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 
 use super::deploy_fleet::{LONG, module, store_runner, write_set};
 use crate::commands::copying_again::{copy, stores};
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
 use hourhand_harness::calendar::yearly_at;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
 use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests as guests;
 
@@ -44,13 +44,13 @@ fn deploy(here: &Hourhand, version: u32, limit: &str) -> std::process::Output {
         .expect("run the binary")
 }
 
-fn on_store<T>(store: &Backing, work: impl AsyncFnOnce(&dyn Store, &Name) -> T) -> T {
+fn on_store<T>(store: &TestStore, work: impl AsyncFnOnce(&dyn Store, &Name) -> T) -> T {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async { work(&*store.open(), &Name::new(BUCKET).expect("a name")).await })
 }
 
 /// The versions of which the store has pieces. Each has all three.
-fn stored(store: &Backing) -> Vec<u32> {
+fn stored(store: &TestStore) -> Vec<u32> {
     on_store(store, async |store, bucket| {
         let (mut keys, mut cursor) = (BTreeSet::new(), None);
         loop {
@@ -84,7 +84,7 @@ fn stored(store: &Backing) -> Vec<u32> {
 }
 
 /// Replaces the second piece of a file, or deletes it.
-fn damage(store: &Backing, version: u32, piece: Option<&[u8]>) {
+fn damage(store: &TestStore, version: u32, piece: Option<&[u8]>) {
     let key = format!("{}/1", hash(version));
     on_store(store, async |store, bucket| match piece {
         Some(piece) => _ = store.set_state(bucket, &key, piece).await.expect("written"),
@@ -254,7 +254,7 @@ fn a_copy_brings_the_releases_with_their_files(on: StoreKind) {
     for version in [1, 2] {
         check(&deploy(&a, version, "1MiB"), 0, "");
     }
-    to.make();
+    to.initialize();
     check(&copy_with(&["--dry-run"]), 0, "");
     // The list follows its files, or stays behind.
     damage(&from, 2, None);
@@ -309,7 +309,7 @@ fn a_copy_brings_the_releases_with_their_files(on: StoreKind) {
         (json!([5, 4, 3, 2, 1]), vec![1, 2, 3], json!([]))
     );
 
-    from.empty();
+    from.wipe();
     a.ok(&["enqueue", "k", "--delay", "1h"]);
     copy(&a, &b);
     assert_eq!(
@@ -354,7 +354,7 @@ fn a_restricted_user_deploys_to_shards_and_copies_from_them() {
 #[test]
 fn an_upload_that_fills_redis_ends_at_once_and_frees_its_room() {
     let store = StoreKind::Redis.start();
-    let (here, Backing::Redis(redis)) = (Hourhand::new(&store.url(), &[]), &store) else {
+    let (here, TestStore::Redis(redis)) = (Hourhand::new(&store.url(), &[]), &store) else {
         unreachable!()
     };
     check(&deploy(&here, 1, "1MiB"), 0, "");

@@ -8,13 +8,13 @@ use hourhand_handlers::release::{FileHash, RELEASES_KEPT};
 use serde_json::{Value, json};
 
 use super::deploy_fleet::{LONG, ends, module, prints, store_runner, write_set};
-use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests as guests;
 
 /// Overwrites the first piece of a file.
-fn damage(store: &Backing, hash: &FileHash) {
+fn damage(store: &TestStore, hash: &FileHash) {
     let (bucket, key) = (
         Name::new("hourhand.releases").expect("a name"),
         format!("{hash}/0"),
@@ -25,7 +25,7 @@ fn damage(store: &Backing, hash: &FileHash) {
         .expect("written");
 }
 
-fn pinned_set(store: &Backing, name: &str) -> FileHash {
+fn pinned_set(store: &TestStore, name: &str) -> FileHash {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let stored = runtime
         .block_on(async { store.open().canaries().await })
@@ -37,7 +37,7 @@ fn pinned_set(store: &Backing, name: &str) -> FileHash {
 }
 
 /// A machine with the directories `v1` to `v3`, in each of which all three modules differ.
-fn machine(store: &Backing) -> Hourhand {
+fn machine(store: &TestStore) -> Hourhand {
     let here = Hourhand::patient(&store.url(), &[]);
     fs::write(
         here.dir.path().join("hourhand.toml"),
@@ -58,7 +58,7 @@ fn machine(store: &Backing) -> Hourhand {
 #[track_caller]
 fn run(here: &Hourhand, line: &str, code: i32, words: &[&str]) {
     ends(
-        here.spawned(here.command(&Vec::from_iter(line.split(' '))), |_| ()),
+        here.spawn_logged(here.command(&Vec::from_iter(line.split(' '))), |_| ()),
         code,
         words,
     );
@@ -203,7 +203,7 @@ fn a_registered_runner_counts_although_its_heartbeat_is_old() {
     let is_silent =
         || (here.json(&["runner", "list"])["items"][0]["live"] == Value::Bool(false)).then_some(());
     eventually("it is silent", LONG, is_silent);
-    let deploy = here.spawned(here.command(&["deploy", "v1"]), |_| ());
+    let deploy = here.spawn_logged(here.command(&["deploy", "v1"]), |_| ());
     prints(&deploy, "loading on 1 of 1 runners: late");
     runner.signal(libc::SIGCONT);
     ends(deploy, 0, &["release 1 serves on 1 runner"]);

@@ -13,10 +13,10 @@ use hourhand::clock::monotonic;
 use serde_json::Value;
 
 use super::deploy_fleet::{LONG, module};
-use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests::{self as guests, bomb};
 
@@ -28,7 +28,7 @@ fn sha12(bytes: &[u8]) -> String {
     hourhand_handlers::sha256_of(bytes)[..12].to_owned()
 }
 
-fn on_sqlite(handlers: &[&str]) -> (Backing, Hourhand) {
+fn on_sqlite(handlers: &[&str]) -> (TestStore, Hourhand) {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), handlers);
     // What is kept of this test's handlers is its own matter.
@@ -164,7 +164,7 @@ fn without_inotify(command: &mut std::process::Command) {
 #[test]
 fn missing_file_events_are_logged_and_scanning_finds_changes() {
     let (_store, here) = on_sqlite(&["echo"]);
-    let blind = here.runner_made(&[], without_inotify);
+    let blind = here.runner_configured(&[], without_inotify);
     log_has(&blind, "the runner serves");
     log_has(
         &blind,
@@ -225,7 +225,7 @@ fn events_alone_bring_a_change_also_after_their_queue_has_overflowed_and_sighup_
     runs_on(&here, "echo", &sha12(&next));
     drop(runner);
     // Without events, nothing but the signal tells of this one.
-    let runner = here.runner_made(
+    let runner = here.runner_configured(
         &["--handlers-scan", "1h", "--handlers-events", "off"],
         without_terminal,
     );

@@ -6,11 +6,11 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::canaries::with_candidates;
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::versions::marked;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(90);
@@ -24,10 +24,10 @@ const SECRET: &str = "s3cret/of the operator";
 
 fn recorded_failures_replay_to_the_same_failure_without_any_effect(on: StoreKind) {
     let jobs = small_or_full(3, 100);
-    let web = Web::start(|seen| {
+    let web = MockHttpServer::start(|seen| {
         let secret = seen.header("x-key").unwrap_or_default().to_owned();
         let fields = vec![("Set-Cookie", "session=s3cret-cookie".to_owned())];
-        Reply::Plain(
+        MockReply::Plain(
             200,
             fields,
             format!("{} has {secret}", seen.target).into_bytes(),
@@ -57,7 +57,7 @@ fn recorded_failures_replay_to_the_same_failure_without_any_effect(on: StoreKind
         ]);
     }
     here.counts("versioned", "all fail", LONG, |q| q["dead"] == jobs);
-    let requests = web.seen().len();
+    let requests = web.requests().len();
     assert_eq!(requests, 4 * jobs, "two attempts with two requests each");
 
     let replay = |args: &[&str]| {
@@ -107,7 +107,7 @@ fn recorded_failures_replay_to_the_same_failure_without_any_effect(on: StoreKind
         "{fixed}"
     );
 
-    assert_eq!(web.seen().len(), requests, "no request leaves a replay");
+    assert_eq!(web.requests().len(), requests, "no request leaves a replay");
     assert!(
         here.all_jobs(&["--queue", "after"]).is_empty(),
         "no job comes of it"
@@ -138,8 +138,8 @@ fn recorded_failures_replay_to_the_same_failure_without_any_effect(on: StoreKind
 
 #[test]
 fn timeouts_replay_as_such_and_a_better_manifest_is_a_fix() {
-    let web = Web::start(|seen| {
-        Reply::Stall(match &*seen.target {
+    let web = MockHttpServer::start(|seen| {
+        MockReply::Stall(match &*seen.target {
             "/half" => b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n0123456789".to_vec(),
             _ => Vec::new(),
         })
@@ -204,7 +204,7 @@ fn timeouts_replay_as_such_and_a_better_manifest_is_a_fix() {
 #[test]
 fn a_replay_has_typed_values_for_hidden_ones_and_finds_the_manifest_of_a_fix() {
     const CUSTOMER: &str = r#"{"a":null,"email":"ada@example.test","id":90817,"other":90817}"#;
-    let web = Web::start(|_| Reply::Plain(200, Vec::new(), CUSTOMER.into()));
+    let web = MockHttpServer::start(|_| MockReply::Plain(200, Vec::new(), CUSTOMER.into()));
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["versioned", "nap"]);
     fs::write(
@@ -400,9 +400,9 @@ fn a_candidate_has_the_name_of_its_stable_version_and_denials_name_its_manifest(
 
 #[test]
 fn a_shadow_shows_differences_without_secrets() {
-    let web = Web::start(|seen| {
+    let web = MockHttpServer::start(|seen| {
         let secret = seen.header("x-key").unwrap_or_default().to_owned();
-        Reply::Plain(200, Vec::new(), format!("it has {secret}").into_bytes())
+        MockReply::Plain(200, Vec::new(), format!("it has {secret}").into_bytes())
     });
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["versioned"]);
@@ -437,7 +437,11 @@ fn a_shadow_shows_differences_without_secrets() {
 }
 
 /// The store has none of these texts.
-fn nothing_has_it(store: &hourhand_harness::backing::Backing, here: &Hourhand, texts: &[&str]) {
+fn nothing_has_it(
+    store: &hourhand_harness::test_store::TestStore,
+    here: &Hourhand,
+    texts: &[&str],
+) {
     if let Some(path) = store.url().strip_prefix("sqlite://") {
         for end in ["", "-wal"] {
             let bytes = fs::read(format!("{path}{end}")).unwrap_or_default();

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::versions::marked;
-use hourhand_harness::scenario::dice::{Dice, soaked};
+use hourhand_harness::random::{SeededRng, run_or_soak};
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(90);
@@ -28,11 +28,11 @@ on_one_store! {
 }
 
 fn random_rollouts_from_directories_match_the_model(on: StoreKind) {
-    soaked(|seed, is_soak| happens(on, false, seed, is_soak));
+    run_or_soak(|seed, is_soak| happens(on, false, seed, is_soak));
 }
 
 fn random_rollouts_from_releases_match_the_model(on: StoreKind) {
-    soaked(|seed, is_soak| happens(on, true, seed, is_soak));
+    run_or_soak(|seed, is_soak| happens(on, true, seed, is_soak));
 }
 
 /// One of a few modules, with a manifest that no other version has.
@@ -77,7 +77,7 @@ struct Machine {
 struct Fleet {
     machines: Vec<Machine>,
     from_store: bool,
-    dice: Dice,
+    rng: SeededRng,
     numbers: u64,
     /// The version that serves without a pin.
     stable: Version,
@@ -105,7 +105,7 @@ impl Fleet {
 
     fn start(&mut self, place: usize) {
         let (machine, name) = (&mut self.machines[place], NAMES[place]);
-        let runner = machine.here.spawned(
+        let runner = machine.here.spawn_logged(
             machine
                 .here
                 .command(&["run", "--queues", name, "--name", name]),
@@ -129,7 +129,7 @@ impl Fleet {
             .collect();
         self.numbers += 1;
         Version {
-            module: free[self.dice.below(free.len() as u64) as usize],
+            module: free[self.rng.below(free.len() as u64) as usize],
             number: self.numbers,
         }
     }
@@ -168,7 +168,7 @@ impl Fleet {
     /// Begins the trial of a new version. It may differ in its manifest alone.
     fn offer(&mut self) -> Version {
         let mut version = self.new_version(&[]);
-        if self.dice.percent(25) {
+        if self.rng.percent(25) {
             version.module = self.stable.module;
         }
         match self.from_store {
@@ -205,8 +205,8 @@ impl Fleet {
 
     /// One thing that happens; what it was, and whether it takes effect only after a while.
     fn step(&mut self) -> (String, bool) {
-        let place = self.dice.below(2) as usize;
-        let done = match self.dice.below(12) {
+        let place = self.rng.below(2) as usize;
+        let done = match self.rng.below(12) {
             0..=1 => {
                 let promoted = std::mem::take(&mut self.promoted);
                 let version = self.new_version(&promoted);
@@ -247,7 +247,7 @@ impl Fleet {
         self.decide("promote");
         self.becomes_stable(version);
         self.promoted.push(version.module);
-        let (machine, way) = (&mut self.machines[place], self.dice.below(3));
+        let (machine, way) = (&mut self.machines[place], self.rng.below(3));
         let file = |name: &str| machine.here.handlers().join(name);
         if self.from_store || way == 0 {
             return format!("{version:?} is promoted");
@@ -275,7 +275,7 @@ impl Fleet {
     fn roll_back(&mut self) -> (String, bool) {
         self.served.pop();
         let to = self.served[self.served.len() - 1];
-        if self.from_store && !self.is_pinned && self.dice.percent(50) {
+        if self.from_store && !self.is_pinned && self.rng.percent(50) {
             // The first one only ends an aborted candidate.
             for _ in 0..=u8::from(std::mem::take(&mut self.has_candidate)) {
                 self.first().ok(&["deploy", "rollback"]);
@@ -364,7 +364,7 @@ fn has_not_reached_all(answers: &[Value]) -> bool {
 }
 
 /// Two runners that serve the first version.
-fn start_fleet(store: &Backing, from_store: bool, seed: u64) -> Fleet {
+fn start_fleet(store: &TestStore, from_store: bool, seed: u64) -> Fleet {
     let machine = |_| {
         let here = Hourhand::patient(&store.url(), &[]);
         let settings = format!(
@@ -385,11 +385,11 @@ fn start_fleet(store: &Backing, from_store: bool, seed: u64) -> Fleet {
         },
         NAMES.map(machine).into(),
     );
-    let dice = Dice::new(seed);
+    let rng = SeededRng::new(seed);
     let mut fleet = Fleet {
         machines,
         from_store,
-        dice,
+        rng,
         numbers: 1,
         stable,
         served: Vec::new(),

@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use super::canaries::with_candidates;
-use hourhand_harness::backing::{Backing, StoreKind, on_one_store};
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::{StoreKind, TestStore, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(90);
@@ -48,14 +48,14 @@ fn assert_scrubbed(way: &str, text: &str, marks: &[&str]) {
 pub(super) struct Stored(Arc<dyn Store>, Runtime);
 
 impl Stored {
-    pub(super) fn open(backing: &Backing) -> Self {
+    pub(super) fn open(test_store: &TestStore) -> Self {
         let (runtime, namespace) = (Runtime::new().unwrap(), Name::new("hourhand").unwrap());
         let entered = runtime.enter();
-        let store: Arc<dyn Store> = match backing {
-            Backing::Redis(server) => Arc::new(
+        let store: Arc<dyn Store> = match test_store {
+            TestStore::Redis(server) => Arc::new(
                 RedisStore::connect(&server.url(), &namespace, RedisOptions::default()).unwrap(),
             ),
-            Backing::Sqlite(file) => Arc::new(
+            TestStore::Sqlite(file) => Arc::new(
                 SqliteStore::open(&file.path(), &namespace, SqliteOptions::default()).unwrap(),
             ),
         };
@@ -80,22 +80,22 @@ impl Stored {
 }
 
 /// A server that rejects each request, and repeats its key.
-fn rejecting_server() -> Web {
-    Web::start(|seen| {
+fn rejecting_server() -> MockHttpServer {
+    MockHttpServer::start(|seen| {
         let key = seen.header("x-key").unwrap_or_default();
         let body = match &*seen.target {
-            "/alerts" => return Reply::status(200),
+            "/alerts" => return MockReply::status(200),
             // The SDK cuts the text of an error at 200 bytes.
             "/long" => format!("{} {key}", "x".repeat(180)),
             "/holder" => json!({"card": {"holder": HOLDER}}).to_string(),
             _ => format!("bad key {key} for {CARD}"),
         };
-        Reply::Plain(401, Vec::new(), body.into_bytes())
+        MockReply::Plain(401, Vec::new(), body.into_bytes())
     })
 }
 
 /// Handlers whose secret only the runner puts into a header.
-fn deployment(store: &Backing, web: &Web) -> Hourhand {
+fn deployment(store: &TestStore, web: &MockHttpServer) -> Hourhand {
     let here = Hourhand::patient(&store.url(), &["versioned", "reach", "command"]);
     let key = here.dir.path().join("key");
     let settings =
@@ -119,7 +119,7 @@ fn deployment(store: &Backing, web: &Web) -> Hourhand {
 }
 
 /// Jobs that fail, each with its id, kind and payload, and a part of its message.
-fn failures(web: &Web) -> Vec<(&'static str, &'static str, String, &'static str)> {
+fn failures(web: &MockHttpServer) -> Vec<(&'static str, &'static str, String, &'static str)> {
     let asks = |path: &str| json!({"url": web.url(path), "card": {"number": CARD}}).to_string();
     let says = |progress: String, message: String| {
         let steps = json!([
@@ -255,7 +255,7 @@ fn no_way_out_of_an_attempt_shows_a_secret_or_a_hidden_value(on: StoreKind) {
 
     let alerts = eventually("an alert about dead letters", LONG, || {
         let calls = web
-            .seen()
+            .requests()
             .into_iter()
             .filter(|seen| seen.target == "/alerts");
         Some(

@@ -9,9 +9,9 @@ use std::fs;
 use std::time::{Duration, SystemTime};
 
 use super::deploy_fleet::module;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::{eventually, poll};
 use hourhand_test_guests as guests;
 
@@ -275,7 +275,7 @@ fn insufficient_address_space_is_logged_and_no_job_fails() {
     use std::os::unix::process::CommandExt;
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
-    let runner = here.runner_made(&["--concurrency", "1000"], |command| {
+    let runner = here.runner_configured(&["--concurrency", "1000"], |command| {
         let limit = libc::rlimit {
             rlim_cur: 8 << 30,
             rlim_max: 8 << 30,

@@ -18,8 +18,8 @@ use rustls::{
 use serde_json::{Value, json};
 
 use super::http::openssl;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::test_store::StoreKind;
 
 const KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
 const CLIENTS: [&str; 2] = ["alice", "bob"];

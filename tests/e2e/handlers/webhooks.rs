@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 
 use super::scrubbing::Stored;
 use crate::examples::webhook::{assert_verified, first_retry};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::cluster::Cluster;
-use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 mod application;
@@ -72,7 +72,7 @@ fn table(url: &str) -> String {
     format!("[webhook]\nurl = '{url}'\nsecret = 'key'\n")
 }
 
-fn job_of(seen: &Seen) -> Value {
+fn job_of(seen: &ReceivedRequest) -> Value {
     serde_json::from_slice(&seen.body).unwrap()
 }
 
@@ -82,7 +82,7 @@ fn the_request_is_signed_and_the_response_decides() {
     let here = Hourhand::patient(&store.url(), &[]);
     let wait = |status, value: &str| {
         let date = ("Date", "Sun, 06 Nov 1994 08:00:00 GMT".to_owned());
-        Reply::Plain(
+        MockReply::Plain(
             status,
             vec![("Retry-After", value.to_owned()), date],
             Vec::new(),
@@ -91,16 +91,16 @@ fn the_request_is_signed_and_the_response_decides() {
     // More requests than guest threads must wait at once, or none gets its response.
     let slow = (hourhand_sandbox::guest_threads() + 1).min(64);
     let together = Barrier::new(slow);
-    let web = Web::start(move |seen| match job_of(seen)["id"].as_str().unwrap() {
+    let web = MockHttpServer::start(move |seen| match job_of(seen)["id"].as_str().unwrap() {
         id if id.starts_with("slow") => {
             together.wait();
-            Reply::status(204)
+            MockReply::status(204)
         }
-        "large" => Reply::text("x".repeat(2_000)),
-        "cut" => Reply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
-        "stalls" => Reply::Stall(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
-        "silent" => Reply::Stall(Vec::new()),
-        "closes" => Reply::Close,
+        "large" => MockReply::text("x".repeat(2_000)),
+        "cut" => MockReply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
+        "stalls" => MockReply::Stall(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
+        "silent" => MockReply::Stall(Vec::new()),
+        "closes" => MockReply::Close,
         "soon" => wait(429, "0"),
         "later" => wait(503, "1800"),
         "date" => wait(503, "Sun, 06 Nov 1994 08:40:00 GMT"),
@@ -111,13 +111,13 @@ fn the_request_is_signed_and_the_response_decides() {
         id => match id.parse() {
             Ok(status) => {
                 let body = format!("no\n  {} {} {}", SECRETS[2].1, seen.target, "y".repeat(900));
-                Reply::Plain(
+                MockReply::Plain(
                     status,
                     vec![("Location", "/moved".to_owned())],
                     body.into_bytes(),
                 )
             }
-            Err(_) => Reply::text(r#"{"closed": true}"#),
+            Err(_) => MockReply::text(r#"{"closed": true}"#),
         },
     });
     settings(&here, "");
@@ -174,7 +174,7 @@ fn the_request_is_signed_and_the_response_decides() {
         r#"{"closed": true}"#
     );
     let sent = |id: &str| {
-        web.seen()
+        web.requests()
             .into_iter()
             .find(|seen| job_of(seen)["id"] == id)
             .unwrap()
@@ -245,7 +245,7 @@ fn the_request_is_signed_and_the_response_decides() {
     );
     assert_eq!(empty.get("payload"), Some(&Value::Null));
 
-    let all = web.seen();
+    let all = web.requests();
     assert!(
         all.iter().all(
             |seen| seen.method == "POST" && seen.target == "/jobs?v=2&code=hush-hush-hush-hush"
@@ -273,7 +273,7 @@ fn the_request_is_signed_and_the_response_decides() {
         "{journal}"
     );
     let sent_once = |id: &str| {
-        web.seen()
+        web.requests()
             .iter()
             .filter(|seen| job_of(seen)["id"] == id)
             .count()
@@ -303,13 +303,13 @@ fn webhook_ids_follow_the_same_rules_outside_shard_0() {
 fn check_webhook_ids(here: Hourhand) {
     let is_down = Arc::new(AtomicBool::new(false));
     let down = Arc::clone(&is_down);
-    let web = Web::start(move |seen| match job_of(seen) {
-        _ if down.load(Ordering::SeqCst) => Reply::status(503),
-        job if job["payload"] == "bad" => Reply::status(422),
+    let web = MockHttpServer::start(move |seen| match job_of(seen) {
+        _ if down.load(Ordering::SeqCst) => MockReply::status(503),
+        job if job["payload"] == "bad" => MockReply::status(422),
         job if job["payload"] == "long" => {
-            Reply::status(if job["attempt"] == 30 { 204 } else { 503 })
+            MockReply::status(if job["attempt"] == 30 { 204 } else { 503 })
         }
-        job => Reply::status(if job["attempt"] == 1 { 503 } else { 204 }),
+        job => MockReply::status(if job["attempt"] == 1 { 503 } else { 204 }),
     });
     settings(&here, "");
     put(
@@ -323,12 +323,12 @@ fn check_webhook_ids(here: Hourhand) {
     let _runner = here.runner(&[]);
     // The one id of all requests that this command leads to.
     let id_after = |args: &[&str], queue: &str, state: &str| {
-        let before = web.seen().len();
+        let before = web.requests().len();
         here.ok(args);
         eventually(state, LONG, || {
             (here.json(&["job", "show", "j", "--queue", queue])["state"] == state).then_some(())
         });
-        let seen = web.seen().split_off(before);
+        let seen = web.requests().split_off(before);
         let id = seen[0].header("webhook-id").unwrap().to_owned();
         assert!(
             seen.iter()
@@ -371,12 +371,12 @@ fn check_webhook_ids(here: Hourhand) {
 
     // The one id of 30 attempts, in which the history drops the end of the life before.
     let id_of_30 = |args: &[&str], state: &str| {
-        let before = web.seen().len();
+        let before = web.requests().len();
         here.ok(args);
         eventually(state, LONG, || {
             (here.json(&["job", "show", "j", "--queue", "hook"])["state"] == state).then_some(())
         });
-        let seen = web.seen().split_off(before);
+        let seen = web.requests().split_off(before);
         assert!(
             seen.iter().all(|seen| job_of(seen)["meta"] == json!({})),
             "the handler sees no facts"
@@ -413,7 +413,7 @@ fn check_webhook_ids(here: Hourhand) {
 fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let web = Web::start(|seen| Reply::text(&seen.target[1..]));
+    let web = MockHttpServer::start(|seen| MockReply::text(&seen.target[1..]));
     let deploy =
         |name: &str, version: &str| put(&here, name, table(&web.url(&format!("/{version}"))));
     settings(&here, "");
@@ -528,7 +528,7 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
             .then_some(())
     });
     assert!(
-        web.seen().iter().all(|seen| seen.target != "/5"),
+        web.requests().iter().all(|seen| seen.target != "/5"),
         "a shadow sends nothing"
     );
     here.ok(&["handler", "canary", "echo", "--percent", "100"]);
@@ -543,7 +543,7 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
 fn check_reports_invalid_webhooks_and_operator_limits_apply() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &[]);
-    let web = Web::start(|_| Reply::text("done"));
+    let web = MockHttpServer::start(|_| MockReply::text("done"));
     let good = table(&web.url("/"));
     let said = |args: &[&str]| {
         let output = here.run(args);

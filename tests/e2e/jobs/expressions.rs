@@ -7,8 +7,8 @@ use hourhand_handlers::schedule::ScheduleTimes;
 use serde_json::{Value, json};
 
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// Written, stored, and a part of the only warning.

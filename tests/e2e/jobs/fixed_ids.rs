@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 
 on_one_store! {
     Redis:

@@ -8,11 +8,11 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::{Hourhand, Runner};
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 const RUNNER: [&str; 6] = [
@@ -102,7 +102,13 @@ fn enqueue(here: &Hourhand, jobs: &str) {
 
 /// Waits until all jobs have ended. Meanwhile it kills a runner so often and starts another one, each time that a further share of
 /// the jobs has run.
-fn all_end(here: &Hourhand, runners: &mut [Runner], dice: &mut Dice, jobs: usize, kills: usize) {
+fn all_end(
+    here: &Hourhand,
+    runners: &mut [Runner],
+    rng: &mut SeededRng,
+    jobs: usize,
+    kills: usize,
+) {
     let within = small_or_full(PATIENCE, 10 * PATIENCE);
     for kill in 1..=kills {
         let runs = || {
@@ -113,7 +119,7 @@ fn all_end(here: &Hourhand, runners: &mut [Runner], dice: &mut Dice, jobs: usize
         eventually("jobs run", within, || {
             (runs() >= jobs * kill / (kills + 1)).then_some(())
         });
-        let place = dice.below(runners.len() as u64) as usize;
+        let place = rng.below(runners.len() as u64) as usize;
         runners[place].kill();
         runners[place] = runner(here, place);
     }
@@ -136,15 +142,15 @@ fn jobs_of_a_key_run_in_order_through_failures_and_kills(on: StoreKind) {
     let (keys, each, kills): (usize, u64, usize) = small_or_full((12, 10, 2), (50, 100, 20));
     let store = on.start();
     let (here, folder) = site(&store.url(), "");
-    let mut dice = Dice::new(seed());
+    let mut rng = SeededRng::new(seed());
     let mut lines = String::new();
     for n in 0..each {
         for key in 0..keys {
-            let (fails, dies) = (u64::from(dice.percent(10)), dice.percent(3));
+            let (fails, dies) = (u64::from(rng.percent(10)), rng.percent(3));
             writeln!(
                 lines,
                 r#"{{"kind":"ledger","ordering_key":"{key}","payload":{{"key":"{key}-{n}","ms":{},"fails":{fails},"dies":{dies}}}}}"#,
-                dice.of(0..=20)
+                rng.in_range(0..=20)
             )
             .unwrap();
         }
@@ -152,7 +158,7 @@ fn jobs_of_a_key_run_in_order_through_failures_and_kills(on: StoreKind) {
     let mut runners = fleet(&here);
     enqueue(&here, &lines);
     let all = keys * each as usize;
-    all_end(&here, &mut runners, &mut dice, all, kills);
+    all_end(&here, &mut runners, &mut rng, all, kills);
     let mut by_key: BTreeMap<String, Vec<(u64, Run)>> = BTreeMap::new();
     for run in runs(&folder) {
         let (key, n) = run.key.split_once('-').expect("key and number");
@@ -186,11 +192,11 @@ fn limits_over_all_runners_hold_through_kills(on: StoreKind) {
         &store.url(),
         "[fleet]\nconcurrency = 5\n[fleet.key]\nconcurrency = 2",
     );
-    let mut dice = Dice::new(seed());
+    let mut rng = SeededRng::new(seed());
     let mut lines = String::new();
     let (jobs, kills) = small_or_full((80, 2), (240, 4));
     for n in 0..jobs {
-        let (key, ms) = (["a", "b", "c", "d"][n % 4], dice.of(10..=60));
+        let (key, ms) = (["a", "b", "c", "d"][n % 4], rng.in_range(10..=60));
         writeln!(
             lines,
             r#"{{"kind":"ledger","limit_key":"{key}","payload":{{"key":"{key}","ms":{ms}}}}}"#
@@ -199,7 +205,7 @@ fn limits_over_all_runners_hold_through_kills(on: StoreKind) {
     }
     let mut runners = fleet(&here);
     enqueue(&here, &lines);
-    all_end(&here, &mut runners, &mut dice, jobs, kills);
+    all_end(&here, &mut runners, &mut rng, jobs, kills);
     let runs = runs(&folder);
     let (mut all_most, mut key_most) = (0, 0);
     for run in &runs {
@@ -238,7 +244,7 @@ fn a_rate_holds_over_all_runners(on: StoreKind) {
     let mut runners = fleet(&here);
     let began_us = hourhand::clock::wall_us();
     enqueue(&here, &lines);
-    all_end(&here, &mut runners, &mut Dice::new(1), jobs, 0);
+    all_end(&here, &mut runners, &mut SeededRng::new(1), jobs, 0);
     for (n, run) in runs(&folder).iter().enumerate() {
         let earned_us = began_us + (n + 1).saturating_sub(BURST) as u64 * 1_000_000 / rate;
         assert!(
@@ -264,7 +270,7 @@ fn keys_come_from_the_payload_where_the_manifest_says_so(on: StoreKind) {
         .collect();
     let mut runners = fleet(&here);
     enqueue(&here, &lines);
-    all_end(&here, &mut runners, &mut Dice::new(1), 40, 0);
+    all_end(&here, &mut runners, &mut SeededRng::new(1), 40, 0);
     let runs = runs(&folder);
     assert_eq!(runs.len(), 40);
     for pair in runs.iter().enumerate().flat_map(|(n, run)| {

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::PATIENCE;
 
 on_one_store! {

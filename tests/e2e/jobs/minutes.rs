@@ -3,8 +3,8 @@
 use hourhand::queue::KindMinuteCounts;
 use hourhand_store::store_view::StoreStatsCache;
 
-use hourhand_harness::backing::{Backing, StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
@@ -13,7 +13,7 @@ on_one_store! {
 }
 
 /// The counts of the last hour for each kind: the outcomes, then those that ran.
-fn last_hour(store: &Backing) -> Vec<(String, [u64; 7], u64)> {
+fn last_hour(store: &TestStore) -> Vec<(String, [u64; 7], u64)> {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let hour = runtime
         .block_on(StoreStatsCache::new(store.open()).last_hour())

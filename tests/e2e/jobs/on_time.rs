@@ -1,8 +1,8 @@
 //! An idle runner wakes for due jobs, and keeps to their order and priorities. `runners::cost` measures how fast and how cheaply.
 
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::PATIENCE;
 
 on_both_stores! {
@@ -20,7 +20,7 @@ fn jobs_start_without_wake_signals(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "echo", "1", "--wait"]);
-    store.mute();
+    store.mute_notifications();
     here.ok(&["enqueue", "echo", "1", "--id", "first"]);
     here.job_in("first", "completed", PATIENCE);
     here.ok(&["enqueue", "echo", "1", "--id", "known"]);
@@ -37,7 +37,7 @@ fn jobs_start_without_wake_signals(on: StoreKind) {
     for id in ["known", "soon", "elsewhere"] {
         here.job_in(id, "completed", PATIENCE);
     }
-    store.unmute();
+    store.unmute_notifications();
 }
 
 /// A runner that is behind does not prefetch: those jobs would start on time, and the late ones even later.

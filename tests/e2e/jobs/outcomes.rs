@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {

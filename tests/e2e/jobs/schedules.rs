@@ -7,14 +7,14 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::calendar::{YEARLY, yearly};
-use hourhand_harness::gate::{Gate, HELD, WAITS};
+use hourhand_harness::gate::{HELD, JobGate, WAITS};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::machine::fake_clock::FakeClock;
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 const KEEP: [&str; 4] = ["--completed-count", "none", "--completed-bytes", "none"];
@@ -61,8 +61,8 @@ fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind
         .ok()
         .and_then(|n| n.parse().ok());
     let (seconds, count) = asked.map_or((6, 3), |seconds| (seconds, 5));
-    let mut dice = Dice::new(seed());
-    let mut store = on.start_lasting();
+    let mut rng = SeededRng::new(seed());
+    let mut store = on.start_durable();
     let here = Hourhand::patient(&store.url(), &["nonce"]);
     // The embedded store goes by the clocks of its machine, which all programs share.
     let clocks: Vec<FakeClock> = if on == StoreKind::Redis {
@@ -71,14 +71,14 @@ fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind
         Vec::new()
     };
     for clock in &clocks {
-        clock.set(dice.of(0..=6) as i64 - 3);
+        clock.set(rng.in_range(0..=6) as i64 - 3);
     }
     let start = |place: usize| -> Runner {
         let variables = clocks
             .get(place)
             .map(FakeClock::variables_without_allocator)
             .unwrap_or_default();
-        here.runner_made(&KEEP, |command| {
+        here.runner_configured(&KEEP, |command| {
             command.envs(variables);
         })
     };
@@ -102,14 +102,14 @@ fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind
     for second in 0..seconds {
         std::thread::sleep(Duration::from_secs(1));
         if second % 4 == 3 {
-            let place = dice.below(count as u64) as usize;
+            let place = rng.below(count as u64) as usize;
             runners[place].kill();
             runners[place] = start(place);
         }
         if second % 60 == 5 {
-            store.take_away();
+            store.begin_outage();
             std::thread::sleep(Duration::from_millis(500));
-            store.bring_back();
+            store.end_outage();
         }
     }
     here.counts("nonce", "each second runs", PATIENCE, |q| {
@@ -369,7 +369,7 @@ fn deleted_file_schedule_is_recreated_and_an_idle_runner_exits(on: StoreKind) {
     });
     here.ok(&["queue", "purge", "echo", "--yes"]);
     assert_eq!(waiting(), 1, "the next time is not lost");
-    store.empty();
+    store.wipe();
     eventually("the schedule comes again", PATIENCE, || {
         // The runner makes a file anew when it needs one.
         (here.run(&["stats"]).status.success() && waiting() == 1).then_some(())
@@ -444,7 +444,7 @@ fn a_runner_that_ends_when_idle_makes_up_the_last_time() {
 fn a_slot_is_left_out_while_the_job_before_has_not_ended() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let _runner = here.runner(&KEEP);
     here.ok(&[
         "cron",

@@ -6,10 +6,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{MODULE, copies, source};
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::languages::build;
-use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(300);
@@ -43,10 +43,10 @@ fn check_client(package: &str) {
     );
 }
 
-fn respond(seen: &Seen) -> Reply {
+fn respond(seen: &ReceivedRequest) -> MockReply {
     match seen.target.as_str() {
-        "/" => Reply::Plain(200, Vec::new(), seen.body.clone()),
-        "/silent" => Reply::Stall(Vec::new()),
+        "/" => MockReply::Plain(200, Vec::new(), seen.body.clone()),
+        "/silent" => MockReply::Stall(Vec::new()),
         _ => {
             let asked: Value = serde_json::from_slice(&seen.body).expect("JSON");
             let format = if asked["stream"] == true {
@@ -59,7 +59,7 @@ fn respond(seen: &Seen) -> Reply {
                 ("retry-after-ms", "1".to_owned()),
             ];
             let status = serde_json::from_value(asked["status"].clone()).expect("a status");
-            Reply::Plain(
+            MockReply::Plain(
                 status,
                 headers,
                 asked["reply"].as_str().expect("a reply").into(),
@@ -73,7 +73,7 @@ fn check(file: &str, requirement: &str, cases: &Value) {
     let dir = copies(&[file]);
     fs::write(dir.path().join("requirements.txt"), requirement).expect("a file");
     let module = build(&dir.path().join(file)).unwrap_or_else(|error| panic!("{error}"));
-    let (web, store) = (Web::start(respond), StoreKind::Sqlite.start());
+    let (web, store) = (MockHttpServer::start(respond), StoreKind::Sqlite.start());
     let here = Hourhand::new(&store.url(), &[]);
     fs::write(
         here.dir.path().join("hourhand.toml"),

@@ -15,10 +15,10 @@ use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 
 use super::source;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::inputs::languages::{build, lend_packages, python};
-use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::inputs::languages::{build, link_packages, python};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 /// A text for each program's name.
@@ -32,7 +32,7 @@ fn typescript_gives_the_output_of_node_or_a_remedy() {
     let package =
         json!({"hourhand": {"locales": ["de-DE", "en-GB", "en-IN", "fr-FR", "ja-JP", "pt-BR"]}});
     fs::write(project.dir.path().join("package.json"), package.to_string()).expect("a file");
-    lend_packages(project.dir.path());
+    link_packages(project.dir.path());
     compare(
         project,
         Command::new("node").args(["--import", "hourhand/register", "native.ts"]),
@@ -46,7 +46,7 @@ fn python_gives_the_output_of_cpython_or_a_remedy() {
 }
 
 fn compare(mut project: Project, native: &mut Command) {
-    let web = Web::start(echo);
+    let web = MockHttpServer::start(echo);
     let expected = project.run_natively(native.arg(web.url("")));
     let (module, mut outcomes) = project.build();
     outcomes.extend(run_jobs(&module, &project.programs, &web.url("")));
@@ -275,9 +275,9 @@ fn run_jobs(module: &Path, programs: &Texts, echo: &str) -> Outcomes {
     })
 }
 
-fn echo(seen: &Seen) -> Reply {
+fn echo(seen: &ReceivedRequest) -> MockReply {
     let (status, fields, body) = match seen.target.as_str() {
-        "/slow" => return Reply::Stall(Vec::new()),
+        "/slow" => return MockReply::Stall(Vec::new()),
         "/status/204" => ("204 No Content", "", Vec::new()),
         "/status/404" => ("404 Not Found", "", b"gone".to_vec()),
         "/status/429" => ("429 Too Many Requests", "", b"slow down".to_vec()),
@@ -306,7 +306,7 @@ fn echo(seen: &Seen) -> Reply {
         "HTTP/1.1 {status}\r\n{fields}Content-Length: {}\r\nConnection: close\r\n\r\n",
         body.len()
     );
-    Reply::Raw(
+    MockReply::Raw(
         [
             head.into_bytes(),
             if seen.method == "HEAD" {

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::languages::build;
+use hourhand_harness::test_store::StoreKind;
 
 const SOURCE: &str = include_str!("engine_state.ts");
 const AT_IMPORT: &str = "exports.read = [process.env.DEBUG, Date.now(), Math.random()];";

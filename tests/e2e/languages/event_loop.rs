@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::languages::build;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::StoreKind;
 
 const SOON: Duration = Duration::from_secs(180);
 
@@ -71,13 +71,13 @@ fn a_job_ends_after_its_requests_and_timers() {
     let dir = super::copies(&["event_loop.ts"]);
     let module = build(&dir.path().join("event_loop.ts")).unwrap_or_else(|error| panic!("{error}"));
     let both = Barrier::new(2);
-    let web = Web::start(move |seen| {
+    let web = MockHttpServer::start(move |seen| {
         if seen.body == b"late" || seen.body == b"last" {
             both.wait();
         }
         match seen.target.ends_with("/silent") {
-            true => Reply::Stall(Vec::new()),
-            false => Reply::Plain(200, Vec::new(), seen.body.clone()),
+            true => MockReply::Stall(Vec::new()),
+            false => MockReply::Plain(200, Vec::new(), seen.body.clone()),
         }
     });
     let store = StoreKind::Sqlite.start();
@@ -99,7 +99,7 @@ fn a_job_ends_after_its_requests_and_timers() {
     let _runner = here.runner(&[]);
 
     let answered = |kind: &str| {
-        web.seen()
+        web.requests()
             .iter()
             .filter(|seen| seen.target[1..] == *kind)
             .count()

@@ -5,9 +5,9 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::languages::build;
+use hourhand_harness::test_store::StoreKind;
 
 #[test]
 fn intl_gives_the_result_of_node_or_a_remedy() {

@@ -8,17 +8,19 @@ use serde_json::{Value, json};
 
 use super::{MANIFEST, table};
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
 const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
 pub(super) fn check(here: &Hourhand) {
-    let web = Web::start(|seen| match seen.target.as_str() {
-        "/silent" => Reply::Stall(Vec::new()),
-        "/cut" => Reply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n0123456789".to_vec()),
-        _ => Reply::Plain(200, Vec::new(), seen.body.clone()),
+    let web = MockHttpServer::start(|seen| match seen.target.as_str() {
+        "/silent" => MockReply::Stall(Vec::new()),
+        "/cut" => {
+            MockReply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n0123456789".to_vec())
+        }
+        _ => MockReply::Plain(200, Vec::new(), seen.body.clone()),
     });
     here.manifest(
         "cases",
@@ -78,7 +80,7 @@ fn each_job_has_its_own_chance_time_and_memory(here: &Hourhand) {
     }
 }
 
-fn requests_reach_a_real_server(here: &Hourhand, web: &Web) {
+fn requests_reach_a_real_server(here: &Hourhand, web: &MockHttpServer) {
     let send = |id: &str, payload| {
         result_of(
             here,

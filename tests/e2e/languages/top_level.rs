@@ -8,10 +8,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::copies;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::languages::{build_warnings, python};
 use hourhand_harness::output::{check, text};
+use hourhand_harness::test_store::StoreKind;
 
 const SOURCE: &str = include_str!("top_level.py");
 const MODULE: &str = "handlers/top_level.wasm";

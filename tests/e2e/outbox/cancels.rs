@@ -6,8 +6,8 @@ use serde_json::json;
 
 use super::{HOLDING, REFUSED, SENT, cancel, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, events, on_pairs, with};
-use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
+use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually;
 
 #[test]
@@ -86,7 +86,7 @@ fn cancels_reach_stored_jobs_before_the_first_claim_and_while_the_store_is_full(
     shop.here.job_in("unpaid", "completed", PATIENCE);
     assert_eq!(shop.here.job("paid")["state"], "cancelled");
 
-    let Backing::Redis(server) = &shop.store else {
+    let TestStore::Redis(server) = &shop.store else {
         unreachable!()
     };
     server.ask(&["CONFIG", "SET", "maxmemory", "1"]);

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use super::{OUTBOX, WAITING, cancel, enqueue, order};
 use crate::databases::shop::{PATIENCE, Shop, with};
-use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::hourhand::Runner;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres, Sqlite};
 use hourhand_harness::servers::database::PASSWORD;
-use hourhand_harness::servers::links::Links;
-use hourhand_harness::servers::proxy::Fate;
+use hourhand_harness::servers::proxy::RequestAction;
+use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually;
 
 /// Causes a fault, and waits until the runner logs a line about the outbox table with this text.
@@ -77,14 +77,14 @@ fn rows_wait_for_the_table_its_rights_the_database_and_the_store() {
         }
 
         logged(&runner, "store", || {
-            shop.store.take_away();
+            shop.store.begin_outage();
             insert(&shop, "no-store");
         });
         assert_eq!(shop.rows_in(WAITING), 1);
-        shop.store.bring_back();
+        shop.store.end_outage();
         goes_on(&shop, "no-store");
 
-        let Backing::Redis(server) = &shop.store else {
+        let TestStore::Redis(server) = &shop.store else {
             unreachable!()
         };
         logged(&runner, "memory", || {
@@ -106,17 +106,17 @@ fn a_frozen_drainer_blocks_no_writer_and_is_replaced() {
     for kind in [PgBouncer, MariaDb, Sqlite] {
         let shop = Shop::with_outbox(StoreKind::Redis, kind.start());
         shop.configure(&format!("idle_timeout = '2s'\n{OUTBOX}"));
-        let Backing::Redis(server) = &shop.store else {
+        let TestStore::Redis(server) = &shop.store else {
             unreachable!()
         };
-        let links = Links::to(server.port(), 1);
-        let proxy = links.link(0);
+        let links = ProxyGroup::to(server.port(), 1);
+        let proxy = links.proxy(0);
         let has_mark = |piece: &[u8]| piece.windows(9).any(|bytes| bytes == b"stop-here");
-        proxy.decide(move |piece| {
+        proxy.filter_requests(move |piece| {
             if has_mark(piece) {
-                Fate::IsHeld
+                RequestAction::Hold
             } else {
-                Fate::Passes
+                RequestAction::Forward
             }
         });
         let mut frozen = shop.here.runner(&["--store", &proxy.url()]);
@@ -147,7 +147,7 @@ fn a_frozen_drainer_blocks_no_writer_and_is_replaced() {
             shop.drained();
         }
 
-        proxy.decide(|_| Fate::Passes);
+        proxy.filter_requests(|_| RequestAction::Forward);
         proxy.hold(false, false);
         frozen.signal(libc::SIGCONT);
         frozen.stop();

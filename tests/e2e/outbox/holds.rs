@@ -5,8 +5,8 @@ use serde_json::json;
 use super::{HOLDING, cancel, enqueue, order};
 use crate::databases::shop::{PATIENCE, Shop, job};
 use crate::databases::waiting::shows;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::servers::database::DatabaseKind::Sqlite;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 /// The store's record of the table, or nothing.

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use super::{SENT, WAITING, cancel, enqueue, order, reschedule};
 use crate::databases::deadlines::with_enough_time;
 use crate::databases::shop::{PATIENCE, Shop, job, on_pairs, with};
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::servers::database::DatabaseKind::{self, MariaDb, Postgres, Sqlite};
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 #[test]
@@ -75,7 +75,7 @@ fn only_lost_rows_are_sent_again(kind: DatabaseKind, store: StoreKind) {
     };
     completed(&shop);
     drop(runner);
-    shop.store.go_back(&backup);
+    shop.store.restore(&backup);
     let runner = shop.runner();
     let jobs = completed(&shop);
     assert!(
@@ -86,11 +86,11 @@ fn only_lost_rows_are_sent_again(kind: DatabaseKind, store: StoreKind) {
 
     // A store that has lost everything gets all rows that the table still has.
     let _runner = if store == StoreKind::Redis {
-        shop.store.empty();
+        shop.store.wipe();
         runner
     } else {
         drop(runner);
-        shop.store.empty();
+        shop.store.wipe();
         shop.runner()
     };
     completed(&shop);
@@ -107,7 +107,7 @@ fn sent_rows_outlast_an_outage_of_the_store_that_is_longer_than_keep() {
         let backup = shop.store.backup();
         shop.send(&[enqueue(order("lost"))]);
 
-        shop.store.take_away();
+        shop.store.begin_outage();
         runner.logs("store unavailable");
         if shop.rows_in(SENT) == 0 {
             return false;
@@ -115,7 +115,7 @@ fn sent_rows_outlast_an_outage_of_the_store_that_is_longer_than_keep() {
 
         // Runners look for old rows twice within `keep`, and read the mark every two seconds.
         sleep(Duration::from_millis(keep_ms * 3));
-        shop.store.go_back(&backup);
+        shop.store.restore(&backup);
         eventually("the job is back", PATIENCE, || {
             shop.jobs().contains_key("lost").then_some(())
         });

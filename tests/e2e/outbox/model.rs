@@ -10,13 +10,13 @@ use super::holds::terms;
 use super::{HOLDING, Row, cancel, enqueue, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, with};
 use crate::databases::waiting::shows;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Runner;
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres};
-use hourhand_harness::servers::links::Links;
+use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::poll;
 
 /// A cancel of this age holds.
@@ -100,8 +100,8 @@ struct Fleet {
     runners: Vec<Runner>,
     shop: Shop,
     /// The drainers' way to the database.
-    links: Links,
-    dice: Dice,
+    links: ProxyGroup,
+    rng: SeededRng,
     model: Model,
     round: u64,
 }
@@ -110,15 +110,15 @@ impl Fleet {
     fn start(&mut self) {
         self.shop.configure(HOLDING);
         self.runners.push(self.shop.plain_runner());
-        self.shop.configure_at(self.links.link(0).port(), HOLDING);
+        self.shop.configure_at(self.links.proxy(0).port(), HOLDING);
         self.runners
             .resize_with(small_or_full(2, 3), || self.shop.runner());
     }
 
     fn row(&mut self, id: &str, verbs: &[Verb]) -> Row {
         let (verb, is_due) = (
-            verbs[self.dice.below(verbs.len() as u64) as usize],
-            self.dice.percent(65),
+            verbs[self.rng.below(verbs.len() as u64) as usize],
+            self.rng.percent(65),
         );
         let (name, delay) = (
             format!("{id}/{}", self.model.rows.len()),
@@ -148,8 +148,8 @@ impl Fleet {
     fn rows(&mut self, verbs: &[Verb]) -> Vec<Row> {
         let ids = small_or_full(12, 60);
         let row = |_| {
-            let id = self.round * ids + self.dice.below(ids * 3 / 2);
-            let steps: &[&[Verb]] = match self.dice.below(10) {
+            let id = self.round * ids + self.rng.below(ids * 3 / 2);
+            let steps: &[&[Verb]] = match self.rng.below(10) {
                 0 => &[&[Verb::Expired], &[Verb::Enqueue]],
                 1 => &[&[Verb::Enqueue], &[Verb::OtherKind]],
                 _ => &[verbs],
@@ -168,7 +168,7 @@ impl Fleet {
         match fault {
             Fault::Bulk => {
                 let mut rows = self.rows(&[Enqueue, Reschedule]);
-                let count = self.dice.of(1_000..=small_or_full(1_000, 2_500));
+                let count = self.rng.in_range(1_000..=small_or_full(1_000, 2_500));
                 rows.extend((0..count).map(|n| self.row(&format!("none-{n}"), &[Cancel])));
                 rows.extend(self.rows(&[Enqueue, Cancel, Reschedule]));
                 self.shop.insert(&rows);
@@ -216,8 +216,8 @@ impl Fleet {
             _ => {}
         }
         if matches!(fault, Fault::Reboot | Fault::Database) {
-            self.links.link(0).refuse(true);
-            self.links.link(0).reset_all();
+            self.links.proxy(0).refuse(true);
+            self.links.proxy(0).reset_all();
         }
         self.shop.insert(rows);
         if fault != Fault::Reboot {
@@ -227,18 +227,18 @@ impl Fleet {
         if fault == Fault::Reboot {
             self.start();
         } else if fault == Fault::Store {
-            self.shop.store.take_away();
+            self.shop.store.begin_outage();
             self.runners
                 .iter()
                 .for_each(|runner| runner.signal(libc::SIGCONT));
         }
         sleep(Duration::from_millis(
-            self.dice.of(200..=small_or_full(500, 3_000)),
+            self.rng.in_range(200..=small_or_full(500, 3_000)),
         ));
         if fault == Fault::Store {
-            self.shop.store.bring_back();
+            self.shop.store.end_outage();
         }
-        self.links.link(0).refuse(false);
+        self.links.proxy(0).refuse(false);
         self.runners
             .iter()
             .for_each(|runner| runner.signal(libc::SIGCONT));
@@ -296,17 +296,20 @@ fn the_fleet_agrees_with_a_model_that_applies_the_rows_in_order(store: StoreKind
         (MariaDb, &all[3..])
     };
     for kind in small_or_full(vec![kind], vec![Postgres, MariaDb]) {
-        let (shop, mut dice) = (Shop::with_outbox(store, kind.start()), Dice::new(seed()));
+        let (shop, mut rng) = (
+            Shop::with_outbox(store, kind.start()),
+            SeededRng::new(seed()),
+        );
         let many = all
             .into_iter()
-            .chain((0..14).map(|_| all[dice.below(6) as usize]))
+            .chain((0..14).map(|_| all[rng.below(6) as usize]))
             .collect();
-        let links = Links::to(shop.db.port(), 1);
+        let links = ProxyGroup::to(shop.db.port(), 1);
         let mut fleet = Fleet {
             runners: Vec::new(),
             shop,
             links,
-            dice,
+            rng,
             model: Model::default(),
             round: 0,
         };

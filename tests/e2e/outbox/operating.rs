@@ -7,10 +7,10 @@ use crate::databases::shop::{PATIENCE, Shop, on_pairs};
 use crate::databases::waiting::shows;
 use crate::web::dashboard::Browser;
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
 use hourhand_harness::servers::database::PASSWORD;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 impl Shop {
@@ -63,7 +63,7 @@ fn commands_and_doctor_need_no_runner() {
                 .contains("outbox")
         );
         shop.configure(OUTBOX);
-        shop.store.make();
+        shop.store.initialize();
         let missing = [
             "cannot use the table hourhand_outbox",
             "hourhand database schema shop",
@@ -100,7 +100,7 @@ fn commands_and_doctor_need_no_runner() {
         shop.answers("doctor", 0, &found);
 
         // No command below has a store.
-        shop.store.take_away();
+        shop.store.begin_outage();
         let text = shop.answers(
             "outbox list shop --limit 2",
             0,
@@ -234,7 +234,7 @@ fn every_place_names_a_stuck_outbox_and_refused_rows() {
     assert_eq!(shop.json_of("runner list")["items"][0]["broken"], json!([]));
 
     // Without the store, the runner alerts by what it sees itself.
-    shop.store.take_away();
+    shop.store.begin_outage();
     shop.insert(&[enqueue(order("b"))]);
     let first = eventually("a row waits", PATIENCE, || age().filter(|age| *age > 0.0));
     eventually("it grows older", PATIENCE, || {
@@ -247,14 +247,14 @@ fn every_place_names_a_stuck_outbox_and_refused_rows() {
         ],
         || drainer.log(),
     );
-    shop.store.bring_back();
+    shop.store.end_outage();
     shows(
         &["alert over: the outbox of database shop is on time again"],
         || drainer.log(),
     );
 
     // This runner reports for both, because it has a webhook. It has no database.
-    let web = Web::start(|_| Reply::status(200));
+    let web = MockHttpServer::start(|_| MockReply::status(200));
     std::fs::write(shop.here.dir.path().join("none.toml"), "").unwrap();
     let flags = [
         "--config",
@@ -269,7 +269,7 @@ fn every_place_names_a_stuck_outbox_and_refused_rows() {
     // Waits for the next message about this, as far as it says.
     let message = |about: Value| {
         eventually(&format!("a message about {about}"), PATIENCE, || {
-            web.seen().iter().skip(read.get()).find_map(|seen| {
+            web.requests().iter().skip(read.get()).find_map(|seen| {
                 read.set(read.get() + 1);
                 let body = String::from_utf8_lossy(&seen.body);
                 assert!(
@@ -337,7 +337,7 @@ fn every_place_names_a_stuck_outbox_and_refused_rows() {
         "{blind}"
     );
     drainer.kill();
-    shop.store.forget_sessions();
+    shop.store.delete_sessions();
     let end = message(json!({"key": stuck["key"], "status": "resolved"}));
     assert!(
         end["text"]

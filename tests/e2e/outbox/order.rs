@@ -6,8 +6,8 @@ use serde_json::json;
 
 use super::{HOLDING, Row, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, with};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::servers::database::DatabaseKind::Sqlite;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 on_both_stores! {

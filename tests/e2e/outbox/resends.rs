@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::{Row, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, events, job, with};
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::servers::database::DatabaseKind::Sqlite;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
@@ -55,7 +55,7 @@ fn each_row_that_made_a_job_writes_once_after_a_loss(store: StoreKind) {
     shop.send(&[enqueue(with(second, "delay", "1h"))]);
 
     runner.stop();
-    shop.store.empty();
+    shop.store.wipe();
     let _runner = shop.runner();
     shop.send(&[reschedule("product", "0s")]);
 
@@ -72,7 +72,7 @@ fn a_job_that_an_operator_had_cancelled_does_not_come_back_before_its_successor(
     shop.send(&[enqueue(with(later("successor"), "on_conflict", "replace"))]);
 
     runner.stop();
-    shop.store.empty();
+    shop.store.wipe();
     let _runner = shop.runner();
     shop.send(&[reschedule("x", "0s")]);
 
@@ -87,7 +87,7 @@ fn after_a_loss_a_row_still_moves_a_job_that_was_never_due(store: StoreKind) {
     shop.send(&[enqueue(with(job.clone(), "delay", "30d"))]);
 
     runner.stop();
-    shop.store.empty();
+    shop.store.wipe();
     let _runner = shop.runner();
     shop.send(&[reschedule("x", "20d")]);
     shop.send(&[enqueue(with(job, "on_conflict", "reschedule"))]);
@@ -116,7 +116,7 @@ fn after_a_loss_only_an_overdue_retry_gives_way_to_a_repeat(store: StoreKind) {
     let backup = shop.store.backup();
     shop.send(&[enqueue(order("lost"))]);
     runner.stop();
-    shop.store.go_back(&backup);
+    shop.store.restore(&backup);
     let _runner = shop.runner();
     eventually("the lost row is resent", PATIENCE, || {
         shop.jobs().contains_key("lost").then_some(())
@@ -138,10 +138,10 @@ fn a_row_that_waits_for_a_restored_store_does_not_join_a_job_that_has_written() 
     shop.here.ok(&["queue", "resume", "write"]);
     shop.here.job_in("product", "completed", PATIENCE);
 
-    shop.store.take_away();
+    shop.store.begin_outage();
     shop.insert(&[enqueue(debounced(writing_as(&shop, "product", "second")))]);
     runner.logs("cannot drain the outbox table");
-    shop.store.go_back(&backup);
+    shop.store.restore(&backup);
     shop.drained();
     shop.here.ok(&["queue", "resume", "write"]);
 
@@ -236,7 +236,7 @@ fn lose_between(shop: &Shop, before: &[Row], during: &[Row]) {
     shop.ended();
     runner.stop();
 
-    shop.store.empty();
+    shop.store.wipe();
     shop.insert(during);
 }
 

@@ -6,8 +6,8 @@ use super::{OUTBOX, SENT, enqueue};
 use crate::databases::shop::{PATIENCE, Shop, job, result};
 use crate::runners::rotation::{reports, takes};
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::servers::database::{DatabaseKind, PASSWORD};
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 #[test]

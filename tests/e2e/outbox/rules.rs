@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 
 use super::{REFUSED, Row, SENT, WAITING, bad_rows, cancel, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, with};
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::servers::database::Database;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 const MINUTE_MS: i64 = 60_000;

@@ -5,8 +5,8 @@ use std::fs;
 use super::{SENT, WAITING, enqueue, order};
 use crate::databases::shop::{PATIENCE, Shop};
 use crate::projects::dev::Session;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::servers::database::DatabaseKind::Sqlite;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 #[test]

@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::{REFUSED, enqueue, order};
 use crate::databases::shop::{Shop, with};
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
+use hourhand_harness::test_store::StoreKind;
 
 #[test]
 fn the_doctor_names_each_flaw_of_a_table() {

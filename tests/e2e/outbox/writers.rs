@@ -10,16 +10,16 @@ use serde_json::Value;
 
 use super::{OUTBOX, SENT, Writer, cancel, enqueue, order};
 use crate::databases::shop::{PATIENCE, Shop, events, with};
-use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::hourhand::Runner;
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::database::DatabaseKind::{
     self, MariaDb, PgBouncer, Postgres, Sqlite,
 };
-use hourhand_harness::servers::links::Links;
-use hourhand_harness::servers::proxy::Fate;
+use hourhand_harness::servers::proxy::RequestAction;
+use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually;
 
 const WRITERS: usize = 8;
@@ -53,7 +53,7 @@ fn runner(shop: &Shop) -> Runner {
 /// Writers and runners at work.
 struct Work {
     shop: Shop,
-    dice: Dice,
+    rng: SeededRng,
     writers: Vec<Writer>,
     runners: Vec<Runner>,
     /// The rows so far, also those that were rolled back.
@@ -71,7 +71,7 @@ impl Work {
         self.inserted += rows;
         let row = |name: &String| {
             let job = with(self.shop.writing("write", name), "max_attempts", 100);
-            enqueue(match self.dice.below(5) {
+            enqueue(match self.rng.below(5) {
                 0 => with(job, "id", Value::Null),
                 1 => with(job, "on_conflict", "replace"),
                 2 => with(job, "on_conflict", "reject"),
@@ -80,7 +80,7 @@ impl Work {
             })
         };
         let rows: Vec<_> = names.iter().map(row).collect();
-        let end = if self.dice.percent(10) {
+        let end = if self.rng.percent(10) {
             "rollback"
         } else {
             "commit"
@@ -92,7 +92,7 @@ impl Work {
     }
 
     /// All writers insert their share. Meanwhile a runner is killed and replaced, after `event`.
-    fn round(&mut self, event: impl FnOnce(&mut Backing, &mut Vec<Runner>)) {
+    fn round(&mut self, event: impl FnOnce(&mut TestStore, &mut Vec<Runner>)) {
         let (transactions, rows) = small_or_full((2, 2), (25, 5));
         let mut share = || {
             (0..transactions)
@@ -103,20 +103,20 @@ impl Work {
         let pause_ms = small_or_full(150, 80);
         scope(|scope| {
             for (writer, share) in self.writers.iter_mut().zip(shares) {
-                let mut dice = self.dice.apart();
+                let mut rng = self.rng.fork();
                 scope.spawn(move || {
                     for transaction in share {
                         writer.run(&transaction);
-                        sleep(Duration::from_millis(dice.of(0..=pause_ms)));
+                        sleep(Duration::from_millis(rng.in_range(0..=pause_ms)));
                     }
                 });
             }
             sleep(Duration::from_millis(
-                self.dice.of(0..=transactions * pause_ms / 2),
+                self.rng.in_range(0..=transactions * pause_ms / 2),
             ));
             event(&mut self.shop.store, &mut self.runners);
             if !self.runners.is_empty() {
-                self.runners.swap_remove(self.dice.below(2) as usize).kill();
+                self.runners.swap_remove(self.rng.below(2) as usize).kill();
             }
             self.runners.resize_with(2, || runner(&self.shop));
         });
@@ -168,7 +168,7 @@ impl Work {
 fn each_committed_row_becomes_one_job(kind: DatabaseKind, store: StoreKind) {
     let [late_by, lost] = small_or_full([0, 0], [30, 10]).map(Duration::from_secs);
     let shop = Shop::with_outbox(store, kind.start());
-    if let Backing::Redis(server) = &shop.store {
+    if let TestStore::Redis(server) = &shop.store {
         // The backup copies its files.
         server.ask(&["CONFIG", "SET", "auto-aof-rewrite-percentage", "0"]);
     }
@@ -176,10 +176,10 @@ fn each_committed_row_becomes_one_job(kind: DatabaseKind, store: StoreKind) {
         [(); WRITERS].map(|()| shop.writer()),
         vec![runner(&shop), runner(&shop)],
     );
-    let (dice, committed) = (Dice::new(seed()), BTreeSet::new());
+    let (rng, committed) = (SeededRng::new(seed()), BTreeSet::new());
     let mut work = Work {
         shop,
-        dice,
+        rng,
         writers: writers.into(),
         runners,
         inserted: 0,
@@ -219,11 +219,11 @@ fn each_committed_row_becomes_one_job(kind: DatabaseKind, store: StoreKind) {
         (work.shop.writes("late") > 0).then_some(())
     });
     sleep(lost.saturating_sub(backed_up.elapsed()));
-    work.round(|backing, runners| {
+    work.round(|test_store, runners| {
         if store == StoreKind::Sqlite {
             runners.clear();
         }
-        backing.go_back(&backup);
+        test_store.restore(&backup);
     });
 
     let jobs = work.settled();
@@ -250,18 +250,18 @@ fn each_committed_row_becomes_one_job(kind: DatabaseKind, store: StoreKind) {
 fn the_application_inserts_between_any_two_statements_of_a_runner() {
     for kind in [Postgres, MariaDb] {
         let shop = Shop::with_outbox(StoreKind::Redis, kind.start());
-        let links = Links::to(shop.db.port(), 1);
+        let links = ProxyGroup::to(shop.db.port(), 1);
         let outcomes = Arc::new(Mutex::new(Vec::new()));
         let (mut writer, seen) = (shop.writer(), Arc::clone(&outcomes));
         let insert = format!(
             "begin; {} rollback;",
             shop.insertion(&[enqueue(order("rolled-back"))])
         );
-        links.link(0).decide(move |_| {
+        links.proxy(0).filter_requests(move |_| {
             seen.lock().unwrap().push(writer.tries(&insert));
-            Fate::Passes
+            RequestAction::Forward
         });
-        shop.configure_at(links.link(0).port(), OUTBOX);
+        shop.configure_at(links.proxy(0).port(), OUTBOX);
         let runner = shop.runner();
         shop.send(&[
             enqueue(order("a")),
@@ -269,14 +269,14 @@ fn the_application_inserts_between_any_two_statements_of_a_runner() {
             cancel("a"),
             enqueue(order("b")),
         ]);
-        shop.store.empty();
+        shop.store.wipe();
         eventually("the rows are sent again", PATIENCE, || {
             shop.jobs().contains_key("b").then_some(())
         });
         shop.drained();
         drop(runner);
         shop.configure_at(
-            links.link(0).port(),
+            links.proxy(0).port(),
             "outbox = { kinds = ['order_*'], keep = '1s' }",
         );
         let _runner = shop.runner();

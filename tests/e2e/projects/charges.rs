@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::dev::{BUILD, Session, edit};
 use super::packages::{copy_files, prints};
-use hourhand_harness::inputs::languages::lend_packages;
+use hourhand_harness::inputs::languages::link_packages;
 use hourhand_harness::servers::database::DatabaseKind;
-use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
 use hourhand_harness::waiting::eventually;
 
 const STRIPE: &str = "https://api.stripe.com";
@@ -34,7 +34,7 @@ fn the_python_example_charges_an_order_and_a_change_needs_no_compilation() {
     );
 }
 
-fn stripe(seen: &Seen) -> Reply {
+fn stripe(seen: &ReceivedRequest) -> MockReply {
     let (status, answer) = if String::from_utf8_lossy(&seen.body).contains("pm_declined") {
         (
             402,
@@ -43,7 +43,7 @@ fn stripe(seen: &Seen) -> Reply {
     } else {
         (200, json!({"id": "pi_1", "object": "payment_intent"}))
     };
-    Reply::Plain(
+    MockReply::Plain(
         status,
         vec![("Content-Type", "application/json".to_owned())],
         answer.to_string().into(),
@@ -55,7 +55,7 @@ fn charges(language: &str, file: &str, native: (&str, &str), frame: fn(usize) ->
     let (here, db, stripe) = (
         Session::folder(),
         DatabaseKind::Sqlite.start(),
-        Web::start(stripe),
+        MockHttpServer::start(stripe),
     );
     let (root, example) = (
         Path::new(env!("CARGO_MANIFEST_DIR")).join(".."),
@@ -64,7 +64,7 @@ fn charges(language: &str, file: &str, native: (&str, &str), frame: fn(usize) ->
     let project = here.dir.path().join(&example);
     copy_files(&root.join(&example), &project);
     symlink(root.join(&example).join("vendor"), project.join("vendor")).expect("a link");
-    lend_packages(&project);
+    link_packages(&project);
     prints(&project, native.0, native.1);
 
     let source = project.join(file);
@@ -88,7 +88,7 @@ fn charges(language: &str, file: &str, native: (&str, &str), frame: fn(usize) ->
         receipt(&paid),
         "<p>Thank you, Ada. You paid 12.50 EUR for order 7.</p>"
     );
-    let request = &stripe.seen()[0];
+    let request = &stripe.requests()[0];
     assert_eq!(
         (request.method.as_str(), request.target.as_str()),
         ("POST", "/v1/payment_intents")
@@ -123,7 +123,7 @@ fn charges(language: &str, file: &str, native: (&str, &str), frame: fn(usize) ->
             "{ended:#}"
         );
     }
-    assert_eq!(stripe.seen().len(), 2);
+    assert_eq!(stripe.requests().len(), 2);
 
     let from = dev.events().len();
     edit(&source, "Thank you", "Merci");

@@ -4,14 +4,14 @@ use std::fs;
 
 use serde_json::json;
 
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
+use hourhand_harness::test_store::StoreKind;
 
 #[test]
 fn check_reports_the_role_and_requirements_of_a_module() {
     let store = StoreKind::Sqlite.start();
-    store.make();
+    store.initialize();
     let here = Hourhand::new(&store.url(), &["command", "echo"]);
     let command = here.json(&["handler", "check", "handlers/command.wasm"]);
     assert_eq!(command["ok"], true, "{command:#}");
@@ -57,7 +57,7 @@ fn check_reports_the_role_and_requirements_of_a_module() {
 #[test]
 fn a_check_reads_the_manifest_and_the_ceiling_as_a_runner_does() {
     let store = StoreKind::Sqlite.start();
-    store.make();
+    store.initialize();
     let here = Hourhand::new(&store.url(), &["command"]);
     let manifest = here.handlers().join("command.toml");
     fs::write(

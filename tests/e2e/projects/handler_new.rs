@@ -6,10 +6,10 @@ use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::SqliteFile;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::machine::toolchain::with_toolchain;
 use hourhand_harness::output::{check, text};
+use hourhand_harness::test_store::SqliteFile;
 
 /// A machine with the binary and a toolchain; its store is not used but by whoever looks.
 fn machine() -> (SqliteFile, Hourhand) {

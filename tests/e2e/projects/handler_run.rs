@@ -6,10 +6,10 @@ use std::process::Output;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::SqliteFile;
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
+use hourhand_harness::test_store::SqliteFile;
 
 /// A directory in which commands run, on a store that nobody may touch.
 struct Bench {

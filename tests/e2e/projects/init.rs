@@ -10,7 +10,7 @@ use super::dev::Session;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::database::DatabaseKind;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 
 const LONG: Duration = Duration::from_secs(120);
 
@@ -157,8 +157,8 @@ fn client_only_replaces_the_package_and_nothing_else() {
 #[test]
 fn dev_runs_the_rows_of_an_application_unless_another_store_drains_its_table() {
     let (here, db) = (Session::folder(), DatabaseKind::Sqlite.start());
-    let web = Web::start(|_| {
-        Reply::Plain(
+    let web = MockHttpServer::start(|_| {
+        MockReply::Plain(
             200,
             vec![("Hourhand-Outcome", "completed".to_owned())],
             Vec::new(),
@@ -198,7 +198,7 @@ fn dev_runs_the_rows_of_an_application_unless_another_store_drains_its_table() {
             "insert into hourhand_outbox (job) values ('{}')",
             json!({"kind": "app.close", "id": id})
         ));
-        here.spawned(command(args), |_| {})
+        here.spawn_logged(command(args), |_| {})
     };
     for (before, (id, args)) in [
         ("first", &["dev"][..]),
@@ -218,14 +218,14 @@ fn dev_runs_the_rows_of_an_application_unless_another_store_drains_its_table() {
     dev.logs("dev doesn't drain the outbox table");
     dev.stop();
     shell(&here, "rm -r .hourhand");
-    let mut dev = here.spawned(command(&["dev"]), |_| {});
+    let mut dev = here.spawn_logged(command(&["dev"]), |_| {});
     dev.logs("--take-outbox");
     dev.stop();
     assert_eq!(
         (
             db.sql("select state from hourhand_outbox order by seq")
                 .as_str(),
-            web.seen().len()
+            web.requests().len()
         ),
         ("1\n1\n0", 2)
     );

@@ -8,9 +8,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::runners::stopping_early::children;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::languages::language;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(30);

@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use super::dev::edit;
 use hourhand_harness::cache_dir::shared_code;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::inputs::languages::{lend_packages, with_engines};
+use hourhand_harness::inputs::languages::{link_packages, with_engines};
 use hourhand_harness::output::{check, text};
 
 /// Runs a line of the shell in a project, as its README has it.
@@ -65,7 +65,7 @@ fn a_new_project_in_typescript_passes_its_tests_and_imports_a_package() {
     );
     // It fails if the lock file doesn't fit package.json and the package in vendor/.
     prints(&project, "npm ci --dry-run --offline", "added");
-    lend_packages(&project);
+    link_packages(&project);
     let project = moved(&project);
     let source = project.join("handler.ts");
     edit(
@@ -92,7 +92,7 @@ fn a_new_project_in_typescript_passes_its_tests_and_imports_a_package() {
 #[test]
 fn a_new_project_in_javascript_passes_its_tests() {
     let (_here, project) = new("javascript");
-    lend_packages(&project);
+    link_packages(&project);
     prints(&project, "npm test", "2 passed, 0 failed");
     prints(&project, "npm run check", "");
 }
@@ -109,7 +109,7 @@ fn a_new_project_in_python_passes_its_tests_and_imports_a_package() {
         "python3-venv",
     );
 
-    lend_packages(&project);
+    link_packages(&project);
     edit(
         &project.join("requirements.txt"),
         "imports:\n",

@@ -11,10 +11,10 @@ use serde_json::json;
 
 use crate::handlers::http::fetching;
 use hourhand_harness::hourhand::Runner;
-use hourhand_harness::machine::sleepy_machine::SleepyMachine;
+use hourhand_harness::machine::suspend::SuspendableMachine;
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::servers::proxy::Proxy;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::servers::web::{Reply, Web};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// Far longer than a test: only the sleep makes a runner lose touch.
@@ -52,17 +52,17 @@ fn a_job_makes_no_call_after_its_machine_has_slept() {
     let redis = RedisServer::start();
     let asked = Arc::new([AtomicBool::new(false), AtomicBool::new(false)]);
     let of_server = Arc::clone(&asked);
-    let server = Web::start(move |_| {
+    let server = MockHttpServer::start(move |_| {
         let [begun, answered] = &*of_server;
         begun.store(true, SeqCst);
         while !answered.load(SeqCst) {
             std::thread::sleep(Duration::from_millis(2));
         }
-        Reply::text("ok")
+        MockReply::text("ok")
     });
     let here = fetching(&redis.url(), &[&server.url("")], "");
-    let machine = SleepyMachine::new();
-    let runner = here.runner_made(&LEASE, |command| _ = command.envs(machine.variables()));
+    let machine = SuspendableMachine::new();
+    let runner = here.runner_configured(&LEASE, |command| _ = command.envs(machine.variables()));
     let asks = json!([{"url": server.url("/before")}, {"url": server.url("/after")}]).to_string();
     here.ok(&[
         "enqueue",
@@ -76,7 +76,7 @@ fn a_job_makes_no_call_after_its_machine_has_slept() {
     eventually("the job calls", PATIENCE, || {
         asked[0].load(SeqCst).then_some(())
     });
-    machine.sleeps(&runner, || {
+    machine.suspend_during(&runner, || {
         runtime.block_on(take_over(&redis));
         // The answer waits for the guest, which goes on at once.
         asked[1].store(true, SeqCst);
@@ -84,14 +84,18 @@ fn a_job_makes_no_call_after_its_machine_has_slept() {
     });
     its_outcome_is_refused(&runner);
     assert_eq!(here.job("x")["error"]["reason"], "lost");
-    let targets: Vec<String> = server.seen().into_iter().map(|seen| seen.target).collect();
+    let targets: Vec<String> = server
+        .requests()
+        .into_iter()
+        .map(|seen| seen.target)
+        .collect();
     assert_eq!(targets, ["/before"], "{}", runner.log());
 }
 
 #[test]
 fn a_job_that_was_claimed_before_its_machine_slept_does_not_start_after_it() {
     a_claim_is_answered_after_a_heartbeat(|machine, runner, meanwhile| {
-        machine.sleeps(runner, meanwhile)
+        machine.suspend_during(runner, meanwhile)
     });
 }
 
@@ -105,16 +109,18 @@ fn a_job_that_was_claimed_before_its_machine_was_paused_does_not_start_after_it(
     });
 }
 
-fn a_claim_is_answered_after_a_heartbeat(stands_still: fn(&SleepyMachine, &Runner, &dyn Fn())) {
+fn a_claim_is_answered_after_a_heartbeat(
+    stands_still: fn(&SuspendableMachine, &Runner, &dyn Fn()),
+) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let redis = RedisServer::start();
     let proxy = runtime.block_on(Proxy::start(redis.port()));
-    let server = Web::start(|_| Reply::text("ok"));
+    let server = MockHttpServer::start(|_| MockReply::text("ok"));
     let here = fetching(&redis.url(), &[&server.url("")], "");
-    let machine = SleepyMachine::new();
+    let machine = SuspendableMachine::new();
     let url = proxy.url();
     let args = [&LEASE[..], &["--store", &url]].concat();
-    let mut runner = here.runner_made(&args, |command| _ = command.envs(machine.variables()));
+    let mut runner = here.runner_configured(&args, |command| _ = command.envs(machine.variables()));
     let ask = |target: &str| json!([{"url": server.url(target)}]).to_string();
     here.ok(&["enqueue", "fetch", &ask("/before"), "--wait"]);
     // The runner claims the job, and is asleep when the answer comes.
@@ -146,6 +152,10 @@ fn a_claim_is_answered_after_a_heartbeat(stands_still: fn(&SleepyMachine, &Runne
     // It claims this one after it has got that answer, or has given it up. The stop waits for all that has started.
     here.ok(&["enqueue", "fetch", &ask("/after"), "--wait"]);
     assert!(runner.stop().success());
-    let targets: Vec<String> = server.seen().into_iter().map(|seen| seen.target).collect();
+    let targets: Vec<String> = server
+        .requests()
+        .into_iter()
+        .map(|seen| seen.target)
+        .collect();
     assert_eq!(targets, ["/before", "/once", "/after"], "{}", runner.log());
 }

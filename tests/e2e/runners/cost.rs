@@ -4,11 +4,11 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::hourhand::{Hourhand, Runner};
-use hourhand_harness::servers::at_redis;
-use hourhand_harness::servers::links::Links;
 use hourhand_harness::servers::proxy::Proxy;
+use hourhand_harness::servers::proxy_group::ProxyGroup;
+use hourhand_harness::servers::redis_admin;
+use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually;
 
 /// How long each state is looked at, in seconds.
@@ -34,14 +34,14 @@ macro_rules! measurements {
             $(#[test]
             #[ignore = "a measurement: make cost"]
             fn $scenario() {
-                super::$scenario(hourhand_harness::backing::StoreKind::Redis);
+                super::$scenario(hourhand_harness::test_store::StoreKind::Redis);
             })+
         }
         mod on_sqlite {
             $(#[test]
             #[ignore = "a measurement: make cost"]
             fn $scenario() {
-                super::$scenario(hourhand_harness::backing::StoreKind::Sqlite);
+                super::$scenario(hourhand_harness::test_store::StoreKind::Sqlite);
             })+
         }
     };
@@ -108,8 +108,9 @@ fn idle(on: StoreKind) {
     let runner = runner(&here, &[]);
     let (percent, mib) = looked_at("idle", on, &runner, seconds());
     assert!(percent < WAITING_PERCENT, "a loop without a pause");
-    if let Backing::Redis(server) = &store {
-        let calls = at_redis::commands_during(server, seconds()) as f64 / seconds().as_secs_f64();
+    if let TestStore::Redis(server) = &store {
+        let calls =
+            redis_admin::commands_during(server, seconds()) as f64 / seconds().as_secs_f64();
         println!("{on:?}, idle: {calls:.2} calls a second");
         // A heartbeat a second, a claim every four seconds, and the rarer looks for alerts and retention.
         assert!(calls < 2.0);
@@ -165,9 +166,9 @@ fn crowded(on: StoreKind) {
             &runner,
             seconds(),
         );
-        if let Backing::Redis(server) = &store {
+        if let TestStore::Redis(server) = &store {
             let calls =
-                at_redis::commands_during(server, seconds()) as f64 / seconds().as_secs_f64();
+                redis_admin::commands_during(server, seconds()) as f64 / seconds().as_secs_f64();
             println!("{on:?}, idle beside {queues} queues: {calls:.2} calls a second");
         }
     }
@@ -175,13 +176,13 @@ fn crowded(on: StoreKind) {
 
 /// The server is gone, or the file is locked by somebody else.
 fn refused(on: StoreKind) {
-    let mut store = on.start_lasting();
+    let mut store = on.start_durable();
     let here = Hourhand::new(&store.url(), &["echo", "nap", "webhook"]);
     let runner = runner(&here, &[]);
-    store.take_away();
+    store.begin_outage();
     assert!(looked_at("the store is away", on, &runner, seconds()).0 < WAITING_PERCENT);
     say_lines(on, &runner);
-    store.bring_back();
+    store.end_outage();
 }
 
 /// The server's machine is gone: connections stand, and nothing comes.
@@ -190,7 +191,7 @@ fn refused(on: StoreKind) {
 fn frozen() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let store = StoreKind::Redis.start();
-    let Backing::Redis(server) = &store else {
+    let TestStore::Redis(server) = &store else {
         unreachable!("it was asked for")
     };
     let proxy = runtime.block_on(Proxy::start(server.port()));
@@ -214,12 +215,12 @@ fn frozen() {
 #[ignore = "a measurement: make cost"]
 fn high_store_latency_does_not_send_jobs_to_the_spool() {
     let store = StoreKind::Redis.start();
-    let Backing::Redis(server) = &store else {
+    let TestStore::Redis(server) = &store else {
         unreachable!("it was asked for")
     };
-    let links = Links::to(server.port(), 1);
+    let links = ProxyGroup::to(server.port(), 1);
     links
-        .link(0)
+        .proxy(0)
         .delay(Duration::from_millis(150), Duration::from_millis(150));
     let here = Hourhand::new(&store.url(), &["echo"]);
     for id in ["first", "second"] {

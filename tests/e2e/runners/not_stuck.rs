@@ -5,12 +5,12 @@ use std::io::Write;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::at_redis::command;
-use hourhand_harness::servers::links::Links;
+use hourhand_harness::servers::proxy_group::ProxyGroup;
+use hourhand_harness::servers::redis_admin::command;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
@@ -48,7 +48,7 @@ fn runner_with_a_blocked_log_pipe_keeps_working_and_stops_on_request() {
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let (reader, writer) = full_pipe();
     let start = |log: &File| {
-        here.runner_made(&[], |command| {
+        here.runner_configured(&[], |command| {
             _ = command.stderr(log.try_clone().expect("a pipe"))
         })
     };
@@ -89,9 +89,9 @@ fn a_runner_that_ends_when_idle_does_not_end_before(on: StoreKind) {
 #[test]
 fn a_runner_far_from_its_store_ends_when_idle_and_not_before() {
     let redis = RedisServer::start();
-    let links = Links::to(redis.port(), 1);
+    let links = ProxyGroup::to(redis.port(), 1);
     links
-        .link(0)
+        .proxy(0)
         .delay(Duration::from_millis(15), Duration::from_millis(15));
     let here = Hourhand::patient(&redis.url(), &["command"]);
     here.manifest("command", "[retry]\nbase = \"20ms\"\nmax = \"60ms\"\n");
@@ -146,7 +146,7 @@ fn a_runner_that_can_start_nothing_says_why(on: StoreKind) {
 #[test]
 fn on_a_slow_way_every_job_completes_once() {
     let redis = RedisServer::start();
-    let links = Links::to(redis.port(), 2);
+    let links = ProxyGroup::to(redis.port(), 2);
     links.each(|link| {
         link.rate(16 << 10);
         link.delay(Duration::from_millis(150), Duration::from_millis(150));

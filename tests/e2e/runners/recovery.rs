@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::gate::Gate;
+use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -23,7 +23,7 @@ on_one_store! {
 fn a_long_lease_counts_for_others_with_a_short_one(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let first = here.runner(&["--lease", "1h", "--state-dir", "s1"]);
     gate.hold(3);
     let _second = here.runner(&["--lease", "1s", "--state-dir", "s2"]);
@@ -78,7 +78,7 @@ fn a_job_that_ends_in_order_now_and_then_outlives_any_number_of_kills(on: StoreK
 fn a_live_twin_of_the_same_name_is_not_robbed(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let _first = here.runner(&["--name", "twin"]);
     gate.hold(3);
     let _second = here.runner(&["--name", "twin"]);
@@ -88,7 +88,7 @@ fn a_live_twin_of_the_same_name_is_not_robbed(on: StoreKind) {
 fn frozen_runner_cannot_settle_reclaimed_jobs(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let stalled = here.runner(&["--state-dir", "s1", "--lease", "2s"]);
     gate.hold(3);
     here.freeze(&stalled);
@@ -117,7 +117,7 @@ pub(crate) fn outcomes_are_rejected(runner: &Runner, count: u32) {
 fn frozen_runner_settles_jobs_that_were_not_reclaimed(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let stalled = here.runner(&["--lease", "2s"]);
     gate.hold(3);
     here.freeze(&stalled);

@@ -11,13 +11,13 @@ use ring::hmac;
 
 use crate::databases::shop::PATIENCE;
 use hourhand_harness::api::api_of_unready;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::output::text;
 use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::servers::sentinel::Watched;
-use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::servers::sentinel::SentinelGroup;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 const KEYS: [&str; 2] = ["the key of last year", "the key of this year"];
@@ -62,7 +62,7 @@ fn mount(dir: &Path, key: &str, token: &str) {
     fs::rename(dir.join("..next"), dir.join("..data")).unwrap();
 }
 
-fn signature(seen: &Seen, key: &str) -> String {
+fn signature(seen: &ReceivedRequest, key: &str) -> String {
     let [id, time] = ["webhook-id", "webhook-timestamp"].map(|name| seen.header(name).unwrap());
     let signed = format!("{id}.{time}.{}", text(&seen.body));
     let mac = hmac::sign(
@@ -85,7 +85,9 @@ fn handlers_of_a_release_get_new_secrets_and_no_bad_ones() {
 fn secrets_rotate(store: StoreKind, handlers_from: &str) {
     let store = store.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let web = Web::start(|_| Reply::Plain(400, Vec::new(), b"first-token second-token".to_vec()));
+    let web = MockHttpServer::start(|_| {
+        MockReply::Plain(400, Vec::new(), b"first-token second-token".to_vec())
+    });
     let (dir, url) = (here.dir.path(), web.url(""));
     let configure = |names: &[&str]| {
         let line = |name| format!("{name} = {{ file = '{}/..data/{name}' }}\n", dir.display());
@@ -99,7 +101,7 @@ fn secrets_rotate(store: StoreKind, handlers_from: &str) {
     let sends = |id: &str, key: &str, token: &str| {
         here.ok(&["enqueue", "hook", "1", "--id", id]);
         let job = here.job_in(id, "dead", PATIENCE);
-        let seen = web.seen().pop().unwrap();
+        let seen = web.requests().pop().unwrap();
         assert_eq!(seen.header("x-token"), Some(token), "{id}");
         assert_eq!(
             seen.header("webhook-signature"),
@@ -118,7 +120,7 @@ fn secrets_rotate(store: StoreKind, handlers_from: &str) {
     if handlers_from == "store" {
         here.ok(&["deploy", "handlers"]);
     }
-    let runner = here.spawned(
+    let runner = here.spawn_logged(
         here.command(&["run", "--handlers-from", handlers_from]),
         |_| (),
     );
@@ -222,7 +224,7 @@ fn a_dashboard_without_a_runner_reads_the_new_password() {
         "--log",
         "info",
     ]);
-    let dashboard = here.spawned(command, |_| ());
+    let dashboard = here.spawn_logged(command, |_| ());
     let api = api_of_unready(&dashboard, &here);
     change_to("second");
     here.ok(&["enqueue", "echo", "1", "--id", "afterwards"]);
@@ -236,7 +238,7 @@ fn a_dashboard_without_a_runner_reads_the_new_password() {
 
 #[test]
 fn the_logins_of_a_primary_and_its_sentinel_rotate() {
-    let redis = Watched::start(0);
+    let redis = SentinelGroup::start(0);
     let ports = [redis.servers[0].port(), redis.sentinel_port()];
     login_rotates(
         &redis.url(None),

@@ -5,9 +5,9 @@ use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -156,15 +156,15 @@ fn it_is_ready_when_it_serves_gives_signs_of_life_and_says_that_it_stops(on: Sto
 }
 
 fn a_store_that_is_away_is_no_reason_for_a_restart(on: StoreKind) {
-    let mut store = on.start_lasting();
+    let mut store = on.start_durable();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let service = Service::start(&here, &[], Duration::from_secs(2));
     service.until(|line| line == "READY=1");
-    store.take_away();
+    store.begin_outage();
     service.until(|line| line.starts_with("STATUS=store unavailable"));
     // A call to a file that is locked takes ten seconds to give up.
     service.lives_on(2);
-    store.bring_back();
+    store.end_outage();
     service.until(|line| line.starts_with("STATUS=serving"));
     here.ok(&["enqueue", "echo", "1", "--wait"]);
 }

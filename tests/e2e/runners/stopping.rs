@@ -1,9 +1,9 @@
 //! SIGTERM in its variants.
 
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::gate::Gate;
+use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::redis_server::free_port;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -37,17 +37,17 @@ fn a_second_signal_gives_the_jobs_back_and_ends_it_now(on: StoreKind) {
 }
 
 fn stop_during_an_outage_ends_after_the_grace_period_and_reports_it(on: StoreKind) {
-    let mut store = on.start_lasting();
+    let mut store = on.start_durable();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let mut runner = here.runner(&["--grace", "200ms"]);
     gate.enqueue(&["--id", "n"]);
     gate.started(1);
-    store.take_away();
+    store.begin_outage();
     runner.signal(libc::SIGTERM);
     assert_eq!(runner.wait(PATIENCE).code(), Some(5));
     // What could not be told is taken over at once by the next runner of this host.
-    store.bring_back();
+    store.end_outage();
     let _again = here.runner(&[]);
     gate.started(2);
     gate.open();

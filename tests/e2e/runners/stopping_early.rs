@@ -3,11 +3,11 @@
 use std::fs;
 use std::time::Duration;
 
-use hourhand_harness::backing::{StoreKind, on_both_stores};
-use hourhand_harness::gate::Gate;
+use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::proxy::Proxy;
 use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -22,21 +22,21 @@ fn starts(runner: &Runner) {
 
 /// The predecessor's jobs are to be taken back, and the store does not answer: the next start will do it.
 fn a_stop_during_the_start_ends_it_where_it_is(on: StoreKind) {
-    let mut store = on.start_lasting();
+    let mut store = on.start_durable();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let mut first = here.runner(&[]);
     gate.enqueue(&["--id", "n"]);
     gate.started(1);
     first.kill();
-    store.take_away();
+    store.begin_outage();
     let mut second = here.runner_unready(&[]);
     starts(&second);
     // Any moment of the start will do.
     std::thread::sleep(Duration::from_millis(500));
     second.signal(libc::SIGTERM);
     assert_eq!(second.wait(PATIENCE).code(), Some(0), "{}", second.log());
-    store.bring_back();
+    store.end_outage();
     let _third = here.runner(&[]);
     gate.started(2);
     gate.open();
@@ -91,7 +91,7 @@ pub(crate) fn is_alive(pid: u32) -> bool {
 fn a_stop_during_a_compile_ends_both() {
     let redis = RedisServer::start();
     let here = Hourhand::patient(&redis.url(), &["thumbnail"]);
-    let mut runner = here.runner_made(&[], |command| {
+    let mut runner = here.runner_configured(&[], |command| {
         command.env(
             "HOURHAND_CACHE_DIR",
             here.dir.path().join("a-cache-of-its-own"),

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use self::collector::{spans, spans_in, times};
 use crate::databases::shop::{PATIENCE, Shop, fail, job, sql, swallowed, with};
 use hourhand_harness::api::api_of;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::DatabaseKind;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
@@ -50,11 +50,11 @@ fn webhook(here: &Hourhand, url: &str, more_secrets: &str) -> String {
 
 #[test]
 fn each_attempt_is_a_span_with_its_calls_below_it() {
-    let collector = Web::start(|_| Reply::text("{}"));
-    let app = Web::start(|seen| match &*seen.target {
-        "/gone" => Reply::status(404),
-        "/closes" => Reply::Close,
-        _ => Reply::text("hushword"),
+    let collector = MockHttpServer::start(|_| MockReply::text("{}"));
+    let app = MockHttpServer::start(|seen| match &*seen.target {
+        "/gone" => MockReply::status(404),
+        "/closes" => MockReply::Close,
+        _ => MockReply::text("hushword"),
     });
     let shop = Shop::new(StoreKind::Sqlite, DatabaseKind::Sqlite.start());
     let (here, origin) = (&shop.here, app.url(""));
@@ -221,7 +221,7 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
         "replays, shadows and unsampled jobs have no spans"
     );
 
-    for seen in collector.seen() {
+    for seen in collector.requests() {
         assert_eq!(seen.target, "/otel/v1/traces");
         assert_eq!(
             [seen.header("x-key"), seen.header("x-team")],
@@ -258,7 +258,7 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
     };
     let sent = |target: &str| {
         let seen = app
-            .seen()
+            .requests()
             .into_iter()
             .find(|seen| seen.target.starts_with(target))
             .expect(target);
@@ -391,7 +391,7 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
         json!([["POST", app.url("/jobs"), app.port(), null]])
     );
     let headers: Vec<String> = app
-        .seen()
+        .requests()
         .iter()
         .map(|seen| seen.header("traceparent").unwrap().to_owned())
         .collect();
@@ -437,16 +437,16 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
 #[test]
 fn a_collector_that_fails_or_hangs_costs_only_spans() {
     let requests = AtomicUsize::new(0);
-    let collector = Web::start(move |_| match requests.fetch_add(1, Ordering::SeqCst) {
-        0 => Reply::Plain(503, vec![("Retry-After", "0".to_owned())], Vec::new()),
-        1 => Reply::text(
+    let collector = MockHttpServer::start(move |_| match requests.fetch_add(1, Ordering::SeqCst) {
+        0 => MockReply::Plain(503, vec![("Retry-After", "0".to_owned())], Vec::new()),
+        1 => MockReply::text(
             r#"{"partialSuccess": {"rejectedSpans": "1", "errorMessage": "too large for hushword-key"}}"#,
         ),
-        2 => Reply::text("<html>a web page</html>"),
-        3 => Reply::Plain(500, Vec::new(), b"no room for hushword-key".to_vec()),
-        _ => Reply::Stall(Vec::new()),
+        2 => MockReply::text("<html>a web page</html>"),
+        3 => MockReply::Plain(500, Vec::new(), b"no room for hushword-key".to_vec()),
+        _ => MockReply::Stall(Vec::new()),
     });
-    let app = Web::start(|_| Reply::status(204));
+    let app = MockHttpServer::start(|_| MockReply::status(204));
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &[]);
     webhook(&here, &app.url("/"), "");
@@ -472,7 +472,10 @@ fn a_collector_that_fails_or_hangs_costs_only_spans() {
         runner.log()
     );
     assert_eq!(
-        (collector.connections(), app.seen()[0].header("traceparent")),
+        (
+            collector.connections(),
+            app.requests()[0].header("traceparent")
+        ),
         (0, None)
     );
 
@@ -504,7 +507,7 @@ fn a_collector_that_fails_or_hangs_costs_only_spans() {
     // The request never ends, and neither jobs nor the runner's stop wait for it.
     run();
     assert!(runner.stop().success());
-    let batches: Vec<Vec<Value>> = collector.seen().iter().map(spans_in).collect();
+    let batches: Vec<Vec<Value>> = collector.requests().iter().map(spans_in).collect();
     assert!(
         batches.len() == 5 && batches[0] == batches[1] && batches[2] != batches[3],
         "{batches:?}"

@@ -1,9 +1,9 @@
 //! Runners in containers: the same name, the same host name, both process number 1.
 
 use crate::runners::stopping_early::{children, is_alive};
-use hourhand_harness::backing::{StoreKind, on_one_store};
-use hourhand_harness::gate::{Gate, HELD};
+use hourhand_harness::gate::{HELD, JobGate};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
@@ -26,7 +26,7 @@ fn with(state_dir: &str) -> Vec<&str> {
 fn a_live_twin_in_another_container_is_not_robbed(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let Some(first) = here.runner_as_pid_1(&with("volume")) else {
         return;
     };
@@ -50,7 +50,7 @@ fn a_container_that_starts_again_takes_its_jobs_back(on: StoreKind) {
     for (again_with, lease) in [("volume", "1h"), ("another-volume", "2s")] {
         let store = on.start();
         let here = Hourhand::patient(&store.url(), &[]);
-        let gate = Gate::new(&here);
+        let gate = JobGate::new(&here);
         let Some(mut first) =
             here.runner_as_pid_1(&[with("volume"), vec!["--lease", lease]].concat())
         else {

@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
-use hourhand_harness::backing::{Backing, StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_admin;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
@@ -15,18 +15,18 @@ on_one_store! {
 }
 
 /// What keeps outcomes out while everything else goes on, and its end.
-struct NoOutcomes<'a>(&'a Backing, Vec<String>);
+struct NoOutcomes<'a>(&'a TestStore, Vec<String>);
 
 impl<'a> NoOutcomes<'a> {
-    fn begin(store: &'a Backing, queues: usize) -> Self {
+    fn begin(store: &'a TestStore, queues: usize) -> Self {
         let keys: Vec<String> = (0..queues)
             .map(|n| format!("hourhand:{{0}}:done:q{n}:echo:c"))
             .collect();
         match store {
-            Backing::Redis(server) => keys.iter().for_each(|key| {
-                at_redis::command(server, &["SET", key, "somebody else's"]);
+            TestStore::Redis(server) => keys.iter().for_each(|key| {
+                redis_admin::command(server, &["SET", key, "somebody else's"]);
             }),
-            Backing::Sqlite(file) => file
+            TestStore::Sqlite(file) => file
                 .client()
                 .execute_batch(
                     "CREATE TRIGGER no_end BEFORE DELETE ON leases BEGIN SELECT RAISE(ABORT, 'a test'); END",
@@ -38,10 +38,10 @@ impl<'a> NoOutcomes<'a> {
 
     fn end(self) {
         match self.0 {
-            Backing::Redis(server) => self.1.iter().for_each(|key| {
-                at_redis::command(server, &["DEL", key]);
+            TestStore::Redis(server) => self.1.iter().for_each(|key| {
+                redis_admin::command(server, &["DEL", key]);
             }),
-            Backing::Sqlite(file) => {
+            TestStore::Sqlite(file) => {
                 file.client()
                     .execute_batch("DROP TRIGGER no_end")
                     .expect("the trigger goes");
@@ -51,13 +51,13 @@ impl<'a> NoOutcomes<'a> {
 }
 
 /// How many leases there are, behind the store's back.
-fn leases(store: &Backing) -> u64 {
+fn leases(store: &TestStore) -> u64 {
     match store {
-        Backing::Redis(server) => {
-            let count = at_redis::command(server, &["HLEN", "hourhand:{0}:running"]);
+        TestStore::Redis(server) => {
+            let count = redis_admin::command(server, &["HLEN", "hourhand:{0}:running"]);
             redis::from_redis_value(count).expect("a count")
         }
-        Backing::Sqlite(file) => {
+        TestStore::Sqlite(file) => {
             let count: i64 = file
                 .client()
                 .query_row("SELECT count(*) FROM leases", [], |row| row.get(0))
@@ -71,7 +71,7 @@ fn leases(store: &Backing) -> u64 {
 /// queues: of a single one whose outcomes are refused a runner begins no more after a few.
 fn taken(
     here: &Hourhand,
-    store: &Backing,
+    store: &TestStore,
     jobs: usize,
     queues: usize,
     payload: &str,

@@ -2,7 +2,7 @@
 
 use super::newcomer::Newcomer;
 use super::pages::{Block, blocks};
-use hourhand_harness::inputs::languages::lend_packages;
+use hourhand_harness::inputs::languages::link_packages;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::servers::redis_server::free_port;
@@ -28,7 +28,7 @@ fn the_readme_of_the_example_application_does_what_it_shows() {
     let mut script = all("sh");
     newcomer.ports.extend([(5432, port), (8000, free_port())]);
     if small_or_full(true, false) {
-        lend_packages(&home.join("examples/checkout"));
+        link_packages(&home.join("examples/checkout"));
         newcomer.runs("export PYTHONPATH=$HOME/examples/python/vendor/hourhand");
         script = script
             .replace("python3 -m venv", ":")

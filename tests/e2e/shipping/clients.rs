@@ -8,11 +8,11 @@ use hourhand_sql::SqlDialect;
 use serde_json::Value;
 
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::languages::python;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::test_store::StoreKind;
 
 #[track_caller]
 fn succeeds(command: &mut Command) {

@@ -8,7 +8,7 @@ use std::process::Command;
 use super::newcomer::{Newcomer, WITHIN};
 use super::pages::blocks;
 use super::terminals::{Dev, serves};
-use hourhand_harness::inputs::languages::{lend_packages, python};
+use hourhand_harness::inputs::languages::{link_packages, python};
 use hourhand_harness::output::text;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::waiting::eventually;
@@ -50,7 +50,7 @@ fn the_tutorial_for_django_does_what_it_shows() {
     let (mut reader, mut receivers) = (Newcomer::new(), Vec::new());
     let mut dev: Option<Dev> = None;
     reader.types("touch requirements.txt");
-    lend_packages(reader.home.path());
+    link_packages(reader.home.path());
     reader.types(PROJECT);
     for block in blocks("docs/guide/receiver-python.md", Some("Django")) {
         if block.language == "python" {

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use hourhand_harness::backing::SqliteFile;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::SqliteFile;
 
 /// A documented key.
 #[derive(Clone)]

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use hourhand_harness::api::{Api, api_of_unready};
-use hourhand_harness::backing::{SqliteFile, StoreKind, on_both_stores};
+use hourhand_harness::api::{ApiClient, api_of_unready};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::not_tried::not_tried;
+use hourhand_harness::test_store::{SqliteFile, StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
@@ -200,16 +200,16 @@ impl<'a> Pod<'a> {
     }
 
     /// Mounts the volumes, and starts the container.
-    fn launch(&self) -> (Runner, Api) {
+    fn launch(&self) -> (Runner, ApiClient) {
         self.mount();
         let args: Vec<&str> = list(&self.container()["args"]).iter().map(text).collect();
-        let runner = self.here.spawned(self.here.command(&args), |command| {
+        let runner = self.here.spawn_logged(self.here.command(&args), |command| {
             _ = self.enter(command, "127.0.0.1:0")
         });
         let open = eventually("the API is open", PATIENCE, || {
             logged(&runner, "the HTTP API is open")
         });
-        let api = Api {
+        let api = ApiClient {
             address: text(&open["address"]).to_owned(),
             token: None,
         };
@@ -217,7 +217,7 @@ impl<'a> Pod<'a> {
     }
 
     /// The same, and waits for the startup probe.
-    fn start(&self) -> (Runner, Api) {
+    fn start(&self) -> (Runner, ApiClient) {
         let (runner, api) = self.launch();
         eventually("the startup probe", PATIENCE, || {
             (self.probe(&api, "startupProbe") == 200).then_some(())
@@ -226,7 +226,7 @@ impl<'a> Pod<'a> {
     }
 
     /// A kubelet calls the pod by its address, without a token.
-    fn probe(&self, api: &Api, probe: &str) -> u16 {
+    fn probe(&self, api: &ApiClient, probe: &str) -> u16 {
         let get = &self.container()[probe]["httpGet"];
         assert_eq!(get["port"], self.container()["ports"][0]["name"]);
         api.send(
@@ -239,14 +239,14 @@ impl<'a> Pod<'a> {
     }
 
     /// `kubectl exec`.
-    fn exec(&self, api: &Api, args: &[&str]) -> Command {
+    fn exec(&self, api: &ApiClient, args: &[&str]) -> Command {
         let mut command = self.here.command(args);
         self.enter(&mut command, &api.address);
         command
     }
 
     /// The doctor's findings about the two directories.
-    fn refused(&self, api: &Api, private_volumes: &str) -> Vec<Value> {
+    fn refused(&self, api: &ApiClient, private_volumes: &str) -> Vec<Value> {
         let said = output(
             self.exec(api, &["doctor", "--json"])
                 .env("HOURHAND_PRIVATE_VOLUMES", private_volumes),
@@ -451,7 +451,7 @@ fn it_is_not_ready_while_it_compiles_or_the_memory_limit_leaves_no_room_for_that
             .get_envs()
             .filter_map(|(name, value)| Some((name, value?))),
     );
-    let runner = here.spawned(command, |_| ());
+    let runner = here.spawn_logged(command, |_| ());
     let api = api_of_unready(&runner, &here);
     let answers = |status, reason: &str| {
         let is_it = || {

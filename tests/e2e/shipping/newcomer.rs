@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use super::pages::Block;
 use hourhand_harness::cache_dir::CacheDir;
-use hourhand_harness::inputs::languages::{lend_packages, with_engines};
+use hourhand_harness::inputs::languages::{link_packages, with_engines};
 use hourhand_harness::machine::toolchain::with_toolchain;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::redis_server::free_port;
@@ -230,7 +230,7 @@ impl Newcomer {
             fs::create_dir_all(&shared).expect("a directory");
             symlink(shared, project.join("target")).expect("a link");
         } else if project.join("vendor").is_dir() && shares_packages() {
-            lend_packages(project);
+            link_packages(project);
         }
     }
 

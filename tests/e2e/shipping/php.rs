@@ -5,9 +5,9 @@ use std::process::Command;
 
 use super::newcomer::WITHIN;
 use super::pages::blocks;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
+use hourhand_harness::test_store::StoreKind;
 
 const SECRET: &str = "whsec_YSBrZXkgdGhhdCBib3RoIHNpZGVzIGtub3c=";
 const MORE_FUNCTIONS: &str = r"
@@ -51,7 +51,7 @@ fn only_a_function_that_returns_completes_its_job() {
         include_str!("../../../examples/php/receiver.php"),
     );
     write("hourhand.toml", "secrets.webhook = { env = 'SECRET' }");
-    let php = here.spawned(Command::new("php"), |php| {
+    let php = here.spawn_logged(Command::new("php"), |php| {
         php.args([
             "-n",
             "-d",

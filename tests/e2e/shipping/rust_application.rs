@@ -5,12 +5,12 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use hourhand_harness::api::{api_of, runner_with_api};
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::applications::{build_rust_applications, rust_application};
 use hourhand_harness::output::{check, text};
 use hourhand_harness::paths::repository;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 use serde_json::json;
 
@@ -68,7 +68,7 @@ impl Project {
     fn runner(&self, args: &[&str]) -> Runner {
         let runner = self
             .here
-            .runner_made(args, |command| self.set_variables(command));
+            .runner_configured(args, |command| self.set_variables(command));
         runner.logs("the runner serves");
         runner
     }
@@ -204,7 +204,7 @@ fn each_committed_job_writes_once_although_application_and_runner_are_killed() {
     );
     let start_runner = || project.runner(&["--lease", "3s"]);
     let start_application = |orders: i64| {
-        here.spawned(project.application("ledger"), |command| {
+        here.spawn_logged(project.application("ledger"), |command| {
             command.env("ORDERS", orders.to_string());
         })
     };

@@ -7,7 +7,7 @@ use std::process::{Child, Command};
 use std::thread;
 use std::time::Duration;
 
-use hourhand_harness::api::Api;
+use hourhand_harness::api::ApiClient;
 use hourhand_harness::output::{check, text};
 use hourhand_harness::paths::repository;
 use hourhand_harness::waiting::eventually;
@@ -101,7 +101,7 @@ impl Shop {
     }
 
     fn place_and_pay_order(&self) {
-        let server = Api {
+        let server = ApiClient {
             address: format!("{}:3090", self.host),
             token: None,
         };

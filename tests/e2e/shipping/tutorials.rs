@@ -8,7 +8,7 @@ use super::newcomer::{Newcomer, WITHIN};
 use super::pages::{Block, blocks};
 use super::terminals::Dev;
 use crate::web::dashboard::Browser;
-use hourhand_harness::api::Api;
+use hourhand_harness::api::ApiClient;
 use hourhand_harness::output::text;
 use hourhand_harness::paths;
 use hourhand_harness::waiting::eventually;
@@ -143,10 +143,10 @@ pub(super) fn saves(reader: &mut Newcomer, code: &str) {
 }
 
 /// The runner's API, with the token that `hourhand dashboard` uses.
-fn api(reader: &Newcomer) -> Api {
+fn api(reader: &Newcomer) -> ApiClient {
     let token = fs::read_to_string(reader.home.path().join(".local/state/hourhand/api-token"))
         .expect("a token");
-    Api {
+    ApiClient {
         address: format!("127.0.0.1:{}", reader.ports[0].1),
         token: Some(token.trim().to_owned()),
     }

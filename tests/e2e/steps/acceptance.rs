@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
 use crate::databases::shop::{events, result, with};
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -41,7 +41,7 @@ pub fn in_every_language(store: StoreKind) {
 pub fn with_database(store: StoreKind) -> (Sagas, Database) {
     let db = small_or_full(DatabaseKind::Sqlite, DatabaseKind::Postgres).start();
     db.sql("create table writes (job text, step text)");
-    (Sagas::on(store.start_lasting(), Some(&db)), db)
+    (Sagas::on(store.start_durable(), Some(&db)), db)
 }
 
 pub fn write(step: &str) -> Value {
@@ -58,7 +58,7 @@ pub fn written(db: &Database, id: &str) -> String {
 
 fn each_step_writes_and_enqueues_once_while_runners_are_killed(store: StoreKind) {
     let (rounds, size) = small_or_full((2, 10), (20, 25));
-    let ((sagas, db), mut dice) = (with_database(store), Dice::new(seed()));
+    let ((sagas, db), mut rng) = (with_database(store), SeededRng::new(seed()));
     // No handler serves `mail`, so its jobs stay.
     let step = with(
         with(write("add"), "enqueue", json!({"kind": "mail"})),
@@ -76,11 +76,11 @@ fn each_step_writes_and_enqueues_once_while_runners_are_killed(store: StoreKind)
         };
         sagas.enqueue(&Vec::from_iter((0..size).map(run)));
         let query = format!("select count(*) from writes where job like '{round}-%'");
-        let enough = dice.of(1..=size * 3) as i64;
+        let enough = rng.in_range(1..=size * 3) as i64;
         eventually("steps of this round write", PATIENCE, || {
             (db.number(&query) >= enough).then_some(())
         });
-        runners.swap_remove(dice.below(2) as usize).kill();
+        runners.swap_remove(rng.below(2) as usize).kill();
         runners.push(sagas.here.runner(&[]));
     }
     let runs = (rounds * size) as usize;
@@ -117,13 +117,13 @@ fn a_receipt_supplies_the_step_that_the_store_has_missed(store: StoreKind) {
     for name in ["a", "b"] {
         let mut runner = sagas.here.runner(&[]);
         sagas.gates.wait_for(name, 1);
-        sagas.store.take_away();
+        sagas.store.begin_outage();
         sagas.gates.open(name);
         eventually("the step commits", PATIENCE, || {
             written(&db, "run").contains(name).then_some(())
         });
         runner.kill();
-        sagas.store.bring_back();
+        sagas.store.end_outage();
     }
     let _runner = sagas.here.runner(&[]);
     assert_eq!(sagas.result("run"), json!(["1", "1", "1"]));
@@ -251,7 +251,7 @@ fn a_sleeping_run_holds_its_key_its_batch_and_its_caller(store: StoreKind) {
         "--wait",
     ];
     let command = here.command(&[&["enqueue", "saga", &actions.to_string()][..], &flags].concat());
-    let mut caller = here.spawned(command, |_| ());
+    let mut caller = here.spawn_logged(command, |_| ());
     let sleeps = saga(
         "sleeps",
         [json!({"step": "first"}), json!({"sleep": "long"})],

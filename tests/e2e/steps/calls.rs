@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{Sagas, saga};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
 on_both_stores! {
     each_child_has_an_answer_however_it_ends

@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 use super::acceptance::{with_database, write, written};
 use super::{Sagas, saga};
 use crate::databases::shop::with;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::database::Database;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -33,13 +33,13 @@ fn errand(id: &str, work: Value) -> Value {
 /// Lets the job at the gate `commit` write, and kills its runner before the store has the outcome.
 fn crash_after_commit(sagas: &mut Sagas, db: &Database, mut runner: Runner) {
     sagas.gates.wait_for("commit", 1);
-    sagas.store.take_away();
+    sagas.store.begin_outage();
     sagas.gates.open("commit");
     eventually("the job commits", PATIENCE, || {
         (!written(db, "order").is_empty()).then_some(())
     });
     runner.kill();
-    sagas.store.bring_back();
+    sagas.store.end_outage();
 }
 
 fn the_answer_shows_whether_an_attempt_had_started(store: StoreKind) {

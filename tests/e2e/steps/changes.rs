@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::acceptance::{with_database, write, written};
 use super::{Sagas, event, event_with_id, saga};
 use crate::databases::shop::with;
-use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 
 on_one_store! {
     Sqlite: a_step_added_to_a_loop_runs_once_and_a_rollback_continues_the_run

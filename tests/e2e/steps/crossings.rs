@@ -5,7 +5,7 @@ use serde_json::json;
 use super::acceptance::{with_database, write, written};
 use super::{Sagas, event, saga};
 use crate::databases::shop::{result, with};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
 on_both_stores! {
     a_restored_run_takes_the_path_that_it_has_written
@@ -42,7 +42,7 @@ fn a_restored_run_takes_the_path_that_it_has_written(store: StoreKind) {
     runner.kill();
 
     // Now the first two events are lost, the others come before the first wait, and the reminder would succeed.
-    sagas.store.go_back(&backup);
+    sagas.store.restore(&backup);
     db.sql("create table mails (n int)");
     sagas.enqueue(&[event("reminded", "paid", 2), event("open", "paid", 2)]);
     let _runner = sagas.here.runner(&[]);

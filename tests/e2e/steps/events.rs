@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use super::acceptance::with_database;
 use super::{Sagas, event, event_with_id, saga};
 use crate::databases::shop::{result, with};
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -180,7 +180,7 @@ fn a_restored_hand_over_leaves_a_new_event_to_the_next_run(store: StoreKind) {
     sagas.parked("run", 2);
     runner.kill();
 
-    sagas.store.go_back(&backup);
+    sagas.store.restore(&backup);
     sagas.enqueue(&[event_with_id("run", "price", "second")]);
     let _runner = sagas.here.runner(&[]);
     assert_eq!(sagas.result("run"), json!([null, "second"]));

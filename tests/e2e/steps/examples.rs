@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use super::acceptance::with_database;
 use super::{Sagas, event, event_with_id};
 use crate::databases::shop::with;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::inputs::languages::build;
 use hourhand_harness::paths;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::StoreKind;
 
 fn build_and_install(sagas: &Sagas, file: &str) {
     let dir = tempfile::tempdir().unwrap();
@@ -103,9 +103,9 @@ fn a_transfer_refunds_a_refusal_but_no_unknown_outcome() {
         "create table accounts (id text, cents bigint); insert into accounts values ('ada', 111)",
     );
     // The name of the account is the bank's status.
-    let bank = Web::start(|seen| {
+    let bank = MockHttpServer::start(|seen| {
         let deposit: Value = serde_json::from_slice(&seen.body).unwrap();
-        Reply::status(deposit["account"].as_str().unwrap().parse().unwrap())
+        MockReply::status(deposit["account"].as_str().unwrap().parse().unwrap())
     });
     build_and_install(&sagas, "transfer.py");
     let url = bank.url("");

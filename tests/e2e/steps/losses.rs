@@ -9,15 +9,15 @@ use serde_json::{Value, json};
 use super::acceptance::with_database;
 use super::{Sagas, event, saga};
 use crate::databases::shop::with;
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Runner;
 use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
-use hourhand_harness::servers::links::Links;
-use hourhand_harness::servers::proxy::Fate;
+use hourhand_harness::servers::proxy::RequestAction;
+use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::servers::sentinel::Watched;
+use hourhand_harness::servers::sentinel::SentinelGroup;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually, poll};
 use hourhand_store::run::StoredWorkflowRun;
 
@@ -50,7 +50,7 @@ impl Stream {
         db.sql("create table bookings (account text, event integer); create table turns (job text, turn text)");
         db.sql(hourhand_sql::outbox::schema(db.kind.dialect()));
 
-        let mut sagas = Sagas::on(store.start_lasting(), Some(&db));
+        let mut sagas = Sagas::on(store.start_durable(), Some(&db));
         if let Some(url) = url {
             sagas.here.store = url;
         }
@@ -217,7 +217,7 @@ fn events_arrive_once_in_order_and_cancels_hold_through_losses(store: StoreKind)
         stream.advance(2);
         let backup = stream.sagas.store.backup();
         stream.advance_until_loss();
-        stream.sagas.store.go_back(&backup);
+        stream.sagas.store.restore(&backup);
     }
     stream.finish_and_check();
 }
@@ -241,7 +241,7 @@ fn events_and_cancels_hold_when_a_shard_loses_data() {
 
 #[test]
 fn events_and_cancels_hold_when_a_sentinel_promotes_a_stale_replica() {
-    let mut watched = Watched::start(1);
+    let mut watched = SentinelGroup::start(1);
     let mut stream = Stream::begin(StoreKind::Sqlite, Some(watched.url(None)));
     stream.advance(BACKLOG_MAX + 3);
 
@@ -249,7 +249,7 @@ fn events_and_cancels_hold_when_a_sentinel_promotes_a_stale_replica() {
     stream.advance_until_loss();
     let old_primary = watched.servers[0].port();
     watched.servers[0].kill();
-    watched.wait_for_another(old_primary);
+    watched.wait_for_new_primary(old_primary);
 
     stream.advance(2);
     stream.finish_and_check();
@@ -259,11 +259,11 @@ fn events_and_cancels_hold_when_a_sentinel_promotes_a_stale_replica() {
 #[test]
 fn an_event_that_is_lost_just_before_its_completion_is_delivered_again() {
     let server = RedisServer::start();
-    let links = Links::to(server.port(), 1);
-    let proxy = links.link(0);
+    let links = ProxyGroup::to(server.port(), 1);
+    let proxy = links.proxy(0);
     let mut redis = server.client();
 
-    let sagas = Sagas::on(Backing::Redis(server), None);
+    let sagas = Sagas::on(TestStore::Redis(server), None);
     let _runner = sagas.here.runner(&["--store", &proxy.url()]);
     sagas.enqueue(&[saga("order", json!([{"sleep": "rest"}, {"wait": "paid"}]))]);
     sagas.parked("order", 1);
@@ -274,12 +274,12 @@ fn an_event_that_is_lost_just_before_its_completion_is_delivered_again() {
     let sizes_before_event: Vec<(String, String)> = redis.hgetall(&sizes).unwrap();
 
     // Without its separator, the word would also match the source of a script.
-    proxy.decide(|piece| {
+    proxy.filter_requests(|piece| {
         let request = String::from_utf8_lossy(piece);
         if request.contains("@@decision") && request.contains("\u{1f}completed") {
-            Fate::IsHeld
+            RequestAction::Hold
         } else {
-            Fate::Passes
+            RequestAction::Forward
         }
     });
     sagas.enqueue(&[event("order", "paid", 450)]);
@@ -292,7 +292,7 @@ fn an_event_that_is_lost_just_before_its_completion_is_delivered_again() {
     () = redis.del(&bucket).unwrap();
     () = redis.hset_multiple(&bucket, &entries_before_event).unwrap();
     () = redis.hset_multiple(&sizes, &sizes_before_event).unwrap();
-    proxy.decide(|_| Fate::Passes);
+    proxy.filter_requests(|_| RequestAction::Forward);
     proxy.hold(false, false);
 
     assert_eq!(sagas.result("order@paid"), "delivered");
@@ -302,7 +302,7 @@ fn an_event_that_is_lost_just_before_its_completion_is_delivered_again() {
 
 /// The loss comes between an attempt's two reads: that of its steps, and that of its events.
 fn a_run_whose_steps_were_just_lost_takes_no_event_from_before_them(store: StoreKind) {
-    let mut sagas = Sagas::on(store.start_lasting(), None);
+    let mut sagas = Sagas::on(store.start_durable(), None);
     let mut runner = sagas.here.runner(&[]);
     let turn = json!([{"wait": "paid"}, {"wait": "shipped"}]);
     sagas.enqueue(&[with(endless("account", &turn), "delay", "1h")]);
@@ -325,7 +325,7 @@ fn a_run_whose_steps_were_just_lost_takes_no_event_from_before_them(store: Store
         let views = store.find(None, &"account".parse().unwrap()).await.unwrap();
         StoredWorkflowRun::of(&*store, &views[0].job).await.unwrap()
     });
-    sagas.store.go_back(&backup);
+    sagas.store.restore(&backup);
     runtime.block_on(async {
         let store = sagas.store.open();
         second_run.catch_up(&*store, 0).await.unwrap();
@@ -365,7 +365,7 @@ fn after_a_loss_a_parked_workflow_still_drops_repeated_rows(store: StoreKind) {
     insert_row();
     wait_for_results();
     runner.stop();
-    sagas.store.go_back(&backup);
+    sagas.store.restore(&backup);
 
     // The first of these rows shares a batch with the resent one.
     insert_row();

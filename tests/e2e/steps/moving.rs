@@ -4,15 +4,15 @@ use hourhand_core::steps::stored::bucket;
 use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::cluster::Cluster;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::PATIENCE;
 
 on_both_stores!(parked_dead_and_calling_runs_go_on_after_a_copy_and_come_back);
 
 /// The exit code of a copy.
-fn copy(from: &Backing, to: &Sagas, more: &[&str]) -> Option<i32> {
+fn copy(from: &TestStore, to: &Sagas, more: &[&str]) -> Option<i32> {
     let (from, url) = (from.url(), to.store.url());
     to.here
         .run(&[&["store", "copy", "--from", &from, "--to", &url], more].concat())

@@ -5,8 +5,8 @@ use std::fs;
 use serde_json::json;
 
 use super::{MODULE, Sagas, acceptance, event, saga};
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::inputs::languages::build;
+use hourhand_harness::test_store::StoreKind;
 
 /// The case in `saga.py`, and a part of its failure.
 const MISTAKES: [(&str, &str); 5] = [

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
 use crate::databases::shop::{result, with};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -33,14 +33,14 @@ fn race(sagas: &Sagas, runs: usize, actions: &Value, pause_ms: u64, values: &[&s
         ..NewJob::new(Name::new("saga").unwrap())
     };
     let enqueue = |job| drop(runtime.block_on(store.enqueue(&[job])).unwrap());
-    let mut dice = Dice::new(seed());
+    let mut rng = SeededRng::new(seed());
     for id in (0..runs).map(|run| JobId::new(&run.to_string()).unwrap()) {
         enqueue(NewJob {
             id: Some(id.clone()),
             ..job(actions.clone())
         });
         for value in values {
-            sleep(Duration::from_micros(dice.of(0..=pause_ms * 1_000)));
+            sleep(Duration::from_micros(rng.in_range(0..=pause_ms * 1_000)));
             enqueue(job(json!(value)).into_event(&id, "paid").unwrap());
         }
     }
@@ -85,7 +85,7 @@ fn the_sender_and_the_run_agree_on_a_race_with_the_timeout(store: StoreKind) {
     let actions =
         json!([{"wait": "paid", "ms": 10, "then": branch("ship"), "else": branch("close")}]);
     race(&sagas, runs, &actions, 40, &["yes"]);
-    let (jobs, requests) = (sagas.all_ended(2 * runs), sagas.gates.web.seen());
+    let (jobs, requests) = (sagas.all_ended(2 * runs), sagas.gates.web.requests());
     for id in (0..runs).map(|run| run.to_string()) {
         let sent = requests
             .iter()

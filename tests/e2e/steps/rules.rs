@@ -5,9 +5,9 @@ use hourhand_sdk::testing::{Outcome, TestHost};
 use serde_json::{Value, json};
 
 use super::{Sagas, saga};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::guests::guest;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
 #[path = "../../../guest-examples/fixtures/saga/src/lib.rs"]
 mod native;

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::{Sagas, event, saga};
 use crate::databases::shop::{result, with};
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -141,7 +141,7 @@ fn the_sender_of_a_duplicate_gets_repeat(store: StoreKind) {
         (202, &json!("kept"))
     );
 
-    let mut third = sagas.here.spawned(
+    let mut third = sagas.here.spawn_logged(
         sagas.here.command(&words("send saga a paid 1 --wait")),
         |_| {},
     );
@@ -244,15 +244,15 @@ fn a_transaction_starts_a_run_and_its_first_event_wins(store: StoreKind) {
 
 #[test]
 fn an_event_waits_in_the_spool() {
-    let mut sagas = Sagas::on(StoreKind::Redis.start_lasting(), None);
+    let mut sagas = Sagas::on(StoreKind::Redis.start_durable(), None);
     sagas.enqueue(&[waiting("a")]);
-    sagas.store.take_away();
+    sagas.store.begin_outage();
     let sent = sagas.here.json(&words("send saga a paid 1 --spool=on"));
     assert_eq!(
         (&sent["id"], &sent["result"]),
         (&json!("a@paid"), &json!("spooled"))
     );
-    sagas.store.bring_back();
+    sagas.store.end_outage();
     let _runner = sagas.here.runner(&["--spool=on"]);
     assert_eq!(sagas.result("a"), json!([1]));
 }

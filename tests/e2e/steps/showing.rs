@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{Sagas, event, saga};
 use crate::web::dashboard::Browser;
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {

@@ -6,7 +6,7 @@ use super::acceptance::{with_database, write, written};
 use super::{Sagas, saga};
 use crate::databases::shop::with;
 use hourhand_core::steps::{STEPS_MAX, Step};
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_store::run::StoredWorkflowRun;
 
 on_both_stores! {

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::runtime::Runtime;
 
 use super::{Sagas, event, saga};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! { the_sweep_deletes_only_the_entries_of_ended_runs }

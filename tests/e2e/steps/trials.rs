@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
 use crate::handlers::canaries::with_candidates;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::{DatabaseKind, on_each_database};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 mod databases {

@@ -7,9 +7,9 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::guests::guest;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -75,7 +75,7 @@ fn waits_for(sagas: &Sagas, id: &str, text: &str) -> Option<Value> {
 fn a_deploy_reaches_parked_runs_unless_it_has_no_steps(store: StoreKind) {
     let (sagas, runs) = (Sagas::new(store), small_or_full(3, 100));
     let (here, deploy) = (&sagas.here, ["deploy", "handlers"]);
-    let runner = here.spawned(here.command(&["run", "--handlers-from", "store"]), |_| ());
+    let runner = here.spawn_logged(here.command(&["run", "--handlers-from", "store"]), |_| ());
     runner.logs("the runner serves");
     install_plain(&sagas, "saga.wasm");
     here.ok(&deploy);

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use hourhand_harness::backing::{SqliteFile, WriteLock};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{SqliteFile, WriteLock};
 
 const RUNNERS: usize = 3;
 const ENQUEUERS: usize = 4;

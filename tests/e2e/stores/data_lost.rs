@@ -1,9 +1,9 @@
 //! The store comes back without some of what it was told, and a runner finds its jobs with another.
 
 use crate::runners::recovery::outcomes_are_rejected;
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::gate::{Gate, HELD};
+use hourhand_harness::gate::{HELD, JobGate};
 use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -18,7 +18,7 @@ on_one_store! {
 
 /// Lets all runs end. Each of these jobs must complete with the only run that it has had.
 #[track_caller]
-fn all_ran_once(here: &Hourhand, gate: &Gate<'_>, ids: &[String]) {
+fn all_ran_once(here: &Hourhand, gate: &JobGate<'_>, ids: &[String]) {
     gate.open();
     for id in ids {
         let job = here.job_in(id, "completed", PATIENCE);
@@ -53,14 +53,14 @@ fn offered(runner: &Runner) -> String {
 fn runners_restore_in_flight_jobs_to_an_emptied_store(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["nonce"]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let arguments = ["--concurrency", "2"];
     let mut one = here.runner(&[&arguments[..], &["--state-dir", "one"]].concat());
     let two = here.runner(&[&arguments[..], &["--state-dir", "two"]].concat());
     let ids = [&[][..], &["--id", "chosen"], &["--priority", "high"], &[]]
         .map(|flags| gate.enqueue(flags));
     gate.started(4);
-    store.empty();
+    store.wipe();
     // These get the first numbers again.
     let fresh: Vec<String> = (0..3)
         .map(|_| here.ok(&["enqueue", "nonce", "null"]).trim().to_owned())
@@ -92,9 +92,9 @@ fn runners_restore_in_flight_jobs_to_an_emptied_store(on: StoreKind) {
 }
 
 fn a_store_that_went_back_starts_nothing_twice(on: StoreKind) {
-    let mut store = on.start_lasting();
+    let mut store = on.start_durable();
     let here = Hourhand::patient(&store.url(), &["nonce"]);
-    let gate = Gate::without_handler(&here);
+    let gate = JobGate::without_handler(&here);
     let runner = here.runner(&["--lease", "2s"]);
     // The backup has three jobs as due, and lacks two.
     let mut ids = Vec::from(["ends-1", "runs-on", "ends-2"].map(|id| gate.enqueue(&["--id", id])));
@@ -104,12 +104,12 @@ fn a_store_that_went_back_starts_nothing_twice(on: StoreKind) {
     gate.started(5);
     if on == StoreKind::Redis {
         // Some end while the store is away, some run on when it is back.
-        store.take_away();
+        store.begin_outage();
         gate.open_for("ends-");
         gate.ended(3);
         runner.logs("out of touch");
     }
-    store.go_back(&backup);
+    store.restore(&backup);
     here.ok(&["enqueue", "nonce", "null", "--wait"]);
     let line = offered(&runner);
     assert!(
@@ -139,7 +139,7 @@ fn a_store_that_went_back_starts_nothing_twice(on: StoreKind) {
 fn jobs_that_another_took_meanwhile_are_stopped(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let stalled = here.runner(&["--state-dir", "s1", "--lease", "2s"]);
     gate.hold(3);
     here.freeze(&stalled);

@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::Path;
 
-use hourhand_harness::backing::SqliteFile;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
 use hourhand_harness::servers::redis_server::free_port;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::SqliteFile;
 use hourhand_harness::waiting::PATIENCE;
 
 /// What stands in a folder, sorted.

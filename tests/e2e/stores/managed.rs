@@ -10,8 +10,8 @@ use crate::stores::tls::certificates_for;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::sources;
 use hourhand_harness::output::{check, text};
+use hourhand_harness::servers::fake_redis::{FakeRedis, RedisCommand};
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
-use hourhand_harness::servers::stand_in::{StandIn, Words};
 use hourhand_harness::waiting::PATIENCE;
 
 /// A server that is no node of a cluster, also with `HOURHAND_TEST_CLUSTER`.
@@ -31,14 +31,14 @@ fn cluster_of_one(args: &[&str]) -> RedisServer {
 }
 
 /// A command that the server answers with this error.
-fn error(text: &str) -> Words {
+fn error(text: &str) -> RedisCommand {
     ["EVAL", "return redis.error_reply(ARGV[1])", "0", text]
         .map(Vec::from)
         .to_vec()
 }
 
 /// The limits that ElastiCache Serverless documents. The texts of its errors are not documented.
-fn serverless(words: Words) -> Words {
+fn serverless(words: RedisCommand) -> RedisCommand {
     match &*words[0] {
         _ if words.len() > 3_999 => error("ERR too many words"),
         b"EVAL" | b"EVALSHA" if words[2] == b"0" => error("ERR a script needs a key"),
@@ -64,7 +64,7 @@ fn findings(output: &Output, check: &str) -> Vec<Value> {
 fn the_largest_calls_and_the_doctor_work_within_the_limits_of_a_serverless_cache() {
     const KINDS: usize = 600;
     let node = cluster_of_one(&[]);
-    let service = StandIn::rewriting(node.port(), serverless);
+    let service = FakeRedis::rewriting(node.port(), serverless);
     node.ask(&[
         "CONFIG",
         "SET",
@@ -140,7 +140,7 @@ fn the_largest_calls_and_the_doctor_work_within_the_limits_of_a_serverless_cache
 #[test]
 fn a_job_whose_writes_are_too_large_for_the_server_is_a_dead_letter_that_names_the_cause() {
     let redis = single(&[]);
-    let service = StandIn::rewriting(redis.port(), |words| {
+    let service = FakeRedis::rewriting(redis.port(), |words| {
         match words.iter().map(Vec::len).sum() {
             ..200_000_usize => words,
             _ => error("ERR max request size exceeded"),
@@ -170,7 +170,7 @@ fn a_job_whose_writes_are_too_large_for_the_server_is_a_dead_letter_that_names_t
 #[test]
 fn a_second_database_number_is_refused_where_it_leads_to_the_same_jobs() {
     let redis = single(&[]);
-    let service = StandIn::rewriting(redis.port(), |words| match &*words[0] {
+    let service = FakeRedis::rewriting(redis.port(), |words| match &*words[0] {
         b"SELECT" => vec![b"SELECT".to_vec(), b"0".to_vec()],
         _ => words,
     });

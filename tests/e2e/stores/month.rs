@@ -11,12 +11,12 @@ use redis::Commands;
 use serde_json::{Value, json};
 
 use crate::commands::planning::{need, used_bytes};
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::versions::marked;
 use hourhand_harness::machine::fake_clock::FakeClock;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -35,7 +35,7 @@ const STEADY_DAY: u64 = 15;
 /// A deployment whose time passes in steps.
 struct Month {
     here: Hourhand,
-    store: Backing,
+    store: TestStore,
     clock: FakeClock,
     day: u64,
     /// Jobs of each kind in a step.
@@ -46,12 +46,12 @@ impl Month {
     fn new(on: StoreKind) -> Option<Self> {
         let clock = FakeClock::new()?;
         let store = match on {
-            StoreKind::Redis => Backing::Redis(RedisServer::start_among(
+            StoreKind::Redis => TestStore::Redis(RedisServer::start_with_env(
                 clock.variables_without_allocator(),
             )),
             StoreKind::Sqlite => on.start(),
         };
-        store.make();
+        store.initialize();
         let here = Hourhand::patient(&store.url(), &["promised"]);
         let settings = format!(
             "completed_bytes = '{}'\ndead_age = '10d'\nid_memory_age = '10d'\n",
@@ -150,7 +150,7 @@ impl Month {
         self.day += days;
         let day = self.day;
         self.clock.set(day as i64 * 86_400);
-        if let Backing::Sqlite(file) = &self.store {
+        if let TestStore::Sqlite(file) = &self.store {
             // The embedded store takes the time from the wall clock after a boot.
             file.client()
                 .execute("UPDATE clock SET boot = 'an earlier one'", [])
@@ -212,7 +212,7 @@ impl Month {
     fn entries(&self) -> BTreeMap<String, u64> {
         let mut all = BTreeMap::new();
         match &self.store {
-            Backing::Sqlite(file) => {
+            TestStore::Sqlite(file) => {
                 let client = file.client();
                 let mut tables = client
                     .prepare("SELECT name FROM sqlite_master WHERE type = 'table'")
@@ -235,7 +235,7 @@ impl Month {
                     all.insert(table, rows.unwrap());
                 }
             }
-            Backing::Redis(server) => {
+            TestStore::Redis(server) => {
                 let mut client = server.client();
                 for key in client.keys::<_, Vec<String>>("*").unwrap() {
                     let count = match &*client.key_type::<_, String>(&key).unwrap() {

@@ -5,14 +5,14 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use hourhand_harness::backing::{StoreKind, on_both_stores};
-use hourhand_harness::gate::Gate;
+use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
-use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::fake_redis::FakeRedis;
+use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
-use hourhand_harness::servers::stand_in::StandIn;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -69,22 +69,26 @@ fn unusable_server_is_reported_with_cause_and_fix() {
             "the server does not have this database",
         ),
         (
-            StandIn::dismissing("HTTP/1.1 400 Bad Request\r\n\r\n").url(),
+            FakeRedis::closing_with("HTTP/1.1 400 Bad Request\r\n\r\n").url(),
             5,
             "a web server answers",
         ),
-        (StandIn::dismissing(denied).url(), 1, "is in protected mode"),
         (
-            StandIn::dismissing("-ERR max number of clients reached\r\n").url(),
+            FakeRedis::closing_with(denied).url(),
+            1,
+            "is in protected mode",
+        ),
+        (
+            FakeRedis::closing_with("-ERR max number of clients reached\r\n").url(),
             5,
             "(maxclients)",
         ),
         (
-            StandIn::with_info(dragonfly).url(),
+            FakeRedis::with_info(dragonfly).url(),
             1,
             "is Dragonfly df-v1.27.1, which cannot run",
         ),
-        (StandIn::with_info(valkey).url(), 1, "is a sentinel"),
+        (FakeRedis::with_info(valkey).url(), 1, "is a sentinel"),
     ] {
         let output = enqueue(&url, &[]);
         check(&output, code, part);
@@ -104,12 +108,12 @@ fn a_busy_server_is_not_ready_whatever_its_database() {
     let here = Hourhand::patient(&format!("redis://127.0.0.1:{}/1", redis.port()), &[]);
     let enqueue = ["enqueue", "k", "--delay", "1h"];
     let (busy, spooled) = std::thread::scope(|scope| {
-        let blocked = scope.spawn(|| at_redis::block_until_killed(&redis));
+        let blocked = scope.spawn(|| redis_admin::block_until_killed(&redis));
         let busy = (0..1_000)
             .map(|_| here.run(&enqueue))
             .find(|output| !output.status.success());
         let spooled = here.run(&[&enqueue[..], &["--spool"]].concat());
-        at_redis::command(&redis, &["SCRIPT", "KILL"]);
+        redis_admin::command(&redis, &["SCRIPT", "KILL"]);
         blocked.join().expect("it was killed");
         (busy.expect("it is busy"), spooled)
     });
@@ -154,7 +158,7 @@ fn scripts_that_are_flushed_all_the_time_are_loaded_again() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !over.load(Ordering::Relaxed) {
-                at_redis::command(&redis, &["SCRIPT", "FLUSH"]);
+                redis_admin::command(&redis, &["SCRIPT", "FLUSH"]);
                 std::thread::sleep(Duration::from_millis(200));
             }
         });
@@ -197,7 +201,7 @@ fn a_restart_of_the_store_under_load_loses_nothing() {
 fn a_blocked_store_takes_nobodys_jobs_away(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["nonce"]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     // The block outlasts the lease, and a stall of a busy machine doesn't.
     let _runners = [(); 2].map(|()| here.runner(&["--lease", "15s"]));
     gate.enqueue(&["--id", "long"]);
@@ -215,15 +219,15 @@ fn a_blocked_store_takes_nobodys_jobs_away(on: StoreKind) {
 }
 
 fn a_runner_that_starts_before_its_store_waits_for_it(on: StoreKind) {
-    let mut store = on.start_lasting();
+    let mut store = on.start_durable();
     let here = Hourhand::patient(&store.url(), &["nonce"]);
     here.ok(&["enqueue", "nonce", "null", "--id", "n0"]);
-    store.take_away();
+    store.begin_outage();
     let runner = here.runner_unready(&[]);
     eventually("it says that the store is away", PATIENCE, || {
         let log = runner.log();
         (log.contains("store unavailable") && log.contains("handler loaded")).then_some(())
     });
-    store.bring_back();
+    store.end_outage();
     here.job_in("n0", "completed", PATIENCE);
 }

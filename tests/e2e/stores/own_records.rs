@@ -4,8 +4,8 @@ use hourhand::names::Name;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
 on_both_stores! {
     no_command_changes_a_reserved_bucket_and_a_copy_brings_the_outbox_marks
@@ -30,7 +30,7 @@ const OF_A_HANDLER: &str = "hourhand.other";
 
 fn no_command_changes_a_reserved_bucket_and_a_copy_brings_the_outbox_marks(on: StoreKind) {
     let (from, to) = (on.start(), StoreKind::Sqlite.start());
-    from.make();
+    from.initialize();
     let (here, io) = (
         Hourhand::new(&from.url(), &[]),
         Runtime::new().expect("a runtime"),

@@ -6,11 +6,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use hourhand_harness::gate::Gate;
+use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::{Hourhand, Runner};
-use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
-use hourhand_harness::servers::sentinel::{MASTER, Passwords, Watched, info};
+use hourhand_harness::servers::sentinel::{MASTER, SentinelGroup, SentinelPasswords, info};
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
@@ -74,7 +74,7 @@ pub(crate) fn load(here: &Hourhand) -> usize {
 
 /// How many listen to wake-ups at a server.
 fn listeners(server: &RedisServer) -> u64 {
-    let answer = at_redis::command(server, &["PUBSUB", "NUMSUB", "hourhand:{0}:wake"]);
+    let answer = redis_admin::command(server, &["PUBSUB", "NUMSUB", "hourhand:{0}:wake"]);
     let (_, count): (String, u64) = redis::from_redis_value(answer).expect("a count");
     count
 }
@@ -102,7 +102,7 @@ pub(crate) fn works_on(here: &Hourhand, runner: &Runner, primary: &RedisServer, 
 
 #[test]
 fn a_primary_that_dies_under_load_costs_no_restart_and_nothing_that_was_replicated() {
-    let mut watched = Watched::start(2);
+    let mut watched = SentinelGroup::start(2);
     // The first sentinel of the URL is not there.
     let here = Hourhand::patient(&watched.url(Some(free_port())), &["nonce"]);
     let runner = here.runner(&[]);
@@ -125,7 +125,7 @@ fn a_primary_that_dies_under_load_costs_no_restart_and_nothing_that_was_replicat
         replicated = acknowledged.ids();
         watched.servers[0].wait_for_replicas(2);
         watched.servers[0].kill();
-        watched.wait_for_another(before);
+        watched.wait_for_new_primary(before);
         let so_far = acknowledged.count();
         eventually("enqueues are taken again", PATIENCE, || {
             (acknowledged.count() > so_far + 2).then_some(())
@@ -166,18 +166,18 @@ fn a_primary_that_dies_under_load_costs_no_restart_and_nothing_that_was_replicat
 
 #[test]
 fn a_primary_that_is_replaced_under_load_is_left() {
-    let passwords = Passwords {
+    let passwords = SentinelPasswords {
         servers: "S3cr3t-a",
         sentinel: "S3cr3t-b",
     };
-    let watched = Watched::start_with(1, Some(passwords));
+    let watched = SentinelGroup::start_with(1, Some(passwords));
     let here = Hourhand::patient(&watched.url(None), &["nonce"]);
     let runner = here.runner(&[]);
     let (acknowledged, over) = (Acknowledged::default(), AtomicBool::new(false));
     let old = &watched.servers[0];
     // The old primary takes writes until the sentinel demotes it, some ten seconds after the fail-over. Here that never happens, so
     // the runner has to leave by itself.
-    at_redis::command(
+    redis_admin::command(
         old,
         &["ACL", "SETUSER", "default", "-replicaof", "-slaveof"],
     );
@@ -187,7 +187,7 @@ fn a_primary_that_is_replaced_under_load_is_left() {
             (acknowledged.count() > 3).then_some(())
         });
         watched.fail_over();
-        watched.wait_for_another(old.port());
+        watched.wait_for_new_primary(old.port());
         let so_far = acknowledged.count();
         eventually("enqueues are taken again", PATIENCE, || {
             (acknowledged.count() > so_far + 2).then_some(())
@@ -210,20 +210,20 @@ fn a_primary_that_is_replaced_under_load_is_left() {
 
 #[test]
 fn a_primary_that_hangs_is_left() {
-    let watched = Watched::start(1);
+    let watched = SentinelGroup::start(1);
     let here = Hourhand::patient(&watched.url(None), &["nonce"]);
     let runner = here.runner(&[]);
     let old = &watched.servers[0];
     // It keeps its connections and answers nobody, as a machine that is gone would.
     old.signal(libc::SIGSTOP);
-    works_on(&here, &runner, watched.wait_for_another(old.port()), 1);
+    works_on(&here, &runner, watched.wait_for_new_primary(old.port()), 1);
 }
 
 #[test]
 fn failover_loses_no_job_acknowledged_by_replicas() {
-    let mut watched = Watched::start(1);
+    let mut watched = SentinelGroup::start(1);
     let here = Hourhand::patient(&watched.url(None), &["nonce"]);
-    let gate = Gate::new(&here);
+    let gate = JobGate::new(&here);
     let runner = here.runner(&[]);
     let waiting = |id: &str| {
         here.run(&[
@@ -247,7 +247,7 @@ fn failover_loses_no_job_acknowledged_by_replicas() {
     gate.started(1);
     // From here on the replica gets nothing any more, and does not know.
     let nowhere = free_port().to_string();
-    at_redis::command(&watched.servers[1], &["REPLICAOF", "127.0.0.1", &nowhere]);
+    redis_admin::command(&watched.servers[1], &["REPLICAOF", "127.0.0.1", &nowhere]);
     let unsafe_one = waiting("unsafe");
     let message = stderr(&unsafe_one);
     assert_eq!(unsafe_one.status.code(), Some(5), "{message}");
@@ -261,7 +261,7 @@ fn failover_loses_no_job_acknowledged_by_replicas() {
     here.ok(&["enqueue", "nonce", "null", "--id", "lost0", "--wait"]);
     let before = watched.servers[0].port();
     watched.servers[0].kill();
-    watched.wait_for_another(before);
+    watched.wait_for_new_primary(before);
     // Its replica is gone, so that there is nobody to wait for.
     eventually("it answers that there is no replica", PATIENCE, || {
         let again = waiting("unsafe");
@@ -285,7 +285,7 @@ fn failover_loses_no_job_acknowledged_by_replicas() {
 
 #[test]
 fn sentinel_url_errors_omit_secrets() {
-    let watched = Watched::start(0);
+    let watched = SentinelGroup::start(0);
     let (sentinel, server) = (watched.sentinel_port(), watched.servers[0].port());
     let here = Hourhand::patient(&watched.url(None), &[]);
     let nowhere = free_port();

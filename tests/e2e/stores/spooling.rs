@@ -10,15 +10,15 @@ use hourhand::clock::monotonic;
 
 use crate::commands::lost_replies::{losing, run_at};
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
-use hourhand_harness::servers::at_redis::{await_command, command};
 use hourhand_harness::servers::proxy::Proxy;
+use hourhand_harness::servers::redis_admin::{await_command, command};
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::PATIENCE;
 
 on_both_stores! {
@@ -78,10 +78,10 @@ fn listed(here: &Hourhand, key: &str) -> Vec<Value> {
 }
 
 fn spooled_jobs_keep_their_order_id_and_time(on: StoreKind) {
-    let mut store = on.start_lasting();
-    store.make();
+    let mut store = on.start_durable();
+    store.initialize();
     let here = Hourhand::patient(&store.url(), &[]);
-    store.take_away();
+    store.begin_outage();
     let (output, waited) = timed(
         &here,
         &["a", "1", "--delay", "1h", "--id", "first", "--json"],
@@ -102,7 +102,7 @@ fn spooled_jobs_keep_their_order_id_and_time(on: StoreKind) {
         [json!("first"), json!(&second), json!("third")]
     );
     let accepted = listed(&here, "accepted_at");
-    store.bring_back();
+    store.end_outage();
 
     // The next call brings them all, itself last.
     let took = sent(&here, &["a", "4", "--id", "fourth"]);
@@ -134,7 +134,7 @@ fn spooled_jobs_keep_their_order_id_and_time(on: StoreKind) {
     assert!(enqueued.is_sorted(), "{enqueued:?}");
 
     // Five in vain, and it is not asked any more, by nobody who uses the directory.
-    store.take_away();
+    store.begin_outage();
     for n in 0..5 {
         let (output, waited) = timed(&here, &["a", "x", "--id", &format!("away{n}")]);
         check(&output, 0, "spooled: the store is unavailable (");
@@ -152,7 +152,7 @@ fn spooled_jobs_keep_their_order_id_and_time(on: StoreKind) {
         5,
         "8 still wait in the spool, and none is lost",
     );
-    store.bring_back();
+    store.end_outage();
     let drained = here.json(&["spool", "drain"]);
     assert_eq!(
         drained,
@@ -222,11 +222,11 @@ fn a_full_spool_takes_nothing_and_nothing_acknowledged_is_lost() {
 
 fn a_drain_that_is_killed_again_and_again_brings_each_job_once(on: StoreKind) {
     let count: usize = small_or_full(1_500, 3_000);
-    let mut dice = Dice::new(seed());
-    let mut store = on.start_lasting();
-    store.make();
+    let mut rng = SeededRng::new(seed());
+    let mut store = on.start_durable();
+    store.initialize();
     let here = Hourhand::patient(&store.url(), &["nonce"]);
-    store.take_away();
+    store.begin_outage();
     // Those that would refuse or replace themselves are among them.
     let hows = ["keep", "reject", "replace", "reschedule"];
     let lines: String = (0..count)
@@ -241,14 +241,14 @@ fn a_drain_that_is_killed_again_and_again_brings_each_job_once(on: StoreKind) {
     fs::write(here.dir.path().join("many.ndjson"), lines).unwrap();
     let (output, _) = timed(&here, &["--ndjson", "many.ndjson"]);
     check(&output, 0, "spooled: ");
-    store.bring_back();
+    store.end_outage();
     let mut killed: u64 = 0;
     let any_waits = || here.json(&["spool", "list", "--limit", "1"])["items"] != json!([]);
     while any_waits() && killed < 25 {
         let mut drain = here.command(&["spool", "drain"]).spawn().expect("a drain");
         // Later drains get longer, so that kills meet them at work on a slow machine too.
         std::thread::sleep(Duration::from_micros(
-            15_000 + dice.below(60_000 + killed * 10_000),
+            15_000 + rng.below(60_000 + killed * 10_000),
         ));
         drain.kill().expect("killed");
         drain.wait().expect("its end");

@@ -8,9 +8,9 @@ use serde_json::json;
 
 use crate::handlers::reload_files::without_terminal;
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
@@ -19,11 +19,11 @@ on_one_store! {
 }
 
 fn a_runner_that_is_given_the_folder_drains_it(on: StoreKind) {
-    let mut store = on.start_lasting();
-    store.make();
+    let mut store = on.start_durable();
+    store.initialize();
     let here = Hourhand::patient(&store.url(), &["nonce"]);
     let _runner = here.runner(&["--spool-dir", "shared/spool"]);
-    store.take_away();
+    store.begin_outage();
     for n in 0..3 {
         let id = format!("n{n}");
         let args = [
@@ -37,7 +37,7 @@ fn a_runner_that_is_given_the_folder_drains_it(on: StoreKind) {
         ];
         check(&here.run(&args), 0, "spooled: ");
     }
-    store.bring_back();
+    store.end_outage();
     here.counts("nonce", "they are drained", PATIENCE, |q| {
         q["enqueued_total"] == 3
     });
@@ -51,7 +51,7 @@ fn a_runner_that_is_given_the_folder_drains_it(on: StoreKind) {
 
 #[test]
 fn a_change_does_not_overtake_a_spooled_job_and_knows_an_ended_one() {
-    let mut store = StoreKind::Redis.start_lasting();
+    let mut store = StoreKind::Redis.start_durable();
     let here = Hourhand::patient(&store.url(), &["nonce"]);
     let settings = "spool = 'on'\nspool_dir = 'spool'\ncompleted_count = 0\n";
     fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
@@ -80,7 +80,7 @@ fn a_change_does_not_overtake_a_spooled_job_and_knows_an_ended_one() {
         }
     }
 
-    store.take_away();
+    store.begin_outage();
     assert_eq!(
         local.post("/v1/jobs", r#"{"kind":"a","id":"x"}"#).status,
         202
@@ -94,7 +94,7 @@ fn a_change_does_not_overtake_a_spooled_job_and_knows_an_ended_one() {
     let drainer = eventually("the spool is free", PATIENCE, || {
         spool.drainer(&address).unwrap()
     });
-    store.bring_back();
+    store.end_outage();
     eventually("the store is back", PATIENCE, || {
         (own.post("/v1/jobs/y/cancel", "").status == 404).then_some(())
     });
@@ -129,7 +129,7 @@ fn a_change_does_not_overtake_a_spooled_job_and_knows_an_ended_one() {
 #[test]
 fn sighup_turns_draining_on_and_off_and_a_broken_file_changes_nothing() {
     let mut store = StoreKind::Sqlite.start();
-    store.make();
+    store.initialize();
     let here = Hourhand::new(&store.url(), &["nonce"]);
     let settings = here.dir.path().join("hourhand.toml");
     let enqueue = |id: &str| {
@@ -137,10 +137,10 @@ fn sighup_turns_draining_on_and_off_and_a_broken_file_changes_nothing() {
         check(&output, 0, "spooled: ");
     };
     fs::write(&settings, "spool = 'off'\nlease = '5s'\n").unwrap();
-    store.take_away();
+    store.begin_outage();
     enqueue("a");
-    store.bring_back();
-    let runner = here.runner_made(&[], without_terminal);
+    store.end_outage();
+    let runner = here.runner_configured(&[], without_terminal);
     runner.logs("the runner serves");
 
     fs::write(&settings, "spool = 'perhaps'\nlease = 'long'\n").unwrap();
@@ -178,9 +178,9 @@ fn sighup_turns_draining_on_and_off_and_a_broken_file_changes_nothing() {
     eventually("it is off", PATIENCE, || {
         (runner.log().matches("spool settings reloaded").count() == 2).then_some(())
     });
-    store.take_away();
+    store.begin_outage();
     enqueue("b");
-    store.bring_back();
+    store.end_outage();
     std::thread::sleep(Duration::from_millis(1_500));
     assert_eq!(here.json(&["spool", "list"])["items"][0]["id"], json!("b"));
     here.ok(&["spool", "drain"]);

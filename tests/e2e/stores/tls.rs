@@ -6,7 +6,7 @@ use std::process::Command;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
-use hourhand_harness::servers::sentinel::{MASTER, Sentinel};
+use hourhand_harness::servers::sentinel::{MASTER, SentinelProcess};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 fn openssl(dir: &Path, args: &[&str]) {
@@ -107,7 +107,7 @@ fn a_store_behind_tls_is_trusted_by_its_authority_and_by_nothing_else() {
     let lines = format!(
         "tls-port {own_port}\ntls-replication yes\ntls-cert-file {cert}\ntls-key-file {key}\ntls-ca-cert-file {ca}\ntls-auth-clients no\n"
     );
-    let _sentinel = Sentinel::start(port.parse().expect("a port"), &lines, None);
+    let _sentinel = SentinelProcess::start(port.parse().expect("a port"), &lines, None);
     let url = format!("rediss+sentinel://localhost:{own_port}/{MASTER}/2");
     let ask = |command: &mut Command| {
         command

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::dashboard::Browser;
-use hourhand_harness::api::{Api, dashboard_with_api};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::api::{ApiClient, dashboard_with_api};
 use hourhand_harness::calendar::{YEARLY, split_command, yearly};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
 on_both_stores! {
     each_change_by_a_command_is_an_event
@@ -227,7 +227,7 @@ fn each_change_over_http_is_an_event_with_its_token(on: StoreKind) {
     );
 }
 
-fn check_that_all_routes_are_tried(api: &Api) {
+fn check_that_all_routes_are_tried(api: &ApiClient) {
     // Batches belong to applications. The others need a runner or an event.
     let left_out = ["/v1/batches", "/v1/canaries", "/v1/deploys", "/v1/events"];
     for (path, methods) in api.get("/openapi.json").json()["paths"]

@@ -10,10 +10,10 @@ use hourhand::clock::monotonic;
 use serde_json::{Value, json};
 
 use self::receivers::{Mock, RECEIVERS, Receiver, SECRET};
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::tunnel::Tunnel;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::connect_proxy::ConnectProxy;
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::StoreKind;
 
 /// The name of the process that reports, with the markup of every chat program.
 const NAME: &str = "<!channel> <users/all> <at user_id=\"all\"> @all [a](http://a.test) &#64;here";
@@ -139,9 +139,9 @@ fn a_test_is_accepted_in_the_receiver_s_format_and_refused_in_others() {
 #[test]
 fn a_refusal_is_shown_without_secrets_and_wrong_settings_send_nothing() {
     let here = named("sqlite://missing/store.db");
-    let reply = Arc::new(Mutex::new(Reply::Close));
+    let reply = Arc::new(Mutex::new(MockReply::Close));
     let next = Arc::clone(&reply);
-    let web = Web::start(move |_| next.lock().expect("no panic").clone());
+    let web = MockHttpServer::start(move |_| next.lock().expect("no panic").clone());
     let url = web.url("/T0/s3cret-path/sesame?key=s3cret%2Bquery");
     for (flags, why) in [
         (vec![], "alert_webhook is not set"),
@@ -200,7 +200,7 @@ fn a_refusal_is_shown_without_secrets_and_wrong_settings_send_nothing() {
         ("feishu", 200, "", Some("did not accept")),
         ("pagerduty", 200, "", Some("did not accept")),
     ] {
-        *reply.lock().expect("no panic") = Reply::Plain(status, Vec::new(), text.into());
+        *reply.lock().expect("no panic") = MockReply::Plain(status, Vec::new(), text.into());
         let (code, answer, _) = test(&here, &flags(&url, format, Some(SECRET)));
         let error = answer["error"].as_str().unwrap_or_default();
         assert_eq!(
@@ -214,14 +214,15 @@ fn a_refusal_is_shown_without_secrets_and_wrong_settings_send_nothing() {
         );
     }
 
-    let echo = Web::start(|seen| Reply::Plain(400, Vec::new(), seen.target.clone().into()));
+    let echo =
+        MockHttpServer::start(|seen| MockReply::Plain(400, Vec::new(), seen.target.clone().into()));
     let (_, answer, _) = test(&here, &flags(&echo.url("/?a"), "dingtalk", Some(SECRET)));
     assert_eq!(
         answer["answer"],
         "/?a&timestamp=(secret alert_secret)&sign=(secret alert_secret)"
     );
 
-    let tunnel = Tunnel::to(web.port());
+    let tunnel = ConnectProxy::to(web.port());
     let proxy = format!("http://{}", tunnel.address());
     let (code, answer, _) = test(
         &here,
@@ -241,7 +242,7 @@ fn a_refusal_is_shown_without_secrets_and_wrong_settings_send_nothing() {
 
 #[test]
 fn an_alert_and_its_end_arrive_at_each_receiver_at_its_pace() {
-    let store = StoreKind::Sqlite.start_with_room();
+    let store = StoreKind::Sqlite.start_with_free_space();
     let here = named(&store.url());
     here.ok(&["enqueue", "k", "--id", "late"]);
     let watch = |flags: Vec<&str>| here.watch(&[&["--alert-after", "1s"], &flags[..]].concat());
@@ -251,13 +252,13 @@ fn an_alert_and_its_end_arrive_at_each_receiver_at_its_pace() {
     });
     let calls = Arc::new(Mutex::new(Vec::new()));
     let kept = Arc::clone(&calls);
-    let busy = Web::start(move |_| {
+    let busy = MockHttpServer::start(move |_| {
         let mut calls = kept.lock().expect("no panic");
         calls.push(monotonic());
         if calls.len() > 1 {
-            Reply::status(200)
+            MockReply::status(200)
         } else {
-            Reply::Plain(
+            MockReply::Plain(
                 429,
                 vec![("Retry-After", "6".to_owned())],
                 "slow down".into(),
@@ -339,7 +340,7 @@ fn urgent_problems_page_beside_many_warnings_and_end_after_a_restart() {
         "[n]\nkind = 'echo'\ncron = '0 3 * * *'\ntz = '<!channel> s3cret'\n",
     )
     .expect("a file");
-    let hook = Mock::start(|_, _| Reply::status(200));
+    let hook = Mock::start(|_, _| MockReply::status(200));
     let url = hook.web.url("/");
     let args = ["--alert-after", "1s", "--alert-webhook", &url];
     let mut runner = here.runner(&args);

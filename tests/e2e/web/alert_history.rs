@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use super::dashboard::Browser;
 use hourhand_harness::api::dashboard_with_api;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(120);
@@ -45,11 +45,12 @@ fn an_alert_without_a_webhook_is_open_and_leaves_events(on: StoreKind) {
 
 #[test]
 fn each_member_of_a_cluster_gets_every_post_although_another_is_down() {
-    let store = StoreKind::Sqlite.start_with_room();
+    let store = StoreKind::Sqlite.start_with_free_space();
     let here = Hourhand::patient(&store.url(), &[]);
-    let busy =
-        Web::start(|_| Reply::Plain(503, vec![("retry-after", "300".to_owned())], Vec::new()));
-    let members = [(); 2].map(|()| Web::start(|_| Reply::status(200)));
+    let busy = MockHttpServer::start(|_| {
+        MockReply::Plain(503, vec![("retry-after", "300".to_owned())], Vec::new())
+    });
+    let members = [(); 2].map(|()| MockHttpServer::start(|_| MockReply::status(200)));
     let urls = [&busy, &members[0], &members[1]]
         .map(|web| web.url("/api/v2/alerts"))
         .join(", ");
@@ -63,7 +64,7 @@ fn each_member_of_a_cluster_gets_every_post_although_another_is_down() {
         |body: &[u8]| serde_json::from_slice::<Value>(body).unwrap()[0]["endsAt"].is_string();
     for web in &members {
         eventually("the end", LONG, || {
-            web.seen().into_iter().find(|seen| ends(&seen.body))
+            web.requests().into_iter().find(|seen| ends(&seen.body))
         });
     }
 
@@ -80,7 +81,7 @@ fn each_member_of_a_cluster_gets_every_post_although_another_is_down() {
     }
     for web in &members {
         assert!(
-            web.seen()
+            web.requests()
                 .iter()
                 .any(|seen| String::from_utf8_lossy(&seen.body).contains("hourhand_test"))
         );

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::api::{Api, runner_with_api};
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
+use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::signing::hmac_sha256;
-use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
+use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(120);
@@ -30,11 +30,11 @@ on_both_stores! {
     one_of_several_runners_calls_the_webhook
 }
 
-fn receiver() -> Web {
-    Web::start(|_| Reply::status(200))
+fn receiver() -> MockHttpServer {
+    MockHttpServer::start(|_| MockReply::status(200))
 }
 
-fn said(seen: &Seen) -> Value {
+fn said(seen: &ReceivedRequest) -> Value {
     assert_eq!(
         (seen.method.as_str(), seen.target.as_str()),
         ("POST", SECRET)
@@ -44,16 +44,16 @@ fn said(seen: &Seen) -> Value {
 
 /// Waits for the first message that is about this, as far as it says.
 #[track_caller]
-fn message(web: &Web, about: &Value) -> Value {
+fn message(web: &MockHttpServer, about: &Value) -> Value {
     let wanted = about.as_object().expect("an object");
     let fits = |message: &Value| wanted.iter().all(|(name, value)| message[name] == *value);
     eventually(&format!("a message about {about}"), LONG, || {
-        web.seen().iter().map(said).find(fits)
+        web.requests().iter().map(said).find(fits)
     })
 }
 
 fn a_dead_fleet_is_reported_by_watch_until_a_runner_is_live(on: StoreKind) {
-    let store = on.start_with_room();
+    let store = on.start_with_free_space();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let web = receiver();
     here.ok(&["enqueue", "echo", "\"s3cret-payload\"", "--id", "x"]);
@@ -91,7 +91,7 @@ fn a_dead_fleet_is_reported_by_watch_until_a_runner_is_live(on: StoreKind) {
     assert!(watch.stop().success());
     // While the runner starts, the queue may get an alert of its own.
     let about_runners = web
-        .seen()
+        .requests()
         .iter()
         .filter(|seen| said(seen)["key"] == firing["key"])
         .count();
@@ -109,7 +109,7 @@ fn a_dead_fleet_is_reported_by_watch_until_a_runner_is_live(on: StoreKind) {
     );
     assert!(!log.contains("s3cret"), "{log}");
     assert!(
-        web.seen()
+        web.requests()
             .iter()
             .all(|seen| !String::from_utf8_lossy(&seen.body).contains("s3cret-payload"))
     );
@@ -260,24 +260,24 @@ fn dead_letters_are_summed_up_without_the_handler_s_words(on: StoreKind) {
     here.ok(&["enqueue", "other"]);
     message(&web, &json!({"alert": "overdue", "queue": "other"}));
     assert_eq!(
-        web.seen()
+        web.requests()
             .iter()
             .filter(|seen| said(seen)["alert"] == "dead_letters")
             .count(),
         2
     );
     assert!(
-        web.seen()
+        web.requests()
             .iter()
             .all(|seen| !String::from_utf8_lossy(&seen.body).contains("s3cret-words"))
     );
 }
 
 fn one_of_several_runners_calls_the_webhook(on: StoreKind) {
-    let store = on.start_with_room();
+    let store = on.start_with_free_space();
     let here = Hourhand::patient(&store.url(), &["echo"]);
-    let web = Web::start(|seen| {
-        Reply::status(if said(seen)["queue"] == "typo" {
+    let web = MockHttpServer::start(|seen| {
+        MockReply::status(if said(seen)["queue"] == "typo" {
             400
         } else {
             200
@@ -296,7 +296,7 @@ fn one_of_several_runners_calls_the_webhook(on: StoreKind) {
     here.ok(&["enqueue", "other"]);
     message(&web, &json!({"queue": "other"}));
     assert!(
-        web.seen()
+        web.requests()
             .iter()
             .all(|seen| said(seen)["runner"] == "first")
     );
@@ -315,15 +315,15 @@ fn one_of_several_runners_calls_the_webhook(on: StoreKind) {
 
 #[test]
 fn a_call_is_signed_tried_again_and_never_redirected() {
-    let store = StoreKind::Sqlite.start_with_room();
+    let store = StoreKind::Sqlite.start_with_free_space();
     let here = Hourhand::new(&store.url(), &[]);
     here.ok(&["enqueue", "k"]);
     let elsewhere = receiver();
     let (asked, to) = (Arc::new(AtomicUsize::new(0)), elsewhere.url("/"));
-    let web = Web::start(move |_| match asked.fetch_add(1, SeqCst) {
-        0 => Reply::status(500),
-        1 => Reply::redirect(to.clone()),
-        _ => Reply::status(204),
+    let web = MockHttpServer::start(move |_| match asked.fetch_add(1, SeqCst) {
+        0 => MockReply::status(500),
+        1 => MockReply::redirect(to.clone()),
+        _ => MockReply::status(204),
     });
     fs::write(
         here.dir.path().join("webhook"),
@@ -337,7 +337,7 @@ fn a_call_is_signed_tried_again_and_never_redirected() {
     .expect("a file");
     let _watch = here.watch(&SOON);
     web.wait_for_requests(3);
-    let seen = web.seen();
+    let seen = web.requests();
     for call in &seen {
         assert_eq!(
             (said(call), call.header("content-type")),
@@ -359,7 +359,7 @@ fn a_call_that_fails_is_logged_without_its_url() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &[]);
     here.ok(&["enqueue", "k"]);
-    let web = Web::start(|_| Reply::Close);
+    let web = MockHttpServer::start(|_| MockReply::Close);
     let url = format!("http://localhost:{}{SECRET}", web.port());
     let watch = here.watch(&[&SOON[..], &["--alert-webhook", &url]].concat());
     let log = eventually("it gives up", LONG, || {
@@ -370,7 +370,7 @@ fn a_call_that_fails_is_logged_without_its_url() {
 
 /// Waits until a runner is ready.
 #[track_caller]
-fn turns_green(api: &Api) {
+fn turns_green(api: &ApiClient) {
     eventually("it is ready", LONG, || {
         (api.get("/readyz").status == 200).then_some(())
     });
@@ -378,7 +378,7 @@ fn turns_green(api: &Api) {
 
 /// Waits until a runner is not ready for this reason.
 #[track_caller]
-fn turns_red(api: &Api, why: &str) {
+fn turns_red(api: &ApiClient, why: &str) {
     eventually(&format!("it is not ready, because {why}"), LONG, || {
         let answer = api.get("/readyz");
         (answer.status == 503 && answer.json()["reason"].as_str()?.contains(why)).then_some(())
@@ -397,7 +397,7 @@ fn a_runner_that_cannot_claim_is_not_ready_until_it_can() {
     let (_full, full) = runner_with_api(&here, &["--kinds", "nap", "--concurrency", "1"]);
     here.ok(&["enqueue", "nap", "{\"ms\":3000000}", "--id", "hung"]);
     here.job_in("hung", "running", LONG);
-    let mut stores = [StoreKind::Redis, StoreKind::Sqlite].map(StoreKind::start_lasting);
+    let mut stores = [StoreKind::Redis, StoreKind::Sqlite].map(StoreKind::start_durable);
     let worlds = [&stores[0], &stores[1]].map(|store| Hourhand::patient(&store.url(), &[]));
     let others = [&worlds[0], &worlds[1]].map(|here| runner_with_api(here, &[]));
     let quiet_store = StoreKind::Sqlite.start();
@@ -408,8 +408,8 @@ fn a_runner_that_cannot_claim_is_not_ready_until_it_can() {
         .for_each(turns_green);
 
     // Heartbeats and PING work on.
-    at_redis::command(&redis, &["ACL", "SETUSER", "default", "-zrangebyscore"]);
-    stores.iter_mut().for_each(Backing::take_away);
+    redis_admin::command(&redis, &["ACL", "SETUSER", "default", "-zrangebyscore"]);
+    stores.iter_mut().for_each(TestStore::begin_outage);
     turns_red(&idle, "the user lacks a permission");
     turns_red(&full, "all 1 slots are busy");
     others
@@ -429,8 +429,8 @@ fn a_runner_that_cannot_claim_is_not_ready_until_it_can() {
         "{firing}"
     );
 
-    at_redis::command(&redis, &["ACL", "SETUSER", "default", "+zrangebyscore"]);
-    stores.iter_mut().for_each(Backing::bring_back);
+    redis_admin::command(&redis, &["ACL", "SETUSER", "default", "+zrangebyscore"]);
+    stores.iter_mut().for_each(TestStore::end_outage);
     here.ok(&["job", "cancel", "hung"]);
     [&idle, &full, &others[0].1, &others[1].1]
         .into_iter()

@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 
 use crate::commands::cli_jobs::cancels;
 use crate::stores::tls::certificates;
-use hourhand_harness::api::{Api, api_of, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::api::{ApiClient, api_of, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::redis_server::free_port;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -88,7 +88,7 @@ fn jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom(on: 
 }
 
 /// A list of jobs that fits on one page. A search has a time limit, which a busy machine can reach.
-pub(super) fn whole_list(api: &Api, path: &str) -> Value {
+pub(super) fn whole_list(api: &ApiClient, path: &str) -> Value {
     eventually("the list is complete", SOON, || {
         Some(api.get(path).json()).filter(|list| list["cursor"].is_null())
     })
@@ -162,7 +162,7 @@ fn only_requests_that_no_web_page_can_send_are_let_in_and_all_others_change_noth
             "{answer:?}"
         );
     }
-    let nobody = Api {
+    let nobody = ApiClient {
         token: None,
         ..local.clone()
     };

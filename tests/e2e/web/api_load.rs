@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use hourhand_harness::api::{Api, runner_with_api};
-use hourhand_harness::backing::StoreKind;
+use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 /// Requests/s, and the connections that send them.
@@ -47,7 +47,7 @@ fn memory_mib(runner: &Runner) -> u64 {
 
 /// Sends jobs at a steady rate; the milliseconds that each answer took, from when its request was due.
 #[allow(clippy::disallowed_methods, reason = "a measurement's own clock")]
-fn send_steadily(api: &Api, part: u32, seconds: u64) -> Vec<f64> {
+fn send_steadily(api: &ApiClient, part: u32, seconds: u64) -> Vec<f64> {
     let mut stream = BufReader::new(TcpStream::connect(&api.address).expect("the API is open"));
     stream.get_ref().set_nodelay(true).expect("an option");
     let token = api.token.as_deref().expect("a token");

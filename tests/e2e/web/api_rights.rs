@@ -4,9 +4,9 @@ use hourhand::job::{DueTime, NewJob};
 use serde_json::{Value, json};
 
 use super::api::whole_list;
-use hourhand_harness::api::{Api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 
 on_one_store! {
     Redis:
@@ -16,7 +16,7 @@ on_one_store! {
 }
 
 /// A route of the document: method, path with `{…}`, and what it says.
-fn routes(api: &Api) -> Vec<(String, String, Value)> {
+fn routes(api: &ApiClient) -> Vec<(String, String, Value)> {
     let document = api.get("/openapi.json").json();
     let paths = document["paths"].as_object().expect("paths");
     let of_path = |(path, methods): (&String, &Value)| {
@@ -44,7 +44,7 @@ fn a_reader_changes_nothing(on: StoreKind) {
     let mut changing = 0;
     for (method, path, route) in routes(&local) {
         let path = path.replace("{id}", "x").replace("{queue}", "q");
-        let send = |api: &Api| {
+        let send = |api: &ApiClient| {
             let headers = [("Content-Type", "application/json")];
             api.send(
                 &method,

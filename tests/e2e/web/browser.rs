@@ -7,11 +7,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use hourhand_harness::api::{Api, runner_with_api};
-use hourhand_harness::backing::{Backing, StoreKind};
-use hourhand_harness::browser::{Browser, ENTER, axe};
+use hourhand_harness::api::{ApiClient, runner_with_api};
+use hourhand_harness::browser::{ENTER, HeadlessBrowser, axe};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -21,13 +21,13 @@ const HOSTILE: &str =
     r#"<script>window.hit=1</script>"><img src=x onerror="window.hit=1">'</pre></textarea>"#;
 
 #[track_caller]
-fn enqueue(api: &Api, jobs: &Value) {
+fn enqueue(api: &ApiClient, jobs: &Value) {
     let answer = api.post("/v1/jobs", &jobs.to_string());
     assert_eq!(answer.status, 200, "{answer:?}");
 }
 
 /// The state of a job, or `gone`.
-fn state(api: &Api, path: &str) -> String {
+fn state(api: &ApiClient, path: &str) -> String {
     let answer = api.get(&format!("/v1/jobs/{path}"));
     if answer.status == 404 {
         "gone".to_owned()
@@ -37,7 +37,7 @@ fn state(api: &Api, path: &str) -> String {
 }
 
 #[track_caller]
-fn reaches(api: &Api, id: &str, wanted: &str) {
+fn reaches(api: &ApiClient, id: &str, wanted: &str) {
     eventually(&format!("{id} is {wanted}"), SOON, || {
         (state(api, id) == wanted).then_some(())
     });
@@ -45,8 +45,8 @@ fn reaches(api: &Api, id: &str, wanted: &str) {
 
 /// Opens a page with a list. A search has a time limit, which a busy machine can reach.
 #[track_caller]
-fn open_complete(browser: &Browser, path: &str) {
-    browser.waits_for("the page is complete", || {
+fn open_complete(browser: &HeadlessBrowser, path: &str) {
+    browser.wait_until("the page is complete", || {
         browser.open(path);
         !browser.text("body").contains("Searched ")
     });
@@ -55,7 +55,7 @@ fn open_complete(browser: &Browser, path: &str) {
 /// Looks at a page in light and dark, on phones, a tablet and a laptop: axe-core and the console find no fault, and nothing is
 /// wider than the screen.
 #[track_caller]
-fn inspect(browser: &Browser, axe: &str, path: &str) {
+fn inspect(browser: &HeadlessBrowser, axe: &str, path: &str) {
     open_complete(browser, path);
     browser.run(axe, &[]);
     let mut faults = Vec::new();
@@ -67,7 +67,7 @@ fn inspect(browser: &Browser, axe: &str, path: &str) {
         (1280, "light"),
     ];
     for (width, scheme) in looks.into_iter().take(small_or_full(2, 4)) {
-        browser.looks_like(width, scheme);
+        browser.emulate_screen(width, scheme);
         let options = json!({"resultTypes": ["violations"], "preload": false});
         let script = "return axe.run(document, arguments[0]).then((found) =>
             found.violations.flatMap((rule) => rule.nodes.map((node) => `${rule.id}: ${node.html} ${node.failureSummary}`)))";
@@ -83,7 +83,7 @@ fn inspect(browser: &Browser, axe: &str, path: &str) {
         }";
     browser.run(script, &[]);
     for width in [320, 360, 800, 1280] {
-        browser.looks_like(width, "light");
+        browser.emulate_screen(width, "light");
         let script =
             "return document.documentElement.scrollWidth - document.documentElement.clientWidth";
         let beside = browser.run(script, &[]);
@@ -108,7 +108,7 @@ fn pages_show_an_empty_store_and_jobs_in_every_state() {
     let here = Hourhand::patient(&store.url(), &["echo", "boom", "reach"]);
     fs::write(here.handlers().join("broken.wasm"), "no module").unwrap();
     let (_runner, api) = runner_with_api(&here, &["--name", "r1"]);
-    let Some(browser) = Browser::start(&api) else {
+    let Some(browser) = HeadlessBrowser::start(&api) else {
         return;
     };
     let axe = axe();
@@ -207,7 +207,7 @@ fn open_pages_update_live() {
     let store = StoreKind::Redis.start();
     let here = Hourhand::patient(&store.url(), &["echo", "reach"]);
     let (runner, api) = runner_with_api(&here, &[]);
-    let Some(browser) = Browser::start(&api) else {
+    let Some(browser) = HeadlessBrowser::start(&api) else {
         return;
     };
     // A mark stays as long as the page isn't loaded again.
@@ -257,7 +257,7 @@ fn open_pages_update_live() {
             "{text}"
         );
         assert!(lost.starts_with("No connection since "), "{lost}");
-        browser.waits_for("it is live again", || {
+        browser.wait_until("it is live again", || {
             browser.text("#lost").is_empty()
                 && browser.text("#live-word") == "Live:"
                 && !title().contains("since")
@@ -291,7 +291,7 @@ fn open_pages_update_live() {
     browser.press("Edit…");
     browser.fill("#edit-payload", "half a thought");
     let before = browser.text("#as-of");
-    browser.waits_for("the page is read again", || {
+    browser.wait_until("the page is read again", || {
         browser.text("#as-of") != before
     });
     assert_eq!(
@@ -312,7 +312,7 @@ fn each_button_performs_its_action() {
     let mut store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom", "reach"]);
     let (_runner, api) = runner_with_api(&here, &[]);
-    let Some(browser) = Browser::start(&api) else {
+    let Some(browser) = HeadlessBrowser::start(&api) else {
         return;
     };
     // An empty overview reloads at the first job, which can cancel the opening of another page.
@@ -346,7 +346,7 @@ fn each_button_performs_its_action() {
     browser.shows("h1", "Sign in");
 }
 
-fn queues_are_paused_and_resumed(browser: &Browser, api: &Api) {
+fn queues_are_paused_and_resumed(browser: &HeadlessBrowser, api: &ApiClient) {
     enqueue(
         api,
         &json!([{"kind": "echo", "queue": "mail", "id": "letter", "delay": "1h"}]),
@@ -361,13 +361,13 @@ fn queues_are_paused_and_resumed(browser: &Browser, api: &Api) {
     };
     browser.open("/");
     browser.press("Pause mail");
-    browser.waits_for("the queue is paused", is_paused);
+    browser.wait_until("the queue is paused", is_paused);
     browser.press("Resume mail");
-    browser.waits_for("the queue is resumed", || !is_paused());
+    browser.wait_until("the queue is resumed", || !is_paused());
 }
 
 /// How often a job was retried by hand.
-fn retries(api: &Api, id: &str) -> usize {
+fn retries(api: &ApiClient, id: &str) -> usize {
     let job = api.get(&format!("/v1/jobs/{id}")).json();
     job["history"]
         .as_array()
@@ -377,7 +377,7 @@ fn retries(api: &Api, id: &str) -> usize {
         .count()
 }
 
-fn jobs_are_changed_one_by_one(browser: &Browser, api: &Api, ids: [&str; 3]) {
+fn jobs_are_changed_one_by_one(browser: &HeadlessBrowser, api: &ApiClient, ids: [&str; 3]) {
     let [runs, ends, fails] = ids;
     let later = |id: &str| json!({"kind": "echo", "id": id, "delay": "1h"});
     let failing = json!({"kind": "boom", "id": fails, "payload": {"msg": "no"}, "max_attempts": 1});
@@ -416,7 +416,7 @@ fn jobs_are_changed_one_by_one(browser: &Browser, api: &Api, ids: [&str; 3]) {
     );
 }
 
-fn jobs_are_changed_together(browser: &Browser, api: &Api) {
+fn jobs_are_changed_together(browser: &HeadlessBrowser, api: &ApiClient) {
     let ids = ["a1", "a2", "a3"];
     let jobs = ids.map(|id| json!({"kind": "echo", "queue": "many", "id": id, "delay": "1h"}));
     enqueue(api, &json!(jobs));
@@ -456,7 +456,7 @@ fn jobs_are_changed_together(browser: &Browser, api: &Api) {
     browser.shows(".tabs", "scheduled 2");
     browser.shows("[data-picked]", "1 selected");
     assert_eq!(
-        browser.ask("return document.activeElement.matches('[data-all]')", &[]),
+        browser.try_run("return document.activeElement.matches('[data-all]')", &[]),
         true
     );
     browser.press_and_load("Cancel");
@@ -473,7 +473,7 @@ fn jobs_are_changed_together(browser: &Browser, api: &Api) {
 }
 
 /// The payload of a job, as it is stored.
-fn payload(api: &Api, id: &str) -> Vec<u8> {
+fn payload(api: &ApiClient, id: &str) -> Vec<u8> {
     let job = api.get(&format!("/v1/jobs/{id}")).json();
     match job["payload"].as_str() {
         Some(text) => text.into(),
@@ -483,7 +483,7 @@ fn payload(api: &Api, id: &str) -> Vec<u8> {
     }
 }
 
-fn payloads_are_edited(browser: &Browser, api: &Api) {
+fn payloads_are_edited(browser: &HeadlessBrowser, api: &ApiClient) {
     enqueue(
         api,
         &json!([{"kind": "boom", "id": "wrong", "payload": {"msg": "no"}, "max_attempts": 1}]),
@@ -520,7 +520,7 @@ fn payloads_are_edited(browser: &Browser, api: &Api) {
     );
 }
 
-fn texts_are_copied_and_saved(browser: &Browser, api: &Api) {
+fn texts_are_copied_and_saved(browser: &HeadlessBrowser, api: &ApiClient) {
     let text = "\n  first\r\n</pre>\t<b>é\n\n";
     enqueue(
         api,
@@ -552,7 +552,11 @@ fn texts_are_copied_and_saved(browser: &Browser, api: &Api) {
     assert_eq!(browser.download("echo-payload.bin"), text.as_bytes());
 }
 
-fn dead_letters_are_changed_by_error(browser: &Browser, api: &Api, store: &mut Backing) {
+fn dead_letters_are_changed_by_error(
+    browser: &HeadlessBrowser,
+    api: &ApiClient,
+    store: &mut TestStore,
+) {
     let texts = [
         ("g1", "full"),
         ("g2", "full"),
@@ -567,7 +571,7 @@ fn dead_letters_are_changed_by_error(browser: &Browser, api: &Api, store: &mut B
     browser.open("/dead");
     browser.press_and_load("Retry all 2");
     browser.shows(".bulk", "done");
-    browser.waits_for("they are retried", || {
+    browser.wait_until("they are retried", || {
         retries(api, "g1") + retries(api, "g2") == 2
     });
     browser.press("Delete all 3…");
@@ -575,23 +579,23 @@ fn dead_letters_are_changed_by_error(browser: &Browser, api: &Api, store: &mut B
     assert_eq!(state(api, "h1"), "dead");
     browser.press("Delete all 3…");
     browser.press_and_load("Delete all 3");
-    browser.waits_for("they are gone", || {
+    browser.wait_until("they are gone", || {
         ["h1", "h2", "h3"].iter().all(|id| state(api, id) == "gone")
     });
     assert_eq!((state(api, "s"), retries(api, "s")), ("dead".to_owned(), 0));
 
     // It can't go on as long as the store can't be written to.
     browser.open("/dead");
-    store.take_away();
+    store.begin_outage();
     browser.press_and_load("Retry it");
     browser.press_and_load("Stop");
-    store.bring_back();
+    store.end_outage();
     browser.shows(".bulk", "stopped");
 }
 
-fn jobs_are_filtered(browser: &Browser, api: &Api) {
+fn jobs_are_filtered(browser: &HeadlessBrowser, api: &ApiClient) {
     let rows = || {
-        browser.ask(
+        browser.try_run(
             "return Array.from(document.querySelectorAll('tbody th'), (id) => id.innerText)",
             &[],
         )
@@ -611,16 +615,16 @@ fn jobs_are_filtered(browser: &Browser, api: &Api) {
     browser.fill("#f-queue", "filtered");
     browser.fill("#f-kind", "boom");
     browser.press_and_load("Filter");
-    browser.waits_for("two jobs", || {
+    browser.wait_until("two jobs", || {
         rows().as_array().is_some_and(|rows| rows.len() == 2)
     });
     browser.click(".tabs a[href*='state=cancelled']");
-    browser.waits_for("one job", || rows() == json!(["order-18"]));
+    browser.wait_until("one job", || rows() == json!(["order-18"]));
     browser.press("all");
     browser.press("Reset");
-    browser.waits_for("no filter", || browser.path() == "/jobs");
+    browser.wait_until("no filter", || browser.path() == "/jobs");
     browser.fill("#search", &format!("voice-17{ENTER}"));
-    browser.waits_for("the job with this id", || rows() == json!(["invoice-17"]));
+    browser.wait_until("the job with this id", || rows() == json!(["invoice-17"]));
 }
 
 #[test]
@@ -628,7 +632,7 @@ fn text_of_jobs_stays_text() {
     let store = StoreKind::Redis.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom", "reach", "nap"]);
     let (_runner, api) = runner_with_api(&here, &[]);
-    let Some(browser) = Browser::start(&api) else {
+    let Some(browser) = HeadlessBrowser::start(&api) else {
         return;
     };
     // An empty overview reloads at the first job, which can cancel the opening of another page.
@@ -686,14 +690,14 @@ fn text_of_jobs_stays_text() {
     }
     browser.open("/jobs");
     browser.fill("#search", &format!("{HOSTILE}{ENTER}"));
-    browser.waits_for("the search is done", || {
+    browser.wait_until("the search is done", || {
         browser.path().starts_with("/jobs?q=")
     });
     stays_text(&browser);
 }
 
 #[track_caller]
-fn stays_text(browser: &Browser) {
+fn stays_text(browser: &HeadlessBrowser) {
     let script = "return window.hit === undefined && !document.querySelector('script:not([src]), [onerror], [src=x]')";
     assert_eq!(browser.run(script, &[]), true);
     assert_eq!(browser.errors(), [""; 0]);

@@ -7,10 +7,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::dashboard::Browser;
-use hourhand_harness::api::{Api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -25,14 +25,14 @@ on_one_store! {
 }
 
 /// Enqueues jobs that die at their first attempt, all with the same error.
-fn doom(api: &Api, ids: impl IntoIterator<Item = impl ToString>) {
+fn doom(api: &ApiClient, ids: impl IntoIterator<Item = impl ToString>) {
     let job = |id: String| json!({"kind": "unwrap_none", "id": id, "max_attempts": 1});
     let jobs: Vec<_> = ids.into_iter().map(|id| job(id.to_string())).collect();
     assert_eq!(api.post("/v1/jobs", &json!(jobs).to_string()).status, 200);
 }
 
 /// The number of dead letters, once no job waits or runs.
-fn dead_at_rest(api: &Api) -> u64 {
+fn dead_at_rest(api: &ApiClient) -> u64 {
     eventually("all jobs have died", SOON, || {
         let queue = api.get("/v1/queues/unwrap_none").json();
         ["scheduled", "ready", "running"]

@@ -10,8 +10,8 @@ use tokio::runtime::Runtime;
 
 use super::dashboard::Browser;
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores, on_one_store};
 
 const BUCKET: &str = "hourhand.charts";
 const DAY: u64 = 24 * 60;
@@ -34,8 +34,8 @@ struct Counts {
 }
 
 impl Counts {
-    fn of(store: &Backing) -> Self {
-        store.make();
+    fn of(store: &TestStore) -> Self {
+        store.initialize();
         let (io, store) = (Runtime::new().expect("a runtime"), store.open());
         let now = io.block_on(store.counts()).expect("counts").now_ms / 600_000 * 10;
         Self { io, store, now }

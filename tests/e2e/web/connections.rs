@@ -4,15 +4,15 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use hourhand_harness::api::{Answer, Api, runner_with_api};
-use hourhand_harness::backing::StoreKind;
+use hourhand_harness::api::{ApiClient, ApiResponse, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(90);
 
-fn connect(api: &Api, text: &str) -> TcpStream {
+fn connect(api: &ApiClient, text: &str) -> TcpStream {
     let mut stream = TcpStream::connect(&api.address).expect("the API is open");
     stream.set_read_timeout(Some(SOON)).expect("a timeout");
     stream.write_all(text.as_bytes()).expect("send it");
@@ -20,7 +20,7 @@ fn connect(api: &Api, text: &str) -> TcpStream {
 }
 
 /// Begins an enqueue without `Content-Length`, and waits until the server reads its body.
-fn begin_chunked(api: &Api) -> TcpStream {
+fn begin_chunked(api: &ApiClient) -> TcpStream {
     let head = format!(
         "POST /v1/jobs HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {}\r\nContent-Type: application/json\r\n\
          Transfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n",
@@ -41,7 +41,7 @@ fn chunk(text: &str) -> String {
 
 fn exchange(stream: &mut TcpStream, text: &str) -> u16 {
     stream.write_all(text.as_bytes()).expect("send it");
-    Answer::read(stream).status
+    ApiResponse::read(stream).status
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn a_body_without_a_length_takes_the_memory_of_its_bytes() {
         .for_each(|stream| stream.write_all(small.as_bytes()).expect("send it"));
     under_way
         .iter_mut()
-        .for_each(|stream| assert_eq!(Answer::read(stream).status, 201));
+        .for_each(|stream| assert_eq!(ApiResponse::read(stream).status, 201));
 
     let mebibyte = chunk(&" ".repeat(1 << 20));
     assert_eq!(
@@ -75,7 +75,7 @@ fn a_body_without_a_length_takes_the_memory_of_its_bytes() {
         large.iter().position(|one| one.peek(&mut [0]).is_ok())
     });
     large[refused].set_nonblocking(false).expect("an option");
-    let status = Answer::read(&mut large[refused]).status;
+    let status = ApiResponse::read(&mut large[refused]).status;
     assert!(
         [503, 408].contains(&status),
         "{status}: no memory, or on a slow machine no time"

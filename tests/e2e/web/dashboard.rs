@@ -7,9 +7,9 @@ use serde_json::json;
 
 use super::api::whole_list;
 use super::api_rights::child_of_salaries;
-use hourhand_harness::api::{Answer, Api, dashboard_with_api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::api::{ApiClient, ApiResponse, dashboard_with_api, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::{eventually, poll};
 
 const SOON: Duration = Duration::from_secs(120);
@@ -26,18 +26,18 @@ on_one_store! {
 
 /// A browser that is signed in.
 pub(crate) struct Browser {
-    api: Api,
+    api: ApiClient,
     pub(super) cookie: String,
 }
 
 impl Browser {
     /// Signs in with the rights of this API's token.
-    pub(crate) fn sign_in(api: &Api) -> Self {
+    pub(crate) fn sign_in(api: &ApiClient) -> Self {
         let path = api.post("/v1/sign-in", "").json()["path"]
             .as_str()
             .expect("a path")
             .to_owned();
-        let nobody = Api {
+        let nobody = ApiClient {
             token: None,
             ..api.clone()
         };
@@ -59,7 +59,7 @@ impl Browser {
         }
     }
 
-    fn send(&self, method: &str, path: &str, body: Option<&str>) -> Answer {
+    fn send(&self, method: &str, path: &str, body: Option<&str>) -> ApiResponse {
         let headers = [
             ("Cookie", self.cookie.as_str()),
             ("Accept", "text/html"),
@@ -76,16 +76,17 @@ impl Browser {
     }
 
     /// Loads a page. A search has a time limit, which a busy machine can reach, so this waits for a complete one.
-    pub(crate) fn get(&self, path: &str) -> Answer {
+    pub(crate) fn get(&self, path: &str) -> ApiResponse {
         let load = || self.send("GET", path, None);
         // Retries are rare among many jobs, so their search may always be cut short.
-        let is_complete =
-            |page: &Answer| path.starts_with("/retries") || !page.text.contains("Search further");
+        let is_complete = |page: &ApiResponse| {
+            path.starts_with("/retries") || !page.text.contains("Search further")
+        };
         poll(SOON, || Some(load()).filter(is_complete)).unwrap_or_else(load)
     }
 
     /// Loads a page, and sends a form of it.
-    pub(crate) fn submit(&self, path: &str, fields: &str) -> Answer {
+    pub(crate) fn submit(&self, path: &str, fields: &str) -> ApiResponse {
         // The list has the key of this browser even if the page has no form.
         self.submit_from(
             &(self.get(path).text + &self.get("/jobs").text),
@@ -103,7 +104,7 @@ impl Browser {
         path: &str,
         fields: &str,
         more: &[&str],
-    ) -> Answer {
+    ) -> ApiResponse {
         let mut form = url::form_urlencoded::Serializer::new(String::new());
         for name in ["form", "seen", "until", "last"].iter().chain(more) {
             for rest in page
@@ -184,7 +185,7 @@ fn a_link_signs_one_browser_in_and_ends_with_its_token(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &[]);
     here.ok(&["enqueue", "own", "--id", "own-1", "--delay", "1h"]);
-    let nobody = Api {
+    let nobody = ApiClient {
         token: None,
         ..local.clone()
     };
@@ -576,7 +577,7 @@ fn first_line(mut process: std::process::Child) -> String {
 
 #[test]
 fn the_command_prints_a_link_on_a_terminal_only_and_serves_a_store_without_a_runner() {
-    let store = StoreKind::Sqlite.start_with_room();
+    let store = StoreKind::Sqlite.start_with_free_space();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let (mut runner, local) = runner_with_api(&here, &[]);
     here.ok(&["enqueue", "echo", "x", "--id", "a", "--wait"]);
@@ -592,7 +593,7 @@ fn the_command_prints_a_link_on_a_terminal_only_and_serves_a_store_without_a_run
     };
     let printed = here.on_terminal(&["dashboard", &address]);
     let path = link(&printed).unwrap_or_else(|| panic!("{printed}"));
-    let nobody = Api {
+    let nobody = ApiClient {
         token: None,
         ..local.clone()
     };

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::dashboard::Browser;
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::{eventually, poll};
 
 const SOON: Duration = Duration::from_secs(120);
@@ -27,12 +27,12 @@ fn shows(browser: &Browser, path: &str, texts: &[&str]) -> String {
 }
 
 fn retries_are_counted_and_lead_to_their_runner(on: StoreKind) {
-    let application = Web::start(|seen| {
+    let application = MockHttpServer::start(|seen| {
         let job: serde_json::Value = serde_json::from_slice(&seen.body).expect("a job");
         job["payload"]
             .as_u64()
-            .map_or(Reply::Stall(Vec::new()), |status| {
-                Reply::status(status as u16)
+            .map_or(MockReply::Stall(Vec::new()), |status| {
+                MockReply::status(status as u16)
             })
     });
     let store = on.start();
@@ -121,7 +121,7 @@ fn retries_are_counted_and_lead_to_their_runner(on: StoreKind) {
 
 #[test]
 fn lost_data_is_marked_and_raises_an_alert_until_it_is_acknowledged() {
-    let receiver = Web::start(|_| Reply::status(500));
+    let receiver = MockHttpServer::start(|_| MockReply::status(500));
     let store = StoreKind::Redis.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(
@@ -130,7 +130,7 @@ fn lost_data_is_marked_and_raises_an_alert_until_it_is_acknowledged() {
     );
     let admin = Browser::sign_in(&local);
     shows(&admin, "/events", &["Alerts go to a webhook"]);
-    store.empty();
+    store.wipe();
     shows(
         &admin,
         "/",

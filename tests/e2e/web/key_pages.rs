@@ -7,8 +7,8 @@ use serde_json::json;
 use super::dashboard::Browser;
 use super::tenants::enqueue;
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{StoreKind, on_one_store};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::poll;
 
 const SOON: Duration = Duration::from_secs(120);

@@ -5,9 +5,9 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use super::dashboard::Browser;
-use hourhand_harness::api::{Answer, Api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::api::{ApiClient, ApiResponse, runner_with_api};
 use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
 /// The largest body, in bytes.
 const LIMIT: usize = 4 << 20;
@@ -201,7 +201,7 @@ fn filled(text: &str, size: usize) -> String {
 /// A runner, with its memory before the large requests.
 struct Measured {
     runner: Runner,
-    api: Api,
+    api: ApiClient,
     idle_mib: f64,
 }
 
@@ -231,7 +231,7 @@ impl Measured {
         // Resets the peak, where the kernel can.
         let _ = fs::write(format!("/proc/{}/clear_refs", self.runner.child.id()), "5");
         let (cpu, mut longest) = (self.runner.cpu(), Duration::ZERO);
-        let nobody = Api {
+        let nobody = ApiClient {
             token: None,
             ..self.api.clone()
         };
@@ -292,7 +292,7 @@ fn a_request_of_any_shape_gets_a_short_answer_in_bounded_memory() {
                 In::Query(_) => api.send("GET", &format!("{target}?{text}"), &[cookie], None),
                 In::Header(_) => api.send("GET", "/v1/jobs", &[(target, &text)], None),
             });
-            let Answer { status, text, .. } = answer;
+            let ApiResponse { status, text, .. } = answer;
             assert!(
                 status < 400 || text.len() < 8_000,
                 "{name}: an answer of {} bytes",

@@ -6,10 +6,10 @@ use std::net::TcpStream;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::api::{Answer, Api, runner_with_api};
-use hourhand_harness::backing::StoreKind;
+use hourhand_harness::api::{ApiClient, ApiResponse, runner_with_api};
 use hourhand_harness::calendar::{yearly, yearly_at};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::StoreKind;
 
 /// Durations with their milliseconds.
 pub(super) const DURATIONS: [(&str, i64); 17] = [
@@ -62,14 +62,14 @@ const REFUSED: [(&str, &str); 21] = [
 
 /// Enqueues a job with these keys, and returns it as the API shows it.
 #[track_caller]
-fn stored(api: &Api, keys: &str) -> Value {
+fn stored(api: &ApiClient, keys: &str) -> Value {
     let answer = api.post("/v1/jobs?wait=0", &format!(r#"{{"kind":"a",{keys}}}"#));
     assert_eq!(answer.status, 202, "{keys}: {answer:?}");
     answer.json()
 }
 
 /// Sends a body after the `100 Continue`.
-fn send_bytes(api: &Api, headers: &str, body: &[u8]) -> Answer {
+fn send_bytes(api: &ApiClient, headers: &str, body: &[u8]) -> ApiResponse {
     let mut stream = TcpStream::connect(&api.address).expect("the API is open");
     let (token, length) = (api.token.as_deref().expect("a token"), body.len());
     let head = format!(
@@ -83,7 +83,7 @@ fn send_bytes(api: &Api, headers: &str, body: &[u8]) -> Answer {
         .expect("a first answer");
     assert_eq!(&go_on, b"HTTP/1.1 100 Continue\r\n\r\n");
     stream.write_all(body).expect("send the body");
-    Answer::read(&mut stream)
+    ApiResponse::read(&mut stream)
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn values_with_one_meaning_are_accepted_and_others_are_refused_with_their_cause(
     a_schedule_that_is_posted_back_keeps_its_payload(&api);
 }
 
-fn a_schedule_that_is_posted_back_keeps_its_payload(api: &Api) {
+fn a_schedule_that_is_posted_back_keeps_its_payload(api: &ApiClient) {
     let set = |name: &str, cron: &str, key: &str, payload: &Value| {
         let answer = api.post(
             "/v1/schedules",

@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use super::dashboard::Browser;
-use hourhand_harness::api::{Api, dashboard_with_api};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::api::{ApiClient, dashboard_with_api};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -29,7 +29,7 @@ on_both_stores! {
 
 struct Site {
     here: Hourhand,
-    api: Api,
+    api: ApiClient,
     browser: Browser,
     store: Arc<dyn Store>,
     io: Runtime,
@@ -182,7 +182,7 @@ impl Site {
     }
 
     /// The answer of `POST /v1/bulk` at the end of the change.
-    fn bulk(api: &Api, query: &str) -> Value {
+    fn bulk(api: &ApiClient, query: &str) -> Value {
         let first = api.post(&format!("/v1/bulk?{query}&wait=0"), "");
         assert_eq!(first.status, 202, "{first:?}");
         let again = format!(
@@ -196,15 +196,15 @@ impl Site {
 }
 
 fn lists_find_jobs_and_change_all_of_a_filter(on: StoreKind) {
-    let (io, backing) = (Runtime::new().expect("a runtime"), on.start());
-    backing.make();
-    let here = Hourhand::new(&backing.url(), &[]);
+    let (io, test_store) = (Runtime::new().expect("a runtime"), on.start());
+    test_store.initialize();
+    let here = Hourhand::new(&test_store.url(), &[]);
     let (_dashboard, api) = dashboard_with_api(&here);
     let site = Site {
         browser: Browser::sign_in(&api),
         here,
         api,
-        store: backing.open(),
+        store: test_store.open(),
         io,
         token: Cell::new(1),
     };

@@ -14,11 +14,11 @@ use std::time::Duration;
 use hourhand::clock::monotonic;
 use serde_json::{Value, json};
 
-use hourhand_harness::api::{Api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::links::Links;
+use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -34,7 +34,7 @@ on_one_store! {
 
 /// The page, once it has all these lines.
 #[track_caller]
-fn page_with(api: &Api, lines: &[&str]) -> String {
+fn page_with(api: &ApiClient, lines: &[&str]) -> String {
     let mut last = String::new();
     let found = catch_unwind(AssertUnwindSafe(|| {
         eventually("the page", SOON, || {
@@ -226,12 +226,12 @@ fn jobs_one_after_another_share_a_connection(on: StoreKind) {
 #[test]
 fn a_store_that_is_far_away_is_up_at_the_first_scrape() {
     let redis = RedisServer::start();
-    let links = Links::to(redis.port(), 1);
+    let links = ProxyGroup::to(redis.port(), 1);
     let mut here = Hourhand::patient(&links.url(0), &[]);
     here.ok(&["enqueue", "later", "--delay", "1h"]);
     let (_runner, api) = runner_with_api(&here, &["--alert-after", "off"]);
     links
-        .link(0)
+        .proxy(0)
         .delay(Duration::from_millis(50), Duration::from_millis(50));
     let (began, text) = (monotonic(), api.get("/metrics").text);
     let (took, has) = (began.elapsed(), |line| {

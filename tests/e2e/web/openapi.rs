@@ -8,9 +8,9 @@ use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
 
 use super::lenient::DURATIONS;
-use hourhand_harness::api::{Api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 on_one_store! {
@@ -120,7 +120,7 @@ impl Document {
 
     /// Sends a request such as `GET /v1/jobs?limit=1`, with a body after another space, and compares it and its answer.
     #[track_caller]
-    fn send(&mut self, api: &Api, status: u16, request: &str) -> Value {
+    fn send(&mut self, api: &ApiClient, status: u16, request: &str) -> Value {
         let [method, target, body @ ..] = &request.splitn(3, ' ').collect::<Vec<_>>()[..] else {
             panic!("{request}")
         };
@@ -252,7 +252,7 @@ const REQUESTS: &str = r#"
 200 GET /readyz"#;
 
 /// Deploys one file of SQL, while a second deploy waits. No runner takes it from the store.
-fn deploy_step_by_step(document: &mut Document, api: &Api) {
+fn deploy_step_by_step(document: &mut Document, api: &ApiClient) {
     let (hash, id) = (sha256_of(b"SELECT 1;"), 1_u64 << 40);
     let module = json!({"format": "sql", "file": {"hash": hash, "bytes": 9}, "manifest": null, "kinds": ["one"]});
     let index = json!({"format": 1, "modules": {"one": module}, "schedules": null}).to_string();
@@ -331,7 +331,12 @@ fn deploy_step_by_step(document: &mut Document, api: &Api) {
 }
 
 /// Each decision needs its role, and the mark that the canary has now.
-fn decide_about_a_canary(document: &mut Document, here: &Hourhand, admin: &Api, deployer: &Api) {
+fn decide_about_a_canary(
+    document: &mut Document,
+    here: &Hourhand,
+    admin: &ApiClient,
+    deployer: &ApiClient,
+) {
     here.ok(&["handler", "canary", "echo", "--percent", "1"]);
     let mark = |document: &mut Document, state: &str| {
         let canary = document.send(deployer, 200, "GET /v1/canaries")["items"][0].take();
@@ -436,7 +441,7 @@ fn every_answer_of_every_route_is_as_the_document_says(on: StoreKind) {
 
     // The document is made from the table of routes, so it has them all.
     let (stranger, mut ids) = (
-        Api {
+        ApiClient {
             token: None,
             ..local.clone()
         },

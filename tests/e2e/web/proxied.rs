@@ -11,10 +11,10 @@ use serde_json::json;
 use url::Url;
 
 use super::dashboard::pages;
-use hourhand_harness::api::{Answer, Api, runner_with_api};
-use hourhand_harness::backing::StoreKind;
+use hourhand_harness::api::{ApiClient, ApiResponse, runner_with_api};
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -22,7 +22,7 @@ const ROOT: &str = "https://localhost/ops/hourhand/";
 
 /// A browser and the proxy that it talks to.
 struct Proxied {
-    runners: [Api; 2],
+    runners: [ApiClient; 2],
     sent: Cell<usize>,
     cookie: RefCell<String>,
 }
@@ -30,10 +30,10 @@ struct Proxied {
 /// An answer, and the address that the browser shows with it.
 struct Shown {
     url: Url,
-    answer: Answer,
+    answer: ApiResponse,
 }
 
-fn header<'a>(answer: &'a Answer, name: &str) -> Option<&'a str> {
+fn header<'a>(answer: &'a ApiResponse, name: &str) -> Option<&'a str> {
     answer
         .head
         .lines()
@@ -153,7 +153,7 @@ fn the_dashboard_works_below_a_prefix_and_on_any_runner() {
         [&here, &there].map(|machine| runner_with_api(machine, &[]));
     let ada = local.with_token(&here, "ada", &["--role", "admin"]);
     let token = ada.token.as_deref().expect("a token");
-    let runners = [&local, &far].map(|api| Api {
+    let runners = [&local, &far].map(|api| ApiClient {
         token: None,
         ..api.clone()
     });

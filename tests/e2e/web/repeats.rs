@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::api::{Answer, Api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::api::{ApiClient, ApiResponse, runner_with_api};
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -17,7 +17,7 @@ on_both_stores! {
     a_repeat_makes_no_second_job_and_a_reused_key_is_refused
 }
 
-fn post_to(api: &Api, path: &str, key: &str, body: &str) -> Answer {
+fn post_to(api: &ApiClient, path: &str, key: &str, body: &str) -> ApiResponse {
     api.send(
         "POST",
         path,
@@ -30,7 +30,7 @@ fn post_to(api: &Api, path: &str, key: &str, body: &str) -> Answer {
 }
 
 #[track_caller]
-fn post(api: &Api, key: &str, body: &str, status: u16) -> Value {
+fn post(api: &ApiClient, key: &str, body: &str, status: u16) -> Value {
     let answer = post_to(api, "/v1/jobs", key, body);
     assert_eq!(answer.status, status, "{key} {body}: {answer:?}");
     answer.json()
@@ -57,7 +57,7 @@ fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
         "shop",
         &["--role", "enqueue,result", "--kinds", "echo,a,b"],
     );
-    let two = Api {
+    let two = ApiClient {
         token: one.token.clone(),
         ..beside
     };
@@ -222,12 +222,12 @@ fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
 
 #[test]
 fn a_repeat_makes_no_second_job_through_the_spool() {
-    let mut store = StoreKind::Redis.start_lasting();
+    let mut store = StoreKind::Redis.start_durable();
     let here = Hourhand::new(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &["--spool"]);
     // It goes into the spool too, if the store is slow.
     assert!(post_to(&local, "/v1/jobs", "before", r#"{"kind":"a"}"#).status < 300);
-    store.take_away();
+    store.begin_outage();
     let spooled = post_to(&local, "/v1/jobs?wait=20s", "during", r#"{"kind":"a"}"#);
     assert_eq!(
         (spooled.status, &spooled.json()["state"]),
@@ -239,7 +239,7 @@ fn a_repeat_makes_no_second_job_through_the_spool() {
         spooled.json()["id"]
     );
     post(&local, "during", r#"{"kind":"a","payload":1}"#, 422);
-    store.bring_back();
+    store.end_outage();
     // The spool keeps the order, so this job comes last.
     assert!(local.post("/v1/jobs", r#"{"kind":"b","id":"last"}"#).status < 300);
     eventually("the spool is drained", SOON, || {

@@ -8,9 +8,9 @@ use std::time::Duration;
 use hourhand::clock::monotonic;
 use serde_json::{Value, json};
 
-use hourhand_harness::api::{Answer, Api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::api::{ApiClient, ApiResponse, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -20,7 +20,7 @@ on_both_stores! {
 }
 
 #[track_caller]
-fn job(answer: &Answer, status: u16, state: &str) -> Value {
+fn job(answer: &ApiResponse, status: u16, state: &str) -> Value {
     assert_eq!(
         (answer.status, &answer.json()["state"]),
         (status, &json!(state)),
@@ -210,7 +210,7 @@ fn a_request_waits_for_a_result_within_the_rights_of_its_token(on: StoreKind) {
     assert_eq!(other.get("/v1/jobs/gone/result").status, 404);
 }
 
-fn begin(api: &Api, path: &str) -> TcpStream {
+fn begin(api: &ApiClient, path: &str) -> TcpStream {
     let mut stream = TcpStream::connect(&api.address).expect("the API is open");
     let token = api.token.as_deref().expect("a token");
     let head =
@@ -249,7 +249,7 @@ fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() 
             .expect("a timeout");
         let is_answered = more.peek(&mut [0]).is_ok();
         more.set_read_timeout(None).expect("no timeout");
-        let early = is_answered.then(|| Answer::read(&mut more));
+        let early = is_answered.then(|| ApiResponse::read(&mut more));
         waiting.extend((!is_answered).then_some(more));
         early.filter(|early| early.status == 202 && early.head.contains("retry-after: 1"))
     });
@@ -263,7 +263,7 @@ fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() 
     // A client that has only closed its own side still gets the answer.
     let mut closed = begin(&other, "/v1/jobs/x/result?wait=25s");
     closed.shutdown(Shutdown::Write).expect("closed");
-    let early = Answer::read(&mut closed);
+    let early = ApiResponse::read(&mut closed);
     assert!(
         early.status == 202 && early.head.contains("retry-after: 1"),
         "{early:?}"
@@ -280,7 +280,7 @@ fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() 
     let last_answer = |stream: &mut TcpStream| {
         let has_one = has_answer(stream);
         assert!(has_one || may_be_cut, "no answer");
-        has_one.then(|| Answer::read(stream))
+        has_one.then(|| ApiResponse::read(stream))
     };
     assert!(last_answer(&mut first).is_none_or(|answer| answer.status == 401 || may_be_over));
     for answer in waiting.iter_mut().filter_map(last_answer) {
@@ -299,7 +299,7 @@ fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() 
             let mut waits = begin(&local, "/v1/jobs/x/result?wait=25s");
             job(&local.get("/v1/jobs/x"), 200, "scheduled");
             assert!(runner.stop().success());
-            let answer = has_answer(&waits).then(|| Answer::read(&mut waits));
+            let answer = has_answer(&waits).then(|| ApiResponse::read(&mut waits));
             answer.filter(|answer| answer.status == 202 && answer.head.contains("retry-after: 1"))
         },
     );

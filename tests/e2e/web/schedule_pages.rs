@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use url::form_urlencoded::Serializer;
 
 use super::dashboard::Browser;
-use hourhand_harness::api::{Answer, runner_with_api};
-use hourhand_harness::backing::{Backing, StoreKind, on_one_store};
+use hourhand_harness::api::{ApiResponse, runner_with_api};
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -24,7 +24,7 @@ on_one_store! {
         forms_enqueue_once_and_replace_no_schedule;
 }
 
-fn has(answer: &Answer, status: u16, parts: &[&str]) {
+fn has(answer: &ApiResponse, status: u16, parts: &[&str]) {
     assert_eq!(answer.status, status, "{answer:?}");
     for part in parts {
         assert!(
@@ -36,7 +36,7 @@ fn has(answer: &Answer, status: u16, parts: &[&str]) {
 }
 
 /// Changes the text of a stored schedule, and makes it overdue.
-fn damage(store: &Backing, name: &str, from: &str, to: &str) {
+fn damage(store: &TestStore, name: &str, from: &str, to: &str) {
     let (store, name) = (store.open(), Name::new(name).expect("a name"));
     tokio::runtime::Runtime::new()
         .expect("a runtime")
@@ -240,7 +240,7 @@ fn broken_schedules_show_with_their_errors(on: StoreKind) {
 }
 
 /// Sends the form of a page. A field hides a later one of the same name.
-fn send(browser: &Browser, page: &str, path: &str, fields: &[(&str, &str)]) -> Answer {
+fn send(browser: &Browser, page: &str, path: &str, fields: &[(&str, &str)]) -> ApiResponse {
     browser.submit_from(
         page,
         path,
@@ -249,7 +249,7 @@ fn send(browser: &Browser, page: &str, path: &str, fields: &[(&str, &str)]) -> A
     )
 }
 
-fn led_to(answer: &Answer) -> String {
+fn led_to(answer: &ApiResponse) -> String {
     assert_eq!(answer.status, 303, "{answer:?}");
     answer
         .head
@@ -259,7 +259,7 @@ fn led_to(answer: &Answer) -> String {
         .to_owned()
 }
 
-fn is_wrong(answer: &Answer, status: u16, field: &str, error: &str) {
+fn is_wrong(answer: &ApiResponse, status: u16, field: &str, error: &str) {
     let beside = answer
         .text
         .split(&format!("id=\"{field}-hint\">"))

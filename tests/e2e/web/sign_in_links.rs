@@ -6,11 +6,11 @@ use hourhand_store::records::own::{self, SignInLinkKey};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use hourhand_harness::api::{Answer, Api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::api::{ApiClient, ApiResponse, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::at_redis;
+use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -18,7 +18,7 @@ on_both_stores! {
     links_are_encrypted_limited_and_expire
 }
 
-fn any_link(api: &Api) -> String {
+fn any_link(api: &ApiClient) -> String {
     api.post("/v1/sign-in", "").json()["path"]
         .as_str()
         .unwrap_or_default()
@@ -26,14 +26,14 @@ fn any_link(api: &Api) -> String {
 }
 
 /// A runner keeps a link to itself while its store is slow, so this may ask again.
-fn link(api: &Api) -> String {
+fn link(api: &ApiClient) -> String {
     eventually("a link is stored", PATIENCE, || {
         Some(any_link(api)).filter(|path| path.contains("=store-"))
     })
 }
 
-fn open(api: &Api, link: &str) -> Answer {
-    Api {
+fn open(api: &ApiClient, link: &str) -> ApiResponse {
+    ApiClient {
         token: None,
         ..api.clone()
     }
@@ -73,7 +73,7 @@ fn a_link_works_once_at_any_runner_without_a_redirect(on: StoreKind) {
         ("Accept", "text/html"),
     ];
     assert_eq!(
-        Api { token: None, ..far }
+        ApiClient { token: None, ..far }
             .send("GET", "/jobs", &headers, None)
             .status,
         200
@@ -81,12 +81,12 @@ fn a_link_works_once_at_any_runner_without_a_redirect(on: StoreKind) {
 }
 
 fn links_are_encrypted_limited_and_expire(on: StoreKind) {
-    let backing = on.start();
-    let here = Hourhand::patient(&backing.url(), &[]);
+    let test_store = on.start();
+    let here = Hourhand::patient(&test_store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &[]);
     let [ada, bob] = ["ada", "bob"].map(|name| local.with_token(&here, name, &["--role", "read"]));
     let io = Runtime::new().expect("a runtime");
-    let store = io.block_on(async { backing.open() });
+    let store = io.block_on(async { test_store.open() });
     let stored = || {
         io.block_on(own::read_all::<SignInLinkKey<'_>>(&*store))
             .expect("read")
@@ -127,7 +127,7 @@ fn an_operator_can_sign_in_while_the_store_is_full_or_away() {
     let ada = local.with_token(&here, "ada", &["--role", "read"]);
     let earlier = [link(&ada), link(&ada)];
 
-    at_redis::command(&redis, &["CONFIG", "SET", "maxmemory", "1"]);
+    redis_admin::command(&redis, &["CONFIG", "SET", "maxmemory", "1"]);
     assert_eq!(
         [&earlier[0], &any_link(&ada)].map(|path| open(&local, path).status),
         [200; 2]
@@ -148,7 +148,7 @@ fn links_have_a_rate_limit_that_wrong_tokens_do_not_use_up() {
     let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &["--http-rate", "1"]);
     let path = link(&local.with_token(&here, "ada", &["--role", "read"]));
-    let wrong = Api {
+    let wrong = ApiClient {
         token: Some("hh_local_0".to_owned()),
         ..local.clone()
     };

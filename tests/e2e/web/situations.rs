@@ -23,11 +23,11 @@ use self::views::{
     alerts_are_open, no_other_alert_came, of_html, of_json, of_metrics, series, shows, wanted,
 };
 use super::dashboard::Browser;
-use hourhand_harness::api::{Api, api_of, dashboard_with_api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::api::{ApiClient, api_of, dashboard_with_api, runner_with_api};
 use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 /// On a slow machine, a view searches for retries only every two minutes.
@@ -46,8 +46,8 @@ fn of_phase(table: &[Situation], phase: Phase) -> impl Iterator<Item = &Situatio
     table.iter().filter(move |one| one.phase == phase)
 }
 
-fn watch(here: &Hourhand) -> (Runner, Web) {
-    let webhook = Web::start(|_| Reply::status(200));
+fn watch(here: &Hourhand) -> (Runner, MockHttpServer) {
+    let webhook = MockHttpServer::start(|_| MockReply::status(200));
     (
         here.watch(&["--alert-after", "1s", "--alert-webhook", &webhook.url("/")]),
         webhook,
@@ -62,14 +62,19 @@ fn answer(here: &Hourhand, command: &str) -> Value {
 
 /// Waits until all five views show these problems, and no other. Alerts take longest, so the others are read after them.
 #[track_caller]
-fn all_show(here: &Hourhand, api: &Api, webhook: &Web, wanted: &[(&str, &Wanted)]) {
+fn all_show(
+    here: &Hourhand,
+    api: &ApiClient,
+    webhook: &MockHttpServer,
+    wanted: &[(&str, &Wanted)],
+) {
     alerts_are_open(webhook, wanted);
     four_show(here, api, wanted);
 }
 
 /// The same without the alerts.
 #[track_caller]
-fn four_show(here: &Hourhand, api: &Api, wanted: &[(&str, &Wanted)]) {
+fn four_show(here: &Hourhand, api: &ApiClient, wanted: &[(&str, &Wanted)]) {
     shows("/metrics", wanted, || of_metrics(&api.get("/metrics").text));
     let browser = Browser::sign_in(api);
     shows("the overview", wanted, || of_html(&browser.get("/").text));
@@ -169,7 +174,7 @@ fn five_views_agree_on_the_faults_of_a_release(on: StoreKind) {
             .here
             .command(&["run", "--handlers-from", "store", "--http", "127.0.0.1:0"]);
     command.args(NO_ALERTS);
-    let runner = scene.here.spawned(command, |_| ());
+    let runner = scene.here.spawn_logged(command, |_| ());
     let api = api_of(&runner, &scene.here);
     let problems = wanted(of_phase(&table, Phase::Released));
     shows("/metrics", &problems, || {
@@ -180,7 +185,7 @@ fn five_views_agree_on_the_faults_of_a_release(on: StoreKind) {
 }
 
 /// The events of an open overview, from now on.
-fn open_overview(api: &Api, browser: &Browser) -> impl FnMut() -> String + use<> {
+fn open_overview(api: &ApiClient, browser: &Browser) -> impl FnMut() -> String + use<> {
     let mut stream = TcpStream::connect(&api.address).expect("the dashboard is open");
     stream.set_read_timeout(Some(LONG)).expect("a timeout");
     // HTTP/1.0 has no chunks.

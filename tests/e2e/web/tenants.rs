@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 use super::api::whole_list;
 use super::dashboard::Browser;
-use hourhand_harness::api::{Api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -26,7 +26,7 @@ on_one_store! {
 }
 
 #[track_caller]
-pub(super) fn enqueue(api: &Api, jobs: &Value) {
+pub(super) fn enqueue(api: &ApiClient, jobs: &Value) {
     let answer = api.post("/v1/jobs", &jobs.to_string());
     assert!(answer.status < 300, "{answer:?}");
 }
@@ -157,7 +157,7 @@ fn a_token_with_kinds_runs_sees_and_changes_no_other_kind(on: StoreKind) {
 #[test]
 fn token_add_warns_of_bounds_that_hold_little() {
     let store = StoreKind::Sqlite.start();
-    store.make();
+    store.initialize();
     let here = Hourhand::new(&store.url(), &[]);
     for (rights, warning) in [
         ("a --role enqueue --queues a", "can run every handler"),
@@ -445,7 +445,7 @@ fn a_bound_token_does_not_learn_the_address_of_a_store_that_fails() {
     let (_runner, local) = runner_with_api(&here, &[]);
     let own = local.with_token(&here, "own", &["--role", "read", "--queues", "own"]);
     assert_eq!(own.get("/v1/jobs").status, 200);
-    store.take_away();
+    store.begin_outage();
     for (api, is_told) in [(&local, true), (&own, false)] {
         let answer = api.get("/v1/jobs/x");
         assert!(

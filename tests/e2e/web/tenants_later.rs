@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use super::dashboard::Browser;
 use super::tenants::enqueue;
-use hourhand_harness::api::{Api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -30,7 +30,7 @@ on_one_store! {
 }
 
 #[track_caller]
-fn post(api: &Api, path: &str, body: &Value) -> Value {
+fn post(api: &ApiClient, path: &str, body: &Value) -> Value {
     let answer = api.post(path, &body.to_string());
     assert_eq!(answer.status, 200, "{answer:?}");
     answer.json()
@@ -133,7 +133,7 @@ fn of_two_tokens_that_want_a_name_at_once_one_is_refused(on: StoreKind) {
         )
     });
     for n in 0..10 {
-        let want = |(queue, api): &(&str, Api)| {
+        let want = |(queue, api): &(&str, ApiClient)| {
             let schedule =
                 json!({"name": format!("s{n}"), "cron": yearly(), "kind": "echo", "queue": queue});
             api.post("/v1/schedules", &schedule.to_string()).status

@@ -6,13 +6,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::tenants::enqueue;
-use hourhand_harness::api::{Api, runner_with_api};
-use hourhand_harness::backing::{StoreKind, on_one_store};
+use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -40,14 +40,14 @@ fn one_tenant_changes_nothing_of_another(on: StoreKind) {
         alone["reports/last"].to_string().contains(r#"\"jobs\":3"#),
         "{alone:#?}"
     );
-    let beside = outcome(on, Some(Dice::new(seed())));
+    let beside = outcome(on, Some(SeededRng::new(seed())));
     for name in alone.keys().chain(beside.keys()) {
         assert_eq!(beside.get(name), alone.get(name), "{name}");
     }
 }
 
-/// Runs the work of the watched tenant, beside the other one if there are dice. Returns what became of it.
-fn outcome(on: StoreKind, dice: Option<Dice>) -> BTreeMap<String, Value> {
+/// Runs the work of the watched tenant, beside the other one if `rng` is given. Returns what became of it.
+fn outcome(on: StoreKind, rng: Option<SeededRng>) -> BTreeMap<String, Value> {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
     let (_runner, local) = runner_with_api(&here, &["--http-rate", "1000000"]);
@@ -96,8 +96,8 @@ fn outcome(on: StoreKind, dice: Option<Dice>) -> BTreeMap<String, Value> {
     let year: u32 = year.parse().expect("a year");
     let slots = [year - 1, year].map(|year| format!("payroll@{year}{rest}"));
 
-    if let Some(mut dice) = dice {
-        let kinds: &[&str] = if dice.percent(50) {
+    if let Some(mut rng) = rng {
+        let kinds: &[&str] = if rng.percent(50) {
             &["--kinds", "echo,boom"]
         } else {
             &[]
@@ -113,7 +113,7 @@ fn outcome(on: StoreKind, dice: Option<Dice>) -> BTreeMap<String, Value> {
             .to_owned();
         Other {
             api,
-            dice,
+            rng,
             slots: slots.clone(),
             batches: ["import".into(), "month".into(), stored],
         }
@@ -168,8 +168,8 @@ fn outcome(on: StoreKind, dice: Option<Dice>) -> BTreeMap<String, Value> {
 
 /// The other tenant. It knows all names that the watched one uses.
 struct Other {
-    api: Api,
-    dice: Dice,
+    api: ApiClient,
+    rng: SeededRng,
     /// The ids of the schedule's last slot and of its next one.
     slots: [String; 2],
     batches: [String; 3],
@@ -202,18 +202,18 @@ impl Other {
         });
     }
 
-    fn one_of<T: AsRef<str>>(dice: &mut Dice, all: &[T]) -> String {
-        all[dice.below(all.len() as u64) as usize]
+    fn one_of<T: AsRef<str>>(rng: &mut SeededRng, all: &[T]) -> String {
+        all[rng.below(all.len() as u64) as usize]
             .as_ref()
             .to_owned()
     }
 
     fn pick(&mut self, all: &[&str]) -> String {
-        Self::one_of(&mut self.dice, all)
+        Self::one_of(&mut self.rng, all)
     }
 
     fn queue(&mut self) -> String {
-        if self.dice.percent(80) {
+        if self.rng.percent(80) {
             "mail".to_owned()
         } else {
             self.pick(&WATCHED)
@@ -221,22 +221,22 @@ impl Other {
     }
 
     fn id(&mut self) -> String {
-        if self.dice.percent(75) {
+        if self.rng.percent(75) {
             self.pick(&IDS)
         } else {
-            Self::one_of(&mut self.dice, &self.slots)
+            Self::one_of(&mut self.rng, &self.slots)
         }
     }
 
     /// Sends a request. Returns whether it was done.
     fn request(&mut self) -> bool {
         let (id, queue, name) = (self.id(), self.queue(), self.pick(&["payroll", "nightly"]));
-        let in_queue = if self.dice.percent(50) {
+        let in_queue = if self.rng.percent(50) {
             format!("queue={queue}")
         } else {
             String::new()
         };
-        let (method, path, body) = match self.dice.below(12) {
+        let (method, path, body) = match self.rng.below(12) {
             0..=3 => ("POST", "/v1/jobs".to_owned(), self.job()),
             4 => (
                 "POST",
@@ -297,12 +297,12 @@ impl Other {
         let (kind, delay) = (self.pick(&["echo", "boom"]), self.pick(&["0", "0", "10y"]));
         let mut job = json!({"kind": kind, "queue": self.queue(), "delay": delay, "meta": {}});
         let id = self.id();
-        if self.dice.percent(70) {
+        if self.rng.percent(70) {
             job["id"] = json!(id);
             job["on_conflict"] = json!(self.pick(&["keep", "replace", "reschedule"]));
         }
-        let batch = Self::one_of(&mut self.dice, &self.batches);
-        match self.dice.below(9) {
+        let batch = Self::one_of(&mut self.rng, &self.batches);
+        match self.rng.below(9) {
             0 => job["batch"] = json!(batch),
             1 => job["after_batch"] = json!(batch),
             2 => job["meta"]["hourhand.batch"] = json!(batch),

@@ -6,11 +6,11 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::handlers::reload_files::without_terminal;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::servers::at_redis::command;
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::servers::redis_admin::command;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(120);
@@ -54,7 +54,7 @@ fn troubles_are_problems_with_alerts_until_they_are_over(on: StoreKind) {
         here.dir.path().join("moved"),
     );
     fs::write(&settings, "").unwrap();
-    let runner = here.runner_made(
+    let runner = here.runner_configured(
         &[
             "--config",
             "runner.toml",
@@ -115,13 +115,14 @@ fn startup_failure_stays_a_problem_until_the_runner_stops() {
 
 #[test]
 fn a_webhook_that_refuses_alerts_is_a_problem_until_it_takes_them() {
-    let store = StoreKind::Sqlite.start_with_room();
+    let store = StoreKind::Sqlite.start_with_free_space();
     let here = Hourhand::patient(&store.url(), &[]);
     let module = here.handlers().join("invoice.wasm");
     fs::write(&module, "no module").unwrap();
     // It recovers with the module. The end of that alert is sent at once, where a retry would take a minute.
     let watched = module.clone();
-    let webhook = Web::start(move |_| Reply::status(if watched.exists() { 403 } else { 200 }));
+    let webhook =
+        MockHttpServer::start(move |_| MockReply::status(if watched.exists() { 403 } else { 200 }));
     let _runner = here.runner(&[
         "--alert-after",
         "1s",
@@ -140,10 +141,10 @@ fn a_webhook_that_refuses_alerts_is_a_problem_until_it_takes_them() {
 #[test]
 fn a_refused_job_in_the_spool_is_a_problem_until_it_is_deleted() {
     let mut store = StoreKind::Sqlite.start();
-    store.make();
+    store.initialize();
     let here = Hourhand::patient(&store.url(), &[]);
     here.ok(&["enqueue", "a", "1", "--id", "x", "--delay", "1h"]);
-    store.take_away();
+    store.begin_outage();
     here.ok(&[
         "enqueue",
         "a",
@@ -154,7 +155,7 @@ fn a_refused_job_in_the_spool_is_a_problem_until_it_is_deleted() {
         "reject",
         "--spool",
     ]);
-    store.bring_back();
+    store.end_outage();
     let _runner = here.runner_with(&[], &[("HOURHAND_SPOOL", "on")]);
     begins(&here, "spool", "refused: 1");
     here.ok(&["spool", "delete", "x"]);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::dashboard::Browser;
 use hourhand_harness::api::api_of;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -15,7 +15,7 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let run = here.command(&["run", "--handlers-from", "store", "--http", "127.0.0.1:0"]);
-    let runner = here.spawned(run, |_| ());
+    let runner = here.spawn_logged(run, |_| ());
     let local = api_of(&runner, &here);
     here.ok(&["deploy", "handlers", "--message", "a1b2c3 <first>"]);
     here.manifest(

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::PATIENCE;
 
 on_both_stores! {
@@ -119,10 +119,10 @@ fn each_way_takes_a_deadline_and_explains_a_conflict(on: StoreKind) {
 
 #[test]
 fn the_spool_keeps_a_deadline_and_sets_a_conflict_aside_with_its_cause() {
-    let mut store = StoreKind::Redis.start_lasting();
-    store.make();
+    let mut store = StoreKind::Redis.start_durable();
+    store.initialize();
     let here = Hourhand::patient(&store.url(), &[]);
-    store.take_away();
+    store.begin_outage();
     let jobs = json!([
         {"kind": "a", "id": "x", "delay": "1h", "deadline": "2h"},
         {"kind": "b", "id": "x", "queue": "a"},
@@ -134,7 +134,7 @@ fn the_spool_keeps_a_deadline_and_sets_a_conflict_aside_with_its_cause() {
         0,
         "spooled: ",
     );
-    store.bring_back();
+    store.end_outage();
     let drained = here.run(&words("spool drain"));
     check(&drained, 1, OTHER_ID);
     check(&drained, 1, TOO_LATE);

@@ -10,23 +10,23 @@ use super::waiting::{PATIENCE, eventually};
 
 /// A runner's API, called with one token.
 #[derive(Clone)]
-pub struct Api {
+pub struct ApiClient {
     pub address: String,
     pub token: Option<String>,
 }
 
 /// An answer: status, head and body.
 #[derive(Debug)]
-pub struct Answer {
+pub struct ApiResponse {
     pub status: u16,
     pub head: String,
     pub text: String,
 }
 
-impl Answer {
+impl ApiResponse {
     /// Reads the next answer of a connection.
     pub fn read(stream: &mut TcpStream) -> Self {
-        let text = String::from_utf8(read_answer(stream)).expect("UTF-8");
+        let text = String::from_utf8(read_response(stream)).expect("UTF-8");
         let (head, body) = text
             .split_once("\r\n\r\n")
             .unwrap_or_else(|| panic!("no answer: {text:?}"));
@@ -50,7 +50,7 @@ impl Answer {
 }
 
 /// Starts a runner whose API has a free port.
-pub fn runner_with_api(here: &Hourhand, args: &[&str]) -> (Runner, Api) {
+pub fn runner_with_api(here: &Hourhand, args: &[&str]) -> (Runner, ApiClient) {
     let args: Vec<&str> = args
         .iter()
         .copied()
@@ -62,7 +62,7 @@ pub fn runner_with_api(here: &Hourhand, args: &[&str]) -> (Runner, Api) {
 }
 
 /// Starts `dashboard`, which has an API and no runner.
-pub fn dashboard_with_api(here: &Hourhand) -> (Runner, Api) {
+pub fn dashboard_with_api(here: &Hourhand) -> (Runner, ApiClient) {
     let dashboard = here.dashboard();
     let api = api_of_unready(&dashboard, here);
     (dashboard, api)
@@ -70,13 +70,13 @@ pub fn dashboard_with_api(here: &Hourhand) -> (Runner, Api) {
 
 /// Waits until the runner serves. Returns its API, with the token of this machine's user.
 #[track_caller]
-pub fn api_of(runner: &Runner, here: &Hourhand) -> Api {
+pub fn api_of(runner: &Runner, here: &Hourhand) -> ApiClient {
     runner.logs("the runner serves");
     api_of_unready(runner, here)
 }
 
 /// The same as soon as the API is open. A runner may still be loading its handlers then.
-pub fn api_of_unready(runner: &Runner, here: &Hourhand) -> Api {
+pub fn api_of_unready(runner: &Runner, here: &Hourhand) -> ApiClient {
     let address = eventually("the API is open", PATIENCE, || {
         let log = runner.log();
         let line = log
@@ -92,13 +92,13 @@ pub fn api_of_unready(runner: &Runner, here: &Hourhand) -> Api {
     });
     let token =
         std::fs::read_to_string(here.dir.path().join("state/api-token")).expect("the token's file");
-    Api {
+    ApiClient {
         address,
         token: Some(token.trim().to_owned()),
     }
 }
 
-impl Api {
+impl ApiClient {
     /// The same with a new token, which has these rights.
     pub fn with_token(&self, here: &Hourhand, name: &str, rights: &[&str]) -> Self {
         let args: Vec<&str> = ["token", "add", name]
@@ -111,11 +111,11 @@ impl Api {
         }
     }
 
-    pub fn get(&self, path: &str) -> Answer {
+    pub fn get(&self, path: &str) -> ApiResponse {
         self.send("GET", path, &[], None)
     }
 
-    pub fn post(&self, path: &str, body: &str) -> Answer {
+    pub fn post(&self, path: &str, body: &str) -> ApiResponse {
         self.send(
             "POST",
             path,
@@ -131,7 +131,7 @@ impl Api {
         path: &str,
         headers: &[(&str, &str)],
         body: Option<&str>,
-    ) -> Answer {
+    ) -> ApiResponse {
         let mut head = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
         let bearer = self.token.as_ref().map(|token| format!("Bearer {token}"));
         let length = body.map(|body| body.len().to_string());
@@ -155,12 +155,12 @@ impl Api {
             .expect("send the head");
         // An early refusal closes the connection.
         let _ = stream.write_all(body.unwrap_or_default().as_bytes());
-        Answer::read(&mut stream)
+        ApiResponse::read(&mut stream)
     }
 }
 
 /// Reads an answer to its end. Some servers leave the connection open after it.
-fn read_answer(stream: &mut TcpStream) -> Vec<u8> {
+fn read_response(stream: &mut TcpStream) -> Vec<u8> {
     let (mut answer, mut part) = (Vec::new(), [0; 65_536]);
     let mut end = None;
     while end.is_none_or(|end| answer.len() < end) {
@@ -170,13 +170,13 @@ fn read_answer(stream: &mut TcpStream) -> Vec<u8> {
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
             _ => break,
         }
-        end = end.or_else(|| length(&answer));
+        end = end.or_else(|| response_length(&answer));
     }
     answer
 }
 
 /// How long an answer is, once its head is there and says so.
-fn length(answer: &[u8]) -> Option<usize> {
+fn response_length(answer: &[u8]) -> Option<usize> {
     let head = answer.windows(4).position(|part| part == b"\r\n\r\n")?;
     let lines = std::str::from_utf8(&answer[..head]).ok()?.to_lowercase();
     let body = lines

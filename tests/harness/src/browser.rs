@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::api::Api;
+use super::api::ApiClient;
 use super::not_tried::not_tried;
 use super::waiting::eventually;
 
@@ -24,17 +24,17 @@ const BY_LABEL: &str = "
     return parts.find((part) => part.checkVisibility({ visibilityProperty: true }) && name(part) === arguments[0]) || null;";
 
 /// A browser with one page. It ends when it is dropped.
-pub struct Browser {
+pub struct HeadlessBrowser {
     process: Child,
-    driver: Api,
+    driver: ApiClient,
     session: String,
-    site: String,
+    runner_address: String,
     dir: TempDir,
 }
 
-impl Browser {
+impl HeadlessBrowser {
     /// Starts a browser that is signed in to this runner. `None`, with the reason, where no driver is installed.
-    pub fn start(runner: &Api) -> Option<Self> {
+    pub fn start(runner: &ApiClient) -> Option<Self> {
         let dir = tempfile::tempdir().expect("a directory for the browser");
         let (home, log) = (dir.path().to_owned(), dir.path().join("driver.log"));
         let start = || {
@@ -53,7 +53,7 @@ impl Browser {
             not_tried("chromedriver is missing (on Debian, `make setup` installs it)");
             return None;
         };
-        let driver = Api {
+        let driver = ApiClient {
             address: String::new(),
             token: None,
         };
@@ -61,7 +61,7 @@ impl Browser {
             process,
             driver,
             session: String::new(),
-            site: runner.address.clone(),
+            runner_address: runner.address.clone(),
             dir,
         };
         let port = eventually("the driver is ready", SOON * 6, || {
@@ -80,18 +80,18 @@ impl Browser {
                 .map(|(port, _)| port.to_owned())
         });
         browser.driver.address = format!("127.0.0.1:{port}");
-        let session = browser.call("POST", "/session", &browser.wishes());
+        let session = browser.call("POST", "/session", &browser.capabilities());
         browser.session = session.expect("a browser")["sessionId"]
             .as_str()
             .expect("a session")
             .to_owned();
         let link = runner.post("/v1/sign-in", "{}").json();
         browser.open(link["path"].as_str().expect("a path"));
-        browser.waits_for("the first page", || browser.path() == "/");
+        browser.wait_until("the first page", || browser.path() == "/");
         Some(browser)
     }
 
-    fn wishes(&self) -> Value {
+    fn capabilities(&self) -> Value {
         let profile = format!(
             "--user-data-dir={}",
             self.dir.path().join("profile").display()
@@ -139,30 +139,30 @@ impl Browser {
     }
 
     #[track_caller]
-    fn done(&self, path: &str, body: &Value) -> Value {
+    fn expect_command(&self, path: &str, body: &Value) -> Value {
         self.command(path, body)
             .unwrap_or_else(|error| panic!("{path}: {error}"))
     }
 
     /// Waits until it holds.
     #[track_caller]
-    pub fn waits_for(&self, what: &str, holds: impl Fn() -> bool) {
+    pub fn wait_until(&self, what: &str, holds: impl Fn() -> bool) {
         eventually(what, SOON, || holds().then_some(()));
     }
 
     /// Opens a page of the runner, and waits until it is loaded.
     #[track_caller]
     pub fn open(&self, path: &str) {
-        self.done(
+        self.expect_command(
             "url",
-            &json!({"url": format!("http://{}{path}", self.site)}),
+            &json!({"url": format!("http://{}{path}", self.runner_address)}),
         );
     }
 
     /// Path and query of the current page.
     #[track_caller]
     pub fn path(&self) -> String {
-        self.ask("return location.pathname + location.search", &[])
+        self.try_run("return location.pathname + location.search", &[])
             .as_str()
             .unwrap_or_default()
             .to_owned()
@@ -171,11 +171,11 @@ impl Browser {
     /// Runs a script in the page; what it returns. A promise is awaited.
     #[track_caller]
     pub fn run(&self, script: &str, args: &[Value]) -> Value {
-        self.done("execute/sync", &json!({"script": script, "args": args}))
+        self.expect_command("execute/sync", &json!({"script": script, "args": args}))
     }
 
     /// The same; nothing while the browser goes from page to page.
-    pub fn ask(&self, script: &str, args: &[Value]) -> Value {
+    pub fn try_run(&self, script: &str, args: &[Value]) -> Value {
         self.command("execute/sync", &json!({"script": script, "args": args}))
             .unwrap_or_default()
     }
@@ -184,7 +184,7 @@ impl Browser {
     #[track_caller]
     pub fn text(&self, selector: &str) -> String {
         let script = "return document.querySelector(arguments[0])?.innerText || ''";
-        self.ask(script, &[selector.into()])
+        self.try_run(script, &[selector.into()])
             .as_str()
             .unwrap_or_default()
             .to_owned()
@@ -193,7 +193,7 @@ impl Browser {
     /// Waits until a part has this text.
     #[track_caller]
     pub fn shows(&self, selector: &str, text: &str) {
-        self.waits_for(&format!("{selector} shows {text:?}"), || {
+        self.wait_until(&format!("{selector} shows {text:?}"), || {
             self.text(selector).contains(text)
         });
     }
@@ -201,8 +201,8 @@ impl Browser {
     /// Clicks a button, a link or a label by its name, as soon as it can be clicked.
     #[track_caller]
     pub fn press(&self, label: &str) {
-        self.waits_for(&format!("{label:?} can be pressed"), || {
-            let found = self.ask(BY_LABEL, &[label.into()]);
+        self.wait_until(&format!("{label:?} can be pressed"), || {
+            let found = self.try_run(BY_LABEL, &[label.into()]);
             found[ELEMENT]
                 .as_str()
                 .is_some_and(|element| self.click_on(element))
@@ -215,15 +215,15 @@ impl Browser {
         self.run("window.isOld = true", &[]);
         self.press(label);
         let script = "return !window.isOld && document.readyState === 'complete'";
-        self.waits_for(&format!("{label:?} leads to a page"), || {
-            self.ask(script, &[]) == true
+        self.wait_until(&format!("{label:?} leads to a page"), || {
+            self.try_run(script, &[]) == true
         });
     }
 
     /// Clicks what the selector finds, as soon as it can be clicked.
     #[track_caller]
     pub fn click(&self, selector: &str) {
-        self.waits_for(&format!("{selector} can be clicked"), || {
+        self.wait_until(&format!("{selector} can be clicked"), || {
             self.find(selector)
                 .is_some_and(|element| self.click_on(&element))
         });
@@ -250,8 +250,8 @@ impl Browser {
         let element = self
             .find(selector)
             .unwrap_or_else(|| panic!("no {selector}"));
-        self.done(&format!("element/{element}/clear"), &json!({}));
-        self.done(&format!("element/{element}/value"), &json!({"text": text}));
+        self.expect_command(&format!("element/{element}/clear"), &json!({}));
+        self.expect_command(&format!("element/{element}/value"), &json!({"text": text}));
     }
 
     /// Presses keys, wherever the cursor is.
@@ -261,7 +261,7 @@ impl Browser {
             ["keyDown", "keyUp"].map(|kind| json!({"type": kind, "value": key.to_string()}))
         };
         let strokes: Vec<Value> = keys.chars().flat_map(one).collect();
-        self.done(
+        self.expect_command(
             "actions",
             &json!({"actions": [{"type": "key", "id": "keys", "actions": strokes}]}),
         );
@@ -270,7 +270,7 @@ impl Browser {
     /// Sends a command of the DevTools protocol.
     #[track_caller]
     pub fn devtools(&self, command: &str, parameters: &Value) -> Value {
-        self.done(
+        self.expect_command(
             "goog/cdp/execute",
             &json!({"cmd": command, "params": parameters}),
         )
@@ -278,7 +278,7 @@ impl Browser {
 
     /// Sets the width of the page, and whether the viewer prefers dark pages.
     #[track_caller]
-    pub fn looks_like(&self, width: u32, scheme: &str) {
+    pub fn emulate_screen(&self, width: u32, scheme: &str) {
         let size = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
         self.devtools("Emulation.setDeviceMetricsOverride", &size);
         let scheme = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
@@ -288,7 +288,7 @@ impl Browser {
     /// The errors in the console since the last call. A violated Content-Security-Policy is one.
     #[track_caller]
     pub fn errors(&self) -> Vec<String> {
-        let log = self.done("se/log", &json!({"type": "browser"}));
+        let log = self.expect_command("se/log", &json!({"type": "browser"}));
         let entries = log
             .as_array()
             .expect("entries")
@@ -309,7 +309,7 @@ impl Browser {
     }
 }
 
-impl Drop for Browser {
+impl Drop for HeadlessBrowser {
     #[allow(clippy::print_stderr, reason = "a failed test's evidence")]
     fn drop(&mut self) {
         if !self.session.is_empty() {
@@ -317,7 +317,7 @@ impl Drop for Browser {
                 let script = "return location.href + '\\n' + document.body.innerText";
                 eprintln!(
                     "--- the page ---\n{}",
-                    self.ask(script, &[]).as_str().unwrap_or_default()
+                    self.try_run(script, &[]).as_str().unwrap_or_default()
                 );
             }
             let _ = self.call(

@@ -10,7 +10,7 @@ use std::process::Command;
 use super::not_tried::not_tried;
 
 /// Set in the copy of a test that runs in a namespace where it may mount.
-const INSIDE: &str = "HOURHAND_TEST_NAMESPACE";
+const IN_NAMESPACE_VARIABLE: &str = "HOURHAND_TEST_NAMESPACE";
 
 /// The free space on the disk of a directory.
 #[allow(unsafe_code, reason = "the standard library has no statvfs")]
@@ -98,7 +98,7 @@ pub fn on_a_disk(test: &str, body: impl FnOnce(&Disk)) {
     let folder = tempfile::tempdir().expect("a folder");
     match Disk::mount(folder.path()) {
         Ok(disk) => body(&disk),
-        Err(_) if std::env::var_os(INSIDE).is_none() => in_a_namespace(test),
+        Err(_) if std::env::var_os(IN_NAMESPACE_VARIABLE).is_none() => in_a_namespace(test),
         Err(error) => not_tried(&format!("a disk cannot be mounted: {error}")),
     }
 }
@@ -110,7 +110,7 @@ fn in_a_namespace(test: &str) {
         .args(["--user", "--map-root-user", "--mount"])
         .arg(this)
         .args([test, "--exact", "--nocapture"])
-        .env(INSIDE, "1")
+        .env(IN_NAMESPACE_VARIABLE, "1")
         .output();
     match output {
         Ok(output) if String::from_utf8_lossy(&output.stdout).contains("running 1 test") => {

@@ -16,12 +16,12 @@ pub const HELD: &str = "held";
 pub const WAITS: &str = "waits";
 
 /// The gate of one deployment.
-pub struct Gate<'a> {
+pub struct JobGate<'a> {
     here: &'a Hourhand,
     dir: PathBuf,
 }
 
-impl<'a> Gate<'a> {
+impl<'a> JobGate<'a> {
     /// Installs the handler. Call it before the runners start.
     pub fn new(here: &'a Hourhand) -> Self {
         let gate = Self::without_handler(here);

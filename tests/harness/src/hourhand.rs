@@ -8,12 +8,12 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::backing::WriteLock;
 use super::cache_dir::CacheDir;
 use super::doctor::assert_healthy;
 use super::guests::guest;
+use super::job_probe::JobProbe;
 use super::not_tried::not_tried;
-use super::peek::Peek;
+use super::test_store::WriteLock;
 use super::waiting::{PATIENCE, eventually, poll};
 use crate::paths;
 
@@ -22,7 +22,7 @@ pub struct Hourhand {
     pub store: String,
     pub dir: TempDir,
     pub cache: CacheDir,
-    started: std::sync::atomic::AtomicU32,
+    process_count: std::sync::atomic::AtomicU32,
     /// The lease of its runners, unless they get one as a flag.
     lease: Option<&'static str>,
 }
@@ -46,7 +46,7 @@ impl Hourhand {
             store: store.to_owned(),
             dir,
             cache: CacheDir::new(),
-            started: 0.into(),
+            process_count: 0.into(),
             lease: None,
         };
         fs::create_dir(this.handlers()).expect("a handlers directory");
@@ -171,7 +171,7 @@ impl Hourhand {
     pub fn job_in(&self, id: &str, state: &str, within: Duration) -> Value {
         let (mut last, within) = (Value::Null, within.max(PATIENCE));
         let found = poll(within, || {
-            if let Some(peek) = Peek::at(&self.store) {
+            if let Some(peek) = JobProbe::open(&self.store) {
                 peek.wait_for(id, state);
             }
             last = self.job(id);
@@ -191,7 +191,7 @@ impl Hourhand {
 
     /// The same with these variables in its environment.
     pub fn runner_with(&self, args: &[&str], variables: &[(&str, &str)]) -> Runner {
-        let runner = self.runner_made(args, |command| {
+        let runner = self.runner_configured(args, |command| {
             command.envs(variables.iter().copied());
         });
         runner.logs("the runner serves");
@@ -201,42 +201,42 @@ impl Hourhand {
 
     /// Starts a runner without waiting for it.
     pub fn runner_unready(&self, args: &[&str]) -> Runner {
-        self.runner_made(args, |_| ())
+        self.runner_configured(args, |_| ())
     }
 
     /// The same with a process that is made in another way.
-    pub fn runner_made(&self, args: &[&str], make: impl FnOnce(&mut Command)) -> Runner {
+    pub fn runner_configured(&self, args: &[&str], make: impl FnOnce(&mut Command)) -> Runner {
         let mut all = vec!["run", "--handlers", "handlers"];
         all.extend(args);
-        self.process(&all, make)
+        self.spawn_subcommand(&all, make)
     }
 
     /// Starts `watch`, and waits until it does.
     pub fn watch(&self, args: &[&str]) -> Runner {
         let mut all = vec!["watch"];
         all.extend(args);
-        let watch = self.process(&all, |_| {});
+        let watch = self.spawn_subcommand(&all, |_| {});
         watch.logs("watching the store");
         watch
     }
 
     /// Starts `dashboard` on a free port.
     pub fn dashboard(&self) -> Runner {
-        self.process(
+        self.spawn_subcommand(
             &["dashboard", "--http", "127.0.0.1:0", "--log", "info"],
             |_| {},
         )
     }
 
     /// A command that goes on until it is stopped, with a log of its own.
-    fn process(&self, args: &[&str], make: impl FnOnce(&mut Command)) -> Runner {
-        self.spawned(self.command(args), make)
+    fn spawn_subcommand(&self, args: &[&str], make: impl FnOnce(&mut Command)) -> Runner {
+        self.spawn_logged(self.command(args), make)
     }
 
     /// The same for any command.
-    pub fn spawned(&self, mut command: Command, make: impl FnOnce(&mut Command)) -> Runner {
+    pub fn spawn_logged(&self, mut command: Command, make: impl FnOnce(&mut Command)) -> Runner {
         let number = self
-            .started
+            .process_count
             .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let log = self.dir.path().join(format!("runner-{number}.log"));
         let file = File::create(&log).expect("a log file");
@@ -258,7 +258,7 @@ impl Hourhand {
             return None;
         }
         let number = self
-            .started
+            .process_count
             .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let log = self.dir.path().join(format!("runner-{number}.log"));
         let file = File::create(&log).expect("a log file");

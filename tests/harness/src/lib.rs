@@ -9,7 +9,6 @@
 )]
 
 pub mod api;
-pub mod backing;
 pub mod browser;
 pub mod cache_dir;
 pub mod calendar;
@@ -19,14 +18,16 @@ pub mod gate;
 pub mod guests;
 pub mod hourhand;
 pub mod inputs;
+mod job_probe;
 pub mod machine;
 pub mod not_tried;
 pub mod output;
 pub mod paths;
-mod peek;
+pub mod random;
 pub mod released;
 pub mod scenario;
 pub mod seeds;
 pub mod servers;
 pub mod size;
+pub mod test_store;
 pub mod waiting;

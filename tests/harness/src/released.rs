@@ -10,12 +10,12 @@ use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
 use self::answers::{assert_answer, metrics_of};
-use crate::api::Api;
-use crate::backing::{Backing, SqliteFile, StoreKind};
+use crate::api::ApiClient;
 use crate::hourhand::Hourhand;
 use crate::output::text;
 use crate::paths;
 use crate::servers::redis_server::RedisServer;
+use crate::test_store::{SqliteFile, StoreKind, TestStore};
 use crate::waiting::{PATIENCE, poll};
 
 pub mod answers;
@@ -39,23 +39,23 @@ pub const VARIABLES: [(&str, &str); 5] = [
 
 /// A release, by its directory.
 #[derive(Clone, Copy)]
-pub struct Release(&'static str);
+pub struct ReleaseFixture(&'static str);
 
-pub const FIRST: Release = Release("2dd5fd4");
-pub const SECOND: Release = Release("6014989");
-pub const THIRD: Release = Release("4b33cb5b");
+pub const FIRST: ReleaseFixture = ReleaseFixture("2dd5fd4");
+pub const SECOND: ReleaseFixture = ReleaseFixture("6014989");
+pub const THIRD: ReleaseFixture = ReleaseFixture("4b33cb5b");
 /// The stores of [`THIRD`] for runners with `handlers_from = "store"`.
-pub const THIRD_RELEASES: Release = Release("4b33cb5b/releases");
-pub const FOURTH: Release = Release("b9a36f1f");
+pub const THIRD_RELEASES: ReleaseFixture = ReleaseFixture("4b33cb5b/releases");
+pub const FOURTH: ReleaseFixture = ReleaseFixture("b9a36f1f");
 /// The stores of [`FOURTH`] with the journal of a step.
-pub const FOURTH_JOURNALS: Release = Release("b9a36f1f/journals");
-pub const FIFTH: Release = Release("1847ae33");
+pub const FOURTH_JOURNALS: ReleaseFixture = ReleaseFixture("b9a36f1f/journals");
+pub const FIFTH: ReleaseFixture = ReleaseFixture("1847ae33");
 /// The handlers and the kept versions of [`FIFTH`] after a rollback.
-pub const FIFTH_ROLLBACK: Release = Release("1847ae33/rollback");
+pub const FIFTH_ROLLBACK: ReleaseFixture = ReleaseFixture("1847ae33/rollback");
 
 /// A copy of a store that a release has written.
-pub struct Stored {
-    pub store: Backing,
+pub struct RestoredStore {
+    pub store: TestStore,
     /// The directory of a Redis.
     _directory: Option<TempDir>,
 }
@@ -73,7 +73,7 @@ pub fn name_of(on: StoreKind) -> &'static str {
     }
 }
 
-impl Release {
+impl ReleaseFixture {
     fn path(self, name: &str) -> PathBuf {
         directory().join(self.0).join(name)
     }
@@ -116,28 +116,28 @@ impl Release {
         }
     }
 
-    pub fn store(self, on: StoreKind) -> Stored {
+    pub fn store(self, on: StoreKind) -> RestoredStore {
         if on == StoreKind::Redis {
             return self.redis("redis.rdb", &[]);
         }
 
         let file = SqliteFile::new();
         self.copy("sqlite.db", &file.path(), &[]);
-        Stored {
-            store: Backing::Sqlite(file),
+        RestoredStore {
+            store: TestStore::Sqlite(file),
             _directory: None,
         }
     }
 
     /// Starts a Redis with this dump and these options.
-    pub fn redis(self, dump: &str, options: &[&str]) -> Stored {
+    pub fn redis(self, dump: &str, options: &[&str]) -> RestoredStore {
         let directory = tempfile::tempdir().expect("a directory");
         self.copy(dump, &directory.path().join("dump.rdb"), &[]);
 
         let path = directory.path().to_str().expect("a path");
         let options = [&["--dir", path], options].concat();
-        Stored {
-            store: Backing::Redis(RedisServer::start_with(&options)),
+        RestoredStore {
+            store: TestStore::Redis(RedisServer::start_with(&options)),
             _directory: Some(directory),
         }
     }
@@ -173,17 +173,17 @@ impl Release {
     }
 
     /// The same API with the stored token of this name, or without a token.
-    pub fn with_token(self, api: &Api, on: StoreKind, name: Option<&str>) -> Api {
+    pub fn with_token(self, api: &ApiClient, on: StoreKind, name: Option<&str>) -> ApiClient {
         let tokens = self.json("tokens.json");
         let token = name.map(|name| tokens[name_of(on)][name].as_str().expect("a token"));
-        Api {
+        ApiClient {
             token: token.map(str::to_owned),
             ..api.clone()
         }
     }
 
     /// Sends the requests of a file of answers. Fails unless each has the status and the answer that it had.
-    pub fn assert_requests(self, api: &Api, on: StoreKind, name: &str) {
+    pub fn assert_requests(self, api: &ApiClient, on: StoreKind, name: &str) {
         for recorded in self.answers(name) {
             let method = recorded["method"].as_str().expect("a method");
             let path = recorded["path"].as_str().expect("a path");
@@ -201,7 +201,7 @@ impl Release {
     }
 
     /// Waits until `/metrics` has each line of metrics.txt.
-    pub fn assert_metrics(self, api: &Api) {
+    pub fn assert_metrics(self, api: &ApiClient) {
         let before = self.text("metrics.txt");
         let mut missing = Vec::new();
         poll(PATIENCE, || {
@@ -220,7 +220,7 @@ pub fn short_hash(text: &str) -> String {
 }
 
 /// Copies a runner's record of its last start on this store into the state directory.
-pub fn copy_last_start(release: Release, name: &str, here: &Hourhand, store: &Backing) {
+pub fn copy_last_start(release: ReleaseFixture, name: &str, here: &Hourhand, store: &TestStore) {
     let file_name = short_hash(&store.open().describe());
     let record = here.dir.path().join("state/stores").join(file_name);
     release.copy(name, &record, &[]);

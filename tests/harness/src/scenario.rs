@@ -1,10 +1,9 @@
 //! The parts of a fault scenario: its plan, its processes and its ledger.
 
-pub mod balance;
+pub mod audit;
 pub mod chaos;
-pub mod clerks;
-pub mod dice;
+pub mod deployment;
 pub mod faults;
 pub mod fleet;
 pub mod ledger;
-pub mod site;
+pub mod producers;

@@ -1,13 +1,13 @@
 //! Real servers and proxies on free ports.
 
-pub mod at_redis;
 pub mod cluster;
+pub mod connect_proxy;
 pub mod database;
-pub mod links;
-pub mod orders;
+pub mod fake_redis;
+pub mod mock_http;
+pub mod order_service;
 pub mod proxy;
+pub mod proxy_group;
+pub mod redis_admin;
 pub mod redis_server;
 pub mod sentinel;
-pub mod stand_in;
-pub mod tunnel;
-pub mod web;

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::released::{Release, column, is_outbox_drained};
+use hourhand_harness::released::{ReleaseFixture, column, is_outbox_drained};
 use hourhand_harness::waiting::{PATIENCE, poll};
 use serde_json::{Value, json};
 
 /// How the jobs of a release's stores end.
 pub(super) struct Ends {
-    pub(super) release: Release,
+    pub(super) release: ReleaseFixture,
     /// The release has handled the earlier rows of the outbox.
     pub(super) first_unsent_row: u32,
     /// Whether ends.json has this job.

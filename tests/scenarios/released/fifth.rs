@@ -1,10 +1,10 @@
 //! The store of the fifth release: events with ids, markers of changed code, the results of outbox rows, and webhooks that may have run.
 
-use hourhand_harness::api::{Api, api_of};
-use hourhand_harness::backing::StoreKind;
+use hourhand_harness::api::{ApiClient, api_of};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::released::{FIFTH, copy_last_start, database, enqueue_all, name_of};
-use hourhand_harness::servers::web::Web;
+use hourhand_harness::servers::mock_http::MockHttpServer;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::PATIENCE;
 use serde_json::{Value, json};
 
@@ -29,7 +29,7 @@ fn stored_data_reads_unchanged_and_its_jobs_continue() {
     }
     FIFTH.assert_answers(&here, name_of(STORE));
 
-    let receiver = Web::start(receiver::reply);
+    let receiver = MockHttpServer::start(receiver::reply);
     let runner = workflows::start_runner(&here, &receiver);
     let api = api_of(&runner, &here);
 
@@ -81,7 +81,7 @@ fn repeat_stored_events(here: &Hourhand) {
 }
 
 /// Sends events with ids in each way: as lines of JSON, as rows of the outbox, by `send`, and by HTTP.
-fn send_the_awaited_events(here: &Hourhand, api: &Api) {
+fn send_the_awaited_events(here: &Hourhand, api: &ApiClient) {
     for kind in RUN_KINDS {
         let line = event_with_id(kind, "handed-over", "price", "3", "number 3");
         enqueue_all(here, &[line]);

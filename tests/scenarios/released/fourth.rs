@@ -1,6 +1,6 @@
 //! The store of the fourth release: parked runs, events, deadlines, and the rows of its application's outbox.
 
-use hourhand_harness::api::{Api, api_of};
+use hourhand_harness::api::{ApiClient, api_of};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::released::answers::assert_holds;
 use hourhand_harness::released::{FOURTH, assert_in_order, column, database, enqueue_all, name_of};
@@ -122,7 +122,7 @@ fn end_the_twins(here: &Hourhand) {
     });
 }
 
-fn send_the_awaited_events(here: &Hourhand, api: &Api) {
+fn send_the_awaited_events(here: &Hourhand, api: &ApiClient) {
     here.ok(&["send", "flow", "flow-waiting", "paid", r#""by command""#]);
 
     let application = FOURTH.with_token(api, STORE, Some("application"));

@@ -27,19 +27,19 @@ mod of_fourth;
 
 #[test]
 fn a_wrapper_for_the_fourth_release_works() {
-    let backing = STORE.start();
-    let wrapper = Arc::new(of_fourth::Counting::new(backing.open()));
+    let test_store = STORE.start();
+    let wrapper = Arc::new(of_fourth::Counting::new(test_store.open()));
 
-    enqueue_and_cancel(wrapper.clone(), &*backing.open());
+    enqueue_and_cancel(wrapper.clone(), &*test_store.open());
     assert!(wrapper.calls() > 0);
 }
 
 #[test]
 fn a_wrapper_for_the_fifth_release_works() {
-    let backing = STORE.start();
-    let wrapper = Arc::new(of_fifth::Counting::new(backing.open()));
+    let test_store = STORE.start();
+    let wrapper = Arc::new(of_fifth::Counting::new(test_store.open()));
 
-    enqueue_and_cancel(wrapper.clone(), &*backing.open());
+    enqueue_and_cancel(wrapper.clone(), &*test_store.open());
     assert!(wrapper.calls() > 0);
 }
 

@@ -6,18 +6,18 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use hourhand_harness::inputs::signing::hmac_sha256;
 use hourhand_harness::released::answers::assert_holds;
-use hourhand_harness::released::third::Shop;
+use hourhand_harness::released::third::ShopDeployment;
 use hourhand_harness::released::{
     THIRD, VARIABLES, assert_in_order, column, enqueue_all, is_outbox_drained, name_of,
 };
-use hourhand_harness::servers::web::Seen;
+use hourhand_harness::servers::mock_http::ReceivedRequest;
 use hourhand_harness::waiting::{PATIENCE, poll};
 use serde_json::{Map, Value, json};
 
 use crate::STORE;
 
 /// The jobs that have ended, and those that wait for a far due time, by their ids. `bookings` counts how often a job has written.
-fn ends(shop: &Shop) -> Value {
+fn ends(shop: &ShopDeployment) -> Value {
     let bookings = column(&shop.here, "select job from bookings");
     let mut ends = Map::new();
     for mut job in shop.here.all_jobs(&[]) {
@@ -36,7 +36,7 @@ fn ends(shop: &Shop) -> Value {
 }
 
 /// New jobs for the release's `.sql` files and webhooks. The application answers these ids with their statuses.
-fn enqueue_new_jobs(shop: &Shop) {
+fn enqueue_new_jobs(shop: &ShopDeployment) {
     let values = r#"{"text": "é'; --", "whole": 9007199254740993, "yes": true, "nothing": null, "exact": 12.50,
         "order": {"lines": {"count": 3}}, "list": [1, 2]}"#;
     shop.here
@@ -54,7 +54,7 @@ fn enqueue_new_jobs(shop: &Shop) {
 
 #[test]
 fn stored_data_reads_unchanged_and_its_jobs_continue() {
-    let shop = Shop::stored(STORE);
+    let shop = ShopDeployment::stored(STORE);
     let here = &shop.here;
     THIRD.assert_answers(here, name_of(STORE));
 
@@ -94,7 +94,7 @@ fn stored_data_reads_unchanged_and_its_jobs_continue() {
 }
 
 /// The `Webhook-Signature` of a request with the key in one of the [`VARIABLES`].
-fn signature(request: &Seen, variable: &str) -> String {
+fn signature(request: &ReceivedRequest, variable: &str) -> String {
     let (_, secret) = VARIABLES
         .iter()
         .find(|(name, _)| *name == variable)
@@ -110,12 +110,12 @@ fn signature(request: &Seen, variable: &str) -> String {
 }
 
 /// Fails unless the application got the requests that the release sends, with the same `Webhook-Id`.
-fn assert_webhooks(shop: &Shop) {
+fn assert_webhooks(shop: &ShopDeployment) {
     let mut calls = Map::new();
     let mut ids = BTreeMap::new();
     for request in shop
         .application
-        .seen()
+        .requests()
         .iter()
         .filter(|seen| seen.target.starts_with("/jobs/notify"))
     {

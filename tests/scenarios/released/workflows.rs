@@ -1,8 +1,8 @@
 //! The application of the fourth and the fifth release: workflows, an outbox table, and a receiver of webhooks.
 
 use hourhand_harness::hourhand::{Hourhand, Runner};
-use hourhand_harness::released::Release;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::released::ReleaseFixture;
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 use serde_json::{Value, json};
 
@@ -14,7 +14,7 @@ pub(super) const RUN_KINDS: [&str; 2] = ["flow", "plain"];
 const WEBHOOK_SECRET: &str = "whsec_dGhlIG5ldyBtYWRlLXVwIGtleSBvZiB0aGUgdGVzdHM=";
 
 /// The deployment that wrote the stores. Its lease is long, because a step of `plain` writes again if its runner counts as lost.
-pub(super) fn deployment(release: Release, store: &str) -> Hourhand {
+pub(super) fn deployment(release: ReleaseFixture, store: &str) -> Hourhand {
     let here = Hourhand::patient(store, &[]);
     let plain = here.handlers().join("plain.wasm");
 
@@ -26,7 +26,7 @@ pub(super) fn deployment(release: Release, store: &str) -> Hourhand {
 }
 
 /// Starts a runner that has an API, and posts its webhooks to `receiver`.
-pub(super) fn start_runner(here: &Hourhand, receiver: &Web) -> Runner {
+pub(super) fn start_runner(here: &Hourhand, receiver: &MockHttpServer) -> Runner {
     let variables = [
         ("HOURHAND_WEBHOOK_URL", &*receiver.url("/")),
         ("HOURHAND_WEBHOOK_SECRET", WEBHOOK_SECRET),
@@ -52,10 +52,10 @@ pub(super) fn complete_the_newer_twin(here: &Hourhand, id: &str) {
 }
 
 /// The reply of a receiver that has completed its job.
-pub(super) fn completed(result: &Value) -> Reply {
+pub(super) fn completed(result: &Value) -> MockReply {
     let headers = vec![
         ("Hourhand-Outcome", "completed".to_owned()),
         ("Content-Type", "application/json".to_owned()),
     ];
-    Reply::Plain(200, headers, result.to_string().into())
+    MockReply::Plain(200, headers, result.to_string().into())
 }

@@ -3,13 +3,13 @@
 use serde_json::json;
 
 use crate::http::support::{get, grants, name, run};
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 
 const LOOPBACK: &[&str] = &["127.0.0.0/8"];
 
 #[tokio::test]
 async fn request_over_the_count_limit_is_not_sent() {
-    let server = Web::start(|_| Reply::text("ok"));
+    let server = MockHttpServer::start(|_| MockReply::text("ok"));
     let at = server.url("");
     let mut grants = grants(&[&at], LOOPBACK);
     grants.http.requests_max = 2;
@@ -23,12 +23,12 @@ async fn request_over_the_count_limit_is_not_sent() {
         got[2]["text"].as_str().unwrap().contains("2 requests"),
         "{got:#}"
     );
-    assert_eq!(server.seen().len(), 2);
+    assert_eq!(server.requests().len(), 2);
 }
 
 #[tokio::test]
 async fn requests_over_the_limit_are_rejected_with_bounded_logging() {
-    let server = Web::start(|_| Reply::text("ok"));
+    let server = MockHttpServer::start(|_| MockReply::text("ok"));
     let at = server.url("");
     let mut grants = grants(&[&at], LOOPBACK);
     grants.http.requests_max = 2;
@@ -45,7 +45,10 @@ async fn requests_over_the_limit_are_rejected_with_bounded_logging() {
 
     // 16 refusals, and the warning that the handler has ignored them.
     assert_eq!(
-        (ran.log.matches("2 requests").count(), server.seen().len()),
+        (
+            ran.log.matches("2 requests").count(),
+            server.requests().len()
+        ),
         (16 + 1, 2),
         "{}",
         ran.log
@@ -54,7 +57,7 @@ async fn requests_over_the_limit_are_rejected_with_bounded_logging() {
 
 #[tokio::test]
 async fn oversized_request_fields_are_rejected() {
-    let server = Web::start(|_| Reply::text("ok"));
+    let server = MockHttpServer::start(|_| MockReply::text("ok"));
     let at = server.url("");
     let grants = grants(&[&at], LOOPBACK);
     let path = |bytes: usize| format!("{at}/{}", "p".repeat(bytes - 1));
@@ -66,7 +69,7 @@ async fn oversized_request_fields_are_rejected() {
         (&json!(200), &json!(200)),
         "{got:#}"
     );
-    let seen = server.seen();
+    let seen = server.requests();
     assert_eq!((seen[0].method.len(), seen[1].target.len()), (64, 16 << 10));
     for ask in [
         json!({"url": at, "method": "A".repeat(65)}),
@@ -85,7 +88,7 @@ async fn oversized_request_fields_are_rejected() {
 
 #[tokio::test]
 async fn sent_bytes_limit_covers_all_requests_of_a_job() {
-    let server = Web::start(|_| Reply::text("ok"));
+    let server = MockHttpServer::start(|_| MockReply::text("ok"));
     let at = server.url("");
     let mut grants = grants(&[&at], LOOPBACK);
     grants.http.sent_bytes_max = 100_000;
@@ -96,16 +99,16 @@ async fn sent_bytes_limit_covers_all_requests_of_a_job() {
         (&json!(200), &json!("Limit"))
     );
     assert!(ran.log.contains("100000 bytes"), "{}", ran.log);
-    let whole: usize = server.seen().iter().map(|seen| seen.body.len()).sum();
+    let whole: usize = server.requests().iter().map(|seen| seen.body.len()).sum();
     assert!(whole <= 100_000, "{whole}");
 }
 
 #[tokio::test]
 async fn so_many_bytes_received_and_an_endless_body_ends() {
-    let server = Web::start(|seen| match seen.target.as_str() {
-        "/endless" => Reply::Endless(vec![b'z'; 10_000]),
-        "/chunks" => Reply::Endless(b"1\r\nz\r\n".repeat(1_000)),
-        _ => Reply::Plain(200, Vec::new(), vec![b'z'; 60_000]),
+    let server = MockHttpServer::start(|seen| match seen.target.as_str() {
+        "/endless" => MockReply::Endless(vec![b'z'; 10_000]),
+        "/chunks" => MockReply::Endless(b"1\r\nz\r\n".repeat(1_000)),
+        _ => MockReply::Plain(200, Vec::new(), vec![b'z'; 60_000]),
     });
     let at = server.url("");
     let mut grants = grants(&[&at], LOOPBACK);
@@ -117,27 +120,27 @@ async fn so_many_bytes_received_and_an_endless_body_ends() {
         assert_eq!(got[1]["error"], "Limit", "{got:#}");
         assert!(ran.log.contains("100000 bytes"), "{}", ran.log);
     }
-    server.wait_until_left();
+    server.wait_until_disconnected();
 }
 
 #[tokio::test]
 async fn a_head_that_is_too_large_or_no_http_is_no_response() {
-    let server = Web::start(|seen| match seen.target.as_str() {
-        "/large" => Reply::Raw(
+    let server = MockHttpServer::start(|seen| match seen.target.as_str() {
+        "/large" => MockReply::Raw(
             format!("HTTP/1.1 200 OK\r\nX: {}\r\n\r\n", "y".repeat(200_000)).into_bytes(),
         ),
-        "/many" => {
-            Reply::Raw(format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: y\r\n".repeat(1_000)).into_bytes())
-        }
-        "/ssh" => Reply::Raw(b"SSH-2.0-OpenSSH_9.6\r\n".to_vec()),
-        "/two" => Reply::Raw(
+        "/many" => MockReply::Raw(
+            format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: y\r\n".repeat(1_000)).into_bytes(),
+        ),
+        "/ssh" => MockReply::Raw(b"SSH-2.0-OpenSSH_9.6\r\n".to_vec()),
+        "/two" => MockReply::Raw(
             b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\nContent-Length: 4\r\n\r\nabcd".to_vec(),
         ),
-        "/short" => Reply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
+        "/short" => MockReply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
         "/cut" => {
-            Reply::Raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nab".to_vec())
+            MockReply::Raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nab".to_vec())
         }
-        _ => Reply::Close,
+        _ => MockReply::Close,
     });
     let at = server.url("");
     let grants = grants(&[&at], LOOPBACK);
@@ -157,11 +160,11 @@ async fn a_head_that_is_too_large_or_no_http_is_no_response() {
 
 #[tokio::test]
 async fn servers_that_are_silent_at_any_step_are_given_up() {
-    let deaf = Web::deaf();
-    let server = Web::start(|seen| match seen.target.as_str() {
-        "/head" => Reply::Stall(b"HTTP/1.1 200 OK\r\nX-A: ".to_vec()),
-        "/body" => Reply::Stall(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
-        _ => Reply::Stall(Vec::new()),
+    let deaf = MockHttpServer::silent();
+    let server = MockHttpServer::start(|seen| match seen.target.as_str() {
+        "/head" => MockReply::Stall(b"HTTP/1.1 200 OK\r\nX-A: ".to_vec()),
+        "/body" => MockReply::Stall(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
+        _ => MockReply::Stall(Vec::new()),
     });
     let (a, b, tls) = (
         server.url(""),
@@ -194,13 +197,13 @@ async fn servers_that_are_silent_at_any_step_are_given_up() {
     // A server that takes no more of a body.
     let asks = json!([{"url": b, "method": "POST", "body_bytes": 15_000_000}]);
     assert_eq!(run(&grants, asks).await.error(), "TimedOut");
-    deaf.wait_until_left();
-    server.wait_until_left();
+    deaf.wait_until_disconnected();
+    server.wait_until_disconnected();
 }
 
 #[tokio::test]
 async fn a_timeout_bounds_a_request_with_all_its_redirects() {
-    let server = Web::start(|seen| {
+    let server = MockHttpServer::start(|seen| {
         std::thread::sleep(std::time::Duration::from_millis(400));
         let step: u32 = seen
             .target
@@ -208,9 +211,9 @@ async fn a_timeout_bounds_a_request_with_all_its_redirects() {
             .parse()
             .expect("a number");
         if step == 5 {
-            Reply::text("arrived")
+            MockReply::text("arrived")
         } else {
-            Reply::redirect(format!("/{}", step + 1))
+            MockReply::redirect(format!("/{}", step + 1))
         }
     });
     let at = server.url("");
@@ -227,11 +230,11 @@ async fn a_timeout_bounds_a_request_with_all_its_redirects() {
         "arrived"
     );
     // The timeout ends a redirected request in the middle: this one hangs until the client leaves.
-    let hangs = Web::start(|seen| {
+    let hangs = MockHttpServer::start(|seen| {
         if seen.target == "/0" {
-            Reply::redirect("/1")
+            MockReply::redirect("/1")
         } else {
-            Reply::Stall(Vec::new())
+            MockReply::Stall(Vec::new())
         }
     });
     let asks = json!([{"url": hangs.url("/0"), "redirects": 5, "timeout_ms": 600}]);
@@ -242,7 +245,7 @@ async fn a_timeout_bounds_a_request_with_all_its_redirects() {
         "{}",
         ran.got()
     );
-    hangs.wait_until_left();
+    hangs.wait_until_disconnected();
 }
 
 #[tokio::test]

@@ -4,11 +4,11 @@ use hourhand::outcome::{FailureReason, SandboxOutcome};
 use serde_json::json;
 
 use crate::http::support::{get, grants, lookups, name, run};
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 
 /// A server that must not be reached, at a port that all of these name.
-fn untouched() -> Web {
-    Web::start(|_| Reply::text("reached"))
+fn untouched() -> MockHttpServer {
+    MockHttpServer::start(|_| MockReply::text("reached"))
 }
 
 /// Everything that a manifest could allow of the loopback address, in the forms that the runner compares.
@@ -211,7 +211,7 @@ async fn a_denied_guest_that_is_still_writing_sees_the_denial() {
 
 #[tokio::test]
 async fn dns_rebinding_does_not_change_the_checked_address() {
-    let server = Web::start(|_| Reply::text("hello"));
+    let server = MockHttpServer::start(|_| MockReply::text("hello"));
     name("rebinding.test", &[&["127.0.0.1"], &["127.0.0.2"]]);
     let origin = format!("http://rebinding.test:{}", server.port());
     let grants = grants(&[&origin], &["127.0.0.1/32"]);
@@ -232,7 +232,7 @@ async fn dns_rebinding_does_not_change_the_checked_address() {
 
 #[tokio::test]
 async fn of_several_addresses_only_the_allowed_ones_are_tried() {
-    let server = Web::start(|_| Reply::text("hello"));
+    let server = MockHttpServer::start(|_| MockReply::text("hello"));
     name(
         "several.test",
         &[&["10.0.0.1", "169.254.169.254", "127.0.0.1"]],
@@ -257,7 +257,7 @@ async fn redirect_targets_are_checked_like_requests() {
     ] {
         name("metadata.test", &[&["169.254.169.254"]]);
         let location = to.clone();
-        let server = Web::start(move |_| Reply::redirect(location.clone()));
+        let server = MockHttpServer::start(move |_| MockReply::redirect(location.clone()));
         let origin = format!("http://127.0.0.1:{}", server.port());
         let grants = grants(
             &[&origin, "http://169.254.169.254", "http://metadata.test"],
@@ -265,7 +265,7 @@ async fn redirect_targets_are_checked_like_requests() {
         );
         let ran = run(&grants, json!([{"url": origin, "redirects": 3}])).await;
         assert_eq!(ran.error(), error, "{to}: {}", ran.log);
-        assert_eq!(server.seen().len(), 1);
+        assert_eq!(server.requests().len(), 1);
     }
     assert_eq!(inside.connections(), 0);
 }

@@ -7,15 +7,15 @@ use serde_json::json;
 
 use crate::http::support::{get, grants, run, sandbox, start};
 use crate::own_process::in_its_own_process;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 
 const LOOPBACK: &[&str] = &["127.0.0.0/8"];
 
-fn stalling() -> Web {
-    Web::start(|seen| match seen.target.as_str() {
-        "/body" => Reply::Stall(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
-        "/quick" => Reply::text("ok"),
-        _ => Reply::Stall(Vec::new()),
+fn stalling() -> MockHttpServer {
+    MockHttpServer::start(|seen| match seen.target.as_str() {
+        "/body" => MockReply::Stall(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
+        "/quick" => MockReply::text("ok"),
+        _ => MockReply::Stall(Vec::new()),
     })
 }
 
@@ -31,7 +31,7 @@ async fn a_stop_ends_a_call_and_closes_its_connection() {
             running.end().await.end,
             SandboxOutcome::Released(_)
         ));
-        server.wait_until_left();
+        server.wait_until_disconnected();
     }
 }
 
@@ -53,7 +53,7 @@ async fn a_job_s_time_out_ends_its_calls() {
         "{:?}",
         ran.end
     );
-    server.wait_until_left();
+    server.wait_until_disconnected();
 }
 
 /// Requests are stopped for all that share the sandbox.
@@ -77,7 +77,7 @@ async fn calls_stop_and_go_on() {
         let ran = running.end().await;
         assert_eq!(ran.error(), "Connection");
         assert!(ran.log.contains("out of touch"), "{}", ran.log);
-        server.wait_until_left();
+        server.wait_until_disconnected();
         assert_eq!(
             get(&grants, &server.url("/quick")).await.error(),
             "Connection",
@@ -89,18 +89,18 @@ async fn calls_stop_and_go_on() {
         get(&grants, &server.url("/quick")).await.got()[0]["body"],
         "ok"
     );
-    assert_eq!(server.seen().len(), 3);
+    assert_eq!(server.requests().len(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_left_open_between_requests() {
-    let server = Web::start(|_| Reply::text("ok"));
+    let server = MockHttpServer::start(|_| MockReply::text("ok"));
     let grants = grants(&[&server.url("")], LOOPBACK);
     let asks =
         json!([{"url": server.url("/")}, {"url": server.url("/")}, {"url": server.url("/")}]);
     assert_eq!(run(&grants, asks).await.got()[2]["status"], 200);
     assert_eq!(server.connections(), 3, "each request has its own");
-    server.wait_until_left();
+    server.wait_until_disconnected();
 }
 
 #[tokio::test]

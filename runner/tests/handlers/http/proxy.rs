@@ -11,13 +11,13 @@ use hourhand_sandbox::{
 use serde_json::json;
 
 use super::support::{self, Ran, grants, name};
-use hourhand_harness::servers::tunnel::Tunnel;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::connect_proxy::ConnectProxy;
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 
 const LOOPBACK: &[&str] = &["127.0.0.0/8"];
 const DOCUMENTATION: &[&str] = &["192.0.2.0/24", "2001:db8::/32"];
 
-fn proxy(tunnel: &Tunnel, resolves: bool) -> HttpProxy {
+fn proxy(tunnel: &ConnectProxy, resolves: bool) -> HttpProxy {
     let mut proxy = HttpProxy::parse(&format!("http://{}", tunnel.address())).unwrap();
     proxy.resolves_names = resolves;
     proxy
@@ -81,14 +81,14 @@ fn results(ran: &Ran) -> Vec<String> {
     ran.got().as_array().unwrap().iter().map(result).collect()
 }
 
-fn server() -> Web {
-    Web::start(|seen| Reply::text(seen.header("host").unwrap_or_default()))
+fn server() -> MockHttpServer {
+    MockHttpServer::start(|seen| MockReply::text(seen.header("host").unwrap_or_default()))
 }
 
 #[tokio::test]
 async fn the_proxy_gets_the_checked_address_and_never_a_refused_one() {
     let server = server();
-    let tunnel = Tunnel::to(server.port());
+    let tunnel = ConnectProxy::to(server.port());
     name("a.checked.test", &[&["127.0.0.1", "192.0.2.7"]]);
     name("six.checked.test", &[&["2001:db8::7"]]);
     name("inner.checked.test", &[&["127.0.0.1"]]);
@@ -113,7 +113,7 @@ async fn the_proxy_gets_the_checked_address_and_never_a_refused_one() {
 #[tokio::test]
 async fn a_proxy_that_resolves_gets_any_name_unless_the_runner_sees_a_refused_address() {
     let server = server();
-    let tunnel = Tunnel::to(server.port());
+    let tunnel = ConnectProxy::to(server.port());
     name("inner.resolves.test", &[&["127.0.0.1"]]);
     name("mixed.resolves.test", &[&["192.0.2.7", "127.0.0.1"]]);
     let urls = [
@@ -137,7 +137,7 @@ async fn a_proxy_that_resolves_gets_any_name_unless_the_runner_sees_a_refused_ad
 #[tokio::test]
 async fn loopback_and_the_names_of_no_proxy_bypass_the_proxy() {
     let server = server();
-    let tunnel = Tunnel::to(server.port());
+    let tunnel = ConnectProxy::to(server.port());
     name("local.test", &[&["127.0.0.1"]]);
     let local = format!("http://local.test:{}", server.port());
     let mut proxy = proxy(&tunnel, true);
@@ -157,7 +157,7 @@ async fn loopback_and_the_names_of_no_proxy_bypass_the_proxy() {
         ran.log
     );
     assert_eq!(
-        (tunnel.targets(), server.seen().len()),
+        (tunnel.targets(), server.requests().len()),
         (vec!["xcorp.test:80".to_owned()], 3)
     );
 }
@@ -190,7 +190,7 @@ async fn a_refusal_names_the_proxy_and_the_remedy_but_no_password() {
             "sent an answer whose head has more than 16384 bytes",
         ),
     ] {
-        let tunnel = Tunnel::answering(answer);
+        let tunnel = ConnectProxy::answering(answer);
         let proxy = HttpProxy::parse(&format!("http://{login}{}", tunnel.address())).unwrap();
         let ran = get(
             proxy,

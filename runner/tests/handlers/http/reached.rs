@@ -10,18 +10,18 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::http::support::{get, grants, name, origin, run, start_with};
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 
 const LOOPBACK: &[&str] = &["127.0.0.0/8"];
 
 #[tokio::test]
 async fn a_request_arrives_as_it_was_meant_and_its_response_comes_back() {
-    let server = Web::start(|seen| {
+    let server = MockHttpServer::start(|seen| {
         let headers = vec![
             ("X-Answer", "yes".to_owned()),
             ("Keep-Alive", "timeout=5".to_owned()),
         ];
-        Reply::Plain(201, headers, seen.body.iter().rev().copied().collect())
+        MockReply::Plain(201, headers, seen.body.iter().rev().copied().collect())
     });
     name("api.test", &[&["127.0.0.1"]]);
     let at = format!("http://api.test:{}", server.port());
@@ -43,7 +43,7 @@ async fn a_request_arrives_as_it_was_meant_and_its_response_comes_back() {
         !headers.iter().any(|pair| pair[0] == "keep-alive"),
         "of the connection, and not the guest's: {headers:?}"
     );
-    let seen = &server.seen()[0];
+    let seen = &server.requests()[0];
     assert_eq!(
         (seen.method.as_str(), seen.body.as_slice()),
         ("PATCH", &b"abc"[..])
@@ -68,15 +68,15 @@ async fn a_request_arrives_as_it_was_meant_and_its_response_comes_back() {
 
 #[tokio::test]
 async fn various_methods_and_empty_chunked_or_large_bodies_pass_through() {
-    let server = Web::start(|seen| {
+    let server = MockHttpServer::start(|seen| {
         match seen.method.as_str() {
-        "HEAD" => Reply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n".to_vec()),
-        "DELETE" => Reply::Raw(b"HTTP/1.1 204 No Content\r\n\r\n".to_vec()),
-        "PUT" => Reply::text(seen.body.len().to_string()),
-        "POST" => Reply::Raw(
+        "HEAD" => MockReply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n".to_vec()),
+        "DELETE" => MockReply::Raw(b"HTTP/1.1 204 No Content\r\n\r\n".to_vec()),
+        "PUT" => MockReply::text(seen.body.len().to_string()),
+        "POST" => MockReply::Raw(
             b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX-T: 1\r\n\r\n".to_vec(),
         ),
-        _ => Reply::Plain(200, Vec::new(), vec![b'y'; 5_000_000]),
+        _ => MockReply::Plain(200, Vec::new(), vec![b'y'; 5_000_000]),
     }
     });
     let at = server.url("/");
@@ -95,22 +95,24 @@ async fn various_methods_and_empty_chunked_or_large_bodies_pass_through() {
     assert_eq!(got[2]["body"], "2000000");
     assert_eq!(got[3]["body"], "abc");
     assert_eq!(got[4]["bytes"], 5_000_000);
-    assert_eq!(server.seen()[5].method, "PURGE");
+    assert_eq!(server.requests()[5].method, "PURGE");
 }
 
 #[tokio::test]
 async fn redirects_are_the_guest_s_to_follow_and_credentials_stay_with_their_target() {
-    let last = Web::start(|seen| Reply::text(seen.header("authorization").unwrap_or("none")));
+    let last = MockHttpServer::start(|seen| {
+        MockReply::text(seen.header("authorization").unwrap_or("none"))
+    });
     let to = last.url("/last");
-    let first = Web::start(move |seen| match seen.target.as_str() {
-        "/loop" => Reply::redirect("/loop"),
-        "/see" => Reply::Plain(303, vec![("Location", "/auth".to_owned())], Vec::new()),
-        "/auth" => Reply::text(format!(
+    let first = MockHttpServer::start(move |seen| match seen.target.as_str() {
+        "/loop" => MockReply::redirect("/loop"),
+        "/see" => MockReply::Plain(303, vec![("Location", "/auth".to_owned())], Vec::new()),
+        "/auth" => MockReply::text(format!(
             "{} {}",
             seen.method,
             seen.header("authorization").unwrap_or("none")
         )),
-        _ => Reply::redirect(to.clone()),
+        _ => MockReply::redirect(to.clone()),
     });
     let (a, b) = (first.url(""), last.url(""));
     let ask = |path: &str, redirects: u32| {
@@ -121,12 +123,12 @@ async fn redirects_are_the_guest_s_to_follow_and_credentials_stay_with_their_tar
     let got = run(&grants(&[&a, &b], LOOPBACK), asks).await.got();
     assert_eq!(got[0]["status"], 307, "not unless it asks");
     assert_eq!(got[1]["body"], "none", "not to somebody else");
-    assert_eq!(last.seen()[0].body, b"x", "method and body stay");
+    assert_eq!(last.requests()[0].body, b"x", "method and body stay");
     assert_eq!(got[2]["body"], "GET Bearer mine", "to the same target");
     assert_eq!(got[3]["error"], "Response");
     assert_eq!(
         first
-            .seen()
+            .requests()
             .iter()
             .filter(|seen| seen.target == "/loop")
             .count(),
@@ -136,11 +138,11 @@ async fn redirects_are_the_guest_s_to_follow_and_credentials_stay_with_their_tar
 
 #[tokio::test]
 async fn a_secret_goes_into_its_header_for_its_target_and_nowhere_else() {
-    let other = Web::start(|_| Reply::text("other"));
+    let other = MockHttpServer::start(|_| MockReply::text("other"));
     let to = other.url("/");
-    let server = Web::start(move |seen| match seen.target.as_str() {
-        "/away" => Reply::redirect(to.clone()),
-        _ => Reply::text("ok"),
+    let server = MockHttpServer::start(move |seen| match seen.target.as_str() {
+        "/away" => MockReply::redirect(to.clone()),
+        _ => MockReply::text("ok"),
     });
     let (a, b) = (server.url(""), other.url(""));
     let mut grants = grants(&[&a, &b], LOOPBACK);
@@ -160,7 +162,7 @@ async fn a_secret_goes_into_its_header_for_its_target_and_nowhere_else() {
         {"url": format!("{a}/away"), "redirects": 1},
     ]);
     let ran = run(&grants, asks).await;
-    let seen = server.seen();
+    let seen = server.requests();
     let said: Vec<&str> = seen[0]
         .headers
         .iter()
@@ -173,9 +175,9 @@ async fn a_secret_goes_into_its_header_for_its_target_and_nowhere_else() {
         "in place of what the guest has put there"
     );
     assert_eq!(seen[1].header("authorization"), Some("Bearer s3cret"));
-    assert_eq!(other.seen()[0].header("authorization"), Some("mine"));
+    assert_eq!(other.requests()[0].header("authorization"), Some("mine"));
     assert_eq!(
-        other.seen()[1].header("authorization"),
+        other.requests()[1].header("authorization"),
         None,
         "not along with a redirect"
     );

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::support::{Ran, grants, module, sandbox};
-use hourhand_harness::servers::web::{Seen, read_request};
+use hourhand_harness::servers::mock_http::{ReceivedRequest, read_request};
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests::released_fetch;
 
@@ -67,7 +67,7 @@ pub(super) async fn run(module: &HandlerModule, grants: &Grants, asks: &Value) -
 #[derive(Default)]
 struct Record {
     /// Each request, with the number of its connection.
-    requests: Vec<(usize, Seen)>,
+    requests: Vec<(usize, ReceivedRequest)>,
     open: usize,
 }
 
@@ -79,7 +79,7 @@ pub(super) struct Server {
 impl Server {
     /// `answer` gets each request with the number of earlier ones. It closes the connection by returning false.
     pub(super) fn start(
-        answer: impl Fn(&Seen, usize, &TcpStream) -> bool + Send + Sync + 'static,
+        answer: impl Fn(&ReceivedRequest, usize, &TcpStream) -> bool + Send + Sync + 'static,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let server = Self {
@@ -146,7 +146,7 @@ impl Server {
             .collect()
     }
 
-    pub(super) fn seen(&self, number: usize) -> Seen {
+    pub(super) fn seen(&self, number: usize) -> ReceivedRequest {
         self.record.lock().requests[number].1.clone()
     }
 

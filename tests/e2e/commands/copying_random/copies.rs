@@ -28,12 +28,12 @@ struct Answer {
 impl World {
     /// Copies a store to the other one. Mostly decides conflicts with `--prefer`. Returns whether a copy was made.
     pub async fn copy(&mut self, from: usize) -> bool {
-        let prefer = if self.dice.percent(50) {
+        let prefer = if self.rng.percent(50) {
             Prefer::Source
         } else {
             Prefer::Target
         };
-        let (at_once, at_all) = (self.dice.percent(10), self.dice.percent(85));
+        let (at_once, at_all) = (self.rng.percent(10), self.rng.percent(85));
         !at_once && self.try_copy(from, None).await
             || (at_once || at_all) && self.try_copy(from, Some(prefer)).await
     }
@@ -147,7 +147,7 @@ impl World {
             .await;
         let expected = restore::expected(&backup.contents, &before);
         let answer = self
-            .carry_out(&backup.backing.url(), side, &[], &expected)
+            .carry_out(&backup.test_store.url(), side, &[], &expected)
             .await;
         self.step += 1;
         let after = &mut self.places[side].contents;
@@ -192,7 +192,7 @@ impl World {
     ) -> Answer {
         let unchanged = self.fingerprint();
         let dry_run = self
-            .dice
+            .rng
             .percent(20)
             .then(|| self.command(from, to, &[flags, &["--dry-run"]].concat()));
         assert_same(&unchanged, &self.fingerprint(), "a dry run");
@@ -238,7 +238,7 @@ impl World {
             .iter()
             .for_each(|(rule, what)| self.hits.add(*rule, *what));
         assert_healthy(self.here.command(&["--store", &self.places[to].url()]));
-        if self.dice.percent(25) {
+        if self.rng.percent(25) {
             let again = self.command(from, to, flags);
             assert!(
                 again.code <= answer.code,

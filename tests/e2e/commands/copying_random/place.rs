@@ -7,8 +7,8 @@ use hourhand::queue::Store;
 use rusqlite::types::Value;
 
 use super::contents::Contents;
-use hourhand_harness::backing::{Backing, SqliteFile, StoreKind};
 use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_harness::test_store::{SqliteFile, StoreKind, TestStore};
 
 pub struct Place {
     pub store: Arc<dyn Store>,
@@ -16,37 +16,37 @@ pub struct Place {
     pub contents: Contents,
     /// The jobs that have completed here, also those without a record.
     pub completed: BTreeSet<u64>,
-    backing: Backing,
+    test_store: TestStore,
 }
 
 impl Place {
     pub async fn start(kind: StoreKind) -> Self {
-        let backing = match kind {
-            StoreKind::Redis => Backing::Redis(RedisServer::start_with(&[
+        let test_store = match kind {
+            StoreKind::Redis => TestStore::Redis(RedisServer::start_with(&[
                 "--enable-debug-command",
                 "local",
             ])),
-            StoreKind::Sqlite => Backing::Sqlite(SqliteFile::new()),
+            StoreKind::Sqlite => TestStore::Sqlite(SqliteFile::new()),
         };
-        let store = backing.open();
+        let store = test_store.open();
         store.identity().await.expect("a new store");
         Self {
             store,
             contents: Contents::default(),
             completed: BTreeSet::new(),
-            backing,
+            test_store,
         }
     }
 
     pub fn url(&self) -> String {
-        self.backing.url()
+        self.test_store.url()
     }
 
     /// Lines that are different after any write, also to data that no command shows.
     pub fn fingerprint(&self) -> Vec<String> {
-        let client = match &self.backing {
-            Backing::Redis(server) => return digests(server),
-            Backing::Sqlite(file) => file.client(),
+        let client = match &self.test_store {
+            TestStore::Redis(server) => return digests(server),
+            TestStore::Sqlite(file) => file.client(),
         };
         let rows = |query: &str| -> Vec<Vec<Value>> {
             let mut statement = client.prepare(query).expect("a query");
@@ -72,7 +72,7 @@ impl Place {
 
     pub fn back_up(&self) -> Backup {
         Backup {
-            backing: self.backing.opened_backup(),
+            test_store: self.test_store.opened_backup(),
             contents: self.contents.clone(),
         }
     }
@@ -104,6 +104,6 @@ fn digests(server: &RedisServer) -> Vec<String> {
 }
 
 pub struct Backup {
-    pub backing: Backing,
+    pub test_store: TestStore,
     pub contents: Contents,
 }

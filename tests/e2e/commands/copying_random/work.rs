@@ -32,7 +32,7 @@ const EARLIER_MS: u64 = 1_577_836_800_000;
 impl World {
     /// Takes one step in a store.
     pub async fn work(&mut self, side: usize) {
-        let roll = self.dice.below(100);
+        let roll = self.rng.below(100);
         let (done, step) = match roll {
             0..24 => (self.enqueue(side).await, Step::Jobs),
             24..30 => (self.add_to_batch(side).await, Step::Jobs),
@@ -49,11 +49,11 @@ impl World {
     }
 
     fn pick<T: Copy>(&mut self, all: &[T]) -> T {
-        all[self.dice.below(all.len() as u64) as usize]
+        all[self.rng.below(all.len() as u64) as usize]
     }
 
     fn retention(&mut self) -> Retention {
-        if self.dice.percent(60) {
+        if self.rng.percent(60) {
             Retention::FINISHED
         } else {
             NO_RECORD
@@ -67,7 +67,7 @@ impl World {
 
     fn new_job(&mut self, queue: &str) -> NewJob {
         self.serial += 1;
-        let due = if self.dice.percent(50) {
+        let due = if self.rng.percent(50) {
             DueTime::NOW
         } else {
             DueTime::At(self.later_ms())
@@ -93,14 +93,14 @@ impl World {
 
     async fn enqueue(&mut self, side: usize) -> String {
         let store = self.places[side].store.clone();
-        if self.dice.percent(45) {
-            let key = self.dice.percent(60).then(|| self.pick(&KEYS));
+        if self.rng.percent(45) {
+            let key = self.rng.percent(60).then(|| self.pick(&KEYS));
             let queue = if key.is_some() {
                 QUEUES[0]
             } else {
                 self.pick(&QUEUES)
             };
-            let mut jobs: Vec<NewJob> = (0..self.dice.of(1..=3))
+            let mut jobs: Vec<NewJob> = (0..self.rng.in_range(1..=3))
                 .map(|_| self.new_job(queue))
                 .collect();
             if let Some(key) = key {
@@ -130,7 +130,7 @@ impl World {
         ]) {
             job = job.id_until(until);
         }
-        if self.dice.percent(20) {
+        if self.rng.percent(20) {
             job = job.with_key(ConcurrencyKey::Ordering(self.pick(&KEYS)));
         }
         let is_as_before = |old: &Job| old.id() == id && job.due == DueTime::At(old.view.due_ms);
@@ -176,11 +176,11 @@ impl World {
 
     /// Adds jobs and last jobs to a batch, which may be one that has ended.
     async fn add_to_batch(&mut self, side: usize) -> String {
-        self.batch += u64::from(self.dice.percent(50));
+        self.batch += u64::from(self.rng.percent(50));
         let batch = format!("batch-{}", self.batch);
         let mut jobs = Vec::new();
-        for _ in 0..self.dice.of(1..=3) {
-            let (queue, is_due) = (self.pick(&QUEUES), self.dice.percent(70));
+        for _ in 0..self.rng.in_range(1..=3) {
+            let (queue, is_due) = (self.pick(&QUEUES), self.rng.percent(70));
             let job = self.new_job(queue).in_batch(&batch);
             jobs.push(NewJob {
                 due: if is_due { DueTime::NOW } else { job.due },
@@ -225,7 +225,7 @@ impl World {
         let request = ClaimRequest {
             session: session.clone(),
             lanes: vec![LaneClaimRequest::new(lane, 100)],
-            due_max: self.dice.of(1..=4) as usize,
+            due_max: self.rng.in_range(1..=4) as usize,
             ahead_max: 0,
             // A job that follows another one of its id is postponed beyond the test.
             look_ahead_ms: HOUR_MS,
@@ -236,7 +236,7 @@ impl World {
         let claimed = store.claim(&request).await.expect("a claim");
         for job in claimed.jobs {
             let (reason, message) = (FailureReason::Error, "no luck".to_owned());
-            let outcome = match self.dice.below(10) {
+            let outcome = match self.rng.below(10) {
                 0..5 => Outcome::Completed { result: None },
                 5..7 => Outcome::Dead { reason, message },
                 _ => Outcome::Retry {
@@ -287,7 +287,7 @@ impl World {
     }
 
     async fn change_job(&mut self, side: usize) -> String {
-        let (store, waits) = (self.places[side].store.clone(), self.dice.percent(70));
+        let (store, waits) = (self.places[side].store.clone(), self.rng.percent(70));
         let jobs = self.places[side].contents.jobs.clone();
         let jobs: Vec<_> = jobs
             .iter()
@@ -297,7 +297,7 @@ impl World {
             return "nothing".to_owned();
         }
         let (serial, job) = self.pick(&jobs);
-        let change = match (waits, self.dice.below(10)) {
+        let change = match (waits, self.rng.below(10)) {
             (_, 0..2) if job.awaited_batch().is_none() => {
                 let payload = format!("j{serial} edit {}", self.step).into();
                 store
@@ -360,7 +360,7 @@ impl World {
             self.places[side].store.clone(),
             name(self.pick(&["token-a", "token-b"])),
         );
-        if !store.revoke_token(&token).await.expect("tokens") || self.dice.percent(35) {
+        if !store.revoke_token(&token).await.expect("tokens") || self.rng.percent(35) {
             let hash = format!("{:064}", self.step);
             let record =
                 json!({"roles": ["admin"], "sha256": hash, "created_ms": 1, "created_by": "test"})
@@ -388,7 +388,7 @@ impl World {
             .slots
             .iter()
             .all(|slot| slot.0 != schedule);
-        let args = match self.dice.below(10) {
+        let args = match self.rng.below(10) {
             0..4 if self.has(side, What::Schedule, schedule) => vec!["cron", "remove", schedule],
             4..7 if self.has(side, What::Schedule, schedule) => {
                 vec!["cron", if is_paused { "resume" } else { "pause" }, schedule]
@@ -408,7 +408,7 @@ impl World {
         let stored = store.canaries().await.expect("canaries");
         let mut canaries = CanariesRecord::parse(&stored.record).expect("canaries");
         let now_ms = hourhand::clock::wall_ms();
-        match (canaries.kinds.get_mut(&kind), self.dice.below(10)) {
+        match (canaries.kinds.get_mut(&kind), self.rng.below(10)) {
             (Some(canary), 0..4)
                 if canary.state == canary::CanaryState::Running && canary.step < 3 =>
             {

@@ -10,9 +10,9 @@ use super::ledger::Ledger;
 use super::model::LastCopy;
 use super::place::{Backup, Place};
 use super::rules::Hits;
-use hourhand_harness::backing::StoreKind::{Redis, Sqlite};
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
+use hourhand_harness::test_store::StoreKind::{Redis, Sqlite};
 
 pub const SIDES: [&str; 2] = ["A", "B"];
 const ROUNDS: u64 = 8;
@@ -28,7 +28,7 @@ pub enum Step {
 }
 
 pub struct World {
-    pub dice: Dice,
+    pub rng: SeededRng,
     pub round: u64,
     pub step: u64,
     /// The numbers of the latest job and batch.
@@ -67,7 +67,7 @@ pub fn play(seed: u64) -> Hits {
     runtime.expect("a runtime").block_on(async {
         let places = [Place::start(kinds[0]).await, Place::start(kinds[1]).await];
         let mut world = World {
-            dice: Dice::new(seed),
+            rng: SeededRng::new(seed),
             round: 0,
             step: 0,
             serial: 0,
@@ -88,17 +88,17 @@ pub fn play(seed: u64) -> Hits {
 
 impl World {
     async fn play(&mut self) {
-        let mut in_use = self.dice.below(2) as usize;
+        let mut in_use = self.rng.below(2) as usize;
         let mut backups: [Option<Backup>; 2] = [None, None];
         for round in 0..ROUNDS {
             self.round = round;
-            let elsewhere_percent = if self.dice.percent(35) { 40 } else { 0 };
-            for _ in 0..self.dice.of(5..=30) {
-                let side = in_use ^ usize::from(self.dice.percent(elsewhere_percent));
+            let elsewhere_percent = if self.rng.percent(35) { 40 } else { 0 };
+            for _ in 0..self.rng.in_range(5..=30) {
+                let side = in_use ^ usize::from(self.rng.percent(elsewhere_percent));
                 self.work(side).await;
                 match &backups[side] {
-                    Some(backup) if self.dice.percent(3) => self.restore(backup, side).await,
-                    None if self.dice.percent(3) => {
+                    Some(backup) if self.rng.percent(3) => self.restore(backup, side).await,
+                    None if self.rng.percent(3) => {
                         self.diary.push(format!("{}: back up", SIDES[side]));
                         backups[side] = Some(self.places[side].back_up());
                     }
@@ -106,11 +106,11 @@ impl World {
                 }
             }
             // Mostly a rehearsal or a move. Sometimes the store in use is the target.
-            let from = in_use ^ usize::from(self.dice.percent(15));
-            if self.dice.percent(8) {
+            let from = in_use ^ usize::from(self.rng.percent(15));
+            if self.rng.percent(8) {
                 self.use_id_in_both(from).await;
             }
-            if self.copy(from).await && self.dice.percent(50) {
+            if self.copy(from).await && self.rng.percent(50) {
                 in_use = 1 - from;
             }
         }

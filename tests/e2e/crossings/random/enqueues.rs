@@ -49,7 +49,7 @@ impl World {
     /// No delay, a short one, or one that doesn't end.
     pub fn draw_delay_ms(&mut self) -> u64 {
         [40, PARKED_MS]
-            .get(self.dice.below(14) as usize)
+            .get(self.rng.below(14) as usize)
             .copied()
             .unwrap_or(0)
     }
@@ -57,21 +57,21 @@ impl World {
     /// `does` is for the handler.
     pub fn draw_job(&mut self, does: &str, delay_ms: u64) -> Drawn {
         self.drawn += 1;
-        let (line, dice) = (self.drawn, &mut self.dice);
+        let (line, rng) = (self.drawn, &mut self.rng);
         let name = format!("j{line}");
-        let kind = dice.below(self.book.rules.len() as u64) as usize;
-        let queue = self.queues[dice.below(self.queues.len() as u64) as usize];
-        let priority = if dice.percent(20) {
-            dice.below(3) as usize
+        let kind = rng.below(self.book.rules.len() as u64) as usize;
+        let queue = self.queues[rng.below(self.queues.len() as u64) as usize];
+        let priority = if rng.percent(20) {
+            rng.below(3) as usize
         } else {
             1
         };
-        let customer = dice.percent(75).then(|| format!("c{}", dice.below(2)));
+        let customer = rng.percent(75).then(|| format!("c{}", rng.below(2)));
         let payload = json!({ "name": name, "customer": customer, "does": does });
         let (mut key, mut gets_key) = (Key::None, false);
-        match dice.below(10) {
-            0..=3 => key = Key::Ordering(format!("o{}", dice.below(3))),
-            4..=5 => key = Key::Limit(format!("c{}", dice.below(2))),
+        match rng.below(10) {
+            0..=3 => key = Key::Ordering(format!("o{}", rng.below(3))),
+            4..=5 => key = Key::Limit(format!("c{}", rng.below(2))),
             _ if self.book.rules[kind].from => {
                 (key, gets_key) = (customer.map_or(key, Key::Limit), true)
             }
@@ -113,21 +113,17 @@ impl World {
             let chances = [("waits", 40), ("fails", 12), ("dies", 15)];
             let does: Vec<&str> = chances
                 .iter()
-                .filter(|(_, share)| self.dice.percent(*share))
+                .filter(|(_, share)| self.rng.percent(*share))
                 .map(|c| c.0)
                 .collect();
             let delay_ms = self.draw_delay_ms();
             let (job, mut text) = self.draw_job(&does.join(" "), delay_ms);
-            if self.dice.percent(20) && delay_ms == 0 {
-                text["expires_in"] = json!(if self.dice.percent(70) {
-                    "1ms"
-                } else {
-                    "100ms"
-                });
+            if self.rng.percent(20) && delay_ms == 0 {
+                text["expires_in"] = json!(if self.rng.percent(70) { "1ms" } else { "100ms" });
             }
-            if self.mixes_all && delay_ms == 0 && !job.does("dies") && self.dice.percent(25) {
+            if self.mixes_all && delay_ms == 0 && !job.does("dies") && self.rng.percent(25) {
                 text["deadline"] =
-                    json!([PASSED, "1ms", "100ms", "400ms"][self.dice.below(4) as usize]);
+                    json!([PASSED, "1ms", "100ms", "400ms"][self.rng.below(4) as usize]);
             }
             (job, text)
         };
@@ -156,7 +152,7 @@ impl World {
 
     pub fn enqueue(&mut self, drawn: Vec<Drawn>) {
         self.write(&drawn);
-        if self.dice.percent(30) {
+        if self.rng.percent(30) {
             // The new jobs meet claims and outcomes on their way.
             self.let_some_end();
         }
@@ -165,13 +161,13 @@ impl World {
     }
 
     pub fn enqueue_file(&mut self) {
-        let count = self.dice.of(1..=9);
+        let count = self.rng.in_range(1..=9);
         let drawn = self.draw_jobs(count);
         self.enqueue(drawn);
     }
 
     pub fn enqueue_batch(&mut self) {
-        let count = self.dice.of(1..=4);
+        let count = self.rng.in_range(1..=4);
         let drawn = self.draw_jobs(count);
         self.enqueue_as_batch(drawn);
     }
@@ -182,7 +178,7 @@ impl World {
         for (job, text) in &mut drawn {
             (job.batch, text["batch"]) = (Some(batch.clone()), json!(batch));
         }
-        for _ in 0..self.dice.of(1..=2) {
+        for _ in 0..self.rng.in_range(1..=2) {
             let (job, _) = self.draw_job("", 0);
             let text = json!({
                 "kind": KINDS[job.kind], "queue": job.queue, "id": job.id, "priority": PRIORITIES[job.priority],
@@ -203,7 +199,7 @@ impl World {
     /// Jobs go to the spool because an address doesn't answer, and from there to the store. Mostly all have one ordering key.
     pub fn enqueue_through_spool(&mut self) {
         let mut drawn: Vec<Drawn> = (0..16).map(|_| self.draw_job("", 0)).collect();
-        if self.dice.percent(70) {
+        if self.rng.percent(70) {
             for (job, text) in &mut drawn {
                 (job.queue, job.key, job.gets_key) =
                     (self.queues[0], Key::Ordering("o0".to_owned()), false);

@@ -20,12 +20,12 @@ impl World {
     }
 
     pub fn debounce(&mut self) {
-        let delay_ms = if self.dice.percent(40) {
+        let delay_ms = if self.rng.percent(40) {
             PARKED_MS
         } else {
             self.draw_delay_ms()
         };
-        let does = if self.dice.percent(40) { "waits" } else { "" };
+        let does = if self.rng.percent(40) { "waits" } else { "" };
         let (job, _) = self.draw_job(does, delay_ms);
         self.send_event(job);
     }
@@ -35,7 +35,7 @@ impl World {
         let (first, _) = self.draw_job("waits fails", 0);
         let kind = first.kind;
         self.send_event(first);
-        for _ in 0..self.dice.of(1..=2) {
+        for _ in 0..self.rng.in_range(1..=2) {
             let next =
                 std::iter::repeat_with(|| self.draw_job("", 0).0).find(|job| job.kind == kind);
             self.send_event(next.expect("a job of this kind"));
@@ -72,7 +72,7 @@ impl World {
 
     /// An event replaces or reschedules the job of its id, unless that job has started or expired.
     fn send_event(&mut self, mut job: Job) {
-        let how = if self.dice.percent(50) {
+        let how = if self.rng.percent(50) {
             "replace"
         } else {
             "reschedule"
@@ -89,7 +89,7 @@ impl World {
         let may_expire = holder.is_none()
             && job.place.delay_ms == 0
             && self.book.rules[job.kind].retention.is_none();
-        if self.mixes_all && may_expire && self.dice.percent(20) {
+        if self.mixes_all && may_expire && self.rng.percent(20) {
             text["deadline"] = json!(PASSED);
         }
         let Some(old) = holder.map(|n| &mut self.book.jobs[n]) else {
@@ -114,7 +114,7 @@ impl World {
         };
         let (any, holder) = (self.pick(fits), self.pick(|job| fits(job) && job.has_key));
         let Some(n) = holder.or(any) else { return };
-        let delay_ms = [0, 40, PARKED_MS][self.dice.below(3) as usize];
+        let delay_ms = [0, 40, PARKED_MS][self.rng.below(3) as usize];
         let job = &mut self.book.jobs[n];
         job.move_to(self.book.step, delay_ms);
         (job.attempts, job.payload["replaced"]) = (0, json!(self.book.step));
@@ -147,7 +147,7 @@ impl World {
         self.rest();
         self.replace();
         self.resume();
-        if self.dice.percent(40) {
+        if self.rng.percent(40) {
             self.purge_queue(queue);
         }
     }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::steps::{event, saga};
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 
 #[derive(Default)]
 pub struct Plan {
@@ -24,41 +24,41 @@ fn insert(run: &str, mark: &str) -> String {
 }
 
 impl Plan {
-    pub fn draw(number: usize, dice: &mut Dice) -> Self {
+    pub fn draw(number: usize, rng: &mut SeededRng) -> Self {
         let mut plan = Self {
             id: format!("r{number}"),
             ..Self::default()
         };
         let mut actions =
-            Vec::from_iter((0..dice.of(3..=8)).map(|n| plan.action(&format!("a{n}"), dice)));
-        actions.push(plan.wait("end", dice));
+            Vec::from_iter((0..rng.in_range(3..=8)).map(|n| plan.action(&format!("a{n}"), rng)));
+        actions.push(plan.wait("end", rng));
         plan.job = saga(&plan.id, actions);
         plan.job["max_attempts"] = json!(10);
-        if dice.percent(25) {
+        if rng.percent(25) {
             plan.job["ordering_key"] = json!("o");
         }
         plan
     }
 
-    fn action(&mut self, name: &str, dice: &mut Dice) -> Value {
-        let ms = dice.of(1..=60);
-        match dice.below(8) {
+    fn action(&mut self, name: &str, rng: &mut SeededRng) -> Value {
+        let ms = rng.in_range(1..=60);
+        match rng.below(8) {
             0 => {
                 self.values.push(Value::Null);
                 json!({"sleep": name, "ms": ms})
             }
-            1 => self.wait(name, dice),
+            1 => self.wait(name, rng),
             2 => {
                 self.values.push(Value::Null);
                 self.events.push(event(&self.id, name, "raced"));
                 // If both branches ran, their row would be there twice.
-                let then = self.step(name, dice);
+                let then = self.step(name, rng);
                 let mut otherwise = then.clone();
                 otherwise["step"] = json!("else");
                 json!({"wait": name, "ms": 5 * ms, "then": [then], "else": [otherwise]})
             }
             3 => {
-                let numbers = 0..dice.below(4);
+                let numbers = 0..rng.below(4);
                 self.marks.extend(numbers.clone().map(|_| name.to_owned()));
                 self.values
                     .push(numbers.clone().map(|n| json!({"result": n})).collect());
@@ -67,28 +67,28 @@ impl Plan {
             }
             4 => {
                 self.values.push(json!({"failed": "as it was told"}));
-                let undo = self.step(name, dice);
+                let undo = self.step(name, rng);
                 json!({"step": name, "sql": insert(&self.id, "undone"), "fail_for_good": true, "catch": [undo]})
             }
-            _ => self.step(name, dice),
+            _ => self.step(name, rng),
         }
     }
 
-    fn wait(&mut self, name: &str, dice: &mut Dice) -> Value {
+    fn wait(&mut self, name: &str, rng: &mut SeededRng) -> Value {
         self.values.push(json!(self.id));
         self.events.push(event(&self.id, name, self.id.clone()));
-        json!({"wait": name, "then": [self.step(name, dice)]})
+        json!({"wait": name, "then": [self.step(name, rng)]})
     }
 
     /// Names repeat, and some steps fail once after their statement.
-    fn step(&mut self, mark: &str, dice: &mut Dice) -> Value {
+    fn step(&mut self, mark: &str, rng: &mut SeededRng) -> Value {
         self.marks.push(mark.to_owned());
         self.values.push(json!(mark));
         let mut step = json!({
-            "step": format!("s{}", dice.below(3)), "sql": insert(&self.id, mark), "value": mark,
-            "fail": u32::from(dice.percent(20)), "nap_ms": dice.below(8),
+            "step": format!("s{}", rng.below(3)), "sql": insert(&self.id, mark), "value": mark,
+            "fail": u32::from(rng.percent(20)), "nap_ms": rng.below(8),
         });
-        if dice.percent(25) {
+        if rng.percent(25) {
             let id = format!("{}-{mark}", self.id);
             step["enqueue"] = json!({"id": id, "payload": [{"sql": insert(&id, mark)}]});
             self.follow_ups.push(id);

@@ -1,6 +1,6 @@
 //! The manifest of a kind, as a seed draws it.
 
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 
 /// Microseconds between two starts at a fast rate.
 pub const FAST_US: u64 = 20_000;
@@ -31,25 +31,25 @@ impl Limit {
         rate: Rate::None,
     };
 
-    fn draw(dice: &mut Dice, slow_burst_max: u64) -> Self {
-        let rate = match dice.below(10) {
+    fn draw(rng: &mut SeededRng, slow_burst_max: u64) -> Self {
+        let rate = match rng.below(10) {
             0..=3 => Rate::Slow {
-                burst: dice.of(1..=slow_burst_max),
+                burst: rng.in_range(1..=slow_burst_max),
             },
             4..=5 => Rate::Fast {
-                burst: dice.of(1..=3),
+                burst: rng.in_range(1..=3),
             },
             _ => Rate::None,
         };
         Self {
-            concurrency: dice.percent(50).then(|| dice.of(1..=3)),
+            concurrency: rng.percent(50).then(|| rng.in_range(1..=3)),
             rate,
         }
     }
 
     /// Other limits. Only a slow rate is followed by a slow one, so that all starts so far count against its burst.
-    fn changed(self, dice: &mut Dice) -> Self {
-        let new = Self::draw(dice, 6);
+    fn changed(self, rng: &mut SeededRng) -> Self {
+        let new = Self::draw(rng, 6);
         let rate = match (self.rate, new.rate) {
             (Rate::Slow { burst }, Rate::Slow { burst: more }) => Rate::Slow {
                 burst: burst + more,
@@ -102,9 +102,9 @@ impl Rules {
         retention: None,
     };
 
-    pub fn draw(dice: &mut Dice) -> Self {
-        let key = if dice.percent(60) {
-            Limit::draw(dice, 3)
+    pub fn draw(rng: &mut SeededRng) -> Self {
+        let key = if rng.percent(60) {
+            Limit::draw(rng, 3)
         } else {
             Limit::NONE
         };
@@ -114,29 +114,29 @@ impl Rules {
             "dead_count = 1",
         ];
         Self {
-            kind: Limit::draw(dice, 16),
+            kind: Limit::draw(rng, 16),
             key,
             has_had_key_rate: key.rate != Rate::None,
-            each_runner: dice.percent(15).then(|| dice.of(1..=2)),
-            from: dice.percent(40),
-            holds: dice.percent(50),
-            retention: retentions.get(dice.below(9) as usize).copied(),
+            each_runner: rng.percent(15).then(|| rng.in_range(1..=2)),
+            from: rng.percent(40),
+            holds: rng.percent(50),
+            retention: retentions.get(rng.below(9) as usize).copied(),
         }
     }
 
     /// The manifest after an operator's change.
-    pub fn changed(self, dice: &mut Dice) -> Self {
-        let key = if dice.percent(50) {
-            self.key.changed(dice)
+    pub fn changed(self, rng: &mut SeededRng) -> Self {
+        let key = if rng.percent(50) {
+            self.key.changed(rng)
         } else {
             self.key
         };
         let has_had_key_rate = self.has_had_key_rate || key.rate != Rate::None;
         Self {
-            kind: self.kind.changed(dice),
+            kind: self.kind.changed(rng),
             key,
             has_had_key_rate,
-            holds: dice.percent(50),
+            holds: rng.percent(50),
             ..self
         }
     }

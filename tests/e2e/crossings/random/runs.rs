@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 
 use super::plan::Plan;
 use crate::steps::Sagas;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::hourhand::Runner;
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
 use hourhand_harness::size::small_or_full;
+use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::{PATIENCE, poll};
 
 /// With more, a child could become a dead letter.
@@ -22,7 +22,7 @@ const MANIFESTS: [&str; 4] = [
 ];
 
 struct World {
-    dice: Dice,
+    rng: SeededRng,
     plans: Vec<Plan>,
     /// The seed, the store, and each verb with its exit code.
     diary: String,
@@ -32,31 +32,31 @@ struct World {
 }
 
 pub fn play(on: StoreKind, seed: u64) {
-    let (mut dice, db) = (Dice::new(seed), DatabaseKind::Sqlite.start());
+    let (mut rng, db) = (SeededRng::new(seed), DatabaseKind::Sqlite.start());
     db.sql("create table marks (n integer primary key, run text, mark text)");
     let sagas = Sagas::on(on.start(), Some(&db));
     sagas.manifest(&format!(
         "allow.sql.shop = 'write'\n{}",
-        MANIFESTS[dice.below(4) as usize]
+        MANIFESTS[rng.below(4) as usize]
     ));
     let diary = format!("HOURHAND_TEST_SEED={seed} on {on:?}");
     let mut world = World {
-        dice,
+        rng,
         plans: Vec::new(),
         diary,
         runners: Vec::new(),
         sagas,
         db,
     };
-    world.runners = (0..world.dice.of(1..=2) as usize)
+    world.runners = (0..world.rng.in_range(1..=2) as usize)
         .map(|n| world.runner(n))
         .collect();
     for _ in 0..KILLS {
         world.enqueue();
         let verbs = small_or_full(8, 20);
-        let before = world.dice.below(verbs / 2);
+        let before = world.rng.below(verbs / 2);
         (0..before).for_each(|_| world.verb());
-        let n = world.dice.below(world.runners.len() as u64) as usize;
+        let n = world.rng.below(world.runners.len() as u64) as usize;
         world.runners[n].kill();
         world.runners[n] = world.runner(n);
         world.diary += "\nkill";
@@ -75,7 +75,7 @@ impl World {
     fn enqueue(&mut self) {
         let first = self.plans.len();
         self.plans
-            .extend((first..first + small_or_full(6, 15)).map(|n| Plan::draw(n, &mut self.dice)));
+            .extend((first..first + small_or_full(6, 15)).map(|n| Plan::draw(n, &mut self.rng)));
         self.sagas.enqueue(&Vec::from_iter(
             self.plans[first..].iter().map(|plan| plan.job.clone()),
         ));
@@ -85,9 +85,9 @@ impl World {
     fn verb(&mut self) {
         let Plan {
             id, job, events, ..
-        } = &self.plans[self.dice.below(self.plans.len() as u64) as usize];
+        } = &self.plans[self.rng.below(self.plans.len() as u64) as usize];
         let payload = job["payload"].to_string();
-        let args: &[&str] = match self.dice.below(12) {
+        let args: &[&str] = match self.rng.below(12) {
             0..=1 => &["job", "cancel", id],
             2..=3 => &["job", "retry", id],
             4 => &["job", "reschedule", id, "--delay", "20ms"],

@@ -12,7 +12,7 @@ impl World {
         let Some(skips) = self.book.ticks.as_ref().map(|ticks| ticks.skips) else {
             return;
         };
-        if self.dice.percent(40) {
+        if self.rng.percent(40) {
             // The new job races with the end of a run.
             self.let_tick_end();
         }

@@ -6,9 +6,9 @@ use super::book::ensure;
 use super::job::{Job, Key};
 use super::verbs::can_run_again;
 use super::world::World;
-use hourhand_harness::backing::StoreKind;
 use hourhand_harness::doctor::assert_healthy;
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
+use hourhand_harness::test_store::StoreKind;
 
 /// A step, and its weight.
 type Step = (fn(&mut World), u64);
@@ -50,9 +50,9 @@ pub fn play(on: StoreKind, seed: u64) {
     let mut world = World::draw(on, seed);
     let some: Vec<Step> = SOMETIMES
         .into_iter()
-        .filter(|_| world.dice.percent(65))
+        .filter(|_| world.rng.percent(65))
         .collect();
-    let mut course = world.dice.apart();
+    let mut course = world.rng.fork();
     world.enqueue_file();
     world.take_steps(&[&ALWAYS[..], &some].concat(), 18..=30, &mut course);
     world.mixes_all = true;
@@ -77,21 +77,21 @@ pub fn play(on: StoreKind, seed: u64) {
 }
 
 impl World {
-    fn take_steps(&mut self, steps: &[Step], count: RangeInclusive<u64>, course: &mut Dice) {
+    fn take_steps(&mut self, steps: &[Step], count: RangeInclusive<u64>, course: &mut SeededRng) {
         let weighted: Vec<_> = steps
             .iter()
             .flat_map(|(step, weight)| (0..*weight).map(move |_| step))
             .collect();
-        for _ in 0..course.of(count) {
-            // Dice of its own, so that a step that goes another way leaves the later ones as they are.
-            self.dice = course.apart();
+        for _ in 0..course.in_range(count) {
+            // A generator of its own, so that a step that goes another way leaves the later ones as they are.
+            self.rng = course.fork();
             weighted[course.below(weighted.len() as u64) as usize](self);
         }
     }
 
     /// Lets one of the running jobs end, or all.
     pub fn let_some_end(&mut self) {
-        let all = self.dice.percent(25);
+        let all = self.rng.percent(25);
         let one = self.pick(|job| job.run().is_some());
         let jobs: Vec<usize> = (0..self.book.jobs.len())
             .filter(|n| all || one == Some(*n))

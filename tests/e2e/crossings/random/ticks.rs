@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::book::{Checked, ensure};
 use super::rules::{Limit, Rules};
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 
 /// The name of the schedule, of its kind and of its queue. Its payload begins with it.
 pub const TICK: &str = "tick";
@@ -33,8 +33,8 @@ pub struct Tick {
 }
 
 impl Ticks {
-    pub fn draw(dice: &mut Dice) -> Self {
-        let rules = match dice.below(3) {
+    pub fn draw(rng: &mut SeededRng) -> Self {
+        let rules = match rng.below(3) {
             0 => Rules {
                 kind: Limit {
                     concurrency: Some(1),
@@ -50,7 +50,7 @@ impl Ticks {
         };
         Self {
             rules,
-            skips: dice.percent(80),
+            skips: rng.percent(80),
             is_removed: false,
             paused_us: None,
             pauses: Vec::new(),

@@ -21,7 +21,7 @@ impl World {
             .filter(|n| fits(&self.book.jobs[*n]))
             .collect();
         // One throw in any case, so that the later steps of a seed stay the same.
-        let throw = self.dice.below(1 << 32) as usize;
+        let throw = self.rng.below(1 << 32) as usize;
         all.get(throw % all.len().max(1)).copied()
     }
 
@@ -107,7 +107,7 @@ impl World {
     }
 
     pub fn cancel(&mut self) {
-        let runs = self.dice.percent(35);
+        let runs = self.rng.percent(35);
         let Some(n) = self.pick(|job| {
             if runs {
                 job.run().is_some()
@@ -133,7 +133,7 @@ impl World {
     }
 
     pub fn delete(&mut self) {
-        let finished = self.dice.percent(30);
+        let finished = self.rng.percent(30);
         let fits = |job: &Job| job.run().is_none() && (finished || job.waits() || job.has_key);
         let Some(n) = self.pick(fits) else { return };
         self.command("delete", n, &[]);
@@ -158,7 +158,7 @@ impl World {
         let holder = self.pick(|job| job.has_key && job.run().is_none());
         let Some(n) = holder.or(any) else { return };
         let (mut payload, waits) = (self.book.jobs[n].payload.clone(), self.book.jobs[n].waits());
-        payload["does"] = json!(if self.dice.percent(50) {
+        payload["does"] = json!(if self.rng.percent(50) {
             "waits"
         } else {
             "nothing"
@@ -181,7 +181,7 @@ impl World {
     }
 
     pub fn draw_queue(&mut self) -> &'static str {
-        self.queues[self.dice.below(self.queues.len() as u64) as usize]
+        self.queues[self.rng.below(self.queues.len() as u64) as usize]
     }
 
     pub fn pause(&mut self) {
@@ -233,8 +233,8 @@ impl World {
     }
 
     pub fn change_a_manifest(&mut self) {
-        let kind = self.dice.below(self.book.rules.len() as u64) as usize;
-        let rules = self.book.rules[kind].changed(&mut self.dice);
+        let kind = self.rng.below(self.book.rules.len() as u64) as usize;
+        let rules = self.book.rules[kind].changed(&mut self.rng);
         self.change_rules(kind, rules);
     }
 }

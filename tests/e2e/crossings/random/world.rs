@@ -13,10 +13,10 @@ use super::book::{Book, Checked, ensure};
 use super::job::{Job, KINDS, QUEUES, State};
 use super::rules::Rules;
 use super::ticks::{TICK, Ticks};
-use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::{Hourhand, Runner};
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
+use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::{PATIENCE, poll};
 
 /// How long the test reads only the logbook before it asks the store for jobs that have ended without a run.
@@ -25,7 +25,7 @@ const GLANCE: Duration = Duration::from_millis(200);
 const AMPLE: u64 = 100;
 
 pub struct World {
-    pub dice: Dice,
+    pub rng: SeededRng,
     pub book: Book,
     pub queues: &'static [&'static str],
     /// How many jobs were drawn.
@@ -45,7 +45,7 @@ pub struct World {
     // Dropped in this order. The doctor looks at the store when `here` is.
     pub runners: Vec<Runner>,
     pub here: Hourhand,
-    _store: Backing,
+    _store: TestStore,
 }
 
 impl Drop for World {
@@ -64,23 +64,23 @@ impl Drop for World {
 
 impl World {
     pub fn draw(on: StoreKind, seed: u64) -> Self {
-        let mut dice = Dice::new(seed);
+        let mut rng = SeededRng::new(seed);
         let (runners, slots) = (
-            dice.of(1..=2),
-            if dice.percent(25) {
-                dice.of(2..=4)
+            rng.in_range(1..=2),
+            if rng.percent(25) {
+                rng.in_range(2..=4)
             } else {
                 AMPLE
             },
         );
-        let mut rules: Vec<Rules> = (0..dice.of(1..=2))
-            .map(|_| Rules::draw(&mut dice))
+        let mut rules: Vec<Rules> = (0..rng.in_range(1..=2))
+            .map(|_| Rules::draw(&mut rng))
             .collect();
         if runners > 1 && slots < AMPLE {
             // The test doesn't follow which runner has a free slot, and which has room for the kind.
             rules.iter_mut().for_each(|rules| rules.each_runner = None);
         }
-        let ticks = dice.percent(50).then(|| Ticks::draw(&mut dice));
+        let ticks = rng.percent(50).then(|| Ticks::draw(&mut rng));
         let (paused, jobs, starts) = (Vec::new(), Vec::new(), Vec::new());
         let book = Book {
             runners,
@@ -96,8 +96,8 @@ impl World {
         let store = on.start();
         let here = Hourhand::new(&store.url(), &[]);
         let mut world = Self {
-            queues: &QUEUES[..dice.of(1..=2) as usize],
-            dice,
+            queues: &QUEUES[..rng.in_range(1..=2) as usize],
+            rng,
             book,
             drawn: 0,
             is_draining: false,

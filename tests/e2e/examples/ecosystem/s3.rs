@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use hourhand_handlers::sha256_of;
 use ring::hmac;
 
-use hourhand_harness::servers::web::{Reply, Seen};
+use hourhand_harness::servers::mock_http::{MockReply, ReceivedRequest};
 
 pub(super) const KEY_ID: &str = "made-up-id";
 pub(super) const SECRET: &str = "made-up-secret";
@@ -18,11 +18,11 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    pub(super) fn answer(&self, seen: &Seen) -> Reply {
+    pub(super) fn answer(&self, seen: &ReceivedRequest) -> MockReply {
         let is_signed = expected_authorization(seen)
             .is_some_and(|expected| seen.header("authorization") == Some(&expected));
         if !is_signed {
-            return Reply::status(403);
+            return MockReply::status(403);
         }
 
         let headers = vec![
@@ -32,18 +32,18 @@ impl Bucket {
         let mut objects = self.objects.lock().unwrap();
         if seen.method == "PUT" {
             objects.insert(seen.target.clone(), seen.body.clone());
-            return Reply::Plain(200, headers, Vec::new());
+            return MockReply::Plain(200, headers, Vec::new());
         }
 
         match objects.get(&seen.target) {
-            Some(object) => Reply::Plain(200, headers, object.clone()),
-            None => Reply::status(404),
+            Some(object) => MockReply::Plain(200, headers, object.clone()),
+            None => MockReply::status(404),
         }
     }
 }
 
 /// For a request without a query.
-fn expected_authorization(seen: &Seen) -> Option<String> {
+fn expected_authorization(seen: &ReceivedRequest) -> Option<String> {
     let (_, rest) = seen.header("authorization")?.split_once("SignedHeaders=")?;
     let (names, _) = rest.split_once(',')?;
     let time = seen.header("x-amz-date")?;

@@ -8,12 +8,12 @@ use super::{
     LONG, configure, fails, logs, machine, rows, runner, schedules, schedules_become, set,
 };
 use hourhand_harness::api::api_of;
-use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::calendar::yearly_at;
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 const CEILING: &str = "[ceiling]\nprivate = ['127.0.0.0/8']\n";
@@ -119,7 +119,7 @@ fn a_copy_leaves_no_schedule_of_a_release_that_it_rejects(on: StoreKind) {
 }
 
 fn a_raised_limit_is_no_longer_the_cause_on_a_full_runner(on: StoreKind) {
-    let store = on.start_with_room();
+    let store = on.start_with_free_space();
     let here = machine(&store, "");
     deploy(&here, &[("nap.toml", b"[fleet]\nconcurrency = 1")], &[]);
     let _runner = runner(&here, &["--concurrency", "1"]);
@@ -137,7 +137,7 @@ fn a_raised_limit_is_no_longer_the_cause_on_a_full_runner(on: StoreKind) {
 }
 
 fn a_runner_needs_neither_the_modules_of_other_kinds_nor_candidates(on: StoreKind) {
-    let store = on.start_with_room();
+    let store = on.start_with_free_space();
     let (with_secret, without) = (machine(&store, ""), machine(&store, CEILING));
     let secret = with_secret.dir.path().join("secret");
     fs::write(&secret, "whsec_dGhlIGtleSBvZiBsYXN0IHllYXI").unwrap();
@@ -169,10 +169,10 @@ fn a_new_reporter_sends_a_recent_promotion_and_a_rollback_shows_in_the_canary(on
     deploy(&here, &[("nap.toml", b"timeout = '9s'")], &["--candidate"]);
     let canary = here.ok(&["handler", "canary", "nap", "promote"]);
     assert!(canary.contains("100 % of the jobs"), "{canary}");
-    let web = Web::start(|_| Reply::status(200));
+    let web = MockHttpServer::start(|_| MockReply::status(200));
     let _watch = here.watch(&["--alert-after", "1s", "--alert-webhook", &web.url("/")]);
     eventually("the promotion is sent", LONG, || {
-        web.seen()
+        web.requests()
             .iter()
             .any(|seen| text(&seen.body).contains("runs all jobs"))
             .then_some(())

@@ -71,7 +71,7 @@ impl<'a> Application<'a> {
         let mut nginx = Command::new("/usr/sbin/nginx");
         nginx.args(["-c", "nginx.conf", "-p"]);
         nginx.arg(self.here.dir.path());
-        self.nginx = Some(self.here.spawned(nginx, |_| {}));
+        self.nginx = Some(self.here.spawn_logged(nginx, |_| {}));
         eventually("nginx listens", LONG, || TcpStream::connect(&front).ok());
     }
 
@@ -91,7 +91,7 @@ impl<'a> Application<'a> {
         command.args(["--listen", &self.address(2)]);
         command.env("HOURHAND_WEBHOOK_SECRET", SECRETS[0].1);
         command.current_dir(self.here.dir.path());
-        let receiver = self.here.spawned(command, |_| {});
+        let receiver = self.here.spawn_logged(command, |_| {});
         receiver.logs("receiving jobs at");
         self.receiver = Some(receiver);
     }

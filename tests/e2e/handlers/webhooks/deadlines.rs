@@ -19,9 +19,9 @@ fn a_job_that_waits_holds_its_key_until_it_expires(on: StoreKind) {
         let here = Hourhand::patient(&store.url(), &[]);
         settings(&here, "");
         let webs = cases.map(|(kind, _)| {
-            let web = Web::start(move |seen| match job_of(seen)["id"] == kind {
+            let web = MockHttpServer::start(move |seen| match job_of(seen)["id"] == kind {
                 true => marked(503, kind),
-                false => Reply::status(204),
+                false => MockReply::status(204),
             });
             put(
                 &here,
@@ -41,8 +41,8 @@ fn a_job_that_waits_holds_its_key_until_it_expires(on: StoreKind) {
             assert_eq!(first["error"]["reason"], "expired", "{first:#}");
             let limit = first["deadline"].as_str().or(first["expires_at"].as_str());
             assert!(next["started_at"].as_str() >= limit, "{first:#} {next:#}");
-            assert!(*key != "deadline" || web.seen().len() <= 2, "{first:#}");
-            web.seen().len() > 1
+            assert!(*key != "deadline" || web.requests().len() <= 2, "{first:#}");
+            web.requests().len() > 1
         })
     });
 }

@@ -23,8 +23,8 @@ fn stats_with(here: &Hourhand, words: &str) -> Option<String> {
 
 fn a_runner_that_fails_alone_is_named(on: StoreKind) {
     let store = on.start();
-    let web = Web::start(|seen| {
-        Reply::status(if job_of(seen)["queue"] == "b" {
+    let web = MockHttpServer::start(|seen| {
+        MockReply::status(if job_of(seen)["queue"] == "b" {
             401
         } else {
             204
@@ -56,7 +56,7 @@ fn a_runner_that_fails_alone_is_named(on: StoreKind) {
 
 fn a_retry_behind_a_backlog_of_another_kind_is_counted(on: StoreKind) {
     let store = on.start();
-    let web = Web::start(|_| Reply::status(500));
+    let web = MockHttpServer::start(|_| MockReply::status(500));
     let here = machine(
         &store.url(),
         format!("retry.base = '1h'\n{}", table(&web.url("/"))),
@@ -72,12 +72,12 @@ fn a_retry_behind_a_backlog_of_another_kind_is_counted(on: StoreKind) {
 }
 
 fn the_headline_counts_retries_and_a_full_runner_names_the_kind_that_fills_it(on: StoreKind) {
-    let store = on.start_with_room();
-    let web = Web::start(|seen| {
+    let store = on.start_with_free_space();
+    let web = MockHttpServer::start(|seen| {
         job_of(seen)["payload"]
             .as_u64()
-            .map_or(Reply::Stall(Vec::new()), |status| {
-                Reply::status(status as u16)
+            .map_or(MockReply::Stall(Vec::new()), |status| {
+                MockReply::status(status as u16)
             })
     });
     let keys = "kinds = ['notify', 'close']\ntimeout = '1h'\nretry.base = '1h'";

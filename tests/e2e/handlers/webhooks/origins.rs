@@ -16,16 +16,16 @@ on_both_stores! {
     a_job_that_may_have_run_has_started_and_another_runner_counts_its_next_failure
 }
 
-pub(super) fn marked(status: u16, outcome: &str) -> Reply {
+pub(super) fn marked(status: u16, outcome: &str) -> MockReply {
     let headers = vec![
         ("Hourhand-Outcome", outcome.to_owned()),
         ("Retry-After", "120".to_owned()),
     ];
-    Reply::Plain(status, headers, outcome.into())
+    MockReply::Plain(status, headers, outcome.into())
 }
 
-pub(super) fn page(status: u16) -> Reply {
-    Reply::Plain(
+pub(super) fn page(status: u16) -> MockReply {
+    MockReply::Plain(
         status,
         vec![("Content-Type", "text/html".to_owned())],
         b"<b>Fatal error</b>".to_vec(),
@@ -42,7 +42,7 @@ pub(super) fn enqueue(here: &Hourhand, jobs: impl IntoIterator<Item = Value>) {
 }
 
 /// The id of a request's job, or `probe`.
-fn id_of(seen: &Seen) -> String {
+fn id_of(seen: &ReceivedRequest) -> String {
     match seen.header("hourhand-probe") {
         Some(_) => "probe".to_owned(),
         None => job_of(seen)["id"].as_str().unwrap().to_owned(),
@@ -84,13 +84,13 @@ fn jobs_wait_for_an_application_that_is_down_and_use_no_attempt(on: StoreKind) {
             .contains(&format!("http://{address} is unavailable"))
     );
 
-    let web = Web::start_at(&address, |_| Reply::status(204));
+    let web = MockHttpServer::start_at(&address, |_| MockReply::status(204));
     here.counts("hook", "all are done", LONG, |queue| {
         queue["completed"] == 20
     });
     assert_eq!(
         Vec::from_iter(
-            web.seen()
+            web.requests()
                 .iter()
                 .map(|seen| job_of(seen)["attempt"].clone())
         ),
@@ -107,7 +107,7 @@ fn jobs_wait_for_an_application_that_is_down_and_use_no_attempt(on: StoreKind) {
 fn the_places_of_an_origin_go_by_priority_and_then_by_turns(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let web = Web::start(|_| Reply::status(204));
+    let web = MockHttpServer::start(|_| MockReply::status(204));
     settings(&here, "");
     put(
         &here,
@@ -126,7 +126,7 @@ fn the_places_of_an_origin_go_by_priority_and_then_by_turns(on: StoreKind) {
     let _runner = here.runner(&[]);
     web.wait_for_requests(9);
     let order: String = web
-        .seen()
+        .requests()
         .iter()
         .map(|seen| job_of(seen)["kind"].as_str().unwrap().to_owned())
         .collect();
@@ -144,10 +144,10 @@ fn kinds_share_a_small_limit_and_each_job_runs_once() {
     let closed = gate.lock().unwrap();
     let [learnt, fixed] = arrived.clone().map(|arrived| {
         let gate = Arc::clone(&gate);
-        Web::start(move |_| {
+        MockHttpServer::start(move |_| {
             arrived.fetch_add(1, SeqCst);
             drop(gate.lock());
-            Reply::status(204)
+            MockReply::status(204)
         })
     });
     settings(&here, "");
@@ -191,7 +191,7 @@ fn kinds_share_a_small_limit_and_each_job_runs_once() {
     drop(closed);
     here.counts("q", "all are done", LONG, |queue| queue["completed"] == 200);
     assert_eq!(counts(), [160, 40]);
-    let deadline: u64 = fixed.seen()[0]
+    let deadline: u64 = fixed.requests()[0]
         .header("hourhand-deadline")
         .unwrap()
         .parse()
@@ -211,11 +211,11 @@ fn an_answer_without_the_mark_is_free_until_a_probe_is_good() {
         Mutex::new(BTreeSet::new()),
     );
     let up = Arc::clone(&is_up);
-    let web = Web::start(move |seen| match id_of(seen).as_str() {
+    let web = MockHttpServer::start(move |seen| match id_of(seen).as_str() {
         "probe" if up.load(SeqCst) => marked(401, "unavailable"),
         "probe" => page(418),
         "crash" | "unasked" => page(200),
-        "closes" if !up.load(SeqCst) => Reply::Close,
+        "closes" if !up.load(SeqCst) => MockReply::Close,
         "401" if !up.load(SeqCst) => marked(401, "unavailable"),
         id if !up.load(SeqCst) => page(id.parse().unwrap()),
         id @ "busy" if tried.lock().unwrap().insert(id.to_owned()) => marked(503, id),
@@ -245,7 +245,10 @@ fn an_answer_without_the_mark_is_free_until_a_probe_is_good() {
         !problems.contains("Fatal") && !problems.contains("hushword"),
         "{problems}"
     );
-    let probe = web.seen().into_iter().find(|seen| id_of(seen) == "probe");
+    let probe = web
+        .requests()
+        .into_iter()
+        .find(|seen| id_of(seen) == "probe");
     let probe = probe.expect("a probe");
     assert_eq!((&*probe.method, probe.body.len()), ("POST", 0));
     assert_eq!(probe.header("webhook-signature"), None);
@@ -290,7 +293,7 @@ fn a_job_that_may_have_run_has_started_and_another_runner_counts_its_next_failur
     let here = Hourhand::patient(&store.url(), &[]);
     let is_up = Arc::new(AtomicBool::new(false));
     let up = Arc::clone(&is_up);
-    let web = Web::start(move |seen| match id_of(seen).as_str() {
+    let web = MockHttpServer::start(move |seen| match id_of(seen).as_str() {
         "probe" if up.load(SeqCst) => marked(401, "unavailable"),
         "probe" => page(404),
         id => page(id.parse().unwrap()),
@@ -313,7 +316,7 @@ fn a_job_that_may_have_run_has_started_and_another_runner_counts_its_next_failur
     runner.stop();
 
     let requests = || {
-        web.seen()
+        web.requests()
             .iter()
             .filter(|seen| id_of(seen) == "502")
             .count()

@@ -9,8 +9,8 @@ on_both_stores! {
 fn a_pattern_serves_new_kinds_at_the_url_of_a_variable(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let web = Web::start(|seen| {
-        Reply::text(format!(
+    let web = MockHttpServer::start(|seen| {
+        MockReply::text(format!(
             "{} {}",
             seen.target,
             job_of(seen)["kind"].as_str().unwrap()

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use hourhand_harness::servers::web::{Seen, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, ReceivedRequest};
 
 /// All spans that were posted to this server, as [`spans_in`] returns them.
-pub(super) fn spans(collector: &Web) -> Vec<Value> {
-    let spans: Vec<Value> = collector.seen().iter().flat_map(spans_in).collect();
+pub(super) fn spans(collector: &MockHttpServer) -> Vec<Value> {
+    let spans: Vec<Value> = collector.requests().iter().flat_map(spans_in).collect();
     let ids: BTreeSet<String> = spans
         .iter()
         .map(|span| span["spanId"].to_string())
@@ -18,7 +18,7 @@ pub(super) fn spans(collector: &Web) -> Vec<Value> {
 }
 
 /// The spans of a request. The attributes of each, and those of its resource, are further keys of it.
-pub(super) fn spans_in(seen: &Seen) -> Vec<Value> {
+pub(super) fn spans_in(seen: &ReceivedRequest) -> Vec<Value> {
     assert_eq!(
         (&*seen.method, seen.header("content-type")),
         ("POST", Some("application/json"))

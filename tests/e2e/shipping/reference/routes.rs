@@ -6,8 +6,8 @@ use super::markdown::table;
 use super::matches_page;
 use crate::shipping::pages::anchor;
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::SqliteFile;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::SqliteFile;
 
 const INTRODUCTION: &str = "# HTTP routes
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::released::answers::assert_holds;
 use hourhand_harness::released::{
     FIFTH, FIFTH_ROLLBACK, copy_last_start, database, name_of, short_hash,
 };
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 use serde_json::{Value, json};
 
@@ -103,16 +103,16 @@ fn current_minute() -> u64 {
 }
 
 /// Writes the counts where the release would, before today's binary opens the store.
-fn put_counts(store: &Backing, minute: u64, counts: &str) {
+fn put_counts(store: &TestStore, minute: u64, counts: &str) {
     match store {
-        Backing::Sqlite(file) => {
+        TestStore::Sqlite(file) => {
             let insert =
                 "insert into minutes (ns, minute, counts) select ns, ?, ? from minutes limit 1";
             let minute = i64::try_from(minute).expect("a minute");
             let inserted = file.client().execute(insert, (minute, counts));
             assert_eq!(inserted.expect("an insert"), 1);
         }
-        Backing::Redis(server) => {
+        TestStore::Redis(server) => {
             let key = format!("hourhand:minutes:{{0}}:{minute}");
             server.ask(&["SET", &key, counts, "EX", "3600"]);
         }

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use hourhand_harness::backing::SqliteFile;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
 use hourhand_harness::released::{FIRST, run};
+use hourhand_harness::test_store::SqliteFile;
 use hourhand_harness::waiting::PATIENCE;
 
 #[test]

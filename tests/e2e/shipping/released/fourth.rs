@@ -1,8 +1,8 @@
 //! The journals and the state directory of the fourth release.
 
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::released::{FOURTH, FOURTH_JOURNALS, copy_last_start};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
 on_both_stores! {
     the_stored_journal_of_a_step_replays_the_same

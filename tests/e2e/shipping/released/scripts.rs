@@ -1,6 +1,6 @@
 //! Programs that have a copy of the `enqueue.lua` of a release.
 
-use hourhand_harness::released::{FIFTH, FIRST, FOURTH, Release, SECOND, THIRD};
+use hourhand_harness::released::{FIFTH, FIRST, FOURTH, ReleaseFixture, SECOND, THIRD};
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::waiting::PATIENCE;
 use serde_json::json;
@@ -13,7 +13,12 @@ const DEADLINE: &str = "hourhand.deadline";
 type Pair<'a> = (&'a str, &'a str);
 
 /// Enqueues one job of the kind `echo`, as docs/reference/protocol.md describes it.
-fn enqueue_by_script(store: &RedisServer, release: Release, id: &str, pair: Option<Pair<'_>>) {
+fn enqueue_by_script(
+    store: &RedisServer,
+    release: ReleaseFixture,
+    id: &str,
+    pair: Option<Pair<'_>>,
+) {
     let has_key = matches!(pair, Some((ORDERING_KEY, _)));
     let protocol = if has_key { "2" } else { "1" };
     let lane = if has_key { "echo.-" } else { "echo" };

@@ -6,12 +6,12 @@ use serde_json::json;
 
 use crate::stores::tls::certificates;
 use hourhand_harness::api::api_of;
-use hourhand_harness::backing::{Backing, SqliteFile, StoreKind, on_both_stores};
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::released::second::{deployment, wait_for_the_candidate};
 use hourhand_harness::released::{SECOND, VARIABLES};
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::{SqliteFile, StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -29,7 +29,7 @@ fn a_stored_journal_replays_the_same(on: StoreKind) {
 fn stored_tokens_get_the_answers_and_the_metrics_that_they_got(on: StoreKind) {
     let stored = SECOND.store(on);
     let here = deployment(&stored.store.url());
-    let shop = Web::start(|_| Reply::status(200));
+    let shop = MockHttpServer::start(|_| MockReply::status(200));
     // With these grants, the list of handlers has all of its keys.
     SECOND.copy(
         "grants",
@@ -62,7 +62,7 @@ fn jobs_in_shards_keep_their_ids_and_run() {
         "shards.rdb",
         &["--cluster-enabled", "yes", "--cluster-port", ""],
     );
-    let Backing::Redis(node) = &stored.store else {
+    let TestStore::Redis(node) = &stored.store else {
         panic!("a Redis")
     };
     // The node has taken the slots of the three shards by itself.
@@ -87,7 +87,7 @@ fn settings_manifests_schedules_and_cases_with_every_key_mean_the_same() {
     let store = SqliteFile::new();
     let here = Hourhand::new(&store.url(), &["command"]);
     let directory = here.dir.path();
-    let alerts = Web::start(|_| Reply::status(200));
+    let alerts = MockHttpServer::start(|_| MockReply::status(200));
     let blanks = [
         ("@DIR@", directory.to_str().expect("a path")),
         ("@PORT@", &alerts.port().to_string()),

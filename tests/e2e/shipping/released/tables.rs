@@ -1,9 +1,9 @@
 //! The tables that users created in their database servers for a release. The tables of SQLite are in the dumps beside the stores.
 
-use hourhand_harness::backing::SqliteFile;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::released::{FOURTH, Release, THIRD};
+use hourhand_harness::released::{FOURTH, ReleaseFixture, THIRD};
 use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::test_store::SqliteFile;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 use serde_json::{Value, json};
 
@@ -12,13 +12,13 @@ pub(super) const BOOKINGS: &str =
     "create table bookings (job text not null, customer text not null);";
 
 /// Each release with tables, and the keys of a database that it added.
-const RELEASES: [(Release, &str); 2] = [
+const RELEASES: [(ReleaseFixture, &str); 2] = [
     (THIRD, ""),
     (FOURTH, "time_zone = \"server\"\noutbox.hold = \"1m\"\n"),
 ];
 
 fn the_tables_take_a_row_and_a_receipt(
-    release: Release,
+    release: ReleaseFixture,
     new_keys: &str,
     kind: DatabaseKind,
     file: &str,

@@ -3,10 +3,10 @@
 use serde_json::json;
 
 use hourhand_harness::api::api_of;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::released::answers::assert_holds;
-use hourhand_harness::released::third::Shop;
+use hourhand_harness::released::third::ShopDeployment;
 use hourhand_harness::released::{THIRD, VARIABLES, is_outbox_drained};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 mod files;
@@ -18,7 +18,7 @@ on_both_stores! {
 }
 
 fn stored_tokens_get_the_answers_and_the_metrics_that_they_got(on: StoreKind) {
-    let shop = Shop::stored(on);
+    let shop = ShopDeployment::stored(on);
     let runner = shop
         .here
         .runner_with(&["--http", "127.0.0.1:0"], &VARIABLES);

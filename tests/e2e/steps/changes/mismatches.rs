@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::steps::stuck::store_steps;
 use crate::steps::{Sagas, event, saga};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {

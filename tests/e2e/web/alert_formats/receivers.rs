@@ -8,7 +8,7 @@ use hourhand::clock::{Monotonic, monotonic, wall_ms};
 use serde_json::{Value, json};
 
 use hourhand_harness::inputs::signing::hmac_sha256;
-use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
 use hourhand_harness::waiting::eventually;
 
 pub(super) const SECRET: &str = "s3cret-0123456789abcdef012345678";
@@ -19,7 +19,7 @@ pub(super) struct Receiver(
     pub &'static str,
     pub Option<&'static str>,
     pub u64,
-    pub fn(&Seen, &Value) -> Reply,
+    pub fn(&ReceivedRequest, &Value) -> MockReply,
 );
 
 pub(super) const RECEIVERS: [Receiver; 9] = [
@@ -70,11 +70,11 @@ pub(super) const RECEIVERS: [Receiver; 9] = [
     ),
 ];
 
-fn answer(status: u16, body: &Value) -> Reply {
-    Reply::Plain(status, Vec::new(), body.to_string().into_bytes())
+fn answer(status: u16, body: &Value) -> MockReply {
+    MockReply::Plain(status, Vec::new(), body.to_string().into_bytes())
 }
 
-fn body(seen: &Seen) -> Value {
+fn body(seen: &ReceivedRequest) -> Value {
     serde_json::from_slice(&seen.body).expect("JSON")
 }
 
@@ -100,7 +100,7 @@ fn is_recent(time: &str, unit_ms: u64) -> bool {
         .is_ok_and(|time| wall_ms().abs_diff(time.saturating_mul(unit_ms)) < 3_600_000)
 }
 
-fn only_text(_: &Seen, body: &Value) -> Reply {
+fn only_text(_: &ReceivedRequest, body: &Value) -> MockReply {
     if has_only(body, &["text"]) && fits(&body["text"], 2_000) {
         return answer(200, &json!({"name": "spaces/A/messages/B"}));
     }
@@ -110,7 +110,7 @@ fn only_text(_: &Seen, body: &Value) -> Reply {
     )
 }
 
-fn slack(_: &Seen, body: &Value) -> Reply {
+fn slack(_: &ReceivedRequest, body: &Value) -> MockReply {
     let is_valid = |block: &Value| {
         block["type"] == "section"
             && block["text"]["type"] == "plain_text"
@@ -118,15 +118,15 @@ fn slack(_: &Seen, body: &Value) -> Reply {
     };
     match body["blocks"].as_array() {
         Some(blocks) if !blocks.iter().all(is_valid) => {
-            Reply::Plain(400, Vec::new(), "invalid_blocks".into())
+            MockReply::Plain(400, Vec::new(), "invalid_blocks".into())
         }
-        None if !body["text"].is_string() => Reply::Plain(400, Vec::new(), "no_text".into()),
-        _ => Reply::text("ok"),
+        None if !body["text"].is_string() => MockReply::Plain(400, Vec::new(), "no_text".into()),
+        _ => MockReply::text("ok"),
     }
 }
 
 /// A workflow accepts every call, and fails later without a card. A header stands for that here.
-fn teams(_: &Seen, body: &Value) -> Reply {
+fn teams(_: &ReceivedRequest, body: &Value) -> MockReply {
     let (attachment, card) = (&body["attachments"][0], &body["attachments"][0]["content"]);
     let is_plain = |block: &Value| {
         block["type"] == "RichTextBlock" && block["inlines"][0]["type"] == "TextRun"
@@ -137,14 +137,14 @@ fn teams(_: &Seen, body: &Value) -> Reply {
         && card["body"]
             .as_array()
             .is_some_and(|blocks| blocks.iter().all(is_plain));
-    Reply::Plain(
+    MockReply::Plain(
         202,
         Vec::from_iter((!is_card).then(|| ("Flow", "failed".to_owned()))),
         Vec::new(),
     )
 }
 
-fn feishu(_: &Seen, body: &Value) -> Reply {
+fn feishu(_: &ReceivedRequest, body: &Value) -> MockReply {
     let time = body["timestamp"].as_str().unwrap_or_default();
     let sign = BASE64_STANDARD.encode(hmac_sha256(format!("{time}\n{SECRET}").as_bytes(), b""));
     let (code, text) = if body["msg_type"] != "text" || !fits(&body["content"]["text"], 20_000) {
@@ -160,7 +160,7 @@ fn feishu(_: &Seen, body: &Value) -> Reply {
     answer(200, &json!({"code": code, "msg": text, "data": {}}))
 }
 
-fn dingtalk(seen: &Seen, body: &Value) -> Reply {
+fn dingtalk(seen: &ReceivedRequest, body: &Value) -> MockReply {
     let query = seen.target.split_once('?').unwrap_or_default().1;
     let value = |name| {
         url::form_urlencoded::parse(query.as_bytes())
@@ -182,7 +182,7 @@ fn dingtalk(seen: &Seen, body: &Value) -> Reply {
     wecom(seen, body)
 }
 
-fn wecom(_: &Seen, body: &Value) -> Reply {
+fn wecom(_: &ReceivedRequest, body: &Value) -> MockReply {
     if body["msgtype"] == "text" && fits(&body["text"]["content"], 2_048) {
         return answer(200, &json!({"errcode": 0, "errmsg": "ok"}));
     }
@@ -192,7 +192,7 @@ fn wecom(_: &Seen, body: &Value) -> Reply {
     )
 }
 
-pub(super) fn pagerduty(_: &Seen, body: &Value) -> Reply {
+pub(super) fn pagerduty(_: &ReceivedRequest, body: &Value) -> MockReply {
     let payload = &body["payload"];
     let is_trigger = body["event_action"] == "trigger"
         && fits(&payload["summary"], 1_024)
@@ -216,13 +216,13 @@ pub(super) fn pagerduty(_: &Seen, body: &Value) -> Reply {
     )
 }
 
-fn alertmanager(seen: &Seen, body: &Value) -> Reply {
+fn alertmanager(seen: &ReceivedRequest, body: &Value) -> MockReply {
     // printf 'ada:s3cret-password' | base64
     if !matches!(
         seen.header("authorization"),
         Some("Basic YWRhOnMzY3JldC1wYXNzd29yZA==" | "Bearer s3cret-bearer")
     ) {
-        return Reply::Plain(401, Vec::new(), "Unauthorized".into());
+        return MockReply::Plain(401, Vec::new(), "Unauthorized".into());
     }
     let is_name = |name: &str| {
         name.bytes()
@@ -246,7 +246,7 @@ fn alertmanager(seen: &Seen, body: &Value) -> Reply {
         .as_array()
         .is_some_and(|alerts| alerts.iter().all(is_valid))
     {
-        return Reply::status(200);
+        return MockReply::status(200);
     }
     answer(
         400,
@@ -256,21 +256,21 @@ fn alertmanager(seen: &Seen, body: &Value) -> Reply {
 
 /// A running receiver, with the bodies that it has accepted, and when.
 pub(super) struct Mock {
-    pub(super) web: Web,
+    pub(super) web: MockHttpServer,
     accepted: Arc<Mutex<Vec<(Monotonic, Value)>>>,
 }
 
 impl Mock {
-    pub(super) fn start(answers: fn(&Seen, &Value) -> Reply) -> Self {
+    pub(super) fn start(answers: fn(&ReceivedRequest, &Value) -> MockReply) -> Self {
         let accepted = Arc::new(Mutex::new(Vec::new()));
         let kept = Arc::clone(&accepted);
-        let web = Web::start(move |seen| {
+        let web = MockHttpServer::start(move |seen| {
             assert_eq!(
                 (seen.method.as_str(), seen.header("content-type")),
                 ("POST", Some("application/json"))
             );
             let reply = answers(seen, &body(seen));
-            if let Reply::Plain(200..300, headers, text) = &reply {
+            if let MockReply::Plain(200..300, headers, text) = &reply {
                 let text: Value = serde_json::from_slice(text).unwrap_or_default();
                 if headers.is_empty()
                     && [&text["code"], &text["errcode"]]

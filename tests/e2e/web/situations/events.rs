@@ -12,10 +12,10 @@ use super::table::{Alert, Phase, Step, problem, table};
 use super::views::{alerts_are_open, messages, of_json, shows, wanted};
 use super::{LONG, NO_ALERTS, all_show, answer, four_show, of_phase, watch};
 use hourhand_harness::api::runner_with_api;
-use hourhand_harness::backing::{StoreKind, on_both_stores};
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::mock_http::MockHttpServer;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::servers::web::Web;
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
@@ -131,7 +131,11 @@ fn lost_data_is_a_problem_until_it_is_acknowledged() {
     shows("stats", &problems, || of_json(&answer(&here, "stats")));
 }
 
-fn alerts_outlast_unreadable_events(redis: &RedisServer, here: &Hourhand, webhook: &Web) {
+fn alerts_outlast_unreadable_events(
+    redis: &RedisServer,
+    here: &Hourhand,
+    webhook: &MockHttpServer,
+) {
     let key = "hourhand:{0}:state:hourhand.events";
     let damage = "redis.call('RENAME', KEYS[1], KEYS[2]) return redis.call('SET', KEYS[1], 'text')";
     redis.ask(&["EVAL", damage, "2", key, "aside{0}"]);
@@ -172,7 +176,7 @@ fn a_problem_names_the_release_that_changed_its_kind(on: StoreKind) {
             .unwrap()
     };
     deploy("report", "select 1;");
-    let runner = here.spawned(here.command(&["run"]), |_| ());
+    let runner = here.spawn_logged(here.command(&["run"]), |_| ());
     runner.logs("the runner serves");
     deploy("report", "select json('{');");
     here.ok(&["enqueue", "report", "--id", "bad", "--max-attempts", "1"]);

@@ -10,11 +10,11 @@ use serde_json::Value;
 
 use super::LONG;
 use super::table::Step;
-use hourhand_harness::backing::{Backing, StoreKind};
 use hourhand_harness::calendar::{YEARLY, split_command, yearly};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::machine::fake_clock::FakeClock;
-use hourhand_harness::servers::web::{Reply, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
+use hourhand_harness::test_store::{StoreKind, TestStore};
 
 const DATABASES: &str = "
 ceiling.allow.sql = { gone = 'read', shop = 'read' }
@@ -27,22 +27,22 @@ pub struct Scene {
     pub here: Hourhand,
     /// The machine of the second runner.
     pub elsewhere: Hourhand,
-    application: Web,
-    store: Backing,
+    application: MockHttpServer,
+    store: TestStore,
 }
 
 impl Scene {
     pub fn new(on: StoreKind) -> Self {
-        let application = Web::start(|seen| {
+        let application = MockHttpServer::start(|seen| {
             let job: Value = serde_json::from_slice(&seen.body).expect("a job");
             job["payload"]
                 .as_u64()
-                .map_or(Reply::Stall(Vec::new()), |status| {
-                    Reply::status(status as u16)
+                .map_or(MockReply::Stall(Vec::new()), |status| {
+                    MockReply::status(status as u16)
                 })
         });
-        let store = on.start_with_room();
-        store.make();
+        let store = on.start_with_free_space();
+        store.initialize();
         let (here, elsewhere) = (machine(&store, DATABASES), machine(&store, ""));
         for name in ["shop.db", "blog.db"] {
             let database = Connection::open(here.dir.path().join(name)).expect("a database");
@@ -120,7 +120,7 @@ impl Scene {
                 .status
                 .success()
         );
-        let mut runner = earlier.runner_made(&[], |command| {
+        let mut runner = earlier.runner_configured(&[], |command| {
             command.envs(clock.variables());
         });
         earlier.job_in("old", "dead", LONG);
@@ -137,7 +137,7 @@ impl Scene {
     }
 }
 
-fn machine(store: &Backing, settings: &str) -> Hourhand {
+fn machine(store: &TestStore, settings: &str) -> Hourhand {
     let machine = Hourhand::patient(&store.url(), &[]);
     let secret = machine.dir.path().join("secret");
     fs::write(&secret, "whsec_dGhlIGtleSBvZiBsYXN0IHllYXI").expect("a file");

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::LONG;
 use super::table::{Alert, Situation, Wanted};
-use hourhand_harness::servers::web::Web;
+use hourhand_harness::servers::mock_http::MockHttpServer;
 use hourhand_harness::waiting::poll;
 
 /// A problem, as a view shows it.
@@ -231,9 +231,9 @@ fn is_alert(message: &Value, wanted: &Wanted) -> bool {
         && names(message["text"].as_str().expect("a text"), &wanted.about.replace("://", "[:]//"))
 }
 
-pub fn messages(webhook: &Web) -> Vec<Value> {
+pub fn messages(webhook: &MockHttpServer) -> Vec<Value> {
     webhook
-        .seen()
+        .requests()
         .iter()
         .map(|call| serde_json::from_slice(&call.body).expect("JSON"))
         .collect()
@@ -241,7 +241,7 @@ pub fn messages(webhook: &Web) -> Vec<Value> {
 
 /// Waits until the open alerts are those of these problems.
 #[track_caller]
-pub fn alerts_are_open(webhook: &Web, wanted: &[(&str, &Wanted)]) {
+pub fn alerts_are_open(webhook: &MockHttpServer, wanted: &[(&str, &Wanted)]) {
     settles("alerts", || {
         let mut open: BTreeMap<String, Value> = messages(webhook)
             .into_iter()
@@ -271,7 +271,7 @@ pub fn alerts_are_open(webhook: &Web, wanted: &[(&str, &Wanted)]) {
 
 /// Fails if any alert has ever fired, except for these problems, and for stalls of the queues in `moving`.
 #[track_caller]
-pub fn no_other_alert_came(webhook: &Web, wanted: &[(&str, &Wanted)], moving: &[&str]) {
+pub fn no_other_alert_came(webhook: &MockHttpServer, wanted: &[(&str, &Wanted)], moving: &[&str]) {
     for message in messages(webhook)
         .iter()
         .filter(|message| message["status"] != "resolved")

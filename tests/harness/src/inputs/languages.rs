@@ -8,7 +8,7 @@ use crate::paths;
 
 /// The module of `examples/<language>`, built if it is missing or older than its source.
 pub fn language(language: &str) -> PathBuf {
-    succeeds(&[language.as_ref()]);
+    expect_script(&[language.as_ref()]);
     paths::repository()
         .join("target/languages")
         .join(language)
@@ -22,7 +22,7 @@ pub fn tools(language: &str) -> PathBuf {
 
 /// A Python that has the packages of the examples, but not `hourhand`.
 pub fn python() -> PathBuf {
-    Path::new(succeeds(&["--tools".as_ref(), "pip".as_ref()]).trim_end()).join("bin/python")
+    Path::new(expect_script(&["--tools".as_ref(), "pip".as_ref()]).trim_end()).join("bin/python")
 }
 
 /// Builds a `.ts`, `.js` or `.py` file in a temporary directory into a module beside it. The source can import
@@ -31,7 +31,7 @@ pub fn python() -> PathBuf {
 /// # Errors
 /// What the build printed, if it failed.
 pub fn build(source: &Path) -> Result<PathBuf, String> {
-    script(&["--build".as_ref(), source.as_ref()]).map(|_| source.with_extension("wasm"))
+    try_script(&["--build".as_ref(), source.as_ref()]).map(|_| source.with_extension("wasm"))
 }
 
 /// Like [`build`], for a source that must build. Returns the warnings.
@@ -47,8 +47,8 @@ pub fn build_warnings(source: &Path) -> Vec<String> {
 }
 
 /// Does the work of `npm ci`, or the downloads of `build.sh`, with links to the packages that all tests share.
-pub fn lend_packages(project: &Path) {
-    succeeds(&["--lend".as_ref(), project.as_ref()]);
+pub fn link_packages(project: &Path) {
+    expect_script(&["--lend".as_ref(), project.as_ref()]);
 }
 
 /// Gives a process the engines that all tests share, and lets its pip work without downloads.
@@ -79,11 +79,11 @@ pub fn npm_package(name: &str, version: &str) -> PathBuf {
 }
 
 fn all_tools() -> PathBuf {
-    succeeds(&["--tools".as_ref()]).trim_end().into()
+    expect_script(&["--tools".as_ref()]).trim_end().into()
 }
 
-fn succeeds(arguments: &[&OsStr]) -> String {
-    script(arguments).unwrap_or_else(|error| panic!("{arguments:?}:\n{error}"))
+fn expect_script(arguments: &[&OsStr]) -> String {
+    try_script(arguments).unwrap_or_else(|error| panic!("{arguments:?}:\n{error}"))
 }
 
 fn run_script(arguments: &[&OsStr]) -> Output {
@@ -95,7 +95,7 @@ fn run_script(arguments: &[&OsStr]) -> Output {
         .expect("run scripts/build/languages.sh")
 }
 
-fn script(arguments: &[&OsStr]) -> Result<String, String> {
+fn try_script(arguments: &[&OsStr]) -> Result<String, String> {
     let output = run_script(arguments);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() {

@@ -2,24 +2,24 @@
 
 use serde_json::{Value, json};
 
-use super::{Stored, THIRD, name_of};
-use crate::backing::StoreKind;
+use super::{RestoredStore, THIRD, name_of};
 use crate::hourhand::Hourhand;
-use crate::servers::web::{Reply, Seen, Web};
+use crate::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
+use crate::test_store::StoreKind;
 
 /// The deployment that wrote the stores, on copies of one store and of the database.
-pub struct Shop {
+pub struct ShopDeployment {
     pub here: Hourhand,
-    pub stored: Stored,
-    pub application: Web,
+    pub stored: RestoredStore,
+    pub application: MockHttpServer,
     /// The ids and keys that the release gave out.
     pub known: Value,
 }
 
-impl Shop {
+impl ShopDeployment {
     pub fn stored(on: StoreKind) -> Self {
         let stored = THIRD.store(on);
-        let application = Web::start(reply);
+        let application = MockHttpServer::start(reply);
         let port = application.port().to_string();
 
         let here = Hourhand::new(&stored.store.url(), &[]);
@@ -37,10 +37,10 @@ impl Shop {
 }
 
 /// The application's reply to a job or an alert.
-pub fn reply(request: &Seen) -> Reply {
+pub fn reply(request: &ReceivedRequest) -> MockReply {
     let json = |status, body: Value| {
         let headers = vec![("Content-Type", "application/json".to_owned())];
-        Reply::Plain(status, headers, body.to_string().into())
+        MockReply::Plain(status, headers, body.to_string().into())
     };
 
     if request.target.starts_with("/alerts") {
@@ -50,8 +50,8 @@ pub fn reply(request: &Seen) -> Reply {
 
     let job: Value = serde_json::from_slice(&request.body).expect("JSON");
     match job["id"].as_str() {
-        Some("new-201") => Reply::Plain(201, Vec::new(), "plain text".into()),
-        Some("new-204") => Reply::status(204),
+        Some("new-201") => MockReply::Plain(201, Vec::new(), "plain text".into()),
+        Some("new-204") => MockReply::status(204),
         Some("new-422") => json(422, json!({"error": "no such order"})),
         Some("new-500") if job["attempt"] == 1 => json(500, json!({"error": "a bug"})),
         id => json(200, json!({"done": id})),

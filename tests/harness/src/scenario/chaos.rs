@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use super::dice::Dice;
 use crate::hourhand::{Hourhand, Runner};
+use crate::random::SeededRng;
 use crate::seeds::seed;
 use crate::waiting::eventually;
 
 /// A crew of runners, each with a state directory of its own: one that is killed comes back as itself.
-pub struct Crew<'a> {
+pub struct ChaosFleet<'a> {
     here: &'a Hourhand,
     arguments: Vec<String>,
     runners: Vec<Runner>,
-    dice: Dice,
+    rng: SeededRng,
 }
 
-impl<'a> Crew<'a> {
+impl<'a> ChaosFleet<'a> {
     /// So many runners with these arguments. Prints the seed, which `HOURHAND_TEST_SEED` sets.
     pub fn start(here: &'a Hourhand, count: usize, arguments: &[&str]) -> Self {
         let arguments = arguments
@@ -26,7 +26,7 @@ impl<'a> Crew<'a> {
             here,
             arguments,
             runners: Vec::new(),
-            dice: Dice::new(seed()),
+            rng: SeededRng::new(seed()),
         };
         for number in 0..count {
             let runner = crew.runner(number);
@@ -37,7 +37,7 @@ impl<'a> Crew<'a> {
 
     /// A number below `below`.
     pub fn draw(&mut self, below: u64) -> u64 {
-        self.dice.below(below)
+        self.rng.below(below)
     }
 
     /// Kills one of them (SIGKILL) after a moment of up to `within`, and starts it again.

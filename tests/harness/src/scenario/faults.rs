@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::dice::Dice;
+use crate::random::SeededRng;
 
 /// Whether scenarios run at the size that is asked of the product: `HOURHAND_TEST_FAULTS=full`. A test among many is smaller.
 pub fn full() -> bool {
@@ -18,22 +18,22 @@ pub fn sized<T>(small: T, large: T) -> T {
 
 /// What is done, each after a pause since the one before was over.
 #[derive(Debug)]
-pub struct Plan<F>(Vec<(Duration, F)>);
+pub struct FaultPlan<F>(Vec<(Duration, F)>);
 
-impl<F: Debug> Plan<F> {
+impl<F: Debug> FaultPlan<F> {
     /// So many faults, each a pause of so many milliseconds after the one before. Printed.
     #[allow(clippy::print_stdout, reason = "a test's plan")]
     pub fn draw(
-        dice: &mut Dice,
+        rng: &mut SeededRng,
         count: u64,
         pause_ms: RangeInclusive<u64>,
-        mut fault: impl FnMut(&mut Dice) -> F,
+        mut fault: impl FnMut(&mut SeededRng) -> F,
     ) -> Self {
         let steps: Vec<_> = (0..count)
             .map(|_| {
                 (
-                    Duration::from_millis(dice.of(pause_ms.clone())),
-                    fault(dice),
+                    Duration::from_millis(rng.in_range(pause_ms.clone())),
+                    fault(rng),
                 )
             })
             .collect();

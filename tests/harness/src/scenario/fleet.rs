@@ -6,43 +6,43 @@ use std::time::Duration;
 use hourhand_core::clock::wall_us;
 
 use super::faults::sized;
-use super::ledger::Ledger;
+use super::ledger::JobLedger;
 use crate::hourhand::{Hourhand, Runner};
 
 /// How a runner's process is made, by its number: its store, its clock.
-type Make<'a> = Box<dyn Fn(usize, &mut Command) + Send + Sync + 'a>;
+type ConfigureRunner<'a> = Box<dyn Fn(usize, &mut Command) + Send + Sync + 'a>;
 
 /// What the usual lease and the heartbeats before it leave: who was stopped for less has lost nothing.
-const SURELY_KEPT: Duration = Duration::from_millis(3_800);
+const MAX_HARMLESS_PAUSE: Duration = Duration::from_millis(3_800);
 
 /// The runners of a scenario. Each keeps its state directory, so that one that was killed comes back as itself.
-pub struct Fleet<'a> {
+pub struct RunnerFleet<'a> {
     here: &'a Hourhand,
-    ledger: &'a Ledger,
+    ledger: &'a JobLedger,
     arguments: Vec<String>,
-    make: Make<'a>,
-    members: Vec<Member>,
+    configure: ConfigureRunner<'a>,
+    members: Vec<FleetMember>,
     kills: u64,
 }
 
-struct Member {
+struct FleetMember {
     runner: Runner,
     /// `<number>.<how often it was started>`.
     name: String,
-    started: u32,
+    generation: u32,
 }
 
-impl Member {
+impl FleetMember {
     fn wait_until_it_serves(&self) {
         self.runner.logs("the runner serves");
     }
 }
 
-impl<'a> Fleet<'a> {
+impl<'a> RunnerFleet<'a> {
     /// So many runners with these arguments, once all of them serve.
     pub fn start(
         here: &'a Hourhand,
-        ledger: &'a Ledger,
+        ledger: &'a JobLedger,
         count: usize,
         arguments: &[&str],
         make: impl Fn(usize, &mut Command) + Send + Sync + 'a,
@@ -55,19 +55,22 @@ impl<'a> Fleet<'a> {
             here,
             ledger,
             arguments,
-            make: Box::new(make),
+            configure: Box::new(make),
             members: Vec::new(),
             kills: 0,
         };
         for number in 0..count {
-            let member = fleet.member(number, 1);
+            let member = fleet.start_member(number, 1);
             fleet.members.push(member);
         }
-        fleet.members.iter().for_each(Member::wait_until_it_serves);
+        fleet
+            .members
+            .iter()
+            .for_each(FleetMember::wait_until_it_serves);
         fleet
     }
 
-    fn member(&self, number: usize, started: u32) -> Member {
+    fn start_member(&self, number: usize, started: u32) -> FleetMember {
         let (state, name) = (format!("state-{number}"), format!("{number}.{started}"));
         let mut arguments = vec![
             "--state-dir",
@@ -80,17 +83,17 @@ impl<'a> Fleet<'a> {
             "none",
         ];
         arguments.extend(self.arguments.iter().map(String::as_str));
-        let runner = self.here.runner_made(&arguments, |command| {
+        let runner = self.here.runner_configured(&arguments, |command| {
             // Beside other tests, only a scenario that is about the lease has the usual one.
             command
                 .env("LEDGER_RUNNER", &name)
                 .env("HOURHAND_LEASE", sized("1m", "5s"));
-            (self.make)(number, command);
+            (self.configure)(number, command);
         });
-        Member {
+        FleetMember {
             runner,
             name,
-            started,
+            generation: started,
         }
     }
 
@@ -109,9 +112,10 @@ impl<'a> Fleet<'a> {
         let member = &mut self.members[number];
         let before = wall_us();
         member.runner.kill();
-        self.ledger.excuse(&member.name, before, wall_us());
-        let started = member.started + 1;
-        self.members[number] = self.member(number, started);
+        self.ledger
+            .record_runner_fault(&member.name, before, wall_us());
+        let started = member.generation + 1;
+        self.members[number] = self.start_member(number, started);
         self.kills += 1;
     }
 
@@ -119,22 +123,22 @@ impl<'a> Fleet<'a> {
     pub fn replace(&mut self, number: usize) {
         let member = &mut self.members[number];
         assert!(member.runner.stop().success(), "{}", member.runner.log());
-        let started = member.started + 1;
-        self.members[number] = self.member(number, started);
+        let started = member.generation + 1;
+        self.members[number] = self.start_member(number, started);
         self.members[number].wait_until_it_serves();
     }
 
     /// SIGSTOP, and SIGCONT after a while. When that is about as long as the lease, others may have run what it had in hand.
-    pub fn stop(&self, number: usize, span: Duration) {
+    pub fn pause(&self, number: usize, span: Duration) {
         let member = &self.members[number];
         let before = wall_us();
         member.runner.signal(libc::SIGSTOP);
         std::thread::sleep(span);
         member.runner.signal(libc::SIGCONT);
         // A shorter stop excuses only the attempts that the store shows as reclaimed: a busy machine can add to it.
-        let is_long = Duration::from_micros(wall_us() - before) > SURELY_KEPT;
+        let is_long = Duration::from_micros(wall_us() - before) > MAX_HARMLESS_PAUSE;
         self.ledger
-            .excuse(&member.name, before, if is_long { wall_us() } else { 0 });
+            .record_runner_fault(&member.name, before, if is_long { wall_us() } else { 0 });
     }
 
     /// The name that a runner's guests write down.

@@ -11,7 +11,7 @@ const SLOTS: [[&str; 2]; 3] = [["0", "5460"], ["5461", "10922"], ["10923", "1638
 const SHORT_MS: &str = "1000";
 const LONG_MS: &str = "600000";
 /// Keys in one step of a move.
-const KEYS: &str = "10";
+const KEYS_PER_MIGRATION: &str = "10";
 
 /// A running cluster.
 pub struct Cluster {
@@ -96,7 +96,7 @@ impl Cluster {
         self.nodes
             .iter()
             .filter(|node| node.pid() != 0)
-            .find(|node| has_slot_by(node, &id(node)))
+            .find(|node| sees_as_slot_owner(node, &id(node)))
     }
 
     /// Kills the primary that has a replica, once that has all writes so far, and all nodes know who has our slot.
@@ -107,7 +107,7 @@ impl Cluster {
         eventually("all know who has our slot", PATIENCE, || {
             self.nodes
                 .iter()
-                .all(|node| has_slot_by(node, &primary))
+                .all(|node| sees_as_slot_owner(node, &primary))
                 .then_some(())
         });
 
@@ -120,7 +120,7 @@ impl Cluster {
         let replica = id(&self.nodes[3]);
         for node in self.nodes.iter().filter(|node| node.pid() != 0) {
             eventually("the replica is promoted", PATIENCE, || {
-                has_slot_by(node, &replica).then_some(())
+                sees_as_slot_owner(node, &replica).then_some(())
             });
             node.wait_for_slots();
         }
@@ -134,9 +134,13 @@ impl Cluster {
         from.ask(&["CLUSTER", "SETSLOT", SLOT, "MIGRATING", &id(to)]);
         let port = to.port().to_string();
         loop {
-            let keys: Vec<Vec<u8>> =
-                redis::from_redis_value(from.ask(&["CLUSTER", "GETKEYSINSLOT", SLOT, KEYS]))
-                    .expect("keys");
+            let keys: Vec<Vec<u8>> = redis::from_redis_value(from.ask(&[
+                "CLUSTER",
+                "GETKEYSINSLOT",
+                SLOT,
+                KEYS_PER_MIGRATION,
+            ]))
+            .expect("keys");
             if keys.is_empty() {
                 break;
             }
@@ -158,7 +162,7 @@ impl Cluster {
 }
 
 /// Whether the primary with this id has our slot, as far as `node` knows.
-fn has_slot_by(node: &RedisServer, id: &str) -> bool {
+fn sees_as_slot_owner(node: &RedisServer, id: &str) -> bool {
     let known = text(node, &["CLUSTER", "NODES"]);
     known
         .lines()

@@ -2,7 +2,7 @@
 //!
 //! Tests read and write it with the server's own client program, so the product's drivers never judge themselves.
 
-mod home;
+mod directory;
 mod mariadb;
 mod mysql;
 mod postgres;
@@ -16,7 +16,7 @@ use std::{fs, thread};
 
 use hourhand_sql::SqlDialect;
 
-use self::home::{Home, Process, output_of, try_output_of};
+use self::directory::{ServerDirectory, ServerProcess, output_of, try_output_of};
 use super::redis_server::free_port;
 use crate::waiting::poll;
 
@@ -64,11 +64,11 @@ impl DatabaseKind {
 
     /// A database without tables that isn't started yet.
     pub fn prepare(self) -> Database {
-        let home = Home::new();
+        let home = ServerDirectory::new();
         match self.dialect() {
-            SqlDialect::Postgres => postgres::fill(&home),
-            SqlDialect::Mysql if mysql::is_chosen() => mysql::fill(&home),
-            SqlDialect::Mysql => mariadb::fill(&home),
+            SqlDialect::Postgres => postgres::initialize(&home),
+            SqlDialect::Mysql if mysql::is_chosen() => mysql::initialize(&home),
+            SqlDialect::Mysql => mariadb::initialize(&home),
             SqlDialect::Sqlite => drop(output_of(
                 sqlite_client(&home),
                 "pragma journal_mode = wal;",
@@ -98,14 +98,14 @@ impl DatabaseKind {
 /// The database of one test. Its servers end with it, and with the test's process.
 pub struct Database {
     pub kind: DatabaseKind,
-    pooler: Option<Process>,
-    server: Option<Process>,
+    pooler: Option<ServerProcess>,
+    server: Option<ServerProcess>,
     server_port: u16,
     pooler_port: u16,
     server_settings: Vec<String>,
     pooler_settings: Vec<String>,
     /// Last, so that it is removed after the servers have ended.
-    home: Home,
+    home: ServerDirectory,
 }
 
 impl Database {
@@ -294,7 +294,7 @@ impl Database {
         self.server
             .iter()
             .chain(&self.pooler)
-            .map(Process::log)
+            .map(ServerProcess::log)
             .collect()
     }
 }
@@ -314,7 +314,7 @@ impl Drop for Database {
     }
 }
 
-fn sqlite_client(home: &Home) -> Command {
+fn sqlite_client(home: &ServerDirectory) -> Command {
     let mut client = Command::new("sqlite3");
     client.args([
         "-init",
@@ -333,7 +333,7 @@ fn sqlite_client(home: &Home) -> Command {
 }
 
 /// Starts a server on its port, or on a free one if that is 0. Somebody else may have the port just then: it tries again.
-fn on_port(port: &mut u16, start: impl Fn(u16) -> Result<Process, String>) -> Process {
+fn on_port(port: &mut u16, start: impl Fn(u16) -> Result<ServerProcess, String>) -> ServerProcess {
     let (is_new, mut log) = (*port == 0, String::new());
     let found = poll(Duration::from_secs(60), || {
         if is_new {

@@ -12,22 +12,22 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 
 /// What one direction of a connection may hold that is under way.
-const UNDER_WAY: usize = 64;
+const MAX_CHUNKS_IN_FLIGHT: usize = 64;
 
 /// What becomes of a piece on its way to the server.
-pub enum Fate {
-    Passes,
+pub enum RequestAction {
+    Forward,
     /// The server gets it; its reply is lost with the connection.
-    LosesReply,
+    LoseReply,
     /// It is held back, with all later ones, as by [`Proxy::hold`].
-    IsHeld,
+    Hold,
 }
 
-type Decide = Box<dyn FnMut(&[u8]) -> Fate + Send>;
+type RequestFilter = Box<dyn FnMut(&[u8]) -> RequestAction + Send>;
 
 /// What the proxy is to do, and did.
 #[derive(Default)]
-struct Orders {
+struct ProxyState {
     /// Connections with a lower number pass nothing on, and are not closed either.
     frozen_below: AtomicUsize,
     /// Connections with a lower number pass on requests, and no reply.
@@ -37,17 +37,17 @@ struct Orders {
     /// The next reply is dropped, and its connection with it.
     lose_reply: AtomicBool,
     /// What is done before the client can notice.
-    then: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+    on_lost_reply: Mutex<Option<Box<dyn FnOnce() + Send>>>,
     /// So is each so manieth; 0 for none.
     lose_every: AtomicU64,
-    decide: Mutex<Option<Decide>>,
+    request_filter: Mutex<Option<RequestFilter>>,
     /// The first reply with this text is held back, with all later ones.
     held_reply: Mutex<Option<&'static str>>,
     /// The connection of that reply, and whether the others are let go.
     held_connection: AtomicUsize,
     others_pass: AtomicBool,
     /// The connections whose next reply is lost.
-    doomed: Mutex<Vec<usize>>,
+    losing_connections: Mutex<Vec<usize>>,
     replies: AtomicU64,
     lost: AtomicUsize,
     connections: AtomicUsize,
@@ -66,7 +66,7 @@ const FROM_SERVER: usize = 1;
 /// A running proxy. It ends with its runtime.
 pub struct Proxy {
     port: u16,
-    orders: Arc<Orders>,
+    state: Arc<ProxyState>,
     resets: watch::Sender<u64>,
 }
 impl Proxy {
@@ -76,7 +76,7 @@ impl Proxy {
             .await
             .expect("a free port");
         let port = listener.local_addr().expect("its address").port();
-        let (orders, resets) = (Arc::new(Orders::default()), watch::Sender::new(0));
+        let (orders, resets) = (Arc::new(ProxyState::default()), watch::Sender::new(0));
         tokio::spawn(accept(
             listener,
             server_port,
@@ -85,7 +85,7 @@ impl Proxy {
         ));
         Self {
             port,
-            orders,
+            state: orders,
             resets,
         }
     }
@@ -101,85 +101,85 @@ impl Proxy {
     /// From now on nothing passes on what is open now, forever, and nothing is closed; nor on new connections, until
     /// [`thaw_for_new_connections`](Self::thaw_for_new_connections).
     pub fn freeze(&self) {
-        self.orders.frozen_below.store(usize::MAX, SeqCst);
+        self.state.frozen_below.store(usize::MAX, SeqCst);
     }
 
     /// From now on nothing passes on the connections that are open, and nothing is closed; new ones work.
     pub fn freeze_open(&self) {
-        self.orders.frozen_below.store(self.connections(), SeqCst);
+        self.state.frozen_below.store(self.connections(), SeqCst);
     }
 
     /// New connections work again; those that were open never will.
     pub fn thaw_for_new_connections(&self) {
-        self.orders.frozen_below.store(self.connections(), SeqCst);
+        self.state.frozen_below.store(self.connections(), SeqCst);
     }
 
     /// Holds back what goes to the server, what comes from it, or both; what was held back comes when it is let go.
     pub fn hold(&self, to_server: bool, from_server: bool) {
-        self.orders.held[TO_SERVER].store(to_server, SeqCst);
-        self.orders.held[FROM_SERVER].store(from_server, SeqCst);
+        self.state.held[TO_SERVER].store(to_server, SeqCst);
+        self.state.held[FROM_SERVER].store(from_server, SeqCst);
     }
 
     /// From now on no reply passes on the connections that are open; their requests do, and new connections work.
     pub fn freeze_replies(&self) {
-        self.orders.mute_below.store(self.connections(), SeqCst);
+        self.state.mute_below.store(self.connections(), SeqCst);
     }
 
     /// The server gets the next request; its reply is lost with the connection.
     pub fn lose_next_reply(&self) {
-        self.orders.lose_reply.store(true, SeqCst);
+        self.state.lose_reply.store(true, SeqCst);
     }
 
     /// The same, and something is done before the client can notice and send its request again.
     pub fn lose_next_reply_and(&self, then: impl FnOnce() + Send + 'static) {
-        *self.orders.then.lock().expect("no panic") = Some(Box::new(then));
+        *self.state.on_lost_reply.lock().expect("no panic") = Some(Box::new(then));
         self.lose_next_reply();
     }
 
     /// Loses each so manieth reply with its connection; 0 for none.
     pub fn lose_every(&self, count: u64) {
-        self.orders.lose_every.store(count, SeqCst);
+        self.state.lose_every.store(count, SeqCst);
     }
 
     /// Decides by its content what becomes of each piece that goes to the server.
-    pub fn decide(&self, decide: impl FnMut(&[u8]) -> Fate + Send + 'static) {
-        *self.orders.decide.lock().expect("no panic") = Some(Box::new(decide));
+    pub fn filter_requests(&self, decide: impl FnMut(&[u8]) -> RequestAction + Send + 'static) {
+        *self.state.request_filter.lock().expect("no panic") = Some(Box::new(decide));
     }
 
     /// Whether what goes to the server is held back.
     pub fn holds(&self) -> bool {
-        self.orders.held[TO_SERVER].load(SeqCst)
+        self.state.held[TO_SERVER].load(SeqCst)
     }
 
     /// Holds back the first reply that has this text, with all later ones, as [`hold`](Self::hold) does.
     pub fn hold_replies_from(&self, text: &'static str) {
-        *self.orders.held_reply.lock().expect("no panic") = Some(text);
+        *self.state.held_reply.lock().expect("no panic") = Some(text);
     }
 
     /// From now on only the connection of that reply is held back.
     pub fn let_other_connections_pass(&self) {
-        self.orders.others_pass.store(true, SeqCst);
+        self.state.others_pass.store(true, SeqCst);
     }
 
     /// Whether what comes from the server is held back.
     pub fn holds_replies(&self) -> bool {
-        self.orders.held[FROM_SERVER].load(SeqCst)
+        self.state.held[FROM_SERVER].load(SeqCst)
     }
 
     /// How many replies were lost.
     pub fn lost(&self) -> usize {
-        self.orders.lost.load(SeqCst)
+        self.state.lost.load(SeqCst)
     }
 
     /// What each piece takes on its way, in each direction; those of one connection stay in their order.
     pub fn delay(&self, least: Duration, most: Duration) {
-        self.orders.delay[0].store(least.as_micros() as u64, SeqCst);
-        self.orders.delay[1].store(most.as_micros() as u64, SeqCst);
+        self.state.delay[0].store(least.as_micros() as u64, SeqCst);
+        self.state.delay[1].store(most.as_micros() as u64, SeqCst);
     }
 
     /// At most so many bytes a second in each direction of each connection; 0 for no bound.
     pub fn rate(&self, bytes: u64) {
-        self.orders.rate.store(bytes, SeqCst);
+        self.state.rate.store(bytes, SeqCst);
     }
 
     /// Resets (RST) all that is open.
@@ -189,16 +189,16 @@ impl Proxy {
 
     /// Whether new connections are closed at once.
     pub fn refuse(&self, refuse: bool) {
-        self.orders.refuse.store(refuse, SeqCst);
+        self.state.refuse.store(refuse, SeqCst);
     }
 
     /// How many connections were made.
     pub fn connections(&self) -> usize {
-        self.orders.connections.load(SeqCst)
+        self.state.connections.load(SeqCst)
     }
 }
 
-impl Orders {
+impl ProxyState {
     /// When a piece of so many bytes that came now has arrived on the other side.
     fn arrival(&self, size: usize, before: Monotonic) -> Monotonic {
         let [least, most] = [0, 1].map(|end| self.delay[end].load(SeqCst));
@@ -211,17 +211,21 @@ impl Orders {
         }
     }
 
-    fn notice(&self, request: &[u8], connection: usize) {
+    fn inspect_request(&self, request: &[u8], connection: usize) {
         match self
-            .decide
+            .request_filter
             .lock()
             .expect("no panic")
             .as_mut()
             .map(|decide| decide(request))
         {
-            Some(Fate::LosesReply) => self.doomed.lock().expect("no panic").push(connection),
-            Some(Fate::IsHeld) => self.held[TO_SERVER].store(true, SeqCst),
-            Some(Fate::Passes) | None => {}
+            Some(RequestAction::LoseReply) => self
+                .losing_connections
+                .lock()
+                .expect("no panic")
+                .push(connection),
+            Some(RequestAction::Hold) => self.held[TO_SERVER].store(true, SeqCst),
+            Some(RequestAction::Forward) | None => {}
         }
     }
 
@@ -231,7 +235,7 @@ impl Orders {
         self.held[direction].load(SeqCst) && !passes
     }
 
-    fn notice_reply(&self, reply: &[u8], connection: usize) {
+    fn inspect_reply(&self, reply: &[u8], connection: usize) {
         let is_in = |text: &mut &str| {
             reply
                 .windows(text.len())
@@ -250,15 +254,19 @@ impl Orders {
     }
 
     /// Whether this reply is one that gets lost.
-    fn loses(&self, connection: usize) -> bool {
+    fn loses_reply(&self, connection: usize) -> bool {
         let every = self.lose_every.load(SeqCst);
         let number = self.replies.fetch_add(1, SeqCst) + 1;
         let lost = self.lose_reply.swap(false, SeqCst)
             || (every > 0 && number.is_multiple_of(every))
-            || self.doomed.lock().expect("no panic").contains(&connection);
+            || self
+                .losing_connections
+                .lock()
+                .expect("no panic")
+                .contains(&connection);
         if lost {
             self.lost.fetch_add(1, SeqCst);
-            if let Some(then) = self.then.lock().expect("no panic").take() {
+            if let Some(then) = self.on_lost_reply.lock().expect("no panic").take() {
                 then();
             }
         }
@@ -269,7 +277,7 @@ impl Orders {
 async fn accept(
     listener: TcpListener,
     server_port: u16,
-    orders: Arc<Orders>,
+    orders: Arc<ProxyState>,
     resets: watch::Sender<u64>,
 ) {
     while let Ok((client, _)) = listener.accept().await {
@@ -277,7 +285,7 @@ async fn accept(
         if orders.refuse.load(SeqCst) {
             continue;
         }
-        tokio::spawn(link(
+        tokio::spawn(serve_connection(
             client,
             server_port,
             number,
@@ -288,11 +296,11 @@ async fn accept(
 }
 
 /// One connection, until one side ends it, a reply is lost, or it is reset.
-async fn link(
+async fn serve_connection(
     mut client: TcpStream,
     server_port: u16,
     number: usize,
-    orders: Arc<Orders>,
+    orders: Arc<ProxyState>,
     mut resets: watch::Receiver<u64>,
 ) {
     let Ok(mut server) = TcpStream::connect(("127.0.0.1", server_port)).await else {
@@ -302,8 +310,8 @@ async fn link(
     let (client_read, client_write) = client.split();
     let (server_read, server_write) = server.split();
     let reset = tokio::select! {
-        () = pass_on(client_read, server_write, number, &orders, TO_SERVER) => false,
-        () = pass_on(server_read, client_write, number, &orders, FROM_SERVER) => false,
+        () = forward(client_read, server_write, number, &orders, TO_SERVER) => false,
+        () = forward(server_read, client_write, number, &orders, FROM_SERVER) => false,
         _ = resets.changed() => true,
     };
     if reset {
@@ -313,25 +321,25 @@ async fn link(
 }
 
 /// Reads pieces and writes each when it has arrived. Ends with the connection.
-async fn pass_on(
+async fn forward(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     number: usize,
-    orders: &Orders,
+    orders: &ProxyState,
     direction: usize,
 ) {
-    let (under_way, mut arriving) = mpsc::channel::<(Monotonic, Vec<u8>)>(UNDER_WAY);
+    let (under_way, mut arriving) = mpsc::channel::<(Monotonic, Vec<u8>)>(MAX_CHUNKS_IN_FLIGHT);
     let read = async {
         let mut buffer = vec![0u8; 64 << 10];
         let mut last = monotonic();
         while let Ok(size) = from.read(&mut buffer).await {
-            if direction == FROM_SERVER && size > 0 && orders.loses(number) {
+            if direction == FROM_SERVER && size > 0 && orders.loses_reply(number) {
                 return;
             }
             if direction == TO_SERVER && size > 0 {
-                orders.notice(&buffer[..size], number);
+                orders.inspect_request(&buffer[..size], number);
             } else {
-                orders.notice_reply(&buffer[..size], number);
+                orders.inspect_reply(&buffer[..size], number);
             }
             last = orders.arrival(size, last);
             if size == 0

@@ -41,7 +41,7 @@ impl RedisServer {
     }
 
     /// The same with these variables in its environment.
-    pub fn start_among(variables: Vec<(String, String)>) -> Self {
+    pub fn start_with_env(variables: Vec<(String, String)>) -> Self {
         Self::launch(["--save", ""].map(str::to_owned).to_vec(), variables, None)
     }
 
@@ -144,7 +144,7 @@ impl RedisServer {
                 return false;
             }
             // The server of another test may have taken the port, and answers too.
-            if self.log().contains("Ready to accept") && self.answers() {
+            if self.log().contains("Ready to accept") && self.answers_ping() {
                 return true;
             }
             thread::sleep(Duration::from_millis(5));
@@ -153,7 +153,7 @@ impl RedisServer {
     }
 
     /// True when a PING is answered, be it by a wish for a password.
-    fn answers(&self) -> bool {
+    fn answers_ping(&self) -> bool {
         let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.port)) else {
             return false;
         };

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Child, Command, Stdio};
 
-use super::at_redis;
+use super::redis_admin;
 use super::redis_server::{RedisServer, free_port};
 use crate::waiting::{PATIENCE, eventually};
 
@@ -14,27 +14,27 @@ const SHORT_MS: &str = "1000";
 const LONG_MS: &str = "600000";
 
 /// A primary, its replicas, and one sentinel, whose word is enough.
-pub struct Watched {
+pub struct SentinelGroup {
     /// The primary at the start; then the replicas.
     pub servers: Vec<RedisServer>,
-    sentinel: Sentinel,
+    sentinel: SentinelProcess,
     password: Option<String>,
 }
 
 /// Passwords of servers and sentinel.
-pub struct Passwords<'a> {
+pub struct SentinelPasswords<'a> {
     pub servers: &'a str,
     pub sentinel: &'a str,
 }
 
-impl Watched {
+impl SentinelGroup {
     /// A primary with so many replicas, all in step.
     pub fn start(replicas: usize) -> Self {
         Self::start_with(replicas, None)
     }
 
     /// As [`start`](Self::start), with these passwords.
-    pub fn start_with(replicas: usize, passwords: Option<Passwords<'_>>) -> Self {
+    pub fn start_with(replicas: usize, passwords: Option<SentinelPasswords<'_>>) -> Self {
         let password = passwords.as_ref().map(|all| all.servers.to_owned());
         let mut args = vec!["--repl-diskless-sync-delay", "0"];
         if let Some(password) = &password {
@@ -63,7 +63,7 @@ impl Watched {
             )
         });
         let own = passwords.map(|all| all.sentinel.to_owned());
-        let sentinel = Sentinel::start(servers[0].port(), &lines, own);
+        let sentinel = SentinelProcess::start(servers[0].port(), &lines, own);
         let watched = Self {
             servers,
             sentinel,
@@ -127,7 +127,7 @@ impl Watched {
     }
 
     /// Waits until the sentinel has another primary than `before`, and that takes writes.
-    pub fn wait_for_another(&self, before: u16) -> &RedisServer {
+    pub fn wait_for_new_primary(&self, before: u16) -> &RedisServer {
         let down_after = |ms| {
             self.sentinel
                 .ask(&["SENTINEL", "SET", MASTER, "down-after-milliseconds", ms])
@@ -155,18 +155,18 @@ impl Watched {
 
 /// A section of what a server says of itself.
 pub fn info(server: &RedisServer, section: &str) -> String {
-    redis::from_redis_value(at_redis::command(server, &["INFO", section])).expect("text")
+    redis::from_redis_value(redis_admin::command(server, &["INFO", section])).expect("text")
 }
 
 /// A running sentinel.
-pub struct Sentinel {
+pub struct SentinelProcess {
     child: Child,
     port: u16,
     password: Option<String>,
     dir: tempfile::TempDir,
 }
 
-impl Sentinel {
+impl SentinelProcess {
     /// A sentinel that watches the primary on this port, with more lines for its file, and the password in those.
     pub fn start(primary: u16, lines: &str, password: Option<String>) -> Self {
         let dir = tempfile::tempdir().expect("a directory for the sentinel");
@@ -225,7 +225,7 @@ impl Sentinel {
     }
 }
 
-impl Drop for Sentinel {
+impl Drop for SentinelProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -1,6 +1,6 @@
 //! The application's receiver of webhooks, which names each outcome in `Hourhand-Outcome`.
 
-use hourhand_harness::servers::web::{Reply, Seen, Web};
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
 use parking_lot::Mutex;
 use rusqlite::Connection;
 use serde_json::{Value, json};
@@ -12,16 +12,16 @@ struct Receiver {
     has_snoozed: bool,
 }
 
-pub(super) fn start(database: Connection) -> Web {
+pub(super) fn start(database: Connection) -> MockHttpServer {
     let receiver = Mutex::new(Receiver {
         database,
         has_snoozed: false,
     });
-    Web::start(move |request| receiver.lock().reply(request))
+    MockHttpServer::start(move |request| receiver.lock().reply(request))
 }
 
 impl Receiver {
-    fn reply(&mut self, request: &Seen) -> Reply {
+    fn reply(&mut self, request: &ReceivedRequest) -> MockReply {
         let job: Value = serde_json::from_slice(&request.body).expect("JSON");
         let id = job["id"].as_str().expect("an id");
         let text = job["payload"].as_str().unwrap_or_default();
@@ -59,7 +59,7 @@ impl Receiver {
     }
 
     /// Replies once with this outcome. The next request completes the job with the number of its attempt.
-    fn answer(&mut self, outcome: &str, attempt: &Value) -> Reply {
+    fn answer(&mut self, outcome: &str, attempt: &Value) -> MockReply {
         let status = match outcome {
             "permanent" => 422,
             "retry" if attempt == 1 => 500,
@@ -74,7 +74,7 @@ impl Receiver {
             ("Hourhand-Outcome", outcome.to_owned()),
             ("Retry-After", "1".to_owned()),
         ];
-        Reply::Plain(status, headers, Vec::new())
+        MockReply::Plain(status, headers, Vec::new())
     }
 
     fn write(&self, job: &str, step: &str, key: &str) {

@@ -8,13 +8,13 @@ use hourhand_harness::output::text;
 use hourhand_harness::released::answers::assert_answer;
 use hourhand_harness::released::third::reply;
 use hourhand_harness::released::{THIRD, VARIABLES, database, is_outbox_drained};
-use hourhand_harness::servers::web::Web;
+use hourhand_harness::servers::mock_http::MockHttpServer;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 #[test]
 fn settings_manifests_and_cases_with_every_key_mean_the_same() {
     let here = Hourhand::new("sqlite://jobs.db", &[]);
-    let application = Web::start(reply);
+    let application = MockHttpServer::start(reply);
     let directory = here.dir.path();
     let blanks = [
         ("@DIR@", directory.to_str().expect("a path")),
@@ -82,7 +82,7 @@ fn settings_manifests_and_cases_with_every_key_mean_the_same() {
                 ("HOURHAND_ALERT_SECRET", secret),
             ],
         );
-        let alert = application.seen().pop().expect("an alert");
+        let alert = application.requests().pop().expect("an alert");
         assert_answer(format, &json!({"keys": keys}), &text(&alert.body));
     }
 }

@@ -8,11 +8,11 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::web::dashboard::Browser;
-use hourhand_harness::api::{Api, api_of};
-use hourhand_harness::backing::{Backing, StoreKind, on_both_stores};
+use hourhand_harness::api::{ApiClient, api_of};
 use hourhand_harness::released::answers::assert_holds;
-use hourhand_harness::released::third::Shop;
+use hourhand_harness::released::third::ShopDeployment;
 use hourhand_harness::released::{THIRD, VARIABLES};
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -24,7 +24,7 @@ const STEPS: u64 = 7 * 24 * 6;
 
 /// Charts last for a week, and open alerts belong to one URL. So this moves the stored step into the last day, and the alerts to
 /// `url`, before today's binary opens the store. Keys and values keep the release's form, and their length.
-fn bring_up_to_date(store: &Backing, url: &str) {
+fn bring_up_to_date(store: &TestStore, url: &str) {
     let now = hourhand::clock::wall_ms() / 600_000;
     let moved = |key: &str, value: &str| {
         if key.starts_with("alerts/") {
@@ -47,7 +47,7 @@ fn bring_up_to_date(store: &Backing, url: &str) {
         )
     };
     match store {
-        Backing::Sqlite(file) => {
+        TestStore::Sqlite(file) => {
             let store = file.client();
             let select =
                 "select key, cast(value as text) from state where bucket = 'hourhand.charts'";
@@ -66,7 +66,7 @@ fn bring_up_to_date(store: &Backing, url: &str) {
                     .expect("an update");
             }
         }
-        Backing::Redis(server) => {
+        TestStore::Redis(server) => {
             let (mut store, bucket) = (server.client(), "hourhand:{0}:state:hourhand.charts");
             for (key, entry) in store
                 .hgetall::<_, BTreeMap<String, String>>(bucket)
@@ -85,7 +85,7 @@ fn bring_up_to_date(store: &Backing, url: &str) {
 }
 
 /// The words of a page of the dashboard.
-fn words_of(api: &Api, path: &str) -> Vec<String> {
+fn words_of(api: &ApiClient, path: &str) -> Vec<String> {
     let page = Browser::sign_in(api).get(path).text;
     let texts = page
         .split('<')
@@ -97,7 +97,7 @@ fn words_of(api: &Api, path: &str) -> Vec<String> {
 }
 
 fn charts_show_the_stored_runs_and_an_open_alert_resolves(on: StoreKind) {
-    let shop = Shop::stored(on);
+    let shop = ShopDeployment::stored(on);
     let (here, url) = (&shop.here, shop.application.url("/alerts"));
     bring_up_to_date(&shop.stored.store, &url);
     // The problem ends before the runner starts, so only the store has its alert.
@@ -128,7 +128,7 @@ fn charts_show_the_stored_runs_and_an_open_alert_resolves(on: StoreKind) {
             &format!("a {status} alert with the {key} {value}"),
             PATIENCE,
             || {
-                let requests = shop.application.seen();
+                let requests = shop.application.requests();
                 let mut bodies = requests
                     .iter()
                     .filter_map(|seen| serde_json::from_slice::<Value>(&seen.body).ok());

@@ -4,11 +4,11 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use hourhand_harness::api::{Api, api_of};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::api::{ApiClient, api_of};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::released::answers::assert_holds;
 use hourhand_harness::released::{THIRD_RELEASES, name_of};
+use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
@@ -28,7 +28,7 @@ fn assert_serves(here: &Hourhand, versions: &[(&str, &str)]) {
 }
 
 /// Sends the requests that `hourhand deploy --url` of the release has sent.
-fn deploy_as_released(api: &Api, sent: &Value) {
+fn deploy_as_released(api: &ApiClient, sent: &Value) {
     let post = |path: &str, body: &Value| {
         let answer = api.post(path, &body.to_string());
         assert_eq!(answer.status, 200, "{path}: {}", answer.text);
@@ -66,7 +66,7 @@ fn stored_releases_serve_roll_back_and_take_new_deploys(on: StoreKind) {
     fs::write(here.dir.path().join("shop.db"), "").expect("a database");
     THIRD_RELEASES.assert_answers(&here, name_of(on));
 
-    let runner = here.spawned(here.command(&["run", "--http", "127.0.0.1:0"]), |_| ());
+    let runner = here.spawn_logged(here.command(&["run", "--http", "127.0.0.1:0"]), |_| ());
     assert_eq!(
         here.job_in("waiting", "completed", PATIENCE)["result"],
         "hello"
@@ -98,7 +98,7 @@ fn stored_releases_serve_roll_back_and_take_new_deploys(on: StoreKind) {
 
     let token = known["token"].as_str().map(str::to_owned);
     deploy_as_released(
-        &Api {
+        &ApiClient {
             token,
             ..api_of(&runner, &here)
         },

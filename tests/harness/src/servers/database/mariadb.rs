@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use super::PASSWORD;
-use super::home::{Home, Process, output_of, program};
+use super::directory::{ServerDirectory, ServerProcess, output_of, program};
 
 const SETTINGS: [&str; 14] = [
     "--skip-name-resolve",
@@ -24,7 +24,7 @@ const SETTINGS: [&str; 14] = [
     "--key-buffer-size=64K",
 ];
 
-fn command(home: &Home, name: &str) -> Command {
+fn command(home: &ServerDirectory, name: &str) -> Command {
     let mut command = home.command(&program(name));
     command
         .arg("--no-defaults")
@@ -34,8 +34,8 @@ fn command(home: &Home, name: &str) -> Command {
     command
 }
 
-pub(super) fn fill(home: &Home) {
-    home.fill(&program("mariadbd"), include_str!("mariadb.rs"), || {
+pub(super) fn initialize(home: &ServerDirectory) {
+    home.provide_data(&program("mariadbd"), include_str!("mariadb.rs"), || {
         let mut install = command(home, "mariadb-install-db");
         install.args(["--auth-root-authentication-method=normal", "--skip-test-db"]);
         output_of(install, "");
@@ -54,7 +54,11 @@ pub(super) fn fill(home: &Home) {
     });
 }
 
-pub(super) fn start(home: &Home, port: u16, settings: &[String]) -> Result<Process, String> {
+pub(super) fn start(
+    home: &ServerDirectory,
+    port: u16,
+    settings: &[String],
+) -> Result<ServerProcess, String> {
     let mut command = command(home, "mariadbd");
     command
         .args([
@@ -66,7 +70,7 @@ pub(super) fn start(home: &Home, port: u16, settings: &[String]) -> Result<Proce
     home.serve(command, "ready for connections", libc::SIGKILL)
 }
 
-pub(super) fn client(home: &Home) -> Command {
+pub(super) fn client(home: &ServerDirectory) -> Command {
     let mut client = Command::new(program("mariadb"));
     client
         .env_clear()
@@ -82,7 +86,7 @@ pub(super) fn client(home: &Home) -> Command {
     client
 }
 
-pub(super) fn dumper(home: &Home) -> Command {
+pub(super) fn dumper(home: &ServerDirectory) -> Command {
     let mut dumper = Command::new(program("mariadb-dump"));
     dumper.env_clear().args([
         "--no-defaults",
@@ -101,6 +105,6 @@ pub(super) fn dumper(home: &Home) -> Command {
     dumper
 }
 
-fn socket(home: &Home) -> String {
+fn socket(home: &ServerDirectory) -> String {
     format!("--socket={}", home.path("mysql.sock").display())
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use super::PASSWORD;
-use super::home::{Home, Process, output_of};
+use super::directory::{ServerDirectory, ServerProcess, output_of};
 
 const SETTINGS: [&str; 5] = [
     "--skip-name-resolve",
@@ -23,7 +23,7 @@ pub(super) fn is_chosen() -> bool {
     program("mysqld").is_some()
 }
 
-fn server(home: &Home) -> Command {
+fn server(home: &ServerDirectory) -> Command {
     let mut command = home.command(&program("mysqld").expect("MySQL is chosen"));
     command.arg("--no-defaults");
     command.arg(format!("--datadir={}", home.path("data").display()));
@@ -31,10 +31,10 @@ fn server(home: &Home) -> Command {
     command
 }
 
-pub(super) fn fill(home: &Home) {
+pub(super) fn initialize(home: &ServerDirectory) {
     let mysqld = program("mysqld").expect("MySQL is chosen");
 
-    home.fill(&mysqld, include_str!("mysql.rs"), || {
+    home.provide_data(&mysqld, include_str!("mysql.rs"), || {
         let statements = format!(
             "create database shop;\ncreate user shop identified by '{PASSWORD}';\ngrant all on shop.* to shop;\n"
         );
@@ -47,7 +47,11 @@ pub(super) fn fill(home: &Home) {
     });
 }
 
-pub(super) fn start(home: &Home, port: u16, settings: &[String]) -> Result<Process, String> {
+pub(super) fn start(
+    home: &ServerDirectory,
+    port: u16,
+    settings: &[String],
+) -> Result<ServerProcess, String> {
     let mut command = server(home);
     command.args(SETTINGS).args(settings);
     command.args([
@@ -59,7 +63,7 @@ pub(super) fn start(home: &Home, port: u16, settings: &[String]) -> Result<Proce
     home.serve(command, "ready for connections", libc::SIGKILL)
 }
 
-pub(super) fn client(home: &Home) -> Command {
+pub(super) fn client(home: &ServerDirectory) -> Command {
     let mut client = Command::new(program("mysql").expect("MySQL is chosen"));
     client.env_clear();
     client.args([
@@ -78,6 +82,6 @@ pub(super) fn client(home: &Home) -> Command {
     client
 }
 
-fn socket(home: &Home) -> String {
+fn socket(home: &ServerDirectory) -> String {
     format!("--socket={}", home.path("mysql.sock").display())
 }

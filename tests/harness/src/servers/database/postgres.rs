@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use super::PASSWORD;
-use super::home::{Home, Process, output_of, program};
+use super::directory::{ServerDirectory, ServerProcess, output_of, program};
 
 const SETTINGS: [&str; 9] = [
     "--listen_addresses=127.0.0.1",
@@ -27,9 +27,9 @@ fn beside_server(name: &str) -> PathBuf {
         .with_file_name(name)
 }
 
-pub(super) fn fill(home: &Home) {
+pub(super) fn initialize(home: &ServerDirectory) {
     let server = program("postgres");
-    home.fill(&server, include_str!("postgres.rs"), || {
+    home.provide_data(&server, include_str!("postgres.rs"), || {
         let mut init = home.command(&beside_server("initdb"));
         init.args([
             "-D",
@@ -70,14 +70,18 @@ pub(super) fn fill(home: &Home) {
     set_logins(home, "host all all 127.0.0.1/32 scram-sha-256");
 }
 
-pub(super) fn set_logins(home: &Home, rules: &str) {
+pub(super) fn set_logins(home: &ServerDirectory, rules: &str) {
     home.write(
         "data/pg_hba.conf",
         format!("local all postgres trust\n{rules}\n"),
     );
 }
 
-pub(super) fn start(home: &Home, port: u16, settings: &[String]) -> Result<Process, String> {
+pub(super) fn start(
+    home: &ServerDirectory,
+    port: u16,
+    settings: &[String],
+) -> Result<ServerProcess, String> {
     let mut command = home.command(&program("postgres"));
     command
         .args(["-D", "data", "-p", &port.to_string(), "-k"])
@@ -89,11 +93,11 @@ pub(super) fn start(home: &Home, port: u16, settings: &[String]) -> Result<Proce
 }
 
 pub(super) fn start_pooler(
-    home: &Home,
+    home: &ServerDirectory,
     port: u16,
     server: u16,
     lines: &[String],
-) -> Result<Process, String> {
+) -> Result<ServerProcess, String> {
     home.write("users.txt", format!("\"shop\" \"{PASSWORD}\"\n"));
     let settings = format!(
         "[databases]
@@ -115,7 +119,7 @@ server_login_retry = 1
     home.serve(command, "process up", libc::SIGKILL)
 }
 
-pub(super) fn client(home: &Home, port: u16) -> Command {
+pub(super) fn client(home: &ServerDirectory, port: u16) -> Command {
     let mut client = Command::new(beside_server("psql"));
     client
         .env_clear()
@@ -141,7 +145,7 @@ pub(super) fn client(home: &Home, port: u16) -> Command {
     client
 }
 
-pub(super) fn dumper(home: &Home, port: u16) -> Command {
+pub(super) fn dumper(home: &ServerDirectory, port: u16) -> Command {
     let mut dumper = Command::new(beside_server("pg_dump"));
     dumper.env_clear().args([
         "-U",

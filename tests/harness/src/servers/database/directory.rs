@@ -73,9 +73,9 @@ pub(super) fn try_output_of(command: &mut Command, input: &str) -> Result<String
 }
 
 /// A private directory that belongs to the user of the servers.
-pub(super) struct Home(TempDir);
+pub(super) struct ServerDirectory(TempDir);
 
-impl Home {
+impl ServerDirectory {
     pub(super) fn new() -> Self {
         // Not in TMPDIR: that may be closed to `nobody`, or too long for the path of a socket.
         let dir = tempfile::Builder::new()
@@ -94,7 +94,7 @@ impl Home {
     pub(super) fn write(&self, name: &str, content: impl AsRef<[u8]>) -> PathBuf {
         let path = self.path(name);
         fs::write(&path, content).expect("write a file");
-        hand_over(&path, 0o600, owner());
+        set_mode_and_owner(&path, 0o600, owner());
         path
     }
 
@@ -112,7 +112,7 @@ impl Home {
     }
 
     /// Provides the directory `data`. Only the first test makes it, for this build of the server and this recipe: later ones copy that.
-    pub(super) fn fill(&self, server: &Path, recipe: &str, make: impl FnOnce()) {
+    pub(super) fn provide_data(&self, server: &Path, recipe: &str, make: impl FnOnce()) {
         let mut hasher = DefaultHasher::new();
         (
             server,
@@ -142,7 +142,7 @@ impl Home {
         mut command: Command,
         ready: &str,
         end: i32,
-    ) -> Result<Process, String> {
+    ) -> Result<ServerProcess, String> {
         let name = Path::new(command.get_program())
             .file_name()
             .expect("a program");
@@ -175,7 +175,7 @@ impl Home {
             .recv()
             .expect("the thread answers")
             .expect("start the server");
-        let mut process = Process {
+        let mut process = ServerProcess {
             child,
             parent: Some(parent),
             log,
@@ -194,7 +194,7 @@ impl Home {
     }
 }
 
-fn hand_over(path: &Path, mode: u32, owner: Option<u32>) {
+fn set_mode_and_owner(path: &Path, mode: u32, owner: Option<u32>) {
     fs::set_permissions(path, Permissions::from_mode(mode)).expect("make a file private");
     chown(path, owner, owner).expect("hand a file over");
 }
@@ -206,27 +206,27 @@ fn copy(from: &Path, to: &Path, owner: Option<u32>) {
             let name = entry.expect("a directory's entry").file_name();
             copy(&from.join(&name), &to.join(&name), owner);
         }
-        hand_over(to, 0o700, owner);
+        set_mode_and_owner(to, 0o700, owner);
     } else {
         fs::copy(from, to).expect("copy a file");
-        hand_over(to, 0o600, owner);
+        set_mode_and_owner(to, 0o600, owner);
     }
 }
 
 /// A running server. It ends when this is dropped, or when the test is killed.
-pub(super) struct Process {
+pub(super) struct ServerProcess {
     child: Child,
     parent: Option<mpsc::Sender<()>>,
     log: PathBuf,
 }
 
-impl Process {
+impl ServerProcess {
     pub(super) fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 }
 
-impl Drop for Process {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
         self.parent = None;
         let _ = self.child.wait();

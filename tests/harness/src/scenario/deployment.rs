@@ -6,28 +6,28 @@ use std::time::Duration;
 use hourhand_core::clock::{monotonic, wall_us};
 use serde_json::Value;
 
-use super::balance::{Balance, balance};
-use super::clerks::{Clerks, Work};
-use super::dice::Dice;
-use super::fleet::Fleet;
-use super::ledger::{Answer, KIND, Ledger, QUEUES};
+use super::audit::{AuditSummary, audit};
+use super::fleet::RunnerFleet;
+use super::ledger::{EnqueueOutcome, JobLedger, KIND, QUEUES};
+use super::producers::{JobProducers, ProducerWorkload};
+use crate::random::SeededRng;
 use crate::seeds::seed;
 
 use crate::hourhand::Hourhand;
 use crate::waiting::{PATIENCE, eventually, poll};
 
 /// One scenario's world. When it ends, the doctor must find nothing wrong in its store.
-pub struct Site {
-    pub ledger: Ledger,
+pub struct LedgerDeployment {
+    pub ledger: JobLedger,
     pub here: Hourhand,
-    pub dice: Dice,
+    pub rng: SeededRng,
 }
 
-impl Site {
+impl LedgerDeployment {
     /// A deployment on this store, and a ledger outside of it.
     pub fn new(store: &str) -> Self {
         let here = Hourhand::new(store, &[KIND]);
-        let ledger = Ledger::new(
+        let ledger = JobLedger::new(
             here.dir
                 .path()
                 .canonicalize()
@@ -47,26 +47,26 @@ impl Site {
         Self {
             ledger,
             here,
-            dice: Dice::new(seed()),
+            rng: SeededRng::new(seed()),
         }
     }
 
     /// Runners that share the site's own store.
-    pub fn fleet(&self, count: usize, arguments: &[&str]) -> Fleet<'_> {
-        Fleet::start(&self.here, &self.ledger, count, arguments, |_, _| {})
+    pub fn fleet(&self, count: usize, arguments: &[&str]) -> RunnerFleet<'_> {
+        RunnerFleet::start(&self.here, &self.ledger, count, arguments, |_, _| {})
     }
 
     /// What enqueues here.
-    pub fn clerks(&self, work: Work) -> Clerks<'_> {
-        Clerks::new(&self.here, &self.ledger, work)
+    pub fn producers(&self, work: ProducerWorkload) -> JobProducers<'_> {
+        JobProducers::new(&self.here, &self.ledger, work)
     }
 
     /// Causes a fault, and waits until the store has refused an enqueue.
-    pub fn until_refused(&self, fault: impl FnOnce()) {
-        let before = self.ledger.answered(Answer::Refused);
+    pub fn until_rejected(&self, fault: impl FnOnce()) {
+        let before = self.ledger.count_outcomes(EnqueueOutcome::Rejected);
         fault();
         eventually("an enqueue is refused", PATIENCE, || {
-            (self.ledger.answered(Answer::Refused) > before).then_some(())
+            (self.ledger.count_outcomes(EnqueueOutcome::Rejected) > before).then_some(())
         });
     }
 
@@ -76,7 +76,7 @@ impl Site {
         let now_us = wall_us();
         ended.iter().for_each(|job| {
             self.ledger
-                .saw_ended(job["id"].as_str().expect("an id"), now_us)
+                .record_ended(job["id"].as_str().expect("an id"), now_us)
         });
     }
 
@@ -86,7 +86,7 @@ impl Site {
     /// When that does not come, or the books do not balance.
     #[track_caller]
     #[allow(clippy::print_stdout, reason = "a test's figures")]
-    pub fn close(&self, what: &str, within: Duration) -> Balance {
+    pub fn drain_and_audit(&self, what: &str, within: Duration) -> AuditSummary {
         let started = monotonic();
         let mut last = Value::Null;
         let ended = poll(within, || self.all_ended(&mut last).then_some(()));
@@ -99,7 +99,7 @@ impl Site {
             .iter()
             .flat_map(|queue| self.here.all_jobs(&["--queue", queue]))
             .collect();
-        let balance = balance(&self.ledger, &records);
+        let balance = audit(&self.ledger, &records);
         println!(
             "{what}: {balance}; all ended {} ms after the last fault",
             rest.as_millis()

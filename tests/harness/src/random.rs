@@ -5,14 +5,14 @@ use std::ops::RangeInclusive;
 use crate::seeds::seed;
 
 /// Runs a random test once, or with new seeds for `HOURHAND_SOAK_SECONDS`. `test` gets its seed, and whether this is such a soak.
-pub fn soaked(mut test: impl FnMut(u64, bool)) {
+pub fn run_or_soak(mut test: impl FnMut(u64, bool)) {
     let seconds: Option<u64> = std::env::var("HOURHAND_SOAK_SECONDS")
         .ok()
         .and_then(|text| text.parse().ok());
     let until = jiff::Timestamp::now() + std::time::Duration::from_secs(seconds.unwrap_or(0));
-    let mut seeds = Dice::new(seed());
+    let mut seeds = SeededRng::new(seed());
     loop {
-        test(seeds.of(0..=u64::MAX - 1), seconds.is_some());
+        test(seeds.in_range(0..=u64::MAX - 1), seconds.is_some());
         if jiff::Timestamp::now() >= until {
             return;
         }
@@ -21,19 +21,19 @@ pub fn soaked(mut test: impl FnMut(u64, bool)) {
 
 /// A generator: splitmix64.
 #[derive(Debug, Clone)]
-pub struct Dice(u64);
+pub struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
     /// Another generator that the same seed decides.
-    pub fn apart(&mut self) -> Self {
-        Self(self.next())
+    pub fn fork(&mut self) -> Self {
+        Self(self.next_u64())
     }
 
-    fn next(&mut self) -> u64 {
+    fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -43,11 +43,11 @@ impl Dice {
 
     /// A number below `below`, which is above 0.
     pub fn below(&mut self, below: u64) -> u64 {
-        self.next() % below
+        self.next_u64() % below
     }
 
     /// A number of the range.
-    pub fn of(&mut self, range: RangeInclusive<u64>) -> u64 {
+    pub fn in_range(&mut self, range: RangeInclusive<u64>) -> u64 {
         range.start() + self.below(range.end() - range.start() + 1)
     }
 

@@ -6,16 +6,16 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
 
 /// A command and its arguments.
-pub type Words = Vec<Vec<u8>>;
+pub type RedisCommand = Vec<Vec<u8>>;
 
 /// A running server on a port of the loopback address. It ends with the test's process.
-pub struct StandIn {
+pub struct FakeRedis {
     port: u16,
 }
 
-impl StandIn {
+impl FakeRedis {
     /// Sends this text to each client, and closes the connection.
-    pub fn dismissing(text: &'static str) -> Self {
+    pub fn closing_with(text: &'static str) -> Self {
         Self::start(move |mut client| {
             let _ = client.write_all(text.as_bytes());
         })
@@ -25,7 +25,7 @@ impl StandIn {
     pub fn with_info(info: &'static str) -> Self {
         Self::start(move |client| {
             let mut requests = BufReader::new(client);
-            while let Some(words) = words(&mut requests) {
+            while let Some(words) = read_command(&mut requests) {
                 let command = String::from_utf8_lossy(&words[0]);
                 let answer = match command.to_uppercase().as_str() {
                     "INFO" => format!("${}\r\n{info}\r\n", info.len()),
@@ -39,7 +39,7 @@ impl StandIn {
     }
 
     /// Passes each command on to the Redis at this port, as `rewrite` changes it.
-    pub fn rewriting(port: u16, rewrite: fn(Words) -> Words) -> Self {
+    pub fn rewriting(port: u16, rewrite: fn(RedisCommand) -> RedisCommand) -> Self {
         Self::start(move |client| {
             let Ok(server) = TcpStream::connect(("127.0.0.1", port)) else {
                 return;
@@ -50,7 +50,7 @@ impl StandIn {
                     std::io::copy(&mut &server, &mut &client).and(client.shutdown(Shutdown::Both))
                 });
                 let mut requests = BufReader::new(&client);
-                while let Some(words) = words(&mut requests) {
+                while let Some(words) = read_command(&mut requests) {
                     let mut command = redis::Cmd::new();
                     for word in rewrite(words) {
                         command.arg(word);
@@ -87,10 +87,10 @@ impl StandIn {
 }
 
 /// The words of the next command; `None` at the end.
-fn words(requests: &mut impl BufRead) -> Option<Words> {
-    let count = number(requests, '*')?;
+fn read_command(requests: &mut impl BufRead) -> Option<RedisCommand> {
+    let count = read_length(requests, '*')?;
     let word = |_| {
-        let mut word = vec![0; number(requests, '$')? + 2];
+        let mut word = vec![0; read_length(requests, '$')? + 2];
         requests.read_exact(&mut word).ok()?;
         word.truncate(word.len() - 2);
         Some(word)
@@ -99,7 +99,7 @@ fn words(requests: &mut impl BufRead) -> Option<Words> {
 }
 
 /// A line with a sign and a number.
-fn number(requests: &mut impl BufRead, sign: char) -> Option<usize> {
+fn read_length(requests: &mut impl BufRead, sign: char) -> Option<usize> {
     let mut line = String::new();
     requests.read_line(&mut line).ok()?;
     line.trim_end().strip_prefix(sign)?.parse().ok()

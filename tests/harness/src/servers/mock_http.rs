@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// A request as it came.
 #[derive(Debug, Clone)]
-pub struct Seen {
+pub struct ReceivedRequest {
     pub method: String,
     /// What stands in the request line: the path with the query.
     pub target: String,
@@ -23,7 +23,7 @@ pub struct Seen {
     pub body: Vec<u8>,
 }
 
-impl Seen {
+impl ReceivedRequest {
     /// The first field of this name.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers
@@ -35,7 +35,7 @@ impl Seen {
 
 /// What the server does with a request.
 #[derive(Debug, Clone)]
-pub enum Reply {
+pub enum MockReply {
     /// Status, header fields, body.
     Plain(u16, Vec<(&'static str, String)>, Vec<u8>),
     /// These bytes as they are, and the end.
@@ -48,7 +48,7 @@ pub enum Reply {
     Close,
 }
 
-impl Reply {
+impl MockReply {
     pub fn status(status: u16) -> Self {
         Self::Plain(status, Vec::new(), Vec::new())
     }
@@ -63,28 +63,28 @@ impl Reply {
     }
 }
 
-type Answers = dyn Fn(&Seen) -> Reply + Send + Sync;
+type RequestHandler = dyn Fn(&ReceivedRequest) -> MockReply + Send + Sync;
 
-struct Shared {
-    answers: Box<Answers>,
+struct ServerState {
+    handler: Box<RequestHandler>,
     tls: Option<Arc<rustls::ServerConfig>>,
     /// Accepts, and says nothing: not even TLS's greeting.
-    deaf: bool,
-    seen: Mutex<Vec<Seen>>,
+    is_silent: bool,
+    requests: Mutex<Vec<ReceivedRequest>>,
     connections: AtomicU32,
-    open: AtomicU32,
+    open_connections: AtomicU32,
     ended: AtomicBool,
 }
 
 /// A running server.
-pub struct Web {
+pub struct MockHttpServer {
     address: SocketAddr,
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
 }
 
-impl Web {
+impl MockHttpServer {
     /// A server that answers like this.
-    pub fn start(answers: impl Fn(&Seen) -> Reply + Send + Sync + 'static) -> Self {
+    pub fn start(answers: impl Fn(&ReceivedRequest) -> MockReply + Send + Sync + 'static) -> Self {
         Self::launch(Box::new(answers), None, false)
     }
 
@@ -92,7 +92,7 @@ impl Web {
     pub fn start_tls(
         certificate: &Path,
         key: &Path,
-        answers: impl Fn(&Seen) -> Reply + Send + Sync + 'static,
+        answers: impl Fn(&ReceivedRequest) -> MockReply + Send + Sync + 'static,
     ) -> Self {
         let certificates = CertificateDer::pem_file_iter(certificate).expect("a certificate");
         let certificates: Vec<_> = certificates
@@ -110,37 +110,41 @@ impl Web {
     }
 
     /// A server that takes connections and never says anything.
-    pub fn deaf() -> Self {
-        Self::launch(Box::new(|_| Reply::Close), None, true)
+    pub fn silent() -> Self {
+        Self::launch(Box::new(|_| MockReply::Close), None, true)
     }
 
-    fn launch(answers: Box<Answers>, tls: Option<Arc<rustls::ServerConfig>>, deaf: bool) -> Self {
+    fn launch(
+        answers: Box<RequestHandler>,
+        tls: Option<Arc<rustls::ServerConfig>>,
+        deaf: bool,
+    ) -> Self {
         Self::launch_at("127.0.0.1:0", answers, tls, deaf)
     }
 
     /// A server at this address, as when it comes back after an outage.
     pub fn start_at(
         address: &str,
-        answers: impl Fn(&Seen) -> Reply + Send + Sync + 'static,
+        answers: impl Fn(&ReceivedRequest) -> MockReply + Send + Sync + 'static,
     ) -> Self {
         Self::launch_at(address, Box::new(answers), None, false)
     }
 
     fn launch_at(
         address: &str,
-        answers: Box<Answers>,
+        answers: Box<RequestHandler>,
         tls: Option<Arc<rustls::ServerConfig>>,
         deaf: bool,
     ) -> Self {
         let listener = TcpListener::bind(address).expect("a free port");
         let address = listener.local_addr().expect("its address");
-        let shared = Arc::new(Shared {
-            answers,
+        let shared = Arc::new(ServerState {
+            handler: answers,
             tls,
-            deaf,
-            seen: Mutex::default(),
+            is_silent: deaf,
+            requests: Mutex::default(),
             connections: AtomicU32::new(0),
-            open: AtomicU32::new(0),
+            open_connections: AtomicU32::new(0),
             ended: AtomicBool::new(false),
         });
         let serving = Arc::clone(&shared);
@@ -153,12 +157,12 @@ impl Web {
                     continue;
                 };
                 shared.connections.fetch_add(1, SeqCst);
-                shared.open.fetch_add(1, SeqCst);
+                shared.open_connections.fetch_add(1, SeqCst);
                 thread::spawn(move || {
                     // A client that has gone is no failure of the server.
                     let _ = serve(&stream, &shared);
                     let _ = stream.shutdown(Shutdown::Both);
-                    shared.open.fetch_sub(1, SeqCst);
+                    shared.open_connections.fetch_sub(1, SeqCst);
                 });
             }
         });
@@ -175,9 +179,9 @@ impl Web {
     }
 
     /// What it was asked, in order.
-    pub fn seen(&self) -> Vec<Seen> {
+    pub fn requests(&self) -> Vec<ReceivedRequest> {
         self.shared
-            .seen
+            .requests
             .lock()
             .expect("no thread has panicked")
             .clone()
@@ -191,41 +195,46 @@ impl Web {
     /// Waits until it has been asked so often.
     pub fn wait_for_requests(&self, count: usize) {
         self.wait("requests", |shared| {
-            shared.seen.lock().expect("no thread has panicked").len() >= count
+            shared
+                .requests
+                .lock()
+                .expect("no thread has panicked")
+                .len()
+                >= count
         });
     }
 
     /// Waits until nobody holds a connection to it.
-    pub fn wait_until_left(&self) {
+    pub fn wait_until_disconnected(&self) {
         self.wait("the end of all connections", |shared| {
-            shared.open.load(SeqCst) == 0
+            shared.open_connections.load(SeqCst) == 0
         });
     }
 
     #[track_caller]
-    fn wait(&self, what: &str, done: impl Fn(&Shared) -> bool) {
+    fn wait(&self, what: &str, done: impl Fn(&ServerState) -> bool) {
         crate::waiting::eventually(what, Duration::from_secs(60), || {
             done(&self.shared).then_some(())
         });
     }
 }
 
-impl Drop for Web {
+impl Drop for MockHttpServer {
     fn drop(&mut self) {
         self.shared.ended.store(true, SeqCst);
         let _ = TcpStream::connect(self.address);
     }
 }
 
-trait Wire: Read + Write {}
-impl<T: Read + Write> Wire for T {}
+trait ByteStream: Read + Write {}
+impl<T: Read + Write> ByteStream for T {}
 
-fn serve(stream: &TcpStream, shared: &Shared) -> std::io::Result<()> {
+fn serve(stream: &TcpStream, shared: &ServerState) -> std::io::Result<()> {
     let mut plain = stream;
-    if shared.deaf {
-        return until_left(&mut plain);
+    if shared.is_silent {
+        return discard_until_closed(&mut plain);
     }
-    let mut wire: Box<dyn Wire + '_> = match &shared.tls {
+    let mut wire: Box<dyn ByteStream + '_> = match &shared.tls {
         Some(config) => {
             let tls =
                 rustls::ServerConnection::new(Arc::clone(config)).map_err(std::io::Error::other)?;
@@ -236,14 +245,14 @@ fn serve(stream: &TcpStream, shared: &Shared) -> std::io::Result<()> {
     let Some(seen) = read_request(&mut wire)? else {
         return Ok(());
     };
-    let reply = (shared.answers)(&seen);
+    let reply = (shared.handler)(&seen);
     shared
-        .seen
+        .requests
         .lock()
         .expect("no thread has panicked")
         .push(seen);
     match reply {
-        Reply::Plain(status, headers, body) => {
+        MockReply::Plain(status, headers, body) => {
             let mut head = format!(
                 "HTTP/1.1 {status} Said\r\nContent-Length: {}\r\n",
                 body.len()
@@ -255,33 +264,33 @@ fn serve(stream: &TcpStream, shared: &Shared) -> std::io::Result<()> {
             wire.write_all(&body)?;
             wire.flush()
         }
-        Reply::Raw(bytes) => {
+        MockReply::Raw(bytes) => {
             wire.write_all(&bytes)?;
             wire.flush()
         }
-        Reply::Stall(bytes) => {
+        MockReply::Stall(bytes) => {
             wire.write_all(&bytes)?;
             wire.flush()?;
-            until_left(&mut wire)
+            discard_until_closed(&mut wire)
         }
-        Reply::Endless(bytes) => {
+        MockReply::Endless(bytes) => {
             wire.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
             loop {
                 wire.write_all(&bytes)?;
             }
         }
-        Reply::Close => Ok(()),
+        MockReply::Close => Ok(()),
     }
 }
 
-fn until_left(wire: &mut dyn Read) -> std::io::Result<()> {
+fn discard_until_closed(wire: &mut dyn Read) -> std::io::Result<()> {
     let mut sink = [0; 4096];
     while wire.read(&mut sink)? > 0 {}
     Ok(())
 }
 
 /// `None` when the client has left without asking anything.
-pub fn read_request(wire: &mut dyn Read) -> std::io::Result<Option<Seen>> {
+pub fn read_request(wire: &mut dyn Read) -> std::io::Result<Option<ReceivedRequest>> {
     let mut reader = BufReader::new(wire);
     let mut line = String::new();
     if reader.read_line(&mut line)? == 0 {
@@ -292,7 +301,7 @@ pub fn read_request(wire: &mut dyn Read) -> std::io::Result<Option<Seen>> {
         words.next().unwrap_or_default(),
         words.next().unwrap_or_default(),
     );
-    let mut seen = Seen {
+    let mut seen = ReceivedRequest {
         method,
         target,
         headers: Vec::new(),

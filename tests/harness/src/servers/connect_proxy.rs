@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 /// A running proxy. Its threads end with the process.
-pub struct Tunnel {
+pub struct ConnectProxy {
     port: u16,
     heads: Arc<Mutex<Vec<String>>>,
 }
 
-impl Tunnel {
+impl ConnectProxy {
     /// A proxy whose tunnels lead to this port.
     pub fn to(port: u16) -> Self {
         Self::launch(

@@ -35,11 +35,11 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 "#;
 
 /// One machine.
-pub struct SleepyMachine {
+pub struct SuspendableMachine {
     dir: TempDir,
 }
 
-impl SleepyMachine {
+impl SuspendableMachine {
     pub fn new() -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let at = |name: &str| dir.path().join(name);
@@ -68,7 +68,7 @@ impl SleepyMachine {
     }
 
     /// Sleeps for an hour, and lets others do something meanwhile. For those who are awake it takes as long as that.
-    pub fn sleeps(&self, runner: &Runner, meanwhile: impl FnOnce()) {
+    pub fn suspend_during(&self, runner: &Runner, meanwhile: impl FnOnce()) {
         runner.signal(libc::SIGSTOP);
         meanwhile();
         // In place: it is mapped.

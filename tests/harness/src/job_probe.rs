@@ -13,14 +13,14 @@ use hourhand_store::Store;
 use super::waiting::poll;
 
 /// After this time the command looks anyway: it may have settings that lead to another job.
-const AT_MOST: Duration = Duration::from_secs(3);
+const MAX_WAIT: Duration = Duration::from_secs(3);
 
 /// A store in the default namespace.
-pub(super) struct Peek(Arc<dyn Store>);
+pub(super) struct JobProbe(Arc<dyn Store>);
 
-impl Peek {
+impl JobProbe {
     /// `None` unless the URL names a plain Redis, or a file that exists.
-    pub(super) fn at(url: &str) -> Option<Self> {
+    pub(super) fn open(url: &str) -> Option<Self> {
         let namespace = Name::new("hourhand").expect("a name");
         let file = url.strip_prefix("sqlite://").map(Path::new);
         if let Some(file) = file.filter(|file| file.is_absolute() && file.is_file()) {
@@ -43,7 +43,7 @@ impl Peek {
             .enable_all()
             .build()
             .expect("a runtime");
-        poll(AT_MOST, || {
+        poll(MAX_WAIT, || {
             match runtime.block_on(self.0.find(None, &id)).as_deref() {
                 Ok([job]) if job.state != state => None,
                 _ => Some(()),

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// A running order service.
-pub struct Orders {
+pub struct OrderService {
     port: u16,
     dir: TempDir,
     ended: Arc<AtomicBool>,
@@ -21,7 +21,7 @@ pub struct Orders {
 
 /// What became of one order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Order {
+pub struct ShopOrder {
     pub id: u64,
     pub state: String,
     pub closed_by: Option<String>,
@@ -29,7 +29,7 @@ pub struct Order {
     pub closings: u64,
 }
 
-impl Orders {
+impl OrderService {
     /// A service with as many unpaid orders, of which each fifth is paid just before somebody closes it. `seed` decides which requests
     /// go wrong.
     pub fn start(unpaid: u64, paid: u64, seed: u64) -> Self {
@@ -70,13 +70,13 @@ impl Orders {
     }
 
     /// All orders, as they are now.
-    pub fn all(&self) -> Vec<Order> {
+    pub fn all(&self) -> Vec<ShopOrder> {
         let client = open(&self.path());
         let mut query = client
             .prepare("SELECT id, state, closed_by, closings FROM orders ORDER BY id")
             .expect("a query");
         let rows = query.query_map([], |row| {
-            Ok(Order {
+            Ok(ShopOrder {
                 id: row.get(0)?,
                 state: row.get(1)?,
                 closed_by: row.get(2)?,
@@ -93,7 +93,7 @@ impl Orders {
     }
 }
 
-impl Drop for Orders {
+impl Drop for OrderService {
     fn drop(&mut self) {
         self.ended.store(true, Ordering::SeqCst);
         // The accepting thread looks up once more.
@@ -117,7 +117,7 @@ fn serve(listener: &TcpListener, path: &Path, stop: &AtomicBool, seed: &Arc<Atom
         let Ok(stream) = stream else { continue };
         let (path, seed) = (path.to_owned(), Arc::clone(seed));
         // A client that goes away in the middle is nobody's concern.
-        thread::spawn(move || drop(answer(stream, &path, &seed)));
+        thread::spawn(move || drop(serve_connection(stream, &path, &seed)));
     }
 }
 
@@ -129,7 +129,7 @@ fn percent(seed: &AtomicU64) -> u64 {
     (z ^ (z >> 31)) % 100
 }
 
-fn answer(mut stream: TcpStream, path: &Path, seed: &AtomicU64) -> std::io::Result<()> {
+fn serve_connection(mut stream: TcpStream, path: &Path, seed: &AtomicU64) -> std::io::Result<()> {
     let mut reader = BufReader::new(stream.try_clone()?);
     let mut first = String::new();
     reader.read_line(&mut first)?;
@@ -161,7 +161,7 @@ fn answer(mut stream: TcpStream, path: &Path, seed: &AtomicU64) -> std::io::Resu
     if fate < 30 {
         thread::sleep(Duration::from_millis(fate * 5));
     }
-    let (status, body) = handled(&open(path), method, target, key.as_deref());
+    let (status, body) = route(&open(path), method, target, key.as_deref());
     if (30..45).contains(&fate) {
         // Done, and nobody hears of it.
         return Ok(());
@@ -174,7 +174,7 @@ fn answer(mut stream: TcpStream, path: &Path, seed: &AtomicU64) -> std::io::Resu
     )
 }
 
-fn handled(client: &Connection, method: &str, target: &str, key: Option<&str>) -> (u16, Value) {
+fn route(client: &Connection, method: &str, target: &str, key: Option<&str>) -> (u16, Value) {
     let parts: Vec<&str> = target.split('/').collect();
     match (method, parts.as_slice()) {
         ("GET", ["", "orders", id]) => match read(client, id) {

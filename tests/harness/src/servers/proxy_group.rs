@@ -5,12 +5,12 @@ use tokio::runtime::Runtime;
 use super::proxy::Proxy;
 
 /// Proxies and the threads that they run on.
-pub struct Links {
+pub struct ProxyGroup {
     _runtime: Runtime,
-    links: Vec<Proxy>,
+    proxies: Vec<Proxy>,
 }
 
-impl Links {
+impl ProxyGroup {
     /// So many links to a port of the loopback address.
     pub fn to(server_port: u16, count: usize) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -23,22 +23,22 @@ impl Links {
             .collect();
         Self {
             _runtime: runtime,
-            links,
+            proxies: links,
         }
     }
 
     /// One of them.
-    pub fn link(&self, number: usize) -> &Proxy {
-        &self.links[number]
+    pub fn proxy(&self, number: usize) -> &Proxy {
+        &self.proxies[number]
     }
 
     /// Does something to each.
     pub fn each(&self, act: impl Fn(&Proxy)) {
-        self.links.iter().for_each(act);
+        self.proxies.iter().for_each(act);
     }
 
     /// The URL of the server behind a link.
     pub fn url(&self, number: usize) -> String {
-        self.links[number].url()
+        self.proxies[number].url()
     }
 }

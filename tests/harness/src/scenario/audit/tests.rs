@@ -3,35 +3,35 @@
 use serde_json::json;
 
 use super::*;
-use crate::scenario::dice::Dice;
-use crate::scenario::ledger::Mix;
+use crate::random::SeededRng;
+use crate::scenario::ledger::JobMix;
 
-struct Scene {
+struct AuditFixture {
     dir: tempfile::TempDir,
-    ledger: Ledger,
+    ledger: JobLedger,
     records: Vec<Value>,
 }
 
-impl Scene {
+impl AuditFixture {
     /// One job that was taken, delayed by 100 ms, and has completed with the nonce `n1`.
-    fn new(answer: Answer) -> Self {
+    fn new(answer: EnqueueOutcome) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
-        let ledger = Ledger::new(dir.path().join("ledger"));
-        let mut order = Order::draw(
-            &mut Dice::new(1),
+        let ledger = JobLedger::new(dir.path().join("ledger"));
+        let mut order = JobRequest::draw(
+            &mut SeededRng::new(1),
             "a".to_owned(),
-            Mix {
+            JobMix {
                 varied: false,
-                ..Mix::default()
+                ..JobMix::default()
             },
         );
         (
             order.delay_ms,
-            order.asked_us,
+            order.sent_us,
             order.answered_us,
-            order.answer,
+            order.outcome,
         ) = (100, 1_000_000, 1_010_000, answer);
-        ledger.enter([order]);
+        ledger.record_requests([order]);
         let result = json!({"key": "a", "nonce": "n1"}).to_string();
         let payload = json!({"key": "a"}).to_string();
         let records =
@@ -54,7 +54,7 @@ impl Scene {
 
     /// Its first run ended at 1.2 s and its second began at 60 s. The history has this event of this attempt.
     fn ran_twice(event: &str, attempt: u32) -> Self {
-        let mut scene = Self::new(Answer::Taken);
+        let mut scene = Self::new(EnqueueOutcome::Acknowledged);
         scene.ran(1, 1_100_000, "n0", "done 1200000");
         scene.ran(2, 60_000_000, "n1", "done 60100000");
         scene.records[0]["history"] = json!([{"event": event, "attempt": attempt}]);
@@ -63,14 +63,14 @@ impl Scene {
 
     /// The job has a child, with a run for each of these ids and starts. The store has those that are `stored`.
     fn with_children(ends: u32, children: &[(&str, u64, bool)]) -> Self {
-        let mut scene = Self::new(Answer::Taken);
-        let order = Order {
-            child: true,
-            ..scene.ledger.orders().remove(0)
+        let mut scene = Self::new(EnqueueOutcome::Acknowledged);
+        let order = JobRequest {
+            has_child: true,
+            ..scene.ledger.requests().remove(0)
         };
         std::fs::remove_dir(scene.ledger.dir()).expect("removed");
-        scene.ledger = Ledger::new(scene.dir.path().join("ledger"));
-        scene.ledger.enter([order]);
+        scene.ledger = JobLedger::new(scene.dir.path().join("ledger"));
+        scene.ledger.record_requests([order]);
         for n in 0..ends {
             let start_us = 1_100_000 + u64::from(ends - 1 - n) * 50_000_000;
             scene.ran(
@@ -107,9 +107,9 @@ impl Scene {
     ) {
         for _ in 0..count {
             let key = format!("b{}", self.records.len());
-            self.ledger.enter([Order {
+            self.ledger.record_requests([JobRequest {
                 key: key.clone(),
-                ..self.ledger.orders().remove(0)
+                ..self.ledger.requests().remove(0)
             }]);
             let path = self
                 .ledger
@@ -130,7 +130,8 @@ impl Scene {
     }
 
     fn fault(&self, runner: &str, at_us: u64) {
-        self.ledger.excuse(runner, at_us, at_us + 10_000);
+        self.ledger
+            .record_runner_fault(runner, at_us, at_us + 10_000);
     }
 
     #[track_caller]
@@ -145,15 +146,15 @@ impl Scene {
 
 #[test]
 fn a_job_that_ran_once_balances_and_one_that_is_missing_does_not() {
-    let mut scene = Scene::new(Answer::Taken);
+    let mut scene = AuditFixture::new(EnqueueOutcome::Acknowledged);
     scene.ran(1, 1_100_000, "n1", "done 1200000");
-    assert_eq!(balance(&scene.ledger, &scene.records).completed, 1);
+    assert_eq!(audit(&scene.ledger, &scene.records).completed, 1);
     let record = scene.records.pop();
     scene.fails_with("a was taken and is not there");
-    scene.ledger.cut(1_010_001, 1_020_000);
+    scene.ledger.record_data_loss(1_010_001, 1_020_000);
     scene.fails_with("a was taken and is not there");
-    scene.ledger.cut(1_010_000, 1_020_000);
-    assert_eq!(balance(&scene.ledger, &scene.records).forgotten, 1);
+    scene.ledger.record_data_loss(1_010_000, 1_020_000);
+    assert_eq!(audit(&scene.ledger, &scene.records).forgotten, 1);
     scene
         .records
         .extend([record.clone(), record].into_iter().flatten());
@@ -162,34 +163,38 @@ fn a_job_that_ran_once_balances_and_one_that_is_missing_does_not() {
 
 #[test]
 fn a_second_run_needs_a_fault_of_its_runner_while_the_first_was_under_way() {
-    let scene = Scene::new(Answer::Taken);
+    let scene = AuditFixture::new(EnqueueOutcome::Acknowledged);
     scene.ran(1, 1_100_000, "n0", "");
     scene.ran(2, 5_000_000, "n1", "done 5100000");
     scene.fails_with("a ran again without a reason");
-    scene.ledger.excuse("0.2", 1_150_000, 1_160_000);
+    scene
+        .ledger
+        .record_runner_fault("0.2", 1_150_000, 1_160_000);
     scene.fails_with("a ran again without a reason");
-    scene.ledger.excuse("0.1", 900_000, 1_000_000);
+    scene.ledger.record_runner_fault("0.1", 900_000, 1_000_000);
     scene.fails_with("a ran again without a reason");
-    scene.ledger.excuse("0.1", 1_150_000, 1_160_000);
-    assert_eq!(balance(&scene.ledger, &scene.records).again, 1);
+    scene
+        .ledger
+        .record_runner_fault("0.1", 1_150_000, 1_160_000);
+    assert_eq!(audit(&scene.ledger, &scene.records).reruns, 1);
 }
 
 #[test]
 fn an_outcome_may_wait_however_long_for_a_fault_of_its_runner_that_comes_before_the_second_run() {
-    let scene = Scene::ran_twice("reclaimed", 1);
+    let scene = AuditFixture::ran_twice("reclaimed", 1);
     scene.fails_with("a ran again without a reason");
     for (runner, at_us) in [("0.2", 1_300_000), ("0.1", 60_000_001)] {
         scene.fault(runner, at_us);
         scene.fails_with("a ran again without a reason");
     }
     scene.fault("0.1", 50_000_000);
-    assert_eq!(balance(&scene.ledger, &scene.records).again, 1);
+    assert_eq!(audit(&scene.ledger, &scene.records).reruns, 1);
 }
 
 #[test]
 fn a_kill_does_not_excuse_a_run_whose_outcome_was_stored_or_whose_job_was_released() {
     for (event, attempt) in [("completed", 1), ("released", 1), ("reclaimed", 2)] {
-        let scene = Scene::ran_twice(event, attempt);
+        let scene = AuditFixture::ran_twice(event, attempt);
         scene.fault("0.1", 1_200_001);
         scene.fails_with("a ran again without a reason");
     }
@@ -197,7 +202,7 @@ fn a_kill_does_not_excuse_a_run_whose_outcome_was_stored_or_whose_job_was_releas
 
 #[test]
 fn a_kill_does_not_excuse_a_runner_that_left_an_outcome_behind_and_wrote_later_ones() {
-    let mut scene = Scene::ran_twice("reclaimed", 1);
+    let mut scene = AuditFixture::ran_twice("reclaimed", 1);
     scene.fault("0.1", 1_500_000);
     let later = (1_300_000, 1_400_000);
     scene.others_ran(OVERTAKEN_MAX, "0.1", later, true);
@@ -207,21 +212,21 @@ fn a_kill_does_not_excuse_a_runner_that_left_an_outcome_behind_and_wrote_later_o
     scene.others_ran(1, "0.1", (1_150_000, 1_400_000), true);
     scene.others_ran(1, "0.1", (1_300_000, 1_600_000), true);
     let (balance, complaints) = compare(&scene.ledger, &scene.records, OVERTAKEN_MAX);
-    assert_eq!((balance.again, complaints), (1, Vec::<String>::new()));
+    assert_eq!((balance.reruns, complaints), (1, Vec::<String>::new()));
     scene.others_ran(1, "0.1", later, true);
     scene.fails_with("a ran again without a reason");
 }
 
 #[test]
 fn a_cut_excuses_only_older_jobs_whose_end_it_may_have_taken() {
-    let scene = Scene::ran_twice("enqueued", 0);
-    scene.ledger.cut(800_000, 900_000);
+    let scene = AuditFixture::ran_twice("enqueued", 0);
+    scene.ledger.record_data_loss(800_000, 900_000);
     scene.fails_with("a ran again without a reason");
-    scene.ledger.saw_ended("i", 30_000_000);
-    scene.ledger.cut(30_000_000, 31_000_000);
+    scene.ledger.record_ended("i", 30_000_000);
+    scene.ledger.record_data_loss(30_000_000, 31_000_000);
     scene.fails_with("a ran again without a reason");
-    scene.ledger.cut(29_000_000, 31_000_000);
-    assert_eq!(balance(&scene.ledger, &scene.records).again, 1);
+    scene.ledger.record_data_loss(29_000_000, 31_000_000);
+    assert_eq!(audit(&scene.ledger, &scene.records).reruns, 1);
 }
 
 #[test]
@@ -229,56 +234,56 @@ fn a_parent_has_a_second_child_only_after_a_cut_and_a_second_end_however_late() 
     for is_first_stored in [true, false] {
         // The store lists the first child last.
         let children = [("c2", 60_000_000, true), ("c1", 1_300_000, is_first_stored)];
-        let scene = Scene::with_children(2, &children);
+        let scene = AuditFixture::with_children(2, &children);
         scene.fault("0.1", 1_100_000);
         scene.fails_with("a+ has the ids");
-        scene.ledger.cut(1_050_000, 1_400_000);
-        assert_eq!(balance(&scene.ledger, &scene.records).more_children, 1);
-        let scene = Scene::with_children(1, &children);
-        scene.ledger.cut(1_050_000, 1_400_000);
+        scene.ledger.record_data_loss(1_050_000, 1_400_000);
+        assert_eq!(audit(&scene.ledger, &scene.records).extra_children, 1);
+        let scene = AuditFixture::with_children(1, &children);
+        scene.ledger.record_data_loss(1_050_000, 1_400_000);
         scene.fails_with("a+ has the ids");
     }
 }
 
 #[test]
 fn an_early_run_one_that_never_ended_and_one_that_was_refused_are_found() {
-    let scene = Scene::new(Answer::Taken);
+    let scene = AuditFixture::new(EnqueueOutcome::Acknowledged);
     scene.ran(1, 1_099_000, "n1", "done 1200000");
     scene.fails_with("a ran 1000 us early");
-    let scene = Scene::new(Answer::Taken);
+    let scene = AuditFixture::new(EnqueueOutcome::Acknowledged);
     scene.ran(1, 1_100_000, "n1", "");
     scene.fails_with("a is completed with");
-    let scene = Scene::new(Answer::Refused);
+    let scene = AuditFixture::new(EnqueueOutcome::Rejected);
     scene.ran(1, 1_100_000, "n1", "done 1200000");
     scene.fails_with("a was refused and is \"completed\"");
-    let mut scene = Scene::new(Answer::Unsure);
+    let mut scene = AuditFixture::new(EnqueueOutcome::Ambiguous);
     scene.records.clear();
-    assert_eq!(balance(&scene.ledger, &scene.records).unsure, 1);
+    assert_eq!(audit(&scene.ledger, &scene.records).ambiguous, 1);
     scene.ran(1, 1_100_000, "n1", "done 1200000");
     scene.fails_with("a is not there, but it ran");
 }
 
 #[test]
 fn a_stepped_clock_is_the_one_that_counts() {
-    let scene = Scene::new(Answer::Taken);
-    let order = Order {
+    let scene = AuditFixture::new(EnqueueOutcome::Acknowledged);
+    let order = JobRequest {
         delay_ms: 1_000,
-        ..scene.ledger.orders().remove(0)
+        ..scene.ledger.requests().remove(0)
     };
     // It is due at 2 s.
     let is_early = |(from_us, to_us), offset_us, start_us| {
-        let mut books = Books {
-            steps: vec![Step {
+        let mut books = LedgerAudit {
+            clock_steps: vec![ClockStep {
                 from_us,
                 to_us,
                 offset_us,
             }],
-            ..Books::open(&scene.ledger, &[], &[], 0)
+            ..LedgerAudit::new(&scene.ledger, &[], &[], 0)
         };
         let [key, runner, nonce, id] = Default::default();
-        books.never_early(
+        books.check_never_early(
             &order,
-            &[Run {
+            &[RecordedRun {
                 key,
                 attempt: 1,
                 runner,
@@ -288,7 +293,7 @@ fn a_stepped_clock_is_the_one_that_counts() {
                 end: None,
             }],
         );
-        !books.complaints.is_empty()
+        !books.violations.is_empty()
     };
     let soon = (1_100_000, 1_101_000);
     assert!(is_early(soon, -5_000_000, 6_900_000), "set back: it waits");

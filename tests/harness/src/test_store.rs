@@ -15,7 +15,7 @@ use rusqlite::Connection;
 use tempfile::TempDir;
 
 use super::disk::free_bytes;
-use super::servers::at_redis;
+use super::servers::redis_admin;
 use super::servers::redis_server::RedisServer;
 use super::size::small_or_full;
 use super::waiting::PATIENCE;
@@ -27,13 +27,13 @@ macro_rules! on_both_stores {
         mod on_redis {
             $(#[test]
             fn $scenario() {
-                super::$scenario($crate::backing::StoreKind::Redis);
+                super::$scenario($crate::test_store::StoreKind::Redis);
             })+
         }
         mod on_sqlite {
             $(#[test]
             fn $scenario() {
-                super::$scenario($crate::backing::StoreKind::Sqlite);
+                super::$scenario($crate::test_store::StoreKind::Sqlite);
             })+
         }
     };
@@ -48,7 +48,7 @@ macro_rules! on_one_store {
         mod on_one_store {
             $($(#[test]
             fn $scenario() {
-                $crate::backing::StoreKind::$store.or_both().into_iter().for_each(super::$scenario);
+                $crate::test_store::StoreKind::$store.or_both().into_iter().for_each(super::$scenario);
             })+)+
         }
     };
@@ -58,7 +58,7 @@ pub use on_one_store;
 /// Where a Redis keeps its append-only file, in its directory.
 const AOF_DIR: &str = "appendonlydir";
 /// A disk with less free space may count as nearly full before a test ends.
-const ROOM_BYTES: u64 = 12 << 30;
+const MIN_FREE_BYTES: u64 = 12 << 30;
 
 fn copy_files(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).expect("a folder") {
@@ -84,41 +84,44 @@ impl StoreKind {
     }
 
     /// An empty store.
-    pub fn start(self) -> Backing {
+    pub fn start(self) -> TestStore {
         match self {
-            Self::Redis => Backing::Redis(RedisServer::start()),
-            Self::Sqlite => Backing::Sqlite(SqliteFile::new()),
+            Self::Redis => TestStore::Redis(RedisServer::start()),
+            Self::Sqlite => TestStore::Sqlite(SqliteFile::new()),
         }
     }
 
     /// An empty store for a test that expects no other problem or alert. A nearly full disk is one, so the file then goes
     /// into memory.
-    pub fn start_with_room(self) -> Backing {
+    pub fn start_with_free_space(self) -> TestStore {
         if self == Self::Sqlite
-            && free_bytes(&std::env::temp_dir()) < ROOM_BYTES
+            && free_bytes(&std::env::temp_dir()) < MIN_FREE_BYTES
             && let Ok(dir) = tempfile::tempdir_in("/dev/shm")
         {
-            return Backing::Sqlite(SqliteFile { dir, held: None });
+            return TestStore::Sqlite(SqliteFile {
+                dir,
+                outage_lock: None,
+            });
         }
         self.start()
     }
 
     /// An empty store that [`Backing::take_away`] and [`Backing::bring_back`] work on.
-    pub fn start_lasting(self) -> Backing {
+    pub fn start_durable(self) -> TestStore {
         match self {
-            Self::Redis => Backing::Redis(RedisServer::start_with_aof()),
+            Self::Redis => TestStore::Redis(RedisServer::start_with_aof()),
             Self::Sqlite => self.start(),
         }
     }
 }
 
 /// The store of one test. It ends with it.
-pub enum Backing {
+pub enum TestStore {
     Redis(RedisServer),
     Sqlite(SqliteFile),
 }
 
-impl Backing {
+impl TestStore {
     /// Where it is.
     pub fn url(&self) -> String {
         match self {
@@ -128,7 +131,7 @@ impl Backing {
     }
 
     /// Makes an embedded store, which the first who puts something into it would make.
-    pub fn make(&self) {
+    pub fn initialize(&self) {
         if let Self::Sqlite(_) = self {
             let runtime = tokio::runtime::Runtime::new().expect("a runtime");
             runtime
@@ -164,7 +167,7 @@ impl Backing {
     /// keeps the file's write lock.
     pub fn block(&self, span: Duration) {
         match self {
-            Self::Redis(server) => at_redis::block(server, span),
+            Self::Redis(server) => redis_admin::block(server, span),
             Self::Sqlite(file) => {
                 let lock = file.lock();
                 std::thread::sleep(span);
@@ -174,26 +177,26 @@ impl Backing {
     }
 
     /// Takes it out of reach for whatever changes it, until [`bring_back`](Self::bring_back). What it holds stays.
-    pub fn take_away(&mut self) {
+    pub fn begin_outage(&mut self) {
         match self {
             Self::Redis(server) => server.kill(),
-            Self::Sqlite(file) => file.held = Some(file.lock()),
+            Self::Sqlite(file) => file.outage_lock = Some(file.lock()),
         }
     }
 
     /// Ends what [`take_away`](Self::take_away) did.
-    pub fn bring_back(&mut self) {
+    pub fn end_outage(&mut self) {
         match self {
             Self::Redis(server) => server.restart(),
-            Self::Sqlite(file) => file.held = None,
+            Self::Sqlite(file) => file.outage_lock = None,
         }
     }
 
     /// Nobody is told of what is written, until [`unmute`](Self::unmute).
-    pub fn mute(&self) {
+    pub fn mute_notifications(&self) {
         match self {
             Self::Redis(server) => {
-                at_redis::command(server, &["ACL", "SETUSER", "default", "resetchannels"]);
+                redis_admin::command(server, &["ACL", "SETUSER", "default", "resetchannels"]);
             }
             Self::Sqlite(file) => {
                 let trigger =
@@ -204,10 +207,10 @@ impl Backing {
     }
 
     /// Ends what [`mute`](Self::mute) did.
-    pub fn unmute(&self) {
+    pub fn unmute_notifications(&self) {
         match self {
             Self::Redis(server) => {
-                at_redis::command(server, &["ACL", "SETUSER", "default", "allchannels"]);
+                redis_admin::command(server, &["ACL", "SETUSER", "default", "allchannels"]);
             }
             Self::Sqlite(file) => file
                 .client()
@@ -217,10 +220,10 @@ impl Backing {
     }
 
     /// Loses everything, while it goes on.
-    pub fn empty(&self) {
+    pub fn wipe(&self) {
         match self {
             Self::Redis(server) => {
-                at_redis::command(server, &["FLUSHALL"]);
+                redis_admin::command(server, &["FLUSHALL"]);
             }
             Self::Sqlite(file) => file.remove(),
         }
@@ -282,7 +285,7 @@ impl Backing {
 
     /// Loses everything that came after a backup: a Redis that crashed and starts with a shorter log, a file that somebody has put
     /// in the place of the other.
-    pub fn go_back(&mut self, to: &TempDir) {
+    pub fn restore(&mut self, to: &TempDir) {
         match self {
             Self::Redis(server) => {
                 server.kill();
@@ -302,10 +305,10 @@ impl Backing {
     }
 
     /// Deletes the registration of every session, behind the store's back.
-    pub fn forget_sessions(&self) {
+    pub fn delete_sessions(&self) {
         match self {
             Self::Redis(server) => {
-                at_redis::command(server, &["DEL", "hourhand:{0}:sessions"]);
+                redis_admin::command(server, &["DEL", "hourhand:{0}:sessions"]);
             }
             Self::Sqlite(file) => {
                 let gone = file
@@ -321,14 +324,14 @@ impl Backing {
 /// A database that is made by whoever uses it first.
 pub struct SqliteFile {
     dir: TempDir,
-    held: Option<WriteLock>,
+    outage_lock: Option<WriteLock>,
 }
 
 impl SqliteFile {
     pub fn new() -> Self {
         Self {
             dir: tempfile::tempdir().expect("a directory for the store"),
-            held: None,
+            outage_lock: None,
         }
     }
 
