@@ -1,4 +1,4 @@
-//! Calls of a runner's HTTP API, as a program would make them.
+//! A client of a runner's HTTP API.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -15,7 +15,7 @@ pub struct ApiClient {
     pub token: Option<String>,
 }
 
-/// An answer: status, head and body.
+/// An HTTP response. `text` is its body.
 #[derive(Debug)]
 pub struct ApiResponse {
     pub status: u16,
@@ -24,7 +24,7 @@ pub struct ApiResponse {
 }
 
 impl ApiResponse {
-    /// Reads the next answer of a connection.
+    /// Reads the next response from a connection.
     pub fn read(stream: &mut TcpStream) -> Self {
         let text = String::from_utf8(read_response(stream)).expect("UTF-8");
         let (head, body) = text
@@ -35,6 +35,7 @@ impl ApiResponse {
             .nth(1)
             .and_then(|status| status.parse().ok())
             .expect("a status");
+
         Self {
             status,
             head: head.to_owned(),
@@ -51,11 +52,7 @@ impl ApiResponse {
 
 /// Starts a runner whose API has a free port.
 pub fn runner_with_api(here: &Hourhand, args: &[&str]) -> (Runner, ApiClient) {
-    let args: Vec<&str> = args
-        .iter()
-        .copied()
-        .chain(["--http", "127.0.0.1:0"])
-        .collect();
+    let args = [args, &["--http", "127.0.0.1:0"]].concat();
     let runner = here.runner(&args);
     let api = api_of(&runner, here);
     (runner, api)
@@ -75,21 +72,18 @@ pub fn api_of(runner: &Runner, here: &Hourhand) -> ApiClient {
     api_of_unready(runner, here)
 }
 
-/// The same as soon as the API is open. A runner may still be loading its handlers then.
+/// Like [`api_of`], but returns as soon as the API is open. A runner may still be loading its handlers then.
 pub fn api_of_unready(runner: &Runner, here: &Hourhand) -> ApiClient {
     let address = eventually("the API is open", PATIENCE, || {
         let log = runner.log();
         let line = log
             .lines()
             .find(|line| line.contains("the HTTP API is open"))?;
-        Some(
-            line.split("address=")
-                .nth(1)?
-                .split_whitespace()
-                .next()?
-                .to_owned(),
-        )
+        let rest = line.split("address=").nth(1)?;
+        let address = rest.split_whitespace().next()?;
+        Some(address.to_owned())
     });
+
     let token =
         std::fs::read_to_string(here.dir.path().join("state/api-token")).expect("the token's file");
     ApiClient {
@@ -99,12 +93,9 @@ pub fn api_of_unready(runner: &Runner, here: &Hourhand) -> ApiClient {
 }
 
 impl ApiClient {
-    /// The same with a new token, which has these rights.
+    /// Creates a token with these rights, and returns a client that uses it.
     pub fn with_token(&self, here: &Hourhand, name: &str, rights: &[&str]) -> Self {
-        let args: Vec<&str> = ["token", "add", name]
-            .into_iter()
-            .chain(rights.iter().copied())
-            .collect();
+        let args = [&["token", "add", name], rights].concat();
         Self {
             token: Some(here.ok(&args).trim().to_owned()),
             ..self.clone()
@@ -124,7 +115,7 @@ impl ApiClient {
         )
     }
 
-    /// Sends a request with these headers; they replace the usual ones.
+    /// Sends a request. The given headers override the default ones.
     pub fn send(
         &self,
         method: &str,
@@ -132,55 +123,66 @@ impl ApiClient {
         headers: &[(&str, &str)],
         body: Option<&str>,
     ) -> ApiResponse {
-        let mut head = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
         let bearer = self.token.as_ref().map(|token| format!("Bearer {token}"));
         let length = body.map(|body| body.len().to_string());
-        for (name, value) in [
+        let default_headers = [
             ("Host", Some(self.address.as_str())),
             ("Authorization", bearer.as_deref()),
             ("Content-Length", length.as_deref()),
-        ] {
-            if let Some(value) = value.filter(|_| !headers.iter().any(|(other, _)| *other == name))
-            {
+        ];
+
+        let mut head = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
+        for (name, value) in default_headers {
+            let is_overridden = headers.iter().any(|(other, _)| *other == name);
+            if !is_overridden && let Some(value) = value {
                 head += &format!("{name}: {value}\r\n");
             }
         }
         for (name, value) in headers {
             head += &format!("{name}: {value}\r\n");
         }
+
         let mut stream = TcpStream::connect(&self.address).expect("the API is open");
         stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         stream
             .write_all(format!("{head}\r\n").as_bytes())
             .expect("send the head");
-        // An early refusal closes the connection.
+
+        // The write fails if the server rejects the request early and closes the connection.
         let _ = stream.write_all(body.unwrap_or_default().as_bytes());
         ApiResponse::read(&mut stream)
     }
 }
 
-/// Reads an answer to its end. Some servers leave the connection open after it.
+/// Reads one response. It stops at `Content-Length`, because some servers leave the connection open.
 fn read_response(stream: &mut TcpStream) -> Vec<u8> {
-    let (mut answer, mut part) = (Vec::new(), [0; 65_536]);
+    let mut response = Vec::new();
+    let mut buffer = [0; 65_536];
     let mut end = None;
-    while end.is_none_or(|end| answer.len() < end) {
-        match stream.read(&mut part) {
-            Ok(read @ 1..) => answer.extend_from_slice(&part[..read]),
+
+    while end.is_none_or(|end| response.len() < end) {
+        match stream.read(&mut buffer) {
+            Ok(size @ 1..) => response.extend_from_slice(&buffer[..size]),
             // A pause of this process interrupts a read that has a timeout.
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
             _ => break,
         }
-        end = end.or_else(|| response_length(&answer));
+        end = end.or_else(|| response_length(&response));
     }
-    answer
+
+    response
 }
 
-/// How long an answer is, once its head is there and says so.
-fn response_length(answer: &[u8]) -> Option<usize> {
-    let head = answer.windows(4).position(|part| part == b"\r\n\r\n")?;
-    let lines = std::str::from_utf8(&answer[..head]).ok()?.to_lowercase();
-    let body = lines
+/// The total length of a response. `None` if its head is incomplete or has no `Content-Length`.
+fn response_length(response: &[u8]) -> Option<usize> {
+    let head_length = response.windows(4).position(|part| part == b"\r\n\r\n")?;
+    let head = std::str::from_utf8(&response[..head_length])
+        .ok()?
+        .to_lowercase();
+
+    let header = head
         .lines()
         .find_map(|line| line.strip_prefix("content-length:"))?;
-    Some(head + 4 + body.trim().parse::<usize>().ok()?)
+    let body_length: usize = header.trim().parse().ok()?;
+    Some(head_length + 4 + body_length)
 }

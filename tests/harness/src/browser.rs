@@ -1,6 +1,7 @@
 //! A headless Chromium with a profile of its own, driven by `chromedriver` over plain HTTP (the WebDriver protocol).
 
 use std::fs::{self, File};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -11,10 +12,11 @@ use super::api::ApiClient;
 use super::not_tried::not_tried;
 use super::waiting::eventually;
 
+const DRIVER_LOG: &str = "driver.log";
 const SOON: Duration = Duration::from_secs(20);
-/// The key under which the protocol names an element.
+/// The JSON key of an element reference in the WebDriver protocol.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
-/// The key "Enter".
+/// The Enter key.
 pub const ENTER: &str = "\u{e007}";
 
 /// Finds the visible button, link or label with this name.
@@ -33,26 +35,14 @@ pub struct HeadlessBrowser {
 }
 
 impl HeadlessBrowser {
-    /// Starts a browser that is signed in to this runner. `None`, with the reason, where no driver is installed.
+    /// Starts a browser that is signed in to this runner. Reports the test as not tried and returns `None` if no driver is installed.
     pub fn start(runner: &ApiClient) -> Option<Self> {
         let dir = tempfile::tempdir().expect("a directory for the browser");
-        let (home, log) = (dir.path().to_owned(), dir.path().join("driver.log"));
-        let start = || {
-            Command::new("chromedriver")
-                .arg("--port=0")
-                .env_clear()
-                .env("PATH", std::env::var_os("PATH").unwrap_or_default())
-                .env("HOME", &home)
-                .env("TMPDIR", &home)
-                .stdin(Stdio::null())
-                .stdout(File::create(&log).expect("a log file"))
-                .stderr(Stdio::null())
-                .spawn()
-        };
-        let Ok(process) = start() else {
+        let Ok(process) = spawn_driver(dir.path()) else {
             not_tried("chromedriver is missing (on Debian, `make setup` installs it)");
             return None;
         };
+
         let driver = ApiClient {
             address: String::new(),
             token: None,
@@ -64,31 +54,34 @@ impl HeadlessBrowser {
             runner_address: runner.address.clone(),
             dir,
         };
-        let port = eventually("the driver is ready", SOON * 6, || {
-            // It chooses a port that is free in IPv6, and ends if another test has that port in IPv4.
-            if browser
-                .process
-                .try_wait()
-                .is_ok_and(|status| status.is_some())
-            {
-                browser.process = start().expect("the driver starts again");
-            }
-            let text = fs::read_to_string(&log).unwrap_or_default();
-            text.split_once("successfully on port ")?
-                .1
-                .split_once('.')
-                .map(|(port, _)| port.to_owned())
-        });
+
+        let port = browser.wait_for_driver_port();
         browser.driver.address = format!("127.0.0.1:{port}");
+
         let session = browser.call("POST", "/session", &browser.capabilities());
         browser.session = session.expect("a browser")["sessionId"]
             .as_str()
             .expect("a session")
             .to_owned();
+
         let link = runner.post("/v1/sign-in", "{}").json();
         browser.open(link["path"].as_str().expect("a path"));
         browser.wait_until("the first page", || browser.path() == "/");
         Some(browser)
+    }
+
+    fn wait_for_driver_port(&mut self) -> String {
+        eventually("the driver is ready", SOON, || {
+            // The driver chooses a port that is free in IPv6, and exits if another test has that port in IPv4.
+            if matches!(self.process.try_wait(), Ok(Some(_))) {
+                self.process = spawn_driver(self.dir.path()).expect("the driver starts again");
+            }
+
+            let log = fs::read_to_string(self.dir.path().join(DRIVER_LOG)).unwrap_or_default();
+            let (_, rest) = log.split_once("successfully on port ")?;
+            let (port, _) = rest.split_once('.')?;
+            Some(port.to_owned())
+        })
     }
 
     fn capabilities(&self) -> Value {
@@ -106,28 +99,31 @@ impl HeadlessBrowser {
             "--no-first-run",
             &profile,
         ];
+
         // SAFETY: geteuid() has no effects.
         #[allow(unsafe_code, reason = "the standard library doesn't know the user")]
         if unsafe { libc::geteuid() } == 0 {
             // Chromium doesn't start as root with its sandbox.
             args.push("--no-sandbox");
         }
-        let wishes =
+
+        let capabilities =
             json!({"goog:chromeOptions": {"args": args}, "goog:loggingPrefs": {"browser": "ALL"}});
-        json!({"capabilities": {"alwaysMatch": wishes}})
+        json!({"capabilities": {"alwaysMatch": capabilities}})
     }
 
-    /// One call of the driver; its error as text.
+    /// Sends one request to the driver. Returns its value or its error message.
     fn call(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
         let body = (method == "POST").then(|| body.to_string());
-        let answer = self.driver.send(
+        let response = self.driver.send(
             method,
             path,
             &[("Content-Type", "application/json")],
             body.as_deref(),
         );
-        let value = answer.json()["value"].take();
-        if answer.status == 200 {
+
+        let value = response.json()["value"].take();
+        if response.status == 200 {
             Ok(value)
         } else {
             Err(format!("{}: {}", value["error"], value["message"]))
@@ -144,10 +140,10 @@ impl HeadlessBrowser {
             .unwrap_or_else(|error| panic!("{path}: {error}"))
     }
 
-    /// Waits until it holds.
+    /// Waits until the condition holds.
     #[track_caller]
-    pub fn wait_until(&self, what: &str, holds: impl Fn() -> bool) {
-        eventually(what, SOON, || holds().then_some(()));
+    pub fn wait_until(&self, what: &str, condition: impl Fn() -> bool) {
+        eventually(what, SOON, || condition().then_some(()));
     }
 
     /// Opens a page of the runner, and waits until it is loaded.
@@ -168,19 +164,19 @@ impl HeadlessBrowser {
             .to_owned()
     }
 
-    /// Runs a script in the page; what it returns. A promise is awaited.
+    /// Runs a script in the page, and returns its result. A promise is awaited.
     #[track_caller]
     pub fn run(&self, script: &str, args: &[Value]) -> Value {
         self.expect_command("execute/sync", &json!({"script": script, "args": args}))
     }
 
-    /// The same; nothing while the browser goes from page to page.
+    /// Like [`run`](Self::run), but returns null on an error, for example during a navigation.
     pub fn try_run(&self, script: &str, args: &[Value]) -> Value {
         self.command("execute/sync", &json!({"script": script, "args": args}))
             .unwrap_or_default()
     }
 
-    /// The text that can be seen in the first part that the selector finds; empty without one.
+    /// The visible text of the first element that matches the selector. Empty if none matches.
     #[track_caller]
     pub fn text(&self, selector: &str) -> String {
         let script = "return document.querySelector(arguments[0])?.innerText || ''";
@@ -190,7 +186,7 @@ impl HeadlessBrowser {
             .to_owned()
     }
 
-    /// Waits until a part has this text.
+    /// Waits until an element contains this text.
     #[track_caller]
     pub fn shows(&self, selector: &str, text: &str) {
         self.wait_until(&format!("{selector} shows {text:?}"), || {
@@ -209,18 +205,19 @@ impl HeadlessBrowser {
         });
     }
 
-    /// Clicks a button that leads to another page, and waits for that.
+    /// Clicks a button that leads to another page, and waits until that page has loaded.
     #[track_caller]
     pub fn press_and_load(&self, label: &str) {
         self.run("window.isOld = true", &[]);
         self.press(label);
+
         let script = "return !window.isOld && document.readyState === 'complete'";
         self.wait_until(&format!("{label:?} leads to a page"), || {
             self.try_run(script, &[]) == true
         });
     }
 
-    /// Clicks what the selector finds, as soon as it can be clicked.
+    /// Clicks the element that matches the selector, as soon as it can be clicked.
     #[track_caller]
     pub fn click(&self, selector: &str) {
         self.wait_until(&format!("{selector} can be clicked"), || {
@@ -254,13 +251,13 @@ impl HeadlessBrowser {
         self.expect_command(&format!("element/{element}/value"), &json!({"text": text}));
     }
 
-    /// Presses keys, wherever the cursor is.
+    /// Sends keystrokes to the focused element.
     #[track_caller]
     pub fn keys(&self, keys: &str) {
-        let one = |key: char| {
+        let down_and_up = |key: char| {
             ["keyDown", "keyUp"].map(|kind| json!({"type": kind, "value": key.to_string()}))
         };
-        let strokes: Vec<Value> = keys.chars().flat_map(one).collect();
+        let strokes: Vec<Value> = keys.chars().flat_map(down_and_up).collect();
         self.expect_command(
             "actions",
             &json!({"actions": [{"type": "key", "id": "keys", "actions": strokes}]}),
@@ -281,11 +278,12 @@ impl HeadlessBrowser {
     pub fn emulate_screen(&self, width: u32, scheme: &str) {
         let size = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
         self.devtools("Emulation.setDeviceMetricsOverride", &size);
+
         let scheme = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
         self.devtools("Emulation.setEmulatedMedia", &scheme);
     }
 
-    /// The errors in the console since the last call. A violated Content-Security-Policy is one.
+    /// The console errors since the last call, including violations of the Content-Security-Policy.
     #[track_caller]
     pub fn errors(&self) -> Vec<String> {
         let log = self.expect_command("se/log", &json!({"type": "browser"}));
@@ -299,7 +297,7 @@ impl HeadlessBrowser {
             .collect()
     }
 
-    /// Waits for a file that the browser saves, and takes it.
+    /// Waits for a download, deletes the file, and returns its content.
     #[track_caller]
     pub fn download(&self, name: &str) -> Vec<u8> {
         let path = self.dir.path().join("Downloads").join(name);
@@ -326,10 +324,24 @@ impl Drop for HeadlessBrowser {
                 &Value::Null,
             );
         }
+
         // The browser ends with its driver.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
+}
+
+fn spawn_driver(home: &Path) -> std::io::Result<Child> {
+    Command::new("chromedriver")
+        .arg("--port=0")
+        .env_clear()
+        .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+        .env("HOME", home)
+        .env("TMPDIR", home)
+        .stdin(Stdio::null())
+        .stdout(File::create(home.join(DRIVER_LOG)).expect("a log file"))
+        .stderr(Stdio::null())
+        .spawn()
 }
 
 /// The script of axe-core, which is installed on the first call.

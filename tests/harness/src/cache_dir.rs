@@ -25,6 +25,7 @@ impl CacheDir {
             .mode(PRIVATE)
             .create(shared_code())
             .expect("a directory for compiled code");
+
         let dir = tempfile::Builder::new()
             .prefix("cache-")
             .permissions(Permissions::from_mode(PRIVATE))

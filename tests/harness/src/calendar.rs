@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use jiff::Timestamp;
 use jiff::tz::Offset;
 
-/// Stands for [`yearly`] in a constant text.
+/// A placeholder for [`yearly`] in a string constant.
 pub const YEARLY: &str = "{yearly}";
 
 /// The month that begins five to six months from now. It stays the same for a whole test.
@@ -20,7 +20,7 @@ pub fn yearly() -> &'static str {
     &EXPRESSION
 }
 
-/// The same at this hour, for a test that needs different expressions.
+/// Like [`yearly`], at this hour, for a test that needs different expressions.
 pub fn yearly_at(hour: u8) -> String {
     format!("0 {hour} 1 {} *", *FAR_MONTH)
 }

@@ -1,14 +1,13 @@
-//! The doctor's look at a store when a scenario has ended, whatever happened in it.
+//! Checks a store with `hourhand doctor` at the end of a test.
 
 use std::process::Command;
 
 use serde_json::Value;
 
-/// Fails when the doctor, asked by this command line, finds anything wrong in its store, or anything that was set
-/// aside. A store that is not there any more, or was never made, has nothing to look at.
+/// Runs `doctor` through this command. A store that is unavailable or was never created passes.
 ///
 /// # Panics
-/// With what was found.
+/// If the doctor reports a problem or quarantined records.
 #[track_caller]
 pub fn assert_healthy(mut doctor: Command) {
     let output = doctor
@@ -19,16 +18,18 @@ pub fn assert_healthy(mut doctor: Command) {
     if output.status.code() == Some(5) {
         return;
     }
-    let found: Value = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
-    // Servers of tests keep nothing, and a busy machine is slow: that is worth a warning and no failure.
-    let items = found["items"].as_array();
-    let wrong = items.map(|items| {
+
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
+    // Warnings are expected, because test servers have no persistence and a busy machine is slow.
+    let items = report["items"].as_array();
+    let problems = items.map(|items| {
         items
             .iter()
             .filter(|item| item["severity"] != "warning")
             .collect::<Vec<_>>()
     });
-    assert_eq!(wrong, Some(vec![]), "{}: {stderr}", output.status);
+
+    assert_eq!(problems, Some(vec![]), "{}: {stderr}", output.status);
     assert!(output.status.success(), "{}: {stderr}", output.status);
     assert_eq!(stderr, "", "nothing was set aside");
 }

@@ -1,5 +1,5 @@
-//! Jobs that run until the test lets them end. The handler `logbook` writes their starts and ends into a file, so no store has a
-//! part in counting them.
+//! Jobs that run until the test lets them end. The `logbook` handler writes their starts and ends to a file, so the counts don't
+//! depend on the store.
 
 use std::fs;
 use std::io::Write;
@@ -29,11 +29,12 @@ impl<'a> JobGate<'a> {
         gate
     }
 
-    /// The same, but jobs start only after [`install`](Self::install).
+    /// Like [`new`](Self::new), but jobs start only after [`install`](Self::install).
     pub fn without_handler(here: &'a Hourhand) -> Self {
         let dir = here.dir.path().canonicalize().expect("a path").join("gate");
         fs::create_dir(&dir).expect("a directory");
         fs::write(dir.join("lines"), "").expect("an empty logbook");
+
         let settings = fs::File::options()
             .create(true)
             .append(true)
@@ -44,6 +45,7 @@ impl<'a> JobGate<'a> {
             dir.display()
         )
         .expect("written");
+
         Self { here, dir }
     }
 
@@ -59,19 +61,18 @@ impl<'a> JobGate<'a> {
 
     /// Enqueues a job with these flags. Returns its id.
     pub fn enqueue(&self, flags: &[&str]) -> String {
-        self.here
-            .ok(&[&["enqueue", HELD, WAITS], flags].concat())
-            .trim()
-            .to_owned()
+        let args = [&["enqueue", HELD, WAITS], flags].concat();
+        self.here.ok(&args).trim().to_owned()
     }
 
-    /// Enqueues so many jobs, and waits until all of them run.
+    /// Enqueues this many jobs, and waits until all of them run.
     #[track_caller]
     pub fn hold(&self, jobs: usize) {
         let before = self.starts().len();
         let line = format!("{}\n", json!({"kind": HELD, "payload": WAITS}));
         fs::write(self.here.dir.path().join("held.ndjson"), line.repeat(jobs)).expect("a file");
         self.here.ok(&["enqueue", "--ndjson", "held.ndjson"]);
+
         self.started(before + jobs);
     }
 
@@ -84,17 +85,18 @@ impl<'a> JobGate<'a> {
         self.runs("start").iter().map(parts).collect()
     }
 
-    /// Waits for so many starts in all. Returns the ids of their jobs, in order.
+    /// Waits for a total of `count` starts. Returns the ids of their jobs, in order.
     #[track_caller]
     pub fn started(&self, count: usize) -> Vec<String> {
-        let enough = || Some(self.starts()).filter(|starts| starts.len() >= count);
-        eventually(&format!("{count} held jobs start"), PATIENCE, enough)
-            .into_iter()
-            .map(|(id, _)| id)
-            .collect()
+        let starts = eventually(&format!("{count} held jobs start"), PATIENCE, || {
+            let starts = self.starts();
+            (starts.len() >= count).then_some(starts)
+        });
+
+        starts.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// Waits until so many runs have ended in all.
+    /// Waits until a total of `count` runs have ended.
     #[track_caller]
     pub fn ended(&self, count: usize) {
         eventually(&format!("{count} held jobs end"), PATIENCE, || {
@@ -102,19 +104,19 @@ impl<'a> JobGate<'a> {
         });
     }
 
-    /// Lets all runs end that have started.
+    /// Lets all started runs end.
     pub fn open(&self) {
         self.open_for("");
     }
 
-    /// The same for the jobs whose ids begin with this text.
+    /// Lets the started runs end whose job ids have this prefix.
     pub fn open_for(&self, id: &str) {
         for run in self.runs("start").iter().filter(|run| run.starts_with(id)) {
             fs::write(self.dir.join(run), "").expect("a file");
         }
     }
 
-    /// Lets so many jobs end in this attempt. Each must complete once, after a crash in each earlier attempt.
+    /// Lets this many jobs end in this attempt. Each must complete once, after a crash in each earlier attempt.
     #[track_caller]
     pub fn all_complete(&self, jobs: usize, attempt: usize) {
         self.started(jobs * attempt);
@@ -133,6 +135,7 @@ impl<'a> JobGate<'a> {
                 "{job:#}"
             );
         }
+
         assert_eq!(self.starts().len(), jobs * attempt);
     }
 

@@ -74,11 +74,14 @@ fn newest(path: &Path) -> SystemTime {
     if metadata.is_file() {
         return metadata.modified().expect("a time of modification");
     }
+
     let entries = fs::read_dir(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let entries = entries.map(|entry| entry.expect("a directory's entry").path());
-    let sources = entries.filter(|entry| entry.file_name().is_some_and(|name| name != "target"));
-    sources
-        .map(|entry| newest(&entry))
-        .max()
-        .unwrap_or(SystemTime::UNIX_EPOCH)
+    let mut latest = SystemTime::UNIX_EPOCH;
+    for entry in entries {
+        let entry = entry.expect("a directory's entry");
+        if entry.file_name() != "target" {
+            latest = latest.max(newest(&entry.path()));
+        }
+    }
+    latest
 }

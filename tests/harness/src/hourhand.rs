@@ -1,8 +1,10 @@
 //! A deployment for one test: a handlers directory, a store's URL, and the real binary on them.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -17,21 +19,22 @@ use super::test_store::WriteLock;
 use super::waiting::{PATIENCE, eventually, poll};
 use crate::paths;
 
-/// One test's world. When it ends, the doctor must find nothing wrong in its store.
+/// One test's deployment. Dropping it runs `doctor`, which must find no problem in the store.
 pub struct Hourhand {
     pub store: String,
     pub dir: TempDir,
     pub cache: CacheDir,
-    process_count: std::sync::atomic::AtomicU32,
+    /// Numbers the log files.
+    process_count: AtomicU32,
     /// The lease of its runners, unless they get one as a flag.
     lease: Option<&'static str>,
 }
 
 impl Drop for Hourhand {
     fn drop(&mut self) {
-        // The runners are gone by now, and a test that has failed tells enough.
+        // The runners have ended by now. A failed test needs no second failure.
         if !std::thread::panicking() {
-            // Whatever settings the test has left in its directory, these are none.
+            // An empty file overrides any settings that the test has left in its directory.
             fs::write(self.dir.path().join("doctor.toml"), "").expect("a file");
             assert_healthy(self.command(&["--config", "doctor.toml"]));
         }
@@ -42,26 +45,27 @@ impl Hourhand {
     /// A deployment on this store with these example handlers in its directory.
     pub fn new(store: &str, handlers: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a directory for the test");
-        let this = Self {
+        let deployment = Self {
             store: store.to_owned(),
             dir,
             cache: CacheDir::new(),
             process_count: 0.into(),
             lease: None,
         };
-        fs::create_dir(this.handlers()).expect("a handlers directory");
+
+        fs::create_dir(deployment.handlers()).expect("a handlers directory");
         for name in handlers {
-            this.install(name, name);
+            deployment.install(name, name);
         }
-        this
+        deployment
     }
 
-    /// The same with a lease that outlasts the test: no runner is taken for lost, however busy the machine is. The jobs of a killed
-    /// runner come back only when another one starts with its state directory.
+    /// Like [`new`](Self::new), with a lease that outlasts the test, so no runner counts as lost on a busy machine. The jobs of a
+    /// killed runner are reclaimed only when another one starts with its state directory.
     pub fn patient(store: &str, handlers: &[&str]) -> Self {
-        let mut this = Self::new(store, handlers);
-        this.lease = Some("1h");
-        this
+        let mut deployment = Self::new(store, handlers);
+        deployment.lease = Some("1h");
+        deployment
     }
 
     /// The handlers directory.
@@ -87,10 +91,11 @@ impl Hourhand {
         fs::write(self.dir.path().join("hourhand.toml"), text).expect("write the settings");
     }
 
-    /// The command line on this store, in an environment of its own. `HOURHAND_TEST_BIN` names another build.
+    /// A command for this store, in a clean environment. `HOURHAND_TEST_BIN` selects another build.
     pub fn command(&self, args: &[&str]) -> Command {
-        let other = std::env::var_os("HOURHAND_TEST_BIN");
-        let mut command = Command::new(other.map_or_else(paths::binary, PathBuf::from));
+        let other_binary = std::env::var_os("HOURHAND_TEST_BIN");
+        let mut command = Command::new(other_binary.map_or_else(paths::binary, PathBuf::from));
+
         command
             .args(args)
             .current_dir(self.dir.path())
@@ -100,7 +105,7 @@ impl Hourhand {
             .env("HOURHAND_CACHE_DIR", self.cache.updated_path())
             .env("HOURHAND_STATE_DIR", self.dir.path().join("state"))
             .env("HOURHAND_STORE", &self.store)
-            // Runners of all tests would want the same port.
+            // Otherwise the runners of all tests would bind the same port.
             .env("HOURHAND_HTTP", "off")
             .envs(self.lease.map(|lease| ("HOURHAND_LEASE", lease)))
             .stdin(Stdio::null());
@@ -112,33 +117,40 @@ impl Hourhand {
         self.command(args).output().expect("run the binary")
     }
 
-    /// Runs a command on a terminal of its own; all that it shows there.
+    /// Runs a command on a pseudo-terminal, and returns all its output.
     pub fn on_terminal(&self, args: &[&str]) -> String {
         let shown = self.terminal(args).output().expect("run script").stdout;
         String::from_utf8(shown).expect("UTF-8 on the terminal")
     }
 
-    /// The command line on a terminal of its own.
+    /// A command that runs on a pseudo-terminal.
     pub fn terminal(&self, args: &[&str]) -> Command {
         let command = self.command(args);
         let words = std::iter::once(command.get_program()).chain(command.get_args());
-        let quoted =
-            words.map(|word| format!("'{}'", word.to_str().expect("text").replace('\'', r"'\''")));
-        let mut terminal = Command::new("script");
-        terminal
-            .args(["-qec", &quoted.collect::<Vec<_>>().join(" "), "/dev/null"])
-            .current_dir(self.dir.path())
-            .env_clear()
-            .envs(
-                command
-                    .get_envs()
-                    .filter_map(|(name, value)| Some((name, value?))),
-            )
-            .stdin(Stdio::null());
+        let quoted: Vec<String> = words.map(shell_quote).collect();
+
+        let mut terminal = self.wrapper_command("script", &command);
+        terminal.args(["-qec", &quoted.join(" "), "/dev/null"]);
         terminal
     }
 
-    /// Runs a command that must succeed; its stdout.
+    /// A command for a program that starts `inner`, with the environment of `inner`.
+    fn wrapper_command(&self, program: &str, inner: &Command) -> Command {
+        let mut wrapper = Command::new(program);
+        wrapper
+            .current_dir(self.dir.path())
+            .env_clear()
+            .stdin(Stdio::null());
+
+        for (name, value) in inner.get_envs() {
+            if let Some(value) = value {
+                wrapper.env(name, value);
+            }
+        }
+        wrapper
+    }
+
+    /// Runs a command that must succeed, and returns its stdout.
     #[track_caller]
     pub fn ok(&self, args: &[&str]) -> String {
         let output = self.run(args);
@@ -152,31 +164,33 @@ impl Hourhand {
         String::from_utf8(output.stdout).expect("UTF-8 on stdout")
     }
 
-    /// Runs a command with `--json` that must succeed; what it printed.
+    /// Runs a command with `--json` that must succeed, and parses its stdout.
     #[track_caller]
     pub fn json(&self, args: &[&str]) -> Value {
-        let args: Vec<&str> = args.iter().copied().chain(["--json"]).collect();
+        let args = [args, &["--json"]].concat();
         let text = self.ok(&args);
         serde_json::from_str(&text).unwrap_or_else(|e| panic!("{args:?}: {e}: {text}"))
     }
 
-    /// `job show` of an id.
+    /// The output of `job show`.
     #[track_caller]
     pub fn job(&self, id: &str) -> Value {
         self.json(&["job", "show", id])
     }
 
-    /// Waits until the job is in this state; the job.
+    /// Waits until the job is in this state, and returns the job.
     #[track_caller]
     pub fn job_in(&self, id: &str, state: &str, within: Duration) -> Value {
-        let (mut last, within) = (Value::Null, within.max(PATIENCE));
+        let within = within.max(PATIENCE);
+        let mut last = Value::Null;
         let found = poll(within, || {
-            if let Some(peek) = JobProbe::open(&self.store) {
-                peek.wait_for(id, state);
+            if let Some(probe) = JobProbe::open(&self.store) {
+                probe.wait_for(id, state);
             }
             last = self.job(id);
             (last["state"] == state).then_some(())
         });
+
         assert!(
             found.is_some(),
             "job {id} is not {state} within {within:?}: {last:#}"
@@ -189,7 +203,7 @@ impl Hourhand {
         self.runner_with(args, &[])
     }
 
-    /// The same with these variables in its environment.
+    /// Like [`runner`](Self::runner), with these environment variables.
     pub fn runner_with(&self, args: &[&str], variables: &[(&str, &str)]) -> Runner {
         let runner = self.runner_configured(args, |command| {
             command.envs(variables.iter().copied());
@@ -204,14 +218,14 @@ impl Hourhand {
         self.runner_configured(args, |_| ())
     }
 
-    /// The same with a process that is made in another way.
-    pub fn runner_configured(&self, args: &[&str], make: impl FnOnce(&mut Command)) -> Runner {
+    /// Starts a runner without waiting for it. `configure` can change the command first.
+    pub fn runner_configured(&self, args: &[&str], configure: impl FnOnce(&mut Command)) -> Runner {
         let mut all = vec!["run", "--handlers", "handlers"];
         all.extend(args);
-        self.spawn_subcommand(&all, make)
+        self.spawn_subcommand(&all, configure)
     }
 
-    /// Starts `watch`, and waits until it does.
+    /// Starts `watch`, and waits until it is ready.
     pub fn watch(&self, args: &[&str]) -> Runner {
         let mut all = vec!["watch"];
         all.extend(args);
@@ -228,28 +242,31 @@ impl Hourhand {
         )
     }
 
-    /// A command that goes on until it is stopped, with a log of its own.
-    fn spawn_subcommand(&self, args: &[&str], make: impl FnOnce(&mut Command)) -> Runner {
-        self.spawn_logged(self.command(args), make)
+    /// Starts a long-running `hourhand` command.
+    fn spawn_subcommand(&self, args: &[&str], configure: impl FnOnce(&mut Command)) -> Runner {
+        self.spawn_logged(self.command(args), configure)
     }
 
-    /// The same for any command.
-    pub fn spawn_logged(&self, mut command: Command, make: impl FnOnce(&mut Command)) -> Runner {
-        let number = self
-            .process_count
-            .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+    /// Starts any command in the background, with its output in a new log file.
+    pub fn spawn_logged(
+        &self,
+        mut command: Command,
+        configure: impl FnOnce(&mut Command),
+    ) -> Runner {
+        let number = self.process_count.fetch_add(1, Ordering::Relaxed);
         let log = self.dir.path().join(format!("runner-{number}.log"));
         let file = File::create(&log).expect("a log file");
         command
             .stdout(file.try_clone().expect("a second handle"))
             .stderr(file);
-        make(&mut command);
+        configure(&mut command);
+
         let child = command.spawn().expect("start a runner");
         Runner { child, log }
     }
 
-    /// A runner in a container of its own, as far as process ids go: it is number 1 there. `None`, with a word about it, where this
-    /// machine does not let us make one. Waits until it serves.
+    /// Starts a runner as process 1 of a PID namespace, as in a container, and waits until it serves. Reports the test as not tried
+    /// and returns `None` if this machine allows no such namespace.
     pub fn runner_as_pid_1(&self, args: &[&str]) -> Option<Runner> {
         const CONTAINER: [&str; 5] = ["--pid", "--fork", "--mount-proc", "--kill-child", "--"];
         let allowed = Command::new("unshare").args(CONTAINER).arg("true").output();
@@ -257,35 +274,21 @@ impl Hourhand {
             not_tried("this machine allows no PID namespace");
             return None;
         }
-        let number = self
-            .process_count
-            .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let log = self.dir.path().join(format!("runner-{number}.log"));
-        let file = File::create(&log).expect("a log file");
+
         let inner = self.command(&["run", "--handlers", "handlers"]);
-        let mut command = Command::new("unshare");
+        let mut command = self.wrapper_command("unshare", &inner);
         command
             .args(CONTAINER)
             .arg(inner.get_program())
             .args(inner.get_args())
-            .args(args)
-            .env_clear()
-            .envs(
-                inner
-                    .get_envs()
-                    .filter_map(|(key, value)| Some((key, value?))),
-            )
-            .current_dir(self.dir.path())
-            .stdin(Stdio::null())
-            .stdout(file.try_clone().expect("a second handle"))
-            .stderr(file);
-        let child = command.spawn().expect("start a runner");
-        let runner = Runner { child, log };
+            .args(args);
+
+        let runner = self.spawn_logged(command, |_| {});
         runner.logs("the runner serves");
         Some(runner)
     }
 
-    /// Waits until the queue counts satisfy `wanted`; the counts of that queue.
+    /// Waits until the counts of a queue satisfy `wanted`, and returns them.
     #[track_caller]
     pub fn counts(
         &self,
@@ -296,25 +299,25 @@ impl Hourhand {
     ) -> Value {
         eventually(what, within, || {
             let stats = self.json(&["stats"]);
-            let found = stats["queues"]
-                .as_array()?
-                .iter()
-                .find(|q| q["queue"] == queue)?
-                .clone();
-            wanted(&found).then_some(found)
+            let queues = stats["queues"].as_array()?;
+            let counts = queues.iter().find(|counts| counts["queue"] == queue)?;
+
+            wanted(counts).then(|| counts.clone())
         })
     }
 
-    /// Every job of a list, page by page.
+    /// The jobs on all pages of `job list`.
     pub fn all_jobs(&self, args: &[&str]) -> Vec<Value> {
         let mut jobs = Vec::new();
         let mut cursor: Option<String> = None;
+
         loop {
             let mut all = vec!["job", "list", "--limit", "1000"];
             all.extend(args);
             if let Some(cursor) = &cursor {
                 all.extend(["--cursor", cursor]);
             }
+
             let page = self.json(&all);
             jobs.extend(page["items"].as_array().expect("items").iter().cloned());
             match page["cursor"].as_str() {
@@ -324,13 +327,14 @@ impl Hourhand {
         }
     }
 
-    /// Stops a process until SIGCONT, between two of its writes: within one, it would lock all others out of an embedded store.
+    /// Pauses a process until SIGCONT. It stops between two writes, because a paused write would keep an embedded store locked.
     pub fn freeze(&self, process: &Runner) {
         let _lock = self
             .store
             .strip_prefix("sqlite://")
             .map(|file| WriteLock::take(Path::new(file)));
         process.signal(libc::SIGSTOP);
+
         eventually("all threads have stopped", PATIENCE, || {
             let threads =
                 fs::read_dir(format!("/proc/{}/task", process.child.id())).expect("a live process");
@@ -341,6 +345,11 @@ impl Hourhand {
     }
 }
 
+fn shell_quote(word: &OsStr) -> String {
+    let escaped = word.to_str().expect("text").replace('\'', r"'\''");
+    format!("'{escaped}'")
+}
+
 /// A runner's process. Killed when dropped.
 pub struct Runner {
     pub child: Child,
@@ -348,12 +357,12 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// What it has logged.
+    /// The log so far.
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Waits until its log has this text. A thread of its own writes the log, so a line may come after its event.
+    /// Waits until the log contains this text. A separate thread writes the log, so a line may appear after its event.
     #[track_caller]
     pub fn logs(&self, text: &str) {
         eventually(&format!("the log has {text:?}"), PATIENCE, || {
@@ -372,26 +381,26 @@ impl Runner {
         assert_eq!(sent, 0, "send signal {signal}");
     }
 
-    /// kill -9, and wait for the end.
+    /// Sends SIGKILL, and waits for the exit.
     pub fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
-    /// SIGTERM, and wait for the end.
+    /// Sends SIGTERM, and waits for the exit.
     pub fn stop(&mut self) -> ExitStatus {
         self.signal(libc::SIGTERM);
         self.wait(PATIENCE)
     }
 
-    /// Waits for the end.
+    /// Waits for the exit.
     pub fn wait(&mut self, within: Duration) -> ExitStatus {
         eventually("the runner ends", within, || {
             self.child.try_wait().expect("wait for a runner")
         })
     }
 
-    /// A figure of its memory in MiB, such as `VmRSS:`.
+    /// A memory figure from `/proc/PID/status` in MiB, such as `VmRSS:`.
     pub fn memory_mib(&self, key: &str) -> f64 {
         let status =
             fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("a live runner");
@@ -399,28 +408,22 @@ impl Runner {
             .lines()
             .find(|line| line.starts_with(key))
             .expect("a line of the status");
-        line.split_whitespace()
-            .nth(1)
-            .and_then(|kib| kib.parse::<f64>().ok())
-            .expect("a number")
-            / 1_024.0
+
+        let value = line.split_whitespace().nth(1).expect("a value");
+        let kib: f64 = value.parse().expect("a number");
+        kib / 1_024.0
     }
 
-    /// CPU time that it has used so far.
+    /// The CPU time that the process has used so far.
     pub fn cpu(&self) -> Duration {
         let stat =
             fs::read_to_string(format!("/proc/{}/stat", self.child.id())).expect("a live runner");
-        let fields: Vec<&str> = stat
-            .rsplit(") ")
-            .next()
-            .unwrap_or_default()
-            .split(' ')
-            .collect();
-        let ticks: u64 = [11, 12]
-            .iter()
-            .filter_map(|i| fields.get(*i)?.parse::<u64>().ok())
-            .sum();
-        Duration::from_millis(ticks * 10)
+        let after_name = stat.rsplit(") ").next().unwrap_or_default();
+        let fields: Vec<&str> = after_name.split(' ').collect();
+
+        let user_ticks: u64 = fields[11].parse().expect("a number");
+        let system_ticks: u64 = fields[12].parse().expect("a number");
+        Duration::from_millis((user_ticks + system_ticks) * 10)
     }
 }
 
@@ -428,12 +431,10 @@ impl Drop for Runner {
     #[allow(clippy::print_stderr, reason = "a failed test's evidence")]
     fn drop(&mut self) {
         self.kill();
+
         if std::thread::panicking() {
             let log = self.log();
-            let tail = log.len().saturating_sub(4_000);
-            let start = (tail..log.len())
-                .find(|i| log.is_char_boundary(*i))
-                .unwrap_or(0);
+            let start = log.ceil_char_boundary(log.len().saturating_sub(4_000));
             eprintln!("--- log of a runner ---\n{}", &log[start..]);
         }
     }

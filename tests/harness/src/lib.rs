@@ -1,7 +1,7 @@
-//! What the tests stand on: real servers on free ports, the real binary, real modules.
+//! The test harness: real servers on free ports, the real binary, and real modules.
 //!
-//! Each part ends what it started, by pid, when it is dropped. Nothing here reads `REDIS_URL` or any
-//! other setting of the machine: every process gets an environment made for it.
+//! Dropping a value ends the processes that it started, by pid. The harness doesn't read `REDIS_URL` or other settings of the
+//! machine: every process gets its own environment.
 
 #![allow(
     clippy::new_without_default,

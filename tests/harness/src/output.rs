@@ -1,4 +1,4 @@
-//! What a command has printed.
+//! Reads and checks the output of a command.
 
 use std::process::Output;
 

@@ -1,4 +1,4 @@
-//! The places of the source and of the build.
+//! Paths in the repository and in the build directory.
 
 use std::env;
 use std::path::{Path, PathBuf};

@@ -95,20 +95,20 @@ impl ReleaseFixture {
             .collect()
     }
 
-    /// Copies a file or a directory, and fills in these blanks of TOML files.
-    pub fn copy(self, name: &str, to: &Path, blanks: &[(&str, &str)]) {
+    /// Copies a file or a directory, and replaces these placeholders in TOML files.
+    pub fn copy(self, name: &str, to: &Path, placeholders: &[(&str, &str)]) {
         fs::create_dir_all(to.parent().expect("a parent")).expect("a directory");
 
         if let Ok(entries) = fs::read_dir(self.path(name)) {
             for entry in entries {
                 let file_name = entry.expect("an entry").file_name();
                 let inner = format!("{name}/{}", file_name.display());
-                self.copy(&inner, &to.join(file_name), blanks);
+                self.copy(&inner, &to.join(file_name), placeholders);
             }
         } else if name.ends_with(".toml") {
             let mut filled = self.text(name);
-            for (blank, value) in blanks {
-                filled = filled.replace(blank, value);
+            for (placeholder, value) in placeholders {
+                filled = filled.replace(placeholder, value);
             }
             fs::write(to, filled).expect("a file");
         } else {
@@ -209,6 +209,7 @@ impl ReleaseFixture {
             missing = before.lines().filter(|line| !now.contains(*line)).collect();
             missing.is_empty().then_some(())
         });
+
         assert!(missing.is_empty(), "these metrics are gone: {missing:#?}");
     }
 }
@@ -247,6 +248,7 @@ pub fn assert_in_order(here: &Hourhand, ids: &[&str]) {
         .iter()
         .map(|id| here.job_in(id, "completed", PATIENCE))
         .collect();
+
     for pair in jobs.windows(2) {
         assert!(
             pair[0]["finished_at"].as_str() <= pair[1]["started_at"].as_str(),
@@ -265,7 +267,7 @@ pub fn database(here: &Hourhand) -> Connection {
     database
 }
 
-/// The texts that a query of the database `shop` returns.
+/// The first column of a query on the `shop` database.
 pub fn column(here: &Hourhand, query: &str) -> Vec<String> {
     let database = database(here);
     let mut statement = database.prepare(query).expect(query);

@@ -1,5 +1,4 @@
-//! The store of a test: a Redis of its own, or an SQLite file in a directory of its own. A scenario that is written
-//! against a [`Backing`] runs on either, by [`on_both_stores!`] or [`on_one_store!`].
+//! The store of a test: its own Redis server or SQLite file. [`on_both_stores!`] and [`on_one_store!`] run a scenario on either.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,7 +19,7 @@ use super::servers::redis_server::RedisServer;
 use super::size::small_or_full;
 use super::waiting::PATIENCE;
 
-/// Makes two tests of each scenario, one a store: functions of this module that take a [`StoreKind`].
+/// Defines a test for each scenario and store. A scenario is a function of the calling module that takes a [`StoreKind`].
 #[macro_export]
 macro_rules! on_both_stores {
     ($($scenario:ident)+) => {
@@ -40,8 +39,8 @@ macro_rules! on_both_stores {
 }
 pub use on_both_stores;
 
-/// Makes one test of each scenario that doesn't depend on the store: `Redis: first second; Sqlite: third;`. At full size, the
-/// test also plays it on the other store.
+/// Defines one test for each scenario that doesn't depend on the store: `Redis: first second; Sqlite: third;`. At full size, the
+/// test also runs on the other store.
 #[macro_export]
 macro_rules! on_one_store {
     ($($store:ident: $($scenario:ident)+;)+) => {
@@ -91,7 +90,7 @@ impl StoreKind {
         }
     }
 
-    /// An empty store for a test that expects no other problem or alert. A nearly full disk is one, so the file then goes
+    /// An empty store for a test that expects no unrelated alert. A nearly full disk would raise one, so the SQLite file then goes
     /// into memory.
     pub fn start_with_free_space(self) -> TestStore {
         if self == Self::Sqlite
@@ -106,7 +105,7 @@ impl StoreKind {
         self.start()
     }
 
-    /// An empty store that [`Backing::take_away`] and [`Backing::bring_back`] work on.
+    /// An empty store that keeps its data across [`TestStore::begin_outage`] and [`TestStore::end_outage`].
     pub fn start_durable(self) -> TestStore {
         match self {
             Self::Redis => TestStore::Redis(RedisServer::start_with_aof()),
@@ -115,14 +114,13 @@ impl StoreKind {
     }
 }
 
-/// The store of one test. It ends with it.
+/// The store of one test. Dropping it deletes its data.
 pub enum TestStore {
     Redis(RedisServer),
     Sqlite(SqliteFile),
 }
 
 impl TestStore {
-    /// Where it is.
     pub fn url(&self) -> String {
         match self {
             Self::Redis(server) => server.url(),
@@ -130,7 +128,7 @@ impl TestStore {
         }
     }
 
-    /// Makes an embedded store, which the first who puts something into it would make.
+    /// Creates the SQLite file, which otherwise happens at the first write.
     pub fn initialize(&self) {
         if let Self::Sqlite(_) = self {
             let runtime = tokio::runtime::Runtime::new().expect("a runtime");
@@ -140,7 +138,7 @@ impl TestStore {
         }
     }
 
-    /// The store as another program opens it.
+    /// Opens the store through the library.
     pub fn open(&self) -> Arc<dyn Store> {
         let namespace = Name::new("hourhand").expect("a name");
         match self {
@@ -155,7 +153,7 @@ impl TestStore {
         }
     }
 
-    /// Puts jobs into it, also with metadata that only Hourhand sets.
+    /// Enqueues through the library, so the jobs may have reserved metadata.
     pub fn enqueue(&self, jobs: &[NewJob]) {
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         runtime
@@ -163,20 +161,19 @@ impl TestStore {
             .expect("the store takes the jobs");
     }
 
-    /// Lets it answer no call that changes anything, for so long: a script that does not end, or a process that
-    /// keeps the file's write lock.
-    pub fn block(&self, span: Duration) {
+    /// Blocks all writes for this duration, with an endless script or by holding the file's write lock.
+    pub fn block(&self, duration: Duration) {
         match self {
-            Self::Redis(server) => redis_admin::block(server, span),
+            Self::Redis(server) => redis_admin::block(server, duration),
             Self::Sqlite(file) => {
                 let lock = file.lock();
-                std::thread::sleep(span);
+                std::thread::sleep(duration);
                 drop(lock);
             }
         }
     }
 
-    /// Takes it out of reach for whatever changes it, until [`bring_back`](Self::bring_back). What it holds stays.
+    /// Makes the store unavailable for writes until [`end_outage`](Self::end_outage). It keeps its data.
     pub fn begin_outage(&mut self) {
         match self {
             Self::Redis(server) => server.kill(),
@@ -184,7 +181,6 @@ impl TestStore {
         }
     }
 
-    /// Ends what [`take_away`](Self::take_away) did.
     pub fn end_outage(&mut self) {
         match self {
             Self::Redis(server) => server.restart(),
@@ -192,7 +188,7 @@ impl TestStore {
         }
     }
 
-    /// Nobody is told of what is written, until [`unmute`](Self::unmute).
+    /// Suppresses the notifications that wake runners, until [`unmute_notifications`](Self::unmute_notifications).
     pub fn mute_notifications(&self) {
         match self {
             Self::Redis(server) => {
@@ -206,7 +202,6 @@ impl TestStore {
         }
     }
 
-    /// Ends what [`mute`](Self::mute) did.
     pub fn unmute_notifications(&self) {
         match self {
             Self::Redis(server) => {
@@ -219,7 +214,7 @@ impl TestStore {
         }
     }
 
-    /// Loses everything, while it goes on.
+    /// Deletes all data while the store is in use.
     pub fn wipe(&self) {
         match self {
             Self::Redis(server) => {
@@ -229,18 +224,12 @@ impl TestStore {
         }
     }
 
-    /// Everything that it holds, for [`go_back`](Self::go_back). Needs a store that lasts.
+    /// Copies all data for [`restore`](Self::restore). The store must come from [`StoreKind::start_durable`].
     pub fn backup(&self) -> TempDir {
         let backup = tempfile::tempdir().expect("a directory for a backup");
         match self {
             Self::Redis(server) => copy_files(&server.dir().join(AOF_DIR), backup.path()),
-            Self::Sqlite(file) => {
-                let copy = backup.path().join("hourhand.db");
-                let copied = file
-                    .client()
-                    .execute("VACUUM INTO ?1", [copy.to_str().expect("a plain path")]);
-                copied.expect("a backup");
-            }
+            Self::Sqlite(file) => file.copy_to(&backup.path().join("hourhand.db")),
         }
         backup
     }
@@ -250,78 +239,84 @@ impl TestStore {
         match self {
             Self::Sqlite(file) => {
                 let backup = SqliteFile::new();
-                let path = backup.path();
-                file.client()
-                    .execute("VACUUM INTO ?1", [path.to_str().expect("a plain path")])
-                    .expect("a backup");
+                file.copy_to(&backup.path());
                 Self::Sqlite(backup)
             }
             Self::Redis(server) => {
                 let backup = RedisServer::start();
-                let (mut from, mut to) = (server.client(), backup.client());
-                for key in redis::cmd("KEYS")
-                    .arg("*")
-                    .query::<Vec<Vec<u8>>>(&mut from)
-                    .expect("keys")
-                {
-                    let dump: Option<Vec<u8>> = redis::cmd("DUMP")
-                        .arg(&key)
-                        .query(&mut from)
-                        .expect("a dump");
-                    // A key that has expired meanwhile has none.
-                    if let Some(dump) = dump {
-                        redis::cmd("RESTORE")
-                            .arg(&key)
-                            .arg(0)
-                            .arg(dump)
-                            .exec(&mut to)
-                            .expect("a key");
-                    }
-                }
+                copy_keys(server, &backup);
                 Self::Redis(backup)
             }
         }
     }
 
-    /// Loses everything that came after a backup: a Redis that crashed and starts with a shorter log, a file that somebody has put
-    /// in the place of the other.
+    /// Loses all writes since a backup. Redis crashes and restarts with the older log, and the SQLite file is replaced.
     pub fn restore(&mut self, to: &TempDir) {
         match self {
             Self::Redis(server) => {
                 server.kill();
+
                 let live = server.dir().join(AOF_DIR);
                 fs::remove_dir_all(&live).expect("remove the log");
                 fs::create_dir(&live).expect("a directory for the log");
                 copy_files(to.path(), &live);
+
                 server.restart();
             }
             Self::Sqlite(file) => {
                 let staged = file.dir.path().join("staged.db");
                 fs::copy(to.path().join("hourhand.db"), &staged).expect("a copy of the backup");
+
                 file.remove();
                 fs::rename(staged, file.path()).expect("put in its place");
             }
         }
     }
 
-    /// Deletes the registration of every session, behind the store's back.
+    /// Deletes the registration of every session, bypassing the store's API.
     pub fn delete_sessions(&self) {
         match self {
             Self::Redis(server) => {
                 redis_admin::command(server, &["DEL", "hourhand:{0}:sessions"]);
             }
             Self::Sqlite(file) => {
-                let gone = file
+                let deleted = file
                     .client()
                     .execute("DELETE FROM sessions", [])
                     .expect("sessions are a table");
-                assert!(gone > 0, "there were sessions");
+                assert!(deleted > 0, "there were sessions");
             }
         }
     }
 }
 
-/// A database that is made by whoever uses it first.
+fn copy_keys(source: &RedisServer, target: &RedisServer) {
+    let mut source = source.client();
+    let mut target = target.client();
+    let keys: Vec<Vec<u8>> = redis::cmd("KEYS")
+        .arg("*")
+        .query(&mut source)
+        .expect("keys");
+
+    for key in keys {
+        let dump: Option<Vec<u8>> = redis::cmd("DUMP")
+            .arg(&key)
+            .query(&mut source)
+            .expect("a dump");
+
+        // A key that has expired meanwhile has no dump.
+        if let Some(dump) = dump {
+            redis::cmd("RESTORE")
+                .arg(&key)
+                .arg(0)
+                .arg(dump)
+                .exec(&mut target)
+                .expect("a key");
+        }
+    }
+}
+
+/// The location of an embedded store. The file is created on first use.
 pub struct SqliteFile {
     dir: TempDir,
     outage_lock: Option<WriteLock>,
@@ -343,19 +338,26 @@ impl SqliteFile {
         format!("sqlite://{}", self.path().display())
     }
 
-    /// Deletes the file and those beside it.
+    fn copy_to(&self, target: &Path) {
+        let target = target.to_str().expect("a plain path");
+        self.client()
+            .execute("VACUUM INTO ?1", [target])
+            .expect("a backup");
+    }
+
+    /// Deletes the file with its WAL and shared memory.
     fn remove(&self) {
         for name in ["hourhand.db", "hourhand.db-wal", "hourhand.db-shm"] {
             let _ = fs::remove_file(self.dir.path().join(name));
         }
     }
 
-    /// A connection of a stranger, which has no part in the store's own care.
+    /// A direct connection, which bypasses the store's API.
     pub fn client(&self) -> Connection {
         client(&self.path())
     }
 
-    /// Takes the lock that every write needs, and keeps it until it is dropped.
+    /// Takes the file's write lock.
     pub fn lock(&self) -> WriteLock {
         WriteLock::take(&self.path())
     }
@@ -367,7 +369,7 @@ fn client(path: &Path) -> Connection {
     client
 }
 
-/// The file's write lock in the hands of somebody else.
+/// Holds the write lock of an SQLite file until it is dropped.
 pub struct WriteLock(Connection);
 
 impl WriteLock {

@@ -28,16 +28,20 @@ pub fn eventually<T>(what: &str, within: Duration, found: impl FnMut() -> Option
 pub fn poll<T>(within: Duration, mut found: impl FnMut() -> Option<T>) -> Option<T> {
     #[allow(clippy::disallowed_methods, reason = "a test's own deadline")]
     let start = Instant::now();
+
     loop {
         let before = start.elapsed();
         if let Some(value) = found() {
             return Some(value);
         }
+
         let waited = start.elapsed();
         if waited >= within {
             return None;
         }
-        let pause = (waited.saturating_sub(before) * 50)
+
+        let check_time = waited.saturating_sub(before);
+        let pause = (check_time * 50)
             .min(waited / 2)
             .clamp(PAUSE_MIN, PAUSE_MAX);
         std::thread::sleep(pause.min(within.saturating_sub(waited)));

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use crate::output::text;
 use crate::paths;
 
 /// The module of `examples/<language>`, built if it is missing or older than its source.
@@ -29,7 +30,7 @@ pub fn python() -> PathBuf {
 /// `hourhand`, its neighbours, and the packages of the examples. Python needs those in a `requirements.txt` there.
 ///
 /// # Errors
-/// What the build printed, if it failed.
+/// The output of the build, if it failed.
 pub fn build(source: &Path) -> Result<PathBuf, String> {
     try_script(&["--build".as_ref(), source.as_ref()]).map(|_| source.with_extension("wasm"))
 }
@@ -39,6 +40,7 @@ pub fn build_warnings(source: &Path) -> Vec<String> {
     let output = run_script(&["--build".as_ref(), source.as_ref()]);
     let printed = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{printed}");
+
     printed
         .lines()
         .filter_map(|line| line.strip_prefix("warning: "))
@@ -60,7 +62,7 @@ pub fn with_engines(command: &mut Command) -> &mut Command {
         .env("PIP_NO_BUILD_ISOLATION", "0")
 }
 
-/// The directory of a package of npm, which is installed on the first call.
+/// The directory of an npm package, which is installed on the first call.
 pub fn npm_package(name: &str, version: &str) -> PathBuf {
     let script = paths::repository().join("scripts/build/npm-package.sh");
     let output = Command::new(script)
@@ -72,10 +74,8 @@ pub fn npm_package(name: &str, version: &str) -> PathBuf {
         "{name}:\n{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    String::from_utf8(output.stdout)
-        .expect("text")
-        .trim_end()
-        .into()
+
+    text(&output.stdout).trim_end().into()
 }
 
 fn all_tools() -> PathBuf {
@@ -97,7 +97,6 @@ fn run_script(arguments: &[&OsStr]) -> Output {
 
 fn try_script(arguments: &[&OsStr]) -> Result<String, String> {
     let output = run_script(arguments);
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() {
         Ok(text(&output.stdout))
     } else {

@@ -9,8 +9,9 @@ use crate::paths;
 /// Four photographs: two PNGs and two JPEGs.
 pub fn photographs() -> Vec<PathBuf> {
     let root = paths::repository();
-    let folder = root.join("target/photographs");
-    if !folder.is_dir() {
+    let directory = root.join("target/photographs");
+
+    if !directory.is_dir() {
         let output = Command::new(root.join("scripts/test/photographs.sh"))
             .output()
             .expect("run the script");
@@ -20,7 +21,8 @@ pub fn photographs() -> Vec<PathBuf> {
             String::from_utf8_lossy(&output.stderr)
         );
     }
-    let entries = fs::read_dir(&folder).expect("the directory of photographs");
+
+    let entries = fs::read_dir(&directory).expect("the directory of photographs");
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a file").path()).collect();
     paths.sort();
     assert_eq!(paths.len(), 4, "{paths:?}");

@@ -1,10 +1,10 @@
-//! HMAC-SHA256 by the book (RFC 2104), to check what handlers sign by another hand than theirs.
+//! An independent HMAC-SHA256 (RFC 2104), to verify the signatures of handlers.
 
 use sha2::{Digest, Sha256};
 
 const BLOCK: usize = 64;
 
-/// The code of `message` under `key`.
+/// The MAC of `message` under `key`.
 pub fn hmac_sha256(key: &[u8], message: &[u8]) -> [u8; 32] {
     let mut block = [0; BLOCK];
     if key.len() > BLOCK {
@@ -12,6 +12,7 @@ pub fn hmac_sha256(key: &[u8], message: &[u8]) -> [u8; 32] {
     } else {
         block[..key.len()].copy_from_slice(key);
     }
+
     let inner = Sha256::new()
         .chain_update(block.map(|b| b ^ 0x36))
         .chain_update(message)

@@ -11,6 +11,7 @@ pub fn all() -> Vec<(String, String)> {
     let runner = paths::repository().join("runner");
     let mut found = Vec::new();
     collect(&runner.join("src"), "", &mut found);
+
     for entry in fs::read_dir(runner.join("crates")).expect("the crates") {
         let entry = entry.expect("an entry");
         collect(
@@ -19,6 +20,7 @@ pub fn all() -> Vec<(String, String)> {
             &mut found,
         );
     }
+
     assert!(found.len() > 300, "found only {} files", found.len());
     found
 }
@@ -26,10 +28,9 @@ pub fn all() -> Vec<(String, String)> {
 fn collect(directory: &Path, prefix: &str, found: &mut Vec<(String, String)>) {
     for entry in fs::read_dir(directory).expect("a source directory") {
         let entry = entry.expect("an entry");
-        let (path, name) = (
-            entry.path(),
-            format!("{prefix}{}", entry.file_name().display()),
-        );
+        let path = entry.path();
+        let name = format!("{prefix}{}", entry.file_name().display());
+
         if path.is_dir() {
             collect(&path, &format!("{name}/"), found);
         } else if name.ends_with(".rs") {

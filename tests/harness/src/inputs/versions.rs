@@ -4,11 +4,12 @@ use std::fs;
 
 use crate::guests::guest;
 
-/// An example as another version: with a mark at its end, and so many bytes more.
+/// Another version of an example: its module with a custom section that holds `mark` and `padding` more bytes.
 pub fn marked(name: &str, mark: &str, padding: usize) -> Vec<u8> {
     let mut module = fs::read(guest(name)).expect("a module");
     let body = [&[4], b"mark".as_slice(), mark.as_bytes(), &vec![7; padding]].concat();
-    // A custom section.
+
+    // A custom section has the id 0, followed by its length in LEB128.
     module.push(0);
     let mut length = body.len();
     while length > 127 {
@@ -16,6 +17,7 @@ pub fn marked(name: &str, mark: &str, padding: usize) -> Vec<u8> {
         length >>= 7;
     }
     module.push(length as u8);
+
     module.extend_from_slice(&body);
     module
 }

@@ -1,5 +1,4 @@
-//! A wall clock that a test sets, for processes that are started with it: libfaketime (Debian's package `faketime`). Their
-//! monotonic clocks stay as they are.
+//! A wall clock that a test sets for its processes, through libfaketime (Debian's `faketime` package). Monotonic clocks don't change.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,26 +7,27 @@ use tempfile::TempDir;
 
 use crate::not_tried::not_tried;
 
-/// Where Debian and Ubuntu have it.
+/// The library's paths on Debian and Ubuntu.
 const LIBRARIES: [&str; 3] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1",
     "/usr/lib/faketime/libfaketime.so.1",
 ];
 
-/// One clock, which any number of processes may have.
+/// A clock that any number of processes can share.
 pub struct FakeClock {
     library: &'static str,
     dir: TempDir,
 }
 
 impl FakeClock {
-    /// A clock that goes right so far. `None`, and a line that says so, where the library is missing.
+    /// A clock without an offset. Reports the test as not tried and returns `None` if the library is missing.
     pub fn new() -> Option<Self> {
         let Some(library) = LIBRARIES.into_iter().find(|path| Path::new(path).is_file()) else {
             not_tried("libfaketime is missing: make setup");
             return None;
         };
+
         let clock = Self {
             library,
             dir: tempfile::tempdir().expect("a folder"),
@@ -40,20 +40,20 @@ impl FakeClock {
         self.dir.path().join("clock")
     }
 
-    /// Sets it so many seconds off the machine's, at once.
+    /// Sets the offset from the machine's clock. It takes effect immediately.
     pub fn set(&self, offset_s: i64) {
         let staged = self.dir.path().join("staged");
         fs::write(&staged, format!("{offset_s:+}s\n")).expect("written");
         fs::rename(staged, self.file()).expect("renamed");
     }
 
-    /// The environment of a process that goes by it.
+    /// The environment variables that make a process use this clock.
     pub fn variables(&self) -> Vec<(String, String)> {
         self.preloading(self.library.to_owned())
     }
 
-    /// The same for a process that brings a memory allocator of its own, which would ask the clock before the library is
-    /// ready: it gets the C library's.
+    /// Like [`variables`](Self::variables), but also replaces the process's memory allocator with the C library's. A custom allocator
+    /// would read the clock before libfaketime is ready.
     pub fn variables_without_allocator(&self) -> Vec<(String, String)> {
         self.preloading(format!("{} libc.so.6", self.library))
     }

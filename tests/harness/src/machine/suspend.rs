@@ -1,14 +1,15 @@
-//! A machine that sleeps, for the processes that are started on it: when it wakes up, only the clock that counts sleep (CLOCK_BOOTTIME)
-//! tells of it. A small library stands before the system's clock; the C compiler that Rust links with makes it.
+//! Simulates a suspended machine: after it resumes, only `CLOCK_BOOTTIME` has jumped. A small preloaded library wraps
+//! `clock_gettime`. The C compiler that Rust links with builds it.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::process::Command;
 
 use tempfile::TempDir;
 
 use crate::hourhand::Runner;
 
-/// Adds the seconds in a file to what the clock says.
+/// Adds the seconds in the file `$SLEPT` to `CLOCK_BOOTTIME`.
 const LIBRARY: &str = r#"
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -34,7 +35,7 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 }
 "#;
 
-/// One machine.
+/// The compiled library, and the file with the suspended time.
 pub struct SuspendableMachine {
     dir: TempDir,
 }
@@ -42,42 +43,46 @@ pub struct SuspendableMachine {
 impl SuspendableMachine {
     pub fn new() -> Self {
         let dir = tempfile::tempdir().expect("a folder");
-        let at = |name: &str| dir.path().join(name);
-        fs::write(at("clock.c"), LIBRARY).expect("written");
-        fs::write(at("slept"), 0i64.to_ne_bytes()).expect("written");
+        let path_of = |name: &str| dir.path().join(name);
+        fs::write(path_of("clock.c"), LIBRARY).expect("written");
+        fs::write(path_of("slept"), 0i64.to_ne_bytes()).expect("written");
+
         let mut cc = Command::new("cc");
         cc.args(["-shared", "-fPIC", "-O1", "-o"])
-            .arg(at("clock.so"))
-            .arg(at("clock.c"));
-        let made = cc.output().expect("the compiler that Rust links with");
+            .arg(path_of("clock.so"))
+            .arg(path_of("clock.c"));
+        let output = cc.output().expect("the compiler that Rust links with");
         assert!(
-            made.status.success(),
+            output.status.success(),
             "{}",
-            String::from_utf8_lossy(&made.stderr)
+            String::from_utf8_lossy(&output.stderr)
         );
+
         Self { dir }
     }
 
-    /// The environment of a process on it.
+    /// The environment variables that put a process on this machine.
     pub fn variables(&self) -> Vec<(String, String)> {
-        let at = |name: &str| self.dir.path().join(name).display().to_string();
+        let path_of = |name: &str| self.dir.path().join(name).display().to_string();
         vec![
-            ("LD_PRELOAD".to_owned(), at("clock.so")),
-            ("SLEPT".to_owned(), at("slept")),
+            ("LD_PRELOAD".to_owned(), path_of("clock.so")),
+            ("SLEPT".to_owned(), path_of("slept")),
         ]
     }
 
-    /// Sleeps for an hour, and lets others do something meanwhile. For those who are awake it takes as long as that.
+    /// Suspends the runner while `meanwhile` runs. To the runner, an hour has passed afterwards.
     pub fn suspend_during(&self, runner: &Runner, meanwhile: impl FnOnce()) {
         runner.signal(libc::SIGSTOP);
         meanwhile();
-        // In place: it is mapped.
+
+        // The runner has mapped the file, so it must be overwritten in place.
         let file = fs::OpenOptions::new()
             .write(true)
             .open(self.dir.path().join("slept"))
             .expect("a file");
-        std::os::unix::fs::FileExt::write_all_at(&file, &3_600i64.to_ne_bytes(), 0)
+        file.write_all_at(&3_600i64.to_ne_bytes(), 0)
             .expect("written");
+
         runner.signal(libc::SIGCONT);
     }
 }

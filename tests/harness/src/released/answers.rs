@@ -76,12 +76,13 @@ pub(super) fn metrics_of(page: &str) -> BTreeSet<String> {
     let mut found: BTreeSet<String> = types.map(str::to_owned).collect();
 
     for line in page.lines() {
-        let Some((name, labels)) = line
-            .split_once('}')
-            .and_then(|(head, _)| head.split_once('{'))
-        else {
+        let Some((series, _)) = line.split_once('}') else {
             continue;
         };
+        let Some((name, labels)) = series.split_once('{') else {
+            continue;
+        };
+
         for (label, value) in labels.split(',').filter_map(|pair| pair.split_once('=')) {
             found.insert(format!("{name} {label}"));
             found.insert(format!("{name} {label}={}", value.trim_matches('"')));

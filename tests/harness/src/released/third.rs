@@ -44,7 +44,7 @@ pub fn reply(request: &ReceivedRequest) -> MockReply {
     };
 
     if request.target.starts_with("/alerts") {
-        // Each format of alerts takes this for a success.
+        // Every alert format treats this reply as a success.
         return json(202, json!({"code": 0, "errcode": 0}));
     }
 

@@ -5,9 +5,8 @@ use std::time::Duration;
 use crate::hourhand::{Hourhand, Runner};
 use crate::random::SeededRng;
 use crate::seeds::seed;
-use crate::waiting::eventually;
 
-/// A crew of runners, each with a state directory of its own: one that is killed comes back as itself.
+/// Runners that each keep their state directory, so a restarted runner has the same identity.
 pub struct ChaosFleet<'a> {
     here: &'a Hourhand,
     arguments: Vec<String>,
@@ -16,41 +15,40 @@ pub struct ChaosFleet<'a> {
 }
 
 impl<'a> ChaosFleet<'a> {
-    /// So many runners with these arguments. Prints the seed, which `HOURHAND_TEST_SEED` sets.
+    /// Starts `count` runners with these arguments. Prints the seed, which `HOURHAND_TEST_SEED` sets.
     pub fn start(here: &'a Hourhand, count: usize, arguments: &[&str]) -> Self {
         let arguments = arguments
             .iter()
             .map(|argument| (*argument).to_owned())
             .collect();
-        let mut crew = Self {
+        let mut fleet = Self {
             here,
             arguments,
             runners: Vec::new(),
             rng: SeededRng::new(seed()),
         };
+
         for number in 0..count {
-            let runner = crew.runner(number);
-            crew.runners.push(runner);
+            let runner = fleet.runner(number);
+            fleet.runners.push(runner);
         }
-        crew
+        fleet
     }
 
-    /// A number below `below`.
-    pub fn draw(&mut self, below: u64) -> u64 {
-        self.rng.below(below)
+    /// A random number in `0..end`.
+    pub fn draw(&mut self, end: u64) -> u64 {
+        self.rng.below(end)
     }
 
-    /// Kills one of them (SIGKILL) after a moment of up to `within`, and starts it again.
-    pub fn kill_one(&mut self, within: Duration) {
-        let moment = self.draw(within.as_micros() as u64);
-        std::thread::sleep(Duration::from_micros(moment));
+    /// Sends SIGKILL to a random runner after a random delay of up to `max_delay`, and restarts it.
+    pub fn kill_one(&mut self, max_delay: Duration) {
+        let delay_us = self.draw(max_delay.as_micros() as u64);
+        std::thread::sleep(Duration::from_micros(delay_us));
+
         let number = self.draw(self.runners.len() as u64) as usize;
         self.runners[number].kill();
         self.runners[number] = self.runner(number);
-        let again = &self.runners[number];
-        eventually("the runner serves again", Duration::from_secs(120), || {
-            again.log().contains("the runner serves").then_some(())
-        });
+        self.runners[number].logs("the runner serves");
     }
 
     fn runner(&self, number: usize) -> Runner {

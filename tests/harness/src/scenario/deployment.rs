@@ -1,6 +1,5 @@
-//! The place of a fault scenario: a deployment whose one handler keeps the ledger.
+//! The deployment of a fault scenario, whose only handler records its runs in the ledger.
 
-use std::fs;
 use std::time::Duration;
 
 use hourhand_core::clock::{monotonic, wall_us};
@@ -10,13 +9,12 @@ use super::audit::{AuditSummary, audit};
 use super::fleet::RunnerFleet;
 use super::ledger::{EnqueueOutcome, JobLedger, KIND, QUEUES};
 use super::producers::{JobProducers, ProducerWorkload};
+use crate::hourhand::Hourhand;
 use crate::random::SeededRng;
 use crate::seeds::seed;
-
-use crate::hourhand::Hourhand;
 use crate::waiting::{PATIENCE, eventually, poll};
 
-/// One scenario's world. When it ends, the doctor must find nothing wrong in its store.
+/// A deployment with its ledger and its random generator.
 pub struct LedgerDeployment {
     pub ledger: JobLedger,
     pub here: Hourhand,
@@ -24,26 +22,23 @@ pub struct LedgerDeployment {
 }
 
 impl LedgerDeployment {
-    /// A deployment on this store, and a ledger outside of it.
+    /// Creates a deployment on this store. The ledger is outside the store.
     pub fn new(store: &str) -> Self {
         let here = Hourhand::new(store, &[KIND]);
-        let ledger = JobLedger::new(
-            here.dir
-                .path()
-                .canonicalize()
-                .expect("a path")
-                .join("ledger"),
-        );
-        let folder = ledger.dir().display();
+        let root = here.dir.path().canonicalize().expect("a path");
+        let ledger = JobLedger::new(root.join("ledger"));
+
+        let directory = ledger.dir().display();
         here.manifest(
             KIND,
             &format!(
                 "[retry]\nattempts = 9\nbase = '100ms'\njitter = 0\n[allow]\nenv = ['LEDGER_RUNNER']\n\
-                 enqueue = ['{KIND}']\ndirs = [{{ host = '{folder}', guest = '/ledger', writable = true }}]\n"
+                 enqueue = ['{KIND}']\ndirs = [{{ host = '{directory}', guest = '/ledger', writable = true }}]\n"
             ),
         );
-        let ceiling = format!("[ceiling]\nenv = ['LEDGER_RUNNER']\ndirs = ['{folder}']\n");
-        fs::write(here.dir.path().join("hourhand.toml"), ceiling).expect("a file of settings");
+        let ceiling = format!("[ceiling]\nenv = ['LEDGER_RUNNER']\ndirs = ['{directory}']\n");
+        here.settings(&ceiling);
+
         Self {
             ledger,
             here,
@@ -51,74 +46,81 @@ impl LedgerDeployment {
         }
     }
 
-    /// Runners that share the site's own store.
+    /// Starts runners that connect directly to the store.
     pub fn fleet(&self, count: usize, arguments: &[&str]) -> RunnerFleet<'_> {
         RunnerFleet::start(&self.here, &self.ledger, count, arguments, |_, _| {})
     }
 
-    /// What enqueues here.
-    pub fn producers(&self, work: ProducerWorkload) -> JobProducers<'_> {
-        JobProducers::new(&self.here, &self.ledger, work)
+    pub fn producers(&self, workload: ProducerWorkload) -> JobProducers<'_> {
+        JobProducers::new(&self.here, &self.ledger, workload)
     }
 
-    /// Causes a fault, and waits until the store has refused an enqueue.
+    /// Injects a fault, and waits until the store has rejected an enqueue.
     pub fn until_rejected(&self, fault: impl FnOnce()) {
         let before = self.ledger.count_outcomes(EnqueueOutcome::Rejected);
         fault();
+
         eventually("an enqueue is refused", PATIENCE, || {
             (self.ledger.count_outcomes(EnqueueOutcome::Rejected) > before).then_some(())
         });
     }
 
-    /// Notes which jobs have ended by now. A cut that leaves this moment excuses no further run of them.
+    /// Records which jobs have ended by now. A loss of later writes doesn't explain a rerun of these jobs.
     pub fn note_ended(&self) {
         let ended = self.here.all_jobs(&["--state", "completed,dead"]);
         let now_us = wall_us();
-        ended.iter().for_each(|job| {
-            self.ledger
-                .record_ended(job["id"].as_str().expect("an id"), now_us)
-        });
+        for job in &ended {
+            let id = job["id"].as_str().expect("an id");
+            self.ledger.record_ended(id, now_us);
+        }
     }
 
-    /// Waits until nothing waits or runs any more, and closes the books. Says what they say, and how long the rest took.
+    /// Waits until all jobs have ended, and audits the ledger. Prints the summary and the duration of the wait.
     ///
     /// # Panics
-    /// When that does not come, or the books do not balance.
+    /// If jobs remain after `within`, or the audit finds a violation.
     #[track_caller]
     #[allow(clippy::print_stdout, reason = "a test's figures")]
     pub fn drain_and_audit(&self, what: &str, within: Duration) -> AuditSummary {
         let started = monotonic();
-        let mut last = Value::Null;
-        let ended = poll(within, || self.all_ended(&mut last).then_some(()));
+        let mut last_stats = Value::Null;
+        let ended = poll(within, || self.all_ended(&mut last_stats).then_some(()));
         assert!(
             ended.is_some(),
-            "{what}: something goes on after {within:?}: {last:#}"
+            "{what}: something goes on after {within:?}: {last_stats:#}"
         );
-        let rest = started.elapsed();
+        let drain_time = started.elapsed();
+
         let records: Vec<Value> = QUEUES
             .iter()
             .flat_map(|queue| self.here.all_jobs(&["--queue", queue]))
             .collect();
-        let balance = audit(&self.ledger, &records);
+        let summary = audit(&self.ledger, &records);
+
         println!(
-            "{what}: {balance}; all ended {} ms after the last fault",
-            rest.as_millis()
+            "{what}: {summary}; all ended {} ms after the last fault",
+            drain_time.as_millis()
         );
-        balance
+        summary
     }
 
-    fn all_ended(&self, last: &mut Value) -> bool {
+    fn all_ended(&self, last_stats: &mut Value) -> bool {
         let output = self.here.run(&["stats", "--json"]);
-        // A store that is on its way back is asked again.
+        // The store may still be recovering.
         if output.status.code() == Some(5) {
             return false;
         }
-        *last = serde_json::from_slice(&output.stdout).expect("JSON");
-        let busy = |queue: &Value| {
+
+        *last_stats = serde_json::from_slice(&output.stdout).expect("JSON");
+        let is_busy = |queue: &Value| {
             ["scheduled", "ready", "running"]
                 .iter()
                 .any(|state| queue[state] != 0)
         };
-        !last["queues"].as_array().expect("queues").iter().any(busy)
+        !last_stats["queues"]
+            .as_array()
+            .expect("queues")
+            .iter()
+            .any(is_busy)
     }
 }

@@ -1,4 +1,4 @@
-//! Plans of timed faults that a seed decides, and how large a scenario is.
+//! Seeded plans of timed faults, and the size of a fault scenario.
 
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use crate::random::SeededRng;
 
-/// Whether scenarios run at the size that is asked of the product: `HOURHAND_TEST_FAULTS=full`. A test among many is smaller.
+/// Whether fault scenarios run at full size, which `HOURHAND_TEST_FAULTS=full` selects.
 pub fn full() -> bool {
     std::env::var("HOURHAND_TEST_FAULTS").is_ok_and(|size| size == "full")
 }
 
-/// The first, or at full size the second.
+/// Returns `small`, or `large` at full size.
 pub fn sized<T>(small: T, large: T) -> T {
     if full() { large } else { small }
 }
 
-/// What is done, each after a pause since the one before was over.
+/// A sequence of faults, each with the pause that precedes it.
 #[derive(Debug)]
 pub struct FaultPlan<F>(Vec<(Duration, F)>);
 
 impl<F: Debug> FaultPlan<F> {
-    /// So many faults, each a pause of so many milliseconds after the one before. Printed.
+    /// Draws `count` faults with their pauses, and prints the plan.
     #[allow(clippy::print_stdout, reason = "a test's plan")]
     pub fn draw(
         rng: &mut SeededRng,
@@ -29,14 +29,12 @@ impl<F: Debug> FaultPlan<F> {
         pause_ms: RangeInclusive<u64>,
         mut fault: impl FnMut(&mut SeededRng) -> F,
     ) -> Self {
-        let steps: Vec<_> = (0..count)
-            .map(|_| {
-                (
-                    Duration::from_millis(rng.in_range(pause_ms.clone())),
-                    fault(rng),
-                )
-            })
-            .collect();
+        let mut steps = Vec::new();
+        for _ in 0..count {
+            let pause = Duration::from_millis(rng.in_range(pause_ms.clone()));
+            steps.push((pause, fault(rng)));
+        }
+
         let shown: Vec<String> = steps
             .iter()
             .take(12)
@@ -47,14 +45,15 @@ impl<F: Debug> FaultPlan<F> {
             shown.join(", "),
             if count > 12 { ", …" } else { "" }
         );
+
         Self(steps)
     }
 
-    /// Does them.
-    pub fn run(self, mut act: impl FnMut(F)) {
+    /// Injects each fault after its pause.
+    pub fn run(self, mut inject: impl FnMut(F)) {
         for (pause, fault) in self.0 {
             std::thread::sleep(pause);
-            act(fault);
+            inject(fault);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Runners that are killed, stopped and started again, each under a name that its guests write into the ledger.
+//! Runners that a scenario kills, pauses and restarts. Each has a name, which its jobs write into the ledger.
 
 use std::process::Command;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use super::faults::sized;
 use super::ledger::JobLedger;
 use crate::hourhand::{Hourhand, Runner};
 
-/// How a runner's process is made, by its number: its store, its clock.
+/// Adjusts the command of the runner with this number, for example its store or its clock.
 type ConfigureRunner<'a> = Box<dyn Fn(usize, &mut Command) + Send + Sync + 'a>;
 
-/// What the usual lease and the heartbeats before it leave: who was stopped for less has lost nothing.
+/// The default lease, less the time between heartbeats. A runner that is paused for less keeps its jobs.
 const MAX_HARMLESS_PAUSE: Duration = Duration::from_millis(3_800);
 
-/// The runners of a scenario. Each keeps its state directory, so that one that was killed comes back as itself.
+/// The runners of a scenario. Each keeps its state directory, so a restarted runner has the same identity.
 pub struct RunnerFleet<'a> {
     here: &'a Hourhand,
     ledger: &'a JobLedger,
@@ -27,7 +27,7 @@ pub struct RunnerFleet<'a> {
 
 struct FleetMember {
     runner: Runner,
-    /// `<number>.<how often it was started>`.
+    /// `<number>.<generation>`. The generation counts the runner's starts.
     name: String,
     generation: u32,
 }
@@ -39,13 +39,13 @@ impl FleetMember {
 }
 
 impl<'a> RunnerFleet<'a> {
-    /// So many runners with these arguments, once all of them serve.
+    /// Starts `count` runners with these arguments, and waits until all of them serve.
     pub fn start(
         here: &'a Hourhand,
         ledger: &'a JobLedger,
         count: usize,
         arguments: &[&str],
-        make: impl Fn(usize, &mut Command) + Send + Sync + 'a,
+        configure: impl Fn(usize, &mut Command) + Send + Sync + 'a,
     ) -> Self {
         let arguments = arguments
             .iter()
@@ -55,23 +55,24 @@ impl<'a> RunnerFleet<'a> {
             here,
             ledger,
             arguments,
-            configure: Box::new(make),
+            configure: Box::new(configure),
             members: Vec::new(),
             kills: 0,
         };
+
         for number in 0..count {
             let member = fleet.start_member(number, 1);
             fleet.members.push(member);
         }
-        fleet
-            .members
-            .iter()
-            .for_each(FleetMember::wait_until_it_serves);
+        for member in &fleet.members {
+            member.wait_until_it_serves();
+        }
         fleet
     }
 
-    fn start_member(&self, number: usize, started: u32) -> FleetMember {
-        let (state, name) = (format!("state-{number}"), format!("{number}.{started}"));
+    fn start_member(&self, number: usize, generation: u32) -> FleetMember {
+        let state = format!("state-{number}");
+        let name = format!("{number}.{generation}");
         let mut arguments = vec![
             "--state-dir",
             &state,
@@ -83,78 +84,80 @@ impl<'a> RunnerFleet<'a> {
             "none",
         ];
         arguments.extend(self.arguments.iter().map(String::as_str));
+
         let runner = self.here.runner_configured(&arguments, |command| {
-            // Beside other tests, only a scenario that is about the lease has the usual one.
+            // At the small size other tests load the machine, so the lease is long unless the scenario sets one.
             command
                 .env("LEDGER_RUNNER", &name)
                 .env("HOURHAND_LEASE", sized("1m", "5s"));
             (self.configure)(number, command);
         });
+
         FleetMember {
             runner,
             name,
-            generation: started,
+            generation,
         }
     }
 
-    /// How many there are.
+    /// The number of runners.
     pub fn size(&self) -> usize {
         self.members.len()
     }
 
-    /// How many were killed so far.
+    /// The number of kills so far.
     pub fn kills(&self) -> u64 {
         self.kills
     }
 
-    /// kill -9, and another in its place. What it had in hand may run again.
+    /// Sends SIGKILL to a runner, and restarts it. Its in-flight jobs may run again.
     pub fn kill(&mut self, number: usize) {
         let member = &mut self.members[number];
-        let before = wall_us();
+        let from_us = wall_us();
         member.runner.kill();
         self.ledger
-            .record_runner_fault(&member.name, before, wall_us());
-        let started = member.generation + 1;
-        self.members[number] = self.start_member(number, started);
+            .record_runner_fault(&member.name, from_us, wall_us());
+
+        let generation = member.generation + 1;
+        self.members[number] = self.start_member(number, generation);
         self.kills += 1;
     }
 
-    /// Stops one gracefully and starts another in its place, as an upgrade does. No job may run again for it.
+    /// Stops a runner gracefully and restarts it, as an upgrade does. This must not cause a rerun.
     pub fn replace(&mut self, number: usize) {
         let member = &mut self.members[number];
         assert!(member.runner.stop().success(), "{}", member.runner.log());
-        let started = member.generation + 1;
-        self.members[number] = self.start_member(number, started);
+
+        let generation = member.generation + 1;
+        self.members[number] = self.start_member(number, generation);
         self.members[number].wait_until_it_serves();
     }
 
-    /// SIGSTOP, and SIGCONT after a while. When that is about as long as the lease, others may have run what it had in hand.
-    pub fn pause(&self, number: usize, span: Duration) {
+    /// Pauses a runner with SIGSTOP. If the pause is about as long as the lease, other runners may rerun its in-flight jobs.
+    pub fn pause(&self, number: usize, duration: Duration) {
         let member = &self.members[number];
-        let before = wall_us();
+        let from_us = wall_us();
         member.runner.signal(libc::SIGSTOP);
-        std::thread::sleep(span);
+        std::thread::sleep(duration);
         member.runner.signal(libc::SIGCONT);
-        // A shorter stop excuses only the attempts that the store shows as reclaimed: a busy machine can add to it.
-        let is_long = Duration::from_micros(wall_us() - before) > MAX_HARMLESS_PAUSE;
+
+        // A short pause explains only the attempts that the store shows as reclaimed, which a busy machine can cause.
+        let is_long = Duration::from_micros(wall_us() - from_us) > MAX_HARMLESS_PAUSE;
+        let to_us = if is_long { wall_us() } else { 0 };
         self.ledger
-            .record_runner_fault(&member.name, before, if is_long { wall_us() } else { 0 });
+            .record_runner_fault(&member.name, from_us, to_us);
     }
 
-    /// The name that a runner's guests write down.
+    /// The runner's name in the ledger.
     pub fn name(&self, number: usize) -> &str {
         &self.members[number].name
     }
 
-    /// A runner.
     pub fn runner(&self, number: usize) -> &Runner {
         &self.members[number].runner
     }
 
-    /// Whether all of them live still.
-    ///
-    /// # Panics
-    /// When one has ended by itself.
+    /// Fails if a runner has exited by itself.
     #[track_caller]
     pub fn assert_alive(&mut self) {
         for member in &mut self.members {

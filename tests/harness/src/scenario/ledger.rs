@@ -1,11 +1,11 @@
-//! The ledger of a scenario: what was acknowledged, by the command line's exit codes; what ran, by the files that the example
-//! `ledger` writes, where no store has a hand in it; and which faults excuse that a job ran again. `balance` compares.
+//! The ledger of a scenario, which `audit` compares with the store. It has the outcome of each enqueue, the faults that can explain a
+//! rerun, and the runs. The `ledger` handler writes each run to a file, so the runs don't depend on the store.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use hourhand_core::clock::wall_us;
 use serde_json::{Value, json};
@@ -13,34 +13,36 @@ use serde_json::{Value, json};
 use super::faults::{full, sized};
 use crate::random::SeededRng;
 
-/// The kind that keeps the ledger.
+/// The kind of the handler that records its runs.
 pub const KIND: &str = "ledger";
-/// Where its jobs wait.
+/// The queues of its jobs.
 pub const QUEUES: [&str; 3] = ["ledger", "ledger-b", "ledger-c"];
 
-/// What became of an enqueue.
+/// The result of an enqueue, as the command reported it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EnqueueOutcome {
-    /// Exit 0: it must end.
+    /// The job must reach a final state.
     Acknowledged,
-    /// Nobody knows: it may be there.
+    /// The job may or may not be stored.
     Ambiguous,
-    /// It must not be there.
+    /// The job must not be stored.
     Rejected,
 }
 
-/// A job as it was asked for.
+/// A job that a producer tried to enqueue.
 #[derive(Debug, Clone)]
 pub struct JobRequest {
     pub key: String,
-    /// It is its id too.
     pub key_is_id: bool,
     pub queue: &'static str,
     pub priority: &'static str,
     pub delay_ms: u64,
     pub duration_ms: u64,
+    /// The handler uses the CPU for its duration, and doesn't sleep.
     pub spin: bool,
+    /// The number of attempts that fail first.
     pub fails: u32,
+    /// The job fails permanently.
     pub dies: bool,
     pub has_child: bool,
     pub padding_bytes: usize,
@@ -50,14 +52,14 @@ pub struct JobRequest {
     pub outcome: EnqueueOutcome,
 }
 
-/// How jobs of a scenario are drawn.
+/// The distribution of a scenario's random jobs.
 #[derive(Debug, Clone, Copy)]
 pub struct JobMix {
     pub delay_ms_max: u64,
     pub duration_ms_max: u64,
-    /// Some fail at first, some for good, some have a child. Without, each job is one run.
+    /// Whether some jobs fail once, fail permanently or have a child. Otherwise each job has one run.
     pub varied: bool,
-    /// Bytes that its payload carries for nothing.
+    /// Extra bytes in each payload.
     pub padding_bytes: usize,
 }
 
@@ -73,10 +75,10 @@ impl Default for JobMix {
 }
 
 impl JobRequest {
-    /// A job that the dice decide.
+    /// Draws a random job.
     pub fn draw(rng: &mut SeededRng, key: String, mix: JobMix) -> Self {
         let dies = mix.varied && rng.percent(3);
-        let mut order = Self {
+        let mut request = Self {
             key,
             key_is_id: rng.percent(60),
             queue: QUEUES[rng.below(3) as usize],
@@ -96,21 +98,27 @@ impl JobRequest {
             answered_us: 0,
             outcome: EnqueueOutcome::Ambiguous,
         };
+
         // A job that spins uses a core for all its time, so it is short at the small size.
-        if order.spin && !full() {
-            order.duration_ms %= 40;
+        if request.spin && !full() {
+            request.duration_ms %= 40;
         }
-        order
+        request
+    }
+
+    /// The key that the handler gives to this job's child.
+    pub(super) fn child_key(&self) -> String {
+        format!("{}+", self.key)
     }
 
     pub fn payload(&self) -> Value {
         json!({
-            "key": self.key, "ms": self.duration_ms, "spin": self.spin, "fails": self.fails, "dies": self.dies, "child": self.has_child,
-            "pad": "x".repeat(self.padding_bytes),
+            "key": self.key, "ms": self.duration_ms, "spin": self.spin, "fails": self.fails, "dies": self.dies,
+            "child": self.has_child, "pad": "x".repeat(self.padding_bytes),
         })
     }
 
-    /// Its line of NDJSON.
+    /// The job as a line of NDJSON.
     pub fn line(&self) -> String {
         let mut line = json!({
             "kind": KIND, "queue": self.queue, "priority": self.priority, "delay": format!("{}ms", self.delay_ms),
@@ -122,10 +130,11 @@ impl JobRequest {
         format!("{line}\n")
     }
 
-    /// The arguments that enqueue it.
+    /// The arguments that enqueue the job.
     pub fn arguments(&self) -> Vec<String> {
-        let (payload, delay) = (self.payload().to_string(), format!("{}ms", self.delay_ms));
-        let words = [
+        let payload = self.payload().to_string();
+        let delay = format!("{}ms", self.delay_ms);
+        let args = [
             "enqueue",
             KIND,
             &payload,
@@ -136,16 +145,17 @@ impl JobRequest {
             "--delay",
             &delay,
         ];
-        let mut words: Vec<String> = words.map(str::to_owned).to_vec();
+
+        let mut args: Vec<String> = args.map(str::to_owned).to_vec();
         if self.key_is_id {
-            words.extend(["--id".to_owned(), self.key.clone()]);
+            args.extend(["--id".to_owned(), self.key.clone()]);
         }
-        words
+        args
     }
 }
 
-/// A fault of one runner. It excuses a second run of the jobs that the runner had in this span, and of those that the store took
-/// back from the runner.
+/// A fault of one runner. It explains a rerun of the jobs that were in flight in this interval, and of those that the store
+/// reclaimed from the runner.
 #[derive(Debug, Clone)]
 pub struct RunnerFault {
     pub runner: String,
@@ -153,7 +163,7 @@ pub struct RunnerFault {
     pub to_us: u64,
 }
 
-/// One run, as the guest has told it.
+/// One run, as the handler recorded it.
 #[derive(Debug, Clone)]
 pub struct RecordedRun {
     pub key: String,
@@ -162,11 +172,24 @@ pub struct RecordedRun {
     pub nonce: String,
     pub id: String,
     pub start_us: u64,
-    /// When and how it ended, unless it was cut short.
+    /// The time and the outcome of its end. `None` if it was interrupted.
     pub end: Option<(u64, String)>,
 }
 
-/// Between two moments, the store's clock was set so far from this process's.
+impl RecordedRun {
+    pub(super) fn end_us(&self) -> Option<u64> {
+        self.end.as_ref().map(|(end_us, _)| *end_us)
+    }
+
+    /// Whether the run has this outcome: `done`, `fails` or `dies`.
+    pub(super) fn ended_as(&self, expected: &str) -> bool {
+        self.end
+            .as_ref()
+            .is_some_and(|(_, outcome)| outcome == expected)
+    }
+}
+
+/// At some time in this interval, the store's clock was set to this offset from the test's clock.
 #[derive(Debug, Clone, Copy)]
 pub struct ClockStep {
     pub from_us: u64,
@@ -174,30 +197,38 @@ pub struct ClockStep {
     pub offset_us: i64,
 }
 
-/// What happened in a scenario.
+/// A crash in which the store lost its writes since `since_us`.
+struct DataLoss {
+    since_us: u64,
+    killed_us: u64,
+}
+
+/// The history of a scenario.
 #[derive(Default)]
 pub struct JobLedger {
     dir: PathBuf,
     requests: Mutex<Vec<JobRequest>>,
     runner_faults: Mutex<Vec<RunnerFault>>,
     clock_steps: Mutex<Vec<ClockStep>>,
-    data_losses: Mutex<Vec<(u64, u64)>>,
-    /// When the store was first seen to have the end of a job, by its id.
+    data_losses: Mutex<Vec<DataLoss>>,
+    /// When the store first listed each job as ended, by id.
     seen_ended: Mutex<HashMap<String, u64>>,
-    /// What went wrong before the books were closed.
+    /// Violations that were found before the audit.
     violations: Mutex<Vec<String>>,
-    /// What commands have said when they failed, each once.
+    /// The first line of each failed command's error.
     error_messages: Mutex<BTreeSet<String>>,
-    /// The runners' wall clocks lie: the file system's is asked instead.
+    /// Takes the times of runs from the file system, for scenarios that fake the runners' clocks.
     pub uses_file_times: bool,
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
 impl JobLedger {
-    /// The guests write into `dir`.
+    /// Creates `dir`, where the handler records its runs.
     pub fn new(dir: PathBuf) -> Self {
         fs::create_dir(&dir).expect("a directory for the ledger");
         Self {
@@ -210,17 +241,16 @@ impl JobLedger {
         &self.dir
     }
 
-    /// Enters orders that were answered.
-    pub fn record_requests(&self, orders: impl IntoIterator<Item = JobRequest>) {
-        lock(&self.requests).extend(orders);
+    /// Records requests whose command has ended.
+    pub fn record_requests(&self, requests: impl IntoIterator<Item = JobRequest>) {
+        lock(&self.requests).extend(requests);
     }
 
-    /// Something that must not happen, whatever else did.
-    pub fn record_violation(&self, what: String) {
-        lock(&self.violations).push(what);
+    /// Records a violation that no fault can explain.
+    pub fn record_violation(&self, violation: String) {
+        lock(&self.violations).push(violation);
     }
 
-    /// A fault has hit this runner.
     pub fn record_runner_fault(&self, runner: &str, from_us: u64, to_us: u64) {
         lock(&self.runner_faults).push(RunnerFault {
             runner: runner.to_owned(),
@@ -229,7 +259,7 @@ impl JobLedger {
         });
     }
 
-    /// Lets `set` put the store's clock so far from this process's.
+    /// Records that `set` moves the store's clock to this offset from the test's clock.
     pub fn step_clock(&self, offset_us: i64, set: impl FnOnce()) {
         let from_us = wall_us();
         set();
@@ -240,51 +270,52 @@ impl JobLedger {
         });
     }
 
-    /// The store had the end of this job at this moment.
+    /// Records that the store listed this job as ended.
     pub fn record_ended(&self, id: &str, at_us: u64) {
         lock(&self.seen_ended).entry(id.to_owned()).or_insert(at_us);
     }
 
-    /// The store was killed, and what it was told since `since_us` is gone.
+    /// Records that the store was killed, and lost its writes since `since_us`.
     pub fn record_data_loss(&self, since_us: u64, killed_us: u64) {
-        lock(&self.data_losses).push((since_us, killed_us));
+        lock(&self.data_losses).push(DataLoss {
+            since_us,
+            killed_us,
+        });
     }
 
-    /// Whether the store was ever killed and had lost what it was told.
     pub fn had_data_loss(&self) -> bool {
         !lock(&self.data_losses).is_empty()
     }
 
-    /// Whether the store may have lost this order with its last moments.
-    pub fn may_be_forgotten(&self, order: &JobRequest) -> bool {
+    /// Whether a data loss may have included this enqueue.
+    pub fn may_be_forgotten(&self, request: &JobRequest) -> bool {
         lock(&self.data_losses)
             .iter()
-            .any(|(since, killed)| order.answered_us >= *since && order.sent_us <= *killed)
+            .any(|loss| request.answered_us >= loss.since_us && request.sent_us <= loss.killed_us)
     }
 
-    /// Whether the store may have lost the end of a job, which is this order or its child: the order is older than a cut, and the
-    /// job was not seen to have ended in the part that this cut has left.
-    pub fn may_have_lost_end(&self, order: &JobRequest, id: &str) -> bool {
+    /// Whether the store may have lost the end of the job `id`, which is this request or its child. That needs a data loss after the
+    /// request, and the job must not have been listed as ended before the lost interval.
+    pub fn may_have_lost_end(&self, request: &JobRequest, id: &str) -> bool {
         let seen_us = lock(&self.seen_ended).get(id).copied().unwrap_or(u64::MAX);
         lock(&self.data_losses)
             .iter()
-            .any(|(since, killed)| order.sent_us <= *killed && seen_us > *since)
+            .any(|loss| request.sent_us <= loss.killed_us && seen_us > loss.since_us)
     }
 
-    /// How many orders have this answer so far.
-    pub fn count_outcomes(&self, answer: EnqueueOutcome) -> usize {
+    /// The number of requests with this outcome so far.
+    pub fn count_outcomes(&self, outcome: EnqueueOutcome) -> usize {
         lock(&self.requests)
             .iter()
-            .filter(|order| order.outcome == answer)
+            .filter(|request| request.outcome == outcome)
             .count()
     }
 
-    /// What a command that failed has said.
-    pub fn record_error(&self, said: &str) {
-        lock(&self.error_messages).insert(said.lines().next().unwrap_or_default().to_owned());
+    /// Records the error of a failed command.
+    pub fn record_error(&self, stderr: &str) {
+        lock(&self.error_messages).insert(stderr.lines().next().unwrap_or_default().to_owned());
     }
 
-    /// All that was heard.
     pub fn error_messages(&self) -> BTreeSet<String> {
         lock(&self.error_messages).clone()
     }
@@ -305,7 +336,7 @@ impl JobLedger {
         lock(&self.violations).clone()
     }
 
-    /// All runs, by their start.
+    /// All runs, sorted by their start.
     pub fn runs(&self) -> Vec<RecordedRun> {
         let entries = fs::read_dir(&self.dir).expect("the ledger's directory");
         let mut runs: Vec<RecordedRun> = entries
@@ -321,22 +352,26 @@ impl JobLedger {
         let [key, attempt, runner, start, nonce, id] = parts[..] else {
             panic!("{name}: no run")
         };
+
         let text = fs::read_to_string(entry.path()).expect("a run");
         let mut start_us = start.parse().expect("a number");
         let mut end = text
             .split_once(' ')
-            .map(|(how, at)| (at.parse().expect("a number"), how.to_owned()));
+            .map(|(outcome, end_us)| (end_us.parse().expect("a number"), outcome.to_owned()));
+
         if self.uses_file_times {
-            let times = entry.metadata().expect("times");
-            let us = |time: std::time::SystemTime| {
-                time.duration_since(UNIX_EPOCH).expect("now").as_micros() as u64
-            };
-            start_us = us(times
+            let metadata = entry.metadata().expect("times");
+            let created = metadata
                 .created()
-                .expect("a file system that knows when a file was made"));
-            let ended = us(times.modified().expect("a time"));
-            end = end.map(|(_, how)| (ended, how));
+                .expect("a file system with creation times");
+            let modified = metadata.modified().expect("a time");
+
+            start_us = unix_us(created);
+            if let Some((end_us, _)) = &mut end {
+                *end_us = unix_us(modified);
+            }
         }
+
         RecordedRun {
             key: key.to_owned(),
             attempt: attempt.parse().expect("a number"),
@@ -347,4 +382,10 @@ impl JobLedger {
             end,
         }
     }
+}
+
+fn unix_us(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH)
+        .expect("a time after 1970")
+        .as_micros() as u64
 }

@@ -1,4 +1,4 @@
-//! Command lines that enqueue in the background, one job or many at a time, and are killed now and then.
+//! Producers that run `enqueue` commands in the background, for one job or a file of jobs, and kill some of them.
 
 use std::fs;
 use std::ops::RangeInclusive;
@@ -6,33 +6,33 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use hourhand_core::clock::{monotonic, wall_us};
+use hourhand_core::clock::{Monotonic, monotonic, wall_us};
 use serde_json::Value;
 
 use super::faults::sized;
 use super::ledger::{EnqueueOutcome, JobLedger, JobMix, JobRequest};
 use crate::hourhand::Hourhand;
+use crate::output::text;
 use crate::random::SeededRng;
 use crate::waiting::{PATIENCE, eventually};
 
-/// So many jobs are taken before the first fault, so that the faults meet work.
+/// This many jobs are acknowledged before the first fault, so that the faults hit a busy system.
 const JOBS_BEFORE_FAULTS: usize = 10;
 
-/// Jobs for as long as there are faults.
+/// A job count that keeps the producers running until the faults end.
 pub const ENDLESS: u64 = u64::MAX;
 
-/// What the clerks of a scenario do.
+/// The load that the producers of a scenario generate.
 pub struct ProducerWorkload {
-    /// So many jobs are asked for.
+    /// The total number of jobs, or [`ENDLESS`].
     pub jobs: u64,
-    /// The most in one file.
     pub max_jobs_per_file: u64,
-    /// Between two commands of one clerk, in milliseconds.
+    /// The pause between two commands of one producer.
     pub pause_ms: RangeInclusive<u64>,
-    /// So many of a hundred commands are killed.
+    /// The share of commands that are killed.
     pub killed_percent: u64,
     pub mix: JobMix,
-    /// Exit codes, beside 0 and 5, that the scenario's faults lead to.
+    /// The exit codes that the scenario's faults cause, in addition to 0 and 5.
     pub expected_exit_codes: &'static [i32],
 }
 
@@ -49,7 +49,7 @@ impl Default for ProducerWorkload {
     }
 }
 
-/// Who enqueues.
+/// The shared state of a scenario's producer threads.
 pub struct JobProducers<'a> {
     here: &'a Hourhand,
     ledger: &'a JobLedger,
@@ -62,56 +62,52 @@ pub struct JobProducers<'a> {
 }
 
 impl<'a> JobProducers<'a> {
-    pub fn new(here: &'a Hourhand, ledger: &'a JobLedger, work: ProducerWorkload) -> Self {
-        let (given, commands, killed) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-        let variables = Vec::new();
+    pub fn new(here: &'a Hourhand, ledger: &'a JobLedger, workload: ProducerWorkload) -> Self {
         Self {
             here,
             ledger,
-            workload: work,
-            variables,
-            next_job_number: given,
-            next_command_number: commands,
-            killed,
+            workload,
+            variables: Vec::new(),
+            next_job_number: AtomicU64::new(0),
+            next_command_number: AtomicU64::new(0),
+            killed: AtomicU64::new(0),
             should_stop: AtomicBool::new(false),
         }
     }
 
-    /// With these variables in the environment of each command.
+    /// Sets these environment variables for each command.
     pub fn with_env(mut self, variables: Vec<(String, String)>) -> Self {
         self.variables = variables;
         self
     }
 
-    /// Lets a clerk work for each of these, through its store's URL, while `faults` does what it does. When that is over, or has failed,
-    /// they stop; where the work has a number, they do all of it first.
+    /// Runs one producer for each generator and store URL while `faults` runs. An endless workload stops when `faults` returns, and a
+    /// finite one runs to its end. Both stop if `faults` panics.
     pub fn run_during(&self, rngs_and_urls: Vec<(SeededRng, String)>, faults: impl FnOnce()) {
-        struct Over<'a>(&'a AtomicBool, bool);
-        impl Drop for Over<'_> {
-            fn drop(&mut self) {
-                if self.1 || std::thread::panicking() {
-                    self.0.store(true, SeqCst);
-                }
-            }
-        }
         std::thread::scope(|scope| {
-            let _over = Over(&self.should_stop, self.workload.jobs == ENDLESS);
+            let _stop_guard = ProducerStopGuard {
+                should_stop: &self.should_stop,
+                is_endless: self.workload.jobs == ENDLESS,
+            };
             for (rng, url) in rngs_and_urls {
                 scope.spawn(move || self.produce(rng, &url));
             }
-            let is_at_work =
+
+            let has_enough_jobs =
                 || self.ledger.count_outcomes(EnqueueOutcome::Acknowledged) >= JOBS_BEFORE_FAULTS;
-            eventually("jobs are taken", PATIENCE, || is_at_work().then_some(()));
+            eventually("jobs are taken", PATIENCE, || {
+                has_enough_jobs().then_some(())
+            });
             faults();
         });
     }
 
-    /// How many were killed.
+    /// The number of killed commands.
     pub fn killed(&self) -> u64 {
         self.killed.load(SeqCst)
     }
 
-    /// Enqueues through the store at `url` until all is asked for, or it is over.
+    /// Enqueues into the store at `url` until the workload is complete or the producers are stopped.
     fn produce(&self, mut rng: SeededRng, url: &str) {
         while !self.should_stop.load(SeqCst) {
             let size = if rng.percent(40) {
@@ -124,137 +120,113 @@ impl<'a> JobProducers<'a> {
             if first >= last {
                 return;
             }
-            let orders = (first..last)
+
+            let requests = (first..last)
                 .map(|n| JobRequest::draw(&mut rng, format!("j{n}"), self.workload.mix))
                 .collect::<Vec<_>>();
-            let entered = self.enqueue(&mut rng, url, orders);
-            self.ledger.record_requests(entered);
+            let answered = self.enqueue(&mut rng, url, requests);
+            self.ledger.record_requests(answered);
+
             std::thread::sleep(Duration::from_millis(
                 rng.in_range(self.workload.pause_ms.clone()),
             ));
         }
     }
 
-    /// One command; the orders as they were answered.
+    /// Runs one command, and returns the requests with their times and outcomes.
     fn enqueue(
         &self,
         rng: &mut SeededRng,
         url: &str,
-        mut orders: Vec<JobRequest>,
+        mut requests: Vec<JobRequest>,
     ) -> Vec<JobRequest> {
         let number = self.next_command_number.fetch_add(1, SeqCst);
-        let single = orders.len() == 1;
+        let is_single = requests.len() == 1;
         let file = format!("batch-{number}.ndjson");
-        let mut command = if single {
-            let words = orders[0].arguments();
+
+        let mut command = if is_single {
+            let args = requests[0].arguments();
             self.here
-                .command(&words.iter().map(String::as_str).collect::<Vec<_>>())
+                .command(&args.iter().map(String::as_str).collect::<Vec<_>>())
         } else {
-            let lines: String = orders.iter().map(JobRequest::line).collect();
+            let lines: String = requests.iter().map(JobRequest::line).collect();
             fs::write(self.here.dir.path().join(&file), lines).expect("a file of jobs");
             self.here.command(&["enqueue", "--ndjson", &file])
         };
+
         command
             .arg("--json")
             .env("HOURHAND_STORE", url)
             .env("HOURHAND_LOG", "error");
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
-        let kill = rng
+
+        let kill_after = rng
             .percent(self.workload.killed_percent)
             .then(|| Duration::from_millis(rng.in_range(0..=150)));
-        let asked_us = wall_us();
-        let said = self.run(command, kill);
+
+        let sent_us = wall_us();
+        let output = self.run(command, kill_after);
         let answered_us = wall_us();
-        let answers = self.classify(&said, &orders);
-        for (order, answer) in orders.iter_mut().zip(answers) {
-            (order.sent_us, order.answered_us, order.outcome) = (asked_us, answered_us, answer);
+
+        let outcomes = self.classify(&output, &requests);
+        for (request, outcome) in requests.iter_mut().zip(outcomes) {
+            request.sent_us = sent_us;
+            request.answered_us = answered_us;
+            request.outcome = outcome;
         }
-        if !single {
+        if !is_single {
             let _ = fs::remove_file(self.here.dir.path().join(file));
         }
-        orders
+        requests
     }
 
-    /// What became of each, by the command's own words.
-    fn classify(&self, said: &EnqueueOutput, orders: &[JobRequest]) -> Vec<EnqueueOutcome> {
-        let first = &orders[0].key;
-        let Some(code) = said.code else {
-            return vec![EnqueueOutcome::Ambiguous; orders.len()];
+    /// Derives the outcome of each request from the command's exit code and output.
+    fn classify(&self, output: &EnqueueOutput, requests: &[JobRequest]) -> Vec<EnqueueOutcome> {
+        let first = &requests[0].key;
+        let Some(code) = output.code else {
+            return vec![EnqueueOutcome::Ambiguous; requests.len()];
         };
+
         if code == 0 {
-            let answer: Value = serde_json::from_str(&said.stdout).unwrap_or_default();
-            let right = match orders {
-                [_] => answer["created"] == true,
-                many => answer["created"] == many.len(),
+            let reply: Value = serde_json::from_str(&output.stdout).unwrap_or_default();
+            let created_all = match requests {
+                [_] => reply["created"] == true,
+                many => reply["created"] == many.len(),
             };
-            if !right {
+            if !created_all {
                 self.ledger.record_violation(format!(
                     "{} new jobs from {first} on: {}",
-                    orders.len(),
-                    said.stdout
+                    requests.len(),
+                    output.stdout
                 ));
             }
-            return vec![EnqueueOutcome::Acknowledged; orders.len()];
+            return vec![EnqueueOutcome::Acknowledged; requests.len()];
         }
+
         if code != 5 && !self.workload.expected_exit_codes.contains(&code) {
             self.ledger
-                .record_violation(format!("{first}: exit {code}: {}", said.stderr));
+                .record_violation(format!("{first}: exit {code}: {}", output.stderr));
         }
-        self.ledger.record_error(&said.stderr);
-        let unsure = said.stderr.contains("may or may not");
-        if orders.len() == 1 {
-            return vec![if unsure {
-                EnqueueOutcome::Ambiguous
-            } else {
-                EnqueueOutcome::Rejected
-            }];
-        }
-        // A file goes in batches, and may have been taken in part.
-        let after = |mark: &str| said.stderr.lines().find_map(|line| line.strip_prefix(mark));
-        let number = |text: &str| {
-            text.split(|c: char| !c.is_ascii_digit())
-                .next()?
-                .parse::<usize>()
-                .ok()
-        };
-        let taken = after("error: line ").and_then(number).unwrap_or(0);
-        let last = || {
-            after("error: lines ")?
-                .split_once(" to ")
-                .and_then(|(_, last)| number(last))
-        };
-        let unsure = if unsure {
-            last().unwrap_or(orders.len())
-        } else {
-            taken
-        };
-        let of = |line: usize| match line {
-            _ if line <= taken => EnqueueOutcome::Acknowledged,
-            _ if line <= unsure => EnqueueOutcome::Ambiguous,
-            _ => EnqueueOutcome::Rejected,
-        };
-        (1..=orders.len()).map(of).collect()
+        self.ledger.record_error(&output.stderr);
+
+        outcomes_after_error(&output.stderr, requests.len())
     }
 
-    fn run(&self, mut command: Command, kill: Option<Duration>) -> EnqueueOutput {
+    fn run(&self, mut command: Command, kill_after: Option<Duration>) -> EnqueueOutput {
         let mut child = command
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
             .expect("start a command");
         let started = monotonic();
-        let killed = kill.is_some_and(|after| {
-            while started.elapsed() < after {
-                if has_exited(&mut child) {
-                    return false;
-                }
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            !has_exited(&mut child) && child.kill().is_ok()
-        });
-        if killed {
+
+        if let Some(delay) = kill_after
+            && is_running_at(&mut child, started + delay)
+            && child.kill().is_ok()
+        {
             self.killed.fetch_add(1, SeqCst);
         }
+
         while !has_exited(&mut child) {
             if started.elapsed() > PATIENCE {
                 self.ledger
@@ -264,20 +236,98 @@ impl<'a> JobProducers<'a> {
             }
             std::thread::sleep(Duration::from_millis(10));
         }
+
         let output = child.wait_with_output().expect("its answer");
         EnqueueOutput {
             code: output.status.code(),
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+            stdout: text(&output.stdout),
+            stderr: text(&output.stderr),
         }
     }
 }
 
-/// What a command has said; no code when it was killed.
+/// Stops the producers when it is dropped, so that their threads can be joined even after a panic.
+struct ProducerStopGuard<'a> {
+    should_stop: &'a AtomicBool,
+    is_endless: bool,
+}
+
+impl Drop for ProducerStopGuard<'_> {
+    fn drop(&mut self) {
+        if self.is_endless || std::thread::panicking() {
+            self.should_stop.store(true, SeqCst);
+        }
+    }
+}
+
 struct EnqueueOutput {
+    /// `None` if the command was killed.
     code: Option<i32>,
     stdout: String,
     stderr: String,
+}
+
+/// The outcome of each job of a failed command.
+fn outcomes_after_error(stderr: &str, job_count: usize) -> Vec<EnqueueOutcome> {
+    let is_ambiguous = stderr.contains("may or may not");
+    if job_count == 1 {
+        let outcome = if is_ambiguous {
+            EnqueueOutcome::Ambiguous
+        } else {
+            EnqueueOutcome::Rejected
+        };
+        return vec![outcome];
+    }
+
+    // A file is sent in batches, so the store may have acknowledged a part of it.
+    let last_acknowledged = last_acknowledged_line(stderr).unwrap_or(0);
+    let last_ambiguous = if is_ambiguous {
+        last_ambiguous_line(stderr).unwrap_or(job_count)
+    } else {
+        last_acknowledged
+    };
+
+    let outcome_of = |line: usize| {
+        if line <= last_acknowledged {
+            EnqueueOutcome::Acknowledged
+        } else if line <= last_ambiguous {
+            EnqueueOutcome::Ambiguous
+        } else {
+            EnqueueOutcome::Rejected
+        }
+    };
+    (1..=job_count).map(outcome_of).collect()
+}
+
+fn last_acknowledged_line(stderr: &str) -> Option<usize> {
+    let rest = stderr
+        .lines()
+        .find_map(|line| line.strip_prefix("error: line "))?;
+    leading_number(rest)
+}
+
+fn last_ambiguous_line(stderr: &str) -> Option<usize> {
+    let range = stderr
+        .lines()
+        .find_map(|line| line.strip_prefix("error: lines "))?;
+    let (_, last) = range.split_once(" to ")?;
+    leading_number(last)
+}
+
+fn leading_number(text: &str) -> Option<usize> {
+    let digits = text.split(|c: char| !c.is_ascii_digit()).next()?;
+    digits.parse().ok()
+}
+
+/// Waits until the deadline or the child's exit. Returns whether the child still runs.
+fn is_running_at(child: &mut Child, deadline: Monotonic) -> bool {
+    while monotonic() < deadline {
+        if has_exited(child) {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    !has_exited(child)
 }
 
 fn has_exited(child: &mut Child) -> bool {

@@ -1,4 +1,4 @@
-//! A Redis Cluster of a test's own: three primaries, and a replica of the one that has our slot.
+//! A test's Redis Cluster: three primaries, and a replica of the one that has our slot.
 
 use super::redis_server::RedisServer;
 use crate::waiting::{PATIENCE, eventually};
@@ -10,7 +10,6 @@ const SLOTS: [[&str; 2]; 3] = [["0", "5460"], ["5461", "10922"], ["10923", "1638
 /// A node that is silent for longer is replaced. The short time applies only while nodes meet, and during a failover.
 const SHORT_MS: &str = "1000";
 const LONG_MS: &str = "600000";
-/// Keys in one step of a move.
 const KEYS_PER_MIGRATION: &str = "10";
 
 /// A running cluster.
@@ -34,13 +33,15 @@ impl Cluster {
             ])
         };
         let nodes: Vec<RedisServer> = (0..4).map(start).collect();
+
         for (node, [first, last]) in nodes.iter().zip(SLOTS) {
             node.ask(&["CLUSTER", "ADDSLOTSRANGE", first, last]);
         }
-        for (place, node) in nodes.iter().enumerate() {
-            // Two with one epoch would have to settle which is older.
-            node.ask(&["CLUSTER", "SET-CONFIG-EPOCH", &(place + 1).to_string()]);
-            let (_, bus): (String, String) =
+
+        for (index, node) in nodes.iter().enumerate() {
+            // Distinct epochs save the nodes from resolving a collision.
+            node.ask(&["CLUSTER", "SET-CONFIG-EPOCH", &(index + 1).to_string()]);
+            let (_, bus_port): (String, String) =
                 redis::from_redis_value(node.ask(&["CONFIG", "GET", "cluster-port"]))
                     .expect("a port");
             nodes[0].ask(&[
@@ -48,16 +49,19 @@ impl Cluster {
                 "MEET",
                 "127.0.0.1",
                 &node.port().to_string(),
-                &bus,
+                &bus_port,
             ]);
         }
+
         for node in &nodes {
             eventually("the nodes know each other", PATIENCE, || {
                 let known = text(node, &["CLUSTER", "NODES"]);
                 (known.lines().count() == 4 && !known.contains("handshake")).then_some(())
             });
         }
-        let (primary, replica) = (&nodes[2], &nodes[3]);
+
+        let primary = &nodes[2];
+        let replica = &nodes[3];
         replica.ask(&["CLUSTER", "REPLICATE", &id(primary)]);
         eventually("the replica is in step", PATIENCE, || {
             text(replica, &["INFO", "replication"])
@@ -65,23 +69,29 @@ impl Cluster {
                 .then_some(())
         });
         nodes.iter().for_each(RedisServer::wait_for_slots);
+
         let cluster = Self { nodes };
         eventually("all know the replica", PATIENCE, || {
-            let know = |node: &&RedisServer| text(node, &["CLUSTER", "NODES"]).contains("slave");
-            cluster.nodes.iter().all(|node| know(&node)).then_some(())
+            let lists_replica = |node| text(node, &["CLUSTER", "NODES"]).contains("slave");
+            cluster.nodes.iter().all(lists_replica).then_some(())
         });
+
         cluster.set_node_timeout(LONG_MS);
         cluster.nodes.iter().for_each(RedisServer::wait_for_slots);
         cluster
     }
 
+    fn running_nodes(&self) -> impl Iterator<Item = &RedisServer> {
+        self.nodes.iter().filter(|node| node.pid() != 0)
+    }
+
     fn set_node_timeout(&self, ms: &str) {
-        for node in self.nodes.iter().filter(|node| node.pid() != 0) {
+        for node in self.running_nodes() {
             node.ask(&["CONFIG", "SET", "cluster-node-timeout", ms]);
         }
     }
 
-    /// Names all nodes.
+    /// A store URL that lists all nodes.
     pub fn url(&self) -> String {
         let hosts: Vec<String> = self
             .nodes
@@ -91,15 +101,13 @@ impl Cluster {
         format!("redis+cluster://{}", hosts.join(","))
     }
 
-    /// The primary that has our slot, by its own word.
+    /// The primary that reports itself as the owner of our slot.
     pub fn owner(&self) -> Option<&RedisServer> {
-        self.nodes
-            .iter()
-            .filter(|node| node.pid() != 0)
+        self.running_nodes()
             .find(|node| sees_as_slot_owner(node, &id(node)))
     }
 
-    /// Kills the primary that has a replica, once that has all writes so far, and all nodes know who has our slot.
+    /// Kills the primary of our slot, once all nodes agree on the owner and its replica has all writes.
     pub fn kill_primary(&mut self) {
         let primary = id(&self.nodes[2]);
         // Nodes gossip at the pace of this timeout.
@@ -115,10 +123,10 @@ impl Cluster {
         self.nodes[2].kill();
     }
 
-    /// Waits until all nodes know that the replica has our slot.
+    /// Waits until all nodes list the replica as the owner of our slot.
     pub fn wait_for_promotion(&self) {
         let replica = id(&self.nodes[3]);
-        for node in self.nodes.iter().filter(|node| node.pid() != 0) {
+        for node in self.running_nodes() {
             eventually("the replica is promoted", PATIENCE, || {
                 sees_as_slot_owner(node, &replica).then_some(())
             });
@@ -129,9 +137,11 @@ impl Cluster {
 
     /// Moves our slot to a primary, key by key, as `redis-cli --cluster reshard` does.
     pub fn move_slot(&self, to: usize) {
-        let (from, to) = (self.owner().expect("one has it"), &self.nodes[to]);
+        let from = self.owner().expect("the slot has an owner");
+        let to = &self.nodes[to];
         to.ask(&["CLUSTER", "SETSLOT", SLOT, "IMPORTING", &id(from)]);
         from.ask(&["CLUSTER", "SETSLOT", SLOT, "MIGRATING", &id(to)]);
+
         let port = to.port().to_string();
         loop {
             let keys: Vec<Vec<u8>> = redis::from_redis_value(from.ask(&[
@@ -144,6 +154,7 @@ impl Cluster {
             if keys.is_empty() {
                 break;
             }
+
             let mut migrate = redis::cmd("MIGRATE");
             migrate
                 .arg("127.0.0.1")
@@ -155,13 +166,14 @@ impl Cluster {
                 .arg(keys);
             let _: redis::Value = migrate.query(&mut from.client()).expect("moved");
         }
+
         for node in [to, from] {
             node.ask(&["CLUSTER", "SETSLOT", SLOT, "NODE", &id(to)]);
         }
     }
 }
 
-/// Whether the primary with this id has our slot, as far as `node` knows.
+/// Whether `node` lists the primary with this id as the owner of our slot.
 fn sees_as_slot_owner(node: &RedisServer, id: &str) -> bool {
     let known = text(node, &["CLUSTER", "NODES"]);
     known
@@ -169,12 +181,15 @@ fn sees_as_slot_owner(node: &RedisServer, id: &str) -> bool {
         .any(|line| line.starts_with(id) && line.split(' ').skip(8).any(has_our_slot))
 }
 
-/// Whether a range of slots, as `CLUSTER NODES` has it, has ours. One that is moving stands in brackets.
+/// Whether a slot range from `CLUSTER NODES` includes ours. A migrating slot is in brackets, and doesn't count.
 fn has_our_slot(range: &str) -> bool {
     let (first, last) = range.split_once('-').unwrap_or((range, range));
-    let number = |text: &str| text.parse::<u16>().ok();
-    let ours = number(SLOT);
-    number(first) <= ours && ours <= number(last) && number(first).is_some()
+    let slot: u16 = SLOT.parse().expect("a slot");
+
+    match (first.parse::<u16>(), last.parse::<u16>()) {
+        (Ok(first), Ok(last)) => (first..=last).contains(&slot),
+        _ => false,
+    }
 }
 
 fn id(node: &RedisServer) -> String {

@@ -1,4 +1,4 @@
-//! An HTTP proxy that keeps each `CONNECT` request. Whatever target it is asked for, it connects only to one port on loopback.
+//! An HTTP proxy that records each `CONNECT` request. It ignores the target, and connects only to one port on loopback.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -27,18 +27,20 @@ impl ConnectProxy {
 
     fn launch(answer: String, to: Option<u16>) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
-        let tunnel = Self {
+        let proxy = Self {
             port: listener.local_addr().expect("its address").port(),
             heads: Arc::default(),
         };
-        let heads = Arc::clone(&tunnel.heads);
+
+        let heads = Arc::clone(&proxy.heads);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let (answer, heads) = (answer.clone(), Arc::clone(&heads));
+                let answer = answer.clone();
+                let heads = Arc::clone(&heads);
                 thread::spawn(move || serve(client, &answer, to, &heads));
             }
         });
-        tunnel
+        proxy
     }
 
     /// Its host and port.
@@ -51,14 +53,15 @@ impl ConnectProxy {
         self.heads.lock().expect("no thread has panicked").clone()
     }
 
-    /// The targets that it was asked for.
+    /// The targets of the requests so far.
     pub fn targets(&self) -> Vec<String> {
-        let target =
-            |head: &String| Some(head.strip_prefix("CONNECT ")?.split(' ').next()?.to_owned());
-        self.heads()
-            .iter()
-            .map(|head| target(head).expect("a CONNECT request"))
-            .collect()
+        let mut targets = Vec::new();
+        for head in self.heads() {
+            let rest = head.strip_prefix("CONNECT ").expect("a CONNECT request");
+            let target = rest.split(' ').next().expect("a target");
+            targets.push(target.to_owned());
+        }
+        targets
     }
 }
 
@@ -68,15 +71,21 @@ fn serve(
     to: Option<u16>,
     heads: &Mutex<Vec<String>>,
 ) -> io::Result<()> {
-    let (mut reader, mut head) = (BufReader::new(client.try_clone()?), String::new());
+    let mut reader = BufReader::new(client.try_clone()?);
+    let mut head = String::new();
     while !head.ends_with("\r\n\r\n") && reader.read_line(&mut head)? > 0 {}
     heads.lock().expect("no thread has panicked").push(head);
+
     client.write_all(answer.as_bytes())?;
     let Some(port) = to else { return Ok(()) };
+
     let mut server = TcpStream::connect(("127.0.0.1", port))?;
     let mut upstream = server.try_clone()?;
     thread::spawn(move || {
-        io::copy(&mut reader, &mut upstream).and(upstream.shutdown(Shutdown::Write))
+        let _ = io::copy(&mut reader, &mut upstream);
+        let _ = upstream.shutdown(Shutdown::Write);
     });
-    io::copy(&mut server, &mut client).and(client.shutdown(Shutdown::Write))
+
+    let _ = io::copy(&mut server, &mut client);
+    client.shutdown(Shutdown::Write)
 }

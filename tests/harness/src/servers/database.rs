@@ -1,6 +1,6 @@
 //! The application's database of one test: `shop`, owned by a user who has a password and is no superuser.
 //!
-//! Tests read and write it with the server's own client program, so the product's drivers never judge themselves.
+//! Tests read and write it with the server's own client program, so their checks don't depend on the product's drivers.
 
 mod directory;
 mod mariadb;
@@ -23,7 +23,7 @@ use crate::waiting::poll;
 /// The password of the user `shop`.
 pub const PASSWORD: &str = "pw-4c1e9b07d2";
 
-/// Makes a test of each scenario for each database: functions of this module that take a [`DatabaseKind`].
+/// Defines a test for each scenario and database. A scenario is a function of the calling module that takes a [`DatabaseKind`].
 #[macro_export]
 macro_rules! on_each_database {
     ($($scenario:ident)+) => {
@@ -69,11 +69,11 @@ impl DatabaseKind {
             SqlDialect::Postgres => postgres::initialize(&home),
             SqlDialect::Mysql if mysql::is_chosen() => mysql::initialize(&home),
             SqlDialect::Mysql => mariadb::initialize(&home),
-            SqlDialect::Sqlite => drop(output_of(
-                sqlite_client(&home),
-                "pragma journal_mode = wal;",
-            )),
+            SqlDialect::Sqlite => {
+                output_of(sqlite_client(&home), "pragma journal_mode = wal;");
+            }
         }
+
         Database {
             kind: self,
             pooler: None,
@@ -129,21 +129,19 @@ impl Database {
         self.home.write(name, content)
     }
 
-    /// Starts it, and waits until it serves. After [`stop`](Self::stop) it has the same port and data.
+    /// Starts the server, and waits until it is ready. After [`stop`](Self::stop) it has the same port and data.
     pub fn start(&mut self) {
-        let (home, settings) = (&self.home, &self.server_settings);
-        self.server = match self.kind.dialect() {
-            SqlDialect::Postgres => Some(on_port(&mut self.server_port, |p| {
-                postgres::start(home, p, settings)
-            })),
-            SqlDialect::Mysql if mysql::is_chosen() => Some(on_port(&mut self.server_port, |p| {
-                mysql::start(home, p, settings)
-            })),
-            SqlDialect::Mysql => Some(on_port(&mut self.server_port, |p| {
-                mariadb::start(home, p, settings)
-            })),
-            SqlDialect::Sqlite => None,
+        let start_server = match self.kind.dialect() {
+            SqlDialect::Postgres => postgres::start,
+            SqlDialect::Mysql if mysql::is_chosen() => mysql::start,
+            SqlDialect::Mysql => mariadb::start,
+            SqlDialect::Sqlite => return,
         };
+
+        let home = &self.home;
+        let start = |port| start_server(home, port, &self.server_settings);
+        self.server = Some(on_port(&mut self.server_port, start));
+
         if self.kind == DatabaseKind::PgBouncer && self.pooler.is_none() {
             let start =
                 |port| postgres::start_pooler(home, port, self.server_port, &self.pooler_settings);
@@ -151,7 +149,7 @@ impl Database {
         }
     }
 
-    /// Ends the server at once, as a crash would. A PgBouncer before it stays.
+    /// Ends the server at once, as a crash would. PgBouncer keeps running.
     pub fn stop(&mut self) {
         assert!(
             self.server.take().is_some(),
@@ -179,7 +177,7 @@ impl Database {
         self.url_at(self.port())
     }
 
-    /// The same by way of another port, such as that of a proxy.
+    /// The URL with another port, such as a proxy's.
     pub fn url_at(&self, port: u16) -> String {
         match self.kind.dialect() {
             SqlDialect::Postgres => format!("postgres://shop:{PASSWORD}@127.0.0.1:{port}/shop"),
@@ -193,7 +191,7 @@ impl Database {
         self.settings_with("shop", &self.url())
     }
 
-    /// The same with another name or URL. The URL is in a file, which the next call with this name writes anew.
+    /// Like [`settings`](Self::settings), with another name or URL. The URL is in a file, which the next call with this name overwrites.
     pub fn settings_with(&self, name: &str, url: &str) -> String {
         let path = self.home.path(&format!("{name}.url"));
         let file = fs::File::options()
@@ -204,6 +202,7 @@ impl Database {
             .open(&path);
         file.and_then(|mut file| file.write_all(url.as_bytes()))
             .expect("a file for the URL");
+
         format!(
             "[databases.{name}]\nurl = {{ file = \"{}\" }}\n",
             path.display()
@@ -215,21 +214,21 @@ impl Database {
     }
 
     /// Runs statements that must succeed. Returns a line for each row, with tabs between values, and `NULL` for none.
-    /// New tables belong to `shop`. It goes past PgBouncer, and doesn't depend on the login of `shop`.
+    /// New tables belong to `shop`. The client bypasses PgBouncer, and doesn't depend on the login of `shop`.
     #[track_caller]
     pub fn sql(&self, statements: &str) -> String {
         output_of(self.client(), statements)
     }
 
-    /// The same for statements that may fail.
+    /// Like [`sql`](Self::sql), for statements that may fail.
     ///
     /// # Errors
-    /// What the client has printed.
+    /// The client's output.
     pub fn try_sql(&self, statements: &str) -> Result<String, String> {
         try_output_of(&mut self.client(), statements)
     }
 
-    /// The same as a superuser.
+    /// Like [`sql`](Self::sql), as a superuser.
     #[track_caller]
     pub fn admin(&self, statements: &str) -> String {
         let mut client = self.client();
@@ -273,6 +272,7 @@ impl Database {
             SqlDialect::Mysql => output_of(mariadb::dumper(&self.home), ""),
             SqlDialect::Sqlite => output_of(self.client(), ".dump"),
         };
+
         // pg_dump makes up a key for `\restrict`, and the statistics of SQLite depend on its build.
         let skipped = [
             "hourhand_receipts",
@@ -289,7 +289,7 @@ impl Database {
             .replace("`root`@`localhost`", "`shop`@`%`")
     }
 
-    /// What its running servers have logged.
+    /// The logs of the running servers.
     pub fn log(&self) -> String {
         self.server
             .iter()
@@ -332,22 +332,26 @@ fn sqlite_client(home: &ServerDirectory) -> Command {
     client
 }
 
-/// Starts a server on its port, or on a free one if that is 0. Somebody else may have the port just then: it tries again.
+/// Starts a server on `port`, or on a free one if that is 0. Retries while another process has the port.
 fn on_port(port: &mut u16, start: impl Fn(u16) -> Result<ServerProcess, String>) -> ServerProcess {
-    let (is_new, mut log) = (*port == 0, String::new());
+    let is_new = *port == 0;
+    let mut log = String::new();
+
     let found = poll(Duration::from_secs(60), || {
         if is_new {
             *port = free_port();
         }
         match start(*port) {
-            Err(said) if said.contains("Address already in use") => {
-                log = said;
+            Err(error) if error.contains("Address already in use") => {
+                log = error;
                 None
             }
             started => Some(started),
         }
     });
-    found
-        .unwrap_or(Err(log))
-        .unwrap_or_else(|log| panic!("the database did not start:\n{log}"))
+
+    match found.unwrap_or(Err(log)) {
+        Ok(process) => process,
+        Err(log) => panic!("the database did not start:\n{log}"),
+    }
 }

@@ -1,5 +1,4 @@
-//! A server that answers as another one would that can't be installed here: a service, a relative of Redis, or no store
-//! at all.
+//! Imitates servers that tests can't install: a hosted service, a Redis-compatible server, or a server of another protocol.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -21,7 +20,7 @@ impl FakeRedis {
         })
     }
 
-    /// Answers INFO with this text, any other command with an error, and as Redis spells both.
+    /// Replies to INFO with this text, and to any other command with an error.
     pub fn with_info(info: &'static str) -> Self {
         Self::start(move |client| {
             let mut requests = BufReader::new(client);
@@ -38,17 +37,21 @@ impl FakeRedis {
         })
     }
 
-    /// Passes each command on to the Redis at this port, as `rewrite` changes it.
+    /// Rewrites each command, and forwards it to the Redis on this port.
     pub fn rewriting(port: u16, rewrite: fn(RedisCommand) -> RedisCommand) -> Self {
         Self::start(move |client| {
             let Ok(server) = TcpStream::connect(("127.0.0.1", port)) else {
                 return;
             };
-            let _ = (client.set_nodelay(true), server.set_nodelay(true));
+            let _ = client.set_nodelay(true);
+            let _ = server.set_nodelay(true);
+
             std::thread::scope(|scope| {
                 scope.spawn(|| {
-                    std::io::copy(&mut &server, &mut &client).and(client.shutdown(Shutdown::Both))
+                    let _ = std::io::copy(&mut &server, &mut &client);
+                    let _ = client.shutdown(Shutdown::Both);
                 });
+
                 let mut requests = BufReader::new(&client);
                 while let Some(words) = read_command(&mut requests) {
                     let mut command = redis::Cmd::new();
@@ -71,6 +74,7 @@ impl FakeRedis {
     fn start(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         let port = listener.local_addr().expect("its address").port();
+
         let serve = Arc::new(serve);
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
@@ -86,21 +90,24 @@ impl FakeRedis {
     }
 }
 
-/// The words of the next command; `None` at the end.
+/// Reads the next command. Returns `None` at the end of the stream.
 fn read_command(requests: &mut impl BufRead) -> Option<RedisCommand> {
     let count = read_length(requests, '*')?;
-    let word = |_| {
+
+    let mut words = Vec::new();
+    for _ in 0..count {
+        // Each word is followed by CRLF.
         let mut word = vec![0; read_length(requests, '$')? + 2];
         requests.read_exact(&mut word).ok()?;
         word.truncate(word.len() - 2);
-        Some(word)
-    };
-    (0..count).map(word).collect()
+        words.push(word);
+    }
+    Some(words)
 }
 
-/// A line with a sign and a number.
-fn read_length(requests: &mut impl BufRead, sign: char) -> Option<usize> {
+/// Reads a RESP length line, such as `*3` or `$5`.
+fn read_length(requests: &mut impl BufRead, prefix: char) -> Option<usize> {
     let mut line = String::new();
     requests.read_line(&mut line).ok()?;
-    line.trim_end().strip_prefix(sign)?.parse().ok()
+    line.trim_end().strip_prefix(prefix)?.parse().ok()
 }

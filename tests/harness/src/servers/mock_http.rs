@@ -1,5 +1,4 @@
-//! A small HTTP server of a test's own, on a free port of the loopback address: answers as the test says, badly too, and keeps
-//! what it was asked.
+//! A small HTTP server on a free loopback port. It records each request, and sends the reply that the test chooses, even a broken one.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -12,11 +11,11 @@ use std::time::Duration;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// A request as it came.
+/// A request that the server has received.
 #[derive(Debug, Clone)]
 pub struct ReceivedRequest {
     pub method: String,
-    /// What stands in the request line: the path with the query.
+    /// The path with the query.
     pub target: String,
     /// Names in lower case.
     pub headers: Vec<(String, String)>,
@@ -24,7 +23,7 @@ pub struct ReceivedRequest {
 }
 
 impl ReceivedRequest {
-    /// The first field of this name.
+    /// The first header with this name.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers
             .iter()
@@ -38,13 +37,13 @@ impl ReceivedRequest {
 pub enum MockReply {
     /// Status, header fields, body.
     Plain(u16, Vec<(&'static str, String)>, Vec<u8>),
-    /// These bytes as they are, and the end.
+    /// Sends these bytes, and closes the connection.
     Raw(Vec<u8>),
-    /// These bytes, and then nothing more, for as long as somebody holds the other end.
+    /// Sends these bytes, and stays silent until the client disconnects.
     Stall(Vec<u8>),
-    /// A head, and then these bytes again and again, for as long as somebody takes them.
+    /// Sends a head, and repeats these bytes until the client disconnects.
     Endless(Vec<u8>),
-    /// Nothing: the connection is closed.
+    /// Closes the connection without a reply.
     Close,
 }
 
@@ -68,7 +67,7 @@ type RequestHandler = dyn Fn(&ReceivedRequest) -> MockReply + Send + Sync;
 struct ServerState {
     handler: Box<RequestHandler>,
     tls: Option<Arc<rustls::ServerConfig>>,
-    /// Accepts, and says nothing: not even TLS's greeting.
+    /// Accepts connections but sends nothing, not even a TLS handshake.
     is_silent: bool,
     requests: Mutex<Vec<ReceivedRequest>>,
     connections: AtomicU32,
@@ -83,22 +82,23 @@ pub struct MockHttpServer {
 }
 
 impl MockHttpServer {
-    /// A server that answers like this.
-    pub fn start(answers: impl Fn(&ReceivedRequest) -> MockReply + Send + Sync + 'static) -> Self {
-        Self::launch(Box::new(answers), None, false)
+    /// Starts a server whose replies come from `handler`.
+    pub fn start(handler: impl Fn(&ReceivedRequest) -> MockReply + Send + Sync + 'static) -> Self {
+        Self::launch(Box::new(handler), None, false)
     }
 
-    /// The same over TLS, with the certificate and the key of these files.
+    /// Like [`start`](Self::start), over TLS with this certificate and key.
     pub fn start_tls(
         certificate: &Path,
         key: &Path,
-        answers: impl Fn(&ReceivedRequest) -> MockReply + Send + Sync + 'static,
+        handler: impl Fn(&ReceivedRequest) -> MockReply + Send + Sync + 'static,
     ) -> Self {
         let certificates = CertificateDer::pem_file_iter(certificate).expect("a certificate");
         let certificates: Vec<_> = certificates
             .map(|found| found.expect("a certificate"))
             .collect();
         let key = PrivateKeyDer::from_pem_file(key).expect("a key");
+
         let provider = hourhand_core::tls::provider();
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -106,66 +106,50 @@ impl MockHttpServer {
             .with_no_client_auth()
             .with_single_cert(certificates, key)
             .expect("a key of this certificate");
-        Self::launch(Box::new(answers), Some(Arc::new(config)), false)
+        Self::launch(Box::new(handler), Some(Arc::new(config)), false)
     }
 
-    /// A server that takes connections and never says anything.
+    /// Starts a server that accepts connections and never sends anything.
     pub fn silent() -> Self {
         Self::launch(Box::new(|_| MockReply::Close), None, true)
     }
 
     fn launch(
-        answers: Box<RequestHandler>,
+        handler: Box<RequestHandler>,
         tls: Option<Arc<rustls::ServerConfig>>,
-        deaf: bool,
+        is_silent: bool,
     ) -> Self {
-        Self::launch_at("127.0.0.1:0", answers, tls, deaf)
+        Self::launch_at("127.0.0.1:0", handler, tls, is_silent)
     }
 
     /// A server at this address, as when it comes back after an outage.
     pub fn start_at(
         address: &str,
-        answers: impl Fn(&ReceivedRequest) -> MockReply + Send + Sync + 'static,
+        handler: impl Fn(&ReceivedRequest) -> MockReply + Send + Sync + 'static,
     ) -> Self {
-        Self::launch_at(address, Box::new(answers), None, false)
+        Self::launch_at(address, Box::new(handler), None, false)
     }
 
     fn launch_at(
         address: &str,
-        answers: Box<RequestHandler>,
+        handler: Box<RequestHandler>,
         tls: Option<Arc<rustls::ServerConfig>>,
-        deaf: bool,
+        is_silent: bool,
     ) -> Self {
         let listener = TcpListener::bind(address).expect("a free port");
         let address = listener.local_addr().expect("its address");
         let shared = Arc::new(ServerState {
-            handler: answers,
+            handler,
             tls,
-            is_silent: deaf,
+            is_silent,
             requests: Mutex::default(),
             connections: AtomicU32::new(0),
             open_connections: AtomicU32::new(0),
             ended: AtomicBool::new(false),
         });
+
         let serving = Arc::clone(&shared);
-        thread::spawn(move || {
-            for stream in listener.incoming() {
-                if serving.ended.load(SeqCst) {
-                    return;
-                }
-                let (Ok(stream), shared) = (stream, Arc::clone(&serving)) else {
-                    continue;
-                };
-                shared.connections.fetch_add(1, SeqCst);
-                shared.open_connections.fetch_add(1, SeqCst);
-                thread::spawn(move || {
-                    // A client that has gone is no failure of the server.
-                    let _ = serve(&stream, &shared);
-                    let _ = stream.shutdown(Shutdown::Both);
-                    shared.open_connections.fetch_sub(1, SeqCst);
-                });
-            }
-        });
+        thread::spawn(move || accept(&listener, &serving));
         Self { address, shared }
     }
 
@@ -178,7 +162,7 @@ impl MockHttpServer {
         format!("http://127.0.0.1:{}{path}", self.port())
     }
 
-    /// What it was asked, in order.
+    /// The requests so far, in order.
     pub fn requests(&self) -> Vec<ReceivedRequest> {
         self.shared
             .requests
@@ -187,12 +171,12 @@ impl MockHttpServer {
             .clone()
     }
 
-    /// Connections that it has taken so far.
+    /// The number of connections accepted so far.
     pub fn connections(&self) -> u32 {
         self.shared.connections.load(SeqCst)
     }
 
-    /// Waits until it has been asked so often.
+    /// Waits for a total of `count` requests.
     pub fn wait_for_requests(&self, count: usize) {
         self.wait("requests", |shared| {
             shared
@@ -204,7 +188,7 @@ impl MockHttpServer {
         });
     }
 
-    /// Waits until nobody holds a connection to it.
+    /// Waits until all clients have disconnected.
     pub fn wait_until_disconnected(&self) {
         self.wait("the end of all connections", |shared| {
             shared.open_connections.load(SeqCst) == 0
@@ -229,12 +213,33 @@ impl Drop for MockHttpServer {
 trait ByteStream: Read + Write {}
 impl<T: Read + Write> ByteStream for T {}
 
+fn accept(listener: &TcpListener, shared: &Arc<ServerState>) {
+    for stream in listener.incoming() {
+        if shared.ended.load(SeqCst) {
+            return;
+        }
+        let Ok(stream) = stream else { continue };
+
+        shared.connections.fetch_add(1, SeqCst);
+        shared.open_connections.fetch_add(1, SeqCst);
+
+        let shared = Arc::clone(shared);
+        thread::spawn(move || {
+            // Clients may disconnect at any time, so errors are ignored.
+            let _ = serve(&stream, &shared);
+            let _ = stream.shutdown(Shutdown::Both);
+            shared.open_connections.fetch_sub(1, SeqCst);
+        });
+    }
+}
+
 fn serve(stream: &TcpStream, shared: &ServerState) -> std::io::Result<()> {
     let mut plain = stream;
     if shared.is_silent {
         return discard_until_closed(&mut plain);
     }
-    let mut wire: Box<dyn ByteStream + '_> = match &shared.tls {
+
+    let mut connection: Box<dyn ByteStream + '_> = match &shared.tls {
         Some(config) => {
             let tls =
                 rustls::ServerConnection::new(Arc::clone(config)).map_err(std::io::Error::other)?;
@@ -242,15 +247,21 @@ fn serve(stream: &TcpStream, shared: &ServerState) -> std::io::Result<()> {
         }
         None => Box::new(plain),
     };
-    let Some(seen) = read_request(&mut wire)? else {
+
+    let Some(request) = read_request(&mut connection)? else {
         return Ok(());
     };
-    let reply = (shared.handler)(&seen);
+    let reply = (shared.handler)(&request);
     shared
         .requests
         .lock()
         .expect("no thread has panicked")
-        .push(seen);
+        .push(request);
+
+    write_reply(&mut connection, reply)
+}
+
+fn write_reply(connection: &mut dyn ByteStream, reply: MockReply) -> std::io::Result<()> {
     match reply {
         MockReply::Plain(status, headers, body) => {
             let mut head = format!(
@@ -260,77 +271,88 @@ fn serve(stream: &TcpStream, shared: &ServerState) -> std::io::Result<()> {
             for (name, value) in headers {
                 head.push_str(&format!("{name}: {value}\r\n"));
             }
-            wire.write_all(format!("{head}Connection: close\r\n\r\n").as_bytes())?;
-            wire.write_all(&body)?;
-            wire.flush()
+
+            connection.write_all(format!("{head}Connection: close\r\n\r\n").as_bytes())?;
+            connection.write_all(&body)?;
+            connection.flush()
         }
         MockReply::Raw(bytes) => {
-            wire.write_all(&bytes)?;
-            wire.flush()
+            connection.write_all(&bytes)?;
+            connection.flush()
         }
         MockReply::Stall(bytes) => {
-            wire.write_all(&bytes)?;
-            wire.flush()?;
-            discard_until_closed(&mut wire)
+            connection.write_all(&bytes)?;
+            connection.flush()?;
+            discard_until_closed(connection)
         }
         MockReply::Endless(bytes) => {
-            wire.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
+            connection.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
             loop {
-                wire.write_all(&bytes)?;
+                connection.write_all(&bytes)?;
             }
         }
         MockReply::Close => Ok(()),
     }
 }
 
-fn discard_until_closed(wire: &mut dyn Read) -> std::io::Result<()> {
+fn discard_until_closed(connection: &mut dyn Read) -> std::io::Result<()> {
     let mut sink = [0; 4096];
-    while wire.read(&mut sink)? > 0 {}
+    while connection.read(&mut sink)? > 0 {}
     Ok(())
 }
 
-/// `None` when the client has left without asking anything.
-pub fn read_request(wire: &mut dyn Read) -> std::io::Result<Option<ReceivedRequest>> {
-    let mut reader = BufReader::new(wire);
+/// Reads one request. Returns `None` if the client disconnects without sending one.
+pub fn read_request(connection: &mut dyn Read) -> std::io::Result<Option<ReceivedRequest>> {
+    let mut reader = BufReader::new(connection);
     let mut line = String::new();
     if reader.read_line(&mut line)? == 0 {
         return Ok(None);
     }
+
     let mut words = line.split_whitespace().map(str::to_owned);
-    let (method, target) = (
-        words.next().unwrap_or_default(),
-        words.next().unwrap_or_default(),
-    );
-    let mut seen = ReceivedRequest {
+    let method = words.next().unwrap_or_default();
+    let target = words.next().unwrap_or_default();
+    let mut request = ReceivedRequest {
         method,
         target,
         headers: Vec::new(),
         body: Vec::new(),
     };
+
     loop {
         let mut line = String::new();
         reader.read_line(&mut line)?;
         let Some((name, value)) = line.trim_end().split_once(':') else {
             break;
         };
-        seen.headers
+        request
+            .headers
             .push((name.to_ascii_lowercase(), value.trim().to_owned()));
     }
-    if let Some(length) = seen.header("content-length") {
+
+    if let Some(length) = request.header("content-length") {
         let length = length.parse().map_err(std::io::Error::other)?;
-        reader.take(length).read_to_end(&mut seen.body)?;
-    } else if seen.header("transfer-encoding").is_some() {
-        loop {
-            let mut size = String::new();
-            reader.read_line(&mut size)?;
-            let size = u64::from_str_radix(size.trim(), 16).map_err(std::io::Error::other)?;
-            let mut piece = vec![0; size as usize + 2];
-            reader.read_exact(&mut piece)?;
-            if size == 0 {
-                break;
-            }
-            seen.body.extend_from_slice(&piece[..size as usize]);
-        }
+        reader.take(length).read_to_end(&mut request.body)?;
+    } else if request.header("transfer-encoding").is_some() {
+        request.body = read_chunked_body(&mut reader)?;
     }
-    Ok(Some(seen))
+
+    Ok(Some(request))
+}
+
+fn read_chunked_body(reader: &mut impl BufRead) -> std::io::Result<Vec<u8>> {
+    let mut body = Vec::new();
+    loop {
+        let mut line = String::new();
+        reader.read_line(&mut line)?;
+        let size = usize::from_str_radix(line.trim(), 16).map_err(std::io::Error::other)?;
+
+        // Each chunk is followed by CRLF.
+        let mut chunk = vec![0; size + 2];
+        reader.read_exact(&mut chunk)?;
+        if size == 0 {
+            return Ok(body);
+        }
+        body.extend_from_slice(&chunk[..size]);
+    }
 }

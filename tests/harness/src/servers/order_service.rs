@@ -1,16 +1,18 @@
-//! A shop's order service for tests: HTTP on a free port, SQLite behind it. It loses replies and is down now and then, as services are.
+//! A shop's order service: HTTP on a free port, backed by SQLite. It fails, delays and loses replies at random.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
 use rusqlite::{Connection, OptionalExtension, params};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+
+use crate::random::SeededRng;
 
 /// A running order service.
 pub struct OrderService {
@@ -19,7 +21,7 @@ pub struct OrderService {
     ended: Arc<AtomicBool>,
 }
 
-/// What became of one order.
+/// The state of one order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShopOrder {
     pub id: u64,
@@ -30,8 +32,8 @@ pub struct ShopOrder {
 }
 
 impl OrderService {
-    /// A service with as many unpaid orders, of which each fifth is paid just before somebody closes it. `seed` decides which requests
-    /// go wrong.
+    /// Starts a service with these numbers of orders. Every fifth unpaid order is paid just before a request closes it. `seed` decides
+    /// which requests fail.
     pub fn start(unpaid: u64, paid: u64, seed: u64) -> Self {
         let dir = tempfile::tempdir().expect("a directory for the orders");
         let client = open(&dir.path().join("orders.db"));
@@ -42,6 +44,7 @@ impl OrderService {
                      closings INTEGER NOT NULL DEFAULT 0);",
             )
             .expect("a table");
+
         for id in 0..unpaid + paid {
             let state = if id < unpaid { "unpaid" } else { "paid" };
             client
@@ -51,20 +54,25 @@ impl OrderService {
                 )
                 .expect("an order");
         }
+
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         let port = listener.local_addr().expect("its address").port();
         let ended = Arc::new(AtomicBool::new(false));
-        let (path, stop) = (dir.path().join("orders.db"), Arc::clone(&ended));
-        thread::spawn(move || serve(&listener, &path, &stop, &Arc::new(AtomicU64::new(seed))));
+
+        let path = dir.path().join("orders.db");
+        let stop = Arc::clone(&ended);
+        let rng = Arc::new(Mutex::new(SeededRng::new(seed)));
+        thread::spawn(move || serve(&listener, &path, &stop, &rng));
+
         Self { port, dir, ended }
     }
 
-    /// Where the service is: scheme, host and port.
+    /// The scheme, host and port of the service.
     pub fn origin(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
 
-    /// Where an order is.
+    /// The URL of an order.
     pub fn url(&self, id: u64) -> String {
         format!("{}/orders/{id}", self.origin())
     }
@@ -83,6 +91,7 @@ impl OrderService {
                 closings: row.get(3)?,
             })
         });
+
         rows.expect("rows")
             .map(|row| row.expect("an order"))
             .collect()
@@ -96,7 +105,7 @@ impl OrderService {
 impl Drop for OrderService {
     fn drop(&mut self) {
         self.ended.store(true, Ordering::SeqCst);
-        // The accepting thread looks up once more.
+        // Wakes the accepting thread, so that it sees the flag.
         let _ = TcpStream::connect(("127.0.0.1", self.port));
     }
 }
@@ -109,30 +118,29 @@ fn open(path: &Path) -> Connection {
     client
 }
 
-fn serve(listener: &TcpListener, path: &Path, stop: &AtomicBool, seed: &Arc<AtomicU64>) {
+fn serve(listener: &TcpListener, path: &Path, stop: &AtomicBool, rng: &Arc<Mutex<SeededRng>>) {
     for stream in listener.incoming() {
         if stop.load(Ordering::SeqCst) {
             return;
         }
         let Ok(stream) = stream else { continue };
-        let (path, seed) = (path.to_owned(), Arc::clone(seed));
-        // A client that goes away in the middle is nobody's concern.
-        thread::spawn(move || drop(serve_connection(stream, &path, &seed)));
+
+        let path = path.to_owned();
+        let rng = Arc::clone(rng);
+        // Clients may disconnect at any time, so errors are ignored.
+        thread::spawn(move || drop(serve_connection(stream, &path, &rng)));
     }
 }
 
-/// A number below 100, the next of the seed's: splitmix64.
-fn percent(seed: &AtomicU64) -> u64 {
-    let mut z = seed.fetch_add(0x9E37_79B9_7F4A_7C15, Ordering::SeqCst);
-    z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    (z ^ (z >> 31)) % 100
-}
-
-fn serve_connection(mut stream: TcpStream, path: &Path, seed: &AtomicU64) -> std::io::Result<()> {
+fn serve_connection(
+    mut stream: TcpStream,
+    path: &Path,
+    rng: &Mutex<SeededRng>,
+) -> std::io::Result<()> {
     let mut reader = BufReader::new(stream.try_clone()?);
-    let mut first = String::new();
-    reader.read_line(&mut first)?;
+    let mut request_line = String::new();
+    reader.read_line(&mut request_line)?;
+
     let mut key = None;
     loop {
         let mut line = String::new();
@@ -147,25 +155,29 @@ fn serve_connection(mut stream: TcpStream, path: &Path, seed: &AtomicU64) -> std
             key = Some(value.trim().to_owned());
         }
     }
-    let words: Vec<&str> = first.split(' ').collect();
+
+    let words: Vec<&str> = request_line.split(' ').collect();
     let [method, target, ..] = words[..] else {
         return Ok(());
     };
-    let fate = percent(seed);
-    if fate < 10 {
+
+    // Of all requests, 10 % fail, 20 % are delayed, and 15 % lose their reply.
+    let draw = rng.lock().expect("no panic").below(100);
+    if draw < 10 {
         return write!(
             stream,
             "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
         );
     }
-    if fate < 30 {
-        thread::sleep(Duration::from_millis(fate * 5));
+    if draw < 30 {
+        thread::sleep(Duration::from_millis(draw * 5));
     }
+
     let (status, body) = route(&open(path), method, target, key.as_deref());
-    if (30..45).contains(&fate) {
-        // Done, and nobody hears of it.
+    if (30..45).contains(&draw) {
         return Ok(());
     }
+
     let body = body.to_string();
     write!(
         stream,
@@ -192,9 +204,10 @@ fn read(client: &Connection, id: &str) -> Option<Value> {
             "SELECT id, state, closed_by FROM orders WHERE id = ?",
             [id.parse::<u64>().ok()?],
             |row| {
-                let (id, state, by): (u64, String, Option<String>) =
-                    (row.get(0)?, row.get(1)?, row.get(2)?);
-                Ok(json!({"id": id, "state": state, "pay_by_ms": 0, "closed_by": by}))
+                let id: u64 = row.get(0)?;
+                let state: String = row.get(1)?;
+                let closed_by: Option<String> = row.get(2)?;
+                Ok(json!({"id": id, "state": state, "pay_by_ms": 0, "closed_by": closed_by}))
             },
         )
         .optional()
@@ -205,6 +218,7 @@ fn close(client: &Connection, id: &str, key: Option<&str>) -> (u16, Value) {
     let Some(key) = key else {
         return (400, json!({"error": "expected an idempotency-key"}));
     };
+
     // The customer pays at the last moment.
     client
         .execute(
@@ -212,12 +226,14 @@ fn close(client: &Connection, id: &str, key: Option<&str>) -> (u16, Value) {
             [id],
         )
         .expect("a payment");
+
     client
         .execute(
             "UPDATE orders SET state = 'closed', closed_by = ?2, closings = closings + 1 WHERE id = ?1 AND state = 'unpaid'",
             params![id, key],
         )
         .expect("a closing");
+
     match read(client, id) {
         Some(order) if order["state"] == "closed" => (200, order),
         Some(order) => (409, order),

@@ -1,5 +1,5 @@
-//! A TCP proxy in front of a server: the network at its worst. It delays, slows down, freezes, loses replies, resets and
-//! refuses, as it is told at any moment. One proxy is one link.
+//! A TCP proxy that injects network faults into one link. It can delay, throttle and freeze traffic, lose replies, and reset or
+//! refuse connections.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -11,39 +11,41 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 
-/// What one direction of a connection may hold that is under way.
+use crate::random::SeededRng;
+
+/// The buffer of one direction of a connection. A chunk is the data of one read.
 const MAX_CHUNKS_IN_FLIGHT: usize = 64;
 
-/// What becomes of a piece on its way to the server.
+/// How the proxy treats a chunk on its way to the server.
 pub enum RequestAction {
     Forward,
-    /// The server gets it; its reply is lost with the connection.
+    /// Forwards the chunk, but drops the reply and closes the connection.
     LoseReply,
-    /// It is held back, with all later ones, as by [`Proxy::hold`].
+    /// Holds back this chunk and all later ones, like [`Proxy::hold`].
     Hold,
 }
 
 type RequestFilter = Box<dyn FnMut(&[u8]) -> RequestAction + Send>;
 
-/// What the proxy is to do, and did.
+/// The active faults and the counters of a proxy.
 #[derive(Default)]
 struct ProxyState {
-    /// Connections with a lower number pass nothing on, and are not closed either.
+    /// Connections with a lower number forward nothing, but stay open.
     frozen_below: AtomicUsize,
-    /// Connections with a lower number pass on requests, and no reply.
+    /// Connections with a lower number forward requests, but no replies.
     mute_below: AtomicUsize,
-    /// Nothing passes to the server, or from it, while this is so; what was held back comes afterwards.
+    /// Whether each direction is held back. Held chunks are delivered later.
     held: [AtomicBool; 2],
     /// The next reply is dropped, and its connection with it.
     lose_reply: AtomicBool,
-    /// What is done before the client can notice.
+    /// Runs after a reply is lost, before the client can notice.
     on_lost_reply: Mutex<Option<Box<dyn FnOnce() + Send>>>,
-    /// So is each so manieth; 0 for none.
+    /// Every nth reply is lost. 0 turns this off.
     lose_every: AtomicU64,
     request_filter: Mutex<Option<RequestFilter>>,
     /// The first reply with this text is held back, with all later ones.
     held_reply: Mutex<Option<&'static str>>,
-    /// The connection of that reply, and whether the others are let go.
+    /// The connection of `held_reply`. With `others_pass`, only this connection is held back.
     held_connection: AtomicUsize,
     others_pass: AtomicBool,
     /// The connections whose next reply is lost.
@@ -53,11 +55,12 @@ struct ProxyState {
     connections: AtomicUsize,
     /// New connections are closed at once.
     refuse: AtomicBool,
-    /// The least and the most that each piece takes on its way, in microseconds.
-    delay: [AtomicU64; 2],
-    /// Bytes a second in each direction; 0 for no bound.
+    /// The range of each chunk's latency.
+    min_delay_us: AtomicU64,
+    max_delay_us: AtomicU64,
+    /// Bytes per second in each direction. 0 means unlimited.
     rate: AtomicU64,
-    jitter: AtomicU64,
+    jitter: Mutex<SeededRng>,
 }
 
 const TO_SERVER: usize = 0;
@@ -69,6 +72,7 @@ pub struct Proxy {
     state: Arc<ProxyState>,
     resets: watch::Sender<u64>,
 }
+
 impl Proxy {
     /// A proxy in front of a port of the loopback address.
     pub async fn start(server_port: u16) -> Self {
@@ -76,16 +80,14 @@ impl Proxy {
             .await
             .expect("a free port");
         let port = listener.local_addr().expect("its address").port();
-        let (orders, resets) = (Arc::new(ProxyState::default()), watch::Sender::new(0));
-        tokio::spawn(accept(
-            listener,
-            server_port,
-            orders.clone(),
-            resets.clone(),
-        ));
+
+        let state = Arc::new(ProxyState::default());
+        let resets = watch::Sender::new(0);
+        tokio::spawn(accept(listener, server_port, state.clone(), resets.clone()));
+
         Self {
             port,
-            state: orders,
+            state,
             resets,
         }
     }
@@ -98,13 +100,13 @@ impl Proxy {
         format!("redis://127.0.0.1:{}/0", self.port)
     }
 
-    /// From now on nothing passes on what is open now, forever, and nothing is closed; nor on new connections, until
+    /// Stops forwarding on the open connections forever, without closing them. New connections are frozen too, until
     /// [`thaw_for_new_connections`](Self::thaw_for_new_connections).
     pub fn freeze(&self) {
         self.state.frozen_below.store(usize::MAX, SeqCst);
     }
 
-    /// From now on nothing passes on the connections that are open, and nothing is closed; new ones work.
+    /// Stops forwarding on the open connections, without closing them. New connections work.
     pub fn freeze_open(&self) {
         self.state.frozen_below.store(self.connections(), SeqCst);
     }
@@ -114,13 +116,13 @@ impl Proxy {
         self.state.frozen_below.store(self.connections(), SeqCst);
     }
 
-    /// Holds back what goes to the server, what comes from it, or both; what was held back comes when it is let go.
+    /// Holds back requests, replies or both. A later call with `false` delivers the held data.
     pub fn hold(&self, to_server: bool, from_server: bool) {
         self.state.held[TO_SERVER].store(to_server, SeqCst);
         self.state.held[FROM_SERVER].store(from_server, SeqCst);
     }
 
-    /// From now on no reply passes on the connections that are open; their requests do, and new connections work.
+    /// Stops forwarding replies on the open connections. Their requests still arrive, and new connections work.
     pub fn freeze_replies(&self) {
         self.state.mute_below.store(self.connections(), SeqCst);
     }
@@ -130,23 +132,23 @@ impl Proxy {
         self.state.lose_reply.store(true, SeqCst);
     }
 
-    /// The same, and something is done before the client can notice and send its request again.
+    /// Like [`lose_next_reply`](Self::lose_next_reply), and runs `then` before the client can retry.
     pub fn lose_next_reply_and(&self, then: impl FnOnce() + Send + 'static) {
         *self.state.on_lost_reply.lock().expect("no panic") = Some(Box::new(then));
         self.lose_next_reply();
     }
 
-    /// Loses each so manieth reply with its connection; 0 for none.
+    /// Loses every nth reply with its connection. 0 turns this off.
     pub fn lose_every(&self, count: u64) {
         self.state.lose_every.store(count, SeqCst);
     }
 
-    /// Decides by its content what becomes of each piece that goes to the server.
-    pub fn filter_requests(&self, decide: impl FnMut(&[u8]) -> RequestAction + Send + 'static) {
-        *self.state.request_filter.lock().expect("no panic") = Some(Box::new(decide));
+    /// Chooses an action for each chunk that goes to the server, by its content.
+    pub fn filter_requests(&self, filter: impl FnMut(&[u8]) -> RequestAction + Send + 'static) {
+        *self.state.request_filter.lock().expect("no panic") = Some(Box::new(filter));
     }
 
-    /// Whether what goes to the server is held back.
+    /// Whether requests are held back.
     pub fn holds(&self) -> bool {
         self.state.held[TO_SERVER].load(SeqCst)
     }
@@ -156,12 +158,12 @@ impl Proxy {
         *self.state.held_reply.lock().expect("no panic") = Some(text);
     }
 
-    /// From now on only the connection of that reply is held back.
+    /// Holds back only the connection that matched [`hold_replies_from`](Self::hold_replies_from).
     pub fn let_other_connections_pass(&self) {
         self.state.others_pass.store(true, SeqCst);
     }
 
-    /// Whether what comes from the server is held back.
+    /// Whether replies are held back.
     pub fn holds_replies(&self) -> bool {
         self.state.held[FROM_SERVER].load(SeqCst)
     }
@@ -171,18 +173,22 @@ impl Proxy {
         self.state.lost.load(SeqCst)
     }
 
-    /// What each piece takes on its way, in each direction; those of one connection stay in their order.
-    pub fn delay(&self, least: Duration, most: Duration) {
-        self.state.delay[0].store(least.as_micros() as u64, SeqCst);
-        self.state.delay[1].store(most.as_micros() as u64, SeqCst);
+    /// Adds a random latency to each chunk in each direction. The chunks of a connection keep their order.
+    pub fn delay(&self, min: Duration, max: Duration) {
+        self.state
+            .min_delay_us
+            .store(min.as_micros() as u64, SeqCst);
+        self.state
+            .max_delay_us
+            .store(max.as_micros() as u64, SeqCst);
     }
 
-    /// At most so many bytes a second in each direction of each connection; 0 for no bound.
+    /// Limits the bytes per second in each direction of each connection. 0 means unlimited.
     pub fn rate(&self, bytes: u64) {
         self.state.rate.store(bytes, SeqCst);
     }
 
-    /// Resets (RST) all that is open.
+    /// Resets all open connections with RST.
     pub fn reset_all(&self) {
         self.resets.send_modify(|resets| *resets += 1);
     }
@@ -199,12 +205,17 @@ impl Proxy {
 }
 
 impl ProxyState {
-    /// When a piece of so many bytes that came now has arrived on the other side.
-    fn arrival(&self, size: usize, before: Monotonic) -> Monotonic {
-        let [least, most] = [0, 1].map(|end| self.delay[end].load(SeqCst));
-        let step = self.jitter.fetch_add(0x9E37_79B9_7F4A_7C15, SeqCst);
-        let delay = least + (step ^ (step >> 29)) % (most.saturating_sub(least) + 1);
-        let started = before.max(monotonic() + Duration::from_micros(delay));
+    /// When to deliver a chunk of `size` bytes that was just read.
+    fn arrival(&self, size: usize, previous_arrival: Monotonic) -> Monotonic {
+        let min_us = self.min_delay_us.load(SeqCst);
+        let max_us = self.max_delay_us.load(SeqCst).max(min_us);
+        let delay = self
+            .jitter
+            .lock()
+            .expect("no panic")
+            .in_range(min_us..=max_us);
+
+        let started = previous_arrival.max(monotonic() + Duration::from_micros(delay));
         match self.rate.load(SeqCst) {
             0 => started,
             rate => started + Duration::from_secs_f64(size as f64 / rate as f64),
@@ -212,20 +223,19 @@ impl ProxyState {
     }
 
     fn inspect_request(&self, request: &[u8], connection: usize) {
-        match self
-            .request_filter
-            .lock()
-            .expect("no panic")
-            .as_mut()
-            .map(|decide| decide(request))
-        {
-            Some(RequestAction::LoseReply) => self
+        let mut filter = self.request_filter.lock().expect("no panic");
+        let Some(filter) = filter.as_mut() else {
+            return;
+        };
+
+        match filter(request) {
+            RequestAction::LoseReply => self
                 .losing_connections
                 .lock()
                 .expect("no panic")
                 .push(connection),
-            Some(RequestAction::Hold) => self.held[TO_SERVER].store(true, SeqCst),
-            Some(RequestAction::Forward) | None => {}
+            RequestAction::Hold => self.held[TO_SERVER].store(true, SeqCst),
+            RequestAction::Forward => {}
         }
     }
 
@@ -236,24 +246,24 @@ impl ProxyState {
     }
 
     fn inspect_reply(&self, reply: &[u8], connection: usize) {
-        let is_in = |text: &mut &str| {
+        let is_in_reply = |text: &mut &str| {
             reply
                 .windows(text.len())
                 .any(|bytes| bytes == text.as_bytes())
         };
-        if self
+        let matched = self
             .held_reply
             .lock()
             .expect("no panic")
-            .take_if(is_in)
-            .is_some()
-        {
+            .take_if(is_in_reply);
+
+        if matched.is_some() {
             self.held_connection.store(connection, SeqCst);
             self.held[FROM_SERVER].store(true, SeqCst);
         }
     }
 
-    /// Whether this reply is one that gets lost.
+    /// Counts a reply, and decides whether to lose it.
     fn loses_reply(&self, connection: usize) -> bool {
         let every = self.lose_every.load(SeqCst);
         let number = self.replies.fetch_add(1, SeqCst) + 1;
@@ -264,6 +274,7 @@ impl ProxyState {
                 .lock()
                 .expect("no panic")
                 .contains(&connection);
+
         if lost {
             self.lost.fetch_add(1, SeqCst);
             if let Some(then) = self.on_lost_reply.lock().expect("no panic").take() {
@@ -277,100 +288,113 @@ impl ProxyState {
 async fn accept(
     listener: TcpListener,
     server_port: u16,
-    orders: Arc<ProxyState>,
+    state: Arc<ProxyState>,
     resets: watch::Sender<u64>,
 ) {
     while let Ok((client, _)) = listener.accept().await {
-        let number = orders.connections.fetch_add(1, SeqCst);
-        if orders.refuse.load(SeqCst) {
+        let number = state.connections.fetch_add(1, SeqCst);
+        if state.refuse.load(SeqCst) {
             continue;
         }
+
         tokio::spawn(serve_connection(
             client,
             server_port,
             number,
-            orders.clone(),
+            state.clone(),
             resets.subscribe(),
         ));
     }
 }
 
-/// One connection, until one side ends it, a reply is lost, or it is reset.
+/// Forwards one connection until one side closes it, a reply is lost, or it is reset.
 async fn serve_connection(
     mut client: TcpStream,
     server_port: u16,
     number: usize,
-    orders: Arc<ProxyState>,
+    state: Arc<ProxyState>,
     mut resets: watch::Receiver<u64>,
 ) {
     let Ok(mut server) = TcpStream::connect(("127.0.0.1", server_port)).await else {
         return;
     };
-    let _ = (client.set_nodelay(true), server.set_nodelay(true));
+    let _ = client.set_nodelay(true);
+    let _ = server.set_nodelay(true);
+
     let (client_read, client_write) = client.split();
     let (server_read, server_write) = server.split();
+
     let reset = tokio::select! {
-        () = forward(client_read, server_write, number, &orders, TO_SERVER) => false,
-        () = forward(server_read, client_write, number, &orders, FROM_SERVER) => false,
+        () = forward(client_read, server_write, number, &state, TO_SERVER) => false,
+        () = forward(server_read, client_write, number, &state, FROM_SERVER) => false,
         _ = resets.changed() => true,
     };
+
     if reset {
-        // A close that lingers for no time throws away what is under way, and is a reset on the wire.
-        let _ = (client.set_zero_linger(), server.set_zero_linger());
+        // Closing with a linger time of zero discards unsent data, and sends RST.
+        let _ = client.set_zero_linger();
+        let _ = server.set_zero_linger();
     }
 }
 
-/// Reads pieces and writes each when it has arrived. Ends with the connection.
+/// Forwards one direction of a connection. Each chunk is written at its arrival time.
 async fn forward(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     number: usize,
-    orders: &ProxyState,
+    state: &ProxyState,
     direction: usize,
 ) {
-    let (under_way, mut arriving) = mpsc::channel::<(Monotonic, Vec<u8>)>(MAX_CHUNKS_IN_FLIGHT);
+    let (in_flight, mut arriving) = mpsc::channel::<(Monotonic, Vec<u8>)>(MAX_CHUNKS_IN_FLIGHT);
+
     let read = async {
         let mut buffer = vec![0u8; 64 << 10];
-        let mut last = monotonic();
+        let mut last_arrival = monotonic();
         while let Ok(size) = from.read(&mut buffer).await {
-            if direction == FROM_SERVER && size > 0 && orders.loses_reply(number) {
+            if direction == FROM_SERVER && size > 0 && state.loses_reply(number) {
                 return;
             }
             if direction == TO_SERVER && size > 0 {
-                orders.inspect_request(&buffer[..size], number);
+                state.inspect_request(&buffer[..size], number);
             } else {
-                orders.inspect_reply(&buffer[..size], number);
+                state.inspect_reply(&buffer[..size], number);
             }
-            last = orders.arrival(size, last);
-            if size == 0
-                || under_way
-                    .send((last, buffer[..size].to_vec()))
-                    .await
-                    .is_err()
-            {
+
+            last_arrival = state.arrival(size, last_arrival);
+            if size == 0 {
+                break;
+            }
+
+            let chunk = buffer[..size].to_vec();
+            if in_flight.send((last_arrival, chunk)).await.is_err() {
                 break;
             }
         }
-        // What is under way still arrives.
-        drop(under_way);
+
+        // The writer still delivers the chunks in flight, and then ends the connection.
+        drop(in_flight);
         std::future::pending::<()>().await;
     };
+
     let write = async {
-        while let Some((at, piece)) = arriving.recv().await {
+        while let Some((at, chunk)) = arriving.recv().await {
             tokio::time::sleep_until(at.into()).await;
-            while orders.is_held(direction, number) {
+            while state.is_held(direction, number) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
-            let mute = direction == FROM_SERVER && number < orders.mute_below.load(SeqCst);
-            if mute || number < orders.frozen_below.load(SeqCst) {
-                // Keeps both sides open and says nothing, as a host that lost its power would.
+
+            let is_muted = direction == FROM_SERVER && number < state.mute_below.load(SeqCst);
+            if is_muted || number < state.frozen_below.load(SeqCst) {
+                // Both sides stay open and silent, as if a host had lost power.
                 std::future::pending::<()>().await;
             }
-            if to.write_all(&piece).await.is_err() {
+
+            if to.write_all(&chunk).await.is_err() {
                 return;
             }
         }
     };
+
     tokio::select! {
         () = read => {}
         () = write => {}

@@ -1,4 +1,4 @@
-//! Proxies for tests without a runtime of their own: one for each link between a process and its server.
+//! Proxies for synchronous tests: one for each link between a process and its server.
 
 use tokio::runtime::Runtime;
 
@@ -11,33 +11,33 @@ pub struct ProxyGroup {
 }
 
 impl ProxyGroup {
-    /// So many links to a port of the loopback address.
+    /// Starts `count` proxies for a port on the loopback address.
     pub fn to(server_port: u16, count: usize) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
             .build()
             .expect("a runtime");
-        let links = (0..count)
+
+        let proxies = (0..count)
             .map(|_| runtime.block_on(Proxy::start(server_port)))
             .collect();
         Self {
             _runtime: runtime,
-            proxies: links,
+            proxies,
         }
     }
 
-    /// One of them.
     pub fn proxy(&self, number: usize) -> &Proxy {
         &self.proxies[number]
     }
 
-    /// Does something to each.
-    pub fn each(&self, act: impl Fn(&Proxy)) {
-        self.proxies.iter().for_each(act);
+    /// Applies an action to each proxy.
+    pub fn each(&self, action: impl Fn(&Proxy)) {
+        self.proxies.iter().for_each(action);
     }
 
-    /// The URL of the server behind a link.
+    /// The store URL that leads through this proxy.
     pub fn url(&self, number: usize) -> String {
         self.proxies[number].url()
     }

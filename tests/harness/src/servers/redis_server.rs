@@ -1,9 +1,9 @@
-//! A `redis-server` of a test's own: on a free port of the loopback address, in a directory of its own, with nothing
-//! saved unless asked for. It is ended by its process id when dropped.
+//! A test's `redis-server`, on a free loopback port and in a temporary directory. By default it has no persistence. Dropping it
+//! kills the process.
 //!
 //! Tests never use a Redis that they did not start.
 //!
-//! With `HOURHAND_TEST_CLUSTER` each of them is a cluster of one node: `make cluster` runs nearly all tests so.
+//! With `HOURHAND_TEST_CLUSTER`, each server is a cluster of one node. `make cluster` runs nearly all tests that way.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -27,6 +27,7 @@ pub struct RedisServer {
     variables: Vec<(String, String)>,
     password: Option<String>,
 }
+
 impl RedisServer {
     /// A server that saves nothing.
     pub fn start() -> Self {
@@ -35,25 +36,20 @@ impl RedisServer {
 
     /// As [`start`](Self::start), with more options as on redis-server's command line.
     pub fn start_with(args: &[&str]) -> Self {
-        let mut all: Vec<String> = ["--save", ""].map(str::to_owned).to_vec();
-        all.extend(args.iter().map(|arg| (*arg).to_owned()));
-        Self::launch(all, Vec::new(), None)
+        Self::start_with_secret(args, None)
     }
 
-    /// The same with these variables in its environment.
+    /// Like [`start`](Self::start), with these environment variables.
     pub fn start_with_env(variables: Vec<(String, String)>) -> Self {
         Self::launch(["--save", ""].map(str::to_owned).to_vec(), variables, None)
     }
 
-    /// A server that wants this password.
+    /// A server that requires this password.
     pub fn start_with_password(password: &str) -> Self {
-        let args = ["--save", "", "--requirepass", password]
-            .map(str::to_owned)
-            .to_vec();
-        Self::launch(args, Vec::new(), Some(password.to_owned()))
+        Self::start_with_secret(&["--requirepass", password], Some(password))
     }
 
-    /// As [`start_with`](Self::start_with), for whoever has set a password among the options.
+    /// Like [`start_with`](Self::start_with), for options that set this password.
     pub fn start_with_secret(args: &[&str], password: Option<&str>) -> Self {
         let all = ["--save", ""]
             .iter()
@@ -73,21 +69,16 @@ impl RedisServer {
         variables: Vec<(String, String)>,
         password: Option<String>,
     ) -> Self {
-        let is_alone = !args
+        let is_standalone = !args
             .iter()
-            .any(|arg| ["--replicaof", "--cluster-enabled"].contains(&&**arg));
-        if is_alone && std::env::var_os("HOURHAND_TEST_CLUSTER").is_some() {
+            .any(|arg| arg == "--replicaof" || arg == "--cluster-enabled");
+        if is_standalone && std::env::var_os("HOURHAND_TEST_CLUSTER").is_some() {
             args.extend(["--cluster-enabled", "yes", "--cluster-port", ""].map(str::to_owned));
             let server = Self::launch(args, variables, password);
-            // A node that starts with jobs has taken their slot by itself.
-            let ours = 13_907.to_string();
-            if server.count_keys(&ours) == 0 {
-                server.ask(&["CLUSTER", "ADDSLOTS", &ours]);
-            }
-            server.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "13906", "13908", "16383"]);
-            server.wait_for_slots();
+            server.take_all_slots();
             return server;
         }
+
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut server = Self {
             child: None,
@@ -97,23 +88,38 @@ impl RedisServer {
             variables,
             password,
         };
-        // Somebody else may take the port between our looking and Redis's binding: then try another.
+
+        // Another process may take the port before Redis binds it.
         for _ in 0..10 {
             server.port = free_port();
             if let Some(flag) = server.args.iter().position(|arg| arg == "--cluster-port") {
                 server.args[flag + 1] = free_port().to_string();
             }
+
             server.spawn();
             if server.wait_until_ready() {
                 return server;
             }
             server.kill();
         }
+
         panic!("redis-server did not start: {}", server.log());
+    }
+
+    fn take_all_slots(&self) {
+        // A node that starts with jobs has already taken their slot.
+        let job_slot = "13907";
+        if self.count_keys(job_slot) == 0 {
+            self.ask(&["CLUSTER", "ADDSLOTS", job_slot]);
+        }
+
+        self.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "13906", "13908", "16383"]);
+        self.wait_for_slots();
     }
 
     fn spawn(&mut self) {
         let log = fs::File::create(self.dir.path().join("redis.log")).expect("a log file");
+
         let child = Command::new("redis-server")
             .args([
                 "--port",
@@ -139,10 +145,11 @@ impl RedisServer {
             let ended = self
                 .child
                 .as_mut()
-                .is_none_or(|c| matches!(c.try_wait(), Ok(Some(_)) | Err(_)));
+                .is_none_or(|child| matches!(child.try_wait(), Ok(Some(_)) | Err(_)));
             if ended {
                 return false;
             }
+
             // The server of another test may have taken the port, and answers too.
             if self.log().contains("Ready to accept") && self.answers_ping() {
                 return true;
@@ -152,16 +159,17 @@ impl RedisServer {
         false
     }
 
-    /// True when a PING is answered, be it by a wish for a password.
+    /// Whether the server replies to PING. An authentication error counts as a reply.
     fn answers_ping(&self) -> bool {
         let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.port)) else {
             return false;
         };
         let _ = stream.set_read_timeout(Some(Duration::from_secs(1)));
-        let mut answer = [0u8; 7];
+
+        let mut reply = [0u8; 7];
         stream.write_all(b"PING\r\n").is_ok()
-            && stream.read_exact(&mut answer).is_ok()
-            && (answer.starts_with(b"+PONG") || answer.starts_with(b"-NOAUTH"))
+            && stream.read_exact(&mut reply).is_ok()
+            && (reply.starts_with(b"+PONG") || reply.starts_with(b"-NOAUTH"))
     }
 
     pub fn port(&self) -> u16 {
@@ -172,7 +180,7 @@ impl RedisServer {
         self.args.iter().any(|arg| arg == "--cluster-enabled")
     }
 
-    /// Sends a command.
+    /// Sends a command, which must succeed.
     pub fn ask(&self, words: &[&str]) -> redis::Value {
         let mut command = redis::cmd(words[0]);
         command.arg(&words[1..]);
@@ -185,7 +193,7 @@ impl RedisServer {
         redis::from_redis_value(self.ask(&["CLUSTER", "COUNTKEYSINSLOT", slot])).expect("a number")
     }
 
-    /// Waits until this node of a cluster takes commands.
+    /// Waits until this cluster node accepts commands.
     pub fn wait_for_slots(&self) {
         let until = monotonic() + START_PATIENCE;
         while monotonic() < until {
@@ -199,7 +207,7 @@ impl RedisServer {
         panic!("the cluster is not complete: {}", self.log());
     }
 
-    /// Waits until so many replicas have all writes so far.
+    /// Waits until `count` replicas have all writes so far.
     pub fn wait_for_replicas(&self, count: u32) {
         // WAIT covers the writes of its own connection, and so all that came before them.
         let mut calls = redis::pipe();
@@ -211,18 +219,20 @@ impl RedisServer {
             .cmd("WAIT")
             .arg(count)
             .arg(120_000);
+
         assert_eq!(
             calls.query::<(u32,)>(&mut self.client()).expect("replicas"),
             (count,)
         );
     }
 
-    /// Where the jobs are: its database 0, or the cluster that it is a node of.
+    /// The store URL: the server's database 0, or its cluster.
     pub fn url(&self) -> String {
         let url = self.own_url();
-        match self.is_in_cluster() {
-            true => url.replacen("redis:", "redis+cluster:", 1),
-            false => url,
+        if self.is_in_cluster() {
+            url.replacen("redis:", "redis+cluster:", 1)
+        } else {
+            url
         }
     }
 
@@ -233,13 +243,13 @@ impl RedisServer {
         }
     }
 
-    /// A connection for looking at it, or damaging it, behind the store's back.
+    /// A direct connection, to inspect or damage the data.
     pub fn client(&self) -> redis::Connection {
         let client = redis::Client::open(self.own_url()).expect("a URL");
         client.get_connection().expect("the server answers")
     }
 
-    /// Ends it at once, as a crash would.
+    /// Kills the server, as a crash would.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -247,13 +257,13 @@ impl RedisServer {
         }
     }
 
-    /// Starts it again on the same port and directory, without waiting until it answers.
+    /// Restarts the server on the same port and directory, without waiting for it.
     pub fn respawn(&mut self) {
         self.kill();
         self.spawn();
     }
 
-    /// Ends it and starts it again on the same port and directory.
+    /// Restarts the server on the same port and directory, and waits until it is ready.
     pub fn restart(&mut self) {
         self.respawn();
         assert!(
@@ -266,7 +276,7 @@ impl RedisServer {
         }
     }
 
-    /// Its process id.
+    /// The process id, or 0 after a kill.
     pub fn pid(&self) -> u32 {
         self.child.as_ref().map_or(0, Child::id)
     }

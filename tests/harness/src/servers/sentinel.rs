@@ -1,4 +1,4 @@
-//! A Redis with replicas, under the eyes of a sentinel: real servers on free ports, each ended by its process id.
+//! A Redis primary with replicas and a sentinel, on free ports.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -7,13 +7,13 @@ use super::redis_admin;
 use super::redis_server::{RedisServer, free_port};
 use crate::waiting::{PATIENCE, eventually};
 
-/// What the sentinel calls the primary.
+/// The sentinel's name for the primary.
 pub const MASTER: &str = "orders";
-/// How long a primary may be silent before the sentinel takes it for dead. The short time applies only while a test waits for that.
+/// How long a primary may be silent before it counts as down. The short time applies only while a test waits for a failover.
 const SHORT_MS: &str = "1000";
 const LONG_MS: &str = "600000";
 
-/// A primary, its replicas, and one sentinel, whose word is enough.
+/// A primary, its replicas, and one sentinel with a quorum of one.
 pub struct SentinelGroup {
     /// The primary at the start; then the replicas.
     pub servers: Vec<RedisServer>,
@@ -28,14 +28,16 @@ pub struct SentinelPasswords<'a> {
 }
 
 impl SentinelGroup {
-    /// A primary with so many replicas, all in step.
+    /// Starts a primary with this many replicas, and waits until they are in sync.
     pub fn start(replicas: usize) -> Self {
         Self::start_with(replicas, None)
     }
 
     /// As [`start`](Self::start), with these passwords.
     pub fn start_with(replicas: usize, passwords: Option<SentinelPasswords<'_>>) -> Self {
-        let password = passwords.as_ref().map(|all| all.servers.to_owned());
+        let password = passwords
+            .as_ref()
+            .map(|passwords| passwords.servers.to_owned());
         let mut args = vec!["--repl-diskless-sync-delay", "0"];
         if let Some(password) = &password {
             args.extend(["--requirepass", password, "--masterauth", password]);
@@ -43,12 +45,14 @@ impl SentinelGroup {
         let start = |more: &[&str]| {
             RedisServer::start_with_secret(&[&args[..], more].concat(), password.as_deref())
         };
+
         let primary = start(&[]);
         let port = primary.port().to_string();
         let mut servers = vec![primary];
         for _ in 0..replicas {
             servers.push(start(&["--replicaof", "127.0.0.1", &port]));
         }
+
         for replica in &servers[1..] {
             eventually("a replica is in step", PATIENCE, || {
                 info(replica, "replication")
@@ -56,45 +60,50 @@ impl SentinelGroup {
                     .then_some(())
             });
         }
-        let lines = passwords.as_ref().map_or(String::new(), |all| {
-            format!(
-                "requirepass {}\nsentinel auth-pass {MASTER} {}\n",
-                all.sentinel, all.servers
-            )
-        });
-        let own = passwords.map(|all| all.sentinel.to_owned());
-        let sentinel = SentinelProcess::start(servers[0].port(), &lines, own);
-        let watched = Self {
+
+        let sentinel = match passwords {
+            Some(passwords) => {
+                let lines = format!(
+                    "requirepass {}\nsentinel auth-pass {MASTER} {}\n",
+                    passwords.sentinel, passwords.servers
+                );
+                SentinelProcess::start(
+                    servers[0].port(),
+                    &lines,
+                    Some(passwords.sentinel.to_owned()),
+                )
+            }
+            None => SentinelProcess::start(servers[0].port(), "", None),
+        };
+        let group = Self {
             servers,
             sentinel,
             password,
         };
+
         eventually("the sentinel knows the replicas", PATIENCE, || {
             let text = format!(
                 "{:?}",
-                watched.sentinel.ask(&["SENTINEL", "REPLICAS", MASTER])
+                group.sentinel.ask(&["SENTINEL", "REPLICAS", MASTER])
             );
-            let well = text.matches("\"ok\"").count();
-            (well == replicas).then_some(())
+            let healthy = text.matches("\"ok\"").count();
+            (healthy == replicas).then_some(())
         });
-        watched
+        group
     }
 
-    /// Where the jobs are; `dead` is a sentinel that is named first and is not there.
+    /// The store URL. `dead` is the port of an unreachable sentinel, which the URL lists first.
     pub fn url(&self, dead: Option<u16>) -> String {
-        let user = self
-            .password
-            .as_ref()
-            .map(|password| format!(":{password}@"))
-            .unwrap_or_default();
-        let dead = dead
-            .map(|port| format!("127.0.0.1:{port},"))
-            .unwrap_or_default();
-        let own = &self.sentinel.password;
-        let query = own
-            .as_ref()
-            .map(|own| format!("?sentinel_password={own}"))
-            .unwrap_or_default();
+        let user = url_credentials(self.password.as_deref());
+        let dead = match dead {
+            Some(port) => format!("127.0.0.1:{port},"),
+            None => String::new(),
+        };
+        let query = match &self.sentinel.password {
+            Some(password) => format!("?sentinel_password={password}"),
+            None => String::new(),
+        };
+
         format!(
             "redis+sentinel://{user}{dead}127.0.0.1:{}/{MASTER}{query}",
             self.sentinel.port
@@ -106,12 +115,12 @@ impl SentinelGroup {
         self.sentinel.port
     }
 
-    /// The server that the sentinel takes for the primary.
+    /// The server that the sentinel reports as the primary.
     pub fn primary(&self) -> Option<&RedisServer> {
-        let named = self
+        let address = self
             .sentinel
             .ask(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER]);
-        let (_, port): (String, u16) = redis::from_redis_value(named).ok()?;
+        let (_, port): (String, u16) = redis::from_redis_value(address).ok()?;
         self.servers.iter().find(|server| server.port() == port)
     }
 
@@ -126,26 +135,29 @@ impl SentinelGroup {
         replica.ask(&["REPLICAOF", "127.0.0.1", &free_port().to_string()]);
     }
 
-    /// Waits until the sentinel has another primary than `before`, and that takes writes.
-    pub fn wait_for_new_primary(&self, before: u16) -> &RedisServer {
+    /// Waits until the sentinel reports a primary on another port than `old_port`, and that server accepts writes.
+    pub fn wait_for_new_primary(&self, old_port: u16) -> &RedisServer {
         let down_after = |ms| {
             self.sentinel
                 .ask(&["SENTINEL", "SET", MASTER, "down-after-milliseconds", ms])
         };
         down_after(SHORT_MS);
         let primary = eventually("the sentinel promotes a replica", PATIENCE, || {
-            let primary = self.primary().filter(|primary| primary.port() != before)?;
+            let primary = self
+                .primary()
+                .filter(|primary| primary.port() != old_port)?;
             info(primary, "replication")
                 .contains("role:master")
                 .then_some(primary)
         });
+
         down_after(LONG_MS);
         primary
     }
 
-    /// Asks for a fail-over while the primary is alive: it becomes a replica.
+    /// Requests a failover while the primary is alive. The primary becomes a replica.
     pub fn fail_over(&self) {
-        // It is refused while the sentinel is still busy with something.
+        // A busy sentinel rejects the request.
         eventually("the sentinel takes the order", PATIENCE, || {
             let answer = self.sentinel.ask(&["SENTINEL", "FAILOVER", MASTER]);
             matches!(answer, redis::Value::Okay).then_some(())
@@ -153,7 +165,14 @@ impl SentinelGroup {
     }
 }
 
-/// A section of what a server says of itself.
+fn url_credentials(password: Option<&str>) -> String {
+    match password {
+        Some(password) => format!(":{password}@"),
+        None => String::new(),
+    }
+}
+
+/// A section of the server's `INFO`.
 pub fn info(server: &RedisServer, section: &str) -> String {
     redis::from_redis_value(redis_admin::command(server, &["INFO", section])).expect("text")
 }
@@ -167,7 +186,7 @@ pub struct SentinelProcess {
 }
 
 impl SentinelProcess {
-    /// A sentinel that watches the primary on this port, with more lines for its file, and the password in those.
+    /// Starts a sentinel for the primary on this port. `lines` extend its configuration, and `password` is the one that they set.
     pub fn start(primary: u16, lines: &str, password: Option<String>) -> Self {
         let dir = tempfile::tempdir().expect("a directory for the sentinel");
         let port = free_port();
@@ -177,9 +196,11 @@ impl SentinelProcess {
              sentinel failover-timeout {MASTER} 10000\n{lines}",
             dir.path().display()
         );
-        // It keeps what it learns in this file.
+
+        // A sentinel needs a file, because it stores its state there.
         let file = dir.path().join("sentinel.conf");
         fs::write(&file, text).expect("a file");
+
         let log = fs::File::create(dir.path().join("sentinel.log")).expect("a log file");
         let child = Command::new("redis-server")
             .arg(&file)
@@ -189,28 +210,27 @@ impl SentinelProcess {
             .stderr(log)
             .spawn()
             .expect("redis-server is installed");
-        let this = Self {
+
+        let sentinel = Self {
             child,
             port,
             password,
             dir,
         };
-        eventually("the sentinel answers", PATIENCE, || this.client().map(drop));
-        this
+        eventually("the sentinel answers", PATIENCE, || {
+            sentinel.client().map(drop)
+        });
+        sentinel
     }
 
     fn client(&self) -> Option<redis::Connection> {
-        let user = self
-            .password
-            .as_ref()
-            .map(|password| format!(":{password}@"))
-            .unwrap_or_default();
+        let user = url_credentials(self.password.as_deref());
         let client =
             redis::Client::open(format!("redis://{user}127.0.0.1:{}", self.port)).expect("a URL");
         client.get_connection().ok()
     }
 
-    /// What it answers; nil when it refuses.
+    /// Sends a command. Returns nil if the sentinel rejects it.
     fn ask(&self, words: &[&str]) -> redis::Value {
         let mut command = redis::cmd(words[0]);
         command.arg(&words[1..]);

@@ -37,6 +37,7 @@ pub(super) fn program(name: &str) -> PathBuf {
         .map(|entry| entry.path().join("bin"))
         .filter(|bin| bin.join("postgres").is_file())
         .max();
+
     let path = env::var_os("PATH").unwrap_or_default();
     let dirs = env::split_paths(&path)
         .chain(newest)
@@ -45,7 +46,7 @@ pub(super) fn program(name: &str) -> PathBuf {
     found.unwrap_or_else(|| panic!("{name} is not installed: run `make setup`"))
 }
 
-/// Runs a program that must succeed on this input. Returns what it has printed, without the last line break.
+/// Runs a program that must succeed on this input. Returns its stdout, without the last line break.
 #[track_caller]
 pub(super) fn output_of(mut command: Command, input: &str) -> String {
     match try_output_of(&mut command, input) {
@@ -54,18 +55,19 @@ pub(super) fn output_of(mut command: Command, input: &str) -> String {
     }
 }
 
-/// The same for a program that may fail. The error has its output and its errors.
+/// Like [`output_of`], for a program that may fail. The error has its stdout and stderr.
 pub(super) fn try_output_of(command: &mut Command, input: &str) -> Result<String, String> {
     let mut file = tempfile::tempfile().expect("a file for the input");
-    writeln!(file, "{input}")
-        .and_then(|()| file.rewind())
-        .expect("write the input");
+    writeln!(file, "{input}").expect("write the input");
+    file.rewind().expect("rewind the input");
+
     let output = command
         .stdin(file)
         .output()
         .expect("the program is installed");
-    let [printed, errors] =
-        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
+
     if !output.status.success() {
         return Err(format!("{printed}{errors}"));
     }
@@ -111,37 +113,36 @@ impl ServerDirectory {
         command
     }
 
-    /// Provides the directory `data`. Only the first test makes it, for this build of the server and this recipe: later ones copy that.
-    pub(super) fn provide_data(&self, server: &Path, recipe: &str, make: impl FnOnce()) {
+    /// Provides the `data` directory. The first test with this server build and recipe creates it, and later tests copy it.
+    pub(super) fn provide_data(&self, server: &Path, recipe: &str, create: impl FnOnce()) {
+        let modified = fs::metadata(server).and_then(|file| file.modified()).ok();
         let mut hasher = DefaultHasher::new();
-        (
-            server,
-            fs::metadata(server).and_then(|file| file.modified()).ok(),
-            recipe,
-        )
-            .hash(&mut hasher);
+        (server, modified, recipe).hash(&mut hasher);
+
         let templates = paths::scratch().join("databases");
         fs::create_dir_all(&templates).expect("a directory for templates");
         let template = templates.join(format!("{:016x}", hasher.finish()));
         let lock = File::create(template.with_extension("lock")).expect("a lock file");
         lock.lock().expect("the lock");
+
         if template.exists() {
             drop(lock);
             return copy(&template, &self.path("data"), owner());
         }
-        make();
+
+        create();
         let staged = template.with_extension("staged");
         let _ = fs::remove_dir_all(&staged);
         copy(&self.path("data"), &staged, None);
         fs::rename(staged, template).expect("keep the template");
     }
 
-    /// Starts a server, and waits until its log says `ready`. The signal `end` ends it. An error is its log.
+    /// Starts a server, and waits until its log contains `ready_message`. Returns the log as the error if it doesn't start.
     pub(super) fn serve(
         &self,
         mut command: Command,
-        ready: &str,
-        end: i32,
+        ready_message: &str,
+        stop_signal: i32,
     ) -> Result<ServerProcess, String> {
         let name = Path::new(command.get_program())
             .file_name()
@@ -153,6 +154,7 @@ impl ServerDirectory {
             .stdin(Stdio::null())
             .stdout(file.try_clone().expect("a second handle"))
             .stderr(file);
+
         // SAFETY: prctl() is a plain system call, which is allowed between fork and exec.
         #[allow(
             unsafe_code,
@@ -160,10 +162,11 @@ impl ServerDirectory {
         )]
         unsafe {
             command.pre_exec(move || {
-                libc::prctl(libc::PR_SET_PDEATHSIG, end as libc::c_ulong);
+                libc::prctl(libc::PR_SET_PDEATHSIG, stop_signal as libc::c_ulong);
                 Ok(())
             });
         }
+
         // The kernel sends that signal when the parent *thread* ends. So each server has a thread of its own.
         let (spawned, child) = mpsc::channel();
         let (parent, dropped) = mpsc::channel::<()>();
@@ -180,9 +183,10 @@ impl ServerDirectory {
             parent: Some(parent),
             log,
         };
+
         let is_ready = poll(Duration::from_secs(120), || {
             match process.child.try_wait() {
-                Ok(None) => process.log().contains(ready).then_some(true),
+                Ok(None) => process.log().contains(ready_message).then_some(true),
                 _ => Some(false),
             }
         });
@@ -216,6 +220,7 @@ fn copy(from: &Path, to: &Path, owner: Option<u32>) {
 /// A running server. It ends when this is dropped, or when the test is killed.
 pub(super) struct ServerProcess {
     child: Child,
+    /// Dropping this ends the parent thread, so the kernel sends the stop signal.
     parent: Option<mpsc::Sender<()>>,
     log: PathBuf,
 }

@@ -29,7 +29,7 @@ fn command(home: &ServerDirectory, name: &str) -> Command {
     command
         .arg("--no-defaults")
         .arg(format!("--datadir={}", home.path("data").display()));
-    // A server that starts deletes the temporary tables that it finds, also those of other servers.
+    // At its start, a server deletes all temporary tables in this directory, even those of other servers.
     command.env("TMPDIR", home.path("")).args(SETTINGS);
     command
 }
@@ -39,8 +39,9 @@ pub(super) fn initialize(home: &ServerDirectory) {
         let mut install = command(home, "mariadb-install-db");
         install.args(["--auth-root-authentication-method=normal", "--skip-test-db"]);
         output_of(install, "");
-        let mut alone = command(home, "mariadbd");
-        alone.arg("--bootstrap");
+
+        let mut bootstrap = command(home, "mariadbd");
+        bootstrap.arg("--bootstrap");
         let statements = format!(
             "flush privileges;
             delete from mysql.global_priv where host <> 'localhost';
@@ -49,7 +50,7 @@ pub(super) fn initialize(home: &ServerDirectory) {
             create user shop identified by '{PASSWORD}';
             grant all on shop.* to shop;"
         );
-        output_of(alone, &statements);
+        output_of(bootstrap, &statements);
         let _ = fs::remove_file(home.path("data/ibtmp1"));
     });
 }

@@ -43,7 +43,8 @@ pub(super) fn initialize(home: &ServerDirectory) {
             "--no-sync",
         ]);
         output_of(init, "");
-        let alone = |database: &str, statements: &str| {
+
+        let run_single_user = |database: &str, statements: &str| {
             let mut command = home.command(&server);
             command.args([
                 "--single",
@@ -55,7 +56,8 @@ pub(super) fn initialize(home: &ServerDirectory) {
             ]);
             output_of(command, statements);
         };
-        alone("template1", "alter database postgres rename to shop");
+        run_single_user("template1", "alter database postgres rename to shop");
+
         // Without the templates, a third of the files is left to copy.
         let statements = format!(
             "set password_encryption = 'scram-sha-256'
@@ -65,8 +67,9 @@ pub(super) fn initialize(home: &ServerDirectory) {
             drop database template0
             drop database template1"
         );
-        alone("shop", &statements);
+        run_single_user("shop", &statements);
     });
+
     set_logins(home, "host all all 127.0.0.1/32 scram-sha-256");
 }
 
@@ -114,6 +117,7 @@ server_login_retry = 1
 ",
         lines.join("\n")
     );
+
     let mut command = home.command(&program("pgbouncer"));
     command.arg(home.write("pgbouncer.ini", settings));
     home.serve(command, "process up", libc::SIGKILL)
@@ -126,6 +130,7 @@ pub(super) fn client(home: &ServerDirectory, port: u16) -> Command {
         .env("PGOPTIONS", "-c role=shop")
         .env("PGCLIENTENCODING", "UTF8")
         .env("PGTZ", "UTC");
+
     client.args([
         "-XqAt",
         "-F",
