@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -11,7 +10,6 @@ use hourhand_harness::inputs::languages::build;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::test_store::StoreKind;
 
-const SOON: Duration = Duration::from_secs(120);
 const SOURCE: &str = include_str!("javascript_engine/web_apis.ts");
 
 #[test]
@@ -83,7 +81,7 @@ fn web_apis_work_in_jobs_and_top_level_code_is_checked() {
             "--id",
             kind,
         ]);
-        let job = here.job_in(kind, "completed", SOON);
+        let job = here.job_in(kind, "completed");
         serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON")
     };
     let expected = json!({
@@ -115,7 +113,7 @@ fn web_apis_work_in_jobs_and_top_level_code_is_checked() {
     assert_eq!(result_of("messages"), expected);
 
     here.ok(&["enqueue", "late", "--id", "late", "--max-attempts", "1"]);
-    here.job_in("late", "dead", SOON);
+    here.job_in("late", "dead");
     let line = 1 + SOURCE
         .lines()
         .position(|line| line.contains("from a timer"))

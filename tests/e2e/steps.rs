@@ -117,22 +117,18 @@ impl Sagas {
     /// Waits until the run is parked at its step of this number, from 1. Returns that step.
     #[track_caller]
     pub fn parked(&self, id: &str, number: usize) -> Step {
-        eventually(
-            &format!("{id} is parked at step {number}"),
-            PATIENCE,
-            || {
-                self.steps(id)
-                    .into_iter()
-                    .nth(number - 1)
-                    .filter(|step| step.ended_ms.is_none())
-            },
-        )
+        eventually(&format!("{id} is parked at step {number}"), || {
+            self.steps(id)
+                .into_iter()
+                .nth(number - 1)
+                .filter(|step| step.ended_ms.is_none())
+        })
     }
 
     /// Waits until the job has ended, in any state.
     #[track_caller]
     pub fn ended(&self, id: &str) -> Value {
-        eventually(&format!("{id} ends"), PATIENCE, || {
+        eventually(&format!("{id} ends"), || {
             Some(self.here.job(id)).filter(|job| !job["finished_at"].is_null())
         })
     }

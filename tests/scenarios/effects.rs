@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 use serde_json::{Value, json};
 
 use crate::STORE;
@@ -32,7 +32,7 @@ fn answers(job: &Value) -> Value {
 /// What the bucket holds under `n`, as a last job sees it.
 fn n(here: &Hourhand) -> Value {
     enqueue(here, "last", &json!([{"do": "get", "key": "n"}]));
-    answers(&here.job_in("last", "completed", PATIENCE))[0].clone()
+    answers(&here.job_in("last", "completed"))[0].clone()
 }
 
 #[test]
@@ -48,10 +48,8 @@ fn children_come_with_the_completion_and_say_where_from() {
     let line = json!({"kind": "reach", "id": "parent", "payload": payload, "traceparent": trace});
     std::fs::write(here.dir.path().join("jobs.ndjson"), format!("{line}\n")).unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-    let parent = here.job_in("parent", "completed", PATIENCE);
-    here.counts("nonce", "all children end", PATIENCE, |q| {
-        q["completed"] == 6
-    });
+    let parent = here.job_in("parent", "completed");
+    here.counts("nonce", "all children end", |q| q["completed"] == 6);
     let children = here.all_jobs(&["--queue", "nonce"]);
     let made: BTreeSet<&str> = children
         .iter()
@@ -96,7 +94,7 @@ fn children_come_with_the_completion_and_say_where_from() {
         "again",
         &json!([{"do": "enqueue", "kind": "nonce", "id": "chosen"}]),
     );
-    here.job_in("again", "completed", PATIENCE);
+    here.job_in("again", "completed");
     assert_eq!(here.all_jobs(&["--queue", "nonce"]).len(), 6);
 }
 
@@ -115,7 +113,7 @@ fn an_attempt_that_fails_has_done_nothing() {
         let steps =
             json!([{"do": "enqueue", "kind": "nonce"}, {"do": "set", "key": "n", "value": 7}, end]);
         enqueue(&here, id, &steps);
-        here.job_in(id, "dead", PATIENCE);
+        here.job_in(id, "dead");
     }
     assert_eq!(n(&here), Value::Null);
     assert_eq!(here.all_jobs(&["--kind", "nonce"]).len(), 0);
@@ -147,7 +145,7 @@ fn denied_call_records_the_missing_manifest_line() {
         ),
     ] {
         enqueue(&here, id, &json!([step]));
-        let dead = here.job_in(id, "dead", PATIENCE);
+        let dead = here.job_in(id, "dead");
         assert_eq!(dead["error"]["reason"], "denied", "{dead:#}");
         assert!(
             dead["error"]["message"].as_str().unwrap().contains(line),
@@ -173,10 +171,10 @@ fn jobs_that_read_and_write_the_same_entry_lose_nothing() {
     );
     std::fs::write(here.dir.path().join("jobs.ndjson"), line.repeat(JOBS)).unwrap();
     let mut count = 0;
-    let jobs = eventually("two jobs are in each other's way", PATIENCE, || {
+    let jobs = eventually("two jobs are in each other's way", || {
         here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
         count += JOBS;
-        here.counts("reach", "all end", PATIENCE, |q| q["completed"] == count);
+        here.counts("reach", "all end", |q| q["completed"] == count);
         let jobs = here.all_jobs(&["--queue", "reach"]);
         // Without a conflict, a job has three events.
         jobs.iter()
@@ -213,7 +211,7 @@ fn blind_increments_add_up_across_runners() {
     let line = format!("{}\n", json!({"kind": "reach", "payload": payload}));
     std::fs::write(here.dir.path().join("jobs.ndjson"), line.repeat(JOBS)).unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-    here.counts("reach", "all end", PATIENCE, |q| q["completed"] == JOBS);
+    here.counts("reach", "all end", |q| q["completed"] == JOBS);
     assert_eq!(n(&here), json!(3 * JOBS));
 }
 
@@ -242,7 +240,7 @@ fn jobs_at_once_keep_state_within_its_bounds_and_learn_of_them() {
     )
     .unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-    here.counts("reach", "all end", PATIENCE, |q| {
+    here.counts("reach", "all end", |q| {
         q["completed"] == 2 && q["dead"] == JOBS - 2
     });
     assert_eq!(here.json(&["state", "list"])["items"][0]["entries"], 10);

@@ -3,7 +3,6 @@
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
-use hourhand_harness::waiting::PATIENCE;
 use serde_json::json;
 
 use crate::STORE;
@@ -110,7 +109,7 @@ fn a_job_that_is_posted_runs_with_its_payload_and_its_id_makes_it_safe_to_repeat
         (201, &json!("order 7/é")),
         "{posted:?}"
     );
-    let job = here.job_in("order 7/é", "completed", PATIENCE);
+    let job = here.job_in("order 7/é", "completed");
     assert_eq!(
         (&job["payload"], &job["result"], &job["source"]),
         (&json!(payload), &json!(payload), &json!("http:shop"))

@@ -10,7 +10,6 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
-use hourhand_harness::waiting::PATIENCE;
 use serde_json::Value;
 
 use crate::STORE;
@@ -40,7 +39,7 @@ fn orders_from_one_file_close_once_each_and_never_early() {
     fs::write(here.dir.path().join("orders.ndjson"), lines).unwrap();
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "--ndjson", "orders.ndjson"]);
-    here.counts("order_close", "all orders end", PATIENCE, |q| {
+    here.counts("order_close", "all orders end", |q| {
         q["completed"].as_u64().unwrap() + q["dead"].as_u64().unwrap() == count as u64
     });
     let jobs = here.all_jobs(&["--queue", "order_close", "--state", "completed"]);
@@ -109,7 +108,7 @@ fn many_runners_run_each_job_exactly_once() {
     }
     fs::write(here.dir.path().join("jobs.ndjson"), lines).unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-    here.counts("nonce", "all jobs end", Duration::from_secs(300), |q| {
+    here.counts_within("nonce", "all jobs end", Duration::from_secs(300), |q| {
         q["completed"].as_u64().unwrap() + q["dead"].as_u64().unwrap() == count as u64
     });
     let jobs = here.all_jobs(&["--queue", "nonce", "--state", "completed"]);

@@ -1,7 +1,6 @@
 //! The way of a job: enqueue, claim, sandbox, settle, show.
 
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::waiting::PATIENCE;
 use serde_json::json;
 
 use crate::STORE;
@@ -25,7 +24,7 @@ fn a_job_goes_all_the_way_and_its_record_tells_its_life() {
     ]);
     assert_eq!(enqueued["id"], "one");
     assert_eq!(enqueued["created"], true);
-    let job = here.job_in("one", "completed", PATIENCE);
+    let job = here.job_in("one", "completed");
     assert_eq!(job["payload"], payload);
     assert_eq!(
         job["result"], payload,
@@ -70,7 +69,7 @@ fn a_delayed_job_waits_and_a_failing_one_is_tried_again_until_it_is_dead() {
         "2",
     ]);
 
-    let dead = here.job_in("bad", "dead", PATIENCE);
+    let dead = here.job_in("bad", "dead");
     assert_eq!(dead["attempt"], 2);
     assert_eq!(dead["error"]["reason"], "error");
     assert!(
@@ -80,7 +79,7 @@ fn a_delayed_job_waits_and_a_failing_one_is_tried_again_until_it_is_dead() {
             .contains("no luck"),
         "{dead:#}"
     );
-    let done = here.job_in("later", "completed", PATIENCE);
+    let done = here.job_in("later", "completed");
     let at = |key: &str| done[key].as_str().unwrap().to_owned();
     assert!(at("started_at") >= at("due_at"), "{done:#}");
     assert_eq!(here.job("far")["state"], "scheduled");
@@ -101,7 +100,7 @@ fn a_job_without_a_handler_waits_for_one() {
     assert_eq!(here.job("n")["state"], "ready");
     assert_eq!(here.job("n")["attempt"], 0);
     here.install("nonce", "nonce");
-    assert_eq!(here.job_in("n", "completed", PATIENCE)["attempt"], 1);
+    assert_eq!(here.job_in("n", "completed")["attempt"], 1);
 }
 
 #[test]

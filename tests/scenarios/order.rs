@@ -4,7 +4,6 @@ use std::fs;
 
 use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::waiting::PATIENCE;
 use serde_json::{Value, json};
 
 use crate::STORE;
@@ -46,11 +45,11 @@ fn the_last_job_of_a_batch_starts_after_all_others_and_gets_their_counts() {
         "--then=echo",
     ]);
     gate.started(1);
-    here.job_in("fails", "dead", PATIENCE);
+    here.job_in("fails", "dead");
     assert_eq!(here.job("after import")["state"], "blocked");
 
     gate.open();
-    let last = here.job_in("after import", "completed", PATIENCE);
+    let last = here.job_in("after import", "completed");
     let counts: Value = serde_json::from_str(last["result"].as_str().unwrap()).unwrap();
     let expected = json!({"batch": "import", "jobs": 2, "completed": 1, "dead": 1, "cancelled": 0});
     assert_eq!(counts, expected);

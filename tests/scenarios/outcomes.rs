@@ -2,7 +2,7 @@
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::size::small_or_full;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 use serde_json::{Value, json};
 
 use crate::STORE;
@@ -31,7 +31,7 @@ fn a_snooze_is_no_failure() {
         "--max-attempts",
         "3",
     ]);
-    let job = here.job_in("s", "completed", PATIENCE);
+    let job = here.job_in("s", "completed");
     assert_eq!(
         (&job["attempt"], &job["result"]),
         (&json!(3), &json!("3")),
@@ -53,7 +53,7 @@ fn a_snooze_is_no_failure() {
         "after them two failures and one success: {events:?}"
     );
     assert_eq!((count("retry"), count("completed")), (2, 1), "{events:?}");
-    eventually("a job with one attempt snoozes twice", PATIENCE, || {
+    eventually("a job with one attempt snoozes twice", || {
         (here.job("forever")["history"]
             .to_string()
             .matches("\"snoozed\"")
@@ -84,7 +84,7 @@ fn a_permanent_failure_runs_once_and_a_flaky_one_until_it_works() {
         "--id",
         "f",
     ]);
-    let dead = here.job_in("p", "dead", PATIENCE);
+    let dead = here.job_in("p", "dead");
     let error = |job: &Value| {
         (
             job["error"]["reason"].clone(),
@@ -96,7 +96,7 @@ fn a_permanent_failure_runs_once_and_a_flaky_one_until_it_works() {
         ((json!("permanent"), json!("never")), &json!(1)),
         "{dead:#}"
     );
-    let done = here.job_in("f", "completed", PATIENCE);
+    let done = here.job_in("f", "completed");
     assert_eq!(
         (&done["attempt"], &done["result"]),
         (&json!(3), &json!("3")),
@@ -138,11 +138,11 @@ fn a_cancel_stops_a_running_guest_wherever_it_is() {
             id,
         ]);
     }
-    here.counts("reach", "all run", PATIENCE, |q| q["running"] == 4);
+    here.counts("reach", "all run", |q| q["running"] == 4);
     let running = here.all_jobs(&["--queue", "reach", "--state", "running"]);
     for (id, _) in &guests {
         here.ok(&["job", "cancel", id]);
-        let job = here.job_in(id, "cancelled", PATIENCE);
+        let job = here.job_in(id, "cancelled");
 
         assert_eq!(
             (&job["attempt"], &job["error"], &job["result"]),
@@ -160,5 +160,5 @@ fn a_cancel_stops_a_running_guest_wherever_it_is() {
     assert_eq!(running.len(), 4);
     // A runner that was rid of one takes the next.
     here.ok(&["enqueue", "reach", r#"{"steps":[]}"#, "--id", "next"]);
-    here.job_in("next", "completed", PATIENCE);
+    here.job_in("next", "completed");
 }

@@ -4,7 +4,6 @@ use hourhand::clock::wall_us;
 use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::TestStore;
-use hourhand_harness::waiting::PATIENCE;
 
 use crate::STORE;
 
@@ -70,7 +69,7 @@ fn a_stop_lets_jobs_finish_and_releases_those_that_outlast_the_grace_unspent() {
         .for_each(|signal| runner.signal(signal));
     runner.logs("the runner stops");
     gate.open();
-    assert_eq!(runner.wait(PATIENCE).code(), Some(0));
+    assert_eq!(runner.wait().code(), Some(0));
     assert!(
         !runner.log().contains("second stop signal"),
         "{}",

@@ -5,7 +5,7 @@ use std::fs;
 use hourhand_handlers::sha256_of;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::versions::marked;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 use serde_json::{Value, json};
 
 use crate::STORE;
@@ -22,7 +22,7 @@ fn under_load(here: &Hourhand, queue: &str, meanwhile: impl FnOnce()) -> Vec<Val
     .unwrap();
     here.ok(&["enqueue", "--ndjson", "load.json"]);
     meanwhile();
-    here.counts(queue, "all end", PATIENCE, |q| {
+    here.counts(queue, "all end", |q| {
         ["scheduled", "ready", "running"]
             .iter()
             .all(|state| q[state] == 0)
@@ -58,7 +58,7 @@ fn a_handler_is_replaced_under_load_and_a_broken_file_leaves_the_old_one() {
     );
 
     let mut rounds = 0..;
-    eventually("the new one is active", PATIENCE, || {
+    eventually("the new one is active", || {
         let round = rounds.next()?;
         let versions = under_load(&here, &format!("replacing-{round}"), || {
             if round == 0 {
@@ -77,7 +77,7 @@ fn a_handler_is_replaced_under_load_and_a_broken_file_leaves_the_old_one() {
     let breaking = under_load(&here, "breaking", || {
         fs::write(&file, b"this is no module").unwrap()
     });
-    eventually("the broken file is said", PATIENCE, || {
+    eventually("the broken file is said", || {
         runner
             .log()
             .lines()
@@ -97,12 +97,12 @@ fn a_removed_handler_lets_its_jobs_wait_until_it_is_back() {
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let runner = here.runner(&[]);
     here.ok(&["enqueue", "echo", "1", "--wait"]);
-    eventually("the runner has said what it serves", PATIENCE, || {
+    eventually("the runner has said what it serves", || {
         let runners = here.json(&["runner", "list"]);
         (runners["items"][0]["kinds"] == json!(["echo"])).then_some(())
     });
     fs::remove_file(here.handlers().join("echo.wasm")).unwrap();
-    eventually("the runner serves nothing", PATIENCE, || {
+    eventually("the runner serves nothing", || {
         let runners = here.json(&["runner", "list"]);
         runners["items"][0]["kinds"]
             .as_array()?
@@ -112,7 +112,7 @@ fn a_removed_handler_lets_its_jobs_wait_until_it_is_back() {
     here.ok(&["enqueue", "echo", "2", "--id", "waits"]);
     assert_eq!(here.job("waits")["state"], "ready");
     here.install("echo", "echo");
-    let job = here.job_in("waits", "completed", PATIENCE);
+    let job = here.job_in("waits", "completed");
     assert_eq!(job["attempt"], 1);
     drop(runner);
 }

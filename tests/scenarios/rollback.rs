@@ -7,7 +7,7 @@ use hourhand_handlers::sha256_of;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::versions::marked;
 use hourhand_harness::output::check;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 use serde_json::Value;
 
 use crate::STORE;
@@ -36,7 +36,7 @@ fn delete_all_but(here: &Hourhand, kept: &str) {
 /// Like `rm -rf`, with a copy that comes much later.
 fn empties_the_directory(here: &Hourhand) {
     delete_all_but(here, "");
-    eventually("the runner serves nothing", PATIENCE, || {
+    eventually("the runner serves nothing", || {
         let runners = here.json(&["runner", "list"]);
         runners["items"][0]["kinds"]
             .as_array()?
@@ -47,15 +47,13 @@ fn empties_the_directory(here: &Hourhand) {
 
 fn version_of_next_job(here: &Hourhand) -> String {
     let id = here.ok(&["enqueue", "echo", "1"]);
-    let job = here.job_in(id.trim(), "completed", PATIENCE);
+    let job = here.job_in(id.trim(), "completed");
     job["handler"].as_str().unwrap().to_owned()
 }
 
 fn waits_for_version(here: &Hourhand, mark: &str) {
     let hash = hash_of(mark);
-    eventually(mark, PATIENCE, || {
-        (version_of_next_job(here) == hash).then_some(())
-    });
+    eventually(mark, || (version_of_next_job(here) == hash).then_some(()));
 }
 
 /// The runner has scanned the directory once it has found a new file.
@@ -74,20 +72,20 @@ fn ignored_files(here: &Hourhand) -> Vec<Value> {
 }
 
 fn waits_until_ignored(here: &Hourhand, file: &str, reason: &str) {
-    eventually(reason, PATIENCE, || {
+    eventually(reason, || {
         let mut problems = ignored_files(here).into_iter();
         problems.find(|it| it["name"] == file && it.to_string().contains(reason))
     });
 }
 
 fn waits_until_nothing_is_ignored(here: &Hourhand) {
-    eventually("no file is ignored", PATIENCE, || {
+    eventually("no file is ignored", || {
         ignored_files(here).is_empty().then_some(())
     });
 }
 
 fn waits_for_event(here: &Hourhand, sort: &str, text: &str) {
-    eventually(text, PATIENCE, || {
+    eventually(text, || {
         let events = here.ok(&["events", "--only", sort]);
         events.contains(text).then_some(())
     });
@@ -103,7 +101,7 @@ fn serves_good_and_then_bad(here: &Hourhand) {
 
 fn waits_until_history_has(here: &Hourhand, mark: &str) {
     let hash = sha256_of(&marked("echo", mark, 0));
-    eventually("the history has the version", PATIENCE, || {
+    eventually("the history has the version", || {
         let versions = here.json(&["handler", "versions", "echo"]);
         let mut versions = versions["items"].as_array()?.iter();
         versions
@@ -226,7 +224,7 @@ fn the_bad_manifest_stays_out_while_a_deploy_deletes_the_files_of_the_pin_one_by
             hash_of(mark),
             &sha256_of(manifest.as_bytes())[..12]
         );
-        eventually(mark, PATIENCE, || (serving() == *version).then_some(()));
+        eventually(mark, || (serving() == *version).then_some(()));
         versions.push(version);
     }
     waits_until_history_has(&here, "bad");
@@ -275,7 +273,7 @@ fn a_fix_can_be_promoted_over_a_rolled_back_version_and_be_rolled_back_too() {
         assert_eq!(version_of_next_job(&here), hash_of("good"));
 
         copy(&here, "echo.next.wasm", mark);
-        eventually("the candidate is on trial", PATIENCE, || {
+        eventually("the candidate is on trial", || {
             let started = here.run(&["handler", "canary", "echo", "--percent", "100"]);
             (started.status.success() && version_of_next_job(&here) == hash_of(mark)).then_some(())
         });
@@ -303,7 +301,7 @@ fn after_a_rollback_a_broken_file_does_not_revive_a_removed_module() {
     fs::write(here.handlers().join("echo.wasm"), "no module").unwrap();
     runner.logs("handler does not load");
 
-    eventually("no version serves", PATIENCE, || {
+    eventually("no version serves", || {
         let handlers = here.json(&["handler", "list"]);
         let mut handlers = handlers["items"].as_array()?.iter();
         handlers.all(|it| it["status"] == "broken").then_some(())
@@ -345,7 +343,7 @@ fn kept_file(here: &Hourhand, name: &str) -> PathBuf {
 }
 
 fn waits_for_damaged_file(here: &Hourhand, is_expected: bool) {
-    eventually("the problem begins or ends", PATIENCE, || {
+    eventually("the problem begins or ends", || {
         let problems = here.json(&["stats"])["problems"].to_string();
         (problems.contains("damaged_file") == is_expected).then_some(())
     });
@@ -376,7 +374,7 @@ fn a_damaged_list_of_rollbacks_is_a_problem_and_keeps_the_bad_version_out() {
     let mut runner = here.runner(&[]);
     serves_good_and_then_bad(&here);
     here.ok(&["handler", "rollback", "echo"]);
-    eventually("the history has the rollback", PATIENCE, || {
+    eventually("the history has the rollback", || {
         let history = fs::read_to_string(kept_file(&here, "served")).unwrap();
         history.contains("left").then_some(())
     });
@@ -409,7 +407,7 @@ fn a_damaged_history_is_reported_and_a_damaged_kept_module_is_written_again() {
 
         let mut runner = here.runner(&[]);
         waits_for_damaged_file(&here, true);
-        eventually("both files are repaired", PATIENCE, || {
+        eventually("both files are repaired", || {
             let history = fs::read_to_string(kept_file(&here, "served")).ok()?;
             (history.starts_with(&hash_of("bad")) && fs::read(&kept_module).ok()? == module)
                 .then_some(())

@@ -7,7 +7,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 use serde_json::Value;
 
 use crate::STORE;
@@ -25,7 +25,7 @@ fn fails(here: &Hourhand, kind: &str, payload: &str, timeout: &str) -> Value {
         "--timeout",
         timeout,
     ]);
-    here.job_in(&id, "dead", PATIENCE)
+    here.job_in(&id, "dead")
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn hostile_guests_end_with_the_right_reason_and_the_runner_lives() {
     }
     let shout = small_or_full(r#"{"bytes":20000000}"#, r#"{"bytes":1000000000}"#);
     here.ok(&["enqueue", "shout", shout, "--id", "loud", "--timeout", "1h"]);
-    let loud = here.job_in("loud", "completed", PATIENCE);
+    let loud = here.job_in("loud", "completed");
     assert_eq!(loud["attempt"], 1, "{loud:#}");
     let log = here.ok(&["job", "logs", "loud"]);
     assert!(log.len() < 100_000, "{} bytes of log", log.len());
@@ -79,7 +79,7 @@ fn spinning_handlers_in_half_the_slots_starve_no_other_jobs() {
     )
     .unwrap();
     here.ok(&["enqueue", "--ndjson", "spins.ndjson"]);
-    here.counts("spin", "all spin", PATIENCE, |q| q["running"] == 16);
+    here.counts("spin", "all spin", |q| q["running"] == 16);
     let (echoes, apart_ms): (u64, u64) = small_or_full((10, 0), (400, 20));
     for n in 0..echoes {
         let delay = small_or_full(0, 1_000) + n * apart_ms;
@@ -89,9 +89,7 @@ fn spinning_handlers_in_half_the_slots_starve_no_other_jobs() {
     }
     std::fs::write(here.dir.path().join("mixed.ndjson"), lines).unwrap();
     here.ok(&["enqueue", "--ndjson", "mixed.ndjson"]);
-    here.counts("echo", "all echoes end", PATIENCE, |q| {
-        q["completed"] == echoes
-    });
+    here.counts("echo", "all echoes end", |q| q["completed"] == echoes);
     let jobs = here.all_jobs(&["--queue", "echo", "--state", "completed"]);
     let mut lateness: Vec<f64> = jobs
         .iter()
@@ -140,18 +138,18 @@ fn a_poison_pill_convicts_itself_and_not_its_neighbours() {
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
     for _ in 0..3 {
         let mut runner = here.runner(&["--concurrency", "128"]);
-        here.job_in("pill", "running", PATIENCE);
+        here.job_in("pill", "running");
         std::thread::sleep(Duration::from_millis(draw.below(100)));
         runner.kill();
     }
     let runner = here.runner(&["--concurrency", "128"]);
-    let pill = here.job_in("pill", "dead", PATIENCE);
+    let pill = here.job_in("pill", "dead");
     assert_eq!(
         (&pill["error"]["reason"], &pill["crashes"]),
         (&"lost".into(), &3.into()),
         "{pill:#}"
     );
-    here.counts(
+    here.counts_within(
         "nap",
         "the neighbours complete",
         Duration::from_secs(240),
@@ -165,7 +163,7 @@ fn a_poison_pill_convicts_itself_and_not_its_neighbours() {
         1,
         "the pill alone"
     );
-    eventually("the runner is none the worse", PATIENCE, || {
+    eventually("the runner is none the worse", || {
         (here.json(&["runner", "list"])["items"][0]["running"] == 0).then_some(())
     });
     drop(runner);

@@ -1,7 +1,6 @@
 //! A schedule makes one job for each of its times.
 
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::waiting::PATIENCE;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -22,7 +21,7 @@ fn two_runners_run_each_time_of_a_schedule_once() {
 
     // With `--missed all`, a stalled machine skips no time.
     here.ok(&["cron", "add", "tick", "* * * * * *", "echo", "--missed=all"]);
-    here.counts("echo", "three jobs complete", PATIENCE, |queue| {
+    here.counts("echo", "three jobs complete", |queue| {
         queue["completed"].as_u64() >= Some(3)
     });
     for runner in &mut runners {

@@ -2,7 +2,7 @@
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 use serde_json::json;
 
 use crate::STORE;
@@ -25,7 +25,7 @@ fn a_parked_run_continues_on_another_runner_with_its_event() {
 
     let mut first_runner = here.runner(&[]);
     here.ok(&["enqueue", "saga", &actions.to_string(), "--id=order-7"]);
-    eventually("the run waits for its event", PATIENCE, || {
+    eventually("the run waits for its event", || {
         let job = here.job("order-7");
         let has_reached_the_wait = job["steps"].to_string().contains("paid");
         (has_reached_the_wait && job["state"] == "scheduled").then_some(())
@@ -34,7 +34,7 @@ fn a_parked_run_continues_on_another_runner_with_its_event() {
 
     here.ok(&["send", "saga", "order-7", "paid", "990"]);
     let _second_runner = here.runner(&[]);
-    let job = here.job_in("order-7", "completed", PATIENCE);
+    let job = here.job_in("order-7", "completed");
 
     assert_eq!(job["result"], r#"["reserved",990,"shipped"]"#);
     assert_eq!(warehouse.requests().len(), 1);

@@ -2,7 +2,6 @@
 
 use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::waiting::PATIENCE;
 
 use crate::STORE;
 
@@ -26,7 +25,7 @@ fn an_idle_runner_wakes_for_jobs_of_before_and_of_others_and_never_early() {
         "elsewhere",
     ]);
     for id in ["idle", "other", "before"] {
-        let job = here.job_in(id, "completed", PATIENCE);
+        let job = here.job_in(id, "completed");
         assert!(
             job["started_at"].as_str() >= job["due_at"].as_str(),
             "{job:#}"
@@ -47,7 +46,7 @@ fn priorities_hold_for_delayed_jobs() {
     }
     gate.started(1);
     gate.enqueue(&["--id", "high", "--priority", "high", "--delay", "200ms"]);
-    here.job_in("high", "ready", PATIENCE);
+    here.job_in("high", "ready");
     gate.open();
     assert_eq!(gate.started(2), ["first", "high"]);
 }

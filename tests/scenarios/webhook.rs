@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
-use hourhand_harness::waiting::PATIENCE;
 use serde_json::{Value, json};
 
 use crate::STORE;
@@ -34,7 +33,7 @@ fn a_failed_request_is_retried_with_the_same_webhook_id() {
     let _runner = here.runner_with(&[], &[("SHOP_SECRET", SECRET)]);
 
     here.ok(&["enqueue", "close", r#"{"id": 7}"#, "--id=order-7"]);
-    let job = here.job_in("order-7", "completed", PATIENCE);
+    let job = here.job_in("order-7", "completed");
     assert_eq!(job["result"], "closed");
     assert_eq!(job["attempt"], 2);
 

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::process::{Output, Stdio};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -281,7 +280,7 @@ fn interrupted_benchmark_leaves_no_data(on: StoreKind) {
             .stderr(Stdio::piped())
             .spawn()
             .expect("start");
-        eventually("jobs are there", Duration::from_secs(120), || {
+        eventually("jobs are there", || {
             (in_worlds(&store, wanted) > 0).then_some(())
         });
         // SAFETY: kill() has no memory effects; the pid is our own child's, not yet waited for.

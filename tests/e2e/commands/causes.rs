@@ -5,7 +5,7 @@ use hourhand_harness::output::{check, text};
 use hourhand_harness::servers::fake_redis::{FakeRedis, RedisCommand};
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 #[test]
 fn a_renamed_command_is_not_blamed_on_the_version_of_redis() {
@@ -30,7 +30,7 @@ fn a_flushed_database_is_named_among_the_causes_of_lost_data() {
     let _runner = here.runner(&[]);
 
     server.ask(&["FLUSHDB"]);
-    eventually("the loss is a problem", PATIENCE, || {
+    eventually("the loss is a problem", || {
         here.ok(&["stats"]).contains("FLUSHDB").then_some(())
     });
 }
@@ -86,7 +86,7 @@ fn an_id_or_a_step_cannot_reverse_the_text_in_a_pipe() {
 
     let payload = format!(r#"[{{"step": "{REVERSING}", "log": "hello"}}]"#);
     here.ok(&["enqueue", "saga", &payload, "--id", REVERSING]);
-    here.job_in(REVERSING, "completed", PATIENCE);
+    here.job_in(REVERSING, "completed");
 
     for verb in ["show", "logs"] {
         let printed = here.ok(&["job", verb, REVERSING]);

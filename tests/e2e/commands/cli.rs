@@ -2,7 +2,6 @@
 
 use std::io::Read;
 use std::process::Stdio;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -198,9 +197,7 @@ fn following_a_silent_log_ends_when_stdout_closes(on: StoreKind) {
         .spawn()
         .expect("start the binary");
     drop(child.stdout.take());
-    let ended = eventually("the follower ends", Duration::from_secs(120), || {
-        child.try_wait().expect("wait")
-    });
+    let ended = eventually("the follower ends", || child.try_wait().expect("wait"));
     assert_eq!(ended.code(), Some(0));
 }
 
@@ -273,9 +270,7 @@ fn unreachable_store_error_names_the_address() {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        eventually("the command gives up", Duration::from_secs(120), || {
-            child.try_wait().unwrap()
-        });
+        eventually("the command gives up", || child.try_wait().unwrap());
         let output = child.wait_with_output().unwrap();
         check(&output, 5, &format!("127.0.0.1:{port}"));
         assert!(output.stdout.is_empty() && !text(&output.stderr).contains("S3cr3tW0rd"));

@@ -10,8 +10,6 @@ use hourhand_harness::output::check;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(120);
-
 on_one_store! {
     Redis:
         a_running_job_is_cancelled_and_cannot_be_deleted_or_moved
@@ -35,7 +33,7 @@ pub(crate) fn cancels(here: &Hourhand, id: &str, cancel: impl FnOnce() -> Value)
     } else {
         ("cancelled", "cancelled")
     };
-    let queue = here.job_in(id, "cancelled", SOON)["queue"].take();
+    let queue = here.job_in(id, "cancelled")["queue"].take();
     assert_eq!(
         answer,
         json!({"id": id, "queue": queue, "result": result, "state": state, "started": true, "id_taken_until": null})
@@ -47,7 +45,7 @@ fn a_running_job_is_cancelled_and_cannot_be_deleted_or_moved(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["nap"]);
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--id", "n"]);
-    here.job_in("n", "running", SOON);
+    here.job_in("n", "running");
     for args in [
         &["job", "delete", "n"][..],
         &["job", "retry", "n"],
@@ -100,9 +98,9 @@ fn the_logs_of_a_retried_job_come_behind_those_before_it(on: StoreKind) {
         "--max-attempts",
         "2",
     ]);
-    here.job_in("x", "dead", SOON);
+    here.job_in("x", "dead");
     here.ok(&["job", "retry", "x"]);
-    here.job_in("x", "dead", SOON);
+    here.job_in("x", "dead");
     let logs = here.json(&["job", "logs", "x"]);
     let told: Vec<_> = logs["items"]
         .as_array()
@@ -139,7 +137,7 @@ fn dead_letters_are_listed_counted_brought_back_and_deleted(on: StoreKind) {
         .collect();
     std::fs::write(here.dir.path().join("jobs"), lines).unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs"]);
-    here.counts("boom", "all are dead", SOON, |q| q["dead"] == 620);
+    here.counts("boom", "all are dead", |q| q["dead"] == 620);
 
     let by_error = here.json(&["dead", "list", "--by", "error"]);
     let counts: Vec<(&Value, &Value)> = by_error["items"]
@@ -189,9 +187,9 @@ fn dead_letters_are_listed_counted_brought_back_and_deleted(on: StoreKind) {
     );
     assert_eq!(here.job("0")["attempt"], 0);
     here.ok(&["queue", "resume", "boom"]);
-    here.counts("boom", "all are dead again", SOON, |q| q["dead"] == 155);
+    here.counts("boom", "all are dead again", |q| q["dead"] == 155);
     here.ok(&["dead", "retry", "0"]);
-    here.job_in("0", "dead", SOON);
+    here.job_in("0", "dead");
     assert_eq!(
         here.json(&["dead", "delete", "--since", "1h"])["deleted"],
         155
@@ -237,7 +235,7 @@ fn enqueue_warns_only_of_unserved_kinds(on: StoreKind) {
         assert!(output.status.success());
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
-    let runner = eventually("the runner has shown itself", SOON, || {
+    let runner = eventually("the runner has shown itself", || {
         let runner = here.json(&["runner", "list"])["items"].get(0)?.clone();
         (runner["kinds"] == json!(["echo"])).then_some(runner)
     });
@@ -324,7 +322,7 @@ fn a_waiting_job_shows_what_it_waits_for(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["nap"]);
     let waits = |id: &str, reasons: &str, words: &str| {
-        eventually(&format!("{id} waits for {reasons}"), SOON, || {
+        eventually(&format!("{id} waits for {reasons}"), || {
             let waits = here.job(id)["waits_for"]
                 .as_array()
                 .expect("a list")
@@ -362,7 +360,7 @@ fn a_waiting_job_shows_what_it_waits_for(on: StoreKind) {
     waits("2", "due_time no_runner", "its due time, 20");
     std::fs::write(here.handlers().join("bad.wasm"), "no module").expect("a file");
     let _runner = here.runner(&["--concurrency", "1", "--name", "r1"]);
-    here.job_in("1", "running", SOON);
+    here.job_in("1", "running");
     assert_eq!(here.job("1")["waits_for"], json!([]));
     waits("2", "due_time", "its due time, 20");
     waits("3", "no_handler", "no live runner serves kind other");

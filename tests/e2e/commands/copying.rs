@@ -1,7 +1,5 @@
 //! `hourhand store copy`: moving house, from one file to a server and back.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use hourhand_harness::hourhand::Hourhand;
@@ -10,8 +8,6 @@ use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
 use hourhand_harness::test_store::{SqliteFile, StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::eventually;
-
-const SOON: Duration = Duration::from_secs(120);
 
 on_both_stores! {
     jobs_of_a_killed_runner_are_reclaimed_in_the_copy
@@ -71,15 +67,13 @@ fn lived_in(url: &str) -> Hourhand {
         &["boom", r#"{"msg":"once more"}"#, "--max-attempts", "1"],
     );
     run("stopped", &["nap", r#"{"ms":3000000}"#, "--timeout", "55m"]);
-    here.job_in("done é/1", "completed", SOON);
-    here.job_in("dead", "dead", SOON);
-    here.job_in("again", "dead", SOON);
-    here.job_in("stopped", "running", SOON);
+    here.job_in("done é/1", "completed");
+    here.job_in("dead", "dead");
+    here.job_in("again", "dead");
+    here.job_in("stopped", "running");
     here.ok(&["job", "cancel", "stopped"]);
-    here.job_in("stopped", "cancelled", SOON);
-    here.counts("boom", "one is to be retried", SOON, |q| {
-        q["scheduled"] == 1
-    });
+    here.job_in("stopped", "cancelled");
+    here.counts("boom", "one is to be retried", |q| q["scheduled"] == 1);
     assert_eq!(runner.stop().code(), Some(0));
     here.ok(&["queue", "pause", "boom"]);
     here.ok(&["queue", "pause", "empty"]);
@@ -116,7 +110,7 @@ fn lived_in(url: &str) -> Hourhand {
         here.ok(&["state", "set", bucket, key, value, "--store", url]);
     }
     // From here on time changes no figure: the next job is due in an hour.
-    here.counts("boom", "the retry is overdue", SOON, |q| q["overdue"] == 2);
+    here.counts("boom", "the retry is overdue", |q| q["overdue"] == 2);
     here
 }
 
@@ -217,9 +211,9 @@ fn a_store_is_the_same_in_another_and_back_again(on: StoreKind) {
     let there = Hourhand::new(&back.url(), &["nonce", "boom"]);
     there.ok(&["queue", "resume", "boom"]);
     let _runner = there.runner(&[]);
-    there.job_in("again", "dead", SOON);
+    there.job_in("again", "dead");
     there.ok(&["job", "reschedule", "n1", "--delay", "0"]);
-    there.job_in("n1", "completed", SOON);
+    there.job_in("n1", "completed");
 }
 
 fn a_copy_is_refused_while_a_runner_works_on_the_source(on: StoreKind) {
@@ -228,7 +222,7 @@ fn a_copy_is_refused_while_a_runner_works_on_the_source(on: StoreKind) {
     here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--id", "n"]);
     // A copy watches a runner that has jobs for as long as its lease, so no stall hides the next heartbeat.
     let mut runner = here.runner(&["--name", "busy", "--lease", "1h", "--grace", "0"]);
-    here.job_in("n", "running", SOON);
+    here.job_in("n", "running");
     let args = [
         "store",
         "copy",
@@ -258,7 +252,7 @@ fn jobs_of_a_killed_runner_are_reclaimed_in_the_copy(on: StoreKind) {
     let here = Hourhand::new(&store.url(), &["nap"]);
     let mut runner = here.runner(&["--name", "lost"]);
     here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--id", "n"]);
-    here.job_in("n", "running", SOON);
+    here.job_in("n", "running");
     runner.kill();
     let args = [
         "store",
@@ -326,7 +320,7 @@ fn a_copy_into_a_store_that_is_in_use_leaves_it_alone(on: StoreKind) {
     check(&decided, 1, "job nonce/both: another job waits with its id");
     assert_eq!(text(&decided.stdout), "1 jobs copied, 0 already there\n");
     assert_eq!(there.job("both")["payload"], "theirs");
-    there.job_in("due", "completed", SOON);
+    there.job_in("due", "completed");
     let lateness = there.job("due")["lateness_ms"].as_f64().expect("a number");
     assert!(lateness > 0.0, "it was due before it came");
     there.ok(&["job", "delete", "due"]);
@@ -375,7 +369,7 @@ fn a_copy_into_a_store_that_is_in_use_leaves_it_alone(on: StoreKind) {
 /// Runs everything that is due, and keeps nothing of it.
 fn work_off(here: &Hourhand) {
     let mut runner = here.runner(&["--completed-age", "0"]);
-    here.counts("nonce", "nothing is due", SOON, |q| {
+    here.counts("nonce", "nothing is due", |q| {
         q["ready"] == 0 && q["running"] == 0
     });
     assert_eq!(runner.stop().code(), Some(0));
@@ -408,7 +402,7 @@ fn jobs_finished_in_the_source_since_a_rehearsal_do_not_run_again(on: StoreKind)
         .map(|key| again[key].as_u64().expect("a number"));
     assert_eq!(counts, [1, 1, 4, 1], "{again:#}");
     let mut runner = there.runner(&[]);
-    there.job_in("new", "completed", SOON);
+    there.job_in("new", "completed");
     assert_eq!(runner.stop().code(), Some(0));
     let ended = there.json(&["stats"])["queues"][0].clone();
     let counts =
@@ -455,12 +449,12 @@ fn reclaimed_job_finished_in_the_target_is_finished_after_copying_back(on: Store
     let here = Hourhand::new(&store.url(), &["nap"]);
     let mut runner = here.runner(&[]);
     // That heartbeat also shows that the kind has no receipts, so the cancel is immediate.
-    eventually("a heartbeat has the kind", SOON, || {
+    eventually("a heartbeat has the kind", || {
         let runners = here.ok(&["runner", "list", "--json"]);
         runners.contains("\"nap\"").then_some(())
     });
     here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--id", "n"]);
-    here.job_in("n", "running", SOON);
+    here.job_in("n", "running");
     runner.kill();
     here.ok(&[
         "store",

@@ -1,7 +1,5 @@
 //! `hourhand store copy` into a store that has data: after a rehearsal, on the way back, in use, and from a backup.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use crate::handlers::canaries::{deployment, does};
@@ -10,8 +8,6 @@ use hourhand_harness::output::check;
 use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores, on_one_store};
 use hourhand_harness::waiting::eventually;
-
-pub(super) const SOON: Duration = Duration::from_secs(90);
 
 on_both_stores! {
     a_runner_on_the_target_runs_keys_in_order_and_last_jobs_last
@@ -108,14 +104,10 @@ fn jobs_that_moved_to_shard_0_and_were_replaced_after_a_rehearsal_arrive(on: Sto
     enqueue(&a, jobs("old", "0"));
     copy(&a, &b);
     let mut runner = a.runner(&[]);
-    eventually(
-        "one job has run, and the others are in shard 0",
-        SOON,
-        || {
-            let has_run = a.json(&["queue", "show", "nonce"])["completed"] == 1;
-            (has_run && a.json(&["shards", "list"])["items"][0]["waiting"] == 29).then_some(())
-        },
-    );
+    eventually("one job has run, and the others are in shard 0", || {
+        let has_run = a.json(&["queue", "show", "nonce"])["completed"] == 1;
+        (has_run && a.json(&["shards", "list"])["items"][0]["waiting"] == 29).then_some(())
+    });
     assert!(runner.stop().success());
     enqueue(&a, jobs("new", "1h"));
     let new = waiting(&a);
@@ -159,7 +151,7 @@ fn a_copied_job_still_follows_the_earlier_job_of_its_id(on: StoreKind) {
     let event = ["enqueue", "logbook", "--id", "x", "--id-until", "started"];
     a.ok(&event);
     let mut runner = a.runner(&[]);
-    a.counts("logbook", "the job waits for its retry", SOON, |counts| {
+    a.counts("logbook", "the job waits for its retry", |counts| {
         counts["scheduled"] == 1
     });
     assert!(runner.stop().success());
@@ -174,7 +166,7 @@ fn a_copied_job_still_follows_the_earlier_job_of_its_id(on: StoreKind) {
 /// Runs a schedule of the handler `nonce` until so many times have completed. Returns their ids, and their results, which are all different.
 pub(super) fn run_until(here: &Hourhand, times: usize) -> Vec<(String, String)> {
     let mut runner = here.runner(&[]);
-    here.counts("nonce", "times have run", SOON, |counts| {
+    here.counts("nonce", "times have run", |counts| {
         counts["completed"].as_u64() >= Some(times as u64)
     });
     assert!(runner.stop().success());
@@ -242,7 +234,7 @@ fn schedules_come_back_as_they_are_and_no_time_runs_again(on: StoreKind) {
 
 /// Jobs, completed, dead and cancelled, as a last job of the handler `command` has got them.
 fn numbers(here: &Hourhand, id: &str) -> Value {
-    let job = here.job_in(id, "completed", SOON);
+    let job = here.job_in(id, "completed");
     let got: Value = serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
     json!(["jobs", "completed", "dead", "cancelled"].map(|key| &got[key]))
 }
@@ -269,7 +261,7 @@ fn a_runner_on_the_target_runs_keys_in_order_and_last_jobs_last(on: StoreKind) {
     let _runner = b.runner(&[]);
     copy(&a, &b);
     assert_eq!(numbers(&b, "last"), json!([30, 30, 0, 0]));
-    b.counts("line", "all jobs of the key have run", SOON, |counts| {
+    b.counts("line", "all jobs of the key have run", |counts| {
         counts["completed"] == 30
     });
     let mut line = b.all_jobs(&["--queue", "line"]);
@@ -290,7 +282,7 @@ fn decisions_after_a_rehearsal_reach_the_target(on: StoreKind) {
         let decide = |words: &[&str]| {
             let mut runner = a.runner(&[]);
             let args = [&["handler", "canary", "versioned"], words].concat();
-            eventually("the runner has the candidate", SOON, || {
+            eventually("the runner has the candidate", || {
                 a.run(&args).status.success().then_some(())
             });
             assert!(runner.stop().success());
@@ -431,7 +423,7 @@ fn a_last_job_with_its_numbers_does_not_wait_for_the_next_batch_of_that_name(on:
             copy(&a, &b);
         }
         let mut runner = a.runner(&[]);
-        a.job_in("first", "completed", SOON);
+        a.job_in("first", "completed");
         assert!(runner.stop().success());
         a.ok(&["enqueue", "command", "--batch", "t", "--delay", "1h"]);
         copy(&a, &b);

@@ -6,7 +6,7 @@ use hourhand::queue::JobListQuery;
 use serde_json::{Value, json};
 
 use super::copying_again::{
-    SOON, assert_no_time_runs_again, copy, enqueue, run_until, stores, waiting, work_off,
+    assert_no_time_runs_again, copy, enqueue, run_until, stores, waiting, work_off,
 };
 use super::doctor::lose_jobs;
 use hourhand_harness::hourhand::Hourhand;
@@ -68,7 +68,7 @@ fn jobs_from_a_killed_copy_are_updated_from_the_source(on: StoreKind) {
     };
     let mut command = a.command(&["store", "copy", "--from", &a.store, "--to", &b.store]);
     let mut child = command.stdout(Stdio::null()).spawn().expect("a copy");
-    let first = eventually("a job has arrived", SOON, || {
+    let first = eventually("a job has arrived", || {
         runtime
             .block_on(target.list(&JobListQuery {
                 limit: 1,
@@ -80,7 +80,7 @@ fn jobs_from_a_killed_copy_are_updated_from_the_source(on: StoreKind) {
     });
     // A copy may not have noted its last jobs. On a busy machine it can end before the kill, with the same results.
     let enough = JOBS.min(arrived() + 300);
-    eventually("more jobs have arrived", SOON, || {
+    eventually("more jobs have arrived", || {
         (arrived() >= enough).then_some(())
     });
     child.kill().expect("a kill");
@@ -244,7 +244,7 @@ fn a_key_is_free_once_a_copy_has_cancelled_the_job_that_held_it(on: StoreKind) {
     ]);
     a.ok(&["enqueue", "command", "--id", "next", "--ordering-key", "k"]);
     let mut runner = a.runner(&[]);
-    a.job_in("fails", "scheduled", SOON);
+    a.job_in("fails", "scheduled");
     assert!(runner.stop().success());
     copy(&a, &b);
     assert_eq!(b.job("next")["state"], "blocked");

@@ -1,7 +1,5 @@
 //! `hourhand doctor`: what it says of a store that is as it should be, and of one that somebody has damaged.
 
-use std::time::Duration;
-
 use serde_json::json;
 
 use crate::commands::copying_again::enqueue;
@@ -174,12 +172,7 @@ fn due_jobs_that_cannot_start_are_reported(on: StoreKind) {
         told.map(|item| ["place", "message", "fix"].map(|name| word(item, name)))
             .collect::<Vec<_>>()
     };
-    here.counts(
-        "mixed",
-        "its jobs are overdue",
-        Duration::from_secs(120),
-        |q| q["overdue"] == 2,
-    );
+    here.counts("mixed", "its jobs are overdue", |q| q["overdue"] == 2);
     assert_eq!(
         unserved(),
         [[
@@ -198,12 +191,9 @@ fn due_jobs_that_cannot_start_are_reported(on: StoreKind) {
         .any(|item| item["check"] != "unserved");
     assert!(strict.status.success() || has_other, "{said:#}");
     let _runner = here.runner(&[]);
-    here.counts(
-        "mixed",
-        "the job with a handler ends",
-        Duration::from_secs(120),
-        |q| q["completed"] == 1,
-    );
+    here.counts("mixed", "the job with a handler ends", |q| {
+        q["completed"] == 1
+    });
     assert_eq!(
         unserved(),
         [

@@ -2,7 +2,6 @@
 
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Output, Stdio};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -11,8 +10,6 @@ use hourhand_harness::output::{check, text};
 use hourhand_harness::servers::redis_server::free_port;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
-
-const LONG: Duration = Duration::from_secs(120);
 
 on_one_store! {
     Redis:
@@ -42,7 +39,7 @@ fn complaints(said: &Value) -> String {
 /// Starts a runner, and waits until its heartbeat names its kinds.
 fn live_runner(here: &Hourhand) -> Runner {
     let runner = here.runner(&["--name", "live"]);
-    eventually("the runner shows its kinds", LONG, || {
+    eventually("the runner shows its kinds", || {
         let listed = here.json(&["runner", "list"])["items"][0].take();
         (listed["kinds"][0].is_string() && listed["loading"] != true).then_some(())
     });
@@ -108,7 +105,7 @@ fn without_a_runner_the_doctor_runs_its_own_job_and_leaves_nothing(on: StoreKind
         });
     }
     let child = command.spawn().expect("start");
-    eventually("the smoke job waits", LONG, || {
+    eventually("the smoke job waits", || {
         here.all_jobs(&[]).first().map(drop)
     });
     send(&child, libc::SIGHUP);
@@ -164,7 +161,7 @@ fn a_job_that_does_not_end_is_taken_back(on: StoreKind) {
     here.manifest("faults", "kinds = ['sleep_forever']\ntimeout = '1h'\n");
     let mut runner = live_runner(&here);
     // On a busy machine, the time may be over before the runner has taken the job.
-    eventually("the time is over while the job runs", LONG, || {
+    eventually("the time is over while the job runs", || {
         let output = here.run(&[
             "doctor",
             "--smoke=sleep_forever",
@@ -200,7 +197,7 @@ fn a_job_that_does_not_end_is_taken_back(on: StoreKind) {
             .stderr(Stdio::piped())
             .spawn()
             .expect("start");
-        eventually("the smoke job runs", LONG, || {
+        eventually("the smoke job runs", || {
             here.all_jobs(&[])
                 .first()
                 .filter(|job| job["state"] == "running")

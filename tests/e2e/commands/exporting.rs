@@ -8,7 +8,7 @@ use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores!(an_export_names_the_keys_that_lose_their_order);
 
@@ -177,7 +177,7 @@ fn an_export_names_the_keys_that_lose_their_order(store: StoreKind) {
 
     let mut runner = here.runner(&[]);
     for (key, ..) in keys {
-        eventually("the first job fails", PATIENCE, || {
+        eventually("the first job fails", || {
             here.job(key)["error"].is_object().then_some(())
         });
     }

@@ -90,7 +90,7 @@ fn finished_jobs_use_the_planned_storage(on: StoreKind) {
     .unwrap();
     let runner = here.runner(&[]);
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-    here.counts("noop", "all complete", Duration::from_secs(300), |q| {
+    here.counts_within("noop", "all complete", Duration::from_secs(300), |q| {
         q["completed_total"] == jobs
     });
     drop(runner);

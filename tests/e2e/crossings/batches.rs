@@ -6,7 +6,6 @@ use super::operators::{has, stderr, write_jobs};
 use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::PATIENCE;
 
 on_one_store! {
     Redis:
@@ -26,7 +25,7 @@ fn record(here: &Hourhand, name: &str) -> Value {
 
 /// Waits for a last job. Returns the jobs, completed, dead and cancelled that its handler got.
 fn numbers(here: &Hourhand, id: &str) -> Value {
-    let job = here.job_in(id, "completed", PATIENCE);
+    let job = here.job_in(id, "completed");
     let got: Value = serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
     json!(["jobs", "completed", "dead", "cancelled"].map(|key| &got[key]))
 }
@@ -80,7 +79,7 @@ fn a_batch_that_was_given_up_adds_nothing_to_the_next_one(on: StoreKind) {
         (0..8).map(|n| json!({"kind": "command", "delay": if n < 3 { "0" } else { "1h" }})),
     );
     here.ok(&enqueue);
-    here.counts("command", "three have completed", PATIENCE, |counts| {
+    here.counts("command", "three have completed", |counts| {
         counts["completed"] == 3
     });
     here.ok(&["job", "cancel", "after n"]);

@@ -6,7 +6,7 @@ use crate::databases::waiting::shows;
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     an_expired_job_is_seen_and_runs_only_with_a_new_deadline
@@ -57,7 +57,7 @@ fn an_expired_job_is_seen_and_runs_only_with_a_new_deadline(on: StoreKind) {
         200
     );
     assert_eq!(
-        ["a", "b"].map(|id| here.job_in(id, "completed", PATIENCE)["payload"].clone()),
+        ["a", "b"].map(|id| here.job_in(id, "completed")["payload"].clone()),
         ["7", "8"]
     );
     runner.signal(libc::SIGTERM);
@@ -81,7 +81,7 @@ fn a_wait_reports_the_expired_job_and_not_the_next_one_of_its_id() {
         "--wait",
     ]);
     let mut waits = here.spawn_logged(first, |_| {});
-    eventually("it is enqueued", PATIENCE, || {
+    eventually("it is enqueued", || {
         here.run(&["job", "show", "a"])
             .status
             .success()
@@ -89,7 +89,7 @@ fn a_wait_reports_the_expired_job_and_not_the_next_one_of_its_id() {
     });
     here.ok(&["enqueue", "echo", "--id", "a", "--wait"]);
     here.install("command", "command");
-    assert!(!waits.wait(PATIENCE).success(), "{}", waits.log());
+    assert!(!waits.wait().success(), "{}", waits.log());
     waits.logs("expired");
 }
 
@@ -104,7 +104,7 @@ fn a_job_that_is_claimed_within_expires_in_runs() {
     ])
     .to_string();
     // A runner that stalls claims them too late, and gets another round.
-    eventually("all prefetched jobs run", PATIENCE, || {
+    eventually("all prefetched jobs run", || {
         let answer = api.post("/v1/jobs", &jobs).json();
         let mut ended = answer["items"]
             .as_array()
@@ -112,7 +112,7 @@ fn a_job_that_is_claimed_within_expires_in_runs() {
             .iter()
             .map(|item| {
                 let job = || here.job(item["id"].as_str().expect("an id"));
-                eventually("it ends", PATIENCE, || {
+                eventually("it ends", || {
                     Some(job()).filter(|job| job["finished_at"].is_string())
                 })
             });

@@ -16,7 +16,7 @@ use hourhand_harness::api::runner_with_api;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_stream_of_events_meets_no_conflict_and_its_last_event_runs
@@ -118,7 +118,7 @@ impl Site {
             .remove(0);
         std::thread::scope(|scope| {
             let event = scope.spawn(event);
-            eventually("the job is recalled", PATIENCE, || beat().recalls.pop());
+            eventually("the job is recalled", || beat().recalls.pop());
             let released = Settlement {
                 lease: held.lease,
                 lane: held.lane,
@@ -209,7 +209,7 @@ fn an_event_changes_a_prefetched_job_by_every_way(kind: StoreKind) {
                         .success()
                         .then_some(())
                 };
-                eventually("the spool is drained", PATIENCE, drains);
+                eventually("the spool is drained", drains);
             } else {
                 assert_eq!(answer, result);
             }
@@ -282,7 +282,7 @@ fn a_stream_of_events_meets_no_conflict_and_its_last_event_runs(kind: StoreKind)
             other => assert_eq!(other, EnqueueDisposition::Replaced, "event {events}"),
         }
     }
-    site.here.job_in("d", "completed", PATIENCE);
+    site.here.job_in("d", "completed");
     assert_eq!(site.view("d").result, Some(events.to_string().into()));
 }
 
@@ -293,7 +293,7 @@ fn an_event_changes_a_job_that_got_its_key_from_its_payload(kind: StoreKind) {
         .manifest("echo", "[fleet.key]\nfrom = \"/c\"\nrate = \"1/h\"\n");
     let _runner = site.here.runner(&[]);
     site.enqueue(r#"echo {"c":1} --id first"#);
-    site.here.job_in("first", "completed", PATIENCE);
+    site.here.job_in("first", "completed");
     for (payload, on_conflict, result) in [
         (r#"{"c":1,"n":1}"#, "replace", "created"),
         (r#"{"c":1,"n":2}"#, "replace", "replaced"),
@@ -301,7 +301,7 @@ fn an_event_changes_a_job_that_got_its_key_from_its_payload(kind: StoreKind) {
     ] {
         let words = format!("echo {payload} --id s --id-until started --on-conflict {on_conflict}");
         assert_eq!(site.enqueue(&words), result);
-        site.here.job_in("s", "blocked", PATIENCE);
+        site.here.job_in("s", "blocked");
     }
     assert_eq!(site.view("s").job.payload, r#"{"c":1,"n":2}"#);
     // The new payload has another key, which is free.
@@ -309,7 +309,7 @@ fn an_event_changes_a_job_that_got_its_key_from_its_payload(kind: StoreKind) {
         site.enqueue(r#"echo {"c":2} --id s --id-until started --on-conflict replace"#),
         "replaced"
     );
-    site.here.job_in("s", "completed", PATIENCE);
+    site.here.job_in("s", "completed");
     assert_eq!(site.view("s").result, Some(r#"{"c":2}"#.into()));
 }
 
@@ -326,7 +326,7 @@ fn at_latest_does_not_change_the_wait_of_a_retry(kind: StoreKind) {
         "--max-attempts",
         "100",
     ]);
-    eventually("an attempt has failed", PATIENCE, || site.view("b").error);
+    eventually("an attempt has failed", || site.view("b").error);
     runner.stop();
     let due_ms = site.view("b").due_ms;
     for delay in ["1h", "1ms"] {
@@ -368,7 +368,7 @@ fn a_rescheduled_job_expires(kind: StoreKind) {
         .block_on(site.store.reschedule(&moved, DueTime::NOW))
         .expect("rescheduled");
     let expired_ms = site.now_ms() + 3_000;
-    eventually("both have expired", PATIENCE, || {
+    eventually("both have expired", || {
         (site.now_ms() > expired_ms).then_some(())
     });
     site.here.ok(&["run", "--until-idle"]);
@@ -396,7 +396,7 @@ fn expiry_counts_from_the_last_event(kind: StoreKind) {
         );
         site.enqueue(&words);
         let first_ms = site.view(id).job.enqueued_ms;
-        let before_ms = eventually("time passes", PATIENCE, || {
+        let before_ms = eventually("time passes", || {
             Some(site.now_ms()).filter(|now| *now > first_ms)
         });
         site.enqueue(&words);

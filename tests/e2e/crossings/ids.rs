@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_job_waits_for_the_retry_of_the_earlier_job_of_its_id
@@ -40,12 +40,12 @@ fn enqueue(here: &Hourhand, words: &str) -> Value {
 
 /// The payload of the job `last`, once it has completed.
 fn counts(here: &Hourhand) -> Value {
-    let last = here.job_in("last", "completed", PATIENCE);
+    let last = here.job_in("last", "completed");
     serde_json::from_str(last["payload"].as_str().expect("a payload")).expect("JSON")
 }
 
 fn awaits_retry(here: &Hourhand, id: &str) {
-    eventually("an attempt has failed", PATIENCE, || {
+    eventually("an attempt has failed", || {
         here.job(id)["error"].is_object().then_some(())
     });
 }
@@ -63,7 +63,7 @@ fn a_job_waits_for_the_retry_of_the_earlier_job_of_its_id(on: StoreKind) {
             ["created", "replaced"]
         );
         let due = here.job(id)["due_at"].clone();
-        let job = eventually("a claim postpones it", PATIENCE, || {
+        let job = eventually("a claim postpones it", || {
             Some(here.job(id)).filter(|job| job["due_at"] != due)
         });
         assert_eq!(job["attempt"], 0);
@@ -84,7 +84,7 @@ fn a_job_waits_for_the_retry_of_the_earlier_job_of_its_id(on: StoreKind) {
         name
     };
     here.ok(&["job", "cancel", &follow("price")]);
-    here.job_in("price", "completed", PATIENCE);
+    here.job_in("price", "completed");
 
     let earlier = follow("stock");
     here.ok(&["job", "cancel", "stock"]);
@@ -93,7 +93,7 @@ fn a_job_waits_for_the_retry_of_the_earlier_job_of_its_id(on: StoreKind) {
     // Postponing it would let the other jobs of its key overtake.
     follow("order");
     enqueue(&here, "c --id order --on-conflict replace --ordering-key k");
-    here.job_in("order", "completed", PATIENCE);
+    here.job_in("order", "completed");
 }
 
 fn only_a_live_job_of_the_same_kind_is_a_duplicate(on: StoreKind) {
@@ -102,9 +102,7 @@ fn only_a_live_job_of_the_same_kind_is_a_duplicate(on: StoreKind) {
     for limit in ["deadline", "expires-in"] {
         enqueue(&here, &format!("c --id {limit} --{limit} 1ms"));
         let again = || enqueue(&here, &format!("c --id {limit} --{limit} 1h"));
-        eventually("the id is free", PATIENCE, || {
-            (again() == "created").then_some(())
-        });
+        eventually("the id is free", || (again() == "created").then_some(()));
         assert_eq!(again(), "kept");
     }
     assert_eq!(enqueue(&here, "other --queue c --id deadline"), "conflict");
@@ -122,7 +120,7 @@ fn a_due_job_keeps_its_time(on: StoreKind) {
     for how in ["replace", "reschedule"] {
         let event = format!("c --id {how} --on-conflict {how}");
         enqueue(&here, &format!("{event} --delay 1h --at-latest 1ms"));
-        let due = here.job_in(how, "ready", PATIENCE)["due_at"].clone();
+        let due = here.job_in(how, "ready")["due_at"].clone();
         enqueue(&here, &format!("{event} --delay 1h --at-latest 1ms"));
         enqueue(&here, &event);
         assert!(due.is_string() && here.job(how)["due_at"] == due, "{how}");
@@ -153,7 +151,7 @@ fn a_replaced_job_keeps_its_key_and_its_batch(on: StoreKind) {
         ["blocked"; 2]
     );
     enqueue(&here, "c --id a --ordering-key k --on-conflict replace");
-    here.job_in("b", "completed", PATIENCE);
+    here.job_in("b", "completed");
     assert_eq!(counts(&here)["completed"], 1);
 }
 

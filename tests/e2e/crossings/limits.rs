@@ -10,7 +10,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::machine::fake_clock::FakeClock;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_one_store! {
     Redis:
@@ -47,7 +47,7 @@ fn enqueue(here: &Hourhand, jobs: impl Iterator<Item = Value>) {
 
 /// Waits until at least so many jobs are in a state, and returns the ids of all that are, sorted.
 fn ids_in(here: &Hourhand, state: &str, count: usize) -> Vec<String> {
-    let mut ids: Vec<String> = eventually(&format!("{count} jobs are {state}"), PATIENCE, || {
+    let mut ids: Vec<String> = eventually(&format!("{count} jobs are {state}"), || {
         let jobs = here.all_jobs(&["--state", state]);
         (jobs.len() >= count).then(|| {
             jobs.iter()
@@ -85,10 +85,10 @@ fn a_payload_without_a_key_has_the_limits_of_its_kind_alone(on: StoreKind) {
     let here = with_manifest(&store.url(), manifest);
     here.ok(&["enqueue", "command", "do exit 7", "--id", "fails"]);
     let _runner = here.runner(&[]);
-    assert_eq!(here.job_in("fails", "dead", PATIENCE)["attempt"], 3);
+    assert_eq!(here.job_in("fails", "dead")["attempt"], 3);
     here.ok(&["enqueue", "command", "no JSON", "--id", "waits"]);
     here.ok(&["enqueue", "command", r#"{"customer": 1}"#, "--id", "later"]);
-    eventually("the later job has its key", PATIENCE, || {
+    eventually("the later job has its key", || {
         let job = here.job("later");
         (job.to_string().contains("limit_key") && job["state"] == "ready").then_some(())
     });
@@ -237,7 +237,7 @@ fn the_log_says_that_an_ordering_key_passes_the_limits_of_each_key(on: StoreKind
             .count()
     };
     assert_eq!(
-        eventually("the warning", PATIENCE, || Some(warnings())
+        eventually("the warning", || Some(warnings())
             .filter(|count| *count > 0)),
         1
     );
@@ -262,7 +262,7 @@ fn rates_go_on_when_the_clock_of_redis_is_set_back_and_batches_are_forgotten_whe
     ids_in(&here, "completed", 3);
     assert_eq!(here.json(&["batch", "show", "b"])["completed"], 3);
     clock.set(13 * 3_600);
-    eventually("the batch is forgotten", PATIENCE, || {
+    eventually("the batch is forgotten", || {
         (here.json(&["batch", "list"])["items"] == json!([])).then_some(())
     });
 }

@@ -7,7 +7,7 @@ use hourhand_harness::api::runner_with_api;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 const HOLD: &str = "timeout = '1h'\n[fleet]\non_dead = 'hold'\n[retry]\nbase = '1h'\nmax = '1h'";
 /// Payloads of the handler `command`: the job dies, or waits for its next attempt.
@@ -73,9 +73,7 @@ fn dead_letters_are_retried_with_the_oldest_first_over_all_pages(on: StoreKind) 
         write_jobs(&here, (0..count).map(job));
         here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
         here.ok(&["queue", "resume", "command"]);
-        here.counts("command", "all have died", PATIENCE, |counts| {
-            counts["dead"] == count
-        });
+        here.counts("command", "all have died", |counts| counts["dead"] == count);
         here.ok(&["queue", "pause", "command"]);
     };
     // A list has waiting jobs in the order in which they start.
@@ -109,7 +107,7 @@ fn dead_letters_are_retried_with_the_oldest_first_over_all_pages(on: StoreKind) 
             .status,
         303
     );
-    eventually("the retry ends", PATIENCE, || {
+    eventually("the retry ends", || {
         browser
             .get("/dead")
             .text
@@ -182,7 +180,7 @@ fn an_edited_job_keeps_its_place_before_the_others_of_its_key(on: StoreKind) {
         [(&first, payload), (&second, "old"), (&third, "3")]
             .iter()
             .for_each(|(id, payload)| enqueue(&here, id, &key, payload));
-        let before = here.job_in(&first, state, PATIENCE);
+        let before = here.job_in(&first, state);
         edit(way, &first, "0", false);
         edit(way, &second, "2", false);
         let after = here.job(&first);
@@ -196,7 +194,7 @@ fn an_edited_job_keeps_its_place_before_the_others_of_its_key(on: StoreKind) {
         );
 
         edit(way, &first, "1", true);
-        let jobs = [&first, &second, &third].map(|id| here.job_in(id, "completed", PATIENCE));
+        let jobs = [&first, &second, &third].map(|id| here.job_in(id, "completed"));
         assert_eq!(
             jobs.each_ref().map(|job| job["result"].as_str()),
             ["1", "2", "3"].map(Some),
@@ -229,7 +227,7 @@ fn an_edit_is_refused_outside_its_limits_and_the_bounds_of_a_token(on: StoreKind
         "--queue",
         "mail",
     ]);
-    here.job_in("runs", "running", PATIENCE);
+    here.job_in("runs", "running");
     std::fs::write(here.dir.path().join("large"), vec![0xff; (1 << 20) + 1]).expect("a file");
     for (id, payload, code, said) in [
         ("runs", "x", 4, "runs is running: cannot be edited"),
@@ -304,7 +302,7 @@ fn refusals_and_advice_name_the_state_that_job_show_prints(on: StoreKind) {
         let next = format!("after-{state}");
         enqueue(&here, state, state, payload);
         enqueue(&here, &next, state, "");
-        here.job_in(state, state, PATIENCE);
+        here.job_in(state, state);
         let shown = here.ok(&["job", "show", &next]);
         has(&shown, advice);
         has(&shown, "no limit in [fleet.key] applies");
@@ -357,9 +355,9 @@ fn a_retry_warns_if_a_newer_job_has_the_id(on: StoreKind) {
     let (_runner, api) = runner_with_api(&here, &[]);
     let browser = Browser::sign_in(&api);
     here.ok(&["enqueue", "command", DIES, "--id", "a"]);
-    here.job_in("a", "dead", PATIENCE);
+    here.job_in("a", "dead");
     assert_eq!(stderr(&here, &["dead", "retry", "a"], 0), "");
-    here.job_in("a", "dead", PATIENCE);
+    here.job_in("a", "dead");
     here.ok(&[
         "enqueue",
         "command",
@@ -412,7 +410,7 @@ fn a_retry_warns_if_a_newer_job_has_the_id(on: StoreKind) {
                     "action=retry",
                     &["kind", "group"],
                 );
-                eventually("the retry ends", PATIENCE, || {
+                eventually("the retry ends", || {
                     Some(browser.get("/dead").text).filter(|page| page.contains(": done<"))
                 })
             },
@@ -420,7 +418,7 @@ fn a_retry_warns_if_a_newer_job_has_the_id(on: StoreKind) {
         ),
     ];
     for (retry, warning) in ways {
-        here.job_in(&old, "dead", PATIENCE);
+        here.job_in(&old, "dead");
         let history = here.job(&old)["history"].clone();
         has(&retry(), warning);
 
@@ -437,7 +435,7 @@ fn a_retry_says_that_the_job_waits_for_an_earlier_one_of_its_id() {
     let _runner = here.runner(&[]);
     let id = ["--id", "a", "--id-until", "started"];
     here.ok(&[&["enqueue", "command", FAILS][..], &id].concat());
-    eventually("the first job fails", PATIENCE, || {
+    eventually("the first job fails", || {
         here.job("a")["error"].is_object().then_some(())
     });
     here.ok(&[&["enqueue", "command", "--delay", "1h"][..], &id].concat());

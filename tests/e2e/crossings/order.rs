@@ -12,7 +12,7 @@ use hourhand_harness::servers::proxy::Proxy;
 use hourhand_harness::servers::redis_admin::command;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 /// The payload of a job that becomes a dead letter at once.
 const DIES: &str = "do exit 65";
@@ -89,9 +89,9 @@ fn a_retried_job_with_a_key_runs_although_no_other_has_one(on: StoreKind) {
             &here,
             [json!({"kind": "c", "id": key, key: "k", "meta": {"early": "65"}})],
         );
-        here.job_in(key, "dead", PATIENCE);
+        here.job_in(key, "dead");
         here.ok(&["dead", "retry", key]);
-        eventually("a second run", PATIENCE, || {
+        eventually("a second run", || {
             (runs_of(&here.job(key)) == 2).then_some(())
         });
     }
@@ -111,7 +111,7 @@ fn the_doctor_repairs_a_job_that_is_not_in_the_line_of_its_key() {
         "{output:?}"
     );
     let _runner = here.runner(&[]);
-    here.job_in("a", "completed", PATIENCE);
+    here.job_in("a", "completed");
 }
 
 #[test]
@@ -253,8 +253,8 @@ fn a_spooled_job_stays_behind_one_whose_call_arrived_late() {
     here.ok(&["spool", "drain"]);
     assert_due_in_order(&here, "c", 5);
     let _runner = here.runner(&[]);
-    here.job_in("0004", "completed", PATIENCE);
-    let started = |id| here.job_in(id, "completed", PATIENCE)["started_at"].to_string();
+    here.job_in("0004", "completed");
+    let started = |id| here.job_in(id, "completed")["started_at"].to_string();
     assert!(
         ["0000", "0001", "0002", "0003", "0004"]
             .map(started)
@@ -308,7 +308,7 @@ fn a_past_due_time_survives_copies_and_is_no_start_delay() {
         here.ok(&["job", "reschedule", "past", "--delay", "0s"]);
         assert_eq!(here.job("now")["state"], "blocked");
         let _runner = here.runner(&[]);
-        let job = here.job_in("past", "completed", PATIENCE);
+        let job = here.job_in("past", "completed");
         assert!(
             job["due_at"] == at && job["lateness_ms"].as_f64().unwrap() < 864e5,
             "{job:#}"
@@ -319,23 +319,20 @@ fn a_past_due_time_survives_copies_and_is_no_start_delay() {
 fn debounces_across_lanes(here: &Hourhand) {
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "c", r#"{"c":1}"#, "--id", "first"]);
-    here.job_in("first", "completed", PATIENCE);
+    here.job_in("first", "completed");
     let again = |payload: &str, how: &str| {
         let id = ["--id", "s", "--id-until", "started", "--on-conflict", how];
         here.json(&[&["enqueue", "c", payload][..], &id].concat())
     };
     again(r#"{"c":1,"n":1}"#, "replace");
     for how in ["replace", "reschedule"] {
-        here.job_in("s", "blocked", PATIENCE);
+        here.job_in("s", "blocked");
         assert_eq!(again(r#"{"c":1,"n":2}"#, how)["created"], false, "{how}");
     }
-    assert_eq!(
-        here.job_in("s", "blocked", PATIENCE)["payload"],
-        r#"{"c":1,"n":2}"#
-    );
+    assert_eq!(here.job_in("s", "blocked")["payload"], r#"{"c":1,"n":2}"#);
     // A job without a key waits for no rate.
     again("{}", "replace");
-    here.job_in("s", "completed", PATIENCE);
+    here.job_in("s", "completed");
 }
 
 fn debounce_finds_a_job_that_got_its_key_from_the_payload(on: StoreKind) {
@@ -355,7 +352,7 @@ fn debounce_finds_a_job_that_got_its_key_in_another_shard() {
         &here,
         (0..20).map(|n| json!({"kind": "c", "id": format!("j{n}"), "payload": {"c": 10 + n}})),
     );
-    here.counts("c", "the jobs of all shards complete", PATIENCE, |queue| {
+    here.counts("c", "the jobs of all shards complete", |queue| {
         queue["completed"] == 22
     });
 }
@@ -388,9 +385,7 @@ fn a_limit_spares_dead_letters_that_hold_up_jobs(on: StoreKind) {
         ];
         enqueue(&here, held.into_iter().chain([dying("alone", "3")]));
         let mut runner = here.runner(&[]);
-        here.counts("c", "three jobs die", PATIENCE, |queue| {
-            queue["failed_total"] == 3
-        });
+        here.counts("c", "three jobs die", |queue| queue["failed_total"] == 3);
         runner.stop();
         assert_eq!(dead_ids(&here), ["a", "b"], "{limit}");
         assert_eq!(here.job("after-a")["state"], "blocked", "{limit}");
@@ -416,11 +411,11 @@ fn many_spared_dead_letters_protect_no_others(on: StoreKind) {
     enqueue(&here, (0..HELD).flat_map(pair));
     let dies = |runner_args: &[&str], id: &str, failed: usize| {
         let mut runner = here.runner(runner_args);
-        here.counts("c", "the holders die", PATIENCE, |queue| {
+        here.counts("c", "the holders die", |queue| {
             queue["failed_total"] == failed - 1
         });
         enqueue(&here, [dying(id, id)]);
-        here.counts("c", "one more dies", PATIENCE, |queue| {
+        here.counts("c", "one more dies", |queue| {
             queue["failed_total"] == failed
         });
         runner.stop();
@@ -430,7 +425,7 @@ fn many_spared_dead_letters_protect_no_others(on: StoreKind) {
         store.open(),
         tokio::runtime::Runtime::new().expect("a runtime"),
     );
-    eventually("pruning passes the holders", PATIENCE, || {
+    eventually("pruning passes the holders", || {
         runtime.block_on(opened.prune()).expect("pruned");
         (here.run(&["job", "show", "by-age"]).status.code() == Some(3)).then_some(())
     });
@@ -456,18 +451,18 @@ fn a_blocked_job_names_a_holder_that_has_lost_its_id(on: StoreKind) {
         "replace",
     ];
     here.ok(&[&["enqueue", "c", DIES][..], &options].concat());
-    here.job_in("a", "dead", PATIENCE);
+    here.job_in("a", "dead");
     here.ok(&[&["enqueue", "c", "mended"][..], &options].concat());
     let [holder] = &dead_ids(&here)[..] else {
         panic!("one dead letter")
     };
-    let waits_for = here.job_in("a", "blocked", PATIENCE)["waits_for"].to_string();
+    let waits_for = here.job_in("a", "blocked")["waits_for"].to_string();
     assert!(
         holder.starts_with("a~") && waits_for.contains(holder),
         "{holder}: {waits_for}"
     );
     here.ok(&["job", "delete", holder]);
-    here.job_in("a", "completed", PATIENCE);
+    here.job_in("a", "completed");
 }
 
 fn a_copy_recognises_a_job_that_got_its_key_from_the_payload(on: StoreKind) {
@@ -489,8 +484,8 @@ fn a_copy_recognises_a_job_that_got_its_key_from_the_payload(on: StoreKind) {
     };
     assert_eq!(copy()["copied"], 3);
     let mut runner = here.runner(&[]);
-    here.job_in("0000", "completed", PATIENCE);
-    here.job_in("0002", "blocked", PATIENCE);
+    here.job_in("0000", "completed");
+    here.job_in("0002", "blocked");
     runner.stop();
     there.ok(&["job", "cancel", "0002"]);
     copy();

@@ -9,7 +9,7 @@ use hourhand_harness::calendar::yearly;
 use hourhand_harness::gate::{HELD, JobGate, WAITS};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     only_a_forced_job_runs_beside_the_one_that_holds_the_schedule
@@ -54,7 +54,7 @@ fn only_a_forced_job_runs_beside_the_one_that_holds_the_schedule(on: StoreKind) 
     let here = Hourhand::patient(&store.url(), &[]);
     let gate = JobGate::new(&here);
     let waits = |id: &str| {
-        eventually("the job waits", PATIENCE, || {
+        eventually("the job waits", || {
             (count(&here.job(id), "snoozed") > 0).then_some(())
         });
     };
@@ -82,7 +82,7 @@ fn only_a_forced_job_runs_beside_the_one_that_holds_the_schedule(on: StoreKind) 
         409
     );
     here.ok(&["job", "reschedule", &slot, "--delay", "0s"]);
-    let skipped = here.job_in(&slot, "cancelled", PATIENCE);
+    let skipped = here.job_in(&slot, "cancelled");
     assert_eq!(
         skipped["error"]["message"],
         format!("job {holder} had not ended")
@@ -120,7 +120,7 @@ fn times_are_counted_as_left_out_until_a_triggered_job_is_cancelled(on: StoreKin
         "--overlap",
         "skip",
     ]);
-    eventually("a time is left out", PATIENCE, || {
+    eventually("a time is left out", || {
         here.all_jobs(&["--state", "cancelled"]).pop()?;
         here.json(&["cron", "show", "s"])["left_out"]
             .as_u64()
@@ -136,11 +136,11 @@ fn retried_jobs_with_an_ordering_key_do_not_wait_for_each_other_forever(on: Stor
     add(&here, &["command", "do exit 65", "--ordering-key", "k"]);
     let ids = [trigger(&here, &[]), trigger(&here, &[])];
     let _runner = here.runner(&[]);
-    here.job_in(&ids[1], "dead", PATIENCE);
+    here.job_in(&ids[1], "dead");
     // The first job gets the key, while the schedule's record names the second.
     here.ok(&["dead", "retry", &ids[0], &ids[1]]);
     for id in &ids {
-        assert_eq!(count(&here.job_in(id, "dead", PATIENCE), "started"), 2);
+        assert_eq!(count(&here.job_in(id, "dead"), "started"), 2);
     }
 }
 
@@ -164,13 +164,13 @@ fn after_an_outage_of_the_database_the_newest_time_runs(on: StoreKind) {
         "skip",
     ]);
     let ids = |state, least| {
-        eventually(&format!("{least} jobs are {state}"), PATIENCE, || {
+        eventually(&format!("{least} jobs are {state}"), || {
             let jobs = here.all_jobs(&["--state", state]);
             (jobs.len() >= least)
                 .then(|| Vec::from_iter(jobs.iter().map(|job| job["id"].to_string())))
         })
     };
-    eventually("the list warns", PATIENCE, || {
+    eventually("the list warns", || {
         let said = here.run(&["cron", "list"]).stderr;
         String::from_utf8_lossy(&said)
             .contains("is unavailable, but schedule piles")

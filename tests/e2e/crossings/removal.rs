@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_bulk_removal_that_stops_half_way_has_unblocked_nothing
@@ -33,7 +33,7 @@ fn fill(here: &Hourhand, test_store: &TestStore) -> u64 {
         "long",
     ]);
     let mut runner = here.runner(&[]);
-    eventually("a retry", PATIENCE, || {
+    eventually("a retry", || {
         (here.job("holder")["state"] == "scheduled").then_some(())
     });
     runner.stop();
@@ -113,7 +113,7 @@ fn a_bulk_delete_leaves_a_retry_until_the_later_job_of_its_id_is_gone() {
         "q",
     ]);
     let mut runner = here.runner(&[]);
-    here.job_in("x", "scheduled", PATIENCE);
+    here.job_in("x", "scheduled");
     runner.stop();
     here.ok(&["job", "retry", "x"]);
     test_store.enqueue(&vec![NewJob::new(Name::new("other").unwrap()); 250]);

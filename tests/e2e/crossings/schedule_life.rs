@@ -9,7 +9,7 @@ use hourhand_harness::api::runner_with_api;
 use hourhand_harness::calendar::{split_command, yearly};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     scheduled_and_triggered_jobs_have_the_settings_of_their_schedule
@@ -41,7 +41,7 @@ fn declare(here: &Hourhand, text: &str) {
 }
 
 fn schedules_become(here: &Hourhand, names: &[&str]) {
-    eventually(&format!("the schedules are {names:?}"), PATIENCE, || {
+    eventually(&format!("the schedules are {names:?}"), || {
         let list = run(here, "cron list");
         list["items"]
             .as_array()?
@@ -91,11 +91,7 @@ fn scheduled_and_triggered_jobs_have_the_settings_of_their_schedule(on: StoreKin
         let triggered = run(&here, &format!("cron trigger {name}"));
         for job in [
             next,
-            here.job_in(
-                triggered["id"].as_str().expect("an id"),
-                "completed",
-                PATIENCE,
-            ),
+            here.job_in(triggered["id"].as_str().expect("an id"), "completed"),
         ] {
             let meta = &job["meta"];
             assert_eq!(
@@ -154,7 +150,7 @@ fn a_pause_keeps_due_jobs_and_a_correction_reaches_a_job_whose_time_has_passed(o
     all.dedup();
     let (moved, due) = (&all[0], &all[1]);
     let due_at = run(&here, &format!("job reschedule {moved} --delay 1h"))["due_at"].clone();
-    here.job_in(due, "ready", PATIENCE);
+    here.job_in(due, "ready");
     add("2");
     run(&here, "cron pause s");
     assert_eq!(ids(&here, "scheduled"), all[..1]);

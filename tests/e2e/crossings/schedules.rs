@@ -11,7 +11,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::machine::fake_clock::FakeClock;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::{self, PATIENCE};
+use hourhand_harness::waiting::{self};
 
 const WAITING: &str = "scheduled,ready,blocked";
 
@@ -34,8 +34,8 @@ on_one_store! {
 
 /// Waits for something that changes about once a second. Each look starts a command, so it looks seldom.
 #[track_caller]
-fn eventually<T>(what: &str, within: Duration, mut found: impl FnMut() -> Option<T>) -> T {
-    waiting::eventually(what, within, || {
+fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+    waiting::eventually(what, || {
         found().or_else(|| {
             std::thread::sleep(Duration::from_millis(600));
             None
@@ -70,11 +70,9 @@ fn slots(here: &Hourhand, name: &str, states: &str) -> BTreeMap<u64, Value> {
 /// Waits until a schedule has so many jobs in these states.
 #[track_caller]
 fn at_least(here: &Hourhand, count: usize, name: &str, states: &str) -> BTreeMap<u64, Value> {
-    eventually(
-        &format!("{count} jobs of {name} are {states}"),
-        PATIENCE,
-        || Some(slots(here, name, states)).filter(|jobs| jobs.len() >= count),
-    )
+    eventually(&format!("{count} jobs of {name} are {states}"), || {
+        Some(slots(here, name, states)).filter(|jobs| jobs.len() >= count)
+    })
 }
 
 /// The one job that waits for a schedule.
@@ -114,7 +112,7 @@ fn dead_letters_of_a_schedule_all_run_again(on: StoreKind) {
     let dead = slots(&here, "s", "dead");
     here.ok(&["dead", "retry", "--all", "--queue", "command"]);
     for job in dead.values() {
-        let history = here.job_in(id_of(job), "dead", PATIENCE)["history"].to_string();
+        let history = here.job_in(id_of(job), "dead")["history"].to_string();
         assert_eq!(history.matches("\"started\"").count(), 2, "{history}");
     }
 }
@@ -158,7 +156,7 @@ fn a_time_during_a_run_is_left_out_although_no_record_of_that_run_is_kept(on: St
     let _runner = here.runner(&["--concurrency", "1", "--completed-count", "0"]);
     each_second_alone(&here, "s", "nap", r#"{"ms":2300}"#);
     let last = |after: u64| {
-        eventually("a job ends", PATIENCE, || {
+        eventually("a job ends", || {
             let slot =
                 ms(here.json(&["cron", "list"])["items"][0]["last"]["scheduled_for"].as_str()?);
             (slot > after).then_some(slot)
@@ -177,7 +175,7 @@ fn times_that_pass_before_a_retry_are_left_out(on: StoreKind) {
     each_second_alone(&here, "s", "command", "do exit 7");
     at_least(&here, 3, "s", "cancelled");
     here.ok(&["cron", "remove", "s"]);
-    let left = eventually("one job is left", PATIENCE, || {
+    let left = eventually("one job is left", || {
         Some(slots(&here, "s", "scheduled,ready,running")).filter(|jobs| jobs.len() == 1)
     });
     assert!(
@@ -198,16 +196,12 @@ fn few_jobs_wait_in_a_paused_queue_and_the_newest_runs(on: StoreKind) {
             .keys()
             .next()
             .expect("a slot");
-        eventually(
-            "the jobs between the oldest and the newest go",
-            PATIENCE,
-            || {
-                let ready = slots(&here, name, "ready");
-                let second = *ready.keys().nth(1)?;
-                assert!(ready.contains_key(&oldest), "it keeps its place");
-                (second >= oldest + 3_000).then_some(())
-            },
-        );
+        eventually("the jobs between the oldest and the newest go", || {
+            let ready = slots(&here, name, "ready");
+            let second = *ready.keys().nth(1)?;
+            assert!(ready.contains_key(&oldest), "it keeps its place");
+            (second >= oldest + 3_000).then_some(())
+        });
     }
     let newest = *slots(&here, "paused", "ready")
         .keys()
@@ -241,7 +235,7 @@ fn a_schedule_runs_in_a_queue_that_is_always_behind(on: StoreKind) {
     here.ok(&["enqueue", "nap", r#"{"ms":1000}"#]);
     fill();
     each_second_alone(&here, "s", "nap", r#"{"ms":0}"#);
-    eventually("a job of the schedule runs", PATIENCE, || {
+    eventually("a job of the schedule runs", || {
         fill();
         (!slots(&here, "s", "completed").is_empty()).then_some(())
     });
@@ -288,7 +282,7 @@ fn a_time_that_was_cancelled_or_run_early_stays_so(on: StoreKind) {
         let first = next_job(&here, verb);
         here.ok(&["job", verb, id_of(&first)]);
         if verb == "retry" {
-            here.job_in(id_of(&first), "completed", PATIENCE);
+            here.job_in(id_of(&first), "completed");
         }
         let listed = here.json(&["cron", "list"])["items"][0].clone();
         assert!(
@@ -324,11 +318,11 @@ fn a_job_that_was_moved_out_of_a_time_without_runners_runs(on: StoreKind) {
     let (slot, job) = slots(&here, "s", WAITING).pop_first().expect("a job");
     here.ok(&["job", "reschedule", id_of(&job), "--delay", "1h"]);
     let ahead = *slots(&here, "s", WAITING).keys().last().expect("a slot");
-    eventually("its time passes", PATIENCE, || {
+    eventually("its time passes", || {
         (hourhand::clock::wall_ms() > slot + 1_000).then_some(())
     });
     let _runner = here.runner(&[]);
-    eventually("the runner updates the schedule", PATIENCE, || {
+    eventually("the runner updates the schedule", || {
         slots(&here, "s", WAITING)
             .range(ahead + 1..)
             .next()
@@ -339,7 +333,7 @@ fn a_job_that_was_moved_out_of_a_time_without_runners_runs(on: StoreKind) {
     // So that it starts late.
     std::thread::sleep(Duration::from_millis(300));
     here.ok(&["queue", "resume", "echo"]);
-    here.job_in(id_of(&job), "completed", PATIENCE);
+    here.job_in(id_of(&job), "completed");
 }
 
 fn jobs_that_wait_for_their_key_follow_their_schedule(on: StoreKind) {
@@ -348,7 +342,7 @@ fn jobs_that_wait_for_their_key_follow_their_schedule(on: StoreKind) {
     here.manifest("echo", "[fleet.key]\nfrom = '/c'\nrate = '1/h'");
     let mut runner = here.runner(&[]);
     here.ok(&["enqueue", "echo", r#"{"c":1}"#, "--id", "first"]);
-    here.job_in("first", "completed", PATIENCE);
+    here.job_in("first", "completed");
     for name in ["pause", "remove"] {
         here.ok(&["cron", "add", name, "@every 1s", "echo", r#"{"c":1}"#]);
     }
@@ -392,11 +386,7 @@ fn an_idle_runner_ends_beside_a_schedule_a_held_key_and_a_paused_queue(on: Store
     for id in ["first", "after-the-rate"] {
         here.ok(&["enqueue", "command", "1", "--limit-key", "c", "--id", id]);
     }
-    assert!(
-        here.runner_unready(&["--until-idle"])
-            .wait(PATIENCE)
-            .success()
-    );
+    assert!(here.runner_unready(&["--until-idle"]).wait().success());
     let states = ["held", "paused", "after-the-rate"].map(|id| here.job(id)["state"].clone());
     assert_eq!(states, ["blocked", "ready", "completed"]);
 }
@@ -418,7 +408,7 @@ fn a_job_that_was_moved_to_an_earlier_time_still_expires(on: StoreKind) {
     here.ok(&["job", "reschedule", "a", "--delay", "0s"]);
     let job = here.job("a");
     let expires_ms = ms_of(&job, "enqueued_at") + 3_000;
-    eventually("its time passes", PATIENCE, || {
+    eventually("its time passes", || {
         (hourhand::clock::wall_ms() > expires_ms + 100).then_some(())
     });
     here.ok(&["run", "--until-idle"]);
@@ -458,7 +448,7 @@ fn commands_and_runners_warn_of_risky_schedule_settings() {
     );
     fs::write(here.handlers().join("schedules.toml"), table).expect("written");
     let runner = here.runner(&[]);
-    eventually("the runner warns", PATIENCE, || {
+    eventually("the runner warns", || {
         runner
             .log()
             .contains("work against each other")
@@ -495,7 +485,7 @@ fn no_slot_runs_again_when_the_clock_of_redis_is_set_back() {
         .expect("a slot");
     clock.set(3_600);
     let ran_after = |ms: u64| {
-        eventually("the schedule goes on", PATIENCE, || {
+        eventually("the schedule goes on", || {
             let ran = slots(&here, "s", "completed");
             (ran.range(ms..ms + 600_000).count() >= 2).then_some(())
         });
@@ -511,7 +501,7 @@ fn no_slot_runs_again_when_the_clock_of_redis_is_set_back() {
     clock.set(-(back_s as i64));
     ran_after(before + 1);
     here.ok(&["cron", "remove", "s"]);
-    let queue = here.counts("echo", "all jobs end", PATIENCE, |queue| {
+    let queue = here.counts("echo", "all jobs end", |queue| {
         queue["running"] == 0 && queue["ready"] == 0
     });
     // A job that has ended leaves its id to another one, so its queue counts better.

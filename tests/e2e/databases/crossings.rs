@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::shop::{PATIENCE, SAT_OUT, Shop, events, fail, job, result, with};
+use super::shop::{SAT_OUT, Shop, events, fail, job, result, with};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
@@ -77,7 +77,7 @@ fn further_attempts_write_once(store: StoreKind) {
             &[shop.write(), json!({"do": "snooze", "ms": 3_600_000})],
         ),
     ]);
-    eventually("the job snoozes", PATIENCE, || {
+    eventually("the job snoozes", || {
         events(&shop.here.job("asleep"), "snoozed")
             .first()
             .map(drop)
@@ -105,7 +105,7 @@ fn further_attempts_write_once(store: StoreKind) {
     gated(&shop, "dead", 1);
     shop.crash_after_commit(runner, "dead");
     let _runner = shop.runner();
-    shop.here.job_in("dead", "dead", PATIENCE);
+    shop.here.job_in("dead", "dead");
     shop.here.ok(&["job", "retry", "dead"]);
 
     let (jobs, mut writes) = (shop.ended(), shop.all_writes());
@@ -178,7 +178,7 @@ fn jobs_whose_end_the_store_has_lost_write_again_only_if_they_are_new(store: Sto
     let until_idle = |here: &Hourhand, flags: &[&str]| {
         assert!(
             here.runner_unready(&[&["--until-idle"], flags].concat())
-                .wait(PATIENCE)
+                .wait()
                 .success()
         );
     };
@@ -290,14 +290,14 @@ fn times_of_a_schedule_write_once(store: StoreKind) {
     let backup = shop.store.backup();
     let mut runner = shop.runner();
     let known = shop.jobs().len();
-    eventually("times write", PATIENCE, || {
+    eventually("times write", || {
         (shop.all_writes().len() >= known + 2).then_some(())
     });
     runner.stop();
     let times = shop.all_writes();
     shop.store.restore(&backup);
     let _runner = shop.runner();
-    eventually("the same times complete again", PATIENCE, || {
+    eventually("the same times complete again", || {
         let jobs = shop.jobs();
         times
             .keys()
@@ -360,7 +360,7 @@ fn old_receipts_go_unless_their_job_may_run_again(store: StoreKind) {
         .ok(&["job", "reschedule", "waiting", "--delay", "1h"]);
     let mut runner = shop.runner();
     for id in ["completed", "recent"] {
-        shop.here.job_in(id, "completed", PATIENCE);
+        shop.here.job_in(id, "completed");
     }
     runner.stop();
 
@@ -377,7 +377,7 @@ fn old_receipts_go_unless_their_job_may_run_again(store: StoreKind) {
         shop.db
             .sql("select substr(job, instr(job, '/write/') + 7) from hourhand_receipts order by 1")
     };
-    eventually("old receipts are deleted", PATIENCE, || {
+    eventually("old receipts are deleted", || {
         (left().lines().count() <= 4).then_some(())
     });
     assert_eq!(left(), "cancelled\nforeign\nrecent\nwaiting");
@@ -421,9 +421,7 @@ fn a_job_whose_id_a_newer_one_has_taken_follows_the_same_rules(store: StoreKind)
         .sql("update hourhand_receipts set written_at = datetime('now', '-3 days')");
     let _runner = shop.runner();
     let is_swept = || shop.db.number("select count(*) from hourhand_receipts") <= 1;
-    eventually("old receipts are deleted", PATIENCE, || {
-        is_swept().then_some(())
-    });
+    eventually("old receipts are deleted", || is_swept().then_some(()));
     shop.here.ok(&["job", "retry", cancelled]);
     assert_eq!(shop.ended()[cancelled]["state"], "completed");
     assert_writes(
@@ -446,7 +444,7 @@ fn an_overtaken_attempt_leaves_the_receipt(store: StoreKind) {
     shop.gates.wait_for("slow", 1);
     shop.here.freeze(&first);
     let _second = shop.runner();
-    shop.here.job_in("slow", "completed", PATIENCE);
+    shop.here.job_in("slow", "completed");
     shop.gates.open("slow");
     first.signal(libc::SIGCONT);
     first.stop();

@@ -2,7 +2,7 @@
 
 use hourhand::clock::wall_ms;
 
-use super::shop::{PATIENCE, Shop, events, job, with};
+use super::shop::{Shop, events, job, with};
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::test_store::StoreKind;
@@ -18,9 +18,7 @@ pub(crate) fn with_enough_time(scenario: impl FnMut(u64) -> bool) {
 }
 
 fn wait_until(at_ms: u64) {
-    eventually("the time passes", PATIENCE, || {
-        (wall_ms() > at_ms).then_some(())
-    });
+    eventually("the time passes", || (wall_ms() > at_ms).then_some(()));
 }
 
 #[test]
@@ -55,11 +53,11 @@ fn after_an_unanswered_commit_a_job_keeps_its_id_beyond_its_deadline() {
     proxy.refuse(true);
     proxy.lose_next_reply();
     shop.gates.open("order");
-    eventually("the job is released", PATIENCE, || {
+    eventually("the job is released", || {
         let shown = shop.here.ok(&["job", "show", "order"]);
         shown.contains("; it may have committed").then_some(())
     });
-    eventually("the job gets a deadline", PATIENCE, || {
+    eventually("the job gets a deadline", || {
         let edit = shop
             .here
             .run(&["job", "edit", "order", "--deadline", "1ms"]);
@@ -88,13 +86,11 @@ fn finding_the_database_down_is_no_start() {
         let expires_ms = wall_ms() + ms;
         let is_decided =
             || shop.gates.arrivals(&id) > 0 || shop.here.job(&id)["state"] == "cancelled";
-        eventually("it starts or expires", PATIENCE, || {
-            is_decided().then_some(())
-        });
+        eventually("it starts or expires", || is_decided().then_some(()));
         shop.db.stop();
         shop.gates.open(&id);
         wait_until(expires_ms);
-        eventually("its run ends", PATIENCE, || {
+        eventually("its run ends", || {
             (shop.here.job(&id)["state"] != "running").then_some(())
         });
         shop.db.start();

@@ -6,7 +6,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::servers::redis_admin::command;
 use hourhand_harness::servers::sentinel::SentinelGroup;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 const PAGE: &str = include_str!("../../../docs/operate/redis.md");
 const NO_SPARE: &str = "no replica to spare";
@@ -29,10 +29,10 @@ fn pay(here: &Hourhand, id: &str) {
         "--id",
         id,
     ];
-    eventually("the enqueue is acknowledged", PATIENCE, || {
+    eventually("the enqueue is acknowledged", || {
         here.run(&args).status.success().then_some(())
     });
-    here.job_in(id, "completed", PATIENCE);
+    here.job_in(id, "completed");
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn with_the_advised_settings_a_repeated_enqueue_succeeds_after_a_failover_and_wr
         command(replica, &["CLIENT", "PAUSE", "3600000", "WRITE"]);
     }
     let late = ["enqueue", "pay", r#"{"name": "late"}"#, "--id", "late"];
-    eventually("the job is stored, and unconfirmed", PATIENCE, || {
+    eventually("the job is stored, and unconfirmed", || {
         printed(&here, &late)
             .contains("repeat the same call")
             .then_some(())
@@ -80,7 +80,7 @@ fn with_the_advised_settings_a_repeated_enqueue_succeeds_after_a_failover_and_wr
         command(replica, &["CLIENT", "UNPAUSE"]);
     }
     assert_eq!(db.sql("select name from payments"), "early");
-    eventually("the error does not blame the URL", PATIENCE, || {
+    eventually("the error does not blame the URL", || {
         printed(&here, &late)
             .contains("wait for the failover")
             .then_some(())
@@ -94,7 +94,7 @@ fn with_the_advised_settings_a_repeated_enqueue_succeeds_after_a_failover_and_wr
         "early\nlate"
     );
     for report in ["doctor", "stats"] {
-        eventually(report, PATIENCE, || {
+        eventually(report, || {
             printed(&here, &[report]).contains(NO_SPARE).then_some(())
         });
     }
@@ -108,5 +108,5 @@ fn a_primary_without_replicas_is_reported_and_runs_its_stored_jobs() {
     assert!(report.contains(NO_SPARE), "{report}");
     here.ok(&["enqueue", "nonce", "null", "--id", "stored"]);
     let _runner = here.runner_with(&[], &[("HOURHAND_WAIT_REPLICAS", "1")]);
-    here.job_in("stored", "completed", PATIENCE);
+    here.job_in("stored", "completed");
 }

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 
 use serde_json::json;
 
-use super::shop::{PATIENCE, result};
+use super::shop::result;
 use super::site::Site;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::waiting::eventually;
@@ -60,7 +60,7 @@ fn scenario(is_of_another_user: bool) {
     }
     file.write_all(b" where id = 7").unwrap();
     drop(file);
-    eventually("the whole file runs", PATIENCE, || {
+    eventually("the whole file runs", || {
         (result(&site.job("close", "")) == json!({"changed": 1})).then_some(())
     });
     assert_eq!(

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::shop::{PATIENCE, result};
+use super::shop::result;
 use super::site::Site;
 use hourhand_harness::servers::database::{Database, DatabaseKind, PASSWORD};
 use hourhand_harness::waiting::eventually;
@@ -44,9 +44,9 @@ fn jobs_and_the_outbox_go_to_the_host_that_takes_writes() {
     runner.logs("cannot drain the outbox table");
     set_read_only(first, "off");
     let is_primary = || (first.sql("show transaction_read_only") == "off").then_some(());
-    eventually("the first host takes writes", PATIENCE, is_primary);
+    eventually("the first host takes writes", is_primary);
     first.sql(r#"insert into hourhand_outbox (job) values ('{"kind": "mark"}')"#);
-    eventually("the row's job writes there", PATIENCE, || {
+    eventually("the row's job writes there", || {
         (marks() == [1, 1]).then_some(())
     });
 }

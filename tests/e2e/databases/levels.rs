@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use super::shop::{PATIENCE, Shop, failure, job, result, sql};
+use super::shop::{Shop, failure, job, result, sql};
 use super::site::Site;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres};
 use hourhand_harness::test_store::StoreKind;
@@ -38,7 +38,7 @@ fn a_copy_on_mariadb_gets_a_warning_whose_line_keeps_other_writers_out() {
     let _runner = site.here.runner(&[]);
 
     let id = site.here.ok(&["enqueue", "locked"]);
-    eventually("the job has copied", PATIENCE, || {
+    eventually("the job has copied", || {
         (site.db.number("select is_free_lock('waiting')") == 0).then_some(())
     });
     let payment = "set innodb_lock_wait_timeout = 1; update orders set state = 'paid' where id = 7";

@@ -8,7 +8,7 @@ use hourhand_util::units::parse_duration_ms;
 use serde_json::{Value, json};
 
 use super::shop::{
-    PATIENCE, SAT_OUT, Shop, add, events, failure, job, on_pairs, result, sql, swallowed, with,
+    SAT_OUT, Shop, add, events, failure, job, on_pairs, result, sql, swallowed, with,
 };
 use hourhand_harness::hourhand::Runner;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres, Sqlite};
@@ -175,7 +175,7 @@ fn a_timeout_and_a_cancel_free_the_locks(shop: &Shop) {
         "timeout",
         "1s",
     )]);
-    let slow = shop.here.job_in("slow", "dead", PATIENCE);
+    let slow = shop.here.job_in("slow", "dead");
     let ended = monotonic();
     assert_eq!(
         (&slow["error"]["reason"], counter(shop)),
@@ -199,14 +199,14 @@ fn a_timeout_and_a_cancel_free_the_locks(shop: &Shop) {
         "select count(*) from information_schema.processlist where info like 'select benchmark%'",
         "select 1",
     );
-    eventually("the statement runs", PATIENCE, || {
+    eventually("the statement runs", || {
         (shop.db.admin(running) == "1").then_some(())
     });
     let cancelled = monotonic();
     shop.here.ok(&["job", "cancel", "endless"]);
     assert_eq!(counter(shop), before);
     println!("the row is free {:?} after the cancel", cancelled.elapsed());
-    shop.here.job_in("endless", "cancelled", PATIENCE);
+    shop.here.job_in("endless", "cancelled");
 }
 
 fn an_idle_transaction_ends(shop: &Shop) {
@@ -219,7 +219,7 @@ fn an_idle_transaction_ends(shop: &Shop) {
         &[add(1), shop.gates.step("idle"), shop.write()],
     )]);
     let is_idle = || shop.gates.arrivals("idle") > 0 || shop.here.job("idle")["state"] == "dead";
-    eventually("the job has its lock", PATIENCE, || is_idle().then_some(()));
+    eventually("the job has its lock", || is_idle().then_some(()));
     // The runner's clock for this limit starts later than the server's.
     sleep(Duration::from_secs(1));
     assert_eq!(counter(shop), before);
@@ -311,19 +311,15 @@ fn more_jobs_than_connections(
 /// Waits until a job was released for a cause with this word.
 #[track_caller]
 fn wait_for_release(shop: &Shop, id: &str, word: &str) {
-    eventually(
-        &format!("{id} is released because of {word}"),
-        PATIENCE,
-        || {
-            let job = shop.here.job(id);
-            assert!(job["finished_at"].is_null(), "{job:#}");
-            assert!(!job.to_string().contains(PASSWORD), "{job:#}");
-            events(&job, "released")
-                .iter()
-                .any(|event| event["message"].to_string().contains(word))
-                .then_some(())
-        },
-    );
+    eventually(&format!("{id} is released because of {word}"), || {
+        let job = shop.here.job(id);
+        assert!(job["finished_at"].is_null(), "{job:#}");
+        assert!(!job.to_string().contains(PASSWORD), "{job:#}");
+        events(&job, "released")
+            .iter()
+            .any(|event| event["message"].to_string().contains(word))
+            .then_some(())
+    });
 }
 
 fn the_table_of_receipts_is_missing(shop: &Shop) {
@@ -335,15 +331,13 @@ fn the_table_of_receipts_is_missing(shop: &Shop) {
             .to_string()
             .contains("hourhand_receipts")
     };
-    eventually("the job names the table", PATIENCE, || {
-        is_named().then_some(())
-    });
+    eventually("the job names the table", || is_named().then_some(()));
     shop.enqueue(&[
         job("read", "reads", &[sql("select 1")]),
         job("autocommit", "commits", &[shop.write()]),
     ]);
     for id in ["reads", "commits"] {
-        shop.here.job_in(id, "completed", PATIENCE);
+        shop.here.job_in(id, "completed");
     }
     assert_eq!(shop.writes("unreceipted"), 0);
     shop.db.create_receipts();
@@ -421,7 +415,7 @@ fn a_timeout_counts_if_it_is_the_fault_of_the_job() {
             .to_string()
             .contains("unavailable")
     };
-    eventually("the runner notices the silence", PATIENCE, || {
+    eventually("the runner notices the silence", || {
         is_noticed().then_some(())
     });
     proxy.hold(false, false);
@@ -435,7 +429,7 @@ fn a_timeout_counts_if_it_is_the_fault_of_the_job() {
     shop.db.admin("alter user shop connection limit 0");
     proxy.freeze_open();
     shop.gates.open("refused");
-    eventually("the job is released", PATIENCE, || {
+    eventually("the job is released", || {
         events(&shop.here.job("refused"), "released")
             .first()
             .map(drop)

@@ -21,7 +21,7 @@ use hourhand_harness::inputs::languages::build;
 use hourhand_harness::paths;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::size::small_or_full;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::{eventually, eventually_within};
 
 /// At the small size, only each fifth case runs.
 const SAMPLE_STEP: usize = 5;
@@ -170,7 +170,7 @@ fn compare(kind: DatabaseKind, modules: &[(Handler, PathBuf)]) -> String {
         );
     }
     let runner = site.here.runner_unready(&[]);
-    eventually("the runner serves", PATIENCE * 5, || {
+    eventually_within("the runner serves", PATIENCE * 5, || {
         runner.log().contains("the runner serves").then_some(())
     });
 
@@ -288,7 +288,7 @@ fn in_sql_files(site: &Site, cases: &[&Case]) -> BTreeMap<usize, String> {
     fs::write(site.here.dir.path().join("jobs.ndjson"), lines).unwrap();
     site.here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
 
-    let jobs = eventually("all jobs have ended", PATIENCE, || {
+    let jobs = eventually("all jobs have ended", || {
         let jobs = site.here.all_jobs(&[]);
         let ended_count = jobs
             .iter()

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::shop::{PATIENCE, Shop, failure, job, result, sql, swallowed, with};
+use super::shop::{Shop, failure, job, result, sql, swallowed, with};
 use super::sqlite::{bound, wait_for_log};
 use crate::handlers::http::openssl;
 use hourhand_harness::hourhand::Runner;
@@ -290,8 +290,7 @@ fn troubles_use_no_attempt(shop: &Shop, runner: &Runner) {
         shop.enqueue(&[job("write", id, &[shop.write(), step])]);
         wait_for_log(runner, &[logged]);
         shop.enqueue(&[job("read", &format!("{id}-read"), &[sql("select 1")])]);
-        shop.here
-            .job_in(&format!("{id}-read"), "completed", PATIENCE);
+        shop.here.job_in(&format!("{id}-read"), "completed");
         shop.db.admin(end);
         assert_eq!(
             (result(&shop.ended()[id])["attempt"].take(), shop.writes(id)),
@@ -432,7 +431,7 @@ fn tls_has_the_meanings_of_libpq(shop: &Shop) {
         }
     }
     shop.enqueue(&[job("read", "tls", &steps)]);
-    let answers = result(&shop.here.job_in("tls", "completed", PATIENCE))["steps"].take();
+    let answers = result(&shop.here.job_in("tls", "completed"))["steps"].take();
     assert_eq!(
         answers
             .as_array()

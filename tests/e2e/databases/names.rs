@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::shop::{PATIENCE, Shop, job, result, with};
+use super::shop::{Shop, job, result, with};
 use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::test_store::StoreKind;
@@ -38,7 +38,7 @@ fn a_receipt_finds_its_job_outside_shard_0() {
         .sql("update hourhand_receipts set written_at = datetime('now', '-3 days')");
     let _runner = shop.runner();
     let left = || shop.db.sql("select job from hourhand_receipts");
-    eventually("old receipts are deleted", PATIENCE, || {
+    eventually("old receipts are deleted", || {
         (left().lines().count() <= 1).then_some(())
     });
     assert!(

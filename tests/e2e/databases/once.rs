@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::shop::{
-    ALL, PATIENCE, SAT_OUT, Shop, add, events, fail, failure, job, on_pairs, result, with,
-};
+use super::shop::{ALL, SAT_OUT, Shop, add, events, fail, failure, job, on_pairs, result, with};
 use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::database::DatabaseKind::{
@@ -79,7 +77,7 @@ fn each_job_writes_once_while_runners_are_killed_and_answers_to_commits_are_lost
         let size = count.div_ceil(kills);
         for (number, round) in parents.chunks(size).enumerate() {
             shop.enqueue(round);
-            eventually("jobs of this round write", PATIENCE, || {
+            eventually("jobs of this round write", || {
                 (written() > number * size).then_some(())
             });
             sleep(Duration::from_millis(
@@ -174,15 +172,13 @@ fn a_frozen_runner_loses_its_transaction(shop: &Shop) {
     if shop.db.kind == Sqlite {
         // A file has no server that could take the lock from a frozen process.
         let is_reclaimed = || !events(&shop.here.job("frozen"), "reclaimed").is_empty();
-        eventually("the job is reclaimed", PATIENCE, || {
-            is_reclaimed().then_some(())
-        });
+        eventually("the job is reclaimed", || is_reclaimed().then_some(()));
     } else {
-        shop.here.job_in("frozen", "completed", PATIENCE);
+        shop.here.job_in("frozen", "completed");
     }
     shop.gates.open("frozen");
     first.signal(libc::SIGCONT);
-    shop.here.job_in("frozen", "completed", PATIENCE);
+    shop.here.job_in("frozen", "completed");
     first.stop();
     assert_ne!(attempt_that_wrote(shop, "frozen"), "1");
     assert_eq!(shop.db.number("select n from counters where id = 1"), 1);
@@ -210,9 +206,7 @@ fn a_late_commit_of_a_lost_runner_counts(shop: &Shop) {
         }
     });
     shop.gates.open("late");
-    eventually("the commit is sent", PATIENCE, || {
-        proxy.holds().then_some(())
-    });
+    eventually("the commit is sent", || proxy.holds().then_some(()));
     first.kill();
 
     shop.configure("");
@@ -222,7 +216,7 @@ fn a_late_commit_of_a_lost_runner_counts(shop: &Shop) {
         "select variable_value from information_schema.global_status where variable_name = 'INNODB_ROW_LOCK_CURRENT_WAITS'",
         "",
     );
-    eventually("the next attempt waits", PATIENCE, || {
+    eventually("the next attempt waits", || {
         (shop.db.number(waiting) > 0).then_some(())
     });
     proxy.hold(false, false);
@@ -248,10 +242,7 @@ fn a_dead_letter_that_has_committed_completes(shop: &mut Shop) {
     shop.gates.wait_for("fatal", 3);
     shop.crash_after_commit(runner, "fatal");
     let _runner = shop.runner();
-    assert_eq!(
-        shop.here.job_in("fatal", "dead", PATIENCE)["error"]["reason"],
-        "lost"
-    );
+    assert_eq!(shop.here.job_in("fatal", "dead")["error"]["reason"], "lost");
     assert_eq!(shop.writes("child-of-fatal"), 0);
     assert!(
         shop.here

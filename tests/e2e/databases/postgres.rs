@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::shop::{PATIENCE, Shop, failure, job, result, sql, swallowed, with};
+use super::shop::{Shop, failure, job, result, sql, swallowed, with};
 use hourhand_harness::hourhand::Runner;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::test_store::StoreKind;
@@ -394,13 +394,9 @@ fn a_crash_ends_the_statement(shop: &Shop, mut runner: Runner) {
         shop.db
             .admin("select count(*) from pg_stat_activity where wait_event = 'PgSleep'")
     };
-    eventually("the statement runs", PATIENCE, || {
-        (sleeping() == "1").then_some(())
-    });
+    eventually("the statement runs", || (sleeping() == "1").then_some(()));
     runner.kill();
-    eventually("the statement ends", PATIENCE, || {
-        (sleeping() == "0").then_some(())
-    });
+    eventually("the statement ends", || (sleeping() == "0").then_some(()));
     shop.here.ok(&["job", "cancel", "crashes"]);
 }
 
@@ -432,10 +428,10 @@ fn a_read_only_role_lets_writers_wait(shop: &Shop) {
     )];
     shop.enqueue(&[job("write", "waits", &steps), job("read", "reads", &steps)]);
     assert_eq!(
-        rows(&shop.here.job_in("reads", "completed", PATIENCE)),
+        rows(&shop.here.job_in("reads", "completed")),
         [json!(["Own", "mine"])]
     );
-    eventually("the runner names the cause", PATIENCE, || {
+    eventually("the runner names the cause", || {
         runner.log().contains("read-only").then_some(())
     });
     set_read_only("off");

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::shop::{PATIENCE, result};
+use super::shop::result;
 use super::site::Site;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres};
 use hourhand_harness::waiting::eventually;
@@ -59,11 +59,9 @@ fn on_postgres() {
         site.db
             .sql("select id from orders where state = 'notified' order by id")
     };
-    eventually(
-        "both follow-up jobs have updated their orders",
-        PATIENCE,
-        || (notified() == "7\n9").then_some(()),
-    );
+    eventually("both follow-up jobs have updated their orders", || {
+        (notified() == "7\n9").then_some(())
+    });
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Replays and shadows answer statements from the journal, and never connect.
 
 use std::fs;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -12,7 +11,6 @@ use hourhand_harness::servers::database::{Database, DatabaseKind};
 use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
-const LONG: Duration = Duration::from_secs(90);
 const CARD: &str = "4111 1111 1111 1111";
 
 fn shop() -> Database {
@@ -82,16 +80,16 @@ fn a_replay_needs_no_database_and_reaches_none() {
     ];
     for (id, kind, payload, state, _) in &jobs {
         here.ok(&["enqueue", kind, &payload.to_string(), "--id", id]);
-        here.job_in(id, state, LONG);
+        here.job_in(id, state);
     }
     let large = json!({"steps": [sql("select zeroblob(2000000)")]});
     here.ok(&["enqueue", "sql_steps", &large.to_string(), "--id", "large"]);
-    here.job_in("large", "completed", LONG);
+    here.job_in("large", "completed");
     let module =
         json!({"steps": [{"do": "sql", "text": "select hex(id) as card from orders"}]}).to_string();
     for (kind, payload) in [("copies", "{}"), ("sql_steps", &module)] {
         here.ok(&["enqueue", kind, payload, "--id", kind]);
-        here.job_in(kind, "completed", LONG);
+        here.job_in(kind, "completed");
         let answer = here.json(&["job", "replay", kind]);
         assert_eq!(answer["same"], true, "{answer}");
     }
@@ -183,7 +181,7 @@ fn a_shadow_compares_statements_and_writes_nothing() {
     let mut jobs = 0;
     let mut shadow = |kind: &str, payload: Value| {
         here.ok(&["handler", "canary", kind, "--shadow"]);
-        eventually("a shadow is compared", LONG, || {
+        eventually("a shadow is compared", || {
             jobs += 1;
             here.ok(&[
                 "enqueue",
@@ -192,7 +190,7 @@ fn a_shadow_compares_statements_and_writes_nothing() {
                 "--id",
                 &format!("j{jobs}"),
             ]);
-            here.job_in(&format!("j{jobs}"), "completed", LONG);
+            here.job_in(&format!("j{jobs}"), "completed");
             let shadow = here.json(&["handler", "canary", kind])["shadow"].take();
             (shadow["compared"].as_u64() > Some(0)).then_some(shadow)
         })

@@ -6,7 +6,7 @@ use std::process::Command;
 use hourhand_sql::SqlDialect;
 use serde_json::json;
 
-use super::shop::{PATIENCE, failure, result};
+use super::shop::{failure, result};
 use super::site::{MANIFEST, Site};
 use crate::web::dashboard::Browser;
 use hourhand_harness::api::runner_with_api;
@@ -188,19 +188,19 @@ fn versions_are_replaced_kept_and_rolled_back_also_across_formats() {
     site.file("schema.sql", "create table orders (id integer);");
     let mut runner = here.runner(&[]);
     let logs = |runner: &Runner, text: &str| {
-        eventually(text, PATIENCE, || runner.log().contains(text).then_some(()));
+        eventually(text, || runner.log().contains(text).then_some(()));
     };
     // The module `echo` returns this payload.
     let version =
         || result(&site.job("echo", r#"{"rows": [{"version": 0}]}"#))["rows"][0]["version"].clone();
     let serves = |wanted: u8| {
-        eventually(&format!("version {wanted} serves"), PATIENCE, || {
+        eventually(&format!("version {wanted} serves"), || {
             (version() == wanted).then_some(())
         });
     };
     // These commands need what the runner writes into its history, or into the store.
     let succeeds = |args: &[&str]| {
-        eventually(&args.join(" "), PATIENCE, || {
+        eventually(&args.join(" "), || {
             here.run(args).status.success().then_some(())
         });
     };
@@ -221,7 +221,7 @@ fn versions_are_replaced_kept_and_rolled_back_also_across_formats() {
     assert_eq!(version(), 2);
     logs(&runner, "line 1: the file ends too early");
     let browser = Browser::sign_in(&api);
-    eventually("the dashboard has the cause", PATIENCE, || {
+    eventually("the dashboard has the cause", || {
         browser
             .get("/handlers")
             .text
@@ -259,7 +259,7 @@ fn versions_are_replaced_kept_and_rolled_back_also_across_formats() {
 
     site.put("echo.next", "select 5 as version");
     succeeds(&["handler", "canary", "echo", "--shadow"]);
-    eventually("the shadow differs", PATIENCE, || {
+    eventually("the shadow differs", || {
         assert_eq!(version(), 4);
         (here.json(&["handler", "canary", "echo"])["shadow"]["different"].as_u64()? > 0)
             .then_some(())
@@ -272,7 +272,7 @@ fn versions_are_replaced_kept_and_rolled_back_also_across_formats() {
         "update orders set note = :hourhand.scheduled_for where id = 8",
     );
     site.file("schedules.toml", "[tick]\ncron = '@every 1s'\n");
-    eventually("a schedule's job writes", PATIENCE, || {
+    eventually("a schedule's job writes", || {
         site.db
             .sql("select note from orders where id = 8")
             .starts_with("20")

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::shop::{PATIENCE, failure, result, sql};
+use super::shop::{failure, result, sql};
 use super::site::Site;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres, Sqlite};
 use hourhand_harness::waiting::eventually;
@@ -149,7 +149,7 @@ fn on_postgres() {
     let sleeper = "from pg_stat_activity where wait_event = 'PgSleep'";
     for (is_shutdown, total) in [(false, "4.25"), (true, "5.25")] {
         let id = site.here.ok(&["enqueue", "twice"]);
-        eventually("it sleeps", PATIENCE, || {
+        eventually("it sleeps", || {
             (site.db.admin(&format!("select count(*) {sleeper}")) == "1").then_some(())
         });
         if is_shutdown {
@@ -280,8 +280,8 @@ fn a_module_is_warned_of_a_lost_setting_and_a_candidate_that_has_committed_is_no
             .success()
             .then_some(())
     };
-    eventually("the canary starts", PATIENCE, start);
-    let job = eventually("the candidate gets a job", PATIENCE, || {
+    eventually("the canary starts", start);
+    let job = eventually("the candidate gets a job", || {
         site.db.sql("delete from orders");
         let job = site.job("add", "");
         (site.db.number("select count(*) from orders where id = 2") == 1).then_some(job)

@@ -222,7 +222,7 @@ impl Shop {
         let before = self.writes(id);
         self.store.begin_outage();
         self.gates.open(id);
-        eventually("the job commits", PATIENCE, || {
+        eventually("the job commits", || {
             (self.writes(id) > before).then_some(())
         });
         runner.kill();
@@ -299,9 +299,7 @@ impl Gates {
     #[track_caller]
     pub fn wait_for(&self, name: &str, arrivals: usize) {
         let what = format!("{arrivals} arrivals at the gate {name}");
-        eventually(&what, PATIENCE, || {
-            (self.arrivals(name) >= arrivals).then_some(())
-        });
+        eventually(&what, || (self.arrivals(name) >= arrivals).then_some(()));
     }
 }
 

@@ -6,7 +6,6 @@ use std::time::SystemTime;
 use hourhand_handlers::sha256_of;
 use serde_json::Value;
 
-use super::shop::PATIENCE;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
 use hourhand_harness::test_store::{StoreKind, TestStore};
@@ -79,7 +78,7 @@ impl Site {
     }
 
     pub fn ended(&self, id: &str) -> Value {
-        eventually("the job ends", PATIENCE, || {
+        eventually("the job ends", || {
             Some(self.here.job(id.trim())).filter(|job| !job["finished_at"].is_null())
         })
     }

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use super::shop::{PATIENCE, Shop, failure, job, result, sql, swallowed, with};
+use super::shop::{Shop, failure, job, result, sql, swallowed, with};
 use hourhand_harness::hourhand::Runner;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::test_store::StoreKind;
@@ -148,7 +148,7 @@ pub(super) fn wait_for_log(runner: &Runner, parts: &[&str]) {
             .lines()
             .any(|line| parts.iter().all(|part| line.contains(part)))
     };
-    eventually(&format!("the runner logs {parts:?}"), PATIENCE, || {
+    eventually(&format!("the runner logs {parts:?}"), || {
         has_line().then_some(())
     });
 }
@@ -177,7 +177,7 @@ fn a_lock_of_the_application_uses_no_attempt(shop: &Shop, runner: &Runner) {
     shop.enqueue(&[job("write", "locked", &[shop.write()])]);
     wait_for_log(runner, &["database is locked"]);
     shop.enqueue(&[job("read", "reads", &[sql("select count(*) from writes")])]);
-    shop.here.job_in("reads", "completed", PATIENCE);
+    shop.here.job_in("reads", "completed");
     client.wait().unwrap();
     has_written_once(shop, "locked");
     assert_eq!(shop.db.sql("pragma journal_mode"), mode);

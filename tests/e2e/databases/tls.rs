@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::shop::{PATIENCE, Shop, job, sql};
+use super::shop::{Shop, job, sql};
 use crate::handlers::http::openssl;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::{Database, DatabaseKind, PASSWORD};
@@ -273,12 +273,8 @@ fn a_cancel_reaches_the_server_over_tls_and_through_pgbouncer() {
             shop.db
                 .admin("select count(*) from pg_stat_activity where wait_event = 'PgSleep'")
         };
-        eventually("the statement runs", PATIENCE, || {
-            (sleeping() == "1").then_some(())
-        });
+        eventually("the statement runs", || (sleeping() == "1").then_some(()));
         shop.here.ok(&["job", "cancel", "endless"]);
-        eventually("the statement ends", PATIENCE, || {
-            (sleeping() == "0").then_some(())
-        });
+        eventually("the statement ends", || (sleeping() == "0").then_some(()));
     }
 }

@@ -12,12 +12,11 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::languages::build;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::{eventually, eventually_within};
 
 const KIND: &str = "sql_values";
 /// Loading a large module, beside whatever else this machine does.
 const LOADED: Duration = Duration::from_secs(600);
-const SOON: Duration = Duration::from_secs(120);
 
 /// What differs between the databases.
 struct Dialect {
@@ -74,7 +73,7 @@ fn check(module: &Path) {
     fs::copy(module, here.handlers().join(format!("{KIND}.wasm"))).expect("copy the module");
     here.manifest(KIND, &manifest);
     let runner = here.runner_unready(&[]);
-    eventually("the runner serves", LOADED, || {
+    eventually_within("the runner serves", LOADED, || {
         runner.log().contains("the runner serves").then_some(())
     });
 
@@ -90,7 +89,7 @@ fn check(module: &Path) {
             "--max-attempts",
             "1",
         ]);
-        let job = eventually("the job has ended", SOON, || {
+        let job = eventually("the job has ended", || {
             Some(here.job(name)).filter(|job| job["state"] == "completed" || job["state"] == "dead")
         });
         let result = job["result"]

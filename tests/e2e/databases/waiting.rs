@@ -90,7 +90,7 @@ impl Site<'_> {
 
     #[track_caller]
     fn completes_at_its_first_attempt(&self, id: &str) {
-        assert_eq!(self.here.job_in(id, "completed", LONG)["attempt"], 1);
+        assert_eq!(self.here.job_in(id, "completed")["attempt"], 1);
     }
 }
 
@@ -163,7 +163,7 @@ fn jobs_wait_for_their_database_and_every_place_names_it(on: StoreKind) {
 
     let until_open = "do $$ begin while not exists (select from gate) loop perform pg_sleep(0.1); end loop; end $$";
     site.enqueue("write", "slow", until_open);
-    here.job_in("slow", "running", LONG);
+    here.job_in("slow", "running");
     mark("behind");
     site.names_the_database("behind", "busy", "1 of 1 connections are in use");
     let pool = ["max", "open", "busy"]

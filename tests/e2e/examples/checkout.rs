@@ -172,7 +172,7 @@ fn buys(shop: &Shop, order: &str, mut rng: SeededRng) {
     assert_eq!(placed, 200, "{order}");
     let Some(pause) = pays_after else { return };
     let state = format!("select state from orders where id = '{order}'");
-    eventually("the stock is reserved", PATIENCE, || {
+    eventually("the stock is reserved", || {
         (shop.db.sql(&state) != "new").then_some(())
     });
     sleep(Duration::from_millis(pause));
@@ -248,7 +248,7 @@ impl Shop {
     }
 
     fn waiting(&self, at_gates: usize, for_rows: usize) {
-        eventually("sessions wait", PATIENCE, || {
+        eventually("sessions wait", || {
             let locks = self
                 .db
                 .sql("select locktype from pg_locks where not granted");
@@ -299,16 +299,16 @@ impl Shop {
     fn check(&self) {
         // A commit that a killed application has sent can still be on its way.
         let open = "select count(*) from pg_stat_activity where application_name = 'checkout'";
-        eventually("the application is idle", PATIENCE, || {
+        eventually("the application is idle", || {
             (self.db.admin(open) == "0").then_some(())
         });
         let unsent = "select job, error from hourhand_outbox where state <> 1";
-        eventually("all rows are sent", PATIENCE, || {
+        eventually("all rows are sent", || {
             self.db.sql(unsent).is_empty().then_some(())
         });
         let orders = self.db.sql("select 'order-' || id from orders order by id");
         let ids: Vec<&str> = orders.lines().collect();
-        let mut jobs = eventually("all jobs have ended", PATIENCE, || {
+        let mut jobs = eventually("all jobs have ended", || {
             let jobs = self.here.all_jobs(&[]);
             // Three crashes in a row make a dead letter.
             for job in jobs.iter().filter(|job| job["state"] == "dead") {
@@ -404,7 +404,7 @@ impl App {
             address: String::new(),
             log,
         };
-        app.address = eventually("the application listens", PATIENCE, || {
+        app.address = eventually("the application listens", || {
             assert_eq!(app.child.try_wait().unwrap(), None);
             let log = fs::read_to_string(&app.log).ok()?;
             Some(

@@ -16,7 +16,6 @@ use hourhand_harness::paths;
 use hourhand_harness::servers::database::DatabaseKind::Postgres;
 use hourhand_harness::servers::mock_http::MockHttpServer;
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::PATIENCE;
 
 fn source(path: &str) -> String {
     let directory = paths::repository().join("guest-examples/ecosystem");
@@ -77,7 +76,7 @@ fn object_store_downloads_and_uploads_with_valid_signatures() {
     let run = |secret, state| {
         let mut runner = here.runner_with(&[], &[("KEY_ID", s3::KEY_ID), ("SECRET", secret)]);
         let id = here.ok(&["enqueue", "report_archive", &payload, "--max-attempts", "1"]);
-        let job = here.job_in(id.trim(), state, PATIENCE);
+        let job = here.job_in(id.trim(), state);
         runner.stop();
         job
     };
@@ -112,9 +111,9 @@ fn sea_orm_writes_one_invoice_although_the_store_loses_the_completion() {
     for _ in 0..2 {
         store.restore(&before_the_jobs);
         let mut runner = here.runner(&[]);
-        assert_eq!(here.job_in("known", "completed", PATIENCE)["result"], "1");
+        assert_eq!(here.job_in("known", "completed")["result"], "1");
         assert_eq!(
-            here.job_in("unknown", "dead", PATIENCE)["error"]["message"],
+            here.job_in("unknown", "dead")["error"]["message"],
             "no such order"
         );
         runner.stop();

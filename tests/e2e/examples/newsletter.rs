@@ -10,7 +10,6 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::paths;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::PATIENCE;
 
 const RECIPIENTS: usize = 150;
 
@@ -74,7 +73,7 @@ fn each_valid_recipient_gets_one_escaped_mail_despite_a_retry() {
         "spring",
     ]);
 
-    let job = here.job_in("spring", "completed", PATIENCE);
+    let job = here.job_in("spring", "completed");
     assert_eq!(
         (&job["result"], &job["attempt"]),
         (&json!("149"), &json!(2))

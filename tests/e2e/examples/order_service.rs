@@ -10,7 +10,7 @@ use hourhand_harness::scenario::chaos::ChaosFleet;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::order_service::OrderService;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 const UNPAID: u64 = 60;
 const PAID: u64 = 10;
@@ -52,7 +52,7 @@ fn unpaid_orders_are_closed_once_despite_kills(on: StoreKind) {
             crew.kill_one(Duration::from_millis(300));
         }
     }
-    eventually("all jobs end", LONG, || {
+    eventually_within("all jobs end", LONG, || {
         let stats = here.json(&["stats"]);
         let queue = stats["queues"]
             .as_array()?

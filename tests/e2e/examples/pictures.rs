@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,8 +11,6 @@ use serde_json::Value;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::photographs::photographs;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-
-const SOON: Duration = Duration::from_secs(30);
 
 on_both_stores! {
     invalid_pictures_become_dead_letters
@@ -73,7 +70,7 @@ fn photographs_become_the_same_thumbnails_as_natively() {
             name,
         ]);
         let native = scaled_natively(&picture, here.dir.path().join("scaled.png"));
-        let job = here.job_in(name, "completed", SOON);
+        let job = here.job_in(name, "completed");
         assert_eq!(
             decoded(&job["payload_base64"]),
             fs::read(&picture).unwrap(),
@@ -116,7 +113,7 @@ fn invalid_pictures_become_dead_letters(on: StoreKind) {
             "--id",
             id,
         ]);
-        let job = here.job_in(id, "dead", SOON);
+        let job = here.job_in(id, "dead");
         assert_eq!(
             (&job["error"]["reason"], &job["attempt"]),
             (&"decode".into(), &1.into()),

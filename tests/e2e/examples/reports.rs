@@ -9,7 +9,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::scenario::chaos::ChaosFleet;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 const PARTS: u64 = 1_000;
 /// A new report before each kill of so many.
@@ -84,12 +84,12 @@ fn children_of_a_report_run_once_each_despite_kills(on: StoreKind) {
         crew.kill_one(Duration::from_millis(150));
         // A job that one kill has met gets its chance before the next: three would make a poison pill of it.
         let end = reports * (PARTS + 2);
-        before = eventually("work goes on", LONG, || {
+        before = eventually_within("work goes on", LONG, || {
             let now = completed(&here, &all);
             (now >= (before + 40).min(end) || is_idle(&here)).then_some(now)
         });
     }
-    here.counts("report_close", "all reports are closed", LONG, |q| {
+    here.counts_within("report_close", "all reports are closed", LONG, |q| {
         q["completed"] == reports
     });
     assert_eq!(completed(&here, &all), reports * (PARTS + 2));

@@ -6,7 +6,6 @@ use std::fs;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -16,7 +15,6 @@ use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRe
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
-const LONG: Duration = Duration::from_secs(120);
 const KEY: &str = "whsec_+/8gYSBrZXkgdGhhdCBib3RoIHNpZGVzIGtub3cgISE=";
 const EVENTS: usize = 12;
 
@@ -135,7 +133,7 @@ fn hook(here: &Hourhand, id: &str, url: &str) {
 /// Waits until the first attempt has failed. Returns its message, and the stored delay of the retry in seconds.
 /// The delay is cut to whole minutes, because it counts from the run's end and includes the time to settle.
 pub(crate) fn first_retry(here: &Hourhand, id: &str) -> (String, i64) {
-    let job = eventually("the first attempt has ended", LONG, || {
+    let job = eventually("the first attempt has ended", || {
         Some(here.job(id)).filter(|job| job["error"].is_object())
     });
     assert_eq!(
@@ -226,7 +224,7 @@ fn only_a_redirect_that_keeps_the_event_delivers_it(on: StoreKind) {
         let id = format!("été.{status}");
         hook(&here, &id, &server.url(&format!("/{status}")));
         if status >= 307 {
-            here.job_in(&id, "completed", LONG);
+            here.job_in(&id, "completed");
         } else {
             let (message, _) = first_retry(&here, &id);
             assert!(
@@ -276,14 +274,12 @@ fn webhooks_are_delivered_once_and_never_where_they_may_not_go(on: StoreKind) {
         here.ok(&args);
     }
     // All have failed at least twice, each in its own way.
-    eventually("every event is refused twice", LONG, || {
+    eventually("every event is refused twice", || {
         let asked = receiver.asked.lock().expect("no thread has panicked");
         (asked.len() == EVENTS && asked.values().all(|(times, _)| *times >= 2)).then_some(())
     });
     receiver.recovered.store(true, SeqCst);
-    here.counts("webhook", "all are delivered", LONG, |q| {
-        q["completed"] == EVENTS
-    });
+    here.counts("webhook", "all are delivered", |q| q["completed"] == EVENTS);
 
     let asked = receiver
         .asked

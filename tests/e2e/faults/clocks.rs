@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hourhand::clock::wall_us;
 
-use super::scene::PATIENCE;
+use super::scene::RECOVERY_DEADLINE;
 use hourhand_harness::machine::fake_clock::FakeClock;
 use hourhand_harness::not_tried::not_tried;
 use hourhand_harness::random::SeededRng;
@@ -72,7 +72,10 @@ fn step_of_the_store(offset_s: i64) {
         std::thread::sleep(Duration::from_secs(1));
     });
     fleet.assert_alive();
-    let balance = site.drain_and_audit(&format!("the store's clock {offset_s} s"), PATIENCE);
+    let balance = site.drain_and_audit(
+        &format!("the store's clock {offset_s} s"),
+        RECOVERY_DEADLINE,
+    );
     assert_eq!(balance.reruns, 0, "no double run, no take-over: {balance}");
 }
 
@@ -133,7 +136,7 @@ fn the_wall_clocks_of_runners_and_command_lines_do_not_matter(on: StoreKind) {
         clock.set(0);
     }
     fleet.assert_alive();
-    let balance = site.drain_and_audit("the processes' clocks", PATIENCE);
+    let balance = site.drain_and_audit("the processes' clocks", RECOVERY_DEADLINE);
     assert_eq!(balance.reruns, 0, "{balance}");
 }
 
@@ -171,7 +174,8 @@ fn a_wall_clock_that_was_set_right_counts_for_the_embedded_store_after_a_minute(
         })
         .with_env(clock.variables());
     producers.run_during(vec![(SeededRng::new(1), site.here.store.clone())], || {
-        site.here.job_in("absolute", "completed", PATIENCE);
+        site.here
+            .job_in_within("absolute", "completed", RECOVERY_DEADLINE);
     });
 
     let waited = Duration::from_micros(wall_us() - set_at_us);

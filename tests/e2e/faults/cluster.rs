@@ -2,7 +2,7 @@
 
 use hourhand::clock::wall_us;
 
-use super::scene::PATIENCE;
+use super::scene::RECOVERY_DEADLINE;
 use hourhand_harness::scenario::audit::AuditSummary;
 use hourhand_harness::scenario::deployment::LedgerDeployment;
 use hourhand_harness::scenario::faults::{FaultPlan, sized};
@@ -63,7 +63,7 @@ fn under_load(what: &str, steps: &[Step]) -> AuditSummary {
         });
     });
     fleet.assert_alive();
-    let balance = site.drain_and_audit(what, PATIENCE);
+    let balance = site.drain_and_audit(what, RECOVERY_DEADLINE);
     assert!(balance.completed > 0, "nothing was tried: {balance}");
     balance
 }

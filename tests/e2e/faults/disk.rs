@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::scene::PATIENCE;
+use super::scene::RECOVERY_DEADLINE;
 use hourhand_harness::disk::on_a_disk;
 use hourhand_harness::scenario::deployment::LedgerDeployment;
 use hourhand_harness::scenario::faults::{FaultPlan, sized};
@@ -56,7 +56,7 @@ fn a_full_disk_under_the_embedded_store_loses_nothing_and_ends_nothing_falsely()
         });
         disk.give_back("ballast");
         fleet.assert_alive();
-        let balance = site.drain_and_audit("a full disk", PATIENCE);
+        let balance = site.drain_and_audit("a full disk", RECOVERY_DEADLINE);
         assert!(balance.rejected > 0, "it was never full: {balance}");
         assert_eq!(balance.reruns, 0, "{balance}");
     });
@@ -92,7 +92,8 @@ fn a_full_disk_under_the_append_only_file_is_waited_for() {
             std::thread::sleep(Duration::from_secs(1));
         });
         fleet.assert_alive();
-        let balance = site.drain_and_audit("a full disk under the append-only file", PATIENCE);
+        let balance =
+            site.drain_and_audit("a full disk under the append-only file", RECOVERY_DEADLINE);
         assert!(balance.rejected > 0, "it was never full: {balance}");
         assert_eq!(balance.reruns, 0, "{balance}");
     });

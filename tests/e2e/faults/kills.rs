@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::scene::{PATIENCE, USUAL_LEASE};
+use super::scene::{RECOVERY_DEADLINE, USUAL_LEASE};
 use hourhand_harness::scenario::deployment::LedgerDeployment;
 use hourhand_harness::scenario::faults::{FaultPlan, sized};
 use hourhand_harness::scenario::producers::ProducerWorkload;
@@ -79,7 +79,7 @@ fn runners_that_stop_and_go_on_lose_nothing_and_their_late_outcomes_are_refused(
         stops.run(|(number, span)| fleet.pause(number, span));
     });
     fleet.assert_alive();
-    let balance = site.drain_and_audit("stops", PATIENCE);
+    let balance = site.drain_and_audit("stops", RECOVERY_DEADLINE);
     let refused: usize = (0..fleet.size())
         .map(|number| {
             fleet

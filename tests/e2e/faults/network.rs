@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::scene::{PATIENCE, Scene, USUAL_LEASE};
+use super::scene::{RECOVERY_DEADLINE, Scene, USUAL_LEASE};
 use hourhand_harness::random::SeededRng;
 use hourhand_harness::scenario::faults::{FaultPlan, full, sized};
 use hourhand_harness::scenario::producers::ProducerWorkload;
 use hourhand_harness::servers::proxy::Proxy;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 fn scene() -> Scene {
     Scene::on(RedisServer::start())
@@ -65,7 +65,7 @@ fn every_tenth_reply_that_is_lost_costs_nothing() {
                 .map(|number| links.proxy(number).lost())
                 .sum::<usize>()
         };
-        let lost = eventually("more than 20 replies are lost", PATIENCE, || {
+        let lost = eventually_within("more than 20 replies are lost", RECOVERY_DEADLINE, || {
             Some(lost()).filter(|n| *n > 20)
         });
         links.each(|link| link.lose_every(0));
@@ -112,7 +112,7 @@ fn runners_replace_half_open_connections() {
             // Whoever runs it has left its dead connection.
             here.ok(&["enqueue", "echo", "null", "--id", &id]);
             here.install("echo", "echo");
-            here.job_in(&id, "completed", PATIENCE);
+            here.job_in_within(&id, "completed", RECOVERY_DEADLINE);
             assert!(!full() || frozen.elapsed() < Duration::from_secs(15));
             println!("noticed after {} ms", frozen.elapsed().as_millis());
         }

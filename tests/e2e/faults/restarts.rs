@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use hourhand::clock::wall_us;
 
-use super::scene::PATIENCE;
+use super::scene::RECOVERY_DEADLINE;
 use hourhand_harness::scenario::deployment::LedgerDeployment;
 use hourhand_harness::scenario::faults::{FaultPlan, sized};
 use hourhand_harness::scenario::producers::ProducerWorkload;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 /// How long the append-only file was at which moment.
 #[derive(Default)]
@@ -50,7 +50,7 @@ impl Lengths {
     /// Forgets all looks, and waits for the next one. No cut goes back beyond it.
     fn begin(&self) {
         let now = wall_us();
-        eventually("the file is complete", PATIENCE, || {
+        eventually_within("the file is complete", RECOVERY_DEADLINE, || {
             let mut looks = self.0.lock().expect("no panic");
             looks.retain(|look| look.0 >= now);
             looks.first().map(drop)
@@ -156,7 +156,7 @@ fn restarts(what: &str, fsync: &str, cut: bool) {
         done.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
     fleet.assert_alive();
-    let balance = site.drain_and_audit(what, PATIENCE);
+    let balance = site.drain_and_audit(what, RECOVERY_DEADLINE);
     assert!(balance.completed > 0, "nothing was tried: {balance}");
     if !cut {
         assert_eq!(balance.reruns, 0, "{balance}");

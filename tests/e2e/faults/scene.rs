@@ -11,7 +11,7 @@ use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::servers::redis_server::RedisServer;
 
 /// How long the rest of the work may take once the last fault is over.
-pub const PATIENCE: Duration = Duration::from_secs(180);
+pub const RECOVERY_DEADLINE: Duration = Duration::from_secs(180);
 /// For the scenarios that are about the lease.
 pub const USUAL_LEASE: &[&str] = &["--lease", "5s"];
 const RUNNERS: usize = 2;
@@ -63,7 +63,7 @@ impl Scene {
         let producers = site.producers(work);
         producers.run_during(rngs_and_urls, || faults(self, &links, &mut fleet, &mut rng));
         fleet.assert_alive();
-        let balance = site.drain_and_audit(what, PATIENCE);
+        let balance = site.drain_and_audit(what, RECOVERY_DEADLINE);
         assert!(balance.completed > 0, "nothing was tried: {balance}");
         balance
     }

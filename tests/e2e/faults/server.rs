@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use hourhand::clock::monotonic;
 
-use super::scene::{PATIENCE, Scene, USUAL_LEASE};
+use super::scene::{RECOVERY_DEADLINE, Scene, USUAL_LEASE};
 use hourhand_harness::scenario::faults::{FaultPlan, full, sized};
 use hourhand_harness::scenario::producers::ProducerWorkload;
 use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 fn scene() -> Scene {
     Scene::on(RedisServer::start())
@@ -186,7 +186,7 @@ fn foreign_data_in_store_keys_is_reported_and_loses_no_jobs() {
         println!("{} keys: {}", keys.len(), keys.join(" "));
         // Every enqueue needs this key.
         scene.command(&["EVAL", FOREIGN, "1", "hourhand:{0}:meta", "there"]);
-        eventually("a command meets it", PATIENCE, || {
+        eventually_within("a command meets it", RECOVERY_DEADLINE, || {
             scene.site.ledger.error_messages().first().map(drop)
         });
         scene.command(&["EVAL", FOREIGN, "1", "hourhand:{0}:meta", "back"]);

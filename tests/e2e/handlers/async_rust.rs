@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
 use hourhand_harness::test_store::{StoreKind, TestStore};
-use hourhand_harness::waiting::PATIENCE;
 
 struct Site {
     _runner: Runner,
@@ -54,7 +53,7 @@ impl Site {
     #[track_caller]
     fn run_and_replay(&self, kind: &str, state: &str) -> Value {
         self.enqueue(kind);
-        let job = self.here.job_in(kind, state, PATIENCE);
+        let job = self.here.job_in(kind, state);
 
         let replay = self.here.ok(&["job", "replay", kind]);
         assert!(replay.contains("both did the same"), "{replay}");
@@ -134,7 +133,7 @@ fn a_replay_keeps_the_order_of_a_timer_and_the_timeout_of_a_request() {
 fn large_bodies_and_headers_pass_through_the_types_of_the_crate_http() {
     let site = Site::start("connections = 3", echo_or_stall);
     site.enqueue("echoes");
-    site.here.job_in("echoes", "completed", PATIENCE);
+    site.here.job_in("echoes", "completed");
 
     for seen in site.server.requests() {
         assert_eq!(seen.header("x-name"), Some("Zoë 🍵"));
@@ -161,7 +160,7 @@ fn a_limit_a_missing_grant_and_a_future_that_nothing_wakes_name_their_cause() {
     let other = MockHttpServer::start(number_of);
     let url = json!(other.url("")).to_string();
     site.here.ok(&["enqueue", "waits", &url, "--id", "other"]);
-    let denied = site.here.job_in("other", "dead", PATIENCE);
+    let denied = site.here.job_in("other", "dead");
     assert_eq!(denied["error"]["reason"], "denied");
     assert_eq!(other.connections(), 0);
 }
@@ -173,6 +172,6 @@ fn a_cancel_ends_a_waiting_handler_and_its_request() {
     site.server.wait_for_requests(1);
 
     site.here.ok(&["job", "cancel", "waits"]);
-    site.here.job_in("waits", "cancelled", PATIENCE);
+    site.here.job_in("waits", "cancelled");
     site.server.wait_until_disconnected();
 }

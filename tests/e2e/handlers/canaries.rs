@@ -13,7 +13,7 @@ use hourhand_harness::inputs::versions::marked;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::{eventually, poll};
+use hourhand_harness::waiting::{eventually, eventually_within, poll};
 
 const LONG: Duration = Duration::from_secs(90);
 
@@ -56,7 +56,7 @@ pub(crate) fn with_candidates(here: &Hourhand, runner: Runner) -> Runner {
     {
         if file.to_str().unwrap().ends_with(".next.wasm") {
             let hash = hourhand_handlers::sha256_of(&fs::read(file).unwrap());
-            eventually("the candidate is loaded", LONG, || {
+            eventually("the candidate is loaded", || {
                 runner.log().contains(&hash[..12]).then_some(())
             });
         }
@@ -82,7 +82,7 @@ pub(crate) fn enqueue(here: &Hourhand, prefix: &str, jobs: usize, payload: &Valu
 
 #[track_caller]
 pub(crate) fn canary_in(here: &Hourhand, state: &str) -> Value {
-    eventually(&format!("the canary is {state}"), LONG, || {
+    eventually(&format!("the canary is {state}"), || {
         let out = here
             .command(&["handler", "canary", "versioned", "--json"])
             .stderr(Stdio::null())
@@ -102,7 +102,7 @@ fn decided_after_jobs(here: &Hourhand, runner: &Runner, jobs: usize) -> Value {
             .any(|line| runner.log().contains(line))
     };
     let mut rounds = 0..;
-    eventually("the runner decides", 5 * LONG, || {
+    eventually_within("the runner decides", 5 * LONG, || {
         enqueue(here, &format!("r{}", rounds.next()?), jobs, &json!({}));
         // A runner reports and judges its runs within seven seconds. A later decision only costs another round.
         poll(Duration::from_secs(8), || is_decided().then_some(()))
@@ -138,7 +138,6 @@ fn a_candidate_that_fails_is_aborted_and_its_jobs_complete_on_the_stable_version
     let wait_for_runners_with_a_canary = |wanted: usize| {
         eventually(
             &format!("{wanted} runners give jobs to the candidate"),
-            LONG,
             || {
                 let pages = runners.iter().map(|(_, api)| api.get("/metrics").text);
                 let with_canary =
@@ -162,9 +161,7 @@ fn a_candidate_that_fails_is_aborted_and_its_jobs_complete_on_the_stable_version
         .collect();
     fs::write(here.dir.path().join("jobs.ndjson"), lines.join("\n")).unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-    here.counts("versioned", "all jobs complete", LONG, |q| {
-        q["completed"] == 300
-    });
+    here.counts("versioned", "all jobs complete", |q| q["completed"] == 300);
     let canary = canary_in(&here, "aborted");
     let why = canary["events"].as_array().unwrap().last().unwrap()["why"]
         .as_str()
@@ -194,12 +191,12 @@ fn a_candidate_that_fails_is_aborted_and_its_jobs_complete_on_the_stable_version
         "{error}"
     );
 
-    let logs = eventually("the abort is logged", LONG, || {
+    let logs = eventually("the abort is logged", || {
         let logs: String = runners.iter().map(|(runner, _)| runner.log()).collect();
         logs.contains("canary aborted").then_some(logs)
     });
     assert_eq!(logs.matches("canary aborted").count(), 1, "{logs}");
-    eventually("the webhook is called", LONG, || {
+    eventually("the webhook is called", || {
         let is_it = |body: &[u8]| {
             String::from_utf8_lossy(body).contains("the stable version runs all jobs (jobs failed")
         };
@@ -210,9 +207,7 @@ fn a_candidate_that_fails_is_aborted_and_its_jobs_complete_on_the_stable_version
     });
     wait_for_runners_with_a_canary(0);
     enqueue(&here, "later", 50, &json!({}));
-    here.counts("versioned", "all jobs complete", LONG, |q| {
-        q["completed"] == 350
-    });
+    here.counts("versioned", "all jobs complete", |q| q["completed"] == 350);
     let retried = here
         .all_jobs(&["--queue", "versioned"])
         .iter()
@@ -233,7 +228,7 @@ fn a_ramp_ends_in_a_promotion_that_survives_a_restart(on: StoreKind) {
         (&json!(50), &json!(2))
     );
     enqueue(&here, "few", 20, &json!({}));
-    eventually("it waits for more jobs", LONG, || {
+    eventually("it waits for more jobs", || {
         runner.log().contains("too few jobs to say").then_some(())
     });
     let decided = decided_after_jobs(&here, &runner, 480);
@@ -242,7 +237,7 @@ fn a_ramp_ends_in_a_promotion_that_survives_a_restart(on: StoreKind) {
     assert!(runner.stop().success());
     let mut runner = here.runner(&[]);
     enqueue(&here, "after", 20, &json!({}));
-    here.counts("versioned", "all complete", LONG, |q| {
+    here.counts("versioned", "all complete", |q| {
         q["ready"] == 0 && q["running"] == 0
     });
     let mut after = here.all_jobs(&["--state", "completed"]);
@@ -257,20 +252,20 @@ fn a_ramp_ends_in_a_promotion_that_survives_a_restart(on: StoreKind) {
     fs::remove_file(here.handlers().join("versioned.next.wasm")).unwrap();
     let mut runner = here.runner(&[]);
     enqueue(&here, "stays", 1, &json!({}));
-    here.job_in("stays-0", "completed", LONG);
+    here.job_in("stays-0", "completed");
     assert_eq!(versions_of(&here, "stays-0"), [candidate]);
     assert!(runner.stop().success());
     // A machine that has never had it runs what its directory has, and says so.
     let other = Hourhand::patient(&store.url(), &["versioned"]);
     let runner = other.runner(&[]);
-    eventually("it says so", LONG, || {
+    eventually("it says so", || {
         runner
             .log()
             .contains("has other versions than the canary")
             .then_some(())
     });
     enqueue(&other, "without", 1, &json!({}));
-    other.job_in("without-0", "completed", LONG);
+    other.job_in("without-0", "completed");
     assert_eq!(
         versions_of(&other, "without-0"),
         [canary["stable"].as_str().unwrap()]
@@ -303,11 +298,11 @@ fn each_job_runs_once_for_real_during_a_shadow_and_a_ramp(on: StoreKind) {
     for n in 0..asking / 20 {
         // One after the other, as they all change one entry.
         enqueue(&here, &format!("ask{n}"), 20, &payload);
-        here.counts("versioned", "they complete", LONG, |q| {
+        here.counts("versioned", "they complete", |q| {
             q["completed"] == 20 * (n + 1)
         });
     }
-    let shadow = eventually("shadows are compared", LONG, || {
+    let shadow = eventually("shadows are compared", || {
         let shadow = here.json(&["handler", "canary", "versioned"])["shadow"].clone();
         let seen = shadow["compared"].as_u64()? + shadow["left_out"].as_u64()?;
         (seen >= asking as u64).then_some(shadow)
@@ -339,11 +334,11 @@ fn each_job_runs_once_for_real_during_a_shadow_and_a_ramp(on: StoreKind) {
 
     here.manifest("versioned.next", &manifest(""));
     let better = put_next(&here, "third");
-    eventually("it is loaded", LONG, || {
+    eventually("it is loaded", || {
         runner.log().contains(&better).then_some(())
     });
     let percent = 20;
-    let canary = eventually("the runner reports it", LONG, || {
+    let canary = eventually("the runner reports it", || {
         let canary = here.json(&[
             "handler",
             "canary",
@@ -355,7 +350,7 @@ fn each_job_runs_once_for_real_during_a_shadow_and_a_ramp(on: StoreKind) {
     });
     enqueue(&here, "ramp", jobs, &json!({}));
     let all = jobs + asking;
-    here.counts("versioned", "all complete", 5 * LONG, |q| {
+    here.counts_within("versioned", "all complete", 5 * LONG, |q| {
         q["completed_total"] == all || q["failed_total"] != 0
     });
     let mut by_version: BTreeMap<String, usize> = BTreeMap::new();

@@ -1,15 +1,11 @@
 //! How real runners count the runs of a canary.
 //! runner/tests/handlers/rules/canary_rule.rs has what the judge makes of the counts.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use super::canaries::{deployment, does, enqueue, versions_of, with_candidates};
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
-
-const LONG: Duration = Duration::from_secs(90);
 
 on_one_store! {
     Redis:
@@ -25,19 +21,19 @@ fn wake_ups_and_retries_count_neither_as_runs_nor_as_unfinished(on: StoreKind) {
     );
     let here = deployment(&store.url(), &does(""), &ramp);
     let runner = here.runner(&[]);
-    eventually("the ramp says why it waits", LONG, || {
+    eventually("the ramp says why it waits", || {
         runner
             .log()
             .contains("nothing to compare with")
             .then_some(())
     });
     enqueue(&here, "job", 4, &json!({}));
-    eventually("snoozed jobs have run again", LONG, || {
+    eventually("snoozed jobs have run again", || {
         (versions_of(&here, "job-1").len() >= 3).then_some(())
     });
     // Both versions fail on this payload.
     enqueue(&here, "bad", 1, &json!({"url": 5}));
-    let counts = eventually("all runs are counted", LONG, || {
+    let counts = eventually("all runs are counted", || {
         let counts = here.json(&["handler", "canary", "versioned"])["runs"][0].clone();
         let number = |key: &str| counts[key].as_u64().unwrap();
         (number("runs") >= 3 && number("snoozed") >= 2 && number("unfinished") == 0)
@@ -68,7 +64,7 @@ fn runs_that_conflict_are_not_unfinished() {
             .iter()
             .sum::<u64>()
     };
-    let canary = eventually("all jobs are counted", LONG, || {
+    let canary = eventually("all jobs are counted", || {
         Some(here.json(&["handler", "canary", "versioned"]))
             .filter(|canary| sum(canary, "runs") == 12)
     });

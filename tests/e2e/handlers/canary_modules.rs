@@ -1,7 +1,6 @@
 //! A canary belongs to a module with its manifest, and follows the files of all runners.
 
 use std::fs;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -12,7 +11,6 @@ use hourhand_harness::inputs::versions::marked;
 use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
-const LONG: Duration = Duration::from_secs(90);
 const RAMP: &str = "[canary]\nramp = [50, 100]\ndwell = \"1h\"\n";
 
 fn canary(here: &Hourhand, words: &str) -> Value {
@@ -24,7 +22,6 @@ fn canary(here: &Hourhand, words: &str) -> Value {
 fn with_events(here: &Hourhand, kind: &str, events: &[&str]) -> Value {
     eventually(
         &format!("the canary of {kind} has the events {events:?}"),
-        LONG,
         || {
             let shown = here.run(&["handler", "canary", kind, "--json"]);
             let canary: Value = serde_json::from_slice(&shown.stdout).ok()?;
@@ -53,7 +50,7 @@ fn one_decision_holds_for_all_kinds_of_a_module_also_if_only_its_manifest_is_new
     let assert_runs = |kinds: &[&str], edition: &str| {
         for kind in kinds {
             let id = here.json(&["enqueue", kind, "do variables"])["id"].clone();
-            let result = here.job_in(id.as_str().unwrap(), "completed", LONG)["result"].to_string();
+            let result = here.job_in(id.as_str().unwrap(), "completed")["result"].to_string();
             assert!(
                 result.contains(edition),
                 "{kind} does not run on the {edition} manifest: {result}"
@@ -82,13 +79,13 @@ fn one_decision_holds_for_all_kinds_of_a_module_also_if_only_its_manifest_is_new
         "{shown}"
     );
     assert_runs(&["buy", "sell"], "first");
-    eventually("the shadows of both kinds differ", LONG, || {
+    eventually("the shadows of both kinds differ", || {
         (canary(&here, "buy")["shadow"]["different"] == 2).then_some(())
     });
 
     canary(&here, "buy --percent 100");
     assert_runs(&["buy", "sell"], "second");
-    eventually("the runs of both kinds are counted together", LONG, || {
+    eventually("the runs of both kinds are counted together", || {
         (canary(&here, "sell")["runs"][0]["runs"] == 2).then_some(())
     });
 
@@ -135,7 +132,7 @@ fn a_canary_begins_again_beside_a_hotfix_and_ends_without_its_candidate() {
     // Neither an edit of the shared manifest nor a hotfix on one machine restarts the canary.
     other.manifest("versioned", &format!("timeout = '9s'\n{ramp}"));
     let hotfix = put_stable(&one, &marked("versioned", "hotfix", 0));
-    eventually("the hotfix serves", LONG, || {
+    eventually("the hotfix serves", || {
         runner
             .log()
             .contains(&format!("hash=\"{hotfix}\" was="))

@@ -8,8 +8,7 @@ use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
 
 use super::deploy_fleet::{
-    LONG, behind_proxy, ends, held_upload, module, over_http, prints, store_runner, unloadable,
-    write_set,
+    behind_proxy, ends, held_upload, module, over_http, prints, store_runner, unloadable, write_set,
 };
 use hourhand_harness::api::ApiClient;
 use hourhand_harness::calendar::yearly;
@@ -418,7 +417,7 @@ fn over_http_only_the_role_deploys_and_outages_are_bridged() {
     );
     here.ok(&["enqueue", "shop", "--id", "back"]);
     assert_eq!(
-        here.job_in("back", "completed", LONG)["handler"],
+        here.job_in("back", "completed")["handler"],
         sha256_of(&stable)[..12]
     );
 

@@ -22,7 +22,6 @@ use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests::{self as guests, Guest};
 
-pub(super) const LONG: Duration = Duration::from_secs(120);
 const KINDS: [&str; 2] = ["large", "small"];
 
 on_both_stores! {
@@ -120,21 +119,19 @@ pub(super) fn held_upload(here: &Hourhand, proxy: &Proxy, command: Command) -> R
         }
     });
     let deploy = here.spawn_logged(command, |_| ());
-    eventually("the upload is held back", LONG, || {
-        proxy.holds().then_some(())
-    });
+    eventually("the upload is held back", || proxy.holds().then_some(()));
     deploy
 }
 
 #[track_caller]
 pub(super) fn prints(process: &Runner, words: &str) {
-    eventually(words, LONG, || process.log().contains(words).then_some(()));
+    eventually(words, || process.log().contains(words).then_some(()));
 }
 
 /// Waits for the end of a process with this exit code, and checks that it has printed each of these texts.
 #[track_caller]
 pub(super) fn ends(mut process: Runner, code: i32, words: &[&str]) -> String {
-    let (status, printed) = (process.wait(LONG), process.log());
+    let (status, printed) = (process.wait(), process.log());
     let has_all = words.iter().all(|words| printed.contains(words));
     assert!(
         status.code() == Some(code) && has_all,
@@ -197,7 +194,7 @@ fn interrupted_deploys_never_expose_a_partial_set_to_jobs(on: StoreKind) {
         for kind in KINDS {
             let id = format!("{check}-{kind}");
             ci.ok(&["enqueue", kind, "--id", &id]);
-            let job = ci.job_in(&id, "completed", LONG);
+            let job = ci.job_in(&id, "completed");
             assert_eq!(
                 set_of[job["handler"].as_str().expect("a hash")],
                 set,
@@ -291,9 +288,7 @@ fn interrupted_deploys_never_expose_a_partial_set_to_jobs(on: StoreKind) {
     drop(stop);
     load.join().expect("the load");
     let waiting = || ci.all_jobs(&["--state", "scheduled,ready,running"]);
-    eventually("all jobs have ended", LONG, || {
-        waiting().is_empty().then_some(())
-    });
+    eventually("all jobs have ended", || waiting().is_empty().then_some(()));
     // Each runner runs one job at a time. With half a set, it would go back from the new set to the old one.
     let mut runs = BTreeMap::<String, Vec<(String, usize)>>::new();
     for job in ci.all_jobs(&[]) {

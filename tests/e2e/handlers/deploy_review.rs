@@ -10,7 +10,7 @@ use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
 
 use super::deploy_fleet::{
-    LONG, behind_proxy, ends, held_upload, module, over_http, store_runner, write_set,
+    behind_proxy, ends, held_upload, module, over_http, store_runner, write_set,
 };
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
@@ -68,7 +68,7 @@ fn ci_starts_promotes_and_aborts_canaries_and_each_switch_is_one_event(on: Store
     };
     let runs_on = |id: &str, mark: &str| {
         here.ok(&["enqueue", "shop", "--id", id]);
-        here.job_in(id, "completed", LONG)["handler"] == sha256_of(&version(mark))[..12]
+        here.job_in(id, "completed")["handler"] == sha256_of(&version(mark))[..12]
     };
     let canary = || here.json(&["handler", "canary", "shop"]);
     write_set(
@@ -100,7 +100,7 @@ fn ci_starts_promotes_and_aborts_canaries_and_each_switch_is_one_event(on: Store
     ci("two --canary 100 -m 4f2a\nbody", 0, &[]);
     // A runner may learn of the share just after its switch.
     let mut ids = (0..).map(|number| format!("tried-{number}"));
-    eventually("a job on the candidate", LONG, || {
+    eventually("a job on the candidate", || {
         runs_on(&ids.next()?, "2").then_some(())
     });
     ci("promote", 0, &["changed: shop\n", "release 5 serves"]);
@@ -281,7 +281,7 @@ fn the_list_offers_no_rollback_that_the_keys_of_a_runner_refuse() {
     run(&here, "deploy list", 0, &["rollback goes here"]);
     fs::write(there.dir.path().join("hourhand.toml"), keys).expect("a file");
     let _runner = store_runner(&there, "only");
-    eventually("no way back", LONG, || {
+    eventually("no way back", || {
         here.json(&["deploy", "list"])["rollback_to"].as_null()
     });
     run(
@@ -307,7 +307,7 @@ fn a_removed_schedule_that_a_directory_still_has_is_a_warning() {
     write_set(&here, "part", &[("report.wasm", &version("1"))]);
     run(&here, "deploy handlers", 0, &[]);
     let _runner = here.spawn_logged(here.command(&["run", "--http", "127.0.0.1:0"]), |_| ());
-    eventually("the schedule", LONG, || {
+    eventually("the schedule", || {
         here.ok(&["cron", "list"]).contains("yearly").then_some(())
     });
     run(

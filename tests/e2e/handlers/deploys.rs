@@ -18,7 +18,6 @@ use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests as guests;
 
-const SOON: Duration = Duration::from_secs(120);
 /// A manifest allows this number of attempts plus its mark, so that a job shows which manifest it ran with.
 const ATTEMPTS: u32 = 100;
 
@@ -59,14 +58,14 @@ fn manifest(mark: u32, kinds: &str) -> String {
 /// The hash and the mark of the manifest that a job of the kind ran with, on the runner of this queue.
 fn ran_on(here: &Hourhand, kind: &str, queue: &str) -> (String, Option<u32>) {
     let job = here.json(&["enqueue", kind, "--queue", queue]);
-    let job = here.job_in(job["id"].as_str().expect("an id"), "completed", SOON);
+    let job = here.job_in(job["id"].as_str().expect("an id"), "completed");
     let mark = (job["max_attempts"].as_u64().expect("attempts") as u32).checked_sub(ATTEMPTS);
     (job["handler"].as_str().expect("a hash").to_owned(), mark)
 }
 
 #[track_caller]
 fn runs_on(here: &Hourhand, kind: &str, hash: &str, mark: Option<u32>) {
-    eventually("jobs run on the version", SOON, || {
+    eventually("jobs run on the version", || {
         (ran_on(here, kind, "a") == (hash.to_owned(), mark)).then_some(())
     });
 }
@@ -122,15 +121,15 @@ fn a_compilation_that_was_killed_is_begun_again() {
     // Its compilation doesn't end by itself while the test looks for it.
     put(&here.handlers(), "charge.wasm", &guests::bomb());
     let compiling = || child_of(runner.child.id());
-    let first = eventually("it is compiled", SOON, compiling);
+    let first = eventually("it is compiled", compiling);
     stop(first, libc::SIGKILL);
-    eventually("that is said", SOON, || {
+    eventually("that is said", || {
         runner
             .log()
             .contains("the compile process was killed")
             .then_some(())
     });
-    let second = eventually("it is compiled again", SOON, || {
+    let second = eventually("it is compiled again", || {
         compiling().filter(|pid| *pid != first)
     });
     let one = module(1);
@@ -147,7 +146,7 @@ fn dangling_manifest_link_is_reported_and_not_treated_as_absent() {
     symlink("/nowhere/refund.wasm", here.handlers().join("refund.wasm")).unwrap();
     put(&here.handlers(), "charge.wasm", &one);
     let runner = here.runner(&["--queues", "a"]);
-    eventually("both are said", SOON, || {
+    eventually("both are said", || {
         let log = runner.log();
         let said = |file: &str| {
             log.contains(&format!(
@@ -482,7 +481,7 @@ impl Scene {
         let store = sha12(&module(0));
         for queue in QUEUES {
             let told = format!("{:?} on {queue} after {steps:#?}", serving);
-            eventually(&told, SOON, || {
+            eventually(&told, || {
                 let Some(pair) = serving else {
                     let runners = self.here.json(&["runner", "list"]);
                     let serves = runners["items"].as_array()?.iter().any(|runner| {

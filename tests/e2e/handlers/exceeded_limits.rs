@@ -10,7 +10,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 struct Mailing {
     job: Value,
@@ -33,7 +33,7 @@ fn send_mails(keys: &str, skips_errors: bool) -> Mailing {
 
     let payload = json!({"url": server.url("/"), "recipients": 5, "skips_errors": skips_errors});
     here.ok(&["enqueue", "mailing", &payload.to_string(), "--id", "j"]);
-    let job = eventually("the job ends", PATIENCE, || {
+    let job = eventually("the job ends", || {
         Some(here.job("j")).filter(|job| !job["finished_at"].is_null())
     });
 

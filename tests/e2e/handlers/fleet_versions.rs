@@ -1,7 +1,6 @@
 //! Runners with their own directories on one store: every place that shows runners shows where their versions differ.
 
 use std::fs;
-use std::time::Duration;
 
 use hourhand::queue::{RunnerInfo, SessionId};
 use serde_json::{Value, json};
@@ -16,8 +15,6 @@ use hourhand_harness::test_store::{StoreKind, TestStore, on_one_store};
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests as guests;
 
-const LONG: Duration = Duration::from_secs(90);
-
 on_one_store! {
     Redis:
         a_runner_that_got_half_of_a_new_module_is_named_everywhere;
@@ -26,9 +23,7 @@ on_one_store! {
 /// Waits until the list of runners is as expected, and returns it.
 #[track_caller]
 fn listed(here: &Hourhand, what: &str, fits: impl Fn(&Value) -> bool) -> Value {
-    eventually(what, LONG, || {
-        Some(here.json(&["runner", "list"])).filter(&fits)
-    })
+    eventually(what, || Some(here.json(&["runner", "list"])).filter(&fits))
 }
 
 fn sorts(list: &Value) -> Vec<&str> {
@@ -112,7 +107,7 @@ fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
     a.ok(&["enqueue", "charge", "--id", "x"]);
     assert!(
         old.starts_with(
-            a.job_in("x", "completed", LONG)["handler"]
+            a.job_in("x", "completed")["handler"]
                 .as_str()
                 .expect("a hash")
         )
@@ -167,9 +162,7 @@ fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
     let (_dashboard, api) = dashboard_with_api(&a);
     let browser = Browser::sign_in(&api);
     for path in ["/", "/handlers"] {
-        eventually(path, LONG, || {
-            names_it(&browser.get(path).text).then_some(())
-        });
+        eventually(path, || names_it(&browser.get(path).text).then_some(()));
     }
     assert!(
         browser
@@ -182,7 +175,7 @@ fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
         difference["runners"]
     );
     let metric = "hourhand_version_differences{what=\"versions\"} 1";
-    eventually(metric, LONG, || {
+    eventually(metric, || {
         api.get("/metrics").text.contains(metric).then_some(())
     });
     let bound =
@@ -192,7 +185,7 @@ fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
         "a token for some queues sees no runner's name"
     );
 
-    let firing = eventually("an alert", LONG, || {
+    let firing = eventually("an alert", || {
         alerts()
             .into_iter()
             .find(|alert| names_it(alert["text"].as_str().expect("a text")))
@@ -205,7 +198,7 @@ fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
     listed(&a, "all agree", |list| {
         version(list, 1) == new && sorts(list).is_empty()
     });
-    let end = eventually("its end", LONG, || {
+    let end = eventually("its end", || {
         alerts()
             .into_iter()
             .find(|alert| alert["status"] == "resolved")
@@ -223,7 +216,7 @@ fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
         version(list, 0) == old && sorts(list) == ["versions"]
     });
 
-    eventually("a runner of 0.2 is not taken for the same", LONG, || {
+    eventually("a runner of 0.2 is not taken for the same", || {
         beat_without_report(&store);
         let list = a.json(&["runner", "list"]);
         assert_eq!(

@@ -1,7 +1,6 @@
 //! Runners and commands with `handlers_from = "store"`, on machines whose disks have no handlers.
 
 use std::fs;
-use std::time::Duration;
 
 use hourhand::names::Name;
 use hourhand_handlers::sha256_of;
@@ -18,7 +17,6 @@ use hourhand_harness::waiting::eventually;
 
 mod crossings;
 
-const LONG: Duration = Duration::from_secs(120);
 const PAYLOAD: &str = r#"{"n":7,"text":"abc"}"#;
 
 on_both_stores! {
@@ -61,7 +59,7 @@ fn runner(here: &Hourhand, args: &[&str]) -> Runner {
 
 #[track_caller]
 fn logs(runner: &Runner, line: &str, times: usize) {
-    eventually(line, LONG, || {
+    eventually(line, || {
         (runner.log().matches(line).count() >= times).then_some(())
     });
 }
@@ -81,7 +79,7 @@ fn fails(here: &Hourhand, args: &[&str], code: i32, words: &str) {
 #[track_caller]
 fn runs_on(here: &Hourhand, kind: &str, id: &str) -> String {
     here.ok(&["enqueue", kind, PAYLOAD, "--id", id]);
-    here.job_in(id, "completed", LONG)["handler"]
+    here.job_in(id, "completed")["handler"]
         .as_str()
         .unwrap()
         .to_owned()
@@ -102,7 +100,7 @@ fn rows(here: &Hourhand, args: &[&str], keys: &[&str]) -> Value {
 #[track_caller]
 fn schedules_become(here: &Hourhand, expected: &Value) {
     let is_so = || rows(here, &["cron", "list"], &["/name", "/cron"]) == *expected;
-    eventually(&format!("the schedules are {expected}"), LONG, || {
+    eventually(&format!("the schedules are {expected}"), || {
         is_so().then_some(())
     });
 }
@@ -199,7 +197,7 @@ fn an_empty_disk_serves_rolls_back_promotes_and_replays(on: StoreKind) {
 
     one.ok(&["enqueue", "versioned", PAYLOAD, "--id", "recorded"]);
     let mut both = [runner(&one, &[]), runner(&two, &[])];
-    assert_eq!(one.job_in("recorded", "dead", LONG)["handler"], v2[..12]);
+    assert_eq!(one.job_in("recorded", "dead")["handler"], v2[..12]);
     schedules_become(&one, &json!(new));
     two.ok(&["deploy", "rollback", "--to", "1"]);
     assert_eq!(runs_on(&one, "versioned", "rolled-back"), v1[..12]);
@@ -455,7 +453,7 @@ fn signatures_and_operator_limits_apply_to_direct_store_writes(on: StoreKind) {
     guarded.ok(&["enqueue", "hook", PAYLOAD, "--id", "denied"]);
     assert!(
         guarded
-            .job_in("denied", "dead", LONG)
+            .job_in("denied", "dead")
             .to_string()
             .contains("denied")
     );

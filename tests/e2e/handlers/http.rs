@@ -15,7 +15,6 @@ use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(120);
 const QUICK_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256";
 
 on_both_stores! {
@@ -213,7 +212,7 @@ fn a_job_goes_on_calling_while_its_runners_own_lease_lasts() {
     let cut_off = here.runner(&["--lease", "10m", "--store", &proxy.url()]);
     let asks = json!([{"url": server.url("/slow")}, {"url": server.url("/next")}]).to_string();
     here.ok(&["enqueue", "fetch", &asks, "--id", "x"]);
-    here.job_in("x", "running", SOON);
+    here.job_in("x", "running");
     let _other = here.runner(&["--lease", "1s", "--state-dir", "other"]);
     proxy.freeze();
     // Three times the lease of the other.
@@ -222,7 +221,7 @@ fn a_job_goes_on_calling_while_its_runners_own_lease_lasts() {
     server.wait_for_requests(2);
     assert_eq!(here.job("x")["state"], "running", "nobody has taken it");
     proxy.thaw_for_new_connections();
-    let job = here.job_in("x", "completed", SOON);
+    let job = here.job_in("x", "completed");
     assert_eq!(
         (&job["attempt"], &job["crashes"]),
         (&1.into(), &0.into()),
@@ -264,11 +263,11 @@ fn a_runner_that_is_out_of_touch_stops_its_jobs_calls(on: StoreKind) {
     server.wait_for_requests(1);
     store.begin_outage();
     server.wait_until_disconnected();
-    eventually("the runner says why", SOON, || {
+    eventually("the runner says why", || {
         runner.log().contains("out of touch").then_some(())
     });
     store.end_outage();
-    let job = here.job_in("cut", "dead", SOON);
+    let job = here.job_in("cut", "dead");
     assert_eq!(job["error"]["reason"], "error", "{job:#}");
     assert!(
         job["error"]["message"]

@@ -1,15 +1,12 @@
 //! Manifests: what each key of limits, turns, retries and retention does to jobs on a real runner.
 
 use std::fs;
-use std::time::Duration;
 
 use serde_json::Value;
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
-
-const SOON: Duration = Duration::from_secs(120);
 
 on_one_store! {
     Redis:
@@ -56,7 +53,7 @@ fn limits_of_a_manifest_hold_and_a_ceiling_holds_them(on: StoreKind) {
         ("echo", "\"eleven bytes\"", "output"),
     ] {
         here.ok(&["enqueue", kind, payload, "--id", kind]);
-        let job = here.job_in(kind, "dead", SOON);
+        let job = here.job_in(kind, "dead");
         assert_eq!(
             (&job["error"]["reason"], &job["max_attempts"]),
             (&reason.into(), &1.into()),
@@ -68,7 +65,7 @@ fn limits_of_a_manifest_hold_and_a_ceiling_holds_them(on: StoreKind) {
         here.ok(&["enqueue", kind, payload, "--wait"]);
     }
     here.ok(&["enqueue", "shout", r#"{"bytes":1000000}"#, "--id", "loud"]);
-    here.job_in("loud", "completed", SOON);
+    here.job_in("loud", "completed");
     let log = here.ok(&["job", "logs", "loud"]);
     assert!(
         (1_000..4_000).contains(&log.len()),
@@ -85,7 +82,7 @@ fn limits_of_a_manifest_hold_and_a_ceiling_holds_them(on: StoreKind) {
         "--max-attempts",
         "900",
     ]);
-    let capped = eventually("it has failed once", SOON, || {
+    let capped = eventually("it has failed once", || {
         let job = here.job("stubborn");
         (job["attempt"] == 1 && job["state"] != "running").then_some(job)
     });
@@ -95,7 +92,7 @@ fn limits_of_a_manifest_hold_and_a_ceiling_holds_them(on: StoreKind) {
         "{capped:#}"
     );
     here.ok(&["job", "reschedule", "stubborn", "--delay", "0"]);
-    assert_eq!(here.job_in("stubborn", "dead", SOON)["attempt"], 2);
+    assert_eq!(here.job_in("stubborn", "dead")["attempt"], 2);
 
     let note = "grow.toml: memory: 1GiB is more than the operator's limit of 48MiB";
     assert_eq!(runner.log().matches(note).count(), 1, "{}", runner.log());
@@ -149,7 +146,7 @@ fn no_more_of_a_kind_run_at_once_than_its_concurrency_and_others_are_not_kept_wa
     lines.push_str(&"{\"kind\":\"nap\",\"delay\":\"900ms\",\"payload\":{\"ms\":100}}\n".repeat(6));
     enqueue_many(&here, &lines);
     let _runner = here.runner(&[]);
-    here.counts("nap", "all have napped", SOON, |q| q["completed"] == 400);
+    here.counts("nap", "all have napped", |q| q["completed"] == 400);
     let naps = naps(&here);
     assert_eq!(naps.len(), 400);
     for (began, _) in &naps {
@@ -165,13 +162,13 @@ fn no_more_of_a_kind_run_at_once_than_its_concurrency_and_others_are_not_kept_wa
         &"{\"kind\":\"nap\",\"payload\":{\"ms\":3000000}}\n".repeat(3),
     );
     let has_running = |wanted: u64| {
-        here.counts("nap", "naps run", SOON, |q| {
+        here.counts("nap", "naps run", |q| {
             q["running"] == wanted && q["ready"] == 3 - wanted
         });
     };
     has_running(2);
     enqueue_many(&here, &"{\"kind\":\"echo\",\"payload\":1}\n".repeat(20));
-    here.counts("echo", "the others go on", SOON, |q| q["completed"] == 20);
+    here.counts("echo", "the others go on", |q| q["completed"] == 20);
     has_running(2);
     // The bound is lifted by the manifest alone.
     write_manifest(&here, "nap", "concurrency = 20\n");
@@ -190,7 +187,7 @@ fn a_kind_has_turns_by_its_weight(on: StoreKind) {
     enqueue_many(&here, &lines);
     let _runner = here.runner(&["--concurrency", "1"]);
     here.ok(&["queue", "resume", "both"]);
-    here.counts("both", "all are done", SOON, |q| q["completed"] == 120);
+    here.counts("both", "all are done", |q| q["completed"] == 120);
     let jobs = completed(&here, "both");
     let mut started = Vec::from_iter(
         jobs.iter()
@@ -234,7 +231,7 @@ fn retries_and_retention_are_the_manifest_s(on: StoreKind) {
     );
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "boom", r#"{"msg":"no"}"#, "--id", "b"]);
-    let dead = here.job_in("b", "dead", SOON);
+    let dead = here.job_in("b", "dead");
     assert_eq!(
         (&dead["attempt"], &dead["max_attempts"]),
         (&3.into(), &3.into()),
@@ -257,7 +254,7 @@ fn retries_and_retention_are_the_manifest_s(on: StoreKind) {
         "1",
     ]);
     assert_eq!(
-        here.job_in("own", "dead", SOON)["attempt"],
+        here.job_in("own", "dead")["attempt"],
         1,
         "the job's own word comes first"
     );
@@ -265,12 +262,12 @@ fn retries_and_retention_are_the_manifest_s(on: StoreKind) {
     let large = format!("\"{}\"", "x".repeat(5_000));
     here.ok(&["enqueue", "echo", &large, "--id", "large"]);
     assert_eq!(
-        here.job_in("large", "completed", SOON)["result"],
+        here.job_in("large", "completed")["result"],
         Value::Null,
         "the module keeps them, the manifest does not"
     );
     here.ok(&["enqueue", "files", r#"[{"env":"LARGE"}]"#, "--id", "kept"]);
-    let kept = here.job_in("kept", "completed", SOON);
+    let kept = here.job_in("kept", "completed");
     assert!(
         kept["result"]
             .as_str()
@@ -281,11 +278,11 @@ fn retries_and_retention_are_the_manifest_s(on: StoreKind) {
     for n in 0..6 {
         here.ok(&["enqueue", "echo", "1", "--id", &format!("e{n}"), "--wait"]);
     }
-    eventually("only the last two are kept", SOON, || {
+    eventually("only the last two are kept", || {
         (completed(&here, "echo").len() == 2).then_some(())
     });
     here.ok(&["enqueue", "nap", r#"{"ms":1}"#, "--id", "fleeting"]);
-    eventually("nothing is kept of it", SOON, || {
+    eventually("nothing is kept of it", || {
         (here.run(&["job", "show", "fleeting"]).status.code() == Some(3)).then_some(())
     });
 }

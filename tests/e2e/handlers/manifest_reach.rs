@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::time::Duration;
 
 use serde_json::Value;
 
@@ -11,8 +10,6 @@ use super::manifest::write_manifest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
-
-const SOON: Duration = Duration::from_secs(120);
 
 on_one_store! {
     Sqlite:
@@ -26,7 +23,7 @@ fn files(here: &Hourhand, steps: &Value) -> Vec<String> {
         .as_str()
         .unwrap()
         .to_owned();
-    let job = here.job_in(&id, "completed", SOON);
+    let job = here.job_in(&id, "completed");
     serde_json::from_str(job["result"].as_str().expect("a result")).expect("a list of texts")
 }
 
@@ -40,7 +37,7 @@ fn manifest_edits_apply_live_errors_log_once_and_deletion_revokes_grants(on: Sto
     write_manifest(&here, "files", "[allow.env]\nMODE = 'first'\n");
     let runner = here.runner(&[]);
     assert_eq!(mode(&here), "first", "from the very first job");
-    let becomes = |what: &str| eventually(what, SOON, || (mode(&here) == what).then_some(()));
+    let becomes = |what: &str| eventually(what, || (mode(&here) == what).then_some(()));
     write_manifest(&here, "files", "[allow.env]\nMODE = 'second'\n");
     becomes("second");
 
@@ -48,7 +45,7 @@ fn manifest_edits_apply_live_errors_log_once_and_deletion_revokes_grants(on: Sto
     let manifest = here.handlers().join("files.toml");
     fs::write(&manifest, "\ntimeot = '3s'\n[allow]\nhttp = ['a.b']\n").unwrap();
     let said = "files.toml:2: timeot: unknown key: expected one of";
-    eventually("the mistake is said", SOON, || {
+    eventually("the mistake is said", || {
         runner.log().contains(said).then_some(())
     });
     assert!(
@@ -106,7 +103,7 @@ fn manifest_edits_apply_live_errors_log_once_and_deletion_revokes_grants(on: Sto
     becomes("fifth");
 
     fs::remove_file(&manifest).unwrap();
-    eventually("its grants are gone", SOON, || {
+    eventually("its grants are gone", || {
         mode(&here).starts_with("error: ").then_some(())
     });
     assert_eq!(
@@ -262,7 +259,7 @@ fn a_guest_sees_the_folders_that_it_was_given_and_gets_out_of_none() {
         "--max-attempts",
         "1",
     ]);
-    let job = here.job_in("swapped", "dead", SOON);
+    let job = here.job_in("swapped", "dead");
     assert_eq!(job["error"]["reason"], "denied", "{job:#}");
     assert!(
         job["error"]["message"]
@@ -343,9 +340,7 @@ fn variables_of_the_runner_pass_only_where_the_ceiling_lets_them_and_secrets_are
     settings("other");
     let runner = here.runner(&[]);
     let said = "files.toml:8: allow.secrets.signing: expected one of the operator's secrets";
-    eventually("it is said", SOON, || {
-        runner.log().contains(said).then_some(())
-    });
+    eventually("it is said", || runner.log().contains(said).then_some(()));
     drop(runner);
     let check = here.run(&["handler", "check", "handlers/files.wasm"]);
     assert_eq!(check.status.code(), Some(2));

@@ -8,7 +8,7 @@ use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 /// The example `echo`, in which a section or an export has another name of the same length.
 fn echo_with(old: &str, new: &str) -> Vec<u8> {
@@ -46,7 +46,7 @@ fn a_stripped_module_and_one_with_wasm_bindgen_serve_with_a_warning() {
         let runner = here.runner(&[]);
         runner.logs(warning);
         let id = here.ok(&["enqueue", "echo", "1"]);
-        here.job_in(id.trim(), "completed", PATIENCE);
+        here.job_in(id.trim(), "completed");
     }
 }
 
@@ -57,7 +57,7 @@ fn a_strict_deploy_prints_the_warning_and_succeeds() {
     let stripped = echo_with("hourhand.handlers", "something.removed");
     fs::write(here.handlers().join("echo.wasm"), stripped).unwrap();
     let _runner = here.spawn_logged(here.command(&["run", "--handlers-from", "store"]), |_| ());
-    eventually("the runner has a heartbeat", PATIENCE, || {
+    eventually("the runner has a heartbeat", || {
         here.json(&["runner", "list"])["items"].get(0).map(drop)
     });
 

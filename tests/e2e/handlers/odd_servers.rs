@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -12,7 +11,6 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 
-const LONG: Duration = Duration::from_secs(120);
 /// More than the buffers of two sockets take.
 const UPLOAD_BYTES: u64 = 12_000_000;
 const LOOPBACK: &str = "[ceiling]\nprivate = ['127.0.0.0/8']";
@@ -244,7 +242,7 @@ fn a_new_webhook_serves_when_it_is_whole_and_its_dead_letters_are_grouped_by_sta
     .unwrap();
     drop(file);
     for id in ids {
-        here.job_in(id.trim(), "dead", LONG);
+        here.job_in(id.trim(), "dead");
     }
     assert!(
         web.requests()

@@ -1,7 +1,6 @@
 //! Candidates that were promoted or aborted, and what becomes of them when files change.
 
 use std::fs;
-use std::time::Duration;
 
 use serde_json::json;
 
@@ -16,8 +15,6 @@ use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 use hourhand_test_guests as guests;
 
-const LONG: Duration = Duration::from_secs(120);
-
 /// Puts another stable version into the directory.
 pub(crate) fn put_stable(here: &Hourhand, module: &[u8]) -> String {
     let staged = here.handlers().join(".stable.staged");
@@ -28,7 +25,7 @@ pub(crate) fn put_stable(here: &Hourhand, module: &[u8]) -> String {
 
 fn runs_on(here: &Hourhand, id: &str) -> String {
     enqueue(here, id, 1, &json!({}));
-    here.job_in(&format!("{id}-0"), "completed", LONG);
+    here.job_in(&format!("{id}-0"), "completed");
     versions_of(here, &format!("{id}-0")).remove(0)
 }
 
@@ -46,7 +43,7 @@ fn a_promoted_version_runs_every_job_while_manifests_change_and_it_moves() {
     fs::write(here.dir.path().join("jobs.ndjson"), lines.join("\n")).unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
     here.manifest("versioned", "this is no manifest");
-    eventually("it is rejected", LONG, || {
+    eventually("it is rejected", || {
         runner.log().contains("manifest rejected").then_some(())
     });
     here.manifest("versioned", &format!("timeout = \"9s\"\n{}", does("")));
@@ -57,7 +54,7 @@ fn a_promoted_version_runs_every_job_while_manifests_change_and_it_moves() {
     // The next candidate comes at once, with a manifest of its own.
     here.manifest("versioned.next", &does("ms 1"));
     put_next(&here, "third");
-    here.counts("versioned", "all complete", LONG, |q| q["completed"] == 101);
+    here.counts("versioned", "all complete", |q| q["completed"] == 101);
     let candidate = canary["candidate"].as_str().unwrap();
     let jobs = here.all_jobs(&["--queue", "versioned"]);
     let elsewhere: Vec<_> = jobs
@@ -95,7 +92,7 @@ fn a_machine_that_has_not_moved_the_promoted_version_runs_it_beside_the_next_can
     let module = |name: &str| one.handlers().join(name);
     fs::rename(module("versioned.next.wasm"), module("versioned.wasm")).unwrap();
     put_next(&one, "third");
-    eventually("the next canary begins", LONG, || {
+    eventually("the next canary begins", || {
         let out = one.run(&[
             "handler",
             "canary",
@@ -123,13 +120,13 @@ fn a_candidate_that_was_decided_about_does_not_begin_again_beside_a_hotfix() {
     canary_in(&here, "running");
     here.ok(&["handler", "canary", "versioned", "abort"]);
     let hotfix = put_stable(&here, &marked("versioned", "hotfix", 0));
-    eventually("the hotfix serves", LONG, || {
+    eventually("the hotfix serves", || {
         runner
             .log()
             .contains(&format!("hash=\"{hotfix}\" was="))
             .then_some(())
     });
-    eventually("the runner reports it", LONG, || {
+    eventually("the runner reports it", || {
         (canary_in(&here, "aborted")["runners_with_it"] == 0).then_some(())
     });
     assert_eq!(runs_on(&here, "fixed"), hotfix);
@@ -139,7 +136,7 @@ fn a_candidate_that_was_decided_about_does_not_begin_again_beside_a_hotfix() {
     here.ok(&["handler", "canary", "versioned", "promote"]);
     assert_ne!(runs_on(&here, "promoted"), hotfix);
     here.ok(&["handler", "rollback", "versioned"]);
-    eventually("the pin holds", LONG, || {
+    eventually("the pin holds", || {
         runner.log().contains("from=\"pin\"").then_some(())
     });
     assert_eq!(runs_on(&here, "pinned"), hotfix);
@@ -164,7 +161,7 @@ fn the_next_candidate_is_tried_beside_the_promoted_version_without_a_move() {
 
     // The candidate of a machine that lacks the promoted version is not the next one.
     let stray = put_next(&other, "third");
-    eventually("the runners differ", LONG, || {
+    eventually("the runners differ", || {
         let said = here.run(&["handler", "canary", "versioned", "--percent", "5"]);
         String::from_utf8_lossy(&said.stderr)
             .contains(&format!("expected the same on all: {stray}"))
@@ -194,13 +191,13 @@ fn the_next_candidate_is_tried_beside_the_promoted_version_without_a_move() {
     for module in [marked("versioned", "third", 0), first] {
         here.manifest("versioned", &does(""));
         let hash = put_stable(&here, &module);
-        eventually("the file serves", LONG, || {
+        eventually("the file serves", || {
             let runners = here.json(&["runner", "list"]).to_string();
             (runners.contains(&format!("\"{hash}+")) && !runners.contains("promoted")).then_some(())
         });
     }
     put_next(&here, "next");
-    eventually("it is promoted again", LONG, || {
+    eventually("it is promoted again", || {
         let said = here.run(&["handler", "canary", "versioned", "promote", "--json"]);
         let canary: serde_json::Value = serde_json::from_slice(&said.stdout).ok()?;
         (canary["candidate"] == second).then_some(())
@@ -235,9 +232,9 @@ fn at_a_start_only_its_own_kinds_wait_for_a_promoted_version_and_it_outlasts_its
     let mut runner = other.runner_unready(&own_cache);
     let hold = compilation.reached();
     other.ok(&["enqueue", "beside", "--id", "beside"]);
-    other.job_in("beside", "completed", LONG);
+    other.job_in("beside", "completed");
     drop(hold);
-    other.job_in("waits-0", "completed", LONG);
+    other.job_in("waits-0", "completed");
     assert_eq!(promoted, versions_of(&other, "waits-0")[0]);
 
     let without_store = [
@@ -249,7 +246,7 @@ fn at_a_start_only_its_own_kinds_wait_for_a_promoted_version_and_it_outlasts_its
         "--cache-dir",
         "cache",
     ];
-    eventually("the machine remembers it", LONG, || {
+    eventually("the machine remembers it", || {
         (other.json(&without_store)["items"][0]["promoted"] == true).then_some(())
     });
     runner.kill();
@@ -266,7 +263,7 @@ fn at_a_start_only_its_own_kinds_wait_for_a_promoted_version_and_it_outlasts_its
 
     // A deploy that deletes the files before it copies them.
     fs::remove_file(other.handlers().join("versioned.wasm")).unwrap();
-    eventually("it is gone", LONG, || {
+    eventually("it is gone", || {
         runner.log().contains("handler removed").then_some(())
     });
     other.install("versioned", "versioned");
@@ -284,7 +281,7 @@ fn a_candidate_for_another_kind_is_logged_and_listed_as_broken() {
     .unwrap();
     let runner = here.runner(&[]);
     let error = "it is a candidate for echo.wasm, which does not serve nap";
-    eventually("the runner logs it", LONG, || {
+    eventually("the runner logs it", || {
         runner.log().contains(error).then_some(())
     });
     let list = here.run(&["handler", "list"]);

@@ -14,7 +14,7 @@ use hourhand_handlers::release::{
 use hourhand_handlers::{HandlerRegistry, HandlerRegistryConfig};
 use hourhand_sql::SqlDialect;
 
-use super::deploy_fleet::{LONG, ends, prints, store_runner, unloadable, write_set};
+use super::deploy_fleet::{ends, prints, store_runner, unloadable, write_set};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::database::{Database, DatabaseKind, on_each_database};
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
@@ -157,7 +157,7 @@ fn a_syntax_error_stops_a_deploy_and_nothing_is_run(kind: DatabaseKind) {
     assert_eq!(db.dump(), before);
     for kind in (0..texts.len()).map(|index| format!("h{index}")) {
         here.ok(&["enqueue", &kind, r#"{"id":7}"#, "--id", &kind]);
-        here.job_in(&kind, "completed", LONG);
+        here.job_in(&kind, "completed");
     }
 
     scripts(&here, &[GOOD]);
@@ -402,7 +402,7 @@ fn commands_on_versions_follow_the_fleet(on: StoreKind) {
     );
     scripts(&server, &[GOOD]);
     let _of_directory = server.runner(&[]);
-    eventually("the runner keeps its version", LONG, || {
+    eventually("the runner keeps its version", || {
         (server.json(&["handler", "versions", "h0"])["items"][0]["kept"] == true).then_some(())
     });
     run(&server, "handler pin h0", 0, &["h0 is pinned"]);

@@ -9,7 +9,7 @@ use hourhand::queue::Store;
 use hourhand_handlers::release::{FileHash, files};
 use serde_json::{Value, json};
 
-use super::deploy_fleet::{LONG, module, store_runner, write_set};
+use super::deploy_fleet::{module, store_runner, write_set};
 use crate::commands::copying_again::{copy, stores};
 use hourhand_harness::calendar::yearly_at;
 use hourhand_harness::hourhand::Hourhand;
@@ -393,14 +393,12 @@ fn an_upload_that_fills_redis_ends_at_once_and_frees_its_room() {
     }
     let _runner = store_runner(&here, "full");
     let has = |words: &str| here.ok(&["cron", "list"]).contains(words);
-    eventually("the schedule is added", LONG, || has("flood").then_some(()));
+    eventually("the schedule is added", || has("flood").then_some(()));
     redis.ask(&["CONFIG", "SET", "maxmemory", "1"]);
     here.ok(&["deploy", "rollback"]);
-    eventually("the schedule is removed", LONG, || {
-        (!has("flood")).then_some(())
-    });
+    eventually("the schedule is removed", || (!has("flood")).then_some(()));
     redis.ask(&["CONFIG", "SET", "maxmemory", "0"]);
-    eventually("the other one is changed", LONG, || {
+    eventually("the other one is changed", || {
         has(&yearly_at(3)).then_some(())
     });
 }

@@ -7,7 +7,7 @@ use hourhand_handlers::canary::CanariesRecord;
 use hourhand_handlers::release::{FileHash, RELEASES_KEPT};
 use serde_json::{Value, json};
 
-use super::deploy_fleet::{LONG, ends, module, prints, store_runner, write_set};
+use super::deploy_fleet::{ends, module, prints, store_runner, write_set};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually;
@@ -130,7 +130,7 @@ fn runners_restore_missing_release_files_and_an_unsigned_pin_blocks_only_its_mod
             .any(|it| it == b"handler unpin a")
             .then_some(())
     };
-    eventually("the doctor names the pin", LONG, is_named);
+    eventually("the doctor names the pin", is_named);
     let listed = here.json(&["handler", "list"])["items"].take();
     for (kind, status) in [("a", "broken"), ("b", "broken"), ("c", "active")] {
         let is_it = |item: &Value| item["kind"] == kind && item["status"] == status;
@@ -202,7 +202,7 @@ fn a_registered_runner_counts_although_its_heartbeat_is_old() {
     runner.signal(libc::SIGSTOP);
     let is_silent =
         || (here.json(&["runner", "list"])["items"][0]["live"] == Value::Bool(false)).then_some(());
-    eventually("it is silent", LONG, is_silent);
+    eventually("it is silent", is_silent);
     let deploy = here.spawn_logged(here.command(&["deploy", "v1"]), |_| ());
     prints(&deploy, "loading on 1 of 1 runners: late");
     runner.signal(libc::SIGCONT);

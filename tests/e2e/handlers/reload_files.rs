@@ -12,7 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use hourhand::clock::monotonic;
 use serde_json::Value;
 
-use super::deploy_fleet::{LONG, module};
+use super::deploy_fleet::module;
 use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::size::small_or_full;
@@ -46,19 +46,19 @@ fn put(here: &Hourhand, name: &str, bytes: &[u8]) {
 /// Runs a job of the kind; the version that it ran on.
 fn ran_on(here: &Hourhand, kind: &str) -> String {
     let id = here.ok(&["enqueue", kind, "1"]).trim().to_owned();
-    let job = here.job_in(&id, "completed", LONG);
+    let job = here.job_in(&id, "completed");
     job["handler"].as_str().unwrap().to_owned()
 }
 
 #[track_caller]
 fn runs_on(here: &Hourhand, kind: &str, hash: &str) {
-    eventually("jobs run on the version", LONG, || {
+    eventually("jobs run on the version", || {
         (ran_on(here, kind) == hash).then_some(())
     });
 }
 
 fn log_has(runner: &Runner, text: &str) {
-    eventually(text, LONG, || runner.log().contains(text).then_some(()));
+    eventually(text, || runner.log().contains(text).then_some(()));
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn eight_megabytes_are_copied_slowly_over_a_handler_under_load_and_no_job_notice
         longest_pause = longest_pause.max(began.elapsed());
     }
     drop(file);
-    here.counts("echo", "all end", LONG, |q| q["completed"] == 120);
+    here.counts("echo", "all end", |q| q["completed"] == 120);
     let jobs = here.all_jobs(&["--queue", "echo", "--state", "completed"]);
     let hashes: BTreeSet<&str> = jobs
         .iter()
@@ -232,7 +232,7 @@ fn events_alone_bring_a_change_also_after_their_queue_has_overflowed_and_sighup_
     log_has(&runner, "the runner serves");
     let next = marked("by signal", 0);
     put(&here, "echo.wasm", &next);
-    eventually("the scan that SIGHUP asks for", LONG, || {
+    eventually("the scan that SIGHUP asks for", || {
         runner.signal(libc::SIGHUP);
         (ran_on(&here, "echo") == sha12(&next)).then_some(())
     });
@@ -440,9 +440,9 @@ fn a_compilation_ends_with_its_runner() {
     put(&here, "bomb.wasm", &bomb());
     let mut runner = here.runner_unready(&[]);
     let pid = runner.child.id();
-    let compiling = eventually("a process compiles", LONG, || child_of(pid));
+    let compiling = eventually("a process compiles", || child_of(pid));
     runner.kill();
-    eventually("it has ended", LONG, || {
+    eventually("it has ended", || {
         (!Path::new(&format!("/proc/{compiling}")).exists()).then_some(())
     });
 }
@@ -480,7 +480,7 @@ impl HeldCompilation {
                 .open(&self.0)
                 .ok()
         };
-        let hold = eventually("the runner begins to compile", LONG, open);
+        let hold = eventually("the runner begins to compile", open);
         fs::remove_file(&self.0).unwrap();
         hold
     }

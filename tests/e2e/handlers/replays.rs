@@ -1,7 +1,6 @@
 //! Attempts that are run again with what they were given.
 
 use std::fs;
-use std::time::Duration;
 
 use serde_json::json;
 
@@ -12,8 +11,6 @@ use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
-
-const LONG: Duration = Duration::from_secs(90);
 
 on_one_store! {
     Sqlite:
@@ -56,7 +53,7 @@ fn recorded_failures_replay_to_the_same_failure_without_any_effect(on: StoreKind
             &format!("j{n}"),
         ]);
     }
-    here.counts("versioned", "all fail", LONG, |q| q["dead"] == jobs);
+    here.counts("versioned", "all fail", |q| q["dead"] == jobs);
     let requests = web.requests().len();
     assert_eq!(requests, 4 * jobs, "two attempts with two requests each");
 
@@ -171,7 +168,7 @@ fn timeouts_replay_as_such_and_a_better_manifest_is_a_fix() {
         ]);
     }
     for id in ["/silent", "/half"] {
-        here.job_in(id, "dead", LONG);
+        here.job_in(id, "dead");
         let answer = here.json(&["job", "replay", id]);
         assert_eq!(
             (&answer["same"], &answer["recorded"]["reason"]),
@@ -183,7 +180,7 @@ fn timeouts_replay_as_such_and_a_better_manifest_is_a_fix() {
     assert!(runner.stop().success());
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "versioned", "{}", "--id", "slow"]);
-    here.job_in("slow", "dead", LONG);
+    here.job_in("slow", "dead");
     fs::copy(
         here.handlers().join("versioned.wasm"),
         here.dir.path().join("versioned.wasm"),
@@ -228,7 +225,7 @@ fn a_replay_has_typed_values_for_hidden_ones_and_finds_the_manifest_of_a_fix() {
         "--id",
         "asks",
     ]);
-    here.job_in("asks", "dead", LONG);
+    here.job_in("asks", "dead");
     assert!(runner.stop().success());
     // The real number of the payload, and its real URL.
     assert!(here.ok(&["job", "replay", "nap"]).contains("naps 2 ms"));
@@ -361,7 +358,7 @@ fn a_candidate_has_the_name_of_its_stable_version_and_denials_name_its_manifest(
     let _runner = with_candidates(&here, here.runner(&[]));
     let compare = |kind: &str, payload: &str| {
         here.ok(&["handler", "canary", kind, "--shadow"]);
-        let shadow = eventually("a shadow is compared", LONG, || {
+        let shadow = eventually("a shadow is compared", || {
             here.ok(&["enqueue", kind, payload]);
             let shadow = here.json(&["handler", "canary", kind])["shadow"].clone();
             (shadow["compared"].as_u64()? > 0).then_some(shadow)
@@ -375,7 +372,7 @@ fn a_candidate_has_the_name_of_its_stable_version_and_denials_name_its_manifest(
         *id += 1;
         here.ok(&["enqueue", "versioned", denied, "--id", &id.to_string()]);
         // The stable version retries a candidate's failure, after a pause.
-        let job = eventually("it fails", LONG, || {
+        let job = eventually("it fails", || {
             Some(here.job(&id.to_string())).filter(|job| job["error"].is_object())
         });
         let next = hourhand_handlers::sha256_of(&marked("versioned", "next", 0));
@@ -384,13 +381,11 @@ fn a_candidate_has_the_name_of_its_stable_version_and_denials_name_its_manifest(
     };
     let mut id = 0;
     here.ok(&["handler", "canary", "versioned", "--percent", "99"]);
-    let message = eventually("the candidate runs a job", LONG, || {
-        message_of_candidate(&mut id)
-    });
+    let message = eventually("the candidate runs a job", || message_of_candidate(&mut id));
     assert!(message.contains("state needs versioned.toml"), "{message}");
 
     here.manifest("versioned.next", manifest);
-    eventually("the candidate has its own manifest", LONG, || {
+    eventually("the candidate has its own manifest", || {
         here.ok(&["handler", "canary", "versioned", "--percent", "99"]);
         message_of_candidate(&mut id)
             .filter(|message| message.contains("state needs versioned.next.toml"))
@@ -421,7 +416,7 @@ fn a_shadow_shows_differences_without_secrets() {
     .unwrap();
     let _runner = with_candidates(&here, here.runner_with(&[], &[("KEY", SECRET)]));
     here.ok(&["handler", "canary", "versioned", "--shadow"]);
-    let shown = eventually("a shadow did something else", LONG, || {
+    let shown = eventually("a shadow did something else", || {
         here.ok(&[
             "enqueue",
             "versioned",

@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use serde_json::Value;
 
@@ -14,7 +13,6 @@ use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores, on_one_store};
 use hourhand_harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(90);
 const NAMES: [&str; 2] = ["a", "b"];
 
 on_both_stores! {
@@ -111,7 +109,7 @@ impl Fleet {
                 .command(&["run", "--queues", name, "--name", name]),
             |_| (),
         );
-        eventually("the runner serves", SOON, || {
+        eventually("the runner serves", || {
             runner.log().contains("the runner serves").then_some(())
         });
         machine.runner = Some(runner);
@@ -179,16 +177,13 @@ impl Fleet {
         }
         let (hash, number) = version.told();
         // Only a job shows that a runner has this candidate, and no earlier one.
-        eventually(
-            &format!("{version:?} runs jobs as a candidate"),
-            SOON,
-            || {
-                self.first()
-                    .run(&["handler", "canary", "charge", "--percent", "100"]);
-                let runs = |place| matches!(self.ran_on(place), (on, mark, _) if on == hash && mark == number);
-                (runs(0) && runs(1)).then_some(())
-            },
-        );
+        eventually(&format!("{version:?} runs jobs as a candidate"), || {
+            self.first()
+                .run(&["handler", "canary", "charge", "--percent", "100"]);
+            let runs =
+                |place| matches!(self.ran_on(place), (on, mark, _) if on == hash && mark == number);
+            (runs(0) && runs(1)).then_some(())
+        });
         version
     }
 
@@ -300,7 +295,7 @@ impl Fleet {
         let id = self
             .first()
             .ok(&["enqueue", "charge", "do variables", "--queue", NAMES[place]]);
-        let job = self.first().job_in(id.trim(), "completed", SOON);
+        let job = self.first().job_in(id.trim(), "completed");
         let mark = job["result"]
             .as_str()
             .expect("a result")
@@ -320,9 +315,7 @@ impl Fleet {
         for (place, Machine { here, .. }) in self.machines.iter().enumerate() {
             let told = format!("{expected:?} on {} after {steps:#?}", NAMES[place]);
             if takes_time {
-                eventually(&told, SOON, || {
-                    (self.ran_on(place) == expected).then_some(())
-                });
+                eventually(&told, || (self.ran_on(place) == expected).then_some(()));
             }
             let list = here.json(&["handler", "list"]);
             let rows = list["items"].as_array().expect("items");

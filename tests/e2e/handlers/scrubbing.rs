@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::sync::Arc;
-use std::time::Duration;
 
 use hourhand::names::{JobId, Name};
 use hourhand::queue::redis::{RedisOptions, RedisStore};
@@ -17,8 +16,6 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::test_store::{StoreKind, TestStore, on_one_store};
 use hourhand_harness::waiting::eventually;
-
-const LONG: Duration = Duration::from_secs(90);
 
 on_one_store! {
     Redis:
@@ -68,7 +65,7 @@ impl Stored {
             queue: Name::new(queue).unwrap(),
             id: JobId::new(id).unwrap(),
         };
-        let stored = eventually("a journal", LONG, || {
+        let stored = eventually("a journal", || {
             self.1.block_on(self.0.journal(&job, None)).unwrap()
         });
         String::from_utf8(stored.journal.to_vec()).unwrap()
@@ -199,7 +196,7 @@ fn no_way_out_of_an_attempt_shows_a_secret_or_a_hidden_value(on: StoreKind) {
         here.ok(&["enqueue", kind, &payload, "--id", id]);
     }
     for (id, kind, _, said) in failures(&web) {
-        let mut job = here.job_in(id, "dead", LONG);
+        let mut job = here.job_in(id, "dead");
         assert!(
             job["error"]["message"].as_str().unwrap().contains(said),
             "{job}"
@@ -238,7 +235,7 @@ fn no_way_out_of_an_attempt_shows_a_secret_or_a_hidden_value(on: StoreKind) {
     let payload = json!({"steps": [child], "card": [HOLDER]}).to_string();
     here.ok(&["enqueue", "reach", &payload, "--id", "passes-on"]);
     assert!(
-        here.job_in("passes-on", "completed", LONG)["result"]
+        here.job_in("passes-on", "completed")["result"]
             .to_string()
             .contains(HOLDER)
     );
@@ -253,7 +250,7 @@ fn no_way_out_of_an_attempt_shows_a_secret_or_a_hidden_value(on: StoreKind) {
         &["of-(hidden)"],
     );
 
-    let alerts = eventually("an alert about dead letters", LONG, || {
+    let alerts = eventually("an alert about dead letters", || {
         let calls = web
             .requests()
             .into_iter()
@@ -337,7 +334,7 @@ fn an_example_of_a_shadow_hides_values_and_goes_with_its_job_or_its_shadow(on: S
     let shown = || here.json(&["handler", "canary", "nap"])["shadow"].clone();
     let examples = || shown()["examples"].as_array().cloned().unwrap_or_default();
     let mut ids = (0..).map(|n| format!("job-{n}-"));
-    eventually("the runner follows the decision", LONG, || {
+    eventually("the runner follows the decision", || {
         let id = ids.next()?;
         here.ok(&[
             "enqueue",
@@ -358,7 +355,7 @@ fn an_example_of_a_shadow_hides_values_and_goes_with_its_job_or_its_shadow(on: S
         "last",
     ]);
     let has_last = |examples: Vec<Value>| examples.iter().any(|example| example["job"] == last);
-    eventually("the last job has an example", LONG, || {
+    eventually("the last job has an example", || {
         has_last(examples()).then_some(())
     });
     assert_scrubbed(
@@ -372,7 +369,7 @@ fn an_example_of_a_shadow_hides_values_and_goes_with_its_job_or_its_shadow(on: S
     assert!(!has_last(examples()));
     // A new job with the same id doesn't keep the example.
     here.ok(&["enqueue", "nap", "{}", "--id", "last", "--delay", "1h"]);
-    eventually("a runner removes it", LONG, || {
+    eventually("a runner removes it", || {
         (!stored.canaries().contains("nap/last")).then_some(())
     });
     assert!(!examples().is_empty(), "the others stay");

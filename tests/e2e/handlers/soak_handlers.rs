@@ -12,11 +12,11 @@ use super::deploy_fleet::module;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::versions::marked;
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::{eventually, poll};
+use hourhand_harness::waiting::{eventually_within, poll};
 use hourhand_test_guests as guests;
 
 /// Long enough on the slowest machine; it only ends a run that hangs.
-const PATIENCE: Duration = Duration::from_secs(600);
+const LONG: Duration = Duration::from_secs(600);
 /// The rounds of the small run, and the jobs of a round in the large one.
 const ROUNDS: usize = 7;
 const JOBS_A_ROUND: usize = 400;
@@ -154,7 +154,7 @@ fn replace(here: &Hourhand, runner: &Runner, name: &str, number: usize) {
         .expect("its time");
     fs::rename(&staged, here.handlers().join(format!("{name}.wasm"))).expect("rename a version");
     let hash = &hourhand_handlers::sha256_of(&module)[..12];
-    eventually("the version is loaded", PATIENCE, || {
+    eventually_within("the version is loaded", LONG, || {
         runner.log().contains(hash).then_some(())
     });
 }
@@ -193,13 +193,13 @@ fn soak(
         // Ten looks at it, each when nothing runs.
         if (number + 1) % rounds.div_ceil(10) == 0 || number + 1 == rounds {
             let ran = (number + 1) * jobs_a_round;
-            here.counts("soak", "all have ended", PATIENCE, |q| {
+            here.counts_within("soak", "all have ended", LONG, |q| {
                 q["completed_total"].as_u64().unwrap() + q["failed_total"].as_u64().unwrap()
                     == ran as u64
             });
             let first = held.values().next().filter(|_| number + 1 == rounds);
             let mut now = Held::by(&runner);
-            let settled = poll(PATIENCE, || {
+            let settled = poll(LONG, || {
                 now = Held::at_rest(&runner);
                 first
                     .is_none_or(|first| is_settled(&now, first))
@@ -210,7 +210,7 @@ fn soak(
             held.insert(ran, now);
         }
     }
-    let counts = here.counts("soak", "they are there", PATIENCE, |_| true);
+    let counts = here.counts_within("soak", "they are there", LONG, |_| true);
     let ran = rounds * jobs_a_round;
     assert_eq!(counts["completed_total"], ran * 7 / 10, "{counts:#}");
     assert_eq!(counts["failed_total"], ran * 3 / 10, "{counts:#}");
@@ -291,7 +291,7 @@ fn insufficient_address_space_is_logged_and_no_job_fails() {
             );
         }
     });
-    eventually("the runner serves", PATIENCE, || {
+    eventually_within("the runner serves", LONG, || {
         runner.log().contains("the runner serves").then_some(())
     });
     assert!(
@@ -307,7 +307,7 @@ fn insufficient_address_space_is_logged_and_no_job_fails() {
     }
     fs::write(here.dir.path().join("load.ndjson"), lines).expect("a file");
     here.ok(&["enqueue", "--ndjson", "load.ndjson"]);
-    let counts = here.counts("echo", "all have ended", PATIENCE, |q| {
+    let counts = here.counts_within("echo", "all have ended", LONG, |q| {
         q["completed_total"].as_u64().unwrap() + q["failed_total"].as_u64().unwrap() == 1_200
     });
     assert_eq!(counts["completed_total"], 1_200, "{counts:#}");

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::sync::Arc;
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hourhand::clock::monotonic;
@@ -29,7 +29,6 @@ mod failures;
 mod origins;
 mod patterns;
 
-const LONG: Duration = Duration::from_secs(120);
 const SECRETS: [(&str, &str); 4] = [
     ("key", "whsec_+/8gYSBrZXkgdGhhdCBib3RoIHNpZGVzIGtub3cgISE="),
     ("old", "whsec_dGhlIGtleSBvZiBsYXN0IHllYXI"),
@@ -170,7 +169,7 @@ fn the_request_is_signed_and_the_response_decides() {
     here.ok(&["enqueue", "--ndjson", "jobs.json"]);
 
     assert_eq!(
-        here.job_in(id, "completed", LONG)["result"],
+        here.job_in(id, "completed")["result"],
         r#"{"closed": true}"#
     );
     let sent = |id: &str| {
@@ -209,7 +208,7 @@ fn the_request_is_signed_and_the_response_decides() {
         assert_eq!(seconds, 600);
     }
     for status in dead {
-        let job = here.job_in(status, "dead", LONG);
+        let job = here.job_in(status, "dead");
         let message = job["error"]["message"].as_str().unwrap();
         assert!(
             message.contains(&format!(
@@ -223,7 +222,7 @@ fn the_request_is_signed_and_the_response_decides() {
     }
     assert_eq!(here.job("silent")["error"]["reason"], "timeout");
     for id in ["large", "cut", "stalls"] {
-        assert_eq!(here.job_in(id, "completed", LONG)["result"], Value::Null);
+        assert_eq!(here.job_in(id, "completed")["result"], Value::Null);
         assert!(
             here.job(id)["result_not_kept"]
                 .to_string()
@@ -236,8 +235,8 @@ fn the_request_is_signed_and_the_response_decides() {
             "{id}"
         );
     }
-    here.job_in("slow0", "completed", LONG);
-    here.job_in("bytes", "completed", LONG);
+    here.job_in("slow0", "completed");
+    here.job_in("bytes", "completed");
     let (bytes, empty) = (job_of(&sent("bytes")), job_of(&sent("cut")));
     assert_eq!(
         (&bytes["payload_base64"], bytes.get("payload")),
@@ -325,7 +324,7 @@ fn check_webhook_ids(here: Hourhand) {
     let id_after = |args: &[&str], queue: &str, state: &str| {
         let before = web.requests().len();
         here.ok(args);
-        eventually(state, LONG, || {
+        eventually(state, || {
             (here.json(&["job", "show", "j", "--queue", queue])["state"] == state).then_some(())
         });
         let seen = web.requests().split_off(before);
@@ -373,7 +372,7 @@ fn check_webhook_ids(here: Hourhand) {
     let id_of_30 = |args: &[&str], state: &str| {
         let before = web.requests().len();
         here.ok(args);
-        eventually(state, LONG, || {
+        eventually(state, || {
             (here.json(&["job", "show", "j", "--queue", "hook"])["state"] == state).then_some(())
         });
         let seen = web.requests().split_off(before);
@@ -435,15 +434,12 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     );
     here.ok(&["enqueue", "echo", "--id", "early"]);
     let runner = here.runner(&[]);
-    let logs = |text: &str| eventually(text, LONG, || runner.log().contains(text).then_some(()));
+    let logs = |text: &str| eventually(text, || runner.log().contains(text).then_some(()));
     // The module `echo` returns this payload.
     let version = || here.json(&["enqueue", "echo", "module", "--wait"])["result"].clone();
-    let serves = |wanted: &str| eventually(wanted, LONG, || (version() == wanted).then_some(()));
-    let succeeds = |args: &[&str]| {
-        eventually(args[1], LONG, || {
-            here.run(args).status.success().then_some(())
-        })
-    };
+    let serves = |wanted: &str| eventually(wanted, || (version() == wanted).then_some(()));
+    let succeeds =
+        |args: &[&str]| eventually(args[1], || here.run(args).status.success().then_some(()));
 
     logs("got lost");
     let listed = text(&here.run(&["handler", "list"]).stdout);
@@ -452,7 +448,7 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
         "{listed}"
     );
     let one = deploy("echo.toml", "1");
-    assert_eq!(here.job_in("early", "completed", LONG)["attempt"], 1);
+    assert_eq!(here.job_in("early", "completed")["attempt"], 1);
     // Written in place, it is loaded, but waits for its rest.
     let part = table(&web.url("/2"));
     let rest = format!("{part}[retry]\nattempts = 7\n");
@@ -490,7 +486,7 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     fs::remove_file(here.handlers().join("echo.toml")).unwrap();
     std::os::unix::fs::symlink("nowhere", here.handlers().join("echo.toml")).unwrap();
     let runner = here.runner(&[]);
-    let logs = |text: &str| eventually(text, LONG, || runner.log().contains(text).then_some(()));
+    let logs = |text: &str| eventually(text, || runner.log().contains(text).then_some(()));
     keeps_serving("it is a link to a missing file");
     put(&here, "echo.toml", "[webhok]");
     assert!(
@@ -522,7 +518,7 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     logs("echo.next.toml has no table [webhook]");
     deploy("echo.next.toml", "5");
     succeeds(&["handler", "canary", "echo", "--shadow"]);
-    eventually("the shadow differs", LONG, || {
+    eventually("the shadow differs", || {
         assert_eq!(version(), "4");
         (here.json(&["handler", "canary", "echo"])["shadow"]["different"].as_u64()? > 0)
             .then_some(())

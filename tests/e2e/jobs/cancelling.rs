@@ -4,7 +4,7 @@ use serde_json::json;
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_one_store! {
     Redis:
@@ -20,19 +20,19 @@ fn progress_shows_while_a_job_runs_and_stays_after_it(on: StoreKind) {
         {"do": "until_cancelled", "nap_ms": 20},
     ]});
     here.ok(&["enqueue", "reach", &script.to_string(), "--id", "p"]);
-    eventually("its progress shows", PATIENCE, || {
+    eventually("its progress shows", || {
         let job = here.job("p");
         (job["state"] == "running" && job["progress"]["message"] == "page 2 of 5").then_some(())
     });
     assert!(here.ok(&["job", "show", "p"]).contains("40 %"));
     here.ok(&["job", "cancel", "p"]);
-    let job = here.job_in("p", "cancelled", PATIENCE);
+    let job = here.job_in("p", "cancelled");
     assert_eq!(job["progress"]["percent"], 40, "{job:#}");
     // What a short job said last is written with its outcome.
     let script = json!({"steps": [{"do": "progress", "percent": 99, "message": "nearly"}]});
     here.ok(&["enqueue", "reach", &script.to_string(), "--id", "q"]);
     assert_eq!(
-        here.job_in("q", "completed", PATIENCE)["progress"]["message"],
+        here.job_in("q", "completed")["progress"]["message"],
         "nearly"
     );
 }

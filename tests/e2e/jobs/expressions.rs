@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 /// Written, stored, and a part of the only warning.
 const TAKEN: &[(&str, &str, &str)] = &[
@@ -255,14 +255,14 @@ fn expressions_of_other_schedulers_are_translated_or_get_their_cause_on_every_wa
         warnings
     );
     let warning = warnings[0].as_str().expect("a warning");
-    eventually("the runner logs the warning", PATIENCE, || {
+    eventually("the runner logs the warning", || {
         runner.log().contains(warning).then_some(())
     });
     let shown = |name: &str| {
         let found = || {
             Some(api.get(&format!("/v1/schedules/{name}"))).filter(|answer| answer.status == 200)
         };
-        eventually("the file is read", PATIENCE, found).json()
+        eventually("the file is read", found).json()
     };
     let (filed, once) = (shown("filed"), shown("once"));
     assert_eq!(
@@ -458,7 +458,7 @@ fn newer_zones_of_the_system_count_and_a_time_that_they_move_runs_once() {
             .map(|slot| slot.as_second())
             .collect::<Vec<i64>>()
     };
-    let first = eventually("the schedule is added before its time", PATIENCE, || {
+    let first = eventually("the schedule is added before its time", || {
         let first = hourhand::clock::wall_ms() as i64 / 1_000 + 3;
         let cron = format!(
             "{} {} {} * * * Africa/Abidjan",
@@ -469,7 +469,7 @@ fn newer_zones_of_the_system_count_and_a_time_that_they_move_runs_once() {
         here.ok(&["cron", "add", "s", &cron, "echo"]);
         slots().contains(&first).then_some(first)
     });
-    let second = eventually("the next time is planned", PATIENCE, || {
+    let second = eventually("the next time is planned", || {
         slots().into_iter().find(|slot| *slot > first)
     });
     assert_eq!(second - first, 25 * 3_600);

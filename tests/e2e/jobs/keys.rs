@@ -13,7 +13,7 @@ use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::{PATIENCE, eventually_within};
 
 const RUNNER: [&str; 6] = [
     "--concurrency",
@@ -116,14 +116,14 @@ fn all_end(
                 .expect("the ledger")
                 .count()
         };
-        eventually("jobs run", within, || {
+        eventually_within("jobs run", within, || {
             (runs() >= jobs * kill / (kills + 1)).then_some(())
         });
         let place = rng.below(runners.len() as u64) as usize;
         runners[place].kill();
         runners[place] = runner(here, place);
     }
-    here.counts("ledger", "all jobs end", within, |q| {
+    here.counts_within("ledger", "all jobs end", within, |q| {
         q["completed"].as_u64().unwrap() + q["dead"].as_u64().unwrap() == jobs as u64
     });
 }
@@ -308,9 +308,7 @@ fn a_full_key_delays_no_other(on: StoreKind) {
         })
         .collect();
     enqueue(&here, &lines);
-    let queue = here.counts("nap", "the others complete", PATIENCE, |q| {
-        q["completed"] == others
-    });
+    let queue = here.counts("nap", "the others complete", |q| q["completed"] == others);
     let jobs = here.all_jobs(&["--state", "completed"]);
     let mut late: Vec<f64> = jobs
         .iter()

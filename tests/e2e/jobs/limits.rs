@@ -5,7 +5,6 @@ use serde_json::Value;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::PATIENCE;
 
 on_one_store! {
     Sqlite:
@@ -31,9 +30,7 @@ fn memory_that_all_guests_share_is_waited_for_and_not_fought_over(on: StoreKind)
     std::fs::write(here.dir.path().join("grow.ndjson"), lines).unwrap();
     let cpu = runner.cpu();
     here.ok(&["enqueue", "--ndjson", "grow.ndjson"]);
-    here.counts("grow", "all have grown", PATIENCE, |q| {
-        q["completed"] == count
-    });
+    here.counts("grow", "all have grown", |q| q["completed"] == count);
     println!(
         "{:?} of CPU for {count} guests of {mib} MiB",
         runner.cpu() - cpu

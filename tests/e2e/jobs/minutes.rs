@@ -5,7 +5,7 @@ use hourhand_store::store_view::StoreStatsCache;
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_one_store! {
     Redis:
@@ -53,7 +53,7 @@ fn each_run_is_counted_once_also_that_of_a_runner_that_stops(on: StoreKind) {
             "--max-attempts",
             "1",
         ]);
-        here.job_in(id, end, PATIENCE);
+        here.job_in(id, end);
     };
     for id in ["e1", "e2", "e3"] {
         run(id, "echo", "completed");
@@ -65,7 +65,7 @@ fn each_run_is_counted_once_also_that_of_a_runner_that_stops(on: StoreKind) {
         counted("boom", [0, 0, 1, 0, 0, 0, 0]),
         counted("echo", [3, 0, 0, 0, 0, 0, 0]),
     ];
-    eventually("the counts of a runner that works", PATIENCE, || {
+    eventually("the counts of a runner that works", || {
         (last_hour(&store) == first).then_some(())
     });
 

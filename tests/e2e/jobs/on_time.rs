@@ -3,7 +3,6 @@
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::waiting::PATIENCE;
 
 on_both_stores! {
     jobs_start_without_wake_signals
@@ -22,7 +21,7 @@ fn jobs_start_without_wake_signals(on: StoreKind) {
     here.ok(&["enqueue", "echo", "1", "--wait"]);
     store.mute_notifications();
     here.ok(&["enqueue", "echo", "1", "--id", "first"]);
-    here.job_in("first", "completed", PATIENCE);
+    here.job_in("first", "completed");
     here.ok(&["enqueue", "echo", "1", "--id", "known"]);
     here.ok(&["enqueue", "echo", "1", "--id", "soon", "--delay", "1500ms"]);
     here.ok(&[
@@ -35,7 +34,7 @@ fn jobs_start_without_wake_signals(on: StoreKind) {
         "never-heard-of",
     ]);
     for id in ["known", "soon", "elsewhere"] {
-        here.job_in(id, "completed", PATIENCE);
+        here.job_in(id, "completed");
     }
     store.unmute_notifications();
 }
@@ -63,9 +62,7 @@ fn late_jobs_start_before_those_that_fall_due_meanwhile(on: StoreKind) {
     .expect("a file");
     here.ok(&["enqueue", "--ndjson", "jobs"]);
     here.ok(&["queue", "resume", "nap"]);
-    here.counts("nap", "all jobs have run", PATIENCE, |q| {
-        q["completed"] == all
-    });
+    here.counts("nap", "all jobs have run", |q| q["completed"] == all);
     let jobs = here.all_jobs(&["--state", "completed"]);
     assert_eq!(jobs.len(), all);
     let mut started: Vec<(&str, &str)> = jobs
@@ -106,11 +103,11 @@ fn until_idle_ends_when_nothing_is_left_and_paused_or_unserved_jobs_do_not_count
         here.runner_unready(&["--until-idle"]),
         here.runner_unready(&["--until-idle"]),
     ];
-    here.job_in("a", "completed", PATIENCE);
+    here.job_in("a", "completed");
     // They know when it falls due, and nobody tells them that it does not.
     here.ok(&["job", "cancel", "e"]);
     for runner in &mut runners {
-        assert_eq!(runner.wait(PATIENCE).code(), Some(0));
+        assert_eq!(runner.wait().code(), Some(0));
     }
     assert_eq!(here.job("a")["state"], "completed");
     assert_eq!(here.job("b")["state"], "completed");

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_one_store! {
     Sqlite:
@@ -38,7 +38,7 @@ fn each_way_to_fail_has_its_reason_and_its_text(on: StoreKind) {
         ("spawn_thread", "panic", "failed to spawn thread"),
     ] {
         here.ok(&["enqueue", kind, "--id", kind, "--max-attempts", "1"]);
-        let job = here.job_in(kind, "dead", PATIENCE);
+        let job = here.job_in(kind, "dead");
         assert_eq!(
             (&job["error"]["reason"], &job["attempt"]),
             (&json!(reason), &json!(1)),
@@ -48,7 +48,7 @@ fn each_way_to_fail_has_its_reason_and_its_text(on: StoreKind) {
             job["error"]["message"].as_str().unwrap().contains(words),
             "{job:#}"
         );
-        let line = eventually("the runner logs it", PATIENCE, || {
+        let line = eventually("the runner logs it", || {
             let log = runner.log();
             log.lines()
                 .find(|line| line.contains(&format!("id=\"{kind}\"")))
@@ -62,7 +62,7 @@ fn each_way_to_fail_has_its_reason_and_its_text(on: StoreKind) {
         );
     }
     here.ok(&["enqueue", "exit0", "--id", "exit0"]);
-    assert_eq!(here.job_in("exit0", "completed", PATIENCE)["attempt"], 1);
+    assert_eq!(here.job_in("exit0", "completed")["attempt"], 1);
 }
 
 fn dropped_dead_letters_are_counted_and_logged(on: StoreKind) {
@@ -78,11 +78,11 @@ fn dropped_dead_letters_are_counted_and_logged(on: StoreKind) {
             &format!("p{n}"),
         ]);
     }
-    let counts = here.counts("permanent", "all end", PATIENCE, |q| {
+    let counts = here.counts("permanent", "all end", |q| {
         q["dead"] == 3 && q["dead_dropped_total"] == 5 && q["failed_total"] == 8
     });
     assert_eq!(counts["enqueued_total"], 8, "{counts:#}");
-    let line = eventually("the runner tells of it", PATIENCE, || {
+    let line = eventually("the runner tells of it", || {
         runner
             .log()
             .lines()

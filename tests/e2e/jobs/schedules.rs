@@ -15,7 +15,7 @@ use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 const KEEP: [&str; 4] = ["--completed-count", "none", "--completed-bytes", "none"];
 
@@ -83,7 +83,7 @@ fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind
         })
     };
     let mut runners: Vec<Runner> = (0..count).map(start).collect();
-    eventually("a runner serves", PATIENCE, || {
+    eventually("a runner serves", || {
         runners
             .iter()
             .any(|runner| runner.log().contains("the runner serves"))
@@ -112,10 +112,10 @@ fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind
             store.end_outage();
         }
     }
-    here.counts("nonce", "each second runs", PATIENCE, |q| {
+    here.counts("nonce", "each second runs", |q| {
         q["completed"].as_u64() >= Some(seconds)
     });
-    eventually("the schedule is removed", PATIENCE, || {
+    eventually("the schedule is removed", || {
         here.run(&["cron", "remove", "tick"])
             .status
             .success()
@@ -129,7 +129,7 @@ fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind
             .is_empty()
             .then_some(())
     };
-    eventually("all jobs end", PATIENCE, open);
+    eventually("all jobs end", open);
     let ran = slots(&here, "tick", "completed");
     let (first, last) = (
         *ran.keys().next().expect("slots"),
@@ -181,7 +181,7 @@ fn missed_slots_are_made_up_as_the_schedule_says(on: StoreKind) {
             missed,
         ]);
     }
-    eventually("all run", PATIENCE, || {
+    eventually("all run", || {
         ["skip", "once", "all"]
             .iter()
             .all(|name| !slots(&here, name, "completed").is_empty())
@@ -200,7 +200,7 @@ fn missed_slots_are_made_up_as_the_schedule_says(on: StoreKind) {
             .map(|(slot, _)| *slot)
             .collect::<Vec<u64>>()
     };
-    eventually("it goes on", PATIENCE, || {
+    eventually("it goes on", || {
         ["skip", "once", "all"]
             .iter()
             .all(|name| {
@@ -218,7 +218,7 @@ fn missed_slots_are_made_up_as_the_schedule_says(on: StoreKind) {
         missed("once")
     );
     let all: Vec<u64> = (stopped + 2..back).collect();
-    eventually("all missed slots run", PATIENCE, || {
+    eventually("all missed slots run", || {
         (missed("all") == all).then_some(())
     });
     for name in ["skip", "once", "all"] {
@@ -278,7 +278,7 @@ fn a_change_moves_the_job_that_waits(on: StoreKind) {
     // The first attempt of each slot fails: the second one has the same time.
     let _runner = here.runner(&[]);
     add(&["@every 1s", "tick", "true"]);
-    let done = eventually("a job of a slot completes", PATIENCE, || {
+    let done = eventually("a job of a slot completes", || {
         slots(&here, "nightly", "completed").into_iter().next()
     });
     let said: Value =
@@ -288,7 +288,7 @@ fn a_change_moves_the_job_that_waits(on: StoreKind) {
         .expect("an id")
         .trim_start_matches("nightly@");
     assert_eq!(said, json!({"scheduled_for": slot, "attempt": 2}));
-    let last = eventually("the list has the last run", PATIENCE, || {
+    let last = eventually("the list has the last run", || {
         let listed = here.json(&["cron", "list"])["items"].clone();
         let nightly = listed
             .as_array()?
@@ -302,7 +302,7 @@ fn a_change_moves_the_job_that_waits(on: StoreKind) {
         .as_str()
         .expect("an id")
         .to_owned();
-    here.job_in(&triggered, "completed", PATIENCE);
+    here.job_in(&triggered, "completed");
     here.ok(&["cron", "remove", "nightly"]);
 }
 
@@ -313,7 +313,7 @@ fn a_slot_runs_once_while_its_schedule_changes(on: StoreKind) {
     let (seconds, pause_ms): (u64, u64) = small_or_full((3, 100), (8, 17));
     let mut payload = 0;
 
-    eventually("some slots run", PATIENCE, || {
+    eventually("some slots run", || {
         for _ in 0..10 {
             payload += 1;
             here.ok(&[
@@ -331,7 +331,7 @@ fn a_slot_runs_once_while_its_schedule_changes(on: StoreKind) {
         (slots(&here, "edited", "completed").len() as u64 >= seconds).then_some(())
     });
     here.ok(&["cron", "remove", "edited"]);
-    let queue = eventually("all jobs end", PATIENCE, || {
+    let queue = eventually("all jobs end", || {
         let queue = here.json(&["queue", "show", "nonce"]);
         (queue["scheduled"] == 0 && queue["ready"] == 0 && queue["running"] == 0).then_some(queue)
     });
@@ -364,13 +364,13 @@ fn deleted_file_schedule_is_recreated_and_an_idle_runner_exits(on: StoreKind) {
     .expect("written");
     let waiting = || here.all_jobs(&["--state", "scheduled"]).len();
     let mut runner = here.runner(&[]);
-    eventually("the file's schedule has its job", PATIENCE, || {
+    eventually("the file's schedule has its job", || {
         (waiting() == 1).then_some(())
     });
     here.ok(&["queue", "purge", "echo", "--yes"]);
     assert_eq!(waiting(), 1, "the next time is not lost");
     store.wipe();
-    eventually("the schedule comes again", PATIENCE, || {
+    eventually("the schedule comes again", || {
         // The runner makes a file anew when it needs one.
         (here.run(&["stats"]).status.success() && waiting() == 1).then_some(())
     });
@@ -408,15 +408,15 @@ fn a_job_that_has_not_started_in_time_is_cancelled(on: StoreKind) {
     std::thread::sleep(Duration::from_millis(400));
     let _runner = here.runner(&[]);
     here.ok(&["queue", "resume", "echo"]);
-    here.job_in("early", "completed", PATIENCE);
-    let late = here.job_in("late", "cancelled", PATIENCE);
+    here.job_in("early", "completed");
+    let late = here.job_in("late", "cancelled");
     assert_eq!(
         (&late["error"]["reason"], &late["started_at"]),
         (&json!("expired"), &Value::Null),
         "{late:#}"
     );
     here.ok(&["job", "retry", "late"]);
-    here.job_in("late", "completed", PATIENCE);
+    here.job_in("late", "completed");
     let refused = here.run(&["enqueue", "echo", "--delay", "2h", "--expires-in", "1h"]);
     assert_eq!(refused.status.code(), Some(2));
 }
@@ -457,7 +457,7 @@ fn a_slot_is_left_out_while_the_job_before_has_not_ended() {
         "skip",
     ]);
     gate.started(1);
-    eventually("two slots are left out", PATIENCE, || {
+    eventually("two slots are left out", || {
         let says_why = |job: &&Value| {
             let text = job["error"]["message"].as_str().unwrap_or_default();
             text.starts_with("job alone@") && text.ends_with(" had not ended")
@@ -492,7 +492,7 @@ fn files_bring_their_schedules_and_take_them_away() {
             .collect()
     };
     let become_these = |wanted: &[&str]| {
-        eventually("the schedules follow the file", PATIENCE, || {
+        eventually("the schedules follow the file", || {
             (names() == wanted).then_some(())
         });
     };
@@ -504,7 +504,7 @@ fn files_bring_their_schedules_and_take_them_away() {
     become_these(&["a @daily", "c @weekly", "tick @every 10s"]);
     runner.logs("schedules.toml:2: a.cron: minute: expected 0 to 59");
     write("[a\n");
-    eventually("it is reported", PATIENCE, || {
+    eventually("it is reported", || {
         runner
             .log()
             .contains("schedules.toml:1: not valid TOML")
@@ -517,13 +517,13 @@ fn files_bring_their_schedules_and_take_them_away() {
     assert!(runner.stop().success());
     fs::write(here.handlers().join("tick.wasm"), b"no module").expect("written");
     let runner = here.runner(&["--cache-dir", "off"]);
-    eventually("it is reported", PATIENCE, || {
+    eventually("it is reported", || {
         runner.log().contains("does not load").then_some(())
     });
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(names().len(), 3, "{}", runner.log());
     fs::write(here.handlers().join("tick.wasm"), module).expect("written");
-    eventually("it loads", PATIENCE, || {
+    eventually("it loads", || {
         (here.json(&["handler", "list"])["items"].as_array()?.len() == 2).then_some(())
     });
     assert_eq!(here.json(&["cron", "list"])["items"][2]["paused"], true);
@@ -550,7 +550,7 @@ fn files_bring_their_schedules_and_take_them_away() {
     );
     fs::remove_file(&file).expect("removed");
     fs::remove_file(here.handlers().join("tick.wasm")).expect("removed");
-    eventually("the handler is gone", PATIENCE, || {
+    eventually("the handler is gone", || {
         (here.json(&["handler", "list"])["items"].as_array()?.len() == 1).then_some(())
     });
     assert_eq!(names(), [of_second]);
@@ -619,11 +619,7 @@ fn schedules_are_kept_over_http_too() {
     let triggered = api
         .send("POST", "/v1/schedules/n/trigger", &[], None)
         .json();
-    here.job_in(
-        triggered["id"].as_str().expect("an id"),
-        "completed",
-        PATIENCE,
-    );
+    here.job_in(triggered["id"].as_str().expect("an id"), "completed");
     assert_eq!(
         api.send("DELETE", "/v1/schedules/n", &[], None).json()["result"],
         "removed"

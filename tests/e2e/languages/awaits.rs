@@ -10,9 +10,9 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::languages::build;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
-const SOON: Duration = Duration::from_secs(300);
+const LONG: Duration = Duration::from_secs(300);
 
 #[test]
 fn async_handlers_drop_no_work() {
@@ -94,7 +94,7 @@ fn check(file: &str, requirement: &str, cases: &Value) {
         let new = json!({"kind": kind, "id": kind, "payload": web.url("/"), "max_attempts": 1});
         fs::write(here.dir.path().join("job.ndjson"), new.to_string()).expect("a file");
         here.ok(&["enqueue", "--ndjson", "job.ndjson"]);
-        let job = eventually(kind, SOON, || {
+        let job = eventually_within(kind, LONG, || {
             Some(here.job(kind)).filter(|job| job["state"] == "completed" || job["state"] == "dead")
         });
         let log = here.ok(&["job", "logs", kind]);

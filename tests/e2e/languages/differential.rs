@@ -19,7 +19,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::inputs::languages::{build, link_packages, python};
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 /// A text for each program's name.
 type Texts = BTreeMap<String, String>;
@@ -265,7 +265,7 @@ fn run_jobs(module: &Path, programs: &Texts, echo: &str) -> Outcomes {
         Some("completed") => Ok(text(&job["result"])),
         _ => Err(text(&job["error"]["message"])),
     };
-    eventually("all jobs end", Duration::from_secs(600), || {
+    eventually_within("all jobs end", Duration::from_secs(600), || {
         let jobs = here.all_jobs(&["--state", "completed,dead"]);
         let ended: Outcomes = jobs
             .iter()

@@ -11,7 +11,7 @@ use hourhand_harness::inputs::languages::build;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::test_store::StoreKind;
 
-const SOON: Duration = Duration::from_secs(180);
+const LONG: Duration = Duration::from_secs(180);
 
 /// The kind, its end, the requests that are answered, and a part of its log or its error.
 const CASES: &[(&str, &str, usize, &str)] = &[
@@ -107,7 +107,7 @@ fn a_job_ends_after_its_requests_and_timers() {
     for &(kind, state, requests, part) in CASES {
         let url = json!(web.url(&format!("/{kind}"))).to_string();
         here.ok(&["enqueue", kind, &url, "--id", kind, "--max-attempts", "1"]);
-        let job = here.job_in(kind, state, SOON);
+        let job = here.job_in_within(kind, state, LONG);
         let said = format!("{job}\n{}", here.ok(&["job", "logs", kind]));
         assert!(
             said.contains(part) && (state == "dead" || job["result"] == "true"),

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -11,7 +10,6 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(120);
 const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
 pub(super) fn check(here: &Hourhand) {
@@ -42,7 +40,7 @@ pub(super) fn check(here: &Hourhand) {
 fn result_of(here: &Hourhand, job: &Value) -> Value {
     fs::write(here.dir.path().join("job.ndjson"), job.to_string()).expect("a file");
     here.ok(&["enqueue", "--ndjson", "job.ndjson"]);
-    let job = here.job_in(job["id"].as_str().expect("an id"), "completed", SOON);
+    let job = here.job_in(job["id"].as_str().expect("an id"), "completed");
     serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON")
 }
 
@@ -108,12 +106,12 @@ fn requests_reach_a_real_server(here: &Hourhand, web: &MockHttpServer) {
 
 fn a_cancelled_job_cleans_up(here: &Hourhand) {
     here.ok(&["enqueue", "until_cancelled", "--id", "long"]);
-    eventually("the job waits", SOON, || {
+    eventually("the job waits", || {
         (here.job("long")["progress"]["message"] == "waiting").then_some(())
     });
     here.ok(&["job", "cancel", "long"]);
-    here.job_in("long", "cancelled", SOON);
-    eventually("it has cleaned up", SOON, || {
+    here.job_in("long", "cancelled");
+    eventually("it has cleaned up", || {
         here.ok(&["job", "logs", "long"])
             .contains("cleaned up")
             .then_some(())

@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -95,7 +94,7 @@ fn no_job_in_python_gets_a_value_of_the_build_in_silence() {
 
 fn result_of(here: &Hourhand, kind: &str, id: &str) -> Value {
     here.ok(&["enqueue", kind, "--id", id]);
-    let job = here.job_in(id, "completed", Duration::from_secs(120));
+    let job = here.job_in(id, "completed");
     serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON")
 }
 

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::json;
 
 use super::{HOLDING, REFUSED, SENT, cancel, enqueue, order, reschedule};
-use crate::databases::shop::{PATIENCE, Shop, events, on_pairs, with};
+use crate::databases::shop::{Shop, events, on_pairs, with};
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
 use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually;
@@ -51,7 +51,7 @@ fn overdue_jobs_whose_cancels_wait_behind_them_do_not_start() {
             shop.insertion(&rows)
         )));
         shop.drained();
-        shop.here.job_in("unpaid", "completed", PATIENCE);
+        shop.here.job_in("unpaid", "completed");
         let queue = shop.here.json(&["queue", "show", "echo"]);
         assert_eq!(
             [
@@ -83,7 +83,7 @@ fn cancels_reach_stored_jobs_before_the_first_claim_and_while_the_store_is_full(
     ]);
     shop.insert(&[cancel("paid")]);
     let _runner = shop.runner();
-    shop.here.job_in("unpaid", "completed", PATIENCE);
+    shop.here.job_in("unpaid", "completed");
     assert_eq!(shop.here.job("paid")["state"], "cancelled");
 
     let TestStore::Redis(server) = &shop.store else {
@@ -97,13 +97,13 @@ fn cancels_reach_stored_jobs_before_the_first_claim_and_while_the_store_is_full(
         cancel("stored"),
     ]);
     shop.insert(&[reschedule("sooner", "0s"), reschedule("put-off", "2h")]);
-    eventually("it is postponed", PATIENCE, || {
+    eventually("it is postponed", || {
         events(&shop.here.job("put-off"), "rescheduled")
             .pop()
             .map(drop)
     });
     assert_eq!(shop.here.job("sooner")["state"], "scheduled");
-    shop.here.job_in("stored", "cancelled", PATIENCE);
+    shop.here.job_in("stored", "cancelled");
     server.ask(&["CONFIG", "SET", "maxmemory", "0"]);
     shop.drained();
     assert_eq!(
@@ -150,7 +150,7 @@ fn a_cancel_that_is_sent_again_spares_newer_jobs() {
     ]);
     let states = || ["newer", "revived", "third"].map(|id| shop.here.job(id)["state"].clone());
     // The command waits only briefly to record its event. The row is refused again each time.
-    eventually("the retry is an event", PATIENCE, || {
+    eventually("the retry is an event", || {
         shop.here.ok(&["outbox", "retry", "--all"]);
         shop.drained();
         shop.here
@@ -173,11 +173,11 @@ fn a_cancel_that_is_sent_again_spares_newer_jobs() {
     )
     .unwrap();
     let runner = shop.runner();
-    eventually("the rows wait again", PATIENCE, || {
+    eventually("the rows wait again", || {
         runner.log().contains("sending them again").then_some(())
     });
     let last_sent = "select count(distinct sent_at) from hourhand_outbox where sent_at > now() - interval '1 day'";
-    eventually("all rows are sent in one batch", PATIENCE, || {
+    eventually("all rows are sent in one batch", || {
         (shop.db.number(last_sent) == 1).then_some(())
     });
     assert_eq!(

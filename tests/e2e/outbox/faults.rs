@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{OUTBOX, WAITING, cancel, enqueue, order};
-use crate::databases::shop::{PATIENCE, Shop, with};
+use crate::databases::shop::{Shop, with};
 use hourhand_harness::hourhand::Runner;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres, Sqlite};
 use hourhand_harness::servers::database::PASSWORD;
@@ -19,7 +19,7 @@ fn logged(runner: &Runner, text: &str, fault: impl FnOnce()) {
     let from = runner.log().len();
     fault();
     let is_it = |line: &str| line.contains("outbox") && line.contains(text);
-    eventually(text, PATIENCE, || {
+    eventually(text, || {
         runner.log()[from..].lines().any(is_it).then_some(())
     });
 }
@@ -39,7 +39,7 @@ fn rows_wait_for_the_table_its_rights_the_database_and_the_store() {
         };
         let goes_on = |shop: &Shop, id| {
             shop.drained();
-            shop.here.job_in(id, "completed", PATIENCE);
+            shop.here.job_in(id, "completed");
         };
         if kind == MariaDb {
             // Unlike the rights on a database, those on a table change for open connections too.
@@ -53,11 +53,11 @@ fn rows_wait_for_the_table_its_rights_the_database_and_the_store() {
         insert(&shop, "no-table");
         shop.db.sql("alter table hourhand_outbox rename to away");
         let runner = shop.runner();
-        eventually("a warning", PATIENCE, || {
+        eventually("a warning", || {
             runner.log().contains("hourhand_outbox").then_some(())
         });
         shop.enqueue(&[shop.writing("write", "other-jobs-run")]);
-        shop.here.job_in("other-jobs-run", "completed", PATIENCE);
+        shop.here.job_in("other-jobs-run", "completed");
         shop.db.sql("alter table away rename to hourhand_outbox");
         goes_on(&shop, "no-table");
 
@@ -132,7 +132,7 @@ fn a_frozen_drainer_blocks_no_writer_and_is_replaced() {
             cancel("b"),
             version(1),
         ]);
-        eventually("the batch is on its way to the store", PATIENCE, || {
+        eventually("the batch is on its way to the store", || {
             proxy.holds().then_some(())
         });
         frozen.signal(libc::SIGSTOP);

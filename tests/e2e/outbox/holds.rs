@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{HOLDING, cancel, enqueue, order};
-use crate::databases::shop::{PATIENCE, Shop, job};
+use crate::databases::shop::{Shop, job};
 use crate::databases::waiting::shows;
 use hourhand_harness::servers::database::DatabaseKind::Sqlite;
 use hourhand_harness::test_store::StoreKind;
@@ -42,14 +42,14 @@ fn a_hold_is_shown_spares_other_kinds_and_ends_for_a_removed_table() {
     ]);
     shop.insert(&[cancel("paid")]);
     let plain = shop.plain_runner();
-    shop.here.job_in("other", "completed", PATIENCE);
+    shop.here.job_in("other", "completed");
     shows(
         &["the outbox table of shop, which may have cancels"],
         || shop.here.ok(&["job", "show", "paid"]),
     );
     shows(&["late because an outbox table is not drained"], stats);
     drainer = shop.runner();
-    shop.here.job_in("unpaid", "completed", PATIENCE);
+    shop.here.job_in("unpaid", "completed");
     assert_eq!(
         (shop.writes("paid"), &shop.here.job("paid")["state"]),
         (0, &json!("cancelled"))
@@ -62,13 +62,13 @@ fn a_hold_is_shown_spares_other_kinds_and_ends_for_a_removed_table() {
     drainer.stop();
     shop.enqueue(&[shop.writing("write", "after")]);
     let plain = shop.plain_runner();
-    shop.here.job_in("after", "completed", PATIENCE);
+    shop.here.job_in("after", "completed");
     plain.logs("jobs start without waiting for its cancels");
     shows(
         &["jobs start although the outbox of shop is not drained"],
         stats,
     );
-    eventually("the next runner doesn't wait", PATIENCE, || {
+    eventually("the next runner doesn't wait", || {
         terms(&shop).is_empty().then_some(())
     });
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{cancel, enqueue, order, reschedule};
-use crate::databases::shop::{PATIENCE, Shop, with};
+use crate::databases::shop::{Shop, with};
 use hourhand_harness::servers::database::DatabaseKind::Sqlite;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
@@ -32,7 +32,7 @@ fn a_row_that_commits_late_makes_one_job(store: StoreKind) {
     let has_run = |times| {
         shop.drained();
         for (_, id) in rules {
-            shop.here.job_in(id, "completed", PATIENCE);
+            shop.here.job_in(id, "completed");
             assert_eq!(shop.writes(id), times, "{id}");
         }
     };
@@ -105,7 +105,7 @@ fn deadlines_hold_among_the_rows_of_a_batch(store: StoreKind) {
         "{:?}",
         shop.refusals()
     );
-    eventually("all jobs end", PATIENCE, || {
+    eventually("all jobs end", || {
         shop.jobs()
             .values()
             .all(|job| job["finished_at"].is_string())

@@ -13,7 +13,7 @@ use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::servers::database::DatabaseKind::{self, MariaDb, Postgres, Sqlite};
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::{eventually, eventually_within};
 
 #[test]
 fn a_store_gets_the_rows_that_it_has_lost() {
@@ -25,7 +25,7 @@ fn only_lost_rows_are_sent_again(kind: DatabaseKind, store: StoreKind) {
     let runner = shop.runner();
     shop.send(&["deleted", "cancelled", "moved"].map(|id| enqueue(order(id))));
     shop.send(&[enqueue(shop.writing("autocommit", "ended"))]);
-    shop.here.job_in("ended", "completed", PATIENCE);
+    shop.here.job_in("ended", "completed");
     shop.here.ok(&["job", "cancel", "deleted"]);
     shop.here
         .ok(&["job", "delete", "--free-id", "deleted", "ended"]);
@@ -53,9 +53,7 @@ fn only_lost_rows_are_sent_again(kind: DatabaseKind, store: StoreKind) {
                 .len()
                 == 4
         };
-        eventually("the jobs that write complete", PATIENCE, || {
-            all().then_some(())
-        });
+        eventually("the jobs that write complete", || all().then_some(()));
         shop.drained();
         let writes: Vec<_> = shop
             .all_writes()
@@ -116,10 +114,10 @@ fn sent_rows_outlast_an_outage_of_the_store_that_is_longer_than_keep() {
         // Runners look for old rows twice within `keep`, and read the mark every two seconds.
         sleep(Duration::from_millis(keep_ms * 3));
         shop.store.restore(&backup);
-        eventually("the job is back", PATIENCE, || {
+        eventually("the job is back", || {
             shop.jobs().contains_key("lost").then_some(())
         });
-        eventually("its row is deleted", PATIENCE, || {
+        eventually("its row is deleted", || {
             (shop.rows_in(SENT) + shop.rows_in(WAITING) == 0).then_some(())
         });
         true
@@ -140,7 +138,7 @@ fn all_rows_of_a_large_table_wait_again() {
             shop.ago(60)
         ));
         let (runner, began, line) = (shop.runner(), monotonic(), format!("rows={}", side * side));
-        eventually(&line, PATIENCE * 5, || {
+        eventually_within(&line, PATIENCE * 5, || {
             runner.log().contains(&line).then_some(())
         });
         println!("{line} wait again after {:?}", began.elapsed());
@@ -179,9 +177,7 @@ fn rows_reach_all_shards_and_are_sent_again_to_one_that_has_lost_them() {
     for node in [0, 2] {
         cluster.nodes[node].ask(&["FLUSHALL"]);
         let what = format!("the jobs of node {node} are back");
-        eventually(&what, PATIENCE, || {
-            (counts() == json!([30, 30])).then_some(())
-        });
+        eventually(&what, || (counts() == json!([30, 30])).then_some(()));
         shop.drained();
     }
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{OUTBOX, REFUSED, SENT, WAITING, enqueue, order};
-use crate::databases::shop::{PATIENCE, Shop, on_pairs};
+use crate::databases::shop::{Shop, on_pairs};
 use crate::databases::waiting::shows;
 use crate::web::dashboard::Browser;
 use hourhand_harness::api::runner_with_api;
@@ -202,7 +202,7 @@ fn every_place_names_a_stuck_outbox_and_refused_rows() {
             .find_map(|line| line.strip_prefix(&series)?.parse().ok())
     };
     let becomes = |name: &str, labels: &str, value: f64| {
-        eventually(&format!("{name} is {value}"), PATIENCE, || {
+        eventually(&format!("{name} is {value}"), || {
             (metric(name, labels) == Some(value)).then_some(())
         });
     };
@@ -236,10 +236,8 @@ fn every_place_names_a_stuck_outbox_and_refused_rows() {
     // Without the store, the runner alerts by what it sees itself.
     shop.store.begin_outage();
     shop.insert(&[enqueue(order("b"))]);
-    let first = eventually("a row waits", PATIENCE, || age().filter(|age| *age > 0.0));
-    eventually("it grows older", PATIENCE, || {
-        age().filter(|age| *age > first + 0.5)
-    });
+    let first = eventually("a row waits", || age().filter(|age| *age > 0.0));
+    eventually("it grows older", || age().filter(|age| *age > first + 0.5));
     shows(
         &[
             "alert=\"outbox\" cause=\"unavailable_store\"",
@@ -268,7 +266,7 @@ fn every_place_names_a_stuck_outbox_and_refused_rows() {
     let read = std::cell::Cell::new(0);
     // Waits for the next message about this, as far as it says.
     let message = |about: Value| {
-        eventually(&format!("a message about {about}"), PATIENCE, || {
+        eventually(&format!("a message about {about}"), || {
             web.requests().iter().skip(read.get()).find_map(|seen| {
                 read.set(read.get() + 1);
                 let body = String::from_utf8_lossy(&seen.body);
@@ -320,7 +318,7 @@ fn every_place_names_a_stuck_outbox_and_refused_rows() {
     shop.db
         .sql("grant update (result) on hourhand_outbox to shop");
     message(json!({"key": stuck["key"], "status": "resolved"}));
-    eventually("the overview is done with it", PATIENCE, || {
+    eventually("the overview is done with it", || {
         (!browser.get("/").text.contains("The outbox of")).then_some(())
     });
 

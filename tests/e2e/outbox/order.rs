@@ -5,7 +5,7 @@ use hourhand_core::job::NewJob;
 use serde_json::json;
 
 use super::{HOLDING, Row, enqueue, order, reschedule};
-use crate::databases::shop::{PATIENCE, Shop, with};
+use crate::databases::shop::{Shop, with};
 use hourhand_harness::servers::database::DatabaseKind::Sqlite;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
@@ -83,7 +83,7 @@ fn the_jobs_of_a_key_run_by_their_due_times_after_an_outage(store: StoreKind) {
 
 /// Waits for so many writes, and returns them in order.
 fn written(shop: &Shop, count: usize) -> Vec<String> {
-    eventually("all jobs write", PATIENCE, || {
+    eventually("all jobs write", || {
         (shop.all_writes().len() == count).then_some(())
     });
     shop.db

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Row, enqueue, order, reschedule};
-use crate::databases::shop::{PATIENCE, Shop, events, job, with};
+use crate::databases::shop::{Shop, events, job, with};
 use hourhand_harness::servers::database::DatabaseKind::Sqlite;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::eventually;
@@ -50,7 +50,7 @@ fn each_row_that_made_a_job_writes_once_after_a_loss(store: StoreKind) {
     }
     let mut runner = shop.runner();
     shop.send(&[enqueue(debounced(writing_as(&shop, "product", "first")))]);
-    shop.here.job_in("product", "completed", PATIENCE);
+    shop.here.job_in("product", "completed");
     let second = debounced(writing_as(&shop, "product", "second"));
     shop.send(&[enqueue(with(second, "delay", "1h"))]);
 
@@ -105,7 +105,7 @@ fn after_a_loss_only_an_overdue_retry_gives_way_to_a_repeat(store: StoreKind) {
     let mut runner = shop.runner();
     shop.send(&[row("far"), row("overdue")]);
     for id in ["far", "overdue"] {
-        eventually("the job snoozes", PATIENCE, || {
+        eventually("the job snoozes", || {
             events(&shop.here.job(id), "snoozed").pop().map(drop)
         });
     }
@@ -118,7 +118,7 @@ fn after_a_loss_only_an_overdue_retry_gives_way_to_a_repeat(store: StoreKind) {
     runner.stop();
     shop.store.restore(&backup);
     let _runner = shop.runner();
-    eventually("the lost row is resent", PATIENCE, || {
+    eventually("the lost row is resent", || {
         shop.jobs().contains_key("lost").then_some(())
     });
 
@@ -136,7 +136,7 @@ fn a_row_that_waits_for_a_restored_store_does_not_join_a_job_that_has_written() 
     shop.send(&[enqueue(debounced(writing_as(&shop, "product", "first")))]);
     let backup = shop.store.backup();
     shop.here.ok(&["queue", "resume", "write"]);
-    shop.here.job_in("product", "completed", PATIENCE);
+    shop.here.job_in("product", "completed");
 
     shop.store.begin_outage();
     shop.insert(&[enqueue(debounced(writing_as(&shop, "product", "second")))]);
@@ -180,7 +180,7 @@ fn a_resent_row_that_moved_a_job_makes_no_second_one(store: StoreKind) {
     shop.enqueue(&[with(job.clone(), "delay", "1h")]);
     let _runner = shop.runner();
     shop.send(&[enqueue(with(job, "on_conflict", "reschedule"))]);
-    shop.here.job_in("reminder", "completed", PATIENCE);
+    shop.here.job_in("reminder", "completed");
 
     // The second is what a crash before the marks leaves.
     for again in ["state = 0", "state = 0, sent_at = null, result = null"] {
@@ -204,7 +204,7 @@ fn a_replaced_job_keeps_its_place_in_its_key(store: StoreKind) {
     shop.here.ok(&["queue", "pause", "write"]);
     shop.send(&["create", "address", "ship"].map(|id| step(id, id)));
     // Only a job that is due has a place.
-    shop.here.job_in("address", "blocked", PATIENCE);
+    shop.here.job_in("address", "blocked");
 
     shop.send(&["address 2", "address 3"].map(|name| step("address", name)));
     shop.here.ok(&["queue", "resume", "write"]);

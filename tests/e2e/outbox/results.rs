@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{cancel, enqueue, order, reschedule};
-use crate::databases::shop::{PATIENCE, Shop, on_pairs, with};
+use crate::databases::shop::{Shop, on_pairs, with};
 use crate::databases::waiting::shows;
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Sqlite};
@@ -23,7 +23,7 @@ fn each_row_records_its_result() {
             shop.writing("write", "done"),
             with(order("unlisted"), "kind", "payout"),
         ]);
-        shop.here.job_in("done", "completed", PATIENCE);
+        shop.here.job_in("done", "completed");
         let (rows, results): (Vec<_>, Vec<_>) = [
             (enqueue(order("a")), "created"),
             (reschedule("a", "2h"), "rescheduled"),
@@ -47,7 +47,7 @@ fn each_row_records_its_result() {
         .into_iter()
         .unzip();
         shop.send(&rows);
-        shop.here.job_in("b", "completed", PATIENCE);
+        shop.here.job_in("b", "completed");
         runner.logs("kept: another job has this id");
         let api = api.with_token(&shop.here, "prometheus", &["--role", "read"]);
         // The second is what a crash before the marks leaves.

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{OUTBOX, SENT, enqueue};
-use crate::databases::shop::{PATIENCE, Shop, job, result};
+use crate::databases::shop::{Shop, job, result};
 use crate::runners::rotation::{reports, takes};
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::servers::database::{DatabaseKind, PASSWORD};
@@ -24,7 +24,7 @@ fn moves_to_another_user(kind: DatabaseKind, store: StoreKind) {
     let shop = Shop::with_outbox(store, kind.start());
     let runs = |id: &str| {
         shop.send(&[enqueue(shop.writing("write", id))]);
-        shop.here.job_in(id, "completed", PATIENCE);
+        shop.here.job_in(id, "completed");
     };
     shop.configure("");
     let (runner, api) = runner_with_api(&shop.here, &["--lease", "5m"]);
@@ -66,7 +66,7 @@ fn moves_to_another_user(kind: DatabaseKind, store: StoreKind) {
         "select count(*) from information_schema.processlist where user = 'shop'",
         "",
     );
-    eventually("the old connections end", PATIENCE, || {
+    eventually("the old connections end", || {
         (shop.db.admin(of_old_user).trim() == "0").then_some(())
     });
     runs("new user");
@@ -80,7 +80,7 @@ fn moves_to_another_user(kind: DatabaseKind, store: StoreKind) {
     let drains = || api.get("/metrics").text.contains("hourhand_outbox_up{");
     assert!(drains());
     runner.signal(libc::SIGHUP);
-    eventually("the drainer ends", PATIENCE, || (!drains()).then_some(()));
+    eventually("the drainer ends", || (!drains()).then_some(()));
 
     shop.ended().values().for_each(|job| drop(result(job)));
     assert_eq!(Vec::from_iter(shop.all_writes().into_values()), [1; 5]);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::{REFUSED, Row, SENT, WAITING, bad_rows, cancel, enqueue, order, reschedule};
-use crate::databases::shop::{PATIENCE, Shop, with};
+use crate::databases::shop::{Shop, with};
 use hourhand_harness::servers::database::Database;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
 use hourhand_harness::test_store::StoreKind;
@@ -180,9 +180,9 @@ fn times_count_from_the_insert(shop: &Shop) {
         shop.insertion(&old)
     ));
     shop.drained();
-    shop.here.job_in("overdue", "completed", PATIENCE);
+    shop.here.job_in("overdue", "completed");
     for id in ["expired", "due-and-expired"] {
-        let job = shop.here.job_in(id, "cancelled", PATIENCE);
+        let job = shop.here.job_in(id, "cancelled");
         assert!(
             job["history"].to_string().contains(r#""expired""#),
             "{job:#}"
@@ -208,14 +208,14 @@ fn payloads_arrive_byte_for_byte(shop: &Shop) {
         )),
         enqueue(json!({"kind": "echo", "id": "bytes", "payload_base64": "AP8NCg=="})),
     ]);
-    let job = shop.here.job_in("text-😀", "completed", PATIENCE);
+    let job = shop.here.job_in("text-😀", "completed");
     assert_eq!(
         [&job["result"], &job["meta"]["é"], &job["source"]],
         [payload, "😀", "outbox:shop"]
     );
     assert!(job["meta"]["hourhand.outbox_row"].is_string(), "{job:#}");
     assert_eq!(
-        shop.here.job_in("bytes", "completed", PATIENCE)["result_base64"],
+        shop.here.job_in("bytes", "completed")["result_base64"],
         "AP8NCg=="
     );
 }
@@ -234,7 +234,7 @@ fn jobs_of_an_ordering_key_run_in_the_order_of_their_rows(shop: &Shop) {
     shop.db
         .sql(&rows.map(|row| shop.insertion(&[row])).collect::<String>());
     shop.drained();
-    shop.here.job_in("line-21", "completed", PATIENCE);
+    shop.here.job_in("line-21", "completed");
     let jobs = shop.jobs();
     assert!(
         ids.iter()
@@ -261,10 +261,10 @@ fn rows_that_are_sent_again_change_nothing(shop: &Shop) {
     shop.send(&[ending.clone(), waiting].concat());
     rules
         .iter()
-        .for_each(|(_, id)| _ = shop.here.job_in(id, "completed", PATIENCE));
+        .for_each(|(_, id)| _ = shop.here.job_in(id, "completed"));
     // A second row takes an id that has become free.
     shop.send(&ending[5..6]);
-    shop.here.job_in("ended", "completed", PATIENCE);
+    shop.here.job_in("ended", "completed");
     assert_eq!(shop.writes("ended"), 2);
 
     // A delay that is counted again can differ by the time of a round trip.
@@ -434,9 +434,7 @@ fn only_sent_rows_are_deleted_after_an_hour(shop: &Shop) {
         shop.db
             .number("select count(*) from hourhand_outbox where job like '%old%'")
     };
-    eventually("the old rows are deleted", PATIENCE, || {
-        (left() == 0).then_some(())
-    });
+    eventually("the old rows are deleted", || (left() == 0).then_some(()));
     shop.drained();
     assert_eq!((shop.rows_in(SENT), shop.rows_in(REFUSED)), (2, 1));
     // The cancel has outlasted `keep`, because its enqueue can still be retried.

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{SENT, WAITING, enqueue, order};
-use crate::databases::shop::{PATIENCE, Shop};
+use crate::databases::shop::Shop;
 use crate::projects::dev::Session;
 use hourhand_harness::servers::database::DatabaseKind::Sqlite;
 use hourhand_harness::test_store::StoreKind;
@@ -21,7 +21,7 @@ fn only_a_runner_of_the_real_store_drains_and_until_idle_drains_first() {
 
     shop.here.ok(&["doctor", "--smoke"]);
     let observer = shop.here.runner_unready(&["--observe"]);
-    eventually("it observes", PATIENCE, || {
+    eventually("it observes", || {
         observer.log().contains("observing").then_some(())
     });
     let folder = Session::folder();

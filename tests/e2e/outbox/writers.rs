@@ -20,7 +20,7 @@ use hourhand_harness::servers::proxy::RequestAction;
 use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, TestStore};
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::{eventually, eventually_within};
 
 const WRITERS: usize = 8;
 
@@ -215,7 +215,7 @@ fn each_committed_row_becomes_one_job(kind: DatabaseKind, store: StoreKind) {
     ));
     work.committed.insert("late".to_owned());
     (0..small_or_full(0, 2)).for_each(|_| work.round(|_, _| ()));
-    eventually("the late job writes", PATIENCE * 5, || {
+    eventually_within("the late job writes", PATIENCE * 5, || {
         (work.shop.writes("late") > 0).then_some(())
     });
     sleep(lost.saturating_sub(backed_up.elapsed()));
@@ -270,7 +270,7 @@ fn the_application_inserts_between_any_two_statements_of_a_runner() {
             enqueue(order("b")),
         ]);
         shop.store.wipe();
-        eventually("the rows are sent again", PATIENCE, || {
+        eventually("the rows are sent again", || {
             shop.jobs().contains_key("b").then_some(())
         });
         shop.drained();
@@ -285,9 +285,7 @@ fn the_application_inserts_between_any_two_statements_of_a_runner() {
                 "select count(*) from hourhand_outbox where state <= {SENT}"
             )) == 0
         };
-        eventually("sent rows are deleted", PATIENCE, || {
-            are_gone().then_some(())
-        });
+        eventually("sent rows are deleted", || are_gone().then_some(()));
 
         let outcomes = outcomes.lock().unwrap().clone();
         assert!(

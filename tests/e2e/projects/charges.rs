@@ -11,7 +11,7 @@ use super::packages::{copy_files, prints};
 use hourhand_harness::inputs::languages::link_packages;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply, ReceivedRequest};
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 const STRIPE: &str = "https://api.stripe.com";
 const KEY: &str = "sk_test_made_up";
@@ -168,7 +168,7 @@ fn charges(language: &str, file: &str, native: (&str, &str), frame: fn(usize) ->
 #[track_caller]
 fn serves(dev: &Session, from: usize) {
     let ends = |event: &Value| event["event"] == "serving" || event["event"] == "not_built";
-    let event = eventually("a new module", BUILD, || {
+    let event = eventually_within("a new module", BUILD, || {
         dev.events().into_iter().skip(from).find(ends)
     });
     assert_eq!(event["event"], "serving", "{event}");

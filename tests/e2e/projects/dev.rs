@@ -14,11 +14,10 @@ use hourhand_harness::inputs::languages::with_engines;
 use hourhand_harness::machine::toolchain::with_toolchain;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::database::DatabaseKind;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::{PATIENCE, eventually, eventually_within};
 
 /// A first build has to make all that a handler depends on, beside other tests.
 pub(super) const BUILD: Duration = Duration::from_secs(300);
-const SOON: Duration = Duration::from_secs(60);
 
 /// A session of `dev --json` in a directory of its own.
 pub(crate) struct Session {
@@ -67,8 +66,14 @@ impl Session {
 
     /// Waits for an event of this name after the first `from`.
     #[track_caller]
-    pub(super) fn event(&self, from: usize, name: &str, within: Duration) -> Value {
-        eventually(
+    fn event(&self, from: usize, name: &str) -> Value {
+        self.event_within(from, name, PATIENCE)
+    }
+
+    /// Like [`event`](Self::event), for an event that follows a build.
+    #[track_caller]
+    pub(super) fn event_within(&self, from: usize, name: &str, within: Duration) -> Value {
+        eventually_within(
             &format!("the event {name}, in {}", self.out.display()),
             within,
             || {
@@ -90,7 +95,7 @@ impl Session {
     pub(crate) fn result_of(&mut self, line: &str) -> Value {
         let from = self.events().len();
         self.type_in(line);
-        self.event(from, "ended", SOON)
+        self.event(from, "ended")
     }
 
     pub(crate) fn stop(mut self) -> String {
@@ -101,7 +106,7 @@ impl Session {
         )]
         let sent = unsafe { libc::kill(self.child.id() as i32, libc::SIGINT) };
         assert_eq!(sent, 0);
-        let status = eventually("dev ends", SOON, || self.child.try_wait().expect("wait"));
+        let status = eventually("dev ends", || self.child.try_wait().expect("wait"));
         let said = fs::read_to_string(&self.err).unwrap_or_default();
         assert_eq!(status.code(), Some(0), "{said}");
         said
@@ -140,7 +145,7 @@ fn a_saved_file_is_built_and_the_next_job_runs_on_it_and_a_broken_one_changes_no
     here.ok(&["handler", "new", "dev_greet"]);
     let source = here.dir.path().join("dev_greet/src/lib.rs");
     let mut dev = Session::start(here, &["dev_greet"]);
-    dev.event(0, "serving", BUILD);
+    dev.event_within(0, "serving", BUILD);
     let ended = dev.result_of("dev_greet {\"name\": \"Ada\"}");
     assert_eq!(
         (&ended["outcome"], &ended["attempt"]),
@@ -158,14 +163,14 @@ fn a_saved_file_is_built_and_the_next_job_runs_on_it_and_a_broken_one_changes_no
 
     let from = dev.events().len();
     edit(&source, "\"hello, {}\"", "\"salve, {}\"");
-    dev.event(from, "serving", BUILD);
+    dev.event_within(from, "serving", BUILD);
     let ended = dev.result_of("dev_greet {\"name\": \"Bob\"}");
     assert_eq!(ended["result"], "{\"text\":\"salve, Bob\"}", "{ended:#}");
     assert_ne!(ended["handler"], first);
 
     let from = dev.events().len();
     edit(&source, "Ok(Greeting", "Ok(Greting");
-    dev.event(from, "not_built", BUILD);
+    dev.event_within(from, "not_built", BUILD);
     let ended = dev.result_of("dev_greet {\"name\": \"Cem\"}");
     assert_eq!(
         ended["result"], "{\"text\":\"salve, Cem\"}",
@@ -175,7 +180,7 @@ fn a_saved_file_is_built_and_the_next_job_runs_on_it_and_a_broken_one_changes_no
     // From another terminal, and one that fails.
     let from = dev.events().len();
     dev.here.ok(&["enqueue", "dev_greet", "{\"name\": \"\"}"]);
-    let ended = dev.event(from, "ended", SOON);
+    let ended = dev.event(from, "ended");
     assert_eq!(
         (&ended["outcome"], &ended["reason"]),
         (&"dead".into(), &"permanent".into()),
@@ -185,17 +190,17 @@ fn a_saved_file_is_built_and_the_next_job_runs_on_it_and_a_broken_one_changes_no
     dev.type_in("no such line {");
     dev.type_in("{}");
     assert!(
-        dev.event(from, "remark", SOON)["message"]
+        dev.event(from, "remark")["message"]
             .as_str()
             .expect("text")
             .contains("KIND PAYLOAD")
     );
-    assert_eq!(dev.event(from, "enqueued", SOON)["served"], false);
+    assert_eq!(dev.event(from, "enqueued")["served"], false);
 
     let from = dev.events().len();
     edit(&source, "Ok(Greting", "Ok(Greeting");
     edit(&source, "\"salve, {}\"", "\"ciao, {}\"");
-    dev.event(from, "serving", BUILD);
+    dev.event_within(from, "serving", BUILD);
     let ended = dev.result_of("dev_greet {\"name\": \"Dora\"}");
     assert_eq!(ended["result"], "{\"text\":\"ciao, Dora\"}", "{ended:#}");
     let ignored =
@@ -227,11 +232,11 @@ fn build_script_runs_and_its_output_causes_no_rebuild_loop() {
     let here = Session::folder();
     let folder = scripted(&here);
     let mut dev = Session::start(here, &["scripted"]);
-    assert_eq!(dev.event(0, "serving", SOON)["kind"], "echo");
+    assert_eq!(dev.event(0, "serving")["kind"], "echo");
     assert_eq!(dev.result_of("echo [1]")["result"], "[1]");
     let from = dev.events().len();
     fs::write(folder.join("which"), "two").expect("a file");
-    assert_eq!(dev.event(from, "serving", SOON)["kind"], "boom");
+    assert_eq!(dev.event(from, "serving")["kind"], "boom");
     let ended = dev.result_of("boom {\"msg\":\"no\"}");
     assert_eq!(
         (&ended["outcome"], &ended["reason"]),
@@ -256,7 +261,7 @@ fn jobs_write_to_the_databases_of_the_settings() {
     .expect("a handler");
     here.manifest("add", "[allow]\nsql = { shop = \"write\" }\n");
     let mut dev = Session::start(here, &["handlers"]);
-    dev.event(0, "serving", SOON);
+    dev.event(0, "serving");
     assert_eq!(dev.result_of("add {\"id\": 7}")["outcome"], "completed");
     assert_eq!(db.sql("select id from orders"), "7");
     dev.stop();
@@ -273,7 +278,7 @@ fn ctrl_c_ends_a_build_with_all_that_it_started() {
     )
     .expect("a script");
     let dev = Session::start(here, &["slow"]);
-    let child: u32 = eventually("the build has begun", SOON, || {
+    let child: u32 = eventually("the build has begun", || {
         fs::read_to_string(folder.join("child.tmp"))
             .ok()?
             .strip_suffix('\n')?
@@ -282,10 +287,10 @@ fn ctrl_c_ends_a_build_with_all_that_it_started() {
     });
     // The runner is there too: its store is made, and it listens to signals.
     let store = dev.here.dir.path().join(".hourhand/dev.db");
-    eventually("the runner works", SOON, || store.is_file().then_some(()));
+    eventually("the runner works", || store.is_file().then_some(()));
     dev.stop();
     let stat = format!("/proc/{child}/stat");
-    eventually("its child is gone", SOON, || {
+    eventually("its child is gone", || {
         fs::read_to_string(&stat)
             .is_ok_and(|stat| stat.contains(") Z "))
             .then_some(())

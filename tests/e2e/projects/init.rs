@@ -2,7 +2,6 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
-use std::time::Duration;
 
 use serde_json::json;
 
@@ -11,8 +10,6 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
-
-const LONG: Duration = Duration::from_secs(120);
 
 fn shell(here: &Hourhand, script: &str) -> String {
     let output = Command::new("sh")
@@ -210,7 +207,7 @@ fn dev_runs_the_rows_of_an_application_unless_another_store_drains_its_table() {
         let mut dev = start(id, args);
         dev.logs("draining the outbox table of the database app");
         web.wait_for_requests(before + 1);
-        here.job_in(id, "completed", LONG);
+        here.job_in(id, "completed");
         assert!(dev.stop().success());
     }
 
@@ -231,5 +228,5 @@ fn dev_runs_the_rows_of_an_application_unless_another_store_drains_its_table() {
     );
     let _dev = start("taken", &["dev", "module", "handlers", "--take-outbox"]);
     web.wait_for_requests(5);
-    here.job_in("waits", "completed", LONG);
+    here.job_in("waits", "completed");
 }

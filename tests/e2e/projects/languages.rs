@@ -11,9 +11,8 @@ use crate::runners::stopping_early::children;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::languages::language;
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
-const SOON: Duration = Duration::from_secs(30);
 /// Compiling one of the large ones, beside whatever else this machine does.
 const COMPILED: Duration = Duration::from_secs(600);
 
@@ -30,7 +29,7 @@ fn install(here: &Hourhand, module: &Path, kind: &str) {
 /// A runner once it serves all these kinds.
 fn runner_with(here: &Hourhand, kinds: &[&str]) -> Runner {
     let runner = here.runner_unready(&[]);
-    eventually("the runner serves", COMPILED, || {
+    eventually_within("the runner serves", COMPILED, || {
         runner.log().contains("the runner serves").then_some(())
     });
     for kind in kinds {
@@ -55,7 +54,7 @@ fn completes_and_fails_as_it_should(here: &Hourhand, kind: &str) {
     for n in 0..2 {
         let id = format!("{kind}-{n}");
         here.ok(&["enqueue", kind, order(kind), "--id", &id]);
-        let job = here.job_in(&id, "completed", SOON);
+        let job = here.job_in(&id, "completed");
         let result: Value =
             serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
         assert_eq!(result["cents"], 999, "{job:#}");
@@ -79,7 +78,7 @@ fn completes_and_fails_as_it_should(here: &Hourhand, kind: &str) {
     for (payload, words) in [(empty, "no items"), ("tea", "expect")] {
         let id = format!("{kind}-{words}");
         here.ok(&["enqueue", kind, payload, "--id", &id]);
-        let job = here.job_in(&id, "dead", SOON);
+        let job = here.job_in(&id, "dead");
         assert_eq!(
             (&job["attempt"], &job["error"]["reason"]),
             (&json!(1), &json!("permanent")),
@@ -121,7 +120,7 @@ fn a_large_order_completes(here: &Hourhand) {
         "--id",
         "large",
     ]);
-    let large = here.job_in("large", "completed", SOON);
+    let large = here.job_in("large", "completed");
     assert!(
         large["result"]
             .as_str()
@@ -159,15 +158,15 @@ fn the_go_example_compiles_beside_running_jobs_runs_as_it_should_and_is_cached_f
     };
     let (runner, log) = start();
     let said = |words: &str| fs::read_to_string(&log).unwrap_or_default().contains(words);
-    eventually("the runner serves", COMPILED, || {
+    eventually_within("the runner serves", COMPILED, || {
         said("the runner serves").then_some(())
     });
-    eventually("the first compile has ended", COMPILED, || {
+    eventually_within("the first compile has ended", COMPILED, || {
         said("echo.wasm hash=").then_some(())
     });
     install(&here, &language("go"), "receipt_go");
     let pid = runner.id();
-    let compiler = eventually("it compiles", COMPILED, || {
+    let compiler = eventually_within("it compiles", COMPILED, || {
         // Until its exec, a child has the runner's arguments, and the runner waits for it.
         let arguments = |pid: u32| fs::read(format!("/proc/{pid}/cmdline")).ok();
         children(pid)
@@ -183,10 +182,10 @@ fn the_go_example_compiles_beside_running_jobs_runs_as_it_should_and_is_cached_f
     // The compile lasts until a job has completed beside it.
     signal(libc::SIGSTOP);
     here.ok(&["enqueue", "echo", "{}", "--id", "beside"]);
-    here.job_in("beside", "completed", SOON);
+    here.job_in("beside", "completed");
     assert!(!said("receipt_go.wasm hash="));
     signal(libc::SIGCONT);
-    eventually("it is loaded", COMPILED, || {
+    eventually_within("it is loaded", COMPILED, || {
         assert!(
             !said("does not load"),
             "{}",
@@ -196,13 +195,13 @@ fn the_go_example_compiles_beside_running_jobs_runs_as_it_should_and_is_cached_f
     });
     assert!(said("cached=false"));
     here.ok(&["enqueue", "receipt_go", ORDER, "--id", "first"]);
-    let first = here.job_in("first", "completed", SOON);
+    let first = here.job_in("first", "completed");
     completes_and_fails_as_it_should(&here, "receipt_go");
     a_large_order_completes(&here);
     end(runner);
 
     let (runner, _) = start();
-    eventually("the runner serves", COMPILED, || {
+    eventually_within("the runner serves", COMPILED, || {
         said("the runner serves").then_some(())
     });
     let text = fs::read_to_string(&log).expect("a log");
@@ -216,7 +215,7 @@ fn the_go_example_compiles_beside_running_jobs_runs_as_it_should_and_is_cached_f
         "{text}"
     );
     here.ok(&["enqueue", "receipt_go", ORDER, "--id", "second"]);
-    let second = here.job_in("second", "completed", SOON);
+    let second = here.job_in("second", "completed");
     assert_eq!(second["handler"], first["handler"]);
     assert_ne!(second["result"], first["result"], "another receipt");
     assert_eq!(second["error"], json!(null));

@@ -101,7 +101,7 @@ fn the_project_of_each_release_builds_tests_and_runs_under_dev() {
         check(&run_in(&here, ".", &["handler", "test"]), 0, "3 passed");
 
         let mut dev = Session::start(here, &[]);
-        dev.event(0, "serving", BUILD);
+        dev.event_within(0, "serving", BUILD);
         let ended = dev.result_of(&format!(r#"greet_0_{minor} {{"name": "Ada"}}"#));
         assert_eq!(ended["result"], r#"{"text":"hello, Ada"}"#);
         dev.stop();

@@ -8,7 +8,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::machine::toolchain::with_toolchain;
 use hourhand_harness::output::{check, text};
 use hourhand_harness::paths::scratch;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 use serde_json::Value;
 
 use super::dev::{BUILD, Session, edit};
@@ -235,7 +235,7 @@ fn each_command_finds_the_manifests_and_dev_follows_path_dependencies() {
     write(&root, "handlers/schedules.toml", "");
     here.install("echo", "echo");
     let mut dev = Session::start(here, &[]);
-    dev.event(0, "built", BUILD);
+    dev.event_within(0, "built", BUILD);
     assert_eq!(dev.result_of("count")["result"], "true");
     assert_eq!(dev.result_of("word")["result"], r#""one""#);
     for file in ["app.toml", "echo.wasm", "schedules.toml"] {
@@ -246,7 +246,7 @@ fn each_command_finds_the_manifests_and_dev_follows_path_dependencies() {
     }
 
     edit(&root.join("words/src/lib.rs"), "one", "two");
-    eventually("the edit serves", BUILD, || {
+    eventually_within("the edit serves", BUILD, || {
         (dev.result_of("word")["result"] == r#""two""#).then_some(())
     });
     dev.stop();

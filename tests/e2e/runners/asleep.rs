@@ -15,7 +15,7 @@ use hourhand_harness::machine::suspend::SuspendableMachine;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::servers::proxy::Proxy;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 /// Far longer than a test: only the sleep makes a runner lose touch.
 const LEASE: [&str; 2] = ["--lease", "10m"];
@@ -41,7 +41,7 @@ async fn take_over(redis: &RedisServer) {
 }
 
 fn its_outcome_is_refused(runner: &Runner) {
-    eventually("its outcome is refused", PATIENCE, || {
+    eventually("its outcome is refused", || {
         runner.log().contains("outcomes rejected").then_some(())
     });
 }
@@ -73,9 +73,7 @@ fn a_job_makes_no_call_after_its_machine_has_slept() {
         "--max-attempts",
         "1",
     ]);
-    eventually("the job calls", PATIENCE, || {
-        asked[0].load(SeqCst).then_some(())
-    });
+    eventually("the job calls", || asked[0].load(SeqCst).then_some(()));
     machine.suspend_during(&runner, || {
         runtime.block_on(take_over(&redis));
         // The answer waits for the guest, which goes on at once.
@@ -126,9 +124,7 @@ fn a_claim_is_answered_after_a_heartbeat(
     // The runner claims the job, and is asleep when the answer comes.
     proxy.hold_replies_from("/once");
     here.ok(&["enqueue", "fetch", &ask("/once"), "--id", "x"]);
-    eventually("the job is claimed", PATIENCE, || {
-        proxy.holds_replies().then_some(())
-    });
+    eventually("the job is claimed", || proxy.holds_replies().then_some(()));
     stands_still(&machine, &runner, &|| {
         runtime.block_on(take_over(&redis));
         here.ok(&[
@@ -144,8 +140,8 @@ fn a_claim_is_answered_after_a_heartbeat(
     });
     let beat =
         || runtime.block_on(async { Some(store_of(&redis).sessions().await.ok()?.first()?.beat) });
-    let first = eventually("the runner is back", PATIENCE, beat);
-    eventually("it has read the answer to that heartbeat", PATIENCE, || {
+    let first = eventually("the runner is back", beat);
+    eventually("it has read the answer to that heartbeat", || {
         beat().filter(|beat| *beat > first)
     });
     proxy.hold(false, false);

@@ -9,7 +9,7 @@ use hourhand_harness::servers::proxy::Proxy;
 use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::servers::redis_admin;
 use hourhand_harness::test_store::{StoreKind, TestStore};
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 /// How long each state is looked at, in seconds.
 const SECONDS: &str = "HOURHAND_COST_SECONDS";
@@ -131,7 +131,7 @@ fn crowded(on: StoreKind) {
         fs::write(here.dir.path().join("queues.ndjson"), lines).expect("a file");
         here.ok(&["enqueue", "--ndjson", "queues.ndjson"]);
         used = queues;
-        eventually("all complete", Duration::from_secs(600), || {
+        eventually_within("all complete", Duration::from_secs(600), || {
             let all = here.json(&["queue", "list"]);
             let all = all["items"].as_array().expect("queues");
             all.iter()
@@ -144,7 +144,7 @@ fn crowded(on: StoreKind) {
             .map(|n| {
                 let id = format!("{queues}-{n}");
                 here.ok(&["enqueue", "echo", "1", "--id", &id]);
-                here.job_in(&id, "completed", Duration::from_secs(20))["lateness_ms"]
+                here.job_in(&id, "completed")["lateness_ms"]
                     .as_f64()
                     .expect("a number")
             })
@@ -263,9 +263,7 @@ fn flooded(on: StoreKind) {
         .repeat(SLOTS as usize);
     fs::write(here.dir.path().join("naps.ndjson"), nap).expect("a file");
     here.ok(&["enqueue", "--ndjson", "naps.ndjson"]);
-    here.counts("nap", "all slots are busy", Duration::from_secs(60), |q| {
-        q["running"] == SLOTS
-    });
+    here.counts("nap", "all slots are busy", |q| q["running"] == SLOTS);
     let (_, busy) = looked_at("128 guests", on, &runner, Duration::from_secs(5));
     let mut lines = String::new();
     for n in 0..jobs {
@@ -287,7 +285,7 @@ fn flooded(on: StoreKind) {
         here.ok(&["job", "cancel", job["id"].as_str().expect("an id")]);
     }
     let most = std::cell::Cell::new(0.0_f64);
-    here.counts(
+    here.counts_within(
         "echo",
         "the flood is worked off",
         Duration::from_secs(1_800),

@@ -8,7 +8,7 @@ use serde_json::json;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_one_store! {
     Redis:
@@ -58,7 +58,7 @@ fn observing_runner_claims_nothing_and_logs_claimable_jobs(on: StoreKind) {
     };
     let sums =
         || ["echo", "boom"].map(|kind| [" claimed=", " would_claim="].map(|key| sum(kind, key)));
-    eventually("all jobs are reported", PATIENCE, || {
+    eventually("all jobs are reported", || {
         (sums() == [[40, 40], [7, 0]]).then_some(())
     });
     observer.logs("would_claim=0 version=\"none\"");
@@ -68,9 +68,7 @@ fn observing_runner_claims_nothing_and_logs_claimable_jobs(on: StoreKind) {
         "nobody relies on it"
     );
     assert!(observer.stop().success());
-    here.counts("nonce", "it has claimed nothing", PATIENCE, |q| {
-        q["ready"] == 3
-    });
+    here.counts("nonce", "it has claimed nothing", |q| q["ready"] == 3);
     let refused = new.run(&["run", "--observe", "--queues", "echo"]);
     assert_eq!(refused.status.code(), Some(2));
 }
@@ -87,19 +85,15 @@ fn runner_claims_its_share_of_shared_kinds_and_all_jobs_of_other_kinds() {
     ];
     // Nobody else has a handler for these.
     enqueue(&here, "versioned", 20, 0);
-    here.counts("versioned", "they run at once", PATIENCE, |q| {
-        q["completed"] == 20
-    });
+    here.counts("versioned", "they run at once", |q| q["completed"] == 20);
     // Shares follow the counts that runners report every five seconds, so the jobs last for several reports.
     let (each, every_ms) = small_or_full((20, 100), (4_000, 5));
     let mut count = 0;
-    let of_new = eventually("the new runners get jobs", PATIENCE, || {
+    let of_new = eventually("the new runners get jobs", || {
         enqueue(&here, "echo", each, every_ms);
         count += each;
         std::thread::sleep(Duration::from_millis((each * every_ms) as u64));
-        here.counts("echo", "all complete", PATIENCE, |q| {
-            q["completed"] == count
-        });
+        here.counts("echo", "all complete", |q| q["completed"] == count);
         let jobs = here.all_jobs(&["--queue", "echo"]);
         Some(jobs.iter().filter(|job| job["runner"] == "new").count()).filter(|jobs| *jobs > 0)
     });
@@ -111,9 +105,7 @@ fn runner_claims_its_share_of_shared_kinds_and_all_jobs_of_other_kinds() {
     );
     assert!(old.stop().success());
     enqueue(&here, "echo", 120, 0);
-    here.counts("echo", "they take all", PATIENCE, |q| {
-        q["completed"] == count + 120
-    });
+    here.counts("echo", "they take all", |q| q["completed"] == count + 120);
     let has_stalled = new[0].log().contains("none has started for a while");
     assert!(
         !has_stalled || small_or_full(true, false),

@@ -63,7 +63,7 @@ fn a_runner_that_is_made_to_fail() {
         } else {
             InjectedLoopFault::Hang
         };
-        eventually("the order to fail", PATIENCE, || {
+        eventually("the order to fail", || {
             Path::new(NOW).exists().then_some(())
         });
         // The fault of a loop that is no runner's is a fault of this test.
@@ -156,9 +156,7 @@ impl Faulty {
             self.log()
         );
         fs::write(self.here.dir.path().join(NOW), "").expect("a file");
-        eventually(INJECTED, PATIENCE, || {
-            self.log().contains(INJECTED).then_some(())
-        });
+        eventually(INJECTED, || self.log().contains(INJECTED).then_some(()));
         self.here.install("nap", "nap");
         let mut jobs = "{\"kind\":\"nap\",\"payload\":{\"ms\":100}}\n".to_owned();
         // The timer works only for prefetched jobs. These go on until one is prefetched, however busy the machine is.
@@ -206,7 +204,7 @@ fn a_loop_that_panics_takes_the_runner_with_it() {
     on_all(&LOOPS, "panic", |mut faulty| {
         faulty.fail();
         let ended = || faulty.child.try_wait().expect("wait for a runner");
-        let status = eventually(&format!("{} ends the runner", faulty.name), PATIENCE, ended);
+        let status = eventually(&format!("{} ends the runner", faulty.name), ended);
         let log = faulty.log();
         assert_eq!(status.code(), Some(1), "{}:\n{log}", faulty.name);
         assert!(
@@ -225,12 +223,12 @@ fn a_loop_that_panics_takes_the_runner_with_it() {
 fn threads_of_the_registry_begin_again_after_a_panic() {
     on_all(&REGISTRY, "panic", |faulty| {
         faulty.fail();
-        eventually("it panics", PATIENCE, || {
+        eventually("it panics", || {
             faulty.log().contains("was made to fail").then_some(())
         });
         faulty.here.install("nonce", "nonce");
         faulty.here.ok(&["enqueue", "nonce", "1", "--id", "after"]);
-        faulty.here.job_in("after", "completed", PATIENCE);
+        faulty.here.job_in("after", "completed");
         assert!(faulty.hears("WATCHDOG=1", PATIENCE), "it lives");
     });
 }
@@ -241,7 +239,7 @@ fn a_loop_that_stands_still_gives_no_sign_of_life() {
     on_all(&names, "hang", |faulty| {
         faulty.fail();
         // The last sign was given before it stood still; a loop may rest for five seconds before it does.
-        eventually(&format!("{} is missed", faulty.name), PATIENCE, || {
+        eventually(&format!("{} is missed", faulty.name), || {
             (!faulty.hears("WATCHDOG=1", 4 * WATCHDOG)).then_some(())
         });
     });

@@ -10,7 +10,7 @@ use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::servers::sentinel::info;
 use hourhand_harness::size::small_or_full;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 /// Calls of scripts and CPU time of the main thread, so far.
 #[derive(Debug, Clone, Copy)]
@@ -68,7 +68,7 @@ fn start(here: &Hourhand, count: usize) -> Vec<Runner> {
 }
 
 fn serves(runner: &Runner) {
-    eventually("a runner serves", PATIENCE, || {
+    eventually("a runner serves", || {
         runner.log().contains("the runner serves").then_some(())
     });
 }
@@ -91,7 +91,7 @@ fn spread(here: &Hourhand, prefix: &str, jobs: usize, apart_ms: f64) -> Vec<f64>
     std::thread::sleep(Duration::from_secs_f64(
         (lead_ms + jobs as f64 * apart_ms) / 1_000.0,
     ));
-    here.counts("nonce", "all complete", PATIENCE, |q| {
+    here.counts("nonce", "all complete", |q| {
         q["scheduled"] == 0 && q["ready"] == 0 && q["running"] == 0
     });
     let all = here.all_jobs(&["--queue", "nonce"]);
@@ -118,7 +118,7 @@ fn know_that_they_are_many(here: &Hourhand, redis: &RedisServer) {
     signals
         .set_read_timeout(Some(Duration::from_millis(100)))
         .expect("a time limit");
-    eventually("a claim tells what it leaves", PATIENCE, || {
+    eventually("a claim tells what it leaves", || {
         here.ok(&["enqueue", "nonce", "null"]);
         let texts = std::iter::from_fn(|| signals.get_message().ok()?.get_payload::<String>().ok());
         texts
@@ -135,7 +135,7 @@ fn jobs_start_while_most_of_the_fleet_hangs() {
     let here = Hourhand::patient(&redis.url(), &["nonce"]);
     let runners = start(&here, 10);
     know_that_they_are_many(&here, &redis);
-    here.counts("nonce", "all complete", PATIENCE, |q| {
+    here.counts("nonce", "all complete", |q| {
         q["completed"] == q["enqueued_total"]
     });
 
@@ -220,9 +220,7 @@ fn a_large_fleet_is_measured() {
     here.ok(&["enqueue", "--ndjson", "naps.ndjson"]);
     std::thread::sleep(Duration::from_secs(3));
     let began = monotonic();
-    here.counts("nap", "all complete", PATIENCE, |q| {
-        q["completed_total"] == jobs
-    });
+    here.counts("nap", "all complete", |q| q["completed_total"] == jobs);
     let took = monotonic().duration_since(began).as_secs_f64();
     let mut by_runner: BTreeMap<String, usize> = BTreeMap::new();
     for job in here.all_jobs(&["--queue", "nap"]) {
@@ -240,15 +238,15 @@ fn a_large_fleet_is_measured() {
     here.run(&["enqueue", "nonce", "null"]);
     redis.restart();
     let began = monotonic();
-    eventually("a job is taken", PATIENCE, || {
+    eventually("a job is taken", || {
         here.run(&["enqueue", "nonce", "null", "--id", "after"])
             .status
             .success()
             .then_some(())
     });
-    here.job_in("after", "completed", PATIENCE);
+    here.job_in("after", "completed");
     let first = monotonic().duration_since(began).as_secs_f64();
-    eventually("all are back", PATIENCE, || {
+    eventually("all are back", || {
         let live = here.json(&["runner", "list"])["items"]
             .as_array()
             .unwrap()

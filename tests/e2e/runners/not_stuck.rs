@@ -11,7 +11,7 @@ use hourhand_harness::servers::redis_admin::command;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_one_store! {
     Redis:
@@ -121,7 +121,7 @@ fn sleeping_job_reserves_no_unused_memory(on: StoreKind) {
     here.manifest("command", "timeout = '1h'");
     let runner = here.runner(&["--concurrency", "16", "--memory-total", "128MiB"]);
     here.ok(&["enqueue", "command", "do sleep 3600000", "--id", "sleeps"]);
-    here.job_in("sleeps", "running", PATIENCE);
+    here.job_in("sleeps", "running");
     here.ok(&["enqueue", "command", "hi", "--wait"]);
     assert_eq!(
         here.job("sleeps")["state"],
@@ -137,7 +137,7 @@ fn a_runner_that_can_start_nothing_says_why(on: StoreKind) {
     here.manifest("command", "timeout = '1h'");
     let runner = here.runner(&["--concurrency", "1"]);
     here.ok(&["enqueue", "command", "do sleep 3600000", "--id", "sleeps"]);
-    here.job_in("sleeps", "running", PATIENCE);
+    here.job_in("sleeps", "running");
     here.ok(&["enqueue", "command", "hi"]);
     runner.logs("all 1 slots are busy");
 }
@@ -185,13 +185,11 @@ fn on_a_slow_way_every_job_completes_once() {
         .collect();
     fs::write(here.dir.path().join("jobs.ndjson"), lines).expect("a file");
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson", "--store", &far]);
-    eventually("the runner serves", PATIENCE, || {
+    eventually("the runner serves", || {
         runner.log().contains("the runner serves").then_some(())
     });
     here.ok(&["queue", "resume", "nonce"]);
-    here.counts("nonce", "all complete", PATIENCE, |queue| {
-        queue["completed"] == 41
-    });
+    here.counts("nonce", "all complete", |queue| queue["completed"] == 41);
     let jobs = here.all_jobs(&["--queue", "nonce", "--state", "completed"]);
     assert!(
         jobs.iter()
@@ -211,7 +209,7 @@ fn a_log_line_that_could_not_be_written_is_written_before_its_job_ends() {
     redis.signal(libc::SIGSTOP);
     std::thread::sleep(Duration::from_secs(6));
     redis.signal(libc::SIGCONT);
-    let log = eventually("its log", PATIENCE, || {
+    let log = eventually("its log", || {
         let log = here.ok(&["job", "logs", "naps"]);
         log.contains("nap").then_some(log)
     });
@@ -230,7 +228,7 @@ fn a_queue_whose_outcomes_are_refused_keeps_no_other_waiting() {
     fs::write(here.dir.path().join("bad.ndjson"), lines("bad", 1_500)).expect("a file");
     here.ok(&["enqueue", "--ndjson", "bad.ndjson"]);
     let runner = here.runner(&["--concurrency", "1"]);
-    eventually("the queue is left alone", PATIENCE, || {
+    eventually("the queue is left alone", || {
         runner
             .log()
             .contains("no more of them start until it accepts one")
@@ -239,7 +237,7 @@ fn a_queue_whose_outcomes_are_refused_keeps_no_other_waiting() {
     fs::write(here.dir.path().join("good.ndjson"), lines("good", 30)).expect("a file");
     here.ok(&["enqueue", "--ndjson", "good.ndjson"]);
     // What counts all queues names the foreign key and no more.
-    eventually("the others run", PATIENCE, || {
+    eventually("the others run", || {
         (here
             .all_jobs(&["--queue", "good", "--state", "completed"])
             .len()
@@ -257,7 +255,7 @@ fn a_queue_whose_outcomes_are_refused_keeps_no_other_waiting() {
         "high",
         "--wait",
     ]);
-    here.counts("bad", "it goes on", PATIENCE, |queue| {
+    here.counts("bad", "it goes on", |queue| {
         queue["completed"].as_u64() >= Some(small_or_full(12, 1_501))
     });
 }
@@ -281,7 +279,7 @@ fn a_runner_that_stops_gives_back_jobs_whose_outcomes_are_refused() {
     // A job is dead once three runners have gone away with it.
     for _ in 0..4 {
         let mut runner = here.runner(&[]);
-        eventually("outcomes are refused", PATIENCE, || {
+        eventually("outcomes are refused", || {
             runner.log().contains("settle_alone").then_some(())
         });
         assert_eq!(
@@ -294,7 +292,7 @@ fn a_runner_that_stops_gives_back_jobs_whose_outcomes_are_refused() {
     command(&redis, &["DEL", "hourhand:{0}:done:bad:echo:c"]);
     let _runner = here.runner(&[]);
     for n in 0..4 {
-        let job = here.job_in(&format!("j{n}"), "completed", PATIENCE);
+        let job = here.job_in(&format!("j{n}"), "completed");
         assert_eq!(
             (&job["attempt"], &job["crashes"]),
             (&1.into(), &0.into()),

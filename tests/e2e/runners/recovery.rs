@@ -5,7 +5,7 @@ use std::time::Duration;
 use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     frozen_runner_cannot_settle_reclaimed_jobs
@@ -46,7 +46,7 @@ fn a_job_that_ends_in_order_now_and_then_outlives_any_number_of_kills(on: StoreK
         "100",
     ]);
     let reaches = |state: &str, attempt: u32| {
-        eventually(&format!("attempt {attempt} is {state}"), PATIENCE, || {
+        eventually(&format!("attempt {attempt} is {state}"), || {
             let job = here.job("x");
             assert_ne!(job["state"], "dead", "{job:#}");
             (job["state"] == state && job["attempt"] == attempt).then_some(job)
@@ -103,7 +103,7 @@ fn frozen_runner_cannot_settle_reclaimed_jobs(on: StoreKind) {
 
 /// Waits until the runner has logged so many rejected outcomes.
 pub(crate) fn outcomes_are_rejected(runner: &Runner, count: u32) {
-    eventually("the late outcomes are rejected", PATIENCE, || {
+    eventually("the late outcomes are rejected", || {
         let log = runner.log();
         let rejected = log
             .lines()

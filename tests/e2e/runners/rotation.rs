@@ -9,7 +9,6 @@ use std::process::Command;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ring::hmac;
 
-use crate::databases::shop::PATIENCE;
 use hourhand_harness::api::api_of_unready;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::output::text;
@@ -26,7 +25,7 @@ const KEYS: [&str; 2] = ["the key of last year", "the key of this year"];
 #[track_caller]
 pub(crate) fn takes(runner: &Runner, setting: &str, times: usize) {
     let is_it = |line: &&str| line.contains("new value in use") && line.contains(setting);
-    eventually(setting, PATIENCE, || {
+    eventually(setting, || {
         (runner.log().lines().filter(is_it).count() >= times).then_some(())
     });
 }
@@ -34,7 +33,7 @@ pub(crate) fn takes(runner: &Runner, setting: &str, times: usize) {
 /// Waits until the problem `secrets` has this text, or with `None` until it is over.
 #[track_caller]
 pub(crate) fn reports(here: &Hourhand, part: Option<&str>) {
-    eventually(&format!("the problem has {part:?}"), PATIENCE, || {
+    eventually(&format!("the problem has {part:?}"), || {
         let stats = here.json(&["stats"]);
         let problem = stats["problems"]
             .as_array()
@@ -100,7 +99,7 @@ fn secrets_rotate(store: StoreKind, handlers_from: &str) {
     };
     let sends = |id: &str, key: &str, token: &str| {
         here.ok(&["enqueue", "hook", "1", "--id", id]);
-        let job = here.job_in(id, "dead", PATIENCE);
+        let job = here.job_in(id, "dead");
         let seen = web.requests().pop().unwrap();
         assert_eq!(seen.header("x-token"), Some(token), "{id}");
         assert_eq!(
@@ -228,7 +227,7 @@ fn a_dashboard_without_a_runner_reads_the_new_password() {
     let api = api_of_unready(&dashboard, &here);
     change_to("second");
     here.ok(&["enqueue", "echo", "1", "--id", "afterwards"]);
-    eventually("the job is listed", PATIENCE, || {
+    eventually("the job is listed", || {
         api.get("/v1/jobs")
             .text
             .contains("afterwards")
@@ -284,7 +283,7 @@ fn login_rotates(url: &str, query: &str, ports: &[u16]) {
         |user| (url.replace("://", "://USER:USER-hushword@") + query).replace("USER", user);
     let runs = |id: &str| {
         here.ok(&["enqueue", "echo", "1", "--id", id]);
-        assert_eq!(here.job_in(id, "completed", PATIENCE)["attempt"], 1);
+        assert_eq!(here.job_in(id, "completed")["attempt"], 1);
     };
     on_all("ACL SETUSER blue on >blue-hushword ~* &* +@all");
     fs::write(&file, url_of("blue")).unwrap();

@@ -107,10 +107,7 @@ impl Service {
     }
 
     fn exit_code(&mut self) -> Option<i32> {
-        eventually("the runner ends", PATIENCE, || {
-            self.child.try_wait().expect("wait")
-        })
-        .code()
+        eventually("the runner ends", || self.child.try_wait().expect("wait")).code()
     }
 }
 

@@ -4,7 +4,7 @@ use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::redis_server::free_port;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     stop_during_an_outage_ends_after_the_grace_period_and_reports_it
@@ -20,15 +20,15 @@ fn a_second_signal_gives_the_jobs_back_and_ends_it_now(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["nap"]);
     let mut runner = here.runner(&["--grace", "1h"]);
     here.ok(&["enqueue", "nap", r#"{"ms":3600000}"#, "--id", "long"]);
-    here.job_in("long", "running", PATIENCE);
+    here.job_in("long", "running");
     runner.signal(libc::SIGTERM);
     runner.logs("the runner stops");
     // Signals in the first second count as the first one.
-    eventually("it takes a second signal", PATIENCE, || {
+    eventually("it takes a second signal", || {
         runner.signal(libc::SIGTERM);
         runner.log().contains("second stop signal").then_some(())
     });
-    assert_eq!(runner.wait(PATIENCE).code(), Some(0));
+    assert_eq!(runner.wait().code(), Some(0));
     let long = here.job("long");
     assert_eq!(
         (&long["state"], &long["attempt"], &long["crashes"]),
@@ -45,13 +45,13 @@ fn stop_during_an_outage_ends_after_the_grace_period_and_reports_it(on: StoreKin
     gate.started(1);
     store.begin_outage();
     runner.signal(libc::SIGTERM);
-    assert_eq!(runner.wait(PATIENCE).code(), Some(5));
+    assert_eq!(runner.wait().code(), Some(5));
     // What could not be told is taken over at once by the next runner of this host.
     store.end_outage();
     let _again = here.runner(&[]);
     gate.started(2);
     gate.open();
-    let job = here.job_in("n", "completed", PATIENCE);
+    let job = here.job_in("n", "completed");
     assert_eq!(job["attempt"], 2, "{job:#}");
 }
 
@@ -61,5 +61,5 @@ fn a_stop_before_the_store_was_ever_there_is_clean() {
     let mut runner = here.runner_unready(&[]);
     runner.logs("store");
     runner.signal(libc::SIGTERM);
-    assert_eq!(runner.wait(PATIENCE).code(), Some(0));
+    assert_eq!(runner.wait().code(), Some(0));
 }

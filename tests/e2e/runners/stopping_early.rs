@@ -8,14 +8,14 @@ use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::proxy::Proxy;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_stop_during_the_start_ends_it_where_it_is
 }
 
 fn starts(runner: &Runner) {
-    eventually("it starts", PATIENCE, || {
+    eventually("it starts", || {
         runner.log().contains("the runner starts").then_some(())
     });
 }
@@ -35,12 +35,12 @@ fn a_stop_during_the_start_ends_it_where_it_is(on: StoreKind) {
     // Any moment of the start will do.
     std::thread::sleep(Duration::from_millis(500));
     second.signal(libc::SIGTERM);
-    assert_eq!(second.wait(PATIENCE).code(), Some(0), "{}", second.log());
+    assert_eq!(second.wait().code(), Some(0), "{}", second.log());
     store.end_outage();
     let _third = here.runner(&[]);
     gate.started(2);
     gate.open();
-    let job = here.job_in("n", "completed", PATIENCE);
+    let job = here.job_in("n", "completed");
     assert_eq!(
         (&job["attempt"], &job["crashes"]),
         (&2.into(), &1.into()),
@@ -57,11 +57,9 @@ fn a_stop_while_the_store_accepts_and_never_answers_ends_it() {
     proxy.freeze();
     let mut runner = here.runner_unready(&["--store", &proxy.url()]);
     starts(&runner);
-    eventually("it tries", PATIENCE, || {
-        (proxy.connections() > 0).then_some(())
-    });
+    eventually("it tries", || (proxy.connections() > 0).then_some(()));
     runner.signal(libc::SIGTERM);
-    assert_eq!(runner.wait(PATIENCE).code(), Some(0), "{}", runner.log());
+    assert_eq!(runner.wait().code(), Some(0), "{}", runner.log());
 }
 
 /// The ids of a process's children.
@@ -98,7 +96,7 @@ fn a_stop_during_a_compile_ends_both() {
         );
     });
     let pid = runner.child.id();
-    let compilers = eventually("it compiles", PATIENCE, || {
+    let compilers = eventually("it compiles", || {
         // Until its exec, a child has the runner's arguments, and the runner waits for it.
         let arguments = |pid: u32| fs::read(format!("/proc/{pid}/cmdline")).ok();
         let mut children = children(pid);
@@ -115,9 +113,9 @@ fn a_stop_during_a_compile_ends_both() {
         let _ = unsafe { libc::kill(*compiler as i32, libc::SIGSTOP) };
     }
     runner.signal(libc::SIGTERM);
-    assert_eq!(runner.wait(PATIENCE).code(), Some(0), "{}", runner.log());
+    assert_eq!(runner.wait().code(), Some(0), "{}", runner.log());
     for compiler in compilers {
-        eventually("the compiler ends too", PATIENCE, || {
+        eventually("the compiler ends too", || {
             (!is_alive(compiler)).then_some(())
         });
     }
@@ -128,9 +126,7 @@ fn stopped_during_a_claim(here: &Hourhand, proxy: &Proxy, runner: &Runner) -> &'
     const ID: &str = "taken-by-a-lost-claim";
     proxy.hold_replies_from(ID);
     here.ok(&["enqueue", "nap", r#"{"ms":0}"#, "--id", ID]);
-    eventually("the job is claimed", PATIENCE, || {
-        proxy.holds_replies().then_some(())
-    });
+    eventually("the job is claimed", || proxy.holds_replies().then_some(()));
     runner.signal(libc::SIGTERM);
     runner.logs("the runner stops");
     ID
@@ -148,7 +144,7 @@ fn stop_releases_jobs_whose_claim_reply_was_lost() {
     // That reply never comes, and new connections work.
     proxy.freeze_replies();
     proxy.hold(false, false);
-    assert_eq!(runner.wait(PATIENCE).code(), Some(0), "{}", runner.log());
+    assert_eq!(runner.wait().code(), Some(0), "{}", runner.log());
     let job = here.job(id);
     assert_eq!(
         (&job["state"], &job["attempt"], &job["crashes"]),
@@ -172,8 +168,8 @@ fn stop_reports_a_lost_claim_that_it_cannot_resolve() {
     let here = Hourhand::patient(&redis.url(), &["nap"]);
     let mut runner = here.runner(&["--store", &proxy.url(), "--grace", "1s"]);
     let id = stopped_during_a_claim(&here, &proxy, &runner);
-    assert_eq!(runner.wait(PATIENCE).code(), Some(5), "{}", runner.log());
+    assert_eq!(runner.wait().code(), Some(5), "{}", runner.log());
     // The next start on this host takes it back at once.
     let _again = here.runner(&[]);
-    here.job_in(id, "completed", PATIENCE);
+    here.job_in(id, "completed");
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use serde_json::{Value, json};
 
 use self::collector::{spans, spans_in, times};
-use crate::databases::shop::{PATIENCE, Shop, fail, job, sql, swallowed, with};
+use crate::databases::shop::{Shop, fail, job, sql, swallowed, with};
 use hourhand_harness::api::api_of;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::DatabaseKind;
@@ -176,7 +176,7 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
     shop.enqueue(&[
         json!({"kind": "chain", "id": "chain", "payload": chain, "traceparent": unsampled}),
     ]);
-    here.job_in("first", "completed", PATIENCE);
+    here.job_in("first", "completed");
     let jobs = shop.ended();
 
     for id in ["first", "hook", "later"] {
@@ -192,11 +192,11 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
         );
     }
     let shadow = ["handler", "canary", "hook", "--shadow"];
-    eventually("the shadow starts", PATIENCE, || {
+    eventually("the shadow starts", || {
         here.run(&shadow).status.success().then_some(())
     });
     let mut shadowed = 0;
-    let shadow = eventually("a shadow is compared", PATIENCE, || {
+    let shadow = eventually("a shadow is compared", || {
         here.ok(&["enqueue", "hook", "--wait"]);
         shadowed += 1;
         let shadow = here.json(&shadow[..3])["shadow"].take();
@@ -210,7 +210,7 @@ fn each_attempt_is_a_span_with_its_calls_below_it() {
             .into_iter()
             .filter(|span| span["hourhand.outcome"] != "released")
     };
-    eventually("the spans arrive", PATIENCE, || {
+    eventually("the spans arrive", || {
         (counted().count() >= wanted).then_some(())
     });
     assert!(runner.stop().success());
@@ -497,7 +497,7 @@ fn a_collector_that_fails_or_hangs_costs_only_spans() {
         let lines = lines.map(|(outcome, spans)| {
             format!("hourhand_trace_spans_total{{outcome=\"{outcome}\"}} {spans}\n")
         });
-        eventually(&lines[1], PATIENCE, || {
+        eventually(&lines[1], || {
             let page = api.get("/metrics").text;
             lines.iter().all(|line| page.contains(line)).then_some(())
         });

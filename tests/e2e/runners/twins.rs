@@ -4,7 +4,7 @@ use crate::runners::stopping_early::{children, is_alive};
 use hourhand_harness::gate::{HELD, JobGate};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_one_store! {
     Redis:
@@ -34,7 +34,7 @@ fn a_live_twin_in_another_container_is_not_robbed(on: StoreKind) {
     let apart = here.runner_as_pid_1(&with("another-volume"));
     let beside = here.runner_as_pid_1(&with("volume"));
     gate.open();
-    here.counts(HELD, "all complete", PATIENCE, |q| q["completed"] == 3);
+    here.counts(HELD, "all complete", |q| q["completed"] == 3);
     for job in here.all_jobs(&[]) {
         assert_eq!(
             (&job["attempt"], &job["crashes"]),
@@ -60,13 +60,13 @@ fn a_container_that_starts_again_takes_its_jobs_back(on: StoreKind) {
         gate.started(1);
         let inside = children(first.child.id());
         first.kill();
-        eventually("what was in the container is gone too", PATIENCE, || {
+        eventually("what was in the container is gone too", || {
             (!inside.iter().any(|pid| is_alive(*pid))).then_some(())
         });
         let _again = here.runner_as_pid_1(&with(again_with)).expect("as before");
         gate.started(2);
         gate.open();
-        let job = here.job_in(&id, "completed", PATIENCE);
+        let job = here.job_in(&id, "completed");
         assert_eq!(
             (&job["attempt"], &job["crashes"]),
             (&2.into(), &1.into()),

@@ -7,7 +7,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::redis_admin;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_one_store! {
     Sqlite:
@@ -90,14 +90,14 @@ fn taken(
     .expect("a file");
     let kept_out = NoOutcomes::begin(store, queues);
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-    eventually("it takes what it may", PATIENCE, || {
+    eventually("it takes what it may", || {
         (leases(store) >= at_least).then_some(())
     });
     // Time in which to take too many.
     std::thread::sleep(Duration::from_secs(2));
     let taken = leases(store);
     kept_out.end();
-    eventually("all complete", PATIENCE, || {
+    eventually("all complete", || {
         let stats = here.json(&["stats"]);
         let completed = stats["queues"]
             .as_array()?

@@ -10,7 +10,7 @@ use hourhand_harness::calendar::yearly;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
 use hourhand_harness::servers::redis_server::free_port;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 fn recipe(heading: &str) -> Vec<Block> {
     blocks("docs/guide/cookbook.md", Some(heading))
@@ -173,7 +173,7 @@ fn the_first_workflow_ships_a_paid_order_and_passes_its_test() {
             _ => newcomer.follows(&[block]),
         }
     }
-    eventually("the order is shipped", WITHIN, || {
+    eventually_within("the order is shipped", WITHIN, || {
         let shown = newcomer.runs("hourhand job show order-7");
         text(&shown.stdout).contains("shipped").then_some(())
     });

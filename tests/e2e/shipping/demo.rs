@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use tempfile::TempDir;
 
@@ -53,17 +52,13 @@ impl Demo {
     }
 
     fn shows(&self, words: &str) {
-        eventually(words, Duration::from_secs(60), || {
-            self.shown().contains(words).then_some(())
-        });
+        eventually(words, || self.shown().contains(words).then_some(()));
     }
 
     /// Its exit code once it has ended; fails when anything of it is left.
     #[track_caller]
     fn end(&mut self) -> Option<i32> {
-        let status = eventually("the demo ends", Duration::from_secs(60), || {
-            self.child.try_wait().expect("wait")
-        });
+        let status = eventually("the demo ends", || self.child.try_wait().expect("wait"));
         let tmp = self.dir.path().join("tmp");
         let left = processes_in(&tmp);
         // Whatever it left is not left to the machine.

@@ -11,7 +11,7 @@ use super::terminals::{Dev, serves};
 use hourhand_harness::inputs::languages::{link_packages, python};
 use hourhand_harness::output::text;
 use hourhand_harness::servers::database::DatabaseKind;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 /// What the reader has before step 1.
 const PROJECT: &str = r#"export PATH="$PWD/venv/bin:$PATH"
@@ -39,7 +39,7 @@ fn appends(reader: &Newcomer, code: &str) {
 }
 
 fn waits_for_orders(reader: &Newcomer, states: &str) {
-    eventually(states, WITHIN, || {
+    eventually_within(states, WITHIN, || {
         let rows = reader.runs("sqlite3 db.sqlite3 'select group_concat(state) from shop_order'");
         (text(&rows.stdout).trim_end() == states).then_some(())
     });
@@ -69,7 +69,7 @@ fn the_tutorial_for_django_does_what_it_shows() {
                 dev = Some(Dev::start(&reader, &line));
             } else if line.starts_with("job=") {
                 reader.types(&format!("{line}; export job"));
-                eventually("the job is scheduled", WITHIN, || {
+                eventually_within("the job is scheduled", WITHIN, || {
                     text(&reader.runs("hourhand job show $job").stdout)
                         .contains("scheduled")
                         .then_some(())

@@ -13,7 +13,7 @@ use hourhand_harness::inputs::languages::npm_package;
 use hourhand_harness::output::check;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::servers::redis_server::free_port;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 const PG: (&str, &str) = ("pg", "8.23.1");
 
@@ -59,7 +59,7 @@ fn the_tutorial_for_express_does_what_it_shows() {
                                 .spawn()
                                 .expect("a shell"),
                         ));
-                        eventually("Express listens", WITHIN, || {
+                        eventually_within("Express listens", WITHIN, || {
                             TcpStream::connect(("127.0.0.1", port)).ok()
                         });
                     } else {

@@ -5,7 +5,6 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use serde_json::Value;
 
@@ -19,7 +18,6 @@ on_both_stores! {
     a_pod_of_the_manifests_serves_a_release_and_keeps_its_cache_and_token_over_a_new_mount
 }
 
-const PATIENCE: Duration = Duration::from_secs(60);
 /// A user without a name or a home, as OpenShift gives one, and the pod's `fsGroup`.
 const USER: u32 = 1_000_650_000;
 
@@ -206,7 +204,7 @@ impl<'a> Pod<'a> {
         let runner = self.here.spawn_logged(self.here.command(&args), |command| {
             _ = self.enter(command, "127.0.0.1:0")
         });
-        let open = eventually("the API is open", PATIENCE, || {
+        let open = eventually("the API is open", || {
             logged(&runner, "the HTTP API is open")
         });
         let api = ApiClient {
@@ -219,7 +217,7 @@ impl<'a> Pod<'a> {
     /// The same, and waits for the startup probe.
     fn start(&self) -> (Runner, ApiClient) {
         let (runner, api) = self.launch();
-        eventually("the startup probe", PATIENCE, || {
+        eventually("the startup probe", || {
             (self.probe(&api, "startupProbe") == 200).then_some(())
         });
         (runner, api)
@@ -355,15 +353,11 @@ fn a_pod_of_the_manifests_serves_a_release_and_keeps_its_cache_and_token_over_a_
     );
     let metric =
         &pod.all["HorizontalPodAutoscaler"]["spec"]["metrics"][0]["external"]["metric"]["name"];
-    eventually(
-        "the metric, read with the token in the volume",
-        PATIENCE,
-        || {
-            output(&mut pod.exec(&api, &["api", "/metrics"]))
-                .contains(&format!("\n{}{{", text(metric)))
-                .then_some(())
-        },
-    );
+    eventually("the metric, read with the token in the volume", || {
+        output(&mut pod.exec(&api, &["api", "/metrics"]))
+            .contains(&format!("\n{}{{", text(metric)))
+            .then_some(())
+    });
 
     // Without the setting, both guards hold, and the doctor names the fix.
     assert_eq!(pod.refused(&api, "on"), [Value::Null; 0]);
@@ -392,7 +386,7 @@ fn a_pod_of_the_manifests_serves_a_release_and_keeps_its_cache_and_token_over_a_
     );
     fs::write(&settings, strict).expect("a file");
     let (_third, api) = pod.launch();
-    eventually("it says why it is not ready", PATIENCE, || {
+    eventually("it says why it is not ready", || {
         let answer = pod
             .exec(&api, &["api", "/readyz"])
             .output()
@@ -457,7 +451,7 @@ fn it_is_not_ready_while_it_compiles_or_the_memory_limit_leaves_no_room_for_that
         let is_it = || {
             Some(api.get("/readyz")).filter(|it| it.status == status && it.text.contains(reason))
         };
-        eventually(reason, PATIENCE, is_it);
+        eventually(reason, is_it);
         assert_eq!(api.get("/healthz").status, 200);
     };
     answers(503, "the runner is loading its handlers");
@@ -471,7 +465,7 @@ fn it_is_not_ready_while_it_compiles_or_the_memory_limit_leaves_no_room_for_that
     std::thread::spawn(move || fs::write(pipe, uses));
     answers(503, "the handler echo does not load");
     let why = "stopped just below the memory limit of 256 MiB: raise the limit";
-    eventually(why, PATIENCE, || runner.log().contains(why).then_some(()));
+    eventually(why, || runner.log().contains(why).then_some(()));
 
     // The retry may wait at the pipe already.
     fs::rename(cgroup.join("memory.stat"), cgroup.join("pipe")).expect("a new name");

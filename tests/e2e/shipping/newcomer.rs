@@ -21,7 +21,7 @@ use hourhand_harness::machine::toolchain::with_toolchain;
 use hourhand_harness::output::text;
 use hourhand_harness::servers::redis_server::free_port;
 use hourhand_harness::size::small_or_full;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 /// Beginnings of commands whose work is done before the test. The binary of the tests is on the PATH, and Rust's
 /// target for handlers is installed. demo.rs tests the demo.
@@ -194,7 +194,7 @@ impl Newcomer {
             self.home.path().join(LOG),
             self.runner.as_mut().expect("a runner"),
         );
-        eventually(message, WITHIN, || {
+        eventually_within(message, WITHIN, || {
             let log = fs::read_to_string(&path).ok()?;
             assert_eq!(
                 runner.try_wait().expect("its status"),

@@ -80,7 +80,7 @@ fn only_a_function_that_returns_completes_its_job() {
     let ids = CASES.map(|(kind, payload, ..)| here.ok(&["enqueue", kind, payload]));
     let _runner = here.runner_with(&[], &[("SECRET", SECRET)]);
     for (id, (_, payload, state, words)) in ids.iter().zip(CASES) {
-        let job = here.job_in(id.trim(), state, WITHIN);
+        let job = here.job_in_within(id.trim(), state, WITHIN);
         assert!(
             job["result"] == words || job["error"].to_string().contains(words),
             "{job}"

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
 use hourhand_harness::released::{FIFTH, FIRST, FOURTH, SECOND, THIRD};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 mod fifth;
 mod first;
@@ -92,7 +92,7 @@ fn a_test_case_of_a_workflow_passes() {
 fn acknowledge_the_loss_that_a_runner_finds(here: &Hourhand) {
     let _runner = here.runner(&[]);
 
-    let loss = eventually("the runner records the loss", PATIENCE, || {
+    let loss = eventually("the runner records the loss", || {
         let events = here.json(&["events", "--only", "data_lost"]);
         let losses = events["items"].as_array().expect("events");
         losses

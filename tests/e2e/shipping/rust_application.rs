@@ -11,7 +11,7 @@ use hourhand_harness::output::{check, text};
 use hourhand_harness::paths::repository;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 use serde_json::json;
 
 use super::newcomer::{Newcomer, WITHIN};
@@ -84,7 +84,7 @@ impl Project {
 
     #[track_caller]
     fn wait_for(&self, query: &str, at_least: i64) {
-        eventually(query, WITHIN, || {
+        eventually_within(query, WITHIN, || {
             (self.db.number(query) >= at_least).then_some(())
         });
     }
@@ -227,7 +227,7 @@ fn each_committed_job_writes_once_although_application_and_runner_are_killed() {
     }
 
     let _application = start_application(2_500);
-    here.counts("app.book", "all have completed", WITHIN, |queue| {
+    here.counts_within("app.book", "all have completed", WITHIN, |queue| {
         queue["completed"] == 2_000
     });
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use hourhand_harness::api::ApiClient;
 use hourhand_harness::output::{check, text};
 use hourhand_harness::paths::repository;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 use super::newcomer::{Newcomer, WITHIN};
 use super::pages::blocks;
@@ -65,7 +65,7 @@ impl Shop {
             script,
             _reserved: reserved,
         };
-        eventually("the shop is open", BUILD, || {
+        eventually_within("the shop is open", BUILD, || {
             assert_eq!(shop.script.try_wait().unwrap(), None);
             let log = shop.log();
             (log.contains("the shop is open") && log.contains("the runner serves")).then_some(())
@@ -97,7 +97,7 @@ impl Shop {
 
     #[track_caller]
     fn wait_for(&self, sql: &str, expected: &str) {
-        eventually(sql, WITHIN, || (self.query(sql) == expected).then_some(()));
+        eventually_within(sql, WITHIN, || (self.query(sql) == expected).then_some(()));
     }
 
     fn place_and_pay_order(&self) {
@@ -189,12 +189,12 @@ fn the_shop_serves_through_a_hot_reload_and_a_rollback() {
 
     // The report is still on the new version.
     let total = format!(r#"{{"state":"SHIPPED","orders":{paid},"#);
-    eventually(&total, WITHIN, || {
+    eventually_within(&total, WITHIN, || {
         shop.run("hourhand enqueue nightly_report --wait")
             .contains(&total)
             .then_some(())
     });
-    eventually("each paid order has a receipt", WITHIN, || {
+    eventually_within("each paid order has a receipt", WITHIN, || {
         let log = shop.log();
         let receipts = log.lines().filter(|line| line.starts_with("mail: "));
         (BTreeSet::from_iter(receipts).len() == paid).then_some(())

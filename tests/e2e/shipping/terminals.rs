@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
 use super::newcomer::{Newcomer, WITHIN};
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 /// Its process is killed when it is dropped.
 pub(super) struct Terminal(pub(super) Child);
@@ -28,7 +28,7 @@ pub(super) fn serves(reader: &mut Newcomer, line: &str) -> Terminal {
             .spawn()
             .expect("a shell"),
     );
-    let url = eventually("the receiver listens", WITHIN, || {
+    let url = eventually_within("the receiver listens", WITHIN, || {
         let log = fs::read_to_string(&path).ok()?;
         assert_eq!(receiver.0.try_wait().expect("its status"), None, "{log}");
         Some(
@@ -82,7 +82,7 @@ impl Dev {
     }
 
     fn waits_for(&mut self, shown: &str) {
-        let skipped = eventually(shown, WITHIN, || {
+        let skipped = eventually_within(shown, WITHIN, || {
             let screen = fs::read_to_string(&self.screen).ok()?;
             assert_eq!(
                 self.terminal.0.try_wait().expect("its status"),

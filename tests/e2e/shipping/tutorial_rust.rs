@@ -12,7 +12,7 @@ use super::tutorials::{edits, finds_in_the_dashboard, passes_one_case, saves};
 use hourhand_harness::output::text;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 const REDIS_URL: &str = "redis://127.0.0.1:6379";
 const SHOP_URL: &str = "postgres://shop:secret@127.0.0.1:5432/shop";
@@ -103,7 +103,7 @@ fn follows_transcript(reader: &Newcomer, block: &Block) {
 }
 
 fn waits_for_output(reader: &Newcomer, query: &str, shown: &str) {
-    eventually(&format!("{query} prints {shown}"), WITHIN, || {
+    eventually_within(&format!("{query} prints {shown}"), WITHIN, || {
         let output = reader.runs(query);
         (shape(&text(&output.stdout)) == shape(shown)).then_some(())
     });
@@ -148,7 +148,7 @@ impl BackgroundRunner {
 
     /// Returns the log's line with this message, after `skipped` earlier ones.
     fn waits_for_line(&mut self, message: &str, skipped: usize) -> String {
-        eventually(message, WITHIN, || {
+        eventually_within(message, WITHIN, || {
             let log = fs::read_to_string(&self.log).ok()?;
             let status = self.terminal.0.try_wait().expect("its status");
             assert_eq!(status, None, "the runner has ended:\n{log}");

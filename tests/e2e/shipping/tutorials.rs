@@ -11,7 +11,7 @@ use crate::web::dashboard::Browser;
 use hourhand_harness::api::ApiClient;
 use hourhand_harness::output::text;
 use hourhand_harness::paths;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 const PAGE: &str = "docs/guide/tutorial-languages.md";
 
@@ -101,7 +101,7 @@ pub(super) fn passes_one_case(reader: &mut Newcomer, command: &str) {
 /// Stands in for `hourhand dashboard`, which prints its link only in a terminal.
 pub(super) fn finds_in_the_dashboard(reader: &Newcomer, id: &str) {
     let browser = Browser::sign_in(&api(reader));
-    eventually("the dashboard lists the job", WITHIN, || {
+    eventually_within("the dashboard lists the job", WITHIN, || {
         let page = browser.get("/jobs?state=completed");
         page.text.contains(id).then_some(())
     });
@@ -111,7 +111,7 @@ pub(super) fn finds_in_the_dashboard(reader: &Newcomer, id: &str) {
 fn waits_for_closed_orders(reader: &Newcomer, ids: &str) {
     let closed =
         "sqlite3 shop.db \"select id from orders where state = 'closed' and id <> 9 order by id\"";
-    eventually(ids, WITHIN, || {
+    eventually_within(ids, WITHIN, || {
         (text(&reader.runs(closed).stdout) == ids).then_some(())
     });
 }
@@ -155,7 +155,7 @@ fn api(reader: &Newcomer) -> ApiClient {
 /// Repeats each query until it prints the rows on the page.
 pub(super) fn waits_for_the_rows(reader: &Newcomer, block: &Block) {
     for (query, rows) in block.transcript() {
-        eventually(&format!("{query} prints {rows}"), WITHIN, || {
+        eventually_within(&format!("{query} prints {rows}"), WITHIN, || {
             (text(&reader.runs(&query).stdout).trim_end() == rows).then_some(())
         });
     }

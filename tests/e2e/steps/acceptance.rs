@@ -9,7 +9,7 @@ use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     each_step_writes_and_enqueues_once_while_runners_are_killed
@@ -77,7 +77,7 @@ fn each_step_writes_and_enqueues_once_while_runners_are_killed(store: StoreKind)
         sagas.enqueue(&Vec::from_iter((0..size).map(run)));
         let query = format!("select count(*) from writes where job like '{round}-%'");
         let enough = rng.in_range(1..=size * 3) as i64;
-        eventually("steps of this round write", PATIENCE, || {
+        eventually("steps of this round write", || {
             (db.number(&query) >= enough).then_some(())
         });
         runners.swap_remove(rng.below(2) as usize).kill();
@@ -119,7 +119,7 @@ fn a_receipt_supplies_the_step_that_the_store_has_missed(store: StoreKind) {
         sagas.gates.wait_for(name, 1);
         sagas.store.begin_outage();
         sagas.gates.open(name);
-        eventually("the step commits", PATIENCE, || {
+        eventually("the step commits", || {
             written(&db, "run").contains(name).then_some(())
         });
         runner.kill();
@@ -213,7 +213,7 @@ fn a_step_that_catches_rolls_back_and_is_undone_once(store: StoreKind) {
         1,
     )]);
     // On a busy machine, another step can time out too.
-    let job = eventually("the run completes", PATIENCE, || {
+    let job = eventually("the run completes", || {
         let job = sagas.ended("nap_ms");
         if job["state"] == "completed" {
             return Some(job);
@@ -271,7 +271,7 @@ fn a_sleeping_run_holds_its_key_its_batch_and_its_caller(store: StoreKind) {
         ]);
         let before = here.job(id);
         here.ok(&["job", "reschedule", id, "--delay", "0"]);
-        let after = eventually("the run parks again", PATIENCE, || {
+        let after = eventually("the run parks again", || {
             Some(here.job(id))
                 .filter(|job| events(job, "step").len() > events(&before, "step").len())
         });
@@ -289,7 +289,7 @@ fn a_sleeping_run_holds_its_key_its_batch_and_its_caller(store: StoreKind) {
     );
 
     sagas.enqueue(&[event("waits", "go", ())]);
-    assert!(caller.wait(PATIENCE).success());
+    assert!(caller.wait().success());
     assert!(
         caller.log().contains(r#"[null,true,"final"]"#),
         "{}",

@@ -8,7 +8,7 @@ use crate::databases::shop::with;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::database::Database;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     the_answer_shows_whether_an_attempt_had_started
@@ -35,7 +35,7 @@ fn crash_after_commit(sagas: &mut Sagas, db: &Database, mut runner: Runner) {
     sagas.gates.wait_for("commit", 1);
     sagas.store.begin_outage();
     sagas.gates.open("commit");
-    eventually("the job commits", PATIENCE, || {
+    eventually("the job commits", || {
         (!written(db, "order").is_empty()).then_some(())
     });
     runner.kill();
@@ -80,14 +80,14 @@ fn each_cancel_of_a_quick_loop_ends_it(store: StoreKind) {
     for number in 0..10 {
         let id = format!("loop-{number}");
         sagas.enqueue(&[saga(&id, json!([{"forever": []}]))]);
-        eventually("the loop hands over", PATIENCE, || {
+        eventually("the loop hands over", || {
             sagas.here.job(&id)["meta"]["hourhand.parent"]
                 .is_string()
                 .then_some(())
         });
 
         sagas.here.ok(&["job", "cancel", &id]);
-        sagas.here.job_in(&id, "cancelled", PATIENCE);
+        sagas.here.job_in(&id, "cancelled");
     }
 }
 
@@ -104,7 +104,7 @@ fn a_cancelled_job_completes_from_its_receipt_without_its_hand_over(store: Store
 
     assert_eq!(cancel(&sagas, "order"), json!(["asked", "running", true]));
     let _runner = sagas.here.runner(&[]);
-    sagas.here.job_in("order", "cancelled", PATIENCE);
+    sagas.here.job_in("order", "cancelled");
 
     let completed = sagas.here.all_jobs(&["--state", "completed"]);
     assert_eq!(completed.len(), 1, "{completed:#?}");
@@ -126,7 +126,7 @@ fn a_cancelled_run_stores_the_step_of_its_receipt_and_starts_no_other(store: Sto
 
     cancel(&sagas, "order");
     let _runner = sagas.here.runner(&[]);
-    sagas.here.job_in("order", "cancelled", PATIENCE);
+    sagas.here.job_in("order", "cancelled");
 
     assert_eq!(sagas.here.job("invoice")["state"], "ready");
     assert_eq!(written(&db, "order"), "charge");
@@ -155,7 +155,7 @@ fn a_job_that_is_cancelled_after_a_copy_completes_from_its_receipt(store: StoreK
 
     let _runner = sagas.here.runner(&["--store", &url]);
     let there = Hourhand::new(&url, &[]);
-    there.job_in("order", "completed", PATIENCE);
+    there.job_in("order", "completed");
     assert_eq!(there.job("confirmation")["state"], "ready");
     assert_eq!(written(&db, "order"), "close");
 }
@@ -170,7 +170,7 @@ fn only_a_lost_attempt_with_a_transaction_defers_a_cancel(store: StoreKind) {
     sagas.here.manifest("request", &grant);
 
     let mut runner = sagas.here.runner(&[]);
-    eventually("a heartbeat has the kinds", PATIENCE, || {
+    eventually("a heartbeat has the kinds", || {
         let runners = sagas.here.ok(&["runner", "list", "--json"]);
         runners.contains("\"request\"").then_some(())
     });
@@ -185,7 +185,7 @@ fn only_a_lost_attempt_with_a_transaction_defers_a_cancel(store: StoreKind) {
     runner.kill();
 
     let _runner = sagas.here.runner(&[]);
-    sagas.here.job_in("writing", "ready", PATIENCE);
+    sagas.here.job_in("writing", "ready");
     assert_eq!(
         cancel(&sagas, "requesting"),
         json!(["cancelled", "cancelled", true])
@@ -227,11 +227,11 @@ fn a_cancel_whose_row_is_older_than_a_hand_over_ends_the_loop(store: StoreKind) 
         r#"insert into hourhand_outbox (action, job, created_at)
         values ('cancel', '{"id": "subscription"}', '2020-01-01 00:00:00')"#,
     );
-    let result = eventually("the row is sent", PATIENCE, || {
+    let result = eventually("the row is sent", || {
         db.rows("select result from hourhand_outbox where state = 1")
             .concat()
             .pop()
     });
     assert_eq!(result, "cancelled");
-    sagas.here.job_in("subscription", "cancelled", PATIENCE);
+    sagas.here.job_in("subscription", "cancelled");
 }

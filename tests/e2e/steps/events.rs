@@ -7,7 +7,7 @@ use super::{Sagas, event, event_with_id, saga};
 use crate::databases::shop::{result, with};
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     events_with_ids_are_read_once_in_order_on_two_runners
@@ -135,7 +135,7 @@ fn a_late_event_stays_with_its_run(store: StoreKind) {
     assert_eq!(send(&sagas, "run decision approve"), "late");
     sagas.enqueue(&[event("run", "end", 1)]);
     assert_eq!(sagas.ended("run")["warnings"], 1);
-    eventually("the log names the unread event", PATIENCE, || {
+    eventually("the log names the unread event", || {
         let log = sagas.here.ok(&["job", "logs", "run"]);
         log.contains("without reading event \"decision\"")
             .then_some(())

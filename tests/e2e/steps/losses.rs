@@ -108,7 +108,7 @@ impl Stream {
         self.advance(LOST_ROUNDS);
 
         let waiting_rows = "select count(*) from hourhand_outbox where state = 0";
-        eventually("the rows are sent", PATIENCE, || {
+        eventually("the rows are sent", || {
             (self.db.number(waiting_rows) == 0).then_some(())
         });
     }
@@ -283,9 +283,7 @@ fn an_event_that_is_lost_just_before_its_completion_is_delivered_again() {
         }
     });
     sagas.enqueue(&[event("order", "paid", 450)]);
-    eventually("the completion is sent", PATIENCE, || {
-        proxy.holds().then_some(())
-    });
+    eventually("the completion is sent", || proxy.holds().then_some(()));
 
     let entries_with_event: usize = redis.hlen(&bucket).unwrap();
     assert!(entries_with_event > entries_before_event.len());
@@ -314,7 +312,7 @@ fn a_run_whose_steps_were_just_lost_takes_no_event_from_before_them(store: Store
     sagas.here.ok(&["job", "retry", "account"]);
     sagas.parked("account", 2);
     sagas.enqueue(&[event("account", "shipped", 1)]);
-    eventually("the second run waits", PATIENCE, || {
+    eventually("the second run waits", || {
         (sagas.steps("account").len() == 1).then_some(())
     });
     runner.stop();
@@ -351,7 +349,7 @@ fn after_a_loss_a_parked_workflow_still_drops_repeated_rows(store: StoreKind) {
         ))
     };
     let wait_for_results = || {
-        eventually("the rows are sent", PATIENCE, || {
+        eventually("the rows are sent", || {
             let waiting = db.number("select count(*) from hourhand_outbox where state = 0");
             (waiting == 0).then(|| db.rows("select result from hourhand_outbox order by seq"))
         })

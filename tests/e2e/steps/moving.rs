@@ -7,7 +7,6 @@ use super::{Sagas, event, saga};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
-use hourhand_harness::waiting::PATIENCE;
 
 on_both_stores!(parked_dead_and_calling_runs_go_on_after_a_copy_and_come_back);
 
@@ -173,7 +172,7 @@ fn runs_of_three_shards_get_their_events_and_the_results_of_their_children() {
         here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
     }
     for id in ids {
-        let job = here.job_in(&id, "completed", PATIENCE);
+        let job = here.job_in(&id, "completed");
         assert_eq!(
             super::result(&job),
             json!([null, id, [{"result": 1}, {"result": 2}]])
@@ -183,7 +182,7 @@ fn runs_of_three_shards_get_their_events_and_the_results_of_their_children() {
             "{job}"
         );
         assert_eq!(
-            here.job_in(&format!("{id}@paid"), "completed", PATIENCE)["attempt"],
+            here.job_in(&format!("{id}@paid"), "completed")["attempt"],
             1
         );
     }

@@ -14,7 +14,7 @@ use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     an_event_that_races_with_parking_wakes_its_run_with_the_first_value
@@ -125,11 +125,9 @@ fn an_event_beats_a_timeout_that_has_passed_without_runners(store: StoreKind) {
                 .map(|id| saga(id, [json!({"wait": "paid", "ms": ms})])),
         ));
         let mut runner = sagas.here.runner(&[]);
-        sagas
-            .here
-            .counts("saga", "all runs have started", PATIENCE, |n| {
-                n["ready"] == 0 && n["running"] == 0
-            });
+        sagas.here.counts("saga", "all runs have started", |n| {
+            n["ready"] == 0 && n["running"] == 0
+        });
         runner.stop();
         sagas.enqueue(&Vec::from_iter(ids.iter().map(|id| event(id, "paid", 7))));
         let sent_ms = wall_ms();
@@ -140,7 +138,7 @@ fn an_event_beats_a_timeout_that_has_passed_without_runners(store: StoreKind) {
         if ends.iter().any(|end| *end <= sent_ms) {
             continue;
         }
-        eventually("the timeouts pass", PATIENCE, || {
+        eventually("the timeouts pass", || {
             ends.iter().all(|end| *end < wall_ms()).then_some(())
         });
         let _runner = sagas.here.runner(&[]);
@@ -205,7 +203,7 @@ fn a_killed_step_repeats_with_the_same_key(store: StoreKind) {
     let step = json!({"step": "a", "get": sagas.gate("{key}"), "value": "{key}", "enqueue": {"kind": "mail"}});
     sagas.enqueue(&[saga("run", [json!({"step": "a", "value": "{key}"}), step])]);
     let mut runner = sagas.here.runner(&[]);
-    let key = &*eventually("the step sends its key", PATIENCE, || sagas.gates.first());
+    let key = &*eventually("the step sends its key", || sagas.gates.first());
     runner.kill();
     let _runner = sagas.here.runner(&[]);
     sagas.gates.wait_for(key, 2);
@@ -223,7 +221,7 @@ fn a_cancel_keeps_the_stored_steps_and_a_replace_starts_from_the_top(store: Stor
     let busy = json!([{"step": "a", "nap_ms": 3, "enqueue": {"kind": "mail"}, "times": steps}, {"sleep": "b"}]);
     let mails = || sagas.here.all_jobs(&["--queue", "mail"]).len();
     sagas.enqueue(&Vec::from_iter(ids.iter().map(|id| saga(id, busy.clone()))));
-    eventually("a step is stored", PATIENCE, || sagas.steps("0").pop());
+    eventually("a step is stored", || sagas.steps("0").pop());
     sagas.here.ok(&[&["job", "cancel"], &ids[..]].concat());
     assert!(
         sagas

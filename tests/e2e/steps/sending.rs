@@ -12,7 +12,7 @@ use crate::databases::shop::{result, with};
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     each_way_reaches_its_run
@@ -147,7 +147,7 @@ fn the_sender_of_a_duplicate_gets_repeat(store: StoreKind) {
     );
     third.logs("nothing was enqueued");
     sagas.here.ok(&words("queue resume saga"));
-    assert!(third.wait(PATIENCE).success());
+    assert!(third.wait().success());
     third.logs("\"repeat\"");
     assert_eq!(
         (sagas.result("a"), sagas.result("a@paid")),
@@ -224,7 +224,7 @@ fn a_transaction_starts_a_run_and_its_first_event_wins(store: StoreKind) {
     let rows = rows.map(|job| format!("('{job}')")).join(", ");
     db.sql(&format!("insert into hourhand_outbox (job) values {rows}"));
     let _runner = sagas.here.runner(&[]);
-    let results = eventually("the rows are sent", PATIENCE, || {
+    let results = eventually("the rows are sent", || {
         let sent = db
             .rows("select result from hourhand_outbox where state = 1 order by seq")
             .concat();

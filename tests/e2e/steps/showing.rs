@@ -6,7 +6,7 @@ use super::{Sagas, event, saga};
 use crate::web::dashboard::Browser;
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_run_shows_its_steps_and_is_on_time_while_it_waits
@@ -114,7 +114,7 @@ fn a_run_shows_its_steps_and_is_on_time_while_it_waits(on: StoreKind) {
     for (outcome, count) in [("step", 4), ("event", 1), ("completed", 1), ("snoozed", 0)] {
         let line =
             format!("hourhand_outcomes_total{{kind=\"saga\",outcome=\"{outcome}\"}} {count}\n");
-        eventually(&line, PATIENCE, || {
+        eventually(&line, || {
             api.get("/metrics").text.contains(&line).then_some(())
         });
     }
@@ -140,14 +140,14 @@ fn the_step_that_is_running_retrying_or_dead_comes_last(on: StoreKind) {
     );
     sagas.gates.wait_for("g", 1);
     assert_eq!(
-        column(&here.job_in("r", "running", PATIENCE), "state"),
+        column(&here.job_in("r", "running"), "state"),
         json!(["completed", "running"])
     );
 
     here.ok(&["queue", "pause", "saga"]);
     sagas.gates.open("g");
     assert_eq!(
-        column(&here.job_in("r", "ready", PATIENCE), "state"),
+        column(&here.job_in("r", "ready"), "state"),
         json!(["completed", "retrying"])
     );
     here.ok(&["queue", "resume", "saga"]);

@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 
 use super::{Sagas, event, saga};
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! { the_sweep_deletes_only_the_entries_of_ended_runs }
 
@@ -37,7 +37,7 @@ fn pass(sagas: &Sagas) -> String {
     // A pass ends by removing the marks without an entry.
     set(sagas, "!none", b"[1,1]");
     let mut runner = sagas.here.runner(&[]);
-    eventually("a pass", PATIENCE, || {
+    eventually("a pass", || {
         let all = entries(sagas);
         let is_stale =
             |(key, mark): (&String, &Bytes)| key.starts_with('!') && mark.ends_with(b",1]");

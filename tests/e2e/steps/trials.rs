@@ -10,7 +10,7 @@ use hourhand_harness::guests::guest;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::{DatabaseKind, on_each_database};
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 mod databases {
     use super::*;
@@ -318,7 +318,7 @@ fn shadow(has_steps: [bool; 2], actions: Value, attempts: u64) -> Value {
     let _runner = with_candidates(here, here.runner(&[]));
     sagas.enqueue(&[saga("r", actions)]);
     sagas.result("r");
-    eventually("all attempts are compared", PATIENCE, || {
+    eventually("all attempts are compared", || {
         Some(here.json(&["handler", "canary", "saga"])["shadow"].take())
             .filter(|it| it["compared"] == attempts)
     })

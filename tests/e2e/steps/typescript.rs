@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{MODULE, Sagas, acceptance, event, saga};
 use hourhand_harness::inputs::languages::build;
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 /// The case in `saga.ts`, and a part of its failure.
 const MISTAKES: [(&str, &str); 10] = [
@@ -57,7 +57,7 @@ fn mistakes_are_named_and_a_whole_life_completes(store: StoreKind) {
     assert_eq!(sagas.gates.arrivals("body"), 0);
 
     sagas.enqueue(&[run("stuck"), run("whole"), run("random")]);
-    eventually("the log has the warning", PATIENCE, || {
+    eventually("the log has the warning", || {
         let log = sagas.here.ok(&["job", "logs", "random"]);
         log.contains("crypto.randomUUID outside a step")
             .then_some(())

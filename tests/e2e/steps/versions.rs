@@ -10,7 +10,7 @@ use super::{Sagas, event, saga};
 use hourhand_harness::guests::guest;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_deploy_reaches_parked_runs_unless_it_has_no_steps
@@ -172,14 +172,14 @@ fn a_run_waits_for_a_version_with_steps(store: StoreKind) {
     let _runner = sagas.here.runner(&[]);
     sagas.enqueue(&[event("a", "go", 1)]);
     assert_eq!(sagas.result("a@go"), "delivered");
-    let job = eventually("the run waits", PATIENCE, || {
+    let job = eventually("the run waits", || {
         waits_for(&sagas, "a", "a version of saga that has steps")
     });
     assert_eq!(job["attempt"], 0);
     assert!(problem(&sagas, "no_steps").is_some());
     sagas.here.install("saga", "saga");
     assert_eq!(sagas.result("a"), json!([1, 2]));
-    eventually("the problem ends", PATIENCE, || {
+    eventually("the problem ends", || {
         problem(&sagas, "no_steps").is_none().then_some(())
     });
 }
@@ -201,11 +201,9 @@ fn no_run_starts_beside_an_old_runner(store: StoreKind) {
             tokio::time::sleep(std::time::Duration::from_millis(200)).await;
         }
     });
-    eventually("the problem begins", PATIENCE, || {
-        problem(&sagas, "old_runner")
-    });
+    eventually("the problem begins", || problem(&sagas, "old_runner"));
     sagas.enqueue(&[saga("late", json!([{"step": "one", "value": 1}]))]);
-    let job = eventually("the job waits", PATIENCE, || {
+    let job = eventually("the job waits", || {
         waits_for(&sagas, "late", "the upgrade of runner old")
     });
     assert_eq!(job["attempt"], 0);
@@ -213,7 +211,7 @@ fn no_run_starts_beside_an_old_runner(store: StoreKind) {
     assert_eq!(sagas.steps("late"), []);
     queue.send_replace("other");
     assert_eq!(sagas.result("late"), json!([1]));
-    eventually("the problem ends", PATIENCE, || {
+    eventually("the problem ends", || {
         problem(&sagas, "old_runner").is_none().then_some(())
     });
 }

@@ -8,11 +8,11 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
 use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 /// Every job that was acknowledged ran to its end, and none is dead. Returns how many ran more than once.
 fn all_ran(here: &Hourhand, acknowledged: &Acknowledged, loaded: usize) -> usize {
-    here.counts("nonce", "all end", PATIENCE, |q| {
+    here.counts("nonce", "all end", |q| {
         q["scheduled"] == 0 && q["ready"] == 0 && q["running"] == 0
     });
     let jobs = here.all_jobs(&[]);
@@ -45,7 +45,7 @@ fn our_slot_moves_under_load_and_back() {
         scope.spawn(|| acknowledged.enqueue_until(&here, &over));
         for (changes, to) in [(1, 0), (2, 2)] {
             let so_far = acknowledged.count();
-            eventually("there is load", PATIENCE, || {
+            eventually("there is load", || {
                 (acknowledged.count() > so_far + 3).then_some(())
             });
             cluster.move_slot(to);
@@ -76,7 +76,7 @@ fn a_move_that_was_interrupted_is_ended_by_the_command_that_the_error_names() {
     to.ask(&["CLUSTER", "SETSLOT", "13907", "IMPORTING", &id(from)]);
     from.ask(&["CLUSTER", "SETSLOT", "13907", "MIGRATING", &id(to)]);
     // On a busy machine, a try to connect can run out of time. Then the error is about that.
-    let connected = eventually("the doctor connects", PATIENCE, || {
+    let connected = eventually("the doctor connects", || {
         Some(here.run(&["doctor"]))
             .filter(|ran| !String::from_utf8_lossy(&ran.stderr).contains("no connection to"))
     });
@@ -101,7 +101,7 @@ fn a_replica_takes_over_from_a_primary_that_dies_under_load() {
     let runner = here.runner(&["--store", &url]);
     let loaded = load(&here);
     here.ok(&["enqueue", "nonce", "null", "--id", "before"]);
-    here.job_in("before", "completed", PATIENCE);
+    here.job_in("before", "completed");
     cluster.kill_primary();
     cluster.wait_for_promotion();
     works_on(&here, &runner, cluster.owner().expect("a primary"), 1);

@@ -126,7 +126,7 @@ fn many_processes_and_a_stranger_with_the_write_lock_get_along() {
             .into_iter()
             .map(|e| e.join().expect("its end"))
             .collect();
-        here.counts("nonce", "all jobs end", Duration::from_secs(300), |q| {
+        here.counts_within("nonce", "all jobs end", Duration::from_secs(300), |q| {
             q["completed"].as_u64() == Some((ENQUEUERS * jobs_each()) as u64)
         });
         over.store(true, Ordering::Relaxed);

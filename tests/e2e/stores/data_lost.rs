@@ -4,7 +4,7 @@ use crate::runners::recovery::outcomes_are_rejected;
 use hourhand_harness::gate::{HELD, JobGate};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     runners_restore_in_flight_jobs_to_an_emptied_store
@@ -21,7 +21,7 @@ on_one_store! {
 fn all_ran_once(here: &Hourhand, gate: &JobGate<'_>, ids: &[String]) {
     gate.open();
     for id in ids {
-        let job = here.job_in(id, "completed", PATIENCE);
+        let job = here.job_in(id, "completed");
         assert_eq!(
             (&job["attempt"], &job["crashes"]),
             (&1.into(), &0.into()),
@@ -39,7 +39,7 @@ fn all_ran_once(here: &Hourhand, gate: &JobGate<'_>, ids: &[String]) {
 
 /// The one line that says what was offered to the store, and what became of it.
 fn offered(runner: &Runner) -> String {
-    let log = eventually("it says what it offered", PATIENCE, || {
+    let log = eventually("it says what it offered", || {
         Some(runner.log()).filter(|log| log.contains("store lost data"))
     });
     let lines: Vec<&str> = log
@@ -74,7 +74,7 @@ fn runners_restore_in_flight_jobs_to_an_emptied_store(on: StoreKind) {
     }
     all_ran_once(&here, &gate, &ids);
     for id in &fresh {
-        here.job_in(id, "completed", PATIENCE);
+        here.job_in(id, "completed");
     }
     for runner in [&one, &two] {
         assert!(
@@ -123,7 +123,7 @@ fn a_store_that_went_back_starts_nothing_twice(on: StoreKind) {
             "the last word of its log is there"
         );
     }
-    let counts = here.counts(HELD, "all are settled", PATIENCE, |q| q["running"] == 0);
+    let counts = here.counts(HELD, "all are settled", |q| q["running"] == 0);
     assert_eq!(
         (&counts["completed_total"], &counts["failed_total"]),
         (&5.into(), &0.into()),

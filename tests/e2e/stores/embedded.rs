@@ -8,7 +8,6 @@ use hourhand_harness::output::{check, text};
 use hourhand_harness::servers::redis_server::free_port;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::SqliteFile;
-use hourhand_harness::waiting::PATIENCE;
 
 /// What stands in a folder, sorted.
 fn names(folder: &Path) -> Vec<String> {
@@ -221,7 +220,7 @@ fn durability_is_of_the_embedded_store_alone() {
         runner.log()
     );
     for id in ["full", "normal"] {
-        here.job_in(id, "completed", PATIENCE);
+        here.job_in(id, "completed");
     }
     let redis = format!("redis://:S3cr3t@127.0.0.1:{}", free_port());
     let output = here
@@ -293,7 +292,7 @@ fn runner_recreates_a_deleted_store_file_and_logs_it() {
         .map(|n| {
             let id = format!("n{n}");
             here.ok(&["enqueue", "echo", "3", "--id", &id]);
-            here.job_in(&id, "completed", PATIENCE)["lateness_ms"]
+            here.job_in(&id, "completed")["lateness_ms"]
                 .as_f64()
                 .expect("a number")
         })
@@ -326,7 +325,7 @@ fn delete_beside_the_file(suffixes: &[&str]) {
         assert_eq!(output.status.code(), Some(0), "{suffixes:?}: {output:?}");
     }
     for id in ["after0", "after1", "later", "before"] {
-        here.job_in(id, "completed", PATIENCE);
+        here.job_in(id, "completed");
     }
     for runner in &runners {
         runner.logs("-shm was replaced or deleted while programs use the store");

@@ -3,7 +3,7 @@
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::proxy::Proxy;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 /// A runner's connections freeze while the store is there for everybody else: its jobs go on, and so do its wake-ups.
 fn noticed(freeze: impl Fn(&Proxy)) {
@@ -13,7 +13,7 @@ fn noticed(freeze: impl Fn(&Proxy)) {
     let here = Hourhand::patient(&redis.url(), &["echo"]);
     let _runner = here.runner(&["--store", &proxy.url()]);
     here.ok(&["enqueue", "echo", "1", "--wait"]);
-    eventually("it listens for wake-ups", PATIENCE, || {
+    eventually("it listens for wake-ups", || {
         (redis.ask(&["PUBSUB", "CHANNELS"]) != redis::Value::Array(Vec::new())).then_some(())
     });
     let before = proxy.connections();
@@ -21,7 +21,6 @@ fn noticed(freeze: impl Fn(&Proxy)) {
     here.ok(&["enqueue", "echo", "1", "--id", "e"]);
     eventually(
         "the job completes and both connections are replaced",
-        PATIENCE,
         || {
             (proxy.connections() >= before + 2 && here.job("e")["state"] == "completed")
                 .then_some(())

@@ -12,7 +12,6 @@ use hourhand_harness::inputs::sources;
 use hourhand_harness::output::{check, text};
 use hourhand_harness::servers::fake_redis::{FakeRedis, RedisCommand};
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
-use hourhand_harness::waiting::PATIENCE;
 
 /// A server that is no node of a cluster, also with `HOURHAND_TEST_CLUSTER`.
 fn single(args: &[&str]) -> RedisServer {
@@ -94,8 +93,8 @@ fn the_largest_calls_and_the_doctor_work_within_the_limits_of_a_serverless_cache
         "--id",
         "parent",
     ]);
-    here.job_in("parent", "completed", PATIENCE);
-    here.counts("child", "the children wait", PATIENCE, |queue| {
+    here.job_in("parent", "completed");
+    here.counts("child", "the children wait", |queue| {
         queue["ready"] == 2_000
     });
     assert_eq!(here.job("odd")["payload"], "\0é\r\n");
@@ -113,13 +112,11 @@ fn the_largest_calls_and_the_doctor_work_within_the_limits_of_a_serverless_cache
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
     here.ok(&["queue", "pause", "wide"]);
     here.ok(&["queue", "resume", "wide"]);
-    here.counts("wide", "all wait", PATIENCE, |queue| {
+    here.counts("wide", "all wait", |queue| {
         queue["ready"] == KINDS && queue["paused"] == false
     });
     here.ok(&["queue", "purge", "wide", "--yes"]);
-    here.counts("wide", "none is left", PATIENCE, |queue| {
-        queue["ready"] == 0
-    });
+    here.counts("wide", "none is left", |queue| queue["ready"] == 0);
 
     let waiting = |args: &[&str]| {
         here.command(args)
@@ -158,7 +155,7 @@ fn a_job_whose_writes_are_too_large_for_the_server_is_a_dead_letter_that_names_t
         "--id",
         "parent",
     ]);
-    let dead = here.job_in("parent", "dead", PATIENCE);
+    let dead = here.job_in("parent", "dead");
     assert!(
         dead["error"]["message"]
             .to_string()
@@ -330,7 +327,7 @@ fn a_node_that_is_announced_by_its_ip_address_may_have_the_certificate_of_the_ur
     };
     let mut runner = here.runner_with(&[], &[("SSL_CERT_FILE", &at("ca.pem"))]);
     check(&trusting(&["enqueue", "echo", "1", "--wait"]), 0, "");
-    hourhand_harness::waiting::eventually("the runner subscribes to wake-ups", PATIENCE, || {
+    hourhand_harness::waiting::eventually("the runner subscribes to wake-ups", || {
         (node.ask(&["PUBSUB", "CHANNELS"]) != redis::Value::Array(Vec::new())).then_some(())
     });
     assert!(runner.stop().success());

@@ -17,7 +17,7 @@ use hourhand_harness::machine::fake_clock::FakeClock;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     the_store_stops_growing
@@ -192,7 +192,7 @@ impl Month {
         } else {
             self.ok(&["cron", "remove", &format!("hourly-{before}")]);
         }
-        eventually("all due jobs end, and one runner is left", PATIENCE, || {
+        eventually("all due jobs end, and one runner is left", || {
             let stats = self.here.json(&["stats"]);
             let is_idle = |queue: &Value| {
                 let may_wait = !KINDS.iter().any(|kind| queue["queue"] == *kind);
@@ -326,11 +326,9 @@ fn the_store_stops_growing(on: StoreKind) {
         month.entries(),
         grown()
     );
-    eventually(
-        "the runner has pruned, and nothing has grown",
-        PATIENCE,
-        || grown().is_empty().then_some(()),
-    );
+    eventually("the runner has pruned, and nothing has grown", || {
+        grown().is_empty().then_some(())
+    });
     assert!(runner.stop().success());
     if is_full {
         let used = used_bytes(&month.here) - empty;

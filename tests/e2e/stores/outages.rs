@@ -13,7 +13,7 @@ use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_blocked_store_takes_nobodys_jobs_away
@@ -135,7 +135,7 @@ fn load(here: &Hourhand, count: usize, over_ms: usize) {
 
 /// All completed, each in one attempt and with no crash.
 fn all_once(here: &Hourhand, count: usize) {
-    here.counts("nonce", "all end", PATIENCE, |q| {
+    here.counts("nonce", "all end", |q| {
         q["completed"].as_u64().unwrap() + q["dead"].as_u64().unwrap() == count as u64
     });
     let jobs = here.all_jobs(&["--queue", "nonce", "--state", "completed"]);
@@ -210,7 +210,7 @@ fn a_blocked_store_takes_nobodys_jobs_away(on: StoreKind) {
     store.block(Duration::from_secs(18));
     all_once(&here, 20);
     gate.open();
-    let long = here.job_in("long", "completed", PATIENCE);
+    let long = here.job_in("long", "completed");
     assert_eq!(
         (&long["attempt"], &long["crashes"]),
         (&1.into(), &0.into()),
@@ -224,10 +224,10 @@ fn a_runner_that_starts_before_its_store_waits_for_it(on: StoreKind) {
     here.ok(&["enqueue", "nonce", "null", "--id", "n0"]);
     store.begin_outage();
     let runner = here.runner_unready(&[]);
-    eventually("it says that the store is away", PATIENCE, || {
+    eventually("it says that the store is away", || {
         let log = runner.log();
         (log.contains("store unavailable") && log.contains("handler loaded")).then_some(())
     });
     store.end_outage();
-    here.job_in("n0", "completed", PATIENCE);
+    here.job_in("n0", "completed");
 }

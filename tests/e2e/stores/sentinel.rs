@@ -12,7 +12,7 @@ use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
 use hourhand_harness::servers::sentinel::{MASTER, SentinelGroup, SentinelPasswords, info};
 use hourhand_harness::size::small_or_full;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 /// Ids that an enqueue was acknowledged for.
 #[derive(Default)]
@@ -83,14 +83,12 @@ fn listeners(server: &RedisServer) -> u64 {
 pub(crate) fn works_on(here: &Hourhand, runner: &Runner, primary: &RedisServer, changes: usize) {
     let id = format!("after{changes}");
     here.ok(&["enqueue", "nonce", "null", "--id", &id]);
-    here.job_in(&id, "completed", PATIENCE);
-    eventually("the listener has moved", PATIENCE, || {
+    here.job_in(&id, "completed");
+    eventually("the listener has moved", || {
         (listeners(primary) == 1).then_some(())
     });
     let told = |log: &String| log.matches("the primary has changed").count() >= changes;
-    let log = eventually("the log tells of it", PATIENCE, || {
-        Some(runner.log()).filter(told)
-    });
+    let log = eventually("the log tells of it", || Some(runner.log()).filter(told));
     assert_eq!(
         log.matches("the primary has changed").count(),
         changes,
@@ -119,22 +117,20 @@ fn a_primary_that_dies_under_load_costs_no_restart_and_nothing_that_was_replicat
     let mut replicated = BTreeSet::new();
     std::thread::scope(|scope| {
         scope.spawn(|| acknowledged.enqueue_until(&here, &over));
-        eventually("there is load", PATIENCE, || {
-            (acknowledged.count() > 5).then_some(())
-        });
+        eventually("there is load", || (acknowledged.count() > 5).then_some(()));
         replicated = acknowledged.ids();
         watched.servers[0].wait_for_replicas(2);
         watched.servers[0].kill();
         watched.wait_for_new_primary(before);
         let so_far = acknowledged.count();
-        eventually("enqueues are taken again", PATIENCE, || {
+        eventually("enqueues are taken again", || {
             (acknowledged.count() > so_far + 2).then_some(())
         });
         over.store(true, Ordering::Relaxed);
     });
     let primary = watched.primary().expect("a primary");
     works_on(&here, &runner, primary, 1);
-    here.counts("nonce", "all end", PATIENCE, |q| {
+    here.counts("nonce", "all end", |q| {
         q["scheduled"] == 0 && q["ready"] == 0 && q["running"] == 0
     });
     // A replica has what the primary had written, but for the last moments of it.
@@ -183,19 +179,17 @@ fn a_primary_that_is_replaced_under_load_is_left() {
     );
     std::thread::scope(|scope| {
         scope.spawn(|| acknowledged.enqueue_until(&here, &over));
-        eventually("there is load", PATIENCE, || {
-            (acknowledged.count() > 3).then_some(())
-        });
+        eventually("there is load", || (acknowledged.count() > 3).then_some(()));
         watched.fail_over();
         watched.wait_for_new_primary(old.port());
         let so_far = acknowledged.count();
-        eventually("enqueues are taken again", PATIENCE, || {
+        eventually("enqueues are taken again", || {
             (acknowledged.count() > so_far + 2).then_some(())
         });
         over.store(true, Ordering::Relaxed);
     });
     works_on(&here, &runner, watched.primary().expect("a primary"), 1);
-    eventually("nobody listens to the old one", PATIENCE, || {
+    eventually("nobody listens to the old one", || {
         (listeners(old) == 0).then_some(())
     });
     let role = info(old, "replication");
@@ -203,7 +197,7 @@ fn a_primary_that_is_replaced_under_load_is_left() {
         role.contains("role:master"),
         "the old primary still takes itself for one: {role}"
     );
-    here.counts("nonce", "all end", PATIENCE, |q| {
+    here.counts("nonce", "all end", |q| {
         q["scheduled"] == 0 && q["ready"] == 0 && q["running"] == 0
     });
 }
@@ -239,7 +233,7 @@ fn failover_loses_no_job_acknowledged_by_replicas() {
     // A replica has a second, so a busy machine may leave an enqueue unacknowledged. Such a job gets no promise.
     let mut ids = (0..).map(|n| format!("safe{n}"));
     let safe = [(); 3].map(|()| {
-        eventually("an enqueue is acknowledged", PATIENCE, || {
+        eventually("an enqueue is acknowledged", || {
             ids.next().filter(|id| waiting(id).status.success())
         })
     });
@@ -263,7 +257,7 @@ fn failover_loses_no_job_acknowledged_by_replicas() {
     watched.servers[0].kill();
     watched.wait_for_new_primary(before);
     // Its replica is gone, so that there is nobody to wait for.
-    eventually("it answers that there is no replica", PATIENCE, || {
+    eventually("it answers that there is no replica", || {
         let again = waiting("unsafe");
         assert_eq!(again.status.code(), Some(5), "{}", stderr(&again));
         stderr(&again).contains("only 0 of 1").then_some(())
@@ -272,15 +266,15 @@ fn failover_loses_no_job_acknowledged_by_replicas() {
     works_on(&here, &runner, primary, 1);
     gate.open();
     for id in &safe {
-        here.job_in(id, "completed", PATIENCE);
+        here.job_in(id, "completed");
     }
     assert_eq!(
         here.run(&["job", "show", "lost0"]).status.code(),
         Some(3),
         "the store went back in time"
     );
-    here.job_in("over-it", "completed", PATIENCE);
-    here.job_in("unsafe", "completed", PATIENCE);
+    here.job_in("over-it", "completed");
+    here.job_in("unsafe", "completed");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 fn enqueue(here: &Hourhand, jobs: impl Iterator<Item = Value>) {
     let lines: String = jobs.map(|job| job.to_string() + "\n").collect();
@@ -42,9 +42,7 @@ fn state_children_and_ordering_keys_work_while_the_buckets_change() {
             |n| json!({"kind": "nonce", "id": format!("k{round}{n}"), "ordering_key": "one"});
         enqueue(&here, (10..50).flat_map(|n| [counts(n), in_line(n)]));
     }
-    here.counts("nonce", "all complete", PATIENCE, |queue| {
-        queue["completed"] == 240
-    });
+    here.counts("nonce", "all complete", |queue| queue["completed"] == 240);
     assert_eq!(here.ok(&["state", "get", "reach", "n"]).trim(), "120");
     assert!(!of_each_shard(&here, "enqueued_total").contains(&json!(0)));
     let mut in_line = here.all_jobs(&["--kind", "nonce"]);
@@ -155,10 +153,10 @@ fn after_shard_0_has_lost_its_data_whichever_program_comes_first_finds_the_other
     admit("1");
     let runner = here.runner(&[]);
     admit("1000");
-    eventually("the runner finds the shards", PATIENCE, || {
+    eventually("the runner finds the shards", || {
         runner.log().contains("shard 0 had lost").then_some(())
     });
-    here.counts("nonce", "their jobs complete", PATIENCE, |queue| {
+    here.counts("nonce", "their jobs complete", |queue| {
         queue["completed"] == elsewhere
     });
 }
@@ -240,7 +238,7 @@ fn a_runner_asks_again_only_the_slots_that_were_unavailable() {
     let _runner = here.runner(&[]);
     let before = scripts_asked(&cluster.nodes[1]);
     admit("1000");
-    eventually("the runner asks again", PATIENCE, || {
+    eventually("the runner asks again", || {
         (scripts_asked(&cluster.nodes[0]) > 2).then_some(())
     });
     assert_eq!(scripts_asked(&cluster.nodes[1]), before);
@@ -313,7 +311,7 @@ fn the_enqueuer_of_the_manual_enqueues_every_job_and_writes_no_tokens_or_schedul
     here.manifest("reach", "[allow]\nstate = true\n");
     let mut runner = here.runner(&[]);
     let outbox = || cluster.nodes[0].ask(&["ZCARD", "hourhand:{1bj}:outbox"]);
-    eventually("the job is on its way", PATIENCE, || {
+    eventually("the job is on its way", || {
         runner
             .log()
             .contains("jobs wait in the outbox")
@@ -402,12 +400,12 @@ fn a_lost_job_without_receipts_is_cancelled_at_once_after_a_copy_from_shard_1() 
     here.ok(&["shards", "set", "3"]);
 
     let mut runner = here.runner(&[]);
-    eventually("a heartbeat has the kind", PATIENCE, || {
+    eventually("a heartbeat has the kind", || {
         let runners = here.ok(&["runner", "list", "--json"]);
         runners.contains("\"nap\"").then_some(())
     });
     here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--queue=b", "--id=n"]);
-    here.job_in("n", "running", PATIENCE);
+    here.job_in("n", "running");
     runner.kill();
 
     let target = "sqlite://copy.db";

@@ -160,9 +160,7 @@ fn spooled_jobs_keep_their_order_id_and_time(on: StoreKind) {
     );
     // It is asked again.
     sent(&here, &["a", "x"]);
-    here.counts("a", "each job once", PATIENCE, |q| {
-        q["enqueued_total"] == 13
-    });
+    here.counts("a", "each job once", |q| q["enqueued_total"] == 13);
 }
 
 #[test]
@@ -208,9 +206,7 @@ fn a_full_spool_takes_nothing_and_nothing_acknowledged_is_lost() {
     rest.extend(["--from-line", "251"]);
     here.ok(&["spool", "drain"]);
     sent(&here, &rest);
-    here.counts("a", "each line once", PATIENCE, |q| {
-        q["enqueued_total"] == 350
-    });
+    here.counts("a", "each line once", |q| q["enqueued_total"] == 350);
     let mut ids: Vec<String> = here
         .all_jobs(&[])
         .iter()
@@ -265,22 +261,20 @@ fn a_drain_that_is_killed_again_and_again_brings_each_job_once(on: StoreKind) {
         [] as [Value; 0],
         "and nothing is set aside"
     );
-    here.counts("nonce", "each job is there once", PATIENCE, |q| {
+    here.counts("nonce", "each job is there once", |q| {
         q["ready"] == count && q["enqueued_total"] == count
     });
     if small_or_full(true, false) {
         return;
     }
     let _runner = here.runner(&[]);
-    here.counts("nonce", "all complete", PATIENCE, |q| {
-        q["completed"] == count
-    });
+    here.counts("nonce", "all complete", |q| q["completed"] == count);
     let jobs = here.all_jobs(&["--queue", "nonce"]);
     let ids: std::collections::BTreeSet<&str> =
         jobs.iter().map(|job| job["id"].as_str().unwrap()).collect();
     assert_eq!((jobs.len(), ids.len()), (count, count));
     assert!(jobs.iter().all(|job| job["attempt"] == 1), "each ran once");
-    here.counts("nonce", "none was enqueued twice", PATIENCE, |q| {
+    here.counts("nonce", "none was enqueued twice", |q| {
         q["enqueued_total"] == count
     });
 }
@@ -366,7 +360,7 @@ fn a_reply_that_is_lost_makes_no_second_job() {
         (&drained["drained"], &drained["set_aside"]),
         (&json!(3), &json!(0))
     );
-    here.counts("a", "each job once", PATIENCE, |q| q["enqueued_total"] == 4);
+    here.counts("a", "each job once", |q| q["enqueued_total"] == 4);
 }
 
 #[test]

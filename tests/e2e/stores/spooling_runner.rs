@@ -11,7 +11,7 @@ use hourhand_harness::api::runner_with_api;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_one_store! {
     Redis:
@@ -38,15 +38,11 @@ fn a_runner_that_is_given_the_folder_drains_it(on: StoreKind) {
         check(&here.run(&args), 0, "spooled: ");
     }
     store.end_outage();
-    here.counts("nonce", "they are drained", PATIENCE, |q| {
-        q["enqueued_total"] == 3
-    });
+    here.counts("nonce", "they are drained", |q| q["enqueued_total"] == 3);
     for n in 0..3 {
-        here.job_in(&format!("n{n}"), "completed", PATIENCE);
+        here.job_in(&format!("n{n}"), "completed");
     }
-    here.counts("nonce", "each job once", PATIENCE, |q| {
-        q["enqueued_total"] == 3
-    });
+    here.counts("nonce", "each job once", |q| q["enqueued_total"] == 3);
 }
 
 #[test]
@@ -62,7 +58,7 @@ fn a_change_does_not_overtake_a_spooled_job_and_knows_an_ended_one() {
     let changes = ["cancel", "reschedule?delay=1h"];
 
     local.post("/v1/jobs", r#"{"kind":"nonce","id":"done"}"#);
-    eventually("its record is gone", PATIENCE, || {
+    eventually("its record is gone", || {
         (local.get("/v1/jobs/done/result").status == 410).then_some(())
     });
     for (api, state) in [
@@ -91,11 +87,9 @@ fn a_change_does_not_overtake_a_spooled_job_and_knows_an_ended_one() {
         .unwrap()
         .to_owned();
     let spool = Spool::new(&here.dir.path().join("spool"), SpoolOptions::default());
-    let drainer = eventually("the spool is free", PATIENCE, || {
-        spool.drainer(&address).unwrap()
-    });
+    let drainer = eventually("the spool is free", || spool.drainer(&address).unwrap());
     store.end_outage();
-    eventually("the store is back", PATIENCE, || {
+    eventually("the store is back", || {
         (own.post("/v1/jobs/y/cancel", "").status == 404).then_some(())
     });
     for change in changes {
@@ -117,7 +111,7 @@ fn a_change_does_not_overtake_a_spooled_job_and_knows_an_ended_one() {
         "x still waits in the spool",
     );
     drop(drainer);
-    let answer = eventually("it is sent", PATIENCE, || {
+    let answer = eventually("it is sent", || {
         Some(own.post("/v1/jobs/x/cancel", "")).filter(|answer| answer.status != 503)
     });
     assert_eq!(
@@ -158,9 +152,7 @@ fn sighup_turns_draining_on_and_off_and_a_broken_file_changes_nothing() {
 
     fs::write(&settings, "spool = 'on'\nlease = '6s'\n").unwrap();
     runner.signal(libc::SIGHUP);
-    here.counts("nonce", "it is drained and runs", PATIENCE, |q| {
-        q["completed"] == 1
-    });
+    here.counts("nonce", "it is drained and runs", |q| q["completed"] == 1);
     runner.logs("changed settings take effect after a restart");
     let warned: Vec<String> = runner
         .log()
@@ -175,7 +167,7 @@ fn sighup_turns_draining_on_and_off_and_a_broken_file_changes_nothing() {
 
     fs::write(&settings, "spool = 'off'\nlease = '5s'\n").unwrap();
     runner.signal(libc::SIGHUP);
-    eventually("it is off", PATIENCE, || {
+    eventually("it is off", || {
         (runner.log().matches("spool settings reloaded").count() == 2).then_some(())
     });
     store.begin_outage();
@@ -184,5 +176,5 @@ fn sighup_turns_draining_on_and_off_and_a_broken_file_changes_nothing() {
     std::thread::sleep(Duration::from_millis(1_500));
     assert_eq!(here.json(&["spool", "list"])["items"][0]["id"], json!("b"));
     here.ok(&["spool", "drain"]);
-    here.job_in("b", "completed", PATIENCE);
+    here.job_in("b", "completed");
 }

@@ -7,7 +7,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
 use hourhand_harness::servers::redis_server::{RedisServer, free_port};
 use hourhand_harness::servers::sentinel::{MASTER, SentinelProcess};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 fn openssl(dir: &Path, args: &[&str]) {
     let output = Command::new("openssl")
@@ -136,7 +136,7 @@ fn a_store_behind_tls_is_trusted_by_its_authority_and_by_nothing_else() {
     let old = std::fs::read(&ca).expect("the old authority");
     certificates(dir.path());
     redis.restart();
-    eventually("the runner refuses the new certificate", PATIENCE, || {
+    eventually("the runner refuses the new certificate", || {
         runner
             .log()
             .contains("invalid peer certificate")

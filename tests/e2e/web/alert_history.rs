@@ -1,7 +1,5 @@
 //! Alerts as events and in the list of open ones, and their way to each member of an Alertmanager cluster.
 
-use std::time::Duration;
-
 use serde_json::Value;
 
 use super::dashboard::Browser;
@@ -10,8 +8,6 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
-
-const LONG: Duration = Duration::from_secs(120);
 
 on_both_stores! {
     an_alert_without_a_webhook_is_open_and_leaves_events
@@ -25,13 +21,13 @@ fn an_alert_without_a_webhook_is_open_and_leaves_events(on: StoreKind) {
     let browser = Browser::sign_in(&api);
     let wait_for_open = |what, count| {
         let open = || browser.get("/events").text.matches("Urgent: ").count();
-        eventually(what, LONG, || (open() == count).then_some(()));
+        eventually(what, || (open() == count).then_some(()));
     };
     let mut watch = here.watch(&["--alert-after", "1s"]);
     wait_for_open("it fires", 1);
     here.ok(&["job", "cancel", "x"]);
     wait_for_open("it ends", 0);
-    eventually("both are events", LONG, || {
+    eventually("both are events", || {
         let events = here.ok(&["events", "--only", "alert"]);
         (events.contains("fired: 1 job of queues mail") && events.contains("ended: ")).then_some(())
     });
@@ -63,7 +59,7 @@ fn each_member_of_a_cluster_gets_every_post_although_another_is_down() {
     let ends =
         |body: &[u8]| serde_json::from_slice::<Value>(body).unwrap()[0]["endsAt"].is_string();
     for web in &members {
-        eventually("the end", LONG, || {
+        eventually("the end", || {
             web.requests().into_iter().find(|seen| ends(&seen.body))
         });
     }

@@ -4,7 +4,6 @@
 use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -17,7 +16,6 @@ use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
-const LONG: Duration = Duration::from_secs(120);
 /// Soon enough for a test.
 const SOON: [&str; 2] = ["--alert-after", "1s"];
 /// The path of every webhook here, which nothing may show.
@@ -47,7 +45,7 @@ fn said(seen: &ReceivedRequest) -> Value {
 fn message(web: &MockHttpServer, about: &Value) -> Value {
     let wanted = about.as_object().expect("an object");
     let fits = |message: &Value| wanted.iter().all(|(name, value)| message[name] == *value);
-    eventually(&format!("a message about {about}"), LONG, || {
+    eventually(&format!("a message about {about}"), || {
         web.requests().iter().map(said).find(fits)
     })
 }
@@ -87,7 +85,7 @@ fn a_dead_fleet_is_reported_by_watch_until_a_runner_is_live(on: StoreKind) {
 
     let _runner = here.runner(&["--alert-after", "off"]);
     message(&web, &json!({"status": "resolved", "key": firing["key"]}));
-    here.job_in("x", "completed", LONG);
+    here.job_in("x", "completed");
     assert!(watch.stop().success());
     // While the runner starts, the queue may get an alert of its own.
     let about_runners = web
@@ -127,7 +125,7 @@ fn late_jobs_are_reported_with_their_cause(on: StoreKind) {
         &[("HOURHAND_ALERT_WEBHOOK", &url)],
     );
     here.ok(&["enqueue", "nap", "{\"ms\":3000000}", "--id", "long"]);
-    here.job_in("long", "running", LONG);
+    here.job_in("long", "running");
     for [kind, queue, payload] in [
         ["typo", "orders", "1"],
         ["nonce", "later", "1"],
@@ -168,7 +166,7 @@ fn late_jobs_are_reported_with_their_cause(on: StoreKind) {
         let line = format!(
             "alert=\"overdue\" cause=\"{cause}\" queue=\"{queue}\" overdue=1 late_seconds="
         );
-        eventually(&line, LONG, || runner.log().contains(&line).then_some(()));
+        eventually(&line, || runner.log().contains(&line).then_some(()));
     }
     here.ok(&["queue", "resume", "later"]);
     message(&web, &json!({"status": "resolved", "queue": "later"}));
@@ -178,7 +176,7 @@ fn late_jobs_are_reported_with_their_cause(on: StoreKind) {
     drop(runner);
     let small = [&SOON[..], &["--name", "two", "--concurrency", "1"]].concat();
     let _runner = here.runner_with(&small, &[("HOURHAND_ALERT_WEBHOOK", &url)]);
-    eventually("the long job naps on", LONG, || {
+    eventually("the long job naps on", || {
         Some(here.job("long")).filter(|job| job["attempt"] == 2 && job["state"] == "running")
     });
     here.ok(&["enqueue", "nonce", "1", "--queue", "crowded"]);
@@ -213,7 +211,7 @@ fn dead_letters_are_summed_up_without_the_handler_s_words(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["boom", "nap"]);
     let web = receiver();
     let die = |kind, count| {
-        here.counts(kind, "they have failed", LONG, |queue| {
+        here.counts(kind, "they have failed", |queue| {
             queue["failed_total"] == count && queue["dead"] != 0
         })
     };
@@ -362,7 +360,7 @@ fn a_call_that_fails_is_logged_without_its_url() {
     let web = MockHttpServer::start(|_| MockReply::Close);
     let url = format!("http://localhost:{}{SECRET}", web.port());
     let watch = here.watch(&[&SOON[..], &["--alert-webhook", &url]].concat());
-    let log = eventually("it gives up", LONG, || {
+    let log = eventually("it gives up", || {
         Some(watch.log()).filter(|log| log.contains("did not reach the webhook"))
     });
     assert!(!log.contains("localhost") && !log.contains(SECRET), "{log}");
@@ -371,7 +369,7 @@ fn a_call_that_fails_is_logged_without_its_url() {
 /// Waits until a runner is ready.
 #[track_caller]
 fn turns_green(api: &ApiClient) {
-    eventually("it is ready", LONG, || {
+    eventually("it is ready", || {
         (api.get("/readyz").status == 200).then_some(())
     });
 }
@@ -379,7 +377,7 @@ fn turns_green(api: &ApiClient) {
 /// Waits until a runner is not ready for this reason.
 #[track_caller]
 fn turns_red(api: &ApiClient, why: &str) {
-    eventually(&format!("it is not ready, because {why}"), LONG, || {
+    eventually(&format!("it is not ready, because {why}"), || {
         let answer = api.get("/readyz");
         (answer.status == 503 && answer.json()["reason"].as_str()?.contains(why)).then_some(())
     });
@@ -396,7 +394,7 @@ fn a_runner_that_cannot_claim_is_not_ready_until_it_can() {
     let (_idle, idle) = runner_with_api(&here, &[&SOON[..], &args].concat());
     let (_full, full) = runner_with_api(&here, &["--kinds", "nap", "--concurrency", "1"]);
     here.ok(&["enqueue", "nap", "{\"ms\":3000000}", "--id", "hung"]);
-    here.job_in("hung", "running", LONG);
+    here.job_in("hung", "running");
     let mut stores = [StoreKind::Redis, StoreKind::Sqlite].map(StoreKind::start_durable);
     let worlds = [&stores[0], &stores[1]].map(|store| Hourhand::patient(&store.url(), &[]));
     let others = [&worlds[0], &worlds[1]].map(|here| runner_with_api(here, &[]));

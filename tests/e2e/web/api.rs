@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -15,8 +14,6 @@ use hourhand_harness::servers::redis_server::free_port;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
-
-const SOON: Duration = Duration::from_secs(120);
 
 on_one_store! {
     Redis:
@@ -47,7 +44,7 @@ fn jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom(on: 
     );
     done("/v1/jobs/x/cancel", "cancelled");
     done("/v1/jobs/x/retry", "requeued");
-    let job = here.job_in("x", "completed", SOON);
+    let job = here.job_in("x", "completed");
     let by_ops: Vec<&Value> = job["history"]
         .as_array()
         .expect("events")
@@ -62,7 +59,7 @@ fn jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom(on: 
     assert_eq!(ops.get("/v1/jobs/x").status, 404);
 
     here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--id", "n"]);
-    here.job_in("n", "running", SOON);
+    here.job_in("n", "running");
     assert_eq!(ops.send("DELETE", "/v1/jobs/n", &[], None).status, 409);
     cancels(&here, "n", || {
         ops.send("POST", "/v1/jobs/n/cancel", &[], None).json()
@@ -79,7 +76,7 @@ fn jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom(on: 
         ops.send("POST", "/v1/queues/echo/resume", &[], None).status,
         200
     );
-    here.job_in("y", "completed", SOON);
+    here.job_in("y", "completed");
     assert_eq!(
         ops.send("POST", "/v1/queues/nothing/resume", &[], None)
             .status,
@@ -89,7 +86,7 @@ fn jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom(on: 
 
 /// A list of jobs that fits on one page. A search has a time limit, which a busy machine can reach.
 pub(super) fn whole_list(api: &ApiClient, path: &str) -> Value {
-    eventually("the list is complete", SOON, || {
+    eventually("the list is complete", || {
         Some(api.get(path).json()).filter(|list| list["cursor"].is_null())
     })
 }
@@ -202,7 +199,7 @@ fn requests_over_size_or_rate_limits_are_rejected_at_once() {
     let large = local.send("POST", "/v1/jobs", &headers, None);
     assert_eq!(large.status, 413, "{large:?}");
     let shop = local.with_token(&here, "shop", &["--role", "read"]);
-    let refused = eventually("a limit", SOON, || {
+    let refused = eventually("a limit", || {
         Some(shop.get("/v1/jobs")).filter(|answer| answer.status != 200)
     });
     assert_eq!(refused.status, 429, "{refused:?}");
@@ -264,7 +261,7 @@ fn a_token_is_shown_once_and_works_until_it_is_revoked() {
         Some(2)
     );
     here.ok(&["token", "revoke", "shop"]);
-    eventually("the token works no more", SOON, || {
+    eventually("the token works no more", || {
         (shop.get("/v1/jobs").status == 401).then_some(())
     });
     assert_eq!(
@@ -309,7 +306,7 @@ fn the_command_line_calls_the_api_over_a_socket_and_a_taken_port_is_taken_over()
     let first = here.runner(&["--http", &port]);
     api_of(&first, &here);
     let second = here.runner(&["--http", &port]);
-    eventually("a warning", SOON, || {
+    eventually("a warning", || {
         second
             .log()
             .contains("the HTTP API is closed")

@@ -145,7 +145,7 @@ fn measure(on: StoreKind, jobs_per_second: u64) {
     });
     took.sort_by(f64::total_cmp);
     let jobs = seconds * jobs_per_second + took.len() as u64;
-    let delays = eventually("all jobs have run", Duration::from_secs(120), || {
+    let delays = eventually("all jobs have run", || {
         let delays = start_delays(&api.get("/metrics").text);
         (delays.last()?.1 >= jobs).then_some(delays)
     });

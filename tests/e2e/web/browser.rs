@@ -1,7 +1,6 @@
 //! The dashboard in a real browser: what people see, and what their clicks do.
 
 use std::fs;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,8 +12,6 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually;
-
-const SOON: Duration = Duration::from_secs(120);
 
 /// What it would be if a page took it for HTML.
 const HOSTILE: &str =
@@ -38,7 +35,7 @@ fn state(api: &ApiClient, path: &str) -> String {
 
 #[track_caller]
 fn reaches(api: &ApiClient, id: &str, wanted: &str) {
-    eventually(&format!("{id} is {wanted}"), SOON, || {
+    eventually(&format!("{id} is {wanted}"), || {
         (state(api, id) == wanted).then_some(())
     });
 }
@@ -658,7 +655,7 @@ fn text_of_jobs_stays_text() {
                 .as_array()
                 .map(Vec::len)
         };
-        eventually("they have ended", SOON, || {
+        eventually("they have ended", || {
             (ended() == Some(5 * (place + 1))).then_some(())
         });
         for queue in ["echo", "plain", "boom", "reach", "nap"] {

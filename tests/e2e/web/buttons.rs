@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
-use std::time::Duration;
 
 use serde_json::json;
 
@@ -12,8 +11,6 @@ use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
-
-const SOON: Duration = Duration::from_secs(120);
 
 on_one_store! {
     Redis:
@@ -33,7 +30,7 @@ fn doom(api: &ApiClient, ids: impl IntoIterator<Item = impl ToString>) {
 
 /// The number of dead letters, once no job waits or runs.
 fn dead_at_rest(api: &ApiClient) -> u64 {
-    eventually("all jobs have died", SOON, || {
+    eventually("all jobs have died", || {
         let queue = api.get("/v1/queues/unwrap_none").json();
         ["scheduled", "ready", "running"]
             .iter()
@@ -55,7 +52,7 @@ fn press(browser: &Browser, page: &str, action: &str) -> u64 {
             .status,
         303
     );
-    eventually("the change ends", SOON, || {
+    eventually("the change ends", || {
         let page = browser.get("/dead").text;
         let newest = page
             .split("class=\"bulk\"")
@@ -82,7 +79,7 @@ fn a_button_of_dead_letters_spares_those_that_died_later(on: StoreKind) {
     doom(&api, ["shown", "again"]);
     ["shown", "again"]
         .iter()
-        .for_each(|id| _ = here.job_in(id, "dead", SOON));
+        .for_each(|id| _ = here.job_in(id, "dead"));
     let page = browser.get("/dead").text;
     doom(&api, ["later"]);
     assert_eq!(api.post("/v1/jobs/again/retry", "").status, 200);
@@ -136,13 +133,13 @@ fn a_button_of_a_job_spares_a_job_that_changed_or_took_its_id(on: StoreKind) {
     ["reused", "edited"].into_iter().for_each(|id| _ = wait(id));
     ["same", "again"]
         .iter()
-        .for_each(|id| _ = here.job_in(id, "dead", SOON));
+        .for_each(|id| _ = here.job_in(id, "dead"));
     let path = |id| format!("/job?queue=unwrap_none&id={id}");
     let pages = ["again", "reused", "edited"].map(|id| (path(id), browser.get(&path(id)).text));
     let list = browser.get("/jobs").text;
 
     here.ok(&["job", "retry", "again"]);
-    here.job_in("again", "dead", SOON);
+    here.job_in("again", "dead");
     here.ok(&["job", "delete", "reused"]);
     wait("reused");
     // An edit keeps the id, the due time and the time of the enqueue.

@@ -71,7 +71,7 @@ fn a_body_without_a_length_takes_the_memory_of_its_bytes() {
         let _ = stream.write_all(mebibyte.repeat(4).as_bytes());
         stream.set_nonblocking(true).expect("an option");
     }
-    let refused = eventually("one is refused", SOON, || {
+    let refused = eventually("one is refused", || {
         large.iter().position(|one| one.peek(&mut [0]).is_ok())
     });
     large[refused].set_nonblocking(false).expect("an option");
@@ -81,7 +81,7 @@ fn a_body_without_a_length_takes_the_memory_of_its_bytes() {
         "{status}: no memory, or on a slow machine no time"
     );
     drop(large);
-    eventually("their memory is free", SOON, || {
+    eventually("their memory is free", || {
         (api.post("/v1/jobs", r#"{"kind":"a"}"#).status == 201).then_some(())
     });
 }

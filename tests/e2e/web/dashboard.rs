@@ -246,7 +246,7 @@ fn a_link_signs_one_browser_in_and_ends_with_its_token(on: StoreKind) {
     );
 
     here.ok(&["token", "revoke", "ada"]);
-    eventually("the sign-in ends with the token", SOON, || {
+    eventually("the sign-in ends with the token", || {
         (browser.get("/").status == 401).then_some(())
     });
 
@@ -346,7 +346,7 @@ fn a_token_for_one_queue_sees_no_other_on_any_page(on: StoreKind) {
                 ..job
             }]);
         }
-        here.job_in(&format!("{queue}-2"), "dead", SOON);
+        here.job_in(&format!("{queue}-2"), "dead");
     }
     let own =
         Browser::sign_in(&local.with_token(&here, "own", &["--role", "admin", "--queues", "own"]));
@@ -364,7 +364,7 @@ fn a_token_for_one_queue_sees_no_other_on_any_page(on: StoreKind) {
     assert!(seen >= 6, "{seen}");
     // What is hidden is not found either.
     assert!(!own.get("/jobs?q=salaries%2Fx").text.contains("own-"));
-    eventually("the overview has its queue", SOON, || {
+    eventually("the overview has its queue", || {
         let live = live(&own);
         assert!(!live.contains("salaries"), "{live}");
         live.contains("queue-own").then_some(())
@@ -406,7 +406,7 @@ fn a_token_for_one_queue_sees_no_other_on_any_page(on: StoreKind) {
         .status,
         303
     );
-    eventually("its dead letter is deleted", SOON, || {
+    eventually("its dead letter is deleted", || {
         (own.get("/jobs?state=dead").text.contains("No job matches")).then_some(())
     });
     assert_eq!(here.job("salaries-2")["state"], json!("dead"));
@@ -421,7 +421,7 @@ fn text_of_others_stays_text_on_every_page(on: StoreKind) {
     for id in ids {
         let job = json!({"kind": "echo", "queue": "own", "id": id, "payload": hostile, "meta": {hostile: hostile}});
         assert_eq!(local.post("/v1/jobs", &job.to_string()).status, 201);
-        here.job_in(id, "completed", SOON);
+        here.job_in(id, "completed");
     }
     let browser = Browser::sign_in(&local);
     let links: Vec<String> = browser
@@ -490,14 +490,14 @@ fn jobs_are_changed_by_forms(on: StoreKind) {
         said.contains("2 rescheduled, 1 skipped, because they are gone"),
         "{said}"
     );
-    assert_eq!(here.job_in("a", "completed", SOON)["result"], json!("old"));
+    assert_eq!(here.job_in("a", "completed")["result"], json!("old"));
     assert_eq!(
         browser
             .submit("/job?queue=echo&id=c", "action=cancel")
             .status,
         200
     );
-    let cancelled = here.job_in("c", "cancelled", SOON);
+    let cancelled = here.job_in("c", "cancelled");
     assert!(
         cancelled["history"].to_string().contains("by http:local"),
         "{cancelled:#}"
@@ -526,7 +526,7 @@ fn jobs_are_changed_by_forms(on: StoreKind) {
             .status
     });
     assert_eq!(presses, [303, 409], "a second press runs it no second time");
-    let again = here.job_in("a", "completed", SOON);
+    let again = here.job_in("a", "completed");
     assert_eq!(
         (&again["result"], &again["meta"]),
         (&json!("new"), &json!({"order": "7"}))

@@ -116,7 +116,7 @@ fn retries_are_counted_and_lead_to_their_runner(on: StoreKind) {
     here.ok(&["enqueue", "pay", "--queue", "other", "--delay", "1h"]);
     shows(&stranger, "/", &["<h1>All on time<", "queue-other"]);
     here.ok(&["job", "cancel", "busy-1"]);
-    here.job_in("busy-1", "cancelled", SOON);
+    here.job_in("busy-1", "cancelled");
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn lost_data_is_marked_and_raises_an_alert_until_it_is_acknowledged() {
         303
     );
     shows(&admin, "/events", &["Acknowledged by token local"]);
-    eventually("the problem ends", SOON, || {
+    eventually("the problem ends", || {
         (!admin.get("/").text.contains("events?sort=data_lost")).then_some(())
     });
 }

@@ -74,7 +74,7 @@ fn pages_show_what_keys_wait_for_and_how_far_batches_are(on: StoreKind) {
         ("row-2", "dead"),
     ];
     ends.iter()
-        .for_each(|(id, state)| _ = here.job_in(id, state, SOON));
+        .for_each(|(id, state)| _ = here.job_in(id, state));
     let mut jobs = vec![
         json!({"kind": "command", "id": "post-2", "ordering_key": "<a> &"}),
         json!({"kind": "command", "id": "try-2", "ordering_key": "tries"}),

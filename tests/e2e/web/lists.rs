@@ -3,7 +3,6 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::time::Duration;
 
 use hourhand::job::{ConcurrencyKey, DueTime, NewJob, Priority};
 use hourhand::outcome::{FailureReason, Outcome};
@@ -20,7 +19,6 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(120);
 const HOUR_MS: u64 = 3_600_000;
 
 on_both_stores! {
@@ -158,7 +156,7 @@ impl Site {
 
     /// Waits until a page has a text. A page counts jobs only for a limited time, and may show counts of some seconds ago.
     fn page_with(&self, path: &str, text: &str) -> String {
-        eventually(text, SOON, || {
+        eventually(text, || {
             Some(self.page(path)).filter(|page| page.contains(text))
         })
     }
@@ -189,7 +187,7 @@ impl Site {
             "/v1/bulk?{query}&until={}",
             first.json()["until"].as_str().expect("a time")
         );
-        eventually("the change ends", SOON, || {
+        eventually("the change ends", || {
             Some(api.post(&again, "").json()).filter(|end| end["state"] == "done")
         })
     }
@@ -241,7 +239,7 @@ fn rows_tell_jobs_apart(site: &Site) {
         "blocked<small> 1<",
         "completed<small> 1<",
     ];
-    let page = eventually("the counts are read", SOON, || {
+    let page = eventually("the counts are read", || {
         Some(site.page("/jobs")).filter(|page| tabs.iter().all(|tab| page.contains(tab)))
     });
     assert_eq!(rows(&page), ["first", "behind", "waits", "ran"]);
@@ -314,7 +312,7 @@ fn retries_are_found_among_healthy_jobs(site: &Site) {
 }
 
 fn a_part_of_a_name_leads_to_the_name(site: &Site) {
-    eventually("the kind is suggested", SOON, || {
+    eventually("the kind is suggested", || {
         site.page("/jobs").find("<option value=\"mail\">")
     });
     assert_eq!(rows(&site.page("/jobs?kind=+mail+&queue=mail%09")), ["due"]);
@@ -574,7 +572,7 @@ fn bulk_action_stays_within_the_token_permissions(site: &Site) {
         [["b"], ["a"]]
     );
     let browser = Browser::sign_in(&bound);
-    eventually("the counts are read", SOON, || {
+    eventually("the counts are read", || {
         browser
             .get("/jobs?queue=t2")
             .text
@@ -624,7 +622,7 @@ fn dead_letters_are_grouped_by_their_codes(site: &Site) {
             "main.rs:4:9: no such file",
         ],
     );
-    eventually("they are counted", SOON, || {
+    eventually("they are counted", || {
         site.page("/dead").find("<h1>6 dead letters")
     });
     let page = site.page("/dead?kind=pay");
@@ -633,7 +631,7 @@ fn dead_letters_are_grouped_by_their_codes(site: &Site) {
         site.browser
             .submit_from(&page, "/dead?kind=pay", "action=delete", &["kind", "group"]);
     has(&started.head, &["location: ./dead?kind=pay&bulk="]);
-    let page = eventually("the change ends", SOON, || {
+    let page = eventually("the change ends", || {
         Some(site.page("/dead")).filter(|page| !page.contains("data-reload"))
     });
     has(&page, &["<h1>4 dead letters", "\"dead-count\">4<"]);

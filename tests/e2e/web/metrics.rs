@@ -21,8 +21,6 @@ use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(120);
-
 on_one_store! {
     Redis:
         metrics_page_shows_runner_activity_and_backlog
@@ -37,7 +35,7 @@ on_one_store! {
 fn page_with(api: &ApiClient, lines: &[&str]) -> String {
     let mut last = String::new();
     let found = catch_unwind(AssertUnwindSafe(|| {
-        eventually("the page", SOON, || {
+        eventually("the page", || {
             let answer = api.get("/metrics");
             assert_eq!(answer.status, 200, "{answer:?}");
             last = answer.text;
@@ -159,10 +157,10 @@ fn jobs_of_a_killed_runner_are_counted_by_the_one_that_takes_them(on: StoreKind)
     let here = Hourhand::patient(&store.url(), &["nap"]);
     let (mut first, _) = runner_with_api(&here, &[]);
     here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--id", "n"]);
-    here.job_in("n", "running", SOON);
+    here.job_in("n", "running");
     first.kill();
     let (_second, api) = runner_with_api(&here, &[]);
-    eventually("it runs again", SOON, || {
+    eventually("it runs again", || {
         Some(here.job("n")).filter(|job| job["attempt"] == 2 && job["state"] == "running")
     });
     here.ok(&["job", "cancel", "n"]);

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::process::Command;
-use std::time::Duration;
 
 use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
@@ -300,7 +299,7 @@ fn deploy_step_by_step(document: &mut Document, api: &ApiClient) {
     );
     let is_done =
         || (send(200, &advance, json!({"checked": true}))["stage"] == "done").then_some(());
-    eventually("the switch", Duration::from_secs(120), is_done);
+    eventually("the switch", is_done);
     send(
         409,
         "POST /v1/deploys",
@@ -409,8 +408,7 @@ fn every_answer_of_every_route_is_as_the_document_says(on: StoreKind) {
         answered: BTreeSet::new(),
         patterns: BTreeSet::new(),
     };
-    let soon = Duration::from_secs(120);
-    eventually("the runner claims", soon, || {
+    eventually("the runner claims", || {
         (local.get("/readyz").status == 200).then_some(())
     });
     for (status, request) in REQUESTS.lines().filter_map(|line| line.split_once(' ')) {
@@ -423,7 +421,7 @@ fn every_answer_of_every_route_is_as_the_document_says(on: StoreKind) {
             &format!(r#"POST /v1/jobs {{"kind":"c","delay":"{text}"}}"#),
         );
     }
-    eventually("a schedule has run", soon, || {
+    eventually("a schedule has run", || {
         local.get("/v1/schedules/m").json()["last"]
             .as_object()
             .map(drop)

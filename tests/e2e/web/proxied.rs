@@ -168,7 +168,7 @@ fn the_dashboard_works_below_a_prefix_and_on_any_runner() {
     ]);
     assert_eq!(local.post("/v1/jobs", &jobs.to_string()).status, 200);
     here.ok(&["cron", "add", "boom", yearly()]);
-    here.job_in("own-1", "dead", SOON);
+    here.job_in("own-1", "dead");
 
     // A sign-in goes on to the page that was asked for, also after a wrong token, and to no other site.
     let asked = "/job?queue=own&id=own-1";
@@ -359,7 +359,7 @@ fn the_dashboard_works_below_a_prefix_and_on_any_runner() {
         "no runner has made it"
     );
     here.ok(&["token", "revoke", "ada"]);
-    eventually("the sign-in ends at both", SOON, || {
+    eventually("the sign-in ends at both", || {
         (site.statuses() == [401; 2]).then_some(())
     });
     let out = site.send(

@@ -1,7 +1,6 @@
 //! Repeated requests with an `Idempotency-Key`.
 
 use std::thread;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -10,8 +9,6 @@ use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
-
-const SOON: Duration = Duration::from_secs(120);
 
 on_both_stores! {
     a_repeat_makes_no_second_job_and_a_reused_key_is_refused
@@ -175,7 +172,7 @@ fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
     }
     let unkept = rejects("unkept", "gone").to_string();
     post(&local, "unkept", &unkept, 201);
-    eventually("the record is gone", SOON, || {
+    eventually("the record is gone", || {
         (local.get("/v1/jobs/gone").status == 404).then_some(())
     });
     assert_eq!(post(&local, "unkept", &unkept, 200)["result"], "kept");
@@ -242,7 +239,7 @@ fn a_repeat_makes_no_second_job_through_the_spool() {
     store.end_outage();
     // The spool keeps the order, so this job comes last.
     assert!(local.post("/v1/jobs", r#"{"kind":"b","id":"last"}"#).status < 300);
-    eventually("the spool is drained", SOON, || {
+    eventually("the spool is drained", || {
         (local.get("/v1/jobs/last").status == 200).then_some(())
     });
     assert_eq!(here.all_jobs(&["--kind", "a"]).len(), 2);

@@ -13,8 +13,6 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(120);
-
 on_both_stores! {
     a_request_waits_for_a_result_within_the_rights_of_its_token
 }
@@ -157,7 +155,7 @@ fn a_request_waits_for_a_result_within_the_rights_of_its_token(on: StoreKind) {
             let waits = scope.spawn(|| shop.post("/v1/jobs?wait=25s", &body(&first, 2)));
             let is_there =
                 || (local.get(&format!("/v1/jobs/{kind}")).json()["state"] == state).then_some(());
-            eventually("the first job has started", SOON, is_there);
+            eventually("the first job has started", is_there);
             assert_eq!(shop.post("/v1/jobs", &body(&newer, 1)).status, 201);
             let mut ids = here
                 .all_jobs(&["--kind", kind, "--state", state])
@@ -202,11 +200,7 @@ fn a_request_waits_for_a_result_within_the_rights_of_its_token(on: StoreKind) {
     );
     let gone =
         || Some(shop.get("/v1/jobs/gone/result?wait=20s")).filter(|answer| answer.status != 200);
-    job(
-        &eventually("the record is gone", SOON, gone),
-        410,
-        "completed",
-    );
+    job(&eventually("the record is gone", gone), 410, "completed");
     assert_eq!(other.get("/v1/jobs/gone/result").status, 404);
 }
 
@@ -243,7 +237,7 @@ fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() 
         .map(|_| begin(&local, "/v1/jobs/x/result?wait=25s"))
         .collect();
     // On a busy machine, this request can overtake one of those.
-    eventually("a request finds no place to wait", SOON, || {
+    eventually("a request finds no place to wait", || {
         let mut more = begin(&local, "/v1/jobs/x/result?wait=25s");
         more.set_read_timeout(Some(Duration::from_millis(500)))
             .expect("a timeout");
@@ -269,7 +263,7 @@ fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() 
         "{early:?}"
     );
     here.ok(&["token", "revoke", "revoked"]);
-    eventually("the token is revoked", SOON, || {
+    eventually("the token is revoked", || {
         (revoked.get("/v1/jobs/x/result").status == 401).then_some(())
     });
     let stopping = monotonic();
@@ -291,16 +285,12 @@ fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() 
         );
     }
     // A busy machine can cut all of those answers, or stop a runner before it has read a request. It doesn't do so every time.
-    eventually(
-        "a runner that stops answers a waiting request",
-        SOON,
-        || {
-            let (mut runner, local) = runner_with_api(&here, &[]);
-            let mut waits = begin(&local, "/v1/jobs/x/result?wait=25s");
-            job(&local.get("/v1/jobs/x"), 200, "scheduled");
-            assert!(runner.stop().success());
-            let answer = has_answer(&waits).then(|| ApiResponse::read(&mut waits));
-            answer.filter(|answer| answer.status == 202 && answer.head.contains("retry-after: 1"))
-        },
-    );
+    eventually("a runner that stops answers a waiting request", || {
+        let (mut runner, local) = runner_with_api(&here, &[]);
+        let mut waits = begin(&local, "/v1/jobs/x/result?wait=25s");
+        job(&local.get("/v1/jobs/x"), 200, "scheduled");
+        assert!(runner.stop().success());
+        let answer = has_answer(&waits).then(|| ApiResponse::read(&mut waits));
+        answer.filter(|answer| answer.status == 202 && answer.head.contains("retry-after: 1"))
+    });
 }

@@ -1,7 +1,6 @@
 //! Broken schedules in every view, and the forms for jobs and schedules.
 
 use std::fs;
-use std::time::Duration;
 
 use hourhand::names::Name;
 use hourhand_store::{ScheduleChange, ScheduleContent};
@@ -14,8 +13,6 @@ use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_one_store};
 use hourhand_harness::waiting::eventually;
-
-const SOON: Duration = Duration::from_secs(120);
 
 on_one_store! {
     Redis:
@@ -110,7 +107,7 @@ fn broken_schedules_show_with_their_errors(on: StoreKind) {
     damage(&store, "mars", "\"UTC\"", "\"Mars/Base\"");
     let (_runner, api) = runner_with_api(&here, &["--name", "web-1"]);
     let become_broken = |wanted: Value| {
-        eventually(&format!("these are broken: {wanted}"), SOON, || {
+        eventually(&format!("these are broken: {wanted}"), || {
             let list = api.get("/v1/schedules").json();
             let short = |it: &Value| json!([it["name"], it["runner"], it["fires"]]);
             let broken: Value = list["broken"].as_array()?.iter().map(short).collect();
@@ -126,7 +123,7 @@ fn broken_schedules_show_with_their_errors(on: StoreKind) {
         ["invoices", "web-1", false],
         ["mars", null, false]
     ]));
-    eventually("each is a problem", SOON, || {
+    eventually("each is a problem", || {
         let problems = here.json(&["stats"])["problems"].to_string();
         ["garbled", "invoices", "mars"]
             .iter()
@@ -217,7 +214,7 @@ fn broken_schedules_show_with_their_errors(on: StoreKind) {
 
     // The first job of `long` never ends, and no job of `held` starts.
     for name in ["long", "held"] {
-        eventually("times are left out", SOON, || {
+        eventually("times are left out", || {
             (api.get(&format!("/v1/schedules/{name}")).json()["left_out"].as_u64() >= Some(2))
                 .then_some(())
         });
@@ -278,7 +275,7 @@ fn forms_enqueue_once_and_replace_no_schedule(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let admin = Browser::sign_in(&api);
-    let form = eventually("the served kind is suggested", SOON, || {
+    let form = eventually("the served kind is suggested", || {
         Some(admin.get("/new-job").text).filter(|page| page.contains("<option value=\"echo\">"))
     });
     let job = [

@@ -11,7 +11,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_link_works_once_at_any_runner_without_a_redirect
@@ -27,7 +27,7 @@ fn any_link(api: &ApiClient) -> String {
 
 /// A runner keeps a link to itself while its store is slow, so this may ask again.
 fn link(api: &ApiClient) -> String {
-    eventually("a link is stored", PATIENCE, || {
+    eventually("a link is stored", || {
         Some(any_link(api)).filter(|path| path.contains("=store-"))
     })
 }
@@ -51,7 +51,7 @@ fn a_link_works_once_at_any_runner_without_a_redirect(on: StoreKind) {
     drop(maker);
 
     let (_other, far) = runner_with_api(&there, &[]);
-    eventually("the API has its store", PATIENCE, || {
+    eventually("the API has its store", || {
         (far.get("/v1/queues").status == 200).then_some(())
     });
     let mut answers = std::thread::scope(|scope| {
@@ -152,11 +152,11 @@ fn links_have_a_rate_limit_that_wrong_tokens_do_not_use_up() {
         token: Some("hh_local_0".to_owned()),
         ..local.clone()
     };
-    eventually("wrong tokens are limited", PATIENCE, || {
+    eventually("wrong tokens are limited", || {
         (wrong.get("/v1/queues").status == 429).then_some(())
     });
     assert_eq!(open(&local, &path).status, 200);
-    eventually("links are limited", PATIENCE, || {
+    eventually("links are limited", || {
         (open(&local, &path).status == 429).then_some(())
     });
 }

@@ -28,7 +28,7 @@ use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 /// On a slow machine, a view searches for retries only every two minutes.
 const LONG: Duration = Duration::from_secs(240);
@@ -223,7 +223,7 @@ fn five_views_agree_without_redis(
                 .iter()
                 .all(|line| page.lines().any(|found| found == *line))
         };
-        eventually(&format!("{lines:?}"), LONG, || {
+        eventually_within(&format!("{lines:?}"), LONG, || {
             Some(prometheus.get("/metrics").text).filter(has_them)
         })
     };

@@ -1,7 +1,5 @@
 //! The bounds of tokens: kinds, the role `cancel`, batches, and reserved metadata.
 
-use std::time::Duration;
-
 use hourhand::job::{NewJob, facts};
 use serde_json::{Value, json};
 
@@ -12,8 +10,6 @@ use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
-
-const SOON: Duration = Duration::from_secs(120);
 
 on_one_store! {
     Redis:
@@ -50,7 +46,7 @@ fn a_token_with_kinds_runs_sees_and_changes_no_other_kind(on: StoreKind) {
         "--queue",
         "mail",
     ]);
-    here.job_in("foreign-2", "dead", SOON);
+    here.job_in("foreign-2", "dead");
     enqueue(&mail, &json!({"kind": "mail", "id": "own"}));
     let before = (here.all_jobs(&[]), here.json(&["cron", "list"]));
 
@@ -265,7 +261,7 @@ fn batches_of_one_name_stay_apart_and_keep_their_name(on: StoreKind) {
         &json!({"kind": "echo", "queue": "mail", "id": "last", "after_batch": name}),
     );
 
-    let stored = here.job_in("last", "completed", SOON);
+    let stored = here.job_in("last", "completed");
     assert_eq!(
         stored["meta"]["hourhand.after_batch"], "in/port~of-8a2e1160f8b423ff",
         "stored jobs have this hash"
@@ -293,13 +289,13 @@ fn batches_of_one_name_stay_apart_and_keep_their_name(on: StoreKind) {
             api,
             &json!({"kind": "reach", "queue": queue, "id": queue, "payload": {"steps": [open]}}),
         );
-        here.job_in(queue, "completed", SOON);
+        here.job_in(queue, "completed");
     }
     enqueue(
         &mail,
         &json!({"kind": "echo", "queue": "mail", "id": "morning", "after_batch": "night"}),
     );
-    let morning = here.job_in("morning", "completed", SOON);
+    let morning = here.job_in("morning", "completed");
     assert!(
         morning["result"]
             .as_str()
@@ -344,8 +340,8 @@ fn a_stored_job_that_names_a_schedule_counts_only_in_its_queue(on: StoreKind) {
         forged("boom", "2099-01-01T00:00:00Z"),
         forged("echo", "2098-01-01T00:00:00Z"),
     ]);
-    here.job_in("payroll@2098-01-01T00:00:00Z", "completed", SOON);
-    eventually("the other one has started", SOON, || {
+    here.job_in("payroll@2098-01-01T00:00:00Z", "completed");
+    eventually("the other one has started", || {
         here.job("payroll@2099-01-01T00:00:00Z")["error"]
             .as_object()
             .map(drop)
@@ -354,8 +350,8 @@ fn a_stored_job_that_names_a_schedule_counts_only_in_its_queue(on: StoreKind) {
     let slot = here.all_jobs(&["--queue", "bill"]).remove(0);
     let id = slot["id"].as_str().expect("an id");
     here.ok(&["job", "reschedule", id, "--delay", "0"]);
-    here.job_in(id, "completed", SOON);
-    let last = eventually("its end is noted", SOON, || {
+    here.job_in(id, "completed");
+    let last = eventually("its end is noted", || {
         local.get("/v1/schedules/payroll").json()["last"]
             .as_object()
             .cloned()
@@ -391,8 +387,8 @@ fn a_bound_token_learns_of_its_key_and_of_no_runner(on: StoreKind) {
         &local,
         &json!({"kind": "echo", "queue": "own", "id": "last", "after_batch": "b"}),
     );
-    here.job_in("first", "running", SOON);
-    let runner = here.job_in("done", "completed", SOON)["runner"]
+    here.job_in("first", "running");
+    let runner = here.job_in("done", "completed")["runner"]
         .as_str()
         .expect("a name")
         .to_owned();
@@ -426,7 +422,7 @@ fn a_bound_token_learns_of_its_key_and_of_no_runner(on: StoreKind) {
             );
         }
     }
-    eventually("the file's schedule is there", SOON, || {
+    eventually("the file's schedule is there", || {
         (own.get("/v1/schedules/own").status == 200).then_some(())
     });
     let changed = own.post("/v1/schedules", r#"{"name":"own","cron":"@daily"}"#);
@@ -489,7 +485,7 @@ fn a_forged_key_or_a_wrong_value_is_refused_by_name_on_every_way_in() {
             &local,
             &json!({"kind": "reach", "id": key, "payload": steps}),
         );
-        let told = here.job_in(key, "completed", SOON)["result"].to_string();
+        let told = here.job_in(key, "completed")["result"].to_string();
         assert!(told.contains("Invalid") && told.contains(key), "{told}");
     }
     assert_eq!(here.all_jobs(&["--kind", "echo"]), [] as [Value; 0]);

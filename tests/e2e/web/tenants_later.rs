@@ -1,7 +1,6 @@
 //! The bounds of tokens in jobs that start later: those of schedules, edited jobs, and jobs in a copy of the store.
 
 use std::fs;
-use std::time::Duration;
 
 use hourhand::job::{NewJob, facts};
 use serde_json::{Value, json};
@@ -14,7 +13,6 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(120);
 const MAIL: [&str; 4] = ["--role", "admin", "--queues", "mail"];
 /// The suffix of the batches of that token.
 const OF_MAIL: &str = "~of-8a2e1160f8b423ff";
@@ -88,10 +86,10 @@ fn the_operator_takes_the_name_of_a_schedule_as_if_it_were_free(on: StoreKind) {
     let staged = here.handlers().join(".schedules.staged");
     fs::write(&staged, file).expect("written");
     fs::rename(staged, here.handlers().join("schedules.toml")).expect("renamed");
-    eventually("each schedule has its job", SOON, || {
+    eventually("each schedule has its job", || {
         (here.all_jobs(&["--queue", "echo"]).len() == 9).then_some(())
     });
-    eventually("the runner warns", SOON, || {
+    eventually("the runner warns", || {
         runner
             .log()
             .contains("bound token had this name")
@@ -168,7 +166,7 @@ fn a_job_of_the_schedule_that_lost_its_name_holds_back_no_slot(on: StoreKind) {
         source: "schedule:payroll".to_owned(),
         ..NewJob::new("reach".parse().expect("a name"))
     }]);
-    here.job_in(&before, "running", SOON);
+    here.job_in(&before, "running");
     here.ok(&[
         "cron",
         "add",
@@ -179,7 +177,7 @@ fn a_job_of_the_schedule_that_lost_its_name_holds_back_no_slot(on: StoreKind) {
         "skip",
     ]);
     here.ok(&["job", "reschedule", &first, "--delay", "0"]);
-    here.job_in(&first, "completed", SOON);
+    here.job_in(&first, "completed");
 }
 
 /// The payload of a job that opens a batch.
@@ -194,7 +192,7 @@ fn opened(here: &Hourhand, batch: &str) -> Value {
             .into_iter()
             .find(|job| job["id"] == batch)
     };
-    eventually("the handler has opened its batch", SOON, child);
+    eventually("the handler has opened its batch", child);
     here.job(batch)["meta"]["hourhand.batch"].clone()
 }
 
@@ -282,7 +280,7 @@ fn a_copy_of_the_store_keeps_batches_apart(on: StoreKind) {
     let there = with_reach(&to.url());
     let _runner = there.runner(&[]);
     there.ok(&["cron", "trigger", "scheduled"]);
-    let counts = there.job_in("last", "completed", SOON)["result"].clone();
+    let counts = there.job_in("last", "completed")["result"].clone();
     let counts: Value = serde_json::from_str(counts.as_str().expect("a text")).expect("JSON");
     assert_eq!(
         counts,

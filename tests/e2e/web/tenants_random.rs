@@ -1,7 +1,6 @@
 //! Two tenants on one store. Whatever the bound token of one sends, the other's jobs, batches and schedules end as without it.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -15,7 +14,6 @@ use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(120);
 /// The queues of the tenant that is watched. The other tenant has `mail`, and the same kinds.
 const WATCHED: [&str; 2] = ["bill", "reports"];
 const IDS: [&str; 8] = [
@@ -64,11 +62,8 @@ fn outcome(on: StoreKind, rng: Option<SeededRng>) -> BTreeMap<String, Value> {
         assert_eq!(bill.post(path, &body.to_string()).status, 200, "{path}")
     };
     let job = |queue: &str, id: &str| local.get(&format!("/v1/jobs/{id}?queue={queue}")).json();
-    let wait = |queue: &str, id: &str| {
-        eventually(id, SOON, || {
-            job(queue, id)["finished_at"].as_str().map(drop)
-        })
-    };
+    let wait =
+        |queue: &str, id: &str| eventually(id, || job(queue, id)["finished_at"].as_str().map(drop));
 
     post("/v1/queues/bill/pause", json!({}));
     let member = |id| json!({"kind": "echo", "queue": "bill", "id": id, "payload": id, "batch": "import", "ordering_key": "k"});
@@ -136,7 +131,7 @@ fn outcome(on: StoreKind, rng: Option<SeededRng>) -> BTreeMap<String, Value> {
     for id in ["last", "month-last", &slots[1]] {
         wait("reports", id);
     }
-    let mut schedule = eventually("the end of the slot is noted", SOON, || {
+    let mut schedule = eventually("the end of the slot is noted", || {
         Some(local.get("/v1/schedules/payroll").json())
             .filter(|schedule| schedule["last"].is_object())
     });
@@ -193,11 +188,11 @@ impl Other {
         }
         let path = format!("/v1/jobs/{}", self.slots[0]);
         let failing = json!({"kind": "boom", "queue": "mail", "id": self.slots[0], "payload": {"msg": "no"}, "max_attempts": 1000, "on_conflict": "replace"});
-        eventually("its id is free", SOON, || {
+        eventually("its id is free", || {
             self.api.post(&format!("{path}/cancel"), "");
             (self.api.post("/v1/jobs", &failing.to_string()).status == 201).then_some(())
         });
-        eventually("it has failed", SOON, || {
+        eventually("it has failed", || {
             self.api.get(&path).json()["error"].as_object().map(drop)
         });
     }

@@ -13,8 +13,6 @@ use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
-const LONG: Duration = Duration::from_secs(120);
-
 on_both_stores! {
     troubles_are_problems_with_alerts_until_they_are_over
 }
@@ -34,14 +32,14 @@ fn find(here: &Hourhand, name: &str) -> Option<Value> {
 #[track_caller]
 fn begins(here: &Hourhand, name: &str, words: &str) -> Value {
     let has_words = |problem: &Value| problem["detail"].to_string().contains(words);
-    eventually(&format!("the problem {name}: {words}"), LONG, || {
+    eventually(&format!("the problem {name}: {words}"), || {
         find(here, name).filter(has_words)
     })
 }
 
 #[track_caller]
 fn ends(here: &Hourhand, name: &str) {
-    eventually(&format!("the end of {name}"), LONG, || {
+    eventually(&format!("the end of {name}"), || {
         find(here, name).is_none().then_some(())
     });
 }

@@ -1,14 +1,10 @@
 //! The buttons of the page of handlers: who may press them, and that they act only on what the page showed.
 
-use std::time::Duration;
-
 use super::dashboard::Browser;
 use hourhand_harness::api::api_of;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
-
-const SOON: Duration = Duration::from_secs(120);
 
 #[test]
 fn a_candidate_is_promoted_and_its_release_rolled_back() {
@@ -33,7 +29,7 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
         with("own", &["--role", "admin", "--queues", "echo"]),
     );
     let page_with = |browser: &Browser, text: &str| {
-        eventually(text, SOON, || {
+        eventually(text, || {
             Some(browser.get("/handlers").text).filter(|page| page.contains(text))
         })
     };

@@ -6,7 +6,6 @@ use hourhand_harness::api::runner_with_api;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::PATIENCE;
 
 on_both_stores! {
     each_way_takes_a_deadline_and_explains_a_conflict
@@ -109,7 +108,7 @@ fn each_way_takes_a_deadline_and_explains_a_conflict(on: StoreKind) {
         {"do": "enqueue", "kind": "b", "queue": "a", "id": "x"},
     ]});
     here.ok(&["enqueue", "reach", &steps.to_string(), "--id", "parent"]);
-    let parent = here.job_in("parent", "completed", PATIENCE);
+    let parent = here.job_in("parent", "completed");
     assert_eq!(hours(&here.job("child")), 1.0);
     assert!(
         parent["history"].to_string().contains(OTHER_ID),

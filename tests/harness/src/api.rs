@@ -74,7 +74,7 @@ pub fn api_of(runner: &Runner, here: &Hourhand) -> ApiClient {
 
 /// Like [`api_of`], but returns as soon as the API is open. A runner may still be loading its handlers then.
 pub fn api_of_unready(runner: &Runner, here: &Hourhand) -> ApiClient {
-    let address = eventually("the API is open", PATIENCE, || {
+    let address = eventually("the API is open", || {
         let log = runner.log();
         let line = log
             .lines()

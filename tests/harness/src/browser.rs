@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -13,7 +12,6 @@ use super::not_tried::not_tried;
 use super::waiting::eventually;
 
 const DRIVER_LOG: &str = "driver.log";
-const SOON: Duration = Duration::from_secs(20);
 /// The JSON key of an element reference in the WebDriver protocol.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 /// The Enter key.
@@ -71,7 +69,7 @@ impl HeadlessBrowser {
     }
 
     fn wait_for_driver_port(&mut self) -> String {
-        eventually("the driver is ready", SOON, || {
+        eventually("the driver is ready", || {
             // The driver chooses a port that is free in IPv6, and exits if another test has that port in IPv4.
             if matches!(self.process.try_wait(), Ok(Some(_))) {
                 self.process = spawn_driver(self.dir.path()).expect("the driver starts again");
@@ -143,7 +141,7 @@ impl HeadlessBrowser {
     /// Waits until the condition holds.
     #[track_caller]
     pub fn wait_until(&self, what: &str, condition: impl Fn() -> bool) {
-        eventually(what, SOON, || condition().then_some(()));
+        eventually(what, || condition().then_some(()));
     }
 
     /// Opens a page of the runner, and waits until it is loaded.
@@ -301,7 +299,7 @@ impl HeadlessBrowser {
     #[track_caller]
     pub fn download(&self, name: &str) -> Vec<u8> {
         let path = self.dir.path().join("Downloads").join(name);
-        let bytes = eventually(&format!("{name} is saved"), SOON, || fs::read(&path).ok());
+        let bytes = eventually(&format!("{name} is saved"), || fs::read(&path).ok());
         fs::remove_file(path).expect("remove the file");
         bytes
     }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use serde_json::json;
 
 use super::hourhand::Hourhand;
-use super::waiting::{PATIENCE, eventually};
+use super::waiting::eventually;
 
 /// The kind and the queue of these jobs.
 pub const HELD: &str = "held";
@@ -88,7 +88,7 @@ impl<'a> JobGate<'a> {
     /// Waits for a total of `count` starts. Returns the ids of their jobs, in order.
     #[track_caller]
     pub fn started(&self, count: usize) -> Vec<String> {
-        let starts = eventually(&format!("{count} held jobs start"), PATIENCE, || {
+        let starts = eventually(&format!("{count} held jobs start"), || {
             let starts = self.starts();
             (starts.len() >= count).then_some(starts)
         });
@@ -99,7 +99,7 @@ impl<'a> JobGate<'a> {
     /// Waits until a total of `count` runs have ended.
     #[track_caller]
     pub fn ended(&self, count: usize) {
-        eventually(&format!("{count} held jobs end"), PATIENCE, || {
+        eventually(&format!("{count} held jobs end"), || {
             (self.runs("end").len() >= count).then_some(())
         });
     }
@@ -121,9 +121,8 @@ impl<'a> JobGate<'a> {
     pub fn all_complete(&self, jobs: usize, attempt: usize) {
         self.started(jobs * attempt);
         self.open();
-        self.here.counts(HELD, "all complete", PATIENCE, |queue| {
-            queue["completed"] == jobs
-        });
+        self.here
+            .counts(HELD, "all complete", |queue| queue["completed"] == jobs);
 
         for job in self.here.all_jobs(&[]) {
             let history = job["history"].to_string();

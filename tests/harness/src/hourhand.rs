@@ -16,7 +16,7 @@ use super::guests::guest;
 use super::job_probe::JobProbe;
 use super::not_tried::not_tried;
 use super::test_store::WriteLock;
-use super::waiting::{PATIENCE, eventually, poll};
+use super::waiting::{PATIENCE, eventually, eventually_within, poll};
 use crate::paths;
 
 /// One test's deployment. Dropping it runs `doctor`, which must find no problem in the store.
@@ -180,7 +180,13 @@ impl Hourhand {
 
     /// Waits until the job is in this state, and returns the job.
     #[track_caller]
-    pub fn job_in(&self, id: &str, state: &str, within: Duration) -> Value {
+    pub fn job_in(&self, id: &str, state: &str) -> Value {
+        self.job_in_within(id, state, PATIENCE)
+    }
+
+    /// Like [`job_in`](Self::job_in), for a job that can take longer than [`PATIENCE`].
+    #[track_caller]
+    pub fn job_in_within(&self, id: &str, state: &str, within: Duration) -> Value {
         let within = within.max(PATIENCE);
         let mut last = Value::Null;
         let found = poll(within, || {
@@ -290,14 +296,20 @@ impl Hourhand {
 
     /// Waits until the counts of a queue satisfy `wanted`, and returns them.
     #[track_caller]
-    pub fn counts(
+    pub fn counts(&self, queue: &str, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+        self.counts_within(queue, what, PATIENCE, wanted)
+    }
+
+    /// Like [`counts`](Self::counts), for work that can take longer than [`PATIENCE`].
+    #[track_caller]
+    pub fn counts_within(
         &self,
         queue: &str,
         what: &str,
         within: Duration,
         wanted: impl Fn(&Value) -> bool,
     ) -> Value {
-        eventually(what, within, || {
+        eventually_within(what, within, || {
             let stats = self.json(&["stats"]);
             let queues = stats["queues"].as_array()?;
             let counts = queues.iter().find(|counts| counts["queue"] == queue)?;
@@ -335,7 +347,7 @@ impl Hourhand {
             .map(|file| WriteLock::take(Path::new(file)));
         process.signal(libc::SIGSTOP);
 
-        eventually("all threads have stopped", PATIENCE, || {
+        eventually("all threads have stopped", || {
             let threads =
                 fs::read_dir(format!("/proc/{}/task", process.child.id())).expect("a live process");
             let mut states = threads
@@ -365,7 +377,7 @@ impl Runner {
     /// Waits until the log contains this text. A separate thread writes the log, so a line may appear after its event.
     #[track_caller]
     pub fn logs(&self, text: &str) {
-        eventually(&format!("the log has {text:?}"), PATIENCE, || {
+        eventually(&format!("the log has {text:?}"), || {
             self.log().contains(text).then_some(())
         });
     }
@@ -390,12 +402,12 @@ impl Runner {
     /// Sends SIGTERM, and waits for the exit.
     pub fn stop(&mut self) -> ExitStatus {
         self.signal(libc::SIGTERM);
-        self.wait(PATIENCE)
+        self.wait()
     }
 
     /// Waits for the exit.
-    pub fn wait(&mut self, within: Duration) -> ExitStatus {
-        eventually("the runner ends", within, || {
+    pub fn wait(&mut self) -> ExitStatus {
+        eventually("the runner ends", || {
             self.child.try_wait().expect("wait for a runner")
         })
     }

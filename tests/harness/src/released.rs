@@ -244,10 +244,7 @@ pub fn enqueue_all(here: &Hourhand, jobs: &[Value]) {
 
 /// Fails unless each of these jobs completes before the next one starts.
 pub fn assert_in_order(here: &Hourhand, ids: &[&str]) {
-    let jobs: Vec<Value> = ids
-        .iter()
-        .map(|id| here.job_in(id, "completed", PATIENCE))
-        .collect();
+    let jobs: Vec<Value> = ids.iter().map(|id| here.job_in(id, "completed")).collect();
 
     for pair in jobs.windows(2) {
         assert!(

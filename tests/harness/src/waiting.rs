@@ -11,9 +11,16 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Polls until `found` returns a value.
 ///
 /// # Panics
-/// With `what` when it has not after [`PATIENCE`], or after `within` if that is longer.
+/// With `what`, after [`PATIENCE`].
 #[track_caller]
-pub fn eventually<T>(what: &str, within: Duration, found: impl FnMut() -> Option<T>) -> T {
+pub fn eventually<T>(what: &str, found: impl FnMut() -> Option<T>) -> T {
+    eventually_within(what, PATIENCE, found)
+}
+
+/// Like [`eventually`], for work that can take longer than [`PATIENCE`], such as a build or a test at full size.
+/// A shorter deadline is raised to `PATIENCE`.
+#[track_caller]
+pub fn eventually_within<T>(what: &str, within: Duration, found: impl FnMut() -> Option<T>) -> T {
     let within = within.max(PATIENCE);
     let Some(value) = poll(within, found) else {
         panic!("{what}: not within {within:?}")

@@ -5,7 +5,6 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::released::{FIFTH, copy_last_start, database, enqueue_all, name_of};
 use hourhand_harness::servers::mock_http::MockHttpServer;
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::PATIENCE;
 use serde_json::{Value, json};
 
 use super::ends::Ends;
@@ -75,7 +74,7 @@ fn repeat_stored_events(here: &Hourhand) {
     for kind in RUN_KINDS {
         for (run, id) in [("queued", "1"), ("queued", "3"), ("handed-over", "1")] {
             enqueue_all(here, &[event_with_id(kind, run, "price", id, "a repeat")]);
-            here.job_in(&format!("{kind}-{run}@price@{id}"), "completed", PATIENCE);
+            here.job_in(&format!("{kind}-{run}@price@{id}"), "completed");
         }
     }
 }

@@ -1,7 +1,6 @@
 //! The store of the first release, and a program for its library.
 
 use hourhand_harness::released::{FIRST, name_of};
-use hourhand_harness::waiting::PATIENCE;
 
 use crate::STORE;
 
@@ -25,7 +24,7 @@ fn stored_data_reads_unchanged_and_its_jobs_continue() {
         ("dead", "dead"),
         ("later", "completed"),
     ] {
-        here.job_in(id, state, PATIENCE);
+        here.job_in(id, state);
     }
 }
 

@@ -4,7 +4,7 @@ use hourhand_harness::api::{ApiClient, api_of};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::released::answers::assert_holds;
 use hourhand_harness::released::{FOURTH, assert_in_order, column, database, enqueue_all, name_of};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -43,7 +43,7 @@ fn stored_data_reads_unchanged_and_its_jobs_continue() {
     ENDS.wait_for_all_but(&here, &["sleeping-far", "deadline-far"]);
     // A retried run is briefly ready before it sleeps again.
     for id in ["flow-sleeping-far", "plain-sleeping-far"] {
-        here.job_in(id, "scheduled", PATIENCE);
+        here.job_in(id, "scheduled");
     }
 
     ENDS.assert_as_released(&here);
@@ -116,7 +116,7 @@ fn end_the_twins(here: &Hourhand) {
     workflows::complete_the_newer_twin(here, "twins");
 
     // The cancel fails while a runner has claimed the newer twin to postpone it.
-    eventually("the far twins are cancelled", PATIENCE, || {
+    eventually("the far twins are cancelled", || {
         here.run(&["job", "cancel", "twins-far"]);
         (here.job("twins-far")["state"] == "cancelled").then_some(())
     });
@@ -151,7 +151,7 @@ fn assert_schedules_pass_their_settings(here: &Hourhand) {
         ("filed", "hourhand.limit_key", 1),
         ("once", "hourhand.ordering_key", 30_000 * 24),
     ] {
-        let job = eventually(&format!("a job of {schedule} completes"), PATIENCE, || {
+        let job = eventually(&format!("a job of {schedule} completes"), || {
             here.all_jobs(&["--queue", schedule, "--state", "completed"])
                 .pop()
         });

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use hourhand_harness::released::second::{deployment, wait_for_the_candidate};
 use hourhand_harness::released::{SECOND, VARIABLES, assert_in_order, name_of};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 use serde_json::{Value, json};
 
 use crate::STORE;
@@ -29,9 +29,9 @@ fn stored_data_reads_unchanged_and_its_jobs_continue() {
         "a dead letter holds its key"
     );
     here.ok(&["dead", "delete", "holder"]);
-    here.job_in("held", "completed", PATIENCE);
+    here.job_in("held", "completed");
 
-    let last = here.job_in("batch-last", "completed", PATIENCE);
+    let last = here.job_in("batch-last", "completed");
     let numbers: Value =
         serde_json::from_str(last["result"].as_str().expect("a result")).expect("JSON");
     assert_eq!(
@@ -40,15 +40,15 @@ fn stored_data_reads_unchanged_and_its_jobs_continue() {
     );
 
     assert_eq!(
-        here.job_in("expired", "cancelled", PATIENCE)["error"]["reason"],
+        here.job_in("expired", "cancelled")["error"]["reason"],
         "expired"
     );
-    here.job_in("expires-late", "completed", PATIENCE);
+    here.job_in("expires-late", "completed");
     for (id, queue, result) in [
         ("id-long", "echo", "kept"),
         ("id-ended", "frozen", "created"),
     ] {
-        here.job_in(id, "completed", PATIENCE);
+        here.job_in(id, "completed");
         assert_eq!(
             here.json(&["enqueue", "echo", "--id", id, "--queue", queue])["result"],
             result,
@@ -57,7 +57,7 @@ fn stored_data_reads_unchanged_and_its_jobs_continue() {
     }
 
     // The store has ten jobs of this schedule.
-    here.counts("steady", "the schedule fires", PATIENCE, |counts| {
+    here.counts("steady", "the schedule fires", |counts| {
         counts["completed_total"].as_u64() > Some(10)
     });
     assert_eq!(
@@ -68,9 +68,9 @@ fn stored_data_reads_unchanged_and_its_jobs_continue() {
 
     wait_for_the_candidate(&here);
     let mut versions = BTreeSet::new();
-    eventually("both versions of the canary run jobs", PATIENCE, || {
+    eventually("both versions of the canary run jobs", || {
         let id = here.json(&["enqueue", "echo"])["id"].clone();
-        let job = here.job_in(id.as_str().expect("an id"), "completed", PATIENCE);
+        let job = here.job_in(id.as_str().expect("an id"), "completed");
         versions.insert(job["handler"].to_string());
         (versions.len() == 2).then_some(())
     });

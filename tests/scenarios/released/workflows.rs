@@ -3,7 +3,7 @@
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::released::ReleaseFixture;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 use serde_json::{Value, json};
 
 use crate::STORE;
@@ -41,7 +41,7 @@ pub(super) fn event(kind: &str, run: &str, name: &str, payload: &str) -> Value {
 
 /// Twins are two jobs with one id. The newer job waits until the older job has ended.
 pub(super) fn complete_the_newer_twin(here: &Hourhand, id: &str) {
-    eventually("the newer twin completes", PATIENCE, || {
+    eventually("the newer twin completes", || {
         let state = here.job(id)["state"].clone();
         // The runner postpones a newer twin for up to 30 s at a time.
         if state == "scheduled" {

@@ -4,7 +4,6 @@ use std::io::{BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
 
 use hourhand_sandbox::grants::Grants;
 use hourhand_sandbox::{
@@ -154,13 +153,7 @@ impl Server {
     pub(super) async fn left(&self) {
         let record = Arc::clone(&self.record);
         let is_left = move || (record.lock().open == 0).then_some(());
-        let left = move || {
-            eventually(
-                "the end of all connections",
-                Duration::from_secs(50),
-                is_left,
-            )
-        };
+        let left = move || eventually("the end of all connections", is_left);
         tokio::task::spawn_blocking(left).await.expect("in time");
     }
 }

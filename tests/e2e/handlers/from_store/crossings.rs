@@ -4,9 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::{
-    LONG, configure, fails, logs, machine, rows, runner, schedules, schedules_become, set,
-};
+use super::{configure, fails, logs, machine, rows, runner, schedules, schedules_become, set};
 use hourhand_harness::api::api_of;
 use hourhand_harness::calendar::yearly_at;
 use hourhand_harness::guests::guest;
@@ -46,12 +44,12 @@ fn deploy(here: &Hourhand, files: &[(&str, &[u8])], args: &[&str]) {
 
 fn start_a_long_job(here: &Hourhand) {
     here.ok(&["enqueue", "nap", r#"{"ms":600000}"#, "--id", "long"]);
-    here.job_in("long", "running", LONG);
+    here.job_in("long", "running");
 }
 
 fn end_the_long_job(here: &Hourhand) {
     here.ok(&["job", "cancel", "long"]);
-    here.job_in("long", "cancelled", LONG);
+    here.job_in("long", "cancelled");
 }
 
 fn causes(here: &Hourhand) -> Value {
@@ -76,7 +74,7 @@ fn a_rollback_removes_a_schedule_while_a_runner_drains(on: StoreKind) {
     schedules_become(&here, &json!(one_schedule()));
     start_a_long_job(&here);
     draining.signal(libc::SIGTERM);
-    eventually("the runner drains", LONG, || {
+    eventually("the runner drains", || {
         (rows(&here, &["runner", "list"], &["/stopping"]) == json!([[true]])).then_some(())
     });
     let _next = runner(&here, &[]);
@@ -125,11 +123,7 @@ fn a_raised_limit_is_no_longer_the_cause_on_a_full_runner(on: StoreKind) {
     let _runner = runner(&here, &["--concurrency", "1"]);
     start_a_long_job(&here);
     here.ok(&["enqueue", "nap", r#"{"ms":1}"#]);
-    let becomes = |cause| {
-        eventually(cause, LONG, || {
-            (causes(&here) == json!([cause])).then_some(())
-        })
-    };
+    let becomes = |cause| eventually(cause, || (causes(&here) == json!([cause])).then_some(()));
     becomes("fleet_limit");
     deploy(&here, &[("nap.toml", b"[fleet]\nconcurrency = 50")], &[]);
     becomes("full_runners");
@@ -153,10 +147,10 @@ fn a_runner_needs_neither_the_modules_of_other_kinds_nor_candidates(on: StoreKin
     let late = runner(&without, &["--kinds", "nap", "--http", "127.0.0.1:0"]);
     logs(&late, "candidate nap.toml:3: webhook.secret", 1);
     let api = api_of(&late, &without);
-    eventually("the runner is ready", LONG, || {
+    eventually("the runner is ready", || {
         (api.get("/readyz").status == 200).then_some(())
     });
-    eventually("only the candidate is a problem", LONG, || {
+    eventually("only the candidate is a problem", || {
         (causes(&without) == json!(["versions"])).then_some(())
     });
 }
@@ -171,7 +165,7 @@ fn a_new_reporter_sends_a_recent_promotion_and_a_rollback_shows_in_the_canary(on
     assert!(canary.contains("100 % of the jobs"), "{canary}");
     let web = MockHttpServer::start(|_| MockReply::status(200));
     let _watch = here.watch(&["--alert-after", "1s", "--alert-webhook", &web.url("/")]);
-    eventually("the promotion is sent", LONG, || {
+    eventually("the promotion is sent", || {
         web.requests()
             .iter()
             .any(|seen| text(&seen.body).contains("runs all jobs"))

@@ -72,7 +72,7 @@ impl<'a> Application<'a> {
         nginx.args(["-c", "nginx.conf", "-p"]);
         nginx.arg(self.here.dir.path());
         self.nginx = Some(self.here.spawn_logged(nginx, |_| {}));
-        eventually("nginx listens", LONG, || TcpStream::connect(&front).ok());
+        eventually("nginx listens", || TcpStream::connect(&front).ok());
     }
 
     pub(super) fn url(&self, path: &str) -> String {
@@ -101,7 +101,7 @@ impl<'a> Application<'a> {
         self.supervise();
         let receiver = self.receiver.take().unwrap();
         receiver.signal(libc::SIGTERM);
-        eventually("the port is free", LONG, || {
+        eventually("the port is free", || {
             TcpStream::connect(self.address(2)).err()
         });
         self.stopping.push(receiver);

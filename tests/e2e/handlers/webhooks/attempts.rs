@@ -160,7 +160,7 @@ fn check(front: Front, beside: Beside, language: Language, on: StoreKind) {
         }
 
         if function == "slow" {
-            eventually("the slow function runs", LONG, || {
+            eventually("the slow function runs", || {
                 application.supervise();
                 (application.runs(function) > 0).then_some(())
             });
@@ -172,7 +172,7 @@ fn check(front: Front, beside: Beside, language: Language, on: StoreKind) {
             }
         }
 
-        let job = eventually(function, LONG, || {
+        let job = eventually(function, || {
             application.supervise();
             let job = here.job(function);
             (job["state"] == "completed" || job["state"] == "dead").then_some(job)
@@ -188,7 +188,7 @@ fn check(front: Front, beside: Beside, language: Language, on: StoreKind) {
     // One of them may lose an attempt beside the function that kills, but not a second.
     if beside == Beside::HealthyJobs {
         application.supervise();
-        here.counts("healthy", "all have completed", LONG, |queue| {
+        here.counts("healthy", "all have completed", |queue| {
             queue["completed"] == functions.len() * HEALTHY_JOBS_EACH
         });
     }
@@ -212,7 +212,7 @@ fn start_runner(here: &Hourhand, application: &Application<'_>) -> Runner {
 }
 
 fn wait_for_outage(here: &Hourhand, id: &str) {
-    eventually("the job meets the outage", LONG, || {
+    eventually("the job meets the outage", || {
         let job = here.job(id).to_string();
         (job.contains("unavailable_origin") || job.contains("status 502")).then_some(())
     });
@@ -232,7 +232,7 @@ fn the_size_limit_of_a_proxy_uses_attempts_and_is_named() {
         [json!({"kind": "succeeds", "id": "large", "payload": payload})],
     );
 
-    let job = here.job_in("large", "dead", LONG);
+    let job = here.job_in("large", "dead");
     assert_eq!(job["attempt"], 1);
     let error = job["error"].to_string();
     assert!(error.contains("size limit of a proxy"), "{error}");
@@ -258,7 +258,7 @@ fn a_rate_limit_that_the_probe_uses_up_neither_stalls_nor_kills_the_job() {
     wait_for_outage(&here, "limited");
     application.supervise();
 
-    here.job_in("limited", "completed", LONG);
+    here.job_in("limited", "completed");
     assert_eq!(application.runs("limited"), 1);
 }
 
@@ -273,7 +273,7 @@ fn stats_names_the_functions_that_hold_all_slots() {
     enqueue(&here, vec![json!({"kind": "hangs"}); 40]);
 
     let advice = "restart the receiver: functions past their deadline hold all its 8 slots: hangs";
-    eventually(advice, LONG, || {
+    eventually(advice, || {
         here.ok(&["stats"]).contains(advice).then_some(())
     });
 }

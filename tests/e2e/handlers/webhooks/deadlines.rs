@@ -36,7 +36,7 @@ fn a_job_that_waits_holds_its_key_until_it_expires(on: StoreKind) {
             |(kind, _)| json!({"kind": kind, "id": format!("after-{kind}"), "ordering_key": "k"});
         enqueue(&here, [cases.map(first), cases.map(next)].concat());
         cases.iter().zip(&webs).all(|((kind, key), web)| {
-            let next = here.job_in(&format!("after-{kind}"), "completed", LONG);
+            let next = here.job_in(&format!("after-{kind}"), "completed");
             let first = here.job(kind);
             assert_eq!(first["error"]["reason"], "expired", "{first:#}");
             let limit = first["deadline"].as_str().or(first["expires_at"].as_str());

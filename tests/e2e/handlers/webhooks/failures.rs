@@ -39,7 +39,7 @@ fn a_runner_that_fails_alone_is_named(on: StoreKind) {
     // Too few fail for a problem of the whole fleet. Only a slow machine sees the later waves.
     let job = |n: u32| json!({"kind": "hook", "queue": if n % 10 < 3 { "b" } else { "a" }, "delay": format!("{}s", n / 10 * 50)});
     enqueue(&here, (0..50).map(job));
-    let text = eventually("r2 stands out", LONG, || {
+    let text = eventually("r2 stands out", || {
         stats_with(&here, "commonest error: ")
             .filter(|text| text.contains("reason is error; 100 % fail on r2\n"))
     });
@@ -47,7 +47,7 @@ fn a_runner_that_fails_alone_is_named(on: StoreKind) {
         text.contains("401") && !text.contains("All on time"),
         "{text}"
     );
-    eventually("the list shows it", LONG, || {
+    eventually("the list shows it", || {
         let runners = here.json(&["runner", "list"]);
         let failed = |at: usize| runners["items"][at]["work"]["runs"]["failed"].as_u64();
         (failed(0)? == 0 && failed(1)? >= 3).then_some(())
@@ -68,7 +68,7 @@ fn a_retry_behind_a_backlog_of_another_kind_is_counted(on: StoreKind) {
     here.ok(&["enqueue", "hook"]);
     let _runner = here.runner(&[]);
     let is_counted = || here.json(&["stats"])["retrying"] == json!({"jobs": 1, "partial": false});
-    eventually("one retry", LONG, || is_counted().then_some(()));
+    eventually("one retry", || is_counted().then_some(()));
 }
 
 fn the_headline_counts_retries_and_a_full_runner_names_the_kind_that_fills_it(on: StoreKind) {
@@ -90,10 +90,10 @@ fn the_headline_counts_retries_and_a_full_runner_names_the_kind_that_fills_it(on
         &here,
         [204, 204, 500].map(|status| json!({"kind": "notify", "payload": status})),
     );
-    eventually("one retry", LONG, || {
+    eventually("one retry", || {
         stats_with(&here, "\nAll on time, but 1 job is retrying\n")
     });
-    eventually("the doctor counts it", LONG, || {
+    eventually("the doctor counts it", || {
         String::from_utf8_lossy(&here.run(&["doctor"]).stdout)
             .contains("1 job is retrying")
             .then_some(())
@@ -103,11 +103,11 @@ fn the_headline_counts_retries_and_a_full_runner_names_the_kind_that_fills_it(on
     web.wait_for_requests(5);
     here.ok(&["enqueue", "notify", "204", "--id", "late"]);
     let words = "are busy, 2 of them with jobs of close, the oldest for ";
-    let stats = eventually("the advice", LONG, || {
+    let stats = eventually("the advice", || {
         stats_with(&here, "--state running --kind close` hang")
     });
     assert!(stats.contains(words), "{stats}");
-    eventually("the same cause", LONG, || {
+    eventually("the same cause", || {
         here.ok(&["job", "show", "late"])
             .contains(words)
             .then_some(())

@@ -51,7 +51,7 @@ fn id_of(seen: &ReceivedRequest) -> String {
 
 /// Waits until `job show` has all these words.
 fn shows(here: &Hourhand, id: &str, words: &[&str]) {
-    eventually(&words.join(", "), LONG, || {
+    eventually(&words.join(", "), || {
         let job = here.job(id).to_string();
         words.iter().all(|word| job.contains(word)).then_some(())
     });
@@ -85,9 +85,7 @@ fn jobs_wait_for_an_application_that_is_down_and_use_no_attempt(on: StoreKind) {
     );
 
     let web = MockHttpServer::start_at(&address, |_| MockReply::status(204));
-    here.counts("hook", "all are done", LONG, |queue| {
-        queue["completed"] == 20
-    });
+    here.counts("hook", "all are done", |queue| queue["completed"] == 20);
     assert_eq!(
         Vec::from_iter(
             web.requests()
@@ -178,7 +176,7 @@ fn kinds_share_a_small_limit_and_each_job_runs_once() {
     let _runner = here.runner(&[]);
     // Two requests, and one of another kind beside them.
     let counts = || arrived.each_ref().map(|count| count.load(SeqCst));
-    eventually("the limits are reached", LONG, || {
+    eventually("the limits are reached", || {
         (counts() == [3, 7]).then_some(())
     });
     shows(
@@ -189,7 +187,7 @@ fn kinds_share_a_small_limit_and_each_job_runs_once() {
     assert_eq!(counts(), [3, 7]);
 
     drop(closed);
-    here.counts("q", "all are done", LONG, |queue| queue["completed"] == 200);
+    here.counts("q", "all are done", |queue| queue["completed"] == 200);
     assert_eq!(counts(), [160, 40]);
     let deadline: u64 = fixed.requests()[0]
         .header("hourhand-deadline")
@@ -237,7 +235,7 @@ fn an_answer_without_the_mark_is_free_until_a_probe_is_good() {
     enqueue(&here, ids.map(|id| json!({"kind": "hook", "id": id})));
     let _runner = here.runner(&[]);
     ids.iter().for_each(|id| shows(&here, id, &["snoozed"]));
-    let problems = eventually("the origin is named", LONG, || {
+    let problems = eventually("the origin is named", || {
         Some(here.json(&["stats"]).to_string())
             .filter(|it| it.contains(&format!("{} is unavailable", web.url(""))))
     });
@@ -255,7 +253,7 @@ fn an_answer_without_the_mark_is_free_until_a_probe_is_good() {
 
     is_up.store(true, SeqCst);
     for id in ids {
-        assert_eq!(here.job_in(id, "completed", LONG)["attempt"], 1, "{id}");
+        assert_eq!(here.job_in(id, "completed")["attempt"], 1, "{id}");
     }
 
     let ids = ["busy", "retry", "permanent", "snooze", "completed"];
@@ -263,8 +261,8 @@ fn an_answer_without_the_mark_is_free_until_a_probe_is_good() {
         &here,
         ids.map(|id| json!({"kind": "hook", "id": id, "max_attempts": 2})),
     );
-    assert_eq!(here.job_in("busy", "completed", LONG)["attempt"], 1);
-    assert_eq!(here.job_in("permanent", "dead", LONG)["attempt"], 1);
+    assert_eq!(here.job_in("busy", "completed")["attempt"], 1);
+    assert_eq!(here.job_in("permanent", "dead")["attempt"], 1);
     assert_eq!(
         ["retry", "completed"].map(|id| first_retry(&here, id).1),
         [120; 2]
@@ -278,14 +276,14 @@ fn an_answer_without_the_mark_is_free_until_a_probe_is_good() {
             json!({"kind": "plain", "id": "unasked"}),
         ],
     );
-    let crash = here.job_in("crash", "dead", LONG);
+    let crash = here.job_in("crash", "dead");
     assert_eq!(crash["attempt"], 1);
     let error = crash["error"].to_string();
     assert!(
         error.contains("without a valid Hourhand-Outcome"),
         "{error}"
     );
-    assert_eq!(here.job_in("unasked", "completed", LONG)["warnings"], 1);
+    assert_eq!(here.job_in("unasked", "completed")["warnings"], 1);
 }
 
 fn a_job_that_may_have_run_has_started_and_another_runner_counts_its_next_failure(on: StoreKind) {
@@ -327,6 +325,6 @@ fn a_job_that_may_have_run_has_started_and_another_runner_counts_its_next_failur
 
     is_up.store(true, SeqCst);
     let _other = here.runner(&[]);
-    assert_eq!(here.job_in("502", "dead", LONG)["attempt"], 1);
+    assert_eq!(here.job_in("502", "dead")["attempt"], 1);
     assert_eq!(requests(), requests_before + 1);
 }

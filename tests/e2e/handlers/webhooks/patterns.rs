@@ -45,7 +45,7 @@ fn a_pattern_serves_new_kinds_at_the_url_of_a_variable(on: StoreKind) {
 
     let _runner = here.runner_with(&[], &[("SHOP_URL", &web.url("/shop"))]);
     assert_eq!(
-        here.job_in("shop.early", "completed", LONG)["result"],
+        here.job_in("shop.early", "completed")["result"],
         "/shop shop.early"
     );
     for (kind, path) in [
@@ -77,14 +77,14 @@ fn a_pattern_serves_new_kinds_at_the_url_of_a_variable(on: StoreKind) {
 
     put(&here, "mail.next.toml", manifest("shop.mail.*", "/next"));
     let canary = ["handler", "canary", "mail", "--percent", "100"];
-    eventually("the canary begins", LONG, || {
+    eventually("the canary begins", || {
         here.run(&canary).status.success().then_some(())
     });
-    eventually("the candidate serves", LONG, || {
+    eventually("the candidate serves", || {
         (here.json(&["enqueue", "shop.mail.news", "--wait"])["result"] == "/next shop.mail.news")
             .then_some(())
     });
-    eventually("its run is counted", LONG, || {
+    eventually("its run is counted", || {
         (here.json(&canary[..3])["runs"][0]["runs"].as_u64()? > 0).then_some(())
     });
 }

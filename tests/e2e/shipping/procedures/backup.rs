@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use serde_json::json;
 
 use super::jobs::{LATER, assert_each_runs_once, contents, enqueue, fill};
-use super::machine::{Machine, SOON};
+use super::machine::Machine;
 use super::manual::Manual;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
@@ -174,7 +174,7 @@ pub(super) fn deleted_jobs_come_back_from_a_backup(manual: &Manual) {
 
     store.ok(&["dead", "retry", "due"]);
     store.ok(&["queue", "resume", "held"]);
-    store.job_in("due", "completed", SOON);
+    store.job_in("due", "completed");
     assert_each_runs_once(&store, &[&machine], &["due"]);
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::machine::{Machine, SOON};
+use super::machine::Machine;
 use hourhand_harness::hourhand::Hourhand;
 
 /// Due in an hour, in the queue `orders`.
@@ -30,7 +30,7 @@ pub(super) fn enqueue(store: &Hourhand, id: &str, flags: &[&str]) {
 /// Lets the runner complete the job `done`, and adds [`LATER`], [`HELD`] and state. Returns the [`contents`].
 pub(super) fn fill(store: &Hourhand) -> Value {
     enqueue(store, "done", &[]);
-    store.job_in("done", "completed", SOON);
+    store.job_in("done", "completed");
     for id in LATER {
         enqueue(
             store,
@@ -105,7 +105,7 @@ pub(super) fn assert_each_runs_once(store: &Hourhand, machines: &[&Machine], oth
     store.ok(&["queue", "resume", "held"]);
     store.ok(&[&["job", "retry"][..], &LATER].concat());
     for id in LATER.iter().chain(&HELD) {
-        store.job_in(id, "completed", SOON);
+        store.job_in(id, "completed");
     }
     let mut ran = runs(machines);
     assert_eq!(

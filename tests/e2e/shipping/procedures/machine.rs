@@ -8,7 +8,6 @@ use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
 
 use tempfile::TempDir;
 
@@ -17,8 +16,6 @@ use hourhand_harness::guests::guest;
 use hourhand_harness::not_tried::not_tried;
 use hourhand_harness::output::text;
 use hourhand_harness::waiting::eventually;
-
-pub(super) const SOON: Duration = Duration::from_secs(60);
 
 /// The programs of the real machine that a page may use.
 const PROGRAMS: &str =
@@ -304,19 +301,14 @@ impl<'a> Machine<'a> {
         for (command, _) in once {
             self.types(command);
         }
-        eventually(
-            &format!("{repeated:?} print what the page says"),
-            SOON,
-            || {
-                let outputs: Vec<Output> = repeated
-                    .iter()
-                    .map(|(command, _)| self.tries(command))
-                    .collect();
-                let printed = text(&outputs.last()?.stdout);
-                (outputs.iter().all(|output| output.status.success()) && wanted(&printed))
-                    .then_some(())
-            },
-        );
+        eventually(&format!("{repeated:?} print what the page says"), || {
+            let outputs: Vec<Output> = repeated
+                .iter()
+                .map(|(command, _)| self.tries(command))
+                .collect();
+            let printed = text(&outputs.last()?.stdout);
+            (outputs.iter().all(|output| output.status.success()) && wanted(&printed)).then_some(())
+        });
     }
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use super::backup::{assert_backups_are_private, finish_restore_of_redis};
 use super::jobs::{assert_each_runs_once, contents, enqueue, fill};
-use super::machine::{Machine, SOON};
+use super::machine::Machine;
 use super::manual::Manual;
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
@@ -28,7 +28,7 @@ fn start_cluster(nodes: &[Machine; 3]) -> Hourhand {
 
 fn wait_for_cluster(nodes: &[Machine]) {
     for node in nodes {
-        eventually("the cluster is complete", SOON, || {
+        eventually("the cluster is complete", || {
             node.types("redis-cli CLUSTER INFO")
                 .contains("cluster_state:ok")
                 .then_some(())

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::backup::{assert_file_is_shared, serve_file};
 use super::jobs::{assert_each_runs_once, contents, enqueue, fill, runs};
-use super::machine::{EARLIER, INSTALLED, Machine, NEWER, SOON};
+use super::machine::{EARLIER, INSTALLED, Machine, NEWER};
 use super::manual::Manual;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
@@ -36,7 +36,7 @@ fn start_job(store: &Hourhand, machines: &[&Machine], id: &str) {
         "--id",
         id,
     ]);
-    eventually("the job starts", SOON, || {
+    eventually("the job starts", || {
         runs(machines).iter().any(|ran| ran == id).then_some(())
     });
 }
@@ -83,7 +83,7 @@ pub(super) fn runners_on_one_redis_are_upgraded_and_go_back_in_turn(manual: &Man
             start_job(&store, &machines, &id);
             machine.follows_block(section, 0);
             machine.assert_runs_package(version);
-            store.job_in(&id, "completed", SOON);
+            store.job_in(&id, "completed");
             ids.push(id);
         }
     }
@@ -110,7 +110,7 @@ pub(super) fn the_stores_of_the_releases_are_upgraded_and_go_back_with_the_backu
         let assert_later_runs = || {
             assert_eq!(store.job("later")["due_at"], "2090-01-01T00:00:00.000Z");
             store.ok(&["job", "retry", "later"]);
-            let job = store.job_in("later", "completed", SOON);
+            let job = store.job_in("later", "completed");
             assert_eq!(
                 (&job["attempt"], &job["result"]),
                 (&1.into(), &job["payload"])

@@ -10,7 +10,7 @@ use hourhand_harness::released::{
     FIFTH, FIFTH_ROLLBACK, copy_last_start, database, name_of, short_hash,
 };
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 use serde_json::{Value, json};
 
 on_both_stores! {
@@ -39,7 +39,7 @@ fn a_rolled_back_version_serves_only_after_unpin() {
     FIFTH_ROLLBACK.assert_metrics(&api);
 
     here.ok(&["handler", "unpin", "greet"]);
-    eventually("the directory's version serves", PATIENCE, || {
+    eventually("the directory's version serves", || {
         (serving_version(&here) == "bad").then_some(())
     });
 }
@@ -62,7 +62,7 @@ fn kept_versions_directory(here: &Hourhand) -> PathBuf {
 fn serving_version(here: &Hourhand) -> Value {
     let enqueued = here.json(&["enqueue", "greet"]);
     let id = enqueued["id"].as_str().expect("an id");
-    let job = here.job_in(id, "completed", PATIENCE);
+    let job = here.job_in(id, "completed");
 
     let result = job["result"].as_str().expect("a result");
     let result: Value = serde_json::from_str(result).expect("JSON");
@@ -80,7 +80,7 @@ fn the_record_of_a_later_start_reveals_a_restored_redis() {
 
 fn the_stored_counts_of_a_minute_show_the_same_problems(on: StoreKind) {
     // Only recent counts make a problem, so an answer is valid only in the minute that has the counts.
-    let problems = eventually("`stats` answers within the minute", PATIENCE, || {
+    let problems = eventually("`stats` answers within the minute", || {
         let stored = FIFTH.store(on);
         let here = Hourhand::new(&stored.store.url(), &[]);
         let counts = FIFTH.text(&format!("minutes/{}.txt", name_of(on)));

@@ -6,7 +6,6 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
 use hourhand_harness::released::{FIRST, run};
 use hourhand_harness::test_store::SqliteFile;
-use hourhand_harness::waiting::PATIENCE;
 
 #[test]
 fn jobs_in_a_released_spool_are_handed_over() {
@@ -49,7 +48,7 @@ fn a_handler_that_was_written_for_the_sdk_works() {
     );
     here.ok(&["enqueue", "promised", r#"{"id":7}"#, "--id", "p"]);
     let _runner = here.runner(&[]);
-    let job = here.job_in("p", "completed", PATIENCE);
+    let job = here.job_in("p", "completed");
     let result: Value =
         serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
     assert_eq!(

@@ -2,7 +2,6 @@
 
 use hourhand_harness::released::{FIFTH, FIRST, FOURTH, ReleaseFixture, SECOND, THIRD};
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::waiting::PATIENCE;
 use serde_json::json;
 
 const PAYLOAD: &str = r#"{"from":"outside"}"#;
@@ -75,10 +74,10 @@ fn programs_with_the_released_scripts_enqueue() {
 
     let _runner = here.runner(&[]);
     for (_, id, ..) in jobs {
-        assert_eq!(here.job_in(id, "completed", PATIENCE)["result"], PAYLOAD);
+        assert_eq!(here.job_in(id, "completed")["result"], PAYLOAD);
     }
     assert!(here.job("in-time")["deadline"].is_string());
 
-    let too_late = here.job_in("too-late", "cancelled", PATIENCE);
+    let too_late = here.job_in("too-late", "cancelled");
     assert_eq!(too_late["error"]["reason"], "expired");
 }

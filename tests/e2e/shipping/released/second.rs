@@ -12,7 +12,7 @@ use hourhand_harness::released::second::{deployment, wait_for_the_candidate};
 use hourhand_harness::released::{SECOND, VARIABLES};
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::test_store::{SqliteFile, StoreKind, TestStore, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_stored_journal_replays_the_same
@@ -44,7 +44,6 @@ fn stored_tokens_get_the_answers_and_the_metrics_that_they_got(on: StoreKind) {
     wait_for_the_candidate(&here);
     eventually(
         "all modules are loaded, and a job of a schedule has ended",
-        PATIENCE,
         || {
             let kinds = admin.get("/v1/runners").json()["items"][0]["kinds"].clone();
             let last = admin.get("/v1/schedules/steady").json()["last"].clone();
@@ -76,7 +75,7 @@ fn jobs_in_shards_keep_their_ids_and_run() {
     let _runner = here.runner(&[]);
     for n in 0..9 {
         assert_eq!(
-            here.job_in(&format!("order-{n}"), "completed", PATIENCE)["result"],
+            here.job_in(&format!("order-{n}"), "completed")["result"],
             n.to_string()
         );
     }
@@ -108,7 +107,7 @@ fn settings_manifests_schedules_and_cases_with_every_key_mean_the_same() {
 
     here.ok(&["enqueue", "command", "do variables", "--id", "one"]);
     let mut runner = here.runner_with(&[], &VARIABLES);
-    let job = here.job_in("one", "completed", PATIENCE);
+    let job = here.job_in("one", "completed");
     assert_eq!(
         (&job["runner"], &job["max_attempts"]),
         (&json!("every-key"), &json!(8))
@@ -120,7 +119,6 @@ fn settings_manifests_schedules_and_cases_with_every_key_mean_the_same() {
     );
     eventually(
         "the runner stores the schedules and loads both modules",
-        PATIENCE,
         || {
             let schedules = here.json(&["cron", "list"])["items"].as_array()?.len();
             let kinds = here.json(&["runner", "list"])["items"][0]["kinds"]

@@ -4,7 +4,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::released::{FOURTH, ReleaseFixture, THIRD};
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::test_store::SqliteFile;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 use serde_json::{Value, json};
 
 /// The table that the handler `book` writes.
@@ -39,11 +39,11 @@ fn the_tables_take_a_row_and_a_receipt(
     }
 
     let _runner = here.runner(&[]);
-    eventually("the row is sent", PATIENCE, || {
+    eventually("the row is sent", || {
         (shop.number("select state from hourhand_outbox") == 1).then_some(())
     });
 
-    let job = here.job_in("one", "completed", PATIENCE);
+    let job = here.job_in("one", "completed");
     let result: Value =
         serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
     assert_eq!(result["rows"], json!([{"bookings": 1}]));

@@ -7,7 +7,7 @@ use hourhand_harness::released::answers::assert_holds;
 use hourhand_harness::released::third::ShopDeployment;
 use hourhand_harness::released::{THIRD, VARIABLES, is_outbox_drained};
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 mod files;
 mod records;
@@ -25,7 +25,6 @@ fn stored_tokens_get_the_answers_and_the_metrics_that_they_got(on: StoreKind) {
     let api = api_of(&runner, &shop.here);
     eventually(
         "the runner reports its versions, and has read the outbox",
-        PATIENCE,
         || {
             let runners = api.get("/v1/runners").json();
             let runner = runners["items"]

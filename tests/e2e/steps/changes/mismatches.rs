@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::steps::stuck::store_steps;
 use crate::steps::{Sagas, event, saga};
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_run_outlasts_a_runner_with_older_code
@@ -47,7 +47,7 @@ pub fn a_run_outlasts_a_runner_with_older_code(store: StoreKind) {
 
     let mut old_runner = start_runner("");
     sagas.enqueue(&[event("run", "go", 1)]);
-    let job = eventually("the attempt fails", PATIENCE, || {
+    let job = eventually("the attempt fails", || {
         Some(sagas.here.job("run")).filter(|job| job["error"].is_object())
     });
     old_runner.stop();

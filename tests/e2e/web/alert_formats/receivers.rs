@@ -1,7 +1,6 @@
 //! Mocks of the receivers of alerts. Each refuses what the real one is documented to refuse, and in the same way.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hourhand::clock::{Monotonic, monotonic, wall_ms};
@@ -294,7 +293,7 @@ impl Mock {
     /// Waits for the first accepted body with all these texts.
     #[track_caller]
     pub(super) fn body_with(&self, texts: &[&str]) -> (Monotonic, Value) {
-        eventually(&texts.join(" and "), Duration::from_secs(90), || {
+        eventually(&texts.join(" and "), || {
             self.accepted()
                 .into_iter()
                 .find(|(_, body)| texts.iter().all(|text| body.to_string().contains(text)))

@@ -16,7 +16,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::mock_http::MockHttpServer;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 on_both_stores! {
     five_views_agree_on_lost_runners_skipped_schedules_and_refused_enqueues
@@ -40,7 +40,7 @@ fn five_views_agree_on_lost_runners_skipped_schedules_and_refused_enqueues(on: S
     };
     other("leaves", "1h").stop();
     let mut crashes = other("crashes", "5s");
-    eventually("its heartbeat", LONG, || {
+    eventually_within("its heartbeat", LONG, || {
         here.ok(&["runner", "list"])
             .contains("crashes")
             .then_some(())
@@ -74,7 +74,7 @@ fn five_views_agree_on_lost_runners_skipped_schedules_and_refused_enqueues(on: S
     });
     assert_eq!(latest(here, "runner_lost")["name"], "crashes");
     assert_eq!(latest(here, "schedule_skipped")["count"], 1);
-    let event = eventually("all refusals are counted", LONG, || {
+    let event = eventually_within("all refusals are counted", LONG, || {
         Some(latest(here, "enqueues_refused")).filter(|event| event["count"] == refused)
     });
 
@@ -101,7 +101,7 @@ fn lost_data_is_a_problem_until_it_is_acknowledged() {
     let here = Hourhand::patient(&redis.url(), &["echo"]);
     let (mut runner, api) = runner_with_api(&here, &NO_ALERTS);
     let mut second = here.runner(&NO_ALERTS);
-    eventually("heartbeats", LONG, || {
+    eventually_within("heartbeats", LONG, || {
         answer(&here, "stats")["runners"].get(1).cloned()
     });
     let (_watch, webhook) = watch(&here);
@@ -147,9 +147,9 @@ fn alerts_outlast_unreadable_events(
             .any(|it| it["alert"] == alert && it["status"] == status)
     };
     here.ok(&["enqueue", "typo", "--id", "late"]);
-    eventually("an alert", LONG, || has("overdue", "firing").then_some(()));
+    eventually_within("an alert", LONG, || has("overdue", "firing").then_some(()));
     here.ok(&["job", "cancel", "late"]);
-    eventually("its end", LONG, || has("overdue", "resolved").then_some(()));
+    eventually_within("its end", LONG, || has("overdue", "resolved").then_some(()));
     assert!(!has("data_lost", "resolved"));
     redis.ask(&["RENAME", "aside{0}", key]);
 }
@@ -180,9 +180,9 @@ fn a_problem_names_the_release_that_changed_its_kind(on: StoreKind) {
     runner.logs("the runner serves");
     deploy("report", "select json('{');");
     here.ok(&["enqueue", "report", "--id", "bad", "--max-attempts", "1"]);
-    here.job_in("bad", "dead", LONG);
+    here.job_in_within("bad", "dead", LONG);
     let since_release = || {
-        eventually("release 2 is named", LONG, || {
+        eventually_within("release 2 is named", LONG, || {
             Some(dead_letters()).filter(|it| it["release"] == 2)
         })
     };
@@ -212,11 +212,11 @@ fn a_job_that_fails_and_expires_raises_an_alert_after_its_runner_has_stopped(on:
 
     // On a slow machine, a job can expire before its first attempt.
     let mut expired = 0;
-    eventually("a job fails, then expires", LONG, || {
+    eventually_within("a job fails, then expires", LONG, || {
         expired += 1;
         let id = format!("night-{expired}");
         here.ok(&["enqueue", "nightly", "500", "--id", &id, "--deadline", "1s"]);
-        here.job_in(&id, "cancelled", LONG);
+        here.job_in_within(&id, "cancelled", LONG);
         (answer(here, "stats")["queues"][0]["failed_total"] == 1).then_some(())
     });
     let problem = problem("failing expired nightly", expired, Alert::Calm("failing"))
@@ -236,7 +236,7 @@ fn a_restore_while_all_runners_are_down_is_lost_data() {
     let run_a_job = |id| {
         let runner = here.runner(&NO_ALERTS);
         here.ok(&["enqueue", "echo", "--id", id]);
-        here.job_in(id, "completed", LONG);
+        here.job_in_within(id, "completed", LONG);
         runner
     };
 

@@ -8,7 +8,7 @@ use super::{LONG, NO_ALERTS, all_show, answer, of_phase, watch};
 use hourhand_harness::api::dashboard_with_api;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::redis_server::RedisServer;
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::eventually_within;
 
 #[test]
 fn five_views_agree_on_each_fault_of_redis() {
@@ -77,7 +77,7 @@ pub fn restore_backup(redis: &mut RedisServer, here: &Hourhand) {
     for _ in 0..2 {
         let seen = || here.json(&["runner", "list"])["items"][0]["seen_at"].clone();
         let before = seen();
-        eventually("a heartbeat", LONG, || (seen() != before).then_some(()));
+        eventually_within("a heartbeat", LONG, || (seen() != before).then_some(()));
     }
     redis.kill();
     redis.restart();

@@ -123,7 +123,7 @@ impl Scene {
         let mut runner = earlier.runner_configured(&[], |command| {
             command.envs(clock.variables());
         });
-        earlier.job_in("old", "dead", LONG);
+        earlier.job_in_within("old", "dead", LONG);
         runner.stop();
         earlier.ok(&[
             "store",

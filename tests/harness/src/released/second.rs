@@ -4,7 +4,7 @@ use std::fs;
 
 use super::SECOND;
 use crate::hourhand::Hourhand;
-use crate::waiting::{PATIENCE, eventually};
+use crate::waiting::eventually;
 
 /// The settings, the spool and the modules, with both versions of the canary `echo`.
 pub fn deployment(store: &str) -> Hourhand {
@@ -20,7 +20,7 @@ pub fn deployment(store: &str) -> Hourhand {
 
 /// Waits until a runner has both versions of `echo`.
 pub fn wait_for_the_candidate(here: &Hourhand) {
-    eventually("the runner loads the candidate", PATIENCE, || {
+    eventually("the runner loads the candidate", || {
         let canary = here.json(&["handler", "canary", "echo"]);
         (canary["runners_with_it"] == 1).then_some(())
     });

@@ -12,7 +12,7 @@ use super::producers::{JobProducers, ProducerWorkload};
 use crate::hourhand::Hourhand;
 use crate::random::SeededRng;
 use crate::seeds::seed;
-use crate::waiting::{PATIENCE, eventually, poll};
+use crate::waiting::{eventually, poll};
 
 /// A deployment with its ledger and its random generator.
 pub struct LedgerDeployment {
@@ -60,7 +60,7 @@ impl LedgerDeployment {
         let before = self.ledger.count_outcomes(EnqueueOutcome::Rejected);
         fault();
 
-        eventually("an enqueue is refused", PATIENCE, || {
+        eventually("an enqueue is refused", || {
             (self.ledger.count_outcomes(EnqueueOutcome::Rejected) > before).then_some(())
         });
     }

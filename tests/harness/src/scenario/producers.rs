@@ -95,9 +95,7 @@ impl<'a> JobProducers<'a> {
 
             let has_enough_jobs =
                 || self.ledger.count_outcomes(EnqueueOutcome::Acknowledged) >= JOBS_BEFORE_FAULTS;
-            eventually("jobs are taken", PATIENCE, || {
-                has_enough_jobs().then_some(())
-            });
+            eventually("jobs are taken", || has_enough_jobs().then_some(()));
             faults();
         });
     }

@@ -1,7 +1,7 @@
 //! A test's Redis Cluster: three primaries, and a replica of the one that has our slot.
 
 use super::redis_server::RedisServer;
-use crate::waiting::{PATIENCE, eventually};
+use crate::waiting::eventually;
 
 /// The slot of all keys with the hash tag `{0}`.
 const SLOT: &str = "13907";
@@ -54,7 +54,7 @@ impl Cluster {
         }
 
         for node in &nodes {
-            eventually("the nodes know each other", PATIENCE, || {
+            eventually("the nodes know each other", || {
                 let known = text(node, &["CLUSTER", "NODES"]);
                 (known.lines().count() == 4 && !known.contains("handshake")).then_some(())
             });
@@ -63,7 +63,7 @@ impl Cluster {
         let primary = &nodes[2];
         let replica = &nodes[3];
         replica.ask(&["CLUSTER", "REPLICATE", &id(primary)]);
-        eventually("the replica is in step", PATIENCE, || {
+        eventually("the replica is in step", || {
             text(replica, &["INFO", "replication"])
                 .contains("master_link_status:up")
                 .then_some(())
@@ -71,7 +71,7 @@ impl Cluster {
         nodes.iter().for_each(RedisServer::wait_for_slots);
 
         let cluster = Self { nodes };
-        eventually("all know the replica", PATIENCE, || {
+        eventually("all know the replica", || {
             let lists_replica = |node| text(node, &["CLUSTER", "NODES"]).contains("slave");
             cluster.nodes.iter().all(lists_replica).then_some(())
         });
@@ -112,7 +112,7 @@ impl Cluster {
         let primary = id(&self.nodes[2]);
         // Nodes gossip at the pace of this timeout.
         self.set_node_timeout(SHORT_MS);
-        eventually("all know who has our slot", PATIENCE, || {
+        eventually("all know who has our slot", || {
             self.nodes
                 .iter()
                 .all(|node| sees_as_slot_owner(node, &primary))
@@ -127,7 +127,7 @@ impl Cluster {
     pub fn wait_for_promotion(&self) {
         let replica = id(&self.nodes[3]);
         for node in self.running_nodes() {
-            eventually("the replica is promoted", PATIENCE, || {
+            eventually("the replica is promoted", || {
                 sees_as_slot_owner(node, &replica).then_some(())
             });
             node.wait_for_slots();

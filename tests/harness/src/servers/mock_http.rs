@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -197,9 +196,7 @@ impl MockHttpServer {
 
     #[track_caller]
     fn wait(&self, what: &str, done: impl Fn(&ServerState) -> bool) {
-        crate::waiting::eventually(what, Duration::from_secs(60), || {
-            done(&self.shared).then_some(())
-        });
+        crate::waiting::eventually(what, || done(&self.shared).then_some(()));
     }
 }
 

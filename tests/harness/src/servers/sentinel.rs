@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 
 use super::redis_admin;
 use super::redis_server::{RedisServer, free_port};
-use crate::waiting::{PATIENCE, eventually};
+use crate::waiting::eventually;
 
 /// The sentinel's name for the primary.
 pub const MASTER: &str = "orders";
@@ -54,7 +54,7 @@ impl SentinelGroup {
         }
 
         for replica in &servers[1..] {
-            eventually("a replica is in step", PATIENCE, || {
+            eventually("a replica is in step", || {
                 info(replica, "replication")
                     .contains("master_link_status:up")
                     .then_some(())
@@ -81,7 +81,7 @@ impl SentinelGroup {
             password,
         };
 
-        eventually("the sentinel knows the replicas", PATIENCE, || {
+        eventually("the sentinel knows the replicas", || {
             let text = format!(
                 "{:?}",
                 group.sentinel.ask(&["SENTINEL", "REPLICAS", MASTER])
@@ -142,7 +142,7 @@ impl SentinelGroup {
                 .ask(&["SENTINEL", "SET", MASTER, "down-after-milliseconds", ms])
         };
         down_after(SHORT_MS);
-        let primary = eventually("the sentinel promotes a replica", PATIENCE, || {
+        let primary = eventually("the sentinel promotes a replica", || {
             let primary = self
                 .primary()
                 .filter(|primary| primary.port() != old_port)?;
@@ -158,7 +158,7 @@ impl SentinelGroup {
     /// Requests a failover while the primary is alive. The primary becomes a replica.
     pub fn fail_over(&self) {
         // A busy sentinel rejects the request.
-        eventually("the sentinel takes the order", PATIENCE, || {
+        eventually("the sentinel takes the order", || {
             let answer = self.sentinel.ask(&["SENTINEL", "FAILOVER", MASTER]);
             matches!(answer, redis::Value::Okay).then_some(())
         });
@@ -217,9 +217,7 @@ impl SentinelProcess {
             password,
             dir,
         };
-        eventually("the sentinel answers", PATIENCE, || {
-            sentinel.client().map(drop)
-        });
+        eventually("the sentinel answers", || sentinel.client().map(drop));
         sentinel
     }
 

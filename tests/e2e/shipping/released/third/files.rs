@@ -9,7 +9,7 @@ use hourhand_harness::released::answers::assert_answer;
 use hourhand_harness::released::third::reply;
 use hourhand_harness::released::{THIRD, VARIABLES, database, is_outbox_drained};
 use hourhand_harness::servers::mock_http::MockHttpServer;
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 #[test]
 fn settings_manifests_and_cases_with_every_key_mean_the_same() {
@@ -35,14 +35,13 @@ fn settings_manifests_and_cases_with_every_key_mean_the_same() {
     let mut runner = here.runner_with(&[], &VARIABLES);
     eventually(
         "the runner reads the outbox and stores the schedule",
-        PATIENCE,
         || {
             let is_read = is_outbox_drained(&here);
             (is_read && here.json(&["cron", "list"])["items"][0].is_object()).then_some(())
         },
     );
     for id in ["booked", "notified", "reported"] {
-        here.job_in(id, "completed", PATIENCE);
+        here.job_in(id, "completed");
     }
     runner.stop();
     THIRD.assert_answers(&here, "files");

@@ -13,7 +13,7 @@ use hourhand_harness::released::answers::assert_holds;
 use hourhand_harness::released::third::ShopDeployment;
 use hourhand_harness::released::{THIRD, VARIABLES};
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     charts_show_the_stored_runs_and_an_open_alert_resolves
@@ -124,35 +124,27 @@ fn charts_show_the_stored_runs_and_an_open_alert_resolves(on: StoreKind) {
         ("resolved", "key", &shop.known["open_alert"]),
         ("firing", "queue", &"mistyped".into()),
     ] {
-        let alert = eventually(
-            &format!("a {status} alert with the {key} {value}"),
-            PATIENCE,
-            || {
-                let requests = shop.application.requests();
-                let mut bodies = requests
-                    .iter()
-                    .filter_map(|seen| serde_json::from_slice::<Value>(&seen.body).ok());
-                bodies.find(|body| body["status"] == status && body[key] == *value)
-            },
-        );
+        let alert = eventually(&format!("a {status} alert with the {key} {value}"), || {
+            let requests = shop.application.requests();
+            let mut bodies = requests
+                .iter()
+                .filter_map(|seen| serde_json::from_slice::<Value>(&seen.body).ok());
+            bodies.find(|body| body["status"] == status && body[key] == *value)
+        });
         assert_holds(status, &before[status], &alert);
     }
     let (io, store) = (
         tokio::runtime::Runtime::new().expect("a runtime"),
         shop.stored.store.open(),
     );
-    eventually(
-        "the open alerts have moved into their own bucket",
-        PATIENCE,
-        || {
-            let former = io
-                .block_on(own::read_all::<LegacyOpenAlertsKey<'_>>(&*store))
-                .expect("records");
-            let (_, open) = io
-                .block_on(own::read_all::<OpenAlertsKey<'_>>(&*store))
-                .expect("records")
-                .pop()?;
-            (former.is_empty() && String::from_utf8_lossy(&open).contains("mistyped")).then_some(())
-        },
-    );
+    eventually("the open alerts have moved into their own bucket", || {
+        let former = io
+            .block_on(own::read_all::<LegacyOpenAlertsKey<'_>>(&*store))
+            .expect("records");
+        let (_, open) = io
+            .block_on(own::read_all::<OpenAlertsKey<'_>>(&*store))
+            .expect("records")
+            .pop()?;
+        (former.is_empty() && String::from_utf8_lossy(&open).contains("mistyped")).then_some(())
+    });
 }

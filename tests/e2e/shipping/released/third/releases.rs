@@ -9,7 +9,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::released::answers::assert_holds;
 use hourhand_harness::released::{THIRD_RELEASES, name_of};
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
-use hourhand_harness::waiting::{PATIENCE, eventually};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     stored_releases_serve_roll_back_and_take_new_deploys
@@ -20,7 +20,7 @@ on_both_stores! {
 fn assert_serves(here: &Hourhand, versions: &[(&str, &str)]) {
     for (kind, version) in versions {
         let id = here.json(&["enqueue", kind])["id"].clone();
-        let job = here.job_in(id.as_str().expect("an id"), "completed", PATIENCE);
+        let job = here.job_in(id.as_str().expect("an id"), "completed");
         let result: Value =
             serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
         assert_eq!(result["rows"][0]["version"], *version, "{kind}");
@@ -36,7 +36,7 @@ fn deploy_as_released(api: &ApiClient, sent: &Value) {
     };
     let path = format!("/v1/deploys/{}", sent["begin"]["id"]);
     post("/v1/deploys", &sent["begin"]);
-    eventually("the deploy is done", PATIENCE, || {
+    eventually("the deploy is done", || {
         let progress = post(&format!("{path}/advance"), &json!({"checked": false}));
         assert_ne!(progress["stage"], "failed", "{progress:#}");
         if progress["stage"] == "uploading" {
@@ -67,11 +67,8 @@ fn stored_releases_serve_roll_back_and_take_new_deploys(on: StoreKind) {
     THIRD_RELEASES.assert_answers(&here, name_of(on));
 
     let runner = here.spawn_logged(here.command(&["run", "--http", "127.0.0.1:0"]), |_| ());
-    assert_eq!(
-        here.job_in("waiting", "completed", PATIENCE)["result"],
-        "hello"
-    );
-    eventually("the runner loads the candidate", PATIENCE, || {
+    assert_eq!(here.job_in("waiting", "completed")["result"], "hello");
+    eventually("the runner loads the candidate", || {
         (here.json(&["handler", "canary", "tried"])["runners_with_it"] == 1).then_some(())
     });
     assert_serves(
@@ -90,11 +87,9 @@ fn stored_releases_serve_roll_back_and_take_new_deploys(on: StoreKind) {
         &deploy(&["rollback", "--to", "1"]),
     );
     assert_serves(&here, &[("greet", "one"), ("tried", "stable")]);
-    eventually(
-        "the schedule is that of the first release",
-        PATIENCE,
-        || (here.json(&["cron", "show", "greeting"])["cron"] == "2090-01-01 00:00").then_some(()),
-    );
+    eventually("the schedule is that of the first release", || {
+        (here.json(&["cron", "show", "greeting"])["cron"] == "2090-01-01 00:00").then_some(())
+    });
 
     let token = known["token"].as_str().map(str::to_owned);
     deploy_as_released(
