@@ -63,11 +63,7 @@ fn web_apis_work_in_jobs_and_top_level_code_is_checked() {
     });
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &[]);
-    fs::write(
-        here.dir.path().join("hourhand.toml"),
-        "[ceiling]\nprivate = ['127.0.0.0/8']",
-    )
-    .expect("a file");
+    here.settings("[ceiling]\nprivate = ['127.0.0.0/8']");
     let module = built(SOURCE).unwrap_or_else(|error| panic!("{error}"));
     fs::copy(module, here.dir.path().join("handlers/web_apis.wasm")).expect("copy the module");
     here.manifest("web_apis", &format!("[allow]\nhttp = ['{}']", web.url("")));

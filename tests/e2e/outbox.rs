@@ -19,7 +19,7 @@ mod writers;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdout, Stdio};
+use std::process::{Child, ChildStdout};
 
 use serde_json::{Value, json};
 
@@ -162,13 +162,7 @@ impl Shop {
 
     /// A connection of the application. On a server, [`assert_no_writer_has_waited`](Self::assert_no_writer_has_waited) covers it.
     fn writer(&self) -> Writer {
-        let mut client = self
-            .db
-            .client()
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut client = self.db.spawn_client();
         let answers = BufReader::new(client.stdout.take().unwrap());
         let mut writer = Writer { client, answers };
         writer.run(self.pick(

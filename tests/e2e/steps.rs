@@ -97,9 +97,7 @@ impl Sagas {
 
     #[track_caller]
     pub fn enqueue(&self, jobs: &[Value]) {
-        let lines: String = jobs.iter().map(|job| format!("{job}\n")).collect();
-        fs::write(self.here.dir.path().join("jobs.ndjson"), lines).unwrap();
-        self.here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+        self.here.enqueue_all(jobs);
     }
 
     /// The stored steps of a run that has not completed.

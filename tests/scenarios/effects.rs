@@ -46,8 +46,7 @@ fn children_come_with_the_completion_and_say_where_from() {
     ]});
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let line = json!({"kind": "reach", "id": "parent", "payload": payload, "traceparent": trace});
-    std::fs::write(here.dir.path().join("jobs.ndjson"), format!("{line}\n")).unwrap();
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    here.enqueue_ndjson(format!("{line}\n"));
     let parent = here.job_in("parent", "completed");
     here.counts("nonce", "all children end", |q| q["completed"] == 6);
     let children = here.all_jobs(&["--queue", "nonce"]);
@@ -209,8 +208,7 @@ fn blind_increments_add_up_across_runners() {
     let steps = json!([{"do": "increment", "key": "n", "by": 3}]);
     let payload = json!({"strict": true, "steps": steps});
     let line = format!("{}\n", json!({"kind": "reach", "payload": payload}));
-    std::fs::write(here.dir.path().join("jobs.ndjson"), line.repeat(JOBS)).unwrap();
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    here.enqueue_ndjson(line.repeat(JOBS));
     here.counts("reach", "all end", |q| q["completed"] == JOBS);
     assert_eq!(n(&here), json!(3 * JOBS));
 }
@@ -234,12 +232,7 @@ fn jobs_at_once_keep_state_within_its_bounds_and_learn_of_them() {
             json!({"kind": "reach", "payload": {"strict": true, "steps": steps}})
         )
     });
-    std::fs::write(
-        here.dir.path().join("jobs.ndjson"),
-        lines.collect::<String>(),
-    )
-    .unwrap();
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    here.enqueue_ndjson(lines.collect::<String>());
     here.counts("reach", "all end", |q| {
         q["completed"] == 2 && q["dead"] == JOBS - 2
     });

@@ -106,8 +106,7 @@ fn many_runners_run_each_job_exactly_once() {
         )
         .unwrap();
     }
-    fs::write(here.dir.path().join("jobs.ndjson"), lines).unwrap();
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    here.enqueue_ndjson(lines);
     here.counts_within("nonce", "all jobs end", Duration::from_secs(300), |q| {
         q["completed"].as_u64().unwrap() + q["dead"].as_u64().unwrap() == count as u64
     });

@@ -1,6 +1,5 @@
 //! A handler that misbehaves fails alone.
 
-use std::fs;
 use std::time::Duration;
 
 use hourhand_harness::hourhand::Hourhand;
@@ -134,8 +133,7 @@ fn a_poison_pill_convicts_itself_and_not_its_neighbours() {
             ));
         }
     }
-    fs::write(here.dir.path().join("jobs.ndjson"), lines).expect("a file");
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    here.enqueue_ndjson(lines);
     for _ in 0..3 {
         let mut runner = here.runner(&["--concurrency", "128"]);
         here.job_in("pill", "running");

@@ -17,7 +17,7 @@ use crate::own_process::in_its_own_process;
 use hourhand_harness::guests::guest;
 use hourhand_harness::not_tried::not_tried;
 use hourhand_harness::size::small_or_full;
-use hourhand_test_guests::with_shared_cache;
+use hourhand_test_guests::{in_a_guest_runtime, with_shared_cache};
 
 /// Jobs at once, each in a slot of the pool.
 const SLOTS: u32 = 4;
@@ -77,15 +77,6 @@ fn nothing() -> Value {
     json!({
         "statics": false, "borrowed": false, "in_memory": 0, "grown_dirty": 0, "environment": {}, "arguments": 0, "scratch": []
     })
-}
-
-fn in_a_guest_runtime<F: Future>(body: F) -> F::Output {
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_time()
-        .build()
-        .unwrap()
-        .block_on(body)
 }
 
 #[test]

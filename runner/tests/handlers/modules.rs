@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use hourhand::outcome::SandboxOutcome;
+use hourhand_harness::random::SeededRng;
 use hourhand_sandbox::{
     self as sandbox, JobLog, ModuleInspection, ModuleLoadError, Sandbox, SandboxConfig, StopSignal,
     WasmEncoding,
@@ -639,14 +640,8 @@ fn damaged_modules_do_the_host_no_harm() {
     if crate::own_process::ran_in_its_own_process() {
         return;
     }
-    let mut state = hourhand_harness::seeds::seed().max(1);
-    let mut random = move |below: usize| {
-        // xorshift64
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        (state % below as u64) as usize
-    };
+    let mut rng = SeededRng::new(hourhand_harness::seeds::seed());
+    let mut random = move |end: usize| rng.below(end as u64) as usize;
     let whole = hourhand_test_guests::print(1, b"hello", 3)
         .handlers(r#"{"kind":"k"}"#)
         .build();

@@ -10,6 +10,7 @@ use std::time::Duration;
 use arbitrary::Unstructured;
 use hourhand::clock;
 use hourhand::outcome::SandboxOutcome;
+use hourhand_harness::random::SeededRng;
 use hourhand_sandbox::{HandlerModule, JobLimits, JobLog, StopSignal};
 use wasm_encoder::ValType::{I32, I64};
 use wasm_smith::Config;
@@ -22,26 +23,11 @@ const SECONDS: u64 = 2;
 /// How much longer it may take until one module has completed, one has failed, and one was refused.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// xorshift64.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
-
-    fn below(&mut self, end: u64) -> u64 {
-        self.next() % end
-    }
-
-    fn bytes(&mut self, count: u64) -> Vec<u8> {
-        (0..count.div_ceil(8))
-            .flat_map(|_| self.next().to_le_bytes())
-            .collect()
-    }
+/// At least `count` random bytes.
+fn random_bytes(rng: &mut SeededRng, count: u64) -> Vec<u8> {
+    (0..count.div_ceil(8))
+        .flat_map(|_| rng.next_u64().to_le_bytes())
+        .collect()
 }
 
 /// A module that imports what any program may.
@@ -69,8 +55,8 @@ fn wasi() -> Vec<u8> {
 }
 
 /// Shapes of every kind, also such as the sandbox refuses.
-fn config(random: &mut Random) -> Config {
-    let mut yes = |one_in| random.below(one_in) == 0;
+fn config(rng: &mut SeededRng) -> Config {
+    let mut yes = |one_in| rng.below(one_in) == 0;
     Config {
         gc_enabled: yes(8),
         memory64_enabled: yes(8),
@@ -83,28 +69,28 @@ fn config(random: &mut Random) -> Config {
         generate_custom_sections: yes(4),
         export_everything: yes(4),
         disallow_traps: yes(2),
-        max_memories: random.below(4) as usize,
-        max_tables: random.below(6) as usize,
-        max_table_elements: 1 << random.below(20),
-        max_instructions: 1 << random.below(10),
-        max_funcs: 1 + random.below(60) as usize,
-        max_types: 1 + random.below(60) as usize,
+        max_memories: rng.below(4) as usize,
+        max_tables: rng.below(6) as usize,
+        max_table_elements: 1 << rng.below(20),
+        max_instructions: 1 << rng.below(10),
+        max_funcs: 1 + rng.below(60) as usize,
+        max_types: 1 + rng.below(60) as usize,
         ..Config::default()
     }
 }
 
-fn made(config: Config, random: &mut Random) -> Option<Vec<u8>> {
-    let count = 64 << random.below(9);
-    let bytes = random.bytes(count);
+fn made(config: Config, rng: &mut SeededRng) -> Option<Vec<u8>> {
+    let count = 64 << rng.below(9);
+    let bytes = random_bytes(rng, count);
     wasm_smith::Module::new(config, &mut Unstructured::new(&bytes))
         .ok()
         .map(|module| module.to_bytes())
 }
 
 /// A program, or a handler with another module in it that runs as it starts.
-fn odd(random: &mut Random, handler: &[u8]) -> Option<Vec<u8>> {
-    let config = config(random);
-    if random.below(2) == 0 {
+fn odd(rng: &mut SeededRng, handler: &[u8]) -> Option<Vec<u8>> {
+    let config = config(rng);
+    if rng.below(2) == 0 {
         let program = guest([])
             .export("_start")
             .handle_params(&[])
@@ -116,7 +102,7 @@ fn odd(random: &mut Random, handler: &[u8]) -> Option<Vec<u8>> {
                 available_imports: Some(wasi()),
                 ..config
             },
-            random,
+            rng,
         );
     }
     let no_imports = Some(b"\0asm\x01\0\0\0".to_vec());
@@ -126,9 +112,9 @@ fn odd(random: &mut Random, handler: &[u8]) -> Option<Vec<u8>> {
             allow_start_export: true,
             ..config
         },
-        random,
+        rng,
     )?;
-    Some(with_module(handler, &inner, 1 + random.below(3) as u32))
+    Some(with_module(handler, &inner, 1 + rng.below(3) as u32))
 }
 
 #[test]
@@ -148,7 +134,7 @@ fn odd_modules_are_refused_or_end_and_their_neighbours_notice_nothing() {
     let seed = hourhand_harness::seeds::seed();
     let until = clock::monotonic()
         + Duration::from_secs(number("HOURHAND_SOAK_SECONDS").unwrap_or(SECONDS));
-    let mut random = Random(seed.max(1));
+    let mut rng = SeededRng::new(seed);
     let handler = ComponentEncoder::default()
         .module(&echo().build())
         .unwrap()
@@ -169,7 +155,7 @@ fn odd_modules_are_refused_or_end_and_their_neighbours_notice_nothing() {
             if clock::monotonic() >= end {
                 break;
             }
-            let Some(bytes) = odd(&mut random, &handler) else {
+            let Some(bytes) = odd(&mut rng, &handler) else {
                 continue;
             };
             let Ok(module) = sandbox().load("odd", &bytes) else {

@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 
 use hourhand_harness::guests::guest;
 use hourhand_harness::size::small_or_full;
-use hourhand_test_guests::sandbox_of_examples;
+use hourhand_test_guests::{in_a_guest_runtime, sandbox_of_examples};
 
 mod same_rules;
 
@@ -187,15 +187,6 @@ impl Fixture {
             )
             .await
     }
-}
-
-fn in_a_guest_runtime<F: Future>(body: F) -> F::Output {
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_time()
-        .build()
-        .unwrap()
-        .block_on(body)
 }
 
 /// The answers of a job that completed, and its effects.

@@ -44,12 +44,6 @@ pub(crate) fn copy(from: &Hourhand, to: &Hourhand) {
     from.ok(&["store", "copy", "--from", &from.store, "--to", &to.store]);
 }
 
-pub(super) fn enqueue(here: &Hourhand, jobs: impl IntoIterator<Item = Value>) {
-    let lines: String = jobs.into_iter().map(|job| format!("{job}\n")).collect();
-    std::fs::write(here.dir.path().join("jobs.ndjson"), lines).expect("a file");
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-}
-
 pub(super) fn work_off(here: &Hourhand, flags: &[&str]) {
     here.ok(&[&["run", "--handlers", "handlers", "--until-idle"], flags].concat());
 }
@@ -76,10 +70,10 @@ fn jobs_that_use_the_ids_of_ended_jobs_wait_after_the_way_back(on: StoreKind) {
             let job = move |n| json!({"kind": "nonce", "id": format!("n{n}"), "id_until": "ended", "payload": payload, "delay": delay});
             (0..count).map(job)
         };
-        enqueue(&a, jobs("old", "0"));
+        a.enqueue_all(jobs("old", "0"));
         copy(&a, &b);
         work_off(&b, flags);
-        enqueue(&b, jobs("new", "1h"));
+        b.enqueue_all(jobs("new", "1h"));
         let new = waiting(&b);
         assert_eq!(new.len(), count);
         copy(&b, &a);
@@ -101,7 +95,7 @@ fn jobs_that_moved_to_shard_0_and_were_replaced_after_a_rehearsal_arrive(on: Sto
         let job = move |n| json!({"kind": "nonce", "id": format!("n{n}"), "on_conflict": "replace", "payload": payload, "delay": delay});
         (0..30).map(job)
     };
-    enqueue(&a, jobs("old", "0"));
+    a.enqueue_all(jobs("old", "0"));
     copy(&a, &b);
     let mut runner = a.runner(&[]);
     eventually("one job has run, and the others are in shard 0", || {
@@ -109,7 +103,7 @@ fn jobs_that_moved_to_shard_0_and_were_replaced_after_a_rehearsal_arrive(on: Sto
         (has_run && a.json(&["shards", "list"])["items"][0]["waiting"] == 29).then_some(())
     });
     assert!(runner.stop().success());
-    enqueue(&a, jobs("new", "1h"));
+    a.enqueue_all(jobs("new", "1h"));
     let new = waiting(&a);
     assert_eq!(new.len(), 30);
     copy(&a, &b);
@@ -252,8 +246,7 @@ fn a_runner_on_the_target_runs_keys_in_order_and_last_jobs_last(on: StoreKind) {
             .into_iter()
             .chain(others)
     };
-    enqueue(
-        &a,
+    a.enqueue_all(
         (10..40)
             .flat_map(some)
             .chain([json!({"kind": "command", "id": "last", "after_batch": "b"})]),
@@ -298,7 +291,7 @@ fn decisions_after_a_rehearsal_reach_the_target(on: StoreKind) {
         assert_eq!(b.json(&["token", "list"])["items"], json!([]));
         let canary = b.json(&["handler", "canary", "versioned"]);
         assert_eq!(canary["state"], state);
-        enqueue(&b, vec![json!({"kind": "versioned", "payload": {}}); 20]);
+        b.enqueue_all(vec![json!({"kind": "versioned", "payload": {}}); 20]);
         work_off(&b, &[]);
         let version = &canary[if decision == "abort" {
             "stable"
@@ -316,8 +309,7 @@ fn decisions_after_a_rehearsal_reach_the_target(on: StoreKind) {
 fn a_backup_brings_deleted_jobs_back_each_time(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &[]);
-    enqueue(
-        &here,
+    here.enqueue_all(
         ["o1", "o2"].map(|id| json!({"kind": "k", "id": id, "payload": id, "delay": "1h"})),
     );
     let (before, backup) = (waiting(&here), store.opened_backup());
@@ -418,7 +410,7 @@ fn a_last_job_with_its_numbers_does_not_wait_for_the_next_batch_of_that_name(on:
         let last =
             |queue| json!({"kind": "command", "id": queue, "queue": queue, "after_batch": "t"});
         let members = vec![json!({"kind": "command", "batch": "t"}); 2];
-        enqueue(&a, members.into_iter().chain(["first", "paused"].map(last)));
+        a.enqueue_all(members.into_iter().chain(["first", "paused"].map(last)));
         if is_rehearsed {
             copy(&a, &b);
         }

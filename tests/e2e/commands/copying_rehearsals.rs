@@ -5,9 +5,7 @@ use std::process::{Output, Stdio};
 use hourhand::queue::JobListQuery;
 use serde_json::{Value, json};
 
-use super::copying_again::{
-    assert_no_time_runs_again, copy, enqueue, run_until, stores, waiting, work_off,
-};
+use super::copying_again::{assert_no_time_runs_again, copy, run_until, stores, waiting, work_off};
 use super::doctor::lose_jobs;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
@@ -48,10 +46,7 @@ fn jobs_from_a_killed_copy_are_updated_from_the_source(on: StoreKind) {
     let [a, b] = stores
         .each_ref()
         .map(|store| Hourhand::new(&store.url(), &[]));
-    enqueue(
-        &a,
-        (0..JOBS).map(|n| json!({"kind": "k", "id": format!("n{n}"), "delay": "1h"})),
-    );
+    a.enqueue_all((0..JOBS).map(|n| json!({"kind": "k", "id": format!("n{n}"), "delay": "1h"})));
     a.ok(&["token", "add", "t", "--role", "admin"]);
     stores[1].initialize();
     let (runtime, target) = (
@@ -103,8 +98,7 @@ fn jobs_that_were_purged_in_the_target_are_named_until_the_source_is_preferred(o
     let [a, b] = stores
         .each_ref()
         .map(|store| Hourhand::new(&store.url(), &[]));
-    enqueue(
-        &a,
+    a.enqueue_all(
         [("due", "0"), ("later", "1h")]
             .map(|(id, delay)| json!({"kind": "k", "id": id, "delay": delay})),
     );
@@ -133,10 +127,7 @@ fn the_runs_of_other_jobs_do_not_explain_a_deleted_one(on: StoreKind) {
     let [a, b] = stores
         .each_ref()
         .map(|store| Hourhand::new(&store.url(), &["nonce"]));
-    enqueue(
-        &a,
-        ["deleted", "runs"].map(|id| json!({"kind": "nonce", "id": id})),
-    );
+    a.enqueue_all(["deleted", "runs"].map(|id| json!({"kind": "nonce", "id": id})));
     copy(&a, &b);
     b.ok(&["job", "delete", "deleted"]);
     b.ok(&["run", "--handlers", "handlers", "--until-idle"]);

@@ -2,7 +2,6 @@
 
 use serde_json::json;
 
-use crate::commands::copying_again::enqueue;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::{check, text};
 use hourhand_harness::servers::redis_admin;
@@ -215,8 +214,7 @@ fn due_jobs_that_cannot_start_are_reported(on: StoreKind) {
 fn damaged_file_is_reported_and_cannot_be_repaired() {
     let file = SqliteFile::new();
     let mut here = Hourhand::new(&file.url(), &[]);
-    enqueue(
-        &here,
+    here.enqueue_all(
         (0..50).map(|n| json!({"kind": "k", "id": format!("n{n}"), "payload": "x".repeat(3_000)})),
     );
     file.client()

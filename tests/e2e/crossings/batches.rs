@@ -41,7 +41,7 @@ fn every_last_job_of_a_batch_gets_its_numbers_and_starts_by_itself(on: StoreKind
     let last =
         |(id, queue)| json!({"kind": "command", "id": id, "queue": queue, "after_batch": "t"});
     let lasts = [("a", "paused"), ("b", "one"), ("c", "one"), ("d", "two")];
-    write_jobs(&here, members.into_iter().chain(lasts.map(last)));
+    here.write_jobs(members.into_iter().chain(lasts.map(last)));
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
     assert_eq!(record(&here, "t"), json!(["open", 2, 2, 0, 0, 0]));
     has(
@@ -74,8 +74,7 @@ fn a_batch_that_was_given_up_adds_nothing_to_the_next_one(on: StoreKind) {
         "--then",
         "command",
     ];
-    write_jobs(
-        &here,
+    here.write_jobs(
         (0..8).map(|n| json!({"kind": "command", "delay": if n < 3 { "0" } else { "1h" }})),
     );
     here.ok(&enqueue);
@@ -86,7 +85,7 @@ fn a_batch_that_was_given_up_adds_nothing_to_the_next_one(on: StoreKind) {
     here.ok(&["queue", "purge", "command", "--yes"]);
     assert_eq!(record(&here, "n"), json!(["given_up", 8, 0, 3, 0, 5]));
 
-    write_jobs(&here, [0; 2].map(|_| json!({"kind": "command"})));
+    here.write_jobs([0; 2].map(|_| json!({"kind": "command"})));
     assert_eq!(here.json(&enqueue)["then"]["result"], "created");
     assert_eq!(numbers(&here, "after n"), json!([2, 2, 0, 0]));
 }
@@ -146,8 +145,7 @@ fn enqueue_reports_the_last_job_status_and_conflicting_batch_names(on: StoreKind
             "command",
         ]
     };
-    write_jobs(
-        &here,
+    here.write_jobs(
         ["n", "other", "third"].map(|batch| json!({"kind": "command", "batch": batch})),
     );
     let said = stderr(&here, &enqueue("n"), 0);
@@ -158,7 +156,7 @@ fn enqueue_reports_the_last_job_status_and_conflicting_batch_names(on: StoreKind
     has(&said, r#"last job "after n": created"#);
     assert_eq!(numbers(&here, "after n"), json!([3, 3, 0, 0]));
 
-    write_jobs(&here, []);
+    here.write_jobs([]);
     has(
         &stderr(&here, &enqueue("n"), 0),
         r#"last job "after n": kept. It is completed already"#,

@@ -1,8 +1,6 @@
 //! Limits over all runners together with keys, expiry and a changed manifest. The rates are so slow that only their bursts
 //! count, so the numbers don't depend on the machine.
 
-use std::fs;
-
 use serde_json::{Value, json};
 
 use hourhand_harness::doctor::assert_healthy;
@@ -33,16 +31,10 @@ fn with_manifest(store: &str, manifest: &str) -> Hourhand {
 }
 
 fn enqueue(here: &Hourhand, jobs: impl Iterator<Item = Value>) {
-    let line = |mut job: Value| {
+    here.enqueue_all(jobs.map(|mut job| {
         job["kind"] = "command".into();
-        job.to_string()
-    };
-    fs::write(
-        here.dir.path().join("jobs.ndjson"),
-        jobs.map(line).collect::<Vec<_>>().join("\n"),
-    )
-    .expect("a file");
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+        job
+    }));
 }
 
 /// Waits until at least so many jobs are in a state, and returns the ids of all that are, sorted.

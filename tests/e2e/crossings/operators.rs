@@ -24,11 +24,6 @@ on_one_store! {
         refusals_and_advice_name_the_state_that_job_show_prints;
 }
 
-pub(super) fn write_jobs(here: &Hourhand, jobs: impl IntoIterator<Item = Value>) {
-    let lines: String = jobs.into_iter().map(|job| format!("{job}\n")).collect();
-    std::fs::write(here.dir.path().join("jobs.ndjson"), lines).expect("a file");
-}
-
 /// Runs a command that must end with this exit code. Returns its stderr.
 #[track_caller]
 pub(super) fn stderr(here: &Hourhand, args: &[&str], code: i32) -> String {
@@ -70,7 +65,7 @@ fn dead_letters_are_retried_with_the_oldest_first_over_all_pages(on: StoreKind) 
             let key = format!("k{}", n % 8);
             json!({"kind": "command", "id": n.to_string(), "ordering_key": key, "meta": {"early": "65"}})
         };
-        write_jobs(&here, (0..count).map(job));
+        here.write_jobs((0..count).map(job));
         here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
         here.ok(&["queue", "resume", "command"]);
         here.counts("command", "all have died", |counts| counts["dead"] == count);
@@ -457,7 +452,7 @@ fn a_key_beside_another_in_the_metadata_is_refused() {
 
     let line =
         json!({"kind": "report", "meta": {"hourhand.after_batch": "b"}, "ordering_key": "k"});
-    write_jobs(&here, [line]);
+    here.write_jobs([line]);
     has(
         &stderr(&here, &["enqueue", "--ndjson", "jobs.ndjson"], 2),
         why,

@@ -1,6 +1,5 @@
 //! Keys and their order beside retries, the spool, debounce, retention, copies and shards.
 
-use std::fs;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -44,13 +43,8 @@ fn site(store: &str, manifest: &str) -> Hourhand {
 }
 
 fn enqueue_with(here: &Hourhand, options: &[&str], jobs: impl IntoIterator<Item = Value>) {
-    let lines: String = jobs.into_iter().map(|job| job.to_string() + "\n").collect();
-    fs::write(here.dir.path().join("jobs.ndjson"), lines).expect("a file");
+    here.write_jobs(jobs);
     here.ok(&[&["enqueue", "--ndjson", "jobs.ndjson"], options].concat());
-}
-
-fn enqueue(here: &Hourhand, jobs: impl IntoIterator<Item = Value>) {
-    enqueue_with(here, &[], jobs);
 }
 
 fn ordered(id: &str, key: &str) -> Value {
@@ -85,10 +79,7 @@ fn a_retried_job_with_a_key_runs_although_no_other_has_one(on: StoreKind) {
     let here = site(&store.url(), "");
     let _runner = here.runner(&[]);
     for key in ["ordering_key", "limit_key", "after_batch"] {
-        enqueue(
-            &here,
-            [json!({"kind": "c", "id": key, key: "k", "meta": {"early": "65"}})],
-        );
+        here.enqueue_all([json!({"kind": "c", "id": key, key: "k", "meta": {"early": "65"}})]);
         here.job_in(key, "dead");
         here.ok(&["dead", "retry", key]);
         eventually("a second run", || {
@@ -101,7 +92,7 @@ fn a_retried_job_with_a_key_runs_although_no_other_has_one(on: StoreKind) {
 fn the_doctor_repairs_a_job_that_is_not_in_the_line_of_its_key() {
     let redis = RedisServer::start();
     let here = site(&redis.url(), "");
-    enqueue(&here, [ordered("a", "k")]);
+    here.enqueue_all([ordered("a", "k")]);
     for name in ["lines", "open", "gates"] {
         command(&redis, &["DEL", &format!("hourhand:keyed:{{0}}:{name}")]);
     }
@@ -133,7 +124,7 @@ fn a_user_without_permission_for_keys_works_on_other_jobs_only() {
     );
     let url = format!("redis://plain:pw@127.0.0.1:{}", redis.port());
     let plain = |args: &[&str]| here.run(&[args, &["--store", &url]].concat());
-    enqueue(&here, [ordered("keyed", "k")]);
+    here.enqueue_all([ordered("keyed", "k")]);
     here.ok(&["job", "cancel", "keyed"]);
     for _ in 0..2 {
         check(
@@ -249,7 +240,7 @@ fn a_spooled_job_stays_behind_one_whose_call_arrived_late() {
     enqueue_with(&here, &["--spool"], jobs[1..].iter().cloned());
     command(&redis, &["CLIENT", "UNPAUSE"]);
     std::thread::sleep(Duration::from_millis(300));
-    enqueue(&here, [jobs[0].clone()]);
+    here.enqueue_all([jobs[0].clone()]);
     here.ok(&["spool", "drain"]);
     assert_due_in_order(&here, "c", 5);
     let _runner = here.runner(&[]);
@@ -348,8 +339,7 @@ fn debounce_finds_a_job_that_got_its_key_in_another_shard() {
     here.ok(&["shards", "buckets", "c", "3"]);
     debounces_across_lanes(&here);
     let _runner = here.runner(&[]);
-    enqueue(
-        &here,
+    here.enqueue_all(
         (0..20).map(|n| json!({"kind": "c", "id": format!("j{n}"), "payload": {"c": 10 + n}})),
     );
     here.counts("c", "the jobs of all shards complete", |queue| {
@@ -383,7 +373,7 @@ fn a_limit_spares_dead_letters_that_hold_up_jobs(on: StoreKind) {
             dying("b", "2"),
             ordered("after-b", "2"),
         ];
-        enqueue(&here, held.into_iter().chain([dying("alone", "3")]));
+        here.enqueue_all(held.into_iter().chain([dying("alone", "3")]));
         let mut runner = here.runner(&[]);
         here.counts("c", "three jobs die", |queue| queue["failed_total"] == 3);
         runner.stop();
@@ -408,13 +398,13 @@ fn many_spared_dead_letters_protect_no_others(on: StoreKind) {
             ordered(&format!("next-{n}"), &n.to_string()),
         ]
     };
-    enqueue(&here, (0..HELD).flat_map(pair));
+    here.enqueue_all((0..HELD).flat_map(pair));
     let dies = |runner_args: &[&str], id: &str, failed: usize| {
         let mut runner = here.runner(runner_args);
         here.counts("c", "the holders die", |queue| {
             queue["failed_total"] == failed - 1
         });
-        enqueue(&here, [dying(id, id)]);
+        here.enqueue_all([dying(id, id)]);
         here.counts("c", "one more dies", |queue| {
             queue["failed_total"] == failed
         });
@@ -471,7 +461,7 @@ fn a_copy_recognises_a_job_that_got_its_key_from_the_payload(on: StoreKind) {
         Hourhand::patient(&source.url(), &[]),
         site(&target.url(), FROM),
     );
-    enqueue(&there, numbered(3, json!({"payload": {"c": 1}})));
+    there.enqueue_all(numbered(3, json!({"payload": {"c": 1}})));
     let copy = || {
         here.json(&[
             "store",

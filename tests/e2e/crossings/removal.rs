@@ -1,7 +1,5 @@
 //! A removal of many jobs unblocks none of them.
 
-use std::fs;
-
 use hourhand::job::{ConcurrencyKey, NewJob};
 use hourhand::names::Name;
 use hourhand_admin::operate::bulk::change_all;
@@ -149,8 +147,7 @@ fn commands_start_none_of_the_jobs_that_they_remove() {
         });
         let jobs = Vec::from_iter(jobs);
         let lines = String::from_iter(jobs.iter().map(|job| format!("{job}\n")));
-        fs::write(here.dir.path().join("jobs.ndjson"), lines).unwrap();
-        here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+        here.enqueue_ndjson(lines);
         if verb == "purge" {
             assert_eq!(
                 here.json(&["queue", "purge", "q", "--yes"])["deleted"],

@@ -11,7 +11,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::machine::fake_clock::FakeClock;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::{self};
+use hourhand_harness::waiting;
 
 const WAITING: &str = "scheduled,ready,blocked";
 

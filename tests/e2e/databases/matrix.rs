@@ -285,8 +285,7 @@ fn in_client(site: &Site, cases: &[Case]) -> BTreeMap<usize, String> {
 
 fn in_sql_files(site: &Site, cases: &[&Case]) -> BTreeMap<usize, String> {
     let lines: String = cases.iter().map(|case| case.sql_job() + "\n").collect();
-    fs::write(site.here.dir.path().join("jobs.ndjson"), lines).unwrap();
-    site.here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    site.here.enqueue_ndjson(lines);
 
     let jobs = eventually("all jobs have ended", || {
         let jobs = site.here.all_jobs(&[]);

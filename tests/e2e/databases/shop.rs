@@ -172,9 +172,7 @@ impl Shop {
     }
 
     pub fn enqueue(&self, jobs: &[Value]) {
-        let lines: String = jobs.iter().map(|job| format!("{job}\n")).collect();
-        fs::write(self.here.dir.path().join("jobs.ndjson"), lines).unwrap();
-        self.here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+        self.here.enqueue_all(jobs);
     }
 
     /// All jobs of the store, by id.

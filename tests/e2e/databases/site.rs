@@ -1,7 +1,6 @@
 //! A deployment whose handlers are `.sql` files.
 
-use std::fs::{self, File};
-use std::time::SystemTime;
+use std::fs;
 
 use hourhand_handlers::sha256_of;
 use serde_json::Value;
@@ -45,15 +44,7 @@ impl Site {
 
     /// Moves a file in. It is old, so a runner reads it at once.
     pub fn file(&self, name: &str, bytes: impl AsRef<[u8]>) {
-        let staged = self.here.handlers().join(".staged");
-        fs::write(&staged, bytes).unwrap();
-        File::options()
-            .write(true)
-            .open(&staged)
-            .unwrap()
-            .set_modified(SystemTime::UNIX_EPOCH)
-            .unwrap();
-        fs::rename(staged, self.here.handlers().join(name)).unwrap();
+        self.here.install_backdated(name, bytes);
     }
 
     /// Deploys a handler with its manifest. Returns its hash.

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::process::Stdio;
 
 use serde_json::{Value, json};
 
@@ -163,13 +162,7 @@ fn has_written_once(shop: &Shop, id: &str) {
 
 fn a_lock_of_the_application_uses_no_attempt(shop: &Shop, runner: &Runner) {
     let mode = shop.db.sql("pragma journal_mode");
-    let mut client = shop
-        .db
-        .client()
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut client = shop.db.spawn_client();
     writeln!(client.stdin.as_ref().unwrap(), "begin immediate; select 1;").unwrap();
     BufReader::new(client.stdout.as_mut().unwrap())
         .read_line(&mut String::new())

@@ -34,15 +34,6 @@ fn case(here: &Hourhand, name: &str, steps: &[Value], rest: &str) {
     fs::write(here.handlers().join(format!("fixtures/{name}.toml")), text).unwrap();
 }
 
-/// The exit code and all output of a command.
-fn output(here: &Hourhand, args: &[&str]) -> (Option<i32>, String) {
-    let out = here.run(args);
-    (
-        out.status.code(),
-        String::from_utf8([out.stdout, out.stderr].concat()).unwrap(),
-    )
-}
-
 /// The run of each case, by its name.
 fn runs(here: &Hourhand, flags: &[&str]) -> Value {
     let out = here.run(&[&["--json", "handler", "test", MODULE], flags].concat());
@@ -191,7 +182,7 @@ fn cases_answer_statements_by_the_rules_of_an_attempt() {
     );
     for (expected, code) in [("'update  orders *',", 0), ("'update orders',", 1), ("", 1)] {
         fs::write(&file, blessed.replace(line, expected)).unwrap();
-        let (got, text) = output(&here, &["handler", "test", MODULE, "--only", "good"]);
+        let (got, text) = here.code_and_output(&["handler", "test", MODULE, "--only", "good"]);
         assert!(
             got == Some(code) && text.contains("statements expected") == (code == 1),
             "{expected}: {text}"
@@ -237,16 +228,14 @@ fn cases_answer_statements_by_the_rules_of_an_attempt() {
             "database shop is unavailable",
         ),
     ] {
-        let (got, text) = output(
-            &here,
-            &[&["handler", "run", MODULE, "--payload", &payload], flags].concat(),
-        );
+        let (got, text) = here
+            .code_and_output(&[&["handler", "run", MODULE, "--payload", &payload], flags].concat());
         assert!(
             got == Some(code) && text.contains(part) && !text.contains(PASSWORD),
             "{flags:?}: {got:?} {text}"
         );
     }
-    let (code, text) = output(&here, &["handler", "test", "--database", "shop", &url("")]);
+    let (code, text) = here.code_and_output(&["handler", "test", "--database", "shop", &url("")]);
     assert!(
         code == Some(2) && text.contains("a space before the URL") && !text.contains(PASSWORD),
         "{text}"
@@ -298,12 +287,12 @@ fn a_real_database_is_rolled_back(kind: DatabaseKind) {
     let payload = json!({"steps": [insert, duplicate, count]}).to_string();
     let run = ["handler", "run", MODULE, "--payload", &payload];
     assert!(
-        output(&here, &run)
+        here.code_and_output(&run)
             .1
             .contains("nothing answers the statement")
     );
     for flag in ["shop", &flag] {
-        let (code, text) = output(&here, &[&run[..], &["--database", flag]].concat());
+        let (code, text) = here.code_and_output(&[&run[..], &["--database", flag]].concat());
         let has_all = [
             "statement insert into orders values (2)\n",
             "\"rows\":[[2]]",

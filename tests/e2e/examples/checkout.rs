@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::sync::{Mutex, RwLock};
 use std::thread::{scope, sleep};
 use std::time::Duration;
@@ -229,13 +229,7 @@ impl Shop {
 
     /// Holds an advisory lock until `wait` closes the client's input.
     fn gate(&self, lock: u8) -> Child {
-        let mut gate = self
-            .db
-            .client()
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut gate = self.db.spawn_client();
         writeln!(
             gate.stdin.as_ref().unwrap(),
             "select pg_advisory_lock({lock});"

@@ -25,11 +25,7 @@ fn unpaid_orders_are_closed_once_despite_kills(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["order_close"]);
     let orders = OrderService::start(UNPAID, PAID, seed());
-    std::fs::write(
-        here.dir.path().join("hourhand.toml"),
-        "[ceiling]\nprivate = ['127.0.0.0/8']\n",
-    )
-    .unwrap();
+    here.settings("[ceiling]\nprivate = ['127.0.0.0/8']\n");
     let manifest = format!(
         "[retry]\nattempts = 100\nbase = '200ms'\nmax = '1s'\n\n[allow]\nhttp = ['{}']\nenqueue = ['order_notify']\n",
         orders.origin()

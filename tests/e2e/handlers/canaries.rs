@@ -69,15 +69,8 @@ pub(crate) fn does(what: &str) -> String {
 }
 
 pub(crate) fn enqueue(here: &Hourhand, prefix: &str, jobs: usize, payload: &Value) {
-    let lines: Vec<String> = (0..jobs)
-        .map(|n| {
-            json!({"kind": "versioned", "id": format!("{prefix}-{n}"), "payload": payload})
-                .to_string()
-        })
-        .collect();
-    let file = here.dir.path().join(format!("{prefix}.ndjson"));
-    fs::write(&file, lines.join("\n")).unwrap();
-    here.ok(&["enqueue", "--ndjson", file.to_str().unwrap()]);
+    let job = |n| json!({"kind": "versioned", "id": format!("{prefix}-{n}"), "payload": payload});
+    here.enqueue_all((0..jobs).map(job));
 }
 
 #[track_caller]
@@ -159,8 +152,7 @@ fn a_candidate_that_fails_is_aborted_and_its_jobs_complete_on_the_stable_version
                 .to_string()
         })
         .collect();
-    fs::write(here.dir.path().join("jobs.ndjson"), lines.join("\n")).unwrap();
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    here.enqueue_ndjson(lines.join("\n"));
     here.counts("versioned", "all jobs complete", |q| q["completed"] == 300);
     let canary = canary_in(&here, "aborted");
     let why = canary["events"].as_array().unwrap().last().unwrap()["why"]

@@ -216,7 +216,7 @@ fn deploy_without_a_runner_validates_locally_and_prints_the_changes() {
         "{shown}"
     );
 
-    fs::write(here.dir.path().join("hourhand.toml"), "").expect("a file");
+    here.settings("");
     let (manifest, hook) = (
         b"[allow]\nsql = { shop = 'read' }",
         b"[webhook]\nurl = 'http://127.0.0.1:1/'\nsecret = 'key'",

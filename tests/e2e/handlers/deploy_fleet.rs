@@ -145,11 +145,7 @@ fn interrupted_deploys_never_expose_a_partial_set_to_jobs(on: StoreKind) {
     let ci = Hourhand::patient(&store.url(), &[]);
     let machines = ["a", "b", "c"].map(|name| (name, Hourhand::patient(&store.url(), &[])));
     for (_, here) in &machines[..2] {
-        fs::write(
-            here.dir.path().join("hourhand.toml"),
-            "[secrets]\nkey = { env = 'PATH' }\n",
-        )
-        .expect("a file");
+        here.settings("[secrets]\nkey = { env = 'PATH' }\n");
     }
     let runners = machines
         .each_ref()

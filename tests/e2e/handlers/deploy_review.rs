@@ -151,11 +151,7 @@ fn ci_starts_promotes_and_aborts_canaries_and_each_switch_is_one_event(on: Store
 fn a_dry_run_and_a_strict_deploy_with_warnings_change_nothing() {
     let file = SqliteFile::new();
     let here = Hourhand::patient(&file.url(), &[]);
-    fs::write(
-        here.dir.path().join("hourhand.toml"),
-        "[ceiling]\ntimeout = '1m'\n",
-    )
-    .expect("a file");
+    here.settings("[ceiling]\ntimeout = '1m'\n");
     let _runner = store_runner(&here, "only");
     write_set(
         &here,
@@ -354,11 +350,7 @@ fn a_rollback_does_not_wait_for_a_deploy() {
 fn a_dry_run_drops_no_release_and_leaves_no_file() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    fs::write(
-        here.dir.path().join("hourhand.toml"),
-        "deploy_bytes = '1MiB'",
-    )
-    .expect("a file");
+    here.settings("deploy_bytes = '1MiB'");
     for (mark, line) in [
         ("1", "set"),
         ("2", "set"),

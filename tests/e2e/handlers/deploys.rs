@@ -37,7 +37,7 @@ fn sha12(bytes: &[u8]) -> String {
 fn world() -> (TestStore, Hourhand) {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    fs::write(here.dir.path().join("hourhand.toml"), "").expect("no settings");
+    here.settings("");
     (store, here)
 }
 

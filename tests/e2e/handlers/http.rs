@@ -31,11 +31,7 @@ pub(crate) fn fetching(store: &str, origins: &[&str], more: &str) -> Hourhand {
             json!(origins)
         ),
     );
-    fs::write(
-        here.dir.path().join("hourhand.toml"),
-        "[ceiling]\nprivate = ['127.0.0.0/8', '::1/128']\n",
-    )
-    .unwrap();
+    here.settings("[ceiling]\nprivate = ['127.0.0.0/8', '::1/128']\n");
     here
 }
 

@@ -24,11 +24,6 @@ pub(crate) fn write_manifest(here: &Hourhand, kind: &str, text: &str) {
     fs::rename(&staged, here.handlers().join(format!("{kind}.toml"))).expect("in its place");
 }
 
-fn enqueue_many(here: &Hourhand, lines: &str) {
-    fs::write(here.dir.path().join("many.ndjson"), lines).expect("a file");
-    here.ok(&["enqueue", "--ndjson", "many.ndjson"]);
-}
-
 fn completed(here: &Hourhand, kind: &str) -> Vec<Value> {
     here.all_jobs(&["--queue", kind, "--state", "completed"])
 }
@@ -36,11 +31,7 @@ fn completed(here: &Hourhand, kind: &str) -> Vec<Value> {
 fn limits_of_a_manifest_hold_and_a_ceiling_holds_them(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["nap", "grow", "echo", "shout"]);
-    fs::write(
-        here.dir.path().join("hourhand.toml"),
-        "[ceiling]\nmemory = '48MiB'\nattempts = 2\n",
-    )
-    .unwrap();
+    here.settings("[ceiling]\nmemory = '48MiB'\nattempts = 2\n");
     let once = "[retry]\nattempts = 1\nbase = '1h'\nmax = '1h'\n";
     write_manifest(&here, "nap", &format!("timeout = '300ms'\n{once}"));
     write_manifest(&here, "grow", &format!("memory = '1GiB'\n{once}"));
@@ -144,7 +135,7 @@ fn no_more_of_a_kind_run_at_once_than_its_concurrency_and_others_are_not_kept_wa
     let mut lines = "{\"kind\":\"nap\",\"payload\":{\"ms\":2}}\n".repeat(394);
     // Some of them are held for their moment.
     lines.push_str(&"{\"kind\":\"nap\",\"delay\":\"900ms\",\"payload\":{\"ms\":100}}\n".repeat(6));
-    enqueue_many(&here, &lines);
+    here.enqueue_ndjson(&lines);
     let _runner = here.runner(&[]);
     here.counts("nap", "all have napped", |q| q["completed"] == 400);
     let naps = naps(&here);
@@ -157,17 +148,14 @@ fn no_more_of_a_kind_run_at_once_than_its_concurrency_and_others_are_not_kept_wa
         assert!(together <= 2, "{together} at once: {naps:?}");
     }
 
-    enqueue_many(
-        &here,
-        &"{\"kind\":\"nap\",\"payload\":{\"ms\":3000000}}\n".repeat(3),
-    );
+    here.enqueue_ndjson(&"{\"kind\":\"nap\",\"payload\":{\"ms\":3000000}}\n".repeat(3));
     let has_running = |wanted: u64| {
         here.counts("nap", "naps run", |q| {
             q["running"] == wanted && q["ready"] == 3 - wanted
         });
     };
     has_running(2);
-    enqueue_many(&here, &"{\"kind\":\"echo\",\"payload\":1}\n".repeat(20));
+    here.enqueue_ndjson(&"{\"kind\":\"echo\",\"payload\":1}\n".repeat(20));
     here.counts("echo", "the others go on", |q| q["completed"] == 20);
     has_running(2);
     // The bound is lifted by the manifest alone.
@@ -184,7 +172,7 @@ fn a_kind_has_turns_by_its_weight(on: StoreKind) {
     here.ok(&["queue", "pause", "both"]);
     let mut lines = "{\"kind\":\"nap\",\"queue\":\"both\",\"payload\":{\"ms\":2}}\n".repeat(60);
     lines.push_str(&"{\"kind\":\"echo\",\"queue\":\"both\",\"payload\":1}\n".repeat(60));
-    enqueue_many(&here, &lines);
+    here.enqueue_ndjson(&lines);
     let _runner = here.runner(&["--concurrency", "1"]);
     here.ok(&["queue", "resume", "both"]);
     here.counts("both", "all are done", |q| q["completed"] == 120);

@@ -40,8 +40,7 @@ fn a_promoted_version_runs_every_job_while_manifests_change_and_it_moves() {
         .map(|n| json!({"kind": "versioned", "id": format!("j-{n}"), "payload": {}, "delay": format!("{}ms", n * 120)}))
         .map(|line| line.to_string())
         .collect();
-    fs::write(here.dir.path().join("jobs.ndjson"), lines.join("\n")).unwrap();
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    here.enqueue_ndjson(lines.join("\n"));
     here.manifest("versioned", "this is no manifest");
     eventually("it is rejected", || {
         runner.log().contains("manifest rejected").then_some(())

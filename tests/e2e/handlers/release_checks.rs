@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::process::Stdio;
 use std::sync::Arc;
 
 use hourhand_handlers::manifest::RuntimeOperatorSettings;
@@ -186,12 +185,7 @@ fn a_locked_table_a_silent_database_and_a_ceiling_are_warnings() {
         ),
     );
     let _runner = store_runner(&here, "a");
-    let mut migration = db
-        .client()
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut migration = db.spawn_client();
     writeln!(
         migration.stdin.as_mut().unwrap(),
         "begin; lock table orders; select 'locked';"

@@ -39,11 +39,7 @@ fn pinned_set(store: &TestStore, name: &str) -> FileHash {
 /// A machine with the directories `v1` to `v3`, in each of which all three modules differ.
 fn machine(store: &TestStore) -> Hourhand {
     let here = Hourhand::patient(&store.url(), &[]);
-    fs::write(
-        here.dir.path().join("hourhand.toml"),
-        "handlers_from = 'store'\n",
-    )
-    .expect("a file");
+    here.settings("handlers_from = 'store'\n");
     for dir in ["v1", "v2", "v3"] {
         let bytes = module(&guests::echo(), dir, 0);
         write_set(

@@ -32,7 +32,7 @@ fn on_sqlite(handlers: &[&str]) -> (TestStore, Hourhand) {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), handlers);
     // What is kept of this test's handlers is its own matter.
-    fs::write(here.dir.path().join("hourhand.toml"), "").unwrap();
+    here.settings("");
     (store, here)
 }
 

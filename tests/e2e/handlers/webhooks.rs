@@ -1,10 +1,9 @@
 //! Handlers that are a manifest with `[webhook]`: their requests, what each response does to a job, and their versions.
 
-use std::fs::{self, File};
+use std::fs;
 use std::sync::Arc;
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::SystemTime;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hourhand::clock::monotonic;
@@ -55,15 +54,7 @@ fn settings(here: &Hourhand, more: &str) {
 
 /// Moves a file in. It is old, so a runner reads it at once. Returns its hash.
 fn put(here: &Hourhand, name: &str, bytes: impl AsRef<[u8]>) -> String {
-    let staged = here.handlers().join(".staged");
-    fs::write(&staged, &bytes).unwrap();
-    File::options()
-        .write(true)
-        .open(&staged)
-        .unwrap()
-        .set_modified(SystemTime::UNIX_EPOCH)
-        .unwrap();
-    fs::rename(staged, here.handlers().join(name)).unwrap();
+    here.install_backdated(name, &bytes);
     sha256_of(bytes.as_ref())
 }
 

@@ -95,11 +95,6 @@ fn runs(folder: &PathBuf) -> Vec<Run> {
     runs
 }
 
-fn enqueue(here: &Hourhand, jobs: &str) {
-    fs::write(here.dir.path().join("jobs.ndjson"), jobs).expect("a file");
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-}
-
 /// Waits until all jobs have ended. Meanwhile it kills a runner so often and starts another one, each time that a further share of
 /// the jobs has run.
 fn all_end(
@@ -156,7 +151,7 @@ fn jobs_of_a_key_run_in_order_through_failures_and_kills(on: StoreKind) {
         }
     }
     let mut runners = fleet(&here);
-    enqueue(&here, &lines);
+    here.enqueue_ndjson(&lines);
     let all = keys * each as usize;
     all_end(&here, &mut runners, &mut rng, all, kills);
     let mut by_key: BTreeMap<String, Vec<(u64, Run)>> = BTreeMap::new();
@@ -204,7 +199,7 @@ fn limits_over_all_runners_hold_through_kills(on: StoreKind) {
         .unwrap();
     }
     let mut runners = fleet(&here);
-    enqueue(&here, &lines);
+    here.enqueue_ndjson(&lines);
     all_end(&here, &mut runners, &mut rng, jobs, kills);
     let runs = runs(&folder);
     let (mut all_most, mut key_most) = (0, 0);
@@ -243,7 +238,7 @@ fn a_rate_holds_over_all_runners(on: StoreKind) {
         .collect();
     let mut runners = fleet(&here);
     let began_us = hourhand::clock::wall_us();
-    enqueue(&here, &lines);
+    here.enqueue_ndjson(&lines);
     all_end(&here, &mut runners, &mut SeededRng::new(1), jobs, 0);
     for (n, run) in runs(&folder).iter().enumerate() {
         let earned_us = began_us + (n + 1).saturating_sub(BURST) as u64 * 1_000_000 / rate;
@@ -269,7 +264,7 @@ fn keys_come_from_the_payload_where_the_manifest_says_so(on: StoreKind) {
         })
         .collect();
     let mut runners = fleet(&here);
-    enqueue(&here, &lines);
+    here.enqueue_ndjson(&lines);
     all_end(&here, &mut runners, &mut SeededRng::new(1), 40, 0);
     let runs = runs(&folder);
     assert_eq!(runs.len(), 40);
@@ -299,7 +294,7 @@ fn a_full_key_delays_no_other(on: StoreKind) {
     for _ in 0..blocked {
         lines += "\n{\"kind\":\"nap\",\"limit_key\":\"full\",\"payload\":{\"ms\":0}}";
     }
-    enqueue(&here, &lines);
+    here.enqueue_ndjson(&lines);
     let _runner = here.runner(&RUNNER);
     let lines: String = (0..others)
         .map(|n| {
@@ -307,7 +302,7 @@ fn a_full_key_delays_no_other(on: StoreKind) {
             format!("{{\"kind\":\"nap\",\"limit_key\":\"{n}\",\"delay\":\"{delay}ms\",\"payload\":{{\"ms\":0}}}}\n")
         })
         .collect();
-    enqueue(&here, &lines);
+    here.enqueue_ndjson(&lines);
     let queue = here.counts("nap", "the others complete", |q| q["completed"] == others);
     let jobs = here.all_jobs(&["--state", "completed"]);
     let mut late: Vec<f64> = jobs

@@ -75,11 +75,7 @@ fn check(file: &str, requirement: &str, cases: &Value) {
     let module = build(&dir.path().join(file)).unwrap_or_else(|error| panic!("{error}"));
     let (web, store) = (MockHttpServer::start(respond), StoreKind::Sqlite.start());
     let here = Hourhand::new(&store.url(), &[]);
-    fs::write(
-        here.dir.path().join("hourhand.toml"),
-        "ceiling.private = ['127.0.0.0/8']",
-    )
-    .expect("a file");
+    here.settings("ceiling.private = ['127.0.0.0/8']");
     fs::copy(module, here.dir.path().join(MODULE)).expect("copy the module");
     here.manifest(
         "cases",

@@ -248,11 +248,7 @@ fn run_jobs(module: &Path, programs: &Texts, echo: &str) -> Outcomes {
         programs.iter().map(job).collect::<String>(),
     )
     .expect("a file");
-    fs::write(
-        here.dir.path().join("hourhand.toml"),
-        "[ceiling]\nprivate = ['127.0.0.0/8']",
-    )
-    .expect("a file");
+    here.settings("[ceiling]\nprivate = ['127.0.0.0/8']");
     fs::copy(module, here.handlers().join("jobs.wasm")).expect("copy the module");
     here.manifest(
         "jobs",

@@ -82,11 +82,7 @@ fn a_job_ends_after_its_requests_and_timers() {
     });
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &[]);
-    fs::write(
-        here.dir.path().join("hourhand.toml"),
-        "[ceiling]\nprivate = ['127.0.0.0/8']",
-    )
-    .expect("a file");
+    here.settings("[ceiling]\nprivate = ['127.0.0.0/8']");
     fs::copy(module, here.dir.path().join("handlers/event_loop.wasm")).expect("copy the module");
     let allow = format!(
         "http = ['{}']\nhttp_limits = {{ requests = 1000, timeout = '3m' }}",

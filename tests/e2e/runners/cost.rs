@@ -8,6 +8,7 @@ use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::proxy::Proxy;
 use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::servers::redis_admin;
+use hourhand_harness::size::number_from_env;
 use hourhand_harness::test_store::{StoreKind, TestStore};
 use hourhand_harness::waiting::eventually_within;
 
@@ -49,33 +50,13 @@ macro_rules! measurements {
 
 measurements! { idle crowded refused flooded }
 
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name)
-        .ok()
-        .and_then(|n| n.parse().ok())
-        .unwrap_or(default)
-}
-
 fn seconds() -> Duration {
-    Duration::from_secs(setting(SECONDS, 60))
+    Duration::from_secs(number_from_env(SECONDS, 60))
 }
 
 /// Resident memory in MiB: now, and what of it is no file's.
 fn resident(runner: &Runner) -> (f64, f64) {
-    let status =
-        fs::read_to_string(format!("/proc/{}/status", runner.child.id())).expect("a live runner");
-    let mib = |key: &str| -> f64 {
-        let line = status
-            .lines()
-            .find(|line| line.starts_with(key))
-            .expect("a line of the status");
-        line.split_whitespace()
-            .nth(1)
-            .and_then(|kib| kib.parse::<f64>().ok())
-            .expect("a number")
-            / 1_024.0
-    };
-    (mib("VmRSS:"), mib("RssAnon:"))
+    (runner.memory_mib("VmRSS:"), runner.memory_mib("RssAnon:"))
 }
 
 /// Looks for a while: part of a core in percent, most resident memory in MiB.
@@ -124,7 +105,7 @@ fn crowded(on: StoreKind) {
     let here = Hourhand::new(&store.url(), &["echo"]);
     let runner = runner(&here, &["--completed-age", "1d"]);
     let mut used = 0;
-    for queues in [1, setting(QUEUES, 100_000)] {
+    for queues in [1, number_from_env(QUEUES, 100_000)] {
         let lines: String = (used..queues)
             .map(|n| format!("{{\"kind\":\"echo\",\"queue\":\"customer-{n}\",\"payload\":{n}}}\n"))
             .collect();
@@ -253,7 +234,7 @@ fn say_lines(on: StoreKind, runner: &Runner) {
 
 /// All slots are busy, once without and once with a flood that waits behind them; then it is worked off.
 fn flooded(on: StoreKind) {
-    let jobs = setting(JOBS, 200_000);
+    let jobs = number_from_env(JOBS, 200_000);
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["echo", "nap"]);
     let concurrency = SLOTS.to_string();

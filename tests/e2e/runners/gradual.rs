@@ -1,6 +1,5 @@
 //! A new runner that first only watches, and then takes a share.
 
-use std::fs;
 use std::time::Duration;
 
 use serde_json::json;
@@ -16,13 +15,11 @@ on_one_store! {
 }
 
 fn enqueue(here: &Hourhand, kind: &str, jobs: usize, every_ms: usize) {
-    let line = |n: usize| {
-        json!({"kind": kind, "payload": {"msg": "m"}, "delay": format!("{}ms", n * every_ms)})
-            .to_string()
+    let job = |n: usize| {
+        let delay = format!("{}ms", n * every_ms);
+        json!({"kind": kind, "payload": {"msg": "m"}, "delay": delay})
     };
-    let file = here.dir.path().join(format!("{kind}.ndjson"));
-    fs::write(&file, (0..jobs).map(line).collect::<Vec<_>>().join("\n")).unwrap();
-    here.ok(&["enqueue", "--ndjson", file.to_str().unwrap()]);
+    here.enqueue_all((0..jobs).map(job));
 }
 
 fn observing_runner_claims_nothing_and_logs_claimable_jobs(on: StoreKind) {

@@ -170,8 +170,7 @@ impl Faulty {
                 "{{\"kind\":\"echo\",\"payload\":1,\"delay\":\"{delay}ms\"}}\n"
             ));
         }
-        fs::write(self.here.dir.path().join("jobs.ndjson"), jobs).expect("a file");
-        self.here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+        self.here.enqueue_ndjson(jobs);
         // SAFETY: kill() has no memory effects; the pid is our own child's, not yet waited for.
         #[allow(
             unsafe_code,

@@ -82,12 +82,7 @@ fn spread(here: &Hourhand, prefix: &str, jobs: usize, apart_ms: f64) -> Vec<f64>
             "{{\"kind\":\"nonce\",\"id\":\"{prefix}{n}\",\"delay\":\"{delay}ms\",\"payload\":null}}\n"
         )
     };
-    std::fs::write(
-        here.dir.path().join("jobs.ndjson"),
-        (0..jobs).map(line).collect::<String>(),
-    )
-    .unwrap();
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    here.enqueue_ndjson((0..jobs).map(line).collect::<String>());
     std::thread::sleep(Duration::from_secs_f64(
         (lead_ms + jobs as f64 * apart_ms) / 1_000.0,
     ));

@@ -6,18 +6,12 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use hourhand_harness::paths::repository;
 use serde_json::Value;
 use tempfile::TempDir;
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("..")
-        .canonicalize()
-        .expect("the source")
-}
-
 fn from_root(name: &str) -> String {
-    fs::read_to_string(root().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+    fs::read_to_string(repository().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
 /// The instructions of the Dockerfile, each as its words.
@@ -79,7 +73,7 @@ impl<'a> Ignore<'a> {
     /// Copies what Docker would send of a directory of the source. A link stays a link.
     fn copy(&self, directory: &Path, context: &Path) {
         fs::create_dir_all(context.join(directory)).expect("a directory");
-        for entry in fs::read_dir(root().join(directory)).expect("a directory") {
+        for entry in fs::read_dir(repository().join(directory)).expect("a directory") {
             let entry = entry.expect("an entry");
             let (path, kind) = (
                 directory.join(entry.file_name()),
@@ -196,7 +190,7 @@ fn read_by_compiler(library: &str) -> Vec<String> {
 
 /// The files of the source that the Dockerfile's build reads, by the paths under which it opens them.
 fn needed() -> BTreeSet<PathBuf> {
-    let root = root();
+    let root = repository();
     let mut files = vec!["Cargo.toml".to_owned(), "Cargo.lock".to_owned()];
     for words in instructions()
         .iter()
@@ -236,7 +230,7 @@ fn needed() -> BTreeSet<PathBuf> {
 
 /// The needed files that a context lacks, by their real paths. A link must lead to a file inside the context.
 fn missing(context: &Path) -> BTreeSet<String> {
-    let (root, context) = (root(), context.canonicalize().expect("the context"));
+    let (root, context) = (repository(), context.canonicalize().expect("the context"));
     let is_there = |file: &PathBuf| {
         context
             .join(file)
@@ -262,7 +256,7 @@ fn the_context_has_every_file_that_the_build_reads() {
     let context = context(&from_root(".dockerignore"));
     let missing = missing(context.path());
     assert!(missing.is_empty(), ".dockerignore leaves out {missing:#?}");
-    assert_eq!(packages(context.path()), packages(&root()));
+    assert_eq!(packages(context.path()), packages(&repository()));
 }
 
 #[test]

@@ -9,18 +9,12 @@ use hourhand_config::settings;
 
 use super::pages::anchor;
 use hourhand_harness::output::text;
+use hourhand_harness::paths::repository;
 
 /// Pages that messages of 0.1 and 0.2 name. They only link to today's pages.
 const FORWARDING_PAGES: [&str; 4] = ["backup.md", "deploy.md", "handlers.md", "handlers-wasi.md"];
 /// Pages that messages and the systemd unit name since 0.3.
 const PRINTED_PAGES: [&str; 3] = ["handlers/wasi.md", "operate/backup.md", "operate/deploy.md"];
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("..")
-        .canonicalize()
-        .expect("the source")
-}
 
 /// Every page for users, by its path.
 fn pages() -> BTreeMap<PathBuf, String> {
@@ -30,9 +24,9 @@ fn pages() -> BTreeMap<PathBuf, String> {
         "CONTRIBUTING.md",
         "CHANGELOG.md",
     ]
-    .map(|name| root().join(name))
+    .map(|name| repository().join(name))
     .into();
-    let mut folders = vec![root().join("docs")];
+    let mut folders = vec![repository().join("docs")];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).expect("a directory of pages") {
             let path = entry.expect("an entry").path();
@@ -103,7 +97,7 @@ fn every_link_leads_to_a_file_and_a_heading() {
 
 #[test]
 fn the_contents_list_every_page() {
-    let docs = root().join("docs");
+    let docs = repository().join("docs");
     let contents = fs::read_to_string(docs.join("SUMMARY.md")).expect("the contents");
     for page in pages()
         .keys()
@@ -120,7 +114,10 @@ fn the_contents_list_every_page() {
 #[test]
 fn the_pages_that_released_binaries_name_exist() {
     for page in FORWARDING_PAGES.iter().chain(&PRINTED_PAGES) {
-        assert!(root().join("docs").join(page).is_file(), "docs/{page}");
+        assert!(
+            repository().join("docs").join(page).is_file(),
+            "docs/{page}"
+        );
     }
 }
 
@@ -277,7 +274,7 @@ fn every_variable_exists() {
         "examples",
         "tests/e2e",
     ]
-    .map(|name| root().join(name))
+    .map(|name| repository().join(name))
     .to_vec();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).expect("a directory") {
@@ -313,7 +310,8 @@ fn every_variable_exists() {
 
 #[test]
 fn the_exit_codes_are_those_of_the_help() {
-    let page = fs::read_to_string(root().join("docs/reference/configuration.md")).expect("a page");
+    let page =
+        fs::read_to_string(repository().join("docs/reference/configuration.md")).expect("a page");
     let table = page
         .split_once("| code | meaning |\n")
         .expect("a table of exit codes")

@@ -168,8 +168,7 @@ fn runs_of_three_shards_get_their_events_and_the_results_of_their_children() {
         .map(|id| format!("{}\n", event(id, "paid", id.as_str())))
         .collect();
     for lines in [runs, events] {
-        std::fs::write(here.dir.path().join("jobs.ndjson"), lines).unwrap();
-        here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+        here.enqueue_ndjson(lines);
     }
     for id in ids {
         let job = here.job_in(&id, "completed");

@@ -31,15 +31,6 @@ fn project(access: &str) -> Hourhand {
     here
 }
 
-/// The exit code and all output of a command.
-fn output(here: &Hourhand, args: &[&str]) -> (Option<i32>, String) {
-    let out = here.run(args);
-    (
-        out.status.code(),
-        String::from_utf8([out.stdout, out.stderr].concat()).unwrap(),
-    )
-}
-
 /// The answer of a command that may fail.
 fn answer(here: &Hourhand, args: &[&str]) -> Value {
     let out = here.run(&[args, &["--json"]].concat());
@@ -88,7 +79,7 @@ fn a_case_runs_a_whole_life_and_expects_its_steps() {
         format!("kind = 'saga'\npayload_text = '{}'\n{given}", life()),
     )
     .unwrap();
-    let (code, text) = output(&here, &["handler", "test", MODULE, "--bless"]);
+    let (code, text) = here.code_and_output(&["handler", "test", MODULE, "--bless"]);
     assert!(
         code == Some(0) && text.contains("warning: life: no wait took the event \"payed\""),
         "{text}"
@@ -160,7 +151,7 @@ fn handler_run_takes_events_and_prints_the_steps() {
             flags,
         ]
         .concat();
-        let (got, text) = output(&here, &args);
+        let (got, text) = here.code_and_output(&args);
         assert!(
             got == Some(code) && text.contains(part),
             "{flags:?}: {text}"

@@ -104,12 +104,7 @@ fn the_largest_calls_and_the_doctor_work_within_the_limits_of_a_serverless_cache
     // Each kind of a queue has keys of its own.
     let lines =
         (0..KINDS).map(|n| format!("{}\n", json!({"kind": format!("k{n}"), "queue": "wide"})));
-    std::fs::write(
-        here.dir.path().join("jobs.ndjson"),
-        lines.collect::<String>(),
-    )
-    .expect("a file");
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    here.enqueue_ndjson(lines.collect::<String>());
     here.ok(&["queue", "pause", "wide"]);
     here.ok(&["queue", "resume", "wide"]);
     here.counts("wide", "all wait", |queue| {

@@ -10,15 +10,12 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{ClaimRequest, EnqueueDisposition, Lane, LaneClaimRequest, SessionId};
 
+use hourhand_harness::paths::repository;
 use hourhand_harness::servers::redis_server::RedisServer;
 
 /// The tested version of the Python client.
 const PYTHON_CLIENT: &str = "redis==8.1.0";
 const NAMESPACE: &str = "hourhand";
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
 
 fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
@@ -52,7 +49,8 @@ fn python() -> PathBuf {
 
 /// The program on the page.
 fn example() -> String {
-    let page = fs::read_to_string(root().join("docs/reference/protocol.md")).expect("the page");
+    let page =
+        fs::read_to_string(repository().join("docs/reference/protocol.md")).expect("the page");
     let (_, rest) = page.split_once("```python\n").expect("a Python block");
     let (code, rest) = rest.split_once("```").expect("its end");
     assert!(!rest.contains("```python"), "one program");
@@ -94,7 +92,7 @@ async fn the_python_program_of_the_page_enqueues() {
         let output = run(Command::new(python())
             .arg(&program)
             .arg(server.url())
-            .arg(root().join("lua/enqueue.lua"))
+            .arg(repository().join("lua/enqueue.lua"))
             .arg("order_close")
             .arg(&payload_file)
             .args((!id.is_empty()).then_some(id)));
@@ -143,7 +141,7 @@ struct Call {
 const GOOD: [&[u8]; 11] = [b"1", b"", b"", b"", b"", b"", b"", b"", b"me", b"", b"{}"];
 
 fn call(server: &RedisServer, call: &Call) -> redis::RedisResult<Vec<String>> {
-    let script = fs::read_to_string(root().join("lua/enqueue.lua")).expect("the script");
+    let script = fs::read_to_string(repository().join("lua/enqueue.lua")).expect("the script");
     let prefix = format!("{NAMESPACE}:{{0}}:");
     let globals = [
         "seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs", "once:",
@@ -315,7 +313,7 @@ async fn enqueue_script_rejects_invalid_arguments() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_call_and_invalid_job_return_different_errors() {
     let server = RedisServer::start();
-    let script = fs::read_to_string(root().join("lua/enqueue.lua")).expect("the script");
+    let script = fs::read_to_string(repository().join("lua/enqueue.lua")).expect("the script");
     let eval = |keys: &[&str], args: &[&str]| -> redis::RedisResult<Vec<String>> {
         redis::cmd("EVAL")
             .arg(&script)
@@ -361,7 +359,8 @@ async fn malformed_call_and_invalid_job_return_different_errors() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_access_list_of_the_page_is_enough() {
     let server = RedisServer::start();
-    let page = fs::read_to_string(root().join("docs/reference/protocol.md")).expect("the page");
+    let page =
+        fs::read_to_string(repository().join("docs/reference/protocol.md")).expect("the page");
     let line = page
         .lines()
         .find(|line| line.starts_with("ACL SETUSER"))
@@ -372,7 +371,7 @@ async fn the_access_list_of_the_page_is_enough() {
         acl.arg(word);
     }
     let _: () = acl.query(&mut server.client()).expect("a user");
-    let script = fs::read_to_string(root().join("lua/enqueue.lua")).expect("the script");
+    let script = fs::read_to_string(repository().join("lua/enqueue.lua")).expect("the script");
     let url = format!("redis://enqueuer:password@127.0.0.1:{}", server.port());
     let mut client = redis::Client::open(url)
         .expect("a URL")

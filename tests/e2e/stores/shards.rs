@@ -9,12 +9,6 @@ use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::waiting::eventually;
 
-fn enqueue(here: &Hourhand, jobs: impl Iterator<Item = Value>) {
-    let lines: String = jobs.map(|job| job.to_string() + "\n").collect();
-    fs::write(here.dir.path().join("jobs.ndjson"), lines).expect("a file");
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-}
-
 fn of_each_shard(here: &Hourhand, what: &str) -> Vec<Value> {
     here.json(&["shards", "list"])["items"]
         .as_array()
@@ -40,7 +34,7 @@ fn state_children_and_ordering_keys_work_while_the_buckets_change() {
         let counts = |n| json!({"kind": "reach", "id": format!("r{round}{n}"), "payload": {"strict": true, "steps": steps}});
         let in_line =
             |n| json!({"kind": "nonce", "id": format!("k{round}{n}"), "ordering_key": "one"});
-        enqueue(&here, (10..50).flat_map(|n| [counts(n), in_line(n)]));
+        here.enqueue_all((10..50).flat_map(|n| [counts(n), in_line(n)]));
     }
     here.counts("nonce", "all complete", |queue| queue["completed"] == 240);
     assert_eq!(here.ok(&["state", "get", "reach", "n"]).trim(), "120");
@@ -84,8 +78,7 @@ fn a_queue_with_buckets_is_one_queue_for_commands() {
     let nodes = [2, 0, 1].map(|node| json!(format!("127.0.0.1:{}", cluster.nodes[node].port())));
     assert_eq!(of_each_shard(&here, "node"), nodes);
 
-    enqueue(
-        &here,
+    here.enqueue_all(
         (0..2_000).map(|n| json!({"kind": "orders", "id": format!("order-{n}"), "delay": "1h"})),
     );
     assert!(
@@ -125,7 +118,7 @@ fn after_shard_0_has_lost_its_data_whichever_program_comes_first_finds_the_other
     here.ok(&["shards", "buckets", "nonce", "3"]);
     here.ok(&["queue", "pause", "nonce"]);
     let jobs = || (0..90).map(|n| json!({"kind": "nonce", "id": format!("job-{n}")}));
-    enqueue(&here, jobs());
+    here.enqueue_all(jobs());
     let before = of_each_shard(&here, "waiting");
     let elsewhere = 90 - before[0].as_u64().expect("a number");
 
@@ -133,7 +126,7 @@ fn after_shard_0_has_lost_its_data_whichever_program_comes_first_finds_the_other
     assert_eq!(here.json(&["queue", "show", "nonce"])["ready"], elsewhere);
 
     cluster.nodes[2].ask(&["FLUSHALL"]);
-    enqueue(&here, jobs());
+    here.enqueue_all(jobs());
     assert_eq!(of_each_shard(&here, "waiting"), before);
     assert_eq!(here.json(&["queue", "show", "nonce"])["paused"], true);
     here.ok(&["queue", "resume", "nonce"]);
@@ -284,8 +277,7 @@ fn the_enqueuer_of_the_manual_enqueues_every_job_and_writes_no_tokens_or_schedul
     here.ok(&["shards", "set", "3"]);
     here.ok(&["shards", "buckets", "a", "3"]);
     let named = |prefix: &'static str| (0..12).map(move |n| format!("{prefix}{n}"));
-    enqueue(
-        &here,
+    here.enqueue_all(
         named("x").map(|id| json!({"kind": "reach", "queue": "a", "id": id, "delay": "1h"})),
     );
     // These reserve their ids in the other shards.

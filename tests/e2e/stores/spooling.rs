@@ -11,7 +11,7 @@ use hourhand::clock::monotonic;
 use crate::commands::lost_replies::{losing, run_at};
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::output::{check, text};
+use hourhand_harness::output::{check, item_values, text};
 use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::proxy::Proxy;
@@ -69,12 +69,7 @@ fn spooled(here: &Hourhand, args: &[&str]) -> String {
 /// What `spool list` has, by one of its keys.
 fn listed(here: &Hourhand, key: &str) -> Vec<Value> {
     let list = here.json(&["spool", "list", "--limit", "1000"]);
-    list["items"]
-        .as_array()
-        .expect("items")
-        .iter()
-        .map(|item| item[key].clone())
-        .collect()
+    item_values(&list, key)
 }
 
 fn spooled_jobs_keep_their_order_id_and_time(on: StoreKind) {

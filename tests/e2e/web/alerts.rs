@@ -328,11 +328,7 @@ fn a_call_is_signed_tried_again_and_never_redirected() {
         format!("{}\n", web.url(SECRET)),
     )
     .expect("a file");
-    fs::write(
-        here.dir.path().join("hourhand.toml"),
-        "alert_webhook = '@webhook'\nalert_secret = 'k3y'\n",
-    )
-    .expect("a file");
+    here.settings("alert_webhook = '@webhook'\nalert_secret = 'k3y'\n");
     let _watch = here.watch(&SOON);
     web.wait_for_requests(3);
     let seen = web.requests();

@@ -8,19 +8,13 @@ use serde_json::json;
 
 use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::size::number_from_env;
 use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
 
 /// Requests/s, and the connections that send them.
 const RATE: u32 = 1_000;
 const CONNECTIONS: u32 = 16;
-
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name)
-        .ok()
-        .and_then(|n| n.parse().ok())
-        .unwrap_or(default)
-}
 
 /// Milliseconds at a part of the whole.
 fn percentile(sorted: &[f64], part: f64) -> f64 {
@@ -107,7 +101,7 @@ fn start_delays(metrics: &str) -> Vec<(f64, u64)> {
 }
 
 fn measure(on: StoreKind, jobs_per_second: u64) {
-    let seconds = setting("HOURHAND_LOAD_SECONDS", 60);
+    let seconds = number_from_env("HOURHAND_LOAD_SECONDS", 60);
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["noop"]);
     // Jobs that are due evenly over the time, beside the requests.
@@ -121,8 +115,7 @@ fn measure(on: StoreKind, jobs_per_second: u64) {
             )
         })
         .collect();
-    std::fs::write(here.dir.path().join("jobs.ndjson"), lines).expect("a file");
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    here.enqueue_ndjson(lines);
     let args = ["--completed-count", "none", "--completed-bytes", "none"];
     let (runner, api) = runner_with_api(&here, &args);
     assert!(
@@ -170,11 +163,17 @@ fn measure(on: StoreKind, jobs_per_second: u64) {
 #[test]
 #[ignore = "a measurement: make api-load"]
 fn requests_beside_jobs_on_redis() {
-    measure(StoreKind::Redis, setting("HOURHAND_LOAD_JOBS", 20_000));
+    measure(
+        StoreKind::Redis,
+        number_from_env("HOURHAND_LOAD_JOBS", 20_000),
+    );
 }
 
 #[test]
 #[ignore = "a measurement: make api-load"]
 fn requests_beside_jobs_on_sqlite() {
-    measure(StoreKind::Sqlite, setting("HOURHAND_LOAD_JOBS", 12_000));
+    measure(
+        StoreKind::Sqlite,
+        number_from_env("HOURHAND_LOAD_JOBS", 12_000),
+    );
 }

@@ -193,11 +193,7 @@ fn jobs_one_after_another_share_a_connection(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["fetch"]);
     here.manifest("fetch", &format!("[allow]\nhttp = ['{origin}']\n"));
-    fs::write(
-        here.dir.path().join("hourhand.toml"),
-        "[ceiling]\nprivate = ['127.0.0.0/8']\n",
-    )
-    .expect("a file");
+    here.settings("[ceiling]\nprivate = ['127.0.0.0/8']\n");
     let (_runner, api) = runner_with_api(&here, &[]);
     let payload = json!([{"url": origin, "must": true}]).to_string();
     for _ in 0..5 {

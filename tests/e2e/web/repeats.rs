@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use hourhand_harness::api::{ApiClient, ApiResponse, runner_with_api};
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::item_values;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
 
@@ -31,15 +32,6 @@ fn post(api: &ApiClient, key: &str, body: &str, status: u16) -> Value {
     let answer = post_to(api, "/v1/jobs", key, body);
     assert_eq!(answer.status, status, "{key} {body}: {answer:?}");
     answer.json()
-}
-
-fn all(list: &Value, key: &str) -> Vec<Value> {
-    list["items"]
-        .as_array()
-        .expect("items")
-        .iter()
-        .map(|item| item[key].clone())
-        .collect()
 }
 
 fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
@@ -92,12 +84,12 @@ fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
 
     let list = r#"[{"kind":"a","id":"own","on_conflict":"reject"},{"kind":"a"},{"kind":"b"},{"kind":"a"}]"#;
     let made = post(&one, "list", list, 200);
-    assert_eq!(all(&made, "result"), ["created"; 4]);
+    assert_eq!(item_values(&made, "result"), ["created"; 4]);
     post(&two, "list", &list.replace(']', r#",{"kind":"a"}]"#), 422);
     let again = post(&two, "list", list, 200);
     assert_eq!(
-        (all(&again, "id"), all(&again, "result")),
-        (all(&made, "id"), vec![json!("kept"); 4])
+        (item_values(&again, "id"), item_values(&again, "result")),
+        (item_values(&made, "id"), vec![json!("kept"); 4])
     );
     // Another request meets the id as usual.
     post(
@@ -166,7 +158,7 @@ fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
     .to_string();
     for (api, result) in [(&one, "created"), (&one, "kept"), (&two, "kept")] {
         assert_eq!(
-            all(&post(api, "twice", &twice, 200), "result"),
+            item_values(&post(api, "twice", &twice, 200), "result"),
             ["conflict", result, "conflict"]
         );
     }

@@ -1,11 +1,12 @@
 //! A deployment for one test: a handlers directory, a store's URL, and the real binary on them.
 
+use std::borrow::Borrow;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -18,6 +19,8 @@ use super::not_tried::not_tried;
 use super::test_store::WriteLock;
 use super::waiting::{PATIENCE, eventually, eventually_within, poll};
 use crate::paths;
+
+const JOBS_FILE: &str = "jobs.ndjson";
 
 /// One test's deployment. Dropping it runs `doctor`, which must find no problem in the store.
 pub struct Hourhand {
@@ -79,6 +82,22 @@ impl Hourhand {
         fs::copy(guest(name), &staged).expect("copy the module");
         fs::rename(&staged, self.handlers().join(format!("{kind}.wasm")))
             .expect("rename the module");
+    }
+
+    /// Moves a file into the handlers directory. It has an old modification time, so a runner reads it at once.
+    pub fn install_backdated(&self, name: &str, bytes: impl AsRef<[u8]>) {
+        let staged = self.handlers().join(".staged");
+        fs::write(&staged, bytes).expect("write the file");
+
+        let file = File::options()
+            .write(true)
+            .open(&staged)
+            .expect("open the file");
+        file.set_modified(SystemTime::UNIX_EPOCH)
+            .expect("set its time");
+        drop(file);
+
+        fs::rename(staged, self.handlers().join(name)).expect("rename the file");
     }
 
     /// Writes the manifest of the module `name`.
@@ -170,6 +189,36 @@ impl Hourhand {
         let args = [args, &["--json"]].concat();
         let text = self.ok(&args);
         serde_json::from_str(&text).unwrap_or_else(|e| panic!("{args:?}: {e}: {text}"))
+    }
+
+    /// Runs a command that may fail. Returns its exit code, and its stdout followed by its stderr.
+    pub fn code_and_output(&self, args: &[&str]) -> (Option<i32>, String) {
+        let output = self.run(args);
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
+        (output.status.code(), printed)
+    }
+
+    /// Writes these jobs to `jobs.ndjson`.
+    pub fn write_jobs(&self, jobs: impl IntoIterator<Item = impl Borrow<Value>>) {
+        let lines: String = jobs
+            .into_iter()
+            .map(|job| format!("{}\n", job.borrow()))
+            .collect();
+        fs::write(self.dir.path().join(JOBS_FILE), lines).expect("write the jobs");
+    }
+
+    /// Enqueues these jobs with one command, through `jobs.ndjson`.
+    #[track_caller]
+    pub fn enqueue_all(&self, jobs: impl IntoIterator<Item = impl Borrow<Value>>) {
+        self.write_jobs(jobs);
+        self.ok(&["enqueue", "--ndjson", JOBS_FILE]);
+    }
+
+    /// Like [`enqueue_all`](Self::enqueue_all), for jobs that are already serialized.
+    #[track_caller]
+    pub fn enqueue_ndjson(&self, lines: impl AsRef<[u8]>) {
+        fs::write(self.dir.path().join(JOBS_FILE), lines).expect("write the jobs");
+        self.ok(&["enqueue", "--ndjson", JOBS_FILE]);
     }
 
     /// The output of `job show`.

@@ -2,6 +2,8 @@
 
 use std::process::Output;
 
+use serde_json::Value;
+
 /// The bytes of stdout or stderr as text.
 pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -22,4 +24,10 @@ pub fn check(output: &Output, code: i32, stderr_part: &str) {
         "{stderr_part:?} is missing in: {stderr}"
     );
     assert!(!stderr.contains("panicked"), "{stderr}");
+}
+
+/// The value of this key in each item of a list.
+pub fn item_values(list: &Value, key: &str) -> Vec<Value> {
+    let items = list["items"].as_array().expect("items");
+    items.iter().map(|item| item[key].clone()).collect()
 }

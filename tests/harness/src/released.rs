@@ -235,13 +235,6 @@ pub fn run(here: &Hourhand, args: &[&str]) -> Output {
         .expect("run the binary")
 }
 
-/// Enqueues jobs with one command.
-pub fn enqueue_all(here: &Hourhand, jobs: &[Value]) {
-    let lines: Vec<String> = jobs.iter().map(Value::to_string).collect();
-    fs::write(here.dir.path().join("jobs.ndjson"), lines.join("\n")).expect("a file");
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-}
-
 /// Fails unless each of these jobs completes before the next one starts.
 pub fn assert_in_order(here: &Hourhand, ids: &[&str]) {
     let jobs: Vec<Value> = ids.iter().map(|id| here.job_in(id, "completed")).collect();

@@ -8,3 +8,9 @@ pub fn small_or_full<T>(small: T, full: T) -> T {
         small
     }
 }
+
+/// The number in this environment variable, or else the default.
+pub fn number_from_env(name: &str, default: u64) -> u64 {
+    let text = std::env::var(name).unwrap_or_default();
+    text.parse().unwrap_or(default)
+}

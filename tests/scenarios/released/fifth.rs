@@ -66,14 +66,14 @@ fn enqueue_new_jobs(here: &Hourhand) {
         json!({"kind": "values", "id": "new-values", "queue": "shop", "payload": null}),
         json!({"kind": "report", "id": "new-report", "queue": "shop", "payload": report}),
     ];
-    enqueue_all(here, &jobs);
+    here.enqueue_all(&jobs);
 }
 
 /// The release has delivered events with these ids, so the runs must ignore them.
 fn repeat_stored_events(here: &Hourhand) {
     for kind in RUN_KINDS {
         for (run, id) in [("queued", "1"), ("queued", "3"), ("handed-over", "1")] {
-            enqueue_all(here, &[event_with_id(kind, run, "price", id, "a repeat")]);
+            here.enqueue_all(&[event_with_id(kind, run, "price", id, "a repeat")]);
             here.job_in(&format!("{kind}-{run}@price@{id}"), "completed");
         }
     }
@@ -83,7 +83,7 @@ fn repeat_stored_events(here: &Hourhand) {
 fn send_the_awaited_events(here: &Hourhand, api: &ApiClient) {
     for kind in RUN_KINDS {
         let line = event_with_id(kind, "handed-over", "price", "3", "number 3");
-        enqueue_all(here, &[line]);
+        here.enqueue_all(&[line]);
 
         let row = event_with_id(kind, "queued", "price", "6", "by the package");
         let insert = "insert into hourhand_outbox (job) values (?)";

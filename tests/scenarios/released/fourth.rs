@@ -99,7 +99,7 @@ fn enqueue_new_jobs(here: &Hourhand) {
     for kind in RUN_KINDS {
         jobs.push(paid(kind, "done", "too late"));
     }
-    enqueue_all(here, &jobs);
+    here.enqueue_all(&jobs);
 }
 
 /// A retry doesn't shorten the sleep of a run.

@@ -49,7 +49,7 @@ fn enqueue_new_jobs(shop: &ShopDeployment) {
     jobs.extend(
         [201, 204, 422, 500].map(|status| json!({"kind": "nudge", "id": format!("new-{status}")})),
     );
-    enqueue_all(&shop.here, &jobs);
+    shop.here.enqueue_all(&jobs);
 }
 
 #[test]

@@ -89,8 +89,7 @@ impl Scene {
             }
         }
         if !jobs.is_empty() {
-            fs::write(here.dir.path().join("jobs.ndjson"), jobs).expect("a file");
-            here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+            here.enqueue_ndjson(jobs);
         }
     }
 

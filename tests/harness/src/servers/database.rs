@@ -10,7 +10,7 @@ mod postgres;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -263,6 +263,13 @@ impl Database {
             SqlDialect::Mysql => mariadb::client(&self.home),
             SqlDialect::Sqlite => sqlite_client(&self.home),
         }
+    }
+
+    /// Starts the client program with pipes, for a session that stays open.
+    pub fn spawn_client(&self) -> Child {
+        let mut client = self.client();
+        client.stdin(Stdio::piped()).stdout(Stdio::piped());
+        client.spawn().expect("start the client")
     }
 
     /// All its definitions and rows, apart from receipts. For MariaDB, those of the database `archive` too.
