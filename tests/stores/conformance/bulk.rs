@@ -10,7 +10,7 @@ pub async fn a_backlog_of_many_batches_is_claimed_in_order<B: Fixture>(fixture: 
     let store = fixture.store();
     let jobs: usize = small_or_full(3_000, 100_000);
     let expected = enqueue_all(store, &vec![job("a"); jobs]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut got = Vec::with_capacity(jobs);
     while got.len() < jobs {
         let claimed = hand.claim(&["a"], BATCH_MAX).await;
@@ -54,13 +54,13 @@ pub async fn operators_verbs_take_thousands_at_once<B: Fixture>(fixture: B) {
         store.delete(&refs).await,
         Ok(vec![JobChangeOutcome::Done; 5_000])
     );
-    assert_eq!(tally(store, "a").await.len(), 0);
+    assert_eq!(count_by_state(store, "a").await.len(), 0);
 }
 
 pub async fn thousands_of_jobs_of_a_lost_runner_are_reclaimed_in_order<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let expected = enqueue_all(store, &vec![job("a"); 3_000]).await;
-    let mut lost = Hand::new(store, "lost");
+    let mut lost = ManualRunner::new(store, "lost");
     while !lost.claim(&["a"], BATCH_MAX).await.is_empty() {}
     let seen = leases(store).await;
     assert_eq!(seen.len(), 3_000);
@@ -70,7 +70,7 @@ pub async fn thousands_of_jobs_of_a_lost_runner_are_reclaimed_in_order<B: Fixtur
             Ok(BATCH_MAX as u64)
         );
     }
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut order = Vec::new();
     for _ in 0..expected.len().div_ceil(BATCH_MAX) {
         order.extend(
@@ -82,7 +82,7 @@ pub async fn thousands_of_jobs_of_a_lost_runner_are_reclaimed_in_order<B: Fixtur
     }
     assert!(order == expected);
     assert_eq!(
-        tally(store, "a").await.get(&JobState::Running),
+        count_by_state(store, "a").await.get(&JobState::Running),
         Some(&3_000)
     );
 }

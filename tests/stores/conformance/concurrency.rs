@@ -7,11 +7,11 @@ use hourhand_store::{
 };
 
 use crate::fixture::*;
-use crate::random::Random;
+use crate::random::XorshiftRng;
 
 const KINDS: [&str; 3] = ["a", "b", "c"];
 
-fn any_job(random: &mut Random) -> NewJob {
+fn any_job(random: &mut XorshiftRng) -> NewJob {
     let kind = random.pick(&KINDS);
     let id = (random.below(3) > 0).then(|| id(&format!("id{}", random.below(40))));
     NewJob {
@@ -30,12 +30,12 @@ fn any_job(random: &mut Random) -> NewJob {
     }
 }
 
-fn any_job_ref(random: &mut Random) -> JobRef {
+fn any_job_ref(random: &mut XorshiftRng) -> JobRef {
     let number = random.below(40);
     job_ref(random.pick(&KINDS), &format!("id{number}"))
 }
 
-fn outcome(random: &mut Random) -> Outcome {
+fn outcome(random: &mut XorshiftRng) -> Outcome {
     match random.below(8) {
         0 | 1 => completed(b"result"),
         2 | 3 => retry(random.below(20) as u64),
@@ -52,7 +52,7 @@ fn outcome(random: &mut Random) -> Outcome {
     }
 }
 
-fn retention(random: &mut Random) -> Retention {
+fn retention(random: &mut XorshiftRng) -> Retention {
     let age_ms = random.pick(&[None, Some(0), Some(1), Some(20), Some(60_000)]);
     let count = random.pick(&[None, None, Some(3), Some(10)]);
     Retention {
@@ -63,7 +63,11 @@ fn retention(random: &mut Random) -> Retention {
 }
 
 /// One step of a runner.
-async fn work(random: &mut Random, hand: &mut Hand<'_>, claimed: &mut Vec<ClaimedJob>) {
+async fn work(
+    random: &mut XorshiftRng,
+    hand: &mut ManualRunner<'_>,
+    claimed: &mut Vec<ClaimedJob>,
+) {
     if claimed.is_empty() || random.below(3) == 0 {
         let mut request = hand.request(&KINDS, random.below(6));
         request = ClaimRequest {
@@ -105,7 +109,7 @@ async fn work(random: &mut Random, hand: &mut Hand<'_>, claimed: &mut Vec<Claime
 }
 
 /// One step of an operator or of the upkeep.
-async fn operate(random: &mut Random, store: &dyn Store) {
+async fn operate(random: &mut XorshiftRng, store: &dyn Store) {
     let refs = [
         any_job_ref(random),
         any_job_ref(random),
@@ -144,9 +148,9 @@ async fn operate(random: &mut Random, store: &dyn Store) {
 
 /// One random step.
 pub async fn step(
-    random: &mut Random,
+    random: &mut XorshiftRng,
     store: &dyn Store,
-    hand: &mut Hand<'_>,
+    hand: &mut ManualRunner<'_>,
     claimed: &mut Vec<ClaimedJob>,
 ) {
     match random.below(10) {

@@ -22,45 +22,45 @@ pub const NAMESPACE: &str = "fixture";
 #[async_trait]
 pub trait Fixture: Sized + Send + Sync {
     /// The store.
-    type S: Store + Deref<Target = dyn Store>;
+    type Store: Store + Deref<Target = dyn Store>;
 
     /// Starts an empty store.
     async fn start() -> Self;
 
     /// The store of the fixture's first namespace.
-    fn store(&self) -> &Self::S;
+    fn store(&self) -> &Self::Store;
 
     /// Another namespace of the same data.
-    async fn open(&self, namespace: &str) -> Self::S {
+    async fn open(&self, namespace: &str) -> Self::Store {
         self.open_with(namespace, IdRetention::default()).await
     }
 
     /// The same with another memory of ids.
-    async fn open_with(&self, namespace: &str, id_memory: IdRetention) -> Self::S;
+    async fn open_with(&self, namespace: &str, id_memory: IdRetention) -> Self::Store;
 
     /// Deletes a waiting job's record and leaves its index entry.
     async fn lose_record(&self, job: &JobView);
 
     /// Adds damaged entries to the lane's index: with a due time of -1, with one of 0, and without a valid name.
-    async fn spoil_index(&self, lane: &Lane);
+    async fn corrupt_index(&self, lane: &Lane);
 
     /// Adds an index entry of a job to another lane.
-    async fn misplace(&self, job: &JobView, lane: &Lane);
+    async fn add_to_wrong_lane(&self, job: &JobView, lane: &Lane);
 
     /// Puts foreign data where a settle writes. Returns the contents of the whole store, for a comparison.
-    async fn foreign_data(&self) -> Vec<u8>;
+    async fn write_foreign_data(&self) -> Vec<u8>;
 
-    /// The contents of the whole store, for a comparison with [`foreign_data`](Self::foreign_data)'s answer.
+    /// The contents of the whole store, for a comparison with [`write_foreign_data`](Self::write_foreign_data)'s answer.
     async fn contents(&self) -> Vec<u8>;
 
     /// The problems inside the store: jobs in no index or in two, wrong counters. Empty when there are none.
     async fn audit(&self) -> Vec<String>;
 
-    /// A backup of the store for [`go_back`](Self::go_back).
+    /// A backup of the store for [`restore`](Self::restore).
     async fn backup(&self) -> Vec<(Vec<u8>, Vec<u8>)>;
 
     /// Restores a backup; an empty one empties the store.
-    async fn go_back(&self, to: &[(Vec<u8>, Vec<u8>)]);
+    async fn restore(&self, backup: &[(Vec<u8>, Vec<u8>)]);
 
     /// Deletes a session by hand.
     async fn lose_session(&self, session: &SessionId);
@@ -72,7 +72,7 @@ pub trait Fixture: Sized + Send + Sync {
     }
 
     /// By how many milliseconds the store has corrected its clock since the last call.
-    async fn corrected_ms(&self) -> i64 {
+    async fn clock_correction_ms(&self) -> i64 {
         0
     }
 
@@ -90,12 +90,12 @@ pub const KEEP: Retention = Retention {
     bytes: None,
 };
 
-/// How far [`Hand::hold`] looks ahead. A job that is due in an hour is out of reach.
-pub const REACH_MS: u64 = 1_800_000;
+/// How far [`ManualRunner::prefetch`] looks ahead. A job that is due in an hour is out of reach.
+pub const LOOK_AHEAD_MS: u64 = 1_800_000;
 /// A delay within that reach, which outlasts every test.
 pub const SOON_MS: u64 = 1_200_000;
 /// The deadline for a call or a signal. It only ends a test that hangs.
-pub const PATIENCE: std::time::Duration = std::time::Duration::from_secs(30);
+pub const HANG_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// A name.
 pub fn name(text: &str) -> Name {
@@ -191,7 +191,10 @@ pub async fn list_all(store: &dyn Store, query: &JobListQuery) -> Vec<JobView> {
 }
 
 /// The number of jobs in each state, by their records.
-pub async fn tally(store: &dyn Store, queue: &str) -> std::collections::HashMap<JobState, u64> {
+pub async fn count_by_state(
+    store: &dyn Store,
+    queue: &str,
+) -> std::collections::HashMap<JobState, u64> {
     let query = JobListQuery {
         queue: Some(name(queue)),
         limit: 1_000,
@@ -205,13 +208,13 @@ pub async fn tally(store: &dyn Store, queue: &str) -> std::collections::HashMap<
 }
 
 /// A runner without a loop. It claims and settles on demand.
-pub struct Hand<'a> {
+pub struct ManualRunner<'a> {
     pub store: &'a dyn Store,
     pub session: SessionId,
     next_token: u64,
 }
 
-impl<'a> Hand<'a> {
+impl<'a> ManualRunner<'a> {
     pub fn new(store: &'a dyn Store, session: &str) -> Self {
         Self {
             store,
@@ -273,21 +276,21 @@ impl<'a> Hand<'a> {
         }
     }
 
-    /// Prefetches up to `ahead_max` jobs that are due within [`REACH_MS`].
-    pub async fn hold(&mut self, kinds: &[&str], ahead_max: usize) -> Vec<ClaimedJob> {
+    /// Prefetches up to `ahead_max` jobs that are due within [`LOOK_AHEAD_MS`].
+    pub async fn prefetch(&mut self, kinds: &[&str], ahead_max: usize) -> Vec<ClaimedJob> {
         let request = ClaimRequest {
             ahead_max,
-            look_ahead_ms: REACH_MS,
+            look_ahead_ms: LOOK_AHEAD_MS,
             ..self.request(kinds, 0)
         };
         self.send(request).await.jobs
     }
 
     pub async fn settle(&self, job: &ClaimedJob, outcome: Outcome) -> SettleReply {
-        self.settle_kept(job, outcome, KEEP).await
+        self.settle_with_retention(job, outcome, KEEP).await
     }
 
-    pub async fn settle_kept(
+    pub async fn settle_with_retention(
         &self,
         job: &ClaimedJob,
         outcome: Outcome,
@@ -315,14 +318,14 @@ impl<'a> Hand<'a> {
         );
     }
 
-    pub async fn beat(&self) -> hourhand_store::HeartbeatReply {
-        self.beat_told(0).await
+    pub async fn heartbeat(&self) -> hourhand_store::HeartbeatReply {
+        self.heartbeat_after(0).await
     }
 
     /// A heartbeat of a runner that knows this beat.
-    pub async fn beat_told(&self, told: u64) -> hourhand_store::HeartbeatReply {
+    pub async fn heartbeat_after(&self, last_beat: u64) -> hourhand_store::HeartbeatReply {
         self.store
-            .heartbeat(&self.session, &info(&self.session), told, &[lane("a")])
+            .heartbeat(&self.session, &info(&self.session), last_beat, &[lane("a")])
             .await
             .expect("heartbeat answers")
     }
@@ -407,7 +410,7 @@ pub async fn leases(store: &dyn Store) -> Vec<hourhand_store::ListedLease> {
             None => break,
         }
     }
-    all.sort_unstable_by_key(|seen| (seen.lease.record, seen.lease.token));
+    all.sort_unstable_by_key(|listed| (listed.lease.record, listed.lease.token));
     all.dedup();
     all
 }

@@ -13,19 +13,19 @@
 
 mod actors;
 mod claim;
+mod coverage;
 mod driver;
+mod effects;
 mod enqueue;
 mod gates;
 mod generate;
 mod history;
-mod hits;
 mod job;
-mod look;
 mod offer;
 mod operate;
 mod ops;
-mod remember;
-mod retain;
+mod queries;
+mod retention;
 mod schedules;
 mod settle;
 mod state;
@@ -33,8 +33,8 @@ mod window;
 
 use hourhand_core::clock::monotonic;
 
-use self::actors::Mix;
-use self::driver::World;
+use self::actors::FeatureMix;
+use self::driver::ModelRun;
 use crate::fixture::Fixture;
 use crate::fixtures::cluster::ClusterFixture;
 use hourhand_harness::seeds::{seed, seed_or};
@@ -50,25 +50,34 @@ const STEPS_MAX: u64 = 10_000;
 const SOAK_VARIABLE: &str = "HOURHAND_SOAK_SECONDS";
 
 /// One run on a fresh store.
-async fn run<B: Fixture>(fixture: &B, seed: u64, mix: Mix, steps: u64) {
-    let mut world = World::new(fixture, seed, mix).await;
+async fn run<B: Fixture>(fixture: &B, seed: u64, mix: FeatureMix, steps: u64) {
+    let mut model_run = ModelRun::new(fixture, seed, mix).await;
     let mut step = 0;
-    while step < steps || mix == Mix::Crossed && world.hits().iter().any(|(_, hits)| *hits == 0) {
+    while step < steps
+        || mix == FeatureMix::AllFeatures
+            && model_run
+                .coverage()
+                .iter()
+                .any(|(_, coverage)| *coverage == 0)
+    {
         assert!(
             step < STEPS_MAX,
             "seed {seed} does not reach each rule: {:?}",
-            world.hits()
+            model_run.coverage()
         );
-        world.step(step).await;
+        model_run.step(step).await;
         step += 1;
     }
-    world.end().await;
+    model_run.end().await;
     #[allow(
         clippy::print_stdout,
         reason = "it shows which rules a run tests rarely"
     )]
-    if mix == Mix::Crossed {
-        println!("seed {seed}: hits in {step} steps: {:?}", world.hits());
+    if mix == FeatureMix::AllFeatures {
+        println!(
+            "seed {seed}: hits in {step} steps: {:?}",
+            model_run.coverage()
+        );
     }
 }
 
@@ -77,23 +86,23 @@ macro_rules! runs {
     ($($claim:ident $mix:ident $seed:literal)+) => {
         $(
             pub async fn $claim<B: Fixture>(fixture: B) {
-                run(&fixture, seed_or($seed), Mix::$mix, small_or_full(FEW_STEPS, STEPS)).await;
+                run(&fixture, seed_or($seed), FeatureMix::$mix, small_or_full(FEW_STEPS, STEPS)).await;
             }
         )+
     };
 }
 
 runs! {
-    every_step_agrees_with_the_model_1 Plain 1
-    every_step_agrees_with_the_model_2 Plain 2
-    every_step_agrees_with_the_model_3 Crossed 3
-    every_step_agrees_with_the_model_4 Crossed 4
+    every_step_agrees_with_the_model_1 Basic 1
+    every_step_agrees_with_the_model_2 Basic 2
+    every_step_agrees_with_the_model_3 AllFeatures 3
+    every_step_agrees_with_the_model_4 AllFeatures 4
 }
 
 /// One run while the slot of the store moves twice, and then its primary dies.
 pub async fn run_on_a_changing_cluster(fixture: ClusterFixture<1>) {
     let cluster = &fixture.cluster;
-    let mut world = World::new(&fixture, seed_or(5), Mix::Plain).await;
+    let mut model_run = ModelRun::new(&fixture, seed_or(5), FeatureMix::Basic).await;
     let quarter: u64 = small_or_full(80, 200);
     for step in 0..4 * quarter {
         match (step / quarter, step % quarter) {
@@ -105,9 +114,9 @@ pub async fn run_on_a_changing_cluster(fixture: ClusterFixture<1>) {
             }
             _ => {}
         }
-        world.step(step).await;
+        model_run.step(step).await;
     }
-    world.end().await;
+    model_run.end().await;
 }
 
 /// Tries new seeds for the given time.
@@ -119,7 +128,7 @@ pub async fn soak<B: Fixture>(store: &str) {
     let (begun, mut steps) = (monotonic(), 0);
     while begun.elapsed().as_secs_f64() < seconds {
         let seed = seed();
-        for mix in [Mix::Plain, Mix::Crossed] {
+        for mix in [FeatureMix::Basic, FeatureMix::AllFeatures] {
             run(&B::start().await, seed, mix, STEPS).await;
             steps += STEPS;
         }

@@ -3,17 +3,17 @@
 use hourhand_harness::seeds::seed;
 
 /// xorshift64*.
-pub struct Random(u64);
+pub struct XorshiftRng(u64);
 
-impl Random {
+impl XorshiftRng {
     /// The numbers of the test's seed.
     pub fn seeded() -> Self {
-        Self::of(seed(), 0)
+        Self::for_step(seed(), 0)
     }
 
     /// The numbers of one step of a run. They do not depend on other steps, so a run can be repeated although the clock
     /// always differs.
-    pub fn of(seed: u64, step: u64) -> Self {
+    pub fn for_step(seed: u64, step: u64) -> Self {
         // splitmix64: similar seeds and steps give different numbers.
         let mut mixed = seed.wrapping_add(step.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15));
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

@@ -9,7 +9,7 @@ use hourhand_store::{
 };
 
 use crate::fixture::*;
-use crate::random::Random;
+use crate::random::XorshiftRng;
 use crate::work::keys::at_once;
 
 const STEPS: usize = 400;
@@ -17,19 +17,19 @@ const STEPS: usize = 400;
 const MOST: (u32, u32) = (4, 2);
 
 struct Run<'a> {
-    random: Random,
-    hand: Hand<'a>,
+    random: XorshiftRng,
+    hand: ManualRunner<'a>,
     held: Vec<ClaimedJob>,
     dead_keeps_key: bool,
 }
 
 pub async fn random_steps_exceed_no_limit_and_leave_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut random = Random::seeded();
+    let mut random = XorshiftRng::seeded();
     let dead_keeps_key = random.once_in(2);
     let mut run = Run {
         random,
-        hand: Hand::new(store, "s"),
+        hand: ManualRunner::new(store, "s"),
         held: Vec::new(),
         dead_keeps_key,
     };
@@ -134,7 +134,7 @@ impl Run<'_> {
                     store.change(&[job], change, "").await.expect("answered");
                 }
             }
-            _ => drop(self.hand.beat().await),
+            _ => drop(self.hand.heartbeat().await),
         }
     }
 
@@ -212,7 +212,7 @@ impl Run<'_> {
                 return true;
             }
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
-            self.hand.beat().await;
+            self.hand.heartbeat().await;
         }
         false
     }

@@ -14,7 +14,7 @@ use hourhand_store::{
 };
 
 use crate::support::{assert_whole, store_with};
-use conformance::fixture::{Hand, KEEP, enqueue_one, id, info, job, job_with_id, view};
+use conformance::fixture::{KEEP, ManualRunner, enqueue_one, id, info, job, job_with_id, view};
 use conformance::work::keys::{claim_with, limited};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -94,14 +94,14 @@ async fn a_step_of_the_wall_clock_by_a_day_changes_nothing() {
     let later = enqueue_one(&store, &in_an_hour("later")).await;
     let due_ms = view(&store, &later).await.due_ms;
     for step in [DAY_MS, -2 * DAY_MS, DAY_MS + 5_000, 30 * DAY_MS] {
-        let mut hand = Hand::new(&store, &format!("s{step}"));
+        let mut hand = ManualRunner::new(&store, &format!("s{step}"));
         let running = enqueue_one(&store, &job("now")).await;
         let claimed = hand.claim_one("now").await;
         assert_eq!(claimed.job.id, running);
         machine.step(step);
         // A new connection to the file sees the same time.
         for store in [&store, &machine.open(&file)] {
-            let mut other = Hand::new(store, &format!("other{step}"));
+            let mut other = ManualRunner::new(store, &format!("other{step}"));
             let request = other.request(&["later", "now"], 10);
             let answer = other.send(request).await;
             assert_eq!(
@@ -131,7 +131,7 @@ async fn a_step_of_the_wall_clock_by_a_day_changes_nothing() {
     let moved_ms = view(&store, &later).await.due_ms - due_ms;
     assert!((10_000..=10_001).contains(&moved_ms), "{moved_ms}");
     machine.pass(HOUR_MS);
-    let mut hand = Hand::new(&store, "last");
+    let mut hand = ManualRunner::new(&store, "last");
     assert_eq!(hand.claim_one("later").await.job.id, later);
     assert_whole(&file);
 }
@@ -145,7 +145,7 @@ async fn a_boot_keeps_due_times_and_leases() {
     let store = before.open(&file);
     let later = enqueue_one(&store, &in_an_hour("later")).await;
     enqueue_one(&store, &job("now")).await;
-    let claimed = Hand::new(&store, "s").claim_one("now").await;
+    let claimed = ManualRunner::new(&store, "s").claim_one("now").await;
     let due_ms = view(&store, &later).await.due_ms;
     drop(store);
     // The time since the boot starts again, and half an hour has passed.
@@ -155,7 +155,7 @@ async fn a_boot_keeps_due_times_and_leases() {
     let store = after.open(&file);
     let seen = view(&store, &later).await;
     assert_eq!((seen.state, seen.due_ms), (JobState::Scheduled, due_ms));
-    let mut hand = Hand::new(&store, "t");
+    let mut hand = ManualRunner::new(&store, "t");
     assert!(hand.claim(&["later", "now"], 10).await.is_empty());
     assert_eq!(
         hand.settle(&claimed, Outcome::Completed { result: None })
@@ -175,7 +175,7 @@ async fn when_a_clock_is_set_right_durations_stay_as_long_as_they_were_and_times
         let machine = Machine::new("one");
         machine.step(-step);
         let store = machine.open(&file);
-        let mut hand = Hand::new(&store, "s");
+        let mut hand = ManualRunner::new(&store, "s");
         let before = enqueue_one(&store, &in_an_hour("later")).await;
         let noon_ms = SystemClock.wall_us() / 1_000 + 2 * DAY_MS as u64;
         let noon = enqueue_one(
@@ -192,7 +192,7 @@ async fn when_a_clock_is_set_right_durations_stay_as_long_as_they_were_and_times
             age_ms: Some(HOUR_MS),
             ..KEEP
         };
-        hand.settle_kept(&claimed, Outcome::Completed { result: None }, an_hour)
+        hand.settle_with_retention(&claimed, Outcome::Completed { result: None }, an_hour)
             .await;
 
         machine.step(step);
@@ -252,7 +252,7 @@ async fn the_rate_of_a_key_goes_on_after_the_clock_was_set_back() {
         key,
         ..FleetLimits::default()
     };
-    let mut hand = Hand::new(&store, "s");
+    let mut hand = ManualRunner::new(&store, "s");
     enqueue_one(&store, &limited("a", "one", "k")).await;
     enqueue_one(&store, &limited("a", "two", "k")).await;
     assert_eq!(claim_with(&mut hand, "a", limits).await.len(), 1);
@@ -272,7 +272,7 @@ async fn a_batch_whose_last_job_never_comes_is_forgotten_after_twelve_hours() {
     let folder = tempfile::tempdir().expect("a folder");
     let machine = Machine::new("one");
     let store = machine.open(&folder.path().join("jobs.db"));
-    let mut hand = Hand::new(&store, "s");
+    let mut hand = ManualRunner::new(&store, "s");
     for batch in ["left", "again"] {
         enqueue_one(&store, &job("a").in_batch(batch)).await;
         let member = hand.claim_one("a").await;

@@ -5,7 +5,7 @@ use rusqlite::Connection;
 
 use conformance::fixture::*;
 use conformance::fixtures::sqlite::SqliteFixture;
-use conformance::fixtures::sqlite_audit::audit_mended;
+use conformance::fixtures::sqlite_audit::audit_ignoring_quarantine;
 use conformance::maintain::doctor::{findings, populate, remember};
 
 /// A check, and statements that cause the damage; `$name` stands for the record of the job `name`.
@@ -241,7 +241,11 @@ async fn each_is_found_and_mended(wounds: &[Wound]) {
             "{check} {sql}: {mended:#?}"
         );
         assert_eq!(findings(store).await, [], "{sql}: mended {mended:#?}");
-        assert_eq!(audit_mended(&client), [""; 0], "{sql}: mended {mended:#?}");
+        assert_eq!(
+            audit_ignoring_quarantine(&client),
+            [""; 0],
+            "{sql}: mended {mended:#?}"
+        );
         assert!(
             rows(&client) >= before.1,
             "{sql}: something was deleted: {mended:#?}"
@@ -260,7 +264,7 @@ async fn each_is_found_and_mended(wounds: &[Wound]) {
         assert_eq!(listed.len(), records, "{sql}: mended {mended:#?}");
         enqueue_one(store, &job("a")).await;
         assert_eq!(
-            Hand::new(store, "s2").claim(&["a"], 1).await.len(),
+            ManualRunner::new(store, "s2").claim(&["a"], 1).await.len(),
             1,
             "{sql}: the store works"
         );

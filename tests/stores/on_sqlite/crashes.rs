@@ -10,7 +10,7 @@ use hourhand_store::{Retention, Settlement};
 
 use crate::child::{Child, run, say};
 use crate::support::{assert_whole, beside, bytes_of, store, stranger, tell};
-use conformance::fixture::{Hand, job, settlement};
+use conformance::fixture::{ManualRunner, job, settlement};
 
 const KILLS: usize = 20;
 
@@ -18,7 +18,7 @@ const KILLS: usize = 20;
 pub(crate) fn worker(file: &Path) {
     run(async {
         let store = store(file);
-        let mut hand = Hand::new(&store, &format!("session-{}", std::process::id()));
+        let mut hand = ManualRunner::new(&store, &format!("session-{}", std::process::id()));
         for round in 0_usize.. {
             let payload = Bytes::from(vec![b'x'; round * 977 % 30_000]);
             let jobs = vec![
@@ -144,7 +144,7 @@ async fn a_process_that_is_killed_while_it_has_the_write_lock_leaves_nothing_beh
         store.enqueue(&[job("a")]).await.expect("taken");
         assert_whole(&file);
     }
-    let mut hand = Hand::new(&store, "s");
+    let mut hand = ManualRunner::new(&store, "s");
     let claimed = hand.claim(&["a"], 250).await;
     assert_eq!(claimed.len(), 250);
     assert!(

@@ -9,11 +9,11 @@ use rusqlite::Connection;
 
 use crate::child::{Child, run, say};
 use crate::support::{assert_whole, beside, close, quick_store, store, stranger};
-use conformance::fixture::{Hand, job, name};
+use conformance::fixture::{ManualRunner, job, name};
 
 /// The errors of every kind of call.
 async fn errors(store: &impl Store) -> Vec<StoreError> {
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let request = hand.request(&["a"], 10);
     let page = JobListQuery {
         limit: 100,
@@ -197,7 +197,7 @@ async fn an_empty_file_and_names_of_any_kind_are_a_store() {
         let store = quick_store(&file);
         store.enqueue(&[job("a")]).await.expect(name);
         assert_eq!(
-            Hand::new(&store, "s").claim(&["a"], 5).await.len(),
+            ManualRunner::new(&store, "s").claim(&["a"], 5).await.len(),
             1,
             "{name}"
         );
@@ -311,7 +311,7 @@ async fn corrupt_file_returns_a_damage_error() {
         std::fs::write(&bad, content).expect("written");
         let store = quick_store(&bad);
         let mut errors = errors(&store).await;
-        errors.extend(Hand::new(&store, "t").store.prune().await.err());
+        errors.extend(ManualRunner::new(&store, "t").store.prune().await.err());
         let query = JobListQuery {
             limit: 1_000,
             ..JobListQuery::default()

@@ -10,7 +10,7 @@ use hourhand_store::{ClaimedJob, JobListQuery, SettleReply, Store, StoreError, W
 use tokio::sync::mpsc::Receiver;
 
 use crate::support::{PATIENCE, assert_whole, store, tell};
-use conformance::fixture::{Hand, job, lane, settlement, state};
+use conformance::fixture::{ManualRunner, job, lane, settlement, state};
 use hourhand_harness::disk::{Disk, on_a_disk};
 
 const TEST: &str =
@@ -54,7 +54,7 @@ async fn fill(disk: &Disk) {
     assert!(matches!(refused, StoreError::Full(_)), "{refused:?}");
     assert!(disk.free() >= 16 << 20, "there is a reserve");
     // Existing jobs are claimed and settled all the same.
-    let mut hand = Hand::new(&store, "s");
+    let mut hand = ManualRunner::new(&store, "s");
     let mut claimed = Vec::new();
     while claimed.len() < 1_000 {
         claimed.extend(hand.claim(&["a"], 50).await);
@@ -104,7 +104,10 @@ fn large(job: &ClaimedJob) -> hourhand_store::Settlement {
 }
 
 /// Settles until there is no space. Returns how many were settled, and the rest.
-async fn settle_until_full(hand: &Hand<'_>, jobs: Vec<ClaimedJob>) -> (u64, Vec<ClaimedJob>) {
+async fn settle_until_full(
+    hand: &ManualRunner<'_>,
+    jobs: Vec<ClaimedJob>,
+) -> (u64, Vec<ClaimedJob>) {
     for (index, job) in jobs.iter().enumerate() {
         match hand.store.settle(&[large(job)]).await {
             Ok(settled) => assert_eq!(settled, [SettleReply::Done]),
@@ -122,7 +125,7 @@ async fn settle_until_full(hand: &Hand<'_>, jobs: Vec<ClaimedJob>) -> (u64, Vec<
 async fn go_on(
     store: &impl Store,
     file: &Path,
-    hand: &Hand<'_>,
+    hand: &ManualRunner<'_>,
     unsettled: &[ClaimedJob],
     wakes: &mut Receiver<WakeSignal>,
 ) {

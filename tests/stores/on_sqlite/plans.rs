@@ -9,7 +9,9 @@ use hourhand_store::{BATCH_MAX, JobListQuery, JobRef, LogWrite, Retention, Settl
 
 use crate::support::{quick_store, stranger, tell};
 use crate::traces::{Cost, costs, total, trace};
-use conformance::fixture::{Hand, KEEP, SOON_MS, dead, job, job_with_id, name, retry, settlement};
+use conformance::fixture::{
+    KEEP, ManualRunner, SOON_MS, dead, job, job_with_id, name, retry, settlement,
+};
 use hourhand_harness::size::small_or_full;
 
 /// Tables that stay small whatever the number of jobs: their rows are names, sessions or slots.
@@ -38,7 +40,7 @@ async fn traced(file: &Path) -> hourhand_sqlite::SqliteStore {
 
 /// Every verb, in every way that it can go.
 async fn every_verb(store: &dyn Store) {
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let ids = ["i1", "i2", "i3", "i4", "i5", "i6"];
     let jobs: Vec<NewJob> = ids
         .iter()
@@ -65,8 +67,8 @@ async fn every_verb(store: &dyn Store) {
         ..job("a")
     };
     store.enqueue(&[held]).await.expect("taken");
-    hand.hold(&["a"], 5).await;
-    hand.beat().await;
+    hand.prefetch(&["a"], 5).await;
+    hand.heartbeat().await;
     let log = LogWrite {
         lease: claimed[0].lease.clone(),
         attempt: 1,
@@ -83,7 +85,7 @@ async fn every_verb(store: &dyn Store) {
         Outcome::Cancelled,
     ];
     for (job, outcome) in claimed.iter().zip(outcomes) {
-        hand.settle_kept(
+        hand.settle_with_retention(
             job,
             outcome.clone(),
             Retention {
@@ -168,7 +170,7 @@ async fn operators_verbs(store: &dyn Store) {
 
 /// A completion with effects, and one in conflict.
 async fn commit(store: &dyn Store) {
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for reads in [vec![("k".to_owned(), 0)], vec![("k".to_owned(), 7)]] {
         store.enqueue(&[job("p")]).await.expect("taken");
         let claimed = hand.claim_one("p").await;
@@ -234,7 +236,7 @@ async fn no_statement_scans_a_table_that_grows_with_the_jobs() {
 
 /// The costs of a hundred jobs: an enqueue, a claim, a settle and a prune.
 async fn hundred(store: &dyn Store, file: &Path) -> [Cost; 4] {
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     total(file);
     store.enqueue(&vec![job("a"); 100]).await.expect("taken");
     let enqueued = total(file);

@@ -6,7 +6,7 @@ use hourhand_store::{StoreError, WakeSignal};
 use tokio::sync::mpsc::Receiver;
 
 use crate::support::{PATIENCE, assert_whole, beside, close, quick_store};
-use conformance::fixture::{Hand, job, lane};
+use conformance::fixture::{ManualRunner, job, lane};
 
 /// A wake-up for this kind, at any time.
 fn due(kind: &str) -> WakeSignal {
@@ -62,7 +62,7 @@ async fn a_file_that_is_deleted_is_made_anew_and_its_listener_follows() {
         other.enqueue(&[job("new")]).await.expect("taken");
         woken_for(&mut wakes, &due("new")).await;
         assert_eq!(
-            Hand::new(&store, "s")
+            ManualRunner::new(&store, "s")
                 .claim(&["new", "old"], 10)
                 .await
                 .len(),
@@ -111,7 +111,7 @@ async fn replaced_file_is_rejected_until_the_old_wal_is_removed() {
     remove(&file, &["-wal", "-shm"]);
     store.enqueue(&[job("new")]).await.expect("taken");
     assert_eq!(
-        Hand::new(&store, "s")
+        ManualRunner::new(&store, "s")
             .claim(&["backup", "old", "new"], 20)
             .await
             .len(),

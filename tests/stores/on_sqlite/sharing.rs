@@ -9,7 +9,7 @@ use hourhand_store::{ClaimRequest, SettleReply, Settlement};
 
 use crate::child::{Child, is_stopped, run, say};
 use crate::support::{assert_whole, eventually, store, stranger, tell};
-use conformance::fixture::{Hand, job, settlement};
+use conformance::fixture::{ManualRunner, job, settlement};
 
 const PROCESSES: usize = 8;
 const BATCHES: usize = 40;
@@ -33,7 +33,7 @@ pub(crate) fn sharer(file: &Path) {
         };
         let working = async {
             let mut wakes = store.wakes();
-            let mut hand = Hand::new(&store, &format!("session-{}", std::process::id()));
+            let mut hand = ManualRunner::new(&store, &format!("session-{}", std::process::id()));
             let mut token = 1;
             while !is_stopped() {
                 let request = ClaimRequest {

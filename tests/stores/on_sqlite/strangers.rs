@@ -9,7 +9,7 @@ use hourhand_sqlite::SqliteOptions;
 use hourhand_store::{JobListQuery, SettleReply, StoreError};
 
 use crate::support::{assert_whole, store, store_with, stranger, tell};
-use conformance::fixture::{Hand, job, settlement};
+use conformance::fixture::{ManualRunner, job, settlement};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_wait_for_a_stranger_that_holds_the_write_lock_and_reads_go_on() {
@@ -26,7 +26,7 @@ async fn calls_wait_for_a_stranger_that_holds_the_write_lock_and_reads_go_on() {
     };
     let (store, other) = (patient(), patient());
     store.enqueue(&vec![job("a"); 20]).await.expect("taken");
-    let mut hand = Hand::new(&store, "s");
+    let mut hand = ManualRunner::new(&store, "s");
     let claimed = hand.claim(&["a"], 10).await;
     let client = stranger(&file);
     client
@@ -42,7 +42,7 @@ async fn calls_wait_for_a_stranger_that_holds_the_write_lock_and_reads_go_on() {
             async { (store.settle(&[settlement]).await, done.fetch_add(1, SeqCst)) },
             async { (store.claim(&request).await, done.fetch_add(1, SeqCst)) },
             async { (other.prune().await, done.fetch_add(1, SeqCst)) },
-            async { (hand.beat().await, done.fetch_add(1, SeqCst)) },
+            async { (hand.heartbeat().await, done.fetch_add(1, SeqCst)) },
         );
         assert_eq!(enqueued.0.map(|e| e.len()), Ok(1));
         assert_eq!(settled.0, Ok(vec![SettleReply::Done]));
@@ -89,7 +89,7 @@ async fn a_lock_that_is_held_for_too_long_fails_calls_clearly_and_nothing_is_hal
     let (store, impatient) = (store(&file), store_with(&file, options));
     store.enqueue(&[job("a"), job("a")]).await.expect("taken");
     while impatient.prune().await.is_err() {}
-    let mut hand = Hand::new(&store, "s");
+    let mut hand = ManualRunner::new(&store, "s");
     let claimed = hand.claim_one("a").await;
     let client = stranger(&file);
     client.execute_batch("BEGIN IMMEDIATE").expect("held");

@@ -6,7 +6,7 @@ use hourhand_core::outcome::Outcome;
 use hourhand_store::{BATCH_MAX, Retention, Settlement};
 
 use crate::support::{assert_whole, beside, bytes_of, quick_store, tell};
-use conformance::fixture::{Hand, job, settlement};
+use conformance::fixture::{ManualRunner, job, settlement};
 
 const JOBS: usize = 30_000;
 const MIB: u64 = 1 << 20;
@@ -30,7 +30,7 @@ async fn the_file_shrinks_when_its_jobs_are_finished_and_pruned() {
             .expect("taken");
         look();
     }
-    let mut hand = Hand::new(&store, "s");
+    let mut hand = ManualRunner::new(&store, "s");
     let keep = Retention {
         age_ms: Some(1),
         count: None,

@@ -10,7 +10,7 @@ use hourhand_store::{
 use rusqlite::Connection;
 
 use crate::support::{assert_whole, close, store, stranger};
-use conformance::fixture::{Hand, id, job_ref, job_with_id, name, settlement, view};
+use conformance::fixture::{ManualRunner, id, job_ref, job_with_id, name, settlement, view};
 
 /// The tables as version 1 made them, and what each later version added. None of these files changes once it was used.
 const VERSION_1: &str = include_str!("../../../runner/crates/sqlite/src/migrations/schema_1.sql");
@@ -166,7 +166,7 @@ async fn open_and_go_on(version: usize) {
     assert_eq!(store_now.doctor(false).await, Ok(vec![]));
     drop((old, client));
 
-    let mut hand = Hand::new(&store_now, "s");
+    let mut hand = ManualRunner::new(&store_now, "s");
     let claimed = hand.claim(&["a"], 5).await;
     let got: Vec<&str> = claimed.iter().map(|c| c.job.id.as_str()).collect();
     assert_eq!(got, ["waits", "retried"]);

@@ -48,7 +48,7 @@ async fn keys_go_along(from: &dyn Store, to: &dyn Store) {
         &job_with_id("c", "last").with_key(ConcurrencyKey::AfterBatch("all")),
     )
     .await;
-    let mut hand = Hand::new(from, "s");
+    let mut hand = ManualRunner::new(from, "s");
     let one = hand.claim_one("a").await;
     hand.settle(&one, retry(0)).await;
     for job in hand.claim(&["b"], 2).await {
@@ -66,7 +66,7 @@ async fn keys_go_along(from: &dyn Store, to: &dyn Store) {
     let dies = claim_with(&mut hand, "d", hold).await.remove(0);
     hand.settle(&dies, dead()).await;
     copy::copy(from, to).await;
-    let mut hand = Hand::new(to, "t");
+    let mut hand = ManualRunner::new(to, "t");
     assert_eq!(
         claim_with(&mut hand, "d", hold).await,
         [],

@@ -8,7 +8,7 @@ use redis::{Commands, Connection};
 
 use conformance::fixture::*;
 use conformance::fixtures::redis::{RedisFixture, key};
-use conformance::fixtures::redis_audit::audit_mended;
+use conformance::fixtures::redis_audit::audit_ignoring_quarantine;
 use conformance::maintain::doctor::{findings, populate, remember};
 
 /// A check, and commands that cause the damage; `$name` stands for the record id of the job `name`, `@name` for its
@@ -334,7 +334,7 @@ async fn each_is_found_and_mended(wounds: &[Wound]) {
             "{commands:?}: mended {mended:#?}"
         );
         assert_eq!(
-            audit_mended(&mut client, &fixture.key("")),
+            audit_ignoring_quarantine(&mut client, &fixture.key("")),
             [""; 0],
             "{commands:?}: mended {mended:#?}"
         );
@@ -354,7 +354,7 @@ async fn each_is_found_and_mended(wounds: &[Wound]) {
         assert_eq!(listed.len(), records, "{commands:?}: mended {mended:#?}");
         enqueue_one(store, &job("a")).await;
         assert_eq!(
-            Hand::new(store, "s2").claim(&["a"], 1).await.len(),
+            ManualRunner::new(store, "s2").claim(&["a"], 1).await.len(),
             1,
             "{commands:?}: the store works"
         );
@@ -469,7 +469,7 @@ async fn job_with_an_unreadable_history_is_not_run() {
         &[&["HSET", "past", "$done", "no past", "$crashed", "no past"]],
     );
     store.doctor(true).await.expect("the doctor mends");
-    assert_eq!(Hand::new(store, "s2").claim(&["a"], 10).await, []);
+    assert_eq!(ManualRunner::new(store, "s2").claim(&["a"], 10).await, []);
     for gone in ["done", "crashed"] {
         assert_eq!(store.find(None, &id(gone)).await, Ok(vec![]));
     }

@@ -25,7 +25,9 @@ async fn heads(
                 all.extend(heads.into_iter().filter(|(of, _)| *of != lane("end")))
             }
             WakeSignal::Due { lane: of, .. } if of == lane("end") => {
-                Hand::new(fixture.store(), "end").claim(&["end"], 10).await;
+                ManualRunner::new(fixture.store(), "end")
+                    .claim(&["end"], 10)
+                    .await;
                 return all;
             }
             _ => {}
@@ -38,7 +40,7 @@ async fn claims_signal_remaining_jobs_only_on_request() {
     let fixture = RedisFixture::start().await;
     let store = fixture.store();
     let mut wakes = listen(store).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for _ in 0..2 {
         enqueue_one(store, &job("a")).await;
     }

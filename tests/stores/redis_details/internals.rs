@@ -41,7 +41,7 @@ async fn a_page_over_hundreds_of_lanes_costs_few_calls() {
     let kinds: Vec<String> = (0..320).map(|i| format!("kind{i}")).collect();
     let jobs: Vec<NewJob> = kinds.iter().flat_map(|kind| vec![job(kind); 3]).collect();
     enqueue_all(store, &jobs).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for some in kinds.chunks(64) {
         let some: Vec<&str> = some.iter().map(String::as_str).collect();
         let claimed = hand.claim(&some, 64).await;
@@ -89,7 +89,7 @@ async fn jobs_that_are_read_in_vain_do_not_shorten_a_page() {
         .map(|i| of(if i % 40 == 0 { "rare" } else { "common" }))
         .collect();
     enqueue_all(store, &jobs).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let lanes = ["rare", "common"].map(|kind| {
         hourhand_store::LaneClaimRequest::new(
             hourhand_store::Lane {
@@ -142,7 +142,7 @@ async fn finished_jobs_are_found_where_the_first_programs_have_them() {
         &["retried", "deleted", "pruned", "stays", "left behind"].map(of),
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let lane = hourhand_store::Lane {
         queue: name("mixed"),
         kind: name("pay"),
@@ -162,7 +162,7 @@ async fn finished_jobs_are_found_where_the_first_programs_have_them() {
         } else {
             KEEP
         };
-        hand.settle_kept(&claimed, dead(), kept).await;
+        hand.settle_with_retention(&claimed, dead(), kept).await;
     }
     // In the index of the queue, whatever the kind.
     let mut client = fixture.client();
@@ -207,7 +207,7 @@ async fn finished_jobs_are_found_where_the_first_programs_have_them() {
         ..hand.request(&[], 5)
     };
     let claimed = hand.send(request).await.jobs;
-    hand.settle_kept(
+    hand.settle_with_retention(
         &claimed[0],
         dead(),
         Retention {
@@ -244,7 +244,7 @@ async fn an_id_is_free_for_the_first_programs_when_it_is_free_and_still_names_it
     let store = fixture.store();
     let ended = |session: &'static str, outcome: Outcome, age_ms| async move {
         enqueue_one(store, &job_with_id("a", "x")).await;
-        let mut hand = Hand::new(store, session);
+        let mut hand = ManualRunner::new(store, session);
         let claimed = hand.claim_one("a").await;
         let id_memory = IdRetention {
             age_ms,
@@ -302,8 +302,8 @@ async fn an_id_is_free_for_the_first_programs_when_it_is_free_and_still_names_it
     assert_eq!(fixture.audit().await, Vec::<String>::new());
     store.requeue(&[job_ref("a", "x")]).await.expect("requeued");
     assert_eq!(first_enqueue(), "kept", "a job that waits again has its id");
-    Hand::new(store, "again")
-        .complete(&Hand::new(store, "again").claim_one("a").await)
+    ManualRunner::new(store, "again")
+        .complete(&ManualRunner::new(store, "again").claim_one("a").await)
         .await;
     delete().await;
     assert_eq!(store.find(None, &id("x")).await, Ok(vec![]));
@@ -336,7 +336,7 @@ async fn foreign_data_in_place_of_an_index_stops_no_other_lane() {
         .client()
         .set(key("due:b:b:n"), "foreign")
         .expect("set");
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let request = hand.request(&["a", "b", "c"], 10);
     let claimed = hand.send(request).await;
     assert_eq!(
@@ -375,7 +375,7 @@ async fn a_job_with_words_that_are_no_utf_8_runs_like_any_other() {
     });
     let seen = store.find(None, &ids[1]).await.expect("found");
     assert_eq!(seen[0].job.source, "M\u{fffd}ller");
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["a"], 10).await;
     assert_eq!(
         claimed.iter().map(|job| &job.job.id).collect::<Vec<_>>(),
@@ -422,7 +422,7 @@ async fn foreign_data_anywhere_stops_a_commit_before_it_writes() {
             &[job_with_id("parent", "p"), job_with_id("parent", "q")],
         )
         .await;
-        let mut hand = Hand::new(store, "s");
+        let mut hand = ManualRunner::new(store, "s");
         let claimed = hand.claim(&["parent"], 2).await;
         let _: () = fixture.client().del(key(foreign)).expect("removed");
         let _: () = fixture.client().set(key(foreign), "foreign").expect("set");
@@ -583,7 +583,7 @@ async fn a_commit_is_written_although_there_is_no_memory_left() {
 /// The answers of all verbs that need no job in flight.
 async fn every_verb(store: &RedisStore) -> Vec<(&'static str, Option<StoreError>)> {
     let (session, a, k) = (SessionId("s".into()), name("a"), job_ref("a", "waits"));
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let list = JobListQuery {
         limit: 10,
         ..JobListQuery::default()
@@ -685,7 +685,7 @@ async fn data_of_a_newer_layout_is_refused_before_anything_is_written() {
         Ok(None::<u64>),
         "the first programs wrote none"
     );
-    Hand::new(works, "s").beat().await;
+    ManualRunner::new(works, "s").heartbeat().await;
     let layout: u64 = fixture
         .client()
         .hget(key("meta"), "layout")

@@ -55,7 +55,10 @@ async fn no_key_leaks_and_no_limit_is_exceeded_beside_a_runner_of_the_first_rele
         key: at_once(1),
         dead_keeps_key: false,
     };
-    let (mut lost, mut hand) = (Hand::new(store, "lost"), Hand::new(store, "s"));
+    let (mut lost, mut hand) = (
+        ManualRunner::new(store, "lost"),
+        ManualRunner::new(store, "s"),
+    );
     for kind in ["a", "b"] {
         assert_eq!(ids(&claim_with(&mut lost, kind, limits).await), ["one"]);
     }
@@ -132,7 +135,7 @@ async fn the_facts_of_a_job_of_version_0_3_are_read_from_its_events() {
     let fixture = RedisFixture::start().await;
     let store = fixture.store();
     let id = enqueue_one(store, &job_with_id("a", "one")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let job = hand.claim_one("a").await;
     hand.settle(&job, dead()).await;
     // That version has completed the job, and retried it.
@@ -207,7 +210,7 @@ async fn no_last_job_starts_after_an_earlier_version_has_added_a_member() {
     ]);
     call.invoke::<Vec<String>>(&mut fixture.client())
         .expect("the script of the second release works");
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     assert_eq!(hand.claim(&["then"], 10).await, []);
     let member = hand.claim_one("a").await;
     hand.complete(&member).await;

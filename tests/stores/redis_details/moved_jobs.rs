@@ -15,7 +15,7 @@ async fn a_cancel_follows_a_job_that_gets_its_key_meanwhile() {
     let server = RedisServer::start();
     let redis = connect(&server.url());
     let store: &dyn Store = &redis;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_one(store, &job_with_id("moving", "1")).await;
     let mut job = hand.claim_one("moving").await;
     job.job

@@ -8,7 +8,7 @@ use hourhand_store::{ClaimRequest, ClaimedJob, Retention, Settlement};
 
 use conformance::fixture::*;
 use conformance::fixtures::redis::{RedisFixture, faults, key};
-use conformance::random::Random;
+use conformance::random::XorshiftRng;
 
 /// The times at which there are steps, in seconds since 1970.
 const TIMES: [u64; 6] = [
@@ -79,7 +79,7 @@ pub(crate) async fn comparable(fixture: &RedisFixture) -> String {
     text
 }
 
-fn random_job(random: &mut Random, may_have_key: bool) -> NewJob {
+fn random_job(random: &mut XorshiftRng, may_have_key: bool) -> NewJob {
     let job = NewJob {
         due: DueTime::In(random.pick(&[0, 0, 0, 700, 1_500, 4_000])),
         priority: random.pick(&[
@@ -114,7 +114,7 @@ async fn the_short_ways_answer_and_write_the_same_beside_jobs_with_keys() {
 }
 
 async fn compare(has_keys: bool) {
-    let mut random = Random::seeded();
+    let mut random = XorshiftRng::seeded();
     let fixtures = [RedisFixture::start().await, RedisFixture::start().await];
     let mut held: Vec<[ClaimedJob; 2]> = Vec::new();
     let mut token = 1;
@@ -124,7 +124,7 @@ async fn compare(has_keys: bool) {
             at(&fixtures[1], time, without_short_ways()),
         ];
         for store in &stores {
-            Hand::new(&**store, "s").beat().await;
+            ManualRunner::new(&**store, "s").heartbeat().await;
             store.lanes().await.expect("lanes");
         }
         for _ in 0..STEPS {
@@ -144,7 +144,7 @@ async fn compare(has_keys: bool) {
                         look_ahead_ms: random.below(2_000) as u64,
                         suspect: !random.once_in(4),
                         first_token: token,
-                        ..Hand::new(&*stores[0], "s").request(&["a"], due_max)
+                        ..ManualRunner::new(&*stores[0], "s").request(&["a"], due_max)
                     };
                     token += (due_max + ahead_max) as u64;
                     let [one, other] = [&stores[0], &stores[1]].map(|store| store.claim(&request));

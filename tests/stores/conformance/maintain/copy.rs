@@ -148,7 +148,7 @@ async fn populate_and_stop(store: &dyn Store) {
         ],
     )
     .await;
-    let mut other = Hand::new(store, "s2");
+    let mut other = ManualRunner::new(store, "s2");
     let mut request = other.request(&[], 1);
     request.lanes = vec![hourhand_store::LaneClaimRequest::new(
         hourhand_store::Lane {
@@ -408,8 +408,8 @@ pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
     )
     .await;
     enqueue_one(from, &job_with_id("pill", "pill")).await;
-    let mut hand = Hand::new(from, "lost");
-    hand.beat().await;
+    let mut hand = ManualRunner::new(from, "lost");
+    hand.heartbeat().await;
     for _ in 0..2 {
         hand.claim_one("pill").await;
         from.reclaim(&leases(from).await, KEEP)
@@ -418,7 +418,7 @@ pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
     }
     hand.claim_one("pill").await;
     assert_eq!(hand.claim(&["a"], 10).await.len(), 3);
-    assert_eq!(hand.hold(&["held"], 1).await.len(), 1);
+    assert_eq!(hand.prefetch(&["held"], 1).await.len(), 1);
     from.cancel(&[job_ref("a", "stopped")], KEEP)
         .await
         .expect("asked for");
@@ -489,7 +489,7 @@ pub async fn copy_overwrites_only_items_unchanged_since_it_read_them<B: Fixture>
         .set_state(&name("b"), "k", b"seen")
         .await
         .expect("set");
-    Hand::new(store, "s").claim_one("a").await;
+    ManualRunner::new(store, "s").claim_one("a").await;
     store
         .reschedule(&job_ref("a", "moved"), DueTime::In(3_600_000))
         .await

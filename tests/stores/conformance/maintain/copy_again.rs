@@ -18,7 +18,7 @@ pub async fn repeated_copy_applies_changes_from_the_source<B: Fixture>(fixture: 
     ];
     enqueue_all(from, &texts.map(|text| job_with_id("a", text))).await;
     enqueue_one(from, &job_with_id("again", "again")).await;
-    let mut there = Hand::new(from, "there");
+    let mut there = ManualRunner::new(from, "there");
     let died = there.claim_one("again").await;
     there.settle(&died, dead()).await;
     for (key, value) in [("k", "one"), ("mine", "one")] {
@@ -155,7 +155,7 @@ pub async fn copying_back_applies_changes_from_the_target<B: Fixture>(fixture: B
     }
     enqueue_one(&there, &job("noise")).await;
     copy(here, &there).await;
-    let mut hand = Hand::new(&there, "s");
+    let mut hand = ManualRunner::new(&there, "s");
     let ran = hand.claim_one("a").await;
     hand.complete(&ran).await;
     there.set_state(&name("b"), "k", b"two").await.expect("set");
@@ -227,7 +227,7 @@ pub async fn replaced_source_is_detected_by_its_jobs<B: Fixture>(fixture: B) {
 
 pub async fn an_id_that_its_job_has_left_is_free_for_one_that_comes<B: Fixture>(fixture: B) {
     let (from, to) = (fixture.store(), fixture.open("target").await);
-    let mut hand = Hand::new(&to, "s");
+    let mut hand = ManualRunner::new(&to, "s");
     for (text, memory_ms) in [("left", 0), ("before", 3_600_000)] {
         enqueue_one(&to, &job_with_id("a", text)).await;
         let claimed = hand.claim_one("a").await;
@@ -261,7 +261,7 @@ pub async fn an_id_that_its_job_has_left_is_free_for_one_that_comes<B: Fixture>(
 
 pub async fn a_job_keeps_its_own_id_when_a_newer_one_has_it<B: Fixture>(fixture: B) {
     let (from, to) = (fixture.store(), fixture.open("target").await);
-    let mut hand = Hand::new(from, "s");
+    let mut hand = ManualRunner::new(from, "s");
     enqueue_one(from, &job_with_id("a", "v")).await;
     let first = hand.claim_one("a").await;
     hand.settle(&first, dead()).await;
@@ -286,9 +286,9 @@ pub async fn a_job_keeps_its_own_id_when_a_newer_one_has_it<B: Fixture>(fixture:
             JobState::Scheduled,
             "the newer one"
         );
-        assert_eq!(tally(&to, "a").await.values().sum::<u64>(), 2);
+        assert_eq!(count_by_state(&to, "a").await.values().sum::<u64>(), 2);
     }
-    let mut there = Hand::new(&to, "there");
+    let mut there = ManualRunner::new(&to, "there");
     let claimed = there.claim_one("a").await;
     assert_eq!(claimed.job.id, id("v"), "what its handler sees");
     there.complete(&claimed).await;
@@ -344,7 +344,7 @@ pub async fn backup_jobs_that_may_have_run_are_not_run_again<B: Fixture>(fixture
         .await
         .expect("requeued");
     assert_eq!(
-        Hand::new(&live, "s").claim_one("a").await.job.id,
+        ManualRunner::new(&live, "s").claim_one("a").await.job.id,
         id("was due")
     );
 }

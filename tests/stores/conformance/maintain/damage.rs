@@ -11,7 +11,7 @@ pub async fn an_entry_without_a_record_goes_to_the_orphans<B: Fixture>(fixture: 
     for i in [0, 3] {
         fixture.lose_record(&view(store, &ids[i]).await).await;
     }
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let request = hand.request(&["a"], 10);
     let claimed = hand.send(request).await;
     let got: Vec<_> = claimed.jobs.iter().map(|c| &c.job.id).collect();
@@ -31,8 +31,8 @@ pub async fn an_entry_without_a_record_goes_to_the_orphans<B: Fixture>(fixture: 
 pub async fn an_impossible_due_time_is_quarantined_and_never_run<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let good = enqueue_one(store, &job("a")).await;
-    fixture.spoil_index(&lane("a")).await;
-    let mut hand = Hand::new(store, "s");
+    fixture.corrupt_index(&lane("a")).await;
+    let mut hand = ManualRunner::new(store, "s");
     let (mut damaged, mut got) = (0, Vec::new());
     for _ in 0..5 {
         let request = hand.request(&["a"], 2);
@@ -49,9 +49,9 @@ pub async fn an_impossible_due_time_is_quarantined_and_never_run<B: Fixture>(fix
 pub async fn foreign_data_under_our_names_stops_a_call_before_it_writes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 3]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["a"], 2).await;
-    let before = fixture.foreign_data().await;
+    let before = fixture.write_foreign_data().await;
     let settlements = [
         settlement(&claimed[0], completed(b"")),
         settlement(&claimed[1], retry(0)),
@@ -67,7 +67,7 @@ pub async fn foreign_data_under_our_names_stops_a_call_before_it_writes<B: Fixtu
 pub async fn lost_record_under_a_lease_affects_no_other_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 2]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let lost = view(store, &ids[0]).await;
     let claimed = hand.claim(&["a"], 2).await;
     fixture.lose_record(&lost).await;
@@ -85,11 +85,11 @@ pub async fn lost_record_under_a_lease_affects_no_other_job<B: Fixture>(fixture:
 pub async fn an_entry_that_names_another_lane_s_job_is_set_aside_and_shown<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &[job("a"), job("b")]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let done = hand.claim_one("a").await;
     hand.settle(&done, completed(b"")).await;
     fixture
-        .misplace(&view(store, &ids[0]).await, &lane("b"))
+        .add_to_wrong_lane(&view(store, &ids[0]).await, &lane("b"))
         .await;
     let request = hand.request(&["b"], 10);
     let claimed = hand.send(request).await;

@@ -11,10 +11,10 @@ use hourhand_store::{DoctorFinding, IdRetention, LogWrite, Retention, Settlement
 
 use crate::concurrency;
 use crate::fixture::*;
-use crate::random::Random;
+use crate::random::XorshiftRng;
 
 /// Puts a job in every state into queue `a`. Their ids name the states.
-pub async fn populate(store: &dyn Store) -> Hand<'_> {
+pub async fn populate(store: &dyn Store) -> ManualRunner<'_> {
     let in_use = |text: &str, due| NewJob {
         due,
         payload: vec![b'x'; 300].into(),
@@ -32,8 +32,8 @@ pub async fn populate(store: &dyn Store) -> Hand<'_> {
     .map(|text| in_use(text, DueTime::NOW))
     .to_vec();
     enqueue_all(store, &first).await;
-    let mut hand = Hand::new(store, "s1");
-    hand.beat().await;
+    let mut hand = ManualRunner::new(store, "s1");
+    hand.heartbeat().await;
     let claimed = hand.claim(&["a"], 10).await;
     let of = |text: &str| {
         claimed
@@ -69,7 +69,7 @@ pub async fn populate(store: &dyn Store) -> Hand<'_> {
         age_ms: Some(0),
         ..KEEP
     };
-    hand.settle_kept(of("forgotten"), completed(b""), none)
+    hand.settle_with_retention(of("forgotten"), completed(b""), none)
         .await;
     let crashed = leases(store)
         .await
@@ -115,7 +115,7 @@ pub async fn populate(store: &dyn Store) -> Hand<'_> {
         .cancel(&[job_ref("a", "stopped")], KEEP)
         .await
         .expect("cancelled");
-    assert_eq!(hand.hold(&["held"], 1).await.len(), 1);
+    assert_eq!(hand.prefetch(&["held"], 1).await.len(), 1);
     store.pause(&name("b")).await.expect("paused");
     hand
 }
@@ -220,8 +220,8 @@ pub async fn concurrent_work_causes_no_findings<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let over = AtomicBool::new(false);
     let work = async {
-        let mut random = Random::seeded();
-        let mut hand = Hand::new(store, "s1");
+        let mut random = XorshiftRng::seeded();
+        let mut hand = ManualRunner::new(store, "s1");
         let mut claimed = Vec::new();
         while !over.load(Ordering::Relaxed) {
             concurrency::step(&mut random, store, &mut hand, &mut claimed).await;
@@ -254,7 +254,7 @@ pub async fn an_entry_without_a_record_is_found_and_mended<B: Fixture>(fixture: 
     assert_eq!(mended.len(), found.len());
     assert!(mended.iter().all(|f| f.repaired.is_some()), "{mended:#?}");
     assert_eq!(findings(store).await, []);
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let request = hand.request(&["a"], 10);
     let claimed = hand.send(request).await;
     assert_eq!(
@@ -267,7 +267,7 @@ pub async fn an_entry_without_a_record_is_found_and_mended<B: Fixture>(fixture: 
 pub async fn a_record_lost_under_a_lease_is_found_and_mended<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 2]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let lost = view(store, &ids[0]).await;
     let claimed = hand.claim(&["a"], 2).await;
     fixture.lose_record(&lost).await;
@@ -304,7 +304,7 @@ pub async fn operator_actions_cause_no_findings<B: Fixture>(fixture: B) {
         age_ms: 1,
         bytes: 0,
     };
-    let mut other = Hand::new(store, "s2");
+    let mut other = ManualRunner::new(store, "s2");
     for claimed in other.claim(&["a"], 10).await {
         let retention = Retention {
             count: Some(1),

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 
 use hourhand_store::{ClaimedJob, JobRef, ListedLease, SessionId};
 
-use super::generate::crossed::Manifest;
-use super::ops::{Answer, Op};
-use super::state::{Key, Model};
-use crate::random::Random;
+use super::generate::features::KindManifest;
+use super::ops::{StoreOp, StoreReply};
+use super::state::{JobKey, StoreModel};
+use crate::random::XorshiftRng;
 
 /// Runners at a time.
 const RUNNERS: usize = 3;
@@ -16,76 +16,80 @@ const OLD_MAX: usize = 40;
 
 /// The features that a run uses. Stores take shorter ways as long as no job has a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mix {
-    Plain,
+pub(super) enum FeatureMix {
+    Basic,
     /// With keys, limits, batches, `id_until`, `at_latest`, expiry and schedules. Without offers.
-    Crossed,
+    AllFeatures,
 }
 
 #[derive(Debug)]
-pub(super) struct Runner {
+pub(super) struct SimulatedRunner {
     pub(super) session: SessionId,
     pub(super) next_token: u64,
 }
 
 #[derive(Debug)]
-pub(super) struct Actors {
-    pub(super) is_crossed: bool,
+pub(super) struct SimulatedActors {
+    pub(super) uses_all_features: bool,
     /// With more jobs than this, steps delete more than they add.
     pub(super) jobs_max: usize,
     /// Whether the steps work towards a store in which no key is in use.
     pub(super) clears_keys: bool,
     /// The manifest of each kind.
-    pub(super) manifests: [Manifest; 3],
-    pub(super) runners: Vec<Runner>,
+    pub(super) manifests: [KindManifest; 3],
+    pub(super) runners: Vec<SimulatedRunner>,
     /// Lost sessions, which claim no more.
     pub(super) lost: Vec<SessionId>,
     /// Leases that are invalid, or soon will be.
-    pub(super) old: VecDeque<ListedLease>,
+    pub(super) old_leases: VecDeque<ListedLease>,
     /// Jobs that were claimed earlier.
     pub(super) claimed: VecDeque<ClaimedJob>,
     /// Generated ids, and names of jobs whose ids newer ones have.
-    pub(super) made: VecDeque<Key>,
+    pub(super) generated_ids: VecDeque<JobKey>,
     /// The job that operators work on at present.
-    pub(super) favourite: Option<JobRef>,
-    born: u32,
+    pub(super) focused_job: Option<JobRef>,
+    sessions_started: u32,
 }
 
-impl Actors {
-    pub(super) fn new(mix: Mix) -> Self {
+impl SimulatedActors {
+    pub(super) fn new(mix: FeatureMix) -> Self {
         let mut actors = Self {
-            is_crossed: mix == Mix::Crossed,
-            jobs_max: if mix == Mix::Crossed { 25 } else { 160 },
+            uses_all_features: mix == FeatureMix::AllFeatures,
+            jobs_max: if mix == FeatureMix::AllFeatures {
+                25
+            } else {
+                160
+            },
             clears_keys: false,
             manifests: Default::default(),
             runners: Vec::new(),
             lost: Vec::new(),
-            old: VecDeque::new(),
+            old_leases: VecDeque::new(),
             claimed: VecDeque::new(),
-            made: VecDeque::new(),
-            favourite: None,
-            born: 0,
+            generated_ids: VecDeque::new(),
+            focused_job: None,
+            sessions_started: 0,
         };
         for _ in 0..RUNNERS {
-            let runner = actors.newcomer();
+            let runner = actors.new_runner();
             actors.runners.push(runner);
         }
         actors
     }
 
-    fn newcomer(&mut self) -> Runner {
-        self.born += 1;
-        Runner {
-            session: SessionId(format!("s{}", self.born).into()),
+    fn new_runner(&mut self) -> SimulatedRunner {
+        self.sessions_started += 1;
+        SimulatedRunner {
+            session: SessionId(format!("s{}", self.sessions_started).into()),
             next_token: 1,
         }
     }
 
     /// One runner crashes: its session is lost, and another takes its place.
-    pub(super) fn crash(&mut self, random: &mut Random) {
-        let newcomer = self.newcomer();
+    pub(super) fn crash(&mut self, random: &mut XorshiftRng) {
+        let new_runner = self.new_runner();
         let who = random.below(self.runners.len());
-        let gone = std::mem::replace(&mut self.runners[who], newcomer);
+        let gone = std::mem::replace(&mut self.runners[who], new_runner);
         self.lost.push(gone.session);
         if self.lost.len() > 2 * RUNNERS {
             self.lost.remove(0);
@@ -93,7 +97,7 @@ impl Actors {
     }
 
     /// A random session, rarely a lost one.
-    pub(super) fn session(&self, random: &mut Random) -> SessionId {
+    pub(super) fn session(&self, random: &mut XorshiftRng) -> SessionId {
         if !self.lost.is_empty() && random.once_in(6) {
             return random.pick(&self.lost);
         }
@@ -103,46 +107,49 @@ impl Actors {
     }
 
     /// Remembers what a step used, for later steps. `model` is the state before the step.
-    pub(super) fn remember(&mut self, op: &Op, answer: &Answer, model: &Model) {
-        match (op, answer) {
-            (Op::Claim(request), Answer::Claimed(claimed)) => {
+    pub(super) fn remember(&mut self, op: &StoreOp, reply: &StoreReply, model: &StoreModel) {
+        match (op, reply) {
+            (StoreOp::Claim(request), StoreReply::Claimed(claimed)) => {
                 self.claimed.extend(claimed.jobs.iter().cloned());
                 let used = (request.due_max + request.ahead_max) as u64;
-                let of_session = |runner: &&mut Runner| runner.session == request.session;
+                let of_session = |runner: &&mut SimulatedRunner| runner.session == request.session;
                 if let Some(runner) = self.runners.iter_mut().find(of_session) {
                     runner.next_token += used;
                 }
             }
-            (Op::Settle(settlements), _) => {
-                let used = |seen: &ListedLease| settlements.iter().any(|s| s.lease == seen.lease);
-                self.old.extend(model.leases().into_iter().filter(used));
+            (StoreOp::Settle(settlements), _) => {
+                let used =
+                    |observed: &ListedLease| settlements.iter().any(|s| s.lease == observed.lease);
+                self.old_leases
+                    .extend(model.leases().into_iter().filter(used));
             }
-            (Op::Reclaim(leases, _), _) => self.old.extend(leases.iter().cloned()),
-            (Op::Enqueue(jobs), Answer::Enqueued(answers)) => {
-                let made = jobs.iter().zip(answers).filter(|(job, _)| job.id.is_none());
-                self.made
-                    .extend(made.map(|(job, got)| (job.queue.clone(), got.id.clone())));
+            (StoreOp::Reclaim(leases, _), _) => self.old_leases.extend(leases.iter().cloned()),
+            (StoreOp::Enqueue(jobs), StoreReply::Enqueued(replies)) => {
+                let generated_ids = jobs.iter().zip(replies).filter(|(job, _)| job.id.is_none());
+                self.generated_ids.extend(
+                    generated_ids.map(|(job, actual)| (job.queue.clone(), actual.id.clone())),
+                );
             }
-            (Op::List(_), Answer::Views(views)) => {
-                let followed = views
+            (StoreOp::List(_), StoreReply::Views(views)) => {
+                let is_superseded = views
                     .iter()
                     .filter(|view| view.job.id.as_str().contains('~'));
-                self.made.extend(
-                    followed
+                self.generated_ids.extend(
+                    is_superseded
                         .map(|view| (view.job.queue.clone(), view.job.id.clone()))
                         .take(5),
                 );
             }
             _ => {}
         }
-        while self.old.len() > OLD_MAX {
-            self.old.pop_front();
+        while self.old_leases.len() > OLD_MAX {
+            self.old_leases.pop_front();
         }
         while self.claimed.len() > OLD_MAX {
             self.claimed.pop_front();
         }
-        while self.made.len() > OLD_MAX {
-            self.made.pop_front();
+        while self.generated_ids.len() > OLD_MAX {
+            self.generated_ids.pop_front();
         }
     }
 }

@@ -7,70 +7,70 @@ use hourhand_core::job::JobState;
 use hourhand_harness::seeds::SEED_VARIABLE;
 use hourhand_store::{BatchQuery, BatchSnapshot, JobListQuery, JobRef, Lane, Store};
 
-use super::actors::{Actors, Mix};
-use super::generate::next;
-use super::hits::{Hits, Rule};
-use super::look;
-use super::ops::{Op, perform};
-use super::state::{Key, Model, Seen};
-use super::window::Window;
+use super::actors::{FeatureMix, SimulatedActors};
+use super::coverage::{RuleCoverage, StoreRule};
+use super::generate::next_op;
+use super::ops::{StoreOp, perform};
+use super::queries;
+use super::state::{JobKey, StepObservation, StoreModel};
+use super::window::TimeWindow;
 use crate::fixture::{self, Fixture, leases, list_all};
-use crate::random::Random;
+use crate::random::XorshiftRng;
 
 /// Steps between two complete comparisons.
-const LOOK_EVERY: u64 = 40;
+const COMPARE_ALL_EVERY: u64 = 40;
 /// How long a change of the clock may take, in milliseconds: less than the smallest change.
 const CLOCK_SLACK_MS: u64 = 50_000;
 /// Steps that a failure prints.
-const TOLD: usize = 30;
+const LOGGED_STEPS: usize = 30;
 /// Characters of each step that it prints.
-const TOLD_CHARACTERS: usize = 4_000;
+const LOGGED_CHARACTERS: usize = 4_000;
 
 /// One namespace, opened several times as by several processes, and its model.
-struct Side<S> {
+struct NamespaceUnderTest<S> {
     namespace: &'static str,
     handles: Vec<S>,
-    model: Model,
-    actors: Actors,
+    model: StoreModel,
+    actors: SimulatedActors,
 }
 
 /// A store in a run.
-pub(super) struct World<'a, B: Fixture> {
+pub(super) struct ModelRun<'a, B: Fixture> {
     fixture: &'a B,
     seed: u64,
     /// The fixture's own namespace, which is also audited from inside, and another one in the same store.
-    sides: [Side<B::S>; 2],
-    told: VecDeque<String>,
+    namespaces: [NamespaceUnderTest<B::Store>; 2],
+    recent_steps: VecDeque<String>,
 }
 
-impl<'a, B: Fixture> World<'a, B> {
-    pub(super) async fn new(fixture: &'a B, seed: u64, mix: Mix) -> Self {
-        let mut sides = Vec::new();
+impl<'a, B: Fixture> ModelRun<'a, B> {
+    pub(super) async fn new(fixture: &'a B, seed: u64, mix: FeatureMix) -> Self {
+        let mut namespaces = Vec::new();
         for namespace in [fixture::NAMESPACE, "beside"] {
             let handles = vec![fixture.open(namespace).await, fixture.open(namespace).await];
-            sides.push(Side {
+            namespaces.push(NamespaceUnderTest {
                 namespace,
                 handles,
-                model: Model::default(),
-                actors: Actors::new(mix),
+                model: StoreModel::default(),
+                actors: SimulatedActors::new(mix),
             });
         }
-        let sides = sides
+        let namespaces = namespaces
             .try_into()
             .unwrap_or_else(|_| unreachable!("there are two"));
         Self {
             fixture,
             seed,
-            sides,
-            told: VecDeque::new(),
+            namespaces,
+            recent_steps: VecDeque::new(),
         }
     }
 
     /// One step, checked.
     pub(super) async fn step(&mut self, step: u64) {
         let mut result = self.try_step(step).await;
-        if result.is_ok() && step % LOOK_EVERY == LOOK_EVERY - 1 {
-            result = self.look(step).await.context("a look at everything");
+        if result.is_ok() && step % COMPARE_ALL_EVERY == COMPARE_ALL_EVERY - 1 {
+            result = self.compare_all(step).await.context("a look at everything");
         }
         if let Err(error) = result {
             self.fail(step, &error);
@@ -79,18 +79,21 @@ impl<'a, B: Fixture> World<'a, B> {
 
     /// The last comparison.
     pub(super) async fn end(&mut self) {
-        if let Err(error) = self.look(0).await {
+        if let Err(error) = self.compare_all(0).await {
             self.fail(u64::MAX, &error);
         }
     }
 
     /// How often each rule has decided something.
-    pub(super) fn hits(&self) -> Vec<(Rule, u64)> {
-        Hits::sum(&[&self.sides[0].model.hits, &self.sides[1].model.hits])
+    pub(super) fn coverage(&self) -> Vec<(StoreRule, u64)> {
+        RuleCoverage::sum(&[
+            &self.namespaces[0].model.coverage,
+            &self.namespaces[1].model.coverage,
+        ])
     }
 
     fn fail(&self, step: u64, error: &anyhow::Error) -> ! {
-        let steps: Vec<&str> = self.told.iter().map(String::as_str).collect();
+        let steps: Vec<&str> = self.recent_steps.iter().map(String::as_str).collect();
         panic!(
             "{SEED_VARIABLE}={}, step {step}: {error:#}\nthe last steps:\n{}\n{SEED_VARIABLE}={}, step {step}: {error:#}",
             self.seed,
@@ -99,78 +102,82 @@ impl<'a, B: Fixture> World<'a, B> {
         );
     }
 
-    fn tell(&mut self, text: &str) {
-        self.told
-            .push_back(text.chars().take(TOLD_CHARACTERS).collect());
-        if self.told.len() > TOLD {
-            self.told.pop_front();
+    fn log_step(&mut self, text: &str) {
+        self.recent_steps
+            .push_back(text.chars().take(LOGGED_CHARACTERS).collect());
+        if self.recent_steps.len() > LOGGED_STEPS {
+            self.recent_steps.pop_front();
         }
     }
 
     async fn try_step(&mut self, step: u64) -> Result<()> {
-        let mut random = Random::of(self.seed, step);
+        let mut random = XorshiftRng::for_step(self.seed, step);
         let at = usize::from(random.once_in(8));
-        let handle = random.below(self.sides[at].handles.len());
-        let before = self.sides[at].handles[handle].counts().await?.now_ms;
-        let Side { model, actors, .. } = &mut self.sides[at];
-        let op = next(&mut random, model, actors, before);
+        let handle = random.below(self.namespaces[at].handles.len());
+        let before = self.namespaces[at].handles[handle].counts().await?.now_ms;
+        let NamespaceUnderTest { model, actors, .. } = &mut self.namespaces[at];
+        let op = next_op(&mut random, model, actors, before);
         // A command opens the store for one step, and knows nothing of the steps before.
-        let is_command = actors.is_crossed && !op.needs_runner() && random.once_in(3);
+        let is_command = actors.uses_all_features && !op.needs_runner() && random.once_in(3);
         let by = if is_command {
             "command".to_owned()
         } else {
             handle.to_string()
         };
-        self.tell(&format!("{step}.{at}.{by} at {before}: {op:?}"));
-        if let Op::StepClock(_) | Op::PassTime(_) = op {
+        self.log_step(&format!("{step}.{at}.{by} at {before}: {op:?}"));
+        if let StoreOp::StepClock(_) | StoreOp::PassTime(_) = op {
             return self.move_clock(&op, at, before).await;
         }
-        let side = &mut self.sides[at];
+        let tested = &mut self.namespaces[at];
         let command = if is_command {
-            Some(self.fixture.open(side.namespace).await)
+            Some(self.fixture.open(tested.namespace).await)
         } else {
             None
         };
-        let store = command.as_ref().unwrap_or(&side.handles[handle]);
+        let store = command.as_ref().unwrap_or(&tested.handles[handle]);
         // On SQLite, a heartbeat in the other namespace also deletes the idle batches of this one.
-        if side.actors.is_crossed && side.model.has_old_batch(Window::exact(before)) {
+        if tested.actors.uses_all_features && tested.model.has_old_batch(TimeWindow::exact(before))
+        {
             let batches = all_batches(store).await?;
-            side.model.check_batches(&batches, Window::exact(before))?;
+            tested
+                .model
+                .check_batches(&batches, TimeWindow::exact(before))?;
         }
-        let answer = perform(store, &op).await?;
-        side.actors.remember(&op, &answer, &side.model);
+        let reply = perform(store, &op).await?;
+        tested.actors.remember(&op, &reply, &tested.model);
         // The store corrects its clock at the beginning of the step.
-        let corrected_ms = self.fixture.corrected_ms().await;
-        self.sides
+        let clock_correction_ms = self.fixture.clock_correction_ms().await;
+        self.namespaces
             .iter_mut()
-            .for_each(|side| side.model.correct(corrected_ms));
-        let side = &mut self.sides[at];
-        let store = &side.handles[handle];
-        let mut seen = look_after(store, &side.model, &op, answer).await?;
-        if side.actors.is_crossed {
-            seen.batches = all_batches(store).await?;
+            .for_each(|tested| tested.model.correct_clock(clock_correction_ms));
+        let tested = &mut self.namespaces[at];
+        let store = &tested.handles[handle];
+        let mut observed = observe_step(store, &tested.model, &op, reply).await?;
+        if tested.actors.uses_all_features {
+            observed.batches = all_batches(store).await?;
         }
         let counts = store.counts().await?;
-        let told = format!("    at {}: {:?}", counts.now_ms, seen.answer);
-        let lo = before.saturating_add_signed(corrected_ms) - u64::from(corrected_ms != 0);
-        let window = Window {
+        let recent_steps = format!("    at {}: {:?}", counts.now_ms, observed.reply);
+        let lo =
+            before.saturating_add_signed(clock_correction_ms) - u64::from(clock_correction_ms != 0);
+        let window = TimeWindow {
             lo,
             hi: counts.now_ms,
         };
-        self.tell(&told);
-        let model = &mut self.sides[at].model;
-        model.step(&op, &seen, window)?;
-        model.counts(&counts).context("the counts")
+        self.log_step(&recent_steps);
+        let model = &mut self.namespaces[at].model;
+        model.step(&op, &observed, window)?;
+        model.check_counts(&counts).context("the counts")
     }
 
     /// Changes the clocks of the store's machine, and the model's with them.
-    async fn move_clock(&mut self, op: &Op, at: usize, before: u64) -> Result<()> {
+    async fn move_clock(&mut self, op: &StoreOp, at: usize, before: u64) -> Result<()> {
         let moved_ms = match op {
-            Op::StepClock(ms) if self.fixture.step_clock(*ms).await => 0,
-            Op::PassTime(ms) if self.fixture.pass_time(*ms).await => *ms,
+            StoreOp::StepClock(ms) if self.fixture.step_clock(*ms).await => 0,
+            StoreOp::PassTime(ms) if self.fixture.pass_time(*ms).await => *ms,
             _ => return Ok(()),
         };
-        let after = self.sides[at].handles[0].counts().await?.now_ms;
+        let after = self.namespaces[at].handles[0].counts().await?.now_ms;
         let expected = before + moved_ms;
         let near = (expected..expected + CLOCK_SLACK_MS).contains(&after);
         ensure!(
@@ -181,9 +188,9 @@ impl<'a, B: Fixture> World<'a, B> {
     }
 
     /// Compares everything, through one of the open stores.
-    async fn look(&mut self, step: u64) -> Result<()> {
-        for side in &mut self.sides {
-            let store = &side.handles[(step as usize / 8) % side.handles.len()];
+    async fn compare_all(&mut self, step: u64) -> Result<()> {
+        for tested in &mut self.namespaces {
+            let store = &tested.handles[(step as usize / 8) % tested.handles.len()];
             let before = store.counts().await?.now_ms;
             let query = JobListQuery {
                 limit: [7, 50, 1_000][step as usize % 3],
@@ -191,26 +198,27 @@ impl<'a, B: Fixture> World<'a, B> {
             };
             let views = list_all(store, &query).await;
             let counts = store.counts().await?;
-            side.model.counts(&counts)?;
-            side.model.list(
+            tested.model.check_counts(&counts)?;
+            tested.model.check_list(
                 &query,
                 &views,
-                Window {
+                TimeWindow {
                     lo: before,
                     hi: counts.now_ms,
                 },
             )?;
-            side.model.check_leases(&leases(store).await)?;
-            side.model
+            tested.model.check_leases(&leases(store).await)?;
+            tested
+                .model
                 .check_buckets(&store.buckets(None).await?.items)?;
-            side.model.check_lanes(&store.lanes().await?)?;
-            side.model.check_registered(&store.sessions().await?)?;
-            let logged = side
+            tested.model.check_lanes(&store.lanes().await?)?;
+            tested.model.check_registered(&store.sessions().await?)?;
+            let with_logs = tested
                 .model
                 .jobs
                 .iter()
                 .filter(|(_, job)| !job.logs.is_empty());
-            for key in logged
+            for key in with_logs
                 .map(|(key, _)| key.clone())
                 .take(5)
                 .collect::<Vec<_>>()
@@ -219,7 +227,7 @@ impl<'a, B: Fixture> World<'a, B> {
                     queue: key.0.clone(),
                     id: key.1.clone(),
                 };
-                side.model.logs(&key, &store.logs(&job).await?)?;
+                tested.model.check_logs(&key, &store.logs(&job).await?)?;
             }
         }
         let wrong = self.fixture.audit().await;
@@ -231,14 +239,14 @@ impl<'a, B: Fixture> World<'a, B> {
 }
 
 /// Reads what a step may have changed.
-async fn look_after(
+async fn observe_step(
     store: &dyn Store,
-    model: &Model,
-    op: &Op,
-    answer: super::ops::Answer,
-) -> Result<Seen> {
+    model: &StoreModel,
+    op: &StoreOp,
+    reply: super::ops::StoreReply,
+) -> Result<StepObservation> {
     let mut views = BTreeMap::new();
-    for key in model.touched(op, &answer) {
+    for key in model.affected_jobs(op, &reply) {
         let mut found = store.find(Some(&key.0), &key.1).await?;
         ensure!(found.len() < 2, "two jobs have one id: {found:?}");
         views.insert(key, found.pop());
@@ -259,7 +267,7 @@ async fn look_after(
                     store,
                     &JobListQuery {
                         queue: Some(queue.clone()),
-                        limit: look::INDEX_LIMIT,
+                        limit: queries::INDEX_LIMIT,
                         ..JobListQuery::default()
                     },
                 )
@@ -271,13 +279,13 @@ async fn look_after(
             .filter(|view| view.job.id.as_str().starts_with(&format!("{id}~")));
         views.extend(renamed.map(|view| ((queue.clone(), view.job.id.clone()), Some(view))));
     }
-    let mut kept = HashMap::new();
-    for (lane, state) in model.watched(op) {
-        let left = index(store, &lane, state).await;
-        kept.insert((lane, state), left);
+    let mut indexes = HashMap::new();
+    for (lane, state) in model.affected_indexes(op) {
+        let remaining = list_finished(store, &lane, state).await;
+        indexes.insert((lane, state), remaining);
     }
-    let mut logged = BTreeSet::new();
-    for key in kept.values().flatten() {
+    let mut with_logs = BTreeSet::new();
+    for key in indexes.values().flatten() {
         let job = JobRef {
             queue: key.0.clone(),
             id: key.1.clone(),
@@ -287,25 +295,25 @@ async fn look_after(
             .get(key)
             .is_none_or(|job| job.finished().is_none());
         if is_new && !store.logs(&job).await?.is_empty() {
-            logged.insert(key.clone());
+            with_logs.insert(key.clone());
         }
     }
-    Ok(Seen {
-        answer,
+    Ok(StepObservation {
+        reply,
         views,
-        kept,
-        logged,
+        indexes,
+        with_logs,
         batches: Vec::new(),
     })
 }
 
 /// The jobs of a finished index.
-async fn index(store: &dyn Store, lane: &Lane, state: JobState) -> BTreeSet<Key> {
+async fn list_finished(store: &dyn Store, lane: &Lane, state: JobState) -> BTreeSet<JobKey> {
     let query = JobListQuery {
         queue: Some(lane.queue.clone()),
         kind: Some(lane.kind.clone()),
         states: vec![state],
-        limit: look::INDEX_LIMIT,
+        limit: queries::INDEX_LIMIT,
         ..JobListQuery::default()
     };
     list_all(store, &query)

@@ -6,34 +6,34 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::facts::{META_BATCH, set};
-use hourhand_core::job::{ConcurrencyKey as JobKey, DueTime, JobState, NewJob, OnConflict};
+use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::names::JobId;
 use hourhand_store::{EnqueueDisposition, EnqueueReply};
 
-use super::history::Life;
-use super::hits::Rule;
+use super::coverage::StoreRule;
+use super::history::JobHistory;
 use super::job::ModelJob;
 use super::job::deadline::{deadline_of, expiry_of};
-use super::state::{Key, Model};
-use super::window::Window;
+use super::state::{JobKey, StoreModel};
+use super::window::TimeWindow;
 
-impl Model {
+impl StoreModel {
     pub(super) fn enqueue(
         &mut self,
         jobs: &[NewJob],
-        answers: &[EnqueueReply],
-        now: Window,
+        replies: &[EnqueueReply],
+        now: TimeWindow,
     ) -> Result<()> {
         ensure!(
-            jobs.len() == answers.len(),
+            jobs.len() == replies.len(),
             "{} answers to {} jobs",
-            answers.len(),
+            replies.len(),
             jobs.len()
         );
         // The jobs that this call made or moved: one call is one event.
-        let mut fresh = BTreeSet::new();
-        for (i, (job, answer)) in jobs.iter().zip(answers).enumerate() {
-            self.enqueue_one(job, answer, now, &mut fresh)
+        let mut changed = BTreeSet::new();
+        for (i, (job, reply)) in jobs.iter().zip(replies).enumerate() {
+            self.enqueue_one(job, reply, now, &mut changed)
                 .with_context(|| format!("job {i}"))?;
         }
         Ok(())
@@ -41,98 +41,100 @@ impl Model {
 
     fn enqueue_one(
         &mut self,
-        asked: &NewJob,
-        answer: &EnqueueReply,
-        now: Window,
-        fresh: &mut BTreeSet<Key>,
+        new_job: &NewJob,
+        reply: &EnqueueReply,
+        now: TimeWindow,
+        changed: &mut BTreeSet<JobKey>,
     ) -> Result<()> {
-        let key = (asked.queue.clone(), answer.id.clone());
-        match &asked.id {
-            Some(id) => ensure!(*id == answer.id, "the id became {}", answer.id),
+        let key = (new_job.queue.clone(), reply.id.clone());
+        match &new_job.id {
+            Some(id) => ensure!(*id == reply.id, "the id became {}", reply.id),
             None => ensure!(
                 !self.jobs.contains_key(&key),
                 "the id {} was given twice",
-                answer.id
+                reply.id
             ),
         }
-        let expected = self.disposition(asked, &key, answer.disposition, now);
+        let expected = self.disposition(new_job, &key, reply.disposition, now);
         ensure!(
-            answer.disposition == expected,
+            reply.disposition == expected,
             "it was {:?}, expected {expected:?}",
-            answer.disposition
+            reply.disposition
         );
         if matches!(
             expected,
             EnqueueDisposition::Kept | EnqueueDisposition::Conflict
         ) {
-            return self.left_alone(&key, answer, now);
+            return self.check_unchanged(&key, reply, now);
         }
         let due = if expected == EnqueueDisposition::Created {
-            first_due(asked, now)
+            first_due(new_job, now)
         } else {
-            self.debounce(&key, asked, now)
+            self.debounced_due(&key, new_job, now)
         };
-        self.hits
-            .add_if(due.hi + asked.age_ms < now.lo, Rule::PastDueTimeIsKept);
-        ensure!(
-            due.holds(answer.due_ms),
-            "due at {}, expected {due:?}",
-            answer.due_ms
+        self.coverage.add_if(
+            due.hi + new_job.age_ms < now.lo,
+            StoreRule::PastDueTimeIsKept,
         );
-        let expected_state = if answer.due_ms <= now.hi {
+        ensure!(
+            due.contains(reply.due_ms),
+            "due at {}, expected {due:?}",
+            reply.due_ms
+        );
+        let expected_state = if reply.due_ms <= now.hi {
             JobState::Ready
         } else {
             JobState::Scheduled
         };
         ensure!(
-            answer.state == expected_state || due_is_open(answer.due_ms, now),
+            reply.state == expected_state || due_is_open(reply.due_ms, now),
             "{}, expected {expected_state}",
-            answer.state
+            reply.state
         );
         match expected {
             EnqueueDisposition::Created => {
-                self.create(asked, &answer.id, Window::exact(answer.due_ms), now)
+                self.create(new_job, &reply.id, TimeWindow::exact(reply.due_ms), now)
             }
-            EnqueueDisposition::Replaced => self.replace(&key, asked, answer, now),
-            _ => self.move_old(&key, asked, answer, now, fresh.contains(&key)),
+            EnqueueDisposition::Replaced => self.replace(&key, new_job, reply, now),
+            _ => self.reschedule_existing(&key, new_job, reply, now, changed.contains(&key)),
         }
-        fresh.insert(key);
+        changed.insert(key);
         Ok(())
     }
 
     /// The new due time of a waiting job. A due job that stays due keeps its place.
-    fn debounce(&mut self, key: &Key, asked: &NewJob, now: Window) -> Window {
-        let (due, before) = (self.bounded(key, asked, now), self.jobs[key].due());
+    fn debounced_due(&mut self, key: &JobKey, new_job: &NewJob, now: TimeWindow) -> TimeWindow {
+        let (due, before) = (self.bounded_due(key, new_job, now), self.jobs[key].due());
         let keeps_place = (before..=now.hi).contains(&due.lo);
-        self.hits
-            .add_if(keeps_place && before < due.lo, Rule::DueJobKeepsPlace);
+        self.coverage
+            .add_if(keeps_place && before < due.lo, StoreRule::DueJobKeepsPlace);
         if keeps_place {
-            Window::exact(before)
+            TimeWindow::exact(before)
         } else {
             due
         }
     }
 
     /// The requested due time within `at_latest`, which limits only the wait before the first start.
-    fn bounded(&mut self, key: &Key, asked: &NewJob, now: Window) -> Window {
-        let (old, due) = (&self.jobs[key], first_due(asked, now));
-        self.hits.add_if(
-            old.is_keyed != asked.key().is_some(),
-            Rule::DebounceCrossesLanes,
+    fn bounded_due(&mut self, key: &JobKey, new_job: &NewJob, now: TimeWindow) -> TimeWindow {
+        let (old, due) = (&self.jobs[key], first_due(new_job, now));
+        self.coverage.add_if(
+            old.is_keyed != new_job.key().is_some(),
+            StoreRule::DebounceCrossesLanes,
         );
-        let Some(latest) = asked.put_off_ms().map(|ms| old.enqueued.plus(ms)) else {
+        let Some(latest) = new_job.put_off_ms().map(|ms| old.enqueued.plus(ms)) else {
             return due;
         };
         let rule = if old.has_run {
-            Rule::AtLatestSparesStartedJob
+            StoreRule::AtLatestSparesStartedJob
         } else {
-            Rule::AtLatestLimitsDelay
+            StoreRule::AtLatestLimitsDelay
         };
-        self.hits.add_if(latest.hi < due.lo, rule);
-        match (old.has_run, asked.on_conflict) {
+        self.coverage.add_if(latest.hi < due.lo, rule);
+        match (old.has_run, new_job.on_conflict) {
             (false, _) => due.earlier(latest),
             // An event neither shortens a backoff nor extends it.
-            (true, OnConflict::Reschedule) => Window::exact(old.due()),
+            (true, OnConflict::Reschedule) => TimeWindow::exact(old.due()),
             (true, _) => due,
         }
     }
@@ -141,54 +143,55 @@ impl Model {
     /// counts.
     fn disposition(
         &mut self,
-        asked: &NewJob,
-        key: &Key,
-        said: EnqueueDisposition,
-        now: Window,
+        new_job: &NewJob,
+        key: &JobKey,
+        reported: EnqueueDisposition,
+        now: TimeWindow,
     ) -> EnqueueDisposition {
-        if self.has_freed_id(asked, key, now) {
+        if self.has_freed_id(new_job, key, now) {
             return EnqueueDisposition::Created;
         }
         let takes_place = matches!(
-            asked.on_conflict,
+            new_job.on_conflict,
             OnConflict::Replace | OnConflict::Reschedule
         );
         let job = self.jobs.get(key);
         // Until when a finished job has the id.
-        let ended = match (job, self.remembered.get(key)) {
+        let ended = match (job, self.retained_ids.get(key)) {
             (Some(job), _) => job
                 .finished()
-                .filter(|_| !job.followed)
-                .map(|end| (end.forget, false)),
-            (None, Some(old)) => Some((old.forget, old.maybe_gone)),
+                .filter(|_| !job.is_superseded)
+                .map(|end| (end.id_expiry, false)),
+            (None, Some(old)) => Some((old.id_expiry, old.maybe_gone)),
             (None, None) => return EnqueueDisposition::Created,
         };
-        if let Some((forget, maybe_gone)) = ended {
-            match (now.reached(forget.lo), now.reached(forget.hi)) {
+        if let Some((id_expiry, maybe_gone)) = ended {
+            match (now.reached(id_expiry.lo), now.reached(id_expiry.hi)) {
                 _ if takes_place => return EnqueueDisposition::Created,
                 (_, Some(true)) => return EnqueueDisposition::Created,
                 (Some(false), _) if !maybe_gone => {}
-                _ if said == EnqueueDisposition::Created => return said,
+                _ if reported == EnqueueDisposition::Created => return reported,
                 _ => {}
             }
         }
-        let free = job.is_some_and(|job| job.waits() && !job.followed);
-        let is_prefetched = job.is_some_and(|job| job.taken().is_some() && !job.runs(now));
-        self.hits.add_if(
+        let free = job.is_some_and(|job| job.is_waiting() && !job.is_superseded);
+        let is_prefetched =
+            job.is_some_and(|job| job.active_lease().is_some() && !job.is_running(now));
+        self.coverage.add_if(
             takes_place && is_prefetched,
-            Rule::DebounceMeetsPrefetchedJob,
+            StoreRule::DebounceMeetsPrefetchedJob,
         );
-        if job.is_some_and(|job| job.job.kind != asked.kind) {
-            self.hits.add_if(
-                asked.on_conflict == OnConflict::Keep,
-                Rule::OtherKindConflicts,
+        if job.is_some_and(|job| job.job.kind != new_job.kind) {
+            self.coverage.add_if(
+                new_job.on_conflict == OnConflict::Keep,
+                StoreRule::OtherKindConflicts,
             );
             return EnqueueDisposition::Conflict;
         }
-        match asked.on_conflict {
+        match new_job.on_conflict {
             OnConflict::Keep => EnqueueDisposition::Kept,
             OnConflict::Replace if free => EnqueueDisposition::Replaced,
-            OnConflict::Reschedule if free && self.could_start(key, asked, now) => {
+            OnConflict::Reschedule if free && self.could_start(key, new_job, now) => {
                 EnqueueDisposition::Rescheduled
             }
             _ => EnqueueDisposition::Conflict,
@@ -196,133 +199,144 @@ impl Model {
     }
 
     /// Whether a job could still start after a reschedule: it is due by its deadline, and does not wait for itself.
-    fn could_start(&mut self, key: &Key, asked: &NewJob, now: Window) -> bool {
-        let (due, old) = (self.debounce(key, asked, now), &self.jobs[key]);
-        let deadline = deadline_of(&asked.meta, now.minus(asked.age_ms)).or(old.deadline);
+    fn could_start(&mut self, key: &JobKey, new_job: &NewJob, now: TimeWindow) -> bool {
+        let (due, old) = (self.debounced_due(key, new_job, now), &self.jobs[key]);
+        let deadline = deadline_of(&new_job.meta, now.minus(new_job.age_ms)).or(old.deadline);
         let is_late = deadline.is_some_and(|deadline| deadline.lo < due.lo);
-        self.hits.add_if(is_late, Rule::RescheduleMeetsDeadline);
+        self.coverage
+            .add_if(is_late, StoreRule::RescheduleMeetsDeadline);
         !is_late
-            && asked
+            && new_job
                 .batch()
-                .is_none_or(|batch| old.job.key() != Some(JobKey::AfterBatch(batch)))
+                .is_none_or(|batch| old.job.key() != Some(ConcurrencyKey::AfterBatch(batch)))
     }
 
-    fn left_alone(&self, key: &Key, answer: &EnqueueReply, now: Window) -> Result<()> {
-        let (states, due_ms) = match (self.jobs.get(key), self.remembered.get(key)) {
+    fn check_unchanged(&self, key: &JobKey, reply: &EnqueueReply, now: TimeWindow) -> Result<()> {
+        let (states, due_ms) = match (self.jobs.get(key), self.retained_ids.get(key)) {
             (Some(job), _) if job.is_leased_for_key() => (vec![JobState::Scheduled], job.due()),
             (Some(job), _) => (job.states(now), job.due()),
             (None, Some(old)) => (vec![old.state], old.due_ms),
             (None, None) => anyhow::bail!("nothing of that id is known"),
         };
         ensure!(
-            states.contains(&answer.state),
+            states.contains(&reply.state),
             "the old job is {}, expected {states:?}",
-            answer.state
+            reply.state
         );
         ensure!(
-            answer.due_ms == due_ms,
+            reply.due_ms == due_ms,
             "the old job is due at {}, expected {due_ms}",
-            answer.due_ms
+            reply.due_ms
         );
         Ok(())
     }
 
     /// Adds a job. A job that had its id is named after its record.
-    pub(super) fn create(&mut self, asked: &NewJob, id: &JobId, due: Window, now: Window) {
+    pub(super) fn create(
+        &mut self,
+        new_job: &NewJob,
+        id: &JobId,
+        due: TimeWindow,
+        now: TimeWindow,
+    ) {
         let order = self.next_order();
-        let mut job = ModelJob::new(asked, id, due, order, now.minus(asked.age_ms));
-        job.at = time_of_day(asked.due, now);
-        let key = (asked.queue.clone(), id.clone());
-        self.remembered.remove(&key);
-        job.follows = self.open_of_id(&key, now.lo);
-        self.hits
-            .add_if(!job.follows.is_empty(), Rule::JobFollowsEarlierJob);
-        self.hits.add_if(
-            due.hi < due_window(asked.due, job.enqueued).lo,
-            Rule::AtLatestLimitsFirstEnqueue,
+        let mut job = ModelJob::new(new_job, id, due, order, now.minus(new_job.age_ms));
+        job.fixed_due_ms = fixed_due_time(new_job.due, now);
+        let key = (new_job.queue.clone(), id.clone());
+        self.retained_ids.remove(&key);
+        job.follows = self.open_records_of_id(&key, now.lo);
+        self.coverage
+            .add_if(!job.follows.is_empty(), StoreRule::JobFollowsEarlierJob);
+        self.coverage.add_if(
+            due.hi < due_window(new_job.due, job.enqueued).lo,
+            StoreRule::AtLatestLimitsFirstEnqueue,
         );
         if let Some(old) = self.insert(&key, job, now) {
-            self.rename(old);
+            self.insert_superseded(old);
         }
-        self.totals.entry(asked.queue.clone()).or_default().enqueued += 1;
+        self.totals
+            .entry(new_job.queue.clone())
+            .or_default()
+            .enqueued += 1;
     }
 
     /// Returns the job that had this name.
-    fn insert(&mut self, key: &Key, job: ModelJob, now: Window) -> Option<ModelJob> {
+    fn insert(&mut self, key: &JobKey, job: ModelJob, now: TimeWindow) -> Option<ModelJob> {
         self.join_batches(&job, now);
         self.lanes.insert(job.stored_lane());
         self.jobs.insert(key.clone(), job)
     }
 
     /// The new job has the old one's id, record and place. With `at_latest`, it also has the time of the first enqueue.
-    fn replace(&mut self, key: &Key, asked: &NewJob, answer: &EnqueueReply, now: Window) {
+    fn replace(&mut self, key: &JobKey, new_job: &NewJob, reply: &EnqueueReply, now: TimeWindow) {
         let Some(old) = self.jobs.get(key).cloned() else {
             return;
         };
-        let due = Window::exact(answer.due_ms);
-        let mut accepted = now.minus(asked.age_ms);
+        let due = TimeWindow::exact(reply.due_ms);
+        let mut accepted = now.minus(new_job.age_ms);
         // It never gets the time of a job that has started.
-        accepted.hi += u64::from(old.has_run && old.enqueued.holds(accepted.hi));
-        let mut job = ModelJob::new(asked, &answer.id, due, old.order, accepted);
-        (job.explicit, job.record) = (old.explicit, old.record);
-        job.at = time_of_day(asked.due, now);
-        if asked.put_off_ms().is_some() && !old.has_run {
+        accepted.hi += u64::from(old.has_run && old.enqueued.contains(accepted.hi));
+        let mut job = ModelJob::new(new_job, &reply.id, due, old.order, accepted);
+        (job.has_chosen_id, job.record) = (old.has_chosen_id, old.record);
+        job.fixed_due_ms = fixed_due_time(new_job.due, now);
+        if new_job.put_off_ms().is_some() && !old.has_run {
             job.enqueued = old.enqueued;
-            job.life = Life::new(old.enqueued);
+            job.history = JobHistory::new(old.enqueued);
             job.expiry = job.expiry.map(|expiry| expiry.later(old.enqueued));
-            self.hits
-                .add_if(job.expiry.is_some(), Rule::DebounceMovesExpiry);
+            self.coverage
+                .add_if(job.expiry.is_some(), StoreRule::DebounceMovesExpiry);
         }
         if !old.has_run {
             job.follows.clone_from(&old.follows);
         }
         job.holds_key = old.holds_key && job.gate() == old.gate();
         job.has_had_turn = job.holds_key;
-        self.hits.add_if(job.holds_key, Rule::ReplaceKeepsKey);
+        self.coverage
+            .add_if(job.holds_key, StoreRule::ReplaceKeepsKey);
         let stays =
             |batch: &&str| old.is_member && !job.is_member && job.awaited_batch() != Some(batch);
         if let Some(batch) = old.job.batch().filter(stays) {
             set(&mut job.job.meta, META_BATCH, batch.to_owned());
             job.is_member = true;
-            self.hits.add(Rule::ReplaceKeepsBatch);
+            self.coverage.add(StoreRule::ReplaceKeepsBatch);
         }
         self.insert(key, job, now);
         self.leave_batches(&old, None, now);
     }
 
-    fn move_old(
+    fn reschedule_existing(
         &mut self,
-        key: &Key,
-        asked: &NewJob,
-        answer: &EnqueueReply,
-        now: Window,
-        told: bool,
+        key: &JobKey,
+        new_job: &NewJob,
+        reply: &EnqueueReply,
+        now: TimeWindow,
+        has_event: bool,
     ) {
         let Some(job) = self.jobs.get_mut(key) else {
             return;
         };
-        job.set_due(Window::exact(answer.due_ms));
-        job.at = time_of_day(asked.due, now);
-        let accepted = now.minus(asked.age_ms);
-        if let Some(expiry) = job.expiry.and(expiry_of(&asked.meta, accepted)) {
+        job.set_due(TimeWindow::exact(reply.due_ms));
+        job.fixed_due_ms = fixed_due_time(new_job.due, now);
+        let accepted = now.minus(new_job.age_ms);
+        if let Some(expiry) = job.expiry.and(expiry_of(&new_job.meta, accepted)) {
             job.expiry = Some(expiry.later(job.enqueued));
-            self.hits.add(Rule::DebounceMovesExpiry);
+            self.coverage.add(StoreRule::DebounceMovesExpiry);
         }
-        if let Some(deadline) = deadline_of(&asked.meta, accepted) {
+        if let Some(deadline) = deadline_of(&new_job.meta, accepted) {
             job.deadline = Some(deadline);
-            self.hits.add(Rule::RescheduleSetsDeadline);
+            self.coverage.add(StoreRule::RescheduleSetsDeadline);
         }
-        if !told {
-            job.life.rescheduled(job.attempt, now);
+        if !has_event {
+            job.history.rescheduled(job.attempt, now);
         }
-        if let Some(batch) = asked.batch() {
+        if let Some(batch) = new_job.batch() {
             self.move_to_batch(key, batch, now);
         }
     }
 }
 
 /// The requested time of day, unless it has passed. Overdue jobs keep their order when the clock is corrected.
-pub(super) fn time_of_day(due: DueTime, now: Window) -> Option<u64> {
+pub(super) fn fixed_due_time(due: DueTime, now: TimeWindow) -> Option<u64> {
     if let DueTime::At(ms) = due {
         Some(ms).filter(|ms| *ms >= now.lo)
     } else {
@@ -331,25 +345,25 @@ pub(super) fn time_of_day(due: DueTime, now: Window) -> Option<u64> {
 }
 
 /// When a job is due that was enqueued at `now`. A time in the past is kept.
-pub(super) fn due_window(due: DueTime, now: Window) -> Window {
+pub(super) fn due_window(due: DueTime, now: TimeWindow) -> TimeWindow {
     match due {
         DueTime::In(ms) => now.plus(ms),
-        DueTime::At(ms) => Window::exact(ms.max(1)),
+        DueTime::At(ms) => TimeWindow::exact(ms.max(1)),
     }
 }
 
 /// When a new job is due that reaches the store at `now`.
-pub(super) fn first_due(asked: &NewJob, now: Window) -> Window {
-    let accepted = now.minus(asked.age_ms);
-    let latest_ms = asked.put_off_ms().filter(|_| {
+pub(super) fn first_due(new_job: &NewJob, now: TimeWindow) -> TimeWindow {
+    let accepted = now.minus(new_job.age_ms);
+    let latest_ms = new_job.put_off_ms().filter(|_| {
         matches!(
-            asked.on_conflict,
+            new_job.on_conflict,
             OnConflict::Replace | OnConflict::Reschedule
         )
     });
-    due_window(asked.due, accepted).earlier(accepted.plus(latest_ms.unwrap_or(u64::MAX)))
+    due_window(new_job.due, accepted).earlier(accepted.plus(latest_ms.unwrap_or(u64::MAX)))
 }
 
-fn due_is_open(due_ms: u64, now: Window) -> bool {
+fn due_is_open(due_ms: u64, now: TimeWindow) -> bool {
     now.reached(due_ms).is_none()
 }

@@ -6,18 +6,18 @@ pub(super) mod rates;
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use hourhand_core::job::{ConcurrencyKey as JobKey, JobState, JobView};
+use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::names::Name;
 use hourhand_store::{JobKeyAssignment, Lane, RecallAction, ThroughputLimits};
 
-use super::hits::Rule;
-use super::job::{ModelJob, Spot};
-use super::state::{Key, Model};
-use super::window::Window;
+use super::coverage::StoreRule;
+use super::job::{JobPhase, ModelJob};
+use super::state::{JobKey, StoreModel};
+use super::window::TimeWindow;
 
 /// What several jobs share.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Gate {
+pub(super) enum GateId {
     /// An ordering key belongs to a queue.
     Ordering(Name, String),
     /// A limit key belongs to a queue and a kind.
@@ -27,14 +27,14 @@ pub(super) enum Gate {
 
 /// Where a waiting job stands, as far as its key or its batch decides.
 #[derive(Debug, Clone)]
-pub(super) enum Standing<'a> {
+pub(super) enum StartCondition<'a> {
     /// It may start from this time on, in milliseconds since 1970.
     From(u64),
     /// It waits for these jobs.
-    Behind(Vec<&'a Key>),
+    Behind(Vec<&'a JobKey>),
 }
 
-impl Standing<'_> {
+impl StartCondition<'_> {
     pub(super) fn start_ms(&self) -> Option<u64> {
         if let Self::From(at_ms) = self {
             Some(*at_ms)
@@ -46,16 +46,18 @@ impl Standing<'_> {
 
 impl ModelJob {
     /// The gate of its ordering key or limit key.
-    pub(super) fn gate(&self) -> Option<Gate> {
+    pub(super) fn gate(&self) -> Option<GateId> {
         match self.job.key()? {
-            JobKey::Ordering(key) => Some(Gate::Ordering(self.job.queue.clone(), key.to_owned())),
-            JobKey::Limit(key) => Some(Gate::Limit(self.lane(), key.to_owned())),
-            JobKey::AfterBatch(_) => None,
+            ConcurrencyKey::Ordering(key) => {
+                Some(GateId::Ordering(self.job.queue.clone(), key.to_owned()))
+            }
+            ConcurrencyKey::Limit(key) => Some(GateId::Limit(self.lane(), key.to_owned())),
+            ConcurrencyKey::AfterBatch(_) => None,
         }
     }
 
     pub(super) fn has_ordering_key(&self) -> bool {
-        matches!(self.job.key(), Some(JobKey::Ordering(_)))
+        matches!(self.job.key(), Some(ConcurrencyKey::Ordering(_)))
     }
 
     /// Whether it is a dead letter that blocks its ordering key.
@@ -64,15 +66,15 @@ impl ModelJob {
     }
 }
 
-impl Model {
+impl StoreModel {
     /// All waiting jobs.
-    pub(super) fn standings(&self) -> Vec<(&Key, &ModelJob, Standing<'_>)> {
-        let mut lines: BTreeMap<Gate, Vec<(&Key, &ModelJob)>> = BTreeMap::new();
+    pub(super) fn start_conditions(&self) -> Vec<(&JobKey, &ModelJob, StartCondition<'_>)> {
+        let mut lines: BTreeMap<GateId, Vec<(&JobKey, &ModelJob)>> = BTreeMap::new();
         let mut all = Vec::new();
         for (key, job) in &self.jobs {
             if let Some(gate) = job.gate() {
                 lines.entry(gate).or_default().push((key, job));
-            } else if job.waits() {
+            } else if job.is_waiting() {
                 let members = job
                     .awaited_batch()
                     .map(|batch| self.members(batch))
@@ -82,9 +84,9 @@ impl Model {
                     key,
                     job,
                     if is_free {
-                        Standing::From(job.due())
+                        StartCondition::From(job.due())
                     } else {
-                        Standing::Behind(members)
+                        StartCondition::Behind(members)
                     },
                 ));
             }
@@ -93,32 +95,32 @@ impl Model {
             let limits = self.limits_of(&gate);
             let inside = jobs
                 .iter()
-                .filter(|(_, job)| job.taken().is_some() || job.is_dead_holder());
-            let inside: Vec<&Key> = inside.map(|(key, _)| *key).collect();
+                .filter(|(_, job)| job.active_lease().is_some() || job.is_dead_holder());
+            let inside: Vec<&JobKey> = inside.map(|(key, _)| *key).collect();
             let is_full = limits
                 .concurrency
-                .is_some_and(|most| inside.len() >= most as usize);
+                .is_some_and(|max| inside.len() >= max as usize);
             let rate_ms = limits
                 .rate
                 .map_or(0, |rate| self.rates.next_start_ms(&gate, rate));
-            jobs.retain(|(_, job)| job.waits());
+            jobs.retain(|(_, job)| job.is_waiting());
             jobs.sort_unstable_by_key(|(_, job)| (!job.holds_key, job.due(), job.order));
             for (place, (key, job)) in jobs.iter().enumerate() {
-                let standing = match place {
-                    _ if is_full => Standing::Behind(inside.clone()),
-                    0 => Standing::From(job.due().max(rate_ms)),
-                    _ => Standing::Behind(vec![jobs[0].0]),
+                let condition = match place {
+                    _ if is_full => StartCondition::Behind(inside.clone()),
+                    0 => StartCondition::From(job.due().max(rate_ms)),
+                    _ => StartCondition::Behind(vec![jobs[0].0]),
                 };
-                all.push((*key, *job, standing));
+                all.push((*key, *job, condition));
             }
         }
         all
     }
 
     /// The limits of a key. Those of limit keys come from the last claim from their lane.
-    pub(super) fn limits_of(&self, gate: &Gate) -> ThroughputLimits {
+    pub(super) fn limits_of(&self, gate: &GateId) -> ThroughputLimits {
         match gate {
-            Gate::Limit(lane, _) => self.key_limits.get(lane).copied().unwrap_or_default(),
+            GateId::Limit(lane, _) => self.key_limits.get(lane).copied().unwrap_or_default(),
             _ => ThroughputLimits {
                 concurrency: Some(1),
                 rate: None,
@@ -127,11 +129,14 @@ impl Model {
     }
 
     /// How many jobs count for the concurrency of a kind.
-    pub(super) fn places_of(&self, kind: &Name) -> usize {
-        let has_place = |job: &&ModelJob| job.taken().is_some_and(|taken| taken.has_place);
+    pub(super) fn used_kind_slots(&self, kind: &Name) -> usize {
+        let uses_kind_slot = |job: &&ModelJob| {
+            job.active_lease()
+                .is_some_and(|active| active.uses_kind_slot)
+        };
         self.jobs
             .values()
-            .filter(has_place)
+            .filter(uses_kind_slot)
             .filter(|job| job.job.kind == *kind)
             .count()
     }
@@ -140,29 +145,31 @@ impl Model {
     pub(super) fn check_blocked<'a>(
         &self,
         views: impl Iterator<Item = &'a JobView>,
-        now: Window,
+        now: TimeWindow,
     ) -> Result<()> {
-        let standings = self.standings();
+        let start_conditions = self.start_conditions();
         for view in views {
             let (queue, id) = (&view.job.queue, &view.job.id);
-            let found = standings
+            let found = start_conditions
                 .iter()
                 .find(|(key, ..)| key.1 == *id && key.0 == *queue);
-            let standing = found
+            let condition = found
                 .filter(|_| view.state == JobState::Ready)
-                .map(|(.., standing)| standing);
-            let fits = match (standing, view.blocked.as_ref().map(|blocked| &blocked.by)) {
+                .map(|(.., condition)| condition);
+            let fits = match (condition, view.blocked.as_ref().map(|blocked| &blocked.by)) {
                 (None, None) => true,
-                (Some(Standing::From(at_ms)), None) => now.reached(*at_ms) != Some(false),
-                (Some(Standing::From(at_ms)), Some(None)) => now.reached(*at_ms) != Some(true),
-                (Some(Standing::Behind(jobs)), Some(Some(by))) => {
+                (Some(StartCondition::From(at_ms)), None) => now.reached(*at_ms) != Some(false),
+                (Some(StartCondition::From(at_ms)), Some(None)) => {
+                    now.reached(*at_ms) != Some(true)
+                }
+                (Some(StartCondition::Behind(jobs)), Some(Some(by))) => {
                     jobs.iter().any(|key| key.1 == *by)
                 }
                 _ => false,
             };
             ensure!(
                 fits,
-                "job {id} of {queue} is blocked: {:?}, expected {standing:?}",
+                "job {id} of {queue} is blocked: {:?}, expected {condition:?}",
                 view.blocked
             );
         }
@@ -170,42 +177,44 @@ impl Model {
     }
 
     /// Counts why due jobs of these lanes cannot be claimed.
-    pub(super) fn count_blocked(&mut self, is_asked: impl Fn(&ModelJob) -> bool, now_ms: u64) {
+    pub(super) fn count_blocked(&mut self, is_requested: impl Fn(&ModelJob) -> bool, now_ms: u64) {
         let due = self
-            .standings()
+            .start_conditions()
             .into_iter()
-            .filter(|(_, job, _)| job.due() <= now_ms && is_asked(job));
-        let rule = |(_, job, standing): (&Key, &ModelJob, Standing<'_>)| match standing {
-            Standing::From(at_ms) => (at_ms > now_ms).then_some(Rule::KeyRateIsUsedUp),
-            Standing::Behind(jobs) => {
+            .filter(|(_, job, _)| job.due() <= now_ms && is_requested(job));
+        let rule = |(_, job, condition): (&JobKey, &ModelJob, StartCondition<'_>)| match condition {
+            StartCondition::From(at_ms) => (at_ms > now_ms).then_some(StoreRule::KeyRateIsUsedUp),
+            StartCondition::Behind(jobs) => {
                 let first = &self.jobs[jobs[0]];
                 match job.gate() {
-                    None => Some(Rule::BatchBlocks),
-                    Some(Gate::Limit(..)) => first.taken().map(|_| Rule::KeyIsFull),
-                    _ if first.is_dead_holder() => Some(Rule::DeadLetterKeepsKey),
-                    _ if first.waits() && first.due() > job.due() => Some(Rule::StartedJobKeepsKey),
-                    _ => Some(Rule::OrderingKeyBlocks),
+                    None => Some(StoreRule::BatchBlocks),
+                    Some(GateId::Limit(..)) => first.active_lease().map(|_| StoreRule::KeyIsFull),
+                    _ if first.is_dead_holder() => Some(StoreRule::DeadLetterKeepsKey),
+                    _ if first.is_waiting() && first.due() > job.due() => {
+                        Some(StoreRule::StartedJobKeepsKey)
+                    }
+                    _ => Some(StoreRule::OrderingKeyBlocks),
                 }
             }
         };
         for rule in due.filter_map(rule).collect::<Vec<_>>() {
-            self.hits.add(rule);
+            self.coverage.add(rule);
         }
     }
 
     /// Ends a lease. The job waits again, until the caller finishes it.
-    pub(super) fn end_lease(&mut self, key: &Key, has_run: bool, now: Window) {
+    pub(super) fn end_lease(&mut self, key: &JobKey, has_run: bool, now: TimeWindow) {
         let Some(job) = self.jobs.get_mut(key) else {
             return;
         };
-        let Spot::Leased(taken) = std::mem::replace(&mut job.spot, Spot::Waiting) else {
+        let JobPhase::Leased(active) = std::mem::replace(&mut job.phase, JobPhase::Waiting) else {
             return;
         };
         job.has_had_turn |= has_run;
         job.holds_key = job.has_had_turn && job.has_ordering_key();
-        for start in taken.starts.iter().filter(|_| !has_run) {
-            self.hits
-                .add_if(self.rates.refund(start, now), Rule::StartIsRefunded);
+        for start in active.starts.iter().filter(|_| !has_run) {
+            self.coverage
+                .add_if(self.rates.refund(start, now), StoreRule::StartIsRefunded);
         }
     }
 
@@ -213,16 +222,16 @@ impl Model {
         &mut self,
         jobs: &[JobKeyAssignment],
         given: u64,
-        now: Window,
+        now: TimeWindow,
     ) -> Result<()> {
         let mut expected = 0;
         for JobKeyAssignment { job: claimed, .. } in jobs {
-            let Some(key) = self.leased(&claimed.lease) else {
+            let Some(key) = self.key_by_lease(&claimed.lease) else {
                 continue;
             };
             if self.jobs[&key]
-                .taken()
-                .is_some_and(|taken| taken.recall == Some(RecallAction::Cancel))
+                .active_lease()
+                .is_some_and(|active| active.recall == Some(RecallAction::Cancel))
             {
                 continue;
             }
@@ -232,10 +241,10 @@ impl Model {
             };
             (job.job.meta, job.is_keyed) = (claimed.job.meta.clone(), true);
             self.lanes.insert(job.stored_lane());
-            self.hits.add(if job.gate().is_some() {
-                Rule::KeyIsGiven
+            self.coverage.add(if job.gate().is_some() {
+                StoreRule::KeyIsGiven
             } else {
-                Rule::NoKeyIsGiven
+                StoreRule::NoKeyIsGiven
             });
             expected += 1;
         }

@@ -1,7 +1,7 @@
 //! Chooses the next step: a random one that fits the state, so that most steps have an effect.
 
-pub(super) mod crossed;
 mod effects;
+pub(super) mod features;
 mod ids;
 mod jobs;
 
@@ -13,11 +13,11 @@ use hourhand_store::{
     LogWrite, Retention,
 };
 
-use super::actors::Actors;
-use super::ops::Op;
-use super::state::{Key, Model};
+use super::actors::SimulatedActors;
+use super::ops::StoreOp;
+use super::state::{JobKey, StoreModel};
 use crate::fixture::{KEEP, id, name};
-use crate::random::Random;
+use crate::random::XorshiftRng;
 
 pub(super) const KINDS: [&str; 3] = ["a", "b", "c"];
 /// A queue of several kinds.
@@ -28,110 +28,134 @@ const IDS: usize = 30;
 pub(super) const FAR_MS: u64 = 3_600_000;
 
 /// The next step. `model` describes the store, whose clock was `now_ms` a moment ago.
-pub(super) fn next(random: &mut Random, model: &Model, actors: &mut Actors, now_ms: u64) -> Op {
+pub(super) fn next_op(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &mut SimulatedActors,
+    now_ms: u64,
+) -> StoreOp {
     if random.once_in(80) {
         actors.crash(random);
     }
     if model.jobs.len() > actors.jobs_max && random.once_in(3) {
-        return if actors.is_crossed {
-            crossed::crowded(random, model, actors)
+        return if actors.uses_all_features {
+            features::remove_some_jobs(random, model, actors)
         } else {
-            crowded(random, model, actors)
+            remove_some_jobs(random, model, actors)
         };
     }
-    if actors.is_crossed
-        && let Some(op) = crossed::next(random, model, actors, now_ms)
+    if actors.uses_all_features
+        && let Some(op) = features::next_op(random, model, actors, now_ms)
     {
         return op;
     }
     match random.below(100) {
-        0..=21 => Op::Enqueue(jobs::batch(random, model, actors, now_ms)),
-        22..=40 => Op::Claim(claim(random, model, actors)),
-        41..=59 => jobs::settle(random, model, actors, now_ms),
-        60..=63 => Op::WriteLogs(logs(random, model, actors)),
-        64 => effects::by_hand(random),
-        65..=66 => Op::Heartbeat(actors.session(random)),
-        67 => Op::EndSession(actors.session(random)),
-        68..=70 => reclaim(random, model, actors),
-        71 if !actors.is_crossed => Op::Offer(offers(random, actors)),
-        72..=75 => Op::Cancel(jobs(random, model, actors, 3), retention(random)),
-        76..=79 => Op::Reschedule(job(random, model, actors), due(random, now_ms)),
-        80..=84 => Op::Requeue(jobs(random, model, actors, 5)),
-        85..=87 => Op::Delete(jobs(random, model, actors, 2)),
-        88 => Op::Pause(queue(random)),
-        89..=90 => Op::Resume(queue(random)),
-        91 if random.once_in(4) => Op::Purge(queue(random)),
-        91 | 92 => Op::Prune,
-        93 => Op::Find(
-            (!random.once_in(3)).then(|| queue(random)),
-            job(random, model, actors).id,
+        0..=21 => StoreOp::Enqueue(jobs::random_new_jobs(random, model, actors, now_ms)),
+        22..=40 => StoreOp::Claim(random_claim(random, model, actors)),
+        41..=59 => jobs::random_settle(random, model, actors, now_ms),
+        60..=63 => StoreOp::WriteLogs(random_logs(random, model, actors)),
+        64 => effects::random_state_op(random),
+        65..=66 => StoreOp::Heartbeat(actors.session(random)),
+        67 => StoreOp::EndSession(actors.session(random)),
+        68..=70 => random_reclaim(random, model, actors),
+        71 if !actors.uses_all_features => StoreOp::Offer(random_offers(random, actors)),
+        72..=75 => StoreOp::Cancel(
+            random_job_refs(random, model, actors, 3),
+            random_retention(random),
         ),
-        94..=95 => Op::List(query(random, actors, now_ms)),
-        96 => Op::Logs(job(random, model, actors)),
+        76..=79 => StoreOp::Reschedule(
+            random_job_ref(random, model, actors),
+            random_due(random, now_ms),
+        ),
+        80..=84 => StoreOp::Requeue(random_job_refs(random, model, actors, 5)),
+        85..=87 => StoreOp::Delete(random_job_refs(random, model, actors, 2)),
+        88 => StoreOp::Pause(random_queue(random)),
+        89..=90 => StoreOp::Resume(random_queue(random)),
+        91 if random.once_in(4) => StoreOp::Purge(random_queue(random)),
+        91 | 92 => StoreOp::Prune,
+        93 => StoreOp::Find(
+            (!random.once_in(3)).then(|| random_queue(random)),
+            random_job_ref(random, model, actors).id,
+        ),
+        94..=95 => StoreOp::List(random_query(random, actors, now_ms)),
+        96 => StoreOp::Logs(random_job_ref(random, model, actors)),
         // Whether a rate that has rested comes back when the clock is set back depends on the last sweep.
-        97 if actors.is_crossed && random.once_in(2) => Op::StepClock(60_000),
-        97 if !actors.is_crossed && random.once_in(2) => {
-            Op::StepClock(random.pick(&[-3_600_000, -60_000, 60_000, 7_200_000]))
+        97 if actors.uses_all_features && random.once_in(2) => StoreOp::StepClock(60_000),
+        97 if !actors.uses_all_features && random.once_in(2) => {
+            StoreOp::StepClock(random.pick(&[-3_600_000, -60_000, 60_000, 7_200_000]))
         }
-        97 => Op::PassTime(random.pick(&[100, 2_000, 61_000, FAR_MS + 2_000])),
-        _ => refused(random, model, actors, now_ms),
+        97 => StoreOp::PassTime(random.pick(&[100, 2_000, 61_000, FAR_MS + 2_000])),
+        _ => invalid_op(random, model, actors, now_ms),
     }
 }
 
 /// There are too many jobs: removes some.
-fn crowded(random: &mut Random, model: &Model, actors: &mut Actors) -> Op {
+fn remove_some_jobs(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &mut SimulatedActors,
+) -> StoreOp {
     if random.once_in(8) {
-        return Op::Purge(queue(random));
+        return StoreOp::Purge(random_queue(random));
     }
-    Op::Delete(jobs(random, model, actors, 20))
+    StoreOp::Delete(random_job_refs(random, model, actors, 20))
 }
 
-pub(super) fn queue(random: &mut Random) -> Name {
+pub(super) fn random_queue(random: &mut XorshiftRng) -> Name {
     name(random.pick(&[KINDS[0], KINDS[1], KINDS[2], MIXED]))
 }
 
 /// An id that callers choose.
-pub(super) fn chosen_id(random: &mut Random) -> JobId {
+pub(super) fn chosen_id(random: &mut XorshiftRng) -> JobId {
     id(&format!("id{}", random.below(IDS)))
 }
 
 /// An existing job, or rarely one that may not exist. It is often the same one for some time, so that several things
 /// happen to one job.
-fn job(random: &mut Random, model: &Model, actors: &mut Actors) -> JobRef {
+fn random_job_ref(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &mut SimulatedActors,
+) -> JobRef {
     if model.jobs.is_empty() || random.once_in(10) {
         return JobRef {
-            queue: queue(random),
+            queue: random_queue(random),
             id: chosen_id(random),
         };
     }
-    if let Some(job) = &actors.favourite
+    if let Some(job) = &actors.focused_job
         && random.once_in(3)
     {
         return job.clone();
     }
-    let keys: Vec<&Key> = model.jobs.keys().collect();
+    let keys: Vec<&JobKey> = model.jobs.keys().collect();
     let (queue, id) = random.pick(&keys).clone();
     let job = JobRef { queue, id };
-    if actors.favourite.is_none() || random.once_in(10) {
-        actors.favourite = Some(job.clone());
+    if actors.focused_job.is_none() || random.once_in(10) {
+        actors.focused_job = Some(job.clone());
     }
     job
 }
 
 /// Some jobs, each once.
-fn jobs(random: &mut Random, model: &Model, actors: &mut Actors, most: usize) -> Vec<JobRef> {
+fn random_job_refs(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &mut SimulatedActors,
+    max: usize,
+) -> Vec<JobRef> {
     let mut jobs: Vec<JobRef> = Vec::new();
-    for _ in 0..1 + random.below(most) {
-        let one = job(random, model, actors);
-        if !jobs.contains(&one) {
-            jobs.push(one);
+    for _ in 0..1 + random.below(max) {
+        let picked = random_job_ref(random, model, actors);
+        if !jobs.contains(&picked) {
+            jobs.push(picked);
         }
     }
     jobs
 }
 
 /// Mostly now or within the run, otherwise far ahead, so that the exact moment rarely matters.
-pub(super) fn due(random: &mut Random, now_ms: u64) -> DueTime {
+pub(super) fn random_due(random: &mut XorshiftRng, now_ms: u64) -> DueTime {
     let far = FAR_MS + random.below(1_000) as u64;
     match random.below(12) {
         0..=4 => DueTime::NOW,
@@ -144,7 +168,7 @@ pub(super) fn due(random: &mut Random, now_ms: u64) -> DueTime {
 }
 
 /// Limits on how long finished jobs are kept.
-pub(super) fn retention(random: &mut Random) -> Retention {
+pub(super) fn random_retention(random: &mut XorshiftRng) -> Retention {
     match random.below(10) {
         0..=3 => KEEP,
         4 => Retention {
@@ -166,7 +190,11 @@ pub(super) fn retention(random: &mut Random) -> Retention {
     }
 }
 
-fn claim(random: &mut Random, model: &Model, actors: &Actors) -> ClaimRequest {
+fn random_claim(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+) -> ClaimRequest {
     let runner = &actors.runners[random.below(actors.runners.len())];
     let mut known: Vec<Lane> = model.served_lanes().into_iter().collect();
     known.push(Lane {
@@ -179,8 +207,9 @@ fn claim(random: &mut Random, model: &Model, actors: &Actors) -> ClaimRequest {
     let policies: Vec<(u32, Option<u32>, Option<u32>)> = KINDS
         .iter()
         .map(|_| {
-            let bound =
-                |random: &mut Random, some: &[u32]| random.once_in(2).then(|| random.pick(some));
+            let bound = |random: &mut XorshiftRng, some: &[u32]| {
+                random.once_in(2).then(|| random.pick(some))
+            };
             (
                 random.pick(&[1, 1, 2, 3]),
                 bound(random, &[0, 1, 2, 5]),
@@ -188,7 +217,7 @@ fn claim(random: &mut Random, model: &Model, actors: &Actors) -> ClaimRequest {
             )
         })
         .collect();
-    let count = if actors.is_crossed && !random.once_in(4) {
+    let count = if actors.uses_all_features && !random.once_in(4) {
         known.len()
     } else {
         random.below(known.len() + 1)
@@ -216,42 +245,50 @@ fn claim(random: &mut Random, model: &Model, actors: &Actors) -> ClaimRequest {
         first_token: runner.next_token,
         beat: 0,
     };
-    if actors.is_crossed {
-        crossed::limit(&mut request, model, actors);
+    if actors.uses_all_features {
+        features::add_fleet_limits(&mut request, model, actors);
     }
     request
 }
 
 /// Mostly a valid lease, sometimes an invalid one.
-pub(super) fn lease(random: &mut Random, model: &Model, actors: &Actors) -> Option<ListedLease> {
+pub(super) fn random_lease(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+) -> Option<ListedLease> {
     let now = model.leases();
-    let old: Vec<ListedLease> = actors.old.iter().cloned().collect();
+    let old: Vec<ListedLease> = actors.old_leases.iter().cloned().collect();
     if !old.is_empty() && (now.is_empty() || random.once_in(6)) {
         return Some(random.pick(&old));
     }
-    let mut seen = (!now.is_empty()).then(|| random.pick(&now))?;
+    let mut listed = (!now.is_empty()).then(|| random.pick(&now))?;
     if random.once_in(30) {
-        seen.lease = crate::fixture::forged(&seen.lease);
+        listed.lease = crate::fixture::forged(&listed.lease);
     }
-    Some(seen)
+    Some(listed)
 }
 
-fn logs(random: &mut Random, model: &Model, actors: &Actors) -> Vec<LogWrite> {
+fn random_logs(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+) -> Vec<LogWrite> {
     let mut logs = Vec::new();
     for _ in 0..1 + random.below(3) {
-        let Some(seen) = lease(random, model, actors) else {
+        let Some(listed) = random_lease(random, model, actors) else {
             break;
         };
         let attempt = model
-            .leased(&seen.lease)
-            .and_then(|key| Some(model.jobs.get(&key)?.taken()?.attempt));
+            .key_by_lease(&listed.lease)
+            .and_then(|key| Some(model.jobs.get(&key)?.active_lease()?.attempt));
         let text = format!("line {}\n", random.below(1_000)).repeat(random.below(4));
         let progress = random.once_in(2).then(|| JobProgress {
             percent: random.below(101) as u8,
             message: random.pick(&["", "1 of 2", "two\nlines"]).to_owned(),
         });
         logs.push(LogWrite {
-            lease: seen.lease,
+            lease: listed.lease,
             attempt: attempt.unwrap_or(1),
             text,
             progress,
@@ -261,48 +298,52 @@ fn logs(random: &mut Random, model: &Model, actors: &Actors) -> Vec<LogWrite> {
 }
 
 /// Leases of lost sessions, all or some; rarely those of a live runner.
-fn reclaim(random: &mut Random, model: &Model, actors: &Actors) -> Op {
+fn random_reclaim(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+) -> StoreOp {
     let mut leases = model.leases();
     if !random.once_in(4) {
-        leases.retain(|seen| actors.lost.contains(&seen.lease.session));
+        leases.retain(|listed| actors.lost.contains(&listed.lease.session));
     } else {
         leases.truncate(1 + random.below(3));
     }
     if random.once_in(3) {
-        leases.extend(lease(random, model, actors));
+        leases.extend(random_lease(random, model, actors));
     }
     leases.truncate(BATCH_MAX);
-    Op::Reclaim(leases, retention(random))
+    StoreOp::Reclaim(leases, random_retention(random))
 }
 
 /// Jobs that a runner had once, each once, as if the store had lost data since. Jobs with a lasting name are left out:
 /// made again, they would have two names.
-fn offers(random: &mut Random, actors: &Actors) -> Vec<ClaimedJob> {
+fn random_offers(random: &mut XorshiftRng, actors: &SimulatedActors) -> Vec<ClaimedJob> {
     let all: Vec<&ClaimedJob> = actors.claimed.iter().collect();
     let mut offers: Vec<ClaimedJob> = Vec::new();
     for _ in 0..1 + random.below(5) {
         if all.is_empty() {
             break;
         }
-        let one = random.pick(&all);
-        let name = format!("{}~{}", one.job.id, one.lease.record);
-        let is_called = actors
-            .made
+        let picked = random.pick(&all);
+        let name = format!("{}~{}", picked.job.id, picked.lease.record);
+        let is_superseded = actors
+            .generated_ids
             .iter()
-            .any(|(queue, id)| *queue == one.job.queue && id.as_str() == name);
-        if !is_called && offers.iter().all(|other| other.job.id != one.job.id) {
-            offers.push(one.clone());
+            .any(|(queue, id)| *queue == picked.job.queue && id.as_str() == name);
+        if !is_superseded && offers.iter().all(|other| other.job.id != picked.job.id) {
+            offers.push(picked.clone());
         }
     }
     offers
 }
 
-fn query(random: &mut Random, actors: &Actors, now_ms: u64) -> JobListQuery {
+fn random_query(random: &mut XorshiftRng, actors: &SimulatedActors, now_ms: u64) -> JobListQuery {
     let mut query = JobListQuery {
         limit: random.pick(&[1, 3, 10, 1_000]),
         ..JobListQuery::default()
     };
-    query.queue = random.once_in(3).then(|| queue(random));
+    query.queue = random.once_in(3).then(|| random_queue(random));
     query.kind = random.once_in(3).then(|| name(random.pick(&KINDS)));
     for _ in 0..random.below(3) {
         let state = random.pick(&JobState::ALL);
@@ -316,48 +357,53 @@ fn query(random: &mut Random, actors: &Actors, now_ms: u64) -> JobListQuery {
     query.since_ms = random
         .once_in(4)
         .then(|| now_ms - random.pick(&[0, 5, 100, 1_000]));
-    query.blocked = (actors.is_crossed && random.once_in(2)).then(|| random.once_in(2));
+    query.blocked = (actors.uses_all_features && random.once_in(2)).then(|| random.once_in(2));
     query
 }
 
 /// An invalid step.
-fn refused(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Op {
+fn invalid_op(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+    now_ms: u64,
+) -> StoreOp {
     let op = match random.below(7) {
         0 => {
-            let mut jobs = jobs::batch(random, model, actors, now_ms);
+            let mut jobs = jobs::random_new_jobs(random, model, actors, now_ms);
             let bad = NewJob {
                 max_attempts: Some(0),
                 ..NewJob::new(name(KINDS[0]))
             };
             jobs.insert(random.below(jobs.len() + 1), bad);
-            Op::Enqueue(jobs)
+            StoreOp::Enqueue(jobs)
         }
         1 => {
-            let mut jobs = jobs::batch(random, model, actors, now_ms);
+            let mut jobs = jobs::random_new_jobs(random, model, actors, now_ms);
             let far = DueTime::At(now_ms + DELAY_MS_MAX + FAR_MS * 100);
             jobs.push(NewJob {
                 due: far,
                 ..NewJob::new(name(KINDS[0]))
             });
-            Op::Enqueue(jobs)
+            StoreOp::Enqueue(jobs)
         }
-        2 => Op::Claim(ClaimRequest {
+        2 => StoreOp::Claim(ClaimRequest {
             due_max: BATCH_MAX + 1,
-            ..claim(random, model, actors)
+            ..random_claim(random, model, actors)
         }),
-        3 => Op::List(JobListQuery {
+        3 => StoreOp::List(JobListQuery {
             limit: random.pick(&[0, 1_001]),
-            ..query(random, actors, now_ms)
+            ..random_query(random, actors, now_ms)
         }),
-        4 => Op::List(JobListQuery {
+        4 => StoreOp::List(JobListQuery {
             cursor: Some("no cursor".to_owned()),
-            ..query(random, actors, now_ms)
+            ..random_query(random, actors, now_ms)
         }),
-        5 => jobs::foreign_lane(random, model, actors, now_ms),
-        _ => return Op::Heartbeat(actors.session(random)),
+        5 => jobs::settle_in_wrong_lane(random, model, actors, now_ms),
+        _ => return StoreOp::Heartbeat(actors.session(random)),
     };
-    if matches!(&op, Op::Settle(settlements) if settlements.is_empty()) {
+    if matches!(&op, StoreOp::Settle(settlements) if settlements.is_empty()) {
         return op;
     }
-    Op::Refused(Box::new(op))
+    StoreOp::Invalid(Box::new(op))
 }

@@ -5,19 +5,19 @@ use hourhand_core::job::JobView;
 use hourhand_core::outcome::{FailureReason, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome};
 use hourhand_store::AttemptDetails;
 
-use super::window::Window;
+use super::window::TimeWindow;
 
 /// A text for people. The store's own words are not compared.
 #[derive(Debug, Clone, PartialEq)]
-enum Message {
+enum ExpectedMessage {
     Exactly(Option<String>),
     Any,
 }
 
-impl Message {
-    fn fits(&self, told: Option<&str>) -> bool {
+impl ExpectedMessage {
+    fn matches(&self, events: Option<&str>) -> bool {
         match self {
-            Self::Exactly(expected) => expected.as_deref() == told,
+            Self::Exactly(expected) => expected.as_deref() == events,
             Self::Any => true,
         }
     }
@@ -25,39 +25,40 @@ impl Message {
 
 /// An event. Its exact time may be unknown.
 #[derive(Debug, Clone)]
-struct Told {
-    word: String,
+struct ExpectedEvent {
+    name: String,
     attempt: u32,
-    at_us: Window,
+    at_us: TimeWindow,
     runner: Option<String>,
     handler: Option<String>,
     reason: Option<FailureReason>,
-    message: Message,
+    message: ExpectedMessage,
 }
 
-impl Told {
-    fn agree(&mut self, seen: &HistoryEvent) -> Result<()> {
-        let same = self.word == seen.event
-            && self.attempt == seen.attempt
-            && self.runner == seen.runner
-            && self.handler == seen.handler
-            && self.reason == seen.reason
-            && self.message.fits(seen.message.as_deref());
-        ensure!(same, "an event is {seen:?}, expected {self:?}");
-        self.at_us.pin("the moment of an event", seen.at_us)
+impl ExpectedEvent {
+    fn check_view(&mut self, observed: &HistoryEvent) -> Result<()> {
+        let same = self.name == observed.event
+            && self.attempt == observed.attempt
+            && self.runner == observed.runner
+            && self.handler == observed.handler
+            && self.reason == observed.reason
+            && self.message.matches(observed.message.as_deref());
+        ensure!(same, "an event is {observed:?}, expected {self:?}");
+        self.at_us
+            .narrow_to("the moment of an event", observed.at_us)
     }
 }
 
 #[derive(Debug, Clone)]
-struct Fault {
+struct ExpectedError {
     reason: FailureReason,
-    message: Message,
+    message: ExpectedMessage,
     attempt: u32,
-    at_us: Window,
+    at_us: TimeWindow,
 }
 
 /// A new job of a completion whose id an unfinished job has.
-pub(super) struct Skipped {
+pub(super) struct SkippedChild {
     pub(super) name: String,
     /// Whether that job has the same kind.
     pub(super) is_duplicate: bool,
@@ -65,22 +66,22 @@ pub(super) struct Skipped {
 
 /// The history of one job.
 #[derive(Debug, Clone)]
-pub(super) struct Life {
-    told: Vec<Told>,
+pub(super) struct JobHistory {
+    events: Vec<ExpectedEvent>,
     started_us: Option<u64>,
-    ended_us: Option<Window>,
+    ended_us: Option<TimeWindow>,
     lateness_us: Option<u64>,
     runner: Option<String>,
     handler: Option<String>,
-    error: Option<Fault>,
+    error: Option<ExpectedError>,
     pub(super) has_steps: bool,
 }
 
-impl Life {
+impl JobHistory {
     /// The history of a new job, in milliseconds since 1970.
-    pub(super) fn new(enqueued: Window) -> Self {
-        let mut life = Self {
-            told: Vec::new(),
+    pub(super) fn new(enqueued: TimeWindow) -> Self {
+        let mut history = Self {
+            events: Vec::new(),
             has_steps: false,
             started_us: None,
             ended_us: None,
@@ -89,38 +90,38 @@ impl Life {
             handler: None,
             error: None,
         };
-        let enqueued_us = Window {
+        let enqueued_us = TimeWindow {
             lo: enqueued.lo * 1_000,
             hi: enqueued.hi * 1_000,
         };
-        life.tell("enqueued", 0, enqueued_us);
-        life
+        history.push_event("enqueued", 0, enqueued_us);
+        history
     }
 
-    fn tell(&mut self, word: &str, attempt: u32, at_us: Window) -> &mut Told {
-        self.told.push(Told {
-            word: word.to_owned(),
+    fn push_event(&mut self, name: &str, attempt: u32, at_us: TimeWindow) -> &mut ExpectedEvent {
+        self.events.push(ExpectedEvent {
+            name: name.to_owned(),
             attempt,
             at_us,
             runner: None,
             handler: None,
             reason: None,
-            message: Message::Exactly(None),
+            message: ExpectedMessage::Exactly(None),
         });
-        if self.told.len() > HISTORY_FIRST + HISTORY_LAST {
-            self.told.remove(HISTORY_FIRST);
+        if self.events.len() > HISTORY_FIRST + HISTORY_LAST {
+            self.events.remove(HISTORY_FIRST);
         }
-        self.told.last_mut().expect("it was just told")
+        self.events.last_mut().expect("it was just told")
     }
 
     /// A run with its outcome.
     pub(super) fn run(&mut self, run: &AttemptDetails, attempt: u32, outcome: &Outcome) {
         let ended_us = run.started_us + run.duration_us;
         let (runner, handler) = (Some(run.runner.clone()), Some(run.handler.clone()));
-        let started = self.tell("started", attempt, Window::exact(run.started_us));
+        let started = self.push_event("started", attempt, TimeWindow::exact(run.started_us));
         (started.runner, started.handler) = (runner.clone(), handler.clone());
         self.started_us = Some(run.started_us);
-        self.ended_us = Some(Window::exact(ended_us));
+        self.ended_us = Some(TimeWindow::exact(ended_us));
         self.lateness_us = Some(run.lateness_us);
         (self.runner, self.handler) = (runner.clone(), handler.clone());
         let (reason, message) = match outcome {
@@ -130,16 +131,16 @@ impl Life {
         if matches!(outcome, Outcome::Released { message: None }) {
             return;
         }
-        let ended = self.tell(outcome.as_str(), attempt, Window::exact(ended_us));
+        let ended = self.push_event(outcome.as_str(), attempt, TimeWindow::exact(ended_us));
         (ended.runner, ended.handler) = (runner, handler);
-        (ended.reason, ended.message) = (reason, Message::Exactly(message.clone()));
+        (ended.reason, ended.message) = (reason, ExpectedMessage::Exactly(message.clone()));
         if let Some(reason) = reason {
-            let message = Message::Exactly(message);
-            self.error = Some(Fault {
+            let message = ExpectedMessage::Exactly(message);
+            self.error = Some(ExpectedError {
                 reason,
                 message,
                 attempt,
-                at_us: Window::exact(ended_us),
+                at_us: TimeWindow::exact(ended_us),
             });
         } else if matches!(outcome, Outcome::Completed { .. }) {
             self.error = None;
@@ -152,13 +153,13 @@ impl Life {
     }
 
     /// The end of a prefetched job that never started.
-    pub(super) fn given_back(&mut self, attempt: u32, outcome: &Outcome, now: Window) {
+    pub(super) fn ended_unstarted(&mut self, attempt: u32, outcome: &Outcome, now: TimeWindow) {
         match outcome {
             Outcome::Released {
                 message: Some(message),
             } => {
-                self.tell("released", attempt, now.micros()).message =
-                    Message::Exactly(Some(message.clone()));
+                self.push_event("released", attempt, now.micros()).message =
+                    ExpectedMessage::Exactly(Some(message.clone()));
             }
             Outcome::Cancelled => self.cancelled(attempt, now),
             _ => {}
@@ -166,16 +167,16 @@ impl Life {
     }
 
     /// The last event has a message of the store's own.
-    pub(super) fn in_the_stores_words(&mut self) {
-        if let Some(told) = self.told.last_mut() {
-            told.message = Message::Any;
+    pub(super) fn accept_any_last_message(&mut self) {
+        if let Some(events) = self.events.last_mut() {
+            events.message = ExpectedMessage::Any;
         }
     }
 
     /// The completion has skipped these new jobs.
-    pub(super) fn completed_without(&mut self, left_out: &[Skipped]) {
-        if let Some(told) = self.told.last_mut() {
-            let names: Vec<_> = left_out
+    pub(super) fn skipped_children(&mut self, skipped: &[SkippedChild]) {
+        if let Some(events) = self.events.last_mut() {
+            let names: Vec<_> = skipped
                 .iter()
                 .map(|job| format!("{} (not ended)", job.name))
                 .collect();
@@ -183,68 +184,71 @@ impl Life {
                 "not enqueued, because another job has the id: {}",
                 names.join(", ")
             );
-            if left_out.iter().any(|job| !job.is_duplicate) {
+            if skipped.iter().any(|job| !job.is_duplicate) {
                 text.push_str(". A job of another kind is no duplicate: choose another id");
             }
-            if let Message::Exactly(Some(note)) = &told.message {
+            if let ExpectedMessage::Exactly(Some(note)) = &events.message {
                 text = format!("{note}; {text}");
             }
-            told.message = Message::Exactly(Some(text));
+            events.message = ExpectedMessage::Exactly(Some(text));
         }
     }
 
-    pub(super) fn cancelled(&mut self, attempt: u32, now: Window) {
-        self.tell("cancelled", attempt, now.micros()).message = Message::Any;
-        self.error = Some(Fault {
+    pub(super) fn cancelled(&mut self, attempt: u32, now: TimeWindow) {
+        self.push_event("cancelled", attempt, now.micros()).message = ExpectedMessage::Any;
+        self.error = Some(ExpectedError {
             reason: FailureReason::Cancelled,
-            message: Message::Any,
+            message: ExpectedMessage::Any,
             attempt,
             at_us: now.micros(),
         });
         self.ended_us = Some(now.micros());
     }
 
-    pub(super) fn rescheduled(&mut self, attempt: u32, now: Window) {
-        self.tell("rescheduled", attempt, now.micros());
+    pub(super) fn rescheduled(&mut self, attempt: u32, now: TimeWindow) {
+        self.push_event("rescheduled", attempt, now.micros());
     }
 
-    pub(super) fn edited(&mut self, attempt: u32, now: Window) {
-        self.tell("edited", attempt, now.micros());
+    pub(super) fn edited(&mut self, attempt: u32, now: TimeWindow) {
+        self.push_event("edited", attempt, now.micros());
     }
 
     /// The job was lost and made again.
-    pub(super) fn restored(&mut self, attempt: u32, now: Window) {
-        self.tell("restored", attempt, now.micros()).message = Message::Any;
+    pub(super) fn restored(&mut self, attempt: u32, now: TimeWindow) {
+        self.push_event("restored", attempt, now.micros()).message = ExpectedMessage::Any;
     }
 
-    pub(super) fn requeued(&mut self, now: Window) {
-        self.tell("requeued", 0, now.micros());
+    pub(super) fn requeued(&mut self, now: TimeWindow) {
+        self.push_event("requeued", 0, now.micros());
         (self.started_us, self.ended_us, self.lateness_us) = (None, None, None);
         (self.runner, self.handler, self.error) = (None, None, None);
     }
 
     /// Its runner was lost; `runner` is its name, if it is still known.
-    pub(super) fn reclaimed(&mut self, attempt: u32, runner: Option<String>, now: Window) {
-        let told = self.tell("reclaimed", attempt, now.micros());
-        (told.runner, told.reason, told.message) =
-            (runner.clone(), Some(FailureReason::Lost), Message::Any);
+    pub(super) fn reclaimed(&mut self, attempt: u32, runner: Option<String>, now: TimeWindow) {
+        let events = self.push_event("reclaimed", attempt, now.micros());
+        (events.runner, events.reason, events.message) = (
+            runner.clone(),
+            Some(FailureReason::Lost),
+            ExpectedMessage::Any,
+        );
         self.lost(attempt, now);
         (self.started_us, self.lateness_us, self.handler) = (None, None, None);
         self.runner = runner;
     }
 
     /// That was the last crash or attempt.
-    pub(super) fn given_up(&mut self, attempt: u32, now: Window) {
-        let told = self.tell("dead", attempt, now.micros());
-        (told.reason, told.message) = (Some(FailureReason::Lost), Message::Any);
+    pub(super) fn died_of_crash(&mut self, attempt: u32, now: TimeWindow) {
+        let events = self.push_event("dead", attempt, now.micros());
+        (events.reason, events.message) = (Some(FailureReason::Lost), ExpectedMessage::Any);
         self.lost(attempt, now);
     }
 
-    fn lost(&mut self, attempt: u32, now: Window) {
+    fn lost(&mut self, attempt: u32, now: TimeWindow) {
         let at_us = now.micros();
-        self.error = Some(Fault {
+        self.error = Some(ExpectedError {
             reason: FailureReason::Lost,
-            message: Message::Any,
+            message: ExpectedMessage::Any,
             attempt,
             at_us,
         });
@@ -252,8 +256,8 @@ impl Life {
     }
 
     /// When the last attempt ended, in milliseconds since 1970.
-    pub(super) fn ended_ms(&self) -> Option<Window> {
-        self.ended_us.map(|at| Window {
+    pub(super) fn ended_ms(&self) -> Option<TimeWindow> {
+        self.ended_us.map(|at| TimeWindow {
             lo: at.lo / 1_000,
             hi: at.hi / 1_000,
         })
@@ -261,7 +265,7 @@ impl Life {
 
     /// The most bytes that its events take.
     pub(super) fn bytes_max(&self) -> usize {
-        self.told.len() * 600
+        self.events.len() * 600
     }
 
     /// Whether the last failure has this text in its reason or message; `None` when the store's own words decide.
@@ -271,47 +275,51 @@ impl Life {
         };
         match &error.message {
             _ if error.reason.as_str().contains(text) => Some(true),
-            Message::Exactly(message) => {
+            ExpectedMessage::Exactly(message) => {
                 Some(message.as_deref().unwrap_or_default().contains(text))
             }
-            Message::Any => None,
+            ExpectedMessage::Any => None,
         }
     }
 
     /// Whether the store shows the same history. `running` is true for a running job: it shows its present attempt, and
     /// the history before it.
-    pub(super) fn agree(&mut self, seen: &JobView, running: bool) -> Result<()> {
+    pub(super) fn check_view(&mut self, observed: &JobView, is_running: bool) -> Result<()> {
         ensure!(
-            self.told.len() == seen.history.len(),
+            self.events.len() == observed.history.len(),
             "{} events, expected {}: {:?}, expected {:?}",
-            seen.history.len(),
-            self.told.len(),
-            seen.history,
-            self.told
+            observed.history.len(),
+            self.events.len(),
+            observed.history,
+            self.events
         );
-        for (told, seen) in self.told.iter_mut().zip(&seen.history) {
-            told.agree(seen)?;
+        for (events, observed) in self.events.iter_mut().zip(&observed.history) {
+            events.check_view(observed)?;
         }
-        match (&mut self.error, &seen.error) {
+        match (&mut self.error, &observed.error) {
             (None, None) => {}
-            (Some(error), Some(seen)) => {
-                let same = error.reason == seen.reason
-                    && error.attempt == seen.attempt
-                    && (error.message.fits(Some(&seen.message))
-                        || (seen.message.is_empty() && error.message.fits(None)));
-                ensure!(same, "the error is {seen:?}, expected {error:?}");
-                error.at_us.pin("the moment of the error", seen.at_us)?;
+            (Some(error), Some(observed)) => {
+                let same = error.reason == observed.reason
+                    && error.attempt == observed.attempt
+                    && (error.message.matches(Some(&observed.message))
+                        || (observed.message.is_empty() && error.message.matches(None)));
+                ensure!(same, "the error is {observed:?}, expected {error:?}");
+                error
+                    .at_us
+                    .narrow_to("the moment of the error", observed.at_us)?;
             }
-            (expected, seen) => anyhow::bail!("the error is {seen:?}, expected {expected:?}"),
+            (expected, observed) => {
+                anyhow::bail!("the error is {observed:?}, expected {expected:?}")
+            }
         }
-        if running {
+        if is_running {
             return Ok(());
         }
-        let got = (
-            seen.started_us,
-            seen.lateness_us,
-            &seen.runner,
-            &seen.handler,
+        let actual = (
+            observed.started_us,
+            observed.lateness_us,
+            &observed.runner,
+            &observed.handler,
         );
         let expected = (
             self.started_us,
@@ -320,25 +328,25 @@ impl Life {
             &self.handler,
         );
         ensure!(
-            got == expected,
-            "start, lateness, runner, handler are {got:?}, expected {expected:?}"
+            actual == expected,
+            "start, lateness, runner, handler are {actual:?}, expected {expected:?}"
         );
-        match (&mut self.ended_us, seen.ended_us) {
+        match (&mut self.ended_us, observed.ended_us) {
             (None, None) => Ok(()),
-            (Some(at), Some(seen)) => at.pin("the end", seen),
-            (expected, seen) => anyhow::bail!("the end is {seen:?}, expected {expected:?}"),
+            (Some(at), Some(observed)) => at.narrow_to("the end", observed),
+            (expected, observed) => anyhow::bail!("the end is {observed:?}, expected {expected:?}"),
         }
     }
 }
 
 fn reason_of(outcome: &Outcome) -> (Option<FailureReason>, Option<String>) {
-    let some = |text: &String| (!text.is_empty()).then(|| text.clone());
+    let non_empty = |text: &String| (!text.is_empty()).then(|| text.clone());
     match outcome {
         Outcome::Retry {
             reason, message, ..
         }
-        | Outcome::Dead { reason, message } => (Some(*reason), some(message)),
-        Outcome::Released { message } => (None, message.as_ref().and_then(some)),
+        | Outcome::Dead { reason, message } => (Some(*reason), non_empty(message)),
+        Outcome::Released { message } => (None, message.as_ref().and_then(non_empty)),
         _ => (None, None),
     }
 }

@@ -10,9 +10,9 @@ use hourhand_core::names::JobId;
 use hourhand_store::{ClaimedJob, Lane, Lease, RecallAction, SessionId};
 
 use self::deadline::{deadline_of, expiry_of};
-use super::gates::rates::Start;
-use super::history::Life;
-use super::window::Window;
+use super::gates::rates::CountedStart;
+use super::history::JobHistory;
+use super::window::TimeWindow;
 
 /// Jobs with this many crashes are claimed one at a time.
 pub(super) const SUSPECT_CRASHES: u32 = CRASHES_MAX - 1;
@@ -21,42 +21,42 @@ const LOGS_KEPT: usize = 20;
 
 /// Where a job is.
 #[derive(Debug, Clone)]
-pub(super) enum Spot {
+pub(super) enum JobPhase {
     Waiting,
-    Leased(Taken),
-    Finished(Finished),
+    Leased(ActiveLease),
+    Finished(FinishedJob),
 }
 
 /// A lease with the data of its claim.
 #[derive(Debug, Clone)]
-pub(super) struct Taken {
+pub(super) struct ActiveLease {
     pub(super) lease: Lease,
     pub(super) attempt: u32,
-    pub(super) max: u32,
+    pub(super) max_attempts: u32,
     pub(super) claimed_ms: u64,
     /// An operator's request to its runner.
     pub(super) recall: Option<RecallAction>,
     /// It may have been prefetched, and so recalled, when its queue was paused or purged. The next heartbeat shows it.
     pub(super) maybe_recalled: bool,
     /// Whether it counts for the concurrency of its kind.
-    pub(super) has_place: bool,
+    pub(super) uses_kind_slot: bool,
     /// Whether the runner has claimed it only to give it a key. Then it counts as prefetched, whatever its due time.
     pub(super) is_for_key: bool,
     /// What its claim has counted against rates.
-    pub(super) starts: Vec<Start>,
+    pub(super) starts: Vec<CountedStart>,
 }
 
-impl Taken {
+impl ActiveLease {
     /// A lease that counts for no limit.
-    pub(super) fn new(lease: Lease, got: &ClaimedJob, claimed_ms: u64) -> Self {
+    pub(super) fn new(lease: Lease, actual: &ClaimedJob, claimed_ms: u64) -> Self {
         Self {
             lease,
-            attempt: got.attempt,
-            max: got.max_attempts,
+            attempt: actual.attempt,
+            max_attempts: actual.max_attempts,
             claimed_ms,
             recall: None,
             maybe_recalled: false,
-            has_place: false,
+            uses_kind_slot: false,
             is_for_key: false,
             starts: Vec::new(),
         }
@@ -65,22 +65,22 @@ impl Taken {
 
 /// The end of a job, and how long it is kept. All in milliseconds since 1970.
 #[derive(Debug, Clone)]
-pub(super) struct Finished {
+pub(super) struct FinishedJob {
     pub(super) state: JobState,
-    pub(super) ended: Window,
+    pub(super) ended: TimeWindow,
     /// `None` for never.
-    pub(super) expire: Option<Window>,
-    pub(super) forget: Window,
+    pub(super) record_expiry: Option<TimeWindow>,
+    pub(super) id_expiry: TimeWindow,
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct ModelJob {
     pub(super) job: Job,
-    pub(super) enqueued: Window,
+    pub(super) enqueued: TimeWindow,
     /// The latest time of its first start, by `expires_in`.
-    pub(super) expiry: Option<Window>,
+    pub(super) expiry: Option<TimeWindow>,
     /// The latest time of any start.
-    pub(super) deadline: Option<Window>,
+    pub(super) deadline: Option<TimeWindow>,
     /// The records of the earlier jobs of its id that were open when it took the id.
     pub(super) follows: Vec<u64>,
     /// Whether it is in the lane for keys.
@@ -97,123 +97,134 @@ pub(super) struct ModelJob {
     /// Whether its batch waits for it.
     pub(super) is_member: bool,
     /// Whether it is a last job whose batch has ended.
-    pub(super) has_numbers: bool,
+    pub(super) has_batch_counts: bool,
     /// Whether the caller chose the id.
-    pub(super) explicit: bool,
+    pub(super) has_chosen_id: bool,
     /// The id that its handler sees. A newer job may have it by now, and this one another name.
     pub(super) own_id: JobId,
     /// Whether it has such a name.
-    pub(super) followed: bool,
+    pub(super) is_superseded: bool,
     /// Known since the first claim.
     pub(super) record: Option<u64>,
     /// Its place among jobs that are due at the same time.
     pub(super) order: u64,
-    pub(super) spot: Spot,
-    due: Window,
+    pub(super) phase: JobPhase,
+    due: TimeWindow,
     /// The requested time of day. It does not follow a correction of the clock.
-    pub(super) at: Option<u64>,
+    pub(super) fixed_due_ms: Option<u64>,
     /// Attempts used.
     pub(super) attempt: u32,
     /// The attempts by the last claim.
-    pub(super) max: Option<u32>,
+    pub(super) max_attempts: Option<u32>,
     pub(super) crashes: u32,
     /// The last settled lease, which may settle again.
-    pub(super) last: Option<(SessionId, u64)>,
+    pub(super) last_settled: Option<(SessionId, u64)>,
     /// Conflicts in a row until then.
     pub(super) conflicts: u32,
     /// The last reported progress, with its lease.
     pub(super) progress: Option<(JobProgress, u32, (SessionId, u64))>,
-    pub(super) life: Life,
+    pub(super) history: JobHistory,
     pub(super) result: Option<Bytes>,
     /// Number of requeues, attempt and text of each.
     pub(super) logs: Vec<(u32, u32, String)>,
     /// The limit in bytes under which it has ended in this step.
-    pub(super) ended_under: Option<u64>,
+    pub(super) pending_byte_limit: Option<u64>,
     /// Counts the requeues that have logs before them.
-    log_life: u32,
+    log_generation: u32,
 }
 
 impl ModelJob {
     /// A new job that the store took at `now`.
-    pub(super) fn new(asked: &NewJob, id: &JobId, due: Window, order: u64, now: Window) -> Self {
+    pub(super) fn new(
+        new_job: &NewJob,
+        id: &JobId,
+        due: TimeWindow,
+        order: u64,
+        now: TimeWindow,
+    ) -> Self {
         let job = Job {
             id: id.clone(),
-            kind: asked.kind.clone(),
-            queue: asked.queue.clone(),
-            priority: asked.priority,
+            kind: new_job.kind.clone(),
+            queue: new_job.queue.clone(),
+            priority: new_job.priority,
             enqueued_ms: now.lo,
-            max_attempts: asked.max_attempts,
-            timeout_ms: asked.timeout_ms,
-            meta: asked.meta.clone(),
-            traceparent: asked.traceparent.clone(),
-            source: asked.source.clone(),
-            payload: asked.payload.clone(),
+            max_attempts: new_job.max_attempts,
+            timeout_ms: new_job.timeout_ms,
+            meta: new_job.meta.clone(),
+            traceparent: new_job.traceparent.clone(),
+            source: new_job.source.clone(),
+            payload: new_job.payload.clone(),
         };
         Self {
             job,
             enqueued: now,
-            expiry: expiry_of(&asked.meta, now),
-            deadline: deadline_of(&asked.meta, now),
+            expiry: expiry_of(&new_job.meta, now),
+            deadline: deadline_of(&new_job.meta, now),
             follows: Vec::new(),
-            is_keyed: asked.key().is_some(),
+            is_keyed: new_job.key().is_some(),
             has_run: false,
             was_requeued: false,
             has_had_turn: false,
             holds_key: false,
             dead_keeps_key: false,
-            is_member: asked.batch().is_some(),
-            has_numbers: false,
-            explicit: asked.id.is_some(),
+            is_member: new_job.batch().is_some(),
+            has_batch_counts: false,
+            has_chosen_id: new_job.id.is_some(),
             own_id: id.clone(),
-            followed: false,
+            is_superseded: false,
             record: None,
             order,
-            spot: Spot::Waiting,
+            phase: JobPhase::Waiting,
             due,
-            at: None,
+            fixed_due_ms: None,
             attempt: 0,
-            max: None,
+            max_attempts: None,
             crashes: 0,
-            last: None,
+            last_settled: None,
             conflicts: 0,
             progress: None,
-            life: Life::new(now),
+            history: JobHistory::new(now),
             result: None,
             logs: Vec::new(),
-            ended_under: None,
-            log_life: 1,
+            pending_byte_limit: None,
+            log_generation: 1,
         }
     }
 
     /// A job that a runner had in flight and the store did not know any more.
-    pub(super) fn made_again(offered: &ClaimedJob, record: u64, order: u64, now: Window) -> Self {
-        let asked = NewJob::new(offered.job.kind.clone());
-        let enqueued = Window::exact(offered.job.enqueued_ms);
+    pub(super) fn restored_from(
+        offered: &ClaimedJob,
+        record: u64,
+        order: u64,
+        now: TimeWindow,
+    ) -> Self {
+        let new_job = NewJob::new(offered.job.kind.clone());
+        let enqueued = TimeWindow::exact(offered.job.enqueued_ms);
         let mut job = Self::new(
-            &asked,
+            &new_job,
             &offered.job.id,
-            Window::exact(offered.due_ms),
+            TimeWindow::exact(offered.due_ms),
             order,
             enqueued,
         );
         job.job = offered.job.clone();
         let made = format!("{record}-");
-        job.explicit = !offered.job.id.as_str().starts_with(&made);
-        (job.attempt, job.max) = (offered.attempt - 1, Some(offered.max_attempts));
+        job.has_chosen_id = !offered.job.id.as_str().starts_with(&made);
+        (job.attempt, job.max_attempts) = (offered.attempt - 1, Some(offered.max_attempts));
         job.crashes = offered.crashes;
-        job.life.restored(job.attempt, now);
+        job.history.restored(job.attempt, now);
         job
     }
 
     /// Its name once a newer job has its id.
-    pub(super) fn follow(&mut self, record: u64) {
+    pub(super) fn supersede(&mut self, record: u64) {
         let name = format!("{}~{record}", self.own_id);
         self.job.id = JobId::new(&name).expect("an id");
-        (self.explicit, self.followed, self.record) = (false, true, Some(record));
+        (self.has_chosen_id, self.is_superseded, self.record) = (false, true, Some(record));
     }
 
     /// The job as its handler gets it.
-    pub(super) fn handed_out(&self) -> Job {
+    pub(super) fn as_claimed(&self) -> Job {
         Job {
             id: self.own_id.clone(),
             ..self.job.clone()
@@ -237,24 +248,24 @@ impl ModelJob {
     }
 
     /// A prefetched job has not started.
-    pub(super) fn has_started(&self, now: Window) -> bool {
-        self.has_run || self.runs(now)
+    pub(super) fn has_started(&self, now: TimeWindow) -> bool {
+        self.has_run || self.is_running(now)
     }
 
-    pub(super) fn runs(&self, now: Window) -> bool {
-        self.taken().is_some() && !self.is_leased_for_key() && self.is_due(now)
+    pub(super) fn is_running(&self, now: TimeWindow) -> bool {
+        self.active_lease().is_some() && !self.is_leased_for_key() && self.is_due(now)
     }
 
     pub(super) fn is_leased_for_key(&self) -> bool {
-        self.taken().is_some_and(|taken| taken.is_for_key)
+        self.active_lease().is_some_and(|active| active.is_for_key)
     }
 
     /// Asks its runner to release it, but keeps an earlier cancel. Returns whether it has a lease.
     pub(super) fn recall(&mut self) -> bool {
-        let Spot::Leased(taken) = &mut self.spot else {
+        let JobPhase::Leased(active) = &mut self.phase else {
             return false;
         };
-        taken.recall.get_or_insert(RecallAction::Release);
+        active.recall.get_or_insert(RecallAction::Release);
         true
     }
 
@@ -264,28 +275,28 @@ impl ModelJob {
     }
 
     /// Moves it to the end of a delay; the store's view has the exact time.
-    pub(super) fn set_due(&mut self, due: Window) {
-        (self.due, self.at) = (due, None);
+    pub(super) fn set_due(&mut self, due: TimeWindow) {
+        (self.due, self.fixed_due_ms) = (due, None);
     }
 
     pub(super) fn is_suspect(&self) -> bool {
         self.crashes >= SUSPECT_CRASHES
     }
 
-    pub(super) fn waits(&self) -> bool {
-        matches!(self.spot, Spot::Waiting)
+    pub(super) fn is_waiting(&self) -> bool {
+        matches!(self.phase, JobPhase::Waiting)
     }
 
-    pub(super) fn taken(&self) -> Option<&Taken> {
-        if let Spot::Leased(taken) = &self.spot {
-            Some(taken)
+    pub(super) fn active_lease(&self) -> Option<&ActiveLease> {
+        if let JobPhase::Leased(active) = &self.phase {
+            Some(active)
         } else {
             None
         }
     }
 
-    pub(super) fn finished(&self) -> Option<&Finished> {
-        if let Spot::Finished(finished) = &self.spot {
+    pub(super) fn finished(&self) -> Option<&FinishedJob> {
+        if let JobPhase::Finished(finished) = &self.phase {
             Some(finished)
         } else {
             None
@@ -294,39 +305,44 @@ impl ModelJob {
 
     /// Whether this lease may settle it.
     pub(super) fn is_under(&self, lease: &Lease) -> bool {
-        self.taken().is_some_and(|taken| taken.lease == *lease)
+        self.active_lease()
+            .is_some_and(|active| active.lease == *lease)
     }
 
     /// The store has corrected its clock: durations keep their length.
-    pub(super) fn correct(&mut self, by_ms: i64) {
-        if self.at != Some(self.due()) && self.finished().is_none() {
-            self.due = self.due.moved(by_ms);
+    pub(super) fn correct_clock(&mut self, by_ms: i64) {
+        if self.fixed_due_ms != Some(self.due()) && self.finished().is_none() {
+            self.due = self.due.shifted(by_ms);
         }
-        match &mut self.spot {
-            Spot::Waiting => {}
-            Spot::Leased(taken) => taken.claimed_ms = taken.claimed_ms.saturating_add_signed(by_ms),
-            Spot::Finished(finished) => {
-                finished.ended = finished.ended.moved(by_ms);
-                finished.expire = finished.expire.map(|expire| expire.moved(by_ms));
-                finished.forget = finished.forget.moved(by_ms);
+        match &mut self.phase {
+            JobPhase::Waiting => {}
+            JobPhase::Leased(active) => {
+                active.claimed_ms = active.claimed_ms.saturating_add_signed(by_ms)
+            }
+            JobPhase::Finished(finished) => {
+                finished.ended = finished.ended.shifted(by_ms);
+                finished.record_expiry = finished
+                    .record_expiry
+                    .map(|record_expiry| record_expiry.shifted(by_ms));
+                finished.id_expiry = finished.id_expiry.shifted(by_ms);
             }
         }
     }
 
     /// Whether its due time has come, for a moment at which that is certain.
-    pub(super) fn is_due(&self, now: Window) -> bool {
+    pub(super) fn is_due(&self, now: TimeWindow) -> bool {
         now.reached(self.due()).unwrap_or(true)
     }
 
     /// The states in which it may show itself at a moment.
-    pub(super) fn states(&self, now: Window) -> Vec<JobState> {
+    pub(super) fn states(&self, now: TimeWindow) -> Vec<JobState> {
         let mut states = Vec::new();
-        if let Spot::Finished(finished) = &self.spot {
+        if let JobPhase::Finished(finished) = &self.phase {
             return vec![finished.state];
         }
-        let due = Window::reached(now, self.due());
+        let due = TimeWindow::reached(now, self.due());
         if due != Some(false) {
-            states.push(if self.waits() || self.is_leased_for_key() {
+            states.push(if self.is_waiting() || self.is_leased_for_key() {
                 JobState::Ready
             } else {
                 JobState::Running
@@ -339,10 +355,13 @@ impl ModelJob {
     }
 
     /// The progress that is shown at this attempt.
-    fn shown_progress(&self, attempt: u32, running: bool) -> Option<(u8, &str, u32)> {
+    fn shown_progress(&self, attempt: u32, is_running: bool) -> Option<(u8, &str, u32)> {
         let (progress, of, by) = self.progress.as_ref()?;
-        let current = match (self.taken().filter(|_| running), &self.last) {
-            (Some(taken), _) => *by == (taken.lease.session.clone(), taken.lease.token),
+        let current = match (
+            self.active_lease().filter(|_| is_running),
+            &self.last_settled,
+        ) {
+            (Some(active), _) => *by == (active.lease.session.clone(), active.lease.token),
             (None, Some(last)) => by == last && self.conflicts == 0,
             (None, None) => true,
         };
@@ -351,16 +370,16 @@ impl ModelJob {
 
     pub(super) fn write_log(&mut self, attempt: u32, text: &str) {
         if self.last_logged().is_some_and(|last| attempt < last) {
-            self.log_life += 1;
+            self.log_generation += 1;
         }
-        let life = self.log_life;
+        let history = self.log_generation;
         match self
             .logs
             .iter_mut()
-            .find(|(in_life, of, _)| (*in_life, *of) == (life, attempt))
+            .find(|(in_life, of, _)| (*in_life, *of) == (history, attempt))
         {
             Some((.., kept)) => text.clone_into(kept),
-            None => self.logs.push((life, attempt, text.to_owned())),
+            None => self.logs.push((history, attempt, text.to_owned())),
         }
         if self.logs.len() > LOGS_KEPT {
             self.logs.remove(0);
@@ -368,41 +387,41 @@ impl ModelJob {
     }
 
     pub(super) fn drop_logs(&mut self) {
-        (self.logs, self.log_life, self.progress) = (Vec::new(), 0, None);
+        (self.logs, self.log_generation, self.progress) = (Vec::new(), 0, None);
     }
 
     /// The last attempt that has logged anything since the last requeue.
     fn last_logged(&self) -> Option<u32> {
         self.logs
             .last()
-            .filter(|(life, ..)| *life == self.log_life)
+            .filter(|(history, ..)| *history == self.log_generation)
             .map(|(_, attempt, _)| *attempt)
     }
 
     /// A requeue: attempts are reset, and later logs follow the earlier ones.
-    pub(super) fn begin_anew(&mut self) {
+    pub(super) fn reset_for_requeue(&mut self) {
         (self.result, self.progress) = (None, None);
-        self.begin_step();
+        self.reset_attempts();
     }
 
-    pub(super) fn begin_step(&mut self) {
+    pub(super) fn reset_attempts(&mut self) {
         (self.attempt, self.crashes) = (0, 0);
-        self.log_life += u32::from(self.last_logged().is_some());
+        self.log_generation += u32::from(self.last_logged().is_some());
     }
 
     /// Whether the store's view at some moment of `now` is as expected. Exact times that were unknown are known
     /// afterwards. `runner` is the name of the runner with the lease.
-    pub(super) fn agree(
+    pub(super) fn check_view(
         &mut self,
-        seen: &JobView,
+        observed: &JobView,
         runner: Option<&str>,
-        now: Window,
+        now: TimeWindow,
     ) -> Result<()> {
         self.enqueued
-            .pin("the time of the enqueue", seen.job.enqueued_ms)?;
-        self.job.enqueued_ms = seen.job.enqueued_ms;
-        self.agree_on_deadlines(&seen.job)?;
-        let follows: Vec<u64> = seen.job.follows().collect();
+            .narrow_to("the time of the enqueue", observed.job.enqueued_ms)?;
+        self.job.enqueued_ms = observed.job.enqueued_ms;
+        self.check_deadlines(&observed.job)?;
+        let follows: Vec<u64> = observed.job.follows().collect();
         ensure!(
             follows == self.follows,
             "it follows {follows:?}, expected {:?}",
@@ -410,88 +429,88 @@ impl ModelJob {
         );
         if self.awaited_batch().is_some() {
             // The numbers count only from the end of the batch on.
-            self.job.payload = seen.job.payload.clone();
+            self.job.payload = observed.job.payload.clone();
         }
         ensure!(
-            is_shown_alike(&self.job, &seen.job),
+            has_same_visible_fields(&self.job, &observed.job),
             "the job is {:?}, expected {:?}",
-            seen.job,
+            observed.job,
             self.job
         );
-        self.due.pin("the due time", seen.due_ms)?;
+        self.due.narrow_to("the due time", observed.due_ms)?;
         let states = self.states(now);
         ensure!(
-            states.contains(&seen.state),
+            states.contains(&observed.state),
             "the state is {}, expected {states:?}",
-            seen.state
+            observed.state
         );
-        let running = seen.state == JobState::Running;
+        let is_running = observed.state == JobState::Running;
         let own = self
-            .max
+            .max_attempts
             .or(self.job.max_attempts)
             .unwrap_or(MAX_ATTEMPTS_DEFAULT);
-        let (attempt, maxes) = match self.taken() {
-            Some(taken) if running => (taken.attempt, [taken.max; 2]),
-            Some(taken) => (self.attempt, [own, taken.max]),
+        let (attempt, allowed_limits) = match self.active_lease() {
+            Some(active) if is_running => (active.attempt, [active.max_attempts; 2]),
+            Some(active) => (self.attempt, [own, active.max_attempts]),
             None => (self.attempt, [own; 2]),
         };
         ensure!(
-            seen.attempt == attempt,
+            observed.attempt == attempt,
             "the attempt is {}, expected {attempt}",
-            seen.attempt
+            observed.attempt
         );
         ensure!(
-            maxes.contains(&seen.max_attempts),
-            "max_attempts is {}, not of {maxes:?}",
-            seen.max_attempts
+            allowed_limits.contains(&observed.max_attempts),
+            "max_attempts is {}, not of {allowed_limits:?}",
+            observed.max_attempts
         );
         ensure!(
-            seen.crashes == self.crashes,
+            observed.crashes == self.crashes,
             "crashes are {}, expected {}",
-            seen.crashes,
+            observed.crashes,
             self.crashes
         );
         ensure!(
-            seen.result == self.result,
+            observed.result == self.result,
             "the result is {:?}, expected {:?}",
-            seen.result,
+            observed.result,
             self.result
         );
-        let told = seen
+        let told = observed
             .progress
             .as_ref()
             .map(|told| (told.percent, told.message.as_str(), told.attempt));
-        let expected = self.shown_progress(seen.attempt, running);
+        let expected = self.shown_progress(observed.attempt, is_running);
         ensure!(
             told == expected,
             "the progress is {told:?}, expected {expected:?}"
         );
-        if let Some(taken) = self.taken().filter(|_| running) {
-            let started_us = taken.claimed_ms.max(self.due()) * 1_000;
-            let got = (
-                seen.started_us,
-                seen.ended_us,
-                seen.lateness_us,
-                seen.runner.as_deref(),
+        if let Some(active) = self.active_lease().filter(|_| is_running) {
+            let started_us = active.claimed_ms.max(self.due()) * 1_000;
+            let actual = (
+                observed.started_us,
+                observed.ended_us,
+                observed.lateness_us,
+                observed.runner.as_deref(),
             );
             let expected = (Some(started_us), None, None, runner);
             ensure!(
-                got == expected,
-                "start, end, lateness, runner are {got:?}, expected {expected:?}"
+                actual == expected,
+                "start, end, lateness, runner are {actual:?}, expected {expected:?}"
             );
             ensure!(
-                seen.handler.is_none(),
+                observed.handler.is_none(),
                 "a handler is named before the run has ended"
             );
         }
-        self.life
-            .agree(seen, running)
-            .with_context(|| format!("in {}", seen.state))
+        self.history
+            .check_view(observed, is_running)
+            .with_context(|| format!("in {}", observed.state))
     }
 }
 
 /// Whether two jobs are equal apart from their hidden metadata, which operate/hidden.rs tests.
-pub(super) fn is_shown_alike(one: &Job, other: &Job) -> bool {
+pub(super) fn has_same_visible_fields(one: &Job, other: &Job) -> bool {
     let shown = |job: &Job| {
         let mut meta: Vec<_> = job.shown_meta().cloned().collect();
         // Only the caller's own keys keep their order.

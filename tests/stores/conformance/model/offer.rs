@@ -4,28 +4,28 @@ use anyhow::{Context, Result, ensure};
 use hourhand_core::job::JobState;
 use hourhand_store::{ClaimedJob, JobRestoreOutcome, Lease, ListedLease};
 
-use super::job::{ModelJob, Spot, Taken};
-use super::state::{Key, Model};
-use super::window::Window;
+use super::job::{ActiveLease, JobPhase, ModelJob};
+use super::state::{JobKey, StoreModel};
+use super::window::TimeWindow;
 
-impl Model {
+impl StoreModel {
     /// `leases` are those that the store listed a moment later.
     pub(super) fn offer(
         &mut self,
         jobs: &[ClaimedJob],
-        answers: &[JobRestoreOutcome],
+        replies: &[JobRestoreOutcome],
         leases: &[ListedLease],
-        now: Window,
+        now: TimeWindow,
     ) -> Result<()> {
         ensure!(
-            jobs.len() == answers.len(),
+            jobs.len() == replies.len(),
             "{} answers to {} offers",
-            answers.len(),
+            replies.len(),
             jobs.len()
         );
-        for (i, (job, answer)) in jobs.iter().zip(answers).enumerate() {
-            self.offer_one(job, *answer, leases, now)
-                .with_context(|| format!("offer {i}, {}: {answer:?}", job.job.id))?;
+        for (i, (job, reply)) in jobs.iter().zip(replies).enumerate() {
+            self.offer_one(job, *reply, leases, now)
+                .with_context(|| format!("offer {i}, {}: {reply:?}", job.job.id))?;
         }
         Ok(())
     }
@@ -33,20 +33,20 @@ impl Model {
     fn offer_one(
         &mut self,
         offered: &ClaimedJob,
-        answer: JobRestoreOutcome,
+        reply: JobRestoreOutcome,
         leases: &[ListedLease],
-        now: Window,
+        now: TimeWindow,
     ) -> Result<()> {
         let key = self.key_of(offered);
-        if let Some(record) = self.has(offered) {
+        if let Some(record) = self.record_under_lease(offered) {
             ensure!(
-                answer == JobRestoreOutcome::Kept { record },
+                reply == JobRestoreOutcome::Kept { record },
                 "expected it to be kept as {record}"
             );
             return Ok(());
         }
-        let expected = self.fate(&key, offered, answer, now);
-        let record = match (expected, answer) {
+        let expected = self.accepts_offer(&key, offered, reply, now);
+        let record = match (expected, reply) {
             (false, JobRestoreOutcome::Taken) => return Ok(()),
             (true, JobRestoreOutcome::Restored { record }) => record,
             _ => anyhow::bail!("expected that it was restored: {expected}"),
@@ -55,30 +55,30 @@ impl Model {
             record,
             ..offered.lease.clone()
         };
-        let seen = leases
+        let observed = leases
             .iter()
-            .find(|seen| seen.lease == lease)
+            .find(|observed| observed.lease == lease)
             .context("its lease is not listed")?;
-        let listed = Window {
+        let listed = TimeWindow {
             lo: now.lo,
             hi: now.hi,
         };
         ensure!(
-            listed.holds(seen.claimed_ms),
+            listed.contains(observed.claimed_ms),
             "leased at {}, and not in {now:?}",
-            seen.claimed_ms
+            observed.claimed_ms
         );
-        let taken = Taken::new(lease, offered, seen.claimed_ms);
+        let active = ActiveLease::new(lease, offered, observed.claimed_ms);
         if self
             .jobs
             .get(&key)
             .is_none_or(|job| came_before(job, offered))
         {
             let order = self.next_order();
-            self.remembered.remove(&key);
-            let made = ModelJob::made_again(offered, record, order, now);
+            self.retained_ids.remove(&key);
+            let made = ModelJob::restored_from(offered, record, order, now);
             if let Some(old) = self.jobs.insert(key.clone(), made) {
-                self.rename(old);
+                self.insert_superseded(old);
             }
             let job = &self.jobs[&key];
             self.lanes.insert(job.lane());
@@ -92,41 +92,49 @@ impl Model {
         );
         job.record = Some(record);
         // Whether it was due after a delay or at a time of day is unknown now.
-        (job.crashes, job.at) = (offered.crashes, Some(job.due()));
-        job.spot = Spot::Leased(taken);
+        (job.crashes, job.fixed_due_ms) = (offered.crashes, Some(job.due()));
+        job.phase = JobPhase::Leased(active);
         Ok(())
     }
 
     /// The record of the job with this lease, if there is one.
-    fn has(&self, offered: &ClaimedJob) -> Option<u64> {
+    fn record_under_lease(&self, offered: &ClaimedJob) -> Option<u64> {
         let Lease { session, token, .. } = &offered.lease;
-        let lease = &self.jobs.get(&self.key_of(offered))?.taken()?.lease;
+        let lease = &self.jobs.get(&self.key_of(offered))?.active_lease()?.lease;
         (lease.session == *session && lease.token == *token).then_some(lease.record)
     }
 
     /// Whether an offer is accepted. If it depends on the exact moment whether an id is remembered, the store's answer
     /// counts.
-    fn fate(&self, key: &Key, offered: &ClaimedJob, said: JobRestoreOutcome, now: Window) -> bool {
-        match (self.jobs.get(key), self.remembered.get(key)) {
+    fn accepts_offer(
+        &self,
+        key: &JobKey,
+        offered: &ClaimedJob,
+        reported: JobRestoreOutcome,
+        now: TimeWindow,
+    ) -> bool {
+        match (self.jobs.get(key), self.retained_ids.get(key)) {
             (Some(job), _) if came_before(job, offered) => match is_cancelled_later(job, offered) {
                 Some(is_later) => !is_later,
-                None => said != JobRestoreOutcome::Taken,
+                None => reported != JobRestoreOutcome::Taken,
             },
             (Some(job), _) => {
                 let same = (&job.job.kind, job.job.enqueued_ms)
                     == (&offered.job.kind, offered.job.enqueued_ms);
-                same && job.waits() && job.attempt < offered.attempt
+                same && job.is_waiting() && job.attempt < offered.attempt
             }
             (None, Some(old))
                 if old.due_ms < offered.job.enqueued_ms && old.due_ms != offered.due_ms =>
             {
                 true
             }
-            (None, Some(old)) => match (now.reached(old.forget.lo), now.reached(old.forget.hi)) {
-                (_, Some(true)) => true,
-                (Some(false), _) if !old.maybe_gone => false,
-                _ => said != JobRestoreOutcome::Taken,
-            },
+            (None, Some(old)) => {
+                match (now.reached(old.id_expiry.lo), now.reached(old.id_expiry.hi)) {
+                    (_, Some(true)) => true,
+                    (Some(false), _) if !old.maybe_gone => false,
+                    _ => reported != JobRestoreOutcome::Taken,
+                }
+            }
             (None, None) => true,
         }
     }

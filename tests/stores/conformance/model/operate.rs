@@ -7,31 +7,31 @@ use hourhand_store::{
     JobChangeOutcome, JobRanOrRequeuedFlags, JobRef, PayloadEdit, RecallAction, Retention,
 };
 
-use super::enqueue::{due_window, time_of_day};
-use super::hits::Rule;
-use super::job::{ModelJob, Spot};
-use super::state::{Key, Model, key_of};
-use super::window::Window;
+use super::coverage::StoreRule;
+use super::enqueue::{due_window, fixed_due_time};
+use super::job::{JobPhase, ModelJob};
+use super::state::{JobKey, StoreModel, key_of};
+use super::window::TimeWindow;
 
-impl Model {
+impl StoreModel {
     /// One verb on some jobs, in order.
-    pub(super) fn each(
+    pub(super) fn change_each(
         &mut self,
         jobs: &[JobRef],
-        verdicts: &[JobChangeOutcome],
-        mut verb: impl FnMut(&mut Self, &Key) -> JobChangeOutcome,
+        outcomes: &[JobChangeOutcome],
+        mut command: impl FnMut(&mut Self, &JobKey) -> JobChangeOutcome,
     ) -> Result<()> {
         ensure!(
-            verdicts.len() == jobs.len(),
+            outcomes.len() == jobs.len(),
             "{} verdicts on {} jobs",
-            verdicts.len(),
+            outcomes.len(),
             jobs.len()
         );
-        for (job, verdict) in jobs.iter().zip(verdicts) {
-            let expected = verb(self, &key_of(job));
+        for (job, outcome) in jobs.iter().zip(outcomes) {
+            let expected = command(self, &key_of(job));
             ensure!(
-                *verdict == expected,
-                "{job:?} is {verdict:?}, expected {expected:?}"
+                *outcome == expected,
+                "{job:?} is {outcome:?}, expected {expected:?}"
             );
         }
         Ok(())
@@ -40,9 +40,9 @@ impl Model {
     /// Cancelling by an id also cancels the open jobs of its kind that its holder follows.
     pub(super) fn cancel(
         &mut self,
-        key: &Key,
+        key: &JobKey,
         retention: Retention,
-        now: Window,
+        now: TimeWindow,
     ) -> JobChangeOutcome {
         let is_cancelled = |job: &ModelJob| {
             job.finished()
@@ -51,7 +51,7 @@ impl Model {
         let holder = self
             .jobs
             .get(key)
-            .filter(|job| !job.followed && is_cancelled(job));
+            .filter(|job| !job.is_superseded && is_cancelled(job));
         let holder = holder.filter(|job| {
             !matches!(
                 job.job.key(),
@@ -63,56 +63,66 @@ impl Model {
             self.jobs[other].is_open(now.lo) && self.jobs[other].lane() == self.jobs[key].lane()
         });
         for earlier in all {
-            self.hits.add(Rule::CancelReachesEarlierJob);
+            self.coverage.add(StoreRule::CancelReachesEarlierJob);
             self.cancel_one(&earlier, retention, now);
         }
         self.cancel_one(key, retention, now)
     }
 
-    fn cancel_one(&mut self, key: &Key, retention: Retention, now: Window) -> JobChangeOutcome {
+    fn cancel_one(
+        &mut self,
+        key: &JobKey,
+        retention: Retention,
+        now: TimeWindow,
+    ) -> JobChangeOutcome {
         let Some(job) = self.jobs.get_mut(key) else {
             return JobChangeOutcome::NotFound;
         };
-        match &mut job.spot {
-            Spot::Leased(taken) => {
-                taken.recall = Some(RecallAction::Cancel);
+        match &mut job.phase {
+            JobPhase::Leased(active) => {
+                active.recall = Some(RecallAction::Cancel);
                 JobChangeOutcome::Asked
             }
-            Spot::Finished(finished) if finished.state == JobState::Cancelled => {
+            JobPhase::Finished(finished) if finished.state == JobState::Cancelled => {
                 JobChangeOutcome::Done
             }
-            Spot::Finished(finished) => JobChangeOutcome::Conflict(finished.state),
-            Spot::Waiting => {
-                job.life.cancelled(job.attempt, now);
+            JobPhase::Finished(finished) => JobChangeOutcome::Conflict(finished.state),
+            JobPhase::Waiting => {
+                job.history.cancelled(job.attempt, now);
                 self.finish(key, JobState::Cancelled, retention, None, now);
                 JobChangeOutcome::Done
             }
         }
     }
 
-    pub(super) fn reschedule(&mut self, key: &Key, due: DueTime, now: Window) -> JobChangeOutcome {
+    pub(super) fn reschedule(
+        &mut self,
+        key: &JobKey,
+        due: DueTime,
+        now: TimeWindow,
+    ) -> JobChangeOutcome {
         let Some(job) = self.jobs.get_mut(key) else {
             return JobChangeOutcome::NotFound;
         };
-        match &job.spot {
-            Spot::Leased(_) => recall_or_running(job, now),
-            Spot::Finished(finished) => JobChangeOutcome::Conflict(finished.state),
-            Spot::Waiting => {
-                job.life.rescheduled(job.attempt, now);
+        match &job.phase {
+            JobPhase::Leased(_) => recall_or_running(job, now),
+            JobPhase::Finished(finished) => JobChangeOutcome::Conflict(finished.state),
+            JobPhase::Waiting => {
+                job.history.rescheduled(job.attempt, now);
                 // "Run now" keeps the place of a due job.
                 let latest_ms = if due == DueTime::NOW {
                     job.due()
                 } else {
                     u64::MAX
                 };
-                job.set_due(due_window(due, now).earlier(Window::exact(latest_ms)));
-                job.at = time_of_day(due, now);
+                job.set_due(due_window(due, now).earlier(TimeWindow::exact(latest_ms)));
+                job.fixed_due_ms = fixed_due_time(due, now);
                 JobChangeOutcome::Done
             }
         }
     }
 
-    pub(super) fn requeue(&mut self, key: &Key, now: Window) -> JobChangeOutcome {
+    pub(super) fn requeue(&mut self, key: &JobKey, now: TimeWindow) -> JobChangeOutcome {
         let order = self.next_order();
         self.rejoin_batch(key, now);
         let no_key_is_in_use = !self
@@ -122,21 +132,21 @@ impl Model {
         let Some(job) = self.jobs.get_mut(key) else {
             return JobChangeOutcome::NotFound;
         };
-        match &job.spot {
-            Spot::Leased(_) => recall_or_running(job, now),
-            Spot::Waiting if job.is_due(now) => JobChangeOutcome::Conflict(JobState::Ready),
-            Spot::Waiting | Spot::Finished(_) => {
+        match &job.phase {
+            JobPhase::Leased(_) => recall_or_running(job, now),
+            JobPhase::Waiting if job.is_due(now) => JobChangeOutcome::Conflict(JobState::Ready),
+            JobPhase::Waiting | JobPhase::Finished(_) => {
                 let awaited = job
                     .awaited_batch()
-                    .filter(|_| !job.waits())
+                    .filter(|_| !job.is_waiting())
                     .map(str::to_owned);
-                job.begin_anew();
-                (job.spot, job.order, job.was_requeued) = (Spot::Waiting, order, true);
+                job.reset_for_requeue();
+                (job.phase, job.order, job.was_requeued) = (JobPhase::Waiting, order, true);
                 job.set_due(now);
-                job.life.requeued(now);
-                self.hits.add_if(
+                job.history.requeued(now);
+                self.coverage.add_if(
                     job.is_keyed && no_key_is_in_use,
-                    Rule::OnlyJobWithKeyIsRequeued,
+                    StoreRule::OnlyJobWithKeyIsRequeued,
                 );
                 if let Some(batch) = awaited {
                     self.await_batch(&batch, now);
@@ -147,18 +157,23 @@ impl Model {
     }
 
     /// Changes the payload, and nothing else.
-    pub(super) fn edit(&mut self, key: &Key, edit: &PayloadEdit, now: Window) -> JobChangeOutcome {
+    pub(super) fn edit(
+        &mut self,
+        key: &JobKey,
+        edit: &PayloadEdit,
+        now: TimeWindow,
+    ) -> JobChangeOutcome {
         let Some(job) = self.jobs.get_mut(key) else {
             return JobChangeOutcome::NotFound;
         };
-        if job.taken().is_some() {
+        if job.active_lease().is_some() {
             return recall_or_running(job, now);
         }
         if job.job.payload != edit.payload {
             job.job.payload = edit.payload.clone();
-            job.life.edited(job.attempt, now);
-            self.hits
-                .add_if(job.gate().is_some(), Rule::JobWithKeyIsEdited);
+            job.history.edited(job.attempt, now);
+            self.coverage
+                .add_if(job.gate().is_some(), StoreRule::JobWithKeyIsEdited);
         }
         if edit.requeue {
             // A ready job stays as it is.
@@ -167,45 +182,49 @@ impl Model {
         JobChangeOutcome::Done
     }
 
-    pub(super) fn release(&mut self, key: &Key, now: Window) -> JobChangeOutcome {
+    pub(super) fn release(&mut self, key: &JobKey, now: TimeWindow) -> JobChangeOutcome {
         match self.jobs.get_mut(key) {
             None => JobChangeOutcome::NotFound,
-            Some(job) if job.taken().is_some() => recall_or_running(job, now),
+            Some(job) if job.active_lease().is_some() => recall_or_running(job, now),
             Some(_) => JobChangeOutcome::Done,
         }
     }
 
-    pub(super) fn check_life(&self, key: &Key, seen: Option<JobRanOrRequeuedFlags>) -> Result<()> {
+    pub(super) fn check_run_flags(
+        &self,
+        key: &JobKey,
+        observed: Option<JobRanOrRequeuedFlags>,
+    ) -> Result<()> {
         let expected = self.jobs.get(key).map(|job| {
             // A completed job need not keep this mark: it can come back only by another requeue.
             let is_completed = job
                 .finished()
                 .is_some_and(|end| end.state == JobState::Completed);
-            let was_requeued =
-                job.was_requeued && (!is_completed || seen.is_some_and(|seen| seen.was_requeued));
+            let was_requeued = job.was_requeued
+                && (!is_completed || observed.is_some_and(|observed| observed.was_requeued));
             JobRanOrRequeuedFlags {
                 has_run: job.has_run,
                 was_requeued,
             }
         });
         ensure!(
-            seen == expected,
-            "{key:?} has {seen:?}, expected {expected:?}"
+            observed == expected,
+            "{key:?} has {observed:?}, expected {expected:?}"
         );
         Ok(())
     }
 
-    pub(super) fn delete(&mut self, key: &Key, now: Window) -> JobChangeOutcome {
+    pub(super) fn delete(&mut self, key: &JobKey, now: TimeWindow) -> JobChangeOutcome {
         let Some(job) = self.jobs.get_mut(key) else {
             return JobChangeOutcome::NotFound;
         };
-        match &job.spot {
-            Spot::Leased(_) => recall_or_running(job, now),
-            Spot::Waiting => {
+        match &job.phase {
+            JobPhase::Leased(_) => recall_or_running(job, now),
+            JobPhase::Waiting => {
                 self.remove_waiting(key, now);
                 JobChangeOutcome::Done
             }
-            Spot::Finished(_) => {
+            JobPhase::Finished(_) => {
                 self.drop_finished(key, now);
                 JobChangeOutcome::Done
             }
@@ -213,31 +232,31 @@ impl Model {
     }
 
     /// Recalls the prefetched jobs of a queue. Returns how many there are, at least and at most.
-    pub(super) fn recall_held(&mut self, queue: &Name, now: Window) -> Window {
-        let mut held = Window::exact(0);
+    pub(super) fn recall_prefetched(&mut self, queue: &Name, now: TimeWindow) -> TimeWindow {
+        let mut prefetched = TimeWindow::exact(0);
         for (_, job) in self.jobs.iter_mut().filter(|(key, _)| key.0 == *queue) {
             let due = if job.is_leased_for_key() {
                 Some(false)
             } else {
                 now.reached(job.due())
             };
-            let Spot::Leased(taken) = &mut job.spot else {
+            let JobPhase::Leased(active) = &mut job.phase else {
                 continue;
             };
             match due {
                 Some(true) => {}
                 Some(false) => {
-                    taken.recall.get_or_insert(RecallAction::Release);
-                    held.lo += 1;
-                    held.hi += 1;
+                    active.recall.get_or_insert(RecallAction::Release);
+                    prefetched.lo += 1;
+                    prefetched.hi += 1;
                 }
                 None => {
-                    taken.maybe_recalled = taken.recall.is_none();
-                    held.hi += 1;
+                    active.maybe_recalled = active.recall.is_none();
+                    prefetched.hi += 1;
                 }
             }
         }
-        held
+        prefetched
     }
 
     pub(super) fn purge(
@@ -245,22 +264,26 @@ impl Model {
         queue: &Name,
         purged: u64,
         more: bool,
-        now: Window,
+        now: TimeWindow,
     ) -> Result<()> {
         let waiting = self
             .jobs
             .iter()
-            .filter(|(key, job)| key.0 == *queue && job.waits());
-        let waiting: Vec<Key> = waiting.map(|(key, _)| key.clone()).collect();
+            .filter(|(key, job)| key.0 == *queue && job.is_waiting());
+        let waiting: Vec<JobKey> = waiting.map(|(key, _)| key.clone()).collect();
         waiting.iter().for_each(|key| self.remove_waiting(key, now));
         let expected = waiting.len() as u64;
         ensure!(
             purged == expected,
             "{purged} were purged, expected {expected}"
         );
-        let held = self.recall_held(queue, now);
-        let fits = if more { held.hi > 0 } else { held.lo == 0 };
-        ensure!(fits, "more is {more}, and {held:?} are held");
+        let prefetched = self.recall_prefetched(queue, now);
+        let fits = if more {
+            prefetched.hi > 0
+        } else {
+            prefetched.lo == 0
+        };
+        ensure!(fits, "more is {more}, and {prefetched:?} are held");
         Ok(())
     }
 
@@ -268,9 +291,12 @@ impl Model {
     pub(super) fn heartbeat(
         &mut self,
         session: &hourhand_store::SessionId,
-        pulse: &hourhand_store::HeartbeatReply,
+        heartbeat: &hourhand_store::HeartbeatReply,
     ) -> Result<()> {
-        let own = pulse.sessions.iter().find(|seen| seen.session == *session);
+        let own = heartbeat
+            .sessions
+            .iter()
+            .find(|observed| observed.session == *session);
         let own = own.context("the session does not see itself")?;
         let before = self.sessions.insert(session.clone(), own.beat);
         ensure!(
@@ -278,54 +304,59 @@ impl Model {
             "from {before:?} to {}",
             own.beat
         );
-        let told = (pulse.beat, pulse.beat_before);
+        let told = (heartbeat.beat, heartbeat.beat_before);
         ensure!(
             told == (own.beat, before),
             "told {told:?}, expected {:?}",
             (own.beat, before)
         );
         ensure!(
-            pulse.mark > self.mark,
+            heartbeat.mark > self.mark,
             "mark {} after {}",
-            pulse.mark,
+            heartbeat.mark,
             self.mark
         );
-        self.mark = pulse.mark;
+        self.mark = heartbeat.mark;
         let holders = self
             .jobs
             .values()
-            .filter_map(|job| Some(job.taken()?.lease.session.clone()));
+            .filter_map(|job| Some(job.active_lease()?.lease.session.clone()));
         let expected: std::collections::BTreeSet<_> =
             self.sessions.keys().cloned().chain(holders).collect();
-        let seen: Vec<_> = pulse
+        let observed: Vec<_> = heartbeat
             .sessions
             .iter()
-            .map(|seen| seen.session.clone())
+            .map(|observed| observed.session.clone())
             .collect();
         ensure!(
-            seen.len() == expected.len() && seen.iter().all(|session| expected.contains(session)),
-            "the sessions are {seen:?}, expected {expected:?}"
+            observed.len() == expected.len()
+                && observed.iter().all(|session| expected.contains(session)),
+            "the sessions are {observed:?}, expected {expected:?}"
         );
-        let registered = pulse
+        let registered = heartbeat
             .sessions
             .iter()
-            .filter(|seen| self.sessions.contains_key(&seen.session));
+            .filter(|observed| self.sessions.contains_key(&observed.session));
         self.check_sessions(registered)?;
-        let mut recalls: Vec<_> = pulse
+        let mut recalls: Vec<_> = heartbeat
             .recalls
             .iter()
             .map(|r| (r.record, r.token, r.action))
             .collect();
         for job in self.jobs.values_mut() {
-            let Spot::Leased(taken) = &mut job.spot else {
+            let JobPhase::Leased(active) = &mut job.phase else {
                 continue;
             };
-            if taken.maybe_recalled && taken.lease.session == *session {
-                let release = (taken.lease.record, taken.lease.token, RecallAction::Release);
-                taken.recall = taken
+            if active.maybe_recalled && active.lease.session == *session {
+                let release = (
+                    active.lease.record,
+                    active.lease.token,
+                    RecallAction::Release,
+                );
+                active.recall = active
                     .recall
                     .or(recalls.contains(&release).then_some(RecallAction::Release));
-                taken.maybe_recalled = false;
+                active.maybe_recalled = false;
             }
         }
         let mut expected: Vec<_> = self
@@ -340,14 +371,16 @@ impl Model {
             "the recalls are {recalls:?}, expected {expected:?}"
         );
         let open = self
-            .standings()
+            .start_conditions()
             .into_iter()
             .filter(|(key, ..)| !self.paused.contains(&key.0));
-        let next = open.filter_map(|(.., standing)| standing.start_ms()).min();
+        let next = open
+            .filter_map(|(.., condition)| condition.start_ms())
+            .min();
         ensure!(
-            pulse.next_due_ms == next,
+            heartbeat.next_due_ms == next,
             "next_due_ms is {:?}, expected {next:?}",
-            pulse.next_due_ms
+            heartbeat.next_due_ms
         );
         let wake_ms = self
             .schedules
@@ -355,16 +388,16 @@ impl Model {
             .filter_map(|schedule| schedule.wake_ms)
             .min();
         ensure!(
-            pulse.schedules_ms == wake_ms,
+            heartbeat.schedules_ms == wake_ms,
             "schedules_ms is {:?}, expected {wake_ms:?}",
-            pulse.schedules_ms
+            heartbeat.schedules_ms
         );
-        let leased = self.jobs.values().any(|job| job.taken().is_some());
-        ensure!(pulse.leased == leased, "leased is {}", pulse.leased);
+        let leased = self.jobs.values().any(|job| job.active_lease().is_some());
+        ensure!(heartbeat.leased == leased, "leased is {}", heartbeat.leased);
         ensure!(
-            pulse.lanes == self.lanes.len() as u64,
+            heartbeat.lanes == self.lanes.len() as u64,
             "{} lanes, not {:?}",
-            pulse.lanes,
+            heartbeat.lanes,
             self.lanes
         );
         Ok(())
@@ -375,15 +408,15 @@ fn recall_of(
     job: &ModelJob,
     session: &hourhand_store::SessionId,
 ) -> Option<(u64, u64, RecallAction)> {
-    let taken = job
-        .taken()
-        .filter(|taken| taken.lease.session == *session)?;
-    Some((taken.lease.record, taken.lease.token, taken.recall?))
+    let active = job
+        .active_lease()
+        .filter(|active| active.lease.session == *session)?;
+    Some((active.lease.record, active.lease.token, active.recall?))
 }
 
 /// Recalls a prefetched job. A running job is left alone.
-fn recall_or_running(job: &mut ModelJob, now: Window) -> JobChangeOutcome {
-    if job.runs(now) {
+fn recall_or_running(job: &mut ModelJob, now: TimeWindow) -> JobChangeOutcome {
+    if job.is_running(now) {
         return JobChangeOutcome::Conflict(JobState::Running);
     }
     job.recall();

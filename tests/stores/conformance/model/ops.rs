@@ -16,7 +16,7 @@ use hourhand_store::{
 };
 
 use super::generate::{KINDS, MIXED};
-use super::state::Key;
+use super::state::JobKey;
 use crate::fixture::{info, leases, list_all, name};
 
 /// Most calls that one purge or prune of a small store takes.
@@ -24,7 +24,7 @@ const CALLS_MAX: usize = 50;
 
 /// One step.
 #[derive(Debug, Clone)]
-pub(super) enum Op {
+pub(super) enum StoreOp {
     Enqueue(Vec<NewJob>),
     Claim(ClaimRequest),
     GiveKeys(Vec<JobKeyAssignment>),
@@ -40,7 +40,7 @@ pub(super) enum Op {
     Delete(Vec<JobRef>),
     Edit(JobRef, PayloadEdit),
     Release(JobRef),
-    Life(JobRef),
+    RunFlags(JobRef),
     DeleteBatch(String),
     ChangeSchedules(Vec<ScheduleChange>),
     Pause(Name),
@@ -61,10 +61,10 @@ pub(super) enum Op {
     /// Lets time pass there, in milliseconds, if possible.
     PassTime(u64),
     /// Invalid: the store must refuse it and change nothing.
-    Refused(Box<Op>),
+    Invalid(Box<StoreOp>),
 }
 
-impl Op {
+impl StoreOp {
     /// The jobs that it enqueues.
     pub(super) fn new_jobs(&self) -> Vec<&NewJob> {
         match self {
@@ -82,7 +82,7 @@ impl Op {
     }
 
     /// The chosen ids of the jobs that it enqueues or offers.
-    pub(super) fn new_ids(&self) -> Vec<Key> {
+    pub(super) fn new_ids(&self) -> Vec<JobKey> {
         if let Self::Offer(jobs) = self {
             return jobs
                 .iter()
@@ -114,21 +114,21 @@ impl Op {
 
 /// What the store answered.
 #[derive(Debug, Clone)]
-pub(super) enum Answer {
+pub(super) enum StoreReply {
     Nothing,
     Enqueued(Vec<EnqueueReply>),
     Claimed(ClaimReply),
-    Given(u64),
+    KeysAssigned(u64),
     Settled(Vec<SettleReply>),
-    Pulse(HeartbeatReply),
+    Heartbeat(HeartbeatReply),
     Reclaimed(ReclaimCounts),
     /// With all leases, as they were a moment later.
     Offered(Vec<JobRestoreOutcome>, Vec<ListedLease>),
-    Verdicts(Vec<JobChangeOutcome>),
-    Life(Option<JobRanOrRequeuedFlags>),
+    JobsChanged(Vec<JobChangeOutcome>),
+    RunFlags(Option<JobRanOrRequeuedFlags>),
     BatchDeleted(DeleteBatchOutcome),
     /// With all schedules, as they were a moment later.
-    Changed(Vec<ScheduleChangeOutcome>, Vec<StoredSchedule>),
+    SchedulesChanged(Vec<ScheduleChangeOutcome>, Vec<StoredSchedule>),
     Purged(u64, bool),
     Pruned(PruneProgress),
     Views(Vec<JobView>),
@@ -140,92 +140,102 @@ pub(super) enum Answer {
 }
 
 /// Calls the store.
-pub(super) async fn perform(store: &dyn Store, op: &Op) -> Result<Answer> {
-    if let Op::Refused(op) = op {
-        return match ask(store, op).await {
-            Err(StoreError::Invalid(_)) => Ok(Answer::Nothing),
+pub(super) async fn perform(store: &dyn Store, op: &StoreOp) -> Result<StoreReply> {
+    if let StoreOp::Invalid(op) = op {
+        return match call_store(store, op).await {
+            Err(StoreError::Invalid(_)) => Ok(StoreReply::Nothing),
             Err(error) => bail!("expected to be refused as invalid, got {error:?}"),
-            Ok(answer) => bail!("expected to be refused, got {answer:?}"),
+            Ok(reply) => bail!("expected to be refused, got {reply:?}"),
         };
     }
-    match ask(store, op).await {
-        Ok(answer) => Ok(answer),
+    match call_store(store, op).await {
+        Ok(reply) => Ok(reply),
         Err(error) => bail!("the store failed: {error:?}"),
     }
 }
 
-async fn ask(store: &dyn Store, op: &Op) -> Result<Answer, StoreError> {
+async fn call_store(store: &dyn Store, op: &StoreOp) -> Result<StoreReply, StoreError> {
     Ok(match op {
-        Op::Enqueue(jobs) => Answer::Enqueued(store.enqueue(jobs).await?),
-        Op::Claim(request) => Answer::Claimed(store.claim(request).await?),
-        Op::GiveKeys(jobs) => Answer::Given(store.give_keys(jobs).await?),
-        Op::Settle(settlements) => Answer::Settled(store.settle(settlements).await?),
-        Op::WriteLogs(logs) => Answer::Settled(store.write_logs(logs).await?),
-        Op::Heartbeat(session) => {
-            let lanes: Vec<Lane> = lanes().into_iter().collect();
-            Answer::Pulse(store.heartbeat(session, &info(session), 0, &lanes).await?)
+        StoreOp::Enqueue(jobs) => StoreReply::Enqueued(store.enqueue(jobs).await?),
+        StoreOp::Claim(request) => StoreReply::Claimed(store.claim(request).await?),
+        StoreOp::GiveKeys(jobs) => StoreReply::KeysAssigned(store.give_keys(jobs).await?),
+        StoreOp::Settle(settlements) => StoreReply::Settled(store.settle(settlements).await?),
+        StoreOp::WriteLogs(logs) => StoreReply::Settled(store.write_logs(logs).await?),
+        StoreOp::Heartbeat(session) => {
+            let lanes: Vec<Lane> = all_lanes().into_iter().collect();
+            StoreReply::Heartbeat(store.heartbeat(session, &info(session), 0, &lanes).await?)
         }
-        Op::EndSession(session) => {
+        StoreOp::EndSession(session) => {
             store.end_session(session).await?;
-            Answer::Nothing
+            StoreReply::Nothing
         }
-        Op::Reclaim(leases, dead) => Answer::Reclaimed(store.reclaim(leases, *dead).await?),
-        Op::Offer(jobs) => {
+        StoreOp::Reclaim(leases, dead) => {
+            StoreReply::Reclaimed(store.reclaim(leases, *dead).await?)
+        }
+        StoreOp::Offer(jobs) => {
             let offered = store.offer(jobs).await?;
-            Answer::Offered(offered, leases(store).await)
+            StoreReply::Offered(offered, leases(store).await)
         }
-        Op::Cancel(jobs, retention) => Answer::Verdicts(store.cancel(jobs, *retention).await?),
-        Op::Reschedule(job, due) => Answer::Verdicts(vec![store.reschedule(job, *due).await?]),
-        Op::Requeue(jobs) => Answer::Verdicts(store.requeue(jobs).await?),
-        Op::Delete(jobs) => Answer::Verdicts(store.delete(jobs).await?),
-        Op::Edit(job, edit) => Answer::Verdicts(vec![store.edit(job, edit, "").await?]),
-        Op::Release(job) => Answer::Verdicts(vec![store.release(job).await?]),
-        Op::Life(job) => Answer::Life(store.life(job).await?),
-        Op::DeleteBatch(name) => Answer::BatchDeleted(store.delete_batch(name).await?),
-        Op::ChangeSchedules(changes) => {
+        StoreOp::Cancel(jobs, retention) => {
+            StoreReply::JobsChanged(store.cancel(jobs, *retention).await?)
+        }
+        StoreOp::Reschedule(job, due) => {
+            StoreReply::JobsChanged(vec![store.reschedule(job, *due).await?])
+        }
+        StoreOp::Requeue(jobs) => StoreReply::JobsChanged(store.requeue(jobs).await?),
+        StoreOp::Delete(jobs) => StoreReply::JobsChanged(store.delete(jobs).await?),
+        StoreOp::Edit(job, edit) => StoreReply::JobsChanged(vec![store.edit(job, edit, "").await?]),
+        StoreOp::Release(job) => StoreReply::JobsChanged(vec![store.release(job).await?]),
+        StoreOp::RunFlags(job) => StoreReply::RunFlags(store.life(job).await?),
+        StoreOp::DeleteBatch(name) => StoreReply::BatchDeleted(store.delete_batch(name).await?),
+        StoreOp::ChangeSchedules(changes) => {
             let changed = store.change_schedules(changes).await?;
-            Answer::Changed(changed, store.schedules(None).await?.items)
+            StoreReply::SchedulesChanged(changed, store.schedules(None).await?.items)
         }
-        Op::Pause(queue) => {
+        StoreOp::Pause(queue) => {
             store.pause(queue).await?;
-            Answer::Nothing
+            StoreReply::Nothing
         }
-        Op::Resume(queue) => {
+        StoreOp::Resume(queue) => {
             store.resume(queue).await?;
-            Answer::Nothing
+            StoreReply::Nothing
         }
-        Op::Purge(queue) => purge(store, queue).await?,
-        Op::Prune => Answer::Pruned(prune(store).await?),
-        Op::Find(queue, id) => Answer::Views(store.find(queue.as_ref(), id).await?),
-        Op::List(query) => list(store, query).await?,
-        Op::Logs(job) => Answer::Logs(store.logs(job).await?),
-        Op::ReadState(bucket, keys) => Answer::State(store.read_state(bucket, keys).await?),
-        Op::SetState(bucket, key, value) => {
-            Answer::Version(store.set_state(bucket, key, value).await?)
+        StoreOp::Purge(queue) => purge(store, queue).await?,
+        StoreOp::Prune => StoreReply::Pruned(prune(store).await?),
+        StoreOp::Find(queue, id) => StoreReply::Views(store.find(queue.as_ref(), id).await?),
+        StoreOp::List(query) => list(store, query).await?,
+        StoreOp::Logs(job) => StoreReply::Logs(store.logs(job).await?),
+        StoreOp::ReadState(bucket, keys) => {
+            StoreReply::State(store.read_state(bucket, keys).await?)
         }
-        Op::DeleteState(bucket, key) => Answer::Deleted(store.delete_state(bucket, key).await?),
-        Op::EmptyBucket(bucket) => {
+        StoreOp::SetState(bucket, key, value) => {
+            StoreReply::Version(store.set_state(bucket, key, value).await?)
+        }
+        StoreOp::DeleteState(bucket, key) => {
+            StoreReply::Deleted(store.delete_state(bucket, key).await?)
+        }
+        StoreOp::EmptyBucket(bucket) => {
             let (deleted, more) = store.empty_bucket(bucket).await?;
-            Answer::Emptied(deleted, more)
+            StoreReply::Emptied(deleted, more)
         }
-        Op::StepClock(_) | Op::PassTime(_) | Op::Refused(_) => Answer::Nothing,
+        StoreOp::StepClock(_) | StoreOp::PassTime(_) | StoreOp::Invalid(_) => StoreReply::Nothing,
     })
 }
 
-async fn purge(store: &dyn Store, queue: &Name) -> Result<Answer, StoreError> {
+async fn purge(store: &dyn Store, queue: &Name) -> Result<StoreReply, StoreError> {
     let mut purged = 0;
     for _ in 0..CALLS_MAX {
         let (some, more) = store.purge(queue).await?;
         purged += some;
         if !more || some == 0 {
-            return Ok(Answer::Purged(purged, more));
+            return Ok(StoreReply::Purged(purged, more));
         }
     }
     panic!("purge never ends");
 }
 
 /// The lanes of heartbeats: all that a run may have.
-pub(super) fn lanes() -> BTreeSet<Lane> {
+pub(super) fn all_lanes() -> BTreeSet<Lane> {
     let queues = KINDS.iter().chain(&[MIXED]);
     let lane = |queue: &str, kind: &str| Lane {
         queue: name(queue),
@@ -256,7 +266,7 @@ async fn prune(store: &dyn Store) -> Result<PruneProgress, StoreError> {
 }
 
 /// Only the first page if it is refused, otherwise all.
-async fn list(store: &dyn Store, query: &JobListQuery) -> Result<Answer, StoreError> {
+async fn list(store: &dyn Store, query: &JobListQuery) -> Result<StoreReply, StoreError> {
     store.list(query).await?;
-    Ok(Answer::Views(list_all(store, query).await))
+    Ok(StoreReply::Views(list_all(store, query).await))
 }

@@ -6,34 +6,34 @@ use anyhow::{Context, Result, ensure};
 use hourhand_core::names::Name;
 use hourhand_store::{ScheduleChange, ScheduleChangeOutcome, StoredSchedule};
 
-use super::hits::Rule;
-use super::state::{Key, Model};
-use super::window::Window;
+use super::coverage::StoreRule;
+use super::state::{JobKey, StoreModel};
+use super::window::TimeWindow;
 
-impl Model {
+impl StoreModel {
     /// `listed` has all schedules, as they were a moment later.
     pub(super) fn change_schedules(
         &mut self,
         changes: &[ScheduleChange],
-        answers: &[ScheduleChangeOutcome],
+        replies: &[ScheduleChangeOutcome],
         listed: &[StoredSchedule],
-        now: Window,
+        now: TimeWindow,
     ) -> Result<()> {
         ensure!(
-            answers.len() == changes.len(),
+            replies.len() == changes.len(),
             "{} answers to {} changes",
-            answers.len(),
+            replies.len(),
             changes.len()
         );
         let listed: BTreeMap<Name, StoredSchedule> = listed
             .iter()
             .map(|schedule| (schedule.name.clone(), schedule.clone()))
             .collect();
-        for (change, answer) in changes.iter().zip(answers) {
+        for (change, reply) in changes.iter().zip(replies) {
             let (name, expected) = (&change.name, self.change_slots(change, now));
             ensure!(
-                *answer == expected,
-                "the change of {name} is {answer:?}, expected {expected:?}"
+                *reply == expected,
+                "the change of {name} is {reply:?}, expected {expected:?}"
             );
             match (&change.becomes, expected) {
                 (None, ScheduleChangeOutcome::Done) => drop(self.schedules.remove(name)),
@@ -68,7 +68,7 @@ impl Model {
     }
 
     /// Withdraws and adds the jobs of a change, all or none.
-    fn change_slots(&mut self, change: &ScheduleChange, now: Window) -> ScheduleChangeOutcome {
+    fn change_slots(&mut self, change: &ScheduleChange, now: TimeWindow) -> ScheduleChangeOutcome {
         let version = self
             .schedules
             .get(&change.name)
@@ -78,10 +78,10 @@ impl Model {
                 .before_ms
                 .is_some_and(|ms| now.reached(ms) == Some(true))
         {
-            self.hits.add(Rule::ScheduleIsStale);
+            self.coverage.add(StoreRule::ScheduleIsStale);
             return ScheduleChangeOutcome::Stale;
         }
-        let (mut withdrawn, mut is_held): (Vec<Key>, bool) = (Vec::new(), false);
+        let (mut withdrawn, mut is_prefetched): (Vec<JobKey>, bool) = (Vec::new(), false);
         for (lane, id) in &change.withdrawn {
             let key = (lane.queue.clone(), id.clone());
             let job = self.jobs.get_mut(&key);
@@ -90,26 +90,26 @@ impl Model {
                 continue;
             };
             if job.has_started(now) {
-                self.hits.add(Rule::StartedSlotStays);
+                self.coverage.add(StoreRule::StartedSlotStays);
             } else {
-                is_held |= job.recall();
+                is_prefetched |= job.recall();
                 withdrawn.push(key);
             }
         }
-        if is_held {
-            self.hits.add(Rule::PrefetchedSlotIsRecalled);
+        if is_prefetched {
+            self.coverage.add(StoreRule::PrefetchedSlotIsRecalled);
             return ScheduleChangeOutcome::Held;
         }
         for key in withdrawn {
             self.remove_waiting(&key, now);
-            self.hits.add(Rule::SlotIsWithdrawn);
+            self.coverage.add(StoreRule::SlotIsWithdrawn);
         }
         for job in &change.jobs {
             let Some(id) = &job.id else { continue };
             let old = self.jobs.get(&(job.queue.clone(), id.clone()));
             if old.is_none_or(|old| old.finished().is_some()) {
                 self.create(job, id, super::enqueue::first_due(job, now), now);
-                self.hits.add(Rule::SlotIsAdded);
+                self.coverage.add(StoreRule::SlotIsAdded);
             }
         }
         ScheduleChangeOutcome::Done

@@ -10,55 +10,56 @@ use hourhand_store::{
     Settlement,
 };
 
-use super::hits::Rule;
+use super::coverage::StoreRule;
+use super::effects::effects_to_commit;
 use super::job::ModelJob;
-use super::remember::commits;
-use super::state::{Key, Model};
-use super::window::Window;
+use super::state::{JobKey, StoreModel};
+use super::window::TimeWindow;
 
-impl Model {
+impl StoreModel {
     pub(super) fn settle(
         &mut self,
         settlements: &[Settlement],
-        answers: &[SettleReply],
-        now: Window,
+        replies: &[SettleReply],
+        now: TimeWindow,
     ) -> Result<()> {
         ensure!(
-            answers.len() == settlements.len(),
+            replies.len() == settlements.len(),
             "{} answers",
-            answers.len()
+            replies.len()
         );
         // A store may write settlements with effects one after the other.
-        let split = settlements
+        let may_be_split = settlements
             .iter()
-            .any(|settlement| commits(settlement).is_some());
+            .any(|settlement| effects_to_commit(settlement).is_some());
         let mut settled: BTreeMap<_, SettleReply> = BTreeMap::new();
         let before: Vec<bool> = settlements
             .iter()
-            .map(|settlement| self.was_last(settlement))
+            .map(|settlement| self.is_last_settled(settlement))
             .collect();
-        for (i, (settlement, answer)) in settlements.iter().zip(answers).enumerate() {
+        for (i, (settlement, reply)) in settlements.iter().zip(replies).enumerate() {
             let lease = &settlement.lease;
             let owner = (lease.record, lease.session.clone(), lease.token);
-            let expected = match self.leased(lease) {
+            let expected = match self.key_by_lease(lease) {
                 Some(key) => self.settle_one(&key, settlement, now),
                 // This call has settled it already, and the job may not show that any more.
                 None if (settled.contains_key(&owner)
-                    || split && (before[i] || self.was_last(settlement)))
-                    && (self.may_be_gone(lease.record) || split && !self.was_last(settlement)) =>
+                    || may_be_split && (before[i] || self.is_last_settled(settlement)))
+                    && (self.may_be_gone(lease.record)
+                        || may_be_split && !self.is_last_settled(settlement)) =>
                 {
-                    *answer
+                    *reply
                 }
-                None if settled.contains_key(&owner) || self.was_last(settlement) => {
-                    self.told_again(settlement)
+                None if settled.contains_key(&owner) || self.is_last_settled(settlement) => {
+                    self.reply_to_repeat(settlement)
                 }
                 // Until this call it was the last one, so both answers are right.
-                None if before[i] => *answer,
+                None if before[i] => *reply,
                 None => SettleReply::Stale,
             };
             ensure!(
-                *answer == expected,
-                "settlement {i} is {answer:?}, expected {expected:?}"
+                *reply == expected,
+                "settlement {i} is {reply:?}, expected {expected:?}"
             );
             match expected {
                 SettleReply::Stale => self.stale += 1,
@@ -70,18 +71,20 @@ impl Model {
 
     /// Whether retention may have removed a job within this call, between two of its settlements.
     fn may_be_gone(&self, record: u64) -> bool {
-        let job = self.of_record(record).and_then(|key| self.jobs.get(&key));
+        let job = self
+            .key_by_record(record)
+            .and_then(|key| self.jobs.get(&key));
         job.is_none_or(|job| job.finished().is_some())
     }
 
     /// The answer to a repeated settlement: a conflict stays a conflict.
-    fn told_again(&self, settlement: &Settlement) -> SettleReply {
+    fn reply_to_repeat(&self, settlement: &Settlement) -> SettleReply {
         let job = self
-            .of_record(settlement.lease.record)
+            .key_by_record(settlement.lease.record)
             .and_then(|key| self.jobs.get(&key));
         match (
             job.is_some_and(|job| job.conflicts > 0),
-            commits(settlement),
+            effects_to_commit(settlement),
         ) {
             (false, _) => SettleReply::Done,
             (true, Some(_)) => SettleReply::Conflict,
@@ -89,20 +92,25 @@ impl Model {
         }
     }
 
-    fn was_last(&self, settlement: &Settlement) -> bool {
+    fn is_last_settled(&self, settlement: &Settlement) -> bool {
         let lease = &settlement.lease;
         let job = self
-            .of_record(lease.record)
+            .key_by_record(lease.record)
             .and_then(|key| self.jobs.get(&key));
-        job.is_some_and(|job| job.last == Some((lease.session.clone(), lease.token)))
+        job.is_some_and(|job| job.last_settled == Some((lease.session.clone(), lease.token)))
     }
 
-    fn settle_one(&mut self, key: &Key, settlement: &Settlement, now: Window) -> SettleReply {
-        let committed =
-            commits(settlement).map(|effects| self.commit(settlement.lease.record, effects, now));
+    fn settle_one(
+        &mut self,
+        key: &JobKey,
+        settlement: &Settlement,
+        now: TimeWindow,
+    ) -> SettleReply {
+        let committed = effects_to_commit(settlement)
+            .map(|effects| self.commit(settlement.lease.record, effects, now));
         // A child may have taken its id.
         let key = &self
-            .leased(&settlement.lease)
+            .key_by_lease(&settlement.lease)
             .unwrap_or_else(|| key.clone());
         let conflicted = matches!(committed, Some(None));
         let released = Outcome::Released {
@@ -113,7 +121,7 @@ impl Model {
         } else {
             &settlement.outcome
         };
-        let answer = if conflicted {
+        let reply = if conflicted {
             SettleReply::Conflict
         } else {
             SettleReply::Done
@@ -124,43 +132,45 @@ impl Model {
             Outcome::Retry { .. } | Outcome::Dead { .. } => totals.failed += 1,
             _ => {}
         }
-        let Some(taken) = self.jobs.get(key).and_then(ModelJob::taken).cloned() else {
-            return answer;
+        let Some(active) = self.jobs.get(key).and_then(ModelJob::active_lease).cloned() else {
+            return reply;
         };
         self.end_lease(key, settlement.run.is_some(), now);
         let Some(job) = self.jobs.get_mut(key) else {
-            return answer;
+            return reply;
         };
-        job.has_run |= settlement.run.is_some() && turned_away(settlement).is_none();
-        self.hits
-            .add_if(settlement.run.is_some() && !job.has_run, Rule::RunIsNoStart);
+        job.has_run |= settlement.run.is_some() && deferred_run(settlement).is_none();
+        self.coverage.add_if(
+            settlement.run.is_some() && !job.has_run,
+            StoreRule::RunIsNoStart,
+        );
         let before = job.conflicts;
         job.conflicts = if conflicted { before + 1 } else { 0 };
-        job.last = Some((taken.lease.session.clone(), taken.lease.token));
-        job.max = Some(taken.max);
-        let attempts_made = taken.attempt - u32::from(settlement.run.is_none());
-        job.attempt = match end_of(outcome) {
+        job.last_settled = Some((active.lease.session.clone(), active.lease.token));
+        job.max_attempts = Some(active.max_attempts);
+        let attempts_made = active.attempt - u32::from(settlement.run.is_none());
+        job.attempt = match final_state(outcome) {
             Some(JobState::Cancelled) => attempts_made,
-            _ => taken.attempt,
+            _ => active.attempt,
         };
         match &settlement.run {
-            Some(run) => job.life.run(run, job.attempt, outcome),
-            None => job.life.given_back(job.attempt, outcome, now),
+            Some(run) => job.history.run(run, job.attempt, outcome),
+            None => job.history.ended_unstarted(job.attempt, outcome, now),
         }
         let is_step = matches!(outcome, Outcome::Snoozed { .. }) && committed.is_some();
         if is_step {
-            job.life.stepped();
+            job.history.stepped();
         }
         if conflicted {
-            job.life.in_the_stores_words();
+            job.history.accept_any_last_message();
         }
-        if let Some(left_out) = committed.flatten().filter(|left_out| !left_out.is_empty()) {
-            job.life.completed_without(&left_out);
+        if let Some(skipped) = committed.flatten().filter(|skipped| !skipped.is_empty()) {
+            job.history.skipped_children(&skipped);
         }
-        let mut end = end_of(outcome);
-        if end.is_none() && taken.recall == Some(RecallAction::Cancel) {
+        let mut end = final_state(outcome);
+        if end.is_none() && active.recall == Some(RecallAction::Cancel) {
             job.attempt = attempts_made;
-            job.life.cancelled(attempts_made, now);
+            job.history.cancelled(attempts_made, now);
             end = Some(JobState::Cancelled);
         }
         if let Some(state) = end {
@@ -174,25 +184,25 @@ impl Model {
                 Some(settlement.id_memory),
                 now,
             );
-            return answer;
+            return reply;
         }
         let mut forgiven = 0;
         if !matches!(settlement.outcome, Outcome::Released { .. }) {
             forgiven = std::mem::take(&mut job.crashes);
         }
-        let spared = taken.attempt.saturating_sub(1 + forgiven);
+        let spared = active.attempt.saturating_sub(1 + forgiven);
         match outcome {
             Outcome::Retry { delay_ms, .. } => job.set_due(now.plus(*delay_ms)),
             Outcome::Snoozed { delay_ms } if is_step => {
-                job.begin_step();
+                job.reset_attempts();
                 let run = settlement.run.as_ref().filter(|_| *delay_ms > 0);
-                let ended = run.map_or(now, |run| Window::exact(run.ended_ms()));
+                let ended = run.map_or(now, |run| TimeWindow::exact(run.ended_ms()));
                 job.set_due(ended.plus(*delay_ms).later(now));
             }
             Outcome::Snoozed { delay_ms } => {
                 job.attempt = spared;
-                let ended = turned_away(settlement)
-                    .map(|run| Window::exact((run.started_us + run.duration_us) / 1_000));
+                let ended = deferred_run(settlement)
+                    .map(|run| TimeWindow::exact((run.started_us + run.duration_us) / 1_000));
                 job.set_due(ended.unwrap_or(now).plus(*delay_ms));
             }
             _ => job.attempt = spared,
@@ -200,23 +210,23 @@ impl Model {
         // After the first conflict the job is ready at once. Then it waits, longer each time.
         if conflicted && before > 0 {
             let ms = 10 << before.min(10);
-            job.set_due(now.plus(ms + taken.lease.token * 7_919 % ms));
+            job.set_due(now.plus(ms + active.lease.token * 7_919 % ms));
         }
-        answer
+        reply
     }
 
-    pub(super) fn write_logs(&mut self, logs: &[LogWrite], answers: &[SettleReply]) -> Result<()> {
-        ensure!(answers.len() == logs.len(), "{} answers", answers.len());
-        for (i, (log, answer)) in logs.iter().zip(answers).enumerate() {
-            let key = self.leased(&log.lease);
+    pub(super) fn write_logs(&mut self, logs: &[LogWrite], replies: &[SettleReply]) -> Result<()> {
+        ensure!(replies.len() == logs.len(), "{} answers", replies.len());
+        for (i, (log, reply)) in logs.iter().zip(replies).enumerate() {
+            let key = self.key_by_lease(&log.lease);
             let expected = if key.is_some() {
                 SettleReply::Done
             } else {
                 SettleReply::Stale
             };
             ensure!(
-                *answer == expected,
-                "log {i} is {answer:?}, expected {expected:?}"
+                *reply == expected,
+                "log {i} is {reply:?}, expected {expected:?}"
             );
             if let Some(job) = key.and_then(|key| self.jobs.get_mut(&key)) {
                 job.write_log(log.attempt, &log.text);
@@ -232,51 +242,51 @@ impl Model {
     pub(super) fn reclaim(
         &mut self,
         leases: &[ListedLease],
-        dead: Retention,
-        answer: &ReclaimCounts,
-        now: Window,
+        retention: Retention,
+        reply: &ReclaimCounts,
+        now: TimeWindow,
     ) -> Result<()> {
         let mut expected = ReclaimCounts::default();
-        for seen in leases {
-            match self.leased(&seen.lease) {
+        for listed in leases {
+            match self.key_by_lease(&listed.lease) {
                 Some(key) => self
-                    .reclaim_one(&key, dead, &mut expected, now)
+                    .reclaim_one(&key, retention, &mut expected, now)
                     .context("a lease without one")?,
                 None => expected.stale += 1,
             }
         }
-        ensure!(*answer == expected, "{answer:?}, expected {expected:?}");
+        ensure!(*reply == expected, "{reply:?}, expected {expected:?}");
         Ok(())
     }
 
     fn reclaim_one(
         &mut self,
-        key: &Key,
-        dead: Retention,
+        key: &JobKey,
+        retention: Retention,
         count: &mut ReclaimCounts,
-        now: Window,
+        now: TimeWindow,
     ) -> Option<()> {
-        let taken = self.jobs.get(key)?.taken()?.clone();
-        let runner = self.runner_of(&taken.lease.session);
-        let started = self.jobs.get(key)?.runs(now);
+        let active = self.jobs.get(key)?.active_lease()?.clone();
+        let runner = self.runner_of(&active.lease.session);
+        let started = self.jobs.get(key)?.is_running(now);
         self.end_lease(key, started, now);
         let job = self.jobs.get_mut(key)?;
-        (job.last, job.max, job.conflicts) = (None, Some(taken.max), 0);
+        (job.last_settled, job.max_attempts, job.conflicts) = (None, Some(active.max_attempts), 0);
         if started {
-            (job.attempt, job.has_run) = (taken.attempt, true);
+            (job.attempt, job.has_run) = (active.attempt, true);
             job.crashes += 1;
-            job.life.reclaimed(taken.attempt, runner, now);
-            let own = (taken.lease.session.clone(), taken.lease.token);
+            job.history.reclaimed(active.attempt, runner, now);
+            let own = (active.lease.session.clone(), active.lease.token);
             job.progress = job.progress.take().filter(|(.., by)| *by == own);
         }
         let (attempt, crashes) = (job.attempt, job.crashes);
-        if taken.recall == Some(RecallAction::Cancel) {
-            job.life.cancelled(attempt, now);
+        if active.recall == Some(RecallAction::Cancel) {
+            job.history.cancelled(attempt, now);
             self.finish(key, JobState::Cancelled, Retention::FINISHED, None, now);
             count.cancelled += 1;
-        } else if started && (crashes >= CRASHES_MAX || attempt >= taken.max) {
-            job.life.given_up(attempt, now);
-            self.finish(key, JobState::Dead, dead, None, now);
+        } else if started && (crashes >= CRASHES_MAX || attempt >= active.max_attempts) {
+            job.history.died_of_crash(attempt, now);
+            self.finish(key, JobState::Dead, retention, None, now);
             count.dead += 1;
         } else {
             count.ready += 1;
@@ -288,7 +298,7 @@ impl Model {
     }
 }
 
-fn end_of(outcome: &Outcome) -> Option<JobState> {
+fn final_state(outcome: &Outcome) -> Option<JobState> {
     match outcome {
         Outcome::Completed { .. } => Some(JobState::Completed),
         Outcome::Dead { .. } => Some(JobState::Dead),
@@ -298,7 +308,7 @@ fn end_of(outcome: &Outcome) -> Option<JobState> {
 }
 
 /// A run that is no start, because the runner has put the job back for a reason of its own.
-fn turned_away(settlement: &Settlement) -> Option<&AttemptDetails> {
+fn deferred_run(settlement: &Settlement) -> Option<&AttemptDetails> {
     let is_put_back = matches!(
         settlement.outcome,
         Outcome::Snoozed { .. } | Outcome::Released { .. }
@@ -306,5 +316,5 @@ fn turned_away(settlement: &Settlement) -> Option<&AttemptDetails> {
     settlement
         .run
         .as_ref()
-        .filter(|run| is_put_back && run.note.is_some() && commits(settlement).is_none())
+        .filter(|run| is_put_back && run.note.is_some() && effects_to_commit(settlement).is_none())
 }

@@ -10,26 +10,26 @@ use hourhand_store::{
     StoredSchedule, ThroughputLimits,
 };
 
-use super::enqueue::time_of_day;
-use super::gates::batches::Batch;
-use super::gates::rates::Rates;
-use super::hits::Hits;
+use super::coverage::RuleCoverage;
+use super::effects::ModelStateEntry;
+use super::enqueue::fixed_due_time;
+use super::gates::batches::ModelBatch;
+use super::gates::rates::RateLimiters;
 use super::job::ModelJob;
-use super::ops::{Answer, Op};
-use super::remember::ModelEntry;
-use super::window::Window;
+use super::ops::{StoreOp, StoreReply};
+use super::window::TimeWindow;
 
-pub(super) type Key = (Name, JobId);
+pub(super) type JobKey = (Name, JobId);
 /// The finished jobs of a lane in one state.
-pub(super) type Index = (Lane, JobState);
+pub(super) type FinishedIndex = (Lane, JobState);
 
-pub(super) fn key_of(job: &JobRef) -> Key {
+pub(super) fn key_of(job: &JobRef) -> JobKey {
     (job.queue.clone(), job.id.clone())
 }
 
 /// The totals of a queue.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Totals {
+pub(super) struct QueueTotals {
     pub(super) enqueued: u64,
     pub(super) completed: u64,
     pub(super) failed: u64,
@@ -39,31 +39,31 @@ pub(super) struct Totals {
 
 /// The id of a finished job whose record is gone.
 #[derive(Debug, Clone)]
-pub(super) struct Remembered {
+pub(super) struct RetainedId {
     pub(super) state: JobState,
     pub(super) due_ms: u64,
-    pub(super) forget: Window,
+    pub(super) id_expiry: TimeWindow,
     /// It may have been found expired before the clock was set back.
     pub(super) maybe_gone: bool,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Model {
-    pub(super) jobs: BTreeMap<Key, ModelJob>,
-    pub(super) remembered: BTreeMap<Key, Remembered>,
+pub(super) struct StoreModel {
+    pub(super) jobs: BTreeMap<JobKey, ModelJob>,
+    pub(super) retained_ids: BTreeMap<JobKey, RetainedId>,
     /// The lanes that jobs were ever in, with those for keys.
     pub(super) lanes: BTreeSet<Lane>,
     /// The limits of each limit key, by queue and kind.
     pub(super) key_limits: BTreeMap<Lane, ThroughputLimits>,
-    pub(super) rates: Rates,
-    pub(super) batches: BTreeMap<String, Batch>,
+    pub(super) rates: RateLimiters,
+    pub(super) batches: BTreeMap<String, ModelBatch>,
     pub(super) schedules: BTreeMap<Name, StoredSchedule>,
-    pub(super) hits: Hits,
+    pub(super) coverage: RuleCoverage,
     pub(super) paused: BTreeSet<Name>,
-    pub(super) totals: BTreeMap<Name, Totals>,
+    pub(super) totals: BTreeMap<Name, QueueTotals>,
     pub(super) stale: u64,
     /// State, by bucket.
-    pub(super) buckets: BTreeMap<Name, BTreeMap<String, ModelEntry>>,
+    pub(super) buckets: BTreeMap<Name, BTreeMap<String, ModelStateEntry>>,
     /// The last known version of each key that ever existed.
     pub(super) versions: BTreeMap<(Name, String), u64>,
     /// The highest mark of a heartbeat.
@@ -71,32 +71,34 @@ pub(super) struct Model {
     /// The registered sessions with their last beats.
     pub(super) sessions: BTreeMap<SessionId, u64>,
     /// Jobs whose ids new ones have got in this step, and whose records are unknown.
-    pub(super) unnamed: Vec<Key>,
+    pub(super) placeholders: Vec<JobKey>,
     /// What this step has added to each finished index, and the limits.
-    pub(super) added: HashMap<Index, (usize, Retention)>,
+    pub(super) added: HashMap<FinishedIndex, (usize, Retention)>,
     order: u64,
 }
 
 /// What the store shows after a step.
-pub(super) struct Seen {
-    pub(super) answer: Answer,
+pub(super) struct StepObservation {
+    pub(super) reply: StoreReply,
     /// The jobs that the step may have changed; `None` for those that do not exist.
-    pub(super) views: BTreeMap<Key, Option<JobView>>,
+    pub(super) views: BTreeMap<JobKey, Option<JobView>>,
     /// The jobs in finished indexes that retention may have changed.
-    pub(super) kept: HashMap<Index, BTreeSet<Key>>,
+    pub(super) indexes: HashMap<FinishedIndex, BTreeSet<JobKey>>,
     /// Those of them that have just ended, and have logs.
-    pub(super) logged: BTreeSet<Key>,
+    pub(super) with_logs: BTreeSet<JobKey>,
     /// All batches.
     pub(super) batches: Vec<BatchSnapshot>,
 }
 
-impl Model {
+impl StoreModel {
     /// The store has corrected its clock by this much.
-    pub(super) fn correct(&mut self, by_ms: i64) {
-        self.jobs.values_mut().for_each(|job| job.correct(by_ms));
-        self.remembered
+    pub(super) fn correct_clock(&mut self, by_ms: i64) {
+        self.jobs
             .values_mut()
-            .for_each(|old| old.forget = old.forget.moved(by_ms));
+            .for_each(|job| job.correct_clock(by_ms));
+        self.retained_ids
+            .values_mut()
+            .for_each(|old| old.id_expiry = old.id_expiry.shifted(by_ms));
     }
 
     pub(super) fn next_order(&mut self) -> u64 {
@@ -106,20 +108,25 @@ impl Model {
 
     /// Compares a step: the answer, and what the store shows afterwards, must be right at some moment of `window`, in
     /// milliseconds since 1970.
-    pub(super) fn step(&mut self, op: &Op, seen: &Seen, window: Window) -> Result<()> {
-        let narrow = narrowed(op, &seen.answer, window)?;
-        let parts = narrow.parts(self.marks(op, &seen.answer, narrow).into_iter());
-        let looked = |part: Window| Window {
+    pub(super) fn step(
+        &mut self,
+        op: &StoreOp,
+        observed: &StepObservation,
+        window: TimeWindow,
+    ) -> Result<()> {
+        let narrow = narrowed(op, &observed.reply, window)?;
+        let parts = narrow.split_at(self.thresholds(op, &observed.reply, narrow).into_iter());
+        let read_window = |part: TimeWindow| TimeWindow {
             lo: part.lo,
             hi: window.hi,
         };
         if let [part] = parts[..] {
-            return self.try_step(op, seen, part, looked(part));
+            return self.try_step(op, observed, part, read_window(part));
         }
         let mut errors = Vec::new();
         for part in parts {
             let mut next = self.clone();
-            match next.try_step(op, seen, part, looked(part)) {
+            match next.try_step(op, observed, part, read_window(part)) {
                 Ok(()) => {
                     *self = next;
                     return Ok(());
@@ -132,21 +139,24 @@ impl Model {
     }
 
     /// The due times and deadlines that decide what a step does. The store's answer shows whether each had come.
-    fn marks(&self, op: &Op, answer: &Answer, window: Window) -> Vec<u64> {
+    fn thresholds(&self, op: &StoreOp, reply: &StoreReply, window: TimeWindow) -> Vec<u64> {
         let jobs: Vec<&ModelJob> = self
-            .touched(op, answer)
+            .affected_jobs(op, reply)
             .iter()
             .filter_map(|key| self.jobs.get(key))
             .collect();
         let waiting_too = match op {
             // Durations meet fixed times, so each millisecond may have another result.
-            Op::Enqueue(_) => {
+            StoreOp::Enqueue(_) => {
                 return (window.lo..=window.hi).collect();
             }
-            Op::Requeue(_) | Op::Edit(..) => true,
-            Op::Reclaim(..) | Op::Reschedule(..) | Op::Delete(_) | Op::Release(_) => false,
-            Op::Cancel(..) | Op::ChangeSchedules(_) => false,
-            Op::Settle(settlements) if settlements.len() == 1 => false,
+            StoreOp::Requeue(_) | StoreOp::Edit(..) => true,
+            StoreOp::Reclaim(..)
+            | StoreOp::Reschedule(..)
+            | StoreOp::Delete(_)
+            | StoreOp::Release(_) => false,
+            StoreOp::Cancel(..) | StoreOp::ChangeSchedules(_) => false,
+            StoreOp::Settle(settlements) if settlements.len() == 1 => false,
             _ => return Vec::new(),
         };
         let ends = jobs
@@ -156,14 +166,14 @@ impl Model {
             .map(|end| end.lo + 1);
         let starting = jobs
             .iter()
-            .filter(|job| job.taken().is_some() || waiting_too && job.waits());
-        let mut asked: Vec<DueTime> = op.new_jobs().iter().map(|job| job.due).collect();
-        if let Op::Reschedule(_, due) = op {
-            asked.push(*due);
+            .filter(|job| job.active_lease().is_some() || waiting_too && job.is_waiting());
+        let mut new_job: Vec<DueTime> = op.new_jobs().iter().map(|job| job.due).collect();
+        if let StoreOp::Reschedule(_, due) = op {
+            new_job.push(*due);
         }
-        let passed = asked
+        let passed = new_job
             .into_iter()
-            .filter_map(|due| Some(time_of_day(due, window)? + 1));
+            .filter_map(|due| Some(fixed_due_time(due, window)? + 1));
         starting
             .map(|job| job.due())
             .chain(ends)
@@ -172,127 +182,157 @@ impl Model {
     }
 
     /// Compares for a store that acted within `now`, in which no such due time lies, and was read within `looked`.
-    fn try_step(&mut self, op: &Op, seen: &Seen, now: Window, looked: Window) -> Result<()> {
-        self.apply(op, seen, now, looked)?;
-        self.learn_names(seen)?;
-        self.trim(seen, now)?;
-        for (key, view) in &seen.views {
-            self.agree(key, view.as_ref(), looked)?;
+    fn try_step(
+        &mut self,
+        op: &StoreOp,
+        observed: &StepObservation,
+        now: TimeWindow,
+        read_window: TimeWindow,
+    ) -> Result<()> {
+        self.apply(op, observed, now, read_window)?;
+        self.resolve_placeholders(observed)?;
+        self.trim(observed, now)?;
+        for (key, view) in &observed.views {
+            self.check_view(key, view.as_ref(), read_window)?;
         }
-        self.check_blocked(seen.views.values().flatten(), looked)?;
-        self.check_batches(&seen.batches, looked)
+        self.check_blocked(observed.views.values().flatten(), read_window)?;
+        self.check_batches(&observed.batches, read_window)
     }
 
     /// The key of a claimed or offered job.
-    pub(super) fn key_of(&self, got: &ClaimedJob) -> Key {
-        let place = (got.job.queue.clone(), got.job.id.clone());
-        let known = self.of_record(got.lease.record);
+    pub(super) fn key_of(&self, actual: &ClaimedJob) -> JobKey {
+        let place = (actual.job.queue.clone(), actual.job.id.clone());
+        let known = self.key_by_record(actual.lease.record);
         known
             .filter(|key| key.0 == place.0 && self.jobs[key].own_id == place.1)
             .unwrap_or(place)
     }
 
-    fn apply(&mut self, op: &Op, seen: &Seen, now: Window, looked: Window) -> Result<()> {
-        match (op, &seen.answer) {
-            (Op::Enqueue(jobs), Answer::Enqueued(answers)) => self.enqueue(jobs, answers, now),
-            (Op::Claim(request), Answer::Claimed(claimed)) => self.claim(request, claimed, seen),
-            (Op::GiveKeys(jobs), Answer::Given(given)) => self.give_keys(jobs, *given, now),
-            (Op::Settle(settlements), Answer::Settled(answers)) => {
-                self.settle(settlements, answers, now)
+    fn apply(
+        &mut self,
+        op: &StoreOp,
+        observed: &StepObservation,
+        now: TimeWindow,
+        read_window: TimeWindow,
+    ) -> Result<()> {
+        match (op, &observed.reply) {
+            (StoreOp::Enqueue(jobs), StoreReply::Enqueued(replies)) => {
+                self.enqueue(jobs, replies, now)
             }
-            (Op::WriteLogs(logs), Answer::Settled(answers)) => self.write_logs(logs, answers),
-            (Op::Heartbeat(session), Answer::Pulse(pulse)) => self.heartbeat(session, pulse),
-            (Op::EndSession(session), Answer::Nothing) => {
+            (StoreOp::Claim(request), StoreReply::Claimed(claimed)) => {
+                self.claim(request, claimed, observed)
+            }
+            (StoreOp::GiveKeys(jobs), StoreReply::KeysAssigned(given)) => {
+                self.give_keys(jobs, *given, now)
+            }
+            (StoreOp::Settle(settlements), StoreReply::Settled(replies)) => {
+                self.settle(settlements, replies, now)
+            }
+            (StoreOp::WriteLogs(logs), StoreReply::Settled(replies)) => {
+                self.write_logs(logs, replies)
+            }
+            (StoreOp::Heartbeat(session), StoreReply::Heartbeat(heartbeat)) => {
+                self.heartbeat(session, heartbeat)
+            }
+            (StoreOp::EndSession(session), StoreReply::Nothing) => {
                 self.sessions.remove(session);
                 Ok(())
             }
-            (Op::Reclaim(leases, dead), Answer::Reclaimed(answer)) => {
-                self.reclaim(leases, *dead, answer, now)
+            (StoreOp::Reclaim(leases, dead), StoreReply::Reclaimed(reply)) => {
+                self.reclaim(leases, *dead, reply, now)
             }
-            (Op::Offer(jobs), Answer::Offered(answers, leases)) => {
-                self.offer(jobs, answers, leases, now)
+            (StoreOp::Offer(jobs), StoreReply::Offered(replies, leases)) => {
+                self.offer(jobs, replies, leases, now)
             }
-            (Op::Cancel(jobs, retention), Answer::Verdicts(verdicts)) => {
-                self.each(jobs, verdicts, |model, key| {
+            (StoreOp::Cancel(jobs, retention), StoreReply::JobsChanged(outcomes)) => self
+                .change_each(jobs, outcomes, |model, key| {
                     model.cancel(key, *retention, now)
-                })
-            }
-            (Op::Reschedule(job, due), Answer::Verdicts(verdicts)) => {
-                self.each(std::slice::from_ref(job), verdicts, |model, key| {
+                }),
+            (StoreOp::Reschedule(job, due), StoreReply::JobsChanged(outcomes)) => {
+                self.change_each(std::slice::from_ref(job), outcomes, |model, key| {
                     model.reschedule(key, *due, now)
                 })
             }
-            (Op::Requeue(jobs), Answer::Verdicts(verdicts)) => {
-                self.each(jobs, verdicts, |model, key| model.requeue(key, now))
+            (StoreOp::Requeue(jobs), StoreReply::JobsChanged(outcomes)) => {
+                self.change_each(jobs, outcomes, |model, key| model.requeue(key, now))
             }
-            (Op::Delete(jobs), Answer::Verdicts(verdicts)) => {
-                self.each(jobs, verdicts, |model, key| model.delete(key, now))
+            (StoreOp::Delete(jobs), StoreReply::JobsChanged(outcomes)) => {
+                self.change_each(jobs, outcomes, |model, key| model.delete(key, now))
             }
-            (Op::Edit(job, edit), Answer::Verdicts(verdicts)) => {
-                self.each(std::slice::from_ref(job), verdicts, |model, key| {
+            (StoreOp::Edit(job, edit), StoreReply::JobsChanged(outcomes)) => {
+                self.change_each(std::slice::from_ref(job), outcomes, |model, key| {
                     model.edit(key, edit, now)
                 })
             }
-            (Op::Release(job), Answer::Verdicts(verdicts)) => {
-                self.each(std::slice::from_ref(job), verdicts, |model, key| {
+            (StoreOp::Release(job), StoreReply::JobsChanged(outcomes)) => {
+                self.change_each(std::slice::from_ref(job), outcomes, |model, key| {
                     model.release(key, now)
                 })
             }
-            (Op::Life(job), Answer::Life(life)) => self.check_life(&key_of(job), *life),
-            (Op::DeleteBatch(name), Answer::BatchDeleted(answer)) => {
-                self.delete_batch(name, answer, now)
+            (StoreOp::RunFlags(job), StoreReply::RunFlags(flags)) => {
+                self.check_run_flags(&key_of(job), *flags)
             }
-            (Op::ChangeSchedules(changes), Answer::Changed(answers, listed)) => {
-                self.change_schedules(changes, answers, listed, now)
+            (StoreOp::DeleteBatch(name), StoreReply::BatchDeleted(reply)) => {
+                self.delete_batch(name, reply, now)
             }
-            (Op::Pause(queue), Answer::Nothing) => {
+            (StoreOp::ChangeSchedules(changes), StoreReply::SchedulesChanged(replies, listed)) => {
+                self.change_schedules(changes, replies, listed, now)
+            }
+            (StoreOp::Pause(queue), StoreReply::Nothing) => {
                 self.paused.insert(queue.clone());
-                self.recall_held(queue, now);
+                self.recall_prefetched(queue, now);
                 Ok(())
             }
-            (Op::Resume(queue), Answer::Nothing) => {
+            (StoreOp::Resume(queue), StoreReply::Nothing) => {
                 self.paused.remove(queue);
                 Ok(())
             }
-            (Op::Purge(queue), Answer::Purged(purged, more)) => {
+            (StoreOp::Purge(queue), StoreReply::Purged(purged, more)) => {
                 self.purge(queue, *purged, *more, now)
             }
-            (Op::Prune, Answer::Pruned(pruned)) => self.prune(seen, pruned.jobs, now),
-            (Op::Find(queue, id), Answer::Views(views)) => {
-                self.find(queue.as_ref(), id, views, looked)
+            (StoreOp::Prune, StoreReply::Pruned(pruned)) => self.prune(observed, pruned.jobs, now),
+            (StoreOp::Find(queue, id), StoreReply::Views(views)) => {
+                self.check_found(queue.as_ref(), id, views, read_window)
             }
-            (Op::List(query), Answer::Views(views)) => self.list(query, views, looked),
-            (Op::Logs(job), Answer::Logs(logs)) => self.logs(&key_of(job), logs),
-            (Op::ReadState(bucket, keys), Answer::State(found)) => {
+            (StoreOp::List(query), StoreReply::Views(views)) => {
+                self.check_list(query, views, read_window)
+            }
+            (StoreOp::Logs(job), StoreReply::Logs(logs)) => self.check_logs(&key_of(job), logs),
+            (StoreOp::ReadState(bucket, keys), StoreReply::State(found)) => {
                 self.read_state(bucket, keys, found)
             }
-            (Op::SetState(bucket, key, value), Answer::Version(version)) => {
+            (StoreOp::SetState(bucket, key, value), StoreReply::Version(version)) => {
                 self.set_state(bucket, key, value, *version)
             }
-            (Op::DeleteState(bucket, key), Answer::Deleted(deleted)) => {
+            (StoreOp::DeleteState(bucket, key), StoreReply::Deleted(deleted)) => {
                 self.delete_state(bucket, key, *deleted)
             }
-            (Op::EmptyBucket(bucket), Answer::Emptied(deleted, more)) => {
+            (StoreOp::EmptyBucket(bucket), StoreReply::Emptied(deleted, more)) => {
                 self.empty_bucket(bucket, *deleted, *more)
             }
-            (Op::Refused(_), Answer::Nothing) => Ok(()),
-            (op, answer) => bail!("{answer:?} is no answer to {op:?}"),
+            (StoreOp::Invalid(_), StoreReply::Nothing) => Ok(()),
+            (op, reply) => bail!("{reply:?} is no answer to {op:?}"),
         }
     }
 
     /// Compares a job with the store's view.
-    pub(super) fn agree(&mut self, key: &Key, view: Option<&JobView>, now: Window) -> Result<()> {
+    pub(super) fn check_view(
+        &mut self,
+        key: &JobKey,
+        view: Option<&JobView>,
+        now: TimeWindow,
+    ) -> Result<()> {
         let context = || format!("job {} of {}", key.1, key.0);
         let session = self
             .jobs
             .get(key)
-            .and_then(|job| job.taken())
-            .map(|taken| &taken.lease.session);
+            .and_then(|job| job.active_lease())
+            .map(|active| &active.lease.session);
         let runner = session.and_then(|session| self.runner_of(session));
         match (self.jobs.get_mut(key), view) {
             (None, None) => Ok(()),
             (Some(job), Some(view)) => job
-                .agree(view, runner.as_deref(), now)
+                .check_view(view, runner.as_deref(), now)
                 .with_context(context),
             (Some(job), None) => {
                 Err(anyhow::anyhow!("it is gone, expected {job:?}")).with_context(context)
@@ -311,7 +351,7 @@ impl Model {
     }
 
     /// The job under a lease.
-    pub(super) fn leased(&self, lease: &hourhand_store::Lease) -> Option<Key> {
+    pub(super) fn key_by_lease(&self, lease: &hourhand_store::Lease) -> Option<JobKey> {
         self.jobs
             .iter()
             .find(|(_, job)| job.is_under(lease))
@@ -324,67 +364,75 @@ impl Model {
             .jobs
             .values()
             .filter_map(|job| {
-                let taken = job.taken()?;
+                let active = job.active_lease()?;
                 Some(ListedLease {
-                    lease: taken.lease.clone(),
+                    lease: active.lease.clone(),
                     lane: job.stored_lane(),
-                    claimed_ms: taken.claimed_ms,
+                    claimed_ms: active.claimed_ms,
                 })
             })
             .collect();
-        leases.sort_unstable_by_key(|seen| (seen.lease.record, seen.lease.token));
+        leases.sort_unstable_by_key(|observed| (observed.lease.record, observed.lease.token));
         leases
     }
 
     /// The jobs that a step may have changed.
-    pub(super) fn touched(&self, op: &Op, answer: &Answer) -> BTreeSet<Key> {
+    pub(super) fn affected_jobs(&self, op: &StoreOp, reply: &StoreReply) -> BTreeSet<JobKey> {
         let mut keys = BTreeSet::from_iter(op.new_ids());
-        match (op, answer) {
-            (Op::Enqueue(jobs), Answer::Enqueued(answers)) => {
+        match (op, reply) {
+            (StoreOp::Enqueue(jobs), StoreReply::Enqueued(replies)) => {
                 keys.extend(
                     jobs.iter()
-                        .zip(answers)
-                        .map(|(job, got)| (job.queue.clone(), got.id.clone())),
+                        .zip(replies)
+                        .map(|(job, actual)| (job.queue.clone(), actual.id.clone())),
                 );
             }
-            (Op::Claim(_), Answer::Claimed(claimed)) => {
-                keys.extend(claimed.jobs.iter().map(|got| self.key_of(got)).take(2));
+            (StoreOp::Claim(_), StoreReply::Claimed(claimed)) => {
+                keys.extend(
+                    claimed
+                        .jobs
+                        .iter()
+                        .map(|actual| self.key_of(actual))
+                        .take(2),
+                );
                 let later = self
                     .jobs
                     .iter()
-                    .filter(|(_, job)| job.waits() && !job.follows.is_empty());
+                    .filter(|(_, job)| job.is_waiting() && !job.follows.is_empty());
                 keys.extend(later.map(|(key, _)| key.clone()));
                 return keys;
             }
-            (Op::Settle(settlements), _) => {
+            (StoreOp::Settle(settlements), _) => {
                 keys.extend(
                     settlements
                         .iter()
-                        .filter_map(|s| self.of_record(s.lease.record)),
+                        .filter_map(|s| self.key_by_record(s.lease.record)),
                 );
             }
-            (Op::Reclaim(leases, _), _) => {
+            (StoreOp::Reclaim(leases, _), _) => {
                 keys.extend(
                     leases
                         .iter()
-                        .filter_map(|seen| self.of_record(seen.lease.record)),
+                        .filter_map(|observed| self.key_by_record(observed.lease.record)),
                 );
             }
-            (Op::Cancel(jobs, _) | Op::Requeue(jobs) | Op::Delete(jobs), _) => {
+            (StoreOp::Cancel(jobs, _) | StoreOp::Requeue(jobs) | StoreOp::Delete(jobs), _) => {
                 keys.extend(jobs.iter().map(key_of));
             }
-            (Op::Offer(jobs), _) => {
+            (StoreOp::Offer(jobs), _) => {
                 keys.extend(jobs.iter().map(|of| self.key_of(of)));
             }
-            (Op::GiveKeys(jobs), _) => keys.extend(jobs.iter().map(|gets| self.key_of(&gets.job))),
-            (Op::ChangeSchedules(changes), _) => {
+            (StoreOp::GiveKeys(jobs), _) => {
+                keys.extend(jobs.iter().map(|gets| self.key_of(&gets.job)))
+            }
+            (StoreOp::ChangeSchedules(changes), _) => {
                 let withdrawn = changes.iter().flat_map(|change| &change.withdrawn);
                 keys.extend(withdrawn.map(|(lane, id)| (lane.queue.clone(), id.clone())));
             }
-            (Op::Reschedule(job, _) | Op::Edit(job, _) | Op::Release(job), _) => {
+            (StoreOp::Reschedule(job, _) | StoreOp::Edit(job, _) | StoreOp::Release(job), _) => {
                 keys.extend([key_of(job)])
             }
-            (Op::Refused(op), _) => return self.touched(op, answer),
+            (StoreOp::Invalid(op), _) => return self.affected_jobs(op, reply),
             _ => {}
         }
         let jobs: Vec<&ModelJob> = keys.iter().filter_map(|key| self.jobs.get(key)).collect();
@@ -392,7 +440,7 @@ impl Model {
         keys
     }
 
-    pub(super) fn of_record(&self, record: u64) -> Option<Key> {
+    pub(super) fn key_by_record(&self, record: u64) -> Option<JobKey> {
         self.jobs
             .iter()
             .find(|(_, job)| job.record == Some(record))
@@ -401,26 +449,26 @@ impl Model {
 }
 
 /// The window, narrowed by the time in the answer.
-fn narrowed(op: &Op, answer: &Answer, mut window: Window) -> Result<Window> {
-    match (op, answer) {
-        (Op::Claim(_), Answer::Claimed(claimed)) => {
-            window.pin("the clock", claimed.now_us / 1_000)?
+fn narrowed(op: &StoreOp, reply: &StoreReply, mut window: TimeWindow) -> Result<TimeWindow> {
+    match (op, reply) {
+        (StoreOp::Claim(_), StoreReply::Claimed(claimed)) => {
+            window.narrow_to("the clock", claimed.now_us / 1_000)?
         }
-        (Op::Heartbeat(_), Answer::Pulse(pulse)) => {
-            window.pin("the clock", pulse.now_us / 1_000)?
+        (StoreOp::Heartbeat(_), StoreReply::Heartbeat(heartbeat)) => {
+            window.narrow_to("the clock", heartbeat.now_us / 1_000)?
         }
-        (Op::Enqueue(jobs), Answer::Enqueued(answers)) => {
-            for (job, got) in jobs.iter().zip(answers) {
+        (StoreOp::Enqueue(jobs), StoreReply::Enqueued(replies)) => {
+            for (job, actual) in jobs.iter().zip(replies) {
                 if matches!(
-                    got.disposition,
+                    actual.disposition,
                     EnqueueDisposition::Kept | EnqueueDisposition::Conflict
                 ) {
                     continue;
                 }
                 if let (DueTime::In(ms), None) = (job.due, job.put_off_ms())
-                    && (got.disposition == EnqueueDisposition::Created || ms > job.age_ms)
+                    && (actual.disposition == EnqueueDisposition::Created || ms > job.age_ms)
                 {
-                    window.pin("the clock", got.due_ms.saturating_sub(ms) + job.age_ms)?;
+                    window.narrow_to("the clock", actual.due_ms.saturating_sub(ms) + job.age_ms)?;
                 }
             }
         }

@@ -4,12 +4,12 @@ use anyhow::{Result, ensure};
 
 /// Both ends are included. The unit is milliseconds for due times, microseconds for events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Window {
+pub(crate) struct TimeWindow {
     pub lo: u64,
     pub hi: u64,
 }
 
-impl Window {
+impl TimeWindow {
     pub(crate) fn exact(at: u64) -> Self {
         Self { lo: at, hi: at }
     }
@@ -42,7 +42,7 @@ impl Window {
         }
     }
 
-    pub(crate) fn moved(self, by: i64) -> Self {
+    pub(crate) fn shifted(self, by: i64) -> Self {
         Self {
             lo: self.lo.saturating_add_signed(by),
             hi: self.hi.saturating_add_signed(by),
@@ -57,7 +57,7 @@ impl Window {
         }
     }
 
-    pub(crate) fn holds(self, at: u64) -> bool {
+    pub(crate) fn contains(self, at: u64) -> bool {
         (self.lo..=self.hi).contains(&at)
     }
 
@@ -73,22 +73,27 @@ impl Window {
     }
 
     /// Narrows the window to the moment that the store names.
-    pub(crate) fn pin(&mut self, what: &str, at: u64) -> Result<()> {
-        ensure!(self.holds(at), "{what} is {at}, and not in {self:?}");
+    pub(crate) fn narrow_to(&mut self, what: &str, at: u64) -> Result<()> {
+        ensure!(self.contains(at), "{what} is {at}, and not in {self:?}");
         *self = Self::exact(at);
         Ok(())
     }
 
     /// Splits the window so that within each part, every one of `marks` has either come or not.
-    pub(crate) fn parts(self, marks: impl Iterator<Item = u64>) -> Vec<Self> {
-        let mut cuts: Vec<u64> = marks.filter(|at| self.reached(*at).is_none()).collect();
+    pub(crate) fn split_at(self, thresholds: impl Iterator<Item = u64>) -> Vec<Self> {
+        let mut cuts: Vec<u64> = thresholds
+            .filter(|at| self.reached(*at).is_none())
+            .collect();
         cuts.sort_unstable();
         cuts.dedup();
         let mut parts = Vec::with_capacity(cuts.len() + 1);
         let mut lo = self.lo;
-        for cut in cuts {
-            parts.push(Self { lo, hi: cut - 1 });
-            lo = cut;
+        for cap_debt in cuts {
+            parts.push(Self {
+                lo,
+                hi: cap_debt - 1,
+            });
+            lo = cap_debt;
         }
         parts.push(Self { lo, hi: self.hi });
         parts

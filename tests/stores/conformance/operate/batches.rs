@@ -54,7 +54,7 @@ async fn names(store: &dyn Store, prefix: &str, suffix: &str, limit: usize) -> V
 
 pub async fn a_batch_shows_its_state_its_numbers_and_its_last_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     assert_eq!(store.batch("night").await, Ok(None));
     enqueue_all(store, &["1", "2", "3"].map(member)).await;
     assert_eq!(numbers(store).await, (BatchState::Open, [3, 0, 0, 0]));
@@ -131,7 +131,7 @@ pub async fn a_batch_is_deleted_only_without_open_members_and_last_jobs<B: Fixtu
         store.delete_batch("night").await,
         Ok(DeleteBatchOutcome::InUse(night(store).await))
     );
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let job = hand.claim_one("then").await;
     assert_eq!(
         store.delete_batch("night").await,
@@ -165,7 +165,7 @@ pub async fn every_batch_is_listed_once_whatever_the_page<B: Fixture>(fixture: B
         &job("a").in_batch("elsewhere"),
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for job in hand.claim(&["a"], 20).await {
         hand.complete(&job).await;
     }

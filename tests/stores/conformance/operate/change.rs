@@ -23,8 +23,8 @@ async fn requeue(store: &dyn Store, id: &str) -> JobChangeOutcome {
 }
 
 /// Jobs with the ids of the states that they are in.
-pub async fn one_in_each_state(store: &dyn Store) -> Hand<'_> {
-    let mut hand = Hand::new(store, "s");
+pub async fn one_in_each_state(store: &dyn Store) -> ManualRunner<'_> {
+    let mut hand = ManualRunner::new(store, "s");
     for (text, outcome) in [
         ("completed", Some(completed(b"r"))),
         ("dead", Some(dead())),
@@ -140,7 +140,7 @@ pub async fn a_requeued_poison_pill_starts_clean<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for _ in 0..3 {
         hand.claim_one("a").await;
         store
@@ -164,7 +164,7 @@ pub async fn a_requeued_poison_pill_starts_clean<B: Fixture>(fixture: B) {
 
 pub async fn requeued_jobs_are_due_in_the_order_of_the_request<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_all(store, &["1", "2", "3"].map(|text| job_with_id("a", text))).await;
     for claimed in hand.claim(&["a"], 3).await {
         hand.settle(&claimed, dead()).await;
@@ -189,7 +189,7 @@ pub async fn requeued_jobs_are_due_in_the_order_of_the_request<B: Fixture>(fixtu
 
 pub async fn requeue_of_many_leaves_none_in_limbo<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let jobs: Vec<NewJob> = (0..1_500)
         .map(|i| job_with_id("a", &format!("{i}")))
         .collect();
@@ -212,7 +212,7 @@ pub async fn requeue_of_many_leaves_none_in_limbo<B: Fixture>(fixture: B) {
         "once"
     );
     assert_eq!(hand.claim(&["a"], 250).await.len(), 0, "paused ones wait");
-    let tally = tally(store, "a").await;
+    let tally = count_by_state(store, "a").await;
     assert_eq!(
         (tally[&JobState::Ready], tally[&JobState::Dead]),
         (1_000, 500)
@@ -266,7 +266,7 @@ pub async fn reschedule_moves_only_waiting_jobs<B: Fixture>(fixture: B) {
 pub async fn a_rescheduled_retry_keeps_its_attempts<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job_with_id("a", "x")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim_one("a").await;
     hand.settle(&claimed, retry(60_000)).await;
     assert_eq!(
@@ -321,8 +321,8 @@ pub async fn operator_actions_recall_a_prefetched_job_and_cancel_wins<B: Fixture
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
-    hand.hold(&["a"], 1).await;
+    let mut hand = ManualRunner::new(store, "s");
+    hand.prefetch(&["a"], 1).await;
     let job = job_ref("a", "x");
     assert_eq!(
         store.reschedule(&job, DueTime::In(60_000)).await,
@@ -344,7 +344,7 @@ pub async fn operator_actions_recall_a_prefetched_job_and_cancel_wins<B: Fixture
         store.reschedule(&job, DueTime::NOW).await,
         Ok(JobChangeOutcome::Asked)
     );
-    let recalls = hand.beat().await.recalls;
+    let recalls = hand.heartbeat().await.recalls;
     assert_eq!(recalls.len(), 1);
     assert_eq!(
         recalls[0].action,
@@ -401,7 +401,7 @@ pub async fn dead_letter_actions_spare_jobs_requeued_since_the_listing<B: Fixtur
     );
     // The job dies again, later than its listing.
     while now_ms().await <= listed_ms {}
-    let mut hand = Hand::new(store, "again");
+    let mut hand = ManualRunner::new(store, "again");
     for claimed in hand.claim(&["a"], 10).await {
         hand.settle(&claimed, dead()).await;
     }
@@ -462,7 +462,7 @@ pub async fn the_history_names_who_made_a_change<B: Fixture>(fixture: B) {
     assert!(fixture.contents().await == before, "nothing has changed");
 
     enqueue_one(store, &job_with_id("a", "dies")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim_one("a").await;
     hand.settle(&claimed, dead()).await;
     let dies = [job_ref("a", "dies")];
@@ -486,7 +486,7 @@ pub async fn the_history_names_who_made_a_change<B: Fixture>(fixture: B) {
 
 pub async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let stopped = Some(Outcome::Cancelled);
     for (text, outcome, state, events) in [
         (
@@ -564,7 +564,7 @@ pub async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixture: B)
         },
     )
     .await;
-    assert_eq!(hand.hold(&["a"], 1).await.len(), 1);
+    assert_eq!(hand.prefetch(&["a"], 1).await.len(), 1);
     let held = [job_ref("a", "held")];
     assert_eq!(
         store.change(&held, JobChange::Requeue, "http:shop").await,

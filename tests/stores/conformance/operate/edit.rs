@@ -45,7 +45,7 @@ fn events(view: &JobView) -> Vec<&str> {
 
 pub async fn an_edit_changes_the_payload_and_nothing_else<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_all(
         store,
         &["retried", "dead", "completed"].map(|text| job_with_id("a", text)),
@@ -105,7 +105,7 @@ pub async fn an_edit_changes_the_payload_and_nothing_else<B: Fixture>(fixture: B
 
 pub async fn an_edited_job_keeps_its_place_in_its_ordering_key<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let hold = FleetLimits {
         dead_keeps_key: true,
         ..FleetLimits::default()
@@ -171,7 +171,7 @@ pub async fn an_edited_job_keeps_its_place_in_its_ordering_key<B: Fixture>(fixtu
 
 pub async fn an_edited_job_keeps_its_batch_and_the_key_from_its_payload<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_one(
         store,
         &NewJob {
@@ -220,7 +220,7 @@ pub async fn an_edited_job_keeps_its_batch_and_the_key_from_its_payload<B: Fixtu
 
 pub async fn retention_counts_the_bytes_of_an_edited_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let limit = Retention {
         bytes: Some(50_000),
         ..KEEP
@@ -238,7 +238,7 @@ pub async fn retention_counts_the_bytes_of_an_edited_job<B: Fixture>(fixture: B)
             .await;
             let job = hand.claim_one(kind).await;
             assert_eq!(
-                hand.settle_kept(&job, dead(), limit).await,
+                hand.settle_with_retention(&job, dead(), limit).await,
                 SettleReply::Done
             );
             if text == "old" {
@@ -260,7 +260,7 @@ pub async fn retention_counts_the_bytes_of_an_edited_job<B: Fixture>(fixture: B)
 
 pub async fn an_edit_finds_a_job_whose_id_a_newer_one_has<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_one(store, &ordered("a", "1", "k")).await;
     let old = hand.claim_one("a").await;
     assert_eq!(hand.settle(&old, dead()).await, SettleReply::Done);
@@ -396,8 +396,8 @@ pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_o
     fixture: B,
 ) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
-    hand.beat().await;
+    let mut hand = ManualRunner::new(store, "s");
+    hand.heartbeat().await;
     enqueue_one(store, &job_with_id("a", "running")).await;
     hand.claim_one("a").await;
     let running = job_ref("a", "running");
@@ -413,7 +413,7 @@ pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_o
         store.release(&job_ref("a", "missing")).await,
         Ok(JobChangeOutcome::NotFound)
     );
-    assert_eq!(hand.beat().await.recalls, []);
+    assert_eq!(hand.heartbeat().await.recalls, []);
     for kind in ["edit", "release"] {
         let place = job_ref(kind, kind);
         enqueue_one(
@@ -428,11 +428,11 @@ pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_o
             "edit" => edit(store, &place, &to("new")).await,
             _ => store.release(&place).await.expect("release answers"),
         };
-        let held = hand.hold(&[kind], 1).await.remove(0);
+        let held = hand.prefetch(&[kind], 1).await.remove(0);
         assert_eq!(ask().await, JobChangeOutcome::Asked);
         assert_eq!(view(store, &place.id).await.job.payload, "");
         let recalls: Vec<_> = hand
-            .beat()
+            .heartbeat()
             .await
             .recalls
             .iter()
@@ -456,7 +456,7 @@ pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_o
 
 pub async fn the_marks_of_a_job_outlast_its_history_and_go_with_a_replace<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let place = job_ref("a", "1");
     let marks = async || {
         store

@@ -85,7 +85,7 @@ async fn apply(store: &dyn Store, verb: Verb, job: &JobRef) {
         due: DueTime::In(60_000),
         ..job_with_id(kind, "1")
     };
-    let mut hand = Hand::new(store, kind);
+    let mut hand = ManualRunner::new(store, kind);
     store.lanes().await.expect("lanes");
 
     match verb {
@@ -185,7 +185,7 @@ pub async fn every_fact_survives_the_verbs_that_the_table_names<B: Fixture>(fixt
 
 pub async fn the_facts_of_a_view_come_from_its_events<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let note = CompletionNote {
         dropped_result_reason: Some("too large; warnings in its log: 9"),
         warnings: 3,

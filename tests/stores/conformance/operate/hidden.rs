@@ -31,7 +31,7 @@ async fn fill_history(store: &dyn Store, events: usize) {
 }
 
 /// Completes a job without a result. Returns the time of the completion, in microseconds since 1970.
-async fn complete(hand: &Hand<'_>, job: &ClaimedJob, note: Option<&str>) -> u64 {
+async fn complete(hand: &ManualRunner<'_>, job: &ClaimedJob, note: Option<&str>) -> u64 {
     let mut settlement = settlement(job, Outcome::Completed { result: None });
     let run = settlement.run.as_mut().expect("a run");
     run.note = note.map(str::to_owned);
@@ -48,7 +48,7 @@ fn stored_us(job: &Job) -> Option<u64> {
 
 pub async fn a_requeue_stores_the_last_completion_however_long_the_history<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_one(store, &job_with_id("a", "1")).await;
     let job = hand.claim_one("a").await;
     assert_eq!(stored_us(&job.job), None);
@@ -123,7 +123,7 @@ pub async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_b
     for (namespace, edits_before, edits_after) in [("kept", 55, 0), ("dropped", 10, 45)] {
         let (from, to) = (fixture.open(namespace).await, other.open(namespace).await);
         let (old, store): (&dyn Store, &dyn Store) = (&*from, &*to);
-        let mut hand = Hand::new(old, "s");
+        let mut hand = ManualRunner::new(old, "s");
         enqueue_one(old, &job_with_id("a", "1")).await;
         let mut completions = Vec::new();
         for edits in [0, edits_before] {
@@ -147,7 +147,7 @@ pub async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_b
         import_all(store, &source, &items).await;
         store.import_done(&source).await.expect("it ends");
 
-        let mut hand = Hand::new(store, "t");
+        let mut hand = ManualRunner::new(store, "t");
         requeue(store).await;
         let job = hand.claim_one("a").await;
         let life_us = job.job.life_us(&[], 0);
@@ -222,7 +222,7 @@ pub async fn the_facts_leave_an_edit_all_the_room_for_metadata<B: Fixture>(fixtu
 
 pub async fn a_requeue_changes_nothing_else_in_a_record<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let plain = NewJob {
         payload: Bytes::from_static(b"\x1f\x1em\xff"),
         ..job("a")
@@ -270,7 +270,7 @@ pub async fn a_requeue_changes_nothing_else_in_a_record<B: Fixture>(fixture: B) 
 
 pub async fn a_completion_stores_that_its_result_was_not_kept<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for note in [None, Some("too large")] {
         let id = enqueue_one(store, &job("a")).await;
         let job = hand.claim_one("a").await;
@@ -287,7 +287,7 @@ pub async fn a_completion_stores_that_its_result_was_not_kept<B: Fixture>(fixtur
 
 pub async fn a_copy_keeps_the_facts_of_a_job<B: Fixture>(fixture: B) {
     let (from, other) = (fixture.store(), B::start().await);
-    let mut hand = Hand::new(from, "s");
+    let mut hand = ManualRunner::new(from, "s");
     let mut asked = job_with_id("a", "1");
     facts::set_request(&mut asked, "1f.2e");
     facts::set_awaited(&mut asked);

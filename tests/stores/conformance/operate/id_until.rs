@@ -7,7 +7,7 @@ use crate::fixture::*;
 
 pub async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let enqueue = async |job: &NewJob| {
         store
             .enqueue(std::slice::from_ref(job))
@@ -144,7 +144,7 @@ pub async fn debounce_keeps_the_due_time_of_a_job_that_stays_due<B: Fixture>(fix
 }
 
 /// Leaves two jobs with the id 7: the earlier one waits for its retry, and the later one is due.
-async fn enqueue_behind_a_retry(hand: &mut Hand<'_>) {
+async fn enqueue_behind_a_retry(hand: &mut ManualRunner<'_>) {
     let job = job_with_id("a", "7").id_until(IdReservation::Started);
     enqueue_one(hand.store, &job).await;
     let earlier = hand.claim_one("a").await;
@@ -156,7 +156,7 @@ async fn enqueue_behind_a_retry(hand: &mut Hand<'_>) {
 
 pub async fn a_job_waits_for_an_earlier_job_of_its_id<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_behind_a_retry(&mut hand).await;
 
     assert_eq!(hand.claim(&["a"], 10).await, []);
@@ -164,12 +164,15 @@ pub async fn a_job_waits_for_an_earlier_job_of_its_id<B: Fixture>(fixture: B) {
 
 pub async fn cancel_also_ends_the_earlier_jobs_of_an_id<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_behind_a_retry(&mut hand).await;
 
     store
         .cancel(&[job_ref("a", "7")], KEEP)
         .await
         .expect("cancelled");
-    assert_eq!(tally(store, "a").await, [(JobState::Cancelled, 2)].into());
+    assert_eq!(
+        count_by_state(store, "a").await,
+        [(JobState::Cancelled, 2)].into()
+    );
 }

@@ -23,7 +23,7 @@ const NO_RECORD: Retention = Retention {
 
 /// Ends the only due job of `a`, which keeps its id for `age_ms`.
 async fn end(store: &dyn Store, outcome: Outcome, retention: Retention, age_ms: u64) -> ClaimedJob {
-    let mut hand = Hand::new(store, "ends");
+    let mut hand = ManualRunner::new(store, "ends");
     let claimed = hand.claim_one("a").await;
     let id_memory = IdRetention {
         age_ms,
@@ -172,7 +172,7 @@ pub async fn a_job_whose_id_a_newer_one_has_is_found_by_its_record<B: Fixture>(f
         store.requeue(&[job_ref("a", &named)]).await,
         Ok(vec![JobChangeOutcome::Done])
     );
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let again = hand.claim_one("a").await;
     assert_eq!(
         (&again.job.id, again.lease.record),
@@ -258,7 +258,7 @@ pub async fn kept_id_without_a_record_is_listed_and_freed<B: Fixture>(fixture: B
 
 pub async fn a_chain_of_jobs_goes_on_under_its_ids<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let made = enqueue_one(store, &job("b")).await;
     enqueue(store, "x", Keep).await;
     for retention in [KEEP, NO_RECORD, KEEP] {
@@ -344,7 +344,7 @@ pub async fn ids_that_clients_made_are_forgotten_before_chosen_ones<B: Fixture>(
         ..IdRetention::default()
     };
     let store = fixture.open_with("small", memory).await;
-    let mut hand = Hand::new(&store, "s");
+    let mut hand = ManualRunner::new(&store, "s");
     for batch in 0..10 {
         let text = |n: usize| match n {
             0 => format!("chosen{batch}"),
@@ -418,7 +418,7 @@ pub async fn the_memory_of_ids_is_that_of_the_store<B: Fixture>(fixture: B) {
             },
         )
         .await;
-        Hand::new(store, "s").claim_one("a").await;
+        ManualRunner::new(store, "s").claim_one("a").await;
         assert_eq!(
             store
                 .reclaim(&leases(store).await, KEEP)
@@ -436,14 +436,14 @@ pub async fn the_memory_of_ids_is_that_of_the_store<B: Fixture>(fixture: B) {
         .map(|n| job_with_id("b", &format!("job {n}")))
         .collect();
     enqueue_all(&long, &jobs).await;
-    let mut hand = Hand::new(&long, "s");
+    let mut hand = ManualRunner::new(&long, "s");
     let ended = hand.claim(&["b"], 200).await;
     let ended = ended.iter().map(|c| Settlement {
         retention: NO_RECORD,
         ..settlement(c, completed(b""))
     });
     hand.settle_all(&ended.collect::<Vec<_>>()).await;
-    let known = async |store: &B::S| {
+    let known = async |store: &B::Store| {
         store
             .kept_ids(None, &id("job 0"))
             .await

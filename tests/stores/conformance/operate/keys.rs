@@ -42,7 +42,7 @@ fn summary(keys: &[ConcurrencyKeyStatus]) -> Vec<(&str, u64, u64, KeyWaitReason,
 }
 
 /// Makes dead letters of all jobs of a kind that may start.
-async fn kill_first_jobs(hand: &mut Hand<'_>, kind: &str) {
+async fn kill_first_jobs(hand: &mut ManualRunner<'_>, kind: &str) {
     loop {
         let jobs = claim_with(hand, kind, holding()).await;
         if jobs.is_empty() {
@@ -61,7 +61,7 @@ async fn kill_first_jobs(hand: &mut Hand<'_>, kind: &str) {
 pub async fn a_key_shows_its_backlog_its_first_job_and_what_that_waits_for<B: Fixture>(fixture: B) {
     let store: &dyn Store = fixture.store();
     assert_eq!(store.held_keys().await, Ok(Vec::new()));
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for kind in ["dead", "free", "retry", "runs"] {
         enqueue_all(
             store,
@@ -206,7 +206,7 @@ pub async fn many_keys_hide_no_held_key_and_no_long_backlog<B: Fixture>(fixture:
     jobs.extend((0..150).map(|n| of("b", &format!("alone-{n}"))));
     jobs.extend(vec![of("c", "long"); 4]);
     enqueue_all(store, &jobs).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for kind in ["a", "b"] {
         kill_first_jobs(&mut hand, kind).await;
     }

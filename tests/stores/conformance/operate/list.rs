@@ -24,7 +24,7 @@ async fn ids(store: &dyn Store, query: &JobListQuery) -> Vec<String> {
 
 /// Jobs in all states, in two queues.
 async fn populate(store: &dyn Store) {
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for i in 0..12 {
         let kind = if i % 2 == 0 { "a" } else { "b" };
         enqueue_one(store, &job_with_id(kind, &format!("fin{i}"))).await;
@@ -407,7 +407,7 @@ pub async fn find_answers_for_every_queue<B: Fixture>(fixture: B) {
 
 pub async fn counts_follow_every_step<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_all(
         store,
         &[
@@ -488,7 +488,7 @@ pub async fn hundreds_of_lanes_are_counted_and_listed<B: Fixture>(fixture: B) {
 pub async fn pages_miss_no_job_that_ended_in_the_same_millisecond<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 5]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let running = hand.claim(&["a"], 5).await;
     let completions: Vec<Settlement> = running
         .iter()

@@ -31,7 +31,7 @@ pub async fn a_paused_queue_is_left_alone<B: Fixture>(fixture: B) {
         ],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let request = hand.request(&["a", "b"], 10);
     let claimed = hand.send(request).await;
     assert_eq!(
@@ -66,12 +66,12 @@ pub async fn pause_recalls_prefetched_jobs<B: Fixture>(fixture: B) {
         ],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let running = hand.claim_one("a").await;
-    let held = hand.hold(&["a", "b"], 5).await;
+    let held = hand.prefetch(&["a", "b"], 5).await;
     assert_eq!(held.len(), 2);
     store.pause(&name("a")).await.expect("paused");
-    let recalls = hand.beat().await.recalls;
+    let recalls = hand.heartbeat().await.recalls;
     assert_eq!(recalls.len(), 1, "not what runs, and not another queue's");
     assert_ne!(recalls[0].record, running.lease.record);
     let of_a = held
@@ -149,14 +149,14 @@ pub async fn purge_recalls_prefetched_jobs<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
-    let held = hand.hold(&["a"], 1).await.remove(0);
+    let mut hand = ManualRunner::new(store, "s");
+    let held = hand.prefetch(&["a"], 1).await.remove(0);
     assert_eq!(
         store.purge(&name("a")).await,
         Ok((0, true)),
         "there is more: it is in a runner's hands"
     );
-    assert_eq!(hand.beat().await.recalls.len(), 1);
+    assert_eq!(hand.heartbeat().await.recalls.len(), 1);
     let back = Settlement {
         run: None,
         ..settlement(&held, Outcome::Released { message: None })
@@ -200,14 +200,17 @@ pub async fn stepwise_purge_spares_jobs_enqueued_after_its_first_step<B: Fixture
         }
     }
     assert_eq!(purged, 1_200);
-    assert_eq!(tally(store, "a").await, [(JobState::Ready, 700)].into());
+    assert_eq!(
+        count_by_state(store, "a").await,
+        [(JobState::Ready, 700)].into()
+    );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
 pub async fn purge_deletes_suspected_poison_pills<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let suspect = enqueue_one(store, &job("a")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for _ in 0..2 {
         hand.claim_one("a").await;
         assert_eq!(reclaim_all(store).await.ready, 1);

@@ -14,7 +14,7 @@ fn limits() -> FleetLimits {
 }
 
 /// Fills the queue `ship` with blocked jobs of that kind. No runner serves the kind `charge`. Returns how many jobs wait.
-async fn fill(store: &dyn Store, hand: &mut Hand<'_>) -> u64 {
+async fn fill(store: &dyn Store, hand: &mut ManualRunner<'_>) -> u64 {
     let charge = || NewJob {
         queue: name("ship"),
         ..job("charge")
@@ -65,7 +65,7 @@ async fn fill(store: &dyn Store, hand: &mut Hand<'_>) -> u64 {
 pub async fn a_purge_unblocks_none_of_its_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let step = async || store.purge(&name("ship")).await.expect("purged").0;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let all = fill(store, &mut hand).await;
     let mut removed = 0;
     while removed < all {

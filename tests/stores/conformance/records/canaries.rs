@@ -34,10 +34,10 @@ pub async fn the_record_of_canaries_changes_once_from_each_version<B: Fixture>(f
 
 pub async fn a_heartbeat_tells_the_version_of_the_canaries<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let hand = Hand::new(store, "s");
-    assert_eq!(hand.beat().await.canaries, 0);
+    let hand = ManualRunner::new(store, "s");
+    assert_eq!(hand.heartbeat().await.canaries, 0);
     store.change_canaries(0, "{}").await.expect("changed");
-    assert_eq!(hand.beat().await.canaries, 1);
+    assert_eq!(hand.heartbeat().await.canaries, 1);
 }
 
 pub async fn a_journal_needs_the_lease_and_goes_with_its_job<B: Fixture>(fixture: B) {
@@ -45,7 +45,7 @@ pub async fn a_journal_needs_the_lease_and_goes_with_its_job<B: Fixture>(fixture
     let job = job_with_id("a", "one");
     enqueue_one(store, &job).await;
     let place = job_ref("a", "one");
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim_one("a").await;
     let write = |lease: &hourhand_store::Lease, attempt, journal: &'static [u8]| JournalWrite {
         lease: lease.clone(),

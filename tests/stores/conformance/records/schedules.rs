@@ -196,7 +196,7 @@ pub async fn a_job_that_has_started_stays_when_its_schedule_goes<B: Fixture>(fix
         .await,
         ScheduleChangeOutcome::Done
     );
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let (runs, waits) = (hand.claim_one("a").await, hand.claim_one("a").await);
     hand.settle(&waits, retry(60_000)).await;
 
@@ -282,8 +282,8 @@ pub async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>(fixtur
         .await,
         ScheduleChangeOutcome::Done
     );
-    let mut hand = Hand::new(store, "s");
-    let held = hand.hold(&["a"], 1).await;
+    let mut hand = ManualRunner::new(store, "s");
+    let held = hand.prefetch(&["a"], 1).await;
     assert_eq!(held.len(), 1);
     let gone = ScheduleChange {
         becomes: None,
@@ -299,7 +299,7 @@ pub async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>(fixtur
         (1, 1),
         "nothing is written"
     );
-    assert_eq!(hand.beat().await.recalls.len(), 1);
+    assert_eq!(hand.heartbeat().await.recalls.len(), 1);
     let back = Settlement {
         run: None,
         ..settlement(&held[0], Outcome::Released { message: None })
@@ -315,8 +315,8 @@ pub async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>(fixtur
 
 pub async fn heartbeat_returns_the_next_schedule_wake_time<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let hand = Hand::new(store, "s");
-    let beat = async || hand.beat().await.schedules_ms;
+    let hand = ManualRunner::new(store, "s");
+    let beat = async || hand.heartbeat().await.schedules_ms;
     assert_eq!(beat().await, None);
     let now = now_ms(store).await;
     let wakes = |text: &str, wake_ms| ScheduleChange {
@@ -362,20 +362,20 @@ pub async fn heartbeat_returns_the_next_schedule_wake_time<B: Fixture>(fixture: 
 
 pub async fn a_time_without_runners_is_known<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let hand = Hand::new(store, "s");
+    let hand = ManualRunner::new(store, "s");
     let before_ms = now_ms(store).await;
-    let first = hand.beat().await;
+    let first = hand.heartbeat().await;
     let ever = first.away.expect("the first runner of all");
     assert!(
         ever.from_ms == 0 && (before_ms..=now_ms(store).await).contains(&ever.to_ms),
         "{ever:?} {first:?}"
     );
-    assert_eq!(hand.beat().await.away, Some(ever));
+    assert_eq!(hand.heartbeat().await.away, Some(ever));
     if !fixture.pass_time(AWAY_MS + 500).await {
         tokio::time::sleep(Duration::from_millis(AWAY_MS + 500)).await;
     }
     let before_ms = now_ms(store).await;
-    let back = Hand::new(store, "other").beat().await;
+    let back = ManualRunner::new(store, "other").heartbeat().await;
     let away = back.away.expect("a time without runners");
     assert!(
         away.from_ms >= ever.to_ms,
@@ -385,7 +385,7 @@ pub async fn a_time_without_runners_is_known<B: Fixture>(fixture: B) {
         (before_ms..=now_ms(store).await).contains(&away.to_ms),
         "{away:?} {back:?}"
     );
-    assert_eq!(hand.beat().await.away, Some(away), "it stays known");
+    assert_eq!(hand.heartbeat().await.away, Some(away), "it stays known");
 }
 
 pub async fn changes_of_schedules_against_the_rules_are_refused<B: Fixture>(fixture: B) {

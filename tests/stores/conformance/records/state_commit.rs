@@ -63,7 +63,7 @@ pub async fn entry(store: &dyn Store, key: &str) -> (String, u64) {
 }
 
 /// A claimed job of a kind with state.
-async fn parent<'a>(store: &'a dyn Store, text: &str) -> (Hand<'a>, ClaimedJob) {
+async fn parent<'a>(store: &'a dyn Store, text: &str) -> (ManualRunner<'a>, ClaimedJob) {
     store.expect_state(&name("parent"));
     crate::work::commit::parent(store, text).await
 }
@@ -255,7 +255,7 @@ pub async fn conflicts_in_a_row_wait_longer_each_time<B: Fixture>(fixture: B) {
     let (mut hand, mut claimed) = parent(store, "p").await;
     let first_due_ms = claimed.due_ms;
     // Makes the job due by hand, so that the test need not wait. The count continues.
-    let again = async |hand: &mut Hand<'_>| {
+    let again = async |hand: &mut ManualRunner<'_>| {
         let soon = hourhand_core::job::DueTime::In(0);
         assert_eq!(
             store.reschedule(&job_ref("parent", "p"), soon).await,
@@ -342,7 +342,7 @@ pub async fn a_copy_of_a_job_in_conflict_counts_anew<B: Fixture>(fixture: B) {
     pass(store, 50).await;
     crate::maintain::copy::copy(store, &to).await;
     assert_eq!(view(&to, &id("p")).await, view(store, &id("p")).await);
-    let mut hand = Hand::new(&to, "t");
+    let mut hand = ManualRunner::new(&to, "t");
     let claimed = hand.claim_when_due("parent").await;
     assert_eq!(
         hand_settle(&to, &conflict(&claimed)).await,
@@ -415,7 +415,7 @@ pub async fn changes_in_a_row_have_versions_of_their_own<B: Fixture>(fixture: B)
     let store = fixture.store();
     store.expect_state(&name("parent"));
     enqueue_all(store, &vec![job("parent"); 3]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut versions = vec![0];
     // No other step takes a number in between.
     for claimed in hand.claim(&["parent"], 3).await {
@@ -524,7 +524,7 @@ pub async fn additions_of_many_jobs_all_count<B: Fixture>(fixture: B) {
     let store = fixture.store();
     store.expect_state(&name("parent"));
     enqueue_all(store, &vec![job("parent"); JOBS]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["parent"], JOBS).await;
     let handles = [fixture.open(NAMESPACE).await, fixture.open(NAMESPACE).await];
     let mut settling = Vec::new();
@@ -586,7 +586,7 @@ pub async fn changes_of_one_batch_follow_each_other<B: Fixture>(fixture: B) {
     let store = fixture.store();
     store.expect_state(&name("parent"));
     enqueue_all(store, &vec![job("parent"); 4]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["parent"], 4).await;
     let batch = [
         committing(&claimed[0], state(&[("k", 0)], &[("k", set("first"))])),
@@ -612,7 +612,7 @@ pub async fn runs_at_once_keep_a_bucket_within_its_bounds<B: Fixture>(fixture: B
     let store = fixture.store();
     store.expect_state(&name("parent"));
     enqueue_all(store, &vec![job("parent"); 6]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["parent"], 6).await;
     let two = |n: usize| [(format!("a{n}"), set("1")), (format!("b{n}"), Add(1))];
     let batch: Vec<Settlement> = claimed
@@ -705,7 +705,7 @@ pub async fn a_bucket_may_grow_to_its_bounds_and_not_beyond<B: Fixture>(fixture:
     // Handlers that share a bucket may have different limits, even in one call.
     store.expect_state(&name("parent"));
     enqueue_all(store, &vec![job("parent"); 3]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["parent"], 3).await;
     let batch = [(2, "x"), (3, "x"), (3, "y")];
     let batch: Vec<Settlement> = batch
@@ -772,7 +772,7 @@ pub async fn a_conflict_keeps_place_and_priority<B: Fixture>(fixture: B) {
     let store = fixture.store();
     store.expect_state(&name("parent"));
     let ids = enqueue_all(store, &vec![job("parent"); 3]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["parent"], 2).await;
     let conflict = |i: usize| committing(&claimed[i], state(&[("k", 7)], &[]));
     assert_eq!(

@@ -8,7 +8,7 @@ use crate::work::keys::ids;
 
 pub async fn a_job_comes_after_all_of_its_batch<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let after =
         |text: &str| job_with_id("then", text).with_key(ConcurrencyKey::AfterBatch("night"));
     let member = |text: &str| job_with_id("a", text).in_batch("night");
@@ -43,7 +43,8 @@ pub async fn a_job_comes_after_all_of_its_batch<B: Fixture>(fixture: B) {
         ..KEEP
     };
     assert_eq!(
-        hand.settle_kept(&last[2], completed(b""), none).await,
+        hand.settle_with_retention(&last[2], completed(b""), none)
+            .await,
         SettleReply::Done
     );
     let then = hand.claim_one("then").await;
@@ -92,7 +93,7 @@ pub async fn batches_of_one_name_follow_each_other<B: Fixture>(fixture: B) {
     let numbers = |jobs: u32| {
         format!(r#"{{"batch":"night","jobs":{jobs},"completed":{jobs},"dead":0,"cancelled":0}}"#)
     };
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_all(store, &[part("1"), part("2"), last()]).await;
     for job in hand.claim(&["a"], 5).await {
         hand.complete(&job).await;

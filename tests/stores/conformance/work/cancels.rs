@@ -36,13 +36,13 @@ async fn cancel(store: &dyn Store, kind: &str) -> JobChangeOutcome {
 }
 
 /// Enqueues and claims the job `a/7`.
-async fn start(hand: &mut Hand<'_>) -> ClaimedJob {
+async fn start(hand: &mut ManualRunner<'_>) -> ClaimedJob {
     enqueue_one(hand.store, &job_with_id(WRITING, "7")).await;
     hand.claim_one(WRITING).await
 }
 
 /// Leaves the job `a/7` with a deferred cancel.
-async fn start_lose_and_cancel(hand: &mut Hand<'_>) {
+async fn start_lose_and_cancel(hand: &mut ManualRunner<'_>) {
     start(hand).await;
     lose_runner(hand.store).await;
     assert_eq!(cancel(hand.store, WRITING).await, JobChangeOutcome::Asked);
@@ -58,7 +58,7 @@ fn follow_up(kind: &str, id: &str) -> NewJob {
 }
 
 /// Completes `a/7` with a hand-over and another follow-up job.
-async fn hand_over(hand: &Hand<'_>, parent: &ClaimedJob, next: NewJob) {
+async fn hand_over(hand: &ManualRunner<'_>, parent: &ClaimedJob, next: NewJob) {
     let follow_ups = children(&[next, follow_up("mail", "other")]);
     hand.settle_all(&[committing(parent, follow_ups)]).await;
 }
@@ -74,7 +74,7 @@ async fn assert_only_the_hand_over_is_cancelled<B: Fixture>(fixture: &B) {
 
     let states = [JobState::Completed, JobState::Cancelled, JobState::Ready];
     assert_eq!(
-        tally(store, WRITING).await,
+        count_by_state(store, WRITING).await,
         states.map(|state| (state, 1)).into()
     );
     assert_eq!(store.doctor(false).await, Ok(vec![]));
@@ -83,7 +83,7 @@ async fn assert_only_the_hand_over_is_cancelled<B: Fixture>(fixture: &B) {
 
 pub async fn a_cancel_of_a_running_job_ends_its_hand_over<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let running = start(&mut hand).await;
 
     assert_eq!(cancel(store, WRITING).await, JobChangeOutcome::Asked);
@@ -99,7 +99,7 @@ pub async fn a_cancel_of_a_running_job_ends_its_hand_over<B: Fixture>(fixture: B
 
 pub async fn a_cancelled_hand_over_of_another_kind_frees_its_key<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let key = ConcurrencyKey::Ordering("k");
     enqueue_one(store, &job_with_id(WRITING, "7").with_key(key)).await;
     let running = hand.claim_one(WRITING).await;
@@ -114,7 +114,7 @@ pub async fn a_cancelled_hand_over_of_another_kind_frees_its_key<B: Fixture>(fix
 
 pub async fn only_the_cancel_of_a_lost_job_with_receipts_is_deferred<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     start(&mut hand).await;
     enqueue_one(store, &job_with_id("other", "7")).await;
     hand.claim_one("other").await;
@@ -141,7 +141,7 @@ pub async fn only_the_cancel_of_a_lost_job_with_receipts_is_deferred<B: Fixture>
 
 pub async fn a_cancel_is_immediate_again_after_a_later_attempt<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     start(&mut hand).await;
     lose_runner(store).await;
 
@@ -153,7 +153,7 @@ pub async fn a_cancel_is_immediate_again_after_a_later_attempt<B: Fixture>(fixtu
 
 pub async fn a_reclaim_defers_a_cancel_even_in_the_last_attempt<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let once = NewJob {
         max_attempts: Some(1),
         ..job_with_id(WRITING, "7")
@@ -173,7 +173,7 @@ pub async fn a_deferred_cancel_outlasts_a_release_and_a_crash_but_not_the_third<
     fixture: B,
 ) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     start_lose_and_cancel(&mut hand).await;
 
     let waiting_for_database = hand.claim_one(WRITING).await;
@@ -188,7 +188,7 @@ pub async fn a_deferred_cancel_outlasts_a_release_and_a_crash_but_not_the_third<
 
 pub async fn a_cancel_during_the_search_for_a_receipt_is_deferred<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     start(&mut hand).await;
     lose_runner(store).await;
 
@@ -205,7 +205,7 @@ pub async fn a_cancel_during_the_search_for_a_receipt_is_deferred<B: Fixture>(fi
 
 pub async fn a_retry_ends_a_deferred_cancel<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     start_lose_and_cancel(&mut hand).await;
     let without_receipt = hand.claim_one(WRITING).await;
     hand.settle(&without_receipt, Outcome::Cancelled).await;
@@ -224,7 +224,7 @@ pub async fn a_retry_ends_a_deferred_cancel<B: Fixture>(fixture: B) {
 
 pub async fn a_replace_follows_a_job_whose_cancel_is_deferred<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     start_lose_and_cancel(&mut hand).await;
 
     for (on_conflict, expected) in [
@@ -248,7 +248,7 @@ pub async fn a_replace_follows_a_job_whose_cancel_is_deferred<B: Fixture>(fixtur
 
 pub async fn a_retry_ends_a_cancel_even_if_a_long_history_loses_the_retry<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_one(store, &job_with_id(WRITING, "7")).await;
     snooze(&mut hand, HISTORY_FIRST - 2).await;
 
@@ -267,7 +267,7 @@ pub async fn a_retry_ends_a_cancel_even_if_a_long_history_loses_the_retry<B: Fix
     assert_eq!(state(store, &id("7")).await, JobState::Ready);
 }
 
-async fn snooze(hand: &mut Hand<'_>, times: usize) {
+async fn snooze(hand: &mut ManualRunner<'_>, times: usize) {
     for _ in 0..times {
         let running = hand.claim_one(WRITING).await;
         hand.settle(&running, Outcome::Snoozed { delay_ms: 0 })
@@ -277,7 +277,7 @@ async fn snooze(hand: &mut Hand<'_>, times: usize) {
 
 pub async fn a_deferred_cancel_outlasts_a_long_history_and_a_copy<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_one(store, &job_with_id(WRITING, "7")).await;
     snooze(&mut hand, HISTORY_FIRST).await;
     hand.claim_one(WRITING).await;
@@ -293,7 +293,7 @@ pub async fn a_deferred_cancel_outlasts_a_long_history_and_a_copy<B: Fixture>(fi
 
     let target = fixture.open("target").await;
     copy(store, &target).await;
-    let mut hand = Hand::new(&target, "t");
+    let mut hand = ManualRunner::new(&target, "t");
     let with_receipt = hand.claim_one(WRITING).await;
     hand_over(&hand, &with_receipt, follow_up(WRITING, "7")).await;
     assert_eq!(state(&target, &id("7")).await, JobState::Cancelled);
@@ -307,7 +307,7 @@ async fn inventory_of(store: &dyn Store) -> StoreInventory {
 
 pub async fn a_deferred_cancel_wins_a_merge_against_a_later_reclaim<B: Fixture>(fixture: B) {
     let original = fixture.store();
-    let mut hand = Hand::new(original, "s");
+    let mut hand = ManualRunner::new(original, "s");
     start(&mut hand).await;
     lose_runner(original).await;
 
@@ -341,13 +341,13 @@ pub async fn a_deferred_cancel_wins_a_merge_against_a_later_reclaim<B: Fixture>(
 
 pub async fn the_cancel_of_a_job_that_a_copy_has_reclaimed_is_deferred<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    start(&mut Hand::new(store, "s")).await;
+    start(&mut ManualRunner::new(store, "s")).await;
 
     let target = fixture.open("target").await;
     copy(store, &target).await;
     assert_eq!(cancel(&target, WRITING).await, JobChangeOutcome::Asked);
 
-    let mut hand = Hand::new(&target, "t");
+    let mut hand = ManualRunner::new(&target, "t");
     let with_receipt = hand.claim_one(WRITING).await;
     hand_over(&hand, &with_receipt, follow_up(WRITING, "7")).await;
     assert_eq!(state(&target, &id("other")).await, JobState::Ready);
@@ -358,7 +358,7 @@ pub async fn a_lost_job_is_not_restored_after_a_later_cancel_of_its_id<B: Fixtur
     const BEFORE_CANCEL: u64 = 1;
     const AFTER_CANCEL: u64 = 3_600_000;
 
-    let mut lost = start(&mut Hand::new(fixture.store(), "s")).await;
+    let mut lost = start(&mut ManualRunner::new(fixture.store(), "s")).await;
 
     // Each store has gone back to an earlier job of the id. The lost one was enqueued `gap_ms` after that.
     for (case, earlier_kind, gap_ms, expected) in [

@@ -23,7 +23,7 @@ pub async fn jobs_of_one_millisecond_are_claimed_in_the_order_of_their_enqueue<B
         3_000
     ];
     let expected = enqueue_all(store, &jobs).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut got = vec![hand.claim_when_due("a").await.job.id];
     loop {
         let some = hand.claim(&["a"], 157).await;
@@ -43,7 +43,7 @@ async fn enqueue_and_due(store: &dyn Store) -> u64 {
 pub async fn a_claim_removes_exactly_what_it_returns<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let expected = enqueue_all(store, &vec![job("a"); 20]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut got: Vec<JobId> = Vec::new();
     for ask in [1, 7, 0, 3, BATCH_MAX] {
         let before = got.len();
@@ -72,7 +72,7 @@ pub async fn nothing_is_claimed_before_its_due_time<B: Fixture>(fixture: B) {
         })
         .collect();
     enqueue_all(store, &jobs).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for _ in 0..20 {
         let request = hand.request(&["a"], BATCH_MAX);
         let claimed = hand.send(request).await;
@@ -104,10 +104,10 @@ pub async fn prefetch_claims_only_jobs_due_within_the_look_ahead<B: Fixture>(fix
         })
         .to_vec();
     let ids = enqueue_all(store, &jobs).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let request = ClaimRequest {
         ahead_max: 1,
-        look_ahead_ms: REACH_MS,
+        look_ahead_ms: LOOK_AHEAD_MS,
         ..hand.request(&["a"], 5)
     };
     let claimed = hand.send(request).await;
@@ -118,7 +118,7 @@ pub async fn prefetch_claims_only_jobs_due_within_the_look_ahead<B: Fixture>(fix
         "those that are due first, then one ahead"
     );
     assert_eq!(
-        hand.hold(&["a"], 10).await.len(),
+        hand.prefetch(&["a"], 10).await.len(),
         1,
         "the last is out of reach"
     );
@@ -153,7 +153,7 @@ pub async fn priorities_are_strict_over_all_lanes<B: Fixture>(fixture: B) {
         });
     }
     enqueue_all(store, &jobs).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut got = hand.claim(&["a", "b"], 4).await;
     got.extend(hand.claim(&["a", "b"], 4).await);
     let priorities: Vec<Priority> = got.iter().map(|c| c.job.priority).collect();
@@ -170,7 +170,7 @@ pub async fn a_retry_keeps_its_priority<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let high = hand.claim_one("a").await;
     enqueue_all(store, &vec![job("a"); 3]).await;
     hand.settle(&high, retry(0)).await;
@@ -182,7 +182,7 @@ pub async fn lanes_take_turns<B: Fixture>(fixture: B) {
     enqueue_all(store, &vec![job("backlog"); 400]).await;
     enqueue_all(store, &vec![job("few"); 10]).await;
     enqueue_all(store, &vec![job("one"); 1]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let got = hand.claim(&["backlog", "few", "one"], 60).await;
     let of = |kind: &str| got.iter().filter(|c| c.job.kind.as_str() == kind).count();
     assert_eq!(
@@ -213,7 +213,7 @@ pub async fn kinds_take_turns_whatever_their_queues<B: Fixture>(fixture: B) {
         .collect();
     enqueue_all(store, &wide).await;
     enqueue_all(store, &vec![job("narrow"); 50]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let lane_of = |queue: &String, kind| {
         LaneClaimRequest::new(
             Lane {
@@ -256,7 +256,7 @@ pub async fn a_kind_has_as_many_turns_as_its_weight<B: Fixture>(fixture: B) {
     for kind in ["heavy", "light", "few"] {
         enqueue_all(store, &vec![job(kind); if kind == "few" { 2 } else { 100 }]).await;
     }
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut request = hand.request(&["light", "heavy", "few"], 42);
     request.lanes[1].weight = 4;
     let got = hand.send(request.clone()).await.jobs;
@@ -283,7 +283,7 @@ pub async fn a_kind_has_as_many_turns_as_its_weight<B: Fixture>(fixture: B) {
 }
 
 /// The same request with new tokens.
-fn next_of(hand: &mut Hand<'_>, request: &ClaimRequest) -> ClaimRequest {
+fn next_of(hand: &mut ManualRunner<'_>, request: &ClaimRequest) -> ClaimRequest {
     ClaimRequest {
         lanes: request.lanes.clone(),
         ..hand.request(&[], request.due_max)
@@ -317,7 +317,7 @@ pub async fn of_a_bounded_kind_no_more_are_claimed_and_no_more_are_waited_for<B:
         .concat(),
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut request = hand.request(&["bounded", "free"], 10);
     request.lanes.insert(
         0,
@@ -370,7 +370,7 @@ pub async fn of_a_bounded_kind_no_more_are_claimed_and_no_more_are_waited_for<B:
     // Prefetched jobs count too.
     let ahead = ClaimRequest {
         ahead_max: 5,
-        look_ahead_ms: REACH_MS,
+        look_ahead_ms: LOOK_AHEAD_MS,
         ..bounded(&next_of(&mut hand, &request), 5)
     };
     let claimed = hand.send(ahead).await;
@@ -402,7 +402,7 @@ pub async fn no_job_has_more_attempts_than_the_cap<B: Fixture>(fixture: B) {
         )
         .await;
     }
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut request = hand.request(&["a"], 10);
     (request.lanes[0].max_attempts, request.lanes[0].attempts_cap) = (9, Some(3));
     let claimed = hand.send(request).await.jobs;
@@ -428,7 +428,7 @@ pub async fn claim_ignores_unrequested_lanes<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let request = hand.request(&["a"], 10);
     let claimed = hand.send(request).await;
     assert_eq!((claimed.jobs.len(), claimed.next_due_ms), (0, None));
@@ -446,7 +446,7 @@ pub async fn two_sessions_never_get_the_same_job<B: Fixture>(fixture: B) {
         .into_iter()
         .collect();
     let drain = |session: String| async move {
-        let mut hand = Hand::new(store, &session);
+        let mut hand = ManualRunner::new(store, &session);
         let mut got = Vec::new();
         loop {
             let some = hand.claim(&["a"], 11).await;
@@ -477,7 +477,7 @@ pub async fn the_jobs_own_attempts_count_before_the_handlers<B: Fixture>(fixture
     )
     .await;
     let without = enqueue_one(store, &job("a")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut request = hand.request(&["a"], 10);
     request.lanes[0].max_attempts = 9;
     let claimed = hand.send(request).await.jobs;
@@ -495,7 +495,7 @@ pub async fn the_jobs_own_attempts_count_before_the_handlers<B: Fixture>(fixture
 pub async fn tokens_count_up_from_the_first<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 3]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let request = ClaimRequest {
         first_token: 1_000_000_007,
         ..hand.request(&["a"], 5)
@@ -512,7 +512,7 @@ pub async fn tokens_count_up_from_the_first<B: Fixture>(fixture: B) {
 
 pub async fn a_claim_against_the_rules_is_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let many = LaneClaimRequest::new(lane("a"), 1);
     let bad = [
         ClaimRequest {
@@ -553,7 +553,7 @@ pub async fn sixty_four_lanes_fit_one_claim<B: Fixture>(fixture: B) {
     let kinds: Vec<String> = (0..CLAIM_LANES_MAX).map(|i| format!("k{i}")).collect();
     let jobs: Vec<NewJob> = kinds.iter().flat_map(|kind| vec![job(kind); 3]).collect();
     enqueue_all(store, &jobs).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let lanes = kinds
         .iter()
         .map(|kind| {
@@ -584,7 +584,7 @@ pub async fn claim_takes_the_earliest_due_job_first<B: Fixture>(fixture: B) {
     });
     enqueue_all(store, &jobs).await;
 
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for due_ms in [10_000, 20_000, 30_000] {
         assert_eq!(hand.claim_one("a").await.due_ms, due_ms);
     }

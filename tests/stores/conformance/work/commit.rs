@@ -27,9 +27,9 @@ pub fn committing(job: &ClaimedJob, effects: HandlerEffects) -> Settlement {
 }
 
 /// A claimed parent of the kind `parent`.
-pub async fn parent<'a>(store: &'a dyn Store, text: &str) -> (Hand<'a>, ClaimedJob) {
+pub async fn parent<'a>(store: &'a dyn Store, text: &str) -> (ManualRunner<'a>, ClaimedJob) {
     enqueue_one(store, &job_with_id("parent", text)).await;
-    let mut hand = Hand::new(store, text);
+    let mut hand = ManualRunner::new(store, text);
     let claimed = hand.claim_one("parent").await;
     (hand, claimed)
 }
@@ -118,7 +118,7 @@ pub async fn children_come_with_the_completion<B: Fixture>(fixture: B) {
     let past = view(store, &id("past")).await;
     assert_eq!((past.due_ms, past.state), (1, JobState::Ready));
 
-    let mut other = Hand::new(store, "other");
+    let mut other = ManualRunner::new(store, "other");
     let got: Vec<_> = other
         .claim(&["child"], 5)
         .await
@@ -219,7 +219,7 @@ pub async fn a_commit_whose_reply_was_lost_is_done_again<B: Fixture>(fixture: B)
         hand.settle_all(std::slice::from_ref(&settlement)).await,
         [SettleReply::Done]
     );
-    let mut runner = Hand::new(store, "r");
+    let mut runner = ManualRunner::new(store, "r");
     let x = runner.claim_one("child").await;
     runner.complete(&x).await;
     store
@@ -285,7 +285,7 @@ pub async fn a_child_whose_id_exists_is_left_as_it_is<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let mut runner = Hand::new(store, "r");
+    let mut runner = ManualRunner::new(store, "r");
     for (text, retention) in [
         ("runs", KEEP),
         ("done", KEEP),
@@ -309,7 +309,7 @@ pub async fn a_child_whose_id_exists_is_left_as_it_is<B: Fixture>(fixture: B) {
         assert_eq!(claimed.job.id, id(text));
         if text != "runs" {
             runner
-                .settle_kept(&claimed, completed(b""), retention)
+                .settle_with_retention(&claimed, completed(b""), retention)
                 .await;
         }
     }
@@ -391,7 +391,7 @@ pub async fn children_are_claimed_in_their_order<B: Fixture>(fixture: B) {
         &[job_with_id("parent", "p"), job_with_id("parent", "q")],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let parents = hand.claim(&["parent"], 2).await;
     enqueue_one(store, &job_with_id("child", "before")).await;
     let made = |parent: &str| -> Vec<NewJob> {
@@ -424,7 +424,7 @@ pub async fn a_child_wakes_a_runner_that_waits<B: Fixture>(fixture: B) {
     let (hand, claimed) = parent(store, "p").await;
     let mut wakes = store.wakes();
     let mut next = async || {
-        tokio::time::timeout(PATIENCE, wakes.recv())
+        tokio::time::timeout(HANG_TIMEOUT, wakes.recv())
             .await
             .expect("in time")
             .expect("it listens")
@@ -469,7 +469,7 @@ pub async fn a_child_in_a_paused_queue_waits<B: Fixture>(fixture: B) {
         hand.settle_all(&[committing(&claimed, effects)]).await,
         [SettleReply::Done]
     );
-    let mut runner = Hand::new(store, "r");
+    let mut runner = ManualRunner::new(store, "r");
     assert_eq!(runner.claim(&["child"], 1).await.len(), 0);
     store.resume(&name("child")).await.expect("resumed");
     assert_eq!(runner.claim_one("child").await.job.id, id("x"));
@@ -490,7 +490,7 @@ pub async fn two_thousand_children_are_one_step<B: Fixture>(fixture: B) {
             .await,
         [SettleReply::Done]
     );
-    let mut runner = Hand::new(store, "r");
+    let mut runner = ManualRunner::new(store, "r");
     let mut got = Vec::new();
     for _ in 0..CHILDREN_MAX / 500 {
         got.extend(
@@ -520,7 +520,7 @@ pub async fn effects_against_the_rules_are_refused_and_nothing_is_settled<B: Fix
         &[job_with_id("parent", "p"), job_with_id("parent", "q")],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let parents = hand.claim(&["parent"], 2).await;
     let child = job_with_id("child", "x");
     let far = store.counts().await.expect("counts").now_ms + DELAY_MS_MAX + 3_600_000;
@@ -570,7 +570,9 @@ pub async fn effects_against_the_rules_are_refused_and_nothing_is_settled<B: Fix
         );
     }
     assert_eq!(
-        tally(store, "parent").await.get(&JobState::Running),
+        count_by_state(store, "parent")
+            .await
+            .get(&JobState::Running),
         Some(&2)
     );
     let batch = parents
@@ -592,7 +594,7 @@ impl MapSettlements for Vec<ClaimedJob> {
 pub async fn a_batch_mixes_settlements_with_and_without_effects<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("parent"); 8]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["parent"], 8).await;
     let with =
         |i: usize, text: &str| committing(&claimed[i], children(&[job_with_id("child", text)]));
@@ -644,7 +646,7 @@ pub async fn a_commit_of_another_lane_is_refused<B: Fixture>(fixture: B) {
         &[job_with_id("parent", "p"), job_with_id("parent", "q")],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let parents = hand.claim(&["parent"], 2).await;
     let mut batch = parents
         .map_settlements(|parent| committing(parent, children(&[job_with_id("child", "x")])));
@@ -657,7 +659,9 @@ pub async fn a_commit_of_another_lane_is_refused<B: Fixture>(fixture: B) {
         Err(StoreError::Invalid(_))
     ));
     assert_eq!(
-        tally(store, "parent").await.get(&JobState::Running),
+        count_by_state(store, "parent")
+            .await
+            .get(&JobState::Running),
         Some(&2),
         "nothing of the batch was done"
     );
@@ -678,7 +682,7 @@ pub async fn a_job_that_completes_before_its_cancel_commits<B: Fixture>(fixture:
     );
     assert_eq!(state(store, &id("p")).await, JobState::Completed);
     assert!(exists(store, "x").await);
-    assert_eq!(hand.beat().await.recalls, vec![]);
+    assert_eq!(hand.heartbeat().await.recalls, vec![]);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
@@ -691,7 +695,7 @@ pub async fn one_run_that_is_at_fault_keeps_no_other_from_completing<B: Fixture>
         &[job_with_id("parent", "p"), job_with_id("parent", "q")],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let parents = hand.claim(&["parent"], 2).await;
     let far = store.counts().await.expect("counts").now_ms + DELAY_MS_MAX + 3_600_000;
     let bad = NewJob {
@@ -724,7 +728,7 @@ pub async fn foreign_data_stops_a_commit_before_it_writes<B: Fixture>(fixture: B
     let store = fixture.store();
     let (_hand, claimed) = parent(store, "p").await;
     let settlement = committing(&claimed, children(&[job_with_id("child", "x")]));
-    let before = fixture.foreign_data().await;
+    let before = fixture.write_foreign_data().await;
     match store.settle(&[settlement]).await {
         Err(StoreError::Refused(text)) => assert!(!text.is_empty()),
         other => panic!("expected to be refused, got {other:?}"),

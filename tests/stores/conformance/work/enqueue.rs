@@ -85,7 +85,7 @@ pub async fn payloads_are_opaque_bytes<B: Fixture>(fixture: B) {
         })
         .collect();
     let ids = enqueue_all(store, &jobs).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["a"], 100).await;
     let got: Vec<Bytes> = claimed.iter().map(|c| c.job.payload.clone()).collect();
     assert_eq!(got, payloads);
@@ -123,7 +123,7 @@ pub async fn a_payload_of_a_mebibyte_travels_alone<B: Fixture>(fixture: B) {
         enqueue(store, large.clone()).await;
     }
     enqueue(store, job("a")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let first = hand.claim(&["a"], 10).await;
     assert_eq!(first.len(), 1, "more would be over the bytes of a batch");
     assert_eq!(first[0].job.payload, large.payload);
@@ -382,7 +382,7 @@ pub async fn delays_of_a_millisecond_to_a_century_are_exact<B: Fixture>(fixture:
         .due_ms,
         at
     );
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     assert_eq!(
         hand.claim(&["a"], 100).await.len(),
         1,
@@ -457,7 +457,7 @@ pub async fn delay_counts_from_the_acceptance_time<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let claimed = Hand::new(store, "s").claim(&["b"], 10).await;
+    let claimed = ManualRunner::new(store, "s").claim(&["b"], 10).await;
     let ids: Vec<_> = claimed.iter().map(|c| c.job.id.clone()).collect();
     assert_eq!(ids, [older.id, fresh.id]);
 
@@ -570,7 +570,7 @@ pub async fn replace_takes_the_place_of_a_job_that_waits<B: Fixture>(fixture: B)
         (replaced.disposition, replaced.state),
         (EnqueueDisposition::Replaced, JobState::Ready)
     );
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["a"], 10).await;
     assert_eq!(claimed.len(), 1, "one job, not two");
     assert_eq!(
@@ -602,7 +602,7 @@ pub async fn replace_takes_the_place_of_a_job_that_waits<B: Fixture>(fixture: B)
 pub async fn a_replaced_retry_starts_clean<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue(store, job_with_id("a", "x")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim_one("a").await;
     hand.settle(&claimed, retry(60_000)).await;
     let replaced = enqueue(
@@ -654,7 +654,10 @@ pub async fn reschedule_on_conflict_changes_only_the_due_time<B: Fixture>(fixtur
         view.history.last().map(|e| e.event.as_str()),
         Some("rescheduled")
     );
-    assert_eq!(Hand::new(store, "s").claim(&["a"], 10).await.len(), 0);
+    assert_eq!(
+        ManualRunner::new(store, "s").claim(&["a"], 10).await.len(),
+        0
+    );
 }
 
 pub async fn conflicts_of_kind_and_of_refusal_change_nothing<B: Fixture>(fixture: B) {
@@ -1137,8 +1140,8 @@ pub async fn store_and_validation_agree_on_odd_characters<B: Fixture>(fixture: B
 
 pub async fn store_and_validation_agree_on_random_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut random = crate::random::Random::seeded();
-    let text = |random: &mut crate::random::Random, max: usize| -> String {
+    let mut random = crate::random::XorshiftRng::seeded();
+    let text = |random: &mut crate::random::XorshiftRng, max: usize| -> String {
         let length = random.below(max);
         (0..length)
             .map(|_| {

@@ -27,7 +27,7 @@ async fn holder(store: &dyn Store, to: &str) -> (Bytes, usize) {
 
 /// Gives the ids of the events for `ended` and `waiting` to ordinary jobs.
 async fn take_ids(store: &dyn Store) {
-    let mut hand = Hand::new(store, "ids");
+    let mut hand = ManualRunner::new(store, "ids");
     enqueue_one(store, &job_with_id("a", "ended@paid")).await;
     let mut end = settlement(
         &hand.claim_one("a").await,
@@ -89,7 +89,7 @@ pub async fn no_id_swallows_the_event_of_a_handler<B: Fixture>(fixture: B) {
     let store = fixture.store();
     take_ids(store).await;
 
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_one(store, &job_with_id("sender", "1")).await;
     let sender = hand.claim_one("sender").await;
     hand.settle_all(&[committing(&sender, children(&events()))])

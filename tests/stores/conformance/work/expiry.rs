@@ -10,7 +10,7 @@ use super::cancels::{WRITING, lose_runner};
 use crate::fixture::*;
 
 /// Enqueues and claims a job whose deadline passes right afterwards.
-async fn claimed_just_in_time(hand: &mut Hand<'_>, kind: &str) -> ClaimedJob {
+async fn claimed_just_in_time(hand: &mut ManualRunner<'_>, kind: &str) -> ClaimedJob {
     for attempt in 0.. {
         let mut job = job_with_id(kind, &format!("job-{attempt}"));
         job.meta
@@ -44,7 +44,7 @@ fn unanswered_commit() -> Outcome {
 
 pub async fn a_job_that_has_failed_or_snoozed_frees_its_id_at_its_deadline<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
 
     for (kind, outcome) in [("a", retry(0)), ("b", Outcome::Snoozed { delay_ms: 0 })] {
         let running = claimed_just_in_time(&mut hand, kind).await;
@@ -62,7 +62,7 @@ pub async fn a_job_that_has_failed_or_snoozed_frees_its_id_at_its_deadline<B: Fi
 
 pub async fn an_expired_job_keeps_its_id_after_any_crash<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let writing = claimed_just_in_time(&mut hand, WRITING).await;
     let other = claimed_just_in_time(&mut hand, "other").await;
 
@@ -73,7 +73,7 @@ pub async fn an_expired_job_keeps_its_id_after_any_crash<B: Fixture>(fixture: B)
 
 pub async fn a_failure_after_an_unanswered_commit_frees_the_id<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let first = claimed_just_in_time(&mut hand, "a").await;
     hand.settle(&first, unanswered_commit()).await;
 
@@ -93,7 +93,7 @@ pub async fn a_job_that_may_have_committed_keeps_its_id_until_a_runner_ends_it_a
     fixture: B,
 ) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let running = claimed_just_in_time(&mut hand, "a").await;
     assert_eq!(repeat(store, &running).await, EnqueueDisposition::Kept);
 
@@ -122,7 +122,7 @@ pub async fn a_job_that_may_have_committed_keeps_its_id_until_a_runner_ends_it_a
 
 pub async fn a_cancelled_job_keeps_its_id_beyond_its_deadline<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let running = claimed_just_in_time(&mut hand, "a").await;
 
     hand.settle(&running, Outcome::Cancelled).await;

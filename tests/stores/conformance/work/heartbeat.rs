@@ -8,11 +8,14 @@ use crate::work::reclaim::reclaim_all;
 
 pub async fn a_heartbeat_shows_every_session<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let (one, two) = (Hand::new(store, "s1"), Hand::new(store, "s2"));
-    let first = one.beat().await;
+    let (one, two) = (
+        ManualRunner::new(store, "s1"),
+        ManualRunner::new(store, "s2"),
+    );
+    let first = one.heartbeat().await;
     assert_eq!(first.sessions.len(), 1);
-    two.beat().await;
-    let second = one.beat().await;
+    two.heartbeat().await;
+    let second = one.heartbeat().await;
     assert_eq!(second.sessions.len(), 2);
     let beat_of = |pulse: &hourhand_store::HeartbeatReply, name: &str| {
         pulse
@@ -27,7 +30,7 @@ pub async fn a_heartbeat_shows_every_session<B: Fixture>(fixture: B) {
         "each heartbeat changes the beat"
     );
     assert!(second.now_us >= first.now_us && first.now_us > 1_600_000_000_000_000);
-    let third = two.beat().await;
+    let third = two.heartbeat().await;
     assert_eq!(
         beat_of(&second, "s1"),
         beat_of(&third, "s1"),
@@ -69,11 +72,11 @@ pub async fn a_heartbeat_shows_every_session<B: Fixture>(fixture: B) {
 
 pub async fn heartbeat_returns_the_next_due_time_of_its_lanes<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let told =
         |pulse: hourhand_store::HeartbeatReply| (pulse.next_due_ms, pulse.leased, pulse.lanes);
     assert_eq!(
-        told(hand.beat().await),
+        told(hand.heartbeat().await),
         (None, false, 0),
         "there is nothing"
     );
@@ -84,27 +87,27 @@ pub async fn heartbeat_returns_the_next_due_time_of_its_lanes<B: Fixture>(fixtur
     let due_of = |job: NewJob| async move { store.enqueue(&[job]).await.expect("taken")[0].due_ms };
     due_of(job("elsewhere")).await;
     assert_eq!(
-        told(hand.beat().await),
+        told(hand.heartbeat().await),
         (None, false, 1),
         "not in its lanes"
     );
     let later = due_of(due(60_000)).await;
-    assert_eq!(told(hand.beat().await), (Some(later), false, 2));
+    assert_eq!(told(hand.heartbeat().await), (Some(later), false, 2));
     let sooner = due_of(NewJob {
         priority: Priority::Low,
         ..due(30_000)
     })
     .await;
     assert_eq!(
-        told(hand.beat().await),
+        told(hand.heartbeat().await),
         (Some(sooner), false, 2),
         "of any priority"
     );
     let ready = due_of(job("a")).await;
-    assert_eq!(told(hand.beat().await), (Some(ready), false, 2));
+    assert_eq!(told(hand.heartbeat().await), (Some(ready), false, 2));
     store.pause(&name("a")).await.expect("paused");
     assert_eq!(
-        told(hand.beat().await),
+        told(hand.heartbeat().await),
         (None, false, 2),
         "nobody may claim it"
     );
@@ -112,14 +115,14 @@ pub async fn heartbeat_returns_the_next_due_time_of_its_lanes<B: Fixture>(fixtur
     for _ in 0..2 {
         assert_eq!(hand.claim(&["a"], 1).await.len(), 1);
         assert_eq!(
-            told(hand.beat().await),
+            told(hand.heartbeat().await),
             (Some(sooner), true, 2),
             "somebody has it"
         );
         reclaim_all(store).await;
     }
     assert_eq!(
-        told(hand.beat().await),
+        told(hand.heartbeat().await),
         (Some(ready), false, 2),
         "suspects are claimed too"
     );
@@ -146,21 +149,24 @@ pub async fn heartbeat_returns_the_next_due_time_of_its_lanes<B: Fixture>(fixtur
 pub async fn a_session_is_known_by_its_leases_alone<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 2]).await;
-    let mut lost = Hand::new(store, "lost");
+    let mut lost = ManualRunner::new(store, "lost");
     let claimed = lost.claim(&["a"], 2).await;
-    let observer = Hand::new(store, "observer");
+    let observer = ManualRunner::new(store, "observer");
     let knows = |pulse: hourhand_store::HeartbeatReply| {
         pulse.sessions.iter().any(|s| &*s.session.0 == "lost")
     };
     assert!(
-        knows(observer.beat().await),
+        knows(observer.heartbeat().await),
         "it holds leases but never beat"
     );
-    lost.beat().await;
+    lost.heartbeat().await;
     fixture.lose_session(&lost.session).await;
-    assert!(knows(observer.beat().await), "its registration was deleted");
+    assert!(
+        knows(observer.heartbeat().await),
+        "its registration was deleted"
+    );
     lost.complete(&claimed[0]).await;
-    assert!(knows(observer.beat().await));
+    assert!(knows(observer.heartbeat().await));
     lost.complete(&claimed[1]).await;
-    assert!(!knows(observer.beat().await), "nothing is left of it");
+    assert!(!knows(observer.heartbeat().await), "nothing is left of it");
 }

@@ -26,7 +26,11 @@ pub fn ids(jobs: &[ClaimedJob]) -> Vec<&str> {
 }
 
 /// Claims up to ten jobs of a kind with these limits.
-pub async fn claim_with(hand: &mut Hand<'_>, kind: &str, fleet: FleetLimits) -> Vec<ClaimedJob> {
+pub async fn claim_with(
+    hand: &mut ManualRunner<'_>,
+    kind: &str,
+    fleet: FleetLimits,
+) -> Vec<ClaimedJob> {
     let lanes = vec![LaneClaimRequest {
         fleet: Some(fleet),
         ..LaneClaimRequest::new(lane(kind), 5)
@@ -73,7 +77,7 @@ pub async fn jobs_of_an_ordering_key_run_one_at_a_time_in_order<B: Fixture>(fixt
     )
     .await;
     enqueue_one(store, &other_kind).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["a"], 10).await;
     let mut got = ids(&claimed);
     got.sort_unstable();
@@ -117,7 +121,7 @@ pub async fn jobs_of_an_ordering_key_run_one_at_a_time_in_order<B: Fixture>(fixt
 pub async fn a_job_that_has_run_keeps_its_ordering_key_until_its_end<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &[ordered("a", "one", "7"), ordered("a", "two", "7")]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let one = hand.claim_one("a").await;
     assert_eq!(hand.settle(&one, retry(60_000)).await, SettleReply::Done);
     assert_eq!(hand.claim(&["a"], 10).await, [], "it waits for its retry");
@@ -165,10 +169,10 @@ pub async fn a_job_that_never_ran_holds_no_key<B: Fixture>(fixture: B) {
         ],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
-    let held = hand.hold(&["a"], 10).await;
+    let mut hand = ManualRunner::new(store, "s");
+    let held = hand.prefetch(&["a"], 10).await;
     assert_eq!(ids(&held), ["soon"]);
-    assert_eq!(hand.hold(&["a"], 10).await, []);
+    assert_eq!(hand.prefetch(&["a"], 10).await, []);
     let back = hourhand_store::Settlement {
         run: None,
         ..settlement(&held[0], Outcome::Released { message: None })
@@ -178,13 +182,13 @@ pub async fn a_job_that_never_ran_holds_no_key<B: Fixture>(fixture: B) {
         .reschedule(&job_ref("a", "soon"), DueTime::In(3_600_000))
         .await
         .expect("moved");
-    assert_eq!(ids(&hand.hold(&["a"], 10).await), ["later"]);
+    assert_eq!(ids(&hand.prefetch(&["a"], 10).await), ["later"]);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
 pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for (kind, dead_keeps_key) in [("a", false), ("b", true)] {
         let limits = FleetLimits {
             dead_keeps_key,
@@ -261,7 +265,7 @@ pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fix
             ..KEEP
         };
         assert_eq!(
-            hand.settle_kept(&two, dead(), none).await,
+            hand.settle_with_retention(&two, dead(), none).await,
             SettleReply::Done
         );
         assert_eq!(
@@ -287,10 +291,10 @@ pub async fn a_crash_keeps_the_key_and_frees_the_place<B: Fixture>(fixture: B) {
         key: at_once(1),
         dead_keeps_key: false,
     };
-    let mut lost = Hand::new(store, "lost");
+    let mut lost = ManualRunner::new(store, "lost");
     assert_eq!(ids(&claim_with(&mut lost, "a", limits).await), ["one"]);
     assert_eq!(ids(&claim_with(&mut lost, "b", limits).await), ["one"]);
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for kind in ["a", "b"] {
         assert_eq!(claim_with(&mut hand, kind, limits).await, []);
     }
@@ -315,7 +319,7 @@ pub async fn a_job_that_comes_while_another_runs_waits<B: Fixture>(fixture: B) {
         key: at_once(1),
         ..FleetLimits::default()
     };
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let of_a = [ordered("a", "one", "7"), ordered("a", "two", "7")];
     let of_b = [limited("b", "one", "7"), limited("b", "two", "7")];
     for (kind, [first, second]) in [("a", of_a), ("b", of_b)] {
@@ -343,7 +347,7 @@ pub async fn limits_of_a_key_hold_for_each_key<B: Fixture>(fixture: B) {
         key: at_once(2),
         ..FleetLimits::default()
     };
-    let mut hands = [Hand::new(store, "s"), Hand::new(store, "t")];
+    let mut hands = [ManualRunner::new(store, "s"), ManualRunner::new(store, "t")];
     let mut running = Vec::new();
     for hand in &mut hands {
         for _ in 0..4 {
@@ -397,7 +401,7 @@ pub async fn limits_of_a_kind_hold_over_all_queues<B: Fixture>(fixture: B) {
             5,
         )
     };
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let running = claim_with(&mut hand, "a", limits).await;
     assert_eq!(running.len(), 2);
     let request = ClaimRequest {
@@ -450,7 +454,7 @@ pub async fn a_rate_spreads_starts<B: Fixture>(fixture: B) {
         key: rate(50_000, 1),
         ..FleetLimits::default()
     };
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for (kind, limits, most, interval_us, burst) in
         [("a", of_kind, 20, 20_000, 3), ("b", of_key, 5, 50_000, 1)]
     {
@@ -491,7 +495,7 @@ pub async fn a_rate_spreads_starts<B: Fixture>(fixture: B) {
 
 pub async fn removing_the_first_job_of_a_key_unblocks_the_next<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let soon = |text: &str| NewJob {
         due: DueTime::In(SOON_MS),
         ..ordered("a", text, "7")
@@ -517,7 +521,7 @@ pub async fn removing_the_first_job_of_a_key_unblocks_the_next<B: Fixture>(fixtu
         ..ordered("a", "5", "8")
     };
     enqueue_all(store, &[moved, replaced]).await;
-    let held = hand.hold(&["a"], 10).await;
+    let held = hand.prefetch(&["a"], 10).await;
     assert_eq!(ids(&held), ["5", "6"], "one of each key");
     store.requeue(&[job_ref("a", "3")]).await.expect("requeued");
     assert_eq!(hand.claim(&["a"], 10).await, []);
@@ -526,7 +530,7 @@ pub async fn removing_the_first_job_of_a_key_unblocks_the_next<B: Fixture>(fixtu
     assert_eq!(ids(&three), ["3"]);
     store.purge(&name("a")).await.expect("purged");
     hand.complete(&three[0]).await;
-    assert_eq!(hand.hold(&["a"], 10).await, []);
+    assert_eq!(hand.prefetch(&["a"], 10).await, []);
     enqueue_one(store, &ordered("a", "new", "7")).await;
     assert_eq!(ids(&hand.claim(&["a"], 10).await), ["new"]);
     let changed = store
@@ -548,7 +552,7 @@ pub async fn many_jobs_behind_a_key_are_in_nobodys_way<B: Fixture>(fixture: B) {
         .map(|_| job("a").with_key(ConcurrencyKey::Ordering("crowd")))
         .collect();
     enqueue_all(store, &crowd).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let first = hand.claim_one("a").await;
     for n in 0..20 {
         let id = enqueue_one(
@@ -605,7 +609,7 @@ pub async fn blocked_job_names_its_blocker<B: Fixture>(fixture: B) {
         (None, Some(Some(id("one"))))
     );
     assert_eq!(counts().await, (1, 2, 1, 0, 1));
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     assert_eq!(hand.claim(&["a"], 10).await.len(), 2);
     assert_eq!(
         (blocked_by("two").await, blocked_by("later").await),
@@ -642,7 +646,7 @@ pub async fn a_claimed_job_may_get_a_key<B: Fixture>(fixture: B) {
         &[job_with_id("a", "one"), job("a"), job_with_id("a", "three")],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut claimed = hand.claim(&["a"], 10).await;
     store
         .cancel(&[job_ref("a", "three")], KEEP)
@@ -723,8 +727,8 @@ pub async fn a_lost_job_gets_its_key_back<B: Fixture>(fixture: B) {
         key: at_once(1),
         ..FleetLimits::default()
     };
-    let mut hand = Hand::new(store, "s");
-    hand.beat().await;
+    let mut hand = ManualRunner::new(store, "s");
+    hand.heartbeat().await;
     let lanes = ["a", "b"].map(|kind| LaneClaimRequest {
         fleet: Some(limits),
         ..LaneClaimRequest::new(lane(kind), 5)
@@ -735,10 +739,10 @@ pub async fn a_lost_job_gets_its_key_back<B: Fixture>(fixture: B) {
     };
     let jobs = hand.send(request).await.jobs;
     assert_eq!(jobs.len(), 2);
-    fixture.go_back(&[]).await;
+    fixture.restore(&[]).await;
     enqueue_all(store, &[ordered("a", "two", "7"), limited("b", "two", "7")]).await;
     let jobs = restored(store, &jobs).await;
-    hand.beat().await;
+    hand.heartbeat().await;
     for kind in ["a", "b"] {
         assert_eq!(claim_with(&mut hand, kind, limits).await, [], "{kind}");
     }
@@ -769,7 +773,7 @@ pub async fn changed_key_limits_apply_to_the_next_claim<B: Fixture>(fixture: B) 
     };
     enqueue_all(store, &["1", "2", "3"].map(|text| limited("a", text, "7"))).await;
     enqueue_all(store, &["1", "2", "3"].map(|text| limited("b", text, "7"))).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     assert_eq!(
         claim_with(&mut hand, "a", rate(3_600_000_000)).await.len(),
         1
@@ -825,7 +829,7 @@ pub async fn reserved_metadata_names_in_a_payload_have_no_effect<B: Fixture>(fix
         ],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["a"], 5).await;
     assert_eq!(claimed.len(), 3);
     for job in &claimed {
@@ -837,7 +841,7 @@ pub async fn reserved_metadata_names_in_a_payload_have_no_effect<B: Fixture>(fix
 pub async fn a_replaced_retry_keeps_its_ordering_key<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &[ordered("a", "one", "7"), ordered("a", "two", "7")]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let one = hand.claim_one("a").await;
     hand.settle(&one, retry(SOON_MS)).await;
 
@@ -853,7 +857,7 @@ pub async fn a_replaced_retry_keeps_its_ordering_key<B: Fixture>(fixture: B) {
 pub async fn a_requeued_job_starts_when_no_other_job_has_a_key<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &[ordered("a", "one", "7")]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let one = hand.claim_one("a").await;
     hand.complete(&one).await;
 
@@ -872,7 +876,7 @@ pub async fn a_completion_frees_a_key_that_a_dead_letter_would_keep<B: Fixture>(
         ..FleetLimits::default()
     };
     enqueue_all(store, &[ordered("a", "one", "7"), ordered("a", "two", "7")]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let one = claim_with(&mut hand, "a", limits).await.remove(0);
 
     hand.complete(&one).await;

@@ -15,7 +15,7 @@ pub async fn a_job_that_is_claimed_for_its_key_has_not_started<B: Fixture>(fixtu
     }
     .id_until(IdReservation::Started);
     enqueue_one(store, &job).await;
-    let mut hand = Hand::new(store, "lost");
+    let mut hand = ManualRunner::new(store, "lost");
     let for_keys = LaneClaimRequest {
         kind_max: Some(0),
         ..LaneClaimRequest::new(lane("a").for_keys(), 5)

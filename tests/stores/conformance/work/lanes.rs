@@ -55,7 +55,7 @@ pub async fn idle_queues_leave_the_lane_list_but_keep_their_jobs_and_counts<B: F
         QUEUES,
         "something waits in each"
     );
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for first in (0..QUEUES).step_by(50) {
         let lanes = (first..QUEUES.min(first + 50))
             .map(|n| hourhand_store::LaneClaimRequest::new(lane_of(n), 5));
@@ -174,7 +174,7 @@ pub async fn claim_reports_the_remaining_work_of_each_lane<B: Fixture>(fixture: 
         .due_ms;
     store.enqueue(&[job("c")]).await.expect("taken");
     store.pause(&name("c")).await.expect("paused");
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let request = hand.request(&["a", "b", "c", "nowhere"], 10);
     let claimed = hand.send(request).await;
     let heads: Vec<_> = claimed

@@ -74,11 +74,14 @@ fn facts(view: &JobView) -> impl PartialEq + std::fmt::Debug {
 pub async fn acknowledged_beat_is_lost_only_in_a_store_rollback<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let name = store.identity().await.expect("a name");
-    let (mut one, two) = (Hand::new(store, "one"), Hand::new(store, "two"));
-    let first = one.beat().await;
+    let (mut one, two) = (
+        ManualRunner::new(store, "one"),
+        ManualRunner::new(store, "two"),
+    );
+    let first = one.heartbeat().await;
     assert_eq!((first.beat_before, first.identity.as_str()), (None, &*name));
     enqueue_all(store, &vec![job("a"); 2]).await;
-    let other = two.beat().await;
+    let other = two.heartbeat().await;
     let request = one.request(&["a"], 1);
     let claimed = one.send(request).await;
     assert_eq!(
@@ -95,7 +98,7 @@ pub async fn acknowledged_beat_is_lost_only_in_a_store_rollback<B: Fixture>(fixt
         first.beat + 2,
         "one that takes none is not"
     );
-    let second = one.beat().await;
+    let second = one.heartbeat().await;
     assert_eq!(
         (second.beat_before, second.beat),
         (Some(first.beat + 2), first.beat + 3)
@@ -106,12 +109,12 @@ pub async fn acknowledged_beat_is_lost_only_in_a_store_rollback<B: Fixture>(fixt
     );
     // An intact store never knows a lower beat than it told. An ended session shows as none.
     store.end_session(&one.session).await.expect("ended");
-    let ended = one.beat().await;
+    let ended = one.heartbeat().await;
     assert_eq!((ended.beat_before, ended.mark > second.mark), (None, true));
 
-    fixture.go_back(&backup).await;
+    fixture.restore(&backup).await;
     for answer in ["is lost", "arrives"] {
-        let back = one.beat_told(second.beat).await;
+        let back = one.heartbeat_after(second.beat).await;
         let beats = (back.beat_before, back.beat);
         assert_eq!(
             beats,
@@ -119,13 +122,13 @@ pub async fn acknowledged_beat_is_lost_only_in_a_store_rollback<B: Fixture>(fixt
             "what is lost shows until an answer {answer}"
         );
     }
-    let back = one.beat_told(first.beat + 1).await;
+    let back = one.heartbeat_after(first.beat + 1).await;
     assert_eq!(
         (back.beat_before, back.beat),
         (Some(first.beat + 1), first.beat + 2)
     );
-    fixture.go_back(&[]).await;
-    let empty = one.beat().await;
+    fixture.restore(&[]).await;
+    let empty = one.heartbeat().await;
     assert_eq!(empty.beat_before, None);
     assert_ne!(empty.identity, name);
     assert!(empty.mark <= second.mark);
@@ -139,8 +142,8 @@ pub async fn acknowledged_beat_is_lost_only_in_a_store_rollback<B: Fixture>(fixt
 pub async fn a_claim_takes_nothing_from_a_store_that_lost_the_last_beat<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 3]).await;
-    let mut hand = Hand::new(store, "s");
-    let beat = hand.beat().await.beat;
+    let mut hand = ManualRunner::new(store, "s");
+    let beat = hand.heartbeat().await.beat;
     let backup = fixture.backup().await;
     let request = ClaimRequest {
         beat,
@@ -148,7 +151,7 @@ pub async fn a_claim_takes_nothing_from_a_store_that_lost_the_last_beat<B: Fixtu
     };
     let claimed = hand.send(request).await;
     assert_eq!((claimed.jobs.len(), claimed.beat), (1, beat + 1));
-    fixture.go_back(&backup).await;
+    fixture.restore(&backup).await;
     let request = ClaimRequest {
         beat: beat + 1,
         ..hand.request(&["a"], 1)
@@ -162,7 +165,7 @@ pub async fn a_claim_takes_nothing_from_a_store_that_lost_the_last_beat<B: Fixtu
     fixture.lose_session(&hand.session).await;
     let refused = hand.send(request).await;
     assert_eq!((refused.jobs.len(), refused.beat), (0, 0));
-    let told = hand.beat().await.beat;
+    let told = hand.heartbeat().await.beat;
     let request = ClaimRequest {
         beat: told,
         ..hand.request(&["a"], 3)
@@ -182,9 +185,9 @@ pub async fn an_offer_to_a_store_that_has_lost_nothing_changes_nothing<B: Fixtur
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut jobs = hand.claim(&["a", "b"], 5).await;
-    jobs.extend(hand.hold(&["held"], 1).await);
+    jobs.extend(hand.prefetch(&["held"], 1).await);
     assert_eq!(jobs.len(), 4);
     let before = fixture.contents().await;
     let kept: Vec<JobRestoreOutcome> = jobs
@@ -219,7 +222,7 @@ pub async fn a_job_whose_lease_is_lost_is_leased_again<B: Fixture>(fixture: B) {
         ],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let first = hand.claim(&["a"], 5).await;
     for job in &first {
         hand.settle(
@@ -233,7 +236,7 @@ pub async fn a_job_whose_lease_is_lost_is_leased_again<B: Fixture>(fixture: B) {
         .await;
     }
     for _ in 0..2 {
-        Hand::new(store, "lost").claim_one("pill").await;
+        ManualRunner::new(store, "lost").claim_one("pill").await;
         store
             .reclaim(&leases(store).await, KEEP)
             .await
@@ -241,13 +244,13 @@ pub async fn a_job_whose_lease_is_lost_is_leased_again<B: Fixture>(fixture: B) {
     }
     let backup = fixture.backup().await;
     let mut jobs = hand.claim(&["a", "pill"], 5).await;
-    jobs.extend(hand.hold(&["a"], 1).await);
+    jobs.extend(hand.prefetch(&["a"], 1).await);
     assert_eq!(jobs.len(), 5);
     let mut before = Vec::new();
     for job in &jobs {
         before.push(view(store, &job.job.id).await);
     }
-    fixture.go_back(&backup).await;
+    fixture.restore(&backup).await;
     let now = restored(store, &jobs).await;
     assert_eq!(now, jobs, "under their numbers");
     sound(&fixture).await;
@@ -256,10 +259,10 @@ pub async fn a_job_whose_lease_is_lost_is_leased_again<B: Fixture>(fixture: B) {
         assert_eq!(facts(&after), facts(before));
         assert_eq!(after.history, before.history, "nothing has happened to it");
     }
-    let mut other = Hand::new(store, "other");
+    let mut other = ManualRunner::new(store, "other");
     let claims = ClaimRequest {
         ahead_max: 5,
-        look_ahead_ms: REACH_MS,
+        look_ahead_ms: LOOK_AHEAD_MS,
         ..other.request(&["a", "pill"], 5)
     };
     assert_eq!(other.send(claims).await.jobs, [], "nobody else gets them");
@@ -292,8 +295,8 @@ pub async fn a_lost_job_is_made_again_as_it_was<B: Fixture>(fixture: B) {
     )
     .await;
     enqueue_one(store, &job_with_id("b", "later")).await;
-    let mut hand = Hand::new(store, "s");
-    hand.beat().await;
+    let mut hand = ManualRunner::new(store, "s");
+    hand.heartbeat().await;
     let lanes = hand.request(&["b"], 5).lanes;
     let of_q = hourhand_store::Lane {
         queue: name("q"),
@@ -311,7 +314,7 @@ pub async fn a_lost_job_is_made_again_as_it_was<B: Fixture>(fixture: B) {
     let request = ClaimRequest {
         lanes: lanes.clone(),
         ahead_max: 1,
-        look_ahead_ms: REACH_MS,
+        look_ahead_ms: LOOK_AHEAD_MS,
         ..hand.request(&[], 5)
     };
     let jobs = hand.send(request).await.jobs;
@@ -320,7 +323,7 @@ pub async fn a_lost_job_is_made_again_as_it_was<B: Fixture>(fixture: B) {
     for job in &jobs {
         before.push(view(store, &job.job.id).await);
     }
-    fixture.go_back(&[]).await;
+    fixture.restore(&[]).await;
     let now = restored(store, &jobs).await;
     assert_eq!(now, jobs, "under their numbers");
     sound(&fixture).await;
@@ -379,12 +382,12 @@ pub async fn a_lost_job_whose_number_is_anothers_gets_a_new_one<B: Fixture>(fixt
         &[job("a"), job_with_id("a", "x"), job("a"), job("a")],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let jobs = hand.claim(&["a"], 4).await;
-    fixture.go_back(&[]).await;
+    fixture.restore(&[]).await;
     // These have the first numbers now, and one of them has another number as its place.
     let newer = enqueue_all(store, &[job_with_id("a", "new"), job("a")]).await;
-    hand.beat().await;
+    hand.heartbeat().await;
     let replaced = NewJob {
         on_conflict: hourhand_core::job::OnConflict::Replace,
         ..job_with_id("a", "new")
@@ -448,12 +451,12 @@ pub async fn each_job_that_is_made_again_has_a_place_of_its_own<B: Fixture>(fixt
         ],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
-    let jobs = hand.hold(&["a"], 6).await;
+    let mut hand = ManualRunner::new(store, "s");
+    let jobs = hand.prefetch(&["a"], 6).await;
     assert_eq!(jobs.len(), 6);
-    fixture.go_back(&[]).await;
+    fixture.restore(&[]).await;
     for _ in 0..3 {
-        hand.beat().await;
+        hand.heartbeat().await;
     }
     let now = restored(store, &jobs).await;
     for claimed in &now {
@@ -480,7 +483,7 @@ pub async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B)
     )
     .await;
     let crash = async |session: &str| {
-        Hand::new(store, session).claim(&["a"], 1).await;
+        ManualRunner::new(store, session).claim(&["a"], 1).await;
         assert_eq!(
             store.reclaim(&leases(store).await, KEEP).await,
             Ok(ReclaimCounts {
@@ -492,15 +495,15 @@ pub async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B)
     crash("first").await;
     let backup = fixture.backup().await;
     crash("second").await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let suspects = ClaimRequest {
         suspect: true,
         ..hand.request(&["a"], 1)
     };
     let jobs = hand.send(suspects).await.jobs;
     assert_eq!((jobs.len(), jobs[0].crashes), (1, 2));
-    fixture.go_back(&backup).await;
-    hand.beat().await;
+    fixture.restore(&backup).await;
+    hand.heartbeat().await;
     let now = restored(store, &jobs).await;
     assert_eq!(
         hand.settle(&now[0], Outcome::Released { message: None })
@@ -510,14 +513,14 @@ pub async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B)
     assert_eq!(view(store, &id("x")).await.crashes, 2, "none is forgotten");
     sound(&fixture).await;
 
-    fixture.go_back(&backup).await;
+    fixture.restore(&backup).await;
     assert_eq!(
         store
             .reschedule(&job_ref("a", "x"), DueTime::In(3_600_000))
             .await,
         Ok(JobChangeOutcome::Done)
     );
-    hand.beat().await;
+    hand.heartbeat().await;
     restored(store, &jobs).await;
     let reclaimed = store.reclaim(&leases(store).await, KEEP).await;
     assert_eq!(
@@ -552,20 +555,20 @@ pub async fn crashes_that_were_forgiven_do_not_come_back_with_old_data<B: Fixtur
         },
     )
     .await;
-    Hand::new(store, "lost").claim_one("a").await;
+    ManualRunner::new(store, "lost").claim_one("a").await;
     store
         .reclaim(&leases(store).await, KEEP)
         .await
         .expect("reclaimed");
     let backup = fixture.backup().await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim_one("a").await;
     assert_eq!(hand.settle(&claimed, retry(0)).await, SettleReply::Done);
     let jobs = vec![hand.claim_one("a").await];
     assert_eq!((jobs[0].attempt, jobs[0].crashes), (3, 0));
-    fixture.go_back(&backup).await;
+    fixture.restore(&backup).await;
     assert_eq!(view(store, &id("x")).await.crashes, 1);
-    hand.beat().await;
+    hand.heartbeat().await;
     let now = restored(store, &jobs).await;
     assert_eq!(
         view(store, &id("x")).await.crashes,
@@ -595,15 +598,15 @@ pub async fn offer_leaves_jobs_taken_over_by_others_unchanged<B: Fixture>(fixtur
     enqueue_all(store, &wanted).await;
     let made = enqueue_one(store, &job("a")).await;
     let backup = fixture.backup().await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let jobs = hand.claim(&["a"], 11).await;
     assert_eq!(jobs.len(), 11);
-    fixture.go_back(&backup).await;
+    fixture.restore(&backup).await;
     assert_eq!(
         store.cancel(&[job_ref("a", "called-off")], KEEP).await,
         Ok(vec![JobChangeOutcome::Done])
     );
-    let mut other = Hand::new(store, "other");
+    let mut other = ManualRunner::new(store, "other");
     let theirs = other.claim(&["a"], 10).await;
     for job in &theirs {
         match job.job.id.as_str() {
@@ -626,7 +629,9 @@ pub async fn offer_leaves_jobs_taken_over_by_others_unchanged<B: Fixture>(fixtur
             ),
             "remembered" => {
                 assert_eq!(
-                    other.settle_kept(job, completed(b""), NO_TRACE).await,
+                    other
+                        .settle_with_retention(job, completed(b""), NO_TRACE)
+                        .await,
                     SettleReply::Done
                 );
             }
@@ -694,10 +699,10 @@ pub async fn restored_jobs_settle_like_other_jobs<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut jobs = hand.claim(&["a"], 9).await;
-    jobs.extend(hand.hold(&["a"], 1).await);
-    fixture.go_back(&[]).await;
+    jobs.extend(hand.prefetch(&["a"], 1).await);
+    fixture.restore(&[]).await;
     // Their numbers belong to other jobs now.
     enqueue_all(
         store,
@@ -710,7 +715,7 @@ pub async fn restored_jobs_settle_like_other_jobs<B: Fixture>(fixture: B) {
         ],
     )
     .await;
-    hand.beat().await;
+    hand.heartbeat().await;
     let now = restored(store, &jobs).await;
     let of = |text: &str| {
         now.iter()
@@ -738,7 +743,7 @@ pub async fn restored_jobs_settle_like_other_jobs<B: Fixture>(fixture: B) {
         store.cancel(&[job_ref("a", "cancelled")], KEEP).await,
         Ok(vec![JobChangeOutcome::Asked])
     );
-    let recalls = hand.beat().await.recalls;
+    let recalls = hand.heartbeat().await.recalls;
     let expected = (
         of("cancelled").lease.record,
         of("cancelled").lease.token,
@@ -763,7 +768,7 @@ pub async fn restored_jobs_settle_like_other_jobs<B: Fixture>(fixture: B) {
         SettleReply::Done
     );
     sound(&fixture).await;
-    let again = Hand::new(store, "other").claim(&["a"], 9).await;
+    let again = ManualRunner::new(store, "other").claim(&["a"], 9).await;
     let got: Vec<(&str, u32, u32)> = again
         .iter()
         .map(|c| (c.job.id.as_str(), c.attempt, c.crashes))
@@ -784,10 +789,10 @@ pub async fn one_job_offered_twice_in_a_batch_is_one<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &[job_with_id("a", "x"), job("a")]).await;
     let backup = fixture.backup().await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let jobs = hand.claim(&["a"], 2).await;
     for back in [&backup[..], &[]] {
-        fixture.go_back(back).await;
+        fixture.restore(back).await;
         let mut other = jobs[0].clone();
         other.lease = Lease {
             session: SessionId("other".into()),
@@ -830,8 +835,8 @@ pub async fn offers_against_the_rules_are_refused<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let claimed = Hand::new(store, "s").claim_one("a").await;
-    fixture.go_back(&[]).await;
+    let claimed = ManualRunner::new(store, "s").claim_one("a").await;
+    fixture.restore(&[]).await;
     store.identity().await.expect("a name");
     let before = fixture.contents().await;
     let odd = |change: fn(&mut ClaimedJob)| {
@@ -865,11 +870,11 @@ pub async fn a_full_batch_of_offers_is_one_step<B: Fixture>(fixture: B) {
         .collect();
     enqueue_all(store, &wanted).await;
     let backup = fixture.backup().await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let jobs = hand.claim(&kinds, BATCH_MAX).await;
     assert_eq!(jobs.len(), BATCH_MAX);
     for back in [&backup[..], &[]] {
-        fixture.go_back(back).await;
+        fixture.restore(back).await;
         assert_eq!(restored(store, &jobs).await, jobs);
         sound(&fixture).await;
     }
@@ -900,10 +905,10 @@ pub async fn a_lost_outbox_row_gets_one_job<B: Fixture>(fixture: B) {
         send(of_row("7/1000", OnConflict::Keep)).await,
         EnqueueDisposition::Created
     );
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let lost = hand.claim(&["k"], 1).await;
 
-    fixture.go_back(&[]).await;
+    fixture.restore(&[]).await;
     let running = restored(store, &lost).await;
     assert_eq!(
         send(of_row("7/1000", OnConflict::Reject)).await,
@@ -924,13 +929,13 @@ pub async fn a_lost_outbox_row_gets_one_job<B: Fixture>(fixture: B) {
     );
 
     // The row's age is measured again, so its second job can seem older than its first.
-    fixture.go_back(&[]).await;
+    fixture.restore(&[]).await;
     let again = NewJob {
         age_ms: 3_600_000,
         ..of_row("7/1000", OnConflict::Keep)
     };
     assert_eq!(send(again).await, EnqueueDisposition::Created);
-    let mut other = Hand::new(store, "t");
+    let mut other = ManualRunner::new(store, "t");
     let second = other.claim_one("k").await;
     other.complete(&second).await;
     assert_eq!(offer(store, &lost).await, [JobRestoreOutcome::Taken]);

@@ -82,7 +82,7 @@ async fn apply(store: &dyn Store, rows: &[OutboxRowToApply]) -> String {
 
 pub async fn a_row_that_is_sent_again_gets_its_result_and_changes_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let rows = [
         cancel(1, "x"),
         enqueue(2, "x", OnConflict::Keep),
@@ -175,13 +175,13 @@ pub async fn a_row_changes_only_the_job_that_it_means<B: Fixture>(fixture: B) {
 
 pub async fn the_rows_of_an_id_wait_together_for_a_prefetched_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let soon = NewJob {
-        due: DueTime::In(REACH_MS / 2),
+        due: DueTime::In(LOOK_AHEAD_MS / 2),
         ..job_with_id("a", "x")
     };
     enqueue_one(store, &soon).await;
-    let held = hand.hold(&["a"], 1).await.remove(0);
+    let held = hand.prefetch(&["a"], 1).await.remove(0);
 
     let rows = [
         reschedule(1, "x", DueTime::In(3_600_000)),
@@ -193,7 +193,7 @@ pub async fn the_rows_of_an_id_wait_together_for_a_prefetched_job<B: Fixture>(fi
     assert_eq!(apply(store, &rows[1..3]).await, "busy busy");
     let plain_after_replace = [rows[1].clone(), enqueue(5, "x", OnConflict::Keep)];
     assert_eq!(apply(store, &plain_after_replace).await, "busy busy");
-    assert_eq!(hand.beat().await.recalls.len(), 1);
+    assert_eq!(hand.heartbeat().await.recalls.len(), 1);
 
     hand.settle(&held, Outcome::Released { message: None })
         .await;
@@ -206,7 +206,7 @@ pub async fn the_rows_of_an_id_wait_together_for_a_prefetched_job<B: Fixture>(fi
 
 pub async fn lost_row_takes_its_id_or_merges_by_its_id_rule<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let debounced = || job_with_id("a", "x").id_until(IdReservation::Started);
     let rows = [
         enqueue_by(1, debounced(), IdCollisionRule::Take),
@@ -269,7 +269,7 @@ pub async fn the_last_job_of_a_batch_waits_for_a_busy_row<B: Fixture>(fixture: B
         ..job_with_id("a", "x").in_batch("b")
     };
     let last_job = job_with_id("a", "last").with_key(ConcurrencyKey::AfterBatch("b"));
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_one(store, &member).await;
     let running = hand.claim_one("a").await;
 

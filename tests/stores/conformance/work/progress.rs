@@ -40,7 +40,7 @@ async fn shown(store: &dyn Store) -> Option<(u8, String, u32)> {
 pub async fn progress_needs_the_lease_and_the_last_word_counts<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job_with_id("a", "x")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim_one("a").await;
     assert_eq!(shown(store).await, None);
     let before = store.counts().await.expect("counts").now_ms;
@@ -108,7 +108,7 @@ pub async fn progress_of_an_older_attempt_is_not_shown<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     // A retry: the next attempt has reported nothing yet.
     let claimed = hand.claim_one("a").await;
     tell(store, &claimed, 10, "one").await;
@@ -193,7 +193,7 @@ pub async fn progress_of_an_earlier_run_of_the_attempt_is_not_shown<B: Fixture>(
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim_one("a").await;
     tell(store, &claimed, 10, "before the snooze").await;
     hand.settle(&claimed, Outcome::Snoozed { delay_ms: 0 })
@@ -214,7 +214,7 @@ pub async fn progress_of_an_earlier_run_of_the_attempt_is_not_shown<B: Fixture>(
 
 pub async fn progress_goes_with_its_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let anew = [
         NewJob {
             on_conflict: OnConflict::Replace,
@@ -293,7 +293,7 @@ pub async fn a_copy_brings_progress<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim_one("a").await;
     tell(store, &claimed, 10, "a b").await;
     hand.settle(&claimed, retry(0)).await;
@@ -302,7 +302,7 @@ pub async fn a_copy_brings_progress<B: Fixture>(fixture: B) {
         view(&to, &id("x")).await.progress,
         view(store, &id("x")).await.progress
     );
-    let mut other = Hand::new(&to, "t");
+    let mut other = ManualRunner::new(&to, "t");
     other.claim_one("a").await;
     assert_eq!(
         view(&to, &id("x")).await.progress,
@@ -315,7 +315,7 @@ pub async fn a_copy_brings_progress<B: Fixture>(fixture: B) {
 pub async fn requeue_deletes_the_stored_progress<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job_with_id("a", "x")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim_one("a").await;
     tell(store, &claimed, 50, "half of the rows").await;
     hand.settle(&claimed, dead()).await;

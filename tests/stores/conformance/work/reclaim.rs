@@ -20,7 +20,7 @@ pub async fn reclaim_all(store: &dyn Store) -> ReclaimCounts {
 pub async fn every_lease_is_listed<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 1_200]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut expected = Vec::new();
     for _ in 0..6 {
         expected.extend(hand.claim(&["a"], 200).await.into_iter().map(|c| c.lease));
@@ -38,8 +38,8 @@ pub async fn every_lease_is_listed<B: Fixture>(fixture: B) {
 pub async fn a_crash_uses_an_attempt_and_keeps_the_place<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 4]).await;
-    let mut lost = Hand::new(store, "lost");
-    lost.beat().await;
+    let mut lost = ManualRunner::new(store, "lost");
+    lost.heartbeat().await;
     let claimed = lost.claim(&["a"], 2).await;
     assert_eq!(
         reclaim_all(store).await,
@@ -64,7 +64,7 @@ pub async fn a_crash_uses_an_attempt_and_keeps_the_place<B: Fixture>(fixture: B)
         Some("reclaimed")
     );
     assert_eq!(view.runner.as_deref(), Some("host:lost"));
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let again = hand.claim(&["a"], 4).await;
     let order: Vec<_> = again.iter().map(|c| c.job.id.clone()).collect();
     assert_eq!(order, ids, "back in their places");
@@ -84,8 +84,8 @@ pub async fn a_crash_uses_an_attempt_and_keeps_the_place<B: Fixture>(fixture: B)
 pub async fn late_settle_counts_if_the_job_was_not_reclaimed<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(store, &job("a")).await;
-    let mut hand = Hand::new(store, "s");
-    hand.beat().await;
+    let mut hand = ManualRunner::new(store, "s");
+    hand.heartbeat().await;
     let claimed = hand.claim_one("a").await;
     store.end_session(&hand.session).await.expect("ended");
     hand.complete(&claimed).await;
@@ -96,8 +96,8 @@ pub async fn late_settle_counts_if_the_job_was_not_reclaimed<B: Fixture>(fixture
 pub async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 2]).await;
-    let mut hand = Hand::new(store, "s");
-    let beat = hand.beat().await.beat;
+    let mut hand = ManualRunner::new(store, "s");
+    let beat = hand.heartbeat().await.beat;
     hand.claim(&["a"], 1).await;
     let held = leases(store).await;
     let stale = Ok(ReclaimCounts {
@@ -109,8 +109,8 @@ pub async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
         stale,
         "a claim that takes jobs is a sign of life"
     );
-    let beat = hand.beat().await.beat;
-    hand.beat().await;
+    let beat = hand.heartbeat().await.beat;
+    hand.heartbeat().await;
     assert_eq!(
         store.reclaim_silent(&held, Some(beat), KEEP).await,
         stale,
@@ -121,7 +121,7 @@ pub async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
         stale,
         "it was not registered when somebody looked"
     );
-    let beat = hand.beat().await.beat;
+    let beat = hand.heartbeat().await.beat;
     let taken = Ok(ReclaimCounts {
         ready: 1,
         ..ReclaimCounts::default()
@@ -141,7 +141,7 @@ pub async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
 pub async fn a_reclaim_of_an_old_lease_changes_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(store, &job("a")).await;
-    let mut hand = Hand::new(store, "s1");
+    let mut hand = ManualRunner::new(store, "s1");
     let first = hand.claim_one("a").await;
     let old: Vec<ListedLease> = leases(store).await;
     hand.settle(&first, retry(0)).await;
@@ -175,7 +175,9 @@ pub async fn the_third_crash_is_a_poison_pills_last<B: Fixture>(fixture: B) {
     )
     .await;
     for crash in 1..=3u32 {
-        let claimed = Hand::new(store, &format!("s{crash}")).claim_one("a").await;
+        let claimed = ManualRunner::new(store, &format!("s{crash}"))
+            .claim_one("a")
+            .await;
         assert_eq!(claimed.crashes, crash - 1);
         let reclaimed = reclaim_all(store).await;
         assert_eq!(
@@ -189,7 +191,10 @@ pub async fn the_third_crash_is_a_poison_pills_last<B: Fixture>(fixture: B) {
         (JobState::Dead, 3, 3)
     );
     assert_eq!(view.error.map(|e| e.reason), Some(FailureReason::Lost));
-    assert_eq!(Hand::new(store, "s").claim(&["a"], 1).await.len(), 0);
+    assert_eq!(
+        ManualRunner::new(store, "s").claim(&["a"], 1).await.len(),
+        0
+    );
 }
 
 pub async fn a_crash_in_the_last_attempt_is_the_end<B: Fixture>(fixture: B) {
@@ -202,7 +207,7 @@ pub async fn a_crash_in_the_last_attempt_is_the_end<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let claimed = Hand::new(store, "s").claim_one("a").await;
+    let claimed = ManualRunner::new(store, "s").claim_one("a").await;
     assert_eq!(claimed.max_attempts, 1);
     assert_eq!(
         reclaim_all(store).await,
@@ -225,8 +230,8 @@ pub async fn a_job_that_was_only_held_is_given_back_unharmed<B: Fixture>(fixture
     )
     .await;
     let before = view(store, &id).await;
-    let mut hand = Hand::new(store, "s");
-    assert_eq!(hand.hold(&["a"], 1).await.len(), 1);
+    let mut hand = ManualRunner::new(store, "s");
+    assert_eq!(hand.prefetch(&["a"], 1).await.len(), 1);
     assert_eq!(
         reclaim_all(store).await,
         ReclaimCounts {
@@ -240,7 +245,7 @@ pub async fn a_job_that_was_only_held_is_given_back_unharmed<B: Fixture>(fixture
         (0, 0, before.due_ms)
     );
     assert_eq!(after.history, before.history);
-    assert_eq!(hand.hold(&["a"], 1).await[0].attempt, 1);
+    assert_eq!(hand.prefetch(&["a"], 1).await[0].attempt, 1);
 }
 
 pub async fn a_claim_takes_at_most_one_suspected_poison_pill<B: Fixture>(fixture: B) {
@@ -257,8 +262,8 @@ pub async fn a_claim_takes_at_most_one_suspected_poison_pill<B: Fixture>(fixture
     )
     .await;
     for crash in 0..2 {
-        let request = Hand::new(store, "s").request(&["a"], 10);
-        let mut hand = Hand::new(store, &format!("lost{crash}"));
+        let request = ManualRunner::new(store, "s").request(&["a"], 10);
+        let mut hand = ManualRunner::new(store, &format!("lost{crash}"));
         assert_eq!(
             hand.send(request).await.jobs.len(),
             3,
@@ -267,7 +272,7 @@ pub async fn a_claim_takes_at_most_one_suspected_poison_pill<B: Fixture>(fixture
         assert_eq!(reclaim_all(store).await.ready, 3);
     }
     let healthy = enqueue_one(store, &job("a")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut request = hand.request(&["a"], 10);
     request.suspect = false;
     let claimed = hand.send(request).await;
@@ -325,7 +330,13 @@ pub async fn crashes_count_in_a_row<B: Fixture>(fixture: B) {
     )
     .await;
     let crash = async |after: u32| {
-        assert_eq!(Hand::new(store, "lost").claim_one("a").await.crashes, after);
+        assert_eq!(
+            ManualRunner::new(store, "lost")
+                .claim_one("a")
+                .await
+                .crashes,
+            after
+        );
         assert_eq!(
             reclaim_all(store).await,
             ReclaimCounts {
@@ -345,7 +356,7 @@ pub async fn crashes_count_in_a_row<B: Fixture>(fixture: B) {
             state: Some(state),
         }))
     };
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for (outcome, effects) in [
         (retry(0), None),
         (Outcome::Snoozed { delay_ms: 0 }, None),
@@ -405,14 +416,14 @@ pub async fn a_cancelled_job_does_not_come_back<B: Fixture>(fixture: B) {
         ],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["a"], 3).await;
     let refs: Vec<_> = ["1", "2", "3"].map(|text| job_ref("a", text)).to_vec();
     assert_eq!(
         store.cancel(&refs, KEEP).await,
         Ok(vec![JobChangeOutcome::Asked; 3])
     );
-    let pulse = hand.beat().await;
+    let pulse = hand.heartbeat().await;
     assert_eq!(pulse.recalls.len(), 3);
     assert!(
         pulse
@@ -421,7 +432,7 @@ pub async fn a_cancelled_job_does_not_come_back<B: Fixture>(fixture: B) {
             .all(|r| r.action == RecallAction::Cancel)
     );
     assert_eq!(
-        Hand::new(store, "other").beat().await.recalls,
+        ManualRunner::new(store, "other").heartbeat().await.recalls,
         vec![],
         "only its own"
     );
@@ -449,7 +460,7 @@ pub async fn a_cancelled_job_does_not_come_back<B: Fixture>(fixture: B) {
         JobState::Cancelled,
         "its runner never heard"
     );
-    assert_eq!(hand.beat().await.recalls, vec![]);
+    assert_eq!(hand.heartbeat().await.recalls, vec![]);
     assert_eq!(hand.claim(&["a"], 3).await.len(), 0);
 }
 
@@ -463,13 +474,13 @@ pub async fn an_old_recall_does_not_touch_a_new_lease<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
-    let held = hand.hold(&["a"], 1).await.remove(0);
+    let mut hand = ManualRunner::new(store, "s");
+    let held = hand.prefetch(&["a"], 1).await.remove(0);
     assert_eq!(
         store.reschedule(&job_ref("a", "x"), DueTime::NOW).await,
         Ok(JobChangeOutcome::Asked)
     );
-    let recalls = hand.beat().await.recalls;
+    let recalls = hand.heartbeat().await.recalls;
     assert_eq!(
         (recalls.len(), recalls[0].action, recalls[0].token),
         (1, RecallAction::Release, held.lease.token)
@@ -479,13 +490,13 @@ pub async fn an_old_recall_does_not_touch_a_new_lease<B: Fixture>(fixture: B) {
         ..settlement(&held, Outcome::Released { message: None })
     };
     hand.settle_all(&[back]).await;
-    assert_eq!(hand.beat().await.recalls, vec![]);
+    assert_eq!(hand.heartbeat().await.recalls, vec![]);
     assert_eq!(
         store.reschedule(&job_ref("a", "x"), DueTime::NOW).await,
         Ok(JobChangeOutcome::Done)
     );
     hand.claim_one("a").await;
-    assert_eq!(hand.beat().await.recalls, vec![]);
+    assert_eq!(hand.heartbeat().await.recalls, vec![]);
 }
 
 pub async fn a_dead_letter_of_a_lost_runner_follows_retention<B: Fixture>(fixture: B) {
@@ -498,7 +509,7 @@ pub async fn a_dead_letter_of_a_lost_runner_follows_retention<B: Fixture>(fixtur
         },
     )
     .await;
-    Hand::new(store, "s").claim_one("a").await;
+    ManualRunner::new(store, "s").claim_one("a").await;
     let nothing = Retention {
         age_ms: Some(0),
         count: None,
@@ -519,7 +530,7 @@ pub async fn leases_and_lanes_of_another_namespace_are_not_listed<B: Fixture>(fi
     let theirs = fixture.open("theirs").await;
     enqueue_one(&ours, &job("a")).await;
     enqueue_one(&theirs, &job("b")).await;
-    Hand::new(&theirs, "s").claim_one("b").await;
+    ManualRunner::new(&theirs, "s").claim_one("b").await;
 
     assert_eq!(leases(&ours).await, []);
     assert_eq!(ours.lanes().await.expect("lanes"), [lane("a")]);

@@ -25,7 +25,7 @@ async fn prune_all(store: &dyn Store) -> PruneProgress {
 
 /// Runs `jobs` to their ends, in batches.
 async fn finish_all(store: &dyn Store, jobs: &[NewJob], outcome: Outcome, retention: Retention) {
-    let mut hand = Hand::new(store, "finisher");
+    let mut hand = ManualRunner::new(store, "finisher");
     for batch in jobs.chunks(100) {
         enqueue_all(store, batch).await;
         let kind = batch[0].kind.to_string();
@@ -332,7 +332,7 @@ pub async fn prune_never_touches_a_job_that_came_back<B: Fixture>(fixture: B) {
 pub async fn ids_with_zero_retention_evict_no_remembered_ids<B: Fixture>(fixture: B) {
     const CHILDREN: usize = 60;
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     // Room for a few ids. One record of each queue is kept, so that some ids are remembered at once and others when a
     // record is removed.
     let memory = IdRetention {
@@ -392,7 +392,9 @@ pub async fn ids_with_zero_retention_evict_no_remembered_ids<B: Fixture>(fixture
         );
     }
     assert_eq!(
-        tally(store, "child").await.get(&JobState::Completed),
+        count_by_state(store, "child")
+            .await
+            .get(&JobState::Completed),
         Some(&1)
     );
     let fresh = store
@@ -411,8 +413,8 @@ pub async fn ids_with_zero_retention_evict_no_remembered_ids<B: Fixture>(fixture
 
 pub async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
-    let finish = async |hand: &mut Hand<'_>, memory: IdRetention, outcome: Outcome| {
+    let mut hand = ManualRunner::new(store, "s");
+    let finish = async |hand: &mut ManualRunner<'_>, memory: IdRetention, outcome: Outcome| {
         let claimed = hand.claim_one("a").await;
         let short = Retention {
             age_ms: Some(0),
@@ -508,7 +510,7 @@ pub async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B
 
 pub async fn the_memory_of_ids_is_bounded_in_bytes<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let short = Retention {
         age_ms: Some(0),
         ..KEEP
@@ -632,7 +634,7 @@ pub async fn a_call_with_different_memories_of_ids_keeps_the_limit_of_the_kind<B
 ) {
     let store = fixture.store();
     store.enqueue(&vec![job("a"); 60]).await.expect("taken");
-    let jobs = Hand::new(store, "s").claim(&["a"], 60).await;
+    let jobs = ManualRunner::new(store, "s").claim(&["a"], 60).await;
     let settled: Vec<_> = (0..)
         .zip(&jobs)
         .map(|(n, claimed)| {

@@ -40,7 +40,7 @@ async fn journal(store: &dyn Store, job: &ClaimedJob) -> SettleReply {
     store.write_journals(&[write]).await.expect("an answer")[0]
 }
 
-async fn claimed(hand: &mut Hand<'_>, job: &NewJob) -> ClaimedJob {
+async fn claimed(hand: &mut ManualRunner<'_>, job: &NewJob) -> ClaimedJob {
     // Lists are in the order of the milliseconds in which jobs end.
     pass(hand.store, 1).await;
     enqueue_one(hand.store, job).await;
@@ -86,7 +86,7 @@ fn ends() -> [(&'static str, Outcome, Option<Box<HandlerEffects>>, JobState); 4]
 
 pub async fn logs_and_journals_count_in_the_bytes_however_a_job_ends<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for (kind, outcome, effects, state) in ends() {
         for n in 0..7 {
             let job = claimed(&mut hand, &job_with_id(kind, &n.to_string())).await;
@@ -120,14 +120,14 @@ pub async fn logs_and_journals_count_in_the_bytes_however_a_job_ends<B: Fixture>
 
 pub async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let first = claimed(&mut hand, &job_with_id("a", "old")).await;
     log(store, &first).await;
     journal(store, &first).await;
     hand.settle(&first, retry(0)).await;
     let second = hand.claim_when_due("a").await;
     journal(store, &second).await;
-    hand.settle_kept(&second, dead(), FOUR).await;
+    hand.settle_with_retention(&second, dead(), FOUR).await;
     let old = job_ref("a", "old");
     assert_eq!(
         store.requeue(std::slice::from_ref(&old)).await,
@@ -137,7 +137,7 @@ pub async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixture>(fix
     let again = hand.claim_when_due("a").await;
     log(store, &again).await;
     journal(store, &again).await;
-    hand.settle_kept(&again, dead(), FOUR).await;
+    hand.settle_with_retention(&again, dead(), FOUR).await;
     assert_eq!(
         store
             .edit(
@@ -154,11 +154,11 @@ pub async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixture>(fix
     );
 
     let small = claimed(&mut hand, &job_with_id("a", "small")).await;
-    hand.settle_kept(&small, dead(), FOUR).await;
+    hand.settle_with_retention(&small, dead(), FOUR).await;
     assert_eq!(kept(store, "a", JobState::Dead).await, ["old", "small"]);
     let fifth = claimed(&mut hand, &job_with_id("a", "with-log")).await;
     log(store, &fifth).await;
-    hand.settle_kept(&fifth, dead(), FOUR).await;
+    hand.settle_with_retention(&fifth, dead(), FOUR).await;
     assert_eq!(
         kept(store, "a", JobState::Dead).await,
         ["small", "with-log"]
@@ -168,10 +168,10 @@ pub async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixture>(fix
 
 pub async fn a_copied_journal_counts_once_for_its_finished_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut end = async |text: &str| {
         let job = claimed(&mut hand, &job_with_id("a", text)).await;
-        hand.settle_kept(&job, completed(b""), FOUR).await;
+        hand.settle_with_retention(&job, completed(b""), FOUR).await;
         kept(store, "a", JobState::Completed).await
     };
     let copy = async |attempt| {
@@ -200,14 +200,14 @@ pub async fn a_copied_journal_counts_once_for_its_finished_job<B: Fixture>(fixtu
 /// The audit finds a log or journal without a job. No prune runs here.
 pub async fn logs_and_journals_go_in_the_step_that_removes_their_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut run = async |kind: &str, outcome: Outcome, retention: Retention| {
         let job = claimed(&mut hand, &job_with_id(kind, "x")).await;
         assert_eq!(
             [log(store, &job).await, journal(store, &job).await],
             [SettleReply::Done; 2]
         );
-        hand.settle_kept(&job, outcome, retention).await;
+        hand.settle_with_retention(&job, outcome, retention).await;
         job_ref(kind, "x")
     };
     run(
@@ -257,7 +257,7 @@ pub async fn logs_and_journals_go_in_the_step_that_removes_their_job<B: Fixture>
 
 pub async fn one_large_job_pushes_out_many_small_ones_at_once<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     enqueue_all(store, &vec![job("a"); 200]).await;
     let small = hand.claim(&["a"], 200).await;
     hand.settle_all(
@@ -269,7 +269,7 @@ pub async fn one_large_job_pushes_out_many_small_ones_at_once<B: Fixture>(fixtur
     .await;
     let large = claimed(&mut hand, &job("a")).await;
     log(store, &large).await;
-    hand.settle_kept(
+    hand.settle_with_retention(
         &large,
         dead(),
         Retention {
@@ -290,7 +290,7 @@ pub async fn a_job_over_the_limit_by_itself_loses_its_logs_and_journals_and_noth
     fixture: B,
 ) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     // Room for a log, but not for a journal too.
     let retention = Retention {
         bytes: Some(15_000),
@@ -336,7 +336,7 @@ pub async fn a_job_over_the_limit_by_itself_loses_its_logs_and_journals_and_noth
 
 pub async fn jobs_with_and_without_a_key_share_the_limits_of_their_kind<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for (limit, retention) in [
         (
             "count",

@@ -13,7 +13,7 @@ use crate::fixture::*;
 
 /// Runs jobs of a kind to their ends, in batches of 150.
 async fn end(store: &dyn Store, kind: &str, count: usize, outcome: Outcome, retention: Retention) {
-    let mut hand = Hand::new(store, "finisher");
+    let mut hand = ManualRunner::new(store, "finisher");
     for left in (1..=count).rev().step_by(150) {
         enqueue_all(store, &vec![job(kind); left.min(150)]).await;
         let claimed = hand.claim(&[kind], 150).await;
@@ -42,14 +42,15 @@ async fn die(store: &dyn Store, queue: &str, kind: &str, count: usize, retention
         count
     ];
     enqueue_all(store, &jobs).await;
-    let mut hand = Hand::new(store, "finisher");
+    let mut hand = ManualRunner::new(store, "finisher");
     for _ in 0..count {
         let request = ClaimRequest {
             lanes: vec![LaneClaimRequest::new(lane.clone(), 1)],
             ..hand.request(&[], 1)
         };
         let claimed = hand.send(request).await.jobs;
-        hand.settle_kept(&claimed[0], dead(), retention).await;
+        hand.settle_with_retention(&claimed[0], dead(), retention)
+            .await;
     }
 }
 
@@ -254,7 +255,7 @@ pub async fn dead_letters_that_a_limit_takes_are_counted_for_ever_and_no_others<
     );
 
     // The same limits apply to jobs of a lost runner.
-    let mut hand = Hand::new(store, "lost");
+    let mut hand = ManualRunner::new(store, "lost");
     enqueue_all(
         store,
         &[hourhand_core::job::NewJob {

@@ -9,10 +9,10 @@ use crate::fixture::*;
 pub async fn a_stale_token_changes_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job_with_id("a", "x")).await;
-    let mut hand = Hand::new(store, "s1");
+    let mut hand = ManualRunner::new(store, "s1");
     let mut claimed = hand.claim_one("a").await;
     let before = view(store, &id("x")).await;
-    let other = Hand::new(store, "s2");
+    let other = ManualRunner::new(store, "s2");
     let lease = claimed.lease.clone();
     for forged_lease in [
         forged(&lease),
@@ -41,7 +41,7 @@ pub async fn a_stale_token_changes_nothing<B: Fixture>(fixture: B) {
 pub async fn a_token_from_before_a_retry_is_stale<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job_with_id("a", "x")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let first = hand.claim_one("a").await;
     hand.settle(&first, retry(0)).await;
     let second = hand.claim_one("a").await;
@@ -68,7 +68,7 @@ pub async fn a_settle_whose_reply_was_lost_is_done_again<B: Fixture>(fixture: B)
         },
         Outcome::Cancelled,
     ];
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     for (i, outcome) in outcomes.into_iter().enumerate() {
         let id = enqueue_one(store, &job(&format!("k{i}"))).await;
         let claimed = hand.claim_one(&format!("k{i}")).await;
@@ -106,8 +106,8 @@ pub async fn a_held_job_given_back_twice_is_done_twice<B: Fixture>(fixture: B) {
     )
     .await;
     let before = view(store, &id).await;
-    let mut hand = Hand::new(store, "s");
-    let held = hand.hold(&["a"], 1).await.remove(0);
+    let mut hand = ManualRunner::new(store, "s");
+    let held = hand.prefetch(&["a"], 1).await.remove(0);
     let back = Settlement {
         run: None,
         ..settlement(&held, Outcome::Released { message: None })
@@ -134,7 +134,7 @@ pub async fn a_held_job_given_back_twice_is_done_twice<B: Fixture>(fixture: B) {
 pub async fn a_batch_of_settlements_is_answered_one_by_one<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 4]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["a"], 4).await;
     let mut batch: Vec<Settlement> = [completed(b"1"), retry(60_000), dead(), completed(b"4")]
         .into_iter()
@@ -167,7 +167,7 @@ pub async fn a_batch_of_settlements_is_answered_one_by_one<B: Fixture>(fixture: 
 pub async fn a_completion_that_is_in_a_call_twice_counts_once<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![job("a"); 2]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["a"], 2).await;
     let twice = settlement(&claimed[0], completed(b"1"));
     let batch = [
@@ -178,13 +178,16 @@ pub async fn a_completion_that_is_in_a_call_twice_counts_once<B: Fixture>(fixtur
     assert_eq!(hand.settle_all(&batch).await, [SettleReply::Done; 3]);
     let counts = store.counts().await.expect("counts").queues.remove(0);
     assert_eq!((counts.completed_total, counts.running), (2, 0));
-    assert_eq!(tally(store, "a").await.get(&JobState::Completed), Some(&2));
+    assert_eq!(
+        count_by_state(store, "a").await.get(&JobState::Completed),
+        Some(&2)
+    );
 }
 
 pub async fn a_settlement_of_another_lane_is_refused<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &[job("a"), job("a")]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["a"], 2).await;
     let wrong = Lane {
         queue: name("a"),
@@ -202,7 +205,7 @@ pub async fn a_settlement_of_another_lane_is_refused<B: Fixture>(fixture: B) {
         Err(StoreError::Invalid(_))
     ));
     assert_eq!(
-        tally(store, "a").await.get(&JobState::Running),
+        count_by_state(store, "a").await.get(&JobState::Running),
         Some(&2),
         "nothing of the batch was done"
     );
@@ -211,7 +214,7 @@ pub async fn a_settlement_of_another_lane_is_refused<B: Fixture>(fixture: B) {
 pub async fn retries_snoozes_and_releases_keep_their_place<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 6]).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim(&["a"], 3).await;
     hand.settle(&claimed[2], Outcome::Released { message: None })
         .await;
@@ -278,7 +281,7 @@ pub async fn a_snooze_and_a_release_use_no_attempt<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     // Snoozed five times, fails twice, then succeeds: only the failures and the last attempt count.
     for _ in 0..5 {
         let claimed = hand.claim_when_due("a").await;
@@ -334,7 +337,7 @@ pub async fn a_release_keeps_the_due_time<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(store, &job("a")).await;
     let due_ms = view(store, &id).await.due_ms;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim_one("a").await;
     hand.settle(&claimed, Outcome::Released { message: None })
         .await;
@@ -344,7 +347,7 @@ pub async fn a_release_keeps_the_due_time<B: Fixture>(fixture: B) {
 pub async fn a_retry_waits_its_delay<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(store, &job("a")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let request = hand.request(&["a"], 1);
     let claimed = hand.send(request).await;
     hand.settle(&claimed.jobs[0], retry(60_000)).await;
@@ -362,7 +365,7 @@ pub async fn a_retry_waits_its_delay<B: Fixture>(fixture: B) {
 pub async fn the_record_tells_the_last_run<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(store, &job("a")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim_one("a").await;
     let run = settlement(&claimed, completed(b"\x00\x1f:,\n\xff"))
         .run
@@ -387,7 +390,7 @@ pub async fn the_record_tells_the_last_run<B: Fixture>(fixture: B) {
 pub async fn messages_of_any_kind_survive<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(store, &job("a")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim_one("a").await;
     let message = "line 1\nline 2\t\u{1f}\u{1e}12:é, \"q\" 😀".to_owned();
     hand.settle(
@@ -416,7 +419,7 @@ pub async fn history_keeps_the_first_ten_and_the_last_forty<B: Fixture>(fixture:
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut all = vec!["enqueued 0".to_owned()];
     for attempt in 1..=80 {
         let claimed = hand.claim_one("a").await;
@@ -450,7 +453,7 @@ pub async fn claim_and_job_view_include_max_attempts<B: Fixture>(fixture: B) {
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let claimed = hand.claim_one("a").await;
     assert_eq!((claimed.attempt, claimed.max_attempts), (1, 1));
     hand.settle(&claimed, dead()).await;
@@ -469,7 +472,7 @@ pub async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>(fixtur
     )
     .await;
     let x = job_ref("a", "x");
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let mut run = async |text: String, outcome: Outcome| {
         let claimed = hand.claim_one("a").await;
         let (lease, attempt) = (claimed.lease.clone(), claimed.attempt);
@@ -534,7 +537,7 @@ pub async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>(fixtur
     expected.remove(0);
     expected.push((3, 1, "newer 1".to_owned()));
     assert_eq!(seen(store).await, expected);
-    let mut there = Hand::new(&to, "t");
+    let mut there = ManualRunner::new(&to, "t");
     let claimed = there.claim_one("a").await;
     let (lease, text) = (claimed.lease.clone(), "there".to_owned());
     let log = hourhand_store::LogWrite {
@@ -569,7 +572,7 @@ pub async fn logs_need_the_lease_and_belong_to_their_attempt<B: Fixture>(fixture
         },
     )
     .await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let write = |lease: &hourhand_store::Lease, attempt, text: &str| LogWrite {
         lease: lease.clone(),
         attempt,
@@ -637,7 +640,7 @@ pub async fn logs_need_the_lease_and_belong_to_their_attempt<B: Fixture>(fixture
 pub async fn a_job_cancelled_while_it_runs_is_not_retried<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job_with_id("a", "x")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let running = hand.claim_one("a").await;
 
     store

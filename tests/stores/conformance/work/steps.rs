@@ -23,10 +23,10 @@ use crate::maintain::copy::copy;
 const NOTE: &str = "step \"reserve\"";
 
 /// Enqueues the run `a/1`.
-async fn begin(store: &dyn Store, make: impl FnOnce(NewJob) -> NewJob) -> Hand<'_> {
+async fn begin(store: &dyn Store, make: impl FnOnce(NewJob) -> NewJob) -> ManualRunner<'_> {
     store.expect_state(&name("a"));
     enqueue_one(store, &make(job_with_id("a", "1"))).await;
-    Hand::new(store, "s")
+    ManualRunner::new(store, "s")
 }
 
 /// A step that has only found that the entry `event` is missing.
@@ -73,7 +73,7 @@ async fn count(store: &dyn Store) -> Option<u8> {
     found.map(|entry| entry.value[0] - b'0')
 }
 
-async fn take_step(hand: &mut Hand<'_>, delay_ms: u64) {
+async fn take_step(hand: &mut ManualRunner<'_>, delay_ms: u64) {
     let job = hand.claim_one("a").await;
     assert_eq!(
         hand.settle_all(&[step(&job, delay_ms)]).await,
@@ -132,7 +132,7 @@ pub async fn a_step_commits_once_and_resets_the_attempts<B: Fixture>(fixture: B)
         Vec::from_iter(logs.iter().map(|log| &*log.text)),
         ["1", "2"]
     );
-    assert_eq!(tally(store, "child").await[&JobState::Ready], 2);
+    assert_eq!(count_by_state(store, "child").await[&JobState::Ready], 2);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
@@ -155,7 +155,7 @@ pub async fn a_step_in_conflict_does_not_park<B: Fixture>(fixture: B) {
         (job.attempt, job.job.has_stepped(), count(store).await),
         (2, false, None)
     );
-    assert!(tally(store, "child").await.is_empty());
+    assert!(count_by_state(store, "child").await.is_empty());
 }
 
 pub async fn a_step_keeps_the_id_and_is_stored_despite_a_cancel<B: Fixture>(fixture: B) {
@@ -235,7 +235,7 @@ pub async fn a_step_and_the_end_of_a_wait_wake_runners<B: Fixture>(fixture: B) {
             lane: lane("a"),
             due_ms: view(store, &id("1")).await.due_ms,
         };
-        while tokio::time::timeout(PATIENCE, wakes.recv())
+        while tokio::time::timeout(HANG_TIMEOUT, wakes.recv())
             .await
             .expect("in time")
             .expect("open")
@@ -280,7 +280,7 @@ pub async fn a_run_stays_the_same_until_it_completes<B: Fixture>(fixture: B) {
     take_step(&mut hand, SOON_MS).await;
     change(store, JobChange::Reschedule(DueTime::NOW)).await;
     let job = hand.claim_one("a").await;
-    fixture.go_back(&[]).await;
+    fixture.restore(&[]).await;
     let job = restored(store, &[job]).await.remove(0);
     assert_eq!(stepped_us().await, Some(first));
 

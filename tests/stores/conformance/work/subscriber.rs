@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use crate::fixture::*;
 
 async fn next(wakes: &mut Receiver<WakeSignal>) -> WakeSignal {
-    timeout(PATIENCE, wakes.recv())
+    timeout(HANG_TIMEOUT, wakes.recv())
         .await
         .expect("a signal in time")
         .expect("the store still listens")
@@ -39,7 +39,7 @@ async fn next_due(wakes: &mut Receiver<WakeSignal>, kind: &str) -> u64 {
 pub async fn making_a_job_claimable_earlier_sends_a_wake_signal<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut wakes = listen(store).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let far = store
         .enqueue(&[NewJob {
             due: DueTime::In(7_200_000),
@@ -116,7 +116,7 @@ pub async fn enqueue_behind_a_backlog_sends_no_wake_signal<B: Fixture>(fixture: 
 pub async fn a_recall_wakes_its_session<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job_with_id("a", "x")).await;
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     hand.claim_one("a").await;
     let mut wakes = listen(store).await;
     assert_eq!(

@@ -12,7 +12,7 @@ use conformance::fixtures::cluster::connect;
 async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
     let fixture = Three::start().await;
     let store = connect(&fixture.cluster, "other", Default::default());
-    let mut hand = Hand::new(&store, "s");
+    let mut hand = ManualRunner::new(&store, "s");
     let again = job_with_id("a", "x").id_until(IdReservation::Ended);
     let mut records = Vec::new();
     for outcome in [dead(), completed(b"")] {
@@ -68,7 +68,7 @@ async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
 
     enqueue_one(&store, &job_with_id("a", second.as_str())).await;
     assert_eq!(
-        tally(&store, "a").await[&JobState::Ready],
+        count_by_state(&store, "a").await[&JobState::Ready],
         2,
         "no new job gets a lasting name"
     );
@@ -78,7 +78,7 @@ async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
 async fn a_job_follows_the_earlier_job_of_its_id_into_another_shard() {
     let fixture = Three::start().await;
     let store = connect(&fixture.cluster, "other", Default::default());
-    let mut hand = Hand::new(&store, "s");
+    let mut hand = ManualRunner::new(&store, "s");
     let event = job_with_id("a", "x").id_until(IdReservation::Started);
     enqueue_one(&store, &event).await;
     let earlier = hand.claim_when_due("a").await;

@@ -66,8 +66,8 @@ async fn shards_without_jobs_get_no_calls_but_know_which_queues_are_paused() {
         .query(&mut node.client())
         .expect("reset");
     enqueue_one(&store, &job_with_id("b", "x")).await;
-    let mut hand = Hand::new(&store, "s");
-    hand.beat().await;
+    let mut hand = ManualRunner::new(&store, "s");
+    hand.heartbeat().await;
     let claimed = hand.claim_one("b").await;
     hand.complete(&claimed).await;
     store.counts().await.expect("counts");
@@ -141,7 +141,7 @@ async fn callers_with_other_maps_or_keys_make_one_job_of_an_id() {
 async fn children_arrive_once_and_in_order_wherever_their_relay_dies() {
     let fixture = Three::start().await;
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let texts: Vec<String> = (0..600).map(|n| format!("child-{n}")).collect();
     let effects = children(
         &texts
@@ -177,7 +177,7 @@ async fn children_arrive_once_and_in_order_wherever_their_relay_dies() {
     );
     store.set_shards(1).await.expect("set");
 
-    hand.beat().await;
+    hand.heartbeat().await;
     let is_relayed = async { while waiting(store).await.1 > 0 {} };
     tokio::time::timeout(std::time::Duration::from_secs(60), is_relayed)
         .await
@@ -194,7 +194,7 @@ async fn children_arrive_once_and_in_order_wherever_their_relay_dies() {
 #[tokio::test]
 async fn a_finished_child_keeps_its_id_when_its_relay_is_repeated() {
     let fixture = Three::start().await;
-    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    let (store, mut hand) = (fixture.store(), ManualRunner::new(fixture.store(), "s"));
     let leaves_entries = edited(
         &fixture,
         "read_outbox",
@@ -216,7 +216,7 @@ async fn a_finished_child_keeps_its_id_when_its_relay_is_repeated() {
         age_ms: 0,
         ..IdRetention::default()
     };
-    let mut other = Hand::new(&leaves_entries, "other");
+    let mut other = ManualRunner::new(&leaves_entries, "other");
     let claimed = other.claim_one("b").await;
     other
         .settle_all(&[Settlement {
@@ -245,7 +245,7 @@ async fn a_finished_child_keeps_its_id_when_its_relay_is_repeated() {
 async fn a_job_of_a_kind_with_limits_moves_to_shard_0_with_all_that_it_has() {
     let fixture = Three::start().await;
     let store = fixture.store();
-    let mut hand = Hand::new(store, "s");
+    let mut hand = ManualRunner::new(store, "s");
     let first = enqueue_one(
         store,
         &NewJob {
@@ -277,7 +277,7 @@ async fn a_job_of_a_kind_with_limits_moves_to_shard_0_with_all_that_it_has() {
     };
     let dies = dying(&fixture, "arrive", "local OUTBOX");
     assert_eq!(
-        claim_with(&mut Hand::new(&dies, "t"), "a", limits)
+        claim_with(&mut ManualRunner::new(&dies, "t"), "a", limits)
             .await
             .len(),
         2
@@ -323,15 +323,15 @@ async fn a_shard_that_loses_its_data_gets_back_the_map_the_pauses_and_the_jobs_i
         ],
     )
     .await;
-    let mut hand = Hand::new(store, "s");
-    let beat = hand.beat().await.beat;
+    let mut hand = ManualRunner::new(store, "s");
+    let beat = hand.heartbeat().await.beat;
     let jobs = [hand.claim_one("a").await, hand.claim_one("b").await];
     hand.complete(&jobs[1]).await;
     store.delete(&[job_ref("b", "y")]).await.expect("deleted");
 
     store.pause(&name("a")).await.expect("paused");
-    fixture.shards[2].go_back(&[]).await;
-    hand.beat_told(beat).await;
+    fixture.shards[2].restore(&[]).await;
+    hand.heartbeat_after(beat).await;
     let request = ClaimRequest {
         beat,
         ..hand.request(&["b"], 1)
@@ -341,7 +341,7 @@ async fn a_shard_that_loses_its_data_gets_back_the_map_the_pauses_and_the_jobs_i
         [],
         "nothing is claimed before the runner knows"
     );
-    let pulse = hand.beat_told(beat).await;
+    let pulse = hand.heartbeat_after(beat).await;
     assert_eq!(
         pulse.beat_before,
         Some(0),
@@ -365,7 +365,7 @@ async fn a_shard_that_loses_its_data_gets_back_the_map_the_pauses_and_the_jobs_i
     };
     assert_eq!(ids(&hand.send(request).await.jobs), ["z"]);
 
-    fixture.shards[0].go_back(&[]).await;
+    fixture.shards[0].restore(&[]).await;
     let fresh = connect(&fixture.cluster, NAMESPACE, RedisOptions::default());
     assert_eq!(
         fresh.doctor(false).await.expect("findings")[0].check,
@@ -403,7 +403,7 @@ async fn invalid_input_reaches_no_shard_and_a_shard_that_refuses_makes_the_call_
         [job_with_id("a", "x"), job_with_id("b", "y")],
         &fixture.shards[1],
     );
-    shard.foreign_data().await;
+    shard.write_foreign_data().await;
     assert!(
         !store
             .enqueue(&jobs[1..])
@@ -455,7 +455,7 @@ async fn a_full_node_refuses_whole_calls_and_only_those_with_jobs_for_it() {
 #[tokio::test]
 async fn a_shard_that_refuses_or_lacks_replicas_holds_up_no_other_jobs_of_an_outbox() {
     let fixture = Three::start().await;
-    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    let (store, mut hand) = (fixture.store(), ManualRunner::new(fixture.store(), "s"));
     enqueue_all(store, &vec![job("c"); 3]).await;
     let mut completions = Vec::new();
     for parent in hand.claim(&["c"], 3).await {
@@ -494,7 +494,7 @@ async fn a_shard_that_refuses_or_lacks_replicas_holds_up_no_other_jobs_of_an_out
 #[tokio::test]
 async fn a_runner_takes_backlogs_of_different_shards_by_priority() {
     let fixture = Three::start().await;
-    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    let (store, mut hand) = (fixture.store(), ManualRunner::new(fixture.store(), "s"));
     let _wakes = store.wakes();
     for (queue, priority) in ["b", "c", "a"].into_iter().zip(Priority::ALL) {
         enqueue_all(
@@ -512,7 +512,7 @@ async fn a_runner_takes_backlogs_of_different_shards_by_priority() {
     let (mut beat, mut taken) = (0, Vec::new());
     for n in 0..30 {
         if n % 3 == 0 {
-            beat = hand.beat_told(beat).await.beat;
+            beat = hand.heartbeat_after(beat).await.beat;
         }
         let request = ClaimRequest {
             beat,
@@ -526,7 +526,7 @@ async fn a_runner_takes_backlogs_of_different_shards_by_priority() {
 #[tokio::test]
 async fn generated_ids_of_moved_jobs_are_forgotten_before_chosen_ones() {
     let fixture = Three::start().await;
-    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    let (store, mut hand) = (fixture.store(), ManualRunner::new(fixture.store(), "s"));
     store.expect_state(&name("a"));
     let made = enqueue_all(store, &[job("a"), job_with_id("a", "paid")])
         .await
@@ -549,7 +549,7 @@ async fn generated_ids_of_moved_jobs_are_forgotten_before_chosen_ones() {
 #[tokio::test]
 async fn a_child_whose_id_is_reserved_in_its_own_shard_arrives_in_shard_0() {
     let fixture = Three::start().await;
-    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    let (store, mut hand) = (fixture.store(), ManualRunner::new(fixture.store(), "s"));
     enqueue_all(store, &[job("a"), job("b"), ordered("b", "x", "key")]).await;
     store.purge(&name("b")).await.expect("purged");
     let parent = hand.claim_one("a").await;
@@ -577,7 +577,7 @@ async fn the_repeat_of_an_event_waits_behind_it_in_shard_0() {
         .await
         .expect("answers");
 
-    let mut hand = Hand::new(&store, "s");
+    let mut hand = ManualRunner::new(&store, "s");
     enqueue_one(&store, &job("b")).await;
     let sender = hand.claim_one("b").await;
     hand.settle_all(&[committing(&sender, children(&event_and_repeat("relayed")))])

@@ -37,7 +37,7 @@ fn limited(lane: Lane, most: u32) -> LaneClaimRequest {
 #[tokio::test]
 async fn a_due_job_moves_before_later_jobs_and_beside_the_backlog_of_another_kind() {
     let fixture = Three::start().await;
-    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    let (store, mut hand) = (fixture.store(), ManualRunner::new(fixture.store(), "s"));
     enqueue_all(
         store,
         &vec![
@@ -95,7 +95,7 @@ async fn a_due_job_moves_before_later_jobs_and_beside_the_backlog_of_another_kin
 #[tokio::test]
 async fn later_jobs_and_a_backlog_stay_in_their_shard_although_shard_0_has_room() {
     let fixture = Three::start().await;
-    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    let (store, mut hand) = (fixture.store(), ManualRunner::new(fixture.store(), "s"));
     let later = store
         .enqueue(&vec![
             NewJob {
@@ -132,7 +132,7 @@ async fn later_jobs_and_a_backlog_stay_in_their_shard_although_shard_0_has_room(
 #[tokio::test]
 async fn a_full_shard_0_gets_only_the_jobs_that_start_next_and_all_due_jobs_run() {
     let fixture = Three::start().await;
-    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    let (store, mut hand) = (fixture.store(), ManualRunner::new(fixture.store(), "s"));
     let later = store
         .enqueue(&[NewJob {
             due: MONTH,
@@ -196,7 +196,7 @@ async fn a_full_shard_0_gets_only_the_jobs_that_start_next_and_all_due_jobs_run(
 #[tokio::test]
 async fn jobs_that_have_got_their_keys_count_as_waiting_in_a_full_shard_0() {
     let fixture = Three::start().await;
-    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    let (store, mut hand) = (fixture.store(), ManualRunner::new(fixture.store(), "s"));
     enqueue_all(store, &vec![job("a"); 600]).await;
     set_full(&fixture, 0, true);
     for moved in [250, 0] {
@@ -230,7 +230,7 @@ async fn jobs_that_have_got_their_keys_count_as_waiting_in_a_full_shard_0() {
 #[tokio::test]
 async fn once_a_full_shard_has_taken_children_no_shard_takes_parents_until_it_has_room() {
     let fixture = Three::start().await;
-    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    let (store, mut hand) = (fixture.store(), ManualRunner::new(fixture.store(), "s"));
     set_full(&fixture, 1, true);
     enqueue_one(store, &job("a")).await;
     let parent = hand.claim_one("a").await;
@@ -257,7 +257,7 @@ async fn once_a_full_shard_has_taken_children_no_shard_takes_parents_until_it_ha
     // After a while with room, a full shard refuses only its own jobs again.
     let is_forgotten = async {
         loop {
-            hand.beat().await;
+            hand.heartbeat().await;
             tokio::time::sleep(Duration::from_millis(100)).await;
             set_full(&fixture, 1, true);
             if store.enqueue(&[job("a")]).await.is_ok() {

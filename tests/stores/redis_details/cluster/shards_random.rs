@@ -14,7 +14,7 @@ use hourhand_store::{
 use conformance::fixture::*;
 use conformance::fixtures::cluster::{ClusterFixture, connect};
 use conformance::fixtures::redis::RedisFixture;
-use conformance::random::Random;
+use conformance::random::XorshiftRng;
 use conformance::work::commit::{children, committing};
 use hourhand_harness::size::small_or_full;
 
@@ -35,7 +35,7 @@ enum Step {
     List(usize),
 }
 
-fn any_job(random: &mut Random) -> NewJob {
+fn any_job(random: &mut XorshiftRng) -> NewJob {
     let number = random.below(25);
     // A job with a key can't follow one in another shard. So an id that is freed early has a key always, or never.
     // Nor can a job that moves to shard 0, as those of `b` do.
@@ -78,7 +78,7 @@ fn any_job(random: &mut Random) -> NewJob {
 }
 
 /// Jobs with different ids.
-fn some_jobs(random: &mut Random, rules: &[OnConflict]) -> Vec<NewJob> {
+fn some_jobs(random: &mut XorshiftRng, rules: &[OnConflict]) -> Vec<NewJob> {
     let jobs = (0..random.below(6)).map(|_| NewJob {
         on_conflict: random.pick(rules),
         ..any_job(random)
@@ -89,7 +89,7 @@ fn some_jobs(random: &mut Random, rules: &[OnConflict]) -> Vec<NewJob> {
         .collect()
 }
 
-fn any_step(random: &mut Random) -> Step {
+fn any_step(random: &mut XorshiftRng) -> Step {
     use OnConflict::{Keep, Reject, Replace, Reschedule};
     let queue = random.pick(&QUEUES);
     match random.below(40) {
@@ -150,7 +150,11 @@ fn shown(view: &JobView) -> String {
 }
 
 /// Takes a step. Returns its answer, and the counts after it.
-async fn take(step: &Step, hand: &mut Hand<'_>, running: &mut Vec<ClaimedJob>) -> Vec<String> {
+async fn take(
+    step: &Step,
+    hand: &mut ManualRunner<'_>,
+    running: &mut Vec<ClaimedJob>,
+) -> Vec<String> {
     let store = hand.store;
     let mut said: Vec<String> = match step {
         Step::Enqueue(jobs) => {
@@ -249,8 +253,12 @@ async fn every_step_agrees_with_a_namespace_without_shards() {
     let programs = [(); 2].map(|()| connect(&fixture.cluster, NAMESPACE, RedisOptions::default()));
     // This one moves the jobs of `b` to shard 0.
     programs[0].expect_state(&name("b"));
-    let (mut ours, mut theirs) = (Hand::new(&programs[0], "s"), Hand::new(plain.store(), "s"));
-    let (mut our_jobs, mut their_jobs, mut random) = (Vec::new(), Vec::new(), Random::seeded());
+    let (mut ours, mut theirs) = (
+        ManualRunner::new(&programs[0], "s"),
+        ManualRunner::new(plain.store(), "s"),
+    );
+    let (mut our_jobs, mut their_jobs, mut random) =
+        (Vec::new(), Vec::new(), XorshiftRng::seeded());
     let quarter: usize = small_or_full(100, 300);
     for number in 1..=4 * quarter {
         match (number / quarter, number % quarter) {

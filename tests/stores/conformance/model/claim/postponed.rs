@@ -1,22 +1,26 @@
 //! A claim postpones a job while an earlier job of its id is open.
 
 use anyhow::{Result, ensure};
-use hourhand_core::job::ConcurrencyKey as JobKey;
+use hourhand_core::job::ConcurrencyKey;
 use hourhand_store::{ClaimReply, ClaimRequest};
 
-use crate::model::hits::Rule;
+use crate::model::coverage::StoreRule;
 use crate::model::job::ModelJob;
-use crate::model::state::{Key, Model, Seen};
-use crate::model::window::Window;
+use crate::model::state::{JobKey, StepObservation, StoreModel};
+use crate::model::window::TimeWindow;
 
-impl Model {
+impl StoreModel {
     /// The jobs that a claim has postponed. Checks that they must wait, and that the claimed ones need not.
-    pub(super) fn postponed(&self, claimed: &ClaimReply, seen: &Seen) -> Result<Vec<Key>> {
+    pub(super) fn postponed(
+        &self,
+        claimed: &ClaimReply,
+        observed: &StepObservation,
+    ) -> Result<Vec<JobKey>> {
         let now_ms = claimed.now_us / 1_000;
-        let leased: Vec<Key> = claimed.jobs.iter().map(|got| self.key_of(got)).collect();
-        let must_wait = |job: &ModelJob, leased: &[Key]| {
-            let is_open = |key: &Key| self.jobs[key].is_open(now_ms) || leased.contains(key);
-            !matches!(job.job.key(), Some(JobKey::Ordering(_)))
+        let leased: Vec<JobKey> = claimed.jobs.iter().map(|job| self.key_of(job)).collect();
+        let must_wait = |job: &ModelJob, leased: &[JobKey]| {
+            let is_open = |key: &JobKey| self.jobs[key].is_open(now_ms) || leased.contains(key);
+            !matches!(job.job.key(), Some(ConcurrencyKey::Ordering(_)))
                 && !job.has_run
                 && !job.has_expired(now_ms)
                 && self.earlier_jobs(job).iter().any(is_open)
@@ -29,7 +33,8 @@ impl Model {
                     "{key:?} overtakes one of {:?}",
                     job.follows
                 );
-            } else if matches!(seen.views.get(key), Some(Some(view)) if view.due_ms != job.due()) {
+            } else if matches!(observed.views.get(key), Some(Some(view)) if view.due_ms != job.due())
+            {
                 // An expired job that this claim leases may count as open, or not.
                 ensure!(
                     must_wait(job, &leased),
@@ -42,12 +47,12 @@ impl Model {
     }
 
     /// The longer a job has waited, the later it is due again.
-    pub(super) fn postpone(&mut self, key: &Key, request: &ClaimRequest, now_ms: u64) {
+    pub(super) fn postpone(&mut self, key: &JobKey, request: &ClaimRequest, now_ms: u64) {
         let Some(job) = self.jobs.get_mut(key) else {
             return;
         };
         let delay_ms = (now_ms.saturating_sub(job.enqueued.lo) / 10).clamp(100, 30_000);
-        job.set_due(Window::exact(now_ms + request.look_ahead_ms + delay_ms));
-        self.hits.add(Rule::ClaimPostponesLaterJob);
+        job.set_due(TimeWindow::exact(now_ms + request.look_ahead_ms + delay_ms));
+        self.coverage.add(StoreRule::ClaimPostponesLaterJob);
     }
 }

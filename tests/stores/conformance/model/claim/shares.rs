@@ -7,69 +7,70 @@ use hourhand_core::job::Priority;
 use hourhand_core::names::Name;
 use hourhand_store::{ClaimedJob, Lane, LaneClaimRequest};
 
-use crate::model::state::{Key, Model};
+use crate::model::state::{JobKey, StoreModel};
 
 /// Jobs that may be claimed, of each priority and requested lane, in order.
-pub(super) type Eligible = BTreeMap<Priority, BTreeMap<Lane, Vec<Key>>>;
+pub(super) type EligibleJobs = BTreeMap<Priority, BTreeMap<Lane, Vec<JobKey>>>;
 
 /// The jobs that use up the places of a claim.
-pub(super) struct Picked<'a> {
+pub(super) struct PickedJobs<'a> {
     pub(super) leased: &'a [&'a ClaimedJob],
-    pub(super) postponed: Vec<Key>,
+    pub(super) postponed: Vec<JobKey>,
 }
 
-impl Model {
+impl StoreModel {
     /// Checks the number of jobs, the strict priorities and the fair shares. Prefetched jobs come by due time, the
     /// others in turns.
     pub(super) fn check_shares(
         &self,
-        open: &[&LaneClaimRequest],
-        rooms: &mut Rooms,
-        eligible: &Eligible,
-        Picked { leased, postponed }: &Picked<'_>,
-        want: usize,
-        ordered: bool,
+        open_lanes: &[&LaneClaimRequest],
+        quotas: &mut KindQuotas,
+        eligible: &EligibleJobs,
+        PickedJobs { leased, postponed }: &PickedJobs<'_>,
+        requested: usize,
+        checks_order: bool,
     ) -> Result<()> {
-        let there: usize = within(rooms, eligible.values().flatten());
-        let mut got: Vec<Key> = leased.iter().map(|got| self.key_of(got)).collect();
+        let available: usize = claimable_count(quotas, eligible.values().flatten());
+        let mut claimed: Vec<JobKey> = leased.iter().map(|claimed| self.key_of(claimed)).collect();
         ensure!(
-            leased.is_sorted_by_key(|got| got.job.priority),
-            "{got:?} are not sorted by priority"
+            leased.is_sorted_by_key(|claimed| claimed.job.priority),
+            "{claimed:?} are not sorted by priority"
         );
-        got.extend_from_slice(postponed);
-        let priority_of = |key: &Key| self.jobs.get(key).map(|job| job.job.priority);
-        got.sort_by_key(priority_of);
+        claimed.extend_from_slice(postponed);
+        let priority_of = |key: &JobKey| self.jobs.get(key).map(|job| job.job.priority);
+        claimed.sort_by_key(priority_of);
         ensure!(
-            got.len() == want.min(there),
-            "{got:?}, asked for {want} of {there}: {eligible:?}"
+            claimed.len() == requested.min(available),
+            "{claimed:?}, asked for {requested} of {available}: {eligible:?}"
         );
-        let mut rest = &got[..];
+        let mut rest = &claimed[..];
         for (priority, lanes) in eligible {
-            let here = within(rooms, lanes.iter());
-            let (keys, others) = rest.split_at(here.min(rest.len()));
+            let at_priority = claimable_count(quotas, lanes.iter());
+            let (keys, others) = rest.split_at(at_priority.min(rest.len()));
             rest = others;
             ensure!(
                 keys.iter().all(|key| priority_of(key) == Some(*priority)),
                 "not all of {priority} came first"
             );
             // The rules do not say whether a lane without jobs counts for the order of the kinds.
-            let all = kinds_of(open.iter().map(|of| &of.lane));
+            let all = kinds_of(open_lanes.iter().map(|request| &request.lane));
             let busy = kinds_of(
-                open.iter()
-                    .map(|of| &of.lane)
+                open_lanes
+                    .iter()
+                    .map(|request| &request.lane)
                     .filter(|lane| lanes.contains_key(lane)),
             );
             let expected = [
-                turns(rooms, &all, lanes, keys, postponed)?,
-                turns(rooms, &busy, lanes, keys, postponed)?,
+                round_robin_order(quotas, &all, lanes, keys, postponed)?,
+                round_robin_order(quotas, &busy, lanes, keys, postponed)?,
             ];
             ensure!(
-                !ordered || expected.contains(&without(keys, postponed)),
+                !checks_order || expected.contains(&without(keys, postponed)),
                 "the order is {keys:?}, expected one of {expected:?}"
             );
             for key in keys {
-                let lane = lanes.iter().find(|(_, there)| there.contains(key));
-                rooms.take(
+                let lane = lanes.iter().find(|(_, available)| available.contains(key));
+                quotas.take(
                     lane.with_context(|| format!("{key:?} may not start: {lanes:?}"))?
                         .0,
                 )?;
@@ -80,9 +81,9 @@ impl Model {
 }
 
 /// For each kind, how many more jobs the claim may have, and how many turns it has.
-pub(super) struct Rooms(pub(super) BTreeMap<Name, (usize, usize)>);
+pub(super) struct KindQuotas(pub(super) BTreeMap<Name, (usize, usize)>);
 
-impl Rooms {
+impl KindQuotas {
     pub(super) fn left(&self, kind: &Name) -> usize {
         self.0.get(kind).map_or(0, |(left, _)| *left)
     }
@@ -104,9 +105,9 @@ impl Rooms {
 }
 
 /// The kinds of some lanes, in the order of their first lane, with their lanes.
-fn kinds_of<'a>(open: impl Iterator<Item = &'a Lane>) -> Vec<(&'a Name, Vec<&'a Lane>)> {
+fn kinds_of<'a>(open_lanes: impl Iterator<Item = &'a Lane>) -> Vec<(&'a Name, Vec<&'a Lane>)> {
     let mut kinds: Vec<(&Name, Vec<&Lane>)> = Vec::new();
-    for lane in open {
+    for lane in open_lanes {
         match kinds.iter_mut().find(|(kind, _)| **kind == lane.kind) {
             Some((_, lanes)) => lanes.push(lane),
             None => kinds.push((&lane.kind, vec![lane])),
@@ -116,7 +117,7 @@ fn kinds_of<'a>(open: impl Iterator<Item = &'a Lane>) -> Vec<(&'a Name, Vec<&'a 
 }
 
 /// Interleaves lists: as many items of each in a turn as its weight.
-fn in_turns<T: Clone>(lists: &[(usize, Vec<T>)]) -> Vec<T> {
+fn interleave<T: Clone>(lists: &[(usize, Vec<T>)]) -> Vec<T> {
     let longest = lists
         .iter()
         .map(|(weight, list)| list.len().div_ceil(*weight))
@@ -132,79 +133,92 @@ fn in_turns<T: Clone>(lists: &[(usize, Vec<T>)]) -> Vec<T> {
 
 /// What one kind or lane got, how many jobs it had, and how many make a turn.
 #[derive(Debug)]
-struct Share {
-    got: usize,
-    there: usize,
+struct ClaimShare {
+    claimed: usize,
+    available: usize,
     weight: usize,
 }
 
 /// While one of them has more left, no other is further than in the next turn.
-fn check_fair(what: &str, shares: &[Share]) -> Result<()> {
-    for waits in shares.iter().filter(|share| share.got < share.there) {
-        let turn = waits.got / waits.weight + 1;
-        let fair = shares.iter().all(|share| share.got <= turn * share.weight);
+fn check_fair(what: &str, shares: &[ClaimShare]) -> Result<()> {
+    for is_waiting in shares
+        .iter()
+        .filter(|share| share.claimed < share.available)
+    {
+        let turn = is_waiting.claimed / is_waiting.weight + 1;
+        let fair = shares
+            .iter()
+            .all(|share| share.claimed <= turn * share.weight);
         ensure!(fair, "the {what} have no fair shares: {shares:?}");
     }
     Ok(())
 }
 
 /// How many of these jobs the limits allow.
-fn within<'a>(rooms: &Rooms, lanes: impl Iterator<Item = (&'a Lane, &'a Vec<Key>)>) -> usize {
-    let mut of_kinds: BTreeMap<&Name, usize> = BTreeMap::new();
+fn claimable_count<'a>(
+    quotas: &KindQuotas,
+    lanes: impl Iterator<Item = (&'a Lane, &'a Vec<JobKey>)>,
+) -> usize {
+    let mut by_kind: BTreeMap<&Name, usize> = BTreeMap::new();
     for (lane, jobs) in lanes {
-        *of_kinds.entry(&lane.kind).or_default() += jobs.len();
+        *by_kind.entry(&lane.kind).or_default() += jobs.len();
     }
-    of_kinds
+    by_kind
         .into_iter()
-        .map(|(kind, count)| count.min(rooms.left(kind)))
+        .map(|(kind, count)| count.min(quotas.left(kind)))
         .sum()
 }
 
 /// The claimed jobs of one priority, in the order of the turns.
-fn turns(
-    rooms: &Rooms,
+fn round_robin_order(
+    quotas: &KindQuotas,
     kinds: &[(&Name, Vec<&Lane>)],
-    there: &BTreeMap<Lane, Vec<Key>>,
-    got: &[Key],
-    postponed: &[Key],
-) -> Result<Vec<Key>> {
-    let (mut of_kinds, mut kind_shares) = (Vec::new(), Vec::new());
+    available: &BTreeMap<Lane, Vec<JobKey>>,
+    claimed: &[JobKey],
+    postponed: &[JobKey],
+) -> Result<Vec<JobKey>> {
+    let (mut by_kind, mut kind_shares) = (Vec::new(), Vec::new());
     for (kind, lanes) in kinds {
-        let (mut of_lanes, mut lane_shares) = (Vec::new(), Vec::new());
+        let (mut by_lane, mut lane_shares) = (Vec::new(), Vec::new());
         for lane in lanes {
-            let there = there.get(lane).map(Vec::as_slice).unwrap_or_default();
-            let got: Vec<Key> = got
+            let available = available.get(lane).map(Vec::as_slice).unwrap_or_default();
+            let claimed: Vec<JobKey> = claimed
                 .iter()
-                .filter(|key| there.contains(key))
+                .filter(|key| available.contains(key))
                 .cloned()
                 .collect();
-            let first = &there[..got.len()];
+            let first = &available[..claimed.len()];
             ensure!(
-                without(&got, postponed) == without(first, postponed),
-                "{lane:?} gave {got:?}, expected {first:?}"
+                without(&claimed, postponed) == without(first, postponed),
+                "{lane:?} gave {claimed:?}, expected {first:?}"
             );
-            lane_shares.push(Share {
-                got: got.len(),
-                there: there.len(),
+            lane_shares.push(ClaimShare {
+                claimed: claimed.len(),
+                available: available.len(),
                 weight: 1,
             });
-            of_lanes.push((1, first.to_vec()));
+            by_lane.push((1, first.to_vec()));
         }
         check_fair("lanes of a kind", &lane_shares)?;
-        let sum = |of: fn(&Share) -> usize| lane_shares.iter().map(of).sum::<usize>();
-        let (got, there) = (
-            sum(|share| share.got),
-            sum(|share| share.there).min(rooms.left(kind)),
+        let sum =
+            |request: fn(&ClaimShare) -> usize| lane_shares.iter().map(request).sum::<usize>();
+        let (claimed, available) = (
+            sum(|share| share.claimed),
+            sum(|share| share.available).min(quotas.left(kind)),
         );
-        let weight = rooms.weight(kind);
-        kind_shares.push(Share { got, there, weight });
-        of_kinds.push((weight, in_turns(&of_lanes)));
+        let weight = quotas.weight(kind);
+        kind_shares.push(ClaimShare {
+            claimed,
+            available,
+            weight,
+        });
+        by_kind.push((weight, interleave(&by_lane)));
     }
     check_fair("kinds", &kind_shares)?;
-    Ok(without(&in_turns(&of_kinds), postponed))
+    Ok(without(&interleave(&by_kind), postponed))
 }
 
-fn without(keys: &[Key], others: &[Key]) -> Vec<Key> {
+fn without(keys: &[JobKey], others: &[JobKey]) -> Vec<JobKey> {
     keys.iter()
         .filter(|key| !others.contains(key))
         .cloned()

@@ -1,39 +1,39 @@
 //! Several jobs of one id: when the id is free, whom its next job follows, and the names of the earlier ones.
 
 use anyhow::{Context, Result};
-use hourhand_core::job::{ConcurrencyKey as JobKey, IdReservation, NewJob, id_until};
+use hourhand_core::job::{ConcurrencyKey, IdReservation, NewJob, id_until};
 
-use crate::model::hits::Rule;
+use crate::model::coverage::StoreRule;
 use crate::model::job::ModelJob;
-use crate::model::ops::Op;
-use crate::model::state::{Key, Model, Seen};
-use crate::model::window::Window;
+use crate::model::ops::StoreOp;
+use crate::model::state::{JobKey, StepObservation, StoreModel};
+use crate::model::window::TimeWindow;
 
-impl Model {
+impl StoreModel {
     /// Whether a job has given up its id before the usual time.
-    pub(crate) fn has_freed_id(&mut self, asked: &NewJob, key: &Key, now: Window) -> bool {
+    pub(crate) fn has_freed_id(&mut self, new_job: &NewJob, key: &JobKey, now: TimeWindow) -> bool {
         let old = self.jobs.get(key);
-        if old.is_some_and(|old| old.followed) {
+        if old.is_some_and(|old| old.is_superseded) {
             return false;
         }
         let has_ended = old.is_none_or(|old| old.finished().is_some());
         let has_started = has_ended || old.is_some_and(|old| old.has_started(now));
         // The last job of the next batch of a name may have the id of the one before.
         let is_last_job =
-            old.is_some_and(|old| matches!(old.job.key(), Some(JobKey::AfterBatch(_))));
+            old.is_some_and(|old| matches!(old.job.key(), Some(ConcurrencyKey::AfterBatch(_))));
         let is_over =
             has_ended || is_last_job && (has_started || old.is_some_and(|old| old.has_had_turn));
         if is_over
-            && matches!(asked.key(), Some(JobKey::AfterBatch(batch)) if self.has_begun(batch))
+            && matches!(new_job.key(), Some(ConcurrencyKey::AfterBatch(batch)) if self.has_begun(batch))
         {
             return true;
         }
         let Some(old) = old else { return false };
         if old.finished().is_none() && old.has_expired(now.lo) && !old.may_have_written() {
-            self.hits.add(if old.has_run {
-                Rule::FailedJobFreesId
+            self.coverage.add(if old.has_run {
+                StoreRule::FailedJobFreesId
             } else {
-                Rule::ExpiryFreesId
+                StoreRule::ExpiryFreesId
             });
             return true;
         }
@@ -43,19 +43,19 @@ impl Model {
             Some(IdReservation::Ended) => has_ended,
             Some(IdReservation::For(ms)) => has_ended && old.enqueued.hi + ms <= now.lo,
         };
-        self.hits.add_if(
+        self.coverage.add_if(
             is_free,
             if has_ended {
-                Rule::EndFreesId
+                StoreRule::EndFreesId
             } else {
-                Rule::StartFreesId
+                StoreRule::StartFreesId
             },
         );
         is_free
     }
 
     /// The records that the next job of an id follows, oldest first.
-    pub(super) fn open_of_id(&self, key: &Key, now_ms: u64) -> Vec<u64> {
+    pub(super) fn open_records_of_id(&self, key: &JobKey, now_ms: u64) -> Vec<u64> {
         let Some(holder) = self.jobs.get(key) else {
             return Vec::new();
         };
@@ -70,39 +70,40 @@ impl Model {
     }
 
     /// The jobs that a job follows, as far as they exist.
-    pub(crate) fn earlier_jobs(&self, job: &ModelJob) -> Vec<Key> {
+    pub(crate) fn earlier_jobs(&self, job: &ModelJob) -> Vec<JobKey> {
         job.follows
             .iter()
-            .filter_map(|record| self.of_record(*record))
+            .filter_map(|record| self.key_by_record(*record))
             .collect()
     }
 
     /// Names a job that has lost its id after its record. An unknown record has a placeholder until the end of the step.
-    pub(crate) fn rename(&mut self, mut old: ModelJob) {
+    pub(crate) fn insert_superseded(&mut self, mut old: ModelJob) {
         let known = old.record;
-        old.follow(known.unwrap_or(u64::MAX - self.unnamed.len() as u64));
+        old.supersede(known.unwrap_or(u64::MAX - self.placeholders.len() as u64));
         let key = (old.job.queue.clone(), old.job.id.clone());
-        self.unnamed.extend(known.is_none().then(|| key.clone()));
+        self.placeholders
+            .extend(known.is_none().then(|| key.clone()));
         self.jobs.insert(key, old);
     }
 
     /// The ids that a step may take from a job. Only the store knows the record of a job that was never claimed.
-    pub(crate) fn contested_ids(&self, op: &Op) -> Vec<Key> {
+    pub(crate) fn contested_ids(&self, op: &StoreOp) -> Vec<JobKey> {
         let ids = op.new_ids();
-        let is_contested = |key: &&Key| {
+        let is_contested = |key: &&JobKey| {
             self.jobs.contains_key(*key) || ids.iter().filter(|other| other == key).count() > 1
         };
         ids.iter().filter(is_contested).cloned().collect()
     }
 
     /// Replaces the placeholders by the records that the store shows.
-    pub(crate) fn learn_names(&mut self, seen: &Seen) -> Result<()> {
-        for key in std::mem::take(&mut self.unnamed) {
+    pub(crate) fn resolve_placeholders(&mut self, observed: &StepObservation) -> Result<()> {
+        for key in std::mem::take(&mut self.placeholders) {
             let Some(mut job) = self.jobs.remove(&key) else {
                 continue;
             };
             let prefix = format!("{}~", job.own_id);
-            let names = seen
+            let names = observed
                 .views
                 .keys()
                 .filter(|name| name.0 == key.0 && !self.jobs.contains_key(*name));
@@ -113,7 +114,7 @@ impl Model {
                     .min()
                     .with_context(|| format!("no new name begins with {prefix}"))?,
             );
-            self.rename(job);
+            self.insert_superseded(job);
         }
         Ok(())
     }

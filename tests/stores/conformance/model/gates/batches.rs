@@ -4,29 +4,29 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::facts::{META_BATCH, set};
-use hourhand_core::job::{ConcurrencyKey as JobKey, JobState};
+use hourhand_core::job::{ConcurrencyKey, JobState};
 use hourhand_store::{BatchSnapshot, BatchState, DeleteBatchOutcome};
 
-use crate::model::hits::Rule;
+use crate::model::coverage::StoreRule;
 use crate::model::job::ModelJob;
-use crate::model::state::{Key, Model, key_of};
-use crate::model::window::Window;
+use crate::model::state::{JobKey, StoreModel, key_of};
+use crate::model::window::TimeWindow;
 
 /// How long a batch without open members and last jobs is kept, in milliseconds.
-pub(crate) const KEPT_MS: u64 = 12 * 3_600_000;
+pub(crate) const IDLE_BATCH_RETENTION_MS: u64 = 12 * 3_600_000;
 /// The states that a batch counts.
-const ENDS: [JobState; 3] = [JobState::Completed, JobState::Dead, JobState::Cancelled];
+const FINAL_STATES: [JobState; 3] = [JobState::Completed, JobState::Dead, JobState::Cancelled];
 
 #[derive(Debug, Clone)]
-pub(crate) struct Batch {
+pub(crate) struct ModelBatch {
     state: BatchState,
     /// Completed, dead and cancelled members.
     ended: [u64; 3],
-    changed: Window,
+    changed: TimeWindow,
 }
 
-impl Batch {
-    fn new(now: Window) -> Self {
+impl ModelBatch {
+    fn new(now: TimeWindow) -> Self {
         Self {
             state: BatchState::Open,
             ended: [0; 3],
@@ -38,16 +38,16 @@ impl Batch {
 impl ModelJob {
     /// The batch whose end it waits for.
     pub(crate) fn awaited_batch(&self) -> Option<&str> {
-        let Some(JobKey::AfterBatch(batch)) = self.job.key() else {
+        let Some(ConcurrencyKey::AfterBatch(batch)) = self.job.key() else {
             return None;
         };
-        (!self.has_numbers).then_some(batch)
+        (!self.has_batch_counts).then_some(batch)
     }
 }
 
-impl Model {
+impl StoreModel {
     /// The members that have not ended.
-    pub(crate) fn members(&self, name: &str) -> Vec<&Key> {
+    pub(crate) fn members(&self, name: &str) -> Vec<&JobKey> {
         let members = self
             .jobs
             .iter()
@@ -55,11 +55,11 @@ impl Model {
         members.map(|(key, _)| key).collect()
     }
 
-    fn last_jobs(&self, name: &str) -> Vec<&Key> {
+    fn last_jobs(&self, name: &str) -> Vec<&JobKey> {
         let last = self
             .jobs
             .iter()
-            .filter(|(_, job)| job.waits() && job.awaited_batch() == Some(name));
+            .filter(|(_, job)| job.is_waiting() && job.awaited_batch() == Some(name));
         last.map(|(key, _)| key).collect()
     }
 
@@ -68,14 +68,14 @@ impl Model {
     }
 
     /// Whether the store may forget a batch.
-    fn is_old(&self, name: &str, now: Window) -> bool {
+    fn is_old(&self, name: &str, now: TimeWindow) -> bool {
         self.batches
             .get(name)
-            .is_some_and(|batch| batch.changed.lo + KEPT_MS <= now.hi)
+            .is_some_and(|batch| batch.changed.lo + IDLE_BATCH_RETENTION_MS <= now.hi)
             && !self.is_in_use(name)
     }
 
-    pub(crate) fn has_old_batch(&self, now: Window) -> bool {
+    pub(crate) fn has_old_batch(&self, now: TimeWindow) -> bool {
         self.batches.keys().any(|name| self.is_old(name, now))
     }
 
@@ -89,7 +89,7 @@ impl Model {
     }
 
     /// Call this before a new job is added to the list.
-    pub(crate) fn join_batches(&mut self, job: &ModelJob, now: Window) {
+    pub(crate) fn join_batches(&mut self, job: &ModelJob, now: TimeWindow) {
         if let Some(name) = job.job.batch() {
             self.add_member(name, now);
         }
@@ -98,23 +98,23 @@ impl Model {
         }
     }
 
-    fn add_member(&mut self, name: &str, now: Window) {
+    fn add_member(&mut self, name: &str, now: TimeWindow) {
         let is_over = self
             .batches
             .get(name)
             .is_some_and(|batch| batch.state != BatchState::Open);
         if self.members(name).is_empty() && (is_over || self.is_old(name, now)) {
             self.batches.remove(name);
-            self.hits.add(Rule::BatchBeginsAgain);
+            self.coverage.add(StoreRule::BatchBeginsAgain);
         }
         self.batches
             .entry(name.to_owned())
-            .or_insert(Batch::new(now))
+            .or_insert(ModelBatch::new(now))
             .changed = now;
     }
 
     /// A rescheduled job joins a batch. Its former batch does not count it.
-    pub(crate) fn move_to_batch(&mut self, key: &Key, name: &str, now: Window) {
+    pub(crate) fn move_to_batch(&mut self, key: &JobKey, name: &str, now: TimeWindow) {
         if self.members(name).contains(&key) {
             return;
         }
@@ -128,29 +128,29 @@ impl Model {
         }
         set(&mut job.job.meta, META_BATCH, name.to_owned());
         job.is_member = true;
-        self.hits.add(Rule::RescheduleJoinsBatch);
+        self.coverage.add(StoreRule::RescheduleJoinsBatch);
     }
 
     /// A finished job that is requeued rejoins its batch, if that is open and counts a job in its state.
-    pub(crate) fn rejoin_batch(&mut self, key: &Key, now: Window) -> Option<()> {
+    pub(crate) fn rejoin_batch(&mut self, key: &JobKey, now: TimeWindow) -> Option<()> {
         let job = self.jobs.get_mut(key)?;
         let (state, batch) = (
             job.finished()?.state,
             self.batches.get_mut(job.job.batch()?)?,
         );
-        let number = &mut batch.ended[ENDS.iter().position(|end| *end == state)?];
-        *number = number
+        let count = &mut batch.ended[FINAL_STATES.iter().position(|end| *end == state)?];
+        *count = count
             .checked_sub(1)
             .filter(|_| batch.state == BatchState::Open)?;
         let name = job.job.batch()?.to_owned();
         self.add_member(&name, now);
         self.jobs.get_mut(key)?.is_member = true;
-        self.hits.add(Rule::RequeueRejoinsBatch);
+        self.coverage.add(StoreRule::RequeueRejoinsBatch);
         Some(())
     }
 
     /// A last job begins to wait.
-    pub(crate) fn await_batch(&mut self, name: &str, now: Window) {
+    pub(crate) fn await_batch(&mut self, name: &str, now: TimeWindow) {
         let ended = self
             .batches
             .get(name)
@@ -158,34 +158,34 @@ impl Model {
         let ended = ended.map_or([0; 3], |batch| batch.ended);
         self.batches.insert(
             name.to_owned(),
-            Batch {
+            ModelBatch {
                 ended,
-                ..Batch::new(now)
+                ..ModelBatch::new(now)
             },
         );
     }
 
     /// Call this after a job has left the list or has ended. `job` is the job before that. `end` is `None` if another
     /// job has replaced it.
-    pub(crate) fn leave_batches(&mut self, job: &ModelJob, end: Option<JobState>, now: Window) {
-        let of_member = job.job.batch().filter(|_| job.is_member);
-        if let Some(batch) = of_member.and_then(|name| self.batches.get_mut(name)) {
-            for (number, state) in batch.ended.iter_mut().zip(ENDS) {
-                *number += u64::from(end == Some(state));
+    pub(crate) fn leave_batches(&mut self, job: &ModelJob, end: Option<JobState>, now: TimeWindow) {
+        let own_batch = job.job.batch().filter(|_| job.is_member);
+        if let Some(batch) = own_batch.and_then(|name| self.batches.get_mut(name)) {
+            for (count, state) in batch.ended.iter_mut().zip(FINAL_STATES) {
+                *count += u64::from(end == Some(state));
             }
             batch.changed = now;
         }
-        let of_only_last_job = job
+        let abandoned = job
             .awaited_batch()
             .filter(|name| self.last_jobs(name).is_empty());
-        if let Some(batch) = of_only_last_job.and_then(|name| self.batches.get_mut(name)) {
+        if let Some(batch) = abandoned.and_then(|name| self.batches.get_mut(name)) {
             (batch.state, batch.changed) = (BatchState::GivenUp, now);
-            self.hits.add(Rule::BatchIsGivenUp);
+            self.coverage.add(StoreRule::BatchIsGivenUp);
         }
     }
 
     /// The first claim of a last job ends its batch. All waiting last jobs get the numbers.
-    pub(crate) fn end_batch_of(&mut self, key: &Key, now: Window) {
+    pub(crate) fn end_batch_of(&mut self, key: &JobKey, now: TimeWindow) {
         let Some(name) = self
             .jobs
             .get(key)
@@ -194,14 +194,14 @@ impl Model {
         else {
             return;
         };
-        let last_jobs: Vec<Key> = self.last_jobs(&name).into_iter().cloned().collect();
+        let last_jobs: Vec<JobKey> = self.last_jobs(&name).into_iter().cloned().collect();
         let Some(batch) = self.batches.get_mut(&name) else {
             return;
         };
         (batch.state, batch.changed) = (BatchState::Ended, now);
         let [completed, dead, cancelled] = batch.ended;
         let jobs = completed + dead + cancelled;
-        let numbers = format!(
+        let counts = format!(
             r#"{{"batch":"{name}","jobs":{jobs},"completed":{completed},"dead":{dead},"cancelled":{cancelled}}}"#
         );
         for (_, job) in self
@@ -211,43 +211,49 @@ impl Model {
         {
             // A job that was requeued after its own batch was gone keeps the numbers that it had.
             if jobs > 0 || !job.was_requeued || job.job.payload.is_empty() {
-                job.job.payload = numbers.clone().into();
+                job.job.payload = counts.clone().into();
             }
-            job.has_numbers = true;
+            job.has_batch_counts = true;
         }
-        self.hits.add_if(jobs > 0, Rule::BatchEnds);
-        self.hits
-            .add_if(jobs > 0 && last_jobs.len() > 1, Rule::BatchEndsForSeveral);
+        self.coverage.add_if(jobs > 0, StoreRule::BatchEnds);
+        self.coverage.add_if(
+            jobs > 0 && last_jobs.len() > 1,
+            StoreRule::BatchEndsForSeveral,
+        );
     }
 
     pub(crate) fn delete_batch(
         &mut self,
         name: &str,
-        answer: &DeleteBatchOutcome,
-        now: Window,
+        reply: &DeleteBatchOutcome,
+        now: TimeWindow,
     ) -> Result<()> {
         let (exists, is_in_use) = (self.batches.contains_key(name), self.is_in_use(name));
-        match answer {
-            DeleteBatchOutcome::InUse(seen) if is_in_use => self.check_batch(seen)?,
+        match reply {
+            DeleteBatchOutcome::InUse(observed) if is_in_use => self.check_batch(observed)?,
             DeleteBatchOutcome::Done if exists && !is_in_use => drop(self.batches.remove(name)),
             DeleteBatchOutcome::NotFound if !exists || self.is_old(name, now) => return Ok(()),
             _ => anyhow::bail!(
-                "{answer:?}, and the batch is {:?}, in use: {is_in_use}",
+                "{reply:?}, and the batch is {:?}, in use: {is_in_use}",
                 self.batches.get(name)
             ),
         }
-        self.hits.add(if is_in_use {
-            Rule::BatchIsInUse
+        self.coverage.add(if is_in_use {
+            StoreRule::BatchIsInUse
         } else {
-            Rule::BatchIsDeleted
+            StoreRule::BatchIsDeleted
         });
         Ok(())
     }
 
     /// Compares all batches.
-    pub(crate) fn check_batches(&mut self, seen: &[BatchSnapshot], now: Window) -> Result<()> {
+    pub(crate) fn check_batches(
+        &mut self,
+        observed: &[BatchSnapshot],
+        now: TimeWindow,
+    ) -> Result<()> {
         for name in self.batches.keys().cloned().collect::<Vec<_>>() {
-            if seen.iter().all(|seen| seen.name != name) {
+            if observed.iter().all(|observed| observed.name != name) {
                 ensure!(
                     self.is_old(&name, now),
                     "batch {name} is gone, expected {:?}",
@@ -256,32 +262,38 @@ impl Model {
                 self.batches.remove(&name);
             }
         }
-        seen.iter().try_for_each(|seen| self.check_batch(seen))
+        observed
+            .iter()
+            .try_for_each(|observed| self.check_batch(observed))
     }
 
-    fn check_batch(&self, seen: &BatchSnapshot) -> Result<()> {
+    fn check_batch(&self, observed: &BatchSnapshot) -> Result<()> {
         let batch = self
             .batches
-            .get(&seen.name)
-            .with_context(|| format!("there should be no {seen:?}"))?;
-        let last_jobs: BTreeSet<Key> = seen.last_jobs.iter().map(key_of).collect();
-        let got = (
-            seen.state,
-            seen.open,
-            [seen.completed, seen.dead, seen.cancelled],
+            .get(&observed.name)
+            .with_context(|| format!("there should be no {observed:?}"))?;
+        let last_jobs: BTreeSet<JobKey> = observed.last_jobs.iter().map(key_of).collect();
+        let actual = (
+            observed.state,
+            observed.open,
+            [observed.completed, observed.dead, observed.cancelled],
             last_jobs,
         );
-        let last_jobs: BTreeSet<Key> = self.last_jobs(&seen.name).into_iter().cloned().collect();
+        let last_jobs: BTreeSet<JobKey> = self
+            .last_jobs(&observed.name)
+            .into_iter()
+            .cloned()
+            .collect();
         let expected = (
             batch.state,
-            self.members(&seen.name).len() as u64,
+            self.members(&observed.name).len() as u64,
             batch.ended,
             last_jobs,
         );
         ensure!(
-            got == expected,
-            "batch {} is {got:?}, expected {expected:?}",
-            seen.name
+            actual == expected,
+            "batch {} is {actual:?}, expected {expected:?}",
+            observed.name
         );
         Ok(())
     }

@@ -5,12 +5,12 @@ use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
 use hourhand_core::job::{DueTime, NewJob, OnConflict};
 use hourhand_core::names::Name;
 
-use super::{KINDS, crossed, due, queue};
+use super::{KINDS, features, random_due, random_queue};
 use crate::fixture::{id, name};
-use crate::model::actors::Actors;
-use crate::model::ops::Op;
-use crate::model::state::Model;
-use crate::random::Random;
+use crate::model::actors::SimulatedActors;
+use crate::model::ops::StoreOp;
+use crate::model::state::StoreModel;
+use crate::random::XorshiftRng;
 
 const BUCKETS: [&str; 2] = ["counts", "seen"];
 /// Keys of a bucket.
@@ -18,54 +18,61 @@ const KEYS: usize = 6;
 /// Ids of children.
 const CHILDREN: usize = 400;
 
-fn bucket(random: &mut Random) -> Name {
+fn random_bucket(random: &mut XorshiftRng) -> Name {
     name(random.pick(&BUCKETS))
 }
 
-fn key(random: &mut Random) -> String {
+fn random_key(random: &mut XorshiftRng) -> String {
     format!("k{}", random.below(KEYS))
 }
 
-fn value(random: &mut Random) -> Bytes {
+fn random_value(random: &mut XorshiftRng) -> Bytes {
     let text = random.pick(&["", "7", "-7", "9223372036854775800", "text", "\u{0} raw"]);
     Bytes::copy_from_slice(text.as_bytes())
 }
 
 /// Effects of a run, or none.
-pub(super) fn effects(
-    random: &mut Random,
-    model: &Model,
-    actors: &Actors,
+pub(super) fn random_effects(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
     now_ms: u64,
 ) -> Option<Box<HandlerEffects>> {
     if random.once_in(3) {
         return None;
     }
     let children = (0..random.below(4))
-        .filter_map(|_| child(random, model, actors, now_ms))
+        .filter_map(|_| random_child(random, model, actors, now_ms))
         .collect();
-    let state = random.once_in(2).then(|| state(random, model));
+    let state = random
+        .once_in(2)
+        .then(|| random_state_effects(random, model));
     Some(Box::new(HandlerEffects {
-        children: crossed::unambiguous(children, model),
+        children: features::without_ambiguity(children, model),
         state,
     }))
 }
 
 /// A job with a free id, or with the id of a waiting job.
-fn child(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Option<NewJob> {
+fn random_child(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+    now_ms: u64,
+) -> Option<NewJob> {
     let kind = name(random.pick(&KINDS));
     let queue = if random.once_in(3) {
-        queue(random)
+        random_queue(random)
     } else {
         kind.clone()
     };
     let id = id(&format!("child{}", random.below(CHILDREN)));
-    let place = (queue.clone(), id.clone());
-    let settled = model
+    let job_key = (queue.clone(), id.clone());
+    let may_free_id = model
         .jobs
-        .get(&place)
-        .is_some_and(|job| !job.waits() || job.can_expire());
-    if settled || model.remembered.contains_key(&place) {
+        .get(&job_key)
+        .is_some_and(|job| !job.is_waiting() || job.can_expire());
+    if may_free_id || model.retained_ids.contains_key(&job_key) {
         return None;
     }
     let payload = Bytes::from(vec![b'c'; random.below(30)]);
@@ -73,7 +80,7 @@ fn child(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Op
         id: Some(id),
         queue,
         // Each settlement may have its own moment, so no time of day passes during the call.
-        due: match due(random, now_ms) {
+        due: match random_due(random, now_ms) {
             DueTime::At(ms) => DueTime::At(ms - 1_000),
             delay => delay,
         },
@@ -82,23 +89,23 @@ fn child(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Op
         meta: vec![("hourhand.depth".to_owned(), "1".to_owned())],
         ..NewJob::new(kind)
     };
-    let is_new = !model.jobs.contains_key(&place);
-    Some(if actors.is_crossed && is_new {
-        crossed::with_gates(random, job, now_ms)
+    let is_new = !model.jobs.contains_key(&job_key);
+    Some(if actors.uses_all_features && is_new {
+        features::with_random_features(random, job, now_ms)
     } else {
         job
     })
 }
 
-fn state(random: &mut Random, model: &Model) -> StateEffects {
-    let bucket = bucket(random);
+fn random_state_effects(random: &mut XorshiftRng, model: &StoreModel) -> StateEffects {
+    let bucket = random_bucket(random);
     let mut effects = StateEffects {
         entries_max: random.pick(&[u64::MAX, u64::MAX, 3, 1]),
         bytes_max: random.pick(&[u64::MAX, u64::MAX, 20, 0]),
         ..StateEffects::unbounded(bucket.clone())
     };
     for _ in 0..random.below(3) {
-        let key = key(random);
+        let key = random_key(random);
         if effects.reads.iter().any(|(read, _)| *read == key) {
             continue;
         }
@@ -116,15 +123,15 @@ fn state(random: &mut Random, model: &Model) -> StateEffects {
         effects.reads.push((key, version));
     }
     for _ in 0..random.below(4) {
-        let key = key(random);
+        let key = random_key(random);
         if effects.changes.iter().any(|(changed, _)| *changed == key) {
             continue;
         }
-        let by = random.pick(&[1, -1, 5, -1_000_000_007, i64::MAX, i64::MIN]);
+        let amount = random.pick(&[1, -1, 5, -1_000_000_007, i64::MAX, i64::MIN]);
         let change = match random.below(5) {
-            0 | 1 => StateChange::Set(value(random)),
+            0 | 1 => StateChange::Set(random_value(random)),
             2 => StateChange::Delete,
-            _ => StateChange::Add(by),
+            _ => StateChange::Add(amount),
         };
         effects.changes.push((key, change));
     }
@@ -132,15 +139,17 @@ fn state(random: &mut Random, model: &Model) -> StateEffects {
 }
 
 /// An operator's change of state.
-pub(super) fn by_hand(random: &mut Random) -> Op {
-    let bucket = bucket(random);
+pub(super) fn random_state_op(random: &mut XorshiftRng) -> StoreOp {
+    let bucket = random_bucket(random);
     match random.below(10) {
         0..=5 => {
-            let keys = (0..random.below(2 * KEYS)).map(|_| key(random)).collect();
-            Op::ReadState(bucket, keys)
+            let keys = (0..random.below(2 * KEYS))
+                .map(|_| random_key(random))
+                .collect();
+            StoreOp::ReadState(bucket, keys)
         }
-        6 | 7 => Op::SetState(bucket, key(random), value(random)),
-        8 => Op::DeleteState(bucket, key(random)),
-        _ => Op::EmptyBucket(bucket),
+        6 | 7 => StoreOp::SetState(bucket, random_key(random), random_value(random)),
+        8 => StoreOp::DeleteState(bucket, random_key(random)),
+        _ => StoreOp::EmptyBucket(bucket),
     }
 }

@@ -3,60 +3,70 @@
 use hourhand_core::effects::HandlerEffects;
 use hourhand_core::job::facts::META_EXPIRES;
 use hourhand_core::job::{
-    ConcurrencyKey as JobKey, DueTime, IdReservation, NewJob, OnConflict, Priority, id_until,
+    ConcurrencyKey, DueTime, IdReservation, NewJob, OnConflict, Priority, id_until,
 };
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{AttemptDetails, Settlement};
 
-use super::crossed::{BATCHES, one_of, with_deadline};
-use super::{FAR_MS, KINDS, chosen_id, due, retention};
+use super::features::{BATCHES, pick_job, with_deadline};
+use super::{FAR_MS, KINDS, chosen_id, random_due, random_retention};
 use crate::fixture::{KEEP, completed, name, retry};
-use crate::model::actors::Actors;
+use crate::model::actors::SimulatedActors;
 use crate::model::job::ModelJob;
-use crate::model::ops::Op;
-use crate::model::state::{Model, key_of};
-use crate::model::window::Window;
-use crate::random::Random;
+use crate::model::ops::StoreOp;
+use crate::model::state::{StoreModel, key_of};
+use crate::model::window::TimeWindow;
+use crate::random::XorshiftRng;
 
 /// How many kinds of steps are tried before a new job is enqueued.
 const TRIES: usize = 4;
 
 /// One of the steps for which the store has a fitting job, or a job that leads to them.
-pub(super) fn next(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Op {
-    let op = (0..TRIES).find_map(|_| fitting(random, model, actors, now_ms));
-    op.unwrap_or_else(|| Op::Enqueue(vec![first_job(random, now_ms)]))
+pub(super) fn next_op(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+    now_ms: u64,
+) -> StoreOp {
+    let op = (0..TRIES).find_map(|_| try_next_op(random, model, actors, now_ms));
+    op.unwrap_or_else(|| StoreOp::Enqueue(vec![first_job(random, now_ms)]))
 }
 
-fn fitting(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Option<Op> {
-    let now = Window::exact(now_ms);
+fn try_next_op(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+    now_ms: u64,
+) -> Option<StoreOp> {
+    let now = TimeWindow::exact(now_ms);
     let frees_id = |job: &ModelJob| {
         job.has_expired(now_ms) && !job.may_have_written()
             || job.has_started(now) && id_until(&job.job.meta) == Some(IdReservation::Started)
     };
     let job = match random.below(18) {
         0 | 1 => first_job(random, now_ms),
-        2..=4 => event(holder(random, model, frees_id)?, OnConflict::Keep),
-        5 => event(
-            holder(random, model, |job| job.has_run && job.deadline.is_some())?,
+        2..=4 => next_job_of_id(pick_id_holder(random, model, frees_id)?, OnConflict::Keep),
+        5 => next_job_of_id(
+            pick_id_holder(random, model, |job| job.has_run && job.deadline.is_some())?,
             OnConflict::Keep,
         ),
         6 | 7 => {
-            let old = holder(random, model, |job| job.waits() && job.holds_key)?;
+            let old = pick_id_holder(random, model, |job| job.is_waiting() && job.holds_key)?;
             NewJob {
-                due: due(random, now_ms),
-                ..event(old, OnConflict::Replace)
+                due: random_due(random, now_ms),
+                ..next_job_of_id(old, OnConflict::Replace)
             }
             .with_key(old.job.key()?)
         }
         8 => {
-            let old = holder(random, model, |job| {
-                job.waits() && (job.is_member || !job.follows.is_empty())
+            let old = pick_id_holder(random, model, |job| {
+                job.is_waiting() && (job.is_member || !job.follows.is_empty())
             })?;
-            event(old, OnConflict::Replace)
+            next_job_of_id(old, OnConflict::Replace)
         }
         9 | 10 => {
-            let job = event(
-                holder(random, model, ModelJob::waits)?,
+            let job = next_job_of_id(
+                pick_id_holder(random, model, ModelJob::is_waiting)?,
                 OnConflict::Reschedule,
             );
             let job = NewJob {
@@ -67,30 +77,30 @@ fn fitting(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> 
         }
         11 => NewJob {
             kind: name(KINDS[1]),
-            ..event(holder(random, model, |_| true)?, OnConflict::Keep)
+            ..next_job_of_id(pick_id_holder(random, model, |_| true)?, OnConflict::Keep)
         },
         12 => {
-            let later = one_of(random, model, |job| !model.earlier_jobs(job).is_empty())?;
-            return Some(Op::Cancel(vec![later], retention(random)));
+            let later = pick_job(random, model, |job| !model.earlier_jobs(job).is_empty())?;
+            return Some(StoreOp::Cancel(vec![later], random_retention(random)));
         }
         13 => {
-            let member = one_of(random, model, |job| {
+            let member = pick_job(random, model, |job| {
                 job.job.batch().is_some() && job.finished().is_some()
             })?;
-            return Some(Op::Requeue(vec![member]));
+            return Some(StoreOp::Requeue(vec![member]));
         }
         14 => {
-            let old = holder(random, model, |job| job.waits() && job.has_run)?;
+            let old = pick_id_holder(random, model, |job| job.is_waiting() && job.has_run)?;
             NewJob {
                 due: DueTime::In(FAR_MS),
-                ..event(old, OnConflict::Reschedule)
+                ..next_job_of_id(old, OnConflict::Reschedule)
             }
             .at_latest(10)
         }
         15 => {
-            let child = event(holder(random, model, frees_id)?, OnConflict::Keep);
-            let parent = one_of(random, model, |job| job.runs(now))?;
-            let end = ended(
+            let child = next_job_of_id(pick_id_holder(random, model, frees_id)?, OnConflict::Keep);
+            let parent = pick_job(random, model, |job| job.is_running(now))?;
+            let end = settlement_with(
                 random,
                 model,
                 actors,
@@ -102,23 +112,23 @@ fn fitting(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> 
                 children: vec![child],
                 state: None,
             }));
-            return Some(Op::Settle(vec![Settlement { effects, ..end }]));
+            return Some(StoreOp::Settle(vec![Settlement { effects, ..end }]));
         }
         _ => {
             let (job, outcome) = (
-                holder(random, model, |job| job.runs(now))?,
+                pick_id_holder(random, model, |job| job.is_running(now))?,
                 retry(random.pick(&[0, FAR_MS, FAR_MS])),
             );
-            return Some(Op::Settle(vec![ended(
+            return Some(StoreOp::Settle(vec![settlement_with(
                 random, model, actors, job, outcome, now_ms,
             )?]));
         }
     };
-    Some(Op::Enqueue(vec![job]))
+    Some(StoreOp::Enqueue(vec![job]))
 }
 
 /// A job with a chosen id that is claimed soon.
-fn first_job(random: &mut Random, now_ms: u64) -> NewJob {
+fn first_job(random: &mut XorshiftRng, now_ms: u64) -> NewJob {
     let job = NewJob {
         id: Some(chosen_id(random)),
         priority: Priority::High,
@@ -130,7 +140,7 @@ fn first_job(random: &mut Random, now_ms: u64) -> NewJob {
         ..job
     };
     match random.below(7) {
-        0..=2 => job.with_key(JobKey::Ordering(random.pick(&["u", "v", "w"]))),
+        0..=2 => job.with_key(ConcurrencyKey::Ordering(random.pick(&["u", "v", "w"]))),
         3 | 4 => with_deadline(random, job, now_ms),
         _ => job.id_until(IdReservation::Started),
     }
@@ -141,20 +151,20 @@ fn far_expiry() -> Vec<(String, String)> {
 }
 
 /// An unfinished job with a chosen id.
-fn holder<'a>(
-    random: &mut Random,
-    model: &'a Model,
+fn pick_id_holder<'a>(
+    random: &mut XorshiftRng,
+    model: &'a StoreModel,
     is_wanted: impl Fn(&ModelJob) -> bool,
 ) -> Option<&'a ModelJob> {
-    let is_chosen = |job: &ModelJob| job.explicit && job.job.id.as_str().starts_with("id");
-    let job = one_of(random, model, |job| {
+    let is_chosen = |job: &ModelJob| job.has_chosen_id && job.job.id.as_str().starts_with("id");
+    let job = pick_job(random, model, |job| {
         is_chosen(job) && job.finished().is_none() && is_wanted(job)
     })?;
     model.jobs.get(&key_of(&job))
 }
 
 /// The next job of the id of `old`.
-fn event(old: &ModelJob, on_conflict: OnConflict) -> NewJob {
+fn next_job_of_id(old: &ModelJob, on_conflict: OnConflict) -> NewJob {
     let (id, queue, priority) = (
         Some(old.job.id.clone()),
         old.job.queue.clone(),
@@ -172,27 +182,27 @@ fn event(old: &ModelJob, on_conflict: OnConflict) -> NewJob {
 }
 
 /// The end of a job's run.
-pub(super) fn ended(
-    random: &mut Random,
-    model: &Model,
-    actors: &Actors,
+pub(super) fn settlement_with(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
     job: &ModelJob,
     outcome: Outcome,
     now_ms: u64,
 ) -> Option<Settlement> {
-    let seen = model
+    let listed = model
         .leases()
         .into_iter()
-        .find(|seen| job.is_under(&seen.lease))?;
-    let any = super::jobs::settlement(random, model, actors, seen, now_ms);
+        .find(|listed| job.is_under(&listed.lease))?;
+    let drawn = super::jobs::random_settlement(random, model, actors, listed, now_ms);
     let run = Some(AttemptDetails {
         note: None,
-        ..any.run?
+        ..drawn.run?
     });
     Some(Settlement {
         outcome,
         run,
         retention: KEEP,
-        ..any
+        ..drawn
     })
 }

@@ -8,13 +8,15 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{AttemptDetails, IdRetention, Lane, ListedLease, Settlement};
 
-use super::{FAR_MS, KINDS, chosen_id, crossed, due, lease, queue, retention};
+use super::{
+    FAR_MS, KINDS, chosen_id, features, random_due, random_lease, random_queue, random_retention,
+};
 use crate::fixture::{KEEP, dead, name};
-use crate::model::actors::Actors;
+use crate::model::actors::SimulatedActors;
 use crate::model::job::ModelJob;
-use crate::model::ops::Op;
-use crate::model::state::Model;
-use crate::random::Random;
+use crate::model::ops::StoreOp;
+use crate::model::state::StoreModel;
+use crate::random::XorshiftRng;
 
 const CONFLICTS: [OnConflict; 4] = [
     OnConflict::Keep,
@@ -24,25 +26,30 @@ const CONFLICTS: [OnConflict; 4] = [
 ];
 
 /// Some jobs, of which several may have one id.
-pub(super) fn batch(
-    random: &mut Random,
-    model: &Model,
-    actors: &Actors,
+pub(super) fn random_new_jobs(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
     now_ms: u64,
 ) -> Vec<NewJob> {
-    let most = if random.once_in(40) { 40 } else { 4 };
-    let jobs = (0..1 + random.below(most))
-        .map(|_| job(random, model, actors, now_ms))
+    let max = if random.once_in(40) { 40 } else { 4 };
+    let jobs = (0..1 + random.below(max))
+        .map(|_| random_new_job(random, model, actors, now_ms))
         .collect();
-    crossed::unambiguous(jobs, model)
+    features::without_ambiguity(jobs, model)
 }
 
-fn job(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> NewJob {
+fn random_new_job(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+    now_ms: u64,
+) -> NewJob {
     // Fewer kinds make longer lines.
-    let kind = name(random.pick(&KINDS[..if actors.is_crossed { 2 } else { 3 }]));
-    let (queue, id) = place(random, model, actors, &kind);
-    let text = |random: &mut Random| "xyz".repeat(random.below(5));
-    let due = due(random, now_ms);
+    let kind = name(random.pick(&KINDS[..if actors.uses_all_features { 2 } else { 3 }]));
+    let (queue, id) = random_queue_and_id(random, model, actors, &kind);
+    let text = |random: &mut XorshiftRng| "xyz".repeat(random.below(5));
+    let due = random_due(random, now_ms);
     let age_ms = if random.once_in(6) {
         random.pick(&[1, 30, AGE_MS_MAX])
     } else {
@@ -59,7 +66,7 @@ fn job(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> NewJ
         ]),
         due,
         age_ms,
-        payload: payload(random),
+        payload: random_payload(random),
         max_attempts: random.pick(&[None, None, Some(1), Some(2), Some(4), Some(1_000)]),
         timeout_ms: random.pick(&[None, Some(1_000)]),
         meta: (0..random.below(3))
@@ -73,34 +80,34 @@ fn job(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> NewJ
     // A job with a generated id gets that name back when the next job of its id is forgotten. So it keeps its id here.
     let is_chosen = |id: &JobId| id.as_str().starts_with("id");
     match job.id.as_ref().map(is_chosen) {
-        None if actors.is_crossed => crossed::with_gates(random, job, now_ms),
-        Some(true) if actors.is_crossed => {
-            let job = crossed::with_gates(random, job, now_ms);
-            crossed::with_id_rules(random, job)
+        None if actors.uses_all_features => features::with_random_features(random, job, now_ms),
+        Some(true) if actors.uses_all_features => {
+            let job = features::with_random_features(random, job, now_ms);
+            features::with_id_rules(random, job)
         }
         _ => job,
     }
 }
 
 /// Queue and id of a job: an id that others use too, a generated one, or none.
-fn place(
-    random: &mut Random,
-    model: &Model,
-    actors: &Actors,
+fn random_queue_and_id(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
     kind: &Name,
 ) -> (Name, Option<JobId>) {
-    let made = actors.made.len();
+    let made = actors.generated_ids.len();
     if made > 0 && random.once_in(20) {
-        let key = actors.made[random.below(made)].clone();
+        let key = actors.generated_ids[random.below(made)].clone();
         // Once a job with a generated id has ended or expired, its name depends on when the next job of that id is forgotten.
         let has_ended =
-            |job: &ModelJob| !job.followed && (job.finished().is_some() || job.can_expire());
+            |job: &ModelJob| !job.is_superseded && (job.finished().is_some() || job.can_expire());
         if !model.jobs.get(&key).is_some_and(has_ended) {
             return (key.0, Some(key.1));
         }
     }
     let queue = if random.once_in(3) {
-        queue(random)
+        random_queue(random)
     } else {
         kind.clone()
     };
@@ -108,7 +115,7 @@ fn place(
     (queue, id)
 }
 
-fn payload(random: &mut Random) -> Bytes {
+fn random_payload(random: &mut XorshiftRng) -> Bytes {
     let length = if random.once_in(20) {
         random.below(5_000)
     } else {
@@ -124,39 +131,44 @@ fn payload(random: &mut Random) -> Bytes {
 }
 
 /// Outcomes of jobs, or of old leases.
-pub(super) fn settle(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Op {
+pub(super) fn random_settle(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+    now_ms: u64,
+) -> StoreOp {
     // One limit in number and bytes for a call: of several, the store may choose.
-    let limits = retention(random);
+    let limits = random_retention(random);
     let mut settlements: Vec<Settlement> = Vec::new();
     for _ in 0..1 + random.below(4) {
-        let Some(seen) = lease(random, model, actors) else {
+        let Some(listed) = random_lease(random, model, actors) else {
             break;
         };
-        let mut one = settlement(random, model, actors, seen, now_ms);
-        one.retention = limits;
-        if actors.is_crossed && limits != KEEP {
+        let mut settlement = random_settlement(random, model, actors, listed, now_ms);
+        settlement.retention = limits;
+        if actors.uses_all_features && limits != KEEP {
             // The store may apply a limit before or after a new job waits behind a dead letter.
-            one.effects = None;
+            settlement.effects = None;
         }
         if limits.age_ms.is_some_and(|age_ms| age_ms > 0) && random.once_in(2) {
-            one.retention.age_ms = random.pick(&[None, Some(10), Some(FAR_MS)]);
+            settlement.retention.age_ms = random.pick(&[None, Some(10), Some(FAR_MS)]);
         }
-        settlements.push(one);
+        settlements.push(settlement);
     }
     if settlements.len() > 1 {
         // The store may choose the order of the settlements, and that decides whether a child begins a new batch.
         let children = settlements
             .iter_mut()
-            .filter_map(|one| one.effects.as_mut())
+            .filter_map(|settlement| settlement.effects.as_mut())
             .map(|of| &mut of.children);
-        children.for_each(|children| children.retain(crossed::is_without_batch));
+        children.for_each(|children| children.retain(features::is_without_batch));
     }
-    if actors.is_crossed {
+    if actors.uses_all_features {
         // A child may expire between two settlements, and so free its id for another child.
         let mut ids = BTreeSet::new();
         let effects = settlements
             .iter_mut()
-            .filter_map(|one| one.effects.as_mut());
+            .filter_map(|settlement| settlement.effects.as_mut());
         effects.for_each(|effects| {
             effects
                 .children
@@ -166,18 +178,23 @@ pub(super) fn settle(random: &mut Random, model: &Model, actors: &Actors, now_ms
     if random.once_in(10) {
         settlements.extend(settlements.first().cloned());
     }
-    Op::Settle(settlements)
+    StoreOp::Settle(settlements)
 }
 
 /// A settlement with the wrong lane, among valid ones.
-pub(super) fn foreign_lane(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Op {
-    let Op::Settle(mut settlements) = settle(random, model, actors, now_ms) else {
-        return Op::Prune;
+pub(super) fn settle_in_wrong_lane(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+    now_ms: u64,
+) -> StoreOp {
+    let StoreOp::Settle(mut settlements) = random_settle(random, model, actors, now_ms) else {
+        return StoreOp::Prune;
     };
-    let Some(seen) = model.leases().pop() else {
-        return Op::Settle(Vec::new());
+    let Some(listed) = model.leases().pop() else {
+        return StoreOp::Settle(Vec::new());
     };
-    let mut wrong = settlement(random, model, actors, seen, now_ms);
+    let mut wrong = random_settlement(random, model, actors, listed, now_ms);
     settlements.retain(|other| other.lease != wrong.lease);
     // A store may write settlements with effects one by one.
     settlements
@@ -189,20 +206,20 @@ pub(super) fn foreign_lane(random: &mut Random, model: &Model, actors: &Actors, 
         ..wrong.lane
     };
     settlements.push(wrong);
-    Op::Settle(settlements)
+    StoreOp::Settle(settlements)
 }
 
-pub(super) fn settlement(
-    random: &mut Random,
-    model: &Model,
-    actors: &Actors,
-    seen: ListedLease,
+pub(super) fn random_settlement(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+    listed: ListedLease,
     now_ms: u64,
 ) -> Settlement {
     let job = model
-        .leased(&seen.lease)
+        .key_by_lease(&listed.lease)
         .and_then(|key| model.jobs.get(&key));
-    let mut run = run_facts(random, actors, job, &seen, now_ms);
+    let mut run = random_attempt(random, actors, job, &listed, now_ms);
     // A prefetched job that has not started can only be released.
     let outcome = match (run.is_some(), random.below(14)) {
         (true, 0..=3) => Outcome::Completed {
@@ -215,11 +232,11 @@ pub(super) fn settlement(
                 FailureReason::Timeout,
             ]),
             message: random.pick(&["", "not yet"]).to_owned(),
-            delay_ms: delay(random),
+            delay_ms: random_delay_ms(random),
         },
         (true, 8) => dead(),
         (true, 9) => Outcome::Snoozed {
-            delay_ms: delay(random),
+            delay_ms: random_delay_ms(random),
         },
         (_, 0..=11) => Outcome::Released {
             message: random.pick(&[None, Some("stopping".to_owned())]),
@@ -229,11 +246,11 @@ pub(super) fn settlement(
     let is_put_back = matches!(outcome, Outcome::Snoozed { .. } | Outcome::Released { .. });
     if let Some(run) = run
         .as_mut()
-        .filter(|_| is_put_back && actors.is_crossed && random.once_in(2))
+        .filter(|_| is_put_back && actors.uses_all_features && random.once_in(2))
     {
         run.note = Some("the database is down".to_owned());
     }
-    let effects = super::effects::effects(random, model, actors, now_ms);
+    let effects = super::effects::random_effects(random, model, actors, now_ms);
     let age_ms = job
         .and_then(|job| job.job.id_stays_ms(now_ms))
         .unwrap_or(random.pick(&[0, 30, FAR_MS]));
@@ -244,47 +261,47 @@ pub(super) fn settlement(
     let claimed = actors
         .claimed
         .iter()
-        .find(|claimed| claimed.lease == seen.lease);
+        .find(|claimed| claimed.lease == listed.lease);
     let receipt = claimed
         .map(|claimed| claimed.receipt.clone())
         .unwrap_or_default();
     Settlement {
-        lease: seen.lease,
-        lane: seen.lane,
+        lease: listed.lease,
+        lane: listed.lane,
         outcome,
         run,
-        retention: retention(random),
+        retention: random_retention(random),
         id_memory,
         effects,
         receipt,
     }
 }
 
-fn delay(random: &mut Random) -> u64 {
+fn random_delay_ms(random: &mut XorshiftRng) -> u64 {
     random.pick(&[0, 0, 1, 4, 20, FAR_MS])
 }
 
 /// A run from the claim until a moment ago; `None` for a prefetched job.
-fn run_facts(
-    random: &mut Random,
-    actors: &Actors,
+fn random_attempt(
+    random: &mut XorshiftRng,
+    actors: &SimulatedActors,
     job: Option<&ModelJob>,
-    seen: &ListedLease,
+    listed: &ListedLease,
     now_ms: u64,
 ) -> Option<AttemptDetails> {
-    let due_ms = job.map_or(seen.claimed_ms, ModelJob::due);
+    let due_ms = job.map_or(listed.claimed_ms, ModelJob::due);
     if due_ms > now_ms
         || job.is_some_and(ModelJob::is_leased_for_key)
-        || random.once_in(if actors.is_crossed { 5 } else { 12 })
+        || random.once_in(if actors.uses_all_features { 5 } else { 12 })
     {
         return None;
     }
-    let started_us = (due_ms.max(seen.claimed_ms) * 1_000).min(now_ms * 1_000);
+    let started_us = (due_ms.max(listed.claimed_ms) * 1_000).min(now_ms * 1_000);
     Some(AttemptDetails {
         started_us,
         duration_us: now_ms * 1_000 - started_us,
         lateness_us: random.below(100_000) as u64,
-        runner: crate::fixture::info(&seen.lease.session).name,
+        runner: crate::fixture::info(&listed.lease.session).name,
         handler: format!("{:012x}", random.below(1 << 20)),
         note: None,
     })

@@ -6,9 +6,9 @@ macro_rules! rules {
     ($($rule:ident)+) => {
         /// A rule that a run must reach.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-        pub(super) enum Rule { $($rule),+ }
+        pub(super) enum StoreRule { $($rule),+ }
 
-        const RULES: &[Rule] = &[$(Rule::$rule),+];
+        const RULES: &[StoreRule] = &[$(StoreRule::$rule),+];
     };
 }
 
@@ -68,22 +68,27 @@ rules! {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Hits(BTreeMap<Rule, u64>);
+pub(super) struct RuleCoverage(BTreeMap<StoreRule, u64>);
 
-impl Hits {
-    pub(super) fn add(&mut self, rule: Rule) {
+impl RuleCoverage {
+    pub(super) fn add(&mut self, rule: StoreRule) {
         self.add_if(true, rule);
     }
 
-    pub(super) fn add_if(&mut self, is_hit: bool, rule: Rule) {
+    pub(super) fn add_if(&mut self, is_hit: bool, rule: StoreRule) {
         *self.0.entry(rule).or_default() += u64::from(is_hit);
     }
 
     /// Each rule with its hits in all these models.
-    pub(super) fn sum(all: &[&Self]) -> Vec<(Rule, u64)> {
+    pub(super) fn sum(all: &[&Self]) -> Vec<(StoreRule, u64)> {
         RULES
             .iter()
-            .map(|rule| (*rule, all.iter().filter_map(|hits| hits.0.get(rule)).sum()))
+            .map(|rule| {
+                (
+                    *rule,
+                    all.iter().filter_map(|coverage| coverage.0.get(rule)).sum(),
+                )
+            })
             .collect()
     }
 }

@@ -11,22 +11,22 @@ use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_store::Settlement;
 
+use super::coverage::StoreRule;
 use super::enqueue::first_due;
-use super::history::Skipped;
-use super::hits::Rule;
-use super::state::Model;
-use super::window::Window;
+use super::history::SkippedChild;
+use super::state::StoreModel;
+use super::window::TimeWindow;
 
 /// An entry of a bucket.
 #[derive(Debug, Clone)]
-pub(super) struct ModelEntry {
+pub(super) struct ModelStateEntry {
     pub(super) value: Bytes,
     /// `None` until it was read.
     pub(super) version: Option<u64>,
 }
 
 /// The effects that are written with a settlement.
-pub(super) fn commits(settlement: &Settlement) -> Option<&HandlerEffects> {
+pub(super) fn effects_to_commit(settlement: &Settlement) -> Option<&HandlerEffects> {
     let effects = settlement
         .effects
         .as_deref()
@@ -39,7 +39,7 @@ pub(super) fn commits(settlement: &Settlement) -> Option<&HandlerEffects> {
 }
 
 /// The entries of a bucket, and the bytes of their keys and values.
-fn size(entries: &BTreeMap<String, ModelEntry>) -> (u64, u64) {
+fn size(entries: &BTreeMap<String, ModelStateEntry>) -> (u64, u64) {
     let bytes: usize = entries
         .iter()
         .map(|(key, entry)| key.len() + entry.value.len())
@@ -47,34 +47,34 @@ fn size(entries: &BTreeMap<String, ModelEntry>) -> (u64, u64) {
     (entries.len() as u64, bytes as u64)
 }
 
-impl Model {
+impl StoreModel {
     /// Writes the effects of the job with the record `parent`. Returns the skipped jobs; `None` after a conflict.
     pub(super) fn commit(
         &mut self,
         parent: u64,
         effects: &HandlerEffects,
-        now: Window,
-    ) -> Option<Vec<Skipped>> {
-        let values = match effects.state.as_ref().map(|state| self.judge(state)) {
+        now: TimeWindow,
+    ) -> Option<Vec<SkippedChild>> {
+        let values = match effects.state.as_ref().map(|state| self.new_values(state)) {
             None => Vec::new(),
             Some(Some(values)) => values,
             Some(None) => return None,
         };
-        let mut left_out = Vec::new();
+        let mut skipped = Vec::new();
         for child in &effects.children {
             let Some(id) = &child.id else { continue };
             let key = (child.queue.clone(), id.clone());
             // No child has the id of a finished job: whether that is remembered depends on the exact moment.
             if self.jobs.contains_key(&key) && !self.has_freed_id(child, &key, now) {
                 let is_duplicate = self.jobs[&key].job.kind == child.kind;
-                left_out.push(Skipped {
+                skipped.push(SkippedChild {
                     name: format!("{}/{id}", child.queue),
                     is_duplicate,
                 });
                 continue;
             }
-            self.hits
-                .add_if(self.jobs.contains_key(&key), Rule::ChildTakesId);
+            self.coverage
+                .add_if(self.jobs.contains_key(&key), StoreRule::ChildTakesId);
             self.create(child, id, first_due(child, now), now);
             self.jobs
                 .entry(key)
@@ -82,26 +82,26 @@ impl Model {
         }
         if let Some(state) = &effects.state {
             for ((key, _), value) in state.changes.iter().zip(values) {
-                self.put(&state.bucket, key, value, None);
+                self.write_entry(&state.bucket, key, value, None);
             }
         }
-        Some(left_out)
+        Some(skipped)
     }
 
     /// The new values, in the order of the changes; `None` for a conflict.
-    fn judge(&self, state: &StateEffects) -> Option<Vec<Option<Bytes>>> {
+    fn new_values(&self, state: &StateEffects) -> Option<Vec<Option<Bytes>>> {
         let found = |key: &String| {
             self.buckets
                 .get(&state.bucket)
                 .and_then(|bucket| bucket.get(key))
         };
         for (key, version) in &state.reads {
-            let holds = match found(key) {
+            let is_unchanged = match found(key) {
                 None => *version == 0,
                 // An entry that was never read is newer than any known version.
                 Some(entry) => entry.version == Some(*version),
             };
-            if !holds {
+            if !is_unchanged {
                 return None;
             }
         }
@@ -121,7 +121,7 @@ impl Model {
             after.extend(value.clone().map(|value| {
                 (
                     key.clone(),
-                    ModelEntry {
+                    ModelStateEntry {
                         value,
                         version: None,
                     },
@@ -135,10 +135,16 @@ impl Model {
         fits.then_some(values)
     }
 
-    fn put(&mut self, bucket: &Name, key: &str, value: Option<Bytes>, version: Option<u64>) {
+    fn write_entry(
+        &mut self,
+        bucket: &Name,
+        key: &str,
+        value: Option<Bytes>,
+        version: Option<u64>,
+    ) {
         let entries = self.buckets.entry(bucket.clone()).or_default();
         match value {
-            Some(value) => drop(entries.insert(key.to_owned(), ModelEntry { value, version })),
+            Some(value) => drop(entries.insert(key.to_owned(), ModelStateEntry { value, version })),
             None => drop(entries.remove(key)),
         }
         if entries.is_empty() {
@@ -152,7 +158,7 @@ impl Model {
         keys: &[String],
         found: &StateSnapshot,
     ) -> Result<()> {
-        let (entries, bytes) = self.held(bucket);
+        let (entries, bytes) = self.bucket_size(bucket);
         ensure!(
             (found.entries, found.bytes) == (entries, bytes),
             "{found:?}, expected {entries}, {bytes}"
@@ -174,8 +180,8 @@ impl Model {
                         ensure!(version == found.version, "{key} is of {}", found.version)
                     }
                     None => {
-                        self.given(bucket, key, found.version)?;
-                        self.put(bucket, key, Some(entry.value), Some(found.version));
+                        self.record_version(bucket, key, found.version)?;
+                        self.write_entry(bucket, key, Some(entry.value), Some(found.version));
                     }
                 },
                 (entry, found) => anyhow::bail!("{key} is {found:?}, expected {entry:?}"),
@@ -185,7 +191,7 @@ impl Model {
     }
 
     /// Notes an entry's version: no older one of the same key is the same.
-    fn given(&mut self, bucket: &Name, key: &str, version: u64) -> Result<()> {
+    fn record_version(&mut self, bucket: &Name, key: &str, version: u64) -> Result<()> {
         let last = self
             .versions
             .entry((bucket.clone(), key.to_owned()))
@@ -205,23 +211,24 @@ impl Model {
         value: &Bytes,
         version: u64,
     ) -> Result<()> {
-        self.given(bucket, key, version).context("a change")?;
-        self.put(bucket, key, Some(value.clone()), Some(version));
+        self.record_version(bucket, key, version)
+            .context("a change")?;
+        self.write_entry(bucket, key, Some(value.clone()), Some(version));
         Ok(())
     }
 
     pub(super) fn delete_state(&mut self, bucket: &Name, key: &str, deleted: bool) -> Result<()> {
-        let there = self
+        let exists = self
             .buckets
             .get(bucket)
             .is_some_and(|entries| entries.contains_key(key));
-        ensure!(deleted == there, "deleted is {deleted}");
-        self.put(bucket, key, None, None);
+        ensure!(deleted == exists, "deleted is {deleted}");
+        self.write_entry(bucket, key, None, None);
         Ok(())
     }
 
     pub(super) fn empty_bucket(&mut self, bucket: &Name, deleted: u64, more: bool) -> Result<()> {
-        let (entries, _) = self.held(bucket);
+        let (entries, _) = self.bucket_size(bucket);
         ensure!(
             (deleted, more) == (entries, false),
             "{deleted} and {more}, expected {entries}"
@@ -230,24 +237,24 @@ impl Model {
         Ok(())
     }
 
-    fn held(&self, bucket: &Name) -> (u64, u64) {
+    fn bucket_size(&self, bucket: &Name) -> (u64, u64) {
         self.buckets.get(bucket).map_or((0, 0), size)
     }
 
     /// Compares the buckets with entries.
-    pub(super) fn check_buckets(&self, seen: &[StateBucketSummary]) -> Result<()> {
-        let told: Vec<_> = seen
+    pub(super) fn check_buckets(&self, observed: &[StateBucketSummary]) -> Result<()> {
+        let actual: Vec<_> = observed
             .iter()
-            .map(|seen| (&seen.bucket, (seen.entries, seen.bytes)))
+            .map(|observed| (&observed.bucket, (observed.entries, observed.bytes)))
             .collect();
         let expected: Vec<_> = self
             .buckets
             .keys()
-            .map(|bucket| (bucket, self.held(bucket)))
+            .map(|bucket| (bucket, self.bucket_size(bucket)))
             .collect();
         ensure!(
-            told == expected,
-            "the buckets are {told:?}, expected {expected:?}"
+            actual == expected,
+            "the buckets are {actual:?}, expected {expected:?}"
         );
         Ok(())
     }

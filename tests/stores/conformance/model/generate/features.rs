@@ -3,21 +3,23 @@
 use bytes::Bytes;
 use hourhand_core::job::facts::{META_DEADLINE, META_EXPIRES};
 use hourhand_core::job::{
-    ConcurrencyKey as JobKey, DueTime, IdReservation, NewJob, OnConflict, Priority, id_until,
+    ConcurrencyKey, DueTime, IdReservation, NewJob, OnConflict, Priority, id_until,
 };
 use hourhand_store::{
     ClaimRequest, FleetLimits, JobKeyAssignment, JobRef, Lane, LaneClaimRequest, PayloadEdit,
     Retention, ScheduleChange, ScheduleContent, Settlement, StartRateLimit, ThroughputLimits,
 };
 
-use super::{FAR_MS, KINDS, claim, due, job, jobs, retention};
+use super::{
+    FAR_MS, KINDS, random_claim, random_due, random_job_ref, random_job_refs, random_retention,
+};
 use crate::fixture::{KEEP, dead, id, name};
-use crate::model::actors::Actors;
-use crate::model::gates::batches::KEPT_MS;
+use crate::model::actors::SimulatedActors;
+use crate::model::gates::batches::IDLE_BATCH_RETENTION_MS;
 use crate::model::job::ModelJob;
-use crate::model::ops::Op;
-use crate::model::state::{Model, key_of};
-use crate::random::Random;
+use crate::model::ops::StoreOp;
+use crate::model::state::{StoreModel, key_of};
+use crate::random::XorshiftRng;
 
 const KEYS: [&str; 3] = ["x", "x", "y"];
 pub(super) const BATCHES: [&str; 2] = ["day", "night"];
@@ -30,111 +32,139 @@ const MOMENT_US: u64 = 1;
 
 /// What the manifest of a kind says.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Manifest {
+pub(crate) struct KindManifest {
     fleet: Option<FleetLimits>,
     /// Whether keys come from payloads. Then runners claim the two lanes of the kind apart.
-    has_from: bool,
+    keys_from_payload: bool,
 }
 
 /// `None` leaves the choice to the steps of all runs.
-pub(super) fn next(
-    random: &mut Random,
-    model: &Model,
-    actors: &mut Actors,
+pub(super) fn next_op(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &mut SimulatedActors,
     now_ms: u64,
-) -> Option<Op> {
+) -> Option<StoreOp> {
     if random.once_in(60) {
         // Some faults show only while no other job has a key, others only in long lines.
         actors.jobs_max = random.pick(&[5, 25, 25, 40]);
     }
     if random.once_in(12) {
-        actors.manifests[usize::from(random.once_in(3))] = manifest(random);
+        actors.manifests[usize::from(random.once_in(3))] = random_manifest(random);
     }
     if let Some(queue) = model.paused.first().filter(|_| random.once_in(10)) {
-        return Some(Op::Resume(queue.clone()));
+        return Some(StoreOp::Resume(queue.clone()));
     }
     if actors.clears_keys || random.once_in(150) {
         return clear_keys(random, model, actors, now_ms);
     }
     let is_leased_slot =
-        |job: &ModelJob| job.taken().is_some() && job.job.id.as_str().starts_with("a@");
+        |job: &ModelJob| job.active_lease().is_some() && job.job.id.as_str().starts_with("a@");
     if model.jobs.values().any(is_leased_slot) && random.once_in(8) {
-        return Some(Op::ChangeSchedules(changes(random, model, now_ms)));
+        return Some(StoreOp::ChangeSchedules(random_schedule_changes(
+            random, model, now_ms,
+        )));
     }
     if model.leases().len() > LEASES_MAX && random.once_in(2) {
-        return Some(super::jobs::settle(random, model, actors, now_ms));
+        return Some(super::jobs::random_settle(random, model, actors, now_ms));
     }
     if random.once_in(5) {
-        return Some(super::ids::next(random, model, actors, now_ms));
+        return Some(super::ids::next_op(random, model, actors, now_ms));
     }
     Some(match random.below(100) {
-        0..=16 => Op::Claim(claim(random, model, actors)),
-        17..=19 => Op::Claim(prefetch(random, model, actors)),
-        20..=26 => super::jobs::settle(random, model, actors, now_ms),
-        27..=33 => dies(random, model, actors, now_ms)?,
-        34..=38 => Op::GiveKeys(gets_keys(random, model, actors)?),
-        39..=45 => Op::Enqueue(related(random)),
-        46..=56 => Op::Enqueue(unambiguous(vec![again(random, model, now_ms)?], model)),
-        57..=62 => Op::ChangeSchedules(changes(random, model, now_ms)),
-        63..=65 => edit(random, model, actors),
-        66 => Op::Release(job(random, model, actors)),
-        67 => Op::Life(job(random, model, actors)),
-        68..=70 => Op::DeleteBatch(random.pick(&BATCHES).to_owned()),
-        71..=72 => Op::Requeue(vec![one_of(random, model, |job| {
+        0..=16 => StoreOp::Claim(random_claim(random, model, actors)),
+        17..=19 => StoreOp::Claim(random_prefetch(random, model, actors)),
+        20..=26 => super::jobs::random_settle(random, model, actors, now_ms),
+        27..=33 => kill_key_holder(random, model, actors, now_ms)?,
+        34..=38 => StoreOp::GiveKeys(random_key_assignments(random, model, actors)?),
+        39..=45 => StoreOp::Enqueue(related_jobs(random)),
+        46..=56 => StoreOp::Enqueue(without_ambiguity(
+            vec![job_with_used_id(random, model, now_ms)?],
+            model,
+        )),
+        57..=62 => StoreOp::ChangeSchedules(random_schedule_changes(random, model, now_ms)),
+        63..=65 => random_edit(random, model, actors),
+        66 => StoreOp::Release(random_job_ref(random, model, actors)),
+        67 => StoreOp::RunFlags(random_job_ref(random, model, actors)),
+        68..=70 => StoreOp::DeleteBatch(random.pick(&BATCHES).to_owned()),
+        71..=72 => StoreOp::Requeue(vec![pick_job(random, model, |job| {
             job.is_keyed && job.finished().is_some()
         })?]),
-        73..=77 => Op::Cancel(all(model, |job| job.is_member), retention(random)),
-        78 if random.once_in(3) => Op::PassTime(KEPT_MS + FAR_MS / 2),
-        78 => Op::Prune,
+        73..=77 => StoreOp::Cancel(
+            matching_jobs(model, |job| job.is_member),
+            random_retention(random),
+        ),
+        78 if random.once_in(3) => StoreOp::PassTime(IDLE_BATCH_RETENTION_MS + FAR_MS / 2),
+        78 => StoreOp::Prune,
         _ => return None,
     })
 }
 
 /// There are too many jobs: removes those without which the lines stay long.
-pub(super) fn crowded(random: &mut Random, model: &Model, actors: &mut Actors) -> Op {
+pub(super) fn remove_some_jobs(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &mut SimulatedActors,
+) -> StoreOp {
     let is_dull = |job: &ModelJob| {
-        job.finished().is_some() && !job.holds_key || job.waits() && !job.explicit && !job.is_keyed
+        job.finished().is_some() && !job.holds_key
+            || job.is_waiting() && !job.has_chosen_id && !job.is_keyed
     };
-    let mut dull = all(model, is_dull);
+    let mut dull = matching_jobs(model, is_dull);
     dull.retain(|_| !random.once_in(4));
-    Op::Delete(if dull.len() > 3 {
+    StoreOp::Delete(if dull.len() > 3 {
         dull
     } else {
-        jobs(random, model, actors, 20)
+        random_job_refs(random, model, actors, 20)
     })
 }
 
 /// Leads to a store in which no key is in use, and then requeues a job with a key.
-fn clear_keys(random: &mut Random, model: &Model, actors: &mut Actors, now_ms: u64) -> Option<Op> {
-    let in_use = all(model, |job| job.is_keyed && job.finished().is_none());
-    let holders = all(model, ModelJob::is_dead_holder);
+fn clear_keys(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &mut SimulatedActors,
+    now_ms: u64,
+) -> Option<StoreOp> {
+    let in_use = matching_jobs(model, |job| job.is_keyed && job.finished().is_none());
+    let holders = matching_jobs(model, ModelJob::is_dead_holder);
     actors.clears_keys = !in_use.is_empty() || !holders.is_empty();
     Some(
-        if model.jobs.values().any(|job| job.is_keyed && job.waits()) {
-            Op::Cancel(in_use, KEEP)
+        if model
+            .jobs
+            .values()
+            .any(|job| job.is_keyed && job.is_waiting())
+        {
+            StoreOp::Cancel(in_use, KEEP)
         } else if !in_use.is_empty() {
-            super::jobs::settle(random, model, actors, now_ms)
+            super::jobs::random_settle(random, model, actors, now_ms)
         } else if !holders.is_empty() {
-            Op::Delete(holders)
+            StoreOp::Delete(holders)
         } else {
-            Op::Requeue(vec![one_of(random, model, |job| job.is_keyed)?])
+            StoreOp::Requeue(vec![pick_job(random, model, |job| job.is_keyed)?])
         },
     )
 }
 
 /// A job with an ordering key dies, often under a retention that keeps nothing.
-fn dies(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Option<Op> {
-    let runs =
-        |job: &ModelJob| job.taken().is_some() && job.has_ordering_key() && job.due() <= now_ms;
+fn kill_key_holder(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+    now_ms: u64,
+) -> Option<StoreOp> {
+    let is_running = |job: &ModelJob| {
+        job.active_lease().is_some() && job.has_ordering_key() && job.due() <= now_ms
+    };
     let blocks = |job: &ModelJob| {
         model
             .jobs
             .values()
-            .any(|other| other.waits() && other.gate() == job.gate())
+            .any(|other| other.is_waiting() && other.gate() == job.gate())
     };
-    let job = one_of(random, model, |job| runs(job) && blocks(job))
-        .or_else(|| one_of(random, model, runs))?;
-    let end = super::ids::ended(
+    let job = pick_job(random, model, |job| is_running(job) && blocks(job))
+        .or_else(|| pick_job(random, model, is_running))?;
+    let end = super::ids::settlement_with(
         random,
         model,
         actors,
@@ -153,11 +183,15 @@ fn dies(random: &mut Random, model: &Model, actors: &Actors, now_ms: u64) -> Opt
             ..KEEP
         },
     ]);
-    Some(Op::Settle(vec![Settlement { retention, ..end }]))
+    Some(StoreOp::Settle(vec![Settlement { retention, ..end }]))
 }
 
 /// A claim of jobs that are due much later, by a runner whose manifests have no limits.
-fn prefetch(random: &mut Random, model: &Model, actors: &Actors) -> ClaimRequest {
+fn random_prefetch(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+) -> ClaimRequest {
     let lanes = model
         .served_lanes()
         .into_iter()
@@ -169,12 +203,12 @@ fn prefetch(random: &mut Random, model: &Model, actors: &Actors) -> ClaimRequest
         due_max,
         ahead_max,
         look_ahead_ms,
-        ..claim(random, model, actors)
+        ..random_claim(random, model, actors)
     }
 }
 
 /// Jobs of one key, or a batch with its last jobs.
-fn related(random: &mut Random) -> Vec<NewJob> {
+fn related_jobs(random: &mut XorshiftRng) -> Vec<NewJob> {
     let (key, batch) = (random.pick(&KEYS), random.pick(&BATCHES));
     let mut job = NewJob::new(name(KINDS[0]));
     if random.once_in(4) {
@@ -186,18 +220,18 @@ fn related(random: &mut Random) -> Vec<NewJob> {
                 priority: Priority::High,
                 ..job
             }
-            .with_key(JobKey::Ordering(key));
+            .with_key(ConcurrencyKey::Ordering(key));
             3
         ],
-        1 => vec![job.with_key(JobKey::Limit(key)); 4],
+        1 => vec![job.with_key(ConcurrencyKey::Limit(key)); 4],
         _ => {
-            let last = |kind| NewJob::new(name(kind)).with_key(JobKey::AfterBatch(batch));
+            let last = |kind| NewJob::new(name(kind)).with_key(ConcurrencyKey::AfterBatch(batch));
             vec![job.in_batch(batch), last(KINDS[0]), last(KINDS[1])]
         }
     }
 }
 
-fn all(model: &Model, is_wanted: impl Fn(&ModelJob) -> bool) -> Vec<JobRef> {
+fn matching_jobs(model: &StoreModel, is_wanted: impl Fn(&ModelJob) -> bool) -> Vec<JobRef> {
     let wanted = model.jobs.iter().filter(|(_, job)| is_wanted(job));
     wanted
         .map(|((queue, id), _)| JobRef {
@@ -207,22 +241,22 @@ fn all(model: &Model, is_wanted: impl Fn(&ModelJob) -> bool) -> Vec<JobRef> {
         .collect()
 }
 
-pub(super) fn one_of(
-    random: &mut Random,
-    model: &Model,
+pub(super) fn pick_job(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
     is_wanted: impl Fn(&ModelJob) -> bool,
 ) -> Option<JobRef> {
-    let wanted = all(model, is_wanted);
+    let wanted = matching_jobs(model, is_wanted);
     (!wanted.is_empty()).then(|| random.pick(&wanted))
 }
 
-fn manifest(random: &mut Random) -> Manifest {
-    let mut limits = |most: &[u32], intervals: &[u64], rarity: usize| {
+fn random_manifest(random: &mut XorshiftRng) -> KindManifest {
+    let mut limits = |max: &[u32], intervals: &[u64], rarity: usize| {
         let rate = StartRateLimit {
             interval_us: random.pick(intervals),
             burst: random.pick(&[1, 2, 5]),
         };
-        let concurrency = random.once_in(rarity).then(|| random.pick(most));
+        let concurrency = random.once_in(rarity).then(|| random.pick(max));
         ThroughputLimits {
             concurrency,
             rate: random.once_in(rarity).then_some(rate),
@@ -238,38 +272,50 @@ fn manifest(random: &mut Random) -> Manifest {
         dead_keeps_key: !random.once_in(3),
     };
     if random.once_in(6) {
-        Manifest::default()
+        KindManifest::default()
     } else {
-        Manifest {
+        KindManifest {
             fleet: Some(fleet),
-            has_from: random.once_in(4),
+            keys_from_payload: random.once_in(4),
         }
     }
 }
 
 /// Adds the limits of the manifests to a claim. A claim that only looks has none.
-pub(super) fn limit(request: &mut ClaimRequest, model: &Model, actors: &Actors) {
+pub(super) fn add_fleet_limits(
+    request: &mut ClaimRequest,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+) {
     if request.due_max + request.ahead_max == 0 {
         return;
     }
-    for of in std::mem::take(&mut request.lanes) {
-        let place = KINDS.iter().position(|kind| *kind == of.lane.kind.as_str());
-        let Manifest { fleet, has_from } = place
-            .map(|place| actors.manifests[place])
+    for lane_request in std::mem::take(&mut request.lanes) {
+        let index = KINDS
+            .iter()
+            .position(|kind| *kind == lane_request.lane.kind.as_str());
+        let KindManifest {
+            fleet,
+            keys_from_payload,
+        } = index
+            .map(|index| actors.manifests[index])
             .unwrap_or_default();
-        if !has_from {
-            request.lanes.push(LaneClaimRequest { fleet, ..of });
+        if !keys_from_payload {
+            request.lanes.push(LaneClaimRequest {
+                fleet,
+                ..lane_request
+            });
             continue;
         }
         let for_keys = LaneClaimRequest {
-            lane: of.lane.for_keys(),
+            lane: lane_request.lane.for_keys(),
             fleet,
             kind_max: None,
-            ..of.clone()
+            ..lane_request.clone()
         };
         request.lanes.push(LaneClaimRequest {
             kind_max: None,
-            ..of
+            ..lane_request
         });
         // The rules do not say whether a claim from a lane that does not exist changes the rate of its kind.
         if model.lanes.contains(&for_keys.lane)
@@ -281,20 +327,24 @@ pub(super) fn limit(request: &mut ClaimRequest, model: &Model, actors: &Actors) 
 }
 
 /// The same job, often with a key, a batch, an expiry or a deadline.
-pub(super) fn with_gates(random: &mut Random, mut job: NewJob, now_ms: u64) -> NewJob {
+pub(super) fn with_random_features(
+    random: &mut XorshiftRng,
+    mut job: NewJob,
+    now_ms: u64,
+) -> NewJob {
     let (key, batch) = (random.pick(&KEYS), random.pick(&BATCHES));
     job = match random.below(10) {
-        0..=2 => job.with_key(JobKey::Ordering(key)),
-        3..=4 => job.with_key(JobKey::Limit(key)),
+        0..=2 => job.with_key(ConcurrencyKey::Ordering(key)),
+        3..=4 => job.with_key(ConcurrencyKey::Limit(key)),
         5 => NewJob {
             payload: Bytes::new(),
             ..job
         }
-        .with_key(JobKey::AfterBatch(batch)),
+        .with_key(ConcurrencyKey::AfterBatch(batch)),
         _ => job,
     };
     let batch = random.pick(&BATCHES);
-    if random.once_in(6) && job.key() != Some(JobKey::AfterBatch(batch)) {
+    if random.once_in(6) && job.key() != Some(ConcurrencyKey::AfterBatch(batch)) {
         job = job.in_batch(batch);
     }
     if random.once_in(3) {
@@ -311,7 +361,7 @@ pub(super) fn with_gates(random: &mut Random, mut job: NewJob, now_ms: u64) -> N
 }
 
 /// The same job with a deadline, as a duration or as a time, which may have passed.
-pub(super) fn with_deadline(random: &mut Random, mut job: NewJob, now_ms: u64) -> NewJob {
+pub(super) fn with_deadline(random: &mut XorshiftRng, mut job: NewJob, now_ms: u64) -> NewJob {
     let ms = random.pick(&[0, 20, 1_000, FAR_MS / 4, 2 * FAR_MS]);
     let text = if random.once_in(2) {
         ms.to_string()
@@ -323,11 +373,11 @@ pub(super) fn with_deadline(random: &mut Random, mut job: NewJob, now_ms: u64) -
 }
 
 pub(super) fn is_without_batch(job: &NewJob) -> bool {
-    job.batch().is_none() && !matches!(job.key(), Some(JobKey::AfterBatch(_)))
+    job.batch().is_none() && !matches!(job.key(), Some(ConcurrencyKey::AfterBatch(_)))
 }
 
 /// The same job, often with its own rules for its id.
-pub(super) fn with_id_rules(random: &mut Random, mut job: NewJob) -> NewJob {
+pub(super) fn with_id_rules(random: &mut XorshiftRng, mut job: NewJob) -> NewJob {
     if random.once_in(2) {
         let ends = [
             IdReservation::Started,
@@ -347,9 +397,9 @@ pub(super) fn with_id_rules(random: &mut Random, mut job: NewJob) -> NewJob {
 }
 
 /// Avoids calls whose result depends on whether a store writes their jobs one by one or all at once.
-pub(super) fn unambiguous(mut jobs: Vec<NewJob>, model: &Model) -> Vec<NewJob> {
-    jobs.sort_by_key(|job| matches!(job.key(), Some(JobKey::AfterBatch(_))));
-    let has_others = jobs.len() > 1 && !jobs.iter().all(is_without_batch);
+pub(super) fn without_ambiguity(mut jobs: Vec<NewJob>, model: &StoreModel) -> Vec<NewJob> {
+    jobs.sort_by_key(|job| matches!(job.key(), Some(ConcurrencyKey::AfterBatch(_))));
+    let mixes_batches = jobs.len() > 1 && !jobs.iter().all(is_without_batch);
     let ids: Vec<_> = jobs.iter().map(|job| job.id.clone()).collect();
     for job in jobs
         .iter_mut()
@@ -364,13 +414,13 @@ pub(super) fn unambiguous(mut jobs: Vec<NewJob>, model: &Model) -> Vec<NewJob> {
             .clone()
             .and_then(|id| model.jobs.get(&(job.queue.clone(), id)));
         let awaited = old.and_then(ModelJob::awaited_batch);
-        if has_others || awaited.is_some() && awaited == job.batch() {
+        if mixes_batches || awaited.is_some() && awaited == job.batch() {
             job.on_conflict = OnConflict::Reschedule;
         }
     }
     for job in jobs
         .iter_mut()
-        .filter(|job| has_others && job.on_conflict == OnConflict::Reschedule)
+        .filter(|job| mixes_batches && job.on_conflict == OnConflict::Reschedule)
     {
         let old = job
             .id
@@ -385,22 +435,22 @@ pub(super) fn unambiguous(mut jobs: Vec<NewJob>, model: &Model) -> Vec<NewJob> {
 }
 
 /// A job with the chosen id of another one.
-fn again(random: &mut Random, model: &Model, now_ms: u64) -> Option<NewJob> {
+fn job_with_used_id(random: &mut XorshiftRng, model: &StoreModel, now_ms: u64) -> Option<NewJob> {
     let stages: [fn(&ModelJob) -> bool; 5] = [
         |job| {
-            job.taken()
-                .is_some_and(|taken| taken.claimed_ms < job.due())
+            job.active_lease()
+                .is_some_and(|active| active.claimed_ms < job.due())
         },
-        |job| job.has_run && job.waits(),
-        |job| id_until(&job.job.meta).is_some() && (job.has_run || !job.waits()),
-        |job| job.waits() && job.can_expire(),
+        |job| job.has_run && job.is_waiting(),
+        |job| id_until(&job.job.meta).is_some() && (job.has_run || !job.is_waiting()),
+        |job| job.is_waiting() && job.can_expire(),
         |_| true,
     ];
-    let is_chosen = |job: &ModelJob| job.explicit && job.job.id.as_str().starts_with("id");
+    let is_chosen = |job: &ModelJob| job.has_chosen_id && job.job.id.as_str().starts_with("id");
     let first = random.pick(&[0, 1, 1, 2, 3, 4]);
     let old = stages[first..]
         .iter()
-        .find_map(|is_at| one_of(random, model, |job| is_chosen(job) && is_at(job)))?;
+        .find_map(|is_at| pick_job(random, model, |job| is_chosen(job) && is_at(job)))?;
     let kind = model.jobs.get(&key_of(&old))?.job.kind.clone();
     let on_conflict = random.pick(&[
         OnConflict::Replace,
@@ -411,7 +461,7 @@ fn again(random: &mut Random, model: &Model, now_ms: u64) -> Option<NewJob> {
     let due = if random.once_in(3) {
         DueTime::In(FAR_MS)
     } else {
-        due(random, now_ms)
+        random_due(random, now_ms)
     };
     let job = NewJob {
         id: Some(old.id),
@@ -420,25 +470,29 @@ fn again(random: &mut Random, model: &Model, now_ms: u64) -> Option<NewJob> {
         on_conflict,
         ..NewJob::new(kind)
     };
-    let job = with_gates(random, job, now_ms);
+    let job = with_random_features(random, job, now_ms);
     Some(with_id_rules(random, job))
 }
 
 /// Claimed jobs with a limit key or none, rarely under a lease that has ended. Most get a key.
-fn gets_keys(random: &mut Random, model: &Model, actors: &Actors) -> Option<Vec<JobKeyAssignment>> {
+fn random_key_assignments(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+) -> Option<Vec<JobKeyAssignment>> {
     let mut all = Vec::new();
     for claimed in &actors.claimed {
-        if !matches!(claimed.job.key(), None | Some(JobKey::Limit(_))) {
+        if !matches!(claimed.job.key(), None | Some(ConcurrencyKey::Limit(_))) {
             continue;
         }
-        if random.once_in(if model.leased(&claimed.lease).is_some() {
+        if random.once_in(if model.key_by_lease(&claimed.lease).is_some() {
             2
         } else {
             40
         }) {
             let mut job = claimed.clone();
             if !random.once_in(3) {
-                JobKey::Limit(random.pick(&KEYS)).put(&mut job.job.meta);
+                ConcurrencyKey::Limit(random.pick(&KEYS)).put(&mut job.job.meta);
             }
             all.push(JobKeyAssignment { job, rate: None });
         }
@@ -446,12 +500,16 @@ fn gets_keys(random: &mut Random, model: &Model, actors: &Actors) -> Option<Vec<
     (!all.is_empty()).then_some(all)
 }
 
-fn edit(random: &mut Random, model: &Model, actors: &mut Actors) -> Op {
-    let holder = one_of(random, model, |job| job.holds_key).filter(|_| random.once_in(2));
-    let job = holder.unwrap_or_else(|| job(random, model, actors));
+fn random_edit(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &mut SimulatedActors,
+) -> StoreOp {
+    let holder = pick_job(random, model, |job| job.holds_key).filter(|_| random.once_in(2));
+    let job = holder.unwrap_or_else(|| random_job_ref(random, model, actors));
     let key = model.jobs.get(&key_of(&job)).and_then(|job| job.job.key());
     let payload = Bytes::from(random.pick(&["", "mended", "mended again"]));
-    let op = Op::Edit(
+    let op = StoreOp::Edit(
         job,
         PayloadEdit {
             payload,
@@ -460,23 +518,32 @@ fn edit(random: &mut Random, model: &Model, actors: &mut Actors) -> Op {
         },
     );
     // The payload of a last job has the numbers of its batch.
-    if matches!(key, Some(JobKey::AfterBatch(_))) {
-        Op::Refused(Box::new(op))
+    if matches!(key, Some(ConcurrencyKey::AfterBatch(_))) {
+        StoreOp::Invalid(Box::new(op))
     } else {
         op
     }
 }
 
 /// Changes of one or two schedules. Each has its own kind, and three slots.
-fn changes(random: &mut Random, model: &Model, now_ms: u64) -> Vec<ScheduleChange> {
+fn random_schedule_changes(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    now_ms: u64,
+) -> Vec<ScheduleChange> {
     let kinds = &KINDS[..if random.once_in(4) { 2 } else { 1 }];
     kinds
         .iter()
-        .map(|kind| change(random, model, kind, now_ms))
+        .map(|kind| random_schedule_change(random, model, kind, now_ms))
         .collect()
 }
 
-fn change(random: &mut Random, model: &Model, kind: &str, now_ms: u64) -> ScheduleChange {
+fn random_schedule_change(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    kind: &str,
+    now_ms: u64,
+) -> ScheduleChange {
     let version = model
         .schedules
         .get(&name(kind))
@@ -498,7 +565,7 @@ fn change(random: &mut Random, model: &Model, kind: &str, now_ms: u64) -> Schedu
         let is_leased = model
             .jobs
             .get(&(name(kind), id.clone()))
-            .is_some_and(|job| job.taken().is_some());
+            .is_some_and(|job| job.active_lease().is_some());
         if random.once_in(3) || is_leased {
             change.withdrawn.push((
                 Lane {
@@ -510,7 +577,7 @@ fn change(random: &mut Random, model: &Model, kind: &str, now_ms: u64) -> Schedu
         }
         if random.once_in(3) {
             let due = DueTime::At(now_ms + random.pick(&[0, 20, FAR_MS, FAR_MS]));
-            change.jobs.push(with_gates(
+            change.jobs.push(with_random_features(
                 random,
                 NewJob {
                     id: Some(id),

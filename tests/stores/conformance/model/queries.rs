@@ -10,15 +10,15 @@ use hourhand_store::{
 };
 
 use super::job::ModelJob;
-use super::state::{Key, Model};
-use super::window::Window;
+use super::state::{JobKey, StoreModel};
+use super::window::TimeWindow;
 
 /// Jobs of one page of a finished index.
 pub(super) const INDEX_LIMIT: usize = 1_000;
 
-impl Model {
+impl StoreModel {
     /// Compares all counts, at the moment that they name.
-    pub(super) fn counts(&self, counts: &NamespaceCounts) -> Result<()> {
+    pub(super) fn check_counts(&self, counts: &NamespaceCounts) -> Result<()> {
         let others = (counts.stale_total, counts.orphans, counts.quarantined);
         ensure!(
             others == (self.stale, 0, 0),
@@ -31,46 +31,47 @@ impl Model {
             .map(|lane| &lane.queue)
             .chain(self.paused.iter())
             .collect();
-        let seen: Vec<&Name> = counts.queues.iter().map(|queue| &queue.queue).collect();
+        let observed: Vec<&Name> = counts.queues.iter().map(|queue| &queue.queue).collect();
         ensure!(
-            seen.iter().copied().eq(queues.iter().copied()),
-            "queues are {seen:?}, expected {queues:?}"
+            observed.iter().copied().eq(queues.iter().copied()),
+            "queues are {observed:?}, expected {queues:?}"
         );
-        let starts: BTreeMap<&Key, u64> = self.starts();
-        for seen in &counts.queues {
-            let mut expected = self.queue_counts(&seen.queue, &starts, counts.now_ms);
-            let (least, most) = self
+        let starts: BTreeMap<&JobKey, u64> = self.start_times();
+        for observed in &counts.queues {
+            let mut expected = self.queue_counts(&observed.queue, &starts, counts.now_ms);
+            let (least, max) = self
                 .totals
-                .get(&seen.queue)
+                .get(&observed.queue)
                 .map(|totals| totals.dropped)
                 .unwrap_or_default();
-            expected.dead_dropped_total = seen.dead_dropped_total.clamp(least, most);
-            let mut seen = seen.clone();
-            seen.kinds.sort_unstable();
+            expected.dead_dropped_total = observed.dead_dropped_total.clamp(least, max);
+            let mut observed = observed.clone();
+            observed.kinds.sort_unstable();
             ensure!(
-                seen == expected,
-                "at {}: {seen:?}, expected {expected:?}, of {:?}",
+                observed == expected,
+                "at {}: {observed:?}, expected {expected:?}, of {:?}",
                 counts.now_ms,
-                self.dues(&seen.queue)
+                self.due_times(&observed.queue)
             );
         }
         Ok(())
     }
 
     /// When the jobs of a queue are due, and the time of day that was asked for.
-    fn dues(&self, queue: &Name) -> Vec<(&JobId, u64, Option<u64>)> {
+    fn due_times(&self, queue: &Name) -> Vec<(&JobId, u64, Option<u64>)> {
         let jobs = self
             .jobs
             .iter()
             .filter(|(key, job)| key.0 == *queue && job.finished().is_none());
-        jobs.map(|(key, job)| (&key.1, job.due(), job.at)).collect()
+        jobs.map(|(key, job)| (&key.1, job.due(), job.fixed_due_ms))
+            .collect()
     }
 
     /// When waiting jobs may start. Those that wait for another job are left out.
-    fn starts(&self) -> BTreeMap<&Key, u64> {
-        self.standings()
+    fn start_times(&self) -> BTreeMap<&JobKey, u64> {
+        self.start_conditions()
             .into_iter()
-            .filter_map(|(key, _, standing)| Some((key, standing.start_ms()?)))
+            .filter_map(|(key, _, condition)| Some((key, condition.start_ms()?)))
             .collect()
     }
 
@@ -78,7 +79,12 @@ impl Model {
         self.lanes.iter().cloned().map(Lane::served).collect()
     }
 
-    fn queue_counts(&self, queue: &Name, starts: &BTreeMap<&Key, u64>, now_ms: u64) -> QueueCounts {
+    fn queue_counts(
+        &self,
+        queue: &Name,
+        starts: &BTreeMap<&JobKey, u64>,
+        now_ms: u64,
+    ) -> QueueCounts {
         let totals = self.totals.get(queue).cloned().unwrap_or_default();
         let mut counts = QueueCounts {
             queue: queue.clone(),
@@ -104,7 +110,7 @@ impl Model {
             dead_dropped_total: totals.dropped.0,
         };
         // A job does not wait before its enqueue, even if its due time is earlier.
-        let since_ms = |key: &Key| {
+        let since_ms = |key: &JobKey| {
             let start_ms = *starts.get(key)?;
             let enqueued_ms = self.jobs[key].enqueued.lo;
             let clock_was_set_back = enqueued_ms > now_ms;
@@ -120,7 +126,7 @@ impl Model {
         let late_lanes: BTreeSet<Lane> = late.map(|key| self.jobs[*key].stored_lane()).collect();
         for (key, job) in self.jobs.iter().filter(|(key, _)| key.0 == *queue) {
             let start_ms = starts.get(key).copied();
-            match job.states(Window::exact(now_ms))[0] {
+            match job.states(TimeWindow::exact(now_ms))[0] {
                 JobState::Scheduled => counts.scheduled += 1,
                 // Counts go by due times alone.
                 JobState::Ready if job.is_leased_for_key() => counts.running += 1,
@@ -144,25 +150,25 @@ impl Model {
     }
 
     /// Compares a whole list: the wanted jobs, no others, in order.
-    pub(super) fn list(
+    pub(super) fn check_list(
         &mut self,
         query: &JobListQuery,
         views: &[JobView],
-        now: Window,
+        now: TimeWindow,
     ) -> Result<()> {
-        let mut left: BTreeMap<Key, bool> = BTreeMap::new();
-        let starts = self.starts();
+        let mut left: BTreeMap<JobKey, bool> = BTreeMap::new();
+        let starts = self.start_times();
         for (key, job) in &self.jobs {
             let may_start = starts
                 .get(key)
-                .map_or(Some(!job.waits()), |at_ms| now.reached(*at_ms));
-            match wanted(job, may_start, query, now) {
+                .map_or(Some(!job.is_waiting()), |at_ms| now.reached(*at_ms));
+            match matches_query(job, may_start, query, now) {
                 Some(true) => drop(left.insert(key.clone(), true)),
                 Some(false) => {}
                 None => drop(left.insert(key.clone(), false)),
             }
         }
-        let mut finished: Option<Window> = None;
+        let mut finished: Option<TimeWindow> = None;
         let mut waiting = 0;
         for view in views {
             let key = (view.job.queue.clone(), view.job.id.clone());
@@ -171,11 +177,11 @@ impl Model {
                 known.is_some(),
                 "{key:?} is listed twice or not wanted: {view:?}"
             );
-            self.agree(&key, Some(view), now)?;
+            self.check_view(&key, Some(view), now)?;
             let Some(job) = self.jobs.get(&key) else {
                 continue;
             };
-            if job.waits() {
+            if job.is_waiting() {
                 ensure!(
                     job.due() >= waiting,
                     "{key:?} is listed behind one that is due later"
@@ -196,21 +202,22 @@ impl Model {
         self.check_blocked(views.iter(), now)
     }
 
-    pub(super) fn find(
+    pub(super) fn check_found(
         &mut self,
         queue: Option<&Name>,
         id: &JobId,
         views: &[JobView],
-        now: Window,
+        now: TimeWindow,
     ) -> Result<()> {
-        let wanted = |key: &Key| key.1 == *id && queue.is_none_or(|queue| *queue == key.0);
-        let expected: BTreeSet<Key> = self
+        let matches_query =
+            |key: &JobKey| key.1 == *id && queue.is_none_or(|queue| *queue == key.0);
+        let expected: BTreeSet<JobKey> = self
             .jobs
             .keys()
-            .filter(|key| wanted(key))
+            .filter(|key| matches_query(key))
             .cloned()
             .collect();
-        let found: BTreeSet<Key> = views
+        let found: BTreeSet<JobKey> = views
             .iter()
             .map(|view| (view.job.queue.clone(), view.job.id.clone()))
             .collect();
@@ -219,7 +226,7 @@ impl Model {
             "{found:?}, expected {expected:?}"
         );
         for view in views {
-            self.agree(
+            self.check_view(
                 &(view.job.queue.clone(), view.job.id.clone()),
                 Some(view),
                 now,
@@ -228,71 +235,71 @@ impl Model {
         self.check_blocked(views.iter(), now)
     }
 
-    pub(super) fn logs(&self, key: &Key, logs: &[AttemptLog]) -> Result<()> {
+    pub(super) fn check_logs(&self, key: &JobKey, logs: &[AttemptLog]) -> Result<()> {
         let expected = self
             .jobs
             .get(key)
             .map(|job| job.logs.clone())
             .unwrap_or_default();
-        let seen: Vec<_> = logs
+        let observed: Vec<_> = logs
             .iter()
             .map(|log| (log.life, log.attempt, log.text.clone()))
             .collect();
         ensure!(
-            seen == expected,
-            "the logs of {key:?} are {seen:?}, expected {expected:?}"
+            observed == expected,
+            "the logs of {key:?} are {observed:?}, expected {expected:?}"
         );
         Ok(())
     }
 
-    pub(super) fn check_leases(&self, seen: &[ListedLease]) -> Result<()> {
+    pub(super) fn check_leases(&self, observed: &[ListedLease]) -> Result<()> {
         let expected = self.leases();
         ensure!(
-            seen == expected,
-            "the leases are {seen:?}, expected {expected:?}"
+            observed == expected,
+            "the leases are {observed:?}, expected {expected:?}"
         );
         Ok(())
     }
 
-    pub(super) fn check_lanes(&self, seen: &[Lane]) -> Result<()> {
-        let lanes: BTreeSet<Lane> = seen.iter().cloned().collect();
+    pub(super) fn check_lanes(&self, observed: &[Lane]) -> Result<()> {
+        let lanes: BTreeSet<Lane> = observed.iter().cloned().collect();
         ensure!(
-            lanes == self.served_lanes() && lanes.len() == seen.len(),
-            "{seen:?}, expected {:?}",
+            lanes == self.served_lanes() && lanes.len() == observed.len(),
+            "{observed:?}, expected {:?}",
             self.lanes
         );
         Ok(())
     }
 
     /// Compares the registered sessions, each with the beat and text of its last heartbeat.
-    pub(super) fn check_registered(&self, seen: &[SessionSnapshot]) -> Result<()> {
-        let names: BTreeSet<_> = seen.iter().map(|seen| &seen.session).collect();
+    pub(super) fn check_registered(&self, observed: &[SessionSnapshot]) -> Result<()> {
+        let names: BTreeSet<_> = observed.iter().map(|observed| &observed.session).collect();
         let expected: BTreeSet<_> = self.sessions.keys().collect();
         ensure!(
-            names == expected && names.len() == seen.len(),
+            names == expected && names.len() == observed.len(),
             "{names:?}, expected {expected:?}"
         );
-        self.check_sessions(seen.iter())
+        self.check_sessions(observed.iter())
     }
 
     pub(super) fn check_sessions<'a>(
         &self,
-        seen: impl Iterator<Item = &'a SessionSnapshot>,
+        observed: impl Iterator<Item = &'a SessionSnapshot>,
     ) -> Result<()> {
-        for seen in seen {
+        for observed in observed {
             let beat = self
                 .sessions
-                .get(&seen.session)
+                .get(&observed.session)
                 .context("a session that is not registered")?;
             ensure!(
-                seen.beat == *beat,
+                observed.beat == *beat,
                 "the beat of {} is {}, expected {beat}",
-                seen.session,
-                seen.beat
+                observed.session,
+                observed.beat
             );
             ensure!(
-                seen.info == Some(crate::fixture::info(&seen.session)),
-                "the words of {seen:?}"
+                observed.info == Some(crate::fixture::info(&observed.session)),
+                "the words of {observed:?}"
             );
         }
         Ok(())
@@ -300,11 +307,11 @@ impl Model {
 }
 
 /// Whether a query wants a job; `None` when the exact moment or the store's own words decide.
-fn wanted(
+fn matches_query(
     job: &ModelJob,
     may_start: Option<bool>,
     query: &JobListQuery,
-    now: Window,
+    now: TimeWindow,
 ) -> Option<bool> {
     let of_lane = query
         .queue
@@ -313,7 +320,7 @@ fn wanted(
         && query.kind.as_ref().is_none_or(|kind| *kind == job.job.kind);
     let ended = job
         .finished()
-        .map(|finished| (finished.ended.lo, job.life.ended_ms()));
+        .map(|finished| (finished.ended.lo, job.history.ended_ms()));
     let (settled_ms, since_of) = match ended {
         Some((settled_ms, ended)) => (
             settled_ms,
@@ -331,18 +338,27 @@ fn wanted(
     let error = query
         .error
         .as_ref()
-        .map_or(Some(true), |text| job.life.error_has(text));
+        .map_or(Some(true), |text| job.history.error_has(text));
     let states = job.states(now);
     // For each state that it may be in: whether the query wants that.
-    let wants = |state: &JobState| match query.blocked.filter(|_| *state == JobState::Ready) {
+    let matches_state = |state: &JobState| match query.blocked.filter(|_| *state == JobState::Ready)
+    {
         _ if !query.states.is_empty() && !query.states.contains(state) => Some(false),
         Some(blocked) => may_start.map(|may_start| may_start != blocked),
         None => Some(true),
     };
-    if error == Some(false) || states.iter().all(|state| wants(state) == Some(false)) {
+    if error == Some(false)
+        || states
+            .iter()
+            .all(|state| matches_state(state) == Some(false))
+    {
         return Some(false);
     }
-    if sure && states.iter().all(|state| wants(state) == Some(true)) {
+    if sure
+        && states
+            .iter()
+            .all(|state| matches_state(state) == Some(true))
+    {
         error
     } else {
         None

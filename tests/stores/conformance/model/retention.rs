@@ -7,57 +7,59 @@ use hourhand_core::job::{IdReservation, JobState, id_until};
 use hourhand_core::names::Name;
 use hourhand_store::{IdRetention, Lane, Retention};
 
-use super::hits::Rule;
-use super::job::{Finished, ModelJob, Spot};
-use super::ops::{Answer, Op};
-use super::state::{Index, Key, Model, Remembered, Seen};
-use super::window::Window;
+use super::coverage::StoreRule;
+use super::job::{FinishedJob, JobPhase, ModelJob};
+use super::ops::{StoreOp, StoreReply};
+use super::state::{FinishedIndex, JobKey, RetainedId, StepObservation, StoreModel};
+use super::window::TimeWindow;
 
 /// The most bytes of a record beyond its payload and result, for a job and for an event.
 const RECORD_BYTES: usize = 1_000;
 
-impl Model {
+impl StoreModel {
     /// The end of a job. A runner says how long the id stays taken. Without a runner, `memory` is `None`.
     pub(super) fn finish(
         &mut self,
-        key: &Key,
+        key: &JobKey,
         state: JobState,
-        kept: Retention,
-        memory: Option<IdRetention>,
-        now: Window,
+        retention: Retention,
+        id_retention: Option<IdRetention>,
+        now: TimeWindow,
     ) {
         let Some(job) = self.jobs.get_mut(key) else {
             return;
         };
         let (before, lane) = (job.clone(), job.lane());
-        let forget = match (memory, id_until(&job.job.meta)) {
+        let id_expiry = match (id_retention, id_until(&job.job.meta)) {
             (None, Some(IdReservation::For(ms))) => now.later(job.enqueued.plus(ms)),
             (None, Some(_)) => now,
-            _ => now.plus(memory.unwrap_or_default().age_ms),
+            _ => now.plus(id_retention.unwrap_or_default().age_ms),
         };
-        let expire = kept.age_ms.map(|age_ms| now.plus(age_ms));
-        job.spot = Spot::Finished(Finished {
+        let record_expiry = retention.age_ms.map(|age_ms| now.plus(age_ms));
+        job.phase = JobPhase::Finished(FinishedJob {
             state,
             ended: now,
-            expire,
-            forget,
+            record_expiry,
+            id_expiry,
         });
         job.holds_key = state == JobState::Dead && job.dead_keeps_key && job.has_ordering_key();
         job.is_member = false;
-        job.ended_under = kept.bytes;
+        job.pending_byte_limit = retention.bytes;
         self.leave_batches(&before, Some(state), now);
-        let keeps_nothing = [kept.age_ms, kept.count, kept.bytes].contains(&Some(0));
+        let keeps_nothing = [retention.age_ms, retention.count, retention.bytes].contains(&Some(0));
         let is_spared = self.is_spared(&self.jobs[key]);
-        self.hits
-            .add_if(keeps_nothing && is_spared, Rule::RetentionSparesDeadLetter);
+        self.coverage.add_if(
+            keeps_nothing && is_spared,
+            StoreRule::RetentionSparesDeadLetter,
+        );
         if keeps_nothing && !is_spared {
-            if state == JobState::Dead && kept.age_ms != Some(0) {
-                self.dropped(&key.0, 1, 1);
+            if state == JobState::Dead && retention.age_ms != Some(0) {
+                self.count_dropped(&key.0, 1, 1);
             }
             self.drop_finished(key, now);
             return;
         }
-        let added = self.added.entry((lane, state)).or_insert((0, kept));
+        let added = self.added.entry((lane, state)).or_insert((0, retention));
         added.0 += 1;
     }
 
@@ -67,41 +69,42 @@ impl Model {
             && self
                 .jobs
                 .values()
-                .any(|other| other.waits() && other.gate() == job.gate())
+                .any(|other| other.is_waiting() && other.gate() == job.gate())
     }
 
     /// Removes a waiting job. Its batch counts it as cancelled.
-    pub(super) fn remove_waiting(&mut self, key: &Key, now: Window) {
+    pub(super) fn remove_waiting(&mut self, key: &JobKey, now: TimeWindow) {
         if let Some(job) = self.jobs.remove(key) {
             self.leave_batches(&job, Some(JobState::Cancelled), now);
         }
     }
 
     /// Removes the record of a finished job. A chosen id is remembered until it expires.
-    pub(super) fn drop_finished(&mut self, key: &Key, now: Window) {
+    pub(super) fn drop_finished(&mut self, key: &JobKey, now: TimeWindow) {
         let Some(job) = self.jobs.remove(key) else {
             return;
         };
         let due_ms = job.due();
-        let Some(finished) = job.finished().filter(|_| job.explicit) else {
+        let Some(finished) = job.finished().filter(|_| job.has_chosen_id) else {
             return;
         };
-        let (state, forget) = (finished.state, finished.forget);
-        if forget.hi > now.lo {
-            let old = Remembered {
+        let (state, id_expiry) = (finished.state, finished.id_expiry);
+        if id_expiry.hi > now.lo {
+            let old = RetainedId {
                 state,
                 due_ms,
-                forget,
-                maybe_gone: forget.lo <= now.hi,
+                id_expiry,
+                maybe_gone: id_expiry.lo <= now.hi,
             };
-            self.remembered.insert(key.clone(), old);
+            self.retained_ids.insert(key.clone(), old);
         }
     }
 
     /// The finished indexes to read after a step. Only the store knows what its limits remove: it depends on the size
     /// of a record, and on the order within one millisecond.
-    pub(super) fn watched(&self, op: &Op) -> HashSet<Index> {
-        let limited = |kept: &Retention| kept.count.is_some() || kept.bytes.is_some();
+    pub(super) fn affected_indexes(&self, op: &StoreOp) -> HashSet<FinishedIndex> {
+        let limited =
+            |retention: &Retention| retention.count.is_some() || retention.bytes.is_some();
         let ends = [JobState::Completed, JobState::Dead, JobState::Cancelled];
         let indexes = |lanes: Vec<Lane>, states: &[JobState]| {
             let of = |lane: Lane| {
@@ -113,32 +116,35 @@ impl Model {
             lanes.into_iter().map(Lane::served).flat_map(of).collect()
         };
         match op {
-            Op::Settle(settlements) => {
+            StoreOp::Settle(settlements) => {
                 let some = settlements.iter().filter(|s| limited(&s.retention));
                 indexes(some.map(|s| s.lane.clone()).collect(), &ends)
             }
-            Op::Reclaim(leases, _) => indexes(
-                leases.iter().map(|seen| seen.lane.clone()).collect(),
+            StoreOp::Reclaim(leases, _) => indexes(
+                leases
+                    .iter()
+                    .map(|observed| observed.lane.clone())
+                    .collect(),
                 &ends[1..],
             ),
-            Op::Cancel(_, kept) if limited(kept) => {
+            StoreOp::Cancel(_, retention) if limited(retention) => {
                 let jobs = self
-                    .touched(op, &Answer::Nothing)
+                    .affected_jobs(op, &StoreReply::Nothing)
                     .into_iter()
                     .filter_map(|key| self.jobs.get(&key));
                 indexes(jobs.map(ModelJob::lane).collect(), &ends[2..])
             }
-            Op::Prune => indexes(self.lanes.iter().cloned().collect(), &ends),
+            StoreOp::Prune => indexes(self.lanes.iter().cloned().collect(), &ends),
             _ => HashSet::new(),
         }
     }
 
     /// The jobs of a finished index.
-    fn index(
+    fn finished_index(
         &self,
         lane: &Lane,
         state: JobState,
-    ) -> impl Iterator<Item = (&Key, &ModelJob, &Finished)> + use<'_> {
+    ) -> impl Iterator<Item = (&JobKey, &ModelJob, &FinishedJob)> + use<'_> {
         let lane = lane.clone();
         let all = self.jobs.iter().filter(move |(_, job)| job.lane() == lane);
         let finished = all.filter_map(|(key, job)| Some((key, job, job.finished()?)));
@@ -146,41 +152,47 @@ impl Model {
     }
 
     /// Removes what limits in number and bytes have removed in a step.
-    pub(super) fn trim(&mut self, seen: &Seen, now: Window) -> Result<()> {
+    pub(super) fn trim(&mut self, observed: &StepObservation, now: TimeWindow) -> Result<()> {
         // A job that is over the limit by itself loses its logs.
         for (key, job) in &mut self.jobs {
-            let Some(limit) = job.ended_under.take().map(|bytes| bytes as usize) else {
+            let Some(limit) = job.pending_byte_limit.take().map(|bytes| bytes as usize) else {
                 continue;
             };
             if job.logs.iter().all(|(.., text)| text.is_empty()) {
                 continue;
             }
-            if seen.logged.contains(key) {
+            if observed.with_logs.contains(key) {
                 ensure!(
-                    least_bytes(job) <= limit,
+                    min_bytes(job) <= limit,
                     "{key:?} keeps its logs, and is over {limit} bytes"
                 );
-            } else if most_bytes(job) > limit {
+            } else if max_bytes(job) > limit {
                 job.drop_logs();
             }
         }
-        for ((lane, state), (added, kept)) in std::mem::take(&mut self.added) {
-            if kept.count.is_none() && kept.bytes.is_none() {
+        for ((lane, state), (added, retention)) in std::mem::take(&mut self.added) {
+            if retention.count.is_none() && retention.bytes.is_none() {
                 continue;
             }
-            let left = seen
-                .kept
+            let remaining = observed
+                .indexes
                 .get(&(lane.clone(), state))
                 .context("an index that nobody looked at")?;
             let gone = self
-                .trimmed(&lane, state, left, added, kept)
-                .with_context(|| format!("retention of {state} jobs of {lane:?} by {kept:?}"))?;
+                .check_trimmed(&lane, state, remaining, added, retention)
+                .with_context(|| {
+                    format!("retention of {state} jobs of {lane:?} by {retention:?}")
+                })?;
             for key in gone {
-                let expire = self.jobs.get(&key).and_then(|job| job.finished()?.expire);
-                let early =
-                    |at: fn(Window) -> u64, now: u64| u64::from(expire.is_none_or(|e| at(e) > now));
+                let record_expiry = self
+                    .jobs
+                    .get(&key)
+                    .and_then(|job| job.finished()?.record_expiry);
+                let early = |at: fn(TimeWindow) -> u64, now: u64| {
+                    u64::from(record_expiry.is_none_or(|e| at(e) > now))
+                };
                 if state == JobState::Dead {
-                    self.dropped(
+                    self.count_dropped(
                         &lane.queue,
                         early(|e| e.lo, now.hi),
                         early(|e| e.hi, now.lo),
@@ -192,29 +204,32 @@ impl Model {
         Ok(())
     }
 
-    fn dropped(&mut self, queue: &Name, least: u64, most: u64) {
+    fn count_dropped(&mut self, queue: &Name, least: u64, max: u64) {
         let dropped = &mut self.totals.entry(queue.clone()).or_default().dropped;
-        *dropped = (dropped.0 + least, dropped.1 + most);
+        *dropped = (dropped.0 + least, dropped.1 + max);
     }
 
-    fn trimmed(
+    fn check_trimmed(
         &self,
         lane: &Lane,
         state: JobState,
-        left: &BTreeSet<Key>,
+        remaining: &BTreeSet<JobKey>,
         added: usize,
-        kept: Retention,
-    ) -> Result<Vec<Key>> {
-        let all: Vec<_> = self.index(lane, state).collect();
+        retention: Retention,
+    ) -> Result<Vec<JobKey>> {
+        let all: Vec<_> = self.finished_index(lane, state).collect();
         ensure!(
-            left.iter().all(|key| all.iter().any(|of| of.0 == key)),
-            "there is what should not be: {left:?}"
+            remaining.iter().all(|key| all.iter().any(|of| of.0 == key)),
+            "there is what should not be: {remaining:?}"
         );
         let gone: Vec<_> = all
             .iter()
-            .filter(|(key, ..)| !left.contains(*key))
+            .filter(|(key, ..)| !remaining.contains(*key))
             .collect();
-        let stay: Vec<_> = all.iter().filter(|(key, ..)| left.contains(*key)).collect();
+        let stay: Vec<_> = all
+            .iter()
+            .filter(|(key, ..)| remaining.contains(*key))
+            .collect();
         ensure!(
             !gone.iter().any(|(_, job, _)| self.is_spared(job)),
             "a dead letter went that jobs wait for"
@@ -223,7 +238,7 @@ impl Model {
             .iter()
             .filter(|(_, job, _)| !self.is_spared(job))
             .collect();
-        let over = kept
+        let over = retention
             .count
             .map_or(0, |count| all.len().saturating_sub(count as usize));
         // One call is limited, but it removes at least as many as it adds.
@@ -232,8 +247,8 @@ impl Model {
             "{} of {over} went",
             gone.len()
         );
-        let least: usize = stay.iter().map(|(_, job, _)| least_bytes(job)).sum();
-        let bytes_max = kept.bytes.map_or(usize::MAX, |bytes| bytes as usize);
+        let least: usize = stay.iter().map(|(_, job, _)| min_bytes(job)).sum();
+        let bytes_max = retention.bytes.map_or(usize::MAX, |bytes| bytes as usize);
         ensure!(
             least <= bytes_max || gone.len() > added || may_go.is_empty(),
             "{least} bytes and more stay"
@@ -241,17 +256,13 @@ impl Model {
         if gone.len() > over {
             let last = gone
                 .iter()
-                .map(|(_, job, _)| most_bytes(job))
+                .map(|(_, job, _)| max_bytes(job))
                 .max()
                 .unwrap_or(0);
-            let most = stay
-                .iter()
-                .map(|(_, job, _)| most_bytes(job))
-                .sum::<usize>()
-                + last;
+            let max = stay.iter().map(|(_, job, _)| max_bytes(job)).sum::<usize>() + last;
             ensure!(
-                most > bytes_max,
-                "{} went, of {over} too many, and {most} bytes fit",
+                max > bytes_max,
+                "{} went, of {over} too many, and {max} bytes fit",
                 gone.len()
             );
         }
@@ -273,25 +284,30 @@ impl Model {
     }
 
     /// Checks that everything expired is gone, and nothing else.
-    pub(super) fn prune(&mut self, seen: &Seen, pruned: u64, now: Window) -> Result<()> {
+    pub(super) fn prune(
+        &mut self,
+        observed: &StepObservation,
+        pruned: u64,
+        now: TimeWindow,
+    ) -> Result<()> {
         let mut all_gone = Vec::new();
-        for ((lane, state), left) in &seen.kept {
-            for (key, job, finished) in self.index(lane, *state) {
-                let stays = left.contains(key);
-                match finished.expire {
+        for ((lane, state), remaining) in &observed.indexes {
+            for (key, job, finished) in self.finished_index(lane, *state) {
+                let stays = remaining.contains(key);
+                match finished.record_expiry {
                     _ if self.is_spared(job) => {
                         ensure!(stays, "{key:?} is gone, although jobs wait for it")
                     }
-                    Some(expire) if expire.hi <= now.lo => {
+                    Some(record_expiry) if record_expiry.hi <= now.lo => {
                         ensure!(
                             !stays,
-                            "{key:?} stays, although its time was over at {expire:?}"
+                            "{key:?} stays, although its time was over at {record_expiry:?}"
                         );
                     }
-                    Some(expire) if expire.lo <= now.hi => {}
-                    expire => ensure!(
+                    Some(record_expiry) if record_expiry.lo <= now.hi => {}
+                    record_expiry => ensure!(
                         stays,
-                        "{key:?} is gone, although it may stay until {expire:?}"
+                        "{key:?} is gone, although it may stay until {record_expiry:?}"
                     ),
                 }
                 if !stays {
@@ -307,19 +323,19 @@ impl Model {
         for key in all_gone {
             self.drop_finished(&key, now);
         }
-        self.remembered.retain(|_, old| {
-            old.maybe_gone |= old.forget.lo <= now.hi;
-            old.forget.hi > now.lo
+        self.retained_ids.retain(|_, old| {
+            old.maybe_gone |= old.id_expiry.lo <= now.hi;
+            old.id_expiry.hi > now.lo
         });
         Ok(())
     }
 }
 
-fn least_bytes(job: &ModelJob) -> usize {
+fn min_bytes(job: &ModelJob) -> usize {
     let logs: usize = job.logs.iter().map(|(.., text)| text.len()).sum();
     job.job.payload.len() + logs + job.result.as_ref().map_or(0, |result| result.len())
 }
 
-fn most_bytes(job: &ModelJob) -> usize {
-    least_bytes(job) + RECORD_BYTES + job.life.bytes_max()
+fn max_bytes(job: &ModelJob) -> usize {
+    min_bytes(job) + RECORD_BYTES + job.history.bytes_max()
 }
