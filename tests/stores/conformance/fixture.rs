@@ -3,16 +3,19 @@
 //! All assertions go through the [`Store`] trait. A [`Fixture`] only starts a store, opens it again, and damages its
 //! data in ways that the trait does not offer.
 
+use std::collections::HashMap;
 use std::ops::Deref;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_core::job::{JobState, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outcome::Outcome;
+use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{
-    AttemptDetails, ClaimReply, ClaimRequest, ClaimedJob, IdRetention, JobListQuery, JobRef, Lane,
-    LaneClaimRequest, Lease, Retention, RunnerInfo, SessionId, SettleReply, Settlement, Store,
+    AttemptDetails, BATCH_MAX, ClaimReply, ClaimRequest, ClaimedJob, HeartbeatReply, IdRetention,
+    JobListQuery, JobRef, Lane, LaneClaimRequest, Lease, ListedLease, Retention, RunnerInfo,
+    SessionId, SettleReply, Settlement, Store,
 };
 
 /// The namespace of a fixture's first store.
@@ -35,7 +38,7 @@ pub trait Fixture: Sized + Send + Sync {
         self.open_with(namespace, IdRetention::default()).await
     }
 
-    /// The same with another memory of ids.
+    /// Opens another namespace, with its own retention of ids.
     async fn open_with(&self, namespace: &str, id_memory: IdRetention) -> Self::Store;
 
     /// Deletes a waiting job's record and leaves its index entry.
@@ -50,7 +53,7 @@ pub trait Fixture: Sized + Send + Sync {
     /// Puts foreign data where a settle writes. Returns the contents of the whole store, for a comparison.
     async fn write_foreign_data(&self) -> Vec<u8>;
 
-    /// The contents of the whole store, for a comparison with [`write_foreign_data`](Self::write_foreign_data)'s answer.
+    /// The contents of the whole store, to check that a call has changed nothing.
     async fn contents(&self) -> Vec<u8>;
 
     /// The problems inside the store: jobs in no index or in two, wrong counters. Empty when there are none.
@@ -62,7 +65,7 @@ pub trait Fixture: Sized + Send + Sync {
     /// Restores a backup; an empty one empties the store.
     async fn restore(&self, backup: &[(Vec<u8>, Vec<u8>)]);
 
-    /// Deletes a session by hand.
+    /// Deletes a session's registration, and leaves its leases.
     async fn lose_session(&self, session: &SessionId);
 
     /// Changes the wall clock of the store's machine. False if a test cannot do that.
@@ -95,14 +98,14 @@ pub const LOOK_AHEAD_MS: u64 = 1_800_000;
 /// A delay within that reach, which outlasts every test.
 pub const SOON_MS: u64 = 1_200_000;
 /// The deadline for a call or a signal. It only ends a test that hangs.
-pub const HANG_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A name.
+/// Parses a name, which must be valid.
 pub fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
 }
 
-/// An id.
+/// Parses a job id, which must be valid.
 pub fn id(text: &str) -> JobId {
     JobId::new(text).expect("an id")
 }
@@ -120,7 +123,7 @@ pub fn job(kind: &str) -> NewJob {
     NewJob::new(name(kind))
 }
 
-/// The same with an id.
+/// Like [`job`], with a chosen id.
 pub fn job_with_id(kind: &str, text: &str) -> NewJob {
     NewJob {
         id: Some(id(text)),
@@ -128,7 +131,7 @@ pub fn job_with_id(kind: &str, text: &str) -> NewJob {
     }
 }
 
-/// The place of a job on its kind's own queue.
+/// A reference to a job on its kind's own queue.
 pub fn job_ref(kind: &str, text: &str) -> JobRef {
     JobRef {
         queue: name(kind),
@@ -139,9 +142,9 @@ pub fn job_ref(kind: &str, text: &str) -> JobRef {
 /// Enqueues any number of jobs in batches. Returns their ids in order.
 pub async fn enqueue_all(store: &dyn Store, jobs: &[NewJob]) -> Vec<JobId> {
     let mut ids = Vec::with_capacity(jobs.len());
-    for batch in jobs.chunks(hourhand_store::BATCH_MAX) {
+    for batch in jobs.chunks(BATCH_MAX) {
         let enqueued = store.enqueue(batch).await.expect("the store takes jobs");
-        ids.extend(enqueued.into_iter().map(|e| e.id));
+        ids.extend(enqueued.into_iter().map(|reply| reply.id));
     }
     ids
 }
@@ -171,10 +174,11 @@ pub async fn state(store: &dyn Store, id: &JobId) -> JobState {
     view(store, id).await.state
 }
 
-/// All jobs that a query wants, page after page.
+/// All jobs that match a query, from all pages.
 pub async fn list_all(store: &dyn Store, query: &JobListQuery) -> Vec<JobView> {
     let mut query = query.clone();
     let mut items = Vec::new();
+
     loop {
         let page = store.list(&query).await.expect("list answers");
         assert!(
@@ -182,6 +186,7 @@ pub async fn list_all(store: &dyn Store, query: &JobListQuery) -> Vec<JobView> {
             "a page holds at most what was asked for"
         );
         items.extend(page.items);
+
         let Some(cursor) = page.cursor else {
             return items;
         };
@@ -191,20 +196,18 @@ pub async fn list_all(store: &dyn Store, query: &JobListQuery) -> Vec<JobView> {
 }
 
 /// The number of jobs in each state, by their records.
-pub async fn count_by_state(
-    store: &dyn Store,
-    queue: &str,
-) -> std::collections::HashMap<JobState, u64> {
+pub async fn count_by_state(store: &dyn Store, queue: &str) -> HashMap<JobState, u64> {
     let query = JobListQuery {
         queue: Some(name(queue)),
         limit: 1_000,
         ..JobListQuery::default()
     };
-    let mut tally = std::collections::HashMap::new();
+
+    let mut counts = HashMap::new();
     for view in list_all(store, &query).await {
-        *tally.entry(view.state).or_default() += 1;
+        *counts.entry(view.state).or_default() += 1;
     }
-    tally
+    counts
 }
 
 /// A runner without a loop. It claims and settles on demand.
@@ -229,6 +232,7 @@ impl<'a> ManualRunner<'a> {
             .iter()
             .map(|kind| LaneClaimRequest::new(lane(kind), 5))
             .collect();
+
         ClaimRequest {
             session: self.session.clone(),
             lanes,
@@ -267,12 +271,13 @@ impl<'a> ManualRunner<'a> {
             if let Some(job) = claimed.jobs.pop() {
                 return job;
             }
+
             let due_ms = claimed
                 .next_due_ms
                 .expect("a job of this kind is scheduled");
             let wait_us = (due_ms * 1_000).saturating_sub(claimed.now_us);
-            assert!(wait_us < 10_000_000, "due within a test's patience");
-            tokio::time::sleep(std::time::Duration::from_micros(wait_us)).await;
+            assert!(wait_us < 10_000_000, "the job is due within ten seconds");
+            tokio::time::sleep(Duration::from_micros(wait_us)).await;
         }
     }
 
@@ -296,12 +301,12 @@ impl<'a> ManualRunner<'a> {
         outcome: Outcome,
         retention: Retention,
     ) -> SettleReply {
-        self.settle_all(&[Settlement {
+        let settlement = Settlement {
             retention,
             ..settlement(job, outcome)
-        }])
-        .await
-        .remove(0)
+        };
+
+        self.settle_all(&[settlement]).await.remove(0)
     }
 
     pub async fn settle_all(&self, settlements: &[Settlement]) -> Vec<SettleReply> {
@@ -312,18 +317,16 @@ impl<'a> ManualRunner<'a> {
     }
 
     pub async fn complete(&self, job: &ClaimedJob) {
-        assert_eq!(
-            self.settle(job, Outcome::Completed { result: None }).await,
-            SettleReply::Done
-        );
+        let reply = self.settle(job, Outcome::Completed { result: None }).await;
+        assert_eq!(reply, SettleReply::Done);
     }
 
-    pub async fn heartbeat(&self) -> hourhand_store::HeartbeatReply {
+    pub async fn heartbeat(&self) -> HeartbeatReply {
         self.heartbeat_after(0).await
     }
 
-    /// A heartbeat of a runner that knows this beat.
-    pub async fn heartbeat_after(&self, last_beat: u64) -> hourhand_store::HeartbeatReply {
+    /// A heartbeat of a runner whose last reply had this beat.
+    pub async fn heartbeat_after(&self, last_beat: u64) -> HeartbeatReply {
         self.store
             .heartbeat(&self.session, &info(&self.session), last_beat, &[lane("a")])
             .await
@@ -341,6 +344,7 @@ pub fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
         handler: "0123456789ab".to_owned(),
         note: None,
     };
+
     Settlement {
         lease: job.lease.clone(),
         lane: job.lane.clone(),
@@ -356,16 +360,16 @@ pub fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
 /// A failure that asks for another attempt after `delay_ms`.
 pub fn retry(delay_ms: u64) -> Outcome {
     Outcome::Retry {
-        reason: hourhand_core::outcome::FailureReason::Error,
+        reason: FailureReason::Error,
         message: "not yet".to_owned(),
         delay_ms,
     }
 }
 
-/// The end of all attempts.
+/// A permanent failure.
 pub fn dead() -> Outcome {
     Outcome::Dead {
-        reason: hourhand_core::outcome::FailureReason::Permanent,
+        reason: FailureReason::Permanent,
         message: "no such order".to_owned(),
     }
 }
@@ -377,7 +381,7 @@ pub fn completed(result: &[u8]) -> Outcome {
     }
 }
 
-/// What a runner tells of itself.
+/// The runner's description in the heartbeats of a session.
 pub fn info(session: &SessionId) -> RunnerInfo {
     RunnerInfo {
         name: format!("host:{session}"),
@@ -400,8 +404,9 @@ pub fn info(session: &SessionId) -> RunnerInfo {
 }
 
 /// All leases, each once.
-pub async fn leases(store: &dyn Store) -> Vec<hourhand_store::ListedLease> {
-    let (mut all, mut cursor) = (Vec::new(), None);
+pub async fn leases(store: &dyn Store) -> Vec<ListedLease> {
+    let mut all = Vec::new();
+    let mut cursor = None;
     loop {
         let page = store.leases(cursor).await.expect("leases answers");
         all.extend(page.items);
@@ -410,6 +415,7 @@ pub async fn leases(store: &dyn Store) -> Vec<hourhand_store::ListedLease> {
             None => break,
         }
     }
+
     all.sort_unstable_by_key(|listed| (listed.lease.record, listed.lease.token));
     all.dedup();
     all

@@ -3,7 +3,7 @@
 //! tested in unexpected orders.
 //!
 //! Some runs also mix keys, limits, batches, `id_until`, `at_latest`, deadlines and schedules. They print how often each
-//! of these rules decided something (`hits`), and go on until each has.
+//! of these rules decided something (`coverage`), and go on until each has.
 //!
 //! The store has its own clock. The model only knows that a step happened between two readings of it. If a due time
 //! lies between them, both answers are right, but all answers of one call must be right at one moment.
@@ -19,6 +19,7 @@ mod effects;
 mod enqueue;
 mod gates;
 mod generate;
+mod heartbeat;
 mod history;
 mod job;
 mod offer;
@@ -32,13 +33,13 @@ mod state;
 mod window;
 
 use hourhand_core::clock::monotonic;
+use hourhand_harness::seeds::{seed, seed_or};
+use hourhand_harness::size::small_or_full;
 
 use self::actors::FeatureMix;
 use self::driver::ModelRun;
 use crate::fixture::Fixture;
 use crate::fixtures::cluster::ClusterFixture;
-use hourhand_harness::seeds::{seed, seed_or};
-use hourhand_harness::size::small_or_full;
 
 /// Steps of one run at full size.
 const STEPS: u64 = 2_600;
@@ -53,13 +54,8 @@ const SOAK_VARIABLE: &str = "HOURHAND_SOAK_SECONDS";
 async fn run<B: Fixture>(fixture: &B, seed: u64, mix: FeatureMix, steps: u64) {
     let mut model_run = ModelRun::new(fixture, seed, mix).await;
     let mut step = 0;
-    while step < steps
-        || mix == FeatureMix::AllFeatures
-            && model_run
-                .coverage()
-                .iter()
-                .any(|(_, coverage)| *coverage == 0)
-    {
+
+    while step < steps || (mix == FeatureMix::AllFeatures && !model_run.has_covered_all_rules()) {
         assert!(
             step < STEPS_MAX,
             "seed {seed} does not reach each rule: {:?}",
@@ -69,6 +65,7 @@ async fn run<B: Fixture>(fixture: &B, seed: u64, mix: FeatureMix, steps: u64) {
         step += 1;
     }
     model_run.end().await;
+
     #[allow(
         clippy::print_stdout,
         reason = "it shows which rules a run tests rarely"
@@ -104,6 +101,7 @@ pub async fn run_on_a_changing_cluster(fixture: ClusterFixture<1>) {
     let cluster = &fixture.cluster;
     let mut model_run = ModelRun::new(&fixture, seed_or(5), FeatureMix::Basic).await;
     let quarter: u64 = small_or_full(80, 200);
+
     for step in 0..4 * quarter {
         match (step / quarter, step % quarter) {
             (1, 0) => cluster.lock().move_slot(0),
@@ -125,20 +123,20 @@ pub async fn soak<B: Fixture>(store: &str) {
         .ok()
         .and_then(|text| text.parse().ok())
         .unwrap_or(60.0);
-    let (begun, mut steps) = (monotonic(), 0);
-    while begun.elapsed().as_secs_f64() < seconds {
+    let started = monotonic();
+    let mut steps = 0;
+
+    while started.elapsed().as_secs_f64() < seconds {
         let seed = seed();
         for mix in [FeatureMix::Basic, FeatureMix::AllFeatures] {
             run(&B::start().await, seed, mix, STEPS).await;
             steps += STEPS;
         }
-        #[allow(
-            clippy::print_stdout,
-            reason = "whoever waits for it sees that it goes on"
-        )]
+
+        #[allow(clippy::print_stdout, reason = "it shows the progress of a long run")]
         {
-            let passed = begun.elapsed().as_secs();
-            println!("{store}: seed {seed}: all steps agree; {steps} in {passed} s");
+            let elapsed = started.elapsed().as_secs();
+            println!("{store}: seed {seed}: all steps agree; {steps} in {elapsed} s");
         }
     }
 }

@@ -2,17 +2,18 @@
 
 use hourhand_harness::seeds::seed;
 
-/// xorshift64*.
+/// An xorshift64* generator. The harness's generator draws other numbers, and mutants depend on the steps that the
+/// fixed seeds draw with this one.
 pub struct XorshiftRng(u64);
 
 impl XorshiftRng {
-    /// The numbers of the test's seed.
+    /// A generator for the test's seed.
     pub fn seeded() -> Self {
         Self::for_step(seed(), 0)
     }
 
-    /// The numbers of one step of a run. They do not depend on other steps, so a run can be repeated although the clock
-    /// always differs.
+    /// A generator for one step of a run. It doesn't depend on the draws of other steps, so a run can be repeated
+    /// although the clock always differs.
     pub fn for_step(seed: u64, step: u64) -> Self {
         // splitmix64: similar seeds and steps give different numbers.
         let mut mixed = seed.wrapping_add(step.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15));

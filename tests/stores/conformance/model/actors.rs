@@ -6,7 +6,7 @@ use hourhand_store::{ClaimedJob, JobRef, ListedLease, SessionId};
 
 use super::generate::features::KindManifest;
 use super::ops::{StoreOp, StoreReply};
-use super::state::{JobKey, StoreModel};
+use super::state::{JobKey, StoreModel, key_of_job};
 use crate::random::XorshiftRng;
 
 /// Runners at a time.
@@ -14,7 +14,7 @@ const RUNNERS: usize = 3;
 /// How many old leases and ids are kept for later steps.
 const OLD_MAX: usize = 40;
 
-/// The features that a run uses. Stores take shorter ways as long as no job has a key.
+/// The features that a run uses. Stores take fast paths as long as no job has a key, so both mixes are needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FeatureMix {
     Basic,
@@ -44,7 +44,7 @@ pub(super) struct SimulatedActors {
     pub(super) old_leases: VecDeque<ListedLease>,
     /// Jobs that were claimed earlier.
     pub(super) claimed: VecDeque<ClaimedJob>,
-    /// Generated ids, and names of jobs whose ids newer ones have.
+    /// Ids that the store has generated, including the names `ID~RECORD` of superseded jobs.
     pub(super) generated_ids: VecDeque<JobKey>,
     /// The job that operators work on at present.
     pub(super) focused_job: Option<JobRef>,
@@ -70,6 +70,7 @@ impl SimulatedActors {
             focused_job: None,
             sessions_started: 0,
         };
+
         for _ in 0..RUNNERS {
             let runner = actors.new_runner();
             actors.runners.push(runner);
@@ -88,8 +89,9 @@ impl SimulatedActors {
     /// One runner crashes: its session is lost, and another takes its place.
     pub(super) fn crash(&mut self, random: &mut XorshiftRng) {
         let new_runner = self.new_runner();
-        let who = random.below(self.runners.len());
-        let gone = std::mem::replace(&mut self.runners[who], new_runner);
+        let index = random.below(self.runners.len());
+        let gone = std::mem::replace(&mut self.runners[index], new_runner);
+
         self.lost.push(gone.session);
         if self.lost.len() > 2 * RUNNERS {
             self.lost.remove(0);
@@ -101,9 +103,9 @@ impl SimulatedActors {
         if !self.lost.is_empty() && random.once_in(6) {
             return random.pick(&self.lost);
         }
-        self.runners[random.below(self.runners.len())]
-            .session
-            .clone()
+
+        let index = random.below(self.runners.len());
+        self.runners[index].session.clone()
     }
 
     /// Remembers what a step used, for later steps. `model` is the state before the step.
@@ -111,6 +113,7 @@ impl SimulatedActors {
         match (op, reply) {
             (StoreOp::Claim(request), StoreReply::Claimed(claimed)) => {
                 self.claimed.extend(claimed.jobs.iter().cloned());
+
                 let used = (request.due_max + request.ahead_max) as u64;
                 let of_session = |runner: &&mut SimulatedRunner| runner.session == request.session;
                 if let Some(runner) = self.runners.iter_mut().find(of_session) {
@@ -118,38 +121,43 @@ impl SimulatedActors {
                 }
             }
             (StoreOp::Settle(settlements), _) => {
-                let used =
-                    |observed: &ListedLease| settlements.iter().any(|s| s.lease == observed.lease);
-                self.old_leases
-                    .extend(model.leases().into_iter().filter(used));
+                for listed in model.leases() {
+                    if settlements
+                        .iter()
+                        .any(|settlement| settlement.lease == listed.lease)
+                    {
+                        self.old_leases.push_back(listed);
+                    }
+                }
             }
             (StoreOp::Reclaim(leases, _), _) => self.old_leases.extend(leases.iter().cloned()),
             (StoreOp::Enqueue(jobs), StoreReply::Enqueued(replies)) => {
-                let generated_ids = jobs.iter().zip(replies).filter(|(job, _)| job.id.is_none());
-                self.generated_ids.extend(
-                    generated_ids.map(|(job, actual)| (job.queue.clone(), actual.id.clone())),
-                );
+                for (job, reply) in jobs.iter().zip(replies) {
+                    if job.id.is_none() {
+                        self.generated_ids
+                            .push_back((job.queue.clone(), reply.id.clone()));
+                    }
+                }
             }
             (StoreOp::List(_), StoreReply::Views(views)) => {
-                let is_superseded = views
+                let superseded = views
                     .iter()
                     .filter(|view| view.job.id.as_str().contains('~'));
-                self.generated_ids.extend(
-                    is_superseded
-                        .map(|view| (view.job.queue.clone(), view.job.id.clone()))
-                        .take(5),
-                );
+                for view in superseded.take(5) {
+                    self.generated_ids.push_back(key_of_job(&view.job));
+                }
             }
             _ => {}
         }
-        while self.old_leases.len() > OLD_MAX {
-            self.old_leases.pop_front();
-        }
-        while self.claimed.len() > OLD_MAX {
-            self.claimed.pop_front();
-        }
-        while self.generated_ids.len() > OLD_MAX {
-            self.generated_ids.pop_front();
-        }
+
+        drop_oldest(&mut self.old_leases);
+        drop_oldest(&mut self.claimed);
+        drop_oldest(&mut self.generated_ids);
+    }
+}
+
+fn drop_oldest<T>(items: &mut VecDeque<T>) {
+    while items.len() > OLD_MAX {
+        items.pop_front();
     }
 }

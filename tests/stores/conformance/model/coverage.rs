@@ -81,14 +81,8 @@ impl RuleCoverage {
 
     /// Each rule with its hits in all these models.
     pub(super) fn sum(all: &[&Self]) -> Vec<(StoreRule, u64)> {
-        RULES
-            .iter()
-            .map(|rule| {
-                (
-                    *rule,
-                    all.iter().filter_map(|coverage| coverage.0.get(rule)).sum(),
-                )
-            })
-            .collect()
+        let total = |rule| all.iter().filter_map(|coverage| coverage.0.get(rule)).sum();
+
+        RULES.iter().map(|rule| (*rule, total(rule))).collect()
     }
 }

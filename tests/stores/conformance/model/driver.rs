@@ -3,16 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use anyhow::{Context, Result, ensure};
-use hourhand_core::job::JobState;
+use hourhand_core::job::{JobState, JobView};
 use hourhand_harness::seeds::SEED_VARIABLE;
-use hourhand_store::{BatchQuery, BatchSnapshot, JobListQuery, JobRef, Lane, Store};
+use hourhand_store::{BatchQuery, BatchSnapshot, JobListQuery, Lane, Store};
 
 use super::actors::{FeatureMix, SimulatedActors};
 use super::coverage::{RuleCoverage, StoreRule};
 use super::generate::next_op;
-use super::ops::{StoreOp, perform};
-use super::queries;
-use super::state::{JobKey, StepObservation, StoreModel};
+use super::ops::{StoreOp, StoreReply, perform};
+use super::state::{JobKey, StepObservation, StoreModel, key_of_job, to_job_ref};
 use super::window::TimeWindow;
 use crate::fixture::{self, Fixture, leases, list_all};
 use crate::random::XorshiftRng;
@@ -25,6 +24,10 @@ const CLOCK_SLACK_MS: u64 = 50_000;
 const LOGGED_STEPS: usize = 30;
 /// Characters of each step that it prints.
 const LOGGED_CHARACTERS: usize = 4_000;
+/// Jobs in one page, when a whole queue or index is listed.
+const PAGE_LIMIT: usize = 1_000;
+/// How many jobs have their logs checked in a complete comparison.
+const LOGS_COMPARED: usize = 5;
 
 /// One namespace, opened several times as by several processes, and its model.
 struct NamespaceUnderTest<S> {
@@ -34,7 +37,56 @@ struct NamespaceUnderTest<S> {
     actors: SimulatedActors,
 }
 
-/// A store in a run.
+impl<S: Store + std::ops::Deref<Target = dyn Store>> NamespaceUnderTest<S> {
+    async fn open(
+        fixture: &impl Fixture<Store = S>,
+        namespace: &'static str,
+        mix: FeatureMix,
+    ) -> Self {
+        let handles = vec![fixture.open(namespace).await, fixture.open(namespace).await];
+
+        Self {
+            namespace,
+            handles,
+            model: StoreModel::default(),
+            actors: SimulatedActors::new(mix),
+        }
+    }
+
+    /// Compares all data with the model. `step` varies the handle and the page size.
+    async fn compare_all(&mut self, step: usize) -> Result<()> {
+        let store = &self.handles[(step / 8) % self.handles.len()];
+        let model = &mut self.model;
+        let query = JobListQuery {
+            limit: [7, 50, 1_000][step % 3],
+            ..JobListQuery::default()
+        };
+
+        let before_ms = store.counts().await?.now_ms;
+        let views = list_all(store, &query).await;
+        let counts = store.counts().await?;
+        let window = TimeWindow {
+            lo: before_ms,
+            hi: counts.now_ms,
+        };
+
+        model.check_counts(&counts)?;
+        model.check_list(&query, &views, window)?;
+        model.check_leases(&leases(store).await)?;
+        model.check_buckets(&store.buckets(None).await?.items)?;
+        model.check_lanes(&store.lanes().await?)?;
+        model.check_registered(&store.sessions().await?)?;
+
+        let with_logs = model.jobs.iter().filter(|(_, job)| !job.logs.is_empty());
+        for (key, _) in with_logs.take(LOGS_COMPARED) {
+            let logs = store.logs(&to_job_ref(key)).await?;
+            model.check_logs(key, &logs)?;
+        }
+        Ok(())
+    }
+}
+
+/// One run of random steps, on a store and on its model.
 pub(super) struct ModelRun<'a, B: Fixture> {
     fixture: &'a B,
     seed: u64,
@@ -45,19 +97,11 @@ pub(super) struct ModelRun<'a, B: Fixture> {
 
 impl<'a, B: Fixture> ModelRun<'a, B> {
     pub(super) async fn new(fixture: &'a B, seed: u64, mix: FeatureMix) -> Self {
-        let mut namespaces = Vec::new();
-        for namespace in [fixture::NAMESPACE, "beside"] {
-            let handles = vec![fixture.open(namespace).await, fixture.open(namespace).await];
-            namespaces.push(NamespaceUnderTest {
-                namespace,
-                handles,
-                model: StoreModel::default(),
-                actors: SimulatedActors::new(mix),
-            });
-        }
-        let namespaces = namespaces
-            .try_into()
-            .unwrap_or_else(|_| unreachable!("there are two"));
+        let namespaces = [
+            NamespaceUnderTest::open(fixture, fixture::NAMESPACE, mix).await,
+            NamespaceUnderTest::open(fixture, "beside", mix).await,
+        ];
+
         Self {
             fixture,
             seed,
@@ -66,12 +110,16 @@ impl<'a, B: Fixture> ModelRun<'a, B> {
         }
     }
 
-    /// One step, checked.
+    /// Takes one step, and panics if the store and the model disagree.
     pub(super) async fn step(&mut self, step: u64) {
         let mut result = self.try_step(step).await;
         if result.is_ok() && step % COMPARE_ALL_EVERY == COMPARE_ALL_EVERY - 1 {
-            result = self.compare_all(step).await.context("a look at everything");
+            result = self
+                .compare_all(step)
+                .await
+                .context("the complete comparison");
         }
+
         if let Err(error) = result {
             self.fail(step, &error);
         }
@@ -90,6 +138,10 @@ impl<'a, B: Fixture> ModelRun<'a, B> {
             &self.namespaces[0].model.coverage,
             &self.namespaces[1].model.coverage,
         ])
+    }
+
+    pub(super) fn has_covered_all_rules(&self) -> bool {
+        self.coverage().iter().all(|(_, count)| *count > 0)
     }
 
     fn fail(&self, step: u64, error: &anyhow::Error) -> ! {
@@ -112,72 +164,90 @@ impl<'a, B: Fixture> ModelRun<'a, B> {
 
     async fn try_step(&mut self, step: u64) -> Result<()> {
         let mut random = XorshiftRng::for_step(self.seed, step);
-        let at = usize::from(random.once_in(8));
-        let handle = random.below(self.namespaces[at].handles.len());
-        let before = self.namespaces[at].handles[handle].counts().await?.now_ms;
-        let NamespaceUnderTest { model, actors, .. } = &mut self.namespaces[at];
-        let op = next_op(&mut random, model, actors, before);
-        // A command opens the store for one step, and knows nothing of the steps before.
-        let is_command = actors.uses_all_features && !op.needs_runner() && random.once_in(3);
-        let by = if is_command {
+        let index = usize::from(random.once_in(8));
+        let tested = &mut self.namespaces[index];
+        let handle = random.below(tested.handles.len());
+
+        let before_ms = tested.handles[handle].counts().await?.now_ms;
+        let op = next_op(&mut random, &tested.model, &mut tested.actors, before_ms);
+
+        // A command opens the store for one step, so it has nothing cached from earlier steps.
+        let is_command = tested.actors.uses_all_features && !op.needs_runner() && random.once_in(3);
+        let caller = if is_command {
             "command".to_owned()
         } else {
             handle.to_string()
         };
-        self.log_step(&format!("{step}.{at}.{by} at {before}: {op:?}"));
+        self.log_step(&format!("{step}.{index}.{caller} at {before_ms}: {op:?}"));
+
         if let StoreOp::StepClock(_) | StoreOp::PassTime(_) = op {
-            return self.move_clock(&op, at, before).await;
+            return self.move_clock(&op, index, before_ms).await;
         }
-        let tested = &mut self.namespaces[at];
+
+        let tested = &mut self.namespaces[index];
         let command = if is_command {
             Some(self.fixture.open(tested.namespace).await)
         } else {
             None
         };
         let store = command.as_ref().unwrap_or(&tested.handles[handle]);
+
         // On SQLite, a heartbeat in the other namespace also deletes the idle batches of this one.
-        if tested.actors.uses_all_features && tested.model.has_old_batch(TimeWindow::exact(before))
-        {
+        let before = TimeWindow::exact(before_ms);
+        if tested.actors.uses_all_features && tested.model.has_old_batch(before) {
             let batches = all_batches(store).await?;
-            tested
-                .model
-                .check_batches(&batches, TimeWindow::exact(before))?;
+            tested.model.check_batches(&batches, before)?;
         }
+
         let reply = perform(store, &op).await?;
         tested.actors.remember(&op, &reply, &tested.model);
+        self.check_step(index, handle, &op, reply, before_ms).await
+    }
+
+    /// Applies a step to the model of the namespace at `index`, and compares the result with the store.
+    async fn check_step(
+        &mut self,
+        index: usize,
+        handle: usize,
+        op: &StoreOp,
+        reply: StoreReply,
+        before_ms: u64,
+    ) -> Result<()> {
         // The store corrects its clock at the beginning of the step.
-        let clock_correction_ms = self.fixture.clock_correction_ms().await;
-        self.namespaces
-            .iter_mut()
-            .for_each(|tested| tested.model.correct_clock(clock_correction_ms));
-        let tested = &mut self.namespaces[at];
+        let correction_ms = self.fixture.clock_correction_ms().await;
+        for tested in &mut self.namespaces {
+            tested.model.correct_clock(correction_ms);
+        }
+
+        let tested = &self.namespaces[index];
         let store = &tested.handles[handle];
-        let mut observed = observe_step(store, &tested.model, &op, reply).await?;
+        let mut observed = observe_step(store, &tested.model, op, reply).await?;
         if tested.actors.uses_all_features {
             observed.batches = all_batches(store).await?;
         }
         let counts = store.counts().await?;
-        let recent_steps = format!("    at {}: {:?}", counts.now_ms, observed.reply);
-        let lo =
-            before.saturating_add_signed(clock_correction_ms) - u64::from(clock_correction_ms != 0);
+        self.log_step(&format!("    at {}: {:?}", counts.now_ms, observed.reply));
+
+        let rounding_ms = u64::from(correction_ms != 0);
         let window = TimeWindow {
-            lo,
+            lo: before_ms.saturating_add_signed(correction_ms) - rounding_ms,
             hi: counts.now_ms,
         };
-        self.log_step(&recent_steps);
-        let model = &mut self.namespaces[at].model;
-        model.step(&op, &observed, window)?;
+
+        let model = &mut self.namespaces[index].model;
+        model.step(op, &observed, window)?;
         model.check_counts(&counts).context("the counts")
     }
 
-    /// Changes the clocks of the store's machine, and the model's with them.
-    async fn move_clock(&mut self, op: &StoreOp, at: usize, before: u64) -> Result<()> {
+    /// Changes the clocks of the store's machine. The store's time must follow elapsed time, but not the wall clock.
+    async fn move_clock(&mut self, op: &StoreOp, index: usize, before: u64) -> Result<()> {
         let moved_ms = match op {
             StoreOp::StepClock(ms) if self.fixture.step_clock(*ms).await => 0,
             StoreOp::PassTime(ms) if self.fixture.pass_time(*ms).await => *ms,
             _ => return Ok(()),
         };
-        let after = self.namespaces[at].handles[0].counts().await?.now_ms;
+
+        let after = self.namespaces[index].handles[0].counts().await?.now_ms;
         let expected = before + moved_ms;
         let near = (expected..expected + CLOCK_SLACK_MS).contains(&after);
         ensure!(
@@ -187,51 +257,15 @@ impl<'a, B: Fixture> ModelRun<'a, B> {
         Ok(())
     }
 
-    /// Compares everything, through one of the open stores.
+    /// Compares both namespaces with their models, and checks the store's own invariants.
     async fn compare_all(&mut self, step: u64) -> Result<()> {
         for tested in &mut self.namespaces {
-            let store = &tested.handles[(step as usize / 8) % tested.handles.len()];
-            let before = store.counts().await?.now_ms;
-            let query = JobListQuery {
-                limit: [7, 50, 1_000][step as usize % 3],
-                ..JobListQuery::default()
-            };
-            let views = list_all(store, &query).await;
-            let counts = store.counts().await?;
-            tested.model.check_counts(&counts)?;
-            tested.model.check_list(
-                &query,
-                &views,
-                TimeWindow {
-                    lo: before,
-                    hi: counts.now_ms,
-                },
-            )?;
-            tested.model.check_leases(&leases(store).await)?;
-            tested
-                .model
-                .check_buckets(&store.buckets(None).await?.items)?;
-            tested.model.check_lanes(&store.lanes().await?)?;
-            tested.model.check_registered(&store.sessions().await?)?;
-            let with_logs = tested
-                .model
-                .jobs
-                .iter()
-                .filter(|(_, job)| !job.logs.is_empty());
-            for key in with_logs
-                .map(|(key, _)| key.clone())
-                .take(5)
-                .collect::<Vec<_>>()
-            {
-                let job = JobRef {
-                    queue: key.0.clone(),
-                    id: key.1.clone(),
-                };
-                tested.model.check_logs(&key, &store.logs(&job).await?)?;
-            }
+            tested.compare_all(step as usize).await?;
         }
-        let wrong = self.fixture.audit().await;
-        ensure!(wrong.is_empty(), "inside: {wrong:#?}");
+
+        let problems = self.fixture.audit().await;
+        ensure!(problems.is_empty(), "the audit found {problems:#?}");
+
         let found = self.fixture.store().doctor(false).await?;
         ensure!(found.is_empty(), "the doctor found {found:#?}");
         Ok(())
@@ -243,7 +277,7 @@ async fn observe_step(
     store: &dyn Store,
     model: &StoreModel,
     op: &StoreOp,
-    reply: super::ops::StoreReply,
+    reply: StoreReply,
 ) -> Result<StepObservation> {
     let mut views = BTreeMap::new();
     for key in model.affected_jobs(op, &reply) {
@@ -251,53 +285,30 @@ async fn observe_step(
         ensure!(found.len() < 2, "two jobs have one id: {found:?}");
         views.insert(key, found.pop());
     }
-    for (queue, id) in model.contested_ids(op) {
-        let old = model.jobs.get(&(queue.clone(), id.clone()));
-        let found = match old
-            .and_then(|old| old.record)
-            .filter(|_| op.new_ids().len() == 1)
-        {
-            Some(record) => {
-                store
-                    .find(Some(&queue), &fixture::id(&format!("{id}~{record}")))
-                    .await?
-            }
-            None => {
-                list_all(
-                    store,
-                    &JobListQuery {
-                        queue: Some(queue.clone()),
-                        limit: queries::INDEX_LIMIT,
-                        ..JobListQuery::default()
-                    },
-                )
-                .await
-            }
-        };
-        let renamed = found
-            .into_iter()
-            .filter(|view| view.job.id.as_str().starts_with(&format!("{id}~")));
-        views.extend(renamed.map(|view| ((queue.clone(), view.job.id.clone()), Some(view))));
+
+    for key in model.contested_ids(op) {
+        for view in superseded_jobs(store, model, op, &key).await? {
+            views.insert(key_of_job(&view.job), Some(view));
+        }
     }
+
     let mut indexes = HashMap::new();
     for (lane, state) in model.affected_indexes(op) {
         let remaining = list_finished(store, &lane, state).await;
         indexes.insert((lane, state), remaining);
     }
+
     let mut with_logs = BTreeSet::new();
     for key in indexes.values().flatten() {
-        let job = JobRef {
-            queue: key.0.clone(),
-            id: key.1.clone(),
-        };
         let is_new = model
             .jobs
             .get(key)
             .is_none_or(|job| job.finished().is_none());
-        if is_new && !store.logs(&job).await?.is_empty() {
+        if is_new && !store.logs(&to_job_ref(key)).await?.is_empty() {
             with_logs.insert(key.clone());
         }
     }
+
     Ok(StepObservation {
         reply,
         views,
@@ -307,20 +318,48 @@ async fn observe_step(
     })
 }
 
+/// The jobs that have lost this id to a newer job, and are now named `ID~RECORD`.
+async fn superseded_jobs(
+    store: &dyn Store,
+    model: &StoreModel,
+    op: &StoreOp,
+    key: &JobKey,
+) -> Result<Vec<JobView>> {
+    let (queue, id) = key;
+    let prefix = format!("{id}~");
+    let known_record = model.jobs.get(key).and_then(|old| old.record);
+
+    let mut views = match known_record {
+        Some(record) if op.new_ids().len() == 1 => {
+            let name = fixture::id(&format!("{prefix}{record}"));
+            store.find(Some(queue), &name).await?
+        }
+        _ => {
+            let query = JobListQuery {
+                queue: Some(queue.clone()),
+                limit: PAGE_LIMIT,
+                ..JobListQuery::default()
+            };
+            list_all(store, &query).await
+        }
+    };
+
+    views.retain(|view| view.job.id.as_str().starts_with(&prefix));
+    Ok(views)
+}
+
 /// The jobs of a finished index.
 async fn list_finished(store: &dyn Store, lane: &Lane, state: JobState) -> BTreeSet<JobKey> {
     let query = JobListQuery {
         queue: Some(lane.queue.clone()),
         kind: Some(lane.kind.clone()),
         states: vec![state],
-        limit: queries::INDEX_LIMIT,
+        limit: PAGE_LIMIT,
         ..JobListQuery::default()
     };
-    list_all(store, &query)
-        .await
-        .into_iter()
-        .map(|view| (view.job.queue, view.job.id))
-        .collect()
+
+    let views = list_all(store, &query).await;
+    views.iter().map(|view| key_of_job(&view.job)).collect()
 }
 
 async fn all_batches(store: &dyn Store) -> Result<Vec<BatchSnapshot>> {

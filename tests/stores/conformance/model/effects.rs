@@ -1,4 +1,4 @@
-//! The model's effects: jobs of a completion, and state that is checked and changed with it.
+//! The model's effects: the child jobs and the changes of state that are committed with a settlement.
 
 use std::collections::BTreeMap;
 
@@ -27,15 +27,13 @@ pub(super) struct ModelStateEntry {
 
 /// The effects that are written with a settlement.
 pub(super) fn effects_to_commit(settlement: &Settlement) -> Option<&HandlerEffects> {
-    let effects = settlement
-        .effects
-        .as_deref()
-        .filter(|effects| !effects.is_empty())?;
-    matches!(
+    let effects = settlement.effects.as_deref()?;
+    let can_commit = matches!(
         settlement.outcome,
         Outcome::Completed { .. } | Outcome::Snoozed { .. }
-    )
-    .then_some(effects)
+    );
+
+    (can_commit && !effects.is_empty()).then_some(effects)
 }
 
 /// The entries of a bucket, and the bytes of their keys and values.
@@ -55,15 +53,16 @@ impl StoreModel {
         effects: &HandlerEffects,
         now: TimeWindow,
     ) -> Option<Vec<SkippedChild>> {
-        let values = match effects.state.as_ref().map(|state| self.new_values(state)) {
+        let values = match &effects.state {
+            Some(state) => self.new_values(state)?,
             None => Vec::new(),
-            Some(Some(values)) => values,
-            Some(None) => return None,
         };
+
         let mut skipped = Vec::new();
         for child in &effects.children {
             let Some(id) = &child.id else { continue };
             let key = (child.queue.clone(), id.clone());
+
             // No child has the id of a finished job: whether that is remembered depends on the exact moment.
             if self.jobs.contains_key(&key) && !self.has_freed_id(child, &key, now) {
                 let is_duplicate = self.jobs[&key].job.kind == child.kind;
@@ -73,6 +72,7 @@ impl StoreModel {
                 });
                 continue;
             }
+
             self.coverage
                 .add_if(self.jobs.contains_key(&key), StoreRule::ChildTakesId);
             self.create(child, id, first_due(child, now), now);
@@ -80,6 +80,7 @@ impl StoreModel {
                 .entry(key)
                 .and_modify(|job| job.follows.retain(|record| *record != parent));
         }
+
         if let Some(state) = &effects.state {
             for ((key, _), value) in state.changes.iter().zip(values) {
                 self.write_entry(&state.bucket, key, value, None);
@@ -95,6 +96,7 @@ impl StoreModel {
                 .get(&state.bucket)
                 .and_then(|bucket| bucket.get(key))
         };
+
         for (key, version) in &state.reads {
             let is_unchanged = match found(key) {
                 None => *version == 0,
@@ -105,34 +107,45 @@ impl StoreModel {
                 return None;
             }
         }
-        let change = |(key, change): &(String, StateChange)| match change {
-            StateChange::Set(value) => Some(Some(value.clone())),
-            StateChange::Delete => Some(None),
-            StateChange::Add(by) => {
-                let before = whole_number(found(key).map(|entry| &entry.value[..]))?;
-                Some(Some(before.checked_add(*by)?.to_string().into()))
-            }
-        };
-        let values: Vec<Option<Bytes>> = state.changes.iter().map(change).collect::<Option<_>>()?;
-        let mut after = self.buckets.get(&state.bucket).cloned().unwrap_or_default();
-        let before = size(&after);
-        for ((key, _), value) in state.changes.iter().zip(&values) {
-            after.remove(key);
-            after.extend(value.clone().map(|value| {
-                (
+
+        let mut values = Vec::new();
+        for (key, change) in &state.changes {
+            let value = match change {
+                StateChange::Set(value) => Some(value.clone()),
+                StateChange::Delete => None,
+                StateChange::Add(amount) => {
+                    let before = whole_number(found(key).map(|entry| &entry.value[..]))?;
+                    let sum = before.checked_add(*amount)?;
+                    Some(sum.to_string().into())
+                }
+            };
+            values.push(value);
+        }
+
+        self.fits_in_bucket(state, &values).then_some(values)
+    }
+
+    /// A bucket that is over its limits need not shrink, but may not grow.
+    fn fits_in_bucket(&self, state: &StateEffects, values: &[Option<Bytes>]) -> bool {
+        let mut bucket = self.buckets.get(&state.bucket).cloned().unwrap_or_default();
+        let (entries_before, bytes_before) = size(&bucket);
+
+        for ((key, _), value) in state.changes.iter().zip(values) {
+            match value.clone() {
+                Some(value) => bucket.insert(
                     key.clone(),
                     ModelStateEntry {
                         value,
                         version: None,
                     },
-                )
-            }));
+                ),
+                None => bucket.remove(key),
+            };
         }
-        let now = size(&after);
-        // A bucket over its limits need not shrink, but may not grow.
-        let fits =
-            now.0 <= before.0.max(state.entries_max) && now.1 <= before.1.max(state.bytes_max);
-        fits.then_some(values)
+
+        let (entries, bytes) = size(&bucket);
+        entries <= entries_before.max(state.entries_max)
+            && bytes <= bytes_before.max(state.bytes_max)
     }
 
     fn write_entry(
@@ -144,9 +157,10 @@ impl StoreModel {
     ) {
         let entries = self.buckets.entry(bucket.clone()).or_default();
         match value {
-            Some(value) => drop(entries.insert(key.to_owned(), ModelStateEntry { value, version })),
-            None => drop(entries.remove(key)),
-        }
+            Some(value) => entries.insert(key.to_owned(), ModelStateEntry { value, version }),
+            None => entries.remove(key),
+        };
+
         if entries.is_empty() {
             self.buckets.remove(bucket);
         }
@@ -168,16 +182,22 @@ impl StoreModel {
             "{} values",
             found.values.len()
         );
+
         for (key, found) in keys.iter().zip(&found.values) {
             let entry = self
                 .buckets
                 .get(bucket)
                 .and_then(|entries| entries.get(key));
+
             match (entry.cloned(), found) {
                 (None, None) => {}
                 (Some(entry), Some(found)) if entry.value == found.value => match entry.version {
                     Some(version) => {
-                        ensure!(version == found.version, "{key} is of {}", found.version)
+                        ensure!(
+                            version == found.version,
+                            "{key} has version {}",
+                            found.version
+                        );
                     }
                     None => {
                         self.record_version(bucket, key, found.version)?;
@@ -190,7 +210,7 @@ impl StoreModel {
         Ok(())
     }
 
-    /// Notes an entry's version: no older one of the same key is the same.
+    /// Records an entry's version, which must be higher than all earlier versions of its key.
     fn record_version(&mut self, bucket: &Name, key: &str, version: u64) -> Result<()> {
         let last = self
             .versions
@@ -200,6 +220,7 @@ impl StoreModel {
             version > *last,
             "version {version} of {key} came after {last}"
         );
+
         *last = version;
         Ok(())
     }
@@ -252,6 +273,7 @@ impl StoreModel {
             .keys()
             .map(|bucket| (bucket, self.bucket_size(bucket)))
             .collect();
+
         ensure!(
             actual == expected,
             "the buckets are {actual:?}, expected {expected:?}"

@@ -1,4 +1,4 @@
-//! The model's enqueue: who gets an id, and how a debounce changes a waiting job.
+//! The model's enqueue: which job gets an id, and how a debounce changes a waiting job.
 
 mod ids;
 
@@ -30,7 +30,8 @@ impl StoreModel {
             replies.len(),
             jobs.len()
         );
-        // The jobs that this call made or moved: one call is one event.
+
+        // The jobs that this call has created or moved. One call adds at most one event to a job.
         let mut changed = BTreeSet::new();
         for (i, (job, reply)) in jobs.iter().zip(replies).enumerate() {
             self.enqueue_one(job, reply, now, &mut changed)
@@ -55,6 +56,7 @@ impl StoreModel {
                 reply.id
             ),
         }
+
         let expected = self.disposition(new_job, &key, reply.disposition, now);
         ensure!(
             reply.disposition == expected,
@@ -67,6 +69,7 @@ impl StoreModel {
         ) {
             return self.check_unchanged(&key, reply, now);
         }
+
         let due = if expected == EnqueueDisposition::Created {
             first_due(new_job, now)
         } else {
@@ -81,16 +84,18 @@ impl StoreModel {
             "due at {}, expected {due:?}",
             reply.due_ms
         );
+
         let expected_state = if reply.due_ms <= now.hi {
             JobState::Ready
         } else {
             JobState::Scheduled
         };
         ensure!(
-            reply.state == expected_state || due_is_open(reply.due_ms, now),
+            reply.state == expected_state || now.reached(reply.due_ms).is_none(),
             "{}, expected {expected_state}",
             reply.state
         );
+
         match expected {
             EnqueueDisposition::Created => {
                 self.create(new_job, &reply.id, TimeWindow::exact(reply.due_ms), now)
@@ -104,10 +109,12 @@ impl StoreModel {
 
     /// The new due time of a waiting job. A due job that stays due keeps its place.
     fn debounced_due(&mut self, key: &JobKey, new_job: &NewJob, now: TimeWindow) -> TimeWindow {
-        let (due, before) = (self.bounded_due(key, new_job, now), self.jobs[key].due());
+        let due = self.bounded_due(key, new_job, now);
+        let before = self.jobs[key].due();
         let keeps_place = (before..=now.hi).contains(&due.lo);
         self.coverage
             .add_if(keeps_place && before < due.lo, StoreRule::DueJobKeepsPlace);
+
         if keeps_place {
             TimeWindow::exact(before)
         } else {
@@ -117,7 +124,8 @@ impl StoreModel {
 
     /// The requested due time within `at_latest`, which limits only the wait before the first start.
     fn bounded_due(&mut self, key: &JobKey, new_job: &NewJob, now: TimeWindow) -> TimeWindow {
-        let (old, due) = (&self.jobs[key], first_due(new_job, now));
+        let old = &self.jobs[key];
+        let due = first_due(new_job, now);
         self.coverage.add_if(
             old.is_keyed != new_job.key().is_some(),
             StoreRule::DebounceCrossesLanes,
@@ -125,12 +133,14 @@ impl StoreModel {
         let Some(latest) = new_job.put_off_ms().map(|ms| old.enqueued.plus(ms)) else {
             return due;
         };
+
         let rule = if old.has_run {
             StoreRule::AtLatestSparesStartedJob
         } else {
             StoreRule::AtLatestLimitsDelay
         };
         self.coverage.add_if(latest.hi < due.lo, rule);
+
         match (old.has_run, new_job.on_conflict) {
             (false, _) => due.earlier(latest),
             // An event neither shortens a backoff nor extends it.
@@ -139,8 +149,7 @@ impl StoreModel {
         }
     }
 
-    /// What should happen to a job. If it depends on the exact moment whether its id is free, the store's answer
-    /// counts.
+    /// The expected result of enqueuing a job. If it depends on the exact moment, the store's reply decides.
     fn disposition(
         &mut self,
         new_job: &NewJob,
@@ -148,39 +157,19 @@ impl StoreModel {
         reported: EnqueueDisposition,
         now: TimeWindow,
     ) -> EnqueueDisposition {
-        if self.has_freed_id(new_job, key, now) {
+        if self.has_freed_id(new_job, key, now) || self.is_id_available(new_job, key, reported, now)
+        {
             return EnqueueDisposition::Created;
         }
-        let takes_place = matches!(
-            new_job.on_conflict,
-            OnConflict::Replace | OnConflict::Reschedule
-        );
+
         let job = self.jobs.get(key);
-        // Until when a finished job has the id.
-        let ended = match (job, self.retained_ids.get(key)) {
-            (Some(job), _) => job
-                .finished()
-                .filter(|_| !job.is_superseded)
-                .map(|end| (end.id_expiry, false)),
-            (None, Some(old)) => Some((old.id_expiry, old.maybe_gone)),
-            (None, None) => return EnqueueDisposition::Created,
-        };
-        if let Some((id_expiry, maybe_gone)) = ended {
-            match (now.reached(id_expiry.lo), now.reached(id_expiry.hi)) {
-                _ if takes_place => return EnqueueDisposition::Created,
-                (_, Some(true)) => return EnqueueDisposition::Created,
-                (Some(false), _) if !maybe_gone => {}
-                _ if reported == EnqueueDisposition::Created => return reported,
-                _ => {}
-            }
-        }
-        let free = job.is_some_and(|job| job.is_waiting() && !job.is_superseded);
         let is_prefetched =
             job.is_some_and(|job| job.active_lease().is_some() && !job.is_running(now));
         self.coverage.add_if(
-            takes_place && is_prefetched,
+            is_debounce(new_job) && is_prefetched,
             StoreRule::DebounceMeetsPrefetchedJob,
         );
+
         if job.is_some_and(|job| job.job.kind != new_job.kind) {
             self.coverage.add_if(
                 new_job.on_conflict == OnConflict::Keep,
@@ -188,27 +177,53 @@ impl StoreModel {
             );
             return EnqueueDisposition::Conflict;
         }
+
+        let can_change = job.is_some_and(|job| job.is_waiting() && !job.is_superseded);
         match new_job.on_conflict {
             OnConflict::Keep => EnqueueDisposition::Kept,
-            OnConflict::Replace if free => EnqueueDisposition::Replaced,
-            OnConflict::Reschedule if free && self.could_start(key, new_job, now) => {
+            OnConflict::Replace if can_change => EnqueueDisposition::Replaced,
+            OnConflict::Reschedule if can_change && self.could_start(key, new_job, now) => {
                 EnqueueDisposition::Rescheduled
             }
             _ => EnqueueDisposition::Conflict,
         }
     }
 
+    /// Whether an id is unused, or belongs to a finished job that doesn't block the new one.
+    fn is_id_available(
+        &self,
+        new_job: &NewJob,
+        key: &JobKey,
+        reported: EnqueueDisposition,
+        now: TimeWindow,
+    ) -> bool {
+        let (id_expiry, maybe_gone) = match (self.jobs.get(key), self.retained_ids.get(key)) {
+            (Some(job), _) => match job.finished() {
+                Some(finished) if !job.is_superseded => (finished.id_expiry, false),
+                _ => return false,
+            },
+            (None, Some(retained)) => (retained.id_expiry, retained.maybe_gone),
+            (None, None) => return true,
+        };
+
+        let was_created = reported == EnqueueDisposition::Created;
+        is_debounce(new_job) || has_id_expired(id_expiry, maybe_gone, now).unwrap_or(was_created)
+    }
+
     /// Whether a job could still start after a reschedule: it is due by its deadline, and does not wait for itself.
     fn could_start(&mut self, key: &JobKey, new_job: &NewJob, now: TimeWindow) -> bool {
-        let (due, old) = (self.debounced_due(key, new_job, now), &self.jobs[key]);
+        let due = self.debounced_due(key, new_job, now);
+        let old = &self.jobs[key];
+
         let deadline = deadline_of(&new_job.meta, now.minus(new_job.age_ms)).or(old.deadline);
         let is_late = deadline.is_some_and(|deadline| deadline.lo < due.lo);
         self.coverage
             .add_if(is_late, StoreRule::RescheduleMeetsDeadline);
-        !is_late
-            && new_job
-                .batch()
-                .is_none_or(|batch| old.job.key() != Some(ConcurrencyKey::AfterBatch(batch)))
+
+        let waits_for_itself = new_job
+            .batch()
+            .is_some_and(|batch| old.job.key() == Some(ConcurrencyKey::AfterBatch(batch)));
+        !is_late && !waits_for_itself
     }
 
     fn check_unchanged(&self, key: &JobKey, reply: &EnqueueReply, now: TimeWindow) -> Result<()> {
@@ -218,6 +233,7 @@ impl StoreModel {
             (None, Some(old)) => (vec![old.state], old.due_ms),
             (None, None) => anyhow::bail!("nothing of that id is known"),
         };
+
         ensure!(
             states.contains(&reply.state),
             "the old job is {}, expected {states:?}",
@@ -242,15 +258,18 @@ impl StoreModel {
         let order = self.next_order();
         let mut job = ModelJob::new(new_job, id, due, order, now.minus(new_job.age_ms));
         job.fixed_due_ms = fixed_due_time(new_job.due, now);
+
         let key = (new_job.queue.clone(), id.clone());
         self.retained_ids.remove(&key);
         job.follows = self.open_records_of_id(&key, now.lo);
+
         self.coverage
             .add_if(!job.follows.is_empty(), StoreRule::JobFollowsEarlierJob);
         self.coverage.add_if(
             due.hi < due_window(new_job.due, job.enqueued).lo,
             StoreRule::AtLatestLimitsFirstEnqueue,
         );
+
         if let Some(old) = self.insert(&key, job, now) {
             self.insert_superseded(old);
         }
@@ -272,13 +291,17 @@ impl StoreModel {
         let Some(old) = self.jobs.get(key).cloned() else {
             return;
         };
+
         let due = TimeWindow::exact(reply.due_ms);
         let mut accepted = now.minus(new_job.age_ms);
-        // It never gets the time of a job that has started.
+        // The new job never has the same enqueue time as an old job that has started.
         accepted.hi += u64::from(old.has_run && old.enqueued.contains(accepted.hi));
+
         let mut job = ModelJob::new(new_job, &reply.id, due, old.order, accepted);
-        (job.has_chosen_id, job.record) = (old.has_chosen_id, old.record);
+        job.has_chosen_id = old.has_chosen_id;
+        job.record = old.record;
         job.fixed_due_ms = fixed_due_time(new_job.due, now);
+
         if new_job.put_off_ms().is_some() && !old.has_run {
             job.enqueued = old.enqueued;
             job.history = JobHistory::new(old.enqueued);
@@ -289,17 +312,22 @@ impl StoreModel {
         if !old.has_run {
             job.follows.clone_from(&old.follows);
         }
+
         job.holds_key = old.holds_key && job.gate() == old.gate();
         job.has_had_turn = job.holds_key;
         self.coverage
             .add_if(job.holds_key, StoreRule::ReplaceKeepsKey);
-        let stays =
-            |batch: &&str| old.is_member && !job.is_member && job.awaited_batch() != Some(batch);
-        if let Some(batch) = old.job.batch().filter(stays) {
+
+        if let Some(batch) = old.job.batch()
+            && old.is_member
+            && !job.is_member
+            && job.awaited_batch() != Some(batch)
+        {
             set(&mut job.job.meta, META_BATCH, batch.to_owned());
             job.is_member = true;
             self.coverage.add(StoreRule::ReplaceKeepsBatch);
         }
+
         self.insert(key, job, now);
         self.leave_batches(&old, None, now);
     }
@@ -315,8 +343,10 @@ impl StoreModel {
         let Some(job) = self.jobs.get_mut(key) else {
             return;
         };
+
         job.set_due(TimeWindow::exact(reply.due_ms));
         job.fixed_due_ms = fixed_due_time(new_job.due, now);
+
         let accepted = now.minus(new_job.age_ms);
         if let Some(expiry) = job.expiry.and(expiry_of(&new_job.meta, accepted)) {
             job.expiry = Some(expiry.later(job.enqueued));
@@ -326,6 +356,7 @@ impl StoreModel {
             job.deadline = Some(deadline);
             self.coverage.add(StoreRule::RescheduleSetsDeadline);
         }
+
         if !has_event {
             job.history.rescheduled(job.attempt, now);
         }
@@ -337,10 +368,9 @@ impl StoreModel {
 
 /// The requested time of day, unless it has passed. Overdue jobs keep their order when the clock is corrected.
 pub(super) fn fixed_due_time(due: DueTime, now: TimeWindow) -> Option<u64> {
-    if let DueTime::At(ms) = due {
-        Some(ms).filter(|ms| *ms >= now.lo)
-    } else {
-        None
+    match due {
+        DueTime::At(ms) if ms >= now.lo => Some(ms),
+        _ => None,
     }
 }
 
@@ -355,15 +385,31 @@ pub(super) fn due_window(due: DueTime, now: TimeWindow) -> TimeWindow {
 /// When a new job is due that reaches the store at `now`.
 pub(super) fn first_due(new_job: &NewJob, now: TimeWindow) -> TimeWindow {
     let accepted = now.minus(new_job.age_ms);
-    let latest_ms = new_job.put_off_ms().filter(|_| {
-        matches!(
-            new_job.on_conflict,
-            OnConflict::Replace | OnConflict::Reschedule
-        )
-    });
-    due_window(new_job.due, accepted).earlier(accepted.plus(latest_ms.unwrap_or(u64::MAX)))
+    let due = due_window(new_job.due, accepted);
+
+    match new_job.put_off_ms() {
+        Some(latest_ms) if is_debounce(new_job) => due.earlier(accepted.plus(latest_ms)),
+        _ => due,
+    }
 }
 
-fn due_is_open(due_ms: u64, now: TimeWindow) -> bool {
-    now.reached(due_ms).is_none()
+/// Whether a new job changes a waiting job with the same id.
+fn is_debounce(new_job: &NewJob) -> bool {
+    matches!(
+        new_job.on_conflict,
+        OnConflict::Replace | OnConflict::Reschedule
+    )
+}
+
+/// Whether the id of a finished job has expired. `None` if that depends on the exact moment.
+pub(super) fn has_id_expired(
+    id_expiry: TimeWindow,
+    maybe_gone: bool,
+    now: TimeWindow,
+) -> Option<bool> {
+    match (now.reached(id_expiry.lo), now.reached(id_expiry.hi)) {
+        (_, Some(true)) => Some(true),
+        (Some(false), _) if !maybe_gone => Some(false),
+        _ => None,
+    }
 }

@@ -1,4 +1,4 @@
-//! The model's keys and limits. Lines and places are not stored: they follow from the list of jobs.
+//! The model's keys and limits. The order within a key and the slots in use are computed from the list of jobs.
 
 pub(super) mod batches;
 pub(super) mod rates;
@@ -15,7 +15,7 @@ use super::job::{JobPhase, ModelJob};
 use super::state::{JobKey, StoreModel};
 use super::window::TimeWindow;
 
-/// What several jobs share.
+/// A key or a kind, whose jobs share a concurrency limit and a rate limit.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum GateId {
     /// An ordering key belongs to a queue.
@@ -25,7 +25,7 @@ pub(super) enum GateId {
     Kind(Name),
 }
 
-/// Where a waiting job stands, as far as its key or its batch decides.
+/// When a waiting job may start, as far as its key or its batch decides.
 #[derive(Debug, Clone)]
 pub(super) enum StartCondition<'a> {
     /// It may start from this time on, in milliseconds since 1970.
@@ -67,54 +67,73 @@ impl ModelJob {
 }
 
 impl StoreModel {
-    /// All waiting jobs.
+    /// All waiting jobs, each with the condition for its start.
     pub(super) fn start_conditions(&self) -> Vec<(&JobKey, &ModelJob, StartCondition<'_>)> {
-        let mut lines: BTreeMap<GateId, Vec<(&JobKey, &ModelJob)>> = BTreeMap::new();
+        let mut by_gate: BTreeMap<GateId, Vec<(&JobKey, &ModelJob)>> = BTreeMap::new();
         let mut all = Vec::new();
         for (key, job) in &self.jobs {
             if let Some(gate) = job.gate() {
-                lines.entry(gate).or_default().push((key, job));
+                by_gate.entry(gate).or_default().push((key, job));
             } else if job.is_waiting() {
-                let members = job
-                    .awaited_batch()
-                    .map(|batch| self.members(batch))
-                    .unwrap_or_default();
-                let is_free = members.is_empty();
-                all.push((
-                    key,
-                    job,
-                    if is_free {
-                        StartCondition::From(job.due())
-                    } else {
-                        StartCondition::Behind(members)
-                    },
-                ));
+                all.push((key, job, self.condition_without_gate(job)));
             }
         }
-        for (gate, mut jobs) in lines {
-            let limits = self.limits_of(&gate);
-            let inside = jobs
-                .iter()
-                .filter(|(_, job)| job.active_lease().is_some() || job.is_dead_holder());
-            let inside: Vec<&JobKey> = inside.map(|(key, _)| *key).collect();
-            let is_full = limits
-                .concurrency
-                .is_some_and(|max| inside.len() >= max as usize);
-            let rate_ms = limits
-                .rate
-                .map_or(0, |rate| self.rates.next_start_ms(&gate, rate));
-            jobs.retain(|(_, job)| job.is_waiting());
-            jobs.sort_unstable_by_key(|(_, job)| (!job.holds_key, job.due(), job.order));
-            for (place, (key, job)) in jobs.iter().enumerate() {
-                let condition = match place {
-                    _ if is_full => StartCondition::Behind(inside.clone()),
-                    0 => StartCondition::From(job.due().max(rate_ms)),
-                    _ => StartCondition::Behind(vec![jobs[0].0]),
-                };
-                all.push((*key, *job, condition));
-            }
+
+        for (gate, jobs) in by_gate {
+            all.extend(self.conditions_at_gate(&gate, jobs));
         }
         all
+    }
+
+    fn condition_without_gate(&self, job: &ModelJob) -> StartCondition<'_> {
+        match job.awaited_batch().map(|batch| self.members(batch)) {
+            Some(members) if !members.is_empty() => StartCondition::Behind(members),
+            _ => StartCondition::From(job.due()),
+        }
+    }
+
+    /// Of the waiting jobs of a gate, only the first may start, and only if the gate has a free slot.
+    fn conditions_at_gate<'a>(
+        &self,
+        gate: &GateId,
+        mut jobs: Vec<(&'a JobKey, &'a ModelJob)>,
+    ) -> Vec<(&'a JobKey, &'a ModelJob, StartCondition<'a>)> {
+        let limits = self.limits_of(gate);
+        let holders: Vec<&JobKey> = jobs
+            .iter()
+            .filter(|(_, job)| job.active_lease().is_some() || job.is_dead_holder())
+            .map(|(key, _)| *key)
+            .collect();
+        let is_full = limits
+            .concurrency
+            .is_some_and(|max| holders.len() >= max as usize);
+        let rate_ms = limits
+            .rate
+            .map_or(0, |rate| self.rates.next_start_ms(gate, rate));
+
+        jobs.retain(|(_, job)| job.is_waiting());
+        jobs.sort_unstable_by_key(|(_, job)| (!job.holds_key, job.due(), job.order));
+
+        let mut conditions = Vec::new();
+        for (position, &(key, job)) in jobs.iter().enumerate() {
+            let condition = if is_full {
+                StartCondition::Behind(holders.clone())
+            } else if position == 0 {
+                StartCondition::From(job.due().max(rate_ms))
+            } else {
+                let (first, _) = jobs[0];
+                StartCondition::Behind(vec![first])
+            };
+            conditions.push((key, job, condition));
+        }
+        conditions
+    }
+
+    /// Whether any job waits at the gate of this job.
+    pub(super) fn has_jobs_behind(&self, job: &ModelJob) -> bool {
+        self.jobs
+            .values()
+            .any(|other| other.is_waiting() && other.gate() == job.gate())
     }
 
     /// The limits of a key. Those of limit keys come from the last claim from their lane.
@@ -149,13 +168,15 @@ impl StoreModel {
     ) -> Result<()> {
         let start_conditions = self.start_conditions();
         for view in views {
-            let (queue, id) = (&view.job.queue, &view.job.id);
+            let queue = &view.job.queue;
+            let id = &view.job.id;
             let found = start_conditions
                 .iter()
                 .find(|(key, ..)| key.1 == *id && key.0 == *queue);
             let condition = found
                 .filter(|_| view.state == JobState::Ready)
                 .map(|(.., condition)| condition);
+
             let fits = match (condition, view.blocked.as_ref().map(|blocked| &blocked.by)) {
                 (None, None) => true,
                 (Some(StartCondition::From(at_ms)), None) => now.reached(*at_ms) != Some(false),
@@ -178,27 +199,39 @@ impl StoreModel {
 
     /// Counts why due jobs of these lanes cannot be claimed.
     pub(super) fn count_blocked(&mut self, is_requested: impl Fn(&ModelJob) -> bool, now_ms: u64) {
-        let due = self
-            .start_conditions()
-            .into_iter()
-            .filter(|(_, job, _)| job.due() <= now_ms && is_requested(job));
-        let rule = |(_, job, condition): (&JobKey, &ModelJob, StartCondition<'_>)| match condition {
-            StartCondition::From(at_ms) => (at_ms > now_ms).then_some(StoreRule::KeyRateIsUsedUp),
-            StartCondition::Behind(jobs) => {
-                let first = &self.jobs[jobs[0]];
-                match job.gate() {
-                    None => Some(StoreRule::BatchBlocks),
-                    Some(GateId::Limit(..)) => first.active_lease().map(|_| StoreRule::KeyIsFull),
-                    _ if first.is_dead_holder() => Some(StoreRule::DeadLetterKeepsKey),
-                    _ if first.is_waiting() && first.due() > job.due() => {
-                        Some(StoreRule::StartedJobKeepsKey)
-                    }
-                    _ => Some(StoreRule::OrderingKeyBlocks),
-                }
+        let mut rules = Vec::new();
+        for (_, job, condition) in self.start_conditions() {
+            if job.due() <= now_ms && is_requested(job) {
+                rules.extend(self.blocking_rule(job, &condition, now_ms));
             }
-        };
-        for rule in due.filter_map(rule).collect::<Vec<_>>() {
+        }
+
+        for rule in rules {
             self.coverage.add(rule);
+        }
+    }
+
+    fn blocking_rule(
+        &self,
+        job: &ModelJob,
+        condition: &StartCondition<'_>,
+        now_ms: u64,
+    ) -> Option<StoreRule> {
+        let blocker = match condition {
+            StartCondition::From(at_ms) => {
+                return (*at_ms > now_ms).then_some(StoreRule::KeyRateIsUsedUp);
+            }
+            StartCondition::Behind(jobs) => &self.jobs[jobs[0]],
+        };
+
+        match job.gate() {
+            None => Some(StoreRule::BatchBlocks),
+            Some(GateId::Limit(..)) => blocker.active_lease().map(|_| StoreRule::KeyIsFull),
+            _ if blocker.is_dead_holder() => Some(StoreRule::DeadLetterKeepsKey),
+            _ if blocker.is_waiting() && blocker.due() > job.due() => {
+                Some(StoreRule::StartedJobKeepsKey)
+            }
+            _ => Some(StoreRule::OrderingKeyBlocks),
         }
     }
 
@@ -210,11 +243,16 @@ impl StoreModel {
         let JobPhase::Leased(active) = std::mem::replace(&mut job.phase, JobPhase::Waiting) else {
             return;
         };
+
         job.has_had_turn |= has_run;
         job.holds_key = job.has_had_turn && job.has_ordering_key();
-        for start in active.starts.iter().filter(|_| !has_run) {
-            self.coverage
-                .add_if(self.rates.refund(start, now), StoreRule::StartIsRefunded);
+
+        if !has_run {
+            for start in &active.starts {
+                let was_refunded = self.rates.refund(start, now);
+                self.coverage
+                    .add_if(was_refunded, StoreRule::StartIsRefunded);
+            }
         }
     }
 
@@ -235,12 +273,15 @@ impl StoreModel {
             {
                 continue;
             }
+
             self.end_lease(&key, false, now);
             let Some(job) = self.jobs.get_mut(&key) else {
                 continue;
             };
-            (job.job.meta, job.is_keyed) = (claimed.job.meta.clone(), true);
+            job.job.meta.clone_from(&claimed.job.meta);
+            job.is_keyed = true;
             self.lanes.insert(job.stored_lane());
+
             self.coverage.add(if job.gate().is_some() {
                 StoreRule::KeyIsGiven
             } else {
@@ -248,6 +289,7 @@ impl StoreModel {
             });
             expected += 1;
         }
+
         ensure!(
             given == expected,
             "{given} jobs have got a key, expected {expected}"

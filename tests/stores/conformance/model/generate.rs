@@ -1,4 +1,7 @@
 //! Chooses the next step: a random one that fits the state, so that most steps have an effect.
+//!
+//! Mutants depend on the steps that the fixed seeds draw. If you add, remove or reorder a draw here or in a submodule,
+//! run `make mutants`.
 
 mod effects;
 pub(super) mod features;
@@ -14,8 +17,9 @@ use hourhand_store::{
 };
 
 use super::actors::SimulatedActors;
+use super::job::ModelJob;
 use super::ops::StoreOp;
-use super::state::{JobKey, StoreModel};
+use super::state::{JobKey, StoreModel, to_job_ref};
 use crate::fixture::{KEEP, id, name};
 use crate::random::XorshiftRng;
 
@@ -37,6 +41,7 @@ pub(super) fn next_op(
     if random.once_in(80) {
         actors.crash(random);
     }
+
     if model.jobs.len() > actors.jobs_max && random.once_in(3) {
         return if actors.uses_all_features {
             features::remove_some_jobs(random, model, actors)
@@ -49,6 +54,7 @@ pub(super) fn next_op(
     {
         return op;
     }
+
     match random.below(100) {
         0..=21 => StoreOp::Enqueue(jobs::random_new_jobs(random, model, actors, now_ms)),
         22..=40 => StoreOp::Claim(random_claim(random, model, actors)),
@@ -59,6 +65,7 @@ pub(super) fn next_op(
         67 => StoreOp::EndSession(actors.session(random)),
         68..=70 => random_reclaim(random, model, actors),
         71 if !actors.uses_all_features => StoreOp::Offer(random_offers(random, actors)),
+
         72..=75 => StoreOp::Cancel(
             random_job_refs(random, model, actors, 3),
             random_retention(random),
@@ -73,13 +80,15 @@ pub(super) fn next_op(
         89..=90 => StoreOp::Resume(random_queue(random)),
         91 if random.once_in(4) => StoreOp::Purge(random_queue(random)),
         91 | 92 => StoreOp::Prune,
+
         93 => StoreOp::Find(
             (!random.once_in(3)).then(|| random_queue(random)),
             random_job_ref(random, model, actors).id,
         ),
         94..=95 => StoreOp::List(random_query(random, actors, now_ms)),
         96 => StoreOp::Logs(random_job_ref(random, model, actors)),
-        // Whether a rate that has rested comes back when the clock is set back depends on the last sweep.
+
+        // Runs with rate limits never set the clock back, because the last sweep decides whether an old debt returns.
         97 if actors.uses_all_features && random.once_in(2) => StoreOp::StepClock(60_000),
         97 if !actors.uses_all_features && random.once_in(2) => {
             StoreOp::StepClock(random.pick(&[-3_600_000, -60_000, 60_000, 7_200_000]))
@@ -89,7 +98,7 @@ pub(super) fn next_op(
     }
 }
 
-/// There are too many jobs: removes some.
+/// Removes some jobs when there are too many.
 fn remove_some_jobs(
     random: &mut XorshiftRng,
     model: &StoreModel,
@@ -105,9 +114,23 @@ pub(super) fn random_queue(random: &mut XorshiftRng) -> Name {
     name(random.pick(&[KINDS[0], KINDS[1], KINDS[2], MIXED]))
 }
 
+/// Mostly the kind's own queue.
+fn queue_for_kind(random: &mut XorshiftRng, kind: &Name) -> Name {
+    if random.once_in(3) {
+        random_queue(random)
+    } else {
+        kind.clone()
+    }
+}
+
 /// An id that callers choose.
 pub(super) fn chosen_id(random: &mut XorshiftRng) -> JobId {
     id(&format!("id{}", random.below(IDS)))
+}
+
+/// Whether a job holds an id from [`chosen_id`].
+fn holds_chosen_id(job: &ModelJob) -> bool {
+    job.has_chosen_id && job.job.id.as_str().starts_with("id")
 }
 
 /// An existing job, or rarely one that may not exist. It is often the same one for some time, so that several things
@@ -128,9 +151,9 @@ fn random_job_ref(
     {
         return job.clone();
     }
+
     let keys: Vec<&JobKey> = model.jobs.keys().collect();
-    let (queue, id) = random.pick(&keys).clone();
-    let job = JobRef { queue, id };
+    let job = to_job_ref(random.pick(&keys));
     if actors.focused_job.is_none() || random.once_in(10) {
         actors.focused_job = Some(job.clone());
     }
@@ -190,51 +213,68 @@ pub(super) fn random_retention(random: &mut XorshiftRng) -> Retention {
     }
 }
 
+/// The settings of a claim that all lanes of a kind share.
+struct KindPolicy {
+    weight: u32,
+    kind_max: Option<u32>,
+    attempts_cap: Option<u32>,
+}
+
+fn random_policy(random: &mut XorshiftRng) -> KindPolicy {
+    KindPolicy {
+        weight: random.pick(&[1, 1, 2, 3]),
+        kind_max: random.once_in(2).then(|| random.pick(&[0, 1, 2, 5])),
+        attempts_cap: random.once_in(2).then(|| random.pick(&[1, 3])),
+    }
+}
+
+/// Some lanes in a random order. One of them may not exist.
+fn random_lane_requests(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+) -> Vec<LaneClaimRequest> {
+    let mut known: Vec<Lane> = model.served_lanes().into_iter().collect();
+    known.push(Lane {
+        queue: name("nowhere"),
+        kind: name("nothing"),
+    });
+
+    let uses_policies = random.once_in(2);
+    let policies = KINDS.map(|_| random_policy(random));
+    let count = if actors.uses_all_features && !random.once_in(4) {
+        known.len()
+    } else {
+        random.below(known.len() + 1)
+    };
+
+    let mut lanes = Vec::new();
+    for _ in 0..count {
+        let lane = known.swap_remove(random.below(known.len()));
+        let max_attempts = if lane.kind.as_str() == KINDS[0] { 2 } else { 5 };
+        let kind_index = KINDS.iter().position(|kind| lane.kind.as_str() == *kind);
+
+        let mut request = LaneClaimRequest::new(lane, max_attempts);
+        if uses_policies && let Some(index) = kind_index {
+            let policy = &policies[index];
+            request.weight = policy.weight;
+            request.kind_max = policy.kind_max;
+            request.attempts_cap = policy.attempts_cap;
+        }
+        lanes.push(request);
+    }
+    lanes
+}
+
 fn random_claim(
     random: &mut XorshiftRng,
     model: &StoreModel,
     actors: &SimulatedActors,
 ) -> ClaimRequest {
     let runner = &actors.runners[random.below(actors.runners.len())];
-    let mut known: Vec<Lane> = model.served_lanes().into_iter().collect();
-    known.push(Lane {
-        queue: name("nowhere"),
-        kind: name("nothing"),
-    });
-    let mut lanes = Vec::new();
-    // Weights, limits and attempts belong to the kind.
-    let special = random.once_in(2);
-    let policies: Vec<(u32, Option<u32>, Option<u32>)> = KINDS
-        .iter()
-        .map(|_| {
-            let bound = |random: &mut XorshiftRng, some: &[u32]| {
-                random.once_in(2).then(|| random.pick(some))
-            };
-            (
-                random.pick(&[1, 1, 2, 3]),
-                bound(random, &[0, 1, 2, 5]),
-                bound(random, &[1, 3]),
-            )
-        })
-        .collect();
-    let count = if actors.uses_all_features && !random.once_in(4) {
-        known.len()
-    } else {
-        random.below(known.len() + 1)
-    };
-    for _ in 0..count {
-        let lane = known.swap_remove(random.below(known.len()));
-        let max_attempts = if lane.kind.as_str() == KINDS[0] { 2 } else { 5 };
-        let mut claim = LaneClaimRequest::new(lane, max_attempts);
-        if let Some(at) = KINDS
-            .iter()
-            .position(|kind| special && claim.lane.kind.as_str() == *kind)
-        {
-            (claim.weight, claim.kind_max, claim.attempts_cap) = policies[at];
-        }
-        lanes.push(claim);
-    }
+    let lanes = random_lane_requests(random, model, actors);
     let ahead = random.once_in(3);
+
     let mut request = ClaimRequest {
         session: runner.session.clone(),
         lanes,
@@ -245,6 +285,7 @@ fn random_claim(
         first_token: runner.next_token,
         beat: 0,
     };
+
     if actors.uses_all_features {
         features::add_fleet_limits(&mut request, model, actors);
     }
@@ -257,12 +298,16 @@ pub(super) fn random_lease(
     model: &StoreModel,
     actors: &SimulatedActors,
 ) -> Option<ListedLease> {
-    let now = model.leases();
+    let current = model.leases();
     let old: Vec<ListedLease> = actors.old_leases.iter().cloned().collect();
-    if !old.is_empty() && (now.is_empty() || random.once_in(6)) {
+    if !old.is_empty() && (current.is_empty() || random.once_in(6)) {
         return Some(random.pick(&old));
     }
-    let mut listed = (!now.is_empty()).then(|| random.pick(&now))?;
+    if current.is_empty() {
+        return None;
+    }
+
+    let mut listed = random.pick(&current);
     if random.once_in(30) {
         listed.lease = crate::fixture::forged(&listed.lease);
     }
@@ -279,6 +324,7 @@ fn random_logs(
         let Some(listed) = random_lease(random, model, actors) else {
             break;
         };
+
         let attempt = model
             .key_by_lease(&listed.lease)
             .and_then(|key| Some(model.jobs.get(&key)?.active_lease()?.attempt));
@@ -287,6 +333,7 @@ fn random_logs(
             percent: random.below(101) as u8,
             message: random.pick(&["", "1 of 2", "two\nlines"]).to_owned(),
         });
+
         logs.push(LogWrite {
             lease: listed.lease,
             attempt: attempt.unwrap_or(1),
@@ -309,15 +356,17 @@ fn random_reclaim(
     } else {
         leases.truncate(1 + random.below(3));
     }
+
     if random.once_in(3) {
         leases.extend(random_lease(random, model, actors));
     }
+
     leases.truncate(BATCH_MAX);
     StoreOp::Reclaim(leases, random_retention(random))
 }
 
-/// Jobs that a runner had once, each once, as if the store had lost data since. Jobs with a lasting name are left out:
-/// made again, they would have two names.
+/// Jobs that were claimed earlier, offered as if the store had lost them. Superseded jobs are left out, because they
+/// would have two names once they are restored.
 fn random_offers(random: &mut XorshiftRng, actors: &SimulatedActors) -> Vec<ClaimedJob> {
     let all: Vec<&ClaimedJob> = actors.claimed.iter().collect();
     let mut offers: Vec<ClaimedJob> = Vec::new();
@@ -325,6 +374,7 @@ fn random_offers(random: &mut XorshiftRng, actors: &SimulatedActors) -> Vec<Clai
         if all.is_empty() {
             break;
         }
+
         let picked = random.pick(&all);
         let name = format!("{}~{}", picked.job.id, picked.lease.record);
         let is_superseded = actors
@@ -345,12 +395,14 @@ fn random_query(random: &mut XorshiftRng, actors: &SimulatedActors, now_ms: u64)
     };
     query.queue = random.once_in(3).then(|| random_queue(random));
     query.kind = random.once_in(3).then(|| name(random.pick(&KINDS)));
+
     for _ in 0..random.below(3) {
         let state = random.pick(&JobState::ALL);
         if !query.states.contains(&state) {
             query.states.push(state);
         }
     }
+
     query.error = random
         .once_in(5)
         .then(|| random.pick(&["not yet", "lost", "no such", "x"]).to_owned());
@@ -402,6 +454,7 @@ fn invalid_op(
         5 => jobs::settle_in_wrong_lane(random, model, actors, now_ms),
         _ => return StoreOp::Heartbeat(actors.session(random)),
     };
+
     if matches!(&op, StoreOp::Settle(settlements) if settlements.is_empty()) {
         return op;
     }

@@ -1,4 +1,4 @@
-//! The history of a job in the model, and the facts of its last attempt.
+//! The history of a job in the model, and the details of its last attempt.
 
 use anyhow::{Result, ensure};
 use hourhand_core::job::JobView;
@@ -7,7 +7,7 @@ use hourhand_store::AttemptDetails;
 
 use super::window::TimeWindow;
 
-/// A text for people. The store's own words are not compared.
+/// The message of an event or an error. Messages that the store writes itself aren't compared.
 #[derive(Debug, Clone, PartialEq)]
 enum ExpectedMessage {
     Exactly(Option<String>),
@@ -15,9 +15,9 @@ enum ExpectedMessage {
 }
 
 impl ExpectedMessage {
-    fn matches(&self, events: Option<&str>) -> bool {
+    fn matches(&self, actual: Option<&str>) -> bool {
         match self {
-            Self::Exactly(expected) => expected.as_deref() == events,
+            Self::Exactly(expected) => expected.as_deref() == actual,
             Self::Any => true,
         }
     }
@@ -57,7 +57,7 @@ struct ExpectedError {
     at_us: TimeWindow,
 }
 
-/// A new job of a completion whose id an unfinished job has.
+/// A child job that wasn't enqueued, because an unfinished job has its id.
 pub(super) struct SkippedChild {
     pub(super) name: String,
     /// Whether that job has the same kind.
@@ -90,6 +90,7 @@ impl JobHistory {
             handler: None,
             error: None,
         };
+
         let enqueued_us = TimeWindow {
             lo: enqueued.lo * 1_000,
             hi: enqueued.hi * 1_000,
@@ -108,32 +109,39 @@ impl JobHistory {
             reason: None,
             message: ExpectedMessage::Exactly(None),
         });
+
         if self.events.len() > HISTORY_FIRST + HISTORY_LAST {
             self.events.remove(HISTORY_FIRST);
         }
-        self.events.last_mut().expect("it was just told")
+        self.events.last_mut().expect("an event was just added")
     }
 
     /// A run with its outcome.
     pub(super) fn run(&mut self, run: &AttemptDetails, attempt: u32, outcome: &Outcome) {
         let ended_us = run.started_us + run.duration_us;
-        let (runner, handler) = (Some(run.runner.clone()), Some(run.handler.clone()));
-        let started = self.push_event("started", attempt, TimeWindow::exact(run.started_us));
-        (started.runner, started.handler) = (runner.clone(), handler.clone());
         self.started_us = Some(run.started_us);
         self.ended_us = Some(TimeWindow::exact(ended_us));
         self.lateness_us = Some(run.lateness_us);
-        (self.runner, self.handler) = (runner.clone(), handler.clone());
+        self.runner = Some(run.runner.clone());
+        self.handler = Some(run.handler.clone());
+
+        let started = self.push_event("started", attempt, TimeWindow::exact(run.started_us));
+        started.runner = Some(run.runner.clone());
+        started.handler = Some(run.handler.clone());
+        if matches!(outcome, Outcome::Released { message: None }) {
+            return;
+        }
+
         let (reason, message) = match outcome {
             Outcome::Snoozed { .. } => (None, run.note.clone()),
             _ => reason_of(outcome),
         };
-        if matches!(outcome, Outcome::Released { message: None }) {
-            return;
-        }
         let ended = self.push_event(outcome.as_str(), attempt, TimeWindow::exact(ended_us));
-        (ended.runner, ended.handler) = (runner, handler);
-        (ended.reason, ended.message) = (reason, ExpectedMessage::Exactly(message.clone()));
+        ended.runner = Some(run.runner.clone());
+        ended.handler = Some(run.handler.clone());
+        ended.reason = reason;
+        ended.message = ExpectedMessage::Exactly(message.clone());
+
         if let Some(reason) = reason {
             let message = ExpectedMessage::Exactly(message);
             self.error = Some(ExpectedError {
@@ -149,7 +157,8 @@ impl JobHistory {
 
     /// The last run was a step, so earlier failures are over.
     pub(super) fn stepped(&mut self) {
-        (self.error, self.has_steps) = (None, true);
+        self.error = None;
+        self.has_steps = true;
     }
 
     /// The end of a prefetched job that never started.
@@ -158,40 +167,43 @@ impl JobHistory {
             Outcome::Released {
                 message: Some(message),
             } => {
-                self.push_event("released", attempt, now.micros()).message =
-                    ExpectedMessage::Exactly(Some(message.clone()));
+                let event = self.push_event("released", attempt, now.micros());
+                event.message = ExpectedMessage::Exactly(Some(message.clone()));
             }
             Outcome::Cancelled => self.cancelled(attempt, now),
             _ => {}
         }
     }
 
-    /// The last event has a message of the store's own.
+    /// Accepts any message in the last event, because the store writes that message itself.
     pub(super) fn accept_any_last_message(&mut self) {
-        if let Some(events) = self.events.last_mut() {
-            events.message = ExpectedMessage::Any;
+        if let Some(event) = self.events.last_mut() {
+            event.message = ExpectedMessage::Any;
         }
     }
 
     /// The completion has skipped these new jobs.
     pub(super) fn skipped_children(&mut self, skipped: &[SkippedChild]) {
-        if let Some(events) = self.events.last_mut() {
-            let names: Vec<_> = skipped
-                .iter()
-                .map(|job| format!("{} (not ended)", job.name))
-                .collect();
-            let mut text = format!(
-                "not enqueued, because another job has the id: {}",
-                names.join(", ")
-            );
-            if skipped.iter().any(|job| !job.is_duplicate) {
-                text.push_str(". A job of another kind is no duplicate: choose another id");
-            }
-            if let ExpectedMessage::Exactly(Some(note)) = &events.message {
-                text = format!("{note}; {text}");
-            }
-            events.message = ExpectedMessage::Exactly(Some(text));
+        let Some(event) = self.events.last_mut() else {
+            return;
+        };
+
+        let names: Vec<_> = skipped
+            .iter()
+            .map(|job| format!("{} (not ended)", job.name))
+            .collect();
+        let mut text = format!(
+            "not enqueued, because another job has the id: {}",
+            names.join(", ")
+        );
+        if skipped.iter().any(|job| !job.is_duplicate) {
+            text.push_str(". A job of another kind is no duplicate: choose another id");
         }
+
+        if let ExpectedMessage::Exactly(Some(note)) = &event.message {
+            text = format!("{note}; {text}");
+        }
+        event.message = ExpectedMessage::Exactly(Some(text));
     }
 
     pub(super) fn cancelled(&mut self, attempt: u32, now: TimeWindow) {
@@ -213,34 +225,41 @@ impl JobHistory {
         self.push_event("edited", attempt, now.micros());
     }
 
-    /// The job was lost and made again.
+    /// The store has lost the job, and restored it from a runner's offer.
     pub(super) fn restored(&mut self, attempt: u32, now: TimeWindow) {
         self.push_event("restored", attempt, now.micros()).message = ExpectedMessage::Any;
     }
 
     pub(super) fn requeued(&mut self, now: TimeWindow) {
         self.push_event("requeued", 0, now.micros());
-        (self.started_us, self.ended_us, self.lateness_us) = (None, None, None);
-        (self.runner, self.handler, self.error) = (None, None, None);
+
+        self.started_us = None;
+        self.ended_us = None;
+        self.lateness_us = None;
+        self.runner = None;
+        self.handler = None;
+        self.error = None;
     }
 
     /// Its runner was lost; `runner` is its name, if it is still known.
     pub(super) fn reclaimed(&mut self, attempt: u32, runner: Option<String>, now: TimeWindow) {
-        let events = self.push_event("reclaimed", attempt, now.micros());
-        (events.runner, events.reason, events.message) = (
-            runner.clone(),
-            Some(FailureReason::Lost),
-            ExpectedMessage::Any,
-        );
+        let event = self.push_event("reclaimed", attempt, now.micros());
+        event.runner.clone_from(&runner);
+        event.reason = Some(FailureReason::Lost);
+        event.message = ExpectedMessage::Any;
+
         self.lost(attempt, now);
-        (self.started_us, self.lateness_us, self.handler) = (None, None, None);
+        self.started_us = None;
+        self.lateness_us = None;
+        self.handler = None;
         self.runner = runner;
     }
 
-    /// That was the last crash or attempt.
+    /// The reclaimed job is dead, because it has no crashes or attempts left.
     pub(super) fn died_of_crash(&mut self, attempt: u32, now: TimeWindow) {
-        let events = self.push_event("dead", attempt, now.micros());
-        (events.reason, events.message) = (Some(FailureReason::Lost), ExpectedMessage::Any);
+        let event = self.push_event("dead", attempt, now.micros());
+        event.reason = Some(FailureReason::Lost);
+        event.message = ExpectedMessage::Any;
         self.lost(attempt, now);
     }
 
@@ -268,7 +287,7 @@ impl JobHistory {
         self.events.len() * 600
     }
 
-    /// Whether the last failure has this text in its reason or message; `None` when the store's own words decide.
+    /// Whether the last failure has this text in its reason or message. `None` if the model doesn't have the message.
     pub(super) fn error_has(&self, text: &str) -> Option<bool> {
         let Some(error) = &self.error else {
             return Some(false);
@@ -282,8 +301,7 @@ impl JobHistory {
         }
     }
 
-    /// Whether the store shows the same history. `running` is true for a running job: it shows its present attempt, and
-    /// the history before it.
+    /// Checks the history in the store's view. A running job shows its current attempt in place of the last one.
     pub(super) fn check_view(&mut self, observed: &JobView, is_running: bool) -> Result<()> {
         ensure!(
             self.events.len() == observed.history.len(),
@@ -293,9 +311,18 @@ impl JobHistory {
             observed.history,
             self.events
         );
-        for (events, observed) in self.events.iter_mut().zip(&observed.history) {
-            events.check_view(observed)?;
+        for (event, observed) in self.events.iter_mut().zip(&observed.history) {
+            event.check_view(observed)?;
         }
+
+        self.check_error(observed)?;
+        if !is_running {
+            self.check_last_attempt(observed)?;
+        }
+        Ok(())
+    }
+
+    fn check_error(&mut self, observed: &JobView) -> Result<()> {
         match (&mut self.error, &observed.error) {
             (None, None) => {}
             (Some(error), Some(observed)) => {
@@ -312,9 +339,10 @@ impl JobHistory {
                 anyhow::bail!("the error is {observed:?}, expected {expected:?}")
             }
         }
-        if is_running {
-            return Ok(());
-        }
+        Ok(())
+    }
+
+    fn check_last_attempt(&mut self, observed: &JobView) -> Result<()> {
         let actual = (
             observed.started_us,
             observed.lateness_us,
@@ -331,6 +359,7 @@ impl JobHistory {
             actual == expected,
             "start, lateness, runner, handler are {actual:?}, expected {expected:?}"
         );
+
         match (&mut self.ended_us, observed.ended_us) {
             (None, None) => Ok(()),
             (Some(at), Some(observed)) => at.narrow_to("the end", observed),

@@ -5,7 +5,9 @@ pub(super) mod deadline;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use hourhand_core::effects::JobProgress;
-use hourhand_core::job::{CRASHES_MAX, Job, JobState, JobView, MAX_ATTEMPTS_DEFAULT, NewJob};
+use hourhand_core::job::{
+    CRASHES_MAX, ConcurrencyKey, Job, JobState, JobView, MAX_ATTEMPTS_DEFAULT, NewJob,
+};
 use hourhand_core::names::JobId;
 use hourhand_store::{ClaimedJob, Lane, Lease, RecallAction, SessionId};
 
@@ -73,6 +75,29 @@ pub(super) struct FinishedJob {
     pub(super) id_expiry: TimeWindow,
 }
 
+/// The session and the token of a lease.
+pub(super) type LeaseOwner = (SessionId, u64);
+
+pub(super) fn owner_of(lease: &Lease) -> LeaseOwner {
+    (lease.session.clone(), lease.token)
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct ReportedProgress {
+    pub(super) progress: JobProgress,
+    pub(super) attempt: u32,
+    pub(super) owner: LeaseOwner,
+}
+
+/// The log of one attempt.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct ModelLog {
+    /// Tells attempts with the same number apart, because a requeue resets that number.
+    pub(super) generation: u32,
+    pub(super) attempt: u32,
+    pub(super) text: String,
+}
+
 #[derive(Debug, Clone)]
 pub(super) struct ModelJob {
     pub(super) job: Job,
@@ -100,9 +125,9 @@ pub(super) struct ModelJob {
     pub(super) has_batch_counts: bool,
     /// Whether the caller chose the id.
     pub(super) has_chosen_id: bool,
-    /// The id that its handler sees. A newer job may have it by now, and this one another name.
+    /// The id that its handler sees, even after a newer job has taken that id.
     pub(super) own_id: JobId,
-    /// Whether it has such a name.
+    /// Whether a newer job has taken its id, so that the store names it `ID~RECORD`.
     pub(super) is_superseded: bool,
     /// Known since the first claim.
     pub(super) record: Option<u64>,
@@ -114,20 +139,18 @@ pub(super) struct ModelJob {
     pub(super) fixed_due_ms: Option<u64>,
     /// Attempts used.
     pub(super) attempt: u32,
-    /// The attempts by the last claim.
+    /// The attempt limit of the last claim.
     pub(super) max_attempts: Option<u32>,
     pub(super) crashes: u32,
     /// The last settled lease, which may settle again.
-    pub(super) last_settled: Option<(SessionId, u64)>,
-    /// Conflicts in a row until then.
+    pub(super) last_settled: Option<LeaseOwner>,
+    /// How many settlements in a row have had a state conflict.
     pub(super) conflicts: u32,
-    /// The last reported progress, with its lease.
-    pub(super) progress: Option<(JobProgress, u32, (SessionId, u64))>,
+    pub(super) progress: Option<ReportedProgress>,
     pub(super) history: JobHistory,
     pub(super) result: Option<Bytes>,
-    /// Number of requeues, attempt and text of each.
-    pub(super) logs: Vec<(u32, u32, String)>,
-    /// The limit in bytes under which it has ended in this step.
+    pub(super) logs: Vec<ModelLog>,
+    /// The retention limit in bytes, if the job has ended in this step.
     pub(super) pending_byte_limit: Option<u64>,
     /// Counts the requeues that have logs before them.
     log_generation: u32,
@@ -155,6 +178,7 @@ impl ModelJob {
             source: new_job.source.clone(),
             payload: new_job.payload.clone(),
         };
+
         Self {
             job,
             enqueued: now,
@@ -191,7 +215,7 @@ impl ModelJob {
         }
     }
 
-    /// A job that a runner had in flight and the store did not know any more.
+    /// A job that the store has lost, restored from a runner's offer.
     pub(super) fn restored_from(
         offered: &ClaimedJob,
         record: u64,
@@ -207,20 +231,24 @@ impl ModelJob {
             order,
             enqueued,
         );
+
+        let generated_prefix = format!("{record}-");
         job.job = offered.job.clone();
-        let made = format!("{record}-");
-        job.has_chosen_id = !offered.job.id.as_str().starts_with(&made);
-        (job.attempt, job.max_attempts) = (offered.attempt - 1, Some(offered.max_attempts));
+        job.has_chosen_id = !offered.job.id.as_str().starts_with(&generated_prefix);
+        job.attempt = offered.attempt - 1;
+        job.max_attempts = Some(offered.max_attempts);
         job.crashes = offered.crashes;
         job.history.restored(job.attempt, now);
         job
     }
 
-    /// Its name once a newer job has its id.
+    /// Renames the job to `ID~RECORD`, because a newer job has taken its id.
     pub(super) fn supersede(&mut self, record: u64) {
         let name = format!("{}~{record}", self.own_id);
         self.job.id = JobId::new(&name).expect("an id");
-        (self.has_chosen_id, self.is_superseded, self.record) = (false, true, Some(record));
+        self.has_chosen_id = false;
+        self.is_superseded = true;
+        self.record = Some(record);
     }
 
     /// The job as its handler gets it.
@@ -245,6 +273,11 @@ impl ModelJob {
         } else {
             self.lane()
         }
+    }
+
+    /// Whether it was enqueued to run after a batch.
+    pub(super) fn is_last_job(&self) -> bool {
+        matches!(self.job.key(), Some(ConcurrencyKey::AfterBatch(_)))
     }
 
     /// A prefetched job has not started.
@@ -276,7 +309,8 @@ impl ModelJob {
 
     /// Moves it to the end of a delay; the store's view has the exact time.
     pub(super) fn set_due(&mut self, due: TimeWindow) {
-        (self.due, self.fixed_due_ms) = (due, None);
+        self.due = due;
+        self.fixed_due_ms = None;
     }
 
     pub(super) fn is_suspect(&self) -> bool {
@@ -314,6 +348,7 @@ impl ModelJob {
         if self.fixed_due_ms != Some(self.due()) && self.finished().is_none() {
             self.due = self.due.shifted(by_ms);
         }
+
         match &mut self.phase {
             JobPhase::Waiting => {}
             JobPhase::Leased(active) => {
@@ -334,101 +369,134 @@ impl ModelJob {
         now.reached(self.due()).unwrap_or(true)
     }
 
-    /// The states in which it may show itself at a moment.
+    /// The states that the store may report for it within `now`.
     pub(super) fn states(&self, now: TimeWindow) -> Vec<JobState> {
-        let mut states = Vec::new();
         if let JobPhase::Finished(finished) = &self.phase {
             return vec![finished.state];
         }
-        let due = TimeWindow::reached(now, self.due());
-        if due != Some(false) {
-            states.push(if self.is_waiting() || self.is_leased_for_key() {
-                JobState::Ready
-            } else {
-                JobState::Running
-            });
+
+        let is_due = now.reached(self.due());
+        let due_state = if self.is_waiting() || self.is_leased_for_key() {
+            JobState::Ready
+        } else {
+            JobState::Running
+        };
+
+        match is_due {
+            Some(true) => vec![due_state],
+            Some(false) => vec![JobState::Scheduled],
+            None => vec![due_state, JobState::Scheduled],
         }
-        if due != Some(true) {
-            states.push(JobState::Scheduled);
-        }
-        states
     }
 
     /// The progress that is shown at this attempt.
-    fn shown_progress(&self, attempt: u32, is_running: bool) -> Option<(u8, &str, u32)> {
-        let (progress, of, by) = self.progress.as_ref()?;
-        let current = match (
-            self.active_lease().filter(|_| is_running),
-            &self.last_settled,
-        ) {
-            (Some(active), _) => *by == (active.lease.session.clone(), active.lease.token),
-            (None, Some(last)) => by == last && self.conflicts == 0,
-            (None, None) => true,
+    fn shown_progress(&self, attempt: u32, is_running: bool) -> Option<&JobProgress> {
+        let reported = self.progress.as_ref()?;
+        let is_current = match (self.active_lease(), &self.last_settled) {
+            (Some(active), _) if is_running => reported.owner == owner_of(&active.lease),
+            (_, Some(owner)) => reported.owner == *owner && self.conflicts == 0,
+            (_, None) => true,
         };
-        (current && *of == attempt).then_some((progress.percent, progress.message.as_str(), *of))
+
+        (is_current && reported.attempt == attempt).then_some(&reported.progress)
     }
 
     pub(super) fn write_log(&mut self, attempt: u32, text: &str) {
         if self.last_logged().is_some_and(|last| attempt < last) {
             self.log_generation += 1;
         }
-        let history = self.log_generation;
-        match self
+
+        let generation = self.log_generation;
+        let text = text.to_owned();
+        let existing = self
             .logs
             .iter_mut()
-            .find(|(in_life, of, _)| (*in_life, *of) == (history, attempt))
-        {
-            Some((.., kept)) => text.clone_into(kept),
-            None => self.logs.push((history, attempt, text.to_owned())),
+            .find(|log| log.generation == generation && log.attempt == attempt);
+        match existing {
+            Some(log) => log.text = text,
+            None => self.logs.push(ModelLog {
+                generation,
+                attempt,
+                text,
+            }),
         }
+
         if self.logs.len() > LOGS_KEPT {
             self.logs.remove(0);
         }
     }
 
     pub(super) fn drop_logs(&mut self) {
-        (self.logs, self.log_generation, self.progress) = (Vec::new(), 0, None);
+        self.logs.clear();
+        self.log_generation = 0;
+        self.progress = None;
     }
 
     /// The last attempt that has logged anything since the last requeue.
     fn last_logged(&self) -> Option<u32> {
-        self.logs
-            .last()
-            .filter(|(history, ..)| *history == self.log_generation)
-            .map(|(_, attempt, _)| *attempt)
+        let log = self.logs.last()?;
+        (log.generation == self.log_generation).then_some(log.attempt)
     }
 
     /// A requeue: attempts are reset, and later logs follow the earlier ones.
     pub(super) fn reset_for_requeue(&mut self) {
-        (self.result, self.progress) = (None, None);
+        self.result = None;
+        self.progress = None;
         self.reset_attempts();
     }
 
     pub(super) fn reset_attempts(&mut self) {
-        (self.attempt, self.crashes) = (0, 0);
+        self.attempt = 0;
+        self.crashes = 0;
         self.log_generation += u32::from(self.last_logged().is_some());
     }
 
-    /// Whether the store's view at some moment of `now` is as expected. Exact times that were unknown are known
-    /// afterwards. `runner` is the name of the runner with the lease.
+    /// Checks the store's view, which was read within `now`, and adopts its exact times. `runner` is the name of the
+    /// runner with the lease.
     pub(super) fn check_view(
         &mut self,
         observed: &JobView,
         runner: Option<&str>,
         now: TimeWindow,
     ) -> Result<()> {
+        self.check_definition(observed)?;
+        self.due.narrow_to("the due time", observed.due_ms)?;
+
+        let states = self.states(now);
+        ensure!(
+            states.contains(&observed.state),
+            "the state is {}, expected {states:?}",
+            observed.state
+        );
+
+        let is_running = observed.state == JobState::Running;
+        self.check_attempts(observed, is_running)?;
+        self.check_result_and_progress(observed, is_running)?;
+        if is_running && let Some(active) = self.active_lease() {
+            self.check_running_attempt(observed, active, runner)?;
+        }
+
+        self.history
+            .check_view(observed, is_running)
+            .with_context(|| format!("in {}", observed.state))
+    }
+
+    /// Checks the fields that the enqueue has set.
+    fn check_definition(&mut self, observed: &JobView) -> Result<()> {
         self.enqueued
             .narrow_to("the time of the enqueue", observed.job.enqueued_ms)?;
         self.job.enqueued_ms = observed.job.enqueued_ms;
         self.check_deadlines(&observed.job)?;
+
         let follows: Vec<u64> = observed.job.follows().collect();
         ensure!(
             follows == self.follows,
             "it follows {follows:?}, expected {:?}",
             self.follows
         );
+
         if self.awaited_batch().is_some() {
-            // The numbers count only from the end of the batch on.
+            // The payload has the batch's counts, which are only final when the batch ends.
             self.job.payload = observed.job.payload.clone();
         }
         ensure!(
@@ -437,23 +505,20 @@ impl ModelJob {
             observed.job,
             self.job
         );
-        self.due.narrow_to("the due time", observed.due_ms)?;
-        let states = self.states(now);
-        ensure!(
-            states.contains(&observed.state),
-            "the state is {}, expected {states:?}",
-            observed.state
-        );
-        let is_running = observed.state == JobState::Running;
-        let own = self
+        Ok(())
+    }
+
+    fn check_attempts(&self, observed: &JobView, is_running: bool) -> Result<()> {
+        let own_max = self
             .max_attempts
             .or(self.job.max_attempts)
             .unwrap_or(MAX_ATTEMPTS_DEFAULT);
         let (attempt, allowed_limits) = match self.active_lease() {
-            Some(active) if is_running => (active.attempt, [active.max_attempts; 2]),
-            Some(active) => (self.attempt, [own, active.max_attempts]),
-            None => (self.attempt, [own; 2]),
+            Some(active) if is_running => (active.attempt, vec![active.max_attempts]),
+            Some(active) => (self.attempt, vec![own_max, active.max_attempts]),
+            None => (self.attempt, vec![own_max]),
         };
+
         ensure!(
             observed.attempt == attempt,
             "the attempt is {}, expected {attempt}",
@@ -470,42 +535,55 @@ impl ModelJob {
             observed.crashes,
             self.crashes
         );
+        Ok(())
+    }
+
+    fn check_result_and_progress(&self, observed: &JobView, is_running: bool) -> Result<()> {
         ensure!(
             observed.result == self.result,
             "the result is {:?}, expected {:?}",
             observed.result,
             self.result
         );
-        let told = observed
+
+        let actual = observed
             .progress
             .as_ref()
-            .map(|told| (told.percent, told.message.as_str(), told.attempt));
-        let expected = self.shown_progress(observed.attempt, is_running);
+            .map(|progress| (progress.percent, &progress.message, progress.attempt));
+        let expected = self
+            .shown_progress(observed.attempt, is_running)
+            .map(|progress| (progress.percent, &progress.message, observed.attempt));
         ensure!(
-            told == expected,
-            "the progress is {told:?}, expected {expected:?}"
+            actual == expected,
+            "the progress is {actual:?}, expected {expected:?}"
         );
-        if let Some(active) = self.active_lease().filter(|_| is_running) {
-            let started_us = active.claimed_ms.max(self.due()) * 1_000;
-            let actual = (
-                observed.started_us,
-                observed.ended_us,
-                observed.lateness_us,
-                observed.runner.as_deref(),
-            );
-            let expected = (Some(started_us), None, None, runner);
-            ensure!(
-                actual == expected,
-                "start, end, lateness, runner are {actual:?}, expected {expected:?}"
-            );
-            ensure!(
-                observed.handler.is_none(),
-                "a handler is named before the run has ended"
-            );
-        }
-        self.history
-            .check_view(observed, is_running)
-            .with_context(|| format!("in {}", observed.state))
+        Ok(())
+    }
+
+    fn check_running_attempt(
+        &self,
+        observed: &JobView,
+        active: &ActiveLease,
+        runner: Option<&str>,
+    ) -> Result<()> {
+        let started_us = active.claimed_ms.max(self.due()) * 1_000;
+        let actual = (
+            observed.started_us,
+            observed.ended_us,
+            observed.lateness_us,
+            observed.runner.as_deref(),
+        );
+        let expected = (Some(started_us), None, None, runner);
+
+        ensure!(
+            actual == expected,
+            "start, end, lateness, runner are {actual:?}, expected {expected:?}"
+        );
+        ensure!(
+            observed.handler.is_none(),
+            "a handler is named before the run has ended"
+        );
+        Ok(())
     }
 }
 
@@ -520,5 +598,6 @@ pub(super) fn has_same_visible_fields(one: &Job, other: &Job) -> bool {
             ..job.clone()
         }
     };
+
     shown(one) == shown(other)
 }

@@ -1,9 +1,10 @@
-//! The model's offers: jobs in flight are leased again, or made again if the store does not know them.
+//! The model's offers: jobs in flight are leased again, or restored if the store has lost them.
 
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::JobState;
 use hourhand_store::{ClaimedJob, JobRestoreOutcome, Lease, ListedLease};
 
+use super::enqueue::has_id_expired;
 use super::job::{ActiveLease, JobPhase, ModelJob};
 use super::state::{JobKey, StoreModel};
 use super::window::TimeWindow;
@@ -23,6 +24,7 @@ impl StoreModel {
             replies.len(),
             jobs.len()
         );
+
         for (i, (job, reply)) in jobs.iter().zip(replies).enumerate() {
             self.offer_one(job, *reply, leases, now)
                 .with_context(|| format!("offer {i}, {}: {reply:?}", job.job.id))?;
@@ -45,56 +47,62 @@ impl StoreModel {
             );
             return Ok(());
         }
+
         let expected = self.accepts_offer(&key, offered, reply, now);
         let record = match (expected, reply) {
             (false, JobRestoreOutcome::Taken) => return Ok(()),
             (true, JobRestoreOutcome::Restored { record }) => record,
             _ => anyhow::bail!("expected that it was restored: {expected}"),
         };
+
         let lease = Lease {
             record,
             ..offered.lease.clone()
         };
-        let observed = leases
+        let listed = leases
             .iter()
-            .find(|observed| observed.lease == lease)
+            .find(|listed| listed.lease == lease)
             .context("its lease is not listed")?;
-        let listed = TimeWindow {
-            lo: now.lo,
-            hi: now.hi,
-        };
         ensure!(
-            listed.contains(observed.claimed_ms),
+            now.contains(listed.claimed_ms),
             "leased at {}, and not in {now:?}",
-            observed.claimed_ms
+            listed.claimed_ms
         );
-        let active = ActiveLease::new(lease, offered, observed.claimed_ms);
-        if self
+        let active = ActiveLease::new(lease, offered, listed.claimed_ms);
+
+        let is_lost = self
             .jobs
             .get(&key)
-            .is_none_or(|job| came_before(job, offered))
-        {
-            let order = self.next_order();
-            self.retained_ids.remove(&key);
-            let made = ModelJob::restored_from(offered, record, order, now);
-            if let Some(old) = self.jobs.insert(key.clone(), made) {
-                self.insert_superseded(old);
-            }
-            let job = &self.jobs[&key];
-            self.lanes.insert(job.lane());
-            self.totals.entry(key.0.clone()).or_default().enqueued += 1;
+            .is_none_or(|job| came_before(job, offered));
+        if is_lost {
+            self.restore_job(&key, offered, record, now);
         }
-        let job = self.jobs.get_mut(&key).context("it is there by now")?;
+
+        let job = self.jobs.get_mut(&key).context("the job wasn't restored")?;
         ensure!(
             job.record.is_none_or(|known| known == record),
             "record {record}, was {:?}",
             job.record
         );
+
         job.record = Some(record);
-        // Whether it was due after a delay or at a time of day is unknown now.
-        (job.crashes, job.fixed_due_ms) = (offered.crashes, Some(job.due()));
+        job.crashes = offered.crashes;
+        // The offer doesn't show whether the job had a delay or a fixed due time.
+        job.fixed_due_ms = Some(job.due());
         job.phase = JobPhase::Leased(active);
         Ok(())
+    }
+
+    fn restore_job(&mut self, key: &JobKey, offered: &ClaimedJob, record: u64, now: TimeWindow) {
+        let order = self.next_order();
+        let job = ModelJob::restored_from(offered, record, order, now);
+
+        self.retained_ids.remove(key);
+        self.lanes.insert(job.lane());
+        self.totals.entry(key.0.clone()).or_default().enqueued += 1;
+        if let Some(old) = self.jobs.insert(key.clone(), job) {
+            self.insert_superseded(old);
+        }
     }
 
     /// The record of the job with this lease, if there is one.
@@ -104,8 +112,7 @@ impl StoreModel {
         (lease.session == *session && lease.token == *token).then_some(lease.record)
     }
 
-    /// Whether an offer is accepted. If it depends on the exact moment whether an id is remembered, the store's answer
-    /// counts.
+    /// Whether an offer should be accepted. If that depends on the exact moment, the store's reply decides.
     fn accepts_offer(
         &self,
         key: &JobKey,
@@ -113,14 +120,16 @@ impl StoreModel {
         reported: JobRestoreOutcome,
         now: TimeWindow,
     ) -> bool {
+        let was_accepted = reported != JobRestoreOutcome::Taken;
+
         match (self.jobs.get(key), self.retained_ids.get(key)) {
             (Some(job), _) if came_before(job, offered) => match is_cancelled_later(job, offered) {
                 Some(is_later) => !is_later,
-                None => reported != JobRestoreOutcome::Taken,
+                None => was_accepted,
             },
             (Some(job), _) => {
-                let same = (&job.job.kind, job.job.enqueued_ms)
-                    == (&offered.job.kind, offered.job.enqueued_ms);
+                let same = job.job.kind == offered.job.kind
+                    && job.job.enqueued_ms == offered.job.enqueued_ms;
                 same && job.is_waiting() && job.attempt < offered.attempt
             }
             (None, Some(old))
@@ -129,11 +138,7 @@ impl StoreModel {
                 true
             }
             (None, Some(old)) => {
-                match (now.reached(old.id_expiry.lo), now.reached(old.id_expiry.hi)) {
-                    (_, Some(true)) => true,
-                    (Some(false), _) if !old.maybe_gone => false,
-                    _ => reported != JobRestoreOutcome::Taken,
-                }
+                has_id_expired(old.id_expiry, old.maybe_gone, now).unwrap_or(was_accepted)
             }
             (None, None) => true,
         }

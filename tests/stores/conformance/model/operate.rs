@@ -1,6 +1,6 @@
-//! The model's operators: what each verb does to a job in each state.
+//! The model's operator commands: what each does to a job in each state.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use hourhand_core::job::{DueTime, JobState};
 use hourhand_core::names::Name;
 use hourhand_store::{
@@ -10,11 +10,11 @@ use hourhand_store::{
 use super::coverage::StoreRule;
 use super::enqueue::{due_window, fixed_due_time};
 use super::job::{JobPhase, ModelJob};
-use super::state::{JobKey, StoreModel, key_of};
+use super::state::{CountRange, JobKey, StoreModel, key_of};
 use super::window::TimeWindow;
 
 impl StoreModel {
-    /// One verb on some jobs, in order.
+    /// Applies a command to each job in order, and checks the store's outcome for it.
     pub(super) fn change_each(
         &mut self,
         jobs: &[JobRef],
@@ -27,6 +27,7 @@ impl StoreModel {
             outcomes.len(),
             jobs.len()
         );
+
         for (job, outcome) in jobs.iter().zip(outcomes) {
             let expected = command(self, &key_of(job));
             ensure!(
@@ -44,29 +45,30 @@ impl StoreModel {
         retention: Retention,
         now: TimeWindow,
     ) -> JobChangeOutcome {
-        let is_cancelled = |job: &ModelJob| {
-            job.finished()
-                .is_none_or(|end| end.state == JobState::Cancelled)
-        };
-        let holder = self
-            .jobs
-            .get(key)
-            .filter(|job| !job.is_superseded && is_cancelled(job));
-        let holder = holder.filter(|job| {
-            !matches!(
-                job.job.key(),
-                Some(hourhand_core::job::ConcurrencyKey::AfterBatch(_))
-            )
-        });
-        let mut all = holder.map(|job| self.earlier_jobs(job)).unwrap_or_default();
-        all.retain(|other| {
-            self.jobs[other].is_open(now.lo) && self.jobs[other].lane() == self.jobs[key].lane()
-        });
-        for earlier in all {
+        for earlier in self.cancelled_along_with(key, now) {
             self.coverage.add(StoreRule::CancelReachesEarlierJob);
             self.cancel_one(&earlier, retention, now);
         }
         self.cancel_one(key, retention, now)
+    }
+
+    fn cancelled_along_with(&self, key: &JobKey, now: TimeWindow) -> Vec<JobKey> {
+        let Some(holder) = self.jobs.get(key) else {
+            return Vec::new();
+        };
+        let can_be_cancelled = holder
+            .finished()
+            .is_none_or(|end| end.state == JobState::Cancelled);
+        if !can_be_cancelled || holder.is_superseded || holder.is_last_job() {
+            return Vec::new();
+        }
+
+        let mut earlier = self.earlier_jobs(holder);
+        earlier.retain(|other| {
+            let job = &self.jobs[other];
+            job.is_open(now.lo) && job.lane() == holder.lane()
+        });
+        earlier
     }
 
     fn cancel_one(
@@ -78,6 +80,7 @@ impl StoreModel {
         let Some(job) = self.jobs.get_mut(key) else {
             return JobChangeOutcome::NotFound;
         };
+
         match &mut job.phase {
             JobPhase::Leased(active) => {
                 active.recall = Some(RecallAction::Cancel);
@@ -104,11 +107,13 @@ impl StoreModel {
         let Some(job) = self.jobs.get_mut(key) else {
             return JobChangeOutcome::NotFound;
         };
+
         match &job.phase {
             JobPhase::Leased(_) => recall_or_running(job, now),
             JobPhase::Finished(finished) => JobChangeOutcome::Conflict(finished.state),
             JobPhase::Waiting => {
                 job.history.rescheduled(job.attempt, now);
+
                 // "Run now" keeps the place of a due job.
                 let latest_ms = if due == DueTime::NOW {
                     job.due()
@@ -125,6 +130,7 @@ impl StoreModel {
     pub(super) fn requeue(&mut self, key: &JobKey, now: TimeWindow) -> JobChangeOutcome {
         let order = self.next_order();
         self.rejoin_batch(key, now);
+
         let no_key_is_in_use = !self
             .jobs
             .values()
@@ -132,6 +138,7 @@ impl StoreModel {
         let Some(job) = self.jobs.get_mut(key) else {
             return JobChangeOutcome::NotFound;
         };
+
         match &job.phase {
             JobPhase::Leased(_) => recall_or_running(job, now),
             JobPhase::Waiting if job.is_due(now) => JobChangeOutcome::Conflict(JobState::Ready),
@@ -140,10 +147,14 @@ impl StoreModel {
                     .awaited_batch()
                     .filter(|_| !job.is_waiting())
                     .map(str::to_owned);
+
                 job.reset_for_requeue();
-                (job.phase, job.order, job.was_requeued) = (JobPhase::Waiting, order, true);
+                job.phase = JobPhase::Waiting;
+                job.order = order;
+                job.was_requeued = true;
                 job.set_due(now);
                 job.history.requeued(now);
+
                 self.coverage.add_if(
                     job.is_keyed && no_key_is_in_use,
                     StoreRule::OnlyJobWithKeyIsRequeued,
@@ -169,12 +180,14 @@ impl StoreModel {
         if job.active_lease().is_some() {
             return recall_or_running(job, now);
         }
+
         if job.job.payload != edit.payload {
             job.job.payload = edit.payload.clone();
             job.history.edited(job.attempt, now);
             self.coverage
                 .add_if(job.gate().is_some(), StoreRule::JobWithKeyIsEdited);
         }
+
         if edit.requeue {
             // A ready job stays as it is.
             self.requeue(key, now);
@@ -207,6 +220,7 @@ impl StoreModel {
                 was_requeued,
             }
         });
+
         ensure!(
             observed == expected,
             "{key:?} has {observed:?}, expected {expected:?}"
@@ -218,6 +232,7 @@ impl StoreModel {
         let Some(job) = self.jobs.get_mut(key) else {
             return JobChangeOutcome::NotFound;
         };
+
         match &job.phase {
             JobPhase::Leased(_) => recall_or_running(job, now),
             JobPhase::Waiting => {
@@ -232,8 +247,8 @@ impl StoreModel {
     }
 
     /// Recalls the prefetched jobs of a queue. Returns how many there are, at least and at most.
-    pub(super) fn recall_prefetched(&mut self, queue: &Name, now: TimeWindow) -> TimeWindow {
-        let mut prefetched = TimeWindow::exact(0);
+    pub(super) fn recall_prefetched(&mut self, queue: &Name, now: TimeWindow) -> CountRange {
+        let mut prefetched = CountRange::default();
         for (_, job) in self.jobs.iter_mut().filter(|(key, _)| key.0 == *queue) {
             let due = if job.is_leased_for_key() {
                 Some(false)
@@ -243,16 +258,17 @@ impl StoreModel {
             let JobPhase::Leased(active) = &mut job.phase else {
                 continue;
             };
+
             match due {
                 Some(true) => {}
                 Some(false) => {
                     active.recall.get_or_insert(RecallAction::Release);
-                    prefetched.lo += 1;
-                    prefetched.hi += 1;
+                    prefetched.min += 1;
+                    prefetched.max += 1;
                 }
                 None => {
                     active.maybe_recalled = active.recall.is_none();
-                    prefetched.hi += 1;
+                    prefetched.max += 1;
                 }
             }
         }
@@ -271,147 +287,25 @@ impl StoreModel {
             .iter()
             .filter(|(key, job)| key.0 == *queue && job.is_waiting());
         let waiting: Vec<JobKey> = waiting.map(|(key, _)| key.clone()).collect();
-        waiting.iter().for_each(|key| self.remove_waiting(key, now));
+        for key in &waiting {
+            self.remove_waiting(key, now);
+        }
+
         let expected = waiting.len() as u64;
         ensure!(
             purged == expected,
             "{purged} were purged, expected {expected}"
         );
+
         let prefetched = self.recall_prefetched(queue, now);
         let fits = if more {
-            prefetched.hi > 0
+            prefetched.max > 0
         } else {
-            prefetched.lo == 0
+            prefetched.min == 0
         };
-        ensure!(fits, "more is {more}, and {prefetched:?} are held");
+        ensure!(fits, "more is {more}, and {prefetched:?} are prefetched");
         Ok(())
     }
-
-    /// The clock and the beats of a heartbeat, and its recalls.
-    pub(super) fn heartbeat(
-        &mut self,
-        session: &hourhand_store::SessionId,
-        heartbeat: &hourhand_store::HeartbeatReply,
-    ) -> Result<()> {
-        let own = heartbeat
-            .sessions
-            .iter()
-            .find(|observed| observed.session == *session);
-        let own = own.context("the session does not see itself")?;
-        let before = self.sessions.insert(session.clone(), own.beat);
-        ensure!(
-            before.is_none_or(|before| own.beat == before + 1),
-            "from {before:?} to {}",
-            own.beat
-        );
-        let told = (heartbeat.beat, heartbeat.beat_before);
-        ensure!(
-            told == (own.beat, before),
-            "told {told:?}, expected {:?}",
-            (own.beat, before)
-        );
-        ensure!(
-            heartbeat.mark > self.mark,
-            "mark {} after {}",
-            heartbeat.mark,
-            self.mark
-        );
-        self.mark = heartbeat.mark;
-        let holders = self
-            .jobs
-            .values()
-            .filter_map(|job| Some(job.active_lease()?.lease.session.clone()));
-        let expected: std::collections::BTreeSet<_> =
-            self.sessions.keys().cloned().chain(holders).collect();
-        let observed: Vec<_> = heartbeat
-            .sessions
-            .iter()
-            .map(|observed| observed.session.clone())
-            .collect();
-        ensure!(
-            observed.len() == expected.len()
-                && observed.iter().all(|session| expected.contains(session)),
-            "the sessions are {observed:?}, expected {expected:?}"
-        );
-        let registered = heartbeat
-            .sessions
-            .iter()
-            .filter(|observed| self.sessions.contains_key(&observed.session));
-        self.check_sessions(registered)?;
-        let mut recalls: Vec<_> = heartbeat
-            .recalls
-            .iter()
-            .map(|r| (r.record, r.token, r.action))
-            .collect();
-        for job in self.jobs.values_mut() {
-            let JobPhase::Leased(active) = &mut job.phase else {
-                continue;
-            };
-            if active.maybe_recalled && active.lease.session == *session {
-                let release = (
-                    active.lease.record,
-                    active.lease.token,
-                    RecallAction::Release,
-                );
-                active.recall = active
-                    .recall
-                    .or(recalls.contains(&release).then_some(RecallAction::Release));
-                active.maybe_recalled = false;
-            }
-        }
-        let mut expected: Vec<_> = self
-            .jobs
-            .values()
-            .filter_map(|job| recall_of(job, session))
-            .collect();
-        recalls.sort_unstable_by_key(|recall| (recall.0, recall.1));
-        expected.sort_unstable_by_key(|recall| (recall.0, recall.1));
-        ensure!(
-            recalls == expected,
-            "the recalls are {recalls:?}, expected {expected:?}"
-        );
-        let open = self
-            .start_conditions()
-            .into_iter()
-            .filter(|(key, ..)| !self.paused.contains(&key.0));
-        let next = open
-            .filter_map(|(.., condition)| condition.start_ms())
-            .min();
-        ensure!(
-            heartbeat.next_due_ms == next,
-            "next_due_ms is {:?}, expected {next:?}",
-            heartbeat.next_due_ms
-        );
-        let wake_ms = self
-            .schedules
-            .values()
-            .filter_map(|schedule| schedule.wake_ms)
-            .min();
-        ensure!(
-            heartbeat.schedules_ms == wake_ms,
-            "schedules_ms is {:?}, expected {wake_ms:?}",
-            heartbeat.schedules_ms
-        );
-        let leased = self.jobs.values().any(|job| job.active_lease().is_some());
-        ensure!(heartbeat.leased == leased, "leased is {}", heartbeat.leased);
-        ensure!(
-            heartbeat.lanes == self.lanes.len() as u64,
-            "{} lanes, not {:?}",
-            heartbeat.lanes,
-            self.lanes
-        );
-        Ok(())
-    }
-}
-
-fn recall_of(
-    job: &ModelJob,
-    session: &hourhand_store::SessionId,
-) -> Option<(u64, u64, RecallAction)> {
-    let active = job
-        .active_lease()
-        .filter(|active| active.lease.session == *session)?;
-    Some((active.lease.record, active.lease.token, active.recall?))
 }
 
 /// Recalls a prefetched job. A running job is left alone.
@@ -419,6 +313,7 @@ fn recall_or_running(job: &mut ModelJob, now: TimeWindow) -> JobChangeOutcome {
     if job.is_running(now) {
         return JobChangeOutcome::Conflict(JobState::Running);
     }
+
     job.recall();
     JobChangeOutcome::Asked
 }

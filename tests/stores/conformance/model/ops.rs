@@ -1,4 +1,4 @@
-//! The steps of a run, and the answers of the store.
+//! The operations of a run, and the store's replies.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use hourhand_store::{
 };
 
 use super::generate::{KINDS, MIXED};
-use super::state::JobKey;
+use super::state::{JobKey, key_of_job};
 use crate::fixture::{info, leases, list_all, name};
 
 /// Most calls that one purge or prune of a small store takes.
@@ -60,7 +60,7 @@ pub(super) enum StoreOp {
     StepClock(i64),
     /// Lets time pass there, in milliseconds, if possible.
     PassTime(u64),
-    /// Invalid: the store must refuse it and change nothing.
+    /// The store must reject this operation, and change nothing.
     Invalid(Box<StoreOp>),
 }
 
@@ -72,10 +72,10 @@ impl StoreOp {
             Self::ChangeSchedules(changes) => {
                 changes.iter().flat_map(|change| &change.jobs).collect()
             }
-            Self::Settle(all) => all
+            Self::Settle(settlements) => settlements
                 .iter()
-                .flat_map(|one| &one.effects)
-                .flat_map(|of| &of.children)
+                .flat_map(|settlement| &settlement.effects)
+                .flat_map(|effects| &effects.children)
                 .collect(),
             _ => Vec::new(),
         }
@@ -86,9 +86,10 @@ impl StoreOp {
         if let Self::Offer(jobs) = self {
             return jobs
                 .iter()
-                .map(|of| (of.job.queue.clone(), of.job.id.clone()))
+                .map(|offered| key_of_job(&offered.job))
                 .collect();
         }
+
         self.new_jobs()
             .into_iter()
             .filter_map(|job| Some((job.queue.clone(), job.id.clone()?)))
@@ -148,6 +149,7 @@ pub(super) async fn perform(store: &dyn Store, op: &StoreOp) -> Result<StoreRepl
             Ok(reply) => bail!("expected to be refused, got {reply:?}"),
         };
     }
+
     match call_store(store, op).await {
         Ok(reply) => Ok(reply),
         Err(error) => bail!("the store failed: {error:?}"),
@@ -176,6 +178,7 @@ async fn call_store(store: &dyn Store, op: &StoreOp) -> Result<StoreReply, Store
             let offered = store.offer(jobs).await?;
             StoreReply::Offered(offered, leases(store).await)
         }
+
         StoreOp::Cancel(jobs, retention) => {
             StoreReply::JobsChanged(store.cancel(jobs, *retention).await?)
         }
@@ -192,6 +195,7 @@ async fn call_store(store: &dyn Store, op: &StoreOp) -> Result<StoreReply, Store
             let changed = store.change_schedules(changes).await?;
             StoreReply::SchedulesChanged(changed, store.schedules(None).await?.items)
         }
+
         StoreOp::Pause(queue) => {
             store.pause(queue).await?;
             StoreReply::Nothing
@@ -202,9 +206,11 @@ async fn call_store(store: &dyn Store, op: &StoreOp) -> Result<StoreReply, Store
         }
         StoreOp::Purge(queue) => purge(store, queue).await?,
         StoreOp::Prune => StoreReply::Pruned(prune(store).await?),
+
         StoreOp::Find(queue, id) => StoreReply::Views(store.find(queue.as_ref(), id).await?),
         StoreOp::List(query) => list(store, query).await?,
         StoreOp::Logs(job) => StoreReply::Logs(store.logs(job).await?),
+
         StoreOp::ReadState(bucket, keys) => {
             StoreReply::State(store.read_state(bucket, keys).await?)
         }
@@ -218,6 +224,7 @@ async fn call_store(store: &dyn Store, op: &StoreOp) -> Result<StoreReply, Store
             let (deleted, more) = store.empty_bucket(bucket).await?;
             StoreReply::Emptied(deleted, more)
         }
+
         StoreOp::StepClock(_) | StoreOp::PassTime(_) | StoreOp::Invalid(_) => StoreReply::Nothing,
     })
 }
@@ -225,9 +232,9 @@ async fn call_store(store: &dyn Store, op: &StoreOp) -> Result<StoreReply, Store
 async fn purge(store: &dyn Store, queue: &Name) -> Result<StoreReply, StoreError> {
     let mut purged = 0;
     for _ in 0..CALLS_MAX {
-        let (some, more) = store.purge(queue).await?;
-        purged += some;
-        if !more || some == 0 {
+        let (count, more) = store.purge(queue).await?;
+        purged += count;
+        if !more || count == 0 {
             return Ok(StoreReply::Purged(purged, more));
         }
     }
@@ -236,36 +243,38 @@ async fn purge(store: &dyn Store, queue: &Name) -> Result<StoreReply, StoreError
 
 /// The lanes of heartbeats: all that a run may have.
 pub(super) fn all_lanes() -> BTreeSet<Lane> {
-    let queues = KINDS.iter().chain(&[MIXED]);
-    let lane = |queue: &str, kind: &str| Lane {
-        queue: name(queue),
-        kind: name(kind),
-    };
-    queues
-        .flat_map(|queue| KINDS.iter().map(|kind| lane(queue, kind)))
-        .collect()
+    let mut lanes = BTreeSet::new();
+    for queue in KINDS.into_iter().chain([MIXED]) {
+        for kind in KINDS {
+            lanes.insert(Lane {
+                queue: name(queue),
+                kind: name(kind),
+            });
+        }
+    }
+    lanes
 }
 
 async fn prune(store: &dyn Store) -> Result<PruneProgress, StoreError> {
-    let (mut total, mut idle) = (PruneProgress::default(), 0);
+    let mut total = PruneProgress::default();
+    let mut idle_calls = 0;
+
     for _ in 0..CALLS_MAX {
         let pruned = store.prune().await?;
         total.jobs += pruned.jobs;
         total.ids += pruned.ids;
-        // If it removed nothing, it may have been the first half of a sweep.
-        idle = if pruned.jobs == 0 && pruned.ids == 0 && !pruned.more {
-            idle + 1
-        } else {
-            0
-        };
-        if idle == 2 {
+
+        // One call that removes nothing may be the first half of a sweep, so wait for two.
+        let is_idle = pruned.jobs == 0 && pruned.ids == 0 && !pruned.more;
+        idle_calls = if is_idle { idle_calls + 1 } else { 0 };
+        if idle_calls == 2 {
             return Ok(total);
         }
     }
     panic!("prune never ends");
 }
 
-/// Only the first page if it is refused, otherwise all.
+/// Lists all pages. The first call returns the error of an invalid query, on which `list_all` would panic.
 async fn list(store: &dyn Store, query: &JobListQuery) -> Result<StoreReply, StoreError> {
     store.list(query).await?;
     Ok(StoreReply::Views(list_all(store, query).await))

@@ -9,12 +9,12 @@ use hourhand_store::{
     AttemptLog, JobListQuery, Lane, ListedLease, NamespaceCounts, QueueCounts, SessionSnapshot,
 };
 
-use super::job::ModelJob;
-use super::state::{JobKey, StoreModel};
+use super::job::{ModelJob, ModelLog};
+use super::state::{JobKey, StoreModel, key_of_job};
 use super::window::TimeWindow;
 
-/// Jobs of one page of a finished index.
-pub(super) const INDEX_LIMIT: usize = 1_000;
+/// A ready job counts as overdue after this many milliseconds.
+const OVERDUE_MS: u64 = 1_000;
 
 impl StoreModel {
     /// Compares all counts, at the moment that they name.
@@ -25,6 +25,7 @@ impl StoreModel {
             "stale, orphans, quarantined are {others:?}, expected {} stale",
             self.stale
         );
+
         let queues: BTreeSet<&Name> = self
             .lanes
             .iter()
@@ -36,15 +37,18 @@ impl StoreModel {
             observed.iter().copied().eq(queues.iter().copied()),
             "queues are {observed:?}, expected {queues:?}"
         );
+
         let starts: BTreeMap<&JobKey, u64> = self.start_times();
         for observed in &counts.queues {
             let mut expected = self.queue_counts(&observed.queue, &starts, counts.now_ms);
-            let (least, max) = self
+            let dropped = self
                 .totals
                 .get(&observed.queue)
                 .map(|totals| totals.dropped)
                 .unwrap_or_default();
-            expected.dead_dropped_total = observed.dead_dropped_total.clamp(least, max);
+            expected.dead_dropped_total =
+                observed.dead_dropped_total.clamp(dropped.min, dropped.max);
+
             let mut observed = observed.clone();
             observed.kinds.sort_unstable();
             ensure!(
@@ -79,21 +83,19 @@ impl StoreModel {
         self.lanes.iter().cloned().map(Lane::served).collect()
     }
 
-    fn queue_counts(
-        &self,
-        queue: &Name,
-        starts: &BTreeMap<&JobKey, u64>,
-        now_ms: u64,
-    ) -> QueueCounts {
+    /// The totals of a queue, with no jobs counted yet.
+    fn empty_queue_counts(&self, queue: &Name) -> QueueCounts {
         let totals = self.totals.get(queue).cloned().unwrap_or_default();
-        let mut counts = QueueCounts {
+        let kinds = self
+            .served_lanes()
+            .into_iter()
+            .filter(|lane| lane.queue == *queue)
+            .map(|lane| lane.kind)
+            .collect();
+
+        QueueCounts {
             queue: queue.clone(),
-            kinds: self
-                .served_lanes()
-                .into_iter()
-                .filter(|l| l.queue == *queue)
-                .map(|l| l.kind)
-                .collect(),
+            kinds,
             scheduled: 0,
             ready: 0,
             blocked: 0,
@@ -107,8 +109,16 @@ impl StoreModel {
             enqueued_total: totals.enqueued,
             completed_total: totals.completed,
             failed_total: totals.failed,
-            dead_dropped_total: totals.dropped.0,
-        };
+            dead_dropped_total: totals.dropped.min,
+        }
+    }
+
+    fn queue_counts(
+        &self,
+        queue: &Name,
+        starts: &BTreeMap<&JobKey, u64>,
+        now_ms: u64,
+    ) -> QueueCounts {
         // A job does not wait before its enqueue, even if its due time is earlier.
         let since_ms = |key: &JobKey| {
             let start_ms = *starts.get(key)?;
@@ -120,10 +130,14 @@ impl StoreModel {
                 start_ms.max(enqueued_ms)
             })
         };
-        let late = starts
+        let is_overdue = |ms: u64| ms + OVERDUE_MS <= now_ms;
+        let late_lanes: BTreeSet<Lane> = starts
             .keys()
-            .filter(|key| key.0 == *queue && since_ms(key).is_some_and(|ms| ms + 1_000 <= now_ms));
-        let late_lanes: BTreeSet<Lane> = late.map(|key| self.jobs[*key].stored_lane()).collect();
+            .filter(|key| key.0 == *queue && since_ms(key).is_some_and(is_overdue))
+            .map(|key| self.jobs[*key].stored_lane())
+            .collect();
+
+        let mut counts = self.empty_queue_counts(queue);
         for (key, job) in self.jobs.iter().filter(|(key, _)| key.0 == *queue) {
             let start_ms = starts.get(key).copied();
             match job.states(TimeWindow::exact(now_ms))[0] {
@@ -133,9 +147,9 @@ impl StoreModel {
                 JobState::Ready => match start_ms.filter(|at_ms| *at_ms <= now_ms) {
                     Some(at_ms) => {
                         counts.ready += 1;
-                        counts.overdue += u64::from(
-                            at_ms + 1_000 <= now_ms && late_lanes.contains(&job.stored_lane()),
-                        );
+                        if is_overdue(at_ms) && late_lanes.contains(&job.stored_lane()) {
+                            counts.overdue += 1;
+                        }
                     }
                     None => counts.blocked += 1,
                 },
@@ -144,6 +158,7 @@ impl StoreModel {
                 JobState::Dead => counts.dead += 1,
                 JobState::Cancelled => counts.cancelled += 1,
             }
+
             counts.oldest_due_ms = counts.oldest_due_ms.into_iter().chain(since_ms(key)).min();
         }
         counts
@@ -156,50 +171,70 @@ impl StoreModel {
         views: &[JobView],
         now: TimeWindow,
     ) -> Result<()> {
-        let mut left: BTreeMap<JobKey, bool> = BTreeMap::new();
+        let mut allowed = BTreeSet::new();
+        let mut required = BTreeSet::new();
         let starts = self.start_times();
         for (key, job) in &self.jobs {
-            let may_start = starts
-                .get(key)
-                .map_or(Some(!job.is_waiting()), |at_ms| now.reached(*at_ms));
-            match matches_query(job, may_start, query, now) {
-                Some(true) => drop(left.insert(key.clone(), true)),
-                Some(false) => {}
-                None => drop(left.insert(key.clone(), false)),
+            let may_start = match starts.get(key) {
+                Some(at_ms) => now.reached(*at_ms),
+                None => Some(!job.is_waiting()),
+            };
+
+            let is_match = matches_query(job, may_start, query, now);
+            if is_match != Some(false) {
+                allowed.insert(key.clone());
+            }
+            if is_match == Some(true) {
+                required.insert(key.clone());
             }
         }
-        let mut finished: Option<TimeWindow> = None;
-        let mut waiting = 0;
+
         for view in views {
-            let key = (view.job.queue.clone(), view.job.id.clone());
-            let known = left.remove(&key);
+            let key = key_of_job(&view.job);
+            let is_allowed = allowed.remove(&key);
             ensure!(
-                known.is_some(),
+                is_allowed,
                 "{key:?} is listed twice or not wanted: {view:?}"
             );
+
+            required.remove(&key);
             self.check_view(&key, Some(view), now)?;
+        }
+        ensure!(required.is_empty(), "not listed: {required:?}");
+
+        self.check_list_order(views)?;
+        self.check_blocked(views.iter(), now)
+    }
+
+    /// Waiting jobs are listed by due time, and finished jobs newest first.
+    fn check_list_order(&self, views: &[JobView]) -> Result<()> {
+        let mut previous_due_ms = 0;
+        let mut previous_end: Option<TimeWindow> = None;
+
+        for view in views {
+            let key = key_of_job(&view.job);
             let Some(job) = self.jobs.get(&key) else {
                 continue;
             };
+
             if job.is_waiting() {
                 ensure!(
-                    job.due() >= waiting,
+                    job.due() >= previous_due_ms,
                     "{key:?} is listed behind one that is due later"
                 );
-                waiting = job.due();
+                previous_due_ms = job.due();
             }
+
             if let Some(end) = job.finished().map(|finished| finished.ended) {
-                let newer = finished.is_none_or(|before| before.hi >= end.lo);
+                let is_in_order = previous_end.is_none_or(|previous| previous.hi >= end.lo);
                 ensure!(
-                    newer,
-                    "{key:?} of {end:?} is listed behind one of {finished:?}"
+                    is_in_order,
+                    "{key:?} of {end:?} is listed behind one of {previous_end:?}"
                 );
-                finished = Some(end);
+                previous_end = Some(end);
             }
         }
-        left.retain(|_, sure| *sure);
-        ensure!(left.is_empty(), "not listed: {:?}", left.keys());
-        self.check_blocked(views.iter(), now)
+        Ok(())
     }
 
     pub(super) fn check_found(
@@ -217,20 +252,14 @@ impl StoreModel {
             .filter(|key| matches_query(key))
             .cloned()
             .collect();
-        let found: BTreeSet<JobKey> = views
-            .iter()
-            .map(|view| (view.job.queue.clone(), view.job.id.clone()))
-            .collect();
+        let found: BTreeSet<JobKey> = views.iter().map(|view| key_of_job(&view.job)).collect();
         ensure!(
             found == expected && views.len() == found.len(),
             "{found:?}, expected {expected:?}"
         );
+
         for view in views {
-            self.check_view(
-                &(view.job.queue.clone(), view.job.id.clone()),
-                Some(view),
-                now,
-            )?;
+            self.check_view(&key_of_job(&view.job), Some(view), now)?;
         }
         self.check_blocked(views.iter(), now)
     }
@@ -243,8 +272,13 @@ impl StoreModel {
             .unwrap_or_default();
         let observed: Vec<_> = logs
             .iter()
-            .map(|log| (log.life, log.attempt, log.text.clone()))
+            .map(|log| ModelLog {
+                generation: log.life,
+                attempt: log.attempt,
+                text: log.text.clone(),
+            })
             .collect();
+
         ensure!(
             observed == expected,
             "the logs of {key:?} are {observed:?}, expected {expected:?}"
@@ -299,54 +333,55 @@ impl StoreModel {
             );
             ensure!(
                 observed.info == Some(crate::fixture::info(&observed.session)),
-                "the words of {observed:?}"
+                "wrong runner info in {observed:?}"
             );
         }
         Ok(())
     }
 }
 
-/// Whether a query wants a job; `None` when the exact moment or the store's own words decide.
+/// Whether a job matches a query. `None` if that depends on the exact moment, or on a message that the store writes.
 fn matches_query(
     job: &ModelJob,
     may_start: Option<bool>,
     query: &JobListQuery,
     now: TimeWindow,
 ) -> Option<bool> {
-    let of_lane = query
+    let is_in_queue = query
         .queue
         .as_ref()
-        .is_none_or(|queue| *queue == job.job.queue)
-        && query.kind.as_ref().is_none_or(|kind| *kind == job.job.kind);
-    let ended = job
-        .finished()
-        .map(|finished| (finished.ended.lo, job.history.ended_ms()));
-    let (settled_ms, since_of) = match ended {
-        Some((settled_ms, ended)) => (
-            settled_ms,
-            ended.map_or(job.job.enqueued_ms, |ended| ended.lo),
-        ),
-        None => (u64::MAX, job.job.enqueued_ms),
+        .is_none_or(|queue| *queue == job.job.queue);
+    let is_of_kind = query.kind.as_ref().is_none_or(|kind| *kind == job.job.kind);
+    let changed_ms = match job.history.ended_ms() {
+        Some(ended) if job.finished().is_some() => ended.lo,
+        _ => job.job.enqueued_ms,
     };
-    if !of_lane || query.since_ms.is_some_and(|since| since_of < since) {
+    let is_recent = query.since_ms.is_none_or(|since| changed_ms >= since);
+    if !is_in_queue || !is_of_kind || !is_recent {
         return Some(false);
     }
-    // The runner names the end of its run, and the clock may have been set back before the settlement.
-    let sure = query.since_ms.is_none_or(|since| settled_ms >= since);
+
+    // The runner reports the end of its run, and the clock may have been set back before the settlement.
+    let settled_ms = job.finished().map_or(u64::MAX, |end| end.ended.lo);
+    let is_time_certain = query.since_ms.is_none_or(|since| settled_ms >= since);
     // A job that is leased for its key shows as ready, but lists find it among the leases.
-    let sure = sure && (query.states.is_empty() || !job.is_leased_for_key());
+    let is_state_certain = query.states.is_empty() || !job.is_leased_for_key();
+
     let error = query
         .error
         .as_ref()
         .map_or(Some(true), |text| job.history.error_has(text));
     let states = job.states(now);
-    // For each state that it may be in: whether the query wants that.
-    let matches_state = |state: &JobState| match query.blocked.filter(|_| *state == JobState::Ready)
-    {
-        _ if !query.states.is_empty() && !query.states.contains(state) => Some(false),
-        Some(blocked) => may_start.map(|may_start| may_start != blocked),
-        None => Some(true),
+    let matches_state = |state: &JobState| {
+        if !query.states.is_empty() && !query.states.contains(state) {
+            return Some(false);
+        }
+        match query.blocked {
+            Some(blocked) if *state == JobState::Ready => Some(may_start? != blocked),
+            _ => Some(true),
+        }
     };
+
     if error == Some(false)
         || states
             .iter()
@@ -354,7 +389,8 @@ fn matches_query(
     {
         return Some(false);
     }
-    if sure
+    if is_time_certain
+        && is_state_certain
         && states
             .iter()
             .all(|state| matches_state(state) == Some(true))

@@ -8,16 +8,24 @@ use hourhand_core::names::Name;
 use hourhand_store::{IdRetention, Lane, Retention};
 
 use super::coverage::StoreRule;
+use super::gates::batches::FINAL_STATES;
 use super::job::{FinishedJob, JobPhase, ModelJob};
 use super::ops::{StoreOp, StoreReply};
-use super::state::{FinishedIndex, JobKey, RetainedId, StepObservation, StoreModel};
+use super::state::{CountRange, FinishedIndex, JobKey, RetainedId, StepObservation, StoreModel};
 use super::window::TimeWindow;
 
-/// The most bytes of a record beyond its payload and result, for a job and for an event.
+/// An upper bound for the bytes of a record, without its payload, result, logs and history.
 const RECORD_BYTES: usize = 1_000;
 
+/// A job in a finished index.
+struct IndexEntry<'a> {
+    key: &'a JobKey,
+    job: &'a ModelJob,
+    finished: &'a FinishedJob,
+}
+
 impl StoreModel {
-    /// The end of a job. A runner says how long the id stays taken. Without a runner, `memory` is `None`.
+    /// Finishes a job. `id_retention` comes from the runner's settlement, and is `None` if there was none.
     pub(super) fn finish(
         &mut self,
         key: &JobKey,
@@ -29,7 +37,9 @@ impl StoreModel {
         let Some(job) = self.jobs.get_mut(key) else {
             return;
         };
-        let (before, lane) = (job.clone(), job.lane());
+        let before = job.clone();
+        let lane = job.lane();
+
         let id_expiry = match (id_retention, id_until(&job.job.meta)) {
             (None, Some(IdReservation::For(ms))) => now.later(job.enqueued.plus(ms)),
             (None, Some(_)) => now,
@@ -42,34 +52,34 @@ impl StoreModel {
             record_expiry,
             id_expiry,
         });
+
         job.holds_key = state == JobState::Dead && job.dead_keeps_key && job.has_ordering_key();
         job.is_member = false;
         job.pending_byte_limit = retention.bytes;
         self.leave_batches(&before, Some(state), now);
+
         let keeps_nothing = [retention.age_ms, retention.count, retention.bytes].contains(&Some(0));
         let is_spared = self.is_spared(&self.jobs[key]);
         self.coverage.add_if(
             keeps_nothing && is_spared,
             StoreRule::RetentionSparesDeadLetter,
         );
+
         if keeps_nothing && !is_spared {
             if state == JobState::Dead && retention.age_ms != Some(0) {
-                self.count_dropped(&key.0, 1, 1);
+                self.count_dropped(&key.0, CountRange { min: 1, max: 1 });
             }
             self.drop_finished(key, now);
             return;
         }
-        let added = self.added.entry((lane, state)).or_insert((0, retention));
-        added.0 += 1;
+
+        let (count, _) = self.added.entry((lane, state)).or_insert((0, retention));
+        *count += 1;
     }
 
     /// Retention spares a dead letter that holds its ordering key while jobs wait behind it.
     fn is_spared(&self, job: &ModelJob) -> bool {
-        job.is_dead_holder()
-            && self
-                .jobs
-                .values()
-                .any(|other| other.is_waiting() && other.gate() == job.gate())
+        job.is_dead_holder() && self.has_jobs_behind(job)
     }
 
     /// Removes a waiting job. Its batch counts it as cancelled.
@@ -88,10 +98,11 @@ impl StoreModel {
         let Some(finished) = job.finished().filter(|_| job.has_chosen_id) else {
             return;
         };
-        let (state, id_expiry) = (finished.state, finished.id_expiry);
+
+        let id_expiry = finished.id_expiry;
         if id_expiry.hi > now.lo {
             let old = RetainedId {
-                state,
+                state: finished.state,
                 due_ms,
                 id_expiry,
                 maybe_gone: id_expiry.lo <= now.hi,
@@ -103,64 +114,66 @@ impl StoreModel {
     /// The finished indexes to read after a step. Only the store knows what its limits remove: it depends on the size
     /// of a record, and on the order within one millisecond.
     pub(super) fn affected_indexes(&self, op: &StoreOp) -> HashSet<FinishedIndex> {
-        let limited =
-            |retention: &Retention| retention.count.is_some() || retention.bytes.is_some();
-        let ends = [JobState::Completed, JobState::Dead, JobState::Cancelled];
-        let indexes = |lanes: Vec<Lane>, states: &[JobState]| {
-            let of = |lane: Lane| {
-                states
-                    .iter()
-                    .map(|state| (lane.clone(), *state))
-                    .collect::<Vec<_>>()
-            };
-            lanes.into_iter().map(Lane::served).flat_map(of).collect()
+        let mut indexes = HashSet::new();
+        let mut watch = |lane: &Lane, states: &[JobState]| {
+            for state in states {
+                indexes.insert((lane.clone().served(), *state));
+            }
         };
+
         match op {
             StoreOp::Settle(settlements) => {
-                let some = settlements.iter().filter(|s| limited(&s.retention));
-                indexes(some.map(|s| s.lane.clone()).collect(), &ends)
+                for settlement in settlements {
+                    if has_size_limit(settlement.retention) {
+                        watch(&settlement.lane, &FINAL_STATES);
+                    }
+                }
             }
-            StoreOp::Reclaim(leases, _) => indexes(
-                leases
-                    .iter()
-                    .map(|observed| observed.lane.clone())
-                    .collect(),
-                &ends[1..],
-            ),
-            StoreOp::Cancel(_, retention) if limited(retention) => {
-                let jobs = self
-                    .affected_jobs(op, &StoreReply::Nothing)
-                    .into_iter()
-                    .filter_map(|key| self.jobs.get(&key));
-                indexes(jobs.map(ModelJob::lane).collect(), &ends[2..])
+            StoreOp::Reclaim(leases, _) => {
+                for listed in leases {
+                    watch(&listed.lane, &[JobState::Dead, JobState::Cancelled]);
+                }
             }
-            StoreOp::Prune => indexes(self.lanes.iter().cloned().collect(), &ends),
-            _ => HashSet::new(),
+            StoreOp::Cancel(_, retention) if has_size_limit(*retention) => {
+                for key in self.affected_jobs(op, &StoreReply::Nothing) {
+                    if let Some(job) = self.jobs.get(&key) {
+                        watch(&job.lane(), &[JobState::Cancelled]);
+                    }
+                }
+            }
+            StoreOp::Prune => {
+                for lane in &self.lanes {
+                    watch(lane, &FINAL_STATES);
+                }
+            }
+            _ => {}
         }
+        indexes
     }
 
-    /// The jobs of a finished index.
-    fn finished_index(
-        &self,
-        lane: &Lane,
-        state: JobState,
-    ) -> impl Iterator<Item = (&JobKey, &ModelJob, &FinishedJob)> + use<'_> {
-        let lane = lane.clone();
-        let all = self.jobs.iter().filter(move |(_, job)| job.lane() == lane);
-        let finished = all.filter_map(|(key, job)| Some((key, job, job.finished()?)));
-        finished.filter(move |(_, _, finished)| finished.state == state)
+    fn finished_index(&self, lane: &Lane, state: JobState) -> Vec<IndexEntry<'_>> {
+        let mut entries = Vec::new();
+        for (key, job) in &self.jobs {
+            if let Some(finished) = job.finished()
+                && finished.state == state
+                && job.lane() == *lane
+            {
+                entries.push(IndexEntry { key, job, finished });
+            }
+        }
+        entries
     }
 
-    /// Removes what limits in number and bytes have removed in a step.
-    pub(super) fn trim(&mut self, observed: &StepObservation, now: TimeWindow) -> Result<()> {
-        // A job that is over the limit by itself loses its logs.
+    /// A job that is over the byte limit by itself loses its logs.
+    fn trim_logs(&mut self, observed: &StepObservation) -> Result<()> {
         for (key, job) in &mut self.jobs {
             let Some(limit) = job.pending_byte_limit.take().map(|bytes| bytes as usize) else {
                 continue;
             };
-            if job.logs.iter().all(|(.., text)| text.is_empty()) {
+            if job.logs.iter().all(|log| log.text.is_empty()) {
                 continue;
             }
+
             if observed.with_logs.contains(key) {
                 ensure!(
                     min_bytes(job) <= limit,
@@ -170,33 +183,40 @@ impl StoreModel {
                 job.drop_logs();
             }
         }
+        Ok(())
+    }
+
+    /// Removes the jobs that the store's count and byte limits have removed in this step.
+    pub(super) fn trim(&mut self, observed: &StepObservation, now: TimeWindow) -> Result<()> {
+        self.trim_logs(observed)?;
+
         for ((lane, state), (added, retention)) in std::mem::take(&mut self.added) {
-            if retention.count.is_none() && retention.bytes.is_none() {
+            if !has_size_limit(retention) {
                 continue;
             }
+
             let remaining = observed
                 .indexes
                 .get(&(lane.clone(), state))
-                .context("an index that nobody looked at")?;
+                .context("the index wasn't read")?;
             let gone = self
                 .check_trimmed(&lane, state, remaining, added, retention)
                 .with_context(|| {
                     format!("retention of {state} jobs of {lane:?} by {retention:?}")
                 })?;
+
             for key in gone {
-                let record_expiry = self
-                    .jobs
-                    .get(&key)
-                    .and_then(|job| job.finished()?.record_expiry);
-                let early = |at: fn(TimeWindow) -> u64, now: u64| {
-                    u64::from(record_expiry.is_none_or(|e| at(e) > now))
-                };
                 if state == JobState::Dead {
-                    self.count_dropped(
-                        &lane.queue,
-                        early(|e| e.lo, now.hi),
-                        early(|e| e.hi, now.lo),
-                    );
+                    // A dead letter counts as dropped only if it hasn't expired anyway.
+                    let record_expiry = self
+                        .jobs
+                        .get(&key)
+                        .and_then(|job| job.finished()?.record_expiry);
+                    let count = CountRange {
+                        min: u64::from(record_expiry.is_none_or(|expiry| expiry.lo > now.hi)),
+                        max: u64::from(record_expiry.is_none_or(|expiry| expiry.hi > now.lo)),
+                    };
+                    self.count_dropped(&lane.queue, count);
                 }
                 self.drop_finished(&key, now);
             }
@@ -204,11 +224,13 @@ impl StoreModel {
         Ok(())
     }
 
-    fn count_dropped(&mut self, queue: &Name, least: u64, max: u64) {
+    fn count_dropped(&mut self, queue: &Name, count: CountRange) {
         let dropped = &mut self.totals.entry(queue.clone()).or_default().dropped;
-        *dropped = (dropped.0 + least, dropped.1 + max);
+        dropped.min += count.min;
+        dropped.max += count.max;
     }
 
+    /// Checks that the store has removed the right jobs from an index, and returns them.
     fn check_trimmed(
         &self,
         lane: &Lane,
@@ -217,70 +239,65 @@ impl StoreModel {
         added: usize,
         retention: Retention,
     ) -> Result<Vec<JobKey>> {
-        let all: Vec<_> = self.finished_index(lane, state).collect();
+        let all = self.finished_index(lane, state);
+        let (staying, gone): (Vec<_>, Vec<_>) =
+            all.iter().partition(|entry| remaining.contains(entry.key));
         ensure!(
-            remaining.iter().all(|key| all.iter().any(|of| of.0 == key)),
-            "there is what should not be: {remaining:?}"
+            staying.len() == remaining.len(),
+            "the index has unexpected jobs: {remaining:?}"
         );
-        let gone: Vec<_> = all
-            .iter()
-            .filter(|(key, ..)| !remaining.contains(*key))
-            .collect();
-        let stay: Vec<_> = all
-            .iter()
-            .filter(|(key, ..)| remaining.contains(*key))
-            .collect();
         ensure!(
-            !gone.iter().any(|(_, job, _)| self.is_spared(job)),
-            "a dead letter went that jobs wait for"
+            !gone.iter().any(|entry| self.is_spared(entry.job)),
+            "a dead letter was removed although jobs wait for it"
         );
-        let may_go: Vec<_> = stay
+
+        let removable: Vec<_> = staying
             .iter()
-            .filter(|(_, job, _)| !self.is_spared(job))
+            .filter(|entry| !self.is_spared(entry.job))
             .collect();
-        let over = retention
+        let excess = retention
             .count
             .map_or(0, |count| all.len().saturating_sub(count as usize));
-        // One call is limited, but it removes at least as many as it adds.
-        ensure!(
-            gone.len() >= over.min(added) || may_go.is_empty(),
-            "{} of {over} went",
-            gone.len()
-        );
-        let least: usize = stay.iter().map(|(_, job, _)| min_bytes(job)).sum();
-        let bytes_max = retention.bytes.map_or(usize::MAX, |bytes| bytes as usize);
-        ensure!(
-            least <= bytes_max || gone.len() > added || may_go.is_empty(),
-            "{least} bytes and more stay"
-        );
-        if gone.len() > over {
-            let last = gone
-                .iter()
-                .map(|(_, job, _)| max_bytes(job))
-                .max()
-                .unwrap_or(0);
-            let max = stay.iter().map(|(_, job, _)| max_bytes(job)).sum::<usize>() + last;
+        let byte_limit = retention.bytes.map_or(usize::MAX, |bytes| bytes as usize);
+        let removed = gone.len();
+
+        // One call does limited work, but it removes at least as many jobs as it adds.
+        if !removable.is_empty() {
             ensure!(
-                max > bytes_max,
-                "{} went, of {over} too many, and {max} bytes fit",
-                gone.len()
+                removed >= excess.min(added),
+                "only {removed} of {excess} jobs were removed"
+            );
+
+            let bytes: usize = staying.iter().map(|entry| min_bytes(entry.job)).sum();
+            ensure!(
+                bytes <= byte_limit || removed > added,
+                "at least {bytes} bytes remain"
             );
         }
-        let newest = gone
-            .iter()
-            .map(|(_, _, finished)| finished.ended.lo)
-            .max()
-            .unwrap_or(0);
-        let oldest = may_go
-            .iter()
-            .map(|(_, _, finished)| finished.ended.hi)
-            .min()
-            .unwrap_or(u64::MAX);
-        ensure!(
-            newest <= oldest,
-            "one that ended at {newest} went before one of {oldest}"
-        );
-        Ok(gone.into_iter().map(|(key, ..)| (*key).clone()).collect())
+
+        // Only the byte limit can explain further removals.
+        if removed > excess {
+            let staying_bytes: usize = staying.iter().map(|entry| max_bytes(entry.job)).sum();
+            let largest_gone = gone.iter().map(|entry| max_bytes(entry.job)).max();
+            let bytes = staying_bytes + largest_gone.unwrap_or(0);
+            ensure!(
+                bytes > byte_limit,
+                "{removed} jobs were removed in place of {excess}, although {bytes} bytes fit"
+            );
+        }
+
+        let newest_gone = gone.iter().map(|entry| entry.finished.ended.lo).max();
+        let oldest_staying = removable.iter().map(|entry| entry.finished.ended.hi).min();
+        if let Some(newest) = newest_gone
+            && let Some(oldest) = oldest_staying
+        {
+            ensure!(
+                newest <= oldest,
+                "a job that ended at {newest} was removed before one that ended at {oldest}"
+            );
+        }
+
+        Ok(gone.iter().map(|entry| entry.key.clone()).collect())
     }
 
     /// Checks that everything expired is gone, and nothing else.
@@ -292,7 +309,7 @@ impl StoreModel {
     ) -> Result<()> {
         let mut all_gone = Vec::new();
         for ((lane, state), remaining) in &observed.indexes {
-            for (key, job, finished) in self.finished_index(lane, *state) {
+            for IndexEntry { key, job, finished } in self.finished_index(lane, *state) {
                 let stays = remaining.contains(key);
                 match finished.record_expiry {
                     _ if self.is_spared(job) => {
@@ -310,16 +327,19 @@ impl StoreModel {
                         "{key:?} is gone, although it may stay until {record_expiry:?}"
                     ),
                 }
+
                 if !stays {
                     all_gone.push(key.clone());
                 }
             }
         }
+
         ensure!(
             pruned == all_gone.len() as u64,
-            "it says {pruned}, and {} went",
+            "the store reports {pruned} pruned jobs, but {} are gone",
             all_gone.len()
         );
+
         for key in all_gone {
             self.drop_finished(&key, now);
         }
@@ -331,8 +351,12 @@ impl StoreModel {
     }
 }
 
+fn has_size_limit(retention: Retention) -> bool {
+    retention.count.is_some() || retention.bytes.is_some()
+}
+
 fn min_bytes(job: &ModelJob) -> usize {
-    let logs: usize = job.logs.iter().map(|(.., text)| text.len()).sum();
+    let logs: usize = job.logs.iter().map(|log| log.text.len()).sum();
     job.job.payload.len() + logs + job.result.as_ref().map_or(0, |result| result.len())
 }
 

@@ -7,6 +7,7 @@ use hourhand_core::names::Name;
 use hourhand_store::{ScheduleChange, ScheduleChangeOutcome, StoredSchedule};
 
 use super::coverage::StoreRule;
+use super::enqueue::first_due;
 use super::state::{JobKey, StoreModel};
 use super::window::TimeWindow;
 
@@ -29,41 +30,55 @@ impl StoreModel {
             .iter()
             .map(|schedule| (schedule.name.clone(), schedule.clone()))
             .collect();
+
         for (change, reply) in changes.iter().zip(replies) {
-            let (name, expected) = (&change.name, self.change_slots(change, now));
+            let name = &change.name;
+            let expected = self.change_slots(change, now);
             ensure!(
                 *reply == expected,
                 "the change of {name} is {reply:?}, expected {expected:?}"
             );
-            match (&change.becomes, expected) {
-                (None, ScheduleChangeOutcome::Done) => drop(self.schedules.remove(name)),
-                (Some(text), ScheduleChangeOutcome::Done) => {
-                    let version = listed
-                        .get(name)
-                        .with_context(|| format!("{name} is not listed"))?
-                        .version;
-                    ensure!(
-                        version > change.version,
-                        "version {version} came after {}",
-                        change.version
-                    );
-                    let (wake_ms, record) = (text.wake_ms, text.record.clone());
-                    let schedule = StoredSchedule {
-                        name: name.clone(),
-                        version,
-                        wake_ms,
-                        record,
-                    };
-                    self.schedules.insert(name.clone(), schedule);
-                }
-                _ => {}
+
+            if expected == ScheduleChangeOutcome::Done {
+                self.write_schedule(change, listed.get(name))?;
             }
         }
+
         ensure!(
             listed == self.schedules,
             "the schedules are {listed:?}, expected {:?}",
             self.schedules
         );
+        Ok(())
+    }
+
+    /// Stores or deletes a schedule. The store chooses the new version, so that comes from `listed`.
+    fn write_schedule(
+        &mut self,
+        change: &ScheduleChange,
+        listed: Option<&StoredSchedule>,
+    ) -> Result<()> {
+        let name = &change.name;
+        let Some(content) = &change.becomes else {
+            self.schedules.remove(name);
+            return Ok(());
+        };
+
+        let listed = listed.with_context(|| format!("{name} is not listed"))?;
+        let version = listed.version;
+        ensure!(
+            version > change.version,
+            "version {version} came after {}",
+            change.version
+        );
+
+        let schedule = StoredSchedule {
+            name: name.clone(),
+            version,
+            wake_ms: content.wake_ms,
+            record: content.record.clone(),
+        };
+        self.schedules.insert(name.clone(), schedule);
         Ok(())
     }
 
@@ -73,15 +88,16 @@ impl StoreModel {
             .schedules
             .get(&change.name)
             .map_or(0, |schedule| schedule.version);
-        if version != change.version
-            || change
-                .before_ms
-                .is_some_and(|ms| now.reached(ms) == Some(true))
-        {
+        let is_too_late = change
+            .before_ms
+            .is_some_and(|ms| now.reached(ms) == Some(true));
+        if version != change.version || is_too_late {
             self.coverage.add(StoreRule::ScheduleIsStale);
             return ScheduleChangeOutcome::Stale;
         }
-        let (mut withdrawn, mut is_prefetched): (Vec<JobKey>, bool) = (Vec::new(), false);
+
+        let mut withdrawn: Vec<JobKey> = Vec::new();
+        let mut is_prefetched = false;
         for (lane, id) in &change.withdrawn {
             let key = (lane.queue.clone(), id.clone());
             let job = self.jobs.get_mut(&key);
@@ -89,6 +105,7 @@ impl StoreModel {
             else {
                 continue;
             };
+
             if job.has_started(now) {
                 self.coverage.add(StoreRule::StartedSlotStays);
             } else {
@@ -96,10 +113,12 @@ impl StoreModel {
                 withdrawn.push(key);
             }
         }
+
         if is_prefetched {
             self.coverage.add(StoreRule::PrefetchedSlotIsRecalled);
             return ScheduleChangeOutcome::Held;
         }
+
         for key in withdrawn {
             self.remove_waiting(&key, now);
             self.coverage.add(StoreRule::SlotIsWithdrawn);
@@ -108,7 +127,7 @@ impl StoreModel {
             let Some(id) = &job.id else { continue };
             let old = self.jobs.get(&(job.queue.clone(), id.clone()));
             if old.is_none_or(|old| old.finished().is_some()) {
-                self.create(job, id, super::enqueue::first_due(job, now), now);
+                self.create(job, id, first_due(job, now), now);
                 self.coverage.add(StoreRule::SlotIsAdded);
             }
         }

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use anyhow::{Context, Result, bail};
-use hourhand_core::job::{DueTime, JobState, JobView};
+use anyhow::{Context, Result, anyhow, bail};
+use hourhand_core::job::{DueTime, Job, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    BatchSnapshot, ClaimedJob, EnqueueDisposition, JobRef, Lane, ListedLease, Retention, SessionId,
-    StoredSchedule, ThroughputLimits,
+    BatchSnapshot, ClaimedJob, EnqueueDisposition, JobChangeOutcome, JobRef, Lane, Lease,
+    ListedLease, Retention, SessionId, StoredSchedule, ThroughputLimits,
 };
 
 use super::coverage::RuleCoverage;
@@ -19,6 +19,7 @@ use super::job::ModelJob;
 use super::ops::{StoreOp, StoreReply};
 use super::window::TimeWindow;
 
+/// The queue and the id of a job.
 pub(super) type JobKey = (Name, JobId);
 /// The finished jobs of a lane in one state.
 pub(super) type FinishedIndex = (Lane, JobState);
@@ -27,14 +28,32 @@ pub(super) fn key_of(job: &JobRef) -> JobKey {
     (job.queue.clone(), job.id.clone())
 }
 
+pub(super) fn key_of_job(job: &Job) -> JobKey {
+    (job.queue.clone(), job.id.clone())
+}
+
+pub(super) fn to_job_ref((queue, id): &JobKey) -> JobRef {
+    JobRef {
+        queue: queue.clone(),
+        id: id.clone(),
+    }
+}
+
+/// A count that depends on the exact moment, so that the model only has its bounds.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct CountRange {
+    pub(super) min: u64,
+    pub(super) max: u64,
+}
+
 /// The totals of a queue.
 #[derive(Debug, Clone, Default)]
 pub(super) struct QueueTotals {
     pub(super) enqueued: u64,
     pub(super) completed: u64,
     pub(super) failed: u64,
-    /// Dead letters removed by a limit, at least and at most: one that expires at that moment may count or not.
-    pub(super) dropped: (u64, u64),
+    /// Dead letters that a limit has removed. One that expires at the same moment may count or not.
+    pub(super) dropped: CountRange,
 }
 
 /// The id of a finished job whose record is gone.
@@ -70,7 +89,7 @@ pub(super) struct StoreModel {
     pub(super) mark: u64,
     /// The registered sessions with their last beats.
     pub(super) sessions: BTreeMap<SessionId, u64>,
-    /// Jobs whose ids new ones have got in this step, and whose records are unknown.
+    /// Jobs that have lost their ids in this step, and whose record numbers are still unknown.
     pub(super) placeholders: Vec<JobKey>,
     /// What this step has added to each finished index, and the limits.
     pub(super) added: HashMap<FinishedIndex, (usize, Retention)>,
@@ -93,12 +112,12 @@ pub(super) struct StepObservation {
 impl StoreModel {
     /// The store has corrected its clock by this much.
     pub(super) fn correct_clock(&mut self, by_ms: i64) {
-        self.jobs
-            .values_mut()
-            .for_each(|job| job.correct_clock(by_ms));
-        self.retained_ids
-            .values_mut()
-            .for_each(|old| old.id_expiry = old.id_expiry.shifted(by_ms));
+        for job in self.jobs.values_mut() {
+            job.correct_clock(by_ms);
+        }
+        for retained in self.retained_ids.values_mut() {
+            retained.id_expiry = retained.id_expiry.shifted(by_ms);
+        }
     }
 
     pub(super) fn next_order(&mut self) -> u64 {
@@ -115,14 +134,17 @@ impl StoreModel {
         window: TimeWindow,
     ) -> Result<()> {
         let narrow = narrowed(op, &observed.reply, window)?;
-        let parts = narrow.split_at(self.thresholds(op, &observed.reply, narrow).into_iter());
+        let thresholds = self.thresholds(op, &observed.reply, narrow);
+        let parts = narrow.split_at(thresholds.into_iter());
         let read_window = |part: TimeWindow| TimeWindow {
             lo: part.lo,
             hi: window.hi,
         };
+
         if let [part] = parts[..] {
             return self.try_step(op, observed, part, read_window(part));
         }
+
         let mut errors = Vec::new();
         for part in parts {
             let mut next = self.clone();
@@ -134,18 +156,14 @@ impl StoreModel {
                 Err(error) => errors.push(format!("{error:#}")),
             }
         }
+
         errors.dedup();
         bail!("at no moment of {window:?}: {}", errors.join("\nor "))
     }
 
     /// The due times and deadlines that decide what a step does. The store's answer shows whether each had come.
     fn thresholds(&self, op: &StoreOp, reply: &StoreReply, window: TimeWindow) -> Vec<u64> {
-        let jobs: Vec<&ModelJob> = self
-            .affected_jobs(op, reply)
-            .iter()
-            .filter_map(|key| self.jobs.get(key))
-            .collect();
-        let waiting_too = match op {
+        let includes_waiting = match op {
             // Durations meet fixed times, so each millisecond may have another result.
             StoreOp::Enqueue(_) => {
                 return (window.lo..=window.hi).collect();
@@ -159,29 +177,30 @@ impl StoreModel {
             StoreOp::Settle(settlements) if settlements.len() == 1 => false,
             _ => return Vec::new(),
         };
-        let ends = jobs
-            .iter()
-            .flat_map(|job| [job.expiry, job.deadline])
-            .flatten()
-            .map(|end| end.lo + 1);
-        let starting = jobs
-            .iter()
-            .filter(|job| job.active_lease().is_some() || waiting_too && job.is_waiting());
-        let mut new_job: Vec<DueTime> = op.new_jobs().iter().map(|job| job.due).collect();
-        if let StoreOp::Reschedule(_, due) = op {
-            new_job.push(*due);
+
+        let mut thresholds = Vec::new();
+        for key in self.affected_jobs(op, reply) {
+            let Some(job) = self.jobs.get(&key) else {
+                continue;
+            };
+            if job.active_lease().is_some() || (includes_waiting && job.is_waiting()) {
+                thresholds.push(job.due());
+            }
+            thresholds.extend(job.expiry.map(|expiry| expiry.lo + 1));
+            thresholds.extend(job.deadline.map(|deadline| deadline.lo + 1));
         }
-        let passed = new_job
-            .into_iter()
-            .filter_map(|due| Some(fixed_due_time(due, window)? + 1));
-        starting
-            .map(|job| job.due())
-            .chain(ends)
-            .chain(passed)
-            .collect()
+
+        let mut requested: Vec<DueTime> = op.new_jobs().iter().map(|job| job.due).collect();
+        if let StoreOp::Reschedule(_, due) = op {
+            requested.push(*due);
+        }
+        for due in requested {
+            thresholds.extend(fixed_due_time(due, window).map(|at_ms| at_ms + 1));
+        }
+        thresholds
     }
 
-    /// Compares for a store that acted within `now`, in which no such due time lies, and was read within `looked`.
+    /// Assumes that the store acted within `now`, which contains no threshold, and was read within `read_window`.
     fn try_step(
         &mut self,
         op: &StoreOp,
@@ -192,6 +211,7 @@ impl StoreModel {
         self.apply(op, observed, now, read_window)?;
         self.resolve_placeholders(observed)?;
         self.trim(observed, now)?;
+
         for (key, view) in &observed.views {
             self.check_view(key, view.as_ref(), read_window)?;
         }
@@ -201,11 +221,11 @@ impl StoreModel {
 
     /// The key of a claimed or offered job.
     pub(super) fn key_of(&self, actual: &ClaimedJob) -> JobKey {
-        let place = (actual.job.queue.clone(), actual.job.id.clone());
-        let known = self.key_by_record(actual.lease.record);
-        known
-            .filter(|key| key.0 == place.0 && self.jobs[key].own_id == place.1)
-            .unwrap_or(place)
+        let job = &actual.job;
+        match self.key_by_record(actual.lease.record) {
+            Some(key) if key.0 == job.queue && self.jobs[&key].own_id == job.id => key,
+            _ => key_of_job(job),
+        }
     }
 
     fn apply(
@@ -231,6 +251,7 @@ impl StoreModel {
             (StoreOp::WriteLogs(logs), StoreReply::Settled(replies)) => {
                 self.write_logs(logs, replies)
             }
+
             (StoreOp::Heartbeat(session), StoreReply::Heartbeat(heartbeat)) => {
                 self.heartbeat(session, heartbeat)
             }
@@ -244,31 +265,8 @@ impl StoreModel {
             (StoreOp::Offer(jobs), StoreReply::Offered(replies, leases)) => {
                 self.offer(jobs, replies, leases, now)
             }
-            (StoreOp::Cancel(jobs, retention), StoreReply::JobsChanged(outcomes)) => self
-                .change_each(jobs, outcomes, |model, key| {
-                    model.cancel(key, *retention, now)
-                }),
-            (StoreOp::Reschedule(job, due), StoreReply::JobsChanged(outcomes)) => {
-                self.change_each(std::slice::from_ref(job), outcomes, |model, key| {
-                    model.reschedule(key, *due, now)
-                })
-            }
-            (StoreOp::Requeue(jobs), StoreReply::JobsChanged(outcomes)) => {
-                self.change_each(jobs, outcomes, |model, key| model.requeue(key, now))
-            }
-            (StoreOp::Delete(jobs), StoreReply::JobsChanged(outcomes)) => {
-                self.change_each(jobs, outcomes, |model, key| model.delete(key, now))
-            }
-            (StoreOp::Edit(job, edit), StoreReply::JobsChanged(outcomes)) => {
-                self.change_each(std::slice::from_ref(job), outcomes, |model, key| {
-                    model.edit(key, edit, now)
-                })
-            }
-            (StoreOp::Release(job), StoreReply::JobsChanged(outcomes)) => {
-                self.change_each(std::slice::from_ref(job), outcomes, |model, key| {
-                    model.release(key, now)
-                })
-            }
+
+            (_, StoreReply::JobsChanged(outcomes)) => self.apply_job_change(op, outcomes, now),
             (StoreOp::RunFlags(job), StoreReply::RunFlags(flags)) => {
                 self.check_run_flags(&key_of(job), *flags)
             }
@@ -278,6 +276,7 @@ impl StoreModel {
             (StoreOp::ChangeSchedules(changes), StoreReply::SchedulesChanged(replies, listed)) => {
                 self.change_schedules(changes, replies, listed, now)
             }
+
             (StoreOp::Pause(queue), StoreReply::Nothing) => {
                 self.paused.insert(queue.clone());
                 self.recall_prefetched(queue, now);
@@ -291,6 +290,7 @@ impl StoreModel {
                 self.purge(queue, *purged, *more, now)
             }
             (StoreOp::Prune, StoreReply::Pruned(pruned)) => self.prune(observed, pruned.jobs, now),
+
             (StoreOp::Find(queue, id), StoreReply::Views(views)) => {
                 self.check_found(queue.as_ref(), id, views, read_window)
             }
@@ -298,6 +298,7 @@ impl StoreModel {
                 self.check_list(query, views, read_window)
             }
             (StoreOp::Logs(job), StoreReply::Logs(logs)) => self.check_logs(&key_of(job), logs),
+
             (StoreOp::ReadState(bucket, keys), StoreReply::State(found)) => {
                 self.read_state(bucket, keys, found)
             }
@@ -310,8 +311,43 @@ impl StoreModel {
             (StoreOp::EmptyBucket(bucket), StoreReply::Emptied(deleted, more)) => {
                 self.empty_bucket(bucket, *deleted, *more)
             }
+
             (StoreOp::Invalid(_), StoreReply::Nothing) => Ok(()),
             (op, reply) => bail!("{reply:?} is no answer to {op:?}"),
+        }
+    }
+
+    /// Applies an operator's command to the jobs that it names.
+    fn apply_job_change(
+        &mut self,
+        op: &StoreOp,
+        outcomes: &[JobChangeOutcome],
+        now: TimeWindow,
+    ) -> Result<()> {
+        use std::slice::from_ref;
+
+        match op {
+            StoreOp::Cancel(jobs, retention) => self.change_each(jobs, outcomes, |model, key| {
+                model.cancel(key, *retention, now)
+            }),
+            StoreOp::Requeue(jobs) => {
+                self.change_each(jobs, outcomes, |model, key| model.requeue(key, now))
+            }
+            StoreOp::Delete(jobs) => {
+                self.change_each(jobs, outcomes, |model, key| model.delete(key, now))
+            }
+            StoreOp::Reschedule(job, due) => {
+                self.change_each(from_ref(job), outcomes, |model, key| {
+                    model.reschedule(key, *due, now)
+                })
+            }
+            StoreOp::Edit(job, edit) => self.change_each(from_ref(job), outcomes, |model, key| {
+                model.edit(key, edit, now)
+            }),
+            StoreOp::Release(job) => self.change_each(from_ref(job), outcomes, |model, key| {
+                model.release(key, now)
+            }),
+            _ => bail!("{outcomes:?} is no answer to {op:?}"),
         }
     }
 
@@ -322,25 +358,18 @@ impl StoreModel {
         view: Option<&JobView>,
         now: TimeWindow,
     ) -> Result<()> {
-        let context = || format!("job {} of {}", key.1, key.0);
-        let session = self
-            .jobs
-            .get(key)
-            .and_then(|job| job.active_lease())
-            .map(|active| &active.lease.session);
-        let runner = session.and_then(|session| self.runner_of(session));
-        match (self.jobs.get_mut(key), view) {
+        let active = self.jobs.get(key).and_then(ModelJob::active_lease);
+        let runner = active.and_then(|active| self.runner_of(&active.lease.session));
+
+        let result = match (self.jobs.get_mut(key), view) {
             (None, None) => Ok(()),
-            (Some(job), Some(view)) => job
-                .check_view(view, runner.as_deref(), now)
-                .with_context(context),
-            (Some(job), None) => {
-                Err(anyhow::anyhow!("it is gone, expected {job:?}")).with_context(context)
-            }
-            (None, Some(view)) => {
-                Err(anyhow::anyhow!("it should be gone: {view:?}")).with_context(context)
-            }
-        }
+            (Some(job), Some(view)) => job.check_view(view, runner.as_deref(), now),
+            (Some(job), None) => Err(anyhow!("it is gone, expected {job:?}")),
+            (None, Some(view)) => Err(anyhow!("it should be gone: {view:?}")),
+        };
+
+        let (queue, id) = key;
+        result.with_context(|| format!("job {id} of {queue}"))
     }
 
     /// The name of a session's runner, if it is registered.
@@ -351,7 +380,7 @@ impl StoreModel {
     }
 
     /// The job under a lease.
-    pub(super) fn key_by_lease(&self, lease: &hourhand_store::Lease) -> Option<JobKey> {
+    pub(super) fn key_by_lease(&self, lease: &Lease) -> Option<JobKey> {
         self.jobs
             .iter()
             .find(|(_, job)| job.is_under(lease))
@@ -372,72 +401,72 @@ impl StoreModel {
                 })
             })
             .collect();
-        leases.sort_unstable_by_key(|observed| (observed.lease.record, observed.lease.token));
+
+        leases.sort_unstable_by_key(|listed| (listed.lease.record, listed.lease.token));
         leases
     }
 
     /// The jobs that a step may have changed.
     pub(super) fn affected_jobs(&self, op: &StoreOp, reply: &StoreReply) -> BTreeSet<JobKey> {
         let mut keys = BTreeSet::from_iter(op.new_ids());
+
         match (op, reply) {
             (StoreOp::Enqueue(jobs), StoreReply::Enqueued(replies)) => {
-                keys.extend(
-                    jobs.iter()
-                        .zip(replies)
-                        .map(|(job, actual)| (job.queue.clone(), actual.id.clone())),
-                );
+                for (job, reply) in jobs.iter().zip(replies) {
+                    keys.insert((job.queue.clone(), reply.id.clone()));
+                }
             }
             (StoreOp::Claim(_), StoreReply::Claimed(claimed)) => {
-                keys.extend(
-                    claimed
-                        .jobs
-                        .iter()
-                        .map(|actual| self.key_of(actual))
-                        .take(2),
-                );
-                let later = self
-                    .jobs
-                    .iter()
-                    .filter(|(_, job)| job.is_waiting() && !job.follows.is_empty());
-                keys.extend(later.map(|(key, _)| key.clone()));
+                keys.extend(claimed.jobs.iter().take(2).map(|job| self.key_of(job)));
+
+                // The claim may have postponed any job that follows another one.
+                for (key, job) in &self.jobs {
+                    if job.is_waiting() && !job.follows.is_empty() {
+                        keys.insert(key.clone());
+                    }
+                }
                 return keys;
             }
             (StoreOp::Settle(settlements), _) => {
-                keys.extend(
-                    settlements
-                        .iter()
-                        .filter_map(|s| self.key_by_record(s.lease.record)),
-                );
+                for settlement in settlements {
+                    keys.extend(self.key_by_record(settlement.lease.record));
+                }
             }
             (StoreOp::Reclaim(leases, _), _) => {
-                keys.extend(
-                    leases
-                        .iter()
-                        .filter_map(|observed| self.key_by_record(observed.lease.record)),
-                );
+                for listed in leases {
+                    keys.extend(self.key_by_record(listed.lease.record));
+                }
             }
+
             (StoreOp::Cancel(jobs, _) | StoreOp::Requeue(jobs) | StoreOp::Delete(jobs), _) => {
                 keys.extend(jobs.iter().map(key_of));
             }
             (StoreOp::Offer(jobs), _) => {
-                keys.extend(jobs.iter().map(|of| self.key_of(of)));
+                keys.extend(jobs.iter().map(|job| self.key_of(job)));
             }
-            (StoreOp::GiveKeys(jobs), _) => {
-                keys.extend(jobs.iter().map(|gets| self.key_of(&gets.job)))
+            (StoreOp::GiveKeys(assignments), _) => {
+                for assignment in assignments {
+                    keys.insert(self.key_of(&assignment.job));
+                }
             }
             (StoreOp::ChangeSchedules(changes), _) => {
                 let withdrawn = changes.iter().flat_map(|change| &change.withdrawn);
                 keys.extend(withdrawn.map(|(lane, id)| (lane.queue.clone(), id.clone())));
             }
             (StoreOp::Reschedule(job, _) | StoreOp::Edit(job, _) | StoreOp::Release(job), _) => {
-                keys.extend([key_of(job)])
+                keys.insert(key_of(job));
             }
             (StoreOp::Invalid(op), _) => return self.affected_jobs(op, reply),
             _ => {}
         }
+
         let jobs: Vec<&ModelJob> = keys.iter().filter_map(|key| self.jobs.get(key)).collect();
         keys.extend(jobs.into_iter().flat_map(|job| self.earlier_jobs(job)));
         keys
+    }
+
+    pub(super) fn job_by_record(&self, record: u64) -> Option<&ModelJob> {
+        self.jobs.values().find(|job| job.record == Some(record))
     }
 
     pub(super) fn key_by_record(&self, record: u64) -> Option<JobKey> {
@@ -465,7 +494,9 @@ fn narrowed(op: &StoreOp, reply: &StoreReply, mut window: TimeWindow) -> Result<
                 ) {
                     continue;
                 }
-                if let (DueTime::In(ms), None) = (job.due, job.put_off_ms())
+
+                if let DueTime::In(ms) = job.due
+                    && job.put_off_ms().is_none()
                     && (actual.disposition == EnqueueDisposition::Created || ms > job.age_ms)
                 {
                     window.narrow_to("the clock", actual.due_ms.saturating_sub(ms) + job.age_ms)?;

@@ -72,20 +72,21 @@ impl TimeWindow {
         }
     }
 
-    /// Narrows the window to the moment that the store names.
+    /// Checks that a time from the store lies in the window, and narrows the window to it.
     pub(crate) fn narrow_to(&mut self, what: &str, at: u64) -> Result<()> {
         ensure!(self.contains(at), "{what} is {at}, and not in {self:?}");
         *self = Self::exact(at);
         Ok(())
     }
 
-    /// Splits the window so that within each part, every one of `marks` has either come or not.
+    /// Splits the window so that within each part, each of the `thresholds` has either come or not.
     pub(crate) fn split_at(self, thresholds: impl Iterator<Item = u64>) -> Vec<Self> {
         let mut cuts: Vec<u64> = thresholds
             .filter(|at| self.reached(*at).is_none())
             .collect();
         cuts.sort_unstable();
         cuts.dedup();
+
         let mut parts = Vec::with_capacity(cuts.len() + 1);
         let mut lo = self.lo;
         for cap_debt in cuts {

@@ -1,7 +1,6 @@
 //! A claim postpones a job while an earlier job of its id is open.
 
 use anyhow::{Result, ensure};
-use hourhand_core::job::ConcurrencyKey;
 use hourhand_store::{ClaimReply, ClaimRequest};
 
 use crate::model::coverage::StoreRule;
@@ -20,11 +19,12 @@ impl StoreModel {
         let leased: Vec<JobKey> = claimed.jobs.iter().map(|job| self.key_of(job)).collect();
         let must_wait = |job: &ModelJob, leased: &[JobKey]| {
             let is_open = |key: &JobKey| self.jobs[key].is_open(now_ms) || leased.contains(key);
-            !matches!(job.job.key(), Some(ConcurrencyKey::Ordering(_)))
+            !job.has_ordering_key()
                 && !job.has_run
                 && !job.has_expired(now_ms)
                 && self.earlier_jobs(job).iter().any(is_open)
         };
+
         let mut postponed = Vec::new();
         for (key, job) in &self.jobs {
             if leased.contains(key) {
@@ -51,6 +51,7 @@ impl StoreModel {
         let Some(job) = self.jobs.get_mut(key) else {
             return;
         };
+
         let delay_ms = (now_ms.saturating_sub(job.enqueued.lo) / 10).clamp(100, 30_000);
         job.set_due(TimeWindow::exact(now_ms + request.look_ahead_ms + delay_ms));
         self.coverage.add(StoreRule::ClaimPostponesLaterJob);

@@ -12,7 +12,7 @@ use crate::model::state::{JobKey, StoreModel};
 /// Jobs that may be claimed, of each priority and requested lane, in order.
 pub(super) type EligibleJobs = BTreeMap<Priority, BTreeMap<Lane, Vec<JobKey>>>;
 
-/// The jobs that use up the places of a claim.
+/// The jobs that count against the size of a claim.
 pub(super) struct PickedJobs<'a> {
     pub(super) leased: &'a [&'a ClaimedJob],
     pub(super) postponed: Vec<JobKey>,
@@ -20,7 +20,7 @@ pub(super) struct PickedJobs<'a> {
 
 impl StoreModel {
     /// Checks the number of jobs, the strict priorities and the fair shares. Prefetched jobs come by due time, the
-    /// others in turns.
+    /// others in round-robin order.
     pub(super) fn check_shares(
         &self,
         open_lanes: &[&LaneClaimRequest],
@@ -36,6 +36,7 @@ impl StoreModel {
             leased.is_sorted_by_key(|claimed| claimed.job.priority),
             "{claimed:?} are not sorted by priority"
         );
+
         claimed.extend_from_slice(postponed);
         let priority_of = |key: &JobKey| self.jobs.get(key).map(|job| job.job.priority);
         claimed.sort_by_key(priority_of);
@@ -43,6 +44,7 @@ impl StoreModel {
             claimed.len() == requested.min(available),
             "{claimed:?}, asked for {requested} of {available}: {eligible:?}"
         );
+
         let mut rest = &claimed[..];
         for (priority, lanes) in eligible {
             let at_priority = claimable_count(quotas, lanes.iter());
@@ -52,6 +54,7 @@ impl StoreModel {
                 keys.iter().all(|key| priority_of(key) == Some(*priority)),
                 "not all of {priority} came first"
             );
+
             // The rules do not say whether a lane without jobs counts for the order of the kinds.
             let all = kinds_of(open_lanes.iter().map(|request| &request.lane));
             let busy = kinds_of(
@@ -68,38 +71,50 @@ impl StoreModel {
                 !checks_order || expected.contains(&without(keys, postponed)),
                 "the order is {keys:?}, expected one of {expected:?}"
             );
+
             for key in keys {
-                let lane = lanes.iter().find(|(_, available)| available.contains(key));
-                quotas.take(
-                    lane.with_context(|| format!("{key:?} may not start: {lanes:?}"))?
-                        .0,
-                )?;
+                let (lane, _) = lanes
+                    .iter()
+                    .find(|(_, available)| available.contains(key))
+                    .with_context(|| format!("{key:?} may not start: {lanes:?}"))?;
+                quotas.take(lane)?;
             }
         }
         Ok(())
     }
 }
 
-/// For each kind, how many more jobs the claim may have, and how many turns it has.
-pub(super) struct KindQuotas(pub(super) BTreeMap<Name, (usize, usize)>);
+pub(super) struct KindQuota {
+    /// How many more jobs of the kind the claim may return.
+    pub(super) left: usize,
+    /// How many jobs the kind gets in each round.
+    pub(super) weight: usize,
+}
+
+#[derive(Default)]
+pub(super) struct KindQuotas(BTreeMap<Name, KindQuota>);
 
 impl KindQuotas {
+    pub(super) fn insert(&mut self, kind: Name, quota: KindQuota) {
+        self.0.insert(kind, quota);
+    }
+
     pub(super) fn left(&self, kind: &Name) -> usize {
-        self.0.get(kind).map_or(0, |(left, _)| *left)
+        self.0.get(kind).map_or(0, |quota| quota.left)
     }
 
     fn weight(&self, kind: &Name) -> usize {
-        self.0.get(kind).map_or(1, |(_, weight)| *weight)
+        self.0.get(kind).map_or(1, |quota| quota.weight)
     }
 
     pub(super) fn take(&mut self, lane: &Lane) -> Result<()> {
-        let (left, _) = self
+        let quota = self
             .0
             .get_mut(&lane.kind)
-            .context("a kind that nobody asked for")?;
-        *left = left
-            .checked_sub(1)
-            .with_context(|| format!("too many of {}", lane.kind))?;
+            .context("a kind that wasn't requested")?;
+        ensure!(quota.left > 0, "too many of {}", lane.kind);
+
+        quota.left -= 1;
         Ok(())
     }
 }
@@ -116,22 +131,24 @@ fn kinds_of<'a>(open_lanes: impl Iterator<Item = &'a Lane>) -> Vec<(&'a Name, Ve
     kinds
 }
 
-/// Interleaves lists: as many items of each in a turn as its weight.
+/// Weighted round robin: each round takes as many items from a list as its weight.
 fn interleave<T: Clone>(lists: &[(usize, Vec<T>)]) -> Vec<T> {
-    let longest = lists
+    let rounds = lists
         .iter()
         .map(|(weight, list)| list.len().div_ceil(*weight))
         .max()
         .unwrap_or(0);
-    let of_turn = |turn| {
-        lists
-            .iter()
-            .flat_map(move |(weight, list)| list.iter().skip(turn * weight).take(*weight).cloned())
-    };
-    (0..longest).flat_map(of_turn).collect()
+
+    let mut items = Vec::new();
+    for round in 0..rounds {
+        for (weight, list) in lists {
+            items.extend(list.iter().skip(round * weight).take(*weight).cloned());
+        }
+    }
+    items
 }
 
-/// What one kind or lane got, how many jobs it had, and how many make a turn.
+/// How many jobs one kind or lane got, how many it had, and how many it gets in each round.
 #[derive(Debug)]
 struct ClaimShare {
     claimed: usize,
@@ -139,16 +156,16 @@ struct ClaimShare {
     weight: usize,
 }
 
-/// While one of them has more left, no other is further than in the next turn.
+/// While one kind or lane has jobs left, no other may be more than one round ahead of it.
 fn check_fair(what: &str, shares: &[ClaimShare]) -> Result<()> {
-    for is_waiting in shares
+    for behind in shares
         .iter()
         .filter(|share| share.claimed < share.available)
     {
-        let turn = is_waiting.claimed / is_waiting.weight + 1;
+        let round = behind.claimed / behind.weight + 1;
         let fair = shares
             .iter()
-            .all(|share| share.claimed <= turn * share.weight);
+            .all(|share| share.claimed <= round * share.weight);
         ensure!(fair, "the {what} have no fair shares: {shares:?}");
     }
     Ok(())
@@ -163,13 +180,14 @@ fn claimable_count<'a>(
     for (lane, jobs) in lanes {
         *by_kind.entry(&lane.kind).or_default() += jobs.len();
     }
+
     by_kind
         .into_iter()
         .map(|(kind, count)| count.min(quotas.left(kind)))
         .sum()
 }
 
-/// The claimed jobs of one priority, in the order of the turns.
+/// Checks that the claimed jobs of one priority are shared fairly, and returns them in round-robin order.
 fn round_robin_order(
     quotas: &KindQuotas,
     kinds: &[(&Name, Vec<&Lane>)],
@@ -177,9 +195,13 @@ fn round_robin_order(
     claimed: &[JobKey],
     postponed: &[JobKey],
 ) -> Result<Vec<JobKey>> {
-    let (mut by_kind, mut kind_shares) = (Vec::new(), Vec::new());
+    let mut by_kind = Vec::new();
+    let mut kind_shares = Vec::new();
+
     for (kind, lanes) in kinds {
-        let (mut by_lane, mut lane_shares) = (Vec::new(), Vec::new());
+        let mut by_lane = Vec::new();
+        let mut lane_shares = Vec::new();
+
         for lane in lanes {
             let available = available.get(lane).map(Vec::as_slice).unwrap_or_default();
             let claimed: Vec<JobKey> = claimed
@@ -192,6 +214,7 @@ fn round_robin_order(
                 without(&claimed, postponed) == without(first, postponed),
                 "{lane:?} gave {claimed:?}, expected {first:?}"
             );
+
             lane_shares.push(ClaimShare {
                 claimed: claimed.len(),
                 available: available.len(),
@@ -200,20 +223,17 @@ fn round_robin_order(
             by_lane.push((1, first.to_vec()));
         }
         check_fair("lanes of a kind", &lane_shares)?;
-        let sum =
-            |request: fn(&ClaimShare) -> usize| lane_shares.iter().map(request).sum::<usize>();
-        let (claimed, available) = (
-            sum(|share| share.claimed),
-            sum(|share| share.available).min(quotas.left(kind)),
-        );
+
+        let in_lanes: usize = lane_shares.iter().map(|share| share.available).sum();
         let weight = quotas.weight(kind);
         kind_shares.push(ClaimShare {
-            claimed,
-            available,
+            claimed: lane_shares.iter().map(|share| share.claimed).sum(),
+            available: in_lanes.min(quotas.left(kind)),
             weight,
         });
         by_kind.push((weight, interleave(&by_lane)));
     }
+
     check_fair("kinds", &kind_shares)?;
     Ok(without(&interleave(&by_kind), postponed))
 }

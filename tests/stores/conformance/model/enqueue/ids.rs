@@ -1,4 +1,4 @@
-//! Several jobs of one id: when the id is free, whom its next job follows, and the names of the earlier ones.
+//! Several jobs of one id: when the id is free, which jobs the next one follows, and the names of the earlier ones.
 
 use anyhow::{Context, Result};
 use hourhand_core::job::{ConcurrencyKey, IdReservation, NewJob, id_until};
@@ -6,7 +6,7 @@ use hourhand_core::job::{ConcurrencyKey, IdReservation, NewJob, id_until};
 use crate::model::coverage::StoreRule;
 use crate::model::job::ModelJob;
 use crate::model::ops::StoreOp;
-use crate::model::state::{JobKey, StepObservation, StoreModel};
+use crate::model::state::{JobKey, StepObservation, StoreModel, key_of_job};
 use crate::model::window::TimeWindow;
 
 impl StoreModel {
@@ -16,18 +16,20 @@ impl StoreModel {
         if old.is_some_and(|old| old.is_superseded) {
             return false;
         }
+
         let has_ended = old.is_none_or(|old| old.finished().is_some());
         let has_started = has_ended || old.is_some_and(|old| old.has_started(now));
+
         // The last job of the next batch of a name may have the id of the one before.
-        let is_last_job =
-            old.is_some_and(|old| matches!(old.job.key(), Some(ConcurrencyKey::AfterBatch(_))));
-        let is_over =
-            has_ended || is_last_job && (has_started || old.is_some_and(|old| old.has_had_turn));
+        let is_last_job = old.is_some_and(ModelJob::is_last_job);
+        let has_had_turn = has_started || old.is_some_and(|old| old.has_had_turn);
+        let is_over = has_ended || (is_last_job && has_had_turn);
         if is_over
             && matches!(new_job.key(), Some(ConcurrencyKey::AfterBatch(batch)) if self.has_begun(batch))
         {
             return true;
         }
+
         let Some(old) = old else { return false };
         if old.finished().is_none() && old.has_expired(now.lo) && !old.may_have_written() {
             self.coverage.add(if old.has_run {
@@ -37,20 +39,19 @@ impl StoreModel {
             });
             return true;
         }
+
         let is_free = match id_until(&old.job.meta) {
             None => false,
             Some(IdReservation::Started) => has_started,
             Some(IdReservation::Ended) => has_ended,
             Some(IdReservation::For(ms)) => has_ended && old.enqueued.hi + ms <= now.lo,
         };
-        self.coverage.add_if(
-            is_free,
-            if has_ended {
-                StoreRule::EndFreesId
-            } else {
-                StoreRule::StartFreesId
-            },
-        );
+        let rule = if has_ended {
+            StoreRule::EndFreesId
+        } else {
+            StoreRule::StartFreesId
+        };
+        self.coverage.add_if(is_free, rule);
         is_free
     }
 
@@ -59,6 +60,7 @@ impl StoreModel {
         let Some(holder) = self.jobs.get(key) else {
             return Vec::new();
         };
+
         let all = self
             .earlier_jobs(holder)
             .into_iter()
@@ -79,11 +81,14 @@ impl StoreModel {
 
     /// Names a job that has lost its id after its record. An unknown record has a placeholder until the end of the step.
     pub(crate) fn insert_superseded(&mut self, mut old: ModelJob) {
-        let known = old.record;
-        old.supersede(known.unwrap_or(u64::MAX - self.placeholders.len() as u64));
-        let key = (old.job.queue.clone(), old.job.id.clone());
-        self.placeholders
-            .extend(known.is_none().then(|| key.clone()));
+        let is_unknown = old.record.is_none();
+        let placeholder = u64::MAX - self.placeholders.len() as u64;
+        old.supersede(old.record.unwrap_or(placeholder));
+
+        let key = key_of_job(&old.job);
+        if is_unknown {
+            self.placeholders.push(key.clone());
+        }
         self.jobs.insert(key, old);
     }
 
@@ -102,6 +107,7 @@ impl StoreModel {
             let Some(mut job) = self.jobs.remove(&key) else {
                 continue;
             };
+
             let prefix = format!("{}~", job.own_id);
             let names = observed
                 .views
@@ -109,11 +115,11 @@ impl StoreModel {
                 .filter(|name| name.0 == key.0 && !self.jobs.contains_key(*name));
             let records =
                 names.filter_map(|(_, name)| name.as_str().strip_prefix(&prefix)?.parse().ok());
-            job.record = Some(
-                records
-                    .min()
-                    .with_context(|| format!("no new name begins with {prefix}"))?,
-            );
+            let record = records
+                .min()
+                .with_context(|| format!("no new name begins with {prefix}"))?;
+
+            job.record = Some(record);
             self.insert_superseded(job);
         }
         Ok(())

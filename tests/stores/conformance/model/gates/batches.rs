@@ -1,4 +1,5 @@
-//! The model's batches. The record has a state and the numbers. Open members and last jobs follow from the list of jobs.
+//! The model's batches. A batch stores its state and its counts. Its open members, and the last jobs that run after it,
+//! are computed from the list of jobs.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +15,9 @@ use crate::model::window::TimeWindow;
 
 /// How long a batch without open members and last jobs is kept, in milliseconds.
 pub(crate) const IDLE_BATCH_RETENTION_MS: u64 = 12 * 3_600_000;
-/// The states that a batch counts.
-const FINAL_STATES: [JobState; 3] = [JobState::Completed, JobState::Dead, JobState::Cancelled];
+/// The states of finished jobs, in the order of a batch's counts.
+pub(crate) const FINAL_STATES: [JobState; 3] =
+    [JobState::Completed, JobState::Dead, JobState::Cancelled];
 
 #[derive(Debug, Clone)]
 pub(crate) struct ModelBatch {
@@ -107,10 +109,12 @@ impl StoreModel {
             self.batches.remove(name);
             self.coverage.add(StoreRule::BatchBeginsAgain);
         }
-        self.batches
+
+        let batch = self
+            .batches
             .entry(name.to_owned())
-            .or_insert(ModelBatch::new(now))
-            .changed = now;
+            .or_insert(ModelBatch::new(now));
+        batch.changed = now;
     }
 
     /// A rescheduled job joins a batch. Its former batch does not count it.
@@ -118,14 +122,17 @@ impl StoreModel {
         if self.members(name).contains(&key) {
             return;
         }
+
         self.add_member(name, now);
         let Some(job) = self.jobs.get_mut(key) else {
             return;
         };
+
         let former = job.job.batch().filter(|_| job.is_member);
         if let Some(batch) = former.and_then(|name| self.batches.get_mut(name)) {
             batch.changed = now;
         }
+
         set(&mut job.job.meta, META_BATCH, name.to_owned());
         job.is_member = true;
         self.coverage.add(StoreRule::RescheduleJoinsBatch);
@@ -134,15 +141,16 @@ impl StoreModel {
     /// A finished job that is requeued rejoins its batch, if that is open and counts a job in its state.
     pub(crate) fn rejoin_batch(&mut self, key: &JobKey, now: TimeWindow) -> Option<()> {
         let job = self.jobs.get_mut(key)?;
-        let (state, batch) = (
-            job.finished()?.state,
-            self.batches.get_mut(job.job.batch()?)?,
-        );
-        let count = &mut batch.ended[FINAL_STATES.iter().position(|end| *end == state)?];
-        *count = count
-            .checked_sub(1)
-            .filter(|_| batch.state == BatchState::Open)?;
+        let state = job.finished()?.state;
         let name = job.job.batch()?.to_owned();
+        let batch = self.batches.get_mut(&name)?;
+
+        let index = FINAL_STATES.iter().position(|end| *end == state)?;
+        if batch.state != BatchState::Open || batch.ended[index] == 0 {
+            return None;
+        }
+
+        batch.ended[index] -= 1;
         self.add_member(&name, now);
         self.jobs.get_mut(key)?.is_member = true;
         self.coverage.add(StoreRule::RequeueRejoinsBatch);
@@ -151,18 +159,14 @@ impl StoreModel {
 
     /// A last job begins to wait.
     pub(crate) fn await_batch(&mut self, name: &str, now: TimeWindow) {
-        let ended = self
-            .batches
-            .get(name)
-            .filter(|batch| batch.state != BatchState::Ended);
-        let ended = ended.map_or([0; 3], |batch| batch.ended);
-        self.batches.insert(
-            name.to_owned(),
-            ModelBatch {
-                ended,
-                ..ModelBatch::new(now)
-            },
-        );
+        let mut batch = ModelBatch::new(now);
+        if let Some(old) = self.batches.get(name)
+            && old.state != BatchState::Ended
+        {
+            batch.ended = old.ended;
+        }
+
+        self.batches.insert(name.to_owned(), batch);
     }
 
     /// Call this after a job has left the list or has ended. `job` is the job before that. `end` is `None` if another
@@ -175,16 +179,18 @@ impl StoreModel {
             }
             batch.changed = now;
         }
+
         let abandoned = job
             .awaited_batch()
             .filter(|name| self.last_jobs(name).is_empty());
         if let Some(batch) = abandoned.and_then(|name| self.batches.get_mut(name)) {
-            (batch.state, batch.changed) = (BatchState::GivenUp, now);
+            batch.state = BatchState::GivenUp;
+            batch.changed = now;
             self.coverage.add(StoreRule::BatchIsGivenUp);
         }
     }
 
-    /// The first claim of a last job ends its batch. All waiting last jobs get the numbers.
+    /// The first claim of a last job ends its batch. All waiting last jobs get the counts as their payload.
     pub(crate) fn end_batch_of(&mut self, key: &JobKey, now: TimeWindow) {
         let Some(name) = self
             .jobs
@@ -194,27 +200,29 @@ impl StoreModel {
         else {
             return;
         };
+
         let last_jobs: Vec<JobKey> = self.last_jobs(&name).into_iter().cloned().collect();
         let Some(batch) = self.batches.get_mut(&name) else {
             return;
         };
-        (batch.state, batch.changed) = (BatchState::Ended, now);
+        batch.state = BatchState::Ended;
+        batch.changed = now;
+
         let [completed, dead, cancelled] = batch.ended;
         let jobs = completed + dead + cancelled;
         let counts = format!(
             r#"{{"batch":"{name}","jobs":{jobs},"completed":{completed},"dead":{dead},"cancelled":{cancelled}}}"#
         );
-        for (_, job) in self
-            .jobs
-            .iter_mut()
-            .filter(|(key, _)| last_jobs.contains(key))
-        {
-            // A job that was requeued after its own batch was gone keeps the numbers that it had.
+
+        for key in &last_jobs {
+            let job = self.jobs.get_mut(key).expect("a listed job");
+            // A job that was requeued after its own batch was gone keeps the counts that it had.
             if jobs > 0 || !job.was_requeued || job.job.payload.is_empty() {
                 job.job.payload = counts.clone().into();
             }
             job.has_batch_counts = true;
         }
+
         self.coverage.add_if(jobs > 0, StoreRule::BatchEnds);
         self.coverage.add_if(
             jobs > 0 && last_jobs.len() > 1,
@@ -228,16 +236,21 @@ impl StoreModel {
         reply: &DeleteBatchOutcome,
         now: TimeWindow,
     ) -> Result<()> {
-        let (exists, is_in_use) = (self.batches.contains_key(name), self.is_in_use(name));
+        let exists = self.batches.contains_key(name);
+        let is_in_use = self.is_in_use(name);
+
         match reply {
             DeleteBatchOutcome::InUse(observed) if is_in_use => self.check_batch(observed)?,
-            DeleteBatchOutcome::Done if exists && !is_in_use => drop(self.batches.remove(name)),
+            DeleteBatchOutcome::Done if exists && !is_in_use => {
+                self.batches.remove(name);
+            }
             DeleteBatchOutcome::NotFound if !exists || self.is_old(name, now) => return Ok(()),
             _ => anyhow::bail!(
                 "{reply:?}, and the batch is {:?}, in use: {is_in_use}",
                 self.batches.get(name)
             ),
         }
+
         self.coverage.add(if is_in_use {
             StoreRule::BatchIsInUse
         } else {
@@ -262,6 +275,7 @@ impl StoreModel {
                 self.batches.remove(&name);
             }
         }
+
         observed
             .iter()
             .try_for_each(|observed| self.check_batch(observed))
@@ -272,6 +286,7 @@ impl StoreModel {
             .batches
             .get(&observed.name)
             .with_context(|| format!("there should be no {observed:?}"))?;
+
         let last_jobs: BTreeSet<JobKey> = observed.last_jobs.iter().map(key_of).collect();
         let actual = (
             observed.state,
@@ -279,6 +294,7 @@ impl StoreModel {
             [observed.completed, observed.dead, observed.cancelled],
             last_jobs,
         );
+
         let last_jobs: BTreeSet<JobKey> = self
             .last_jobs(&observed.name)
             .into_iter()
@@ -290,6 +306,7 @@ impl StoreModel {
             batch.ended,
             last_jobs,
         );
+
         ensure!(
             actual == expected,
             "batch {} is {actual:?}, expected {expected:?}",

@@ -35,14 +35,16 @@ impl RateLimiters {
         rate: StartRateLimit,
         now_us: u64,
     ) -> usize {
-        u64::from(rate.burst).saturating_sub(self.debt_us(gate, now_us).div_ceil(rate.interval_us))
-            as usize
+        let used = self.debt_us(gate, now_us).div_ceil(rate.interval_us);
+        u64::from(rate.burst).saturating_sub(used) as usize
     }
 
-    /// From when on one job may start, in milliseconds since 1970.
+    /// The earliest time at which a job may start, in milliseconds since 1970.
     pub(crate) fn next_start_ms(&self, gate: &GateId, rate: StartRateLimit) -> u64 {
-        self.debt_us(gate, u64::from(rate.burst - 1) * rate.interval_us)
-            .div_ceil(1_000)
+        let paid_us = self.0.get(gate).copied().unwrap_or(0);
+        let allowed_debt_us = u64::from(rate.burst - 1) * rate.interval_us;
+
+        paid_us.saturating_sub(allowed_debt_us).div_ceil(1_000)
     }
 
     pub(crate) fn start(
@@ -66,13 +68,15 @@ impl RateLimiters {
         if start.paid_us <= now_us {
             return false;
         }
-        match self
+
+        let debt_us = self
             .debt_us(&start.gate, now_us)
-            .saturating_sub(start.interval_us)
-        {
-            0 => self.0.remove(&start.gate),
-            debt_us => self.0.insert(start.gate.clone(), now_us + debt_us),
-        };
+            .saturating_sub(start.interval_us);
+        if debt_us == 0 {
+            self.0.remove(&start.gate);
+        } else {
+            self.0.insert(start.gate.clone(), now_us + debt_us);
+        }
         true
     }
 

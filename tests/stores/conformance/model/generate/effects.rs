@@ -5,7 +5,7 @@ use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
 use hourhand_core::job::{DueTime, NewJob, OnConflict};
 use hourhand_core::names::Name;
 
-use super::{KINDS, features, random_due, random_queue};
+use super::{KINDS, features, queue_for_kind, random_due};
 use crate::fixture::{id, name};
 use crate::model::actors::SimulatedActors;
 use crate::model::ops::StoreOp;
@@ -41,6 +41,7 @@ pub(super) fn random_effects(
     if random.once_in(3) {
         return None;
     }
+
     let children = (0..random.below(4))
         .filter_map(|_| random_child(random, model, actors, now_ms))
         .collect();
@@ -61,12 +62,9 @@ fn random_child(
     now_ms: u64,
 ) -> Option<NewJob> {
     let kind = name(random.pick(&KINDS));
-    let queue = if random.once_in(3) {
-        random_queue(random)
-    } else {
-        kind.clone()
-    };
+    let queue = queue_for_kind(random, &kind);
     let id = id(&format!("child{}", random.below(CHILDREN)));
+
     let job_key = (queue.clone(), id.clone());
     let may_free_id = model
         .jobs
@@ -75,6 +73,7 @@ fn random_child(
     if may_free_id || model.retained_ids.contains_key(&job_key) {
         return None;
     }
+
     let payload = Bytes::from(vec![b'c'; random.below(30)]);
     let job = NewJob {
         id: Some(id),
@@ -89,6 +88,7 @@ fn random_child(
         meta: vec![("hourhand.depth".to_owned(), "1".to_owned())],
         ..NewJob::new(kind)
     };
+
     let is_new = !model.jobs.contains_key(&job_key);
     Some(if actors.uses_all_features && is_new {
         features::with_random_features(random, job, now_ms)
@@ -104,11 +104,13 @@ fn random_state_effects(random: &mut XorshiftRng, model: &StoreModel) -> StateEf
         bytes_max: random.pick(&[u64::MAX, u64::MAX, 20, 0]),
         ..StateEffects::unbounded(bucket.clone())
     };
+
     for _ in 0..random.below(3) {
         let key = random_key(random);
         if effects.reads.iter().any(|(read, _)| *read == key) {
             continue;
         }
+
         let entry = model
             .buckets
             .get(&bucket)
@@ -122,11 +124,13 @@ fn random_state_effects(random: &mut XorshiftRng, model: &StoreModel) -> StateEf
         };
         effects.reads.push((key, version));
     }
+
     for _ in 0..random.below(4) {
         let key = random_key(random);
         if effects.changes.iter().any(|(changed, _)| *changed == key) {
             continue;
         }
+
         let amount = random.pick(&[1, -1, 5, -1_000_000_007, i64::MAX, i64::MIN]);
         let change = match random.below(5) {
             0 | 1 => StateChange::Set(random_value(random)),

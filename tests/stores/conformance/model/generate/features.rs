@@ -6,19 +6,20 @@ use hourhand_core::job::{
     ConcurrencyKey, DueTime, IdReservation, NewJob, OnConflict, Priority, id_until,
 };
 use hourhand_store::{
-    ClaimRequest, FleetLimits, JobKeyAssignment, JobRef, Lane, LaneClaimRequest, PayloadEdit,
-    Retention, ScheduleChange, ScheduleContent, Settlement, StartRateLimit, ThroughputLimits,
+    ClaimRequest, FleetLimits, JobKeyAssignment, JobRef, LaneClaimRequest, PayloadEdit, Retention,
+    ScheduleChange, ScheduleContent, Settlement, StartRateLimit, ThroughputLimits,
 };
 
 use super::{
-    FAR_MS, KINDS, random_claim, random_due, random_job_ref, random_job_refs, random_retention,
+    FAR_MS, KINDS, holds_chosen_id, random_claim, random_due, random_job_ref, random_job_refs,
+    random_retention,
 };
-use crate::fixture::{KEEP, dead, id, name};
+use crate::fixture::{KEEP, dead, id, lane, name};
 use crate::model::actors::SimulatedActors;
 use crate::model::gates::batches::IDLE_BATCH_RETENTION_MS;
 use crate::model::job::ModelJob;
 use crate::model::ops::StoreOp;
-use crate::model::state::{StoreModel, key_of};
+use crate::model::state::{StoreModel, key_of, to_job_ref};
 use crate::random::XorshiftRng;
 
 const KEYS: [&str; 3] = ["x", "x", "y"];
@@ -30,7 +31,7 @@ const YEAR_US: u64 = 365 * 24 * 3_600_000_000;
 /// Every step takes longer, so a start at this rate is earned back by the next one.
 const MOMENT_US: u64 = 1;
 
-/// What the manifest of a kind says.
+/// The limits in the manifest of a kind.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct KindManifest {
     fleet: Option<FleetLimits>,
@@ -38,7 +39,7 @@ pub(crate) struct KindManifest {
     keys_from_payload: bool,
 }
 
-/// `None` leaves the choice to the steps of all runs.
+/// The next step, or `None` to let the basic generator choose it.
 pub(super) fn next_op(
     random: &mut XorshiftRng,
     model: &StoreModel,
@@ -46,18 +47,24 @@ pub(super) fn next_op(
     now_ms: u64,
 ) -> Option<StoreOp> {
     if random.once_in(60) {
-        // Some faults show only while no other job has a key, others only in long lines.
+        // Some faults show only while no other job has a key, others only when many jobs wait for one.
         actors.jobs_max = random.pick(&[5, 25, 25, 40]);
     }
     if random.once_in(12) {
-        actors.manifests[usize::from(random.once_in(3))] = random_manifest(random);
+        let changed = random_manifest(random);
+        let kind_index = usize::from(random.once_in(3));
+        actors.manifests[kind_index] = changed;
     }
-    if let Some(queue) = model.paused.first().filter(|_| random.once_in(10)) {
+
+    if let Some(queue) = model.paused.first()
+        && random.once_in(10)
+    {
         return Some(StoreOp::Resume(queue.clone()));
     }
     if actors.clears_keys || random.once_in(150) {
         return clear_keys(random, model, actors, now_ms);
     }
+
     let is_leased_slot =
         |job: &ModelJob| job.active_lease().is_some() && job.job.id.as_str().starts_with("a@");
     if model.jobs.values().any(is_leased_slot) && random.once_in(8) {
@@ -71,6 +78,7 @@ pub(super) fn next_op(
     if random.once_in(5) {
         return Some(super::ids::next_op(random, model, actors, now_ms));
     }
+
     Some(match random.below(100) {
         0..=16 => StoreOp::Claim(random_claim(random, model, actors)),
         17..=19 => StoreOp::Claim(random_prefetch(random, model, actors)),
@@ -87,9 +95,12 @@ pub(super) fn next_op(
         66 => StoreOp::Release(random_job_ref(random, model, actors)),
         67 => StoreOp::RunFlags(random_job_ref(random, model, actors)),
         68..=70 => StoreOp::DeleteBatch(random.pick(&BATCHES).to_owned()),
-        71..=72 => StoreOp::Requeue(vec![pick_job(random, model, |job| {
-            job.is_keyed && job.finished().is_some()
-        })?]),
+        71..=72 => {
+            let finished = pick_job(random, model, |job| {
+                job.is_keyed && job.finished().is_some()
+            })?;
+            StoreOp::Requeue(vec![finished])
+        }
         73..=77 => StoreOp::Cancel(
             matching_jobs(model, |job| job.is_member),
             random_retention(random),
@@ -100,23 +111,24 @@ pub(super) fn next_op(
     })
 }
 
-/// There are too many jobs: removes those without which the lines stay long.
+/// Removes some jobs when there are too many. It prefers jobs that neither hold a key nor wait for one.
 pub(super) fn remove_some_jobs(
     random: &mut XorshiftRng,
     model: &StoreModel,
     actors: &mut SimulatedActors,
 ) -> StoreOp {
-    let is_dull = |job: &ModelJob| {
-        job.finished().is_some() && !job.holds_key
-            || job.is_waiting() && !job.has_chosen_id && !job.is_keyed
-    };
-    let mut dull = matching_jobs(model, is_dull);
-    dull.retain(|_| !random.once_in(4));
-    StoreOp::Delete(if dull.len() > 3 {
-        dull
+    let mut expendable = matching_jobs(model, |job| {
+        let is_done = job.finished().is_some() && !job.holds_key;
+        let is_plain = job.is_waiting() && !job.has_chosen_id && !job.is_keyed;
+        is_done || is_plain
+    });
+    expendable.retain(|_| !random.once_in(4));
+
+    if expendable.len() > 3 {
+        StoreOp::Delete(expendable)
     } else {
-        random_job_refs(random, model, actors, 20)
-    })
+        StoreOp::Delete(random_job_refs(random, model, actors, 20))
+    }
 }
 
 /// Leads to a store in which no key is in use, and then requeues a job with a key.
@@ -129,21 +141,21 @@ fn clear_keys(
     let in_use = matching_jobs(model, |job| job.is_keyed && job.finished().is_none());
     let holders = matching_jobs(model, ModelJob::is_dead_holder);
     actors.clears_keys = !in_use.is_empty() || !holders.is_empty();
-    Some(
-        if model
-            .jobs
-            .values()
-            .any(|job| job.is_keyed && job.is_waiting())
-        {
-            StoreOp::Cancel(in_use, KEEP)
-        } else if !in_use.is_empty() {
-            super::jobs::random_settle(random, model, actors, now_ms)
-        } else if !holders.is_empty() {
-            StoreOp::Delete(holders)
-        } else {
-            StoreOp::Requeue(vec![pick_job(random, model, |job| job.is_keyed)?])
-        },
-    )
+
+    let op = if model
+        .jobs
+        .values()
+        .any(|job| job.is_keyed && job.is_waiting())
+    {
+        StoreOp::Cancel(in_use, KEEP)
+    } else if !in_use.is_empty() {
+        super::jobs::random_settle(random, model, actors, now_ms)
+    } else if !holders.is_empty() {
+        StoreOp::Delete(holders)
+    } else {
+        StoreOp::Requeue(vec![pick_job(random, model, |job| job.is_keyed)?])
+    };
+    Some(op)
 }
 
 /// A job with an ordering key dies, often under a retention that keeps nothing.
@@ -156,22 +168,13 @@ fn kill_key_holder(
     let is_running = |job: &ModelJob| {
         job.active_lease().is_some() && job.has_ordering_key() && job.due() <= now_ms
     };
-    let blocks = |job: &ModelJob| {
-        model
-            .jobs
-            .values()
-            .any(|other| other.is_waiting() && other.gate() == job.gate())
-    };
-    let job = pick_job(random, model, |job| is_running(job) && blocks(job))
-        .or_else(|| pick_job(random, model, is_running))?;
-    let end = super::ids::settlement_with(
-        random,
-        model,
-        actors,
-        &model.jobs[&key_of(&job)],
-        dead(),
-        now_ms,
-    )?;
+    let blocker = pick_job(random, model, |job| {
+        is_running(job) && model.has_jobs_behind(job)
+    });
+    let chosen = blocker.or_else(|| pick_job(random, model, is_running))?;
+
+    let job = &model.jobs[&key_of(&chosen)];
+    let end = super::ids::settlement_with(random, model, actors, job, dead(), now_ms)?;
     let retention = random.pick(&[
         KEEP,
         Retention {
@@ -197,32 +200,30 @@ fn random_prefetch(
         .into_iter()
         .map(|lane| LaneClaimRequest::new(lane, 5))
         .collect();
-    let (due_max, ahead_max, look_ahead_ms) = (0, 4, 2 * FAR_MS);
+
     ClaimRequest {
         lanes,
-        due_max,
-        ahead_max,
-        look_ahead_ms,
+        due_max: 0,
+        ahead_max: 4,
+        look_ahead_ms: 2 * FAR_MS,
         ..random_claim(random, model, actors)
     }
 }
 
 /// Jobs of one key, or a batch with its last jobs.
 fn related_jobs(random: &mut XorshiftRng) -> Vec<NewJob> {
-    let (key, batch) = (random.pick(&KEYS), random.pick(&BATCHES));
+    let key = random.pick(&KEYS);
+    let batch = random.pick(&BATCHES);
     let mut job = NewJob::new(name(KINDS[0]));
     if random.once_in(4) {
         job.meta.push((META_EXPIRES.to_owned(), "0".to_owned()));
     }
+
     match random.below(3) {
-        0 => vec![
-            NewJob {
-                priority: Priority::High,
-                ..job
-            }
-            .with_key(ConcurrencyKey::Ordering(key));
-            3
-        ],
+        0 => {
+            job.priority = Priority::High;
+            vec![job.with_key(ConcurrencyKey::Ordering(key)); 3]
+        }
         1 => vec![job.with_key(ConcurrencyKey::Limit(key)); 4],
         _ => {
             let last = |kind| NewJob::new(name(kind)).with_key(ConcurrencyKey::AfterBatch(batch));
@@ -233,12 +234,7 @@ fn related_jobs(random: &mut XorshiftRng) -> Vec<NewJob> {
 
 fn matching_jobs(model: &StoreModel, is_wanted: impl Fn(&ModelJob) -> bool) -> Vec<JobRef> {
     let wanted = model.jobs.iter().filter(|(_, job)| is_wanted(job));
-    wanted
-        .map(|((queue, id), _)| JobRef {
-            queue: queue.clone(),
-            id: id.clone(),
-        })
-        .collect()
+    wanted.map(|(key, _)| to_job_ref(key)).collect()
 }
 
 pub(super) fn pick_job(
@@ -250,27 +246,34 @@ pub(super) fn pick_job(
     (!wanted.is_empty()).then(|| random.pick(&wanted))
 }
 
-fn random_manifest(random: &mut XorshiftRng) -> KindManifest {
-    let mut limits = |max: &[u32], intervals: &[u64], rarity: usize| {
-        let rate = StartRateLimit {
-            interval_us: random.pick(intervals),
-            burst: random.pick(&[1, 2, 5]),
-        };
-        let concurrency = random.once_in(rarity).then(|| random.pick(max));
-        ThroughputLimits {
-            concurrency,
-            rate: random.once_in(rarity).then_some(rate),
-        }
+/// A concurrency limit and a rate limit, each of which is set once in `rarity` times.
+fn random_limits(
+    random: &mut XorshiftRng,
+    concurrencies: &[u32],
+    intervals_us: &[u64],
+    rarity: usize,
+) -> ThroughputLimits {
+    let rate = StartRateLimit {
+        interval_us: random.pick(intervals_us),
+        burst: random.pick(&[1, 2, 5]),
     };
-    let (kind, key) = (
-        limits(&[1, 2, 4], &[MOMENT_US, MOMENT_US, YEAR_US, 2 * YEAR_US], 3),
-        limits(&[1, 1, 2], &[YEAR_US, 2 * YEAR_US], 2),
-    );
+
+    ThroughputLimits {
+        concurrency: random.once_in(rarity).then(|| random.pick(concurrencies)),
+        rate: random.once_in(rarity).then_some(rate),
+    }
+}
+
+fn random_manifest(random: &mut XorshiftRng) -> KindManifest {
+    let kind_intervals_us = [MOMENT_US, MOMENT_US, YEAR_US, 2 * YEAR_US];
+    let kind = random_limits(random, &[1, 2, 4], &kind_intervals_us, 3);
+    let key = random_limits(random, &[1, 1, 2], &[YEAR_US, 2 * YEAR_US], 2);
     let fleet = FleetLimits {
         kind,
         key,
         dead_keeps_key: !random.once_in(3),
     };
+
     if random.once_in(6) {
         KindManifest::default()
     } else {
@@ -281,7 +284,7 @@ fn random_manifest(random: &mut XorshiftRng) -> KindManifest {
     }
 }
 
-/// Adds the limits of the manifests to a claim. A claim that only looks has none.
+/// Adds the limits of the manifests to a claim, unless it requests no jobs.
 pub(super) fn add_fleet_limits(
     request: &mut ClaimRequest,
     model: &StoreModel,
@@ -290,6 +293,7 @@ pub(super) fn add_fleet_limits(
     if request.due_max + request.ahead_max == 0 {
         return;
     }
+
     for lane_request in std::mem::take(&mut request.lanes) {
         let index = KINDS
             .iter()
@@ -307,6 +311,7 @@ pub(super) fn add_fleet_limits(
             });
             continue;
         }
+
         let for_keys = LaneClaimRequest {
             lane: lane_request.lane.for_keys(),
             fleet,
@@ -317,6 +322,7 @@ pub(super) fn add_fleet_limits(
             kind_max: None,
             ..lane_request
         });
+
         // The rules do not say whether a claim from a lane that does not exist changes the rate of its kind.
         if model.lanes.contains(&for_keys.lane)
             || fleet.is_some_and(|fleet| fleet.kind.rate.is_none())
@@ -332,7 +338,8 @@ pub(super) fn with_random_features(
     mut job: NewJob,
     now_ms: u64,
 ) -> NewJob {
-    let (key, batch) = (random.pick(&KEYS), random.pick(&BATCHES));
+    let key = random.pick(&KEYS);
+    let batch = random.pick(&BATCHES);
     job = match random.below(10) {
         0..=2 => job.with_key(ConcurrencyKey::Ordering(key)),
         3..=4 => job.with_key(ConcurrencyKey::Limit(key)),
@@ -343,15 +350,16 @@ pub(super) fn with_random_features(
         .with_key(ConcurrencyKey::AfterBatch(batch)),
         _ => job,
     };
+
     let batch = random.pick(&BATCHES);
     if random.once_in(6) && job.key() != Some(ConcurrencyKey::AfterBatch(batch)) {
         job = job.in_batch(batch);
     }
+
     if random.once_in(3) {
-        job.meta.push((
-            META_EXPIRES.to_owned(),
-            random.pick(&[0, 0, 20, 2 * FAR_MS]).to_string(),
-        ));
+        let expires_in_ms = random.pick(&[0, 0, 20, 2 * FAR_MS]);
+        job.meta
+            .push((META_EXPIRES.to_owned(), expires_in_ms.to_string()));
     }
     if random.once_in(5) {
         with_deadline(random, job, now_ms)
@@ -388,6 +396,7 @@ pub(super) fn with_id_rules(random: &mut XorshiftRng, mut job: NewJob) -> NewJob
         ];
         job = job.id_until(random.pick(&ends));
     }
+
     // The rules do not say whether a time of day that `at_latest` has moved follows a correction of the clock.
     if random.once_in(4) || matches!(job.due, DueTime::At(_)) {
         job
@@ -401,33 +410,30 @@ pub(super) fn without_ambiguity(mut jobs: Vec<NewJob>, model: &StoreModel) -> Ve
     jobs.sort_by_key(|job| matches!(job.key(), Some(ConcurrencyKey::AfterBatch(_))));
     let mixes_batches = jobs.len() > 1 && !jobs.iter().all(is_without_batch);
     let ids: Vec<_> = jobs.iter().map(|job| job.id.clone()).collect();
-    for job in jobs
-        .iter_mut()
-        .filter(|job| job.on_conflict == OnConflict::Replace)
-    {
-        if job.put_off_ms().is_some() && ids.iter().filter(|id| **id == job.id).count() > 1 {
-            // With an age, it would be due before its first enqueue.
-            job.age_ms = 0;
-        }
+
+    for job in &mut jobs {
         let old = job
             .id
             .clone()
             .and_then(|id| model.jobs.get(&(job.queue.clone(), id)));
-        let awaited = old.and_then(ModelJob::awaited_batch);
-        if mixes_batches || awaited.is_some() && awaited == job.batch() {
-            job.on_conflict = OnConflict::Reschedule;
+
+        if job.on_conflict == OnConflict::Replace {
+            let is_repeated = ids.iter().filter(|id| **id == job.id).count() > 1;
+            if is_repeated && job.put_off_ms().is_some() {
+                // With an age, it would be due before its first enqueue.
+                job.age_ms = 0;
+            }
+
+            let awaited = old.and_then(ModelJob::awaited_batch);
+            let joins_awaited_batch = awaited.is_some() && awaited == job.batch();
+            if mixes_batches || joins_awaited_batch {
+                job.on_conflict = OnConflict::Reschedule;
+            }
         }
-    }
-    for job in jobs
-        .iter_mut()
-        .filter(|job| mixes_batches && job.on_conflict == OnConflict::Reschedule)
-    {
-        let old = job
-            .id
-            .clone()
-            .and_then(|id| model.jobs.get(&(job.queue.clone(), id)));
-        if job.batch().is_some() && old.is_none_or(|old| old.is_member) {
-            // It may leave a batch that another job of the call joins.
+
+        // It may leave a batch that another job of the call joins.
+        let may_leave_batch = job.batch().is_some() && old.is_none_or(|old| old.is_member);
+        if mixes_batches && may_leave_batch && job.on_conflict == OnConflict::Reschedule {
             job.on_conflict = OnConflict::Keep;
         }
     }
@@ -436,6 +442,7 @@ pub(super) fn without_ambiguity(mut jobs: Vec<NewJob>, model: &StoreModel) -> Ve
 
 /// A job with the chosen id of another one.
 fn job_with_used_id(random: &mut XorshiftRng, model: &StoreModel, now_ms: u64) -> Option<NewJob> {
+    // The search for the other job begins at a random one of these stages, and falls back to the later ones.
     let stages: [fn(&ModelJob) -> bool; 5] = [
         |job| {
             job.active_lease()
@@ -446,11 +453,11 @@ fn job_with_used_id(random: &mut XorshiftRng, model: &StoreModel, now_ms: u64) -
         |job| job.is_waiting() && job.can_expire(),
         |_| true,
     ];
-    let is_chosen = |job: &ModelJob| job.has_chosen_id && job.job.id.as_str().starts_with("id");
     let first = random.pick(&[0, 1, 1, 2, 3, 4]);
     let old = stages[first..]
         .iter()
-        .find_map(|is_at| pick_job(random, model, |job| is_chosen(job) && is_at(job)))?;
+        .find_map(|is_at| pick_job(random, model, |job| holds_chosen_id(job) && is_at(job)))?;
+
     let kind = model.jobs.get(&key_of(&old))?.job.kind.clone();
     let on_conflict = random.pick(&[
         OnConflict::Replace,
@@ -463,6 +470,7 @@ fn job_with_used_id(random: &mut XorshiftRng, model: &StoreModel, now_ms: u64) -
     } else {
         random_due(random, now_ms)
     };
+
     let job = NewJob {
         id: Some(old.id),
         queue: old.queue,
@@ -485,11 +493,10 @@ fn random_key_assignments(
         if !matches!(claimed.job.key(), None | Some(ConcurrencyKey::Limit(_))) {
             continue;
         }
-        if random.once_in(if model.key_by_lease(&claimed.lease).is_some() {
-            2
-        } else {
-            40
-        }) {
+
+        let is_leased = model.key_by_lease(&claimed.lease).is_some();
+        let rarity = if is_leased { 2 } else { 40 };
+        if random.once_in(rarity) {
             let mut job = claimed.clone();
             if !random.once_in(3) {
                 ConcurrencyKey::Limit(random.pick(&KEYS)).put(&mut job.job.meta);
@@ -508,16 +515,15 @@ fn random_edit(
     let holder = pick_job(random, model, |job| job.holds_key).filter(|_| random.once_in(2));
     let job = holder.unwrap_or_else(|| random_job_ref(random, model, actors));
     let key = model.jobs.get(&key_of(&job)).and_then(|job| job.job.key());
-    let payload = Bytes::from(random.pick(&["", "mended", "mended again"]));
-    let op = StoreOp::Edit(
-        job,
-        PayloadEdit {
-            payload,
-            requeue: random.once_in(2),
-            ..PayloadEdit::default()
-        },
-    );
-    // The payload of a last job has the numbers of its batch.
+
+    let payload_edit = PayloadEdit {
+        payload: Bytes::from(random.pick(&["", "mended", "mended again"])),
+        requeue: random.once_in(2),
+        ..PayloadEdit::default()
+    };
+    let op = StoreOp::Edit(job, payload_edit);
+
+    // The payload of a last job has the counts of its batch, so it can't be edited.
     if matches!(key, Some(ConcurrencyKey::AfterBatch(_))) {
         StoreOp::Invalid(Box::new(op))
     } else {
@@ -531,8 +537,8 @@ fn random_schedule_changes(
     model: &StoreModel,
     now_ms: u64,
 ) -> Vec<ScheduleChange> {
-    let kinds = &KINDS[..if random.once_in(4) { 2 } else { 1 }];
-    kinds
+    let count = if random.once_in(4) { 2 } else { 1 };
+    KINDS[..count]
         .iter()
         .map(|kind| random_schedule_change(random, model, kind, now_ms))
         .collect()
@@ -554,12 +560,15 @@ fn random_schedule_change(
         record: format!(r#"{{"changed":{now_ms}}}"#),
     };
     let becomes = (!random.once_in(6)).then_some(text);
+    let has_wrong_version = random.once_in(12);
+
     let mut change =
-        ScheduleChange::new(name(kind), version + u64::from(random.once_in(12)), becomes);
-    // Later than the end of any step.
+        ScheduleChange::new(name(kind), version + u64::from(has_wrong_version), becomes);
+    // In the past, or later than the end of any step, so that the exact moment doesn't matter.
     change.before_ms = random
         .once_in(4)
         .then(|| random.pick(&[now_ms - 1_000, now_ms + 100 * FAR_MS]));
+
     for slot in 0..3 {
         let id = id(&format!("{kind}@{slot}"));
         let is_leased = model
@@ -567,28 +576,21 @@ fn random_schedule_change(
             .get(&(name(kind), id.clone()))
             .is_some_and(|job| job.active_lease().is_some());
         if random.once_in(3) || is_leased {
-            change.withdrawn.push((
-                Lane {
-                    queue: name(kind),
-                    kind: name(kind),
-                },
-                id.clone(),
-            ));
+            change.withdrawn.push((lane(kind), id.clone()));
         }
+
         if random.once_in(3) {
             let due = DueTime::At(now_ms + random.pick(&[0, 20, FAR_MS, FAR_MS]));
-            change.jobs.push(with_random_features(
-                random,
-                NewJob {
-                    id: Some(id),
-                    due,
-                    priority: Priority::High,
-                    ..NewJob::new(name(kind))
-                },
-                now_ms,
-            ));
+            let job = NewJob {
+                id: Some(id),
+                due,
+                priority: Priority::High,
+                ..NewJob::new(name(kind))
+            };
+            change.jobs.push(with_random_features(random, job, now_ms));
         }
     }
+
     change.jobs.retain(is_without_batch);
     change
 }

@@ -1,4 +1,4 @@
-//! Random steps that bring several jobs of one id together, and change jobs that have a place to lose.
+//! Random steps that bring several jobs of one id together, and change jobs that hold a key or belong to a batch.
 
 use hourhand_core::effects::HandlerEffects;
 use hourhand_core::job::facts::META_EXPIRES;
@@ -9,7 +9,7 @@ use hourhand_core::outcome::Outcome;
 use hourhand_store::{AttemptDetails, Settlement};
 
 use super::features::{BATCHES, pick_job, with_deadline};
-use super::{FAR_MS, KINDS, chosen_id, random_due, random_retention};
+use super::{FAR_MS, KINDS, chosen_id, holds_chosen_id, random_due, random_retention};
 use crate::fixture::{KEEP, completed, name, retry};
 use crate::model::actors::SimulatedActors;
 use crate::model::job::ModelJob;
@@ -38,25 +38,22 @@ fn try_next_op(
     actors: &SimulatedActors,
     now_ms: u64,
 ) -> Option<StoreOp> {
-    let now = TimeWindow::exact(now_ms);
-    let frees_id = |job: &ModelJob| {
-        job.has_expired(now_ms) && !job.may_have_written()
-            || job.has_started(now) && id_until(&job.job.meta) == Some(IdReservation::Started)
-    };
     let job = match random.below(18) {
         0 | 1 => first_job(random, now_ms),
-        2..=4 => next_job_of_id(pick_id_holder(random, model, frees_id)?, OnConflict::Keep),
-        5 => next_job_of_id(
-            pick_id_holder(random, model, |job| job.has_run && job.deadline.is_some())?,
-            OnConflict::Keep,
-        ),
+        2..=4 => {
+            let old = pick_id_holder(random, model, |job| frees_id(job, now_ms))?;
+            next_job_of_id(old, OnConflict::Keep)
+        }
+        5 => {
+            let old = pick_id_holder(random, model, |job| job.has_run && job.deadline.is_some())?;
+            next_job_of_id(old, OnConflict::Keep)
+        }
+
         6 | 7 => {
             let old = pick_id_holder(random, model, |job| job.is_waiting() && job.holds_key)?;
-            NewJob {
-                due: random_due(random, now_ms),
-                ..next_job_of_id(old, OnConflict::Replace)
-            }
-            .with_key(old.job.key()?)
+            let mut job = next_job_of_id(old, OnConflict::Replace);
+            job.due = random_due(random, now_ms);
+            job.with_key(old.job.key()?)
         }
         8 => {
             let old = pick_id_holder(random, model, |job| {
@@ -65,20 +62,19 @@ fn try_next_op(
             next_job_of_id(old, OnConflict::Replace)
         }
         9 | 10 => {
-            let job = next_job_of_id(
-                pick_id_holder(random, model, ModelJob::is_waiting)?,
-                OnConflict::Reschedule,
-            );
-            let job = NewJob {
-                due: DueTime::In(random.pick(&[0, 0, FAR_MS])),
-                ..job
-            };
+            let old = pick_id_holder(random, model, ModelJob::is_waiting)?;
+            let mut job = next_job_of_id(old, OnConflict::Reschedule);
+            job.due = DueTime::In(random.pick(&[0, 0, FAR_MS]));
             with_deadline(random, job, now_ms).in_batch(random.pick(&BATCHES))
         }
-        11 => NewJob {
-            kind: name(KINDS[1]),
-            ..next_job_of_id(pick_id_holder(random, model, |_| true)?, OnConflict::Keep)
-        },
+        11 => {
+            let old = pick_id_holder(random, model, |_| true)?;
+            NewJob {
+                kind: name(KINDS[1]),
+                ..next_job_of_id(old, OnConflict::Keep)
+            }
+        }
+
         12 => {
             let later = pick_job(random, model, |job| !model.earlier_jobs(job).is_empty())?;
             return Some(StoreOp::Cancel(vec![later], random_retention(random)));
@@ -91,40 +87,62 @@ fn try_next_op(
         }
         14 => {
             let old = pick_id_holder(random, model, |job| job.is_waiting() && job.has_run)?;
-            NewJob {
-                due: DueTime::In(FAR_MS),
-                ..next_job_of_id(old, OnConflict::Reschedule)
-            }
-            .at_latest(10)
+            let mut job = next_job_of_id(old, OnConflict::Reschedule);
+            job.due = DueTime::In(FAR_MS);
+            job.at_latest(10)
         }
-        15 => {
-            let child = next_job_of_id(pick_id_holder(random, model, frees_id)?, OnConflict::Keep);
-            let parent = pick_job(random, model, |job| job.is_running(now))?;
-            let end = settlement_with(
-                random,
-                model,
-                actors,
-                &model.jobs[&key_of(&parent)],
-                completed(b""),
-                now_ms,
-            )?;
-            let effects = Some(Box::new(HandlerEffects {
-                children: vec![child],
-                state: None,
-            }));
-            return Some(StoreOp::Settle(vec![Settlement { effects, ..end }]));
-        }
-        _ => {
-            let (job, outcome) = (
-                pick_id_holder(random, model, |job| job.is_running(now))?,
-                retry(random.pick(&[0, FAR_MS, FAR_MS])),
-            );
-            return Some(StoreOp::Settle(vec![settlement_with(
-                random, model, actors, job, outcome, now_ms,
-            )?]));
-        }
+        15 => return complete_with_child(random, model, actors, now_ms),
+        _ => return retry_running_job(random, model, actors, now_ms),
     };
+
     Some(StoreOp::Enqueue(vec![job]))
+}
+
+/// Whether an unfinished job leaves its id to the next job.
+fn frees_id(job: &ModelJob, now_ms: u64) -> bool {
+    let by_expiry = job.has_expired(now_ms) && !job.may_have_written();
+    let by_start = job.has_started(TimeWindow::exact(now_ms))
+        && id_until(&job.job.meta) == Some(IdReservation::Started);
+
+    by_expiry || by_start
+}
+
+/// Completes a running job, with a child that takes the id of an unfinished job.
+fn complete_with_child(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+    now_ms: u64,
+) -> Option<StoreOp> {
+    let old = pick_id_holder(random, model, |job| frees_id(job, now_ms))?;
+    let effects = HandlerEffects {
+        children: vec![next_job_of_id(old, OnConflict::Keep)],
+        state: None,
+    };
+
+    let running = pick_job(random, model, |job| {
+        job.is_running(TimeWindow::exact(now_ms))
+    })?;
+    let parent = &model.jobs[&key_of(&running)];
+    let mut completion = settlement_with(random, model, actors, parent, completed(b""), now_ms)?;
+    completion.effects = Some(Box::new(effects));
+
+    Some(StoreOp::Settle(vec![completion]))
+}
+
+fn retry_running_job(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+    now_ms: u64,
+) -> Option<StoreOp> {
+    let job = pick_id_holder(random, model, |job| {
+        job.is_running(TimeWindow::exact(now_ms))
+    })?;
+    let outcome = retry(random.pick(&[0, FAR_MS, FAR_MS]));
+    let failure = settlement_with(random, model, actors, job, outcome, now_ms)?;
+
+    Some(StoreOp::Settle(vec![failure]))
 }
 
 /// A job with a chosen id that is claimed soon.
@@ -132,13 +150,11 @@ fn first_job(random: &mut XorshiftRng, now_ms: u64) -> NewJob {
     let job = NewJob {
         id: Some(chosen_id(random)),
         priority: Priority::High,
-        ..NewJob::new(name(KINDS[2]))
-    };
-    let job = NewJob {
         on_conflict: OnConflict::Replace,
         meta: far_expiry(),
-        ..job
+        ..NewJob::new(name(KINDS[2]))
     };
+
     match random.below(7) {
         0..=2 => job.with_key(ConcurrencyKey::Ordering(random.pick(&["u", "v", "w"]))),
         3 | 4 => with_deadline(random, job, now_ms),
@@ -156,24 +172,18 @@ fn pick_id_holder<'a>(
     model: &'a StoreModel,
     is_wanted: impl Fn(&ModelJob) -> bool,
 ) -> Option<&'a ModelJob> {
-    let is_chosen = |job: &ModelJob| job.has_chosen_id && job.job.id.as_str().starts_with("id");
     let job = pick_job(random, model, |job| {
-        is_chosen(job) && job.finished().is_none() && is_wanted(job)
+        holds_chosen_id(job) && job.finished().is_none() && is_wanted(job)
     })?;
     model.jobs.get(&key_of(&job))
 }
 
 /// The next job of the id of `old`.
 fn next_job_of_id(old: &ModelJob, on_conflict: OnConflict) -> NewJob {
-    let (id, queue, priority) = (
-        Some(old.job.id.clone()),
-        old.job.queue.clone(),
-        old.job.priority,
-    );
     NewJob {
-        id,
-        queue,
-        priority,
+        id: Some(old.job.id.clone()),
+        queue: old.job.queue.clone(),
+        priority: old.job.priority,
         on_conflict,
         meta: far_expiry(),
         ..NewJob::new(old.job.kind.clone())
@@ -181,7 +191,7 @@ fn next_job_of_id(old: &ModelJob, on_conflict: OnConflict) -> NewJob {
     .id_until(IdReservation::Started)
 }
 
-/// The end of a job's run.
+/// Settles a running job with this outcome. `None` if the draw leaves the job unstarted.
 pub(super) fn settlement_with(
     random: &mut XorshiftRng,
     model: &StoreModel,
@@ -195,6 +205,7 @@ pub(super) fn settlement_with(
         .into_iter()
         .find(|listed| job.is_under(&listed.lease))?;
     let drawn = super::jobs::random_settlement(random, model, actors, listed, now_ms);
+
     let run = Some(AttemptDetails {
         note: None,
         ..drawn.run?

@@ -9,7 +9,7 @@ use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{AttemptDetails, IdRetention, Lane, ListedLease, Settlement};
 
 use super::{
-    FAR_MS, KINDS, chosen_id, features, random_due, random_lease, random_queue, random_retention,
+    FAR_MS, KINDS, chosen_id, features, queue_for_kind, random_due, random_lease, random_retention,
 };
 use crate::fixture::{KEEP, dead, name};
 use crate::model::actors::SimulatedActors;
@@ -45,8 +45,9 @@ fn random_new_job(
     actors: &SimulatedActors,
     now_ms: u64,
 ) -> NewJob {
-    // Fewer kinds make longer lines.
-    let kind = name(random.pick(&KINDS[..if actors.uses_all_features { 2 } else { 3 }]));
+    // With fewer kinds, more jobs wait for the same key.
+    let kind_count = if actors.uses_all_features { 2 } else { 3 };
+    let kind = name(random.pick(&KINDS[..kind_count]));
     let (queue, id) = random_queue_and_id(random, model, actors, &kind);
     let text = |random: &mut XorshiftRng| "xyz".repeat(random.below(5));
     let due = random_due(random, now_ms);
@@ -55,6 +56,7 @@ fn random_new_job(
     } else {
         0
     };
+
     let job = NewJob {
         id,
         queue,
@@ -77,15 +79,19 @@ fn random_new_job(
         on_conflict: random.pick(&CONFLICTS),
         ..NewJob::new(kind)
     };
-    // A job with a generated id gets that name back when the next job of its id is forgotten. So it keeps its id here.
-    let is_chosen = |id: &JobId| id.as_str().starts_with("id");
-    match job.id.as_ref().map(is_chosen) {
-        None if actors.uses_all_features => features::with_random_features(random, job, now_ms),
-        Some(true) if actors.uses_all_features => {
+    if !actors.uses_all_features {
+        return job;
+    }
+
+    match &job.id {
+        None => features::with_random_features(random, job, now_ms),
+        Some(id) if id.as_str().starts_with("id") => {
             let job = features::with_random_features(random, job, now_ms);
             features::with_id_rules(random, job)
         }
-        _ => job,
+        // A job gets its generated id back when the next job of that id is forgotten. The model doesn't follow
+        // that, so the next job gets no rule that frees the id early.
+        Some(_) => job,
     }
 }
 
@@ -96,9 +102,9 @@ fn random_queue_and_id(
     actors: &SimulatedActors,
     kind: &Name,
 ) -> (Name, Option<JobId>) {
-    let made = actors.generated_ids.len();
-    if made > 0 && random.once_in(20) {
-        let key = actors.generated_ids[random.below(made)].clone();
+    let count = actors.generated_ids.len();
+    if count > 0 && random.once_in(20) {
+        let key = actors.generated_ids[random.below(count)].clone();
         // Once a job with a generated id has ended or expired, its name depends on when the next job of that id is forgotten.
         let has_ended =
             |job: &ModelJob| !job.is_superseded && (job.finished().is_some() || job.can_expire());
@@ -106,11 +112,8 @@ fn random_queue_and_id(
             return (key.0, Some(key.1));
         }
     }
-    let queue = if random.once_in(3) {
-        random_queue(random)
-    } else {
-        kind.clone()
-    };
+
+    let queue = queue_for_kind(random, kind);
     let id = (!random.once_in(3)).then(|| chosen_id(random));
     (queue, id)
 }
@@ -121,6 +124,7 @@ fn random_payload(random: &mut XorshiftRng) -> Bytes {
     } else {
         random.below(60)
     };
+
     (0..length)
         .map(|i| {
             (i as u8)
@@ -137,13 +141,14 @@ pub(super) fn random_settle(
     actors: &SimulatedActors,
     now_ms: u64,
 ) -> StoreOp {
-    // One limit in number and bytes for a call: of several, the store may choose.
+    // All settlements of a call share their count and byte limits, because the store may choose among different ones.
     let limits = random_retention(random);
     let mut settlements: Vec<Settlement> = Vec::new();
     for _ in 0..1 + random.below(4) {
         let Some(listed) = random_lease(random, model, actors) else {
             break;
         };
+
         let mut settlement = random_settlement(random, model, actors, listed, now_ms);
         settlement.retention = limits;
         if actors.uses_all_features && limits != KEEP {
@@ -155,30 +160,35 @@ pub(super) fn random_settle(
         }
         settlements.push(settlement);
     }
-    if settlements.len() > 1 {
-        // The store may choose the order of the settlements, and that decides whether a child begins a new batch.
-        let children = settlements
-            .iter_mut()
-            .filter_map(|settlement| settlement.effects.as_mut())
-            .map(|of| &mut of.children);
-        children.for_each(|children| children.retain(features::is_without_batch));
-    }
-    if actors.uses_all_features {
-        // A child may expire between two settlements, and so free its id for another child.
-        let mut ids = BTreeSet::new();
-        let effects = settlements
-            .iter_mut()
-            .filter_map(|settlement| settlement.effects.as_mut());
-        effects.for_each(|effects| {
-            effects
-                .children
-                .retain(|child| ids.insert(child.id.clone()))
-        });
-    }
+
+    remove_ambiguous_children(&mut settlements, actors);
     if random.once_in(10) {
         settlements.extend(settlements.first().cloned());
     }
     StoreOp::Settle(settlements)
+}
+
+/// Removes the child jobs whose result depends on the order or the timing of the settlements in a call.
+fn remove_ambiguous_children(settlements: &mut [Settlement], actors: &SimulatedActors) {
+    let has_several = settlements.len() > 1;
+    let mut ids = BTreeSet::new();
+
+    for settlement in settlements {
+        let Some(effects) = &mut settlement.effects else {
+            continue;
+        };
+
+        if has_several {
+            // The store may choose the order of the settlements, and that decides whether a child begins a new batch.
+            effects.children.retain(features::is_without_batch);
+        }
+        if actors.uses_all_features {
+            // A child may expire between two settlements, and so free its id for another child.
+            effects
+                .children
+                .retain(|child| ids.insert(child.id.clone()));
+        }
+    }
 }
 
 /// A settlement with the wrong lane, among valid ones.
@@ -194,34 +204,25 @@ pub(super) fn settle_in_wrong_lane(
     let Some(listed) = model.leases().pop() else {
         return StoreOp::Settle(Vec::new());
     };
+
     let mut wrong = random_settlement(random, model, actors, listed, now_ms);
     settlements.retain(|other| other.lease != wrong.lease);
-    // A store may write settlements with effects one by one.
-    settlements
-        .iter_mut()
-        .chain([&mut wrong])
-        .for_each(|settlement| settlement.effects = None);
     wrong.lane = Lane {
         kind: name("other"),
         ..wrong.lane
     };
     settlements.push(wrong);
+
+    // A store may write settlements with effects one by one, and so write some before it rejects the call.
+    for settlement in &mut settlements {
+        settlement.effects = None;
+    }
     StoreOp::Settle(settlements)
 }
 
-pub(super) fn random_settlement(
-    random: &mut XorshiftRng,
-    model: &StoreModel,
-    actors: &SimulatedActors,
-    listed: ListedLease,
-    now_ms: u64,
-) -> Settlement {
-    let job = model
-        .key_by_lease(&listed.lease)
-        .and_then(|key| model.jobs.get(&key));
-    let mut run = random_attempt(random, actors, job, &listed, now_ms);
-    // A prefetched job that has not started can only be released.
-    let outcome = match (run.is_some(), random.below(14)) {
+/// A prefetched job that hasn't started can only be released or cancelled.
+fn random_outcome(random: &mut XorshiftRng, has_started: bool) -> Outcome {
+    match (has_started, random.below(14)) {
         (true, 0..=3) => Outcome::Completed {
             result: random.pick(&[None, Some(Bytes::from("result"))]),
         },
@@ -242,22 +243,41 @@ pub(super) fn random_settlement(
             message: random.pick(&[None, Some("stopping".to_owned())]),
         },
         _ => Outcome::Cancelled,
-    };
+    }
+}
+
+pub(super) fn random_settlement(
+    random: &mut XorshiftRng,
+    model: &StoreModel,
+    actors: &SimulatedActors,
+    listed: ListedLease,
+    now_ms: u64,
+) -> Settlement {
+    let job = model
+        .key_by_lease(&listed.lease)
+        .and_then(|key| model.jobs.get(&key));
+    let mut run = random_attempt(random, actors, job, &listed, now_ms);
+    let outcome = random_outcome(random, run.is_some());
+
     let is_put_back = matches!(outcome, Outcome::Snoozed { .. } | Outcome::Released { .. });
-    if let Some(run) = run
-        .as_mut()
-        .filter(|_| is_put_back && actors.uses_all_features && random.once_in(2))
+    if let Some(run) = &mut run
+        && is_put_back
+        && actors.uses_all_features
+        && random.once_in(2)
     {
         run.note = Some("the database is down".to_owned());
     }
+
     let effects = super::effects::random_effects(random, model, actors, now_ms);
+    let default_age_ms = random.pick(&[0, 30, FAR_MS]);
     let age_ms = job
         .and_then(|job| job.job.id_stays_ms(now_ms))
-        .unwrap_or(random.pick(&[0, 30, FAR_MS]));
+        .unwrap_or(default_age_ms);
     let id_memory = IdRetention {
         age_ms,
         ..IdRetention::default()
     };
+
     let claimed = actors
         .claimed
         .iter()
@@ -265,6 +285,7 @@ pub(super) fn random_settlement(
     let receipt = claimed
         .map(|claimed| claimed.receipt.clone())
         .unwrap_or_default();
+
     Settlement {
         lease: listed.lease,
         lane: listed.lane,
@@ -296,6 +317,7 @@ fn random_attempt(
     {
         return None;
     }
+
     let started_us = (due_ms.max(listed.claimed_ms) * 1_000).min(now_ms * 1_000);
     Some(AttemptDetails {
         started_us,
