@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::operators::{has, stderr, write_jobs};
+use super::operators::{has, stderr};
 use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
@@ -156,7 +156,7 @@ fn enqueue_reports_the_last_job_status_and_conflicting_batch_names(on: StoreKind
     has(&said, r#"last job "after n": created"#);
     assert_eq!(numbers(&here, "after n"), json!([3, 3, 0, 0]));
 
-    here.write_jobs([]);
+    here.write_jobs(Vec::<Value>::new());
     has(
         &stderr(&here, &enqueue("n"), 0),
         r#"last job "after n": kept. It is completed already"#,

@@ -278,13 +278,10 @@ fn a_past_due_time_survives_copies_and_is_no_start_delay() {
         stores.each_ref().map(|store| site(&store.url(), "")),
         "2020-01-01T00:00:00.000Z",
     );
-    enqueue(
-        &sites[0],
-        [
-            ordered("now", "k"),
-            json!({"kind": "c", "id": "past", "ordering_key": "k", "at": at}),
-        ],
-    );
+    sites[0].enqueue_all([
+        ordered("now", "k"),
+        json!({"kind": "c", "id": "past", "ordering_key": "k", "at": at}),
+    ]);
     for pair in stores.windows(2) {
         sites[0].ok(&[
             "store",

@@ -2,7 +2,7 @@
 
 use hourhand_harness::api::{ApiClient, api_of};
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::released::{FIFTH, copy_last_start, database, enqueue_all, name_of};
+use hourhand_harness::released::{FIFTH, copy_last_start, database, name_of};
 use hourhand_harness::servers::mock_http::MockHttpServer;
 use hourhand_harness::test_store::StoreKind;
 use serde_json::{Value, json};

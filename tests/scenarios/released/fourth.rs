@@ -3,7 +3,7 @@
 use hourhand_harness::api::{ApiClient, api_of};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::released::answers::assert_holds;
-use hourhand_harness::released::{FOURTH, assert_in_order, column, database, enqueue_all, name_of};
+use hourhand_harness::released::{FOURTH, assert_in_order, column, database, name_of};
 use hourhand_harness::waiting::eventually;
 use jiff::Timestamp;
 use serde_json::{Value, json};

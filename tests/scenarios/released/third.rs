@@ -8,7 +8,7 @@ use hourhand_harness::inputs::signing::hmac_sha256;
 use hourhand_harness::released::answers::assert_holds;
 use hourhand_harness::released::third::ShopDeployment;
 use hourhand_harness::released::{
-    THIRD, VARIABLES, assert_in_order, column, enqueue_all, is_outbox_drained, name_of,
+    THIRD, VARIABLES, assert_in_order, column, is_outbox_drained, name_of,
 };
 use hourhand_harness::servers::mock_http::ReceivedRequest;
 use hourhand_harness::waiting::{PATIENCE, poll};

@@ -1,7 +1,8 @@
 //! Large numbers: nothing grows with the backlog, and no step is too large for the store.
 
 use hourhand_core::job::{JobState, NewJob};
-use hourhand_store::{BATCH_MAX, JobChangeOutcome, JobRef, Settlement};
+use hourhand_store::compat::Settlement;
+use hourhand_store::{BATCH_MAX, JobChangeOutcome, JobRef};
 
 use crate::fixture::*;
 use hourhand_harness::size::small_or_full;

@@ -1,9 +1,10 @@
 //! Runners and operators work at once, without a model, while a test looks at the store.
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{DueTime, NewJob, OnConflict, Priority};
-use hourhand_core::outcome::Outcome;
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, IdRetention, JobRef, Retention, SettleReply, Settlement, Store,
+    ClaimRequest, ClaimedJob, IdRetention, JobRef, Retention, SettleReply, Store,
 };
 
 use crate::fixture::*;

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use hourhand_core::compat::outcome::{FailureReason, Outcome};
 use hourhand_core::job::{JobState, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outcome::{FailureReason, Outcome};
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
     AttemptDetails, BATCH_MAX, ClaimReply, ClaimRequest, ClaimedJob, HeartbeatReply, IdRetention,
     JobListQuery, JobRef, Lane, LaneClaimRequest, Lease, ListedLease, Retention, RunnerInfo,
-    SessionId, SettleReply, Settlement, Store,
+    SessionId, SettleReply, Store,
 };
 
 /// The namespace of a fixture's first store.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, Priority};
-use hourhand_core::outcome::Outcome;
 use hourhand_store::{
     ClaimRequest, ClaimedJob, FleetLimits, JobChange, JobListQuery, JobRef, LaneClaimRequest, Store,
 };

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use hourhand_core::clock::{HostClock, SystemClock};
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{DueTime, JobState, NewJob};
-use hourhand_core::outcome::Outcome;
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::{
     BatchStore, FleetLimits, Retention, RunnerSessionStore, SettleReply, StartRateLimit,

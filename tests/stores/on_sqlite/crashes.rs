@@ -4,9 +4,10 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use bytes::Bytes;
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::NewJob;
-use hourhand_core::outcome::Outcome;
-use hourhand_store::{Retention, Settlement};
+use hourhand_store::Retention;
+use hourhand_store::compat::Settlement;
 
 use crate::child::{Child, run, say};
 use crate::support::{assert_whole, beside, bytes_of, store, stranger, tell};

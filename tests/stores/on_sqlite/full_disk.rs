@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{JobState, NewJob};
-use hourhand_core::outcome::Outcome;
 use hourhand_store::{ClaimedJob, JobListQuery, SettleReply, Store, StoreError, WakeSignal};
 use tokio::sync::mpsc::Receiver;
 
@@ -94,7 +94,7 @@ async fn fill(disk: &Disk) {
 }
 
 /// A settlement that needs room.
-fn large(job: &ClaimedJob) -> hourhand_store::Settlement {
+fn large(job: &ClaimedJob) -> hourhand_store::compat::Settlement {
     settlement(
         job,
         Outcome::Completed {

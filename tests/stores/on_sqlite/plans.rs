@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
 use hourhand_core::job::{DueTime, JobState, NewJob};
-use hourhand_core::outcome::Outcome;
-use hourhand_store::{BATCH_MAX, JobListQuery, JobRef, LogWrite, Retention, Settlement, Store};
+use hourhand_store::compat::Settlement;
+use hourhand_store::{BATCH_MAX, JobListQuery, JobRef, LogWrite, Retention, Store};
 
 use crate::support::{quick_store, stranger, tell};
 use crate::traces::{Cost, costs, total, trace};

@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::outcome::Outcome;
-use hourhand_store::{ClaimRequest, SettleReply, Settlement};
+use hourhand_core::compat::outcome::Outcome;
+use hourhand_store::compat::Settlement;
+use hourhand_store::{ClaimRequest, SettleReply};
 
 use crate::child::{Child, is_stopped, run, say};
 use crate::support::{assert_whole, eventually, store, stranger, tell};

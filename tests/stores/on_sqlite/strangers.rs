@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::outcome::Outcome;
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_sqlite::SqliteOptions;
 use hourhand_store::{JobListQuery, SettleReply, StoreError};
 

@@ -1,12 +1,10 @@
 //! Files of earlier versions: opening migrates them, and jobs continue.
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{HandlerEffects, JobProgress, StateChange, StateEffects};
 use hourhand_core::job::JobState;
-use hourhand_core::outcome::Outcome;
-use hourhand_store::{
-    EnqueueDisposition, KindMinuteCounts, LogWrite, SessionId, SettleReply, Settlement,
-    StoredApiToken,
-};
+use hourhand_store::compat::{KindMinuteCounts, Settlement};
+use hourhand_store::{EnqueueDisposition, LogWrite, SessionId, SettleReply, StoredApiToken};
 use rusqlite::Connection;
 
 use crate::support::{assert_whole, close, store, stranger};

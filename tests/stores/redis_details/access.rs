@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob};
 use hourhand_core::names::JobId;
-use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
+use hourhand_store::compat::{KindMinuteCounts, Settlement};
 use hourhand_store::{
-    EnqueueDisposition, JobChangeOutcome, JobRef, JournalWrite, KindMinuteCounts, Retention,
-    SessionId, SettleReply, Settlement, StoreError, StoredApiToken, WakeSignal,
+    EnqueueDisposition, JobChangeOutcome, JobRef, JournalWrite, Retention, SessionId, SettleReply,
+    StoreError, StoredApiToken, WakeSignal,
 };
 
 use crate::faults::{PATIENCE, claim_of, completed, connect, connect_with, job, name, runner};

@@ -10,13 +10,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::NewJob;
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
     ClaimRequest, ClaimedJob, EnqueueDisposition, IdRetention, Lane, LaneClaimRequest, Retention,
-    SessionId, SettleReply, Settlement, Store, StoreError, WakeSignal,
+    SessionId, SettleReply, Store, StoreError, WakeSignal,
 };
 
 use crate::record::{PAYLOAD, damage_record};

@@ -17,7 +17,7 @@ async fn heads(
     enqueue_one(fixture.store(), &job("end")).await;
     let mut all = Vec::new();
     loop {
-        let wake = tokio::time::timeout(PATIENCE, wakes.recv())
+        let wake = tokio::time::timeout(HANG_TIMEOUT, wakes.recv())
             .await
             .expect("in time");
         match wake.expect("it listens") {

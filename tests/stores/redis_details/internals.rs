@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
 use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob};
-use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
+use hourhand_store::compat::{KindMinuteCounts, Settlement};
 use hourhand_store::{
-    FindingSeverity, IdRetention, JobListQuery, JobRef, KindMinuteCounts, Retention, SessionId,
-    SettleReply, Settlement, Store, StoreError, StoredApiToken, StoredJournal,
+    FindingSeverity, IdRetention, JobListQuery, JobRef, Retention, SessionId, SettleReply, Store,
+    StoreError, StoredApiToken, StoredJournal,
 };
 
 use redis::Commands;

@@ -7,13 +7,14 @@
     reason = "what was measured is for people to read"
 )]
 
+use hourhand_core::compat::outcome::{FailureReason, Outcome};
 use hourhand_core::job::{DueTime, JobState, JobView, NewJob};
 use hourhand_core::names::Name;
-use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_redis::{RedisOptions, RedisStore};
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
     AttemptDetails, BATCH_MAX, ClaimRequest, IdRetention, JobListQuery, JobRef, Lane,
-    LaneClaimRequest, Retention, SessionId, Settlement,
+    LaneClaimRequest, Retention, SessionId,
 };
 
 use hourhand_harness::servers::redis_server::RedisServer;

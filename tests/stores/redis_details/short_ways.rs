@@ -1,10 +1,11 @@
 //! lua/work/claim_lane.lua and lua/work/complete.lua are short ways for most calls. They answer and write what lua/work/claim.lua and
 //! lua/work/settle.lua do.
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob, Priority};
-use hourhand_core::outcome::Outcome;
 use hourhand_redis::{LuaScriptMutation, RedisOptions, RedisStore};
-use hourhand_store::{ClaimRequest, ClaimedJob, Retention, Settlement};
+use hourhand_store::compat::Settlement;
+use hourhand_store::{ClaimRequest, ClaimedJob, Retention};
 
 use conformance::fixture::*;
 use conformance::fixtures::redis::{RedisFixture, faults, key};

@@ -1,10 +1,10 @@
 //! The rule by which candidates are judged, in simulated ramps. `make canaries` runs them at full size.
 
 use hourhand::names::Name;
-use hourhand::queue::minutes::{CanaryAttemptEvent, KindMinuteCounts};
 use hourhand_handlers::canary::{Canary, CanaryRamp, CanarySide, CanaryState, CanaryVersions};
+use hourhand_store::records::minutes::{CanaryAttemptEvent, KindMinuteCounts};
 
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::size::small_or_full;
 
 const MINUTE: u64 = 60_000;
@@ -58,10 +58,10 @@ const POLLS: Version = Version {
 
 impl Version {
     /// Counts a job as a runner does, with its retry on `stable` if that comes in the same step.
-    fn run(self, stable: Option<Self>, dice: &mut Dice, counts: &mut KindMinuteCounts) {
-        let snoozes = dice.below(1_000) < self.snoozes;
+    fn run(self, stable: Option<Self>, rng: &mut SeededRng, counts: &mut KindMinuteCounts) {
+        let snoozes = rng.below(1_000) < self.snoozes;
         let wakes = self.wakes + if snoozes { 4 } else { 0 };
-        let polls = self.polls > 0 && !snoozes && dice.below(1_000) < self.polls;
+        let polls = self.polls > 0 && !snoozes && rng.below(1_000) < self.polls;
         let runs = 1 + wakes + self.conflicts + self.releases + u64::from(polls);
         (0..runs).for_each(|_| counts.of_canary(CanaryAttemptEvent::Begun { delay_us: 0 }));
         (0..wakes + self.conflicts).for_each(|_| counts.of_canary(CanaryAttemptEvent::TakenBack));
@@ -69,33 +69,33 @@ impl Version {
         if snoozes || polls {
             counts.of_canary(CanaryAttemptEvent::Snoozed);
         }
-        if snoozes || dice.below(1_000) < self.hangs {
+        if snoozes || rng.below(1_000) < self.hangs {
             return;
         }
         if polls {
             counts.of_canary(CanaryAttemptEvent::EndedAfterSnooze);
         }
         // Most runs take about as long as usual, and one in twenty up to three times as long.
-        let times = if dice.percent(5) {
-            100 + dice.below(200)
+        let times = if rng.percent(5) {
+            100 + rng.below(200)
         } else {
-            80 + dice.below(40)
+            80 + rng.below(40)
         };
-        let times = if dice.below(1_000) < self.heavy {
+        let times = if rng.below(1_000) < self.heavy {
             60 * times
         } else {
             times
         };
         let duration_us = self.duration_us * times / 100;
-        let memory_bytes = self.memory_bytes * (90 + dice.below(20)) / 100;
-        if dice.below(1_000) >= self.fails {
+        let memory_bytes = self.memory_bytes * (90 + rng.below(20)) / 100;
+        if rng.below(1_000) >= self.fails {
             return counts.of_canary(CanaryAttemptEvent::Completed {
                 duration_us,
                 memory_bytes,
             });
         }
         counts.of_canary(CanaryAttemptEvent::Failed);
-        if stable.is_some_and(|stable| dice.below(1_000) < stable.fails) {
+        if stable.is_some_and(|stable| rng.below(1_000) < stable.fails) {
             counts.of_canary(CanaryAttemptEvent::FailedAgain);
         }
     }
@@ -139,7 +139,7 @@ const RAMP: Trial = Trial {
 
 impl Trial {
     /// The canary at the end, and after how many jobs.
-    fn run(self, dice: &mut Dice) -> (Canary, u64) {
+    fn run(self, rng: &mut SeededRng) -> (Canary, u64) {
         let ramp = CanaryRamp {
             steps: self.steps.to_vec(),
             dwell_ms: self.dwell,
@@ -170,14 +170,14 @@ impl Trial {
             }
             let rare = self
                 .rare
-                .filter(|(one_in, _)| dice.below(*one_in) == 0)
+                .filter(|(one_in, _)| rng.below(*one_in) == 0)
                 .map(|(_, version)| version);
             let candidate = rare
                 .or(self.at_100.filter(|_| canary.percent() == 100))
                 .unwrap_or(self.candidate);
             let is_bad =
                 job <= self.outage || self.bad_jobs.is_some_and(|one_in| job % one_in == 0);
-            let side = usize::from(dice.percent(canary.percent().into()));
+            let side = usize::from(rng.percent(canary.percent().into()));
             let versions = if is_bad {
                 [TRAPS; 2]
             } else {
@@ -186,7 +186,7 @@ impl Trial {
             let retry = Some(versions[0]).filter(|_| !self.late_retries || job > self.outage);
             versions[side].run(
                 retry,
-                dice,
+                rng,
                 &mut minutes[2 * usize::from(rare.is_some()) + side],
             );
             if job % self.every == 0 {
@@ -203,7 +203,7 @@ impl Trial {
 #[test]
 fn bad_candidates_are_aborted_soon_and_equal_ones_stay() {
     let (ramps, equal, jobs) = small_or_full((20, 8, 20_000), (200, 1_000, 100_000));
-    let mut dice = Dice::new(24);
+    let mut rng = SeededRng::new(24);
     for (what, candidate, within) in [
         (
             "fails 5 points more",
@@ -255,7 +255,7 @@ fn bad_candidates_are_aborted_soon_and_equal_ones_stay() {
         let aborted =
             |(canary, jobs): (Canary, u64)| (canary.state == CanaryState::Aborted).then_some(jobs);
         let mut took: Vec<u64> = (0..ramps)
-            .map(|_| aborted(trial.run(&mut dice)).expect(what))
+            .map(|_| aborted(trial.run(&mut rng)).expect(what))
             .collect();
         took.sort_unstable();
         let soon = took.iter().filter(|jobs| **jobs <= within).count();
@@ -292,7 +292,7 @@ fn bad_candidates_are_aborted_soon_and_equal_ones_stay() {
         ("", one, equal),
         (" with two kinds and uneven jobs", uneven, equal / 4),
     ] {
-        let ends: Vec<CanaryState> = (0..ramps).map(|_| trial.run(&mut dice).0.state).collect();
+        let ends: Vec<CanaryState> = (0..ramps).map(|_| trial.run(&mut rng).0.state).collect();
         let [aborted, promoted] = [CanaryState::Aborted, CanaryState::Promoted]
             .map(|state| ends.iter().filter(|end| **end == state).count());
         println!(
@@ -304,10 +304,10 @@ fn bad_candidates_are_aborted_soon_and_equal_ones_stay() {
 
 /// Runs each trial several times. Expects one of these states, and an event whose reason starts so.
 fn each_ends(states: &[CanaryState], trials: &[(&str, Trial, &str)]) {
-    let (mut dice, ramps) = (Dice::new(47), small_or_full(2, 200));
+    let (mut rng, ramps) = (SeededRng::new(47), small_or_full(2, 200));
     let mut wrong = Vec::new();
     for (what, trial, why) in trials {
-        let ends: Vec<Canary> = (0..ramps).map(|_| trial.run(&mut dice).0).collect();
+        let ends: Vec<Canary> = (0..ramps).map(|_| trial.run(&mut rng).0).collect();
         let [promoted, aborted, waiting] = [
             CanaryState::Promoted,
             CanaryState::Aborted,

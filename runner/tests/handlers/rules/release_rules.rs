@@ -14,7 +14,7 @@ use hourhand_handlers::release::{
 use hourhand_sandbox::HandlerFileFormat;
 use serde_json::{Value, json};
 
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::size::small_or_full;
 
@@ -146,14 +146,14 @@ impl World {
     }
 
     /// Makes a random change. Returns what it must lead to, and whether it is a rollback; `None` if it must be refused.
-    fn step(&mut self, dice: &mut Dice) -> Option<(Expected, bool)> {
+    fn step(&mut self, rng: &mut SeededRng) -> Option<(Expected, bool)> {
         let (mut next, name) = (
             self.history.last().expect("a release").0.clone(),
-            NAMES[dice.below(3) as usize],
+            NAMES[rng.below(3) as usize],
         );
         let (module, serves) = (name.to_owned(), next.serves());
         let list = &self.record.releases.list;
-        let number = list[dice.below(list.len() as u64) as usize].number;
+        let number = list[rng.below(list.len() as u64) as usize].number;
         let numbered = self.history[number as usize - 1].0.clone();
         let pin = |from: Option<Expected>| {
             let mut next = next.clone();
@@ -175,12 +175,12 @@ impl World {
                 candidates: Versions::new(),
             }
         };
-        let (change, expected) = match dice.below(10) {
+        let (change, expected) = match rng.below(10) {
             0 | 1 => {
-                let all = NAMES.map(|name| (name, dice.of(1..=3)));
+                let all = NAMES.map(|name| (name, rng.in_range(1..=3)));
                 let deployed: Versions = all
                     .into_iter()
-                    .filter(|it| it.0 == name || dice.percent(80))
+                    .filter(|it| it.0 == name || rng.percent(80))
                     .collect();
                 (
                     self.change_of(&deployed, false),
@@ -188,7 +188,7 @@ impl World {
                 )
             }
             2 | 3 => {
-                let (version, had) = (dice.of(1..=3), next.candidates.remove(name).is_some());
+                let (version, had) = (rng.in_range(1..=3), next.candidates.remove(name).is_some());
                 let is_valid = match serves.get(name) {
                     Some(stable) if *stable == version => had,
                     Some(_) => {
@@ -276,10 +276,10 @@ impl World {
 
 #[test]
 fn random_release_changes_match_the_model() {
-    let (mut dice, mut world) = (Dice::new(seed()), World::new());
+    let (mut rng, mut world) = (SeededRng::new(seed()), World::new());
     for step in 0..small_or_full(400, 50_000) {
         let before = world.record.releases.list.clone();
-        let Some((expected, is_rollback)) = world.step(&mut dice) else {
+        let Some((expected, is_rollback)) = world.step(&mut rng) else {
             assert_eq!(
                 world.record.releases.list, before,
                 "a refused change changes nothing"

@@ -1,11 +1,10 @@
 //! Stores that were copied before, in the other direction, or from a backup: each job has its newest state, and nothing
 //! runs again.
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
-use hourhand_core::outcome::Outcome;
-use hourhand_store::{
-    CopySource, ExportedItem, IdRetention, ImportOutcome, JobListQuery, JobRef, Settlement,
-};
+use hourhand_store::compat::Settlement;
+use hourhand_store::{CopySource, ExportedItem, IdRetention, ImportOutcome, JobListQuery, JobRef};
 
 use crate::fixture::*;
 use crate::maintain::copy::{begin, copy, export_all, import_all};

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use hourhand_core::effects::JobProgress;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, Priority};
+use hourhand_store::compat::Settlement;
 use hourhand_store::maintain::examination::DiagnosticValue;
-use hourhand_store::{DoctorFinding, IdRetention, LogWrite, Retention, Settlement, Store};
+use hourhand_store::{DoctorFinding, IdRetention, LogWrite, Retention, Store};
 
 use crate::concurrency;
 use crate::fixture::*;

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{
     HandlerEffects, StateBucketSummary, StateChange, StateEffects, StateSnapshot, whole_number,
 };
 use hourhand_core::names::Name;
-use hourhand_core::outcome::Outcome;
-use hourhand_store::Settlement;
+use hourhand_store::compat::Settlement;
 
 use super::coverage::StoreRule;
 use super::enqueue::first_due;

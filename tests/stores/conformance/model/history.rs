@@ -1,8 +1,10 @@
 //! The history of a job in the model, and the details of its last attempt.
 
 use anyhow::{Result, ensure};
+use hourhand_core::compat::outcome::{
+    FailureReason, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome,
+};
 use hourhand_core::job::JobView;
-use hourhand_core::outcome::{FailureReason, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome};
 use hourhand_store::AttemptDetails;
 
 use super::window::TimeWindow;

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use hourhand_core::effects::StateSnapshot;
 use hourhand_core::job::{DueTime, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
     AttemptLog, ClaimReply, ClaimRequest, ClaimedJob, DeleteBatchOutcome, EnqueueReply,
     HeartbeatReply, JobChangeOutcome, JobKeyAssignment, JobListQuery, JobRanOrRequeuedFlags,
     JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, PayloadEdit, PruneProgress,
-    ReclaimCounts, Retention, ScheduleChange, ScheduleChangeOutcome, SessionId, SettleReply,
-    Settlement, Store, StoreError, StoredSchedule,
+    ReclaimCounts, Retention, ScheduleChange, ScheduleChangeOutcome, SessionId, SettleReply, Store,
+    StoreError, StoredSchedule,
 };
 
 use super::generate::{KINDS, MIXED};

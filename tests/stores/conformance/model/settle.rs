@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{CRASHES_MAX, JobState};
-use hourhand_core::outcome::Outcome;
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
     AttemptDetails, ListedLease, LogWrite, RecallAction, ReclaimCounts, Retention, SettleReply,
-    Settlement,
 };
 
 use super::coverage::StoreRule;

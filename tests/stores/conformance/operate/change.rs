@@ -1,8 +1,9 @@
 //! An operator's verbs on jobs.
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob};
-use hourhand_core::outcome::Outcome;
-use hourhand_store::{JobChange, JobChangeOutcome, JobRef, Settlement, Store, StoreError};
+use hourhand_store::compat::Settlement;
+use hourhand_store::{JobChange, JobChangeOutcome, JobRef, Store, StoreError};
 
 use crate::fixture::*;
 

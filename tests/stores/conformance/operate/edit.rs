@@ -1,11 +1,11 @@
 //! Edits of jobs, their marks, and the release of a prefetched job.
 
 use bytes::Bytes;
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{
     ConcurrencyKey, DueTime, JobState, JobView, NewJob, OnConflict, PAYLOAD_BYTES_MAX,
     TokenBatchNameSuffix,
 };
-use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::lasting_name;
 use hourhand_store::{
     FleetLimits, JobChangeOutcome, JobKeyAssignment, JobRanOrRequeuedFlags, JobRef, PayloadEdit,
@@ -439,7 +439,7 @@ pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_o
             .map(|one| (one.token, one.action))
             .collect();
         assert_eq!(recalls, [(held.lease.token, RecallAction::Release)]);
-        let released = hourhand_store::Settlement {
+        let released = hourhand_store::compat::Settlement {
             run: None,
             ..settlement(&held, Outcome::Released { message: None })
         };

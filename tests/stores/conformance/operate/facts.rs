@@ -1,12 +1,12 @@
 //! Crosses every fact of a job with every verb.
 
 use bytes::Bytes;
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::facts::{
     META_AFTER_BATCH, MetaValueType, RESERVED_KEYS, ReservedMetaKeyDefinition, value, visible_bytes,
 };
 use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{DueTime, Job, META_BYTES_MAX, NewJob, OnConflict};
-use hourhand_core::outcome::Outcome;
 use hourhand_core::steps::stored::note_with_summary;
 use hourhand_store::{EnqueueDisposition, JobAmendment, JobChangeOutcome, JobRef, Store};
 

@@ -1,9 +1,9 @@
 //! The facts that a store keeps with a job for Hourhand's own use.
 
 use bytes::Bytes;
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::facts::{self, META_COMPLETED, META_UNSURE, value};
 use hourhand_core::job::{Job, META_BYTES_MAX, NewJob, OnConflict, Priority, TokenBatchNameSuffix};
-use hourhand_core::outcome::Outcome;
 use hourhand_store::{ClaimedJob, ExportedItem, JobChangeOutcome, PayloadEdit, SettleReply, Store};
 
 use crate::fixture::*;

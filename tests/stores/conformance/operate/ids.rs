@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
-use hourhand_core::outcome::Outcome;
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
     ClaimedJob, EnqueueDisposition, IdRetention, JobChangeOutcome, LogWrite, ReservedJobId,
-    Retention, SettleReply, Settlement, Store,
+    Retention, SettleReply, Store,
 };
 
 use crate::fixture::*;

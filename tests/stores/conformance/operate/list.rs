@@ -3,7 +3,8 @@
 use std::collections::HashSet;
 
 use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
-use hourhand_store::{JobChangeOutcome, JobListQuery, Settlement, Store, StoreError};
+use hourhand_store::compat::Settlement;
+use hourhand_store::{JobChangeOutcome, JobListQuery, Store, StoreError};
 
 use crate::fixture::*;
 
@@ -32,7 +33,7 @@ async fn populate(store: &dyn Store) {
         let outcome = match i % 3 {
             0 => completed(b""),
             1 => dead(),
-            _ => hourhand_core::outcome::Outcome::Cancelled,
+            _ => hourhand_core::compat::outcome::Outcome::Cancelled,
         };
         hand.settle(&claimed, outcome).await;
     }
@@ -429,7 +430,7 @@ pub async fn counts_follow_every_step<B: Fixture>(fixture: B) {
         completed(b""),
         retry(60_000),
         dead(),
-        hourhand_core::outcome::Outcome::Cancelled,
+        hourhand_core::compat::outcome::Outcome::Cancelled,
     ];
     let settlements: Vec<Settlement> = outcomes
         .into_iter()

@@ -1,8 +1,9 @@
 //! An operator's verbs on whole queues.
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{DueTime, JobState, NewJob};
-use hourhand_core::outcome::Outcome;
-use hourhand_store::{EnqueueDisposition, Settlement};
+use hourhand_store::EnqueueDisposition;
+use hourhand_store::compat::Settlement;
 
 use crate::fixture::*;
 use crate::operate::change::one_in_each_state;

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_store::compat::KindMinuteCounts;
+use hourhand_store::compat::store_view::StoreStatsCache;
 use hourhand_store::records::minutes::{BUCKETS, MINUTE_KINDS_MAX, OTHERS, REPORT_MAX};
-use hourhand_store::store_view::StoreStatsCache;
-use hourhand_store::{KindMinuteCounts, MINUTES_KEPT, SessionId, Store, StoreError};
+use hourhand_store::{MINUTES_KEPT, SessionId, Store, StoreError};
 
 use crate::fixture::*;
 

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{DueTime, JobState, JobView, NewJob};
 use hourhand_core::names::JobId;
-use hourhand_core::outcome::Outcome;
+use hourhand_store::compat::Settlement;
 use hourhand_store::records::schedules::{AWAY_MS, SCHEDULE_BYTES_MAX, SCHEDULES_MAX};
 use hourhand_store::{
-    BATCH_MAX, Lane, ScheduleChange, ScheduleChangeOutcome, ScheduleContent, SettleReply,
-    Settlement, Store, StoreError, StoredSchedule,
+    BATCH_MAX, Lane, ScheduleChange, ScheduleChangeOutcome, ScheduleContent, SettleReply, Store,
+    StoreError, StoredSchedule,
 };
 
 use crate::fixture::*;

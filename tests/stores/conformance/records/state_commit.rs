@@ -2,7 +2,8 @@
 
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects, StateSnapshot};
 use hourhand_core::job::JobState;
-use hourhand_store::{ClaimedJob, JobChangeOutcome, SettleReply, Settlement, Store};
+use hourhand_store::compat::Settlement;
+use hourhand_store::{ClaimedJob, JobChangeOutcome, SettleReply, Store};
 
 use crate::fixture::*;
 use crate::work::commit::committing;
@@ -725,7 +726,7 @@ pub async fn state_of_any_other_outcome_or_a_stale_lease_is_dropped<B: Fixture>(
     for (n, outcome) in [
         retry(60_000),
         dead(),
-        hourhand_core::outcome::Outcome::Cancelled,
+        hourhand_core::compat::outcome::Outcome::Cancelled,
     ]
     .into_iter()
     .enumerate()

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use hourhand_core::compat::outcome::{HISTORY_FIRST, HISTORY_LAST, Outcome};
 use hourhand_core::effects::META_PARENT;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, OnConflict};
-use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, Outcome};
 use hourhand_store::maintain::copy::{
     CopyBaseline, CopyOptions, CopyPlan, MergeDecision, StoreInventory, merge,
 };

@@ -1,11 +1,11 @@
 //! Effects that are written with the outcome (rule 12): the jobs that a run enqueues.
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{CHILDREN_MAX, HandlerEffects};
 use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob, OnConflict, Priority};
-use hourhand_core::outcome::Outcome;
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
-    ClaimedJob, JobChangeOutcome, JobListQuery, SettleReply, Settlement, Store, StoreError,
-    WakeSignal,
+    ClaimedJob, JobChangeOutcome, JobListQuery, SettleReply, Store, StoreError, WakeSignal,
 };
 
 use crate::fixture::*;

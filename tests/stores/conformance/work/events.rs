@@ -1,9 +1,9 @@
 //! The events of runs: their ids (rule 13), and the change of state that stores them.
 
 use bytes::Bytes;
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{StateChange, StateEffects};
 use hourhand_core::job::NewJob;
-use hourhand_core::outcome::Outcome;
 use hourhand_store::EnqueueDisposition::{Conflict, Created, Kept};
 use hourhand_store::{Retention, Store};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, OnConflict};
-use hourhand_core::outcome::Outcome;
 use hourhand_store::{
     ClaimRequest, ClaimedJob, FleetLimits, JobChange, JobCountWithOldestTime, JobKeyAssignment,
     JobListQuery, Lane, LaneBacklog, LaneClaimRequest, QueueSelection, Retention, SettleReply,
@@ -173,7 +173,7 @@ pub async fn a_job_that_never_ran_holds_no_key<B: Fixture>(fixture: B) {
     let held = hand.prefetch(&["a"], 10).await;
     assert_eq!(ids(&held), ["soon"]);
     assert_eq!(hand.prefetch(&["a"], 10).await, []);
-    let back = hourhand_store::Settlement {
+    let back = hourhand_store::compat::Settlement {
         run: None,
         ..settlement(&held[0], Outcome::Released { message: None })
     };

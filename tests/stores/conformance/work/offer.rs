@@ -1,13 +1,14 @@
 //! A store that has lost data, and the jobs that runners then offer it.
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::JobProgress;
 use hourhand_core::job::facts::META_OUTBOX_ROW;
 use hourhand_core::job::{DueTime, JobState, JobView, NewJob, OnConflict, Priority};
-use hourhand_core::outcome::Outcome;
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
     BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ClaimRequest, ClaimedJob, EnqueueDisposition, IdRetention,
     JobChangeOutcome, JobRestoreOutcome, Lease, LogWrite, RecallAction, ReclaimCounts, Retention,
-    SessionId, SettleReply, Settlement, Store, StoreError,
+    SessionId, SettleReply, Store, StoreError,
 };
 
 use bytes::Bytes;

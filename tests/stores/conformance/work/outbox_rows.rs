@@ -1,9 +1,9 @@
 //! The rows of outbox tables: each is decided once, and no job starts between the rows of a call.
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::facts::{META_DEADLINE, META_OUTBOX_ROW};
 use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict};
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
-use hourhand_core::outcome::Outcome;
 use hourhand_store::Store;
 use hourhand_store::work::outbox_rows::{
     IdCollisionRule, OutboxRowAction, OutboxRowBatch, OutboxRowLeaseWait, OutboxRowReply,

@@ -1,8 +1,8 @@
 //! The progress of a running job: it is kept under its lease, and shown for its attempt only.
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::JobProgress;
 use hourhand_core::job::{DueTime, NewJob, OnConflict};
-use hourhand_core::outcome::Outcome;
 use hourhand_store::{ClaimedJob, LogWrite, SettleReply, Store, StoreError};
 
 use crate::fixture::*;
@@ -258,7 +258,7 @@ pub async fn progress_goes_with_its_job<B: Fixture>(fixture: B) {
                     age_ms: Some(0),
                     ..KEEP
                 };
-                let settlement = hourhand_store::Settlement {
+                let settlement = hourhand_store::compat::Settlement {
                     retention: nothing,
                     id_memory: hourhand_store::IdRetention {
                         age_ms: 0,

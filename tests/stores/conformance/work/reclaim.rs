@@ -1,11 +1,11 @@
 //! Leases, and what becomes of the jobs of a lost runner.
 
+use hourhand_core::compat::outcome::{FailureReason, Outcome};
 use hourhand_core::effects::{HandlerEffects, StateEffects};
 use hourhand_core::job::{DueTime, JobState, NewJob};
-use hourhand_core::outcome::{FailureReason, Outcome};
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
-    JobChangeOutcome, ListedLease, RecallAction, ReclaimCounts, Retention, SettleReply, Settlement,
-    Store,
+    JobChangeOutcome, ListedLease, RecallAction, ReclaimCounts, Retention, SettleReply, Store,
 };
 
 use crate::fixture::*;

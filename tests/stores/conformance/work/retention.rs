@@ -1,10 +1,11 @@
 //! Retention and the memory of ids (rule 14).
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{JobState, NewJob};
-use hourhand_core::outcome::Outcome;
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
     EnqueueDisposition, IdRetention, JobChangeOutcome, JobListQuery, JobRef, PruneProgress,
-    Retention, Settlement, Store,
+    Retention, Store,
 };
 
 use crate::fixture::*;

@@ -1,11 +1,12 @@
 //! The limits of retention count everything that a kind keeps: logs, journals, and jobs with and without a key.
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::HandlerEffects;
 use hourhand_core::job::{JobState, NewJob, OnConflict};
-use hourhand_core::outcome::Outcome;
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
     ClaimedJob, JobChangeOutcome, JobListQuery, JournalWrite, LogWrite, PayloadEdit, Retention,
-    SettleReply, Settlement, Store, StoredJournal,
+    SettleReply, Store, StoredJournal,
 };
 
 use super::commit::children;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{JobState, JobView, NewJob};
-use hourhand_core::outcome::Outcome;
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
-    ClaimRequest, JobChangeOutcome, JobListQuery, JobRef, Lane, LaneClaimRequest, Retention,
-    Settlement, Store,
+    ClaimRequest, JobChangeOutcome, JobListQuery, JobRef, Lane, LaneClaimRequest, Retention, Store,
 };
 
 use crate::fixture::*;

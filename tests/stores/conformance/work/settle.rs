@@ -1,8 +1,9 @@
 //! Settling: tokens, attempts, and the effect of each outcome.
 
+use hourhand_core::compat::outcome::{FailureReason, Outcome};
 use hourhand_core::job::{DueTime, JobState, NewJob};
-use hourhand_core::outcome::{FailureReason, Outcome};
-use hourhand_store::{JobChangeOutcome, Lane, SettleReply, Settlement, Store, StoreError};
+use hourhand_store::compat::Settlement;
+use hourhand_store::{JobChangeOutcome, Lane, SettleReply, Store, StoreError};
 
 use crate::fixture::*;
 

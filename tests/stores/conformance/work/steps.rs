@@ -1,17 +1,17 @@
 //! Steps: snoozes that commit their effects (rule 12).
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
 use hourhand_core::job::facts::{META_AT_LATEST, value};
 use hourhand_core::job::notes::WARNINGS_NOTE;
 use hourhand_core::job::{
     ConcurrencyKey, DueTime, JobState, META_BYTES_MAX, NewJob, OnConflict, facts,
 };
-use hourhand_core::outcome::Outcome;
 use hourhand_core::steps::stored::{WorkflowRunKey, bucket, note_with_summary};
 use hourhand_core::steps::{STEPS_MAX, Step};
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
-    ClaimedJob, JobChange, JobChangeOutcome, LogWrite, PayloadEdit, SettleReply, Settlement, Store,
-    WakeSignal,
+    ClaimedJob, JobChange, JobChangeOutcome, LogWrite, PayloadEdit, SettleReply, Store, WakeSignal,
 };
 
 use super::commit::{children, committing};

@@ -4,9 +4,10 @@
 
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict, Priority};
 use hourhand_redis::{ClusterStore, LuaScriptMutation, RedisOptions, RedisStore};
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
     ClaimRequest, EnqueueDisposition, FleetLimits, IdRetention, JobChangeOutcome,
-    JobRestoreOutcome, LogWrite, SettleReply, Settlement, StoreError,
+    JobRestoreOutcome, LogWrite, SettleReply, StoreError,
 };
 
 use redis::Commands;

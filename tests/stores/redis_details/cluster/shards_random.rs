@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::facts::META_DEADLINE;
 use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobView, NewJob, OnConflict};
-use hourhand_core::outcome::Outcome;
 use hourhand_redis::RedisOptions;
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, IdRetention, JobChange, JobListQuery, QueueCounts, Settlement, Store,
+    ClaimRequest, ClaimedJob, IdRetention, JobChange, JobListQuery, QueueCounts, Store,
 };
 
 use conformance::fixture::*;

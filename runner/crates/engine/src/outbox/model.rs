@@ -13,7 +13,7 @@ mod world;
 
 use std::time::Duration;
 
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seeds_or;
 use hourhand_harness::servers::database::DatabaseKind;
 
@@ -25,16 +25,16 @@ const STEPS: usize = 24;
 
 /// Runs the random steps of one seed, and checks the writes of the jobs.
 async fn simulate_seed(stores: &mut RestorableTestStore, table: &TestOutboxDatabase, seed: u64) {
-    let mut dice = Dice::new(seed);
-    let generator = RandomOutboxRowGenerator::new(&mut dice, SimulatedDeadlines::MayPass);
-    let mut simulation = OutboxSimulation::begin(stores, table, dice.apart()).await;
+    let mut rng = SeededRng::new(seed);
+    let generator = RandomOutboxRowGenerator::new(&mut rng, SimulatedDeadlines::MayPass);
+    let mut simulation = OutboxSimulation::begin(stores, table, rng.fork()).await;
     simulation.log_step(format!("HOURHAND_TEST_SEED={seed} {generator:?}"));
 
     for _ in 0..STEPS {
-        match dice.below(21) {
-            0..=5 => simulation.commit(generator.transaction(&mut dice)),
+        match rng.below(21) {
+            0..=5 => simulation.commit(generator.transaction(&mut rng)),
             6..=9 => simulation.drain().await,
-            10..=12 => simulation.take_turn_with_crash(dice.of(1..=8)).await,
+            10..=12 => simulation.take_turn_with_crash(rng.in_range(1..=8)).await,
             13..=15 => simulation.run_due_jobs().await,
             16 => simulation.back_up().await,
             17 | 18 => simulation.lose_data().await,
@@ -121,13 +121,13 @@ async fn drain_random_rows(
     seed: u64,
     mode: OutboxDrainMode,
 ) -> impl PartialEq + std::fmt::Debug + use<> {
-    let mut dice = Dice::new(seed);
-    let generator = RandomOutboxRowGenerator::new(&mut dice, SimulatedDeadlines::NeverPass);
-    let mut simulation = OutboxSimulation::begin(stores, table, dice.apart()).await;
+    let mut rng = SeededRng::new(seed);
+    let generator = RandomOutboxRowGenerator::new(&mut rng, SimulatedDeadlines::NeverPass);
+    let mut simulation = OutboxSimulation::begin(stores, table, rng.fork()).await;
     simulation.works_between_calls = false;
 
     // Both modes must start the same job of a limit key here. In one batch, any of them may be due first.
-    for row in generator.transaction(&mut dice) {
+    for row in generator.transaction(&mut rng) {
         simulation.commit(vec![row]);
         simulation.drain().await;
         simulation.let_rows_fall_due().await;
@@ -136,7 +136,7 @@ async fn drain_random_rows(
     simulation.run_due_jobs().await;
 
     let rows: Vec<SimulatedOutboxRow> = (0..4)
-        .flat_map(|_| generator.transaction(&mut dice))
+        .flat_map(|_| generator.transaction(&mut rng))
         .collect();
     for row in rows {
         // Rows of the same millisecond tie in the order of a key, and only a batch has such rows.
@@ -183,11 +183,11 @@ async fn overdue_jobs_of_a_key_run_by_their_due_times_across_batches() {
     let mut stores = RestorableTestStore::embedded().await;
     let table = TestOutboxDatabase::embedded();
     for seed in seeds_or(0..20) {
-        let mut dice = Dice::new(seed);
-        let mut simulation = OutboxSimulation::begin(&mut stores, &table, dice.apart()).await;
+        let mut rng = SeededRng::new(seed);
+        let mut simulation = OutboxSimulation::begin(&mut stores, &table, rng.fork()).await;
         simulation.disable_faults();
 
-        let minutes: Vec<u64> = (0..12).map(|_| dice.below(5)).collect();
+        let minutes: Vec<u64> = (0..12).map(|_| rng.below(5)).collect();
         let rows = minutes
             .iter()
             .enumerate()

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_commands::context::CommandContext;
-use hourhand_commands::own_runner::InProcessRunner;
+use hourhand_commands::in_process_runner::InProcessRunner;
 use hourhand_commands::print::output::print_note;
 use hourhand_config::{RunnerSettings, StoreSettings, StoreUrl, setup};
 use hourhand_core::clock::monotonic;

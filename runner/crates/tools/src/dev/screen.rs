@@ -8,7 +8,6 @@ use hourhand_commands::local::report::{OutcomeReasonAndDelay, describe_outcome, 
 use hourhand_commands::local::truncate_line;
 use hourhand_commands::print::output::{StdoutPrinter, escape_line};
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::outcome::Outcome;
 use hourhand_sandbox::JobLog;
 use hourhand_store::Settlement;
 use serde_json::{Value, json};
@@ -311,17 +310,14 @@ impl<'a> DevEventPrinter<'a> {
             message,
             delay_ms,
         } = reason_and_delay(&settlement.outcome);
-        let result = match &settlement.outcome {
-            Outcome::Completed { result } => result.as_deref().map(String::from_utf8_lossy),
-            _ => None,
-        };
+        let result = settlement.outcome.result().map(String::from_utf8_lossy);
         let value = json!({
             "event": "ended",
             "id": attempt.job_id,
             "kind": attempt.kind,
             "attempt": attempt.number,
             "handler": metadata.map(|metadata| metadata.handler.as_str()),
-            "outcome": settlement.word(),
+            "outcome": settlement.outcome.as_str(),
             "reason": reason,
             "message": message,
             "delay_ms": delay_ms,

@@ -5,9 +5,10 @@ use hourhand_core::job::facts::{META_DEADLINE, META_EXPIRES};
 use hourhand_core::job::{
     ConcurrencyKey, DueTime, IdReservation, NewJob, OnConflict, Priority, id_until,
 };
+use hourhand_store::compat::Settlement;
 use hourhand_store::{
     ClaimRequest, FleetLimits, JobKeyAssignment, JobRef, LaneClaimRequest, PayloadEdit, Retention,
-    ScheduleChange, ScheduleContent, Settlement, StartRateLimit, ThroughputLimits,
+    ScheduleChange, ScheduleContent, StartRateLimit, ThroughputLimits,
 };
 
 use super::{

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use hourhand_core::compat::outcome::{FailureReason, Outcome};
 use hourhand_core::job::{AGE_MS_MAX, NewJob, OnConflict, Priority};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outcome::{FailureReason, Outcome};
-use hourhand_store::{AttemptDetails, IdRetention, Lane, ListedLease, Settlement};
+use hourhand_store::compat::Settlement;
+use hourhand_store::{AttemptDetails, IdRetention, Lane, ListedLease};
 
 use super::{
     FAR_MS, KINDS, chosen_id, features, queue_for_kind, random_due, random_lease, random_retention,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hourhand_core::job::OnConflict;
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use serde_json::{Value, json};
 
 pub(super) const KIND: &str = "write";
@@ -86,11 +86,11 @@ pub(super) struct RandomOutboxRowGenerator {
 }
 
 impl RandomOutboxRowGenerator {
-    pub(super) fn new(dice: &mut Dice, deadlines: SimulatedDeadlines) -> Self {
+    pub(super) fn new(rng: &mut SeededRng, deadlines: SimulatedDeadlines) -> Self {
         let mut settings_by_id =
-            Vec::from_iter((0..ID_COUNT).map(|_| job_settings(dice, deadlines)));
+            Vec::from_iter((0..ID_COUNT).map(|_| job_settings(rng, deadlines)));
 
-        match dice.below(4) {
+        match rng.below(4) {
             0 => {
                 settings_by_id[0]["batch"] = "b".into();
                 settings_by_id[1] = json!({"after_batch": "b"});
@@ -104,18 +104,18 @@ impl RandomOutboxRowGenerator {
         Self { settings_by_id }
     }
 
-    pub(super) fn transaction(&self, dice: &mut Dice) -> Vec<SimulatedOutboxRow> {
-        (0..dice.of(1..=4)).map(|_| self.row(dice)).collect()
+    pub(super) fn transaction(&self, rng: &mut SeededRng) -> Vec<SimulatedOutboxRow> {
+        (0..rng.in_range(1..=4)).map(|_| self.row(rng)).collect()
     }
 
-    fn row(&self, dice: &mut Dice) -> SimulatedOutboxRow {
-        let number = dice.below(ID_COUNT as u64) as usize;
+    fn row(&self, rng: &mut SeededRng) -> SimulatedOutboxRow {
+        let number = rng.below(ID_COUNT as u64) as usize;
         let mut settings = self.settings_by_id[number].clone();
         if settings["event"].is_string() {
             return event_row(settings);
         }
 
-        let action = match dice.below(12) {
+        let action = match rng.below(12) {
             0 => SimulatedRowAction::Cancel,
             1 | 2 => SimulatedRowAction::Reschedule,
             3..=5 => SimulatedRowAction::Enqueue(OnConflict::Keep),
@@ -123,7 +123,7 @@ impl RandomOutboxRowGenerator {
             9 | 10 => SimulatedRowAction::Enqueue(OnConflict::Replace),
             _ => SimulatedRowAction::Enqueue(OnConflict::Reject),
         };
-        settings["delay"] = if dice.percent(75) { "0s" } else { "10h" }.into();
+        settings["delay"] = if rng.percent(75) { "0s" } else { "10h" }.into();
 
         SimulatedOutboxRow {
             id: format!("job-{number}"),
@@ -133,16 +133,16 @@ impl RandomOutboxRowGenerator {
     }
 }
 
-fn job_settings(dice: &mut Dice, deadlines: SimulatedDeadlines) -> Value {
-    let id_until = [None, Some("started"), Some("ended"), Some("1h")][dice.below(4) as usize];
+fn job_settings(rng: &mut SeededRng, deadlines: SimulatedDeadlines) -> Value {
+    let id_until = [None, Some("started"), Some("ended"), Some("1h")][rng.below(4) as usize];
     let mut settings = json!({"id_until": id_until});
 
-    match dice.below(4) {
+    match rng.below(4) {
         0 => settings["ordering_key"] = "k".into(),
         1 => settings["limit_key"] = "l".into(),
         _ => {}
     }
-    match dice.below(8) {
+    match rng.below(8) {
         0 if deadlines == SimulatedDeadlines::MayPass => {
             settings["deadline"] = SHORT_DEADLINE.into();
         }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::{Job, facts};
 use hourhand_core::outcome::{FailureReason, Outcome};
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_sql::receipts::ReceiptKey;
 use hourhand_store::{
     AttemptDetails, ClaimRequest, ClaimedJob, IdRetention, LaneClaimRequest, Retention, SessionId,
@@ -26,7 +26,7 @@ enum SimulatedJobOutcome {
 }
 
 pub(super) struct SimulatedRunner {
-    dice: Dice,
+    rng: SeededRng,
     /// Whether some jobs fail, or go on running.
     pub(super) injects_faults: bool,
     receipts: HashSet<ReceiptKey>,
@@ -39,9 +39,9 @@ pub(super) struct SimulatedRunner {
 }
 
 impl SimulatedRunner {
-    pub(super) fn new(dice: Dice) -> Self {
+    pub(super) fn new(rng: SeededRng) -> Self {
         Self {
-            dice,
+            rng,
             injects_faults: true,
             receipts: HashSet::new(),
             writes: Vec::new(),
@@ -88,7 +88,7 @@ impl SimulatedRunner {
             return SimulatedJobOutcome::Completes;
         }
 
-        match self.dice.below(10) {
+        match self.rng.below(10) {
             0 => SimulatedJobOutcome::FailsBeforeWrite,
             1 => SimulatedJobOutcome::FailsAfterWrite,
             2 | 3 => SimulatedJobOutcome::KeepsRunning,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, JobView};
 use hourhand_core::outbox::OutboxRowResult;
-use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::random::SeededRng;
 use hourhand_sql::outbox::{LockedOutboxTable, OutboxSettings, OutboxTable};
 use hourhand_store::{JobChange, JobListQuery, JobRef, Retention, Store};
 use tokio::sync::Mutex;
@@ -44,7 +44,7 @@ pub(super) struct OutboxSimulation<'a> {
     /// After a loss of data, runners start no job until the table is drained.
     is_held: bool,
     checker: OutboxInvariantChecker,
-    dice: Dice,
+    rng: SeededRng,
     /// What has happened, for the message of a failure.
     step_log: Vec<String>,
 }
@@ -53,11 +53,11 @@ impl<'a> OutboxSimulation<'a> {
     pub(super) async fn begin(
         stores: &'a mut RestorableTestStore,
         database: &'a TestOutboxDatabase,
-        mut dice: Dice,
+        mut rng: SeededRng,
     ) -> Self {
         let empty = stores.empty.clone();
-        let has_result = dice.percent(70);
-        let batch_rows = [2, 5, 1_000][dice.below(3) as usize];
+        let has_result = rng.percent(70);
+        let batch_rows = [2, 5, 1_000][rng.below(3) as usize];
         Self {
             store: stores.restore(&empty),
             stores,
@@ -68,11 +68,11 @@ impl<'a> OutboxSimulation<'a> {
             batch_rows,
             processor: new_processor(batch_rows),
             suspicion: SuspectedDataLoss::default(),
-            worker: Mutex::new(SimulatedRunner::new(dice.apart())),
+            worker: Mutex::new(SimulatedRunner::new(rng.fork())),
             works_between_calls: true,
             is_held: false,
             checker: OutboxInvariantChecker::default(),
-            dice,
+            rng,
             step_log: vec![format!(
                 "batches of {batch_rows}, column result: {has_result}"
             )],
@@ -120,7 +120,7 @@ impl<'a> OutboxSimulation<'a> {
 
     /// Returns whether more rows wait.
     async fn take_turn(&mut self, calls: u64) -> bool {
-        let may_work = self.works_between_calls && !self.is_held && self.dice.percent(60);
+        let may_work = self.works_between_calls && !self.is_held && self.rng.percent(60);
         let store = CrashingStore {
             store: &*self.store,
             worker: may_work.then_some(&self.worker),
@@ -187,7 +187,7 @@ impl<'a> OutboxSimulation<'a> {
 
     pub(super) async fn lose_data(&mut self) {
         self.backups
-            .truncate(self.dice.of(1..=self.backups.len() as u64) as usize);
+            .truncate(self.rng.in_range(1..=self.backups.len() as u64) as usize);
         self.store = self
             .stores
             .restore(self.backups.last().expect("the empty store"));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_admin::operate::exit::ActionError;
-use hourhand_commands::own_runner::InProcessRunner;
+use hourhand_commands::in_process_runner::InProcessRunner;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::DueTime;
 use hourhand_handlers::HandlerRegistry;
