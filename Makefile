@@ -68,8 +68,9 @@ toolchain:
 test-tools:
 	@scripts/build/setup.sh tests
 
+# With the features of the tests, so that both share one build.
 demo-binary:
-	@scripts/build/linting-cargo.sh build --bin hourhand
+	@scripts/build/linting-cargo.sh build --bin hourhand --features tokio/test-util
 
 demo-guests:
 	@nice scripts/build/guests.sh pay_timeout greet_v1 greet_v2 spin

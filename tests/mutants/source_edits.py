@@ -44,5 +44,7 @@ def other_sources(texts: dict[Path, str]) -> Iterator[None]:
 def build_mutant(texts: dict[Path, str]) -> None:
     """Builds `MUTANT` from other sources."""
     with other_sources(texts):
-        subprocess.run(["cargo", "build", "-q", "--bin", "hourhand"], cwd=ROOT, check=True)
+        # With the features of the tests, so that both share one build.
+        command = ["cargo", "build", "-q", "--bin", "hourhand", "--features", "tokio/test-util"]
+        subprocess.run(command, cwd=ROOT, check=True)
         shutil.copy(BINARY, MUTANT)

@@ -11,13 +11,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// An instant on this process's monotonic clock.
 pub type Monotonic = Instant;
 
-/// Now, on the monotonic clock.
+/// Now, on the monotonic clock. It goes through tokio, so that it follows a test's paused time.
 #[allow(
     clippy::disallowed_methods,
     reason = "the one reader of the monotonic clock"
 )]
 pub fn monotonic() -> Monotonic {
-    Instant::now()
+    tokio::time::Instant::now().into_std()
 }
 
 /// A timestamp on the boot clock, which keeps running while the machine sleeps. Timers can't wait

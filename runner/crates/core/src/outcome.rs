@@ -179,7 +179,9 @@ impl Outcome {
     /// The delay after which the job is due again, in milliseconds, if the outcome has one.
     pub fn delay_ms_mut(&mut self) -> Option<&mut u64> {
         match self {
-            Self::Retry { delay_ms, .. } | Self::Snoozed { delay_ms } | Self::Step { delay_ms } => Some(delay_ms),
+            Self::Retry { delay_ms, .. } | Self::Snoozed { delay_ms } | Self::Step { delay_ms } => {
+                Some(delay_ms)
+            }
             _ => None,
         }
     }

@@ -40,6 +40,8 @@ mod settle;
 mod shared;
 mod steps;
 mod stopped_jobs;
+#[cfg(test)]
+mod tests;
 mod upkeep;
 mod webhooks;
 mod wiring;

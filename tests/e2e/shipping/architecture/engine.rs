@@ -21,8 +21,21 @@ const FEATURES: [(&str, &[&str]); 7] = [
 ];
 /// In lower case. `step` and `schedule` alone also have their everyday meanings.
 const FEATURE_WORDS: [&str; 15] = [
-    "canar", "shadow", "is_trial", "outbox", "webhook", "origins", "workflow", "steps", "stepped", "is_step",
-    "outcome::step", ".event()", "cron", "schedules", "schedule_",
+    "canar",
+    "shadow",
+    "is_trial",
+    "outbox",
+    "webhook",
+    "origins",
+    "workflow",
+    "steps",
+    "stepped",
+    "is_step",
+    "outcome::step",
+    ".event()",
+    "cron",
+    "schedules",
+    "schedule_",
 ];
 
 /// The engine's files without their tests, each with its path below `src`.
@@ -58,7 +71,10 @@ fn imported_modules<'a>(path: &str, code: &'a str) -> BTreeSet<&'a str> {
 #[test]
 fn imports_are_found_through_crate_and_through_super() {
     let code = "use super::attempt; use super::super::steps::call; crate::outbox::plan()";
-    assert_eq!(imported_modules("run/run_job.rs", code), ["outbox", "steps"].into());
+    assert_eq!(
+        imported_modules("run/run_job.rs", code),
+        ["outbox", "steps"].into()
+    );
 }
 
 #[test]
@@ -76,10 +92,16 @@ fn no_circle_of_imports_joins_the_core_with_a_feature() {
             allowed.push(feature);
             allowed.extend_from_slice(others);
         }
-        assert!(allowed.contains(&module), "add {module} to a list of this test");
+        assert!(
+            allowed.contains(&module),
+            "add {module} to a list of this test"
+        );
 
         for import in imported_modules(&path, &code) {
-            assert!(allowed.contains(&import), "{path} imports {import:?}, and may import only {allowed:?}");
+            assert!(
+                allowed.contains(&import),
+                "{path} imports {import:?}, and may import only {allowed:?}"
+            );
         }
     }
 }
@@ -98,7 +120,10 @@ fn the_path_of_a_job_names_no_optional_feature() {
 
         let code = code.to_lowercase();
         for word in FEATURE_WORDS {
-            assert!(!code.contains(word), "{path} has {word:?}: use a start check or a listener");
+            assert!(
+                !code.contains(word),
+                "{path} has {word:?}: use a start check or a listener"
+            );
         }
     }
     assert_eq!(checked, JOB_PATH.into());

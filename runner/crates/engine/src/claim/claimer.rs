@@ -30,6 +30,9 @@ use crate::shared::lane_watcher::DueLaneWatcher;
 use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::shutdown::ShutdownSignal;
 
+#[cfg(test)]
+mod tests;
+
 /// The bounds of how long before its due time a job is prefetched.
 const LOOK_AHEAD_MS_MIN: u64 = 2;
 const LOOK_AHEAD_MS_MAX: u64 = 100;

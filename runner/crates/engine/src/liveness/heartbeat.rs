@@ -29,6 +29,9 @@ use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::send_if_changed;
 use crate::shared::shutdown::ShutdownSignal;
 
+#[cfg(test)]
+mod tests;
+
 pub(crate) struct HeartbeatSender {
     /// The fixed part of the runner's report about itself.
     static_info: RunnerInfo,

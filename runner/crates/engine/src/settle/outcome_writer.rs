@@ -27,6 +27,9 @@ use crate::shared::retention_policy::mark_generated_ids;
 use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::shutdown::ShutdownSignal;
 
+#[cfg(test)]
+mod tests;
+
 /// A lane is blocked once the store has refused this many of its outcomes.
 const REFUSED_MAX: usize = 10;
 
@@ -456,7 +459,7 @@ impl OutcomeWriter {
 /// Whether the outcome is of a sort that can write jobs or state.
 fn may_have_effects(settlement: &Settlement) -> bool {
     let outcome = &settlement.outcome;
- outcome.commits_effects() || matches!(outcome, Outcome::Retry { .. })
+    outcome.commits_effects() || matches!(outcome, Outcome::Retry { .. })
 }
 
 fn lease_tokens(settlements: &[Settlement]) -> impl Iterator<Item = u64> {
