@@ -148,14 +148,14 @@ fn no_more_of_a_kind_run_at_once_than_its_concurrency_and_others_are_not_kept_wa
         assert!(together <= 2, "{together} at once: {naps:?}");
     }
 
-    here.enqueue_ndjson(&"{\"kind\":\"nap\",\"payload\":{\"ms\":3000000}}\n".repeat(3));
+    here.enqueue_ndjson("{\"kind\":\"nap\",\"payload\":{\"ms\":3000000}}\n".repeat(3));
     let has_running = |wanted: u64| {
         here.counts("nap", "naps run", |q| {
             q["running"] == wanted && q["ready"] == 3 - wanted
         });
     };
     has_running(2);
-    here.enqueue_ndjson(&"{\"kind\":\"echo\",\"payload\":1}\n".repeat(20));
+    here.enqueue_ndjson("{\"kind\":\"echo\",\"payload\":1}\n".repeat(20));
     here.counts("echo", "the others go on", |q| q["completed"] == 20);
     has_running(2);
     // The bound is lifted by the manifest alone.

@@ -150,11 +150,15 @@ impl TestRunner {
             .expect("a running job")
     }
 
-    /// Frees the job's slot, and sends its completion to the outcome writer.
     pub(crate) fn complete(&self, id: &str) {
+        self.end(id, Outcome::Completed { result: None });
+    }
+
+    /// Frees the job's slot, and sends its outcome to the outcome writer.
+    pub(crate) fn end(&self, id: &str, outcome: Outcome) {
         let job = self.running_job(id);
         let executor = &self.parts.executor;
-        let settlement = executor.settlement_without_run(&job, Outcome::Completed { result: None });
+        let settlement = executor.settlement_without_run(&job, outcome);
 
         executor.in_flight.free_slot(job.token(), 0);
         executor.outcomes.send(settlement, Some(job));

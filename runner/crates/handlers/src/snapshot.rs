@@ -317,15 +317,6 @@ pub struct CandidateHandler {
 }
 
 impl KindHandlerVersions {
-    /// Whether the stable version or the candidate has steps.
-    pub fn has_steps(&self) -> bool {
-        self.stable.has_steps
-            || self
-                .candidate
-                .as_ref()
-                .is_some_and(|it| it.handler.has_steps)
-    }
-
     /// Whether both have the very same handlers. Equal copies differ, because their secrets may.
     pub(crate) fn has_same_handlers(&self, other: &Self) -> bool {
         self.handler_addresses() == other.handler_addresses()

@@ -64,8 +64,10 @@ async fn run_job(executor: &Arc<JobExecutor>, job: &Arc<ActiveJob>) -> Settlemen
     if !may_still_start(executor, job) {
         return executor.retention.release(job);
     }
+
+    // For some sorts of handler, a feature does 3. to 5., with its own work in between.
     for check in &executor.start_checks {
-        if let Some(running) = check.take_over(executor, job, &route) {
+        if let Some(running) = check.run_instead(executor, job, &route) {
             return running.await;
         }
     }

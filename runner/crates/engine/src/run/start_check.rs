@@ -45,7 +45,7 @@ pub(crate) trait StartCheck: Send + Sync {
     }
 
     /// Runs the job in place of a plain attempt, if its sort of handler needs work around the attempt.
-    fn take_over<'a>(
+    fn run_instead<'a>(
         &'a self,
         _executor: &'a Arc<JobExecutor>,
         _job: &'a Arc<ActiveJob>,

@@ -4,7 +4,7 @@
 //! true, and a job that runs again after a crash can't reach a later run of the same id.
 //!
 //! The store can lose that change and still accept the job's completion. So the completion depends on the stored result, and
-//! conflicts without it. `liveness/rollback.rs` keeps the order of events through such a loss.
+//! conflicts without it. `hooks.rs` keeps the order of events through such a loss.
 
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
 use hourhand_core::job::{DueTime, JobState, JobView};

@@ -29,7 +29,7 @@ pub(crate) struct WorkflowHooks {
 }
 
 impl StartCheck for WorkflowHooks {
-    fn take_over<'a>(
+    fn run_instead<'a>(
         &'a self,
         executor: &'a Arc<JobExecutor>,
         job: &'a Arc<ActiveJob>,

@@ -24,7 +24,7 @@ impl StartCheck for WebhookServerStatesByOrigin {
         self.share_capacity(demand, limits);
     }
 
-    fn take_over<'a>(
+    fn run_instead<'a>(
         &'a self,
         executor: &'a Arc<JobExecutor>,
         job: &'a Arc<ActiveJob>,

@@ -19,8 +19,8 @@ use crate::liveness::heartbeat_listener::HeartbeatListener;
 use crate::liveness::store_handle::StoreHandle;
 use crate::outbox::OutboxLagGate;
 use crate::run::attempt_listener::AttemptListener;
+use crate::run::journal_keeper::JournalKeeper;
 use crate::run::observer::AttemptObserver;
-use crate::run::recording::JournalKeeper;
 use crate::run::start_check::StartCheck;
 use crate::schedules::heartbeat_data::ScheduleHeartbeatData;
 use crate::schedules::last_runs::ScheduleLastRunRecorder;
@@ -32,6 +32,7 @@ use crate::steps::hooks::WorkflowHooks;
 use crate::stopped_jobs::StoppedJobCheck;
 use crate::webhooks::origins::WebhookServerStatesByOrigin;
 
+/// The features' state, and the parts of the core that are listeners too.
 pub(crate) struct RunnerFeatures {
     pub(crate) election: Arc<RunnerRoleElection>,
     pub(crate) share: Arc<FleetShareLimiter>,

@@ -74,17 +74,35 @@ async fn a_heartbeat_reports_the_present_state_and_a_fixed_start() {
     let first = runner.reported().await.info;
     assert_eq!(first.running, 2);
     assert_eq!(first.kinds, [runner.running_job("a").job.kind.clone()]);
-    assert!(!first.stopping);
     assert!(first.started_ms > 0);
 
     runner.complete("a");
-    runner.parts.shared.shutdown.begin();
     pass_ms(5_000).await;
 
     let second = runner.reported().await.info;
     assert_eq!(second.running, 1);
-    assert!(second.stopping);
     assert_eq!(second.started_ms, first.started_ms);
+
+    runner.parts.shared.shutdown.begin();
+    let reply = runner.parts.heartbeat.send(None).await.expect("a reply");
+    assert!(reply.sessions[0].info.as_ref().expect("a runner").stopping);
+}
+
+#[tokio::test]
+async fn no_heartbeat_is_sent_before_the_outbox_tables_are_known() {
+    let runner = TestRunner::with_slots(1).await;
+    let heartbeat = &runner.parts.heartbeat;
+    runner.store.fail_next("state_page", 1, unavailable());
+    runner.store.take_calls();
+
+    assert_eq!(heartbeat.send(None).await.err(), Some(unavailable()));
+    assert_eq!(runner.store.take_calls(), ["state_page"]);
+
+    heartbeat.send(None).await.expect("a reply");
+    assert_eq!(
+        runner.store.take_calls(),
+        ["state_page", "exchange_reports"]
+    );
 }
 
 #[tokio::test]

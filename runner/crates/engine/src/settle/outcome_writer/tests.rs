@@ -122,3 +122,16 @@ async fn an_outcome_is_written_after_its_job_is_restored_to_an_emptied_store() {
     assert_eq!(runner.stored_state("a").await, "completed");
     assert_eq!(runner.ids_in_flight(), [""; 0]);
 }
+
+#[tokio::test]
+async fn after_a_failed_call_an_event_runs_again_and_a_plain_job_completes() {
+    let mut runner = TestRunner::with_running_jobs(&["event", "plain"]).await;
+    runner.end("event", Outcome::EventCompleted { result: "1".into() });
+    runner.complete("plain");
+    runner.store.fail_next(SETTLE, 1, unavailable());
+    runner.spawn_outcome_writer();
+
+    pass_ms(1_000).await;
+    assert_eq!(runner.stored_state("event").await, "ready");
+    assert_eq!(runner.stored_state("plain").await, "completed");
+}
