@@ -20,7 +20,8 @@ on_one_store! {
     Redis:
         a_cancelled_time_comes_back_on_request_and_one_that_has_run_never;
     Sqlite:
-        a_schedule_outlasts_its_runner_and_a_pause_outlasts_its_schedule;
+        a_schedule_outlasts_its_runner_and_a_pause_outlasts_its_schedule
+        a_schedule_follows_its_module_to_another_file;
 }
 
 fn run(here: &Hourhand, line: &str) -> Value {
@@ -258,4 +259,23 @@ fn a_schedule_outlasts_its_runner_and_a_pause_outlasts_its_schedule(on: StoreKin
     schedules_become(&there, &["echo", "nap"]);
     assert_eq!(run(&there, "cron show echo")["paused"], true);
     assert_eq!(ids(&there, "scheduled").len(), 1);
+}
+
+/// A schedule outlasts an error in its file, so the store must know which file that is.
+fn a_schedule_follows_its_module_to_another_file(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::patient(&store.url(), &["tick"]);
+    here.manifest("tick", "kinds = ['tick']");
+    let is_declared_in = |file| here.ok(&["cron", "list"]).contains(file).then_some(());
+
+    let mut runner = here.runner(&[]);
+    eventually("the first file", || is_declared_in("tick.wasm"));
+    assert!(runner.stop().success());
+
+    for (old, new) in [("tick.wasm", "moved.wasm"), ("tick.toml", "moved.toml")] {
+        fs::rename(here.handlers().join(old), here.handlers().join(new)).expect("renamed");
+    }
+    let _runner = here.runner(&[]);
+    eventually("the second file", || is_declared_in("moved.wasm"));
+    schedules_become(&here, &["tick"]);
 }

@@ -524,8 +524,16 @@ impl DeclaredScheduleSyncer {
         let replaces = record.schedule != entry.schedule
             && self.wins_conflict(name, &entry, declared, sessions);
         if !replaces {
+            // The schedule may have moved to another file. Only the runner with the newest file records
+            // that, so that runners with different files don't alternate.
+            let newest = runners.iter().max_by_key(|runner| runner.rank());
+            let mut declared = declared.clone();
+            if newest.is_some_and(|runner| runner.session == self.this_runner.session) {
+                declared.file = entry.file;
+            }
+
             diff.changes
-                .extend(update_declaring_runners(record, declared, runners, stored));
+                .extend(update_declaring_runners(record, &declared, runners, stored));
             return;
         }
 
@@ -615,12 +623,13 @@ fn update_declaring_runners(
     if is_named_runner_gone && let Some(last) = new.upheld.last() {
         new.runner = last.runner.clone();
     }
-    if new == *declared {
+    let origin = ScheduleOrigin::Declared(new);
+    if origin == record.origin {
         return None;
     }
 
     let updated = ScheduleRecord {
-        origin: ScheduleOrigin::Declared(new),
+        origin,
         ..record.clone()
     };
     Some(updated.record_only_change(stored))

@@ -244,6 +244,12 @@ fn a_broken_module_and_a_candidate_hold_no_version_back() {
     };
     dir.end_load("b", failure);
     assert_eq!(dir.module_of("x"), None);
+
+    // Its jobs wait, and go to no webhook's pattern.
+    assert_eq!(
+        dir.choose().reserved_kinds,
+        [Name::new("x").unwrap()].into()
+    );
 }
 
 #[test]
