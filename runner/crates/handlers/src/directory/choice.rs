@@ -88,15 +88,15 @@ impl HandlersDirTracker {
         for ((path, entry), source) in self.iter().zip(&decision.sources) {
             broken.extend(entry.broken_files(path, now));
             ignored.extend(entry.ignored_file(path));
-            match source {
-                None => reserved_kinds.extend(entry.intended_kinds(now)),
-                // The version that is loading or broken may add kinds.
-                Some(ServingVersionSource::Last) => {
-                    let mut added_kinds = entry.intended_kinds(now);
-                    added_kinds.retain(|kind| decision.serving_module_index(kind).is_none());
-                    reserved_kinds.extend(added_kinds);
-                }
-                Some(_) => {}
+            if source.is_none() {
+                reserved_kinds.extend(entry.intended_kinds(now));
+            }
+
+            // A version that is loading or broken may add kinds. Behind a pin, it wouldn't serve them anyway.
+            if entry.pinned.is_none() && !is_candidate(&entry.stem) {
+                let mut added_kinds = entry.manifest.listed_kinds(now);
+                added_kinds.retain(|kind| decision.serving_module_index(kind).is_none());
+                reserved_kinds.extend(added_kinds);
             }
         }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
+use hourhand_core::names::Name;
 use hourhand_util::problems::ValidationErrors;
 use hourhand_util::text;
 
@@ -72,6 +73,16 @@ impl ManifestFileTracker {
             }
             Some(_) => FileLoadState::Pending,
         }
+    }
+
+    /// The value of the key `kinds`. Empty unless the newest contents are valid and have that key.
+    pub(crate) fn listed_kinds(&self, now: Monotonic) -> Vec<Name> {
+        if let FileLoadState::Ready(Some(parsed), _) = self.state(now)
+            && let Some((kinds, _)) = &parsed.manifest.kinds
+        {
+            return kinds.clone();
+        }
+        Vec::new()
     }
 
     /// Whether a change is about to be read.

@@ -229,17 +229,22 @@ pub(super) mod tests {
 
     const PAIRING_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Two modules that do nothing, and differ in their hashes.
-    pub(crate) static MODULES: LazyLock<[Arc<HandlerModule>; 2]> = LazyLock::new(|| {
+    /// Modules that do nothing, and differ in their hashes. The last one declares the kind `b`.
+    pub(crate) static MODULES: LazyLock<[Arc<HandlerModule>; 3]> = LazyLock::new(|| {
         let sandbox = Sandbox::new(SandboxConfig {
             concurrency: 1,
             ..SandboxConfig::default()
         })
         .unwrap();
-        ["one", "two"].map(|mark| Arc::new(sandbox.load("k", &empty_module(mark)).unwrap()))
+        let modules = [
+            empty_module("one", ""),
+            empty_module("two", ""),
+            empty_module("hourhand.handlers", "{\"kind\":\"b\"}\n"),
+        ];
+        modules.map(|bytes| Arc::new(sandbox.load("k", &bytes).unwrap()))
     });
 
-    fn empty_module(mark: &str) -> Vec<u8> {
+    fn empty_module(section_name: &str, section_text: &str) -> Vec<u8> {
         let mut module = wasm_encoder::Module::new();
         let mut types = TypeSection::new();
         types.ty().function([], []);
@@ -266,8 +271,8 @@ pub(super) mod tests {
         let mut code = CodeSection::new();
         code.function(&body);
         let mark = CustomSection {
-            name: mark.into(),
-            data: [][..].into(),
+            name: section_name.into(),
+            data: section_text.as_bytes().into(),
         };
 
         module

@@ -234,7 +234,13 @@ fn a_version_that_keeps_its_kinds_does_not_wait() {
 
 #[test]
 fn a_broken_module_and_a_candidate_hold_no_version_back() {
-    let mut dir = SeveralModulesFixture::serving(&[("a", "ax"), ("b", "b")]);
+    let mut dir = SeveralModulesFixture::serving(&[("a", "ax")]);
+    // Like a module of the SDK, it declares its own kind, and not the one that will move.
+    assert_eq!(MODULES[2].declared().len(), 1);
+    dir.install(&[("b", "b")]);
+    dir.end_load("b", ModuleLoadOutcome::Loaded(Arc::clone(&MODULES[2])));
+    dir.assert_served_by("b", "b");
+
     dir.install(&[("a", "a"), ("b", "bx"), ("b.next", "bx")]);
     dir.finish_load("a");
 
