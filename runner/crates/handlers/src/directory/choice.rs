@@ -92,9 +92,9 @@ impl HandlersDirTracker {
                 reserved_kinds.extend(entry.intended_kinds(now));
             }
 
-            // A version that is loading or broken may add kinds. Behind a pin, it wouldn't serve them anyway.
-            if entry.pinned.is_none() && !is_candidate(&entry.stem) {
-                let mut added_kinds = entry.manifest.listed_kinds(now);
+            // The last version serves in place of one that is loading or broken, and that one may add kinds.
+            if *source == Some(ServingVersionSource::Last) {
+                let mut added_kinds = entry.manifest.listed_kinds();
                 added_kinds.retain(|kind| decision.serving_module_index(kind).is_none());
                 reserved_kinds.extend(added_kinds);
             }

@@ -75,9 +75,9 @@ impl ManifestFileTracker {
         }
     }
 
-    /// The value of the key `kinds`. Empty unless the newest contents are valid and have that key.
-    pub(crate) fn listed_kinds(&self, now: Monotonic) -> Vec<Name> {
-        if let FileLoadState::Ready(Some(parsed), _) = self.state(now)
+    /// The value of the key `kinds` in the last valid contents. Empty without that key.
+    pub(crate) fn listed_kinds(&self) -> Vec<Name> {
+        if let Some(parsed) = &self.last_valid
             && let Some((kinds, _)) = &parsed.manifest.kinds
         {
             return kinds.clone();
