@@ -92,8 +92,8 @@ impl HandlersDirTracker {
                 reserved_kinds.extend(entry.intended_kinds(now));
             }
 
-            // The last version serves in place of one that is loading or broken, and that one may add kinds.
-            if *source == Some(ServingVersionSource::Last) {
+            // A version that is loading or broken may add kinds, which are in its manifest.
+            if *source == Some(ServingVersionSource::Last) && entry.is_meant_to_serve_its_files() {
                 let mut added_kinds = entry.manifest.listed_kinds();
                 added_kinds.retain(|kind| decision.serving_module_index(kind).is_none());
                 reserved_kinds.extend(added_kinds);
@@ -174,6 +174,15 @@ impl ChoosableVersion for LoadedHandlerVersion {
 }
 
 impl HandlerFilesTracker {
+    /// False for a candidate, and where a pin, a promotion or a rollback overrides the directory.
+    fn is_meant_to_serve_its_files(&self) -> bool {
+        let versions = self.versions();
+        let is_pinned_or_promoted = versions.fallback().is_none();
+        let is_rolled_back = versions.rolled_back_in_directory().is_some();
+
+        !is_candidate(&self.stem) && !is_pinned_or_promoted && !is_rolled_back
+    }
+
     /// The versions that this entry has loaded.
     pub(super) fn versions(&self) -> VersionsOfModule<'_, LoadedHandlerVersion> {
         VersionsOfModule {

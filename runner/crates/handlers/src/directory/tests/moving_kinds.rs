@@ -270,3 +270,14 @@ fn a_file_that_keeps_growing_holds_a_version_back_for_ten_seconds() {
         assert_eq!(dir.module_of("x").is_some(), second < 10, "at {second} s");
     }
 }
+
+#[test]
+fn a_loading_module_reserves_its_new_kind_but_a_loading_candidate_does_not() {
+    let mut dir = SeveralModulesFixture::serving(&[("b", "b"), ("b.next", "by")]);
+    dir.install(&[("b", "bx"), ("b.next", "by")]);
+
+    assert_eq!(
+        dir.choose().reserved_kinds,
+        [Name::new("x").unwrap()].into()
+    );
+}
