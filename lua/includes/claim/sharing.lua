@@ -2,7 +2,7 @@
 --- @include clock
 
 -- Groups lanes by their kind and its settings, in the order of the request, and sets `lane.group`. A group has `lanes`,
--- a `weight`, and `room` for so many more jobs, which is nil without a limit.
+-- a `weight`, and `room`: the number of jobs that it may still get, or nil without a limit.
 local function group_by_kind(lanes)
   local groups = {}
   local by_kind = {}
