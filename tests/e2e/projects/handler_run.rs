@@ -76,6 +76,7 @@ fn each_outcome_is_printed_with_its_exit_code() {
         "{echo:#}"
     );
     assert_eq!(echo["error"], Value::Null);
+    assert!(echo["cpu_ms"].is_number(), "{echo:#}");
     assert!(
         echo["duration_ms"].as_f64().expect("a time") > 0.0,
         "{echo:#}"

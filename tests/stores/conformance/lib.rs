@@ -91,6 +91,7 @@ macro_rules! conformance {
                 a_retry_waits_its_delay
                 a_job_cancelled_while_it_runs_is_not_retried
                 the_record_tells_the_last_run
+                each_attempt_keeps_its_cpu_usage
                 messages_of_any_kind_survive
                 history_keeps_the_first_ten_and_the_last_forty
                 claim_and_job_view_include_max_attempts

@@ -4,6 +4,7 @@
 pub mod backoff;
 pub mod clock;
 pub mod compat;
+pub mod cpu_usage;
 pub mod effects;
 pub mod hex;
 pub mod job;

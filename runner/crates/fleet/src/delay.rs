@@ -31,7 +31,7 @@ spelled! {
         BusyOrigin = "busy_origin",
         /// An outbox table that may have its cancel is not drained.
         Outbox = "outbox",
-        /// All slots of its runners are busy.
+        /// The slots or the cores of its runners are busy.
         FullRunners = "full_runners",
         /// It is due, and its runners have free slots.
         Turn = "turn",

@@ -92,9 +92,19 @@ pub struct JobStartObstacles {
     /// Whether all its slots have just been busy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_full: bool,
-    /// The kinds that have just met a limit of this runner alone: the manifest's `concurrency`, memory, or connections.
+    /// The kinds that have just met a limit of this runner alone: the manifest's `concurrency`, memory, connections, or cores.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub no_room: Vec<Name>,
+    /// The kinds among those whose running jobs wait for cores.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub short_of_cores: Vec<Name>,
+    /// How many of its slots go only to kinds with few running jobs.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub reserved_slots: u32,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 impl JobStartObstacles {

@@ -46,7 +46,9 @@ pub enum LaneWaitReason<'a> {
         /// The part of the rate that its burst lets start, in percent.
         percent: u32,
     },
-    /// All slots are busy.
+    /// The kind's running jobs wait for cores, so this runner claims no more of them.
+    ShortOfCores(&'a str),
+    /// All slots are busy, except perhaps reserved ones.
     SlotsFull(SlotUsageOfLaneRunners<'a>),
     /// A limit of each runner is used up: the manifest's `concurrency`, or memory.
     RunnerLimit(SlotUsageOfLaneRunners<'a>),
@@ -79,6 +81,24 @@ impl<'a> SlotUsageOfLaneRunners<'a> {
         kinds.into_iter().max_by_key(|(_, used)| used.jobs)
     }
 
+    /// The busy slots of full runners: `all 128`, or `120 of 128` if reserved slots are free.
+    pub fn describe_busy(&self) -> String {
+        if self.busy < self.total {
+            format!("{} of {}", self.busy, self.total)
+        } else {
+            format!("all {}", self.total)
+        }
+    }
+
+    /// Explains the free slots of full runners, at the end of a sentence.
+    pub fn describe_reserve(&self) -> &'static str {
+        if self.busy < self.total {
+            "; the rest are reserved for kinds with few running jobs"
+        } else {
+            ""
+        }
+    }
+
     /// Names the [main kind](Self::main_kind). It follows the words "are busy".
     pub fn describe_main_kind(&self) -> String {
         let Some((kind, used)) = self.main_kind() else {
@@ -105,7 +125,7 @@ impl LaneWaitReason<'_> {
             Self::FailingClaims(_) => ProblemCause::FailingClaims,
             Self::FleetLimit => ProblemCause::FleetLimit,
             Self::Rate { .. } => ProblemCause::Rate,
-            Self::SlotsFull(_) => ProblemCause::FullRunners,
+            Self::ShortOfCores(_) | Self::SlotsFull(_) => ProblemCause::FullRunners,
             Self::RunnerLimit(_) => ProblemCause::Limit,
             Self::Turn(_) => ProblemCause::Turn,
             Self::Failing(_) => ProblemCause::Failing,
@@ -194,6 +214,15 @@ pub fn why_waiting<'a>(
         return reason;
     }
 
+    // More slots would not help such a kind, so this comes before full slots.
+    if let Some(&runner) = runners
+        .iter()
+        .find(|runner| is_short_of_cores(runner, kind))
+    {
+        return LaneWaitReason::ShortOfCores(&runner.info.name);
+    }
+
+    let are_all_full = runners.iter().all(|runner| is_full(runner));
     let lacks_room = obstacles()
         .flatten()
         .any(|reported| reported.no_room.contains(kind));
@@ -211,13 +240,27 @@ pub fn why_waiting<'a>(
         total,
     };
 
-    if busy >= total {
+    if busy >= total || are_all_full {
         LaneWaitReason::SlotsFull(slots)
     } else if lacks_room {
         LaneWaitReason::RunnerLimit(slots)
     } else {
         LaneWaitReason::Turn(slots)
     }
+}
+
+fn is_short_of_cores(runner: &LiveRunner, kind: &Name) -> bool {
+    let report = runner.report.as_ref();
+    report.is_some_and(|report| report.obstacles.short_of_cores.contains(kind))
+}
+
+/// Whether a runner has no free slots other than its reserved ones.
+fn is_full(runner: &LiveRunner) -> bool {
+    let report = runner.report.as_ref();
+    let reserved = report.map_or(0, |report| report.obstacles.reserved_slots);
+    let free = runner.info.concurrency.saturating_sub(runner.info.running);
+
+    free <= reserved
 }
 
 /// Why no live runner takes the lane's jobs.

@@ -259,6 +259,20 @@ impl MetricsSnapshot {
             "Duration of a run of a job",
             kinds_with_runs().map(|(kind, counts)| ([("kind", kind)], &counts.run_duration)),
         )?;
+        metrics.time_counters(
+            "hourhand_run_cpu_seconds",
+            "CPU time of handlers, counted when the run ends",
+            kinds
+                .iter()
+                .map(|(kind, counts)| ([("kind", kind)], counts.cpu.cpu_us)),
+        )?;
+        metrics.time_counters(
+            "hourhand_run_core_wait_seconds",
+            "Time that running handlers have waited for a core, counted when the run ends",
+            kinds
+                .iter()
+                .map(|(kind, counts)| ([("kind", kind)], counts.cpu.core_wait_us)),
+        )?;
 
         let outcomes = kinds.iter().flat_map(|(kind, counts)| {
             let of_kind = OUTCOMES

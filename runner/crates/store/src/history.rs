@@ -3,6 +3,7 @@
 //! Events are stored as text. Parsing never fails: it skips damaged events.
 
 use std::borrow::Cow;
+use std::fmt::Write as _;
 
 use bytes::Bytes;
 use hourhand_core::effects::StoredProgress;
@@ -14,8 +15,12 @@ use hourhand_core::outcome::{
 };
 use hourhand_core::steps::stored::split_summary;
 
+pub use self::cpu::read_cpu_usage;
+use self::cpu::{CpuAsZeros, CpuInReason};
 use super::Settlement;
 use crate::operate::change::CANCELLING;
+
+mod cpu;
 
 /// Separates the parts of an event.
 const SEPARATOR: char = '\u{1f}';
@@ -26,6 +31,8 @@ const REASON_RESULT_DROPPED: &str = "unkept";
 const WARNINGS_MARKER: &str = "+warnings=";
 /// The reason of a snooze that is a step.
 const REASON_STEP: &str = "step";
+/// Room for the event of a plain completion, so that it takes one allocation.
+const EVENT_BYTES_USUAL: usize = 128;
 /// The most events in a history: the first and the last ones.
 const EVENTS_KEPT: usize = HISTORY_FIRST + HISTORY_LAST;
 
@@ -568,13 +575,30 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
         return format!("E{word}{SEPARATOR}{SEPARATOR}{reason}{SEPARATOR}{message}");
     };
 
+    // Released versions compare the reason of any other event with their own words.
+    let is_reason_free = word == "completed" && !reason.starts_with(REASON_RESULT_DROPPED);
+    let cpu = CpuInReason(settlement.cpu.filter(|_| is_reason_free));
+    let zeros = match settlement.cpu {
+        Some(usage) if !is_reason_free => CpuAsZeros::encode(usage),
+        _ => CpuAsZeros::default(),
+    };
+
     let runner = plain(&run.runner);
     let handler = plain(&run.handler);
-    format!(
-        "R{}{SEPARATOR}{}{SEPARATOR}{}{SEPARATOR}{runner}{SEPARATOR}{handler}{SEPARATOR}\
-         {word}{SEPARATOR}{summary}{reason}{SEPARATOR}{message}",
-        run.started_us, run.duration_us, run.lateness_us
-    )
+    let mut text = String::with_capacity(EVENT_BYTES_USUAL);
+    // Writing to a `String` can't fail.
+    let _ = write!(
+        text,
+        "R{}{}{SEPARATOR}{}{}{SEPARATOR}{}{}{SEPARATOR}{runner}{SEPARATOR}{handler}{SEPARATOR}\
+         {word}{SEPARATOR}{summary}{cpu}{reason}{SEPARATOR}{message}",
+        zeros.started,
+        run.started_us,
+        zeros.duration,
+        run.duration_us,
+        zeros.lateness,
+        run.lateness_us
+    );
+    text
 }
 
 /// The reason and the message of a completion's event.

@@ -9,6 +9,7 @@ pub mod keys;
 pub mod listing;
 
 use async_trait::async_trait;
+use hourhand_core::cpu_usage::CpuUsageByStart;
 use hourhand_core::job::{DueTime, JobView};
 use hourhand_core::names::{JobId, Name};
 
@@ -58,6 +59,14 @@ pub trait FindJobs: Send + Sync {
 
     /// Whether a job has ever run or been requeued; `None` if the job does not exist.
     async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError>;
+
+    /// The CPU usage of the attempts in a job's history, which the released [`JobView`] has no field
+    /// for. Empty if the job does not exist. Only product code calls this method.
+    #[doc(hidden)]
+    async fn cpu_usage(&self, job: &JobRef) -> Result<CpuUsageByStart, StoreError> {
+        let _ = job;
+        Ok(CpuUsageByStart::new())
+    }
 }
 
 /// The ids that are still reserved by finished jobs.

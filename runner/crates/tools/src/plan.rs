@@ -50,7 +50,7 @@ pub struct CapacityPlanArgs {
     /// How long a job runs, on average
     #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = units::parse_duration_ms)]
     run_time: u64,
-    /// CPU time of a job, on average
+    /// CPU time of a job, on average; `hourhand job show` prints it
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = units::parse_duration_ms)]
     run_cpu: u64,
     /// Load in the busiest minutes, as a multiple of the average

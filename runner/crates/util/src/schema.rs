@@ -71,7 +71,7 @@ pub struct PrioritySchema(#[schemars(extend("enum" = job::Priority::ALL))] pub S
 /// | `failing_claims` | a runner whose claims work. `message` has the error |
 /// | `rate`, `fleet_limit` | the rate of its kind, or its other limits over all runners |
 /// | `limit` | room under the `concurrency` of its manifest, or memory |
-/// | `full_runners` | a free slot |
+/// | `full_runners` | a free slot, or a core |
 /// | `key` | another job with its key or id, or the end of a batch |
 /// | `expired` | a runner to end it, because it is too late to start it |
 /// | `turn` | its turn, although slots are free |

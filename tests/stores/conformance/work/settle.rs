@@ -1,9 +1,10 @@
 //! Settling: tokens, attempts, and the effect of each outcome.
 
 use hourhand_core::compat::outcome::{FailureReason, Outcome};
+use hourhand_core::cpu_usage::{CpuUsage, CpuUsageByStart};
 use hourhand_core::job::{DueTime, JobState, NewJob};
 use hourhand_store::compat::Settlement;
-use hourhand_store::{JobChangeOutcome, Lane, SettleReply, Store, StoreError};
+use hourhand_store::{ClaimedJob, JobChangeOutcome, Lane, SettleReply, Store, StoreError};
 
 use crate::fixture::*;
 
@@ -386,6 +387,75 @@ pub async fn the_record_tells_the_last_run<B: Fixture>(fixture: B) {
     );
     let events: Vec<&str> = view.history.iter().map(|e| e.event.as_str()).collect();
     assert_eq!(events, ["enqueued", "started", "completed"]);
+}
+
+pub async fn each_attempt_keeps_its_cpu_usage<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = ManualRunner::new(store, "s");
+    let exact = CpuUsage {
+        cpu_us: 1_234,
+        core_wait_us: 567,
+    };
+    let rounded = CpuUsage {
+        cpu_us: 1_200,
+        core_wait_us: 560,
+    };
+
+    for (job_id, attempts) in [
+        ("plain", vec![(completed(b""), exact)]),
+        (
+            "retried",
+            vec![(retry(0), rounded), (completed(b""), exact)],
+        ),
+        ("dead", vec![(dead(), rounded)]),
+    ] {
+        enqueue_one(store, &job_with_id("a", job_id)).await;
+        let mut expected = CpuUsageByStart::new();
+
+        for (outcome, stored) in attempts {
+            let claimed = hand.claim_one("a").await;
+            let started_us = settle_with_cpu_usage(store, &claimed, outcome, exact).await;
+            expected.insert(started_us, stored);
+
+            let shown = view(store, &id(job_id)).await;
+            assert_eq!(shown.started_us, Some(started_us));
+            assert_eq!(shown.ended_us, Some(started_us + 2_000));
+            assert_eq!(shown.lateness_us, Some(250));
+            assert_eq!(shown.error.is_none(), shown.state == JobState::Completed);
+            assert!(shown.job.meta.is_empty());
+        }
+
+        let found = store.cpu_usage(&job_ref("a", job_id)).await;
+        assert_eq!(found.expect("an answer"), expected, "{job_id}");
+    }
+}
+
+/// Returns the start of the attempt, which differs for each attempt of a job.
+async fn settle_with_cpu_usage(
+    store: &dyn Store,
+    claimed: &ClaimedJob,
+    outcome: Outcome,
+    usage: CpuUsage,
+) -> u64 {
+    let plain = settlement(claimed, outcome);
+    let mut run = plain.run.expect("a run");
+    run.started_us += u64::from(claimed.attempt);
+    let started_us = run.started_us;
+
+    let measured = hourhand_store::Settlement {
+        lease: plain.lease,
+        lane: plain.lane,
+        outcome: plain.outcome.into(),
+        run: Some(run),
+        cpu: Some(usage),
+        retention: plain.retention,
+        id_memory: plain.id_memory,
+        effects: None,
+        receipt: plain.receipt,
+    };
+    let replies = store.write_settlements(&[measured]).await;
+    assert_eq!(replies.expect("an answer"), [SettleReply::Done]);
+    started_us
 }
 
 pub async fn messages_of_any_kind_survive<B: Fixture>(fixture: B) {

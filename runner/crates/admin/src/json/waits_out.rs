@@ -200,12 +200,16 @@ fn describe_lane_wait(Lane { queue, kind }: &Lane, cause: LaneWaitReason<'_>) ->
             format!("a free place: the limits of kind {kind} over all runners are used up")
         }
         LaneWaitReason::Rate { .. } => format!("its turn: the rate of kind {kind} is used up"),
+        LaneWaitReason::ShortOfCores(runner) => {
+            format!("a core: kind {kind} is short of cores on {runner}, so add cores or runners")
+        }
         LaneWaitReason::SlotsFull(slots) => {
             format!(
-                "a free slot: all {} of {} are busy{}",
-                slots.total,
+                "a free slot: {} of {} are busy{}{}",
+                slots.describe_busy(),
                 runner_names(&slots),
-                slots.describe_main_kind()
+                slots.describe_main_kind(),
+                slots.describe_reserve()
             )
         }
         LaneWaitReason::RunnerLimit(slots) => format!(

@@ -1,5 +1,6 @@
 //! Finding jobs by id. An id stays taken for a while after the record of its job was removed.
 
+use hourhand_core::cpu_usage::CpuUsageByStart;
 use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_fleet::delay::ProblemCause;
@@ -135,6 +136,23 @@ pub async fn missing_job_error(
         ([reserved], _) => ActionError::not_found(describe_removed_job(id, reserved)),
         (several, _) => ambiguous_id_error(id, several.iter().map(|reserved| &reserved.queue)),
     })
+}
+
+/// The CPU usage of a job's attempts. A job that has never run needs no call to the store.
+pub async fn read_cpu_usage(
+    store: &dyn FindJobs,
+    view: &JobView,
+) -> Result<CpuUsageByStart, StoreError> {
+    let has_run = view.history.iter().any(|event| event.event == "started");
+    if !has_run {
+        return Ok(CpuUsageByStart::new());
+    }
+
+    let job = JobRef {
+        queue: view.job.queue.clone(),
+        id: view.job.id.clone(),
+    };
+    store.cpu_usage(&job).await
 }
 
 /// What a job waits for, and the store's clock in milliseconds since 1970.

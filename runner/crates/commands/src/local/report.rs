@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 use super::trial::{LabelledWorkflowStep, LocalTrialResult};
 use super::{content, format_exact_duration, state, truncate_line};
 use crate::print::output::{StdoutPrinter, escape_line};
+use crate::print::show::describe_cpu_usage;
 
 /// Maximum number of characters of a payload, a statement, a result or a value on a line.
 const CHARS_SHOWN_MAX: usize = 400;
@@ -104,6 +105,7 @@ pub fn print_trial(out: &mut StdoutPrinter, trial: &LocalTrialResult) {
     let mut lines = vec![
         ("outcome", describe_outcome(&trial.outcome)),
         ("time", format_time(trial)),
+        ("cpu", describe_cpu_usage(trial.cpu)),
         ("memory", format_memory(trial)),
         (
             "attempt",
@@ -259,6 +261,11 @@ pub fn trial_to_json(trial: &LocalTrialResult) -> Value {
     put(
         "duration_ms",
         micros_to_millis(trial.duration.as_micros() as u64).into(),
+    );
+    put("cpu_ms", micros_to_millis(trial.cpu.cpu_us).into());
+    put(
+        "core_wait_ms",
+        micros_to_millis(trial.cpu.core_wait_us).into(),
     );
     put("memory_bytes_peak", trial.memory_bytes_peak.into());
     put("log", trial.log.as_str().into());

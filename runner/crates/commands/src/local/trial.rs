@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hourhand_core::clock;
+use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::effects::JobProgress;
 use hourhand_core::job::{MAX_ATTEMPTS_MAX, NewJob};
 use hourhand_core::names::{JobId, Name};
@@ -115,6 +116,8 @@ pub struct LocalTrialResult {
     pub log: String,
     /// Time from start to end.
     pub duration: Duration,
+    /// The sum over its steps.
+    pub(crate) cpu: CpuUsage,
     /// Peak memory use, in bytes.
     pub(crate) memory_bytes_peak: u64,
     /// Jobs that would have been enqueued.
@@ -171,6 +174,7 @@ pub async fn run(
     let mut steps = Vec::new();
     let mut children = Vec::new();
     let mut duration = Duration::ZERO;
+    let mut cpu = CpuUsage::default();
     let mut memory_bytes_peak = 0;
 
     // Each iteration runs one step, or the whole of a handler without steps.
@@ -189,6 +193,7 @@ pub async fn run(
             )
             .await;
         duration += clock::monotonic().duration_since(started);
+        cpu += report.cpu.unwrap_or_default();
         memory_bytes_peak = report.memory_bytes_peak.max(memory_bytes_peak);
 
         let mut end = sql_executor.finish_attempt(report.outcome).await;
@@ -275,6 +280,7 @@ pub async fn run(
         result,
         log: log.text(),
         duration,
+        cpu,
         memory_bytes_peak,
         children,
         state_before: job.state,

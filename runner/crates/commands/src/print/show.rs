@@ -4,6 +4,7 @@ use hourhand_admin::json::job_out::{duration_us, finished_us, micros_to_millis};
 use hourhand_admin::json::step_out::WorkflowStepOut;
 use hourhand_admin::json::waits_out::WaitReasonOut;
 use hourhand_admin::operate::steps::retry_or_reschedule_advice;
+use hourhand_core::cpu_usage::{CpuUsage, CpuUsageByStart};
 use hourhand_core::job::facts::MAY_HAVE_WORKED;
 use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::steps::history::event_word;
@@ -71,10 +72,14 @@ pub fn print_job_details(
     view: &JobView,
     waits: &[WaitReasonOut],
     steps: &[WorkflowStepOut],
+    cpu: &CpuUsageByStart,
     now_ms: u64,
 ) {
     let mut fields = summary_fields(view);
     fields.extend(timing_fields(view, waits, now_ms));
+    if let Some(usage) = view.started_us.and_then(|us| cpu.get(&us)) {
+        fields.push(("cpu", describe_cpu_usage(*usage)));
+    }
     fields.extend(attempt_fields(view, steps));
     fields.extend(data_fields(view));
     out.fields(11, fields);
@@ -83,7 +88,7 @@ pub fn print_job_details(
         out.line("");
         step_table(steps).print(out, "");
     }
-    print_history(out, view);
+    print_history(out, view, cpu);
 }
 
 /// The label and value of each line of a job's details.
@@ -256,7 +261,14 @@ fn step_table(steps: &[WorkflowStepOut]) -> TextTable {
     table
 }
 
-fn print_history(out: &mut StdoutPrinter, view: &JobView) {
+/// The text after the label `cpu`: `1.2 ms, waited 0.3 ms for a core`.
+pub(crate) fn describe_cpu_usage(usage: CpuUsage) -> String {
+    let cpu_ms = micros_to_millis(usage.cpu_us);
+    let wait_ms = micros_to_millis(usage.core_wait_us);
+    format!("{cpu_ms} ms, waited {wait_ms} ms for a core")
+}
+
+fn print_history(out: &mut StdoutPrinter, view: &JobView, cpu: &CpuUsageByStart) {
     if view.history.is_empty() {
         return;
     }
@@ -266,6 +278,10 @@ fn print_history(out: &mut StdoutPrinter, view: &JobView) {
         let details = match (event.reason, &event.message) {
             (Some(reason), Some(message)) => format!("{reason}: {message}"),
             (Some(reason), None) => reason.to_string(),
+            (None, None) if event.event == "started" => match cpu.get(&event.at_us) {
+                Some(usage) => format!("cpu {}", describe_cpu_usage(*usage)),
+                None => String::new(),
+            },
             (None, message) => message.clone().unwrap_or_default(),
         };
         table.add_row([
@@ -339,7 +355,12 @@ mod tests {
             reason: hourhand_fleet::delay::ProblemCause::NoRunner,
             message: "a runner: none is live".to_owned(),
         }];
-        print_job_details(&mut out, &view, &waits, &[], view.due_ms + 60_000);
+        let usage = CpuUsage {
+            cpu_us: 1_200,
+            core_wait_us: 300,
+        };
+        let cpu = CpuUsageByStart::from([(view.started_us.expect("it has run"), usage)]);
+        print_job_details(&mut out, &view, &waits, &[], &cpu, view.due_ms + 60_000);
         let text = captured.text();
         for part in [
             "id          order 7\n",
@@ -349,6 +370,7 @@ mod tests {
             "due         2026-12-01T09:00:01.000Z (1m ago)\nwaits for   a runner: none is live\n",
             "lateness    1.234 ms\n",
             "duration    2.066 ms\n",
+            "cpu         1.2 ms, waited 0.3 ms for a core\n",
             "error       panic: bad id 7 (attempt 2 at 2026-12-01T09:00:01.003Z)\n",
             "progress    40 %: 2 of 5\\n (at 2026-12-01T09:00:01.002Z)\n",
             "meta        b=1\nmeta        a=2\n",

@@ -78,6 +78,7 @@ impl EndedAttempt<'_> {
         let mut settlement =
             retention.settlement(self.job, Some(handler), outcome, Some(self.details));
         settlement.effects = self.report.effects;
+        settlement.cpu = self.report.cpu;
         settlement
     }
 }

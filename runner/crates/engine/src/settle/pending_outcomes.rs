@@ -238,6 +238,7 @@ mod tests {
             },
             outcome: Outcome::Completed { result: None },
             run: None,
+            cpu: None,
             retention: Retention::FINISHED,
             id_memory: IdRetention::default(),
             effects: (children > 0).then(|| Box::new(effects)),

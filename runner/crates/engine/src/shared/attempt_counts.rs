@@ -336,6 +336,7 @@ mod tests {
             },
             outcome: Outcome::Completed { result: None },
             run: Some(run),
+            cpu: None,
             retention: Retention {
                 age_ms: None,
                 count: None,

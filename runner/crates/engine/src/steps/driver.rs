@@ -106,7 +106,11 @@ impl WorkflowStepDriver {
                 has_expired,
                 is_retried,
             });
-            self.settle_attempt(run, attempt.await, is_retried).await
+
+            let attempted = attempt.await;
+            let cpu = attempted.settlement.cpu;
+            let settlement = self.settle_attempt(run, attempted, is_retried).await?;
+            Ok(Settlement { cpu, ..settlement })
         };
 
         advancing

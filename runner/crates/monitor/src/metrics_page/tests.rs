@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_fleet::samples::{NOW, counts, name, session};
@@ -77,6 +78,10 @@ fn settlement(kind: &str, outcome: Outcome, run: Option<AttemptDetails>) -> Sett
         },
         outcome,
         run,
+        cpu: Some(CpuUsage {
+            cpu_us: 1_500,
+            core_wait_us: 500,
+        }),
         retention: Retention::FINISHED,
         id_memory: IdRetention::default(),
         effects: None,
@@ -256,6 +261,8 @@ async fn a_hundred_kinds_get_series_and_the_rest_are_summed() {
     has(r#"hourhand_outcomes_total{kind="(other)",outcome="released"} 2000"#);
     has(r#"hourhand_start_delay_seconds_bucket{kind="kind-0",le="0.001"} 2"#);
     has(r#"hourhand_run_duration_seconds_sum{kind="kind-0"} 0.004"#);
+    has(r#"hourhand_run_cpu_seconds_total{kind="kind-0"} 0.003"#);
+    has(r#"hourhand_run_core_wait_seconds_total{kind="kind-0"} 0.001"#);
     let series = text.lines().filter(|line| !line.starts_with('#')).count();
     assert!(series < 5_000, "{series} series");
 }

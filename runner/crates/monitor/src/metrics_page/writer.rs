@@ -55,6 +55,22 @@ impl PrometheusWriter<'_> {
         )
     }
 
+    /// Writes microseconds as counters of seconds.
+    pub(super) fn time_counters<'l, const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (MetricLabels<'l, N>, u64)>,
+    ) -> fmt::Result {
+        self.write_family(
+            name,
+            help,
+            MetricType::Counter,
+            samples,
+            |mut sample, us: u64| write_counter(&mut sample, &(us as f64 / 1e6)),
+        )
+    }
+
     pub(super) fn histograms<'l, 'h, const N: usize>(
         &mut self,
         name: &str,

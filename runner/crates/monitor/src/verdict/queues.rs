@@ -293,6 +293,16 @@ fn group_problem(
                 ))
                 .with_next_step("wait, or raise `rate` or `burst` in `[fleet]` of the manifest")
         }
+        (_, Some(LaneWaitReason::ShortOfCores(runner))) => {
+            let kind = abbreviated_list(group.kinds.first());
+            late("its runners are short of cores")
+                .with_detail(format!(
+                    "running jobs of {kind} wait for cores on {runner}, so no more of them start"
+                ))
+                .with_next_step(format!(
+                    "{ADD_A_RUNNER} or more cores. Raising `concurrency` doesn't help"
+                ))
+        }
         (_, Some(LaneWaitReason::SlotsFull(slots))) => {
             let mut next_step = format!("{ADD_A_RUNNER}, or raise `concurrency`");
             if let Some((kind, _)) = slots.main_kind() {
@@ -303,9 +313,10 @@ fn group_problem(
             }
             late("its runners are full")
                 .with_detail(format!(
-                    "all {} slots of its runners are busy{}",
-                    slots.total,
-                    slots.describe_main_kind()
+                    "{} slots of its runners are busy{}{}",
+                    slots.describe_busy(),
+                    slots.describe_main_kind(),
+                    slots.describe_reserve()
                 ))
                 .with_next_step(next_step)
         }

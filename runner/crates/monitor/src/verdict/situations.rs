@@ -141,6 +141,11 @@ fn late_jobs_have_the_cause_that_runners_report() {
     check("most attempts fail", due(500).ran(0, 3, 9), "late failing 500!, failing failing 9");
     check("full runners", due(5).running(128, 1), "late full_runners 5!").with("add a runner");
     check("a hanging kind fills the runners", due(5).running(128, 60), "late full_runners 5!").with("--kind k` hang");
+    let with_reserve = |running| due(5).running(running, 1).edit_report(|it| it.obstacles.reserved_slots = 8);
+    check("only reserved slots are free", with_reserve(120), "late full_runners 5!").with("120 of 128 slots").with("the rest are reserved");
+    check("one more slot is free", with_reserve(119), "late too_slow 5!");
+    let computing = due(5).edit_report(|it| it.obstacles.no_room = vec![name("k")]).edit_report(|it| it.obstacles.short_of_cores = vec![name("k")]);
+    check("a kind is short of cores", computing, "late full_runners 5!").with("jobs of k wait for cores").with("more cores");
     check("a runner's own limit", due(6).edit_report(|it| it.obstacles.no_room = vec![name("k")]), "late limit 6!");
     check("an application is down", due(3).application_down(), "late unavailable_origin 3!, failing unavailable_origin 1");
     check("claims are refused", due(3).using_limit(concurrency_of_four(4)).edit_report(|it| it.obstacles.claims = Some("NOPERM".to_owned())),

@@ -5,9 +5,11 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 
 use async_trait::async_trait;
+use hourhand_core::cpu_usage::CpuUsageByStart;
 use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{lasting_name, named_record};
+use hourhand_store::history::{netstring, read_cpu_usage};
 use hourhand_store::operate::listing::{
     ListingPhase, PAGE_BYTES, begin, cursor_behind, entries_of, lane_wanted, skips_untried, wanted,
 };
@@ -18,8 +20,8 @@ use hourhand_store::{
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
 use crate::format::lanes::NumberedLanes;
-use crate::format::record::{RECORD_ID_DIGITS, parse_lease, record_id_text};
-use crate::format::reply::ArrayReplyReader;
+use crate::format::record::{RECORD_ID_DIGITS, parse_history, parse_lease, record_id_text};
+use crate::format::reply::{ArrayReplyReader, into_bytes};
 use crate::format::scan::SCAN_START;
 use crate::shards::global_record_id;
 
@@ -127,6 +129,28 @@ impl FindJobs for RedisStore {
 
     async fn list(&self, query: &JobListQuery) -> Result<Page<JobView>, StoreError> {
         list_across_shards(&[(0, self)], query).await
+    }
+
+    async fn cpu_usage(&self, job: &JobRef) -> Result<CpuUsageByStart, StoreError> {
+        let Some(location) = self.locate_one(job).await? else {
+            return Ok(CpuUsageByStart::new());
+        };
+
+        let mut get = redis::cmd("HGET");
+        get.arg(self.keys.global("past"));
+        get.arg(record_id_text(location.record));
+        let reply = self
+            .connection
+            .run_command(&get, ResendPolicy::Once)
+            .await?;
+        let stored = into_bytes(reply)?;
+        let Some(past) = parse_history(&stored) else {
+            return Ok(CpuUsageByStart::new());
+        };
+
+        let mut rest = past.history;
+        let events = std::iter::from_fn(|| netstring(&mut rest));
+        Ok(read_cpu_usage(events))
     }
 
     async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError> {

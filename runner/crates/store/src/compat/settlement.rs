@@ -87,6 +87,7 @@ impl Settlement {
             lane: self.lane.clone(),
             outcome: self.inner_outcome(&self.outcome),
             run: self.run.clone(),
+            cpu: None,
             retention: self.retention,
             id_memory: self.id_memory,
             effects: self.effects.clone(),

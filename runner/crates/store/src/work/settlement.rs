@@ -1,6 +1,7 @@
 //! What a runner writes about a claimed job after its run, and the answer.
 
 use bytes::Bytes;
+use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::effects::HandlerEffects;
 use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::job::notes::MAY_HAVE_RUN_NOTE;
@@ -20,6 +21,8 @@ pub struct Settlement {
     pub outcome: Outcome,
     /// The run; `None` if the job was prefetched and never started.
     pub run: Option<AttemptDetails>,
+    /// The CPU usage of the run; `None` if no handler started.
+    pub cpu: Option<CpuUsage>,
     /// How long its record is kept if this ends the job.
     pub retention: Retention,
     /// How long its id is remembered if this ends the job.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::records::minutes::{OUTCOMES, STEP_OUTCOMES, outcome_place};
@@ -29,6 +30,8 @@ pub struct JobKindMetrics {
     pub start_delay: DurationHistogram,
     /// Time that runs took.
     pub run_duration: DurationHistogram,
+    /// The sum over all runs.
+    pub cpu: CpuUsage,
 }
 
 impl MetricsByJobKind {
@@ -66,6 +69,7 @@ impl MetricsByJobKind {
         if let Some(run) = &settlement.run {
             counts.start_delay.observe_us(run.lateness_us);
             counts.run_duration.observe_us(run.duration_us);
+            counts.cpu += settlement.cpu.unwrap_or_default();
         }
     }
 

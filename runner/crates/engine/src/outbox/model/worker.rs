@@ -178,6 +178,7 @@ async fn settle(store: &dyn Store, job: &ClaimedJob, outcome: Outcome) {
         lane: job.lane.clone(),
         outcome,
         run: Some(run),
+        cpu: None,
         retention: Retention::FINISHED,
         id_memory: IdRetention::default(),
         effects: None,

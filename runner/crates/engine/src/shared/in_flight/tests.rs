@@ -79,6 +79,7 @@ fn settlement(job: &ActiveJob) -> Settlement {
         },
         outcome: Outcome::Completed { result: None },
         run: None,
+        cpu: None,
         retention: Retention::FINISHED,
         id_memory: IdRetention::default(),
         effects: None,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use hourhand_core::cpu_usage::{CpuUsage, CpuUsageByStart};
 use hourhand_core::job::{JobState, JobView};
 use hourhand_core::outcome::FailureReason;
 use hourhand_core::steps::history::event_word;
@@ -102,7 +103,7 @@ pub(crate) fn from_history(view: &JobView) -> Vec<JobAttempt<'_>> {
 
 /// The list, newest first. `logs` are those of
 /// [`marked_logs`](hourhand_store::JobLogStore::marked_logs), or `None` if the list shows no logs.
-pub(crate) fn render(view: &JobView, logs: Option<&[AttemptLog]>) -> Markup {
+pub(crate) fn render(view: &JobView, cpu: &CpuUsageByStart, logs: Option<&[AttemptLog]>) -> Markup {
     let shows_logs = logs.is_some();
     let logs = logs.unwrap_or_default();
     let attempts = from_history(view);
@@ -117,10 +118,11 @@ pub(crate) fn render(view: &JobView, logs: Option<&[AttemptLog]>) -> Markup {
             .find(|log| log.life == current_life && log.attempt == attempt.number);
         let own_log = own_log.filter(|_| attempt.is_current);
         shown_logs.extend(own_log.map(|log| log.attempt));
+        let usage = attempt.started_us.and_then(|us| cpu.get(&us));
         let key = attempt.ended_us.or(attempt.started_us).unwrap_or_default();
         rows.push(html! {
             li id=(format!("attempt-{}-{key}", attempt.number)) {
-                (attempt_summary(attempt, view.lateness_us.filter(|_| is_last)))
+                (attempt_summary(attempt, usage, view.lateness_us.filter(|_| is_last)))
                 (log_details(own_log, attempt.number, is_last, shows_logs))
             }
         });
@@ -164,7 +166,11 @@ pub(crate) fn render(view: &JobView, logs: Option<&[AttemptLog]>) -> Markup {
     }
 }
 
-fn attempt_summary(attempt: &JobAttempt<'_>, start_delay_us: Option<u64>) -> Markup {
+fn attempt_summary(
+    attempt: &JobAttempt<'_>,
+    usage: Option<&CpuUsage>,
+    start_delay_us: Option<u64>,
+) -> Markup {
     let (class, word) = attempt.class_and_label();
     let ran_us = attempt
         .ended_us
@@ -173,6 +179,8 @@ fn attempt_summary(attempt: &JobAttempt<'_>, start_delay_us: Option<u64>) -> Mar
     let facts = [
         start_delay_us.map(|us| format!("started {} late", format_micros(us))),
         ran_us.map(|us| format!("ran {}", format_micros(us))),
+        usage.map(|usage| format!("CPU {}", format_micros(usage.cpu_us))),
+        usage.map(|usage| format!("waited {} for a core", format_micros(usage.core_wait_us))),
         attempt.handler.map(|handler| format!("handler {handler}")),
     ];
 
