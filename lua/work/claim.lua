@@ -4,7 +4,7 @@
 -- KEYS  the globals, then for each lane its due indexes: high, normal, low, suspects
 -- ARGV  session, first token, due_max, ahead_max, look_ahead_ms, suspect (1 or 0), bytes_max, the highest beat
 --       that the session knows, 1 to tell all runners what is left (else 0), the lowest priority (1 to 3), then
---       for each lane: queue, kind, and the settings of its kind. These are
+--       for each lane: queue, kind, the settings of its kind, and the slots that the kind and the lane hold. The settings are
 --       `max_attempts`, or `max_attempts weight kind_max attempts_cap`: attempts for jobs without a setting, turns (1),
 --       most jobs in this claim (-), most attempts of any job (-). For a kind with limits over all runners seven more
 --       follow: most jobs at once (-), microseconds between starts (-) and how many unused ones count (1); the same
@@ -19,8 +19,8 @@
 -- the beat up, so that a lost claim shows.
 --
 -- It removes exactly what it returns (rule 5). Priorities are strict over all lanes. Within a priority, kinds share by
--- their weights, and the lanes of a kind share equally. Records end at bytes_max in all; a larger one travels alone
--- (rule 6).
+-- their weights, and the lanes of a kind share equally. A slot that is held counts as a turn. Records end at bytes_max in
+-- all; a larger one travels alone (rule 6).
 --
 -- Damaged entries leave the index. Those without a valid name or due time go to the dirt; those without a record of
 -- this lane go to the orphans. An index with foreign data is skipped, so that it stops no other lane.

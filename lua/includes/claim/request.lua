@@ -13,6 +13,8 @@
 --   room          the most jobs of its kind in this claim
 --   cap           the most attempts of any job
 --   limits        the text of the limits over all runners
+--   kind_slots    the slots that its kind holds on the runner
+--   slots         those that the lane itself holds
 --   claimed       how many of its jobs this claim has leased
 local function read_claim_lane(arguments, number)
   local queue, kind, settings = arguments.texts(3)
@@ -21,6 +23,8 @@ local function read_claim_lane(arguments, number)
   lane.is_keyed = string.sub(kind, -2) == KEYED
   lane.serves = lane.is_keyed and string.sub(kind, 1, -3) or kind
   lane.settings = settings
+  lane.kind_slots = arguments.number()
+  lane.slots = arguments.number()
   lane.claimed = 0
 
   if string.find(settings, ' ', 1, true) then

@@ -1,8 +1,9 @@
 -- Selects the entries of a claim. Kinds share by their weights, and the lanes of a kind share equally.
+-- Each sits out one turn for each slot that it holds, so free slots go to those that hold the fewest.
 --- @include clock
 
 -- Groups lanes by their kind and its settings, in the order of the request, and sets `lane.group`. A group has `lanes`,
--- a `weight`, and `room`: the number of jobs that it may still get, or nil without a limit.
+-- a `weight`, `slots`, and `room`: the number of jobs that it may still get, or nil without a limit.
 local function group_by_kind(lanes)
   local groups = {}
   local by_kind = {}
@@ -10,7 +11,7 @@ local function group_by_kind(lanes)
     local name = lane.serves .. ' ' .. lane.settings
     local group = by_kind[name]
     if not group then
-      group = { lanes = {}, weight = lane.turns or 1, room = lane.room, may_prefetch = true }
+      group = { lanes = {}, weight = lane.turns or 1, slots = lane.kind_slots, room = lane.room, may_prefetch = true }
       by_kind[name] = group
       groups[#groups + 1] = group
     end
@@ -27,21 +28,28 @@ local function share_out(open, want, take)
   local got = 0
   while got < want and #open > 0 do
     local turns = 0
+    local empty_rounds = math.huge
     for i = 1, #open do
-      turns = turns + (open[i].weight or 1)
+      local weight = open[i].weight or 1
+      turns = turns + weight
+      empty_rounds = math.min(empty_rounds, math.floor(open[i].turns_to_skip / weight))
     end
     -- Rounded down, so that none begins a second turn before all had a first. The rest goes round again.
-    local share = math.max(1, math.floor((want - got) / turns))
+    local share = empty_rounds + math.max(1, math.floor((want - got) / turns))
 
     local next_round = {}
     local asked = {}
     for i = 1, #open do
       local one = open[i]
-      local ask = math.min(share * (one.weight or 1), want - got)
-      if ask <= 0 then
+      if got >= want then
         next_round[#next_round + 1] = one
       else
-        local taken = take(one, ask)
+        local own_turns = share * (one.weight or 1)
+        local skipped = math.min(own_turns, one.turns_to_skip)
+        one.turns_to_skip = one.turns_to_skip - skipped
+
+        local ask = math.min(own_turns - skipped, want - got)
+        local taken = ask > 0 and take(one, ask) or 0
         got = got + taken
         if taken == ask then
           asked[#asked + 1] = one
@@ -170,6 +178,11 @@ local function new_selection(groups, indexes, keyed_lanes)
     local open_groups = {}
     for _, group in ipairs(groups) do
       group.open = group.lanes
+      group.turns_to_skip = group.slots
+      for _, lane in ipairs(group.lanes) do
+        lane.turns_to_skip = lane.slots
+      end
+
       if group.room ~= 0 and (from == '-inf' or group.may_prefetch) then
         open_groups[#open_groups + 1] = group
       end

@@ -58,6 +58,7 @@ pub fn job(payload: impl Into<Bytes>) -> GuestJob {
         meta: vec![("a".to_owned(), "b".to_owned())],
         facts: Vec::new(),
         payload: payload.into(),
+        weight: 1,
         attempt_id: hourhand_sandbox::AttemptId::default(),
         steps: None,
     }

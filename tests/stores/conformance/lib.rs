@@ -70,6 +70,7 @@ macro_rules! conformance {
                 kinds_take_turns_whatever_their_queues
                 claim_ignores_unrequested_lanes
                 a_kind_has_as_many_turns_as_its_weight
+                a_free_slot_goes_to_the_kind_and_then_the_queue_that_holds_the_fewest
                 of_a_bounded_kind_no_more_are_claimed_and_no_more_are_waited_for
                 no_job_has_more_attempts_than_the_cap
                 two_sessions_never_get_the_same_job

@@ -17,6 +17,7 @@ pub(crate) mod retention_policy;
 pub(crate) mod runner_state;
 pub(crate) mod served;
 pub(crate) mod shutdown;
+pub(crate) mod slot_reserve;
 
 /// The earlier of two optional times. `None` only if both are missing.
 pub(crate) fn earliest<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {

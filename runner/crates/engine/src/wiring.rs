@@ -93,13 +93,7 @@ impl RunnerComponents {
             Arc::new(features.schedule_gate(&shared.store_handle, heartbeat.clone()));
 
         let (outcomes, outcome_receiver) = OutcomeSender::new();
-        let pool_sandbox = sandbox.clone();
-        let has_computing_guests = move || pool_sandbox.has_computing_guests();
-        let pool = ExecutorPool::new(
-            guest_runtime,
-            hourhand_sandbox::guest_threads(),
-            has_computing_guests,
-        );
+        let pool = ExecutorPool::new(guest_runtime, hourhand_sandbox::guest_threads());
 
         let executor = JobExecutor {
             store_handle: shared.store_handle.clone(),

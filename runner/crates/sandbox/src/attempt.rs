@@ -1,5 +1,6 @@
 //! One attempt of a job in a fresh instance, from its start to its outcome.
 
+pub(crate) mod activity;
 pub(crate) mod bindings;
 pub(crate) mod checkpoint;
 pub(crate) mod classify;
@@ -18,5 +19,7 @@ pub(crate) mod run;
 pub(crate) mod script;
 mod stack_overflow;
 pub(crate) mod stop;
+mod time_slices;
+pub(crate) mod time_spent;
 mod wasi_context;
 pub(crate) mod webhook;

@@ -185,6 +185,7 @@ impl Journal {
             meta: job.meta,
             facts: job.facts,
             payload: job.payload.bytes(),
+            weight: 1,
             attempt_id: AttemptId {
                 record,
                 session: session.into(),

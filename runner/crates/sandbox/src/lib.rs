@@ -25,7 +25,7 @@ use hourhand_util::units::exact_size;
 use self::attempt::run::SharedSandboxResources;
 use self::capabilities::files::thread_pools::FileThreadPools;
 use self::capabilities::http;
-use self::limits::cpu_slots::CpuSlots;
+use self::limits::core_scheduler::CoreScheduler;
 use self::limits::engine::WasmInstancePoolingMode;
 use self::limits::limiter::SharedResourceBudget;
 use self::limits::ticker::EpochTicker;
@@ -109,7 +109,7 @@ pub struct SandboxConfig {
 /// The resource limits of one job.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobLimits {
-    /// Wall time from instantiation to the end, waiting included, in milliseconds.
+    /// The time from instantiation to the end, in milliseconds. Waits for a core or a database connection don't count.
     pub timeout_ms: u64,
     /// All memories and tables together, in bytes.
     pub memory_bytes: u64,
@@ -206,8 +206,8 @@ impl Sandbox {
                 memory_budget: Arc::new(SharedResourceBudget::new(config.memory_bytes_total)),
                 file_thread_pools: FileThreadPools::default(),
                 file_budget: Arc::new(SharedResourceBudget::new(kernel::job_files_max())),
-                cpu_slots: CpuSlots::new(guest_threads()),
-                background_cpu_slots: CpuSlots::new(1),
+                cores: CoreScheduler::new(guest_threads()),
+                background_cores: CoreScheduler::new(1),
                 background_memory_budget: Arc::new(SharedResourceBudget::for_background_runs(
                     config.memory_bytes_total / BACKGROUND_MEMORY_DIVISOR,
                     config.memory_bytes_total,
@@ -291,9 +291,9 @@ impl Sandbox {
         self.shared.http_lease_gate.allow_until(until);
     }
 
-    /// Whether a preempted, CPU-bound guest holds a CPU slot now.
-    pub fn has_computing_guests(&self) -> bool {
-        self.shared.cpu_slots.is_any_taken()
+    /// How many more jobs of a kind may start while it is short of cores. `None` if it isn't.
+    pub fn max_starts_by_cores(&self, kind: &str) -> Option<usize> {
+        self.shared.cores.demand.max_starts(kind)
     }
 
     /// The connections of handlers' HTTP requests.

@@ -1,6 +1,7 @@
 //! The limits on the time and memory of guests.
 
-pub(crate) mod cpu_slots;
+pub(crate) mod core_demand;
+pub(crate) mod core_scheduler;
 pub(crate) mod engine;
 pub(crate) mod held_resources;
 pub(crate) mod host_usage;

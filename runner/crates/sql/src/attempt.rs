@@ -2,12 +2,13 @@
 
 mod statements;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::names::Name;
+use hourhand_util::attempt_clock::AttemptClock;
 use tokio::sync::Mutex;
 
 use crate::database::{Database, DatabaseRegistry, with_timeout};
@@ -18,10 +19,6 @@ use crate::transaction::AttemptTransaction;
 use crate::{
     DatabaseAccess, DatabaseAttemptVerdict, DatabaseGrant, IsolationLevel, ServerNoticeLog,
 };
-
-/// A timeout doesn't count as an attempt if the job has waited for connections for longer than its
-/// timeout divided by this number.
-const POOL_WAIT_DIVISOR: u32 = 10;
 
 /// How long a job waits for its first connection if the pool's queue is long. The job was claimed
 /// while transactions were short.
@@ -35,6 +32,9 @@ pub struct JobHistoryReadError(pub String);
 /// The job that an attempt writes a receipt for.
 #[async_trait]
 pub trait JobWithReceipt: Send + Sync {
+    /// The job's kind.
+    fn kind(&self) -> &Name;
+
     /// The job's receipt.
     fn receipt(&self) -> Receipt<'_>;
 
@@ -59,6 +59,8 @@ pub struct DatabaseAttempt {
     /// `None` in a rehearsal.
     job: Option<Arc<dyn JobWithReceipt>>,
     notice_log: ServerNoticeLog,
+    /// Set when the handler starts.
+    clock: OnceLock<AttemptClock>,
     has_committed: AtomicBool,
     state: Mutex<DatabaseAttemptState>,
 }
@@ -79,31 +81,9 @@ struct DatabaseAttemptState {
     /// The level that the handler has chosen for its transaction.
     isolation: IsolationLevel,
     statement_count: u32,
-    /// Whether a database has answered a statement.
-    has_answers: bool,
     verdict: Option<DatabaseAttemptVerdict>,
     /// The database of a statement that has no answer yet.
     unanswered: Option<(Arc<Database>, DatabaseAccess)>,
-    pool_wait: Option<TimeWaitedForPool>,
-}
-
-/// The time that an attempt has spent waiting for connections.
-struct TimeWaitedForPool {
-    /// The database of the latest wait.
-    database: Arc<Database>,
-    /// The start of a wait that has not ended.
-    waiting_since: Option<Monotonic>,
-    /// The sum of the waits that have ended.
-    completed: Duration,
-}
-
-impl TimeWaitedForPool {
-    fn total(&self) -> Duration {
-        match self.waiting_since {
-            Some(since) => self.completed + since.elapsed(),
-            None => self.completed,
-        }
-    }
 }
 
 impl DatabaseAttemptState {
@@ -184,6 +164,7 @@ impl DatabaseAttempt {
             databases,
             job: None,
             notice_log,
+            clock: OnceLock::new(),
             has_committed: AtomicBool::new(false),
             state: Mutex::default(),
         }
@@ -288,10 +269,10 @@ impl DatabaseAttempt {
     }
 
     /// Rolls back after the handler has failed or snoozed. Returns the verdict that overrides the
-    /// handler's outcome, if any. `timeout` is the job's timeout, if the handler has exceeded it.
-    pub async fn fail(&self, timeout: Option<Duration>) -> Option<DatabaseAttemptVerdict> {
+    /// handler's outcome, if any.
+    pub async fn fail(&self, has_timed_out: bool) -> Option<DatabaseAttemptVerdict> {
         let unanswered = self.state.lock().await.unanswered.take();
-        let timed_out_statement = unanswered.filter(|_| timeout.is_some());
+        let timed_out_statement = unanswered.filter(|_| has_timed_out);
 
         // A slow statement is the job's fault, and an unresponsive server is not. Only a login at
         // this moment distinguishes them.
@@ -306,8 +287,6 @@ impl DatabaseAttempt {
         let DatabaseAttemptState {
             mut transactions,
             unconnected_database,
-            pool_wait,
-            has_answers,
             ..
         } = std::mem::take(&mut *self.state.lock().await);
         if verdict.is_some() {
@@ -340,30 +319,7 @@ impl DatabaseAttempt {
         {
             return Some(DatabaseAttemptVerdict::wait_out(&database, &outage));
         }
-
-        self.excuse_timeout(&pool_wait?, timeout?, has_answers)
-    }
-
-    /// The verdict for a timeout, if waiting for connections has taken much of the job's time.
-    fn excuse_timeout(
-        &self,
-        wait: &TimeWaitedForPool,
-        timeout: Duration,
-        has_answers: bool,
-    ) -> Option<DatabaseAttemptVerdict> {
-        if wait.total() <= timeout / POOL_WAIT_DIVISOR {
-            return None;
-        }
-
-        // Jobs that are too slow by themselves also make each other wait. A step may have sent its
-        // requests before it waited.
-        let is_step = self.job.as_ref().is_some_and(|job| job.is_step());
-        let reason = wait.database.busy_message();
-        if has_answers || is_step {
-            Some(DatabaseAttemptVerdict::Retry(reason))
-        } else {
-            Some(DatabaseAttemptVerdict::Wait(reason))
-        }
+        None
     }
 
     fn check_lease(&self) -> Result<(), DatabaseAttemptVerdict> {
@@ -401,7 +357,7 @@ impl DatabaseAttempt {
         state: &mut DatabaseAttemptState,
     ) -> Result<ConnectionPoolSlot, DatabaseAttemptVerdict> {
         loop {
-            let mut slot = self.wait_for_pool(database, pool_timeout, state).await?;
+            let mut slot = self.wait_for_pool(database, pool_timeout).await?;
             if let Some(outage) = database.outage(access) {
                 return Err(DatabaseAttemptVerdict::wait_out(database, &outage));
             }
@@ -423,33 +379,22 @@ impl DatabaseAttempt {
         }
     }
 
-    /// Waits for a slot in the pool. Records the wait in `state`, also if this future is dropped.
+    /// Waits for a slot in the pool. That time doesn't count against the handler's timeout.
     async fn wait_for_pool(
         &self,
-        database: &Arc<Database>,
+        database: &Database,
         timeout: Option<Duration>,
-        state: &mut DatabaseAttemptState,
     ) -> Result<ConnectionPoolSlot, DatabaseAttemptVerdict> {
-        let started = monotonic();
-        let earlier_waits = state
-            .pool_wait
-            .take()
-            .map_or(Duration::ZERO, |wait| wait.completed);
-        let wait = state.pool_wait.insert(TimeWaitedForPool {
-            database: Arc::clone(database),
-            waiting_since: Some(started),
-            completed: earlier_waits,
-        });
+        let _pause = self.clock.get().map(AttemptClock::pause);
 
-        let slot = match timeout {
-            Some(timeout) => tokio::time::timeout(timeout, database.acquire_slot(self.rank))
-                .await
-                .map_err(|_| DatabaseAttemptVerdict::Wait(database.busy_message()))?,
-            None => database.acquire_slot(self.rank).await,
+        let kind = self.job.as_ref().map(|job| job.kind());
+        let acquiring = database.acquire_slot(self.rank, kind);
+        let Some(timeout) = timeout else {
+            return Ok(acquiring.await);
         };
 
-        wait.waiting_since = None;
-        wait.completed += started.elapsed();
-        Ok(slot)
+        tokio::time::timeout(timeout, acquiring)
+            .await
+            .map_err(|_| DatabaseAttemptVerdict::Wait(database.busy_message()))
     }
 }

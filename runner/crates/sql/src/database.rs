@@ -199,7 +199,7 @@ impl Database {
     /// # Errors
     /// The cause, and what to do.
     pub async fn check(&self, access: DatabaseAccess) -> Result<(), DatabaseOutage> {
-        let mut slot = self.pool.acquire(CHECK_RANK).await;
+        let mut slot = self.pool.acquire(CHECK_RANK, None).await;
         let receipts = access == DatabaseAccess::Write && self.settings.receipts;
 
         loop {
@@ -256,6 +256,11 @@ impl Database {
         }
     }
 
+    /// Records whether several kinds use this database. If so, none of them gets all its connections.
+    pub fn set_shared(&self, is_shared: bool) {
+        self.pool.set_shared(is_shared);
+    }
+
     /// Why an attempt that has waited for a connection is released.
     pub(crate) fn busy_message(&self) -> String {
         let name = self.name();
@@ -276,7 +281,7 @@ impl Database {
         parameters: &[SqlValue],
         mode: TransactionAccessMode,
     ) -> Result<ResultSet, SqlDriverError> {
-        let mut slot = self.pool.acquire(databases.next_rank()).await;
+        let mut slot = self.pool.acquire(databases.next_rank(), None).await;
         self.connect(&mut slot)
             .await
             .map_err(SqlDriverError::Unavailable)?;
@@ -286,8 +291,8 @@ impl Database {
         with_timeout(slot.run_standalone(query, is_read_only)).await
     }
 
-    pub(crate) async fn acquire_slot(&self, rank: u64) -> ConnectionPoolSlot {
-        self.pool.acquire(rank).await
+    pub(crate) async fn acquire_slot(&self, rank: u64, kind: Option<&Name>) -> ConnectionPoolSlot {
+        self.pool.acquire(rank, kind).await
     }
 
     /// Gives the slot a clean connection. True if the connection is new, and not from the pool.

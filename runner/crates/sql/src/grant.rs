@@ -5,6 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_core::spelled;
+use hourhand_util::attempt_clock::AttemptClock;
 use serde::{Deserialize, Serialize};
 
 use crate::{DatabaseSettings, ResultSet, SqlCallError, SqlDialect, Statement, StatementLimits};
@@ -57,6 +58,9 @@ pub trait SqlExecutor: Send + Sync {
     fn dialect(&self, _: &DatabaseGrant) -> Option<SqlDialect> {
         None
     }
+
+    /// Receives the clock of the handler's timeout, before the first statement.
+    fn use_clock(&self, _: &AttemptClock) {}
 
     /// Runs a statement. The future may be dropped at any point, which ends the statement.
     ///

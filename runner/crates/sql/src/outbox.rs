@@ -138,13 +138,13 @@ impl OutboxTable {
     }
 
     async fn disconnect(&self) {
-        let mut slot = self.database.acquire_slot(0).await;
+        let mut slot = self.database.acquire_slot(0, None).await;
         slot.try_reuse().await;
         slot.disconnect().await;
     }
 
     async fn connect(&self) -> Result<OutboxTableConnection, SqlDriverError> {
-        let mut slot = self.database.acquire_slot(0).await;
+        let mut slot = self.database.acquire_slot(0, None).await;
         self.database
             .connect(&mut slot)
             .await

@@ -1,11 +1,14 @@
 //! The connection pool of one database. The oldest attempt gets the next free connection, so that
 //! attempts with several statements finish, however many others wait.
+//!
+//! If several kinds share the pool, its last connection goes only to a kind that has none. So one slow kind can't block the others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::names::Name;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -17,6 +20,9 @@ use crate::{DatabaseOutage, ResultSet, SqlDriverError};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the pool stays smaller after the server has refused a further connection.
 const SHRUNK_FOR: Duration = Duration::from_secs(10);
+
+/// A smaller pool reserves no connection.
+const CONNECTIONS_FOR_RESERVE_MIN: usize = 8;
 
 /// The time for which [`PoolUsage::recent_returns`] counts.
 const RECENT_RETURNS_WINDOW: Duration = Duration::from_millis(20);
@@ -32,6 +38,8 @@ pub struct PoolUsage {
     pub waiting: usize,
     /// The most connections at this time.
     pub max: usize,
+    /// How many of those are only for kinds that have no connection.
+    pub reserve: usize,
     /// How many connections were returned to the pool in the last 20 ms.
     pub recent_returns: usize,
 }
@@ -49,9 +57,12 @@ struct PoolState {
     open: usize,
     /// The [`ConnectionPoolSlot`]s that exist.
     busy: usize,
+    /// The kind of each of those slots that a job has.
+    busy_kinds: Vec<Name>,
+    is_shared: bool,
     /// Unused connections, and since when. The last one is used first, so that surplus ones grow old.
     idle: Vec<(Box<dyn DriverConnection>, Monotonic)>,
-    waiting: BTreeMap<PoolWaiterRank, oneshot::Sender<ConnectionPoolSlot>>,
+    waiting: BTreeMap<PoolWaiterRank, PoolWaiter>,
     wait_counter: u64,
     /// When connections have come back, the earliest first.
     returns: VecDeque<Monotonic>,
@@ -62,6 +73,12 @@ struct PoolWaiterRank {
     rank: u64,
     /// Makes the key unique.
     sequence: u64,
+}
+
+struct PoolWaiter {
+    /// `None` for the runner's own statements.
+    kind: Option<Name>,
+    sender: oneshot::Sender<ConnectionPoolSlot>,
 }
 
 /// Removes a waiter from the queue when its future is dropped.
@@ -106,6 +123,40 @@ impl PoolState {
         }
     }
 
+    /// Takes a free slot for the first waiter that may have it.
+    fn take_slot_for_next_waiter(&mut self) -> Option<PoolWaiter> {
+        let free = self.current_max().saturating_sub(self.busy);
+        if free == 0 {
+            return None;
+        }
+
+        let is_reserved = free <= self.reserve();
+        let may_have_it = |waiter: &PoolWaiter| match &waiter.kind {
+            Some(kind) if is_reserved => !self.busy_kinds.contains(kind),
+            _ => true,
+        };
+        let (&key, _) = self
+            .waiting
+            .iter()
+            .find(|(_, waiter)| may_have_it(waiter))?;
+
+        let waiter = self.waiting.remove(&key)?;
+        self.busy += 1;
+        self.busy_kinds.extend(waiter.kind.clone());
+        Some(waiter)
+    }
+
+    fn free_slot(&mut self, kind: Option<&Name>) {
+        self.busy -= 1;
+        if let Some(index) = self.busy_kinds.iter().position(|busy| Some(busy) == kind) {
+            self.busy_kinds.swap_remove(index);
+        }
+    }
+
+    fn reserve(&self) -> usize {
+        usize::from(self.is_shared && self.current_max() >= CONNECTIONS_FOR_RESERVE_MIN)
+    }
+
     fn current_max(&self) -> usize {
         match self.temporary_max {
             Some((lower_max, until)) if monotonic() < until => lower_max,
@@ -122,6 +173,8 @@ impl ConnectionPool {
             connect_failure: None,
             open: 0,
             busy: 0,
+            busy_kinds: Vec::new(),
+            is_shared: false,
             idle: Vec::new(),
             waiting: BTreeMap::new(),
             wait_counter: 0,
@@ -139,8 +192,14 @@ impl ConnectionPool {
             busy: state.busy,
             waiting: state.waiting.len(),
             max: state.current_max(),
+            reserve: state.reserve(),
             recent_returns: state.returns.len(),
         }
+    }
+
+    pub(crate) fn set_shared(self: &Arc<Self>, is_shared: bool) {
+        self.state.lock().is_shared = is_shared;
+        self.serve_waiters();
     }
 
     /// Limits the pool to the connections that it has, for a while. Returns their number; 0 changes nothing.
@@ -165,7 +224,11 @@ impl ConnectionPool {
     }
 
     /// Waits for the right to use one connection. The lowest rank is served first.
-    pub(crate) async fn acquire(self: &Arc<Self>, rank: u64) -> ConnectionPoolSlot {
+    pub(crate) async fn acquire(
+        self: &Arc<Self>,
+        rank: u64,
+        kind: Option<&Name>,
+    ) -> ConnectionPoolSlot {
         let (sender, receiver) = oneshot::channel();
         let _waiting = {
             let mut state = self.state.lock();
@@ -174,7 +237,8 @@ impl ConnectionPool {
                 rank,
                 sequence: state.wait_counter,
             };
-            state.waiting.insert(key, sender);
+            let kind = kind.cloned();
+            state.waiting.insert(key, PoolWaiter { kind, sender });
             PoolWaiterGuard { pool: self, key }
         };
 
@@ -187,18 +251,13 @@ impl ConnectionPool {
     /// Gives free slots to the waiters, in the order of their ranks.
     fn serve_waiters(self: &Arc<Self>) {
         loop {
-            let mut state = self.state.lock();
-            if state.busy >= state.current_max() {
-                return;
-            }
-            let Some((_, sender)) = state.waiting.pop_first() else {
+            let Some(waiter) = self.state.lock().take_slot_for_next_waiter() else {
                 return;
             };
 
-            state.busy += 1;
-            drop(state);
+            let slot = ConnectionPoolSlot::empty(Arc::clone(self), waiter.kind);
             // If the receiver is gone, the dropped slot goes to the next waiter.
-            drop(sender.send(ConnectionPoolSlot::empty(Arc::clone(self))));
+            drop(waiter.sender.send(slot));
         }
     }
 
@@ -225,6 +284,7 @@ async fn close(connection: Box<dyn DriverConnection>) {
 /// The right to use one connection. Dropping it returns a clean connection to the pool, and closes any other.
 pub(crate) struct ConnectionPoolSlot {
     pool: Arc<ConnectionPool>,
+    kind: Option<Name>,
     connection: Option<Box<dyn DriverConnection>>,
     /// No call is running, and no transaction or session is open.
     is_clean: bool,
@@ -232,9 +292,10 @@ pub(crate) struct ConnectionPoolSlot {
 }
 
 impl ConnectionPoolSlot {
-    fn empty(pool: Arc<ConnectionPool>) -> Self {
+    fn empty(pool: Arc<ConnectionPool>, kind: Option<Name>) -> Self {
         Self {
             pool,
+            kind,
             connection: None,
             is_clean: true,
             options: AttemptConnectionOptions::default(),
@@ -399,7 +460,7 @@ impl Drop for ConnectionPoolSlot {
                 if let Ok(runtime) = tokio::runtime::Handle::try_current() {
                     drop(state);
                     // The slot stays taken until the server has ended the statement.
-                    let slot = Self::empty(pool);
+                    let slot = Self::empty(pool, self.kind.take());
                     runtime.spawn(async move {
                         close(connection).await;
                         drop(slot);
@@ -409,7 +470,7 @@ impl Drop for ConnectionPoolSlot {
             }
         }
 
-        state.busy -= 1;
+        state.free_slot(self.kind.as_ref());
         drop(state);
         pool.serve_waiters();
     }
@@ -426,13 +487,13 @@ mod tests {
     fn the_lowest_rank_gets_the_next_slot_and_a_dropped_wait_loses_none() {
         let pool = ConnectionPool::new(1);
         let mut cx = Context::from_waker(Waker::noop());
-        let Poll::Ready(first) = pin!(pool.acquire(5)).poll(&mut cx) else {
+        let Poll::Ready(first) = pin!(pool.acquire(5, None)).poll(&mut cx) else {
             panic!("a seat is free")
         };
 
-        let mut late = pin!(pool.acquire(9));
-        let mut gone = Box::pin(pool.acquire(1));
-        let mut early = pin!(pool.acquire(2));
+        let mut late = pin!(pool.acquire(9, None));
+        let mut gone = Box::pin(pool.acquire(1, None));
+        let mut early = pin!(pool.acquire(2, None));
         for wait in [late.as_mut(), gone.as_mut(), early.as_mut()] {
             assert!(wait.poll(&mut cx).is_pending());
         }
@@ -444,6 +505,7 @@ mod tests {
                 busy: 1,
                 waiting: 3,
                 max: 1,
+                reserve: 0,
                 recent_returns: 0
             }
         );
@@ -460,8 +522,35 @@ mod tests {
                 busy: 0,
                 waiting: 0,
                 max: 1,
+                reserve: 0,
                 recent_returns: 0
             }
         );
+    }
+
+    #[test]
+    fn the_last_connection_of_a_shared_pool_goes_only_to_a_kind_that_has_none() {
+        let slow = Name::new("slow").unwrap();
+        let quick = Name::new("quick").unwrap();
+
+        for (max, is_shared, expected) in
+            [(10, true, (9, 1)), (10, false, (10, 0)), (7, true, (7, 0))]
+        {
+            let pool = ConnectionPool::new(max);
+            pool.set_shared(is_shared);
+            let take_all = |kind: &Name| {
+                let mut cx = Context::from_waker(Waker::noop());
+                let mut slots = Vec::new();
+                while let Poll::Ready(slot) = pin!(pool.acquire(1, Some(kind))).poll(&mut cx) {
+                    slots.push(slot);
+                }
+                slots
+            };
+
+            let of_slow = take_all(&slow);
+            for _ in 0..2 {
+                assert_eq!((of_slow.len(), take_all(&quick).len()), expected);
+            }
+        }
     }
 }

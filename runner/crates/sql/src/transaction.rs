@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_util::attempt_clock::AttemptClock;
 
 use crate::database::{
     Database, internal_query, read_internal, with_timeout, with_timeout_after, write_internal,
@@ -28,8 +29,10 @@ pub(crate) struct AttemptTransaction {
     is_receipt_absent: bool,
     /// Since when the open transaction waits for its next statement. `None` if none is open, or a statement runs.
     idle_since: Option<Monotonic>,
-    /// The job's deadline. Deferred triggers may use the time until then.
+    /// The job's deadline as of its last statement.
     deadline: Monotonic,
+    /// The clock of the job's timeout. `None` in a rehearsal.
+    pub(crate) clock: Option<AttemptClock>,
     /// The error of a statement. Only a rollback to a savepoint clears it.
     pub(crate) statement_error: Option<String>,
     /// In a rehearsal: a savepoint has the writes of earlier steps.
@@ -50,6 +53,7 @@ impl AttemptTransaction {
             is_receipt_absent: false,
             idle_since: None,
             deadline: monotonic(),
+            clock: None,
             statement_error: None,
             has_step_savepoint: false,
         }
@@ -202,8 +206,10 @@ impl AttemptTransaction {
             return Ok(());
         }
 
+        // Deferred triggers may use the rest of the job's time.
+        let deadline = self.current_deadline();
         let receipt = self.job.as_ref().map(|job| (job.receipt(), outcome));
-        let Err(error) = with_timeout_after(self.deadline, self.slot.commit(receipt)).await else {
+        let Err(error) = with_timeout_after(deadline, self.slot.commit(receipt)).await else {
             return Ok(());
         };
 
@@ -279,6 +285,14 @@ impl AttemptTransaction {
             return Ok(());
         }
 
+        let time_paused = self.current_deadline().duration_since(self.deadline);
+        if idle.saturating_sub(time_paused) < idle_timeout {
+            return Err(DatabaseAttemptVerdict::Retry(format!(
+                "database {}: the transaction passed its idle_timeout while the job waited for a core or a connection",
+                self.database.name()
+            )));
+        }
+
         let reason = format!(
             "nothing was written, because the transaction waited {} ms for the handler, and idle_timeout is {} ms: do \
              slow work before the first statement",
@@ -286,6 +300,11 @@ impl AttemptTransaction {
             idle_timeout.as_millis()
         );
         Err(DatabaseAttemptVerdict::failed(&self.database, reason))
+    }
+
+    fn current_deadline(&self) -> Monotonic {
+        let clock = self.clock.as_ref();
+        clock.map_or(self.deadline, AttemptClock::deadline)
     }
 
     /// Ends the transaction, and a statement that was left running.

@@ -4,6 +4,7 @@ pub(crate) mod claim;
 pub mod continuity;
 pub(crate) mod enqueue_reply;
 pub mod heartbeats_of_0_3;
+pub(crate) mod held_slots;
 pub mod logs;
 pub mod outbox_rows;
 pub mod recovery;
@@ -24,9 +25,9 @@ use tokio::sync::mpsc;
 
 use crate::{
     AttemptLog, ClaimReply, ClaimRequest, ClaimedJob, CountJobs, EnqueueReply, HeartbeatReply,
-    JobKeyAssignment, JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, Page, PruneProgress,
-    ReclaimCounts, RegisteredSessions, ReportsBySession, Retention, RunnerInfo, SessionId,
-    SessionSnapshot, SettleReply, Settlement, StoreError, WakeSignal,
+    HeldSlots, JobKeyAssignment, JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, Page,
+    PruneProgress, ReclaimCounts, RegisteredSessions, ReportsBySession, Retention, RunnerInfo,
+    SessionId, SessionSnapshot, SettleReply, Settlement, StoreError, WakeSignal,
 };
 
 /// The role of a store for runners and for programs that enqueue.
@@ -78,6 +79,16 @@ pub trait ClaimJobs: Send + Sync {
 
     /// Takes due jobs under leases.
     async fn claim(&self, request: &ClaimRequest) -> Result<ClaimReply, StoreError>;
+
+    /// Like `claim`, but the slots that a kind or a lane holds count as turns that it has had. Only runners call this method.
+    #[doc(hidden)]
+    async fn claim_for_runner(
+        &self,
+        request: &ClaimRequest,
+        _held: &HeldSlots,
+    ) -> Result<ClaimReply, StoreError> {
+        self.claim(request).await
+    }
 
     /// Assigns keys to claimed jobs that had none, and returns them to waiting under those keys.
     /// The claim does not count as an attempt. Skips a job that is cancelled or whose lease is

@@ -1,7 +1,9 @@
 //! Helpers of the runner that programs which only enqueue don't need: units, text files, TOML documents, the loop monitor.
 
+pub mod attempt_clock;
 pub mod damaged_file;
 pub mod document;
+pub mod fair_queue;
 pub mod file;
 pub mod happy_eyeballs;
 pub mod loop_monitor;

@@ -5,7 +5,8 @@ use std::collections::HashSet;
 use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
 use hourhand_core::names::JobId;
 use hourhand_store::{
-    BATCH_MAX, CLAIM_LANES_MAX, ClaimRequest, Lane, LaneClaimRequest, SessionId, Store, StoreError,
+    BATCH_MAX, CLAIM_LANES_MAX, ClaimRequest, HeldSlots, Lane, LaneClaimRequest, SessionId, Store,
+    StoreError,
 };
 
 use crate::fixture::*;
@@ -248,6 +249,59 @@ pub async fn kinds_take_turns_whatever_their_queues<B: Fixture>(fixture: B) {
                 "{got} of {queue} among {ask}"
             );
         }
+    }
+}
+
+pub async fn a_free_slot_goes_to_the_kind_and_then_the_queue_that_holds_the_fewest<B: Fixture>(
+    fixture: B,
+) {
+    let store = fixture.store();
+    let lanes = [("a1", "a"), ("a2", "a"), ("b", "b")].map(|(queue, kind)| Lane {
+        queue: name(queue),
+        kind: name(kind),
+    });
+    let jobs_in = |lane: &Lane, priority, count| {
+        let new = NewJob {
+            queue: lane.queue.clone(),
+            priority,
+            ..job(lane.kind.as_str())
+        };
+        vec![new; count]
+    };
+    for lane in &lanes {
+        enqueue_all(store, &jobs_in(lane, Priority::Normal, 100)).await;
+    }
+    enqueue_all(store, &jobs_in(&lanes[0], Priority::High, 3)).await;
+
+    let mut request = ManualRunner::new(store, "s").request(&[], 0);
+    request.lanes = lanes
+        .iter()
+        .map(|lane| LaneClaimRequest::new(lane.clone(), 5))
+        .collect();
+
+    for (held_by_lane, weight_of_b, free, expected) in [
+        // The three urgent jobs go first, whatever their kind holds.
+        ([90, 0, 0], 1, 10, [3, 0, 7]),
+        ([90, 0, 0], 1, 10, [0, 0, 10]),
+        ([900, 0, 899], 1, 1, [0, 0, 1]),
+        ([20, 0, 90], 1, 10, [0, 10, 0]),
+        ([4, 0, 0], 1, 20, [2, 6, 12]),
+        ([5, 5, 20], 3, 18, [1, 1, 16]),
+    ] {
+        let mut held = HeldSlots::default();
+        for (lane, count) in lanes.iter().zip(held_by_lane) {
+            for _ in 0..count {
+                held.add(&lane.kind, &lane.queue);
+            }
+        }
+        request.lanes[2].weight = weight_of_b;
+        request.due_max = free;
+        request.first_token += 100;
+
+        let reply = store.claim_for_runner(&request, &held).await;
+        let jobs = reply.expect("an answer").jobs;
+        let count_in = |lane: &Lane| jobs.iter().filter(|job| job.lane == *lane).count();
+        assert_eq!(lanes.each_ref().map(count_in), expected, "{held_by_lane:?}");
     }
 }
 

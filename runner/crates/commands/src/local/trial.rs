@@ -334,6 +334,7 @@ fn guest_job(
 
     GuestJob {
         // Fixed, as the ids of enqueued jobs are derived from it.
+        weight: 1,
         attempt_id: AttemptId {
             record: 1,
             session: Arc::from("local"),

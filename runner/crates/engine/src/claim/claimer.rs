@@ -8,8 +8,8 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
 use hourhand_core::names::Name;
 use hourhand_store::{
-    BATCH_MAX, CLAIM_LANES_MAX, ClaimReply, ClaimRequest, ClaimedJob, Lane, LaneClaimRequest,
-    StoreError,
+    BATCH_MAX, CLAIM_LANES_MAX, ClaimReply, ClaimRequest, ClaimedJob, HeldSlots, Lane,
+    LaneClaimRequest, StoreError,
 };
 use hourhand_util::loop_monitor::LoopProgressReporter;
 
@@ -27,6 +27,7 @@ use crate::shared::earliest;
 use crate::shared::fleet_share::FleetShareLimiter;
 use crate::shared::in_flight::{ClaimCapacity, InFlightJobs};
 use crate::shared::lane_watcher::DueLaneWatcher;
+use crate::shared::lanes::fairness::sort_by_held_slots;
 use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::shutdown::ShutdownSignal;
 
@@ -38,6 +39,8 @@ const LOOK_AHEAD_MS_MIN: u64 = 2;
 const LOOK_AHEAD_MS_MAX: u64 = 100;
 /// Longest wait between checks while due jobs cannot start.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while a kind is short of cores. A job can stop computing without ending, and nothing signals that.
+const CORE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often the store's list of lanes is reread: heartbeats report only its length.
 const LANE_LIST_INTERVAL: Duration = Duration::from_secs(60);
 /// After a read of the list, a requested read waits for this multiple of its duration. A periodic
@@ -87,6 +90,25 @@ enum ClaimerWait {
     UntilSlotFree(Option<Monotonic>),
     /// A backoff after a failure. Signals don't shorten it.
     Backoff(Duration),
+}
+
+/// Why kinds were left out of a claim.
+#[derive(Default)]
+struct SkippedKinds {
+    is_any_blocked: Cell<bool>,
+    is_any_short_of_cores: Cell<bool>,
+}
+
+impl SkippedKinds {
+    fn stall_cause(&self, capacity: ClaimCapacity) -> ClaimStallCause {
+        if self.is_any_short_of_cores.get() {
+            ClaimStallCause::CoresBusy
+        } else if capacity.is_reserved {
+            ClaimStallCause::OnlyReservedSlots
+        } else {
+            ClaimStallCause::KindLimits
+        }
+    }
 }
 
 impl JobClaimer {
@@ -143,7 +165,8 @@ impl JobClaimer {
                 }
             }
             ClaimerWait::UntilSlotFree(due_at) => {
-                let was_full = self.in_flight.claim_capacity().due == 0;
+                let capacity = self.in_flight.claim_capacity();
+                let was_full = capacity.due == 0 || capacity.is_reserved;
                 let poll_at = monotonic() + POLL_INTERVAL;
                 let wake_at = due_at.unwrap_or(poll_at).min(poll_at);
 
@@ -204,7 +227,8 @@ impl JobClaimer {
             None => 0,
         };
 
-        let lanes = match self.select_lanes(&mut capacity, horizon_ms, look_ahead_ms) {
+        let held = self.in_flight.held_slots();
+        let lanes = match self.select_lanes(&mut capacity, &held, horizon_ms, look_ahead_ms) {
             ClaimerNextStep::Claim(lanes) => lanes,
             ClaimerNextStep::Wait(ClaimerWait::UntilDue(_)) if self.has_backlog => {
                 // Nothing is due any more: the next jobs can be prefetched.
@@ -232,7 +256,7 @@ impl JobClaimer {
 
         // Payloads can take long over a slow link.
         let blocked = self.monitored.blocked_on_os();
-        let reply = self.client.claim(&mut request).await;
+        let reply = self.client.claim(&mut request, &held).await;
         drop(blocked);
 
         let (claimed, sent_at) = match reply {
@@ -258,6 +282,7 @@ impl JobClaimer {
     fn select_lanes(
         &mut self,
         capacity: &mut ClaimCapacity,
+        held: &HeldSlots,
         horizon_ms: u64,
         look_ahead_ms: u64,
     ) -> ClaimerNextStep {
@@ -271,14 +296,8 @@ impl JobClaimer {
             return ClaimerNextStep::Wait(ClaimerWait::UntilSlotFree(None));
         }
 
-        let has_blocked_kind = Cell::new(false);
-        let kind_limit = |kind: &Name| {
-            if self.executor.is_kind_blocked(kind, &|| horizon_ms) {
-                has_blocked_kind.set(true);
-                return Some(0);
-            }
-            self.kind_limit(kind)
-        };
+        let skipped = SkippedKinds::default();
+        let kind_limit = |kind: &Name| self.kind_limit(kind, *capacity, horizon_ms, &skipped);
         // The most jobs that one claim returns. A kind's limit at or above this need not be sent.
         let claim_max = capacity.due.min(BATCH_MAX) + capacity.prefetch.min(BATCH_MAX);
 
@@ -299,15 +318,16 @@ impl JobClaimer {
         drop(lanes);
 
         if !selection.lanes.is_empty() {
+            sort_by_held_slots(&mut selection.lanes, held);
             limits.restrict_claim(capacity, &mut selection.lanes);
             return ClaimerNextStep::Claim(selection.lanes);
         }
 
         let has_suspects = lane_watcher.lanes().has_suspects();
         // With a limited share, due jobs are left to other runners on purpose.
-        let is_skip_intended = has_blocked_kind.get() || self.share.is_limited();
+        let is_skip_intended = skipped.is_any_blocked.get() || self.share.is_limited();
         let stall_cause = if selection.has_skipped_due_jobs && !is_skip_intended {
-            Some(ClaimStallCause::KindLimits)
+            Some(skipped.stall_cause(*capacity))
         } else {
             has_suspects.then_some(ClaimStallCause::Suspects)
         };
@@ -319,7 +339,11 @@ impl JobClaimer {
             None => NoClaimReason::NothingToClaim,
         });
 
-        let wake_at = earliest(self.next_claim_at(look_ahead_ms), limits.pause_ends_at);
+        let mut wake_at = earliest(self.next_claim_at(look_ahead_ms), limits.pause_ends_at);
+        if skipped.is_any_short_of_cores.get() {
+            wake_at = earliest(wake_at, Some(monotonic() + CORE_POLL_INTERVAL));
+        }
+
         if selection.has_skipped_kinds || has_suspects {
             ClaimerNextStep::Wait(ClaimerWait::UntilSlotFree(wake_at))
         } else {
@@ -350,14 +374,36 @@ impl JobClaimer {
     }
 
     /// How many jobs of a kind this runner's limits and its share allow now. `None` if unlimited.
-    fn kind_limit(&self, kind: &Name) -> Option<u32> {
-        let runner_limit = self.executor.max_starts(kind);
-        let share_limit = self.share.max_jobs(kind);
+    fn kind_limit(
+        &self,
+        kind: &Name,
+        capacity: ClaimCapacity,
+        horizon_ms: u64,
+        skipped: &SkippedKinds,
+    ) -> Option<u32> {
+        if self.executor.is_kind_blocked(kind, &|| horizon_ms) {
+            skipped.is_any_blocked.set(true);
+            return Some(0);
+        }
 
+        let runner_limit = self.executor.max_starts(kind);
         if runner_limit == Some(0) {
             self.reporter.report_kind_at_limit(kind);
         }
-        [runner_limit, share_limit].into_iter().flatten().min()
+
+        let core_limit = self.executor.max_claims_by_cores(kind);
+        if core_limit == Some(0) {
+            skipped.is_any_short_of_cores.set(true);
+            self.reporter.report_kind_short_of_cores(kind);
+        }
+
+        let share_limit = self.share.max_jobs(kind);
+        let reserve_limit = capacity
+            .is_reserved
+            .then(|| self.in_flight.share_of_reserve(kind, capacity.due));
+
+        let limits = [runner_limit, core_limit, share_limit, reserve_limit];
+        limits.into_iter().flatten().min()
     }
 
     /// When to claim the next job that is not due yet.
@@ -442,6 +488,8 @@ impl JobClaimer {
             }
         }
 
+        self.update_reserves();
+
         let began_at = monotonic();
         self.lane_watcher
             .read_lane_list(&*self.store_handle.store)
@@ -453,6 +501,15 @@ impl JobClaimer {
             generation,
         });
         Ok(())
+    }
+
+    /// Sets the reserves of slots and connections, which depend on the served kinds.
+    fn update_reserves(&self) {
+        let served = &self.executor.served;
+        let reserve = served.slot_reserve(self.in_flight.slots());
+
+        self.in_flight.set_reserve(reserve);
+        served.mark_shared_databases();
     }
 
     /// Sends a heartbeat. Nothing is claimed until one has shown that the store has this session

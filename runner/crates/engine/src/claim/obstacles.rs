@@ -32,6 +32,8 @@ struct ClaimObstacleState {
     fleet: BTreeMap<Name, FleetLimitUsage>,
     /// When each kind was last at a limit of this runner.
     no_room_at: BTreeMap<Name, Monotonic>,
+    /// When that limit was last the number of cores.
+    short_of_cores_at: BTreeMap<Name, Monotonic>,
     /// When all slots were last busy.
     full_at: Option<Monotonic>,
 }
@@ -235,6 +237,13 @@ impl ClaimObstacleTracker {
         earlier.is_none()
     }
 
+    pub(super) fn record_kind_short_of_cores(&self, kind: &Name, now: Monotonic) {
+        self.state
+            .lock()
+            .short_of_cores_at
+            .insert(kind.clone(), now);
+    }
+
     pub(super) fn record_slots_full(&self, now: Monotonic) {
         self.state.lock().full_at = Some(now);
     }
@@ -245,11 +254,13 @@ impl ClaimObstacleTracker {
             claim_error,
             fleet,
             no_room_at,
+            short_of_cores_at,
             full_at,
         } = &mut *self.state.lock();
 
         let is_recent = |at: Monotonic| now < at + OBSTACLE_TTL;
         no_room_at.retain(|_, at| is_recent(*at));
+        short_of_cores_at.retain(|_, at| is_recent(*at));
         fleet
             .retain(|_, usage| usage.running > 0 || now < usage.last_claim_at + usage.window() * 2);
 
@@ -261,6 +272,8 @@ impl ClaimObstacleTracker {
                 .collect(),
             was_full: full_at.is_some_and(is_recent),
             no_room: no_room_at.keys().cloned().collect(),
+            short_of_cores: short_of_cores_at.keys().cloned().collect(),
+            ..JobStartObstacles::default()
         }
     }
 }
@@ -271,7 +284,10 @@ impl HeartbeatListener for ClaimObstacleTracker {
             |kind| heartbeat.in_flight.active_count(kind),
             |kind| Some(heartbeat.served.handler(kind)?.fleet.limits.kind),
         );
-        heartbeat.report.obstacles = self.report(monotonic());
+        heartbeat.report.obstacles = JobStartObstacles {
+            reserved_slots: heartbeat.in_flight.reserved_slots() as u32,
+            ..self.report(monotonic())
+        };
     }
 }
 

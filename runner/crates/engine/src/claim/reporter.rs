@@ -93,7 +93,12 @@ impl ClaimReporter {
                         self.obstacles.record_slots_full(monotonic());
                     }
                     ClaimStallCause::UnsettledOutcomes => self.blame_failing_call(),
-                    ClaimStallCause::KindLimits | ClaimStallCause::Suspects => {}
+                    ClaimStallCause::OnlyReservedSlots => {
+                        self.obstacles.record_slots_full(monotonic())
+                    }
+                    ClaimStallCause::CoresBusy
+                    | ClaimStallCause::KindLimits
+                    | ClaimStallCause::Suspects => {}
                 }
                 self.stall_log
                     .warn_if_stalled(has_due_jobs.then_some(cause));
@@ -112,6 +117,12 @@ impl ClaimReporter {
         if self.obstacles.record_kind_at_limit(kind, monotonic()) {
             self.announce_new_limit();
         }
+    }
+
+    /// No job of the kind may start, because its running jobs wait for cores.
+    pub(super) fn report_kind_short_of_cores(&self, kind: &Name) {
+        self.obstacles.record_kind_short_of_cores(kind, monotonic());
+        self.report_kind_at_limit(kind);
     }
 
     /// The time until readiness needs another claim, even if no job is due.

@@ -3,10 +3,10 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand_core::effects::HandlerEffects;
+use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{
@@ -29,7 +29,7 @@ use crate::run::executor::JobExecutor;
 use crate::run::retry_policy::result_to_keep;
 use crate::run::stored_job::read_job_views;
 use crate::shared::active_job::ActiveJob;
-use crate::shared::guest_job::{build_guest_job, effective_limits, inherit_batch_scope};
+use crate::shared::guest_job::{build_guest_job, inherit_batch_scope};
 
 /// After this many of [`DatabaseAttemptVerdict::Wait`] in a row, a job snoozes so that others can pass. Either its
 /// database works again each time, or only its candidate lacks one.
@@ -287,14 +287,10 @@ impl DatabaseBackedAttempt {
             SandboxOutcome::Failed {
                 reason: FailureReason::Timeout,
                 ..
-            } => {
-                let timeout =
-                    Duration::from_millis(effective_limits(job, &self.handler).timeout_ms);
-                Box::pin(attempt.fail(Some(timeout))).await
-            }
+            } => Box::pin(attempt.fail(true)).await,
             SandboxOutcome::Failed { .. }
             | SandboxOutcome::Permanent { .. }
-            | SandboxOutcome::Snoozed(_) => Box::pin(attempt.fail(None)).await,
+            | SandboxOutcome::Snoozed(_) => Box::pin(attempt.fail(false)).await,
             SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_) | SandboxOutcome::Cancelled => {
                 Box::pin(attempt.stop()).await
             }
@@ -465,6 +461,10 @@ fn without_effects(report: SandboxAttemptReport, end: SandboxOutcome) -> Sandbox
 
 #[async_trait]
 impl hourhand_sql::JobWithReceipt for JobWithReceiptKey {
+    fn kind(&self) -> &Name {
+        &self.job.job.kind
+    }
+
     fn receipt(&self) -> Receipt<'_> {
         Receipt {
             key: &self.receipt_key,

@@ -36,8 +36,10 @@ impl ServedHandlers {
 
         for (database, _) in self.databases_in_use() {
             let name = database.name();
-            let PoolUsage { busy, max, .. } = database.usage();
-            if busy < max {
+            let PoolUsage {
+                busy, max, reserve, ..
+            } = database.usage();
+            if busy + reserve < max {
                 continue;
             }
 

@@ -8,6 +8,7 @@ use hourhand_sql::{
     DatabaseGrant, DatabaseHostAndName, DatabaseRegistry, ResultSet, ServerConnectOptions,
     SqlCallError, SqlDialect, SqlExecutor, Statement, StatementLimits,
 };
+use hourhand_util::attempt_clock::AttemptClock;
 
 /// The first words that name a span. No other text of a handler gets into a name.
 const OPERATIONS: [&str; 8] = [
@@ -25,6 +26,10 @@ pub(crate) struct TracedSqlExecutor {
 impl SqlExecutor for TracedSqlExecutor {
     fn dialect(&self, grant: &DatabaseGrant) -> Option<SqlDialect> {
         self.sql_executor.dialect(grant)
+    }
+
+    fn use_clock(&self, clock: &AttemptClock) {
+        self.sql_executor.use_clock(clock);
     }
 
     async fn run(

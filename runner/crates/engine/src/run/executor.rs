@@ -14,7 +14,7 @@ use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 
 use super::attempt_listener::AttemptListener;
-use super::executor_pool::ExecutorPool;
+use super::executor_pool::{ExecutorPool, JobOfKind};
 use super::prefetch_timer::PrefetchTimer;
 use super::run_job::run_in_slot;
 use super::start_check::StartCheck;
@@ -131,9 +131,17 @@ impl JobExecutor {
             return;
         }
 
-        let runnable = jobs.into_iter().map(|job| JobWithExecutor {
-            executor: Arc::clone(self),
-            job,
+        let snapshot = self.served.registry.snapshot();
+        let runnable = jobs.into_iter().map(|job| {
+            let kind = job.job.kind.clone();
+            let weight = snapshot.handler(&kind).map_or(1, |handler| handler.weight);
+            let executor = Arc::clone(self);
+
+            JobOfKind {
+                kind,
+                weight,
+                job: JobWithExecutor { executor, job },
+            }
         });
         self.pool.push(runnable, run_in_slot);
     }
@@ -208,6 +216,13 @@ impl JobExecutor {
             .into_iter()
             .flatten()
             .min()
+    }
+
+    /// How many more jobs of a kind may be claimed while it is short of cores. `None` if it isn't.
+    pub(crate) fn max_claims_by_cores(&self, kind: &Name) -> Option<u32> {
+        let max_starts = self.sandbox.max_starts_by_cores(kind.as_str())?;
+        let about_to_start = self.pool.queued_count(kind);
+        Some(max_starts.saturating_sub(about_to_start) as u32)
     }
 
     /// How many more jobs of a handler fit into the memory and the open files that are left.

@@ -49,6 +49,7 @@ pub(crate) fn build_guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJo
         facts,
         payload,
         attempt_id: run_id(&claimed.lease),
+        weight: handler.weight,
         steps: claimed.steps.get().cloned(),
     }
 }

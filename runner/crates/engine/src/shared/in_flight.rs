@@ -13,12 +13,13 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_fleet::work::KindSlotUsage;
 use hourhand_sandbox::AttemptStopReason;
-use hourhand_store::{ClaimedJob, Settlement};
+use hourhand_store::{ClaimedJob, HeldSlots, Settlement};
 use hourhand_telemetry::metrics::RunnerSlotCounts;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::active_job::ActiveJob;
+use super::slot_reserve::SlotReserve;
 
 #[cfg(test)]
 mod tests;
@@ -64,8 +65,9 @@ struct InFlightTable {
     suspects: usize,
     /// Memory that ended jobs and their outcomes use, in bytes.
     unsettled_bytes: usize,
-    /// The number of prefetched and running jobs of each kind. A kind without any has no entry.
-    active_by_kind: HashMap<Name, u32>,
+    /// The prefetched and running jobs.
+    active: HeldSlots,
+    reserve: SlotReserve,
     /// Whether any job's record number has changed since its claim.
     any_renumbered: bool,
 }
@@ -77,6 +79,8 @@ pub(crate) struct ClaimCapacity {
     pub(crate) due: usize,
     /// Jobs that fall due in a moment.
     pub(crate) prefetch: usize,
+    /// Only reserved slots are free: see [`InFlightJobs::share_of_reserve`].
+    pub(crate) is_reserved: bool,
     /// Whether the claim may include a *suspect*, a job with which runners crashed twice in a row.
     /// At most one is in flight, so that the next crash makes a dead letter of only one job. Jobs
     /// with one crash are not limited: they recover together after a runner was killed.
@@ -113,7 +117,7 @@ impl InFlightJobs {
     }
 
     /// Allows as many due jobs as slots are free, and as many prefetched jobs as would have a slot.
-    /// Allows none while too many outcomes wait for the store.
+    /// Allows none while too many outcomes wait for the store. Reserved slots get a claim of their own.
     pub(crate) fn claim_capacity(&self) -> ClaimCapacity {
         let table = self.table.lock();
 
@@ -122,13 +126,22 @@ impl InFlightJobs {
             return ClaimCapacity {
                 due: 0,
                 prefetch: 0,
+                is_reserved: false,
                 allows_suspect: false,
             };
         }
 
-        let due = self.slots.saturating_sub(table.running);
+        let free = self.slots.saturating_sub(table.running);
+        let is_reserved = free <= table.reserve.size;
+        let due = if is_reserved {
+            free
+        } else {
+            free - table.reserve.size
+        };
+
         ClaimCapacity {
             due,
+            is_reserved,
             prefetch: due.saturating_sub(table.prefetched),
             allows_suspect: table.suspects == 0,
         }
@@ -136,12 +149,30 @@ impl InFlightJobs {
 
     /// The number of prefetched and running jobs of a kind.
     pub(crate) fn active_count(&self, kind: &Name) -> u32 {
-        self.table
-            .lock()
-            .active_by_kind
-            .get(kind)
-            .copied()
-            .unwrap_or(0)
+        self.table.lock().active.of_kind(kind)
+    }
+
+    /// The prefetched and running jobs of all kinds and queues.
+    pub(crate) fn held_slots(&self) -> HeldSlots {
+        self.table.lock().active.clone()
+    }
+
+    pub(crate) fn set_reserve(&self, reserve: SlotReserve) {
+        self.table.lock().reserve = reserve;
+    }
+
+    pub(crate) fn reserved_slots(&self) -> usize {
+        self.table.lock().reserve.size
+    }
+
+    /// How many of the `free` reserved slots a kind may take.
+    pub(crate) fn share_of_reserve(&self, kind: &Name, free: usize) -> u32 {
+        self.table.lock().share_of_reserve(kind, free)
+    }
+
+    fn has_slot_for(&self, table: &InFlightTable, job: &ActiveJob) -> bool {
+        let free = self.slots.saturating_sub(table.running);
+        free > table.reserve.size || table.share_of_reserve(&job.job.kind, free) > 0
     }
 
     /// How many jobs may run at once.
@@ -154,11 +185,11 @@ impl InFlightJobs {
         self.table.lock().running >= self.slots
     }
 
-    /// Adds a due job, and takes a slot for it. Returns false if prefetched jobs took the slots
+    /// Adds a due job, and takes a slot for it. Returns false if other jobs took the slots
     /// during the claim. The caller must then release the job.
     pub(crate) fn try_start(&self, job: &Arc<ActiveJob>) -> bool {
         let mut table = self.table.lock();
-        let has_slot = table.running < self.slots;
+        let has_slot = self.has_slot_for(&table, job);
         let stage = if has_slot {
             InFlightStage::Running
         } else {
@@ -195,12 +226,10 @@ impl InFlightJobs {
     /// Gives a slot to a prefetched job that is now due. If none is free, returns the job to be released.
     pub(crate) fn take_due(&self, token: u64) -> DuePrefetchedJobAction {
         let mut table = self.table.lock();
-        let has_slot = table.running < self.slots;
-
         let Some(job) = table.take_prefetched(token) else {
             return DuePrefetchedJobAction::AlreadyReleased;
         };
-        if !has_slot {
+        if !self.has_slot_for(&table, &job) {
             return DuePrefetchedJobAction::Release(job);
         }
 
@@ -251,7 +280,7 @@ impl InFlightJobs {
     /// Resolves when a quarter of the slots is free, or after `timeout`. A runner that was full
     /// waits for this, so that it claims a batch instead of one job at a time.
     pub(crate) async fn wait_for_free_slots(&self, timeout: Duration) {
-        let wanted = (self.slots / 4).max(1);
+        let wanted = (self.slots / 4).max(1) + self.reserved_slots();
         self.notify_threshold.store(wanted, SeqCst);
 
         let enough = async {
@@ -424,6 +453,10 @@ impl InFlightTable {
         self.entries.len() - self.running - self.prefetched
     }
 
+    fn share_of_reserve(&self, kind: &Name, free: usize) -> u32 {
+        self.reserve.share_of(kind, self.active.of_kind(kind), free)
+    }
+
     fn add(&mut self, job: &Arc<ActiveJob>, stage: InFlightStage) {
         self.suspects += usize::from(job.is_suspect());
         self.increment_counters(job, stage);
@@ -464,11 +497,7 @@ impl InFlightTable {
             }
         }
 
-        let kind = &job.job.kind;
-        match self.active_by_kind.get_mut(kind) {
-            Some(count) => *count += 1,
-            None => _ = self.active_by_kind.insert(kind.clone(), 1),
-        }
+        self.active.add(&job.job.kind, &job.job.queue);
     }
 
     /// Stops counting a job that leaves a stage.
@@ -482,12 +511,7 @@ impl InFlightTable {
             }
         }
 
-        let kind = &job.job.kind;
-        match self.active_by_kind.get_mut(kind) {
-            Some(1) => _ = self.active_by_kind.remove(kind),
-            Some(count) => *count -= 1,
-            None => {}
-        }
+        self.active.remove(&job.job.kind, &job.job.queue);
     }
 
     /// Moves a prefetched job to [`InFlightStage::Unsettled`]. `None` if the job is not prefetched.

@@ -15,7 +15,7 @@ use hourhand_store::{
 use super::claim_stagger::ClaimStagger;
 use super::earliest;
 
-mod fairness;
+pub(crate) mod fairness;
 #[cfg(test)]
 mod tests;
 

@@ -10,6 +10,8 @@ use hourhand_sql::DatabaseRegistry;
 use hourhand_store::Lane;
 use tokio::sync::Notify;
 
+use super::slot_reserve::SlotReserve;
+
 mod databases;
 pub(crate) mod file_reports;
 pub(crate) mod report;
@@ -80,6 +82,17 @@ impl ServedHandlers {
         let snapshot = self.registry.snapshot();
         let kinds = snapshot.kinds.keys().filter(|kind| self.allows_kind(kind));
         kinds.cloned().collect()
+    }
+
+    /// The reserve that the served kinds need on a runner with this many slots.
+    pub(crate) fn slot_reserve(&self, slots: usize) -> SlotReserve {
+        let snapshot = self.registry.snapshot();
+        let kinds: Vec<_> = snapshot
+            .handlers()
+            .filter(|(kind, _)| self.allows_kind(kind))
+            .map(|(kind, handler)| (kind, handler.concurrency))
+            .collect();
+        SlotReserve::new(slots, &kinds)
     }
 
     /// The stable version that serves a kind at this moment.

@@ -13,7 +13,6 @@ use hourhand_core::clock;
 use wasmtime::{CallHook, CallHookHandler, Result, Store, StoreContextMut, Trap, UpdateDeadline};
 
 use super::guest::GuestInstanceData;
-use crate::limits::cpu_slots::YieldOnce;
 use crate::limits::host_usage;
 
 /// The grace period in which a cancelled guest may end by itself, if it has called `is-cancelled`.
@@ -38,8 +37,7 @@ pub(super) fn install(store: &mut Store<GuestInstanceData>) {
 pub(crate) async fn stop_or_yield(state: &mut GuestInstanceData) -> Result<()> {
     if state.tick_guard.is_slice_over() {
         check_stop_and_deadline(state)?;
-        state.preempted.mark();
-        YieldOnce::new().await;
+        state.activity.preempt().await;
         state.tick_guard.begin_slice();
     }
     Ok(())
@@ -49,7 +47,7 @@ fn check_stop_and_deadline(state: &mut GuestInstanceData) -> Result<()> {
     check_stop(state)?;
 
     let now = clock::monotonic();
-    let mut deadline = state.deadline;
+    let mut deadline = state.activity.clock.deadline();
     if state.stop.has_cancel_grace() {
         let grace_end = *state.cancel_grace_end.get_or_insert(now + CANCEL_GRACE);
         deadline = deadline.min(grace_end);

@@ -82,7 +82,7 @@ pub(crate) fn attempt_outcome(
         }
         GuestCallEnd::Returned(Ok(Err(failure))) => outcome_from_failure(failure),
         GuestCallEnd::Returned(Err(error)) => outcome_from_trap(&error, state, limits),
-        GuestCallEnd::TimedOut => timeout_failure(limits),
+        GuestCallEnd::TimedOut => timeout_failure(state, limits),
         GuestCallEnd::Stopped(reason) => outcome_from_stop(reason),
         GuestCallEnd::HostPanic(text) => {
             tracing::error!(
@@ -196,7 +196,7 @@ fn outcome_from_trap(
         return output_limit_failure("stdout", limits);
     }
     if was_interrupted {
-        return timeout_failure(limits);
+        return timeout_failure(state, limits);
     }
     if let Some(too_many) = error.downcast_ref::<TooManyHostCallsError>() {
         return failed(FailureReason::Trap, too_many.to_string());
@@ -286,10 +286,13 @@ fn failed(reason: FailureReason, message: String) -> SandboxOutcome {
     }
 }
 
-fn timeout_failure(limits: &JobLimits) -> SandboxOutcome {
+fn timeout_failure(state: &GuestInstanceData, limits: &JobLimits) -> SandboxOutcome {
+    let timeout_ms = limits.timeout_ms.max(1);
+    let activity = state.time_spent.main_activity();
+
     failed(
         FailureReason::Timeout,
-        format!("timeout after {} ms", limits.timeout_ms.max(1)),
+        format!("timeout after {timeout_ms} ms, mostly {activity}"),
     )
 }
 

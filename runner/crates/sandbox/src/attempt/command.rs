@@ -193,6 +193,7 @@ mod tests {
             meta: pairs(meta),
             facts: pairs(&[("traceparent", "00-a-b-01"), ("id", "of another")]),
             payload: Bytes::new(),
+            weight: 1,
             attempt_id: crate::AttemptId {
                 record: 1,
                 session: std::sync::Arc::from("s"),

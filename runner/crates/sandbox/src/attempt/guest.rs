@@ -11,16 +11,17 @@ use wasmtime_wasi::p2::{DynInputStream, DynPollable};
 use wasmtime_wasi::{WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
 
+use super::activity::GuestActivity;
 use super::command::WasiCommandIo;
 use super::direct::GuestHeap;
 use super::log::JobLog;
 use super::preview1::DirectoryListing;
 use super::stop::StopSignal;
+use super::time_spent::TimeSpent;
 use super::wasi_context::LazyWasiContext;
 use crate::capabilities::AttemptCapabilityData;
 use crate::capabilities::files::thread_pools::OpenFiles;
 use crate::journal::SeededRng;
-use crate::limits::cpu_slots::PreemptionFlag;
 use crate::limits::host_usage::HostResourceUsage;
 use crate::limits::limiter::JobMemoryLimiter;
 use crate::limits::ticker::EpochTickGuard;
@@ -35,9 +36,10 @@ pub(crate) struct GuestInstanceData {
     pub(crate) open_files: Option<OpenFiles>,
     /// Directories that a plain program is listing, by their descriptors.
     pub(crate) listings: BTreeMap<i32, DirectoryListing>,
-    pub(crate) deadline: Monotonic,
+    pub(crate) activity: Arc<GuestActivity>,
     pub(crate) tick_guard: EpochTickGuard,
-    pub(crate) preempted: PreemptionFlag,
+    /// Set when the guest has ended.
+    pub(crate) time_spent: TimeSpent,
     pub(crate) stop: StopSignal,
     pub(crate) log: Arc<JobLog>,
     pub(crate) panic: Option<GuestPanicReport>,
@@ -73,7 +75,7 @@ pub(crate) struct AttemptLimiters {
     pub(crate) memory: JobMemoryLimiter,
     pub(crate) usage: HostResourceUsage,
     pub(crate) open_files: Option<OpenFiles>,
-    pub(crate) deadline: Monotonic,
+    pub(crate) activity: Arc<GuestActivity>,
     pub(crate) tick_guard: EpochTickGuard,
     pub(crate) stop: StopSignal,
     pub(crate) log: Arc<JobLog>,
@@ -91,7 +93,7 @@ impl GuestInstanceData {
             memory,
             usage,
             open_files,
-            deadline,
+            activity,
             tick_guard,
             stop,
             log,
@@ -103,9 +105,9 @@ impl GuestInstanceData {
             usage,
             open_files,
             listings: BTreeMap::new(),
-            deadline,
+            activity,
             tick_guard,
-            preempted: PreemptionFlag::default(),
+            time_spent: TimeSpent::default(),
             stop,
             log,
             panic: None,

@@ -11,13 +11,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use hourhand_core::clock;
+use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::effects::HandlerEffects;
 use hourhand_core::outcome::{FailureReason, SandboxOutcome};
-use tokio::time::{Instant, timeout_at};
+use hourhand_util::attempt_clock::AttemptClock;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use wasmtime::{Engine, Store};
 use wasmtime_wasi::{I32Exit, WasiCtxBuilder};
 
+use super::activity::GuestActivity;
+use super::time_slices::TimeSlicer;
 use crate::grants::Grants;
+use crate::limits::core_scheduler::CoreScheduler;
 
 use super::bindings::GuestCallResult;
 use super::bindings::hourhand::job::types::Job;
@@ -38,7 +43,6 @@ use crate::capabilities::gateway::RecordReplayGateway;
 use crate::capabilities::http::webhook::{CONNECT_TIMEOUT, WebhookDeliveryStatus};
 use crate::capabilities::http::{GuestHttpState, HttpLeaseGate, PooledHttpClient};
 use crate::journal::RecordedStep;
-use crate::limits::cpu_slots::CpuSlots;
 use crate::limits::host_usage::{self, HostResourceUsage};
 use crate::limits::limiter::{JobMemoryLimiter, SharedResourceBudget};
 use crate::limits::ticker::EpochTicker;
@@ -82,6 +86,8 @@ pub struct GuestJob {
     pub payload: Bytes,
     /// Identifies the attempt. The guest does not see it.
     pub attempt_id: AttemptId,
+    /// Its kind's share of the cores. The guest does not see it. 0 counts as 1.
+    pub weight: u32,
     /// `None` for a handler without steps.
     pub steps: Option<WorkflowRunHistory>,
 }
@@ -101,6 +107,8 @@ pub struct SandboxAttemptReport {
     pub outcome: SandboxOutcome,
     /// The highest use of memory, in bytes.
     pub memory_bytes_peak: u64,
+    /// `None` if the handler has not started.
+    pub cpu: Option<CpuUsage>,
     /// Jobs and state that are committed with its completion. `None` for every other end.
     pub effects: Option<Box<HandlerEffects>>,
     /// What became of a webhook's request. `None` if the attempt shows nothing about a server.
@@ -119,6 +127,7 @@ impl SandboxAttemptReport {
         Self {
             outcome,
             memory_bytes_peak: 0,
+            cpu: None,
             effects: None,
             delivery: None,
             step: None,
@@ -134,9 +143,9 @@ pub(crate) struct SharedSandboxResources {
     /// Memory and open files of all jobs.
     pub(crate) memory_budget: Arc<SharedResourceBudget>,
     pub(crate) file_budget: Arc<SharedResourceBudget>,
-    pub(crate) cpu_slots: CpuSlots,
-    /// The CPU slots and the separate memory budget of background runs (replays).
-    pub(crate) background_cpu_slots: CpuSlots,
+    pub(crate) cores: Arc<CoreScheduler>,
+    /// The one core and the separate memory budget of background runs (replays).
+    pub(crate) background_cores: Arc<CoreScheduler>,
     pub(crate) background_memory_budget: Arc<SharedResourceBudget>,
     pub(crate) ticker: EpochTicker,
     pub(crate) file_thread_pools: FileThreadPools,
@@ -146,7 +155,7 @@ pub(crate) struct SharedSandboxResources {
 
 impl Sandbox {
     /// Runs one job in a fresh instance that reaches nothing outside. Never panics, and takes at most a moment longer
-    /// than its timeout. Call it on the guest runtime: a guest that computes holds its thread for 10 ms at a time.
+    /// than its timeout and its waits for a core. Call it on the guest runtime: a guest holds its thread for up to 10 ms.
     pub async fn run(
         &self,
         module: &HandlerModule,
@@ -181,29 +190,31 @@ impl Sandbox {
             return SandboxAttemptReport::before_start(classify::outcome_from_stop(reason));
         }
 
-        begin_scrubbing(module, &job, &mut access, &log);
-        let recorder = access.recorder.clone();
-        let gateway = RecordReplayGateway::new(access, &shared.network);
-
         let timeout = Duration::from_millis(limits.timeout_ms.max(1));
-        let connect_time = if gateway.grants.webhook.is_some() {
+        let connect_time = if access.grants.webhook.is_some() {
             CONNECT_TIMEOUT
         } else {
             Duration::ZERO
         };
-        let deadline = clock::monotonic() + connect_time + timeout;
+
+        begin_scrubbing(module, &job, &mut access, &log);
+        let started_at = clock::monotonic();
+        let activity = GuestActivity::until(started_at + connect_time + timeout);
+        if let Some(sql) = &access.sql {
+            sql.use_clock(&activity.clock);
+        }
+
+        let recorder = access.recorder.clone();
+        let gateway = RecordReplayGateway::new(access, &shared.network);
         let tick_guard = shared.ticker.register_guest();
 
         let is_replay = recorder
             .as_ref()
             .is_some_and(|recorder| recorder.is_replay());
-        let (cpu_slots, memory_budget) = if is_replay {
-            (
-                &shared.background_cpu_slots,
-                &shared.background_memory_budget,
-            )
+        let (cores, memory_budget) = if is_replay {
+            (&shared.background_cores, &shared.background_memory_budget)
         } else {
-            (&shared.cpu_slots, &shared.memory_budget)
+            (&shared.cores, &shared.memory_budget)
         };
         let memory = JobMemoryLimiter::new(Arc::clone(memory_budget), limits.memory_bytes);
 
@@ -222,7 +233,6 @@ impl Sandbox {
                 ))
             }
         };
-        let hard_deadline = Instant::from_std(deadline + CHECKPOINT_GRACE);
 
         let grants = &gateway.grants;
         let mut file_threads = None;
@@ -236,7 +246,8 @@ impl Sandbox {
                 &log,
             ));
             if !grants.dirs.is_empty() {
-                match open_dirs(shared, module, grants, wasi, hard_deadline, &stop).await {
+                let deadline = hard_deadline(&activity.clock);
+                match open_dirs(shared, module, grants, wasi, deadline, &stop).await {
                     Ok((wasi_with_dirs, threads)) => {
                         wasi = wasi_with_dirs;
                         file_threads = Some(threads);
@@ -250,7 +261,7 @@ impl Sandbox {
         // The block keeps the parts of the store out of this function's future.
         let mut store = {
             let http =
-                GuestHttpState::new(&shared.http_lease_gate, &gateway, module, deadline, &log);
+                GuestHttpState::new(&shared.http_lease_gate, &gateway, module, &activity, &log);
             let capabilities = AttemptCapabilityData::new(gateway, http, &job);
             let needs_accounting = host_usage::needs_accounting(module, &capabilities);
             let usage = HostResourceUsage::new(Arc::clone(&shared.file_budget), needs_accounting);
@@ -259,7 +270,7 @@ impl Sandbox {
                 memory,
                 usage,
                 open_files,
-                deadline,
+                activity: Arc::clone(&activity),
                 tick_guard,
                 stop: stop.clone(),
                 log,
@@ -270,21 +281,28 @@ impl Sandbox {
             new_store(&shared.engine, state, limits)
         };
 
-        let preempted = store.data().preempted.clone();
         let deadline_ms = wall_deadline_ms(timeout, recorder.as_deref());
-        let guest = cpu_slots.schedule(
-            preempted,
-            call_entry_point(&mut store, module, &job, limits, deadline_ms),
-        );
-        let guest = with_thread_pool(file_threads.as_deref(), guest);
+        let guest = Box::pin(async {
+            let call = pin!(call_entry_point(
+                &mut store,
+                module,
+                &job,
+                limits,
+                deadline_ms
+            ));
+            with_thread_pool(file_threads.as_deref(), call).await
+        });
+
+        let mut slicer = TimeSlicer::new(cores, &job, &activity, started_at);
         let ended = wait_for_end(
-            pin!(AssertUnwindSafe(guest).catch_unwind()),
-            hard_deadline,
+            pin!(AssertUnwindSafe(slicer.run(guest)).catch_unwind()),
+            &activity.clock,
             &stop,
         )
         .await;
 
         let state = store.data_mut();
+        state.time_spent = slicer.finish();
         module.record_peak_usage(state.memory.requested_peak(), state.usage.files_wanted());
         let report = build_report(ended, state, limits);
 
@@ -292,7 +310,8 @@ impl Sandbox {
             // Close the files on the file-call threads, because closing can block as long as a read.
             let wasi = std::mem::replace(&mut *state.wasi, WasiCtxBuilder::new().build_p1());
             let grace_end = Instant::from_std(clock::monotonic() + CANCEL_GRACE);
-            Box::pin(open_files.close(wasi, hard_deadline.min(grace_end))).await;
+            let deadline = hard_deadline(&activity.clock).min(grace_end);
+            Box::pin(open_files.close(wasi, deadline)).await;
         }
 
         // wasmtime's code drops the instance: a panic there must not end the worker.
@@ -346,6 +365,7 @@ fn build_report(
     SandboxAttemptReport {
         outcome,
         memory_bytes_peak,
+        cpu: Some(state.time_spent.cpu_usage()),
         effects,
         delivery,
         step: end.new_step,
@@ -441,7 +461,7 @@ async fn open_dirs(
 /// Waits for the guest's call to return, for its timeout, or for a stop.
 async fn wait_for_end<F>(
     mut guest: Pin<&mut F>,
-    hard_deadline: Instant,
+    attempt_clock: &AttemptClock,
     stop: &StopSignal,
 ) -> GuestCallEnd
 where
@@ -449,9 +469,8 @@ where
 {
     let reason = tokio::select! {
         biased;
-        called = timeout_at(hard_deadline, &mut guest) => {
-            return called.map_or(GuestCallEnd::TimedOut, end_of_call);
-        }
+        called = &mut guest => return end_of_call(called),
+        () = timed_out(attempt_clock) => return GuestCallEnd::TimedOut,
         reason = stop.stopped() => reason,
     };
     if !stop.has_cancel_grace() {
@@ -459,10 +478,26 @@ where
     }
 
     let grace_end = Instant::from_std(clock::monotonic() + CANCEL_GRACE + CHECKPOINT_GRACE);
-    match timeout_at(hard_deadline.min(grace_end), guest).await {
+    match timeout_at(hard_deadline(attempt_clock).min(grace_end), guest).await {
         Ok(called) => end_of_call(called),
         Err(_) => GuestCallEnd::Stopped(reason),
     }
+}
+
+/// Resolves when the attempt has used up its time. Each pause of its clock moves that moment.
+async fn timed_out(attempt_clock: &AttemptClock) {
+    loop {
+        let deadline = hard_deadline(attempt_clock);
+        if clock::monotonic() >= deadline.into_std() {
+            return;
+        }
+        sleep_until(deadline).await;
+    }
+}
+
+/// When the future of a guest is dropped, if no checkpoint has stopped it.
+fn hard_deadline(attempt_clock: &AttemptClock) -> Instant {
+    Instant::from_std(attempt_clock.deadline() + CHECKPOINT_GRACE)
 }
 
 fn end_of_call(called: std::thread::Result<GuestCallResult>) -> GuestCallEnd {
@@ -534,7 +569,7 @@ async fn call_entry_point(
     }
 }
 
-/// The time in milliseconds since 1970 at which an attempt that begins now is stopped.
+/// The earliest time at which an attempt that begins now times out, in milliseconds since 1970.
 fn wall_deadline_ms(timeout: Duration, recorder: Option<&JournalRecorder>) -> u64 {
     let real_ms = clock::wall_ms().saturating_add(timeout.as_millis() as u64);
     recorder.map_or(real_ms, |recorder| recorder.deadline_ms(real_ms))

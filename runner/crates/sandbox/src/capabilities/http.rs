@@ -33,12 +33,12 @@ mod tests;
 
 use std::sync::Arc;
 
-use hourhand_core::clock::Monotonic;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use wasmtime_wasi_http::WasiHttpCtx;
 
 use crate::HandlerFileFormat;
+use crate::attempt::activity::GuestActivity;
 use crate::attempt::log::JobLog;
 use crate::capabilities::HostLinkers;
 use crate::capabilities::gateway::RecordReplayGateway;
@@ -86,7 +86,7 @@ pub(crate) struct WasiHttpSendHooks {
     io_runtime: Option<Handle>,
     gateway: Arc<RecordReplayGateway>,
     module: HandlerModule,
-    deadline: Monotonic,
+    activity: Arc<GuestActivity>,
     log: Arc<JobLog>,
     /// Created at the first request: most jobs send none.
     requests: Option<HttpContextAndTasks>,
@@ -115,7 +115,7 @@ impl GuestHttpState {
         lease_gate: &Arc<HttpLeaseGate>,
         gateway: &Arc<RecordReplayGateway>,
         module: &HandlerModule,
-        deadline: Monotonic,
+        activity: &Arc<GuestActivity>,
         log: &Arc<JobLog>,
     ) -> Self {
         let mut context = WasiHttpCtx::new();
@@ -126,7 +126,7 @@ impl GuestHttpState {
             io_runtime: (!gateway.grants.dirs.is_empty()).then(|| lease_gate.io_runtime()),
             gateway: Arc::clone(gateway),
             module: module.clone(),
-            deadline,
+            activity: Arc::clone(activity),
             log: Arc::clone(log),
             requests: None,
             step_check: HttpOutsideStepCheck::Allowed,
@@ -183,7 +183,7 @@ impl WasiHttpSendHooks {
                 Arc::clone(&self.lease_gate),
                 Arc::clone(&self.gateway),
                 manifest,
-                self.deadline,
+                Arc::clone(&self.activity),
                 Arc::clone(&self.log),
             );
 

@@ -1,5 +1,7 @@
 //! Features and limits of the kernel that the sandbox uses.
 
+use std::time::Duration;
+
 /// Half of the usual limit on open files, for when the real one cannot be read.
 const JOB_FILES_FALLBACK: u64 = 512;
 
@@ -25,4 +27,18 @@ pub(crate) fn job_files_max() -> u64 {
     } else {
         JOB_FILES_FALLBACK
     }
+}
+
+/// The CPU time that the calling thread has used.
+pub(crate) fn thread_cpu_time() -> Duration {
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
+    // SAFETY: the pointer is to a timespec of ours, which the call fills.
+    let status = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
+    // With a clock that stands still, an endless loop would never end. The panic fails its attempt.
+    assert_eq!(status, 0, "the kernel has no CPU clock for threads");
+
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use async_trait::async_trait;
 use hourhand_core::clock::monotonic;
+use hourhand_util::attempt_clock::AttemptClock;
 
 use super::{DatabaseAttempt, DatabaseAttemptState};
 use crate::database::Database;
@@ -266,7 +267,7 @@ impl DatabaseAttempt {
             dialect,
             access,
             statement,
-            query,
+            mut query,
         } = outgoing;
         let is_read_only = access == DatabaseAccess::Read;
         let had_committed = self.has_committed();
@@ -286,6 +287,7 @@ impl DatabaseAttempt {
             };
             let slot = state.session.insert(slot);
             self.check_lease()?;
+            query.limits = self.current_limits(query.limits);
 
             let was_usable = slot.is_usable();
             self.has_committed
@@ -369,7 +371,11 @@ impl DatabaseAttempt {
             return Err(StatementError::invalid(statement_after_failure(error)));
         }
 
-        let rows = transaction.run(outgoing.query).await?;
+        let mut query = outgoing.query;
+        query.limits = self.current_limits(query.limits);
+        transaction.clock = self.clock.get().cloned();
+
+        let rows = transaction.run(query).await?;
         transaction.statement_error = None;
         Ok(rows)
     }
@@ -407,6 +413,14 @@ impl DatabaseAttempt {
         answer.map_err(StatementError::ForHandler)
     }
 
+    /// A statement's limits after its wait for a connection, which has moved the deadline.
+    fn current_limits(&self, mut limits: StatementLimits) -> StatementLimits {
+        if let Some(clock) = self.clock.get() {
+            limits.deadline = clock.deadline();
+        }
+        limits
+    }
+
     /// Converts a driver's error for the handler: masks the parameters, and adds advice.
     fn handler_error(
         &self,
@@ -441,6 +455,10 @@ impl SqlExecutor for DatabaseAttempt {
         self.databases.get(grant.settings.as_ref()?).dialect().ok()
     }
 
+    fn use_clock(&self, clock: &AttemptClock) {
+        self.clock.get_or_init(|| clock.clone());
+    }
+
     async fn run(
         &self,
         grant: &DatabaseGrant,
@@ -461,7 +479,6 @@ impl SqlExecutor for DatabaseAttempt {
             .route_statement(&database, grant.access, statement, limits, state)
             .await;
         state.unanswered = None;
-        state.has_answers = true;
 
         let error = match answer {
             Ok(rows) => return Ok(rows),
@@ -469,7 +486,9 @@ impl SqlExecutor for DatabaseAttempt {
             Err(
                 StatementError::ForHandler(_)
                 | StatementError::EndsAttempt(DatabaseAttemptVerdict::Retry(_)),
-            ) if monotonic() >= limits.deadline => std::future::pending().await,
+            ) if monotonic() >= self.current_limits(limits).deadline => {
+                std::future::pending().await
+            }
             Err(StatementError::ForHandler(error)) => {
                 self.handler_error(error, grant.access, statement)
             }

@@ -10,8 +10,8 @@ use hourhand_core::job::ConcurrencyKey;
 use hourhand_core::names::Name;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
-    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimReply, ClaimRequest, ClaimedJob, JobKeyAssignment,
-    Lane, LaneClaimRequest, LaneNextDue, Lease, SessionId, StoreError,
+    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimReply, ClaimRequest, ClaimedJob, HeldSlots,
+    JobKeyAssignment, Lane, LaneClaimRequest, LaneNextDue, Lease, SessionId, StoreError,
 };
 
 use self::fairness::{DueTimeRange, select_fairly};
@@ -43,12 +43,21 @@ impl ClaimJobs for SqliteStore {
     }
 
     async fn claim(&self, request: &ClaimRequest) -> Result<ClaimReply, StoreError> {
+        self.claim_for_runner(request, &HeldSlots::default()).await
+    }
+
+    async fn claim_for_runner(
+        &self,
+        request: &ClaimRequest,
+        held: &HeldSlots,
+    ) -> Result<ClaimReply, StoreError> {
         check_claim(request)?;
         let request = request.clone();
+        let held = held.clone();
         // No need to wait for the disk: if a power failure loses the lease, the job is still in its lane.
         let claimed = self
             .database
-            .write(NeedsFsync::No, move |tx| claim(tx, &request))
+            .write(NeedsFsync::No, move |tx| claim(tx, &request, &held))
             .await?;
         Ok(ClaimReply {
             answered_us: self.database.pool.clock.latest_us(),
@@ -73,6 +82,7 @@ struct ClaimableLane {
     name: Lane,
     max_attempts: u32,
     attempts_cap: Option<u32>,
+    held_slots: usize,
     /// The index of its kind in `kinds`.
     kind_index: usize,
     /// The first due time of each part.
@@ -90,6 +100,7 @@ struct KindClaimQuota {
     /// The first lane of the request that has this kind and these limits.
     first_request_index: usize,
     weight: usize,
+    held_slots: usize,
     /// How many more of its jobs this claim may take.
     remaining: usize,
     /// Its limits over all runners.
@@ -144,6 +155,7 @@ impl KindClaimQuota {
         wanted: &LaneClaimRequest,
         name: &Name,
         request_index: usize,
+        held: &HeldSlots,
     ) -> Result<Self, StoreError> {
         let limiter = wanted
             .fleet
@@ -156,20 +168,21 @@ impl KindClaimQuota {
         Ok(Self {
             first_request_index: request_index,
             weight: wanted.weight.max(1) as usize,
+            held_slots: held.of_kind(name) as usize,
             remaining,
             limiter,
         })
     }
 }
 
-fn claim(tx: &Tx<'_>, request: &ClaimRequest) -> Result<ClaimReply, StoreError> {
+fn claim(tx: &Tx<'_>, request: &ClaimRequest, held: &HeldSlots) -> Result<ClaimReply, StoreError> {
     let mut beat = session_beat(tx, &request.session)?;
     let has_lost_writes = beat < request.beat;
     if has_lost_writes || tx.is_correcting_clock {
         return Ok(empty_claim(tx, request, beat));
     }
 
-    let (mut lanes, mut kinds) = claimable_lanes(tx, request)?;
+    let (mut lanes, mut kinds) = claimable_lanes(tx, request, held)?;
     let candidates = select_candidates(tx, request, &lanes, &mut kinds)?;
     let (jobs, damaged) = lease_candidates(tx, request, &lanes, &kinds, &candidates)?;
 
@@ -326,6 +339,7 @@ pub(crate) fn is_paused(tx: &Tx<'_>, queue: i64) -> Result<bool, StoreError> {
 fn claimable_lanes(
     tx: &Tx<'_>,
     request: &ClaimRequest,
+    held: &HeldSlots,
 ) -> Result<(Vec<ClaimableLane>, Vec<KindClaimQuota>), StoreError> {
     let mut lanes = Vec::<ClaimableLane>::with_capacity(request.lanes.len());
     let mut kinds = Vec::<KindClaimQuota>::new();
@@ -360,7 +374,13 @@ fn claimable_lanes(
         let kind_index = match known_kind {
             Some(index) => index,
             None => {
-                kinds.push(KindClaimQuota::new(tx, wanted, &kind_name, request_index)?);
+                kinds.push(KindClaimQuota::new(
+                    tx,
+                    wanted,
+                    &kind_name,
+                    request_index,
+                    held,
+                )?);
                 kinds.len() - 1
             }
         };
@@ -394,6 +414,7 @@ fn claimable_lanes(
             name,
             max_attempts: wanted.max_attempts,
             attempts_cap: wanted.attempts_cap,
+            held_slots: held.of_lane(&wanted.lane) as usize,
             kind_index,
             heads,
             keyed_lane_index: None,

@@ -297,3 +297,24 @@ async fn a_full_runner_waits_for_a_quarter_of_its_slots_but_not_forever() {
     }
     full.wait_for_free_slots(Duration::from_millis(1)).await;
 }
+
+#[tokio::test]
+async fn neither_due_nor_prefetched_jobs_of_a_busy_kind_take_reserved_slots() {
+    let [busy, other] = ["k", "other"].map(|kind| Name::new(kind).unwrap());
+    let in_flight = InFlightJobs::new(32);
+    in_flight.set_reserve(SlotReserve::new(32, &[(&busy, None), (&other, None)]));
+    assert_eq!(in_flight.claim_capacity().due, 30);
+
+    in_flight.prefetch(&job(99, 0, 0));
+    let started = (0..32).filter(|token| in_flight.try_start(&job(*token, 0, 0)));
+    assert_eq!(started.count(), 30);
+    assert!(matches!(
+        in_flight.take_due(99),
+        DuePrefetchedJobAction::Release(_)
+    ));
+
+    let capacity = in_flight.claim_capacity();
+    assert_eq!((capacity.due, capacity.is_reserved), (2, true));
+    assert_eq!(in_flight.share_of_reserve(&other, 2), 1);
+    assert_eq!(in_flight.held_slots().of_kind(&busy), 30);
+}

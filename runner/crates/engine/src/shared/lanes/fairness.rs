@@ -1,10 +1,10 @@
 //! Picks the lanes for a claim fairly: kinds take turns by their weights, and the queues of each
-//! kind take turns too.
+//! kind take turns too. These turns decide among those that hold equally many slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use hourhand_core::names::Name;
-use hourhand_store::{ClaimedJob, Lane, LaneClaimRequest};
+use hourhand_store::{ClaimedJob, HeldSlots, Lane, LaneClaimRequest};
 
 use super::{KindLanes, LaneDueState, LaneScheduler};
 
@@ -15,6 +15,15 @@ pub(crate) struct LaneSelection {
     pub(crate) has_skipped_kinds: bool,
     /// Some of the skipped kinds have due jobs.
     pub(crate) has_skipped_due_jobs: bool,
+}
+
+/// Puts the kinds first that hold the fewest slots for their weights. The store shares a claim in rounds of
+/// `weight` jobs, so this order decides within a round.
+pub(crate) fn sort_by_held_slots(lanes: &mut [LaneClaimRequest], held: &HeldSlots) {
+    lanes.sort_by_cached_key(|claim| {
+        let millionths = u64::from(held.of_kind(&claim.lane.kind)) * 1_000_000;
+        millionths / u64::from(claim.weight)
+    });
 }
 
 impl LaneScheduler {

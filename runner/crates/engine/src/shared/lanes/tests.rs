@@ -475,3 +475,16 @@ fn a_head_signal_moves_the_check_to_the_next_job() {
     lanes.on_claim_reply(&window.lanes, &[head(900)], &[], 0, true);
     assert_eq!(lanes.next_check_ms(), Some(800), "its own look is newer");
 }
+
+#[test]
+fn the_kind_with_the_fewest_slots_for_its_weight_comes_first() {
+    let mut lanes = lanes(&[("a", 1, 50), ("b", 1, 100), ("c", 1, 1)]);
+    let mut held = hourhand_store::HeldSlots::default();
+    for kind in ["a", "a", "b", "b", "b", "c"] {
+        held.add(&name(kind), &name("q"));
+    }
+
+    let mut window = lanes.select_lanes(64, unlimited);
+    fairness::sort_by_held_slots(&mut window.lanes, &held);
+    assert_eq!(queues_of(&window), ["b-0", "a-0", "c-0"]);
+}

@@ -48,6 +48,19 @@ impl ServedHandlers {
         in_use
     }
 
+    /// Records for each database whether several served kinds use it.
+    pub(crate) fn mark_shared_databases(&self) {
+        let snapshot = self.registry.snapshot();
+
+        for (database, _) in self.databases_in_use() {
+            let users = snapshot.handlers().filter(|(kind, handler)| {
+                let mut grants = handler.grants.sql.iter();
+                self.allows_kind(kind) && grants.any(|grant| grant.name == *database.name())
+            });
+            database.set_shared(users.count() > 1);
+        }
+    }
+
     /// The served kinds that wait for a database, each with its first unavailable one.
     pub(crate) fn waiting_for_databases(&self) -> Vec<KindAwaitingDatabase> {
         let snapshot = self.registry.snapshot();
@@ -83,7 +96,7 @@ impl ServedHandlers {
                 return 0;
             }
 
-            let reserved = match access {
+            let claimed = match access {
                 DatabaseAccess::Write if !handler.has_steps => {
                     self.count_writing_jobs(&database, in_flight)
                 }
@@ -91,7 +104,14 @@ impl ServedHandlers {
                     usage.waiting
                 }
             };
-            pool_capacity(usage, reserved, in_flight.slots()) as u32
+            let capacity = pool_capacity(usage, claimed, in_flight.slots());
+
+            let may_use_reserve =
+                usage.busy < usage.max && in_flight.active_count(&handler.kind) == 0;
+            if may_use_reserve {
+                return capacity.max(usage.reserve) as u32;
+            }
+            capacity as u32
         });
         capacities.min()
     }
@@ -113,11 +133,11 @@ impl ServedHandlers {
     }
 }
 
-/// How many jobs may be claimed for a connection pool that `reserved` jobs already count on.
+/// How many jobs may be claimed for a connection pool that `claimed` jobs already count on.
 ///
 /// While transactions are short, the runner claims more jobs than there are connections, in
 /// batches. So no connection waits for a claim, and the store gets fewer calls.
-fn pool_capacity(usage: PoolUsage, reserved: usize, slots: usize) -> usize {
+fn pool_capacity(usage: PoolUsage, claimed: usize, slots: usize) -> usize {
     let are_transactions_short = usage.recent_returns > usage.max;
     let extra_jobs = if are_transactions_short {
         usage.recent_returns.min(slots / 2)
@@ -125,7 +145,7 @@ fn pool_capacity(usage: PoolUsage, reserved: usize, slots: usize) -> usize {
         0
     };
 
-    let capacity = (usage.max + extra_jobs).saturating_sub(reserved);
+    let capacity = (usage.max - usage.reserve + extra_jobs).saturating_sub(claimed);
     let min_batch = extra_jobs / 2;
     if capacity >= min_batch { capacity } else { 0 }
 }
@@ -136,13 +156,13 @@ mod tests {
 
     #[test]
     fn more_jobs_than_connections_are_claimed_only_while_those_come_back_quickly() {
-        let at = |recent_returns, reserved| {
+        let at = |recent_returns, claimed| {
             let usage = PoolUsage {
                 max: 10,
                 recent_returns,
                 ..PoolUsage::default()
             };
-            pool_capacity(usage, reserved, 128)
+            pool_capacity(usage, claimed, 128)
         };
 
         assert_eq!([at(0, 0), at(10, 9), at(10, 10), at(0, 50)], [10, 1, 0, 0]);

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use hourhand_core::clock::{self, Monotonic};
+use hourhand_core::clock;
 use http::{HeaderMap, Method, Request};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wasmtime_wasi_http::{Error, RequestOptions};
 
+use crate::attempt::activity::GuestActivity;
 use crate::attempt::log::JobLog;
 use crate::capabilities::gateway::RecordReplayGateway;
 use crate::grants::HttpGrant;
@@ -37,7 +38,7 @@ pub(crate) struct AttemptHttpTracker {
     pub(super) gateway: Arc<RecordReplayGateway>,
     /// The file name of the handler's manifest.
     pub(super) manifest: String,
-    deadline: Monotonic,
+    pub(super) activity: Arc<GuestActivity>,
     log: Arc<JobLog>,
     requests: AtomicU32,
     /// Requests over the limit.
@@ -67,7 +68,7 @@ impl AttemptHttpTracker {
         lease_gate: Arc<HttpLeaseGate>,
         gateway: Arc<RecordReplayGateway>,
         manifest: String,
-        deadline: Monotonic,
+        activity: Arc<GuestActivity>,
         log: Arc<JobLog>,
     ) -> Self {
         let connections_max = gateway.grants.http.connections_max.max(1) as usize;
@@ -77,7 +78,7 @@ impl AttemptHttpTracker {
             lease_gate,
             gateway,
             manifest,
-            deadline,
+            activity,
             log,
             requests: AtomicU32::new(0),
             refused: AtomicU32::new(0),
@@ -311,7 +312,8 @@ impl AttemptHttpTracker {
 
     /// The time until the job's timeout.
     pub(super) fn time_left(&self) -> Duration {
-        self.deadline.saturating_duration_since(clock::monotonic())
+        let deadline = self.activity.clock.deadline();
+        deadline.saturating_duration_since(clock::monotonic())
     }
 
     /// The timeouts that the guest set, capped at the grant's timeout.

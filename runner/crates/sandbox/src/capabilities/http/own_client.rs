@@ -14,6 +14,7 @@ use super::body::GuestRequestBody;
 use super::job_requests::AttemptHttpTracker;
 use super::target::RequestTarget;
 use super::{HttpLeaseGate, HttpProxy, PooledHttpClient, send};
+use crate::attempt::activity::GuestActivity;
 use crate::capabilities::gateway::RecordReplayGateway;
 use crate::grants::{Grants, HttpGrant};
 use crate::{AttemptGrantsAndServices, JobLog};
@@ -126,7 +127,7 @@ impl RunnerHttpClient {
             Arc::clone(&self.lease_gate),
             RecordReplayGateway::new(access, &self.network),
             String::new(),
-            deadline,
+            GuestActivity::until(deadline),
             Arc::new(JobLog::new(0)),
         ))
     }

@@ -14,6 +14,7 @@ use super::body::GuestRequestBody;
 use super::job_requests::AttemptHttpTracker;
 use super::send;
 use super::webhook::{WebhookOutcomeHeader, is_proxy_timeout};
+use crate::attempt::activity::GuestActivity;
 use crate::capabilities::gateway::RecordReplayGateway;
 use crate::grants::Grants;
 use crate::{AttemptGrantsAndServices, HandlerModule, JobLog, Sandbox};
@@ -59,7 +60,7 @@ impl Sandbox {
             Arc::clone(lease_gate),
             RecordReplayGateway::new(access, &self.shared.network),
             grants.manifest_file_for(module.name()),
-            clock::monotonic() + PROBE_TIMEOUT,
+            GuestActivity::until(clock::monotonic() + PROBE_TIMEOUT),
             Arc::new(JobLog::new(0)),
         );
 

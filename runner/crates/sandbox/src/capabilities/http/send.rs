@@ -31,6 +31,7 @@ pub(super) async fn send(
     request: Box<Request<GuestRequestBody>>,
     options: Option<RequestOptions>,
 ) -> Result<Response<ResponseBody>, HttpRequestError> {
+    job.activity.begin_request();
     let mut reporter = HttpRequestEndReporter {
         job,
         method: request.method().clone(),
@@ -90,8 +91,10 @@ impl HttpRequestEndReporter {
 }
 
 impl Drop for HttpRequestEndReporter {
-    /// Hides the values of a request that has not ended, for example after its timeout.
     fn drop(&mut self) {
+        self.job.activity.end_request();
+
+        // Hides the values of a request that has not ended, for example after its timeout.
         if let Some(exchange) = &self.exchange {
             exchange.learn_hidden_values();
         }

@@ -22,6 +22,7 @@ use super::client::HttpLeaseGate;
 use super::job_requests::{AttemptHttpTracker, RequestTimeouts};
 use super::network::PooledHttpClient;
 use super::wasi::relay_request;
+use crate::attempt::activity::GuestActivity;
 use crate::capabilities::gateway::RecordReplayGateway;
 use crate::grants::{Grants, HttpGrant, HttpScheme, OriginPattern};
 use crate::{AttemptGrantsAndServices, JobLog};
@@ -74,7 +75,7 @@ fn handler_context(
         lease_gate,
         RecordReplayGateway::new(access, network),
         format!("{handler}.toml"),
-        deadline,
+        GuestActivity::until(deadline),
         log,
     ))
 }
@@ -160,7 +161,7 @@ async fn waiting_for_a_connection_fails_at_the_job_timeout() {
         lease_gate,
         Arc::clone(&base.gateway),
         String::new(),
-        deadline,
+        GuestActivity::until(deadline),
         Arc::clone(&log),
     ));
 

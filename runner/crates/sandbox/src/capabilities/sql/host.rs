@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use hourhand_core::outcome::capped;
 use hourhand_sql::{
-    ANSWER_BYTES_MAX, DatabaseGrant, DbError, OversizeResultPolicy, ResultSet, SqlCallError,
-    SqlDialect, SqlValue, Statement, StatementLimits,
+    ANSWER_BYTES_MAX, DatabaseAccess, DatabaseGrant, DbError, OversizeResultPolicy, ResultSet,
+    SqlCallError, SqlDialect, SqlValue, Statement, StatementLimits,
 };
 
 use super::log::{self, StatementResult};
@@ -175,14 +175,20 @@ async fn send_statement(
     let mut call = SqlStatementCall {
         grant,
         limits: StatementLimits {
-            deadline: guest.deadline,
+            deadline: guest.activity.clock.deadline(),
             bytes_max,
             oversize,
         },
         journal_index: None,
     };
-    let rows = gateway.call(&mut call, statement).await??;
 
+    guest
+        .activity
+        .begin_statement(grant.access == DatabaseAccess::Write);
+    let answer = gateway.call(&mut call, statement).await;
+    guest.activity.end_statement();
+
+    let rows = answer??;
     reserve_reply_buffer(guest, log::rows_bytes(&rows) as u64).map_err(StatementError::Trap)?;
     Ok(rows)
 }

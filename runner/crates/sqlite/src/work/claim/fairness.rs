@@ -6,7 +6,7 @@ use hourhand_store::StoreError;
 
 use super::{ClaimCandidate, ClaimableLane, KindClaimQuota};
 use crate::file::tx::{Tx, is_keyed_lane};
-use crate::tables::fair_share::{interleave, take_round_robin};
+use crate::tables::fair_share::{JobSource, interleave, take_round_robin};
 use crate::tables::gates::FleetWideKindLimiter;
 
 /// The due times later than `after_ms`, up to and including `until_ms`.
@@ -55,23 +55,19 @@ pub(super) fn select_fairly(
     let mut take_from_kind = |kind: &mut KindWithDueLanes, quota: usize| {
         let remaining = &mut kinds[kind.kind_index].remaining;
         let quota = quota.min(*remaining);
-        let taken = take_round_robin(&mut kind.lane_indexes, quota, |_| 1, &mut take_from_lane)?;
+        let taken = take_round_robin(&mut kind.lanes, quota, &mut take_from_lane)?;
         *remaining -= taken;
         Ok(taken)
     };
-    let total = take_round_robin(
-        &mut due_kinds.clone(),
-        limit,
-        |kind| kind.weight,
-        &mut take_from_kind,
-    )?;
+    let total = take_round_robin(&mut due_kinds.clone(), limit, &mut take_from_kind)?;
 
     // Interleave the lanes of each kind equally, and then the kinds by weight.
     let taken_by_kind = due_kinds.into_iter().map(|kind| {
         let lists = kind
-            .lane_indexes
+            .item
+            .lanes
             .iter()
-            .filter_map(|lane_index| taken_by_lane.remove(lane_index))
+            .filter_map(|lane| taken_by_lane.remove(&lane.item))
             .map(|taken| (1, taken));
         (kind.weight, interleave(lists.collect()))
     });
@@ -102,8 +98,8 @@ fn may_have_candidates(
 #[derive(Clone)]
 struct KindWithDueLanes {
     kind_index: usize,
-    weight: usize,
-    lane_indexes: Vec<usize>,
+    /// Each has the index of its lane.
+    lanes: Vec<JobSource<usize>>,
 }
 
 /// Reads the entries in one part and time range of a claim's lanes.
@@ -125,22 +121,30 @@ impl ClaimCandidateReader<'_> {
     }
 
     /// The kinds in the order of the request, each with its lanes that may have entries.
-    fn group_lanes_by_kind(&self, kinds: &[KindClaimQuota]) -> Vec<KindWithDueLanes> {
-        let mut groups: Vec<KindWithDueLanes> = Vec::new();
+    fn group_lanes_by_kind(&self, kinds: &[KindClaimQuota]) -> Vec<JobSource<KindWithDueLanes>> {
+        let mut groups: Vec<JobSource<KindWithDueLanes>> = Vec::new();
         for (lane_index, lane) in self.lanes.iter().enumerate() {
             if lane.is_merged || self.eligible_sources(lane_index).next().is_none() {
                 continue;
             }
 
+            let source = JobSource {
+                item: lane_index,
+                weight: 1,
+                turns_to_skip: lane.held_slots,
+            };
             match groups
                 .iter_mut()
-                .find(|group| group.kind_index == lane.kind_index)
+                .find(|group| group.item.kind_index == lane.kind_index)
             {
-                Some(group) => group.lane_indexes.push(lane_index),
-                None => groups.push(KindWithDueLanes {
-                    kind_index: lane.kind_index,
+                Some(group) => group.item.lanes.push(source),
+                None => groups.push(JobSource {
+                    item: KindWithDueLanes {
+                        kind_index: lane.kind_index,
+                        lanes: vec![source],
+                    },
                     weight: kinds[lane.kind_index].weight,
-                    lane_indexes: vec![lane_index],
+                    turns_to_skip: kinds[lane.kind_index].held_slots,
                 }),
             }
         }

@@ -1,0 +1,201 @@
+//! Runs a guest in time slices, and measures where its time goes.
+//!
+//! A slice lasts until the next tick. A checkpoint then preempts the guest, which waits for a turn at a core while the
+//! clock of its timeout is paused.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hourhand_core::clock::{Monotonic, monotonic};
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::task::{block_in_place, yield_now};
+
+use super::activity::GuestActivity;
+use super::time_spent::{COMPUTING_MIN, TimeSpent, WaitCause};
+use crate::GuestJob;
+use crate::limits::core_demand::GuestDemand;
+use crate::limits::core_scheduler::{CoreScheduler, CoreTurn, TurnRank};
+use crate::limits::kernel::thread_cpu_time;
+
+#[cfg(test)]
+mod tests;
+
+/// The thread's CPU clock costs a system call. So until a guest has used this much, its time on a thread counts as CPU time.
+const EXACT_CPU_TIME_FROM: Duration = Duration::from_millis(1);
+
+pub(super) struct TimeSlicer<'a> {
+    scheduler: &'a Arc<CoreScheduler>,
+    job: &'a GuestJob,
+    activity: &'a GuestActivity,
+    started_at: Monotonic,
+    demand: GuestDemand<'a>,
+    turn: Option<CoreTurn>,
+    wait: Option<OpenWait>,
+    spent: TimeSpent,
+    /// The CPU time since the guest last waited in a call.
+    cpu_since_call: Duration,
+}
+
+enum OpenWait {
+    ForCore {
+        since: Monotonic,
+    },
+    /// `since` is without the pauses of the attempt's clock.
+    InCall {
+        cause: WaitCause,
+        since: Monotonic,
+    },
+}
+
+enum SliceEnd<T> {
+    Returned(T),
+    Preempted,
+}
+
+impl<'a> TimeSlicer<'a> {
+    pub(super) fn new(
+        scheduler: &'a Arc<CoreScheduler>,
+        job: &'a GuestJob,
+        activity: &'a GuestActivity,
+        started_at: Monotonic,
+    ) -> Self {
+        Self {
+            scheduler,
+            job,
+            activity,
+            started_at,
+            demand: scheduler.demand.for_guest(&job.kind),
+            turn: None,
+            wait: None,
+            spent: TimeSpent::default(),
+            cpu_since_call: Duration::ZERO,
+        }
+    }
+
+    pub(super) async fn run<F: Future>(&mut self, mut guest: Pin<Box<F>>) -> F::Output {
+        loop {
+            match poll_fn(|cx| self.poll_slice(guest.as_mut(), cx)).await {
+                SliceEnd::Returned(output) => return output,
+                SliceEnd::Preempted => self.wait_for_turn().await,
+            }
+        }
+    }
+
+    /// The time of a guest that has returned, or was stopped in a wait.
+    pub(super) fn finish(mut self) -> TimeSpent {
+        self.end_wait();
+        self.spent
+    }
+
+    fn poll_slice<F: Future>(
+        &mut self,
+        guest: Pin<&mut F>,
+        cx: &mut Context<'_>,
+    ) -> Poll<SliceEnd<F::Output>> {
+        self.end_wait();
+
+        let polled = if self.cpu_since_call >= COMPUTING_MIN {
+            outside_the_runtime(|| self.measure(|| guest.poll(cx)))
+        } else {
+            self.measure(|| guest.poll(cx))
+        };
+
+        if let Poll::Ready(output) = polled {
+            return Poll::Ready(SliceEnd::Returned(output));
+        }
+        if self.activity.take_preemption() {
+            return Poll::Ready(SliceEnd::Preempted);
+        }
+
+        self.turn = None;
+        self.demand.withdraw();
+        self.cpu_since_call = Duration::ZERO;
+        self.wait = Some(OpenWait::InCall {
+            cause: self.activity.wait_cause(),
+            since: self.now_without_pauses(),
+        });
+        Poll::Pending
+    }
+
+    /// Counts the CPU time of `work`. During the rest of its duration, the kernel gave the core to other threads.
+    fn measure<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        let cpu_before = (self.spent.cpu >= EXACT_CPU_TIME_FROM).then(thread_cpu_time);
+        let began_at = monotonic();
+        let output = work();
+        let duration = monotonic().duration_since(began_at);
+
+        let mut cpu_time = duration;
+        if let Some(cpu_before) = cpu_before {
+            cpu_time = thread_cpu_time().saturating_sub(cpu_before);
+            let core_wait = duration.saturating_sub(cpu_time);
+            self.spent.core_wait += core_wait;
+            self.activity.clock.add_pause(core_wait);
+        }
+
+        self.spent.cpu += cpu_time;
+        self.cpu_since_call += cpu_time;
+        if let Some(turn) = &self.turn {
+            turn.charge(cpu_time);
+        }
+        output
+    }
+
+    async fn wait_for_turn(&mut self) {
+        let _pause = self.activity.clock.pause();
+        self.wait = Some(OpenWait::ForCore { since: monotonic() });
+
+        let rank = self.rank();
+        self.demand.request(rank, self.spent.cpu);
+
+        // The guest joins the queue before it gives up its core, because the next turn may be its own.
+        let request = self
+            .scheduler
+            .request_turn(&self.job.kind, self.job.weight, rank);
+        self.turn = None;
+        self.turn = request.await.ok();
+
+        // Tasks that wait for this thread go first, even if a core was free.
+        yield_now().await;
+    }
+
+    fn rank(&self) -> TurnRank {
+        if !self.spent.is_cpu_bound() {
+            TurnRank::Light
+        } else if self.activity.has_transaction() {
+            TurnRank::InTransaction {
+                started_at: self.started_at,
+            }
+        } else {
+            TurnRank::Computing
+        }
+    }
+
+    fn end_wait(&mut self) {
+        match self.wait.take() {
+            Some(OpenWait::ForCore { since }) => {
+                self.spent.core_wait += monotonic().duration_since(since);
+            }
+            Some(OpenWait::InCall { cause, since }) => {
+                let duration = self.now_without_pauses().duration_since(since);
+                self.spent.add_wait(cause, duration);
+            }
+            None => {}
+        }
+    }
+
+    fn now_without_pauses(&self) -> Monotonic {
+        monotonic() - self.activity.clock.time_paused()
+    }
+}
+
+/// Runs a long computation while another thread takes over this thread's tasks and sockets. Otherwise, each start of another
+/// job and each reply to it would wait for the end of a slice.
+fn outside_the_runtime<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::current().runtime_flavor() {
+        RuntimeFlavor::MultiThread => block_in_place(work),
+        _ => work(),
+    }
+}
