@@ -333,8 +333,8 @@ fn guest_job(
     let due_ms = job.due_ms.unwrap_or(now_ms);
 
     GuestJob {
-        // Fixed, as the ids of enqueued jobs are derived from it.
         weight: 1,
+        // Fixed, as the ids of enqueued jobs are derived from it.
         attempt_id: AttemptId {
             record: 1,
             session: Arc::from("local"),
