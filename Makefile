@@ -243,6 +243,10 @@ bench-native: setup guests build ## a handler that computes beside the same code
 	@scripts/test/photographs.sh
 	@scripts/bench/native.py
 
+bench-neighbours: setup guests ## a good kind's start delay next to each bad kind, and the rate of a computing backlog (some two minutes)
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
+	@scripts/bench/peers/neighbours.py $(BENCH)
+
 bench-outbox: setup guests ## the outbox table on each database with each store: rows/s, commit to start, and idle reads (up to three minutes)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/peers/outbox.py $(BENCH)

@@ -14,6 +14,7 @@ mod handlers;
 mod javascript_engine;
 mod jobs;
 mod languages;
+mod neighbours;
 mod outbox;
 mod projects;
 mod runners;

@@ -320,6 +320,22 @@ impl Hourhand {
         Runner { child, log }
     }
 
+    /// Like [`runner`](Self::runner), but the runner and its compiler have only one core.
+    pub fn runner_on_one_core(&self, args: &[&str]) -> Runner {
+        let inner = self.command(&["run", "--handlers", "handlers"]);
+        let mut command = self.wrapper_command("taskset", &inner);
+        command
+            .args(["--cpu-list", &current_core()])
+            .arg(inner.get_program())
+            .args(inner.get_args())
+            .args(args);
+
+        let runner = self.spawn_logged(command, |_| {});
+        runner.logs("the runner serves");
+        self.cache.share_code();
+        runner
+    }
+
     /// Starts a runner as process 1 of a PID namespace, as in a container, and waits until it serves. Reports the test as not tried
     /// and returns `None` if this machine allows no such namespace.
     pub fn runner_as_pid_1(&self, args: &[&str]) -> Option<Runner> {
@@ -404,6 +420,13 @@ impl Hourhand {
             states.all(|state| state.contains(") T ")).then_some(())
         });
     }
+}
+
+/// The number of the core on which this thread runs.
+fn current_core() -> String {
+    let stat = fs::read_to_string("/proc/thread-self/stat").expect("the thread's status");
+    let after_name = stat.rsplit(") ").next().unwrap_or_default();
+    after_name.split(' ').nth(36).expect("a core").to_owned()
 }
 
 fn shell_quote(word: &OsStr) -> String {
