@@ -6,7 +6,7 @@
 //! loop that panics is broken, and the runner ends with it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -24,6 +24,7 @@ pub struct LoopMonitor(Arc<LoopRegistry>);
 struct LoopRegistry {
     loops: Mutex<Vec<Arc<RegisteredLoop>>>,
     panicked_loop: Sender<Option<&'static str>>,
+    running_compilations: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -38,6 +39,7 @@ struct RegisteredLoop {
 const RUNNING: u8 = 0;
 const IDLE: u8 = 1;
 const BLOCKED: u8 = 2;
+const LOADING_MODULES: u8 = 3;
 
 /// The value of [`RegisteredLoop::fault`] while no [`InjectedLoopFault`] is injected.
 const NO_FAULT: u8 = 0;
@@ -47,7 +49,7 @@ const NO_FAULT: u8 = 0;
 pub enum LoopLivenessSample {
     /// Its step count. The loop is stuck if the count is the same at the next check.
     Steps(u64),
-    /// It has nothing to do, and need not make progress.
+    /// It has nothing to do or waits for a compilation, and need not make progress.
     Idle,
     /// It is blocked on the machine, after so many steps. A restart would not help.
     Blocked(u64),
@@ -80,12 +82,19 @@ impl LoopMonitor {
         }
     }
 
+    /// A module is being compiled until the returned guard is dropped. The caller must limit that time.
+    pub fn compiling(&self) -> CompilationGuard<'_> {
+        self.0.running_compilations.fetch_add(1, Relaxed);
+        CompilationGuard(&self.0)
+    }
+
     /// The name and current state of each loop.
     pub fn progress(&self) -> Vec<(&'static str, LoopLivenessSample)> {
+        let is_compiling = self.0.running_compilations.load(Relaxed) > 0;
         let loops = self.0.loops.lock();
         loops
             .iter()
-            .map(|entry| (entry.name, entry.progress()))
+            .map(|entry| (entry.name, entry.progress(is_compiling)))
             .collect()
     }
 
@@ -117,11 +126,12 @@ impl LoopMonitor {
 }
 
 impl RegisteredLoop {
-    fn progress(&self) -> LoopLivenessSample {
+    fn progress(&self, is_compiling: bool) -> LoopLivenessSample {
         let steps = self.steps.load(Relaxed);
         match self.state.load(Relaxed) {
             IDLE => LoopLivenessSample::Idle,
-            BLOCKED => LoopLivenessSample::Blocked(steps),
+            LOADING_MODULES if is_compiling => LoopLivenessSample::Idle,
+            BLOCKED | LOADING_MODULES => LoopLivenessSample::Blocked(steps),
             _ => LoopLivenessSample::Steps(steps),
         }
     }
@@ -175,6 +185,12 @@ impl LoopProgressReporter {
         self.pause(BLOCKED)
     }
 
+    /// Like [`Self::blocked_on_os`], but the loop can't stall during a compilation, which has its own time limit.
+    /// That includes another loop's compilation, because modules are compiled one at a time.
+    pub fn loading_modules(&self) -> LoopIdleOrBlockedGuard<'_> {
+        self.pause(LOADING_MODULES)
+    }
+
     fn pause(&self, state: u8) -> LoopIdleOrBlockedGuard<'_> {
         self.entry.state.store(state, Relaxed);
         LoopIdleOrBlockedGuard(&self.entry)
@@ -202,6 +218,15 @@ impl Drop for LoopIdleOrBlockedGuard<'_> {
     fn drop(&mut self) {
         self.0.steps.fetch_add(1, Relaxed);
         self.0.state.store(RUNNING, Relaxed);
+    }
+}
+
+/// Marks a compilation as running. See [`LoopMonitor::compiling`].
+pub struct CompilationGuard<'a>(&'a LoopRegistry);
+
+impl Drop for CompilationGuard<'_> {
+    fn drop(&mut self) {
+        self.0.running_compilations.fetch_sub(1, Relaxed);
     }
 }
 
@@ -236,6 +261,27 @@ mod tests {
             *loops.0.panicked_loop.borrow(),
             None,
             "they ended as they should"
+        );
+    }
+
+    #[test]
+    fn a_loop_that_loads_modules_is_idle_only_during_a_compilation() {
+        let loops = LoopMonitor::default();
+        let loader = loops.register("loader");
+        let scanner = loops.register("scanner");
+        let _loading = loader.loading_modules();
+        let _blocked = scanner.blocked_on_os();
+
+        let compiling = loops.compiling();
+        assert_eq!(
+            loops.progress(),
+            [("loader", Idle), ("scanner", Blocked(0))]
+        );
+
+        drop(compiling);
+        assert_eq!(
+            loops.progress(),
+            [("loader", Blocked(0)), ("scanner", Blocked(0))]
         );
     }
 

@@ -91,7 +91,7 @@ impl ReleaseSynchronizer {
         let served = Arc::clone(&self.loader.served);
         let mut handled_losses = 0;
 
-        let mut blocked = monitored.blocked_on_os();
+        let mut blocked = monitored.loading_modules();
         self.releases = self.with_cache(LocalReleaseCache::read_list).await;
         self.with_cache(LocalReleaseCache::trim_other_caches).await;
 
@@ -129,7 +129,7 @@ impl ReleaseSynchronizer {
                 }
             }
             drop(idle);
-            blocked = monitored.blocked_on_os();
+            blocked = monitored.loading_modules();
 
             // After a loss, the store may give the same version to another record.
             let losses = self.heartbeat.loss_recovery.restore_count();

@@ -90,7 +90,7 @@ pub(crate) fn run_module_loader(
             return;
         }
 
-        let blocked = monitored.blocked_on_os();
+        let blocked = monitored.loading_modules();
         let may_compile = compiler.is_none();
         // Catch panics: a request without a result would leave its file pending forever.
         let loaded = catch_unwind(AssertUnwindSafe(|| {
@@ -150,7 +150,7 @@ pub(crate) fn run_version_tasks(
             return;
         }
 
-        let blocked = monitored.blocked_on_os();
+        let blocked = monitored.loading_modules();
         let request = match task {
             VersionCacheTask::Restore(request) => request,
             VersionCacheTask::UpdateHistory(update) => {

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hourhand_core::clock;
+use hourhand_util::loop_monitor::LoopMonitor;
 use parking_lot::Mutex;
 use wasmtime::{Engine, ResourcesRequired};
 
@@ -39,6 +40,7 @@ pub(crate) struct CompiledCodeProvider {
     /// Compiles one module at a time: each compilation uses all threads, and gigabytes of memory.
     compiler: Mutex<WasmCompiler>,
     compile_time_max: Duration,
+    loops: LoopMonitor,
     /// Whether modules must fit the pool.
     is_pooled: bool,
 }
@@ -62,6 +64,7 @@ impl CompiledCodeProvider {
             interpreters: Mutex::default(),
             compiler: Mutex::new(WasmCompiler::new(engine, settings, limits)),
             compile_time_max: limits.time_max,
+            loops: config.loops.clone(),
             is_pooled,
         }
     }
@@ -228,7 +231,9 @@ impl CompiledCodeProvider {
         }
 
         let started_at = clock::monotonic();
+        let compiling = self.loops.compiling();
         let CompilerOutput { code, cache_file } = compiler.compile(bytes, source)?;
+        drop(compiling);
         let compile_ms = clock::monotonic().duration_since(started_at).as_millis() as u64;
 
         // Code that does not fit the pool is not worth a place in the cache.

@@ -49,6 +49,8 @@ const FILL_BYTES_PER_MS_MAX: u64 = 2 << 20;
 /// The shortest interval between two checks of the container's memory, in milliseconds.
 const MEMORY_POLL_MS_MIN: u64 = 5;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The time limit includes the wait for cores, so the module may not be the cause.
+const TIMEOUT_ADVICE: &str = "if the machine's CPU was busy, load it again under less load; otherwise make its functions smaller";
 
 /// The binary of the compile process.
 static COMPILER_BINARY: OnceLock<PathBuf> = OnceLock::new();
@@ -242,7 +244,7 @@ impl WasmCompiler {
     fn timeout_error(&self) -> ModuleLoadError {
         let max = self.limits.time_max.as_secs_f64();
         ModuleLoadError::Compile(format!(
-            "it takes more than {max} s and was stopped: make its functions smaller"
+            "it takes more than {max} s and was stopped: {TIMEOUT_ADVICE}"
         ))
     }
 
@@ -303,7 +305,7 @@ impl WasmCompiler {
                 *self.threads.lock() = None;
                 let max = self.limits.time_max.as_secs_f64();
                 Err(ModuleLoadError::Compile(format!(
-                    "it takes more than {max} s: make its functions smaller"
+                    "it takes more than {max} s: {TIMEOUT_ADVICE}"
                 )))
             }
         }

@@ -147,9 +147,12 @@ pub(crate) fn thread_count() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX))
 }
 
-/// Gives this thread, and those that it starts, a low priority: a large module must not delay jobs.
+/// Gives this thread, and those that it starts, a third of a core that jobs keep busy.
+///
+/// The runner's threads keep the larger share, so that jobs start on time. A much smaller share would delay
+/// the hot reload that replaces a looping handler.
 pub(crate) fn lower_priority() {
-    const NICENESS: libc::c_int = 10;
+    const NICENESS: libc::c_int = 3;
     // SAFETY: 0 means the calling thread (Linux counts niceness by thread); nothing is read or
     // written. If it fails, the thread keeps its priority.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };

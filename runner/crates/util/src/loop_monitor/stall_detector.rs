@@ -46,7 +46,7 @@ impl LastLoopProgress {
 struct StalledLoop {
     name: &'static str,
     stalled_for: Duration,
-    /// It waits for the machine: a file system, the compiler.
+    /// It waits for the machine: a file system, a slow store.
     is_blocked: bool,
 }
 
@@ -91,7 +91,7 @@ impl LoopStallDetector {
                 tracing::warn!(
                     name,
                     seconds,
-                    "runner loop waits for the file system, the compiler or a slow store; the others go on"
+                    "runner loop waits for the file system or a slow store; the others go on"
                 );
             } else {
                 tracing::error!(name, seconds, "runner loop stalled: restart this runner");
