@@ -1061,7 +1061,7 @@ pub mod hourhand {
         /// Counts from 1.
         pub attempt: u32,
         pub max_attempts: u32,
-        /// When the job was accepted, was to start, and will be stopped:
+        /// When the job was accepted, was to start, and times out at the earliest:
         /// milliseconds since 1970 (UTC).
         pub enqueued_at: u64,
         pub due_at: u64,

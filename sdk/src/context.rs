@@ -92,12 +92,13 @@ impl Context {
         self.due_at
     }
 
-    /// When the runner will stop this attempt.
+    /// The earliest time at which this attempt times out. A job that has waited for a core can run on after it.
     pub fn deadline(&self) -> SystemTime {
         self.deadline
     }
 
     /// The time left until the [`deadline`](Self::deadline), or zero if it has passed.
+    /// The attempt may have more time, so zero is no reason to fail it.
     pub fn remaining(&self) -> Duration {
         self.deadline
             .duration_since(self.now())

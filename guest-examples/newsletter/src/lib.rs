@@ -71,7 +71,8 @@ async fn deliver(ctx: &Context, api: &str, index: usize, mail: Mail<'_>) -> anyh
 
         match response.status() {
             // A retry of the job would begin with the first mail, and meet the rate limit again.
-            429 if pause < ctx.remaining() => task::sleep(pause).await,
+            // A job that has waited for a core has more time than `remaining`, so it always tries a short pause.
+            429 if pause < ctx.remaining().max(seconds(10)) => task::sleep(pause).await,
             429 => {
                 let delay = ctx.retry_delay(Some(pause));
                 return Err(RetryAfter::new(delay, "the mail API is busy").into());

@@ -101,7 +101,7 @@ export interface Job {
   readonly isLastAttempt: boolean;
   readonly enqueuedAt: Date;
   readonly dueAt: Date;
-  /** When this attempt times out. */
+  /** The earliest time at which this attempt times out. A job that has waited for a core can run on after it. */
   readonly deadline: Date;
   /** The time that a schedule's job stands for, in the schedule's time zone: `"2026-12-25T02:00:00+01:00"`. */
   readonly scheduledFor: string | undefined;
@@ -117,7 +117,7 @@ export interface Job {
   readonly payload: Bytes;
   readonly log: Log;
   readonly state: State;
-  /** The milliseconds until the deadline, or 0. */
+  /** The milliseconds until the deadline, or 0. The attempt may have more time. */
   remainingMs(): number;
   /**
    * The milliseconds for `Retry` when a server has asked for a delay: at least the job's backoff, and at most two

@@ -81,7 +81,7 @@ class Job:
 
     @property
     def deadline(self) -> datetime:
-        """When the runner will stop this attempt."""
+        """The earliest time at which this attempt times out. A job that has waited for a core can run on after it."""
         return instant(self._job.deadline)
 
     @property
@@ -114,7 +114,7 @@ class Job:
         return instant(_host.now_ns() // 1_000_000)
 
     def remaining(self) -> timedelta:
-        """The time until the deadline, or zero after it."""
+        """The time until the deadline, or zero after it. The attempt may have more time."""
         return max(self.deadline - self.now(), timedelta())
 
     def retry_delay(self, asked: Duration | None = None) -> timedelta:

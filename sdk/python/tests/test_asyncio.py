@@ -3,10 +3,12 @@
 import asyncio
 import runpy
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import tomllib
 
+from hourhand import _host, _loop
 from hourhand.testing import Answer, TestHost
 
 SOURCE = Path(__file__).parents[3] / "tests/e2e/languages/awaits.py"
@@ -32,3 +34,20 @@ def test_an_async_test_runs_handlers_and_helpers() -> None:
             assert await names["post"](URL, "a") == "a"
 
     asyncio.run(test())
+
+
+def test_an_open_request_finishes_after_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    started: dict[int, SimpleNamespace] = {}
+    monkeypatch.setattr(_loop, "started", started)
+    monkeypatch.setattr(_host, "now_ns", lambda: 0)
+
+    async def request() -> None:
+        await asyncio.sleep(0.01)
+        started.clear()
+
+    async def handler() -> None:
+        started[1] = SimpleNamespace(future=asyncio.create_task(request()))
+        monkeypatch.setattr(_host, "now_ns", lambda: 900 * 10**9)
+
+    _loop.run(handler(), deadline_ms=600_000)
+    assert not started

@@ -7,6 +7,7 @@ import { handlers, toFailure } from "../../src/handler.js";
 import { run } from "../../src/runtime.js";
 import { unendedTransaction } from "../../src/sql.js";
 import { Steps } from "../../src/steps.js";
+import { graceMs, leftRequestsMs, timeoutMsMax } from "./deadline.js";
 import { idle, NEXT_TURN, TURNS_MAX } from "./idle.js";
 import { hasMicrotasks, hasTasks, tracePromises } from "./internals.js";
 import { current, imports } from "./job.js";
@@ -14,10 +15,6 @@ import { unhandled } from "./rejections.js";
 import { open, startNext, waiting } from "./requests.js";
 import { now, Timeout, timers } from "./timers.js";
 
-/** How long open requests go on after the attempt has failed. */
-const GRACE_MS = 1_000;
-/** The share of the job's remaining time that requests get after the handler has returned. */
-const LEFT_REQUESTS_SHARE = 0.8;
 const NEVER_SETTLES =
   "the handler waits for a promise that never settles: no timer or request is left. " +
   "Look for a `new Promise` that doesn't call resolve or reject on every path";
@@ -27,6 +24,8 @@ let held;
 let lastWasTimer = false;
 /** Ends the time of the requests that outlive the handler. @type {Timeout | undefined} */
 let cutoff;
+let isCutoffAfterDeadline = false;
+let remainingAtStartMs = 0;
 let hasWarnedOfInterval = false;
 const steps = new Steps(imports.steps, (thrown) => current.fail(thrown));
 /** @param {Timeout} timer */
@@ -49,6 +48,7 @@ export async function handle(job) {
   /** @type {WitFailure | undefined} */
   let failure;
   current.job = job;
+  remainingAtStartMs = remainingMs();
   current.fail = (thrown) => {
     const next = toFailure(thrown, imports);
     failure ??= next;
@@ -80,7 +80,7 @@ export async function handle(job) {
     if (steps.waiting.length > 0) {
       steps.advance(Boolean(result), timers.some(holdsJob));
     } else if (hasEnded && open.size === 0) {
-      if (timers.length > 0 && runLeftTimer()) continue;
+      if (timers.length > 0 && runLeftTimer(job)) continue;
       const unended = unendedTransaction(imports.sql);
       tracePromises(false);
       if (!unended) return result ?? imports.steps.end(String(steps.value));
@@ -121,11 +121,22 @@ function turn() {
 function turnAfterReturn() {
   if (!cutoff) {
     imports.host.log("info", `the handler has returned, and the job finishes ${unfinished()}`);
-    cutoff = new Timeout(() => {}, remainingMs() * LEFT_REQUESTS_SHARE, false).unref();
+    cutoff = startCutoff();
   }
   if (timers.includes(cutoff)) return turn();
+  // The job has waited for a core during the time of its requests.
+  if (!isCutoffAfterDeadline && remainingMs() <= 0) {
+    cutoff = startCutoff();
+    return;
+  }
   imports.host.log("warn", `the job's timeout is near, so it drops ${unfinished()}: await or abort each request`);
   for (const exchange of [...open.values(), ...waiting]) exchange.timeOut();
+}
+
+function startCutoff() {
+  const leftMs = remainingMs();
+  isCutoffAfterDeadline = leftMs <= 0;
+  return new Timeout(() => {}, leftRequestsMs(leftMs, remainingAtStartMs), false).unref();
 }
 
 function passOn() {
@@ -152,8 +163,9 @@ function fire(timer) {
 /**
  * Most timers that outlive the handler have lost a `Promise.race`, and waiting for them would hold the job's transaction.
  * So such a timer runs early, and waits for its time only before its first effect. Returns whether there was one.
+ * @param {WitJob} job
  */
-function runLeftTimer() {
+function runLeftTimer(job) {
   const next = timers.find((one) => one.hasRef());
   if (next?.repeats && !hasWarnedOfInterval) {
     hasWarnedOfInterval = true;
@@ -164,7 +176,7 @@ function runLeftTimer() {
   if (!areEffectsWatched) watchEffects();
   current.beforeEffect = () => {
     const leftMs = timer.due - now();
-    if (leftMs >= remainingMs()) {
+    if (leftMs >= timeoutMsMax(job, remainingAtStartMs)) {
       const why = `a timer of ${timer.ms} ms has work to do after the job's timeout`;
       const error = new Permanent(`${why}: clear it, or use job.enqueue with a delay`);
       current.fail(error);
@@ -195,7 +207,7 @@ Object.assign(imports, { jobs: { ...imports.jobs }, sql: { ...imports.sql }, sta
 /** A request may report the failure. The code that waits for it doesn't run any more. */
 function finishOpenRequests() {
   for (const exchange of open.values()) exchange.resolve = exchange.reject = () => {};
-  const end = now() + Math.min(GRACE_MS, remainingMs() / 2);
+  const end = now() + graceMs(remainingMs(), remainingAtStartMs);
   passOn();
   while (open.size > 0 && now() < end) {
     held = wait(end - now());
