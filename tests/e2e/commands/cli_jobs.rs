@@ -313,7 +313,7 @@ fn waiting_prints_the_outcome_and_the_result(on: StoreKind) {
     assert_eq!(late.status.code(), Some(1));
     let told = String::from_utf8_lossy(&late.stdout).into_owned();
     assert!(
-        told.contains("timeout after 300 ms (the job's own timeout)"),
+        told.contains("timeout after 300 ms, mostly computing (the job's own timeout)"),
         "{told}"
     );
 }

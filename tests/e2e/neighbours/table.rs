@@ -33,7 +33,7 @@ rows! {
     endless_loops_fail_no_other_kind:           Loops,            Rust,       Redis;
     computing_jobs_fail_no_other_kind:          Computes,         Rust,       Sqlite;
     sleeping_jobs_fail_no_other_kind:           Sleeps,           Rust,       Redis;
-    flooded_logs_fail_no_other_kind:            Floods,           Rust,       Sqlite;
+    flooded_logs_fail_no_other_kind:            FloodsLog,        Rust,       Sqlite;
     filled_memory_fails_no_other_kind:          FillsMemory,      Rust,       Redis;
     held_connections_fail_no_other_kind:        HoldsConnections, Rust,       Sqlite;
     computing_typescript_fails_no_other_kind:   Computes,         TypeScript, Redis;
@@ -120,7 +120,7 @@ enum BadKind {
     Loops,
     Computes,
     Sleeps,
-    Floods,
+    FloodsLog,
     FillsMemory,
     HoldsConnections,
 }
@@ -131,7 +131,7 @@ impl BadKind {
             Self::Loops => json!([{"do": "spin"}]),
             Self::Computes => json!([{"do": "compute", "rounds": 10 * language.rounds()}]),
             Self::Sleeps => json!([{"do": "sleep", "ms": HOUR_MS}]),
-            Self::Floods => json!([{"do": "flood"}]),
+            Self::FloodsLog => json!([{"do": "flood"}]),
             Self::FillsMemory => json!([
                 {"do": "fill", "mib": 12},
                 {"do": "sleep", "ms": 1_000},

@@ -87,12 +87,16 @@ impl ServedHandlers {
     /// The reserve that the served kinds need on a runner with this many slots.
     pub(crate) fn slot_reserve(&self, slots: usize) -> SlotReserve {
         let snapshot = self.registry.snapshot();
-        let kinds: Vec<_> = snapshot
+        let served = snapshot
             .handlers()
-            .filter(|(kind, _)| self.allows_kind(kind))
-            .map(|(kind, handler)| (kind, handler.concurrency))
-            .collect();
-        SlotReserve::new(slots, &kinds)
+            .map(|(kind, handler)| (kind, handler.concurrency));
+        // After a restart, the first module's backlog would otherwise take all slots before the second has loaded.
+        let loading = snapshot.reserved_kinds.iter().map(|kind| (kind, None));
+
+        let kinds = loading
+            .chain(served)
+            .filter(|(kind, _)| self.allows_kind(kind));
+        SlotReserve::new(slots, kinds.collect())
     }
 
     /// The stable version that serves a kind at this moment.

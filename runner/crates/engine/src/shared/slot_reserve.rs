@@ -1,6 +1,6 @@
 //! Keeps a runner's last slots for the kinds that hold few, so that they can start beside a backlog of slow jobs.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use hourhand_core::names::Name;
 
@@ -16,14 +16,14 @@ pub(crate) struct SlotReserve {
 
 impl SlotReserve {
     /// The reserve of a runner that serves these kinds, each with its `concurrency`.
-    pub(crate) fn new(slots: usize, kinds: &[(&Name, Option<u32>)]) -> Self {
+    pub(crate) fn new(slots: usize, kinds: HashMap<&Name, Option<u32>>) -> Self {
         if kinds.len() < 2 {
             return Self::default();
         }
 
         let size = slots / SLOTS_PER_RESERVED_SLOT;
         let mut exempt_kinds = HashSet::new();
-        for &(kind, concurrency) in kinds {
+        for (kind, concurrency) in kinds {
             if concurrency.is_some_and(|jobs| jobs as usize > slots - size) {
                 exempt_kinds.insert(kind.clone());
             }
@@ -51,15 +51,15 @@ mod tests {
         let [a, b] = ["a", "b"].map(|kind| Name::new(kind).unwrap());
         let kinds = [(&a, None), (&b, None)];
 
-        let sizes = [1, 15, 16, 128].map(|slots| SlotReserve::new(slots, &kinds).size);
+        let sizes = [1, 15, 16, 128].map(|slots| SlotReserve::new(slots, kinds.into()).size);
         assert_eq!(sizes, [0, 0, 1, 8]);
-        assert_eq!(SlotReserve::new(128, &kinds[..1]).size, 0);
+        assert_eq!(SlotReserve::new(128, [(&a, None)].into()).size, 0);
     }
 
     #[test]
     fn reserved_slots_go_to_kinds_that_hold_few_or_ask_for_all() {
         let [modest, greedy] = ["modest", "greedy"].map(|kind| Name::new(kind).unwrap());
-        let reserve = SlotReserve::new(128, &[(&modest, Some(120)), (&greedy, Some(128))]);
+        let reserve = SlotReserve::new(128, [(&modest, Some(120)), (&greedy, Some(128))].into());
 
         for (held, free, expected) in [(0, 8, 4), (3, 5, 1), (4, 4, 0), (0, 1, 1), (60, 8, 0)] {
             assert_eq!(

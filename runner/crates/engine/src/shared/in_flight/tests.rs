@@ -302,7 +302,7 @@ async fn a_full_runner_waits_for_a_quarter_of_its_slots_but_not_forever() {
 async fn neither_due_nor_prefetched_jobs_of_a_busy_kind_take_reserved_slots() {
     let [busy, other] = ["k", "other"].map(|kind| Name::new(kind).unwrap());
     let in_flight = InFlightJobs::new(32);
-    in_flight.set_reserve(SlotReserve::new(32, &[(&busy, None), (&other, None)]));
+    in_flight.set_reserve(SlotReserve::new(32, [(&busy, None), (&other, None)].into()));
     assert_eq!(in_flight.claim_capacity().due, 30);
 
     in_flight.prefetch(&job(99, 0, 0));
