@@ -14,7 +14,6 @@ from .http._transfers import advance, queued, started
 _TURNS_AFTER_RETURN_MAX = 10_000
 # The share of the job's remaining time that requests get after the handler has returned.
 _LEFT_REQUESTS_SHARE = 0.8
-_AFTER_DEADLINE_S_MIN = 1.0
 _LIBRARIES = (os.path.dirname(asyncio.__file__) + os.sep, os.path.dirname(__file__) + os.sep, "/site-packages/")
 
 
@@ -100,35 +99,24 @@ def run(coroutine: Awaitable[object], deadline_ms: int) -> object:
         return deadline_ms / 1e3 - _host.now_ns() / 1e9
 
     async def handler_and_requests() -> object:
-        remaining_at_start_s = remaining_s()
         result = await coroutine
-        has_finished = await _finish_requests(remaining_s() * _LEFT_REQUESTS_SHARE)
-
-        # Waiting for a core extends the timeout, but not the deadline. So a job that runs after its deadline has
-        # time left, and only the runner has the exact amount.
-        if not has_finished and remaining_s() <= 0:
-            await _finish_requests(max(remaining_at_start_s / 2, _AFTER_DEADLINE_S_MIN))
+        ready = vars(asyncio.get_running_loop())["_ready"]
+        turns = 0
+        cutoff = time.monotonic() + remaining_s() * _LEFT_REQUESTS_SHARE
+        while started or queued or (ready and turns < _TURNS_AFTER_RETURN_MAX):
+            if started:
+                left = cutoff - time.monotonic()
+                if left <= 0 and remaining_s() > 0:
+                    break
+                # A job that has waited for a core runs on after its deadline, until the runner stops it.
+                timeout = left if left > 0 else None
+                await asyncio.wait([transfer.future for transfer in started.values()], timeout=timeout)
+            else:
+                turns += 1
+                await asyncio.sleep(0)
         return result
 
     return _outside_loop(lambda: asyncio.run(handler_and_requests()))
-
-
-async def _finish_requests(timeout_s: float) -> bool:
-    """Runs the open requests, and those that follow at once. Returns whether all have ended in time."""
-    ready = vars(asyncio.get_running_loop())["_ready"]
-    turns = 0
-    cutoff = time.monotonic() + timeout_s
-
-    while started or queued or (ready and turns < _TURNS_AFTER_RETURN_MAX):
-        if started:
-            left = cutoff - time.monotonic()
-            if left <= 0:
-                return False
-            await asyncio.wait([transfer.future for transfer in started.values()], timeout=left)
-        else:
-            turns += 1
-            await asyncio.sleep(0)
-    return True
 
 
 def _outside_loop(function: Callable[[], object]) -> object:

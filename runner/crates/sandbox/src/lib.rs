@@ -140,7 +140,7 @@ impl Default for SandboxConfig {
             memory_bytes_max: MEMORY_BYTES_DEFAULT,
             memory_bytes_total: 4 << 30,
             cache_dir: None,
-            // The compile process has low priority: 10 s of work were seen to take over two minutes on a busy machine.
+            // Generous, because the compile process gets only a part of busy cores.
             compile_time_max: Duration::from_secs(600),
             compile_memory_bytes_max: 4 << 30,
             io_runtime: None,

@@ -7,7 +7,6 @@ import { handlers, toFailure } from "../../src/handler.js";
 import { run } from "../../src/runtime.js";
 import { unendedTransaction } from "../../src/sql.js";
 import { Steps } from "../../src/steps.js";
-import { graceMs, leftRequestsMs, timeoutMsMax } from "./deadline.js";
 import { idle, NEXT_TURN, TURNS_MAX } from "./idle.js";
 import { hasMicrotasks, hasTasks, tracePromises } from "./internals.js";
 import { current, imports } from "./job.js";
@@ -15,6 +14,10 @@ import { unhandled } from "./rejections.js";
 import { open, startNext, waiting } from "./requests.js";
 import { now, Timeout, timers } from "./timers.js";
 
+/** How long open requests go on after the attempt has failed. */
+const GRACE_MS = 1_000;
+/** The share of the job's remaining time that requests get after the handler has returned. */
+const LEFT_REQUESTS_SHARE = 0.8;
 const NEVER_SETTLES =
   "the handler waits for a promise that never settles: no timer or request is left. " +
   "Look for a `new Promise` that doesn't call resolve or reject on every path";
@@ -24,8 +27,6 @@ let held;
 let lastWasTimer = false;
 /** Ends the time of the requests that outlive the handler. @type {Timeout | undefined} */
 let cutoff;
-let isCutoffAfterDeadline = false;
-let remainingAtStartMs = 0;
 let hasWarnedOfInterval = false;
 const steps = new Steps(imports.steps, (thrown) => current.fail(thrown));
 /** @param {Timeout} timer */
@@ -48,7 +49,6 @@ export async function handle(job) {
   /** @type {WitFailure | undefined} */
   let failure;
   current.job = job;
-  remainingAtStartMs = remainingMs();
   current.fail = (thrown) => {
     const next = toFailure(thrown, imports);
     failure ??= next;
@@ -80,7 +80,7 @@ export async function handle(job) {
     if (steps.waiting.length > 0) {
       steps.advance(Boolean(result), timers.some(holdsJob));
     } else if (hasEnded && open.size === 0) {
-      if (timers.length > 0 && runLeftTimer(job)) continue;
+      if (timers.length > 0 && runLeftTimer()) continue;
       const unended = unendedTransaction(imports.sql);
       tracePromises(false);
       if (!unended) return result ?? imports.steps.end(String(steps.value));
@@ -121,22 +121,11 @@ function turn() {
 function turnAfterReturn() {
   if (!cutoff) {
     imports.host.log("info", `the handler has returned, and the job finishes ${unfinished()}`);
-    cutoff = startCutoff();
+    cutoff = new Timeout(() => {}, remainingMs() * LEFT_REQUESTS_SHARE, false).unref();
   }
-  if (timers.includes(cutoff)) return turn();
-  // The job has waited for a core during the time of its requests.
-  if (!isCutoffAfterDeadline && remainingMs() <= 0) {
-    cutoff = startCutoff();
-    return;
-  }
+  if (timers.includes(cutoff) || isInExtraTime()) return turn();
   imports.host.log("warn", `the job's timeout is near, so it drops ${unfinished()}: await or abort each request`);
   for (const exchange of [...open.values(), ...waiting]) exchange.timeOut();
-}
-
-function startCutoff() {
-  const leftMs = remainingMs();
-  isCutoffAfterDeadline = leftMs <= 0;
-  return new Timeout(() => {}, leftRequestsMs(leftMs, remainingAtStartMs), false).unref();
 }
 
 function passOn() {
@@ -163,9 +152,8 @@ function fire(timer) {
 /**
  * Most timers that outlive the handler have lost a `Promise.race`, and waiting for them would hold the job's transaction.
  * So such a timer runs early, and waits for its time only before its first effect. Returns whether there was one.
- * @param {WitJob} job
  */
-function runLeftTimer(job) {
+function runLeftTimer() {
   const next = timers.find((one) => one.hasRef());
   if (next?.repeats && !hasWarnedOfInterval) {
     hasWarnedOfInterval = true;
@@ -176,7 +164,7 @@ function runLeftTimer(job) {
   if (!areEffectsWatched) watchEffects();
   current.beforeEffect = () => {
     const leftMs = timer.due - now();
-    if (leftMs >= timeoutMsMax(job, remainingAtStartMs)) {
+    if (leftMs >= timeoutMsMax()) {
       const why = `a timer of ${timer.ms} ms has work to do after the job's timeout`;
       const error = new Permanent(`${why}: clear it, or use job.enqueue with a delay`);
       current.fail(error);
@@ -207,7 +195,8 @@ Object.assign(imports, { jobs: { ...imports.jobs }, sql: { ...imports.sql }, sta
 /** A request may report the failure. The code that waits for it doesn't run any more. */
 function finishOpenRequests() {
   for (const exchange of open.values()) exchange.resolve = exchange.reject = () => {};
-  const end = now() + graceMs(remainingMs(), remainingAtStartMs);
+  const graceMs = isInExtraTime() ? GRACE_MS : Math.min(GRACE_MS, remainingMs() / 2);
+  const end = now() + graceMs;
   passOn();
   while (open.size > 0 && now() < end) {
     held = wait(end - now());
@@ -217,6 +206,17 @@ function finishOpenRequests() {
 
 function remainingMs() {
   return Number(current.job?.deadline) - Date.now();
+}
+
+/** A job that has waited for a core runs on after its deadline. Only the runner has its remaining time, so nothing is dropped early. */
+function isInExtraTime() {
+  return remainingMs() <= 0;
+}
+
+/** An upper bound of the timeout, because a job never starts before it is due. The due time is on the store's clock. */
+function timeoutMsMax() {
+  const sinceDueMs = Number(current.job?.deadline) - Number(current.job?.dueAt);
+  return Math.max(sinceDueMs, remainingMs());
 }
 
 function unfinished() {

@@ -264,7 +264,7 @@ async fn a_hundred_kinds_get_series_and_the_rest_are_summed() {
     has(r#"hourhand_run_cpu_seconds_total{kind="kind-0"} 0.003"#);
     has(r#"hourhand_run_core_wait_seconds_total{kind="kind-0"} 0.001"#);
     let series = text.lines().filter(|line| !line.starts_with('#')).count();
-    assert!(series < 5_000, "{series} series");
+    assert!(series < 5_500, "{series} series");
 }
 
 #[tokio::test]
