@@ -3,6 +3,7 @@
 //! Each runner has one core, so the same work overloads it on every machine.
 
 mod backlogs;
+mod endless_loops;
 mod table;
 
 use std::iter::repeat_n;

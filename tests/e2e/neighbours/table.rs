@@ -13,7 +13,6 @@ use hourhand_harness::test_store::StoreKind;
 
 use super::{RUST_ROUNDS, assert_complete_without_failure, enqueue, wait_until_running};
 
-const BAD_JOBS: usize = 1_000;
 const GOOD_JOBS: usize = 3;
 const HOUR_MS: u64 = 3_600_000;
 const WRITE_GRANT: &str = "allow.sql = { shop = 'write' }";
@@ -34,6 +33,7 @@ rows! {
     computing_jobs_fail_no_other_kind:          Computes,         Rust,       Sqlite;
     sleeping_jobs_fail_no_other_kind:           Sleeps,           Rust,       Redis;
     flooded_logs_fail_no_other_kind:            FloodsLog,        Rust,       Sqlite;
+    a_flood_of_jobs_fails_no_other_kind:        FloodsQueue,      Rust,       Sqlite;
     filled_memory_fails_no_other_kind:          FillsMemory,      Rust,       Redis;
     held_connections_fail_no_other_kind:        HoldsConnections, Rust,       Sqlite;
     computing_typescript_fails_no_other_kind:   Computes,         TypeScript, Redis;
@@ -57,7 +57,7 @@ fn check_row(bad: BadKind, language: Language, store: StoreKind) {
     }
 
     let _runner = here.runner_on_one_core(bad.runner_flags());
-    enqueue(&here, "bad", BAD_JOBS, &bad.steps(language));
+    enqueue(&here, "bad", bad.job_count(), &bad.steps(language));
     wait_until_running(&here, "bad", bad.min_running());
 
     for good in &good_kinds {
@@ -121,6 +121,7 @@ enum BadKind {
     Computes,
     Sleeps,
     FloodsLog,
+    FloodsQueue,
     FillsMemory,
     HoldsConnections,
 }
@@ -132,6 +133,7 @@ impl BadKind {
             Self::Computes => json!([{"do": "compute", "rounds": 10 * language.rounds()}]),
             Self::Sleeps => json!([{"do": "sleep", "ms": HOUR_MS}]),
             Self::FloodsLog => json!([{"do": "flood"}]),
+            Self::FloodsQueue => json!([{"do": "compute", "rounds": language.rounds() / 20}]),
             Self::FillsMemory => json!([
                 {"do": "fill", "mib": 12},
                 {"do": "sleep", "ms": 1_000},
@@ -141,6 +143,13 @@ impl BadKind {
                 {"do": "sql", "text": "insert into visits values (0)"},
                 {"do": "sleep", "ms": HOUR_MS},
             ]),
+        }
+    }
+
+    fn job_count(self) -> usize {
+        match self {
+            Self::FloodsQueue => 30_000,
+            _ => 1_000,
         }
     }
 

@@ -237,6 +237,7 @@ fn flooded(on: StoreKind) {
     let jobs = number_from_env(JOBS, 200_000);
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["echo", "nap"]);
+    here.manifest("nap", &format!("concurrency = {SLOTS}"));
     let concurrency = SLOTS.to_string();
     let runner = runner(&here, &["--concurrency", &concurrency]);
     let (_, idle) = looked_at("idle", on, &runner, Duration::from_secs(2));

@@ -150,8 +150,9 @@ impl Runner {
         }
 
         let cores = std::thread::available_parallelism().map_or(2, usize::from);
-        let io_runtime = build_runtime("io", cores.clamp(1, IO_THREADS_MAX))?;
-        let guest_runtime = build_runtime("guest", hourhand_sandbox::guest_threads())?;
+        let io_runtime = build_io_runtime(cores.clamp(1, IO_THREADS_MAX))?;
+        let guest_runtime =
+            hourhand_sandbox::build_guest_runtime().context("cannot make the guest threads")?;
         let exit =
             io_runtime.block_on(self.serve(guest_runtime.handle().clone(), services_sender, stop));
 
@@ -324,13 +325,13 @@ fn log_start(settings: &RunnerSettings, store: &dyn Store) {
     );
 }
 
-fn build_runtime(name: &str, threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
+fn build_io_runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
-        .thread_name(name)
+        .thread_name("io")
         .enable_all()
         .build()
-        .with_context(|| format!("cannot make the {name} threads"))
+        .context("cannot make the io threads")
 }
 
 /// Listens for SIGHUP, which reloads handlers and settings. `None` if the runner has a terminal:

@@ -502,7 +502,7 @@ impl MetricsSnapshot {
         )?;
         metrics.gauge(
             "hourhand_slots_busy",
-            "Jobs that run in this runner. If all slots are busy, add runners or raise `concurrency`",
+            "Jobs that run in this runner. If nearly all slots are busy, add runners or raise `concurrency`",
             running as u64,
         )?;
         metrics.gauge(

@@ -52,6 +52,7 @@ pub use capabilities::http::{
 pub use capabilities::jobs::{AttemptId, EnqueueRefusedError, recheck_enqueued_jobs};
 pub use capabilities::steps::{AttemptedWorkflowStep, WorkflowRunHistory};
 pub use journal::{Journal, JournalError, JournalRecorder, RecordedOutputs};
+pub use limits::guest_threads::{build_guest_runtime, guest_threads};
 pub use limits::kernel::has_pagemap_scan;
 pub use module::check::INTERFACE_VERSION;
 pub use module::compile::set_compiler_binary;
@@ -171,11 +172,6 @@ pub struct Sandbox {
     loader: ModuleLoader,
     is_pooled: bool,
     memory_bytes_max: u64,
-}
-
-/// The number of guest threads: one per core.
-pub fn guest_threads() -> usize {
-    std::thread::available_parallelism().map_or(2, usize::from)
 }
 
 impl Sandbox {

@@ -3,6 +3,7 @@
 pub(crate) mod core_demand;
 pub(crate) mod core_scheduler;
 pub(crate) mod engine;
+pub(crate) mod guest_threads;
 pub(crate) mod held_resources;
 pub(crate) mod host_usage;
 pub(crate) mod kernel;

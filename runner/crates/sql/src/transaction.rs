@@ -31,7 +31,7 @@ pub(crate) struct AttemptTransaction {
     idle_since: Option<Monotonic>,
     /// The job's deadline as of its last statement.
     deadline: Monotonic,
-    /// The clock of the job's timeout. `None` in a rehearsal.
+    /// The clock of the job's timeout. Set with the first statement of a job.
     pub(crate) clock: Option<AttemptClock>,
     /// The error of a statement. Only a rollback to a savepoint clears it.
     pub(crate) statement_error: Option<String>,
@@ -68,11 +68,11 @@ impl AttemptTransaction {
         &mut self,
         query: DriverQuery<'_>,
     ) -> Result<ResultSet, StatementError> {
+        self.check_idle()?;
         self.deadline = query.limits.deadline;
         if !self.is_open() {
             return self.begin(query).await;
         }
-        self.check_idle()?;
 
         self.idle_since = None;
         let answer = self.slot.run(query).await;

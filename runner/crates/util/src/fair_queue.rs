@@ -18,7 +18,7 @@ pub struct FairQueue<T> {
     waiting_kinds: Vec<usize>,
     /// The `used` of the kind that was served last. An arriving kind starts here, so that it saves up no
     /// time while it is idle.
-    level: Duration,
+    virtual_time: Duration,
     len: usize,
 }
 
@@ -35,7 +35,7 @@ impl<T> Default for FairQueue<T> {
             indexes: HashMap::new(),
             kinds: Vec::new(),
             waiting_kinds: Vec::new(),
-            level: Duration::ZERO,
+            virtual_time: Duration::ZERO,
             len: 0,
         }
     }
@@ -44,29 +44,28 @@ impl<T> Default for FairQueue<T> {
 impl<T> FairQueue<T> {
     /// Adds an item behind the others of its kind.
     pub fn push(&mut self, kind: &str, weight: u32, item: T) {
-        self.push_ranked(kind, weight, item, |_| 0);
+        self.push_ahead(kind, weight, item, |_| false);
     }
 
-    /// Adds an item behind those of its kind that have the same or a lower rank.
-    pub fn push_ranked<R: Ord>(
+    /// Adds an item to its kind, behind the last one that it may not overtake.
+    pub fn push_ahead(
         &mut self,
         kind: &str,
         weight: u32,
         item: T,
-        rank: impl Fn(&T) -> R,
+        may_overtake: impl Fn(&T) -> bool,
     ) {
         let index = self.index_of(kind);
         let queue = &mut self.kinds[index];
         queue.weight = weight.max(1);
 
         if queue.items.is_empty() {
-            queue.used = queue.used.max(self.level);
+            queue.used = queue.used.max(self.virtual_time);
             self.waiting_kinds.push(index);
         }
 
-        let position = queue
-            .items
-            .partition_point(|other| rank(other) <= rank(&item));
+        let last_ahead = queue.items.iter().rposition(|other| !may_overtake(other));
+        let position = last_ahead.map_or(0, |index| index + 1);
         queue.items.insert(position, item);
         self.len += 1;
     }
@@ -82,7 +81,7 @@ impl<T> FairQueue<T> {
             self.waiting_kinds.remove(position);
         }
 
-        self.level = queue.used;
+        self.virtual_time = queue.used;
         self.len -= 1;
         Some((KindIndex(index), item))
     }
@@ -185,7 +184,7 @@ mod tests {
     fn items_of_a_kind_leave_by_rank_and_then_by_arrival() {
         let mut queue = FairQueue::default();
         for item in [(2, 'a'), (1, 'b'), (2, 'c'), (0, 'd'), (1, 'e')] {
-            queue.push_ranked("k", 1, item, |(rank, _)| *rank);
+            queue.push_ahead("k", 1, item, |(rank, _)| *rank > item.0);
         }
 
         let popped = std::iter::from_fn(|| queue.pop());

@@ -103,7 +103,7 @@ impl SkippedKinds {
     fn stall_cause(&self, capacity: ClaimCapacity) -> ClaimStallCause {
         if self.is_any_short_of_cores.get() {
             ClaimStallCause::CoresBusy
-        } else if capacity.is_reserved {
+        } else if capacity.has_only_reserved_slots {
             ClaimStallCause::OnlyReservedSlots
         } else {
             ClaimStallCause::KindLimits
@@ -166,7 +166,7 @@ impl JobClaimer {
             }
             ClaimerWait::UntilSlotFree(due_at) => {
                 let capacity = self.in_flight.claim_capacity();
-                let was_full = capacity.due == 0 || capacity.is_reserved;
+                let was_full = capacity.due == 0 || capacity.has_only_reserved_slots;
                 let poll_at = monotonic() + POLL_INTERVAL;
                 let wake_at = due_at.unwrap_or(poll_at).min(poll_at);
 
@@ -399,7 +399,7 @@ impl JobClaimer {
 
         let share_limit = self.share.max_jobs(kind);
         let reserve_limit = capacity
-            .is_reserved
+            .has_only_reserved_slots
             .then(|| self.in_flight.share_of_reserve(kind, capacity.due));
 
         let limits = [runner_limit, core_limit, share_limit, reserve_limit];

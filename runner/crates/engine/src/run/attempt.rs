@@ -65,6 +65,11 @@ impl<'a> JobAttempt<'a> {
             return None;
         }
 
+        // A claim can't know that its jobs will compute. Once the first ones occupy the cores, the rest return to the store.
+        if executor.sandbox.max_starts_by_cores(job.job.kind.as_str()) == Some(0) {
+            return None;
+        }
+
         let recorder = if route.needs_journal() {
             JournalRecorder::record(&handler.sha256, guest_job)
         } else {

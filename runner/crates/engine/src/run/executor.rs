@@ -208,9 +208,10 @@ impl JobExecutor {
             return by_manifest;
         }
 
+        let has_jobs = |kind: &Name| self.in_flight.active_count(kind) > 0;
         let by_memory = self
             .memory_pressure
-            .max_starts(kind, || self.headroom_for(&handler));
+            .max_starts(kind, has_jobs, || self.headroom_for(&handler));
         let by_databases = self.served.database_capacity(&handler, &self.in_flight);
         [by_manifest, by_databases, by_memory]
             .into_iter()

@@ -61,7 +61,7 @@ async fn run_job(executor: &Arc<JobExecutor>, job: &Arc<ActiveJob>) -> Settlemen
     let Some(route) = choose_version(executor, job) else {
         return executor.retention.release(job);
     };
-    if !may_still_start(executor, job) || is_left_to_other_runners(executor, job) {
+    if !may_still_start(executor, job) {
         return executor.retention.release(job);
     }
 
@@ -120,11 +120,6 @@ pub(crate) fn choose_version(
 pub(crate) fn may_still_start(executor: &JobExecutor, job: &ActiveJob) -> bool {
     let now_ms = || job.store_now_ms();
     executor.session.may_start(job.token()) && !executor.is_kind_blocked(&job.job.kind, &now_ms)
-}
-
-/// A claim can't know that its jobs will compute. Once the first ones occupy the cores, the rest return to the store.
-fn is_left_to_other_runners(executor: &JobExecutor, job: &ActiveJob) -> bool {
-    executor.sandbox.max_starts_by_cores(job.job.kind.as_str()) == Some(0)
 }
 
 /// Frees the job's slot, and counts the memory that its log and outcome use until it is settled.

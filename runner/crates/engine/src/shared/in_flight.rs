@@ -79,8 +79,8 @@ pub(crate) struct ClaimCapacity {
     pub(crate) due: usize,
     /// Jobs that fall due in a moment.
     pub(crate) prefetch: usize,
-    /// Only reserved slots are free: see [`InFlightJobs::share_of_reserve`].
-    pub(crate) is_reserved: bool,
+    /// See [`InFlightJobs::share_of_reserve`].
+    pub(crate) has_only_reserved_slots: bool,
     /// Whether the claim may include a *suspect*, a job with which runners crashed twice in a row.
     /// At most one is in flight, so that the next crash makes a dead letter of only one job. Jobs
     /// with one crash are not limited: they recover together after a runner was killed.
@@ -126,14 +126,14 @@ impl InFlightJobs {
             return ClaimCapacity {
                 due: 0,
                 prefetch: 0,
-                is_reserved: false,
+                has_only_reserved_slots: false,
                 allows_suspect: false,
             };
         }
 
         let free = self.slots.saturating_sub(table.running);
-        let is_reserved = free <= table.reserve.size;
-        let due = if is_reserved {
+        let has_only_reserved_slots = free <= table.reserve.size;
+        let due = if has_only_reserved_slots {
             free
         } else {
             free - table.reserve.size
@@ -141,7 +141,7 @@ impl InFlightJobs {
 
         ClaimCapacity {
             due,
-            is_reserved,
+            has_only_reserved_slots,
             prefetch: due.saturating_sub(table.prefetched),
             allows_suspect: table.suspects == 0,
         }

@@ -4,7 +4,7 @@
 //! job that needs more than is left is released, and its kind is *short* for a while. Jobs of a
 //! short kind start a few at a time, and only when there is room for what it needed. Other kinds
 //! continue, and could take all the memory that comes free. To prevent starvation, they pause now
-//! and then for a kind that has long been short.
+//! and then for a kind that has long been short, and has no running job.
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
@@ -116,6 +116,7 @@ impl MemoryPressure {
     pub(crate) fn max_starts(
         &self,
         kind: &Name,
+        has_jobs: impl Fn(&Name) -> bool,
         headroom: impl FnOnce() -> MemoryHeadroom,
     ) -> Option<u32> {
         if !self.has_shortages.load(Relaxed) {
@@ -123,7 +124,7 @@ impl MemoryPressure {
         }
 
         let mut state = self.state.lock();
-        let max_starts = state.max_starts(kind, monotonic(), headroom);
+        let max_starts = state.max_starts(kind, monotonic(), has_jobs, headroom);
         self.has_shortages
             .store(!state.shortages.is_empty(), Relaxed);
         max_starts
@@ -145,6 +146,7 @@ impl MemoryPressureState {
         &mut self,
         kind: &Name,
         now: Monotonic,
+        has_jobs: impl Fn(&Name) -> bool,
         headroom: impl FnOnce() -> MemoryHeadroom,
     ) -> Option<u32> {
         self.shortages
@@ -155,6 +157,7 @@ impl MemoryPressureState {
         let must_yield = self.shortages.iter().any(|(other_kind, other)| {
             other_kind != kind
                 && other.has_exclusive_turn(now)
+                && !has_jobs(other_kind)
                 && shortage.is_none_or(|own| other.since < own.since)
         });
         if must_yield {
@@ -205,27 +208,36 @@ mod tests {
         let small = name("small");
 
         assert_eq!(
-            state.max_starts(&big, at(0), memory(0, false)),
+            state.max_starts(&big, at(0), |_| false, memory(0, false)),
             None,
             "nobody was refused"
         );
 
         state.record_refusal(&big, at(0));
-        assert_eq!(state.max_starts(&big, at(1), memory(59, false)), Some(0));
-        assert_eq!(state.max_starts(&small, at(1), memory(59, false)), None);
-        assert_eq!(state.max_starts(&big, at(2), memory(130, false)), Some(2));
         assert_eq!(
-            state.max_starts(&big, at(100), memory(130, false)),
+            state.max_starts(&big, at(1), |_| false, memory(59, false)),
+            Some(0)
+        );
+        assert_eq!(
+            state.max_starts(&small, at(1), |_| false, memory(59, false)),
+            None
+        );
+        assert_eq!(
+            state.max_starts(&big, at(2), |_| false, memory(130, false)),
+            Some(2)
+        );
+        assert_eq!(
+            state.max_starts(&big, at(100), |_| false, memory(130, false)),
             Some(0),
             "those may not have taken theirs yet"
         );
         assert_eq!(
-            state.max_starts(&big, at(300), memory(0, true)),
+            state.max_starts(&big, at(300), |_| false, memory(0, true)),
             Some(1),
             "alone it runs, whatever it needs"
         );
         assert_eq!(
-            state.max_starts(&big, at(5_001), memory(0, false)),
+            state.max_starts(&big, at(5_001), |_| false, memory(0, false)),
             None,
             "it is tried again"
         );
@@ -245,8 +257,19 @@ mod tests {
         state.record_refusal(&name("a"), later);
         state.record_refusal(&name("z"), later);
 
-        assert_eq!(state.max_starts(&name("a"), later, room), Some(0));
-        assert_eq!(state.max_starts(&name("z"), later, room), Some(1));
+        assert_eq!(
+            state.max_starts(&name("a"), later, |_| false, room),
+            Some(0)
+        );
+        assert_eq!(
+            state.max_starts(&name("small"), later, |_| true, room),
+            None,
+            "no kind yields to one that holds memory itself"
+        );
+        assert_eq!(
+            state.max_starts(&name("z"), later, |_| false, room),
+            Some(1)
+        );
     }
 
     #[test]
@@ -264,7 +287,7 @@ mod tests {
                 if second % 5 == 0 {
                     state.record_refusal(&name("big"), now);
                 }
-                state.max_starts(&name("small"), now, memory) == Some(0)
+                state.max_starts(&name("small"), now, |_| false, memory) == Some(0)
             })
             .collect();
 

@@ -23,11 +23,8 @@ pub(super) fn install(store: &mut Store<GuestInstanceData>) {
     store.data_mut().tick_guard.begin_slice();
     store.call_hook_async(GuestPreemptionHook);
     store.set_epoch_deadline(1);
-    // The hook runs around this callback too, and yields there.
-    store.epoch_deadline_callback(|mut store| {
-        check_stop_and_deadline(store.data_mut())?;
-        Ok(UpdateDeadline::Continue(1))
-    });
+    // The hook runs around this callback too, and stops or preempts the guest there.
+    store.epoch_deadline_callback(|_| Ok(UpdateDeadline::Continue(1)));
 }
 
 /// After a tick, stops the guest or lets other jobs use the thread. Between two ticks it only reads a counter.
@@ -36,8 +33,9 @@ pub(super) fn install(store: &mut Store<GuestInstanceData>) {
 /// [`Trap::Interrupt`] when the attempt is stopped or past its deadline.
 pub(crate) async fn stop_or_yield(state: &mut GuestInstanceData) -> Result<()> {
     if state.tick_guard.is_slice_over() {
-        check_stop_and_deadline(state)?;
+        // This comes first, because it can move the deadline.
         state.activity.preempt().await;
+        check_stop_and_deadline(state)?;
         state.tick_guard.begin_slice();
     }
     Ok(())

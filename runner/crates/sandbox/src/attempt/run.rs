@@ -155,7 +155,7 @@ pub(crate) struct SharedSandboxResources {
 
 impl Sandbox {
     /// Runs one job in a fresh instance that reaches nothing outside. Never panics, and takes at most a moment longer
-    /// than its timeout and its waits for a core. Call it on the guest runtime: a guest holds its thread for up to 10 ms.
+    /// than its timeout and its waits for cores and connections. Call it on the guest runtime: a guest holds its thread for up to 10 ms.
     pub async fn run(
         &self,
         module: &HandlerModule,

@@ -18,6 +18,7 @@ use super::time_spent::{COMPUTING_MIN, TimeSpent, WaitCause};
 use crate::GuestJob;
 use crate::limits::core_demand::GuestDemand;
 use crate::limits::core_scheduler::{CoreScheduler, CoreTurn, TurnRank};
+use crate::limits::guest_threads::possible_reply_delay;
 use crate::limits::kernel::thread_cpu_time;
 
 #[cfg(test)]
@@ -37,6 +38,9 @@ pub(super) struct TimeSlicer<'a> {
     spent: TimeSpent,
     /// The CPU time since the guest last waited in a call.
     cpu_since_call: Duration,
+    /// Time that the guest has lost to other threads in this slice. Its clock gets that time back only between two slices,
+    /// because a call has passed the deadline on to a timer or a server.
+    lost_time: Duration,
 }
 
 enum OpenWait {
@@ -72,6 +76,7 @@ impl<'a> TimeSlicer<'a> {
             wait: None,
             spent: TimeSpent::default(),
             cpu_since_call: Duration::ZERO,
+            lost_time: Duration::ZERO,
         }
     }
 
@@ -97,21 +102,23 @@ impl<'a> TimeSlicer<'a> {
     ) -> Poll<SliceEnd<F::Output>> {
         self.end_wait();
 
+        let began_at = monotonic();
         let polled = if self.cpu_since_call >= COMPUTING_MIN {
-            outside_the_runtime(|| self.measure(|| guest.poll(cx)))
+            self.measure(began_at, || outside_the_runtime(|| guest.poll(cx)))
         } else {
-            self.measure(|| guest.poll(cx))
+            self.measure(began_at, || guest.poll(cx))
         };
 
         if let Poll::Ready(output) = polled {
             return Poll::Ready(SliceEnd::Returned(output));
         }
         if self.activity.take_preemption() {
+            self.give_back_lost_time(began_at);
             return Poll::Ready(SliceEnd::Preempted);
         }
 
         self.turn = None;
-        self.demand.withdraw();
+        self.demand.mark_idle();
         self.cpu_since_call = Duration::ZERO;
         self.wait = Some(OpenWait::InCall {
             cause: self.activity.wait_cause(),
@@ -121,9 +128,8 @@ impl<'a> TimeSlicer<'a> {
     }
 
     /// Counts the CPU time of `work`. During the rest of its duration, the kernel gave the core to other threads.
-    fn measure<T>(&mut self, work: impl FnOnce() -> T) -> T {
+    fn measure<T>(&mut self, began_at: Monotonic, work: impl FnOnce() -> T) -> T {
         let cpu_before = (self.spent.cpu >= EXACT_CPU_TIME_FROM).then(thread_cpu_time);
-        let began_at = monotonic();
         let output = work();
         let duration = monotonic().duration_since(began_at);
 
@@ -132,7 +138,7 @@ impl<'a> TimeSlicer<'a> {
             cpu_time = thread_cpu_time().saturating_sub(cpu_before);
             let core_wait = duration.saturating_sub(cpu_time);
             self.spent.core_wait += core_wait;
-            self.activity.clock.add_pause(core_wait);
+            self.lost_time += core_wait;
         }
 
         self.spent.cpu += cpu_time;
@@ -143,12 +149,20 @@ impl<'a> TimeSlicer<'a> {
         output
     }
 
+    /// A guest whose call has lasted until the deadline gets nothing back, because that call was cut off.
+    fn give_back_lost_time(&mut self, resumed_at: Monotonic) {
+        let clock = &self.activity.clock;
+        if resumed_at < clock.deadline() {
+            clock.add_pause(std::mem::take(&mut self.lost_time));
+        }
+    }
+
     async fn wait_for_turn(&mut self) {
         let _pause = self.activity.clock.pause();
         self.wait = Some(OpenWait::ForCore { since: monotonic() });
 
         let rank = self.rank();
-        self.demand.request(rank, self.spent.cpu);
+        self.demand.mark_preempted(rank, self.spent.cpu);
 
         // The guest joins the queue before it gives up its core, because the next turn may be its own.
         let request = self
@@ -181,6 +195,7 @@ impl<'a> TimeSlicer<'a> {
             Some(OpenWait::InCall { cause, since }) => {
                 let duration = self.now_without_pauses().duration_since(since);
                 self.spent.add_wait(cause, duration);
+                self.lost_time += possible_reply_delay(duration);
             }
             None => {}
         }

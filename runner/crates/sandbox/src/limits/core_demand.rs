@@ -1,4 +1,7 @@
 //! Counts the guests that compute, and decides how many more jobs a kind may start while it is short of cores.
+//!
+//! A kind at its limit pauses, and then starts jobs one by one. So a few endless loops don't stall its quick jobs. If
+//! such a job computes too, the next pause is twice as long, which leaves a computing backlog in the store.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -9,9 +12,9 @@ use parking_lot::Mutex;
 
 use super::core_scheduler::TurnRank;
 
-/// A kind that is short of cores has this many places for each core: one job computes, and one is
-/// ready to follow it. So no core idles during a claim.
-const PLACES_PER_CORE: usize = 2;
+/// The limit of a kind's demand: one job computes, and one is ready to follow it. So no core idles during a claim.
+const DEMAND_PER_CORE_MAX: usize = 2;
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// Only a job with this much CPU time makes its kind short of cores. Shorter jobs are claimed in batches.
 const LONG_JOB_CPU_TIME: Duration = Duration::from_millis(15);
 /// How long a shortage lasts after it was last seen. It bridges the moment in which some jobs have ended, and the next
@@ -27,23 +30,55 @@ pub(crate) struct CoreDemand {
 #[derive(Default)]
 struct DemandState {
     cores: usize,
-    /// The sum over all kinds.
-    places: usize,
+    total_demand: usize,
     kinds: HashMap<String, KindDemand>,
 }
 
 #[derive(Default)]
 struct KindDemand {
-    /// The places that its computing guests take.
-    places: usize,
+    /// The number of its computing guests. One in a transaction counts twice.
+    demand: usize,
     short_until: Option<Monotonic>,
+    /// The latest pause since the kind has reached its limit.
+    pause: Option<StartPause>,
+}
+
+#[derive(Clone, Copy)]
+struct StartPause {
+    duration: Duration,
+    ends_at: Monotonic,
 }
 
 /// One guest's part of the demand, until it is dropped.
 pub(crate) struct GuestDemand<'a> {
     all: &'a CoreDemand,
     kind: &'a str,
-    places: usize,
+    demand: usize,
+    has_computed: bool,
+}
+
+impl KindDemand {
+    fn max_starts(&self, demand_max: usize, now: Monotonic) -> Option<usize> {
+        let short_until = self.short_until?;
+        if self.demand < demand_max {
+            return (now < short_until).then_some(demand_max - self.demand);
+        }
+
+        let is_paused = self.pause.is_some_and(|pause| now < pause.ends_at);
+        Some(if is_paused { 0 } else { 1 })
+    }
+
+    fn begin_pause(&mut self, now: Monotonic) {
+        let duration = match self.pause {
+            Some(pause) if now < pause.ends_at => return,
+            Some(pause) => pause.duration * 2,
+            None => FIRST_PAUSE,
+        };
+        self.pause = Some(StartPause {
+            duration,
+            ends_at: now + duration,
+        });
+    }
 }
 
 impl CoreDemand {
@@ -61,7 +96,8 @@ impl CoreDemand {
         GuestDemand {
             all: self,
             kind,
-            places: 0,
+            demand: 0,
+            has_computed: false,
         }
     }
 
@@ -75,55 +111,59 @@ impl CoreDemand {
         let mut state = self.state.lock();
         state
             .kinds
-            .retain(|_, demand| demand.places > 0 || demand.short_until > Some(now));
+            .retain(|_, kind| kind.demand > 0 || kind.short_until > Some(now));
         self.has_kinds.store(!state.kinds.is_empty(), Relaxed);
 
-        let demand = state.kinds.get(kind)?;
-        let short_until = demand.short_until?;
-        let free_places = (state.cores * PLACES_PER_CORE).saturating_sub(demand.places);
-
-        // A kind with a low weight may wait for its next turn beyond `short_until`.
-        (now < short_until || free_places == 0).then_some(free_places)
+        let demand_max = state.cores * DEMAND_PER_CORE_MAX;
+        state.kinds.get(kind)?.max_starts(demand_max, now)
     }
 }
 
 impl GuestDemand<'_> {
     /// Records that the guest needs another turn, after it has used `cpu_time` in all.
-    pub(crate) fn request(&mut self, rank: TurnRank, cpu_time: Duration) {
-        let places = match rank {
-            TurnRank::Light => return self.withdraw(),
+    pub(crate) fn mark_preempted(&mut self, rank: TurnRank, cpu_time: Duration) {
+        let demand = match rank {
+            TurnRank::Light => return self.mark_idle(),
             TurnRank::Computing => 1,
             // The next job would open its transaction, and then wait for the whole of this one.
-            TurnRank::InTransaction { .. } => PLACES_PER_CORE,
+            TurnRank::InTransaction { .. } => DEMAND_PER_CORE_MAX,
         };
-        self.set_places(places, cpu_time >= LONG_JOB_CPU_TIME);
+        self.set_demand(demand, cpu_time >= LONG_JOB_CPU_TIME);
+        self.has_computed = true;
     }
 
     /// Records that the guest no longer computes.
-    pub(crate) fn withdraw(&mut self) {
-        if self.places > 0 {
-            self.set_places(0, false);
+    pub(crate) fn mark_idle(&mut self) {
+        if self.demand > 0 {
+            self.set_demand(0, false);
         }
     }
 
-    fn set_places(&mut self, places: usize, is_long_job: bool) {
-        let old_places = std::mem::replace(&mut self.places, places);
+    fn set_demand(&mut self, demand: usize, is_long_job: bool) {
+        let now = monotonic();
+        let old_demand = std::mem::replace(&mut self.demand, demand);
         let state = &mut *self.all.state.lock();
-        let demand = state.kinds.entry(self.kind.to_owned()).or_default();
+        let kind = state.kinds.entry(self.kind.to_owned()).or_default();
         self.all.has_kinds.store(true, Relaxed);
 
-        demand.places = demand.places + places - old_places;
-        state.places = state.places + places - old_places;
+        kind.demand = kind.demand + demand - old_demand;
+        state.total_demand = state.total_demand + demand - old_demand;
 
-        if is_long_job && state.places > state.cores {
-            demand.short_until = Some(monotonic() + SHORTAGE_DURATION);
+        if is_long_job && state.total_demand > state.cores {
+            kind.short_until = Some(now + SHORTAGE_DURATION);
+        }
+
+        if kind.demand < state.cores * DEMAND_PER_CORE_MAX {
+            kind.pause = None;
+        } else if !self.has_computed || kind.pause.is_none() {
+            kind.begin_pause(now);
         }
     }
 }
 
 impl Drop for GuestDemand<'_> {
     fn drop(&mut self) {
-        self.withdraw();
+        self.mark_idle();
     }
 }
 
@@ -139,7 +179,7 @@ mod tests {
     ) -> Vec<GuestDemand<'_>> {
         let mut guests: Vec<_> = (0..count).map(|_| demand.for_guest("k")).collect();
         for guest in &mut guests {
-            guest.request(rank, Duration::from_millis(cpu_ms));
+            guest.mark_preempted(rank, Duration::from_millis(cpu_ms));
         }
         guests
     }
@@ -181,9 +221,28 @@ mod tests {
         tokio::time::advance(SHORTAGE_DURATION).await;
         assert_eq!(demand.max_starts("k"), None);
         assert!(!demand.has_kinds.load(Relaxed));
+    }
 
-        let _waiting = guests(&demand, 4, TurnRank::Computing, 100);
-        tokio::time::advance(SHORTAGE_DURATION).await;
-        assert_eq!(demand.max_starts("k"), Some(0));
+    #[tokio::test(start_paused = true)]
+    async fn a_kind_at_its_limit_pauses_for_longer_with_each_job_that_computes_too() {
+        let demand = CoreDemand::new(2);
+        let mut loops = guests(&demand, 60, TurnRank::Computing, 100);
+
+        for seconds in [1, 2, 4] {
+            let half_of_pause = Duration::from_secs(seconds) / 2;
+            for expected in [0, 1] {
+                tokio::time::advance(half_of_pause).await;
+                loops[0].mark_preempted(TurnRank::Computing, LONG_JOB_CPU_TIME);
+                drop(guests(&demand, 1, TurnRank::Light, 1));
+
+                assert_eq!(demand.max_starts("k"), Some(expected));
+            }
+            loops.extend(guests(&demand, 2, TurnRank::Computing, 100));
+        }
+
+        loops.truncate(3);
+        loops.extend(guests(&demand, 1, TurnRank::Computing, 100));
+        tokio::time::advance(FIRST_PAUSE).await;
+        assert_eq!(demand.max_starts("k"), Some(1), "the pauses begin again");
     }
 }

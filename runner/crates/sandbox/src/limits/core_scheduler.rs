@@ -5,12 +5,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_core::clock::Monotonic;
+use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_util::fair_queue::{FairQueue, KindIndex};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::core_demand::CoreDemand;
+
+/// No guest overtakes one that has waited for this long, so that no rank starves.
+const OVERTAKING_MAX: Duration = Duration::from_millis(250);
 
 pub(crate) struct CoreScheduler {
     pub(crate) demand: CoreDemand,
@@ -24,6 +27,7 @@ struct SchedulerState {
 
 struct TurnRequest {
     rank: TurnRank,
+    since: Monotonic,
     sender: oneshot::Sender<CoreTurn>,
 }
 
@@ -65,12 +69,19 @@ impl CoreScheduler {
         rank: TurnRank,
     ) -> oneshot::Receiver<CoreTurn> {
         let (sender, receiver) = oneshot::channel();
-        let request = TurnRequest { rank, sender };
+        let now = monotonic();
+        let request = TurnRequest {
+            rank,
+            since: now,
+            sender,
+        };
+        let may_overtake =
+            |other: &TurnRequest| rank < other.rank && now < other.since + OVERTAKING_MAX;
 
         let mut state = self.state.lock();
         state
             .waiting
-            .push_ranked(kind, weight, request, |request| request.rank);
+            .push_ahead(kind, weight, request, may_overtake);
         drop(state);
 
         self.give_out_free_core();
@@ -124,12 +135,10 @@ impl Drop for CoreTurn {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_core::clock::monotonic;
-
     use super::*;
 
-    #[test]
-    fn another_kind_goes_first_and_then_the_guests_of_a_kind_by_rank() {
+    #[tokio::test(start_paused = true)]
+    async fn another_kind_goes_first_and_then_the_guests_of_a_kind_by_rank() {
         let scheduler = CoreScheduler::new(1);
         let request = |kind, rank| scheduler.request_turn(kind, 1, rank);
         let start = monotonic();
@@ -138,13 +147,16 @@ mod tests {
         };
 
         let mut turn = request("a", TurnRank::Computing).try_recv().unwrap();
+        let starving = request("a", TurnRank::Computing);
+        tokio::time::advance(OVERTAKING_MAX).await;
+
         let computing = request("a", TurnRank::Computing);
         let younger = request("a", in_transaction(2));
         let older = request("a", in_transaction(1));
         let light = request("a", TurnRank::Light);
         let other_kind = request("b", TurnRank::Computing);
 
-        for mut next in [other_kind, light, older, younger, computing] {
+        for mut next in [other_kind, starving, light, older, younger, computing] {
             assert!(next.try_recv().is_err(), "the only core is taken");
             turn.charge(Duration::from_millis(10));
             drop(turn);

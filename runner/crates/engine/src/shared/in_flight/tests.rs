@@ -314,7 +314,7 @@ async fn neither_due_nor_prefetched_jobs_of_a_busy_kind_take_reserved_slots() {
     ));
 
     let capacity = in_flight.claim_capacity();
-    assert_eq!((capacity.due, capacity.is_reserved), (2, true));
+    assert_eq!((capacity.due, capacity.has_only_reserved_slots), (2, true));
     assert_eq!(in_flight.share_of_reserve(&other, 2), 1);
     assert_eq!(in_flight.held_slots().of_kind(&busy), 30);
 }

@@ -56,3 +56,22 @@ async fn other_tasks_run_during_the_slice_of_a_computing_guest() {
 
     assert_eq!(tokio::spawn(attempt).await.unwrap(), Ok("ran"));
 }
+
+#[tokio::test]
+async fn time_in_which_the_thread_has_no_core_extends_the_deadline() {
+    let scheduler = CoreScheduler::new(1);
+    let job = GuestJob::default();
+    let activity = GuestActivity::until(monotonic() + 60 * MINUTE);
+    let mut slicer = TimeSlicer::new(&scheduler, &job, &activity, monotonic());
+
+    let without_core = Duration::from_millis(100);
+    let guest = Box::pin(async {
+        for duration in [EXACT_CPU_TIME_FROM, without_core] {
+            std::thread::sleep(duration);
+            activity.preempt().await;
+        }
+    });
+    slicer.run(guest).await;
+
+    assert!(activity.clock.time_paused() > without_core / 2);
+}

@@ -1,0 +1,116 @@
+//! Single rules for the jobs that share a core with endless loops.
+
+use serde_json::{Value, json};
+
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::test_store::{StoreKind, on_one_store};
+use hourhand_harness::waiting::eventually;
+
+use super::{RUST_ROUNDS, assert_complete_without_failure, enqueue, wait_until_running};
+
+const KIND: &str = "sql_steps";
+
+on_one_store! {
+    Redis:
+        quick_jobs_pass_a_few_endless_loops_of_their_own_kind
+        a_waiting_job_names_the_shortage_of_cores;
+    Sqlite:
+        a_transaction_that_idles_for_lack_of_a_core_uses_no_attempt
+        a_timeout_names_what_took_the_time;
+}
+
+fn quick_jobs_pass_a_few_endless_loops_of_their_own_kind(store: StoreKind) {
+    let store = store.start();
+    let here = Hourhand::patient(&store.url(), &[KIND]);
+    here.manifest(KIND, "timeout = '1h'");
+    let _runner = here.runner_on_one_core(&[]);
+
+    enqueue(&here, KIND, 3, &json!([{"do": "spin"}]));
+    wait_until_running(&here, KIND, 3);
+    enqueue(&here, KIND, 10, &json!([]));
+
+    here.counts(KIND, "the quick jobs complete", |queue| {
+        queue["completed"] == 10
+    });
+}
+
+fn a_waiting_job_names_the_shortage_of_cores(store: StoreKind) {
+    let store = store.start();
+    let here = Hourhand::patient(&store.url(), &[KIND]);
+    here.manifest(KIND, "timeout = '1h'");
+    let _runner = here.runner_on_one_core(&[]);
+
+    enqueue(&here, KIND, 200, &json!([{"do": "spin"}]));
+    here.ok(&["enqueue", KIND, "--id", "last"]);
+
+    eventually("the job shows its cause", || {
+        let shown = here.ok(&["job", "show", "last"]);
+        shown
+            .contains("kind sql_steps is short of cores")
+            .then_some(())
+    });
+}
+
+/// By the weights, the job gets two time slices a second.
+fn a_transaction_that_idles_for_lack_of_a_core_uses_no_attempt(store: StoreKind) {
+    let database = DatabaseKind::Postgres.start();
+    database.sql("create table visits (n bigint)");
+
+    let store = store.start();
+    let here = Hourhand::patient(&store.url(), &[KIND, "spin"]);
+    here.settings(&(database.settings() + "idle_timeout = '1s'\n"));
+    here.manifest(KIND, "allow.sql.shop = 'write'");
+    here.manifest("spin", "timeout = '1h'\nweight = 50");
+    let _runner = here.runner_on_one_core(&[]);
+
+    here.ok(&["enqueue", "spin", "--id", "loop"]);
+    here.job_in("loop", "running");
+
+    let insert = json!({"do": "sql", "text": "insert into visits values (1)"});
+    let compute = json!({"do": "compute", "rounds": RUST_ROUNDS});
+    enqueue(&here, KIND, 1, &json!([insert, compute, insert]));
+
+    eventually("the transaction idles for too long", || {
+        let history = here.all_jobs(&["--kind", KIND])[0]["history"].to_string();
+        history.contains("idle_timeout").then_some(())
+    });
+    here.ok(&["job", "cancel", "loop"]);
+
+    assert_complete_without_failure(&here, KIND, 1);
+    assert_eq!(database.rows("select n from visits").len(), 2);
+}
+
+fn a_timeout_names_what_took_the_time(store: StoreKind) {
+    let silent_server = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("http://{}", silent_server.local_addr().expect("an address"));
+    let database = DatabaseKind::Postgres.start();
+
+    let store = store.start();
+    let here = Hourhand::patient(&store.url(), &[KIND]);
+    here.settings(&(database.settings() + "\n[ceiling]\nprivate = ['127.0.0.0/8']\n"));
+    here.manifest(
+        KIND,
+        &format!("timeout = '2s'\nallow.sql.shop = 'read'\nallow.http = ['{url}']"),
+    );
+    let _runner = here.runner_on_one_core(&[]);
+
+    let cases = [
+        ("computing", json!({"do": "spin"})),
+        ("waiting", json!({"do": "sleep", "ms": 600_000})),
+        ("waiting for a server", json!({"do": "get", "url": url})),
+        (
+            "waiting for a database",
+            json!({"do": "sql", "text": "select 1 from pg_sleep(600)"}),
+        ),
+    ];
+    let job_of = |(id, step): &(&str, Value)| json!({"kind": KIND, "id": id, "max_attempts": 1, "payload": {"steps": [step]}});
+    here.enqueue_all(cases.iter().map(job_of));
+
+    for (activity, _) in cases {
+        assert_eq!(
+            here.job_in(activity, "dead")["error"]["message"],
+            format!("timeout after 2000 ms, mostly {activity} (the handler's timeout)")
+        );
+    }
+}
