@@ -1,5 +1,8 @@
 //! Single rules for the jobs that share a core with endless loops.
 
+use std::thread::sleep;
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use hourhand_harness::hourhand::Hourhand;
@@ -52,29 +55,31 @@ fn a_waiting_job_names_the_shortage_of_cores(store: StoreKind) {
     });
 }
 
-/// By the weights, the job gets two time slices a second.
+/// By the weights, the job gets one time slice a second.
 fn a_transaction_that_idles_for_lack_of_a_core_uses_no_attempt(store: StoreKind) {
     let database = DatabaseKind::Postgres.start();
-    database.sql("create table visits (n bigint)");
+    database.sql("create table visits (n serial)");
 
     let store = store.start();
     let here = Hourhand::patient(&store.url(), &[KIND, "spin"]);
     here.settings(&(database.settings() + "idle_timeout = '1s'\n"));
     here.manifest(KIND, "allow.sql.shop = 'write'");
-    here.manifest("spin", "timeout = '1h'\nweight = 50");
+    here.manifest("spin", "timeout = '1h'\nweight = 100");
     let _runner = here.runner_on_one_core(&[]);
 
     here.ok(&["enqueue", "spin", "--id", "loop"]);
     here.job_in("loop", "running");
 
-    let insert = json!({"do": "sql", "text": "insert into visits values (1)"});
-    let compute = json!({"do": "compute", "rounds": RUST_ROUNDS});
+    let insert = json!({"do": "sql", "text": "insert into visits default values"});
+    let compute = json!({"do": "compute", "rounds": 2 * RUST_ROUNDS});
     enqueue(&here, KIND, 1, &json!([insert, compute, insert]));
 
-    eventually("the transaction idles for too long", || {
-        let history = here.all_jobs(&["--kind", KIND])[0]["history"].to_string();
-        history.contains("idle_timeout").then_some(())
+    // A sequence shows its use outside the transaction.
+    eventually("the first statement has run", || {
+        let used = database.rows("select 1 from visits_n_seq where is_called");
+        (!used.is_empty()).then_some(())
     });
+    sleep(Duration::from_secs(2));
     here.ok(&["job", "cancel", "loop"]);
 
     assert_complete_without_failure(&here, KIND, 1);
