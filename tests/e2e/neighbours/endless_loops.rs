@@ -1,8 +1,5 @@
 //! Single rules for the jobs that share a core with endless loops.
 
-use std::thread::sleep;
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use hourhand_harness::hourhand::Hourhand;
@@ -31,10 +28,15 @@ fn quick_jobs_pass_a_few_endless_loops_of_their_own_kind(store: StoreKind) {
 
     enqueue(&here, KIND, 3, &json!([{"do": "spin"}]));
     wait_until_running(&here, KIND, 3);
-    enqueue(&here, KIND, 10, &json!([]));
+    enqueue(
+        &here,
+        KIND,
+        40,
+        &json!([{"do": "compute", "rounds": RUST_ROUNDS / 3}]),
+    );
 
     here.counts(KIND, "the quick jobs complete", |queue| {
-        queue["completed"] == 10
+        queue["completed"] == 40
     });
 }
 
@@ -74,12 +76,10 @@ fn a_transaction_that_idles_for_lack_of_a_core_uses_no_attempt(store: StoreKind)
     let compute = json!({"do": "compute", "rounds": 2 * RUST_ROUNDS});
     enqueue(&here, KIND, 1, &json!([insert, compute, insert]));
 
-    // A sequence shows its use outside the transaction.
-    eventually("the first statement has run", || {
-        let used = database.rows("select 1 from visits_n_seq where is_called");
-        (!used.is_empty()).then_some(())
+    eventually("the transaction idles for too long", || {
+        let history = here.all_jobs(&["--kind", KIND])[0]["history"].to_string();
+        history.contains("idle_timeout").then_some(())
     });
-    sleep(Duration::from_secs(2));
     here.ok(&["job", "cancel", "loop"]);
 
     assert_complete_without_failure(&here, KIND, 1);

@@ -1,6 +1,7 @@
 //! The transaction of an attempt, from its receipt to its commit.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_util::attempt_clock::AttemptClock;
@@ -285,12 +286,8 @@ impl AttemptTransaction {
             return Ok(());
         }
 
-        let time_paused = self.current_deadline().duration_since(self.deadline);
-        if idle.saturating_sub(time_paused) < idle_timeout {
-            return Err(DatabaseAttemptVerdict::Retry(format!(
-                "database {}: the transaction passed its idle_timeout while the job waited for a core or a connection",
-                self.database.name()
-            )));
+        if idle.saturating_sub(self.time_paused_while_idle()) < idle_timeout {
+            return Err(self.retry_after_idling());
         }
 
         let reason = format!(
@@ -300,6 +297,29 @@ impl AttemptTransaction {
             idle_timeout.as_millis()
         );
         Err(DatabaseAttemptVerdict::failed(&self.database, reason))
+    }
+
+    /// Whether it has passed its `idle_timeout`, mostly because of other jobs.
+    pub(crate) fn has_starved(&self) -> bool {
+        let Some(idle_since) = self.idle_since else {
+            return false;
+        };
+        let idle = idle_since.elapsed();
+        let idle_timeout = self.database.settings().idle_timeout;
+        let own_time = idle.saturating_sub(self.time_paused_while_idle());
+
+        idle >= idle_timeout && own_time < idle_timeout / 2
+    }
+
+    pub(crate) fn retry_after_idling(&self) -> DatabaseAttemptVerdict {
+        DatabaseAttemptVerdict::Retry(format!(
+            "database {}: the transaction passed its idle_timeout while the job waited for a core or a connection",
+            self.database.name()
+        ))
+    }
+
+    fn time_paused_while_idle(&self) -> Duration {
+        self.current_deadline().duration_since(self.deadline)
     }
 
     fn current_deadline(&self) -> Monotonic {

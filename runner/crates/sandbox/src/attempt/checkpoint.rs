@@ -30,12 +30,13 @@ pub(super) fn install(store: &mut Store<GuestInstanceData>) {
 /// After a tick, stops the guest or lets other jobs use the thread. Between two ticks it only reads a counter.
 ///
 /// # Errors
-/// [`Trap::Interrupt`] when the attempt is stopped or past its deadline.
+/// [`Trap::Interrupt`] when the attempt is stopped or past its deadline, and another error when it has lost its transaction.
 pub(crate) async fn stop_or_yield(state: &mut GuestInstanceData) -> Result<()> {
     if state.tick_guard.is_slice_over() {
         // This comes first, because it can move the deadline.
         state.activity.preempt().await;
         check_stop_and_deadline(state)?;
+        state.capabilities.check_starved_transaction()?;
         state.tick_guard.begin_slice();
     }
     Ok(())

@@ -198,6 +198,15 @@ impl RecordReplayGateway {
         live.sql.as_ref()?.dialect(grant)
     }
 
+    pub(super) fn check_starved_transaction(&self) -> Result<(), hourhand_sql::SqlCallError> {
+        match &self.mode {
+            LiveOrReplayMode::Live(LiveServices { sql: Some(sql), .. }, _) => {
+                sql.check_starved_transaction()
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Counts and records a call, and makes it or replays it. `journal/scrub.rs` removes secrets from the record.
     pub(super) async fn call<C: ReplayableCall>(
         &self,

@@ -1,7 +1,8 @@
 //! Counts the guests that compute, and decides how many more jobs a kind may start while it is short of cores.
 //!
 //! A kind at its limit pauses, and then starts jobs one by one. So a few endless loops don't stall its quick jobs. If
-//! such a job computes too, the next pause is twice as long, which leaves a computing backlog in the store.
+//! such a job computes too, the next pause is twice as long, which leaves a computing backlog in the store. A pause is
+//! undone when the job that caused it ends.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -43,7 +44,7 @@ struct KindDemand {
     pause: Option<StartPause>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 struct StartPause {
     duration: Duration,
     ends_at: Monotonic,
@@ -55,6 +56,7 @@ pub(crate) struct GuestDemand<'a> {
     kind: &'a str,
     demand: usize,
     has_computed: bool,
+    caused_pause: Option<StartPause>,
 }
 
 impl KindDemand {
@@ -68,16 +70,28 @@ impl KindDemand {
         Some(if is_paused { 0 } else { 1 })
     }
 
-    fn begin_pause(&mut self, now: Monotonic) {
+    /// Returns the new pause, unless the kind is already paused.
+    fn begin_pause(&mut self, now: Monotonic) -> Option<StartPause> {
         let duration = match self.pause {
-            Some(pause) if now < pause.ends_at => return,
+            Some(pause) if now < pause.ends_at => return None,
             Some(pause) => pause.duration * 2,
             None => FIRST_PAUSE,
         };
+
         self.pause = Some(StartPause {
             duration,
             ends_at: now + duration,
         });
+        self.pause
+    }
+
+    fn undo_pause(&mut self, pause: StartPause, now: Monotonic) {
+        if self.pause == Some(pause) {
+            self.pause = Some(StartPause {
+                duration: pause.duration / 2,
+                ends_at: now,
+            });
+        }
     }
 }
 
@@ -98,6 +112,7 @@ impl CoreDemand {
             kind,
             demand: 0,
             has_computed: false,
+            caused_pause: None,
         }
     }
 
@@ -156,7 +171,7 @@ impl GuestDemand<'_> {
         if kind.demand < state.cores * DEMAND_PER_CORE_MAX {
             kind.pause = None;
         } else if !self.has_computed || kind.pause.is_none() {
-            kind.begin_pause(now);
+            self.caused_pause = kind.begin_pause(now);
         }
     }
 }
@@ -164,6 +179,12 @@ impl GuestDemand<'_> {
 impl Drop for GuestDemand<'_> {
     fn drop(&mut self) {
         self.mark_idle();
+
+        if let Some(pause) = self.caused_pause
+            && let Some(kind) = self.all.state.lock().kinds.get_mut(self.kind)
+        {
+            kind.undo_pause(pause, monotonic());
+        }
     }
 }
 
@@ -236,6 +257,13 @@ mod tests {
                 drop(guests(&demand, 1, TurnRank::Light, 1));
 
                 assert_eq!(demand.max_starts("k"), Some(expected));
+            }
+
+            for _ in 0..5 {
+                let honest_job = guests(&demand, 1, TurnRank::Computing, 40);
+                assert_eq!(demand.max_starts("k"), Some(0));
+                drop(honest_job);
+                assert_eq!(demand.max_starts("k"), Some(1));
             }
             loops.extend(guests(&demand, 2, TurnRank::Computing, 100));
         }

@@ -36,8 +36,8 @@ struct TurnRequest {
 pub(crate) enum TurnRank {
     /// It has computed little, or mostly waits for servers. So it will soon leave the core.
     Light,
-    /// It computes while its database holds locks, and counts the idle time. Such guests run one after
-    /// another, because otherwise all of them would take too long.
+    /// It computes while its database holds locks, and counts the idle time. The oldest goes first,
+    /// because in equal turns all of them would take too long.
     InTransaction {
         started_at: Monotonic,
     },

@@ -459,6 +459,20 @@ impl SqlExecutor for DatabaseAttempt {
         self.clock.get_or_init(|| clock.clone());
     }
 
+    fn check_starved_transaction(&self) -> Result<(), SqlCallError> {
+        // Only a running statement holds the lock.
+        let Ok(mut state) = self.state.try_lock() else {
+            return Ok(());
+        };
+        let Some(starved) = state.transactions.iter().find(|open| open.has_starved()) else {
+            return Ok(());
+        };
+
+        let verdict = starved.retry_after_idling();
+        state.verdict.get_or_insert(verdict);
+        Err(SqlCallError::AttemptEnded)
+    }
+
     async fn run(
         &self,
         grant: &DatabaseGrant,
