@@ -299,7 +299,8 @@ impl AttemptTransaction {
         Err(DatabaseAttemptVerdict::failed(&self.database, reason))
     }
 
-    /// Whether it has passed its `idle_timeout`, mostly because of other jobs.
+    /// Whether it has passed its `idle_timeout`, mostly because of other jobs. A short wait doesn't suffice, because an endless
+    /// loop would then be repeated instead of timing out.
     pub(crate) fn has_starved(&self) -> bool {
         let Some(idle_since) = self.idle_since else {
             return false;

@@ -30,7 +30,7 @@ pub(super) fn install(store: &mut Store<GuestInstanceData>) {
 /// After a tick, stops the guest or lets other jobs use the thread. Between two ticks it only reads a counter.
 ///
 /// # Errors
-/// [`Trap::Interrupt`] when the attempt is stopped or past its deadline, and another error when it has lost its transaction.
+/// [`Trap::Interrupt`] when the attempt is stopped or past its deadline, and another error when its transaction has starved.
 pub(crate) async fn stop_or_yield(state: &mut GuestInstanceData) -> Result<()> {
     if state.tick_guard.is_slice_over() {
         // This comes first, because it can move the deadline.
