@@ -24,9 +24,6 @@ use crate::limits::kernel::thread_cpu_time;
 #[cfg(test)]
 mod tests;
 
-/// The thread's CPU clock costs a system call. So until a guest has used this much, its time on a thread counts as CPU time.
-const EXACT_CPU_TIME_FROM: Duration = Duration::from_millis(1);
-
 pub(super) struct TimeSlicer<'a> {
     scheduler: &'a Arc<CoreScheduler>,
     job: &'a GuestJob,
@@ -36,7 +33,7 @@ pub(super) struct TimeSlicer<'a> {
     turn: Option<CoreTurn>,
     wait: Option<OpenWait>,
     spent: TimeSpent,
-    /// The CPU time since the guest last waited in a call.
+    /// The time on the thread's CPU clock since the guest last waited in a call.
     cpu_since_call: Duration,
     /// Time that the guest has lost to other threads in this slice. Its clock gets that time back only between two slices,
     /// because a call has passed the deadline on to a timer or a server.
@@ -129,20 +126,22 @@ impl<'a> TimeSlicer<'a> {
 
     /// Counts the CPU time of `work`. During the rest of its duration, the kernel gave the core to other threads.
     fn measure<T>(&mut self, began_at: Monotonic, work: impl FnOnce() -> T) -> T {
-        let cpu_before = (self.spent.cpu >= EXACT_CPU_TIME_FROM).then(thread_cpu_time);
+        // The thread's CPU clock costs a system call, which short jobs don't pay. Their whole duration counts as CPU time.
+        let cpu_before = (self.spent.cpu >= COMPUTING_MIN).then(thread_cpu_time);
         let output = work();
         let duration = monotonic().duration_since(began_at);
 
         let mut cpu_time = duration;
         if let Some(cpu_before) = cpu_before {
             cpu_time = thread_cpu_time().saturating_sub(cpu_before);
+            self.cpu_since_call += cpu_time;
+
             let core_wait = duration.saturating_sub(cpu_time);
             self.spent.core_wait += core_wait;
             self.lost_time += core_wait;
         }
 
         self.spent.cpu += cpu_time;
-        self.cpu_since_call += cpu_time;
         if let Some(turn) = &self.turn {
             turn.charge(cpu_time);
         }

@@ -108,9 +108,9 @@ impl ServedHandlers {
             };
             let capacity = pool_capacity(usage, claimed, in_flight.slots());
 
-            let may_use_reserve =
-                usage.busy < usage.max && in_flight.active_count(&handler.kind) == 0;
-            if may_use_reserve {
+            // The runner's own statements can use the reserve too, and their end doesn't wake the claimer.
+            let is_next_in_line = usage.busy < usage.max || usage.waiting == 0;
+            if is_next_in_line && in_flight.active_count(&handler.kind) == 0 {
                 return capacity.max(usage.reserve) as u32;
             }
             capacity as u32

@@ -44,8 +44,11 @@ async fn other_tasks_run_during_the_slice_of_a_computing_guest() {
         let mut slicer = TimeSlicer::new(&scheduler, &job, &activity, monotonic());
 
         let guest = Box::pin(async {
-            std::thread::sleep(COMPUTING_MIN);
-            activity.preempt().await;
+            for _ in 0..2 {
+                let until = thread_cpu_time() + 2 * COMPUTING_MIN;
+                while thread_cpu_time() < until {}
+                activity.preempt().await;
+            }
 
             let (sender, receiver) = std::sync::mpsc::channel();
             tokio::spawn(async move { sender.send("ran") });
@@ -66,7 +69,7 @@ async fn time_in_which_the_thread_has_no_core_extends_the_deadline() {
 
     let without_core = Duration::from_millis(100);
     let guest = Box::pin(async {
-        for duration in [EXACT_CPU_TIME_FROM, without_core] {
+        for duration in [COMPUTING_MIN, without_core] {
             std::thread::sleep(duration);
             activity.preempt().await;
         }
