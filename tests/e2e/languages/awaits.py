@@ -158,8 +158,8 @@ def executor_of_idle_loop() -> None:
 
 
 @handler
-async def lost_race(url: str) -> None:
+async def lost_race(url: str, job: Job) -> None:
     tasks = [asyncio.create_task(post(each, "")) for each in (f"{url}silent", url)]
     await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    # Moves the clock past the job's deadline, without the risk of a real timeout.
-    vars(sys.modules["hourhand._host"])["now_ns"] = lambda: 2**63
+    # Moves the clock to just before the job's deadline, without the risk of a real timeout.
+    vars(sys.modules["hourhand._host"])["now_ns"] = lambda: int((job.deadline.timestamp() - 0.01) * 1e9)

@@ -76,9 +76,9 @@ handler("skipped_interval", () => {
   return setTimeout(() => interval.close(), 1_000).hasRef();
 });
 
-/** Moves the clock to the job's deadline, without the risk of a real timeout. */
+/** Moves the clock to just before the job's deadline, without the risk of a real timeout. */
 function useUpTime(deadline: Date) {
-  Date.now = () => Number(deadline);
+  Date.now = () => Number(deadline) - 1;
 }
 
 handler("lost_request", (url: string, job) => {
