@@ -135,6 +135,15 @@ impl RecordedOutputs {
         line
     }
 
+    /// The message, but of a timeout only its limit. A replay has its responses at once, so it spends its time differently.
+    fn comparable_message(&self) -> Option<&str> {
+        let message = self.message.as_deref()?;
+        if self.reason.as_deref() == Some("timeout") {
+            return message.split(" ms").next();
+        }
+        Some(message)
+    }
+
     /// Whether the run completed or snoozed.
     pub fn is_success(&self) -> bool {
         ["completed", "snoozed"].contains(&&*self.end)
@@ -167,7 +176,7 @@ impl RecordedOutputs {
         let has_same_outcome = self.end == other.end
             && self.reason == other.reason
             && self.after_ms == other.after_ms
-            && is_same_message(self.message.as_deref(), other.message.as_deref());
+            && is_same_message(self.comparable_message(), other.comparable_message());
         if !has_same_outcome {
             return Some(self.contrast(other, "outcome", Self::summary));
         }
