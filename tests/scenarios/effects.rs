@@ -221,7 +221,7 @@ fn jobs_at_once_keep_state_within_its_bounds_and_learn_of_them() {
         &store.url(),
         "[allow]\nstate = { bucket = 'seen', entries = 10 }\n[retry]\nattempts = 1",
     );
-    let _runner = here.runner(&["--concurrency", "20"]);
+    let _runner = here.runner(&["--concurrency", "32"]);
     let lines = (0..JOBS).map(|job| {
         let sets =
             (0..5).map(|key| json!({"do": "set", "key": format!("{job}/{key}"), "value": 1}));
@@ -237,12 +237,11 @@ fn jobs_at_once_keep_state_within_its_bounds_and_learn_of_them() {
         q["completed"] == 2 && q["dead"] == JOBS - 2
     });
     assert_eq!(here.json(&["state", "list"])["items"][0]["entries"], 10);
-    let refused = "the state seen would have 11 entries, and may have at most 10";
     for job in here.all_jobs(&["--state", "dead"]) {
-        assert!(
-            job["error"]["message"].as_str().unwrap().contains(refused),
-            "{job:#}"
-        );
+        let message = job["error"]["message"].as_str().unwrap();
+        // The count between these parts depends on when the job saw the others' entries.
+        assert!(message.contains("the state seen would have "), "{job:#}");
+        assert!(message.contains("and may have at most 10"), "{job:#}");
         assert_eq!(job["attempt"], 1, "only the refusal counts as one: {job:#}");
     }
 }
