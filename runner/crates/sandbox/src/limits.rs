@@ -2,6 +2,7 @@
 
 pub(crate) mod core_demand;
 pub(crate) mod core_scheduler;
+pub(crate) mod cpu_timer;
 pub(crate) mod engine;
 pub(crate) mod guest_threads;
 pub(crate) mod held_resources;

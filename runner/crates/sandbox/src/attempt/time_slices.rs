@@ -18,8 +18,8 @@ use super::time_spent::{COMPUTING_MIN, TimeSpent, WaitCause};
 use crate::GuestJob;
 use crate::limits::core_demand::GuestDemand;
 use crate::limits::core_scheduler::{CoreScheduler, CoreTurn, TurnRank};
+use crate::limits::cpu_timer::{CpuTimer, MeasuredTime};
 use crate::limits::guest_threads::possible_reply_delay;
-use crate::limits::kernel::thread_cpu_time;
 
 #[cfg(test)]
 mod tests;
@@ -33,7 +33,7 @@ pub(super) struct TimeSlicer<'a> {
     turn: Option<CoreTurn>,
     wait: Option<OpenWait>,
     spent: TimeSpent,
-    /// The time on the thread's CPU clock since the guest last waited in a call.
+    /// The CPU time since the guest last waited in a call.
     cpu_since_call: Duration,
     /// Time that the guest has lost to other threads in this slice. Its clock gets that time back only between two slices,
     /// because a call has passed the deadline on to a timer or a server.
@@ -100,11 +100,13 @@ impl<'a> TimeSlicer<'a> {
         self.end_wait();
 
         let began_at = monotonic();
+        let timer = CpuTimer::start(began_at);
         let polled = if self.cpu_since_call >= COMPUTING_MIN {
-            self.measure(began_at, || outside_the_runtime(|| guest.poll(cx)))
+            outside_the_runtime(|| guest.poll(cx))
         } else {
-            self.measure(began_at, || guest.poll(cx))
+            guest.poll(cx)
         };
+        self.count(&timer.stop());
 
         if let Poll::Ready(output) = polled {
             return Poll::Ready(SliceEnd::Returned(output));
@@ -124,28 +126,15 @@ impl<'a> TimeSlicer<'a> {
         Poll::Pending
     }
 
-    /// Counts the CPU time of `work`. During the rest of its duration, the kernel gave the core to other threads.
-    fn measure<T>(&mut self, began_at: Monotonic, work: impl FnOnce() -> T) -> T {
-        // The thread's CPU clock costs a system call, which short jobs don't pay. Their whole duration counts as CPU time.
-        let cpu_before = (self.spent.cpu >= COMPUTING_MIN).then(thread_cpu_time);
-        let output = work();
-        let duration = monotonic().duration_since(began_at);
-
-        let mut cpu_time = duration;
-        if let Some(cpu_before) = cpu_before {
-            cpu_time = thread_cpu_time().saturating_sub(cpu_before);
-            self.cpu_since_call += cpu_time;
-
-            let core_wait = duration.saturating_sub(cpu_time);
-            self.spent.core_wait += core_wait;
-            self.lost_time += core_wait;
-        }
-
-        self.spent.cpu += cpu_time;
+    fn count(&mut self, time: &MeasuredTime) {
+        self.spent.cpu += time.cpu;
+        self.cpu_since_call += time.cpu;
         if let Some(turn) = &self.turn {
-            turn.charge(cpu_time);
+            turn.charge(time.cpu);
         }
-        output
+
+        self.spent.core_wait += time.core_wait;
+        self.lost_time += time.core_wait;
     }
 
     /// A guest whose call has lasted until the deadline gets nothing back, because that call was cut off.

@@ -1,6 +1,7 @@
 use tokio::time::sleep;
 
 use super::*;
+use crate::limits::kernel::thread_cpu_time;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -44,11 +45,9 @@ async fn other_tasks_run_during_the_slice_of_a_computing_guest() {
         let mut slicer = TimeSlicer::new(&scheduler, &job, &activity, monotonic());
 
         let guest = Box::pin(async {
-            for _ in 0..2 {
-                let until = thread_cpu_time() + 2 * COMPUTING_MIN;
-                while thread_cpu_time() < until {}
-                activity.preempt().await;
-            }
+            let until = thread_cpu_time() + 2 * COMPUTING_MIN;
+            while thread_cpu_time() < until {}
+            activity.preempt().await;
 
             let (sender, receiver) = std::sync::mpsc::channel();
             tokio::spawn(async move { sender.send("ran") });
@@ -61,7 +60,7 @@ async fn other_tasks_run_during_the_slice_of_a_computing_guest() {
 }
 
 #[tokio::test]
-async fn time_in_which_the_thread_has_no_core_extends_the_deadline() {
+async fn time_in_which_the_thread_has_no_core_extends_the_deadline_and_is_not_cpu_time() {
     let scheduler = CoreScheduler::new(1);
     let job = GuestJob::default();
     let activity = GuestActivity::until(monotonic() + 60 * MINUTE);
@@ -69,12 +68,12 @@ async fn time_in_which_the_thread_has_no_core_extends_the_deadline() {
 
     let without_core = Duration::from_millis(100);
     let guest = Box::pin(async {
-        for duration in [COMPUTING_MIN, without_core] {
-            std::thread::sleep(duration);
-            activity.preempt().await;
-        }
+        std::thread::sleep(without_core);
+        activity.preempt().await;
     });
+    let cpu_time_before = thread_cpu_time();
     slicer.run(guest).await;
 
+    assert!(slicer.finish().cpu <= thread_cpu_time() - cpu_time_before);
     assert!(activity.clock.time_paused() > without_core / 2);
 }
