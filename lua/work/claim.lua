@@ -47,7 +47,7 @@ end
 
 local open_lanes = open_lanes_of(lanes)
 local groups = group_by_kind(open_lanes)
-local indexes = new_due_indexes()
+local indexes = new_due_indexes(open_lanes)
 
 -- 2. Apply keys, and limits over all runners. In a claim of plain jobs, both of these stay nil.
 local keyed_lanes = nil

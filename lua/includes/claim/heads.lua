@@ -10,8 +10,8 @@ local function read_head(lane, indexes, keyed_lanes)
     local head = nil
     if lane.is_keyed then
       head = keyed_lanes.head(lane, part)
-    else
-      head = indexes.read(lane[part], '-inf', '+inf', '0', '1')[2]
+    elseif not indexes.is_empty[part] then
+      head = indexes.read(lane, part, '-inf', '+inf', 0, 1)[2]
     end
 
     local due = head and math.max(tonumber(head), 0)

@@ -1,20 +1,49 @@
 -- A claim's access to the due indexes: reads and removes entries, and counts the damaged ones.
+--- @include clock
+--- @include memoized
 --- @include stage
 --- @include damaged
 
 -- The part of a lane that has its suspects. The parts before it are the priorities.
 local SUSPECTS = 4
 
-local function new_due_indexes()
-  local indexes = { damaged = 0 }
+-- Returns the set of parts in which none of `lanes` has an entry. Most jobs have normal priority, so one call for each other
+-- part saves several reads of each lane. A Redis user who may not run EXISTS gets an empty set, and reads every index.
+local function empty_parts(lanes)
+  local HIGH = 1
+  local LOW = 3
+
+  local is_empty = {}
+  if #lanes == 0 then
+    return is_empty
+  end
+
+  for _, part in ipairs({ HIGH, LOW, SUSPECTS }) do
+    local keys = {}
+    for i = 1, #lanes do
+      keys[i] = lanes[i][part]
+    end
+    is_empty[part] = redis.pcall('EXISTS', unpack(keys)) == 0
+  end
+  return is_empty
+end
+
+local function new_due_indexes(lanes)
+  local indexes = { damaged = 0, is_empty = empty_parts(lanes) }
+  local count_text = memoized(digits)
   local unreadable = {}
   -- The members that leave each index.
   local leaving = {}
 
   -- Returns the entries between two due times, as alternating members and due times. An index with foreign data has none,
   -- and is counted once.
-  function indexes.read(key, from, to, skip, count)
-    local found = redis.pcall('ZRANGEBYSCORE', key, from, to, 'WITHSCORES', 'LIMIT', skip, count)
+  function indexes.read(lane, part, from, to, skip, count)
+    if indexes.is_empty[part] then
+      return {}
+    end
+
+    local key = lane[part]
+    local found = redis.pcall('ZRANGEBYSCORE', key, from, to, 'WITHSCORES', 'LIMIT', count_text(skip), count_text(count))
     if not found.err then
       return found
     elseif not string.find(found.err, 'WRONGTYPE', 1, true) then
@@ -29,11 +58,11 @@ local function new_due_indexes()
   -- Notes an entry for `stage_removals`.
   function indexes.remove(key, member)
     local list = leaving[key]
-    if not list then
-      list = {}
-      leaving[key] = list
+    if list then
+      list[#list + 1] = member
+    else
+      leaving[key] = { member }
     end
-    list[#list + 1] = member
   end
 
   -- Moves a damaged entry out of its index, to KEY.orphans or KEY.dirt.

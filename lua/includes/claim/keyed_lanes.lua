@@ -78,7 +78,7 @@ local function new_keyed_lanes(indexes)
     end
 
     local keyed_skip = counts[lane.with_keys] or 0
-    local plain = indexes.read(lane[part], from, to, digits(skip), digits(ask))
+    local plain = indexes.read(lane, part, from, to, skip, ask)
     local keyed = read(lane.with_keys, part, from, to, keyed_skip, ask)
     local found, plain_count = merged(plain, keyed, ask)
 

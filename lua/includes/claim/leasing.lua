@@ -4,23 +4,22 @@
 --- @include leased
 --- @include claim/postponing
 
--- Returns the record ids of the first entries whose records fit into `bytes_max`, and their places in the selection.
+-- Returns the record ids of the first entries whose records fit into `bytes_max`, and those entries.
 -- Malformed entries go to the dirt.
-local function records_that_fit(selection, indexes, bytes_max)
-  local members = selection.members
-  local dues = selection.dues
+local function records_that_fit(entries, indexes, bytes_max)
   local record_max = tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0')
-  local bounded = #members * record_max > bytes_max
+  local bounded = #entries * record_max > bytes_max
 
   local rids = {}
-  local places = {}
+  local fitting = {}
   local bytes = 0
-  for n = 1, #members do
-    local member = members[n]
+  for n = 1, #entries do
+    local entry = entries[n]
+    local member = entry.member
     local rid = #member == 14 and member or member_parse(member)
     -- A positive number begins with a digit from 1 on, or is small.
-    if not rid or (string.byte(dues[n]) <= 48 and tonumber(dues[n]) <= 0) then
-      indexes.set_aside(KEY.dirt, selection.lanes[n], selection.parts[n], member, dues[n])
+    if not rid or (string.byte(entry.due) <= 48 and tonumber(entry.due) <= 0) then
+      indexes.set_aside(KEY.dirt, entry.lane, entry.part, member, entry.due)
     else
       bytes = bytes + (bounded and redis.call('HSTRLEN', KEY.jobs, rid) or 0)
       if bytes > bytes_max and #rids > 0 then
@@ -28,16 +27,16 @@ local function records_that_fit(selection, indexes, bytes_max)
       end
       local k = #rids + 1
       rids[k] = rid
-      places[k] = n
+      fitting[k] = entry
     end
   end
-  return rids, places
+  return rids, fitting
 end
 
 -- Stages a lease for each selected job, and the removal of its entry. Appends its record id, record and lease to `reply`, and
 -- counts it in `lane.claimed`. Returns the number of leases. `limits` is only used for lanes with keys or limits.
 local function lease_selected(request, selection, indexes, limits, reply)
-  local rids, places = records_that_fit(selection, indexes, request.bytes_max)
+  local rids, fitting = records_that_fit(selection.entries, indexes, request.bytes_max)
   local records = hmget(KEY.jobs, rids)
 
   -- Every job goes through the loop, so it appends to the stage without `hset`.
@@ -49,11 +48,11 @@ local function lease_selected(request, selection, indexes, limits, reply)
   for k = 1, #rids do
     local rid = rids[k]
     local record = records[k]
-    local n = places[k]
-    local lane = selection.lanes[n]
-    local part = selection.parts[n]
-    local member = selection.members[n]
-    local due = selection.dues[n]
+    local entry = fitting[k]
+    local lane = entry.lane
+    local part = entry.part
+    local member = entry.member
+    local due = entry.due
 
     local lease = lease_text(request.session, request.first_token + claimed, lane, part, rid, member, due, record)
     if not lease then

@@ -17,15 +17,27 @@
 --   slots         those that the lane itself holds
 --   claimed       how many of its jobs this claim has leased
 local function read_claim_lane(arguments, number)
-  local queue, kind, settings = arguments.texts(3)
-  local lane = leasing_lane(queue, kind, settings)
-  lane.name = queue .. ':' .. kind
-  lane.is_keyed = string.sub(kind, -2) == KEYED
-  lane.serves = lane.is_keyed and string.sub(kind, 1, -3) or kind
-  lane.settings = settings
-  lane.kind_slots = arguments.number()
-  lane.slots = arguments.number()
-  lane.claimed = 0
+  local queue, kind, settings, kind_slots, slots = arguments.texts(5)
+  local leasing = leasing_lane(queue, kind, settings)
+  local is_keyed = string.sub(kind, -2) == KEYED
+  local keys_before = GLOBALS + 4 * (number - 1)
+
+  -- One constructor, because a table that grows field by field is copied several times.
+  local lane = {
+    KEYS[keys_before + 1], KEYS[keys_before + 2], KEYS[keys_before + 3], KEYS[keys_before + 4],
+    queue = queue,
+    kind = kind,
+    max = leasing.max,
+    words = leasing.words,
+    head = leasing.head,
+    name = queue .. ':' .. kind,
+    is_keyed = is_keyed,
+    serves = is_keyed and string.sub(kind, 1, -3) or kind,
+    settings = settings,
+    kind_slots = tonumber(kind_slots),
+    slots = tonumber(slots),
+    claimed = 0,
+  }
 
   if string.find(settings, ' ', 1, true) then
     local max, weight, room, cap, limits = string.match(settings, '^(%d+) (%d+) (%S+) (%S+)(.*)$')
@@ -34,10 +46,6 @@ local function read_claim_lane(arguments, number)
     lane.room = tonumber(room)
     lane.cap = tonumber(cap)
     lane.limits = limits ~= '' and limits or nil
-  end
-
-  for part = 1, 4 do
-    lane[part] = KEYS[GLOBALS + 4 * (number - 1) + part]
   end
   return lane
 end

@@ -2,6 +2,8 @@
 -- Each sits out one turn for each slot that it holds, so free slots go to those that hold the fewest.
 --- @include clock
 
+local min = math.min
+
 -- Groups lanes by their kind and its settings, in the order of the request, and sets `lane.group`. A group has `lanes`,
 -- a `weight`, `slots`, and `room`: the number of jobs that it may still get, or nil without a limit.
 local function group_by_kind(lanes)
@@ -10,13 +12,13 @@ local function group_by_kind(lanes)
   for _, lane in ipairs(lanes) do
     local name = lane.serves .. ' ' .. lane.settings
     local group = by_kind[name]
-    if not group then
-      group = { lanes = {}, weight = lane.turns or 1, slots = lane.kind_slots, room = lane.room, may_prefetch = true }
+    if group then
+      group.lanes[#group.lanes + 1] = lane
+    else
+      group = { lanes = { lane }, weight = lane.turns or 1, slots = lane.kind_slots, room = lane.room, may_prefetch = true }
       by_kind[name] = group
       groups[#groups + 1] = group
     end
-
-    group.lanes[#group.lanes + 1] = lane
     lane.group = group
   end
   return groups
@@ -32,10 +34,10 @@ local function share_out(open, want, take)
     for i = 1, #open do
       local weight = open[i].weight or 1
       turns = turns + weight
-      empty_rounds = math.min(empty_rounds, math.floor(open[i].turns_to_skip / weight))
+      empty_rounds = min(empty_rounds, open[i].turns_to_skip / weight)
     end
     -- Rounded down, so that none begins a second turn before all had a first. The rest goes round again.
-    local share = empty_rounds + math.max(1, math.floor((want - got) / turns))
+    local share = math.floor(empty_rounds) + math.max(1, math.floor((want - got) / turns))
 
     local next_round = {}
     local asked = {}
@@ -45,10 +47,10 @@ local function share_out(open, want, take)
         next_round[#next_round + 1] = one
       else
         local own_turns = share * (one.weight or 1)
-        local skipped = math.min(own_turns, one.turns_to_skip)
+        local skipped = min(own_turns, one.turns_to_skip)
         one.turns_to_skip = one.turns_to_skip - skipped
 
-        local ask = math.min(own_turns - skipped, want - got)
+        local ask = min(own_turns - skipped, want - got)
         local taken = ask > 0 and take(one, ask) or 0
         got = got + taken
         if taken == ask then
@@ -67,6 +69,10 @@ end
 
 -- Interleaves lists: one item of each in a turn, or as many as its weight.
 local function in_turns(lists)
+  if #lists == 1 then
+    return lists[1]
+  end
+
   local all = {}
   local turn = 1
   while #lists > 0 do
@@ -76,7 +82,7 @@ local function in_turns(lists)
       for at = weight * (turn - 1) + 1, weight * turn do
         all[#all + 1] = list[at]
       end
-      if list[weight * turn] then
+      if list[weight * turn + 1] then
         longer[#longer + 1] = list
       end
     end
@@ -86,50 +92,31 @@ local function in_turns(lists)
   return all
 end
 
--- Returns an empty selection, which its function `take` fills. `keyed_lanes` is only used for lanes with keys.
+-- Returns the entries of all lanes in the order in which they should start.
+local function in_start_order(groups, entries_by_lane)
+  local of_groups = {}
+  for _, group in ipairs(groups) do
+    local of_lanes = {}
+    for i = 1, #group.lanes do
+      of_lanes[#of_lanes + 1] = entries_by_lane[group.lanes[i]]
+    end
+
+    if #of_lanes > 0 then
+      local of_group = in_turns(of_lanes)
+      of_group.weight = group.weight
+      of_groups[#of_groups + 1] = of_group
+    end
+  end
+  return in_turns(of_groups)
+end
+
+-- Returns an empty selection, which its function `take` fills. `keyed_lanes` is nil in a claim without lanes for keys.
 --
--- The entries are in the order in which they should start. Each is one place in the lists `lanes`, `parts`, `members` and
--- `dues`. `first_of` has for each index how many of its first entries are selected, or false once there is a gap.
+-- Its `entries` are in the order in which they should start. Each has a `lane`, a `part`, a `member` and a `due` time.
+-- `first_of` has for each index how many of its first entries are selected, or false once there is a gap.
 local function new_selection(groups, indexes, keyed_lanes)
-  local lanes = {}
-  local parts = {}
-  local members = {}
-  local dues = {}
+  local entries = {}
   local first_of = {}
-
-  -- Adds entries of one part of a lane, as alternating members and due times.
-  local function add(lane, part, found)
-    local n = #members
-    for i = 1, #found, 2 do
-      n = n + 1
-      lanes[n] = lane.with_keys and keyed_lanes.opened[found[i]] and lane.with_keys or lane
-      parts[n] = part
-      members[n] = found[i]
-      dues[n] = found[i + 1]
-    end
-  end
-
-  -- Adds the entries of several lanes, interleaved.
-  local function add_in_turns(part, found_by_lane)
-    local turns = {}
-    for i, group in ipairs(groups) do
-      local of_group = {}
-      for _, lane in ipairs(group.lanes) do
-        local found = found_by_lane[lane] or {}
-        local list = {}
-        for at = 1, #found, 2 do
-          list[#list + 1] = { lane, found[at], found[at + 1] }
-        end
-        of_group[#of_group + 1] = list
-      end
-      turns[i] = in_turns(of_group)
-      turns[i].weight = group.weight
-    end
-
-    for _, entry in ipairs(in_turns(turns)) do
-      add(entry[1], part, { entry[2], entry[3] })
-    end
-  end
 
   -- Returns up to `ask` further entries of a lane. `counts` has how many each lane has given in this range, and is updated.
   local function read_next(lane, part, from, to, ask, counts)
@@ -138,39 +125,47 @@ local function new_selection(groups, indexes, keyed_lanes)
     end
 
     local skip = counts[lane] or 0
-    local found = indexes.read(lane[part], from, to, digits(skip), digits(ask))
+    local found = indexes.read(lane, part, from, to, skip, ask)
     counts[lane] = skip + #found / 2
     return found
   end
 
   -- Adds up to `want` entries between two due times from one part of all lanes, shared fairly. Returns their number.
   local function take(part, from, to, want)
-    if want <= 0 then
+    -- Lanes for keys are read from the gates, whatever their indexes have.
+    if want <= 0 or (indexes.is_empty[part] and not keyed_lanes) then
       return 0
     end
 
-    local found_by_lane = {}
+    local entries_by_lane = {}
     local counts = {}
-    local lanes_with_entries = {}
 
     local function take_of_lane(lane, ask)
       local found = read_next(lane, part, from, to, ask, counts)
-      local list = found_by_lane[lane]
-      if not list then
-        found_by_lane[lane] = found
-        lanes_with_entries[#lanes_with_entries + 1] = #found > 0 and lane or nil
-      else
-        local at = #list
-        for i = 1, #found do
-          list[at + i] = found[i]
+      for i = 1, #found, 2 do
+        local member = found[i]
+        local own_lane = lane.with_keys and keyed_lanes.opened[member] and lane.with_keys or lane
+        local entry = { lane = own_lane, part = part, member = member, due = found[i + 1] }
+
+        local list = entries_by_lane[lane]
+        if list then
+          list[#list + 1] = entry
+        else
+          entries_by_lane[lane] = { entry }
         end
       end
       return #found / 2
     end
 
     local function take_of_group(group, ask)
-      local taken, still_open = share_out(group.open, math.min(ask, group.room or ask), take_of_lane)
-      group.open = still_open
+      local allowed = min(ask, group.room or ask)
+      local taken = 0
+      if #group.lanes > 1 then
+        taken, group.open = share_out(group.open, allowed, take_of_lane)
+      elseif allowed > 0 then
+        taken = take_of_lane(group.lanes[1], allowed)
+      end
+
       group.room = group.room and group.room - taken
       return taken
     end
@@ -179,7 +174,8 @@ local function new_selection(groups, indexes, keyed_lanes)
     for _, group in ipairs(groups) do
       group.open = group.lanes
       group.turns_to_skip = group.slots
-      for _, lane in ipairs(group.lanes) do
+      for i = 1, #group.lanes do
+        local lane = group.lanes[i]
         lane.turns_to_skip = lane.slots
       end
 
@@ -196,14 +192,15 @@ local function new_selection(groups, indexes, keyed_lanes)
       end
     end
 
-    if #lanes_with_entries == 1 then
-      local lane = lanes_with_entries[1]
-      add(lane, part, found_by_lane[lane])
-    elseif got > 0 then
-      add_in_turns(part, found_by_lane)
+    if got > 0 then
+      local ordered = in_start_order(open_groups, entries_by_lane)
+      local before = #entries
+      for i = 1, got do
+        entries[before + i] = ordered[i]
+      end
     end
     return got
   end
 
-  return { take = take, lanes = lanes, parts = parts, members = members, dues = dues, first_of = first_of }
+  return { take = take, entries = entries, first_of = first_of }
 end
