@@ -630,6 +630,39 @@ pub async fn sixty_four_lanes_fit_one_claim<B: Fixture>(fixture: B) {
     assert_eq!(first.len(), 64, "each lane has its turn before any has two");
 }
 
+pub async fn claim_reports_jobs_that_did_not_fit<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let waiting = [
+        ("a", Priority::High),
+        ("b", Priority::High),
+        ("c", Priority::Normal),
+        ("d", Priority::Normal),
+        ("e", Priority::Low),
+    ];
+    let jobs = waiting.map(|(kind, priority)| NewJob {
+        priority,
+        ..job(kind)
+    });
+    enqueue_all(store, &jobs).await;
+
+    let kinds = waiting.map(|(kind, _)| kind);
+    let mut left = HashSet::from(kinds);
+    let mut hand = ManualRunner::new(store, "s");
+    while !left.is_empty() {
+        let request = hand.request(&kinds, 1);
+        let reply = hand.send(request).await;
+        assert_eq!(reply.jobs.len(), 1);
+        assert!(left.remove(reply.jobs[0].job.kind.as_str()));
+
+        // A lane without jobs may count as due too, while one of several shards has not been asked.
+        for (index, kind) in kinds.iter().enumerate() {
+            let due_ms = reply.heads[index].due_ms;
+            let is_due = due_ms.is_some_and(|ms| ms * 1_000 <= reply.now_us);
+            assert!(is_due || !left.contains(kind), "{kind}: {due_ms:?}");
+        }
+    }
+}
+
 pub async fn claim_takes_the_earliest_due_job_first<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs = [30_000, 10_000, 20_000].map(|ms| NewJob {
