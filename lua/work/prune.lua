@@ -54,43 +54,53 @@ local function sweep(lane, state)
   hset(KEY.sizes, field, #members < SWEEP and '0' or digits(at + #members - gone))
 end
 
+-- The next entries of a finished index that ended after `from`, and the end of the last one. There must be one.
+-- Redis formats scores slowly, so this reads few of them.
+local function ended_after(key, from)
+  local members = redis.call('ZRANGEBYSCORE', key, '(' .. from, '+inf', 'LIMIT', '0', digits(SWEEP))
+  local to = redis.call('ZSCORE', key, members[#members])
+  if #members < SWEEP then
+    return members, to
+  end
+
+  -- More jobs may have ended in the last millisecond: all of them belong to one call.
+  local earlier = redis.call('ZRANGEBYSCORE', key, '(' .. from, '(' .. to)
+  if #earlier == 0 then
+    return redis.call('ZRANGEBYSCORE', key, to, to), to
+  end
+  return earlier, redis.call('ZSCORE', key, earlier[#earlier])
+end
+
+-- The parsed entry, if its job has a chosen id. Most have none, and recognising that is faster than parsing.
+local function entry_with_id(member)
+  local entry = not string.find(member, '^%d+:%d+:%d+$') and done_parse(member)
+  return entry and entry.id ~= '' and entry
+end
+
+local function holds_id(entry)
+  return entry and tonumber(entry.forget) > NOW_MS
+end
+
 -- Marks ids that have become free (see includes/ids.lua), as many in a call as jobs are removed. `sizes` has the end of
 -- the last job that was looked at.
 local marks = 0
 local function mark_free_ids(lane, state)
   local key, field = lane[DONE[state]], lane.done .. ':' .. state .. FREE
   local from = redis.call('HGET', KEY.sizes, field) or '0'
-  local function ended(most)
-    return redis.call('ZRANGEBYSCORE', key, '(' .. from, '+inf', 'WITHSCORES', 'LIMIT', 0, most)
-  end
-  local function is_free(entry)
-    return not entry or entry.id == '' or tonumber(entry.forget) <= NOW_MS
-  end
-  local next = ended(1)[1]
-  if marks >= limit or not next or not is_free(done_parse(next)) then
+  local next = redis.call('ZRANGEBYSCORE', key, '(' .. from, '+inf', 'LIMIT', '0', '1')[1]
+  if not next or holds_id(entry_with_id(next)) then
     return
   end
-  local members = ended(SWEEP)
-  local to = members[#members]
-  if #members == 2 * SWEEP then
-    -- More jobs may have ended in the last millisecond: all of them belong to one call.
-    if members[2] == to then
-      members = redis.call('ZRANGEBYSCORE', key, to, to, 'WITHSCORES')
-    else
-      while members[#members] == to do
-        members[#members], members[#members - 1] = nil, nil
-      end
-      to = members[#members]
-    end
-  end
-  marks = marks + #members / 2
-  for i = 1, #members, 2 do
-    local entry = done_parse(members[i])
-    if not is_free(entry) then
-      to = digits(tonumber(members[i + 1]) - 1)
+
+  local members, to = ended_after(key, from)
+  marks = marks + #members
+  for _, member in ipairs(members) do
+    local entry = entry_with_id(member)
+    if holds_id(entry) then
+      to = digits(redis.call('ZSCORE', key, member) - 1)
       break
     end
-    local id = entry and entry.id ~= '' and entry.expire > NOW_MS and lane.queue .. '/' .. entry.id
+    local id = entry and entry.expire > NOW_MS and lane.queue .. '/' .. entry.id
     if id and redis.call('HGET', KEY.ids, id) == entry.rid then
       hset(KEY.ids, id, '0' .. entry.rid)
     end
@@ -98,9 +108,25 @@ local function mark_free_ids(lane, state)
   hset(KEY.sizes, field, to)
 end
 
-local function prune(lane, state)
+-- Iterates over the oldest `count` entries of an index. In most lanes few have expired, so it reads them in growing pages.
+local function oldest_entries(key, count)
+  local page = {}
+  local page_start = 0
+  local rank = 0
+  return function()
+    if rank == page_start + #page and rank < count then
+      page = redis.call('ZRANGE', key, digits(rank), digits(math.min(4 * rank, count - 1)))
+      page_start = rank
+    end
+    rank = rank + 1
+    return page[rank - page_start]
+  end
+end
+
+-- `count` is the number of entries in the finished index.
+local function prune(lane, state, count)
   local gone, spared, most = 0, 0, limit - jobs
-  for _, member in ipairs(redis.call('ZRANGE', lane[DONE[state]], 0, most - 1)) do
+  for member in oldest_entries(lane[DONE[state]], math.min(count, most)) do
     local entry = done_parse(member)
     if entry and entry.expire > NOW_MS then
       next_end = math.min(next_end, entry.expire)
@@ -121,25 +147,23 @@ local function prune(lane, state)
     end
   end
   has_more = has_more or (spared > 0 and jobs > before and gone + spared == most)
-  if state ~= 'd' then
+  if state ~= 'd' and count > 0 and marks < limit then
     mark_free_ids(lane, state)
   end
 end
 
--- Whether a key has another program's data instead of an index. Its lane is skipped; `hourhand doctor` reports it.
-local function is_foreign(key)
-  local kind = redis.call('TYPE', key).ok
-  return kind ~= 'zset' and kind ~= 'none'
-end
-
+local STATES = { 'c', 'x', 'd' }
 local lanes = lanes_read(arguments)
 for _, lane in ipairs(lanes) do
+  local counts = {}
   for part = 1, 7 do
-    lane.foreign = lane.foreign or is_foreign(lane[part])
+    counts[part] = redis.pcall('ZCARD', lane[part])
+    -- A lane with another program's data instead of an index is skipped; `hourhand doctor` reports it.
+    lane.foreign = lane.foreign or type(counts[part]) ~= 'number'
   end
-  for _, state in ipairs({ 'c', 'x', 'd' }) do
+  for _, state in ipairs(STATES) do
     if jobs < limit and not lane.foreign then
-      prune(lane, state)
+      prune(lane, state, counts[DONE[state]])
     end
   end
 end
