@@ -1,6 +1,6 @@
 #!lua flags=allow-oom
--- trim: removes the oldest completed jobs over the limits of their kinds, up to 1,000 of each. It runs when complete.lua
--- asks for it.
+-- trim: removes the oldest completed jobs over the limits of their kinds, up to 1,000 of each. It runs for the classes
+-- that complete.lua returns.
 --
 -- KEYS  the globals, then for each class the indexes of completed jobs of its lane and of that lane's twin
 -- ARGV  for each class: queue, kind, five arguments of its policy (see includes/finish.lua)

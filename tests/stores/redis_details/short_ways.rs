@@ -5,7 +5,7 @@ use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob, Priority};
 use hourhand_redis::{LuaScriptMutation, RedisOptions, RedisStore};
 use hourhand_store::compat::Settlement;
-use hourhand_store::{ClaimRequest, ClaimedJob, Retention};
+use hourhand_store::{ClaimRequest, ClaimedJob, Lane, LaneClaimRequest, Retention};
 
 use conformance::fixture::*;
 use conformance::fixtures::redis::{RedisFixture, faults, key};
@@ -80,7 +80,8 @@ pub(crate) async fn comparable(fixture: &RedisFixture) -> String {
     text
 }
 
-fn random_job(random: &mut XorshiftRng, may_have_key: bool) -> NewJob {
+fn random_job(random: &mut XorshiftRng, lanes: &[Lane], may_have_key: bool) -> NewJob {
+    let lane = &lanes[random.below(lanes.len())];
     let job = NewJob {
         due: DueTime::In(random.pick(&[0, 0, 0, 700, 1_500, 4_000])),
         priority: random.pick(&[
@@ -95,7 +96,8 @@ fn random_job(random: &mut XorshiftRng, may_have_key: bool) -> NewJob {
             .once_in(3)
             .then(|| id(&format!("mine/{}", random.below(30)))),
         payload: vec![b'x'; random.below(40)].into(),
-        ..job("a")
+        queue: lane.queue.clone(),
+        ..job(lane.kind.as_str())
     };
     match random.below(6) {
         0 if may_have_key => job.with_key(ConcurrencyKey::Ordering(random.pick(&["x", "y"]))),
@@ -106,15 +108,24 @@ fn random_job(random: &mut XorshiftRng, may_have_key: bool) -> NewJob {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claim_and_completion_fast_paths_match_the_general_paths() {
-    compare(false).await;
+    compare(&[lane("a")], false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_short_ways_answer_and_write_the_same_beside_jobs_with_keys() {
-    compare(true).await;
+    compare(&[lane("a")], true).await;
 }
 
-async fn compare(has_keys: bool) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fast_paths_match_the_general_paths_across_lanes() {
+    let in_shared_queue = Lane {
+        queue: name("a"),
+        kind: name("c"),
+    };
+    compare(&[lane("a"), lane("b"), in_shared_queue], true).await;
+}
+
+async fn compare(lanes: &[Lane], has_keys: bool) {
     let mut random = XorshiftRng::seeded();
     let fixtures = [RedisFixture::start().await, RedisFixture::start().await];
     let mut held: Vec<[ClaimedJob; 2]> = Vec::new();
@@ -132,7 +143,7 @@ async fn compare(has_keys: bool) {
             match random.below(12) {
                 0..=3 => {
                     let jobs: Vec<NewJob> = (0..=random.below(3))
-                        .map(|_| random_job(&mut random, has_keys))
+                        .map(|_| random_job(&mut random, lanes, has_keys))
                         .collect();
                     for store in &stores {
                         store.enqueue(&jobs).await.expect("taken");
@@ -141,11 +152,15 @@ async fn compare(has_keys: bool) {
                 4..=6 => {
                     let (due_max, ahead_max) = (random.below(5), random.below(3));
                     let request = ClaimRequest {
+                        lanes: lanes
+                            .iter()
+                            .map(|lane| LaneClaimRequest::new(lane.clone(), 5))
+                            .collect(),
                         ahead_max,
                         look_ahead_ms: random.below(2_000) as u64,
                         suspect: !random.once_in(4),
                         first_token: token,
-                        ..ManualRunner::new(&*stores[0], "s").request(&["a"], due_max)
+                        ..ManualRunner::new(&*stores[0], "s").request(&[], due_max)
                     };
                     token += (due_max + ahead_max) as u64;
                     let [one, other] = [&stores[0], &stores[1]].map(|store| store.claim(&request));

@@ -15,11 +15,14 @@ use crate::format::lanes::twin_lane;
 use crate::format::record::{
     LeaseFields, PAST_OVERHEAD_BYTES, is_record_id_text, parse_lease_fields,
 };
-use crate::format::reply::into_text;
+use crate::format::reply::{into_text, unexpected_data};
 
 // The numbers of arguments of lua/work/complete.lua.
-const ARGUMENTS_PER_GROUP: usize = 9;
+const ARGUMENTS_PER_CALL: usize = 2;
+const ARGUMENTS_PER_GROUP: usize = 6;
 const ARGUMENTS_PER_JOB: usize = 7;
+/// The script takes a policy without its last argument, the bytes of remembered ids.
+const POLICY_ARGUMENTS: usize = 4;
 
 impl RedisStore {
     /// Settles outcomes without effects: plain completions with the fast script, the others with
@@ -87,7 +90,7 @@ impl RedisStore {
     }
 
     /// Runs the fast script. Returns for each job whether it was completed. The other jobs are
-    /// unchanged.
+    /// unchanged. `groups` must not be empty.
     async fn complete_fast(
         &self,
         groups: &[CompletionGroup<'_>],
@@ -100,9 +103,16 @@ impl RedisStore {
         let journals = self.keys.permitted_journals();
         keys.push(journals.unwrap_or(self.keys.global("logs")));
 
-        let argument_count = ARGUMENTS_PER_GROUP * groups.len() + ARGUMENTS_PER_JOB * job_count;
+        let argument_count =
+            ARGUMENTS_PER_CALL + ARGUMENTS_PER_GROUP * groups.len() + ARGUMENTS_PER_JOB * job_count;
         let mut args = ScriptArguments::with_capacity(argument_count);
-        let mut indexes = Vec::new();
+        args.push(&*groups[0].first.lease.session.0);
+        args.push_number(job_count);
+        for (_, completion) in groups.iter().flat_map(|group| &group.jobs) {
+            args.push(completion.lease.member);
+        }
+
+        let mut indexes = Vec::with_capacity(2 * groups.len());
         for group in groups {
             indexes.extend(self.completed_indexes(group));
             group.push_arguments(&mut args);
@@ -123,32 +133,26 @@ impl RedisStore {
             return Ok(vec![false; job_count]);
         }
 
-        let mut answers = into_text(reply)?;
-        let needs_trimming = answers.ends_with('+');
-        if needs_trimming {
-            answers.pop();
-            if let Err(error) = self.trim_completed(groups).await {
-                // The jobs are completed anyway, and the next completion trims again.
-                tracing::debug!(%error, "finished jobs over the limit are kept until later");
-            }
+        let reply = into_text(reply)?;
+        let (answers, groups_to_trim) = split_reply(&reply, groups)?;
+        if let Err(error) = self.trim_completed(&groups_to_trim).await {
+            // The jobs are completed anyway, and the lane's next completion trims again.
+            tracing::debug!(%error, "finished jobs over the limit are kept until later");
         }
 
-        let letters = answer_letters(answers, job_count)?;
+        let letters = answer_letters(answers.to_owned(), job_count)?;
         Ok(letters.into_iter().map(|letter| letter == 'D').collect())
     }
 
     /// Removes the oldest completed jobs that exceed the retention limits.
-    async fn trim_completed(&self, groups: &[CompletionGroup<'_>]) -> Result<(), StoreError> {
+    async fn trim_completed(&self, groups: &[&CompletionGroup<'_>]) -> Result<(), StoreError> {
+        if groups.is_empty() {
+            return Ok(());
+        }
+
         let mut keys = self.keys.globals().to_vec();
         let mut args = Vec::new();
-
-        for (index, group) in groups.iter().enumerate() {
-            // If a lane has several policies in one call, the last one applies.
-            let has_same_lane = |later: &CompletionGroup<'_>| later.first.lane == group.first.lane;
-            if groups[index + 1..].iter().any(has_same_lane) {
-                continue;
-            }
-
+        for group in groups {
             keys.extend(self.completed_indexes(group));
             let Settlement {
                 lane,
@@ -173,11 +177,32 @@ impl RedisStore {
     }
 }
 
+/// Splits the reply of lua/work/complete.lua into the jobs' letters and the groups to trim.
+fn split_reply<'a, G>(
+    reply: &'a str,
+    groups: &'a [G],
+) -> Result<(&'a str, Vec<&'a G>), StoreError> {
+    let mut parts = reply.split('+');
+    let letters = parts.next().unwrap_or_default();
+
+    let mut groups_to_trim = Vec::new();
+    for part in parts {
+        let number = part.parse::<usize>().ok();
+        let group = number.and_then(|number| groups.get(number.checked_sub(1)?));
+        groups_to_trim.push(group.ok_or_else(|| unexpected_data("the number of a lane to trim"))?);
+    }
+    Ok((letters, groups_to_trim))
+}
+
 /// Groups the completions that can take the fast path. Each keeps its index in `settlements`.
 fn group_fast_completions(settlements: &[Settlement]) -> Vec<CompletionGroup<'_>> {
     let mut groups: Vec<CompletionGroup<'_>> = Vec::new();
 
     for (index, settlement) in settlements.iter().enumerate() {
+        // The script takes one session, because a runner has only one.
+        if settlement.lease.session != settlements[0].lease.session {
+            continue;
+        }
         let Some(completion) = FastPathCompletion::from_settlement(settlement) else {
             continue;
         };
@@ -200,8 +225,7 @@ fn are_distinct_jobs(settlements: &[Settlement]) -> bool {
         .all(|settlement| seen.insert(settlement.lease.record))
 }
 
-/// Settlements with the same lane, session and retention policy. These shared arguments are sent
-/// once.
+/// Settlements with the same lane and retention policy. These shared arguments are sent once.
 struct CompletionGroup<'a> {
     first: &'a Settlement,
     jobs: Vec<(usize, FastPathCompletion<'a>)>,
@@ -211,25 +235,19 @@ impl CompletionGroup<'_> {
     fn accepts(&self, other: &Settlement) -> bool {
         let Settlement {
             lane,
-            lease,
             retention,
             id_memory,
             ..
         } = self.first;
-        *lane == other.lane
-            && lease.session == other.lease.session
-            && *retention == other.retention
-            && *id_memory == other.id_memory
+        *lane == other.lane && *retention == other.retention && *id_memory == other.id_memory
     }
 
     fn push_arguments(&self, args: &mut ScriptArguments) {
         args.push(self.first.lane.queue.as_str());
-        args.push(self.first.lane.kind.as_str());
-        args.push(&*self.first.lease.session.0);
 
         let mut policy = Vec::new();
         push_retention_policy(&mut policy, self.first.retention, self.first.id_memory);
-        for argument in &policy {
+        for argument in &policy[..POLICY_ARGUMENTS] {
             args.push(argument);
         }
 
@@ -276,7 +294,7 @@ impl<'a> FastPathCompletion<'a> {
         })
     }
 
-    /// The arguments for lua/work/complete.lua.
+    /// The arguments for lua/work/complete.lua, without the record id.
     fn push_arguments(&self, args: &mut ScriptArguments) {
         let Self {
             settlement,
@@ -303,7 +321,6 @@ impl<'a> FastPathCompletion<'a> {
         let netstring_bytes = decimal_digits(event_bytes as u32) + event_bytes + 2;
         let bytes = record_bytes + netstring_bytes + result.len() + PAST_OVERHEAD_BYTES;
 
-        args.push(lease.member);
         args.push(&settlement.receipt);
 
         // The job's `past` entry in three pieces: see lua/README.md.
@@ -332,4 +349,25 @@ fn decimal_digits(number: u32) -> usize {
 /// Whether a policy keeps the record. If not, lua/work/settle.lua settles the job.
 fn keeps_record(retention: Retention) -> bool {
     ![retention.age_ms, retention.count, retention.bytes].contains(&Some(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_names_the_groups_to_trim() {
+        let groups = ['a', 'b', 'c'];
+        let cases = [
+            ("D?D", Some(("D?D", vec![]))),
+            ("D?D+3+1", Some(("D?D", vec![&'c', &'a']))),
+            ("D?D+0", None),
+            ("D?D+4", None),
+            ("D?D+", None),
+        ];
+
+        for (reply, expected) in cases {
+            assert_eq!(split_reply(reply, &groups).ok(), expected, "{reply}");
+        }
+    }
 }
