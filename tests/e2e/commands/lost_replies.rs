@@ -71,8 +71,8 @@ fn an_enqueue_without_a_reply_may_have_been_taken() {
         "x may or may not have been enqueued: repeat the",
     );
     for (script, flags, message) in [
-        ("-- enqueue_lane: ", &[][..], without_id),
-        ("-- enqueue_lane: ", &["--id", "x"], with_id),
+        ("-- enqueue_plain: ", &[][..], without_id),
+        ("-- enqueue_plain: ", &["--id", "x"], with_id),
         ("-- enqueue: ", &["--ordering-key", "a"], without_id),
         (
             "-- enqueue: ",

@@ -229,7 +229,7 @@ async fn a_user_who_may_not_write_all_of_a_job_writes_nothing() {
 const TO_ENQUEUE: &str = "+eval +evalsha +script|load +time +get +set +hget +hmget +hexists +hlen +hset +hdel +hincrby +sadd +scard \
                           +zadd +zrem +zcard +zrange +publish";
 
-/// The first job takes lua/work/enqueue_lane.lua, the second one lua/enqueue.lua, because it was accepted earlier.
+/// The first job takes lua/work/enqueue_plain.lua, the second one lua/enqueue.lua, because it was accepted earlier.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_permission_all_enqueues_into_a_known_queue_have_the_same_answer_and_none_fails_half_done()
  {

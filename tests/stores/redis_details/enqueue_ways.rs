@@ -1,11 +1,11 @@
-//! lua/work/enqueue_lane.lua is a short way for most enqueues. It answers and writes what lua/enqueue.lua does.
+//! lua/work/enqueue_plain.lua is a short way for most enqueues. It answers and writes what lua/enqueue.lua does.
 
 use hourhand_core::job::{ConcurrencyKey, DELAY_MS_MAX, DueTime, NewJob, OnConflict, Priority};
-use hourhand_store::EnqueueReply;
+use hourhand_store::{BATCH_MAX, EnqueueReply};
 
 use crate::short_ways::{at, comparable, edit, without_short_ways};
 use conformance::fixture::*;
-use conformance::fixtures::redis::RedisFixture;
+use conformance::fixtures::redis::{RedisFixture, key};
 
 const NOW_S: u64 = 1_796_000_000;
 const NOW_MS: u64 = NOW_S * 1_000 + 123;
@@ -74,7 +74,7 @@ fn calls() -> Vec<(Vec<NewJob>, bool)> {
                     ..a()
                 },
             ],
-            false,
+            true,
         ),
         (
             [35, 36, 0, 60_000, 60_000, DELAY_MS_MAX]
@@ -127,7 +127,7 @@ fn calls() -> Vec<(Vec<NewJob>, bool)> {
             true,
         ),
         (vec![job("b")], true),
-        (vec![a(), job("b")], false),
+        (vec![a(), job("b")], true),
         (vec![a().with_key(ConcurrencyKey::Ordering("x"))], false),
         (vec![a().in_batch("b")], false),
         (vec![a(); 250], true),
@@ -135,6 +135,71 @@ fn calls() -> Vec<(Vec<NewJob>, bool)> {
         (vec![named("99-ab3de")], false),
         (vec![named("one"), a()], false),
         (vec![named("two")], true),
+    ]
+}
+
+/// Calls with jobs of several lanes, each with whether the short way takes it.
+fn calls_across_lanes() -> Vec<(Vec<NewJob>, bool)> {
+    let delayed = |kind: &str, ms| NewJob {
+        due: DueTime::In(ms),
+        ..job(kind)
+    };
+    let in_queue = |queue: &str, job: NewJob| NewJob {
+        queue: name(queue),
+        ..job
+    };
+    let spread = |kinds: usize| -> Vec<NewJob> {
+        (0..BATCH_MAX)
+            .map(|n| job(&format!("k{}", n % kinds)))
+            .collect()
+    };
+
+    vec![
+        (
+            vec![delayed("z", 500), delayed("x", 500), delayed("y", 500)],
+            true,
+        ),
+        // Only `z` gets an earlier head.
+        (
+            vec![
+                delayed("z", 600),
+                delayed("y", 500),
+                delayed("x", 501),
+                delayed("z", 499),
+            ],
+            true,
+        ),
+        // Lanes share the counter of their queue.
+        (
+            vec![
+                in_queue("q", job("y")),
+                in_queue("p", job("x")),
+                in_queue("q", job("x")),
+            ],
+            true,
+        ),
+        (
+            vec![
+                job_with_id("z", "first"),
+                job("y"),
+                job_with_id("x", "second"),
+            ],
+            true,
+        ),
+        // An unusual job in the last lane leaves the first lane unwritten.
+        (vec![job("w"), job_with_id("z", "first")], false),
+        (
+            vec![
+                job("w"),
+                NewJob {
+                    due: DueTime::At(0),
+                    ..job("z")
+                },
+            ],
+            false,
+        ),
+        (spread(30), true),
+        (spread(BATCH_MAX), true),
     ]
 }
 
@@ -158,6 +223,15 @@ fn signals(fixture: &RedisFixture) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn enqueue_fast_path_matches_the_general_path() {
+    compare(calls()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn enqueue_fast_path_matches_the_general_path_across_lanes() {
+    compare(calls_across_lanes()).await;
+}
+
+async fn compare(calls: Vec<(Vec<NewJob>, bool)>) {
     let (one, other) = (RedisFixture::start().await, RedisFixture::start().await);
     let no_long_way = edit(
         "enqueue",
@@ -169,7 +243,7 @@ async fn enqueue_fast_path_matches_the_general_path() {
         at(&one, NOW_S, Vec::new()),
     );
     let long = at(&other, NOW_S, without_short_ways());
-    for (jobs, is_usual) in calls() {
+    for (jobs, is_usual) in calls {
         let mut answers = short.enqueue(&jobs).await;
         assert_eq!(answers.is_ok(), is_usual, "{jobs:?}: {answers:?}");
         if !is_usual {
@@ -182,4 +256,22 @@ async fn enqueue_fast_path_matches_the_general_path() {
         assert_eq!(comparable(&one).await, comparable(&other).await, "{jobs:?}");
         assert_eq!(signals(&one), signals(&other), "{jobs:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_data_in_the_last_lane_leaves_all_lanes_unwritten() {
+    let fixture = RedisFixture::start().await;
+    let store = at(&fixture, NOW_S, Vec::new());
+    store.enqueue(&[job("a")]).await.expect("enqueued");
+    let _: () = redis::cmd("SET")
+        .arg(key("due:z:z:n"))
+        .arg("foreign")
+        .query(&mut fixture.client())
+        .expect("set");
+    let before = comparable(&fixture).await;
+
+    let answers = store.enqueue(&[job("a"), job("z")]).await;
+
+    assert!(answers.is_err(), "{answers:?}");
+    assert_eq!(comparable(&fixture).await, before);
 }

@@ -39,7 +39,7 @@ pub(crate) fn without_short_ways() -> Vec<LuaScriptMutation> {
             "if KEYS then return nil end\n--- @include",
         )
     };
-    ["enqueue_lane", "claim_lane", "complete"]
+    ["enqueue_plain", "claim_lane", "complete"]
         .map(leave)
         .to_vec()
 }
@@ -49,7 +49,7 @@ pub(crate) fn at(fixture: &RedisFixture, time: u64, edits: Vec<LuaScriptMutation
     let clock = format!("{{ '{time}', '123456' }}");
     let mut script_edits = [faults(), edits].concat();
     script_edits.extend(
-        ["enqueue_lane", "includes/clock"].map(|file| edit(file, "redis.call('TIME')", &clock)),
+        ["enqueue_plain", "includes/clock"].map(|file| edit(file, "redis.call('TIME')", &clock)),
     );
     // lua/work/settle.lua leaves some of many jobs over a limit to a later call, and lua/work/trim.lua removes them.
     script_edits.push(edit("includes/trimming", "2 * added + 10", "CHUNK"));

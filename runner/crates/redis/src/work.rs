@@ -4,7 +4,7 @@ pub(crate) mod claim;
 pub(crate) mod commit;
 pub(crate) mod complete;
 pub(crate) mod enqueue;
-pub(crate) mod enqueue_lane;
+pub(crate) mod enqueue_plain;
 pub(crate) mod heartbeat;
 pub(crate) mod logs;
 pub(crate) mod offer;

@@ -92,7 +92,7 @@ macro_rules! lua {
 }
 
 lua! {
-    "work/": enqueue enqueue_lane claim claim_lane give_keys settle complete commit logs heartbeat reclaim offer
+    "work/": enqueue enqueue_plain claim claim_lane give_keys settle complete commit logs heartbeat reclaim offer
         prune trim mend_gates apply_rows apply_changes;
     "operate/": blocked cancel counts delete edit free_ids kept_ids life list locate pause purge recall
         release requeue reschedule resume view;
@@ -210,7 +210,7 @@ impl LuaScripts {
 
         Self {
             enqueue: guarded(self.enqueue),
-            enqueue_lane: guarded(self.enqueue_lane),
+            enqueue_plain: guarded(self.enqueue_plain),
             commit: guarded(self.commit),
             arrive: guarded(self.arrive),
             apply_rows: guarded(self.apply_rows),

@@ -1,13 +1,13 @@
-//! The fast path for most enqueues: the Rust side of lua/work/enqueue_lane.lua. Other calls go to
+//! The fast path for most enqueues: the Rust side of lua/work/enqueue_plain.lua. Other calls go to
 //! lua/enqueue.lua.
 
 use std::collections::HashSet;
 
 use hourhand_core::job::facts::{META_BATCHES, PREFIX, is_hidden};
-use hourhand_core::job::{JobState, NewJob, OnConflict};
-use hourhand_core::names::JobId;
+use hourhand_core::job::{JobState, NewJob, OnConflict, Priority};
+use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::generated_record;
-use hourhand_store::{EnqueueDisposition, EnqueueReply, Lane, StoreError};
+use hourhand_store::{BATCH_MAX, EnqueueDisposition, EnqueueReply, Lane, StoreError};
 use redis::Value;
 
 use super::enqueue::{IdempotencyToken, due_text};
@@ -20,6 +20,28 @@ use crate::format::record::{
 };
 use crate::format::reply::{into_text, unexpected_data};
 
+// The script takes a job's number, and an index's count of jobs, as one byte each.
+const _: () = assert!(BATCH_MAX <= u8::MAX as usize);
+
+/// A job with its place in the order of the enqueue, from 1.
+struct NumberedJob<'a> {
+    number: u8,
+    job: &'a NewJob,
+}
+
+impl<'a> NumberedJob<'a> {
+    fn due_index(&self) -> (&'a Name, &'a Name, Priority) {
+        (&self.job.queue, &self.job.kind, self.job.priority)
+    }
+}
+
+/// The jobs of a call that go into one due index.
+struct DueIndexJobs<'a> {
+    lane: Lane,
+    priority: Priority,
+    jobs: &'a [NumberedJob<'a>],
+}
+
 impl RedisStore {
     /// Enqueues validated jobs if they are new and need no special handling. Otherwise it writes
     /// nothing and returns `None`. `id_suffix` is the random part of generated ids.
@@ -29,23 +51,29 @@ impl RedisStore {
         idempotency: &mut IdempotencyToken<'_>,
         id_suffix: &str,
     ) -> Result<Option<Vec<EnqueueReply>>, StoreError> {
-        let Some(first) = jobs.first().filter(|first| fit_fast_path(jobs, first)) else {
+        if !fit_fast_path(jobs) {
             return Ok(None);
-        };
+        }
 
-        let lane = Lane::from(first);
-        let index = self.keys.due_index(&lane, priority_letter(first.priority));
+        let sorted = sort_by_due_index(jobs);
+        let indexes = group_by_due_index(&sorted);
+        let mut index_keys = Vec::with_capacity(indexes.len());
+        for index in &indexes {
+            let letter = priority_letter(index.priority);
+            index_keys.push(self.keys.due_index(&index.lane, letter));
+        }
+
         // The first key is reserved for the stored reply.
         let mut keys = vec![""];
         keys.extend(["seq", "jobs", "totals", "meta", "lanes"].map(|name| self.keys.global(name)));
-        keys.push(&index);
+        keys.extend(index_keys.iter().map(String::as_str));
         if jobs.iter().any(|job| job.id.is_some()) {
             keys.push(self.keys.global("ids"));
         }
 
-        let args = fast_enqueue_arguments(jobs, &lane, idempotency.token, id_suffix);
+        let args = fast_enqueue_arguments(&sorted, &indexes, idempotency.token, id_suffix);
         let call = IdempotentScriptCall {
-            script: &self.scripts.enqueue_lane,
+            script: &self.scripts.enqueue_plain,
             keys: &keys,
             reply_key_index: 0,
             args: &args.slices(),
@@ -65,19 +93,17 @@ impl RedisStore {
     }
 }
 
-/// Whether the jobs can take the fast path: they go into one due index, are probably new, and need
-/// no rule that only lua/enqueue.lua has.
-fn fit_fast_path(jobs: &[NewJob], first: &NewJob) -> bool {
+/// Whether the jobs can take the fast path: they are probably new, and need no rule that only
+/// lua/enqueue.lua has.
+fn fit_fast_path(jobs: &[NewJob]) -> bool {
     let mut ids = HashSet::new();
     let needs_general_script =
         |key: &str| key.starts_with(PREFIX) && key != META_BATCHES && !is_hidden(key);
 
     for job in jobs {
-        let has_same_index =
-            job.queue == first.queue && job.kind == first.kind && job.priority == first.priority;
         let is_plain_insert =
             job.age_ms == 0 && matches!(job.on_conflict, OnConflict::Keep | OnConflict::Reject);
-        if !has_same_index || !is_plain_insert {
+        if !is_plain_insert {
             return false;
         }
 
@@ -95,27 +121,80 @@ fn fit_fast_path(jobs: &[NewJob], first: &NewJob) -> bool {
     true
 }
 
+fn sort_by_due_index(jobs: &[NewJob]) -> Vec<NumberedJob<'_>> {
+    let mut numbered = Vec::with_capacity(jobs.len());
+    for (number, job) in (1..=u8::MAX).zip(jobs) {
+        numbered.push(NumberedJob { number, job });
+    }
+
+    numbered.sort_by_key(NumberedJob::due_index);
+    numbered
+}
+
+fn group_by_due_index<'a>(sorted: &'a [NumberedJob<'a>]) -> Vec<DueIndexJobs<'a>> {
+    let mut indexes = Vec::new();
+    for jobs in sorted.chunk_by(|one, next| one.due_index() == next.due_index()) {
+        let first = jobs[0].job;
+        indexes.push(DueIndexJobs {
+            lane: Lane::from(first),
+            priority: first.priority,
+            jobs,
+        });
+    }
+    indexes
+}
+
 fn fast_enqueue_arguments(
-    jobs: &[NewJob],
-    lane: &Lane,
+    sorted: &[NumberedJob<'_>],
+    indexes: &[DueIndexJobs<'_>],
     token: &str,
     id_suffix: &str,
 ) -> ScriptArguments {
-    let Lane { queue, kind } = lane;
-    let mut args = ScriptArguments::with_capacity(4 + 8 * jobs.len());
+    let numbers: Vec<u8> = sorted.iter().map(|job| job.number).collect();
+    let sizes: Vec<u8> = indexes.iter().map(|index| index.jobs.len() as u8).collect();
+    let queues: Vec<_> = sorted
+        .chunk_by(|one, next| one.job.queue == next.job.queue)
+        .collect();
+
+    let mut args = ScriptArguments::with_capacity(4 + 8 * sorted.len());
     args.push(token);
-    args.push_fmt(format_args!("{queue}:{kind}"));
-    args.push_fmt(format_args!("{queue}:enqueued"));
-    args.push_fmt(format_args!("{}", jobs.len()));
+    args.push(numbers);
+    args.push(sizes);
+    args.push_number(queues.len());
 
     let generated_id = format!("{OPTION_SEPARATOR}{id_suffix}");
+    for index in indexes {
+        push_jobs(&mut args, index, &generated_id);
+    }
+
+    for index in indexes {
+        let Lane { queue, kind } = &index.lane;
+        args.push_fmt(format_args!("{queue}:{kind}"));
+    }
+
+    for jobs in queues {
+        args.push_fmt(format_args!("{}:enqueued", jobs[0].job.queue));
+        args.push_number(jobs.len());
+    }
+
+    for (position, NumberedJob { job, .. }) in sorted.iter().enumerate() {
+        if let Some(id) = &job.id {
+            args.push_fmt(format_args!("{}/{id}", job.queue));
+            args.push_number(position + 1);
+        }
+    }
+    args
+}
+
+/// Appends the three arguments of each job of an index.
+fn push_jobs(args: &mut ScriptArguments, index: &DueIndexJobs<'_>, generated_id: &str) {
     let mut last_header = None;
     let mut before_id = Vec::new();
     let mut before_payload = Vec::new();
-    for job in jobs {
+    for NumberedJob { job, .. } in index.jobs {
         let header = JobRecordHeader {
             max_attempts: job.max_attempts,
-            lane,
+            lane: &index.lane,
             priority: job.priority,
             timeout_ms: job.timeout_ms,
             traceparent: job.traceparent.as_deref().filter(|text| !text.is_empty()),
@@ -129,20 +208,12 @@ fn fast_enqueue_arguments(
         }
 
         args.append(&before_id);
-        args.append(job.id.as_ref().map_or(&*generated_id, JobId::as_str));
+        args.append(job.id.as_ref().map_or(generated_id, JobId::as_str));
         args.push([FIELD_SEPARATOR]);
         args.push(due_text(job.due));
         args.append(&before_payload);
         args.push(&job.payload);
     }
-
-    for (number, job) in (1..).zip(jobs) {
-        if let Some(id) = &job.id {
-            args.push_fmt(format_args!("{queue}/{id}"));
-            args.push_fmt(format_args!("{number}"));
-        }
-    }
-    args
 }
 
 /// Builds the results for the new jobs from the script's reply: the store's time and the last
