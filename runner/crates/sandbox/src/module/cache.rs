@@ -12,6 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_util::private_dir;
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use wasmtime::Engine;
 
@@ -35,6 +36,8 @@ pub(crate) struct CodeCache {
     /// See [`engine_compatibility`]: files with another number are not read.
     compatibility: u64,
     bytes_max: u64,
+    /// The size at the last trim, plus what this process has written since. `None` before the first trim.
+    estimated_bytes: Mutex<Option<u64>>,
 }
 
 impl CodeCache {
@@ -44,6 +47,7 @@ impl CodeCache {
             dir,
             compatibility: engine_compatibility(engine),
             bytes_max: BYTES_MAX,
+            estimated_bytes: Mutex::new(None),
         })
     }
 
@@ -86,7 +90,7 @@ impl CodeCache {
 
         RunnerProblemKind::CacheDir.set("compiled code", written.as_ref().err());
         match written {
-            Ok(()) => self.trim_to(2 * self.bytes_max),
+            Ok(()) => self.trim_after_write(contents.len() as u64),
             Err(error) => {
                 tracing::warn!(
                     dir = %self.dir.display(), %error,
@@ -99,6 +103,19 @@ impl CodeCache {
     /// Removes the least recently used files until the rest is within the limit.
     pub(crate) fn trim(&self) {
         self.trim_to(self.bytes_max);
+    }
+
+    /// Lists the directory only if it may be over the doubled limit.
+    fn trim_after_write(&self, written_bytes: u64) {
+        let bytes_max = 2 * self.bytes_max;
+
+        if let Some(estimated_bytes) = self.estimated_bytes.lock().as_mut() {
+            *estimated_bytes += written_bytes;
+            if *estimated_bytes <= bytes_max {
+                return;
+            }
+        }
+        self.trim_to(bytes_max);
     }
 
     fn trim_to(&self, bytes_max: u64) {
@@ -114,12 +131,13 @@ impl CodeCache {
         let mut total_bytes: u64 = files.iter().map(|file| file.bytes).sum();
         for file in files {
             if total_bytes <= bytes_max {
-                return;
+                break;
             }
             if fs::remove_file(&file.path).is_ok() {
                 total_bytes -= file.bytes;
             }
         }
+        *self.estimated_bytes.lock() = Some(total_bytes);
     }
 }
 
@@ -309,6 +327,19 @@ mod tests {
             missed
         });
         assert_eq!(compiled.collect::<Vec<_>>(), [4, 1, 1, 1, 1]);
+    }
+
+    #[test]
+    fn writes_stay_within_twice_the_limit_including_the_files_of_an_earlier_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cache = CodeCache::open(dir.path().join("code"), &engine()).unwrap();
+        cache.bytes_max = 20;
+        fs::write(cache.path("earlier"), [0_u8; 10]).unwrap();
+
+        for (hash, files) in [("aa", 2), ("bb", 3), ("cc", 4), ("dd", 4), ("ee", 4)] {
+            cache.put(hash, &[0; 10]);
+            assert_eq!(fs::read_dir(&cache.dir).unwrap().count(), files, "{hash}");
+        }
     }
 
     #[test]
