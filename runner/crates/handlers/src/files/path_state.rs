@@ -90,20 +90,22 @@ pub(crate) enum PathAccessError {
 
 impl PathState {
     pub(crate) fn at(path: &Path) -> Self {
-        let error = match fs::metadata(path) {
-            Ok(metadata) if metadata.is_file() => {
-                return Self::File(FileFingerprint::from_metadata(&metadata));
-            }
-            Ok(_) => return Self::Missing,
-            Err(error) => error,
-        };
-        if error.kind() != io::ErrorKind::NotFound {
-            return Self::Unreadable(PathAccessError::Io(error.to_string()));
+        // Each scan probes for files that most modules don't have. In this order, that takes one system call.
+        let mut metadata = fs::symlink_metadata(path);
+        let is_link = metadata.as_ref().is_ok_and(Metadata::is_symlink);
+        if is_link {
+            metadata = fs::metadata(path);
         }
 
-        match fs::symlink_metadata(path) {
-            Ok(_) => Self::Unreadable(PathAccessError::BrokenLink),
-            Err(_) => Self::Missing,
+        match metadata {
+            Ok(metadata) if metadata.is_file() => {
+                Self::File(FileFingerprint::from_metadata(&metadata))
+            }
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Self::Unreadable(PathAccessError::Io(error.to_string()))
+            }
+            Err(_) if is_link => Self::Unreadable(PathAccessError::BrokenLink),
+            Ok(_) | Err(_) => Self::Missing,
         }
     }
 }

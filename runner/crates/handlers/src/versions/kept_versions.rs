@@ -252,19 +252,33 @@ fn hash_from_file_name(name: &str) -> Option<&str> {
 /// Removes the oldest versions in the cache until the rest is within the limits. Versions that may serve go after all
 /// others, and those of this handlers directory last.
 fn trim_to_limits(cache: &HandlerVersionCache, bytes_max: u64, files_max: usize) {
-    let mut files = Vec::new();
+    let mut files_by_module = Vec::new();
+    let mut total_bytes = 0;
+    let mut file_count = 0;
     for handlers_dir in paths_in(&cache.root) {
         for module_dir in paths_in(&handlers_dir) {
-            files.extend(module_files_in(&module_dir));
+            let module_files = module_files_in(&module_dir);
+            total_bytes += module_files.iter().map(|file| file.size_bytes).sum::<u64>();
+            file_count += module_files.len();
+            files_by_module.push((module_dir, module_files));
         }
+    }
+
+    // Usually nothing is removed, so no history has to be read.
+    if total_bytes <= bytes_max && file_count <= files_max {
+        return;
+    }
+
+    let mut files = Vec::new();
+    for (module_dir, mut module_files) in files_by_module {
+        mark_files_that_may_serve(&module_dir, &mut module_files);
+        files.append(&mut module_files);
     }
     files.sort_by_key(|file| {
         let may_serve_here = file.may_serve && file.path.starts_with(&cache.dir);
         (file.may_serve, may_serve_here, file.mtime)
     });
 
-    let mut total_bytes: u64 = files.iter().map(|file| file.size_bytes).sum();
-    let mut file_count = files.len();
     for file in files {
         if total_bytes <= bytes_max && file_count <= files_max {
             return;
@@ -297,7 +311,6 @@ struct CachedModuleFile {
 
 /// The module files in the cache directory of one name. Unreadable ones are skipped.
 fn module_files_in(dir: &Path) -> Vec<CachedModuleFile> {
-    let last_served = history_file::last_served_in(dir).map(|sha256| module_path_in(dir, &sha256));
     let inspect = |path: PathBuf| {
         let metadata = fs::metadata(&path).ok().filter(fs::Metadata::is_file)?;
         let mtime = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
@@ -306,19 +319,26 @@ fn module_files_in(dir: &Path) -> Vec<CachedModuleFile> {
             .is_some_and(|extension| extension == EXTENSION || extension == "tmp");
 
         is_module.then(|| CachedModuleFile {
-            may_serve: last_served.as_ref() == Some(&path),
+            may_serve: false,
             path,
             size_bytes: metadata.len(),
             mtime,
         })
     };
-    let mut files: Vec<_> = paths_in(dir).into_iter().filter_map(inspect).collect();
+    paths_in(dir).into_iter().filter_map(inspect).collect()
+}
+
+/// Sets `may_serve` for the files in the cache directory of one name.
+fn mark_files_that_may_serve(dir: &Path, files: &mut [CachedModuleFile]) {
+    let last_served = history_file::last_served_in(dir).map(|sha256| module_path_in(dir, &sha256));
+    for file in files.iter_mut() {
+        file.may_serve = last_served.as_ref() == Some(&file.path);
+    }
 
     // A version serves before the history has it.
     if let Some(newest) = files.iter_mut().max_by_key(|file| file.mtime) {
         newest.may_serve = true;
     }
-    files
 }
 
 /// The paths in a directory; none if it can't be read.
