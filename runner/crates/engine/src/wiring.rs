@@ -33,6 +33,7 @@ use crate::shared::served::ServedHandlers;
 use crate::shared::shutdown::ShutdownSignal;
 use crate::upkeep::session_lock::SessionFileLock;
 
+mod compile_order;
 pub(crate) mod features;
 pub(crate) mod loops;
 

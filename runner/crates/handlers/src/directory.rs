@@ -63,6 +63,10 @@ impl HandlersDirTracker {
         }
     }
 
+    pub(crate) fn module_count(&self) -> usize {
+        self.by_stem.len()
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&PathBuf, &HandlerFilesTracker)> {
         self.by_stem.values().map(|(path, entry)| (path, entry))
     }

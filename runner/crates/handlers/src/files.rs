@@ -1,5 +1,7 @@
 //! The IO of the handlers directory: scans, events of the file system, and the threads that load.
 
+pub(crate) mod compile_queue;
+mod load_batch;
 pub(crate) mod loader;
 pub(crate) mod module_path;
 mod network;

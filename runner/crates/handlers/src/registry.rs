@@ -18,6 +18,7 @@ use super::directory::HandlersDirTracker;
 use super::publish::{HandlersSnapshotBuilder, HandlersSnapshotInput, build_handlers};
 use super::schedules_file::{ParsedSchedulesFile, SchedulesFileTracker};
 use crate::canary::CanariesRecord;
+use crate::files::compile_queue::CompileQueue;
 use crate::files::loader::VersionCacheTask;
 use crate::files::scan::HandlersDirScanner;
 use crate::manifest::RuntimeOperatorSettings;
@@ -53,6 +54,8 @@ pub(crate) struct HandlerRegistryState {
     operator: ArcSwap<RuntimeOperatorSettings>,
     pub(crate) sandbox: Arc<Sandbox>,
     pub(crate) directory: Mutex<HandlersDirTracker>,
+    pub(crate) compile_queue: Mutex<CompileQueue>,
+    pub(crate) compilation_queued: tokio::sync::Notify,
     pub(crate) stopping: AtomicBool,
     /// The store's canaries, once they are known.
     canaries: Mutex<Option<Arc<CanariesRecord>>>,
@@ -144,6 +147,8 @@ impl HandlerRegistryState {
             operator: ArcSwap::new(Arc::clone(&config.operator)),
             config,
             sandbox,
+            compile_queue: Mutex::default(),
+            compilation_queued: tokio::sync::Notify::new(),
             stopping: AtomicBool::new(false),
             canaries: Mutex::default(),
             release: None,

@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, SyncSender};
-use std::time::Duration;
 
 use hourhand_core::clock;
 use hourhand_core::names::Name;
@@ -16,9 +15,11 @@ use hourhand_sandbox::{
 };
 use hourhand_util::loop_monitor::LoopProgressReporter;
 
+use super::load_batch::ModuleLoadBatch;
 use super::path_state::FileFingerprint;
 use super::read;
 use crate::directory::{file_check, manifest_file};
+use crate::manifest::served_kinds;
 use crate::registry::HandlerRegistryState;
 use crate::versions::history_file::HistoryFileWriteRequest;
 use crate::versions::pins;
@@ -62,68 +63,112 @@ pub(crate) enum ModuleLoadOutcome {
 /// The module needs compiling, which the first thread doesn't do. Holds the module's declared handlers.
 struct ModuleNeedsCompiling(Vec<HandlerMetadata>);
 
-/// How often a new snapshot is published while more loads are queued.
-const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Processes load requests until the sender is dropped. If `compiler` is set, modules that need
-/// compiling are forwarded to it.
+/// Processes load requests until the sender is dropped. Modules that need compiling go into the
+/// compile queue, and `compiler` gets one message for each.
 pub(crate) fn run_module_loader(
     registry: &HandlerRegistryState,
     monitored: &LoopProgressReporter,
     requests: &Receiver<ModuleLoadRequest>,
-    compiler: Option<&Sender<ModuleLoadRequest>>,
+    compiler: &Sender<()>,
     wake_scanner: &SyncSender<()>,
 ) {
-    let mut published_at = clock::monotonic();
-    let before_idle = || {
-        registry.publish();
-        // Wake the scan thread, so that it recomputes when its next scan is due. A full channel wakes it too.
-        let _ = wake_scanner.try_send(());
-        registry.sandbox.trim_cache();
-        if let Some(versions) = &registry.config.versions {
-            versions.trim();
-        }
-    };
+    let may_compile = false;
+    let mut batch = ModuleLoadBatch::new(registry, wake_scanner);
 
-    while let Some(request) = receive_next(monitored, requests, before_idle) {
+    while let Some(request) = receive_next(monitored, requests, || batch.finish()) {
         if registry.stopping.load(Ordering::Acquire) {
             return;
         }
+        batch.publish_if_interval_has_passed();
 
-        let blocked = monitored.loading_modules();
-        let may_compile = compiler.is_none();
-        // Catch panics: a request without a result would leave its file pending forever.
-        let loaded = catch_unwind(AssertUnwindSafe(|| {
-            load_module(registry, &request, may_compile)
-        }))
-        .unwrap_or_else(|_| {
-            Ok(ModuleLoadOutcome::Unreadable(
-                "loading it panicked".to_owned(),
-            ))
-        });
-        drop(blocked);
-
-        let now = clock::monotonic();
-        let needs_compiler = loaded.is_err();
-        if let Some(entry) = registry.directory.lock().get_mut(&request.path) {
-            match loaded {
-                Ok(loaded) => entry.apply_load_result(&request, loaded, now, clock::wall_ms()),
-                Err(ModuleNeedsCompiling(declared)) => {
-                    entry.record_compiling(&request, &declared, now)
-                }
-            }
-        }
-        if needs_compiler && let Some(compiler) = compiler {
+        let loaded = load_and_record(registry, monitored, &request, may_compile, &mut batch);
+        if let Err(ModuleNeedsCompiling(declared)) = loaded {
+            queue_compilation(registry, request, &declared, &mut batch);
             // The receiver is gone only when this thread is about to end.
-            let _ = compiler.send(request);
-        }
-
-        if now.duration_since(published_at) >= PUBLISH_INTERVAL {
-            published_at = now;
-            registry.publish();
-            let _ = wake_scanner.try_send(());
+            let _ = compiler.send(());
         }
     }
+}
+
+/// Compiles the first module of the compile queue for each message, until the sender is dropped.
+pub(crate) fn run_module_compiler(
+    registry: &HandlerRegistryState,
+    monitored: &LoopProgressReporter,
+    queued: &Receiver<()>,
+    wake_scanner: &SyncSender<()>,
+) {
+    let may_compile = true;
+    let mut batch = ModuleLoadBatch::new(registry, wake_scanner);
+    let mut previous_had_due_jobs = false;
+
+    while receive_next(monitored, queued, || batch.finish()).is_some() {
+        if registry.stopping.load(Ordering::Acquire) {
+            return;
+        }
+        let Some(next) = registry.compile_queue.lock().pop() else {
+            continue;
+        };
+
+        // Due jobs don't wait for a module that has none.
+        if previous_had_due_jobs && !next.has_due_jobs {
+            batch.publish();
+        } else {
+            batch.publish_if_interval_has_passed();
+        }
+        previous_had_due_jobs = next.has_due_jobs;
+
+        // Only a load that may not compile returns an error.
+        let _ = load_and_record(registry, monitored, &next.request, may_compile, &mut batch);
+    }
+}
+
+/// Loads a module, and records the outcome in its entry.
+fn load_and_record(
+    registry: &HandlerRegistryState,
+    monitored: &LoopProgressReporter,
+    request: &ModuleLoadRequest,
+    may_compile: bool,
+    batch: &mut ModuleLoadBatch<'_>,
+) -> Result<(), ModuleNeedsCompiling> {
+    let blocked = monitored.loading_modules();
+    // Catch panics: a request without a result would leave its file pending forever.
+    let loaded = catch_unwind(AssertUnwindSafe(|| {
+        load_module(registry, request, may_compile)
+    }));
+    drop(blocked);
+
+    let outcome = match loaded {
+        Ok(result) => result?,
+        Err(_) => ModuleLoadOutcome::Unreadable("loading it panicked".to_owned()),
+    };
+    if let Some(entry) = registry.directory.lock().get_mut(&request.path) {
+        entry.apply_load_result(request, outcome, clock::monotonic(), clock::wall_ms());
+    }
+
+    batch.needs_publish = true;
+    batch.needs_trim = true;
+    Ok(())
+}
+
+fn queue_compilation(
+    registry: &HandlerRegistryState,
+    request: ModuleLoadRequest,
+    declared: &[HandlerMetadata],
+    batch: &mut ModuleLoadBatch<'_>,
+) {
+    // The entry ignores the declared kinds until its manifest is read.
+    let mut kinds = served_kinds(served_stem(&request.stem), declared, None).unwrap_or_default();
+
+    let now = clock::monotonic();
+    if let Some(entry) = registry.directory.lock().get_mut(&request.path) {
+        entry.record_compiling(&request, declared, now);
+        kinds.extend(entry.intended_kinds(now));
+        // A version that serves continues to. Without one, kinds are reserved and a kept version is restored.
+        batch.needs_publish |= entry.last_served.is_none();
+    }
+
+    registry.compile_queue.lock().push(request, kinds);
+    registry.compilation_queued.notify_one();
 }
 
 pub(crate) enum VersionCacheTask {

@@ -2,6 +2,7 @@
 //!
 //! One thread runs the [scan loop](super::scan_loop), and three more load changed files ([`loader`]).
 
+use std::collections::BTreeSet;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, SyncSender};
 use std::time::Duration;
 
+use hourhand_core::names::Name;
 use hourhand_sandbox::Sandbox;
 use hourhand_util::loop_monitor::LoopProgressReporter;
 
@@ -80,14 +82,14 @@ impl HandlerRegistry {
             &wake_scanner,
             "handlers-load",
             move |shared, monitored, wake| {
-                loader::run_module_loader(shared, monitored, &to_load, Some(&compiler), wake);
+                loader::run_module_loader(shared, monitored, &to_load, &compiler, wake);
             },
         )?;
         shared.spawn_restarting(
             &wake_scanner,
             "handlers-compile",
             move |shared, monitored, wake| {
-                loader::run_module_loader(shared, monitored, &to_compile, None, wake);
+                loader::run_module_compiler(shared, monitored, &to_compile, wake);
             },
         )?;
         shared.spawn_restarting(
@@ -135,6 +137,19 @@ impl HandlerRegistry {
         // Without a thread, the sender is dropped.
         drop(self.0.version_tasks.send(VersionCacheTask::Flush(done)));
         let _ = answer.await;
+    }
+
+    /// Resolves when several modules wait for the compiler. Only one task may wait at a time.
+    pub async fn wait_for_compile_backlog(&self) {
+        let shared = &self.0.shared;
+        while !shared.compile_queue.lock().has_backlog() {
+            shared.compilation_queued.notified().await;
+        }
+    }
+
+    /// Compiles the modules of these kinds before all others, until the next call. A running compilation continues.
+    pub fn compile_first(&self, kinds: BTreeSet<Name>) {
+        self.0.shared.compile_queue.lock().set_due_kinds(kinds);
     }
 
     /// Triggers a scan now, and retries all files that failed to load.
