@@ -4,7 +4,7 @@
 //! A claim reports on the lanes that it checked, and signals report changes. Heartbeats check a few
 //! lanes at a time for lost signals. So lanes without due jobs cost nothing, however many there are.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use hourhand_core::names::Name;
 use hourhand_handlers::{Handler, HandlersSnapshot};
@@ -12,6 +12,7 @@ use hourhand_store::{
     CLAIM_LANES_MAX, ClaimedJob, FleetLimits, Lane, LaneClaimRequest, LaneNextDue,
 };
 
+use self::fairness::KindTurns;
 use super::claim_stagger::ClaimStagger;
 use super::earliest;
 
@@ -28,8 +29,10 @@ pub(crate) struct LaneScheduler {
     planned_checks: BTreeSet<PlannedLaneCheck>,
     /// Lanes in which suspects wait while this runner has one in flight.
     lanes_with_suspects: BTreeSet<Lane>,
-    /// Advances with each claim, so that the kinds take turns at being first.
-    rotation: usize,
+    /// Counts up whenever a kind is offered to a claim or served by one: see [`KindTurns`].
+    turn: u64,
+    /// Whether some kind has a weight above 1.
+    has_weights: bool,
     pub(crate) all_lanes: Vec<Lane>,
     /// The index in [`Self::all_lanes`] at which the next heartbeat continues its check.
     heartbeat_cursor: usize,
@@ -54,9 +57,10 @@ struct KindLanes {
     unchecked: VecDeque<Name>,
     /// Alternates between due and unchecked lanes, so that neither starve the others.
     prefers_unchecked: bool,
-    /// Claimed jobs divided by the weight: the kind with the lowest value goes first. Used only if
-    /// some kind has a weight above 1.
+    /// Claimed jobs divided by the weight: the kind with the lowest value goes first. It stays 0
+    /// unless some kind has a weight above 1.
     weighted_claims: f64,
+    turns: KindTurns,
 }
 
 /// The settings of a kind's handler that a claim sends to the store.
@@ -142,6 +146,8 @@ impl LaneScheduler {
                 recheck |= old.settings.fleet != settings.fleet;
                 // A kind keeps its lead over the least served kind. A new kind starts without one.
                 kind.weighted_claims = old.weighted_claims - min_claims;
+                kind.turns = old.turns;
+                kind.turns.retain_queues(&queues);
                 old_states = old.lanes;
             }
 
@@ -162,6 +168,13 @@ impl LaneScheduler {
                 self.all_lanes.push(lane);
             }
             self.kinds.insert(name, kind);
+        }
+
+        self.has_weights = self.kinds.values().any(|kind| kind.settings.weight > 1);
+        if !self.has_weights {
+            for kind in self.kinds.values_mut() {
+                kind.weighted_claims = 0.0;
+            }
         }
     }
 
@@ -325,17 +338,9 @@ impl LaneScheduler {
         horizon_ms: u64,
         allows_suspect: bool,
     ) {
-        // Lanes that delivered jobs go to the back, for fairness when slots come free one by one.
-        let delivered: HashSet<(&Name, &Name)> = jobs
-            .iter()
-            .map(|job| (&job.job.queue, &job.job.kind))
-            .collect();
-        let (with_jobs, without_jobs): (Vec<_>, Vec<_>) = claims
-            .iter()
-            .zip(heads)
-            .partition(|(claim, _)| delivered.contains(&(&claim.lane.queue, &claim.lane.kind)));
+        let reached_lanes = self.record_served_lanes(claims, jobs);
 
-        for (LaneClaimRequest { lane, .. }, head) in without_jobs.into_iter().chain(with_jobs) {
+        for (LaneClaimRequest { lane, .. }, head) in claims.iter().zip(heads) {
             let Some(LaneDueState::Claiming(signalled_ms)) = self.state(lane) else {
                 continue;
             };
@@ -354,6 +359,8 @@ impl LaneScheduler {
             };
             self.set_state(lane, state);
         }
+
+        self.return_to_front(&claims[reached_lanes..]);
     }
 
     /// Marks the lanes of a claim as unchecked, because the claim failed or was not sent.
@@ -419,6 +426,7 @@ impl KindLanes {
             unchecked: VecDeque::new(),
             prefers_unchecked: false,
             weighted_claims: 0.0,
+            turns: KindTurns::default(),
         }
     }
 

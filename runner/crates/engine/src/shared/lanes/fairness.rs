@@ -1,7 +1,15 @@
 //! Picks the lanes for a claim fairly: kinds take turns by their weights, and the queues of each
 //! kind take turns too. These turns decide among those that hold equally many slots.
+//!
+//! There may be more lanes than a claim can name, and fewer free slots than it has lanes. So two
+//! orders apply, to kinds and to the queues of a kind:
+//!
+//! - A claim names those that were least recently *offered*, so that the store soon sees a job of
+//!   a high priority in any lane.
+//! - It lists first those that were least recently *served*, so that small claims starve none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
 use hourhand_core::names::Name;
 use hourhand_store::{ClaimedJob, HeldSlots, Lane, LaneClaimRequest};
@@ -17,6 +25,71 @@ pub(crate) struct LaneSelection {
     pub(crate) has_skipped_due_jobs: bool,
 }
 
+/// When a kind had its last turns, as values of [`LaneScheduler::turn`]. 0 means never.
+#[derive(Default)]
+pub(super) struct KindTurns {
+    /// When a claim last named the kind.
+    offered: u64,
+    /// When a claim last returned one of its jobs.
+    served: u64,
+    served_by_queue: HashMap<Name, u64>,
+}
+
+impl KindTurns {
+    pub(super) fn retain_queues(&mut self, queues: &BTreeSet<Name>) {
+        self.served_by_queue
+            .retain(|queue, _| queues.contains(queue));
+    }
+}
+
+/// A kind with the queues that a claim names.
+struct SelectedKind<'a> {
+    name: &'a Name,
+    kind: &'a mut KindLanes,
+    kind_max: Option<u32>,
+    queues: Vec<Name>,
+}
+
+impl SelectedKind<'_> {
+    /// Adds the kind's lanes to a claim, the least recently served first.
+    fn append_to(mut self, claims: &mut Vec<LaneClaimRequest>) {
+        let served_by_queue = &self.kind.turns.served_by_queue;
+        self.queues
+            .sort_by_cached_key(|queue| served_by_queue.get(queue).copied());
+
+        let settings = self.kind.settings;
+        for queue in self.queues {
+            claims.push(LaneClaimRequest {
+                lane: Lane {
+                    queue,
+                    kind: self.name.clone(),
+                },
+                max_attempts: settings.max_attempts,
+                weight: settings.weight,
+                kind_max: self.kind_max,
+                attempts_cap: settings.attempts_cap,
+                fleet: settings.fleet,
+            });
+        }
+    }
+}
+
+/// Fills a claim that has one queue of each kind. Each round adds another queue of each kind that has one left.
+fn add_further_queues(kinds: &mut [SelectedKind<'_>], max_lanes: usize) {
+    let mut room = max_lanes - kinds.len();
+    let mut unexhausted: VecDeque<_> = kinds.iter_mut().collect();
+
+    while room > 0
+        && let Some(selected) = unexhausted.pop_front()
+    {
+        if let Some(queue) = selected.kind.take_next_queue() {
+            selected.queues.push(queue);
+            unexhausted.push_back(selected);
+            room -= 1;
+        }
+    }
+}
+
 /// Puts the kinds first that hold the fewest slots for their weights. The store shares a claim in rounds of
 /// `weight` jobs, so this order decides within a round.
 pub(crate) fn sort_by_held_slots(lanes: &mut [LaneClaimRequest], held: &HeldSlots) {
@@ -29,7 +102,7 @@ pub(crate) fn sort_by_held_slots(lanes: &mut [LaneClaimRequest], held: &HeldSlot
 impl LaneScheduler {
     /// Picks up to `max_lanes` lanes for a claim, round-robin by kind, so that a kind with a
     /// thousand queues can't crowd out a kind with one. `max_jobs` returns how many jobs of a kind
-    /// may start now, or `None` if there is no limit.
+    /// may start now, or `None` if there is no limit. It is called only until the claim is full.
     pub(crate) fn select_lanes(
         &mut self,
         max_lanes: usize,
@@ -41,80 +114,93 @@ impl LaneScheduler {
             has_skipped_due_jobs: false,
         };
 
-        let mut candidates = Vec::new();
-        for name in self.claimable_kinds() {
+        let mut candidates: Vec<_> = self
+            .kinds
+            .iter_mut()
+            .filter(|(_, kind)| kind.is_claimable())
+            .collect();
+        candidates.sort_by(|(_, a), (_, b)| a.compare_turns(b, |turns| turns.offered));
+
+        let mut selected_kinds = Vec::new();
+        for (name, kind) in candidates {
+            if selected_kinds.len() == max_lanes {
+                break;
+            }
+
             let kind_max = max_jobs(name);
             if kind_max == Some(0) {
                 selection.has_skipped_kinds = true;
-                selection.has_skipped_due_jobs |= !self.kinds[name].due.is_empty();
-            } else {
-                candidates.push((name.clone(), kind_max));
+                selection.has_skipped_due_jobs |= !kind.due.is_empty();
+            } else if let Some(queue) = kind.take_next_queue() {
+                self.turn += 1;
+                kind.turns.offered = self.turn;
+                selected_kinds.push(SelectedKind {
+                    name,
+                    kind,
+                    kind_max,
+                    queues: vec![queue],
+                });
             }
         }
-        if candidates.is_empty() {
-            return selection;
-        }
 
-        let step = if candidates.len() > max_lanes {
-            max_lanes
-        } else {
-            1
-        };
-        self.rotation = (self.rotation + step) % candidates.len();
-        candidates.rotate_left(self.rotation);
-        if self.has_weights() {
-            candidates.sort_by(|(a, _), (b, _)| {
-                self.kinds[a]
-                    .weighted_claims
-                    .total_cmp(&self.kinds[b].weighted_claims)
-            });
-        }
+        selected_kinds.sort_by(|a, b| a.kind.compare_turns(b.kind, |turns| turns.served));
+        add_further_queues(&mut selected_kinds, max_lanes);
 
-        // Each round takes one lane of each kind, and drops the kinds that have none left.
-        while !candidates.is_empty() && selection.lanes.len() < max_lanes {
-            candidates.retain(|(name, kind_max)| {
-                if selection.lanes.len() >= max_lanes {
-                    return false;
-                }
-                let Some(claim) = self.take_next_lane(name, *kind_max) else {
-                    return false;
-                };
-                selection.lanes.push(claim);
-                true
-            });
+        for selected in selected_kinds {
+            selected.append_to(&mut selection.lanes);
         }
         selection
     }
 
-    /// Builds the claim for the kind's next due or unchecked lane, and marks it as being claimed.
-    fn take_next_lane(&mut self, name: &Name, kind_max: Option<u32>) -> Option<LaneClaimRequest> {
-        let kind = self.kinds.get_mut(name)?;
-        let queue = kind.take_next_queue()?;
+    /// Records the turns of the kinds and queues that delivered jobs. Returns how many of its lanes
+    /// the claim reached: those up to the last kind that delivered, or all if none did.
+    pub(super) fn record_served_lanes(
+        &mut self,
+        claims: &[LaneClaimRequest],
+        jobs: &[ClaimedJob],
+    ) -> usize {
+        let previous_turn = self.turn;
+        for jobs_of_lane in jobs.chunk_by(|job, next| job.lane == next.lane) {
+            let job = &jobs_of_lane[0].job;
+            if let Some(kind) = self.kinds.get_mut(&job.kind) {
+                self.turn += 1;
+                kind.turns.served = self.turn;
+                kind.turns
+                    .served_by_queue
+                    .insert(job.queue.clone(), self.turn);
+            }
+        }
 
-        Some(LaneClaimRequest {
-            lane: Lane {
-                queue,
-                kind: name.clone(),
-            },
-            max_attempts: kind.settings.max_attempts,
-            weight: kind.settings.weight,
-            kind_max,
-            attempts_cap: kind.settings.attempts_cap,
-            fleet: kind.settings.fleet,
-        })
+        let last_served = claims.iter().rposition(|claim| {
+            let kind = self.kinds.get(&claim.lane.kind);
+            kind.is_some_and(|kind| kind.turns.served > previous_turn)
+        });
+        last_served.map_or(claims.len(), |index| index + 1)
+    }
+
+    /// Moves lanes that were just requeued as due from the back to the front. If a kind's queues
+    /// also rotated in claims that don't reach the kind, its turn could always fall to the same queue.
+    pub(super) fn return_to_front(&mut self, unreached: &[LaneClaimRequest]) {
+        for LaneClaimRequest { lane, .. } in unreached.iter().rev() {
+            if let Some(kind) = self.kinds.get_mut(&lane.kind)
+                && kind.due.back() == Some(&lane.queue)
+            {
+                kind.due.rotate_right(1);
+            }
+        }
     }
 
     /// The kinds that have due jobs or unchecked lanes.
     pub(crate) fn claimable_kinds(&self) -> impl Iterator<Item = &Name> {
         self.kinds
             .iter()
-            .filter(|(_, kind)| !kind.due.is_empty() || !kind.unchecked.is_empty())
+            .filter(|(_, kind)| kind.is_claimable())
             .map(|(name, _)| name)
     }
 
     /// Counts the claimed jobs against their kinds, so that weights also hold across many small claims.
     pub(crate) fn count_claimed_jobs(&mut self, claims: &[LaneClaimRequest], jobs: &[ClaimedJob]) {
-        if jobs.is_empty() || !self.has_weights() {
+        if jobs.is_empty() || !self.has_weights {
             return;
         }
 
@@ -151,28 +237,33 @@ impl LaneScheduler {
             .rposition(|claim| jobs_by_kind.contains_key(&claim.lane.kind))
             .unwrap_or(0);
         let (passed, unreached) = claims.split_at(last_with_jobs);
-        let passed: BTreeSet<&Name> = passed.iter().map(|claim| &claim.lane.kind).collect();
-        let unreached: BTreeSet<&Name> = unreached.iter().map(|claim| &claim.lane.kind).collect();
-
-        for (name, kind) in &mut self.kinds {
-            if jobs_by_kind.contains_key(name) {
-                continue;
+        for claim in passed {
+            if let Some(kind) = self.kinds.get_mut(&claim.lane.kind) {
+                kind.weighted_claims = kind.weighted_claims.max(min_claims);
             }
+        }
 
-            let is_idle =
-                passed.contains(name) || (kind.due.is_empty() && !unreached.contains(name));
-            if is_idle {
+        let unreached: HashSet<&Name> = unreached.iter().map(|claim| &claim.lane.kind).collect();
+        for (name, kind) in &mut self.kinds {
+            if kind.due.is_empty() && !unreached.contains(name) {
                 kind.weighted_claims = kind.weighted_claims.max(min_claims);
             }
         }
     }
-
-    fn has_weights(&self) -> bool {
-        self.kinds.values().any(|kind| kind.settings.weight > 1)
-    }
 }
 
 impl KindLanes {
+    fn is_claimable(&self) -> bool {
+        !self.due.is_empty() || !self.unchecked.is_empty()
+    }
+
+    /// Orders kinds by their weighted claims, and then by one of their last turns.
+    fn compare_turns(&self, other: &Self, last_turn: impl Fn(&KindTurns) -> u64) -> Ordering {
+        let by_weight = self.weighted_claims.total_cmp(&other.weighted_claims);
+        let by_turn = last_turn(&self.turns).cmp(&last_turn(&other.turns));
+        by_weight.then(by_turn)
+    }
+
     /// Returns the queue whose turn it is, and marks its lane as being claimed.
     fn take_next_queue(&mut self) -> Option<Name> {
         let mut indexes = [

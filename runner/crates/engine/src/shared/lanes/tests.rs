@@ -5,6 +5,8 @@ use hourhand_store::{Lease, SessionId};
 
 use super::*;
 
+mod backlogs;
+
 fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
 }

@@ -1,0 +1,148 @@
+//! Backlogs in more lanes than one claim can name.
+
+use std::cell::Cell;
+
+use super::*;
+
+/// Kinds named `k0`, `k1` and so on, with due jobs in all queues. Only `k0` may have a weight.
+fn backlogs(kinds: usize, queues: usize, first_weight: u32) -> LaneScheduler {
+    let names: Vec<String> = (0..kinds).map(|index| format!("k{index}")).collect();
+    let mut specs: Vec<_> = names
+        .iter()
+        .map(|kind| (kind.as_str(), queues, 1))
+        .collect();
+    specs[0].2 = first_weight;
+
+    let mut scheduler = lanes(&specs);
+    for lane in scheduler.all_lanes.clone() {
+        scheduler.on_due_signal(&lane, 1);
+    }
+    scheduler
+}
+
+/// Makes a claim that returns one job from each of its first `size` lanes, and returns those lanes.
+fn claim(
+    scheduler: &mut LaneScheduler,
+    size: usize,
+    max_jobs: impl Fn(&Name) -> Option<u32>,
+) -> Vec<Lane> {
+    let window = scheduler.select_lanes(64, max_jobs).lanes;
+    let served: Vec<Lane> = window
+        .iter()
+        .take(size)
+        .map(|request| request.lane.clone())
+        .collect();
+    let jobs: Vec<ClaimedJob> = served.iter().map(job_of).collect();
+
+    scheduler.count_claimed_jobs(&window, &jobs);
+    scheduler.on_claim_reply(&window, &[head(1); 64], &jobs, 1, true);
+    served
+}
+
+/// Claims ten jobs for each of `lane_count` lanes, and asserts that each lane gets about ten.
+fn assert_even_shares(lane_count: usize, size: usize, mut next_claim: impl FnMut() -> Vec<Lane>) {
+    let mut shares: BTreeMap<Lane, usize> = BTreeMap::new();
+    for _ in 0..10 * lane_count / size {
+        for lane in next_claim() {
+            *shares.entry(lane).or_default() += 1;
+        }
+    }
+
+    assert_eq!(shares.len(), lane_count, "claims of {size}");
+    for (lane, share) in shares {
+        assert!(
+            (8..=12).contains(&share),
+            "{lane:?} of {lane_count} got {share} in claims of {size}"
+        );
+    }
+}
+
+#[test]
+fn many_kinds_get_even_shares_of_claims_of_any_size() {
+    for kinds in [65, 128, 300] {
+        for size in [1, 3, 32, 64] {
+            let mut scheduler = backlogs(kinds, 1, 1);
+            assert_even_shares(kinds, size, || claim(&mut scheduler, size, unlimited));
+        }
+    }
+}
+
+#[test]
+fn many_queues_get_even_shares_of_small_claims() {
+    for (kinds, queues, size) in [
+        (1, 65, 1),
+        (1, 129, 1),
+        (1, 300, 4),
+        (2, 64, 1),
+        (128, 2, 8),
+        (300, 3, 32),
+    ] {
+        let mut scheduler = backlogs(kinds, queues, 1);
+        assert_even_shares(kinds * queues, size, || {
+            claim(&mut scheduler, size, unlimited)
+        });
+    }
+}
+
+#[test]
+fn held_back_kinds_take_no_turns_and_are_next_once_they_may_start() {
+    let is_held_back = |kind: &Name| kind.as_str().ends_with(['0', '1', '2', '3']);
+    let max_jobs = |kind: &Name| is_held_back(kind).then_some(0);
+
+    let mut scheduler = backlogs(300, 1, 1);
+    assert_even_shares(180, 2, || claim(&mut scheduler, 2, max_jobs));
+
+    let served = claim(&mut scheduler, 64, unlimited);
+    assert!(served.iter().all(|lane| is_held_back(&lane.kind)));
+}
+
+#[test]
+fn turns_survive_a_new_list_of_lanes() {
+    let mut scheduler = backlogs(128, 1, 1);
+    let settings = scheduler.kinds[&name("k0")].settings;
+
+    assert_even_shares(128, 8, || {
+        scheduler.rebuild(std::iter::empty(), |_| Some(settings), false);
+        claim(&mut scheduler, 8, unlimited)
+    });
+}
+
+#[test]
+fn a_weight_holds_among_many_kinds() {
+    let mut scheduler = backlogs(300, 1, 4);
+    let served: Vec<Lane> = (0..2 * 303)
+        .flat_map(|_| claim(&mut scheduler, 1, unlimited))
+        .collect();
+
+    for lane in &scheduler.all_lanes {
+        let share = served.iter().filter(|other| *other == lane).count();
+        let expected = if lane.kind.as_str() == "k0" { 8 } else { 2 };
+        assert_eq!(share, expected, "{lane:?}");
+    }
+}
+
+#[test]
+fn five_claims_of_one_job_show_the_store_the_priorities_of_300_lanes() {
+    for (kinds, queues) in [(300, 1), (1, 300)] {
+        let mut scheduler = backlogs(kinds, queues, 1);
+
+        let mut offered = BTreeSet::new();
+        for _ in 0..5 {
+            let window = scheduler.select_lanes(64, unlimited).lanes;
+            let jobs = [job_of(&window[0].lane)];
+            scheduler.on_claim_reply(&window, &[head(1); 64], &jobs, 1, true);
+            offered.extend(window.into_iter().map(|request| request.lane));
+        }
+        assert_eq!(offered.len(), 300, "{kinds} kinds");
+    }
+}
+
+#[test]
+fn limits_are_computed_only_until_the_claim_is_full() {
+    let calls = Cell::new(0);
+    backlogs(300, 1, 1).select_lanes(64, |_| {
+        calls.set(calls.get() + 1);
+        None
+    });
+    assert_eq!(calls.get(), 64);
+}
