@@ -29,6 +29,7 @@ use crate::shared::in_flight::{ClaimCapacity, InFlightJobs};
 use crate::shared::lane_watcher::DueLaneWatcher;
 use crate::shared::lanes::fairness::sort_by_held_slots;
 use crate::shared::runner_state::SharedRunnerState;
+use crate::shared::served::databases::WritingJobCounts;
 use crate::shared::shutdown::ShutdownSignal;
 
 #[cfg(test)]
@@ -76,7 +77,7 @@ struct LaneListReadTiming {
 
 /// What the claimer does after it has checked its lanes and capacity.
 enum ClaimerNextStep {
-    Claim(Vec<LaneClaimRequest>),
+    Claim(Vec<LaneClaimRequest>, HeldSlots),
     Wait(ClaimerWait),
 }
 
@@ -227,9 +228,8 @@ impl JobClaimer {
             None => 0,
         };
 
-        let held = self.in_flight.held_slots();
-        let lanes = match self.select_lanes(&mut capacity, &held, horizon_ms, look_ahead_ms) {
-            ClaimerNextStep::Claim(lanes) => lanes,
+        let (lanes, held) = match self.select_lanes(&mut capacity, horizon_ms, look_ahead_ms) {
+            ClaimerNextStep::Claim(lanes, held) => (lanes, held),
             ClaimerNextStep::Wait(ClaimerWait::UntilDue(_)) if self.has_backlog => {
                 // Nothing is due any more: the next jobs can be prefetched.
                 self.has_backlog = false;
@@ -238,7 +238,7 @@ impl JobClaimer {
             ClaimerNextStep::Wait(_)
                 if capacity.due > 0 && self.reporter.next_probe_in().is_zero() =>
             {
-                vec![self.probe_lane()]
+                (vec![self.probe_lane()], HeldSlots::default())
             }
             ClaimerNextStep::Wait(wait) => return wait,
         };
@@ -282,7 +282,6 @@ impl JobClaimer {
     fn select_lanes(
         &mut self,
         capacity: &mut ClaimCapacity,
-        held: &HeldSlots,
         horizon_ms: u64,
         look_ahead_ms: u64,
     ) -> ClaimerNextStep {
@@ -297,7 +296,9 @@ impl JobClaimer {
         }
 
         let skipped = SkippedKinds::default();
-        let kind_limit = |kind: &Name| self.kind_limit(kind, *capacity, horizon_ms, &skipped);
+        let writing_jobs = WritingJobCounts::default();
+        let kind_limit =
+            |kind: &Name| self.kind_limit(kind, *capacity, horizon_ms, &writing_jobs, &skipped);
         // The most jobs that one claim returns. A kind's limit at or above this need not be sent.
         let claim_max = capacity.due.min(BATCH_MAX) + capacity.prefetch.min(BATCH_MAX);
 
@@ -318,9 +319,10 @@ impl JobClaimer {
         drop(lanes);
 
         if !selection.lanes.is_empty() {
-            sort_by_held_slots(&mut selection.lanes, held);
+            let held = self.in_flight.held_slots();
+            sort_by_held_slots(&mut selection.lanes, &held);
             limits.restrict_claim(capacity, &mut selection.lanes);
-            return ClaimerNextStep::Claim(selection.lanes);
+            return ClaimerNextStep::Claim(selection.lanes, held);
         }
 
         let has_suspects = lane_watcher.lanes().has_suspects();
@@ -379,6 +381,7 @@ impl JobClaimer {
         kind: &Name,
         capacity: ClaimCapacity,
         horizon_ms: u64,
+        writing_jobs: &WritingJobCounts,
         skipped: &SkippedKinds,
     ) -> Option<u32> {
         if self.executor.is_kind_blocked(kind, &|| horizon_ms) {
@@ -386,7 +389,7 @@ impl JobClaimer {
             return Some(0);
         }
 
-        let runner_limit = self.executor.max_starts(kind);
+        let runner_limit = self.executor.max_starts(kind, writing_jobs);
         if runner_limit == Some(0) {
             self.reporter.report_kind_at_limit(kind);
         }

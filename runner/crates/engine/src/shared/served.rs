@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use super::slot_reserve::SlotReserve;
 
-mod databases;
+pub(crate) mod databases;
 pub(crate) mod file_reports;
 pub(crate) mod report;
 

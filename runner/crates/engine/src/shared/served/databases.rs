@@ -1,5 +1,7 @@
 //! The databases of the kinds that this runner serves, and how many jobs they let start.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hourhand_core::names::Name;
@@ -14,6 +16,17 @@ pub(crate) struct KindAwaitingDatabase {
     pub(crate) kind: Name,
     pub(crate) database: Name,
     pub(crate) outage: DatabaseOutage,
+}
+
+/// The number of writing jobs of each database. One claim counts them once, for all of its kinds.
+#[derive(Default)]
+pub(crate) struct WritingJobCounts(RefCell<BTreeMap<Name, usize>>);
+
+impl WritingJobCounts {
+    fn get_or_count(&self, database: &Name, count: impl FnOnce() -> usize) -> usize {
+        let mut counts = self.0.borrow_mut();
+        *counts.entry(database.clone()).or_insert_with(count)
+    }
 }
 
 impl ServedHandlers {
@@ -91,6 +104,7 @@ impl ServedHandlers {
         &self,
         handler: &Handler,
         in_flight: &InFlightJobs,
+        writing_jobs: &WritingJobCounts,
     ) -> Option<u32> {
         let capacities = self.granted_databases(handler).map(|(database, access)| {
             let usage = database.usage();
@@ -100,7 +114,8 @@ impl ServedHandlers {
 
             let claimed = match access {
                 DatabaseAccess::Write if !handler.has_steps => {
-                    self.count_writing_jobs(&database, in_flight)
+                    let count = || self.count_writing_jobs(&database, in_flight);
+                    writing_jobs.get_or_count(database.name(), count)
                 }
                 DatabaseAccess::Read | DatabaseAccess::Autocommit | DatabaseAccess::Write => {
                     usage.waiting
