@@ -27,6 +27,7 @@ use crate::shared::in_flight::{DuePrefetchedJobAction, InFlightJobs};
 use crate::shared::memory_pressure::{MemoryHeadroom, MemoryPressure};
 use crate::shared::retention_policy::RetentionPolicy;
 use crate::shared::served::ServedHandlers;
+use crate::shared::served::databases::WritingJobCounts;
 
 /// A job that has a slot.
 pub(crate) struct JobWithExecutor {
@@ -196,7 +197,7 @@ impl JobExecutor {
 
     /// How many more jobs of a kind may start now, by its manifest, its databases, and the memory
     /// and open files that are left. `None` if there is no limit.
-    pub(crate) fn max_starts(&self, kind: &Name) -> Option<u32> {
+    pub(crate) fn max_starts(&self, kind: &Name, writing_jobs: &WritingJobCounts) -> Option<u32> {
         let Some(handler) = self.served.handler(kind) else {
             return Some(0);
         };
@@ -212,7 +213,9 @@ impl JobExecutor {
         let by_memory = self
             .memory_pressure
             .max_starts(kind, has_jobs, || self.headroom_for(&handler));
-        let by_databases = self.served.database_capacity(&handler, &self.in_flight);
+        let by_databases = self
+            .served
+            .database_capacity(&handler, &self.in_flight, writing_jobs);
         [by_manifest, by_databases, by_memory]
             .into_iter()
             .flatten()

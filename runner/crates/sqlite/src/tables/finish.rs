@@ -304,14 +304,31 @@ fn usage_by_lane(
     lane: LaneAndQueueIds,
     letter: &str,
 ) -> Result<Vec<(i64, RetentionUsage)>, StoreError> {
+    // Without gates there is no lane for keys, and looking for one costs more than the rest.
+    if !tx.uses_gates()? {
+        return tx.rows(
+            "SELECT lane, jobs, bytes FROM kept_by_lane WHERE lane = ?1 AND state = ?2",
+            (lane.lane, letter),
+            read_lane_usage,
+        );
+    }
+
     tx.rows(
         "SELECT kept_by_lane.lane, kept_by_lane.jobs, bytes FROM lanes AS own \
          CROSS JOIN lanes ON lanes.queue = own.queue \
          AND lanes.kind IN (own.kind, iif(own.lane < 0, substr(own.kind, 1, length(own.kind) - length(?3)), own.kind || ?3)) \
          CROSS JOIN kept_by_lane ON kept_by_lane.lane = lanes.lane AND state = ?2 WHERE own.lane = ?1",
         (lane.lane, letter, KEYED),
-        |row| Ok((row.get(0)?, RetentionUsage { jobs: row.get(1)?, bytes: row.get(2)? })),
+        read_lane_usage,
     )
+}
+
+fn read_lane_usage(row: &rusqlite::Row<'_>) -> rusqlite::Result<(i64, RetentionUsage)> {
+    let usage = RetentionUsage {
+        jobs: row.get(1)?,
+        bytes: row.get(2)?,
+    };
+    Ok((row.get(0)?, usage))
 }
 
 /// Removes the oldest finished jobs of a kind over its limits, which count both of its lanes

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use hourhand_store::StoreError;
 
-use super::rows::WaitingJobRow;
+use super::rows::{LANE_PARTS, SUSPECTS_PART, WaitingJobRow};
 use crate::file::tx::{Tx, is_keyed_lane};
 
 /// Inserts the jobs of one call into their lanes, and tracks which lanes need a wake-up signal.
@@ -79,6 +79,34 @@ pub(crate) fn first_start_ms(tx: &Tx<'_>, lane: i64, part: u8) -> Result<Option<
         (lane, part),
         |row| row.get(0),
     )
+}
+
+/// [`first_start_ms`] for each part of a lane.
+pub(crate) fn first_starts_by_part(tx: &Tx<'_>, lane: i64) -> Result<[Option<u64>; 4], StoreError> {
+    let mut heads = [None; 4];
+    if is_keyed_lane(lane) {
+        for (part, first_ms) in LANE_PARTS.zip(&mut heads) {
+            *first_ms = first_start_ms(tx, lane, part)?;
+        }
+        return Ok(heads);
+    }
+
+    // Most parts are empty, so each query skips to the next one that has jobs.
+    let next_head_after = |part: u8| -> Result<Option<(u8, u64)>, StoreError> {
+        tx.row(
+            "SELECT part, max(due_ms, 0) FROM waiting WHERE lane = ?1 AND part > ?2 AND part <= ?3 \
+             ORDER BY part, due_ms LIMIT 1",
+            (lane, part, SUSPECTS_PART),
+            |row| Ok((row.get(0)?, row.get(1)?)),
+        )
+    };
+
+    let mut last_part = 0;
+    while let Some((part, first_ms)) = next_head_after(last_part)? {
+        heads[usize::from(part) - 1] = Some(first_ms);
+        last_part = part;
+    }
+    Ok(heads)
 }
 
 /// The earlier of two times, either of which may be missing.

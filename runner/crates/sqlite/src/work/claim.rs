@@ -3,8 +3,6 @@
 //! A claim is never retried after a lost reply: it would take a second set of jobs. The runner finds the lost leases in
 //! the list of leases, and releases them; those attempts do not count.
 
-use std::collections::HashSet;
-
 use async_trait::async_trait;
 use hourhand_core::job::ConcurrencyKey;
 use hourhand_core::names::Name;
@@ -20,7 +18,7 @@ use crate::file::database::NeedsFsync;
 use crate::file::tx::{Tx, is_keyed_lane};
 use crate::tables::gates::{FleetWideKindLimiter, assign_keys, save_key_limits};
 use crate::tables::holders::JobWithoutPayload;
-use crate::tables::lane_heads::{WaitingJobInserter, first_start_ms};
+use crate::tables::lane_heads::{WaitingJobInserter, first_start_ms, first_starts_by_part};
 use crate::tables::lanes::listed_lanes;
 use crate::tables::rows::{
     JOB_COLUMNS, LANE_PARTS, PRIORITY_PARTS, PositionInLane, QuarantineReason, SUSPECTS_PART,
@@ -269,17 +267,17 @@ fn refresh_heads(
     lanes: &mut [ClaimableLane],
     candidates: &[ClaimCandidate],
 ) -> Result<(), StoreError> {
-    let touched: HashSet<(usize, u8)> = candidates
-        .iter()
-        .map(|entry| (entry.lane_index, entry.part))
-        .collect();
+    let mut touched = vec![[false; 4]; lanes.len()];
+    for entry in candidates {
+        touched[entry.lane_index][usize::from(entry.part) - 1] = true;
+    }
     let took_keyed_job = candidates.iter().any(|entry| entry.gate.is_some());
 
-    for (index, lane) in lanes.iter_mut().enumerate() {
+    for (lane, touched_parts) in lanes.iter_mut().zip(touched) {
         // A start in one lane for keys may change which jobs may start in another.
         let may_share_keys = took_keyed_job && is_keyed_lane(lane.row_id);
-        for part in LANE_PARTS {
-            if touched.contains(&(index, part)) || may_share_keys {
+        for (part, is_touched) in LANE_PARTS.zip(touched_parts) {
+            if is_touched || may_share_keys {
                 lane.heads[usize::from(part) - 1] = first_start_ms(tx, lane.row_id, part)?;
             }
         }
@@ -357,10 +355,7 @@ fn claimable_lanes(
             continue;
         }
 
-        let mut heads = [None; 4];
-        for (part, first_ms) in LANE_PARTS.zip(&mut heads) {
-            *first_ms = first_start_ms(tx, row.lane, part)?;
-        }
+        let heads = first_starts_by_part(tx, row.lane)?;
 
         let kind_name = wanted.lane.served_kind();
         let shares_quota = |other: &LaneClaimRequest| {

@@ -34,6 +34,10 @@ pub(super) fn select_fairly(
     limit: usize,
     candidates: &mut Vec<ClaimCandidate>,
 ) -> Result<usize, StoreError> {
+    if limit == 0 {
+        return Ok(0);
+    }
+
     let is_eligible = lanes
         .iter()
         .map(|lane| may_have_candidates(lane, &kinds[lane.kind_index], part, range))
@@ -46,6 +50,9 @@ pub(super) fn select_fairly(
         is_eligible,
     };
     let due_kinds = reader.group_lanes_by_kind(kinds);
+    if due_kinds.is_empty() {
+        return Ok(0);
+    }
 
     let mut taken_by_lane: HashMap<usize, Vec<ClaimCandidate>> = HashMap::new();
     let mut take_from_lane = |lane_index: &mut usize, quota: usize| {
