@@ -77,6 +77,7 @@ macro_rules! conformance {
                 the_jobs_own_attempts_count_before_the_handlers
                 tokens_count_up_from_the_first
                 a_claim_against_the_rules_is_refused
+                claim_reports_jobs_that_did_not_fit
                 sixty_four_lanes_fit_one_claim;
             work::settle:
                 a_stale_token_changes_nothing
