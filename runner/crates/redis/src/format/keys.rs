@@ -302,7 +302,14 @@ impl RedisKeyNames {
 
     /// A lane's due indexes: high, normal, low, suspects.
     pub(crate) fn due_indexes(&self, lane: &Lane) -> [String; 4] {
-        DUE_INDEX_LETTERS.map(|letter| self.due_index(lane, letter))
+        // A claim needs up to 256 of these keys, so only their stem is formatted.
+        let stem = self.due_index(lane, "");
+        DUE_INDEX_LETTERS.map(|letter| {
+            let mut key = String::with_capacity(stem.len() + 1);
+            key.push_str(&stem);
+            key.push(letter);
+            key
+        })
     }
 
     /// A lane's due indexes without that of suspects: high, normal, low.
