@@ -66,6 +66,10 @@ impl<J: Send + 'static> ExecutorPool<J> {
             .all(|thread| metrics.worker_park_unpark_count(thread).is_multiple_of(2))
     }
 
+    pub(crate) fn has_queued_jobs(&self) -> bool {
+        !self.state.lock().queue.is_empty()
+    }
+
     /// The jobs of a kind that no worker has taken yet.
     pub(crate) fn queued_count(&self, kind: &Name) -> usize {
         self.state.lock().queue.len_of(kind.as_str())

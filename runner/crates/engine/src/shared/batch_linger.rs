@@ -24,24 +24,27 @@ impl BatchLinger {
     /// Whether to wait another [`STEP`] for a batch that has `batch_size` jobs by now.
     pub(crate) fn should_wait(&mut self, executor: &JobExecutor, batch_size: usize) -> bool {
         let slots = executor.in_flight.slots();
-        let running = executor.in_flight.counts().running;
-
+        if !self.take_step(batch_size, slots) {
+            return false;
+        }
         if executor.served.databases.has_waiting_attempts() {
             // Connections are the bottleneck, so the runner counts as full.
-            return self.take_step(batch_size, slots, slots);
+            return true;
         }
-        self.take_step(batch_size, slots, running) && executor.pool.is_saturated()
+
+        let running = executor.in_flight.counts().running;
+        let is_runner_busy = running >= slots / 2 || executor.pool.has_queued_jobs();
+        is_runner_busy && executor.pool.is_saturated()
     }
 
     /// Counts a step, and returns whether waiting is likely to enlarge the batch.
-    fn take_step(&mut self, batch_size: usize, slots: usize, running: usize) -> bool {
+    fn take_step(&mut self, batch_size: usize, slots: usize) -> bool {
         let is_growing = self.steps == 0 || batch_size > self.last_batch_size;
         self.steps += 1;
         self.last_batch_size = batch_size;
 
         let is_small = batch_size < slots / 4;
-        let is_runner_busy = running >= slots / 2;
-        is_growing && self.steps <= STEPS_MAX && is_small && is_runner_busy
+        is_growing && self.steps <= STEPS_MAX && is_small
     }
 }
 
@@ -50,24 +53,23 @@ mod tests {
     use super::*;
 
     /// The number of waits for a batch that goes through these sizes.
-    fn steps(sizes: &[usize], slots: usize, running: usize) -> usize {
+    fn steps(sizes: &[usize], slots: usize) -> usize {
         let mut batch = BatchLinger::default();
         sizes
             .iter()
-            .take_while(|size| batch.take_step(**size, slots, running))
+            .take_while(|size| batch.take_step(**size, slots))
             .count()
     }
 
     #[test]
-    fn lingers_only_while_a_small_batch_grows_and_most_slots_are_busy() {
+    fn lingers_only_while_a_small_batch_grows() {
         assert_eq!(
-            steps(&[1, 9, 31, 32, 33], 128, 90),
+            steps(&[1, 9, 31, 32, 33], 128),
             3,
             "a quarter of the slots is enough"
         );
-        assert_eq!(steps(&[1, 2, 2, 3], 128, 90), 2, "long jobs add nothing");
-        assert_eq!(steps(&[1, 2, 3, 4, 5, 6, 7], 128, 90), 5);
-        assert_eq!(steps(&[1, 2], 128, 63), 0);
-        assert_eq!(steps(&[0, 1], 1, 1), 0);
+        assert_eq!(steps(&[1, 2, 2, 3], 128), 2, "long jobs add nothing");
+        assert_eq!(steps(&[1, 2, 3, 4, 5, 6, 7], 128), 5);
+        assert_eq!(steps(&[0, 1], 1), 0);
     }
 }
