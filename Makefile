@@ -100,6 +100,7 @@ format: toolchain
 	rustfmt --edition 2024 --check examples/rust-shop/app/src/main.rs examples/rust-shop/stand-ins/src/main.rs examples/rust-shop/*/src/lib.rs
 	cargo fmt --manifest-path tests/clients/rust/Cargo.toml --check
 	cargo fmt --manifest-path scripts/bench/peers/apalis/Cargo.toml --check
+	cargo fmt --manifest-path scripts/bench/peers/chasquimq/Cargo.toml --check
 
 ##@ Packages
 
@@ -232,12 +233,20 @@ bench-cost: setup guests ## measure a runner that is idle, cut off from its stor
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/cost.sh "$(or $(HOURHAND_BIN),target/release/hourhand)" $(COST_SECONDS) $(JOBS)
 
+bench-kinds: setup ## runs and bulk enqueues with 1, 30 and 300 kinds, on both stores: BENCH="--store redis --kinds 300" (some four minutes)
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
+	@scripts/bench/peers/kinds.py $(addprefix --rounds ,$(ROUNDS)) $(BENCH)
+
 bench-loop: setup ## how soon a change in JavaScript or Python shows, and what their jobs cost: BEFORE=path/to/an/earlier/hourhand (some five minutes)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/loop.py "$(or $(HOURHAND_BIN),target/release/hourhand)" $(if $(BEFORE),--before "$(BEFORE)") $(BENCH)
 
 bench-many-runners: setup guests ## what a large fleet costs its Redis, and how it shares the work: RUNNERS=200 (a release build first; 60 MB for each)
 	HOURHAND_TEST_RUNNERS=$(RUNNERS) cargo test --release -q -p hourhand --test e2e -- --ignored --nocapture many_runners::
+
+bench-modules: setup ## a runner's start and a hot reload with 10, 100 and 1,000 modules (some four minutes)
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
+	@scripts/bench/peers/modules.py $(addprefix --rounds ,$(ROUNDS)) $(BENCH)
 
 bench-native: setup guests build ## a handler that computes beside the same code run natively (some three minutes)
 	@scripts/test/photographs.sh
@@ -251,7 +260,7 @@ bench-outbox: setup guests ## the outbox table on each database with each store:
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/peers/outbox.py $(BENCH)
 
-bench-peers: setup guests ## whole jobs, and jobs that only POST, update a row or do nothing, beside bee-queue, BullMQ, Celery, apalis-redis and DBOS: PART="peers https http" PEERS=bullmq (half an hour for all)
+bench-peers: setup guests ## whole jobs, and jobs that only POST, update a row or do nothing, beside bee-queue, BullMQ, Celery, apalis-redis, ChasquiMQ and DBOS: PART="peers https http" PEERS=bullmq (half an hour for all)
 	@scripts/build/setup.sh peers
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/peers/bench.py $(PEERS) $(if $(QUICK),--quick,$(addprefix --rounds ,$(ROUNDS)) --jobs $(JOBS)) $(addprefix --part ,$(filter-out peers,$(PART))) $(BENCH)

@@ -21,6 +21,7 @@ import nginx
 import posts
 import queues
 import receivers
+import redis8
 import steps
 import updates
 import whole
@@ -28,7 +29,7 @@ from postgres import Postgres
 from posts import Post
 from processes import REDIS_SETTINGS, Failure, Redis, run
 from queues import GUESTS, RELEASED
-from report import NONE_PARKED, Measurement, percentile, summary, table
+from report import BUILDS, NONE_PARKED, Measurement, percentile, summary, table
 
 FULL = {"rounds": 5, "posts": 20_000, "python": 5_000, "distant": 100, "waiting": 2_000, "updates": 20_000,
         "connections": 10, "jobs": 200_000, "single": 5_000, "late": 1_000, "spread_ms": 10_000, "far": 250_000,
@@ -47,7 +48,7 @@ LANGUAGES = {"javascript": "bullmq", "python": "celery", "requests": "celery"}
 POSTING = [*RATES, "distant", "waiting", *LANGUAGES]
 NO_OP = ["runs", "singles", "lateness", "memory"]
 UPDATING = ["autocommit", "transaction", "receipt", "module"]
-PARTS = [*WHOLE, *POSTING, *UPDATING, "steps", *NO_OP]
+PARTS = [*WHOLE, *POSTING, *UPDATING, "steps", *NO_OP, *redis8.DELAYS_MS]
 
 
 def options() -> argparse.Namespace:
@@ -68,6 +69,8 @@ def options() -> argparse.Namespace:
                         help=f"to PostgreSQL, for all workers of a queue together; even [default: {FULL['connections']}]")
     parser.add_argument("--binary", type=Path, default=os.environ.get("HOURHAND_BIN", queues.ROOT / "target/release/hourhand"),
                         help="the build to measure [default: HOURHAND_BIN, else target/release/hourhand]")
+    parser.add_argument("--build", choices=BUILDS, default="plain",
+                        help="the build whose minimums apply: that of cargo install, or of make package [default: plain]")
     parser.add_argument("--fetch", type=Path, default=GUESTS / "fetch.wasm", metavar="MODULE",
                         help="its module of the example fetch [default: target/guests/fetch.wasm]")
     parser.add_argument("--before", type=Path, nargs=2, metavar=("BINARY", "MODULE"),
@@ -94,6 +97,8 @@ def options() -> argparse.Namespace:
 
 
 def takes_part(peer: queues.Peer, part: str) -> bool:
+    if isinstance(peer, queues.ChasquiMq):
+        return part in redis8.DELAYS_MS
     if part in UPDATING:
         # DBOS always writes a receipt.
         return bool(peer.updating) and (part in ("receipt", "module") or not isinstance(peer, queues.Dbos))
@@ -133,8 +138,9 @@ class Bench:
         """One part of one queue, on a server of its own. Returns its figures."""
         if part not in self.parts or queue.name in self.failed:
             return {}
+        server = redis8.SERVER if part in redis8.DELAYS_MS else "redis-server"
         try:
-            with Redis(queues.HOME / "redis") as redis:
+            with Redis(queues.HOME / "redis", server=server) as redis:
                 seen = (measure or getattr(self, part))(queue, redis)
         except Failure as why:
             self.failure(queue.name, part, why)
@@ -147,7 +153,7 @@ class Bench:
         seen = {prefix + figure: value for figure, value in seen.items() if value is not None}
         self.measured += [Measurement(figure, queue.name, turn, value, beside) for figure, value in seen.items()]
         told = ", ".join(f"{figure} {value:,.2f}" for figure, value in seen.items())
-        print(f"  round {turn}  {queue.name:<14}{told or part + ': not measured'}", flush=True)
+        print(f"  round {turn}  {queue.name:<16}{told or part + ': not measured'}", flush=True)
 
     def runs(self, queue, redis: Redis) -> dict:
         count = max(1, round(self.sizes["jobs"] * queue.share))
@@ -294,11 +300,27 @@ class Bench:
         for queue in (hourhand, *self.peers_of("memory", peers)):
             self.turn(queue, "memory", 1)
 
+    def on_redis8(self, hourhand: queues.Hourhand, peers: list[queues.Peer], here: dict) -> None:
+        """All rounds of the no-op jobs beside ChasquiMQ. Without that peer, Redis 8 isn't installed."""
+        if not any(isinstance(peer, queues.ChasquiMq) for peer in peers):
+            return
+        here["redis8"] = redis_version(redis8.SERVER)
+        print(f"Redis {here['redis8']}", flush=True)
+
+        for turn in range(1, self.sizes["rounds"] + 1):
+            for part, delay_ms in redis8.DELAYS_MS.items():
+                rate = partial(redis8.rate, count=self.sizes["jobs"], delay_ms=delay_ms)
+                self.rates(turn, part, [hourhand], peers, rate, {})
+
+
+def redis_version(server: str) -> str:
+    return run([server, "--version"], queues.ROOT).split()[2].removeprefix("v=")
+
 
 def machine() -> dict:
     cpus = [line.split(":", 1)[1].strip() for line in Path("/proc/cpuinfo").read_text().splitlines() if line.startswith("model name")]
     return {"cores": len(os.sched_getaffinity(0)), "cpu": cpus[0] if cpus else "unknown", "kernel": platform.release(),
-            "redis": run(["redis-server", "--version"], queues.ROOT).split()[2].removeprefix("v="),
+            "redis": redis_version("redis-server"),
             "node": run(["node", "--version"], queues.ROOT).strip(), "python": platform.python_version()}
 
 
@@ -314,6 +336,7 @@ The workers of a queue share {sizes['connections']} connections.
 Steps: {sizes['step_runs']:,} runs of ten such updates; Python gets a third, DBOS a tenth. {sizes['events']} events; {sizes['parked']:,} parked runs.
 No-op run: jobs wait, workers start; from the beginning of the first job until the queue's own keys (Hourhand: its counters) say that all
 are settled. For Hourhand the time begins before its paused queue is told to resume, with the runner up. Jobs do nothing; a peer's counts itself.
+Redis 8: the same run beside ChasquiMQ, with jobs that were enqueued without a delay, or with one that has passed.
 One at a time: one connection, each job answered before the next. Hourhand: its own bench{'' if hourhand.has_bench else ', which this build does not have'}.
 Bulk: the fastest call of a peer's client, 1,000 jobs a call, without its start; Hourhand: hourhand enqueue --ndjson FILE, with it.
 Lateness: {sizes['late']:,} jobs due evenly over {sizes['spread_ms'] / 1000:g} s, workers idle; a peer's is taken in the job, Hourhand's is what its runner recorded
@@ -374,13 +397,14 @@ def main() -> int:
         bench.updating(given.binary, peers, here)
         bench.stepping(hourhand, peers)
         bench.no_op(hourhand, peers)
+        bench.on_redis8(hourhand, peers, here)
     except KeyboardInterrupt:
         bench.failure("all", "interrupted", "not everything was measured")
     names = [queue.name for queue in (*given.peers, *builds[1:])] + ([NONE_PARKED] if "steps" in given.part else [])
-    print(table(bench.measured, names))
+    print(table(bench.measured, names, given.build))
     given.out.write_text(json.dumps({
         "machine": here, "redis_settings": REDIS_SETTINGS, "sizes": given.sizes, "quick": given.quick, "failed": bench.failed,
-        "modules": {"fetch": str(given.fetch), "released": str(released.module)},
+        "build": given.build, "modules": {"fetch": str(given.fetch), "released": str(released.module)},
         "queues": {queue.name: {"version": queue.version, "setting": queue.setting} for queue in (hourhand, *given.peers)},
         "summary": summary(bench.measured, names), "measurements": [vars(one) for one in bench.measured]}, indent=1) + "\n")
     print(f"\nEverything that was seen: {given.out}")

@@ -148,14 +148,14 @@ def free_port() -> int:
 class Redis:
     """A server on a free port with an empty folder, and one connection to it."""
 
-    def __init__(self, folder: Path, more_settings: dict[str, str] | None = None):
+    def __init__(self, folder: Path, more_settings: dict[str, str] | None = None, server: str = "redis-server"):
         self.folder = folder
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
         self.port = free_port()
         self.url = f"redis://127.0.0.1:{self.port}"
         settings = [word for name, value in (REDIS_SETTINGS | (more_settings or {})).items() for word in (f"--{name}", value)]
-        self.process = Process(["redis-server", "--port", str(self.port), "--bind", "127.0.0.1", *settings],
+        self.process = Process([server, "--port", str(self.port), "--bind", "127.0.0.1", *settings],
                                folder / "redis.log", folder)
         try:
             self.connect()

@@ -6,6 +6,7 @@ Every peer has a program of its own in node, celery, dbos or apalis, which takes
   bulk      enqueues jobs by the fastest call that the peer has
   far       the same, due in five days
   delayed   jobs due evenly over that time, from three seconds on
+The program in chasquimq has only `worker` and `bulk`, with the arguments that its main.rs lists.
 """
 
 import copy
@@ -188,6 +189,14 @@ class Dbos(Peer):
         return int(self.postgres.ask("select count(*) from dbos.workflow_status where status in ('ENQUEUED', 'PENDING')"))
 
 
+class ChasquiMq(Peer):
+    """It needs Redis 8, so it has parts of its own."""
+
+    def install(self) -> None:
+        run([str(ROOT / "scripts/bench/peers/install.sh"), "redis8"], ROOT, patience_s=1800)
+        super().install()
+
+
 class Hourhand:
     """A build of Hourhand with one handler, driven by its own command line."""
 
@@ -345,6 +354,9 @@ def celery_workers(pool: str, concurrency: int, processes: int = 2) -> list[list
 
 
 APALIS = str(HOME / "apalis/release/apalis-peer")
+CHASQUIMQ = str(HOME / "chasquimq/release/chasquimq-peer")
+# Jobs move from the first key to the second, so a count in this order misses none.
+CHASQUIMQ_UNSETTLED = [("ZCARD", "{chasqui:bench}:delayed"), ("XLEN", "{chasqui:bench}:stream")]
 DBOS = [str(HOME / "dbos/venv/bin/python"), "app.py"]
 
 PEERS = [
@@ -365,6 +377,10 @@ PEERS = [
          [APALIS], [[APALIS, "worker", "100"]],
          [("LLEN", "bench:active"), ("ZCARD", "bench:scheduled"), ("SCARD", "bench:inflight:peer")],
          charging=[[APALIS, "worker", "100"]]),
+    ChasquiMq("chasquimq", "1.3.0", "1 process, concurrency 100, batches of 256, events on", 1.0, "chasquimq",
+              [CHASQUIMQ], [[CHASQUIMQ, "worker", "100", "256", "events"]], CHASQUIMQ_UNSETTLED),
+    ChasquiMq("chasquimq-quiet", "1.3.0", "1 process, concurrency 100, batches of 256, events off", 1.0, "chasquimq",
+              [CHASQUIMQ], [[CHASQUIMQ, "worker", "100", "256", "quiet"]], CHASQUIMQ_UNSETTLED),
     # It deletes the receipt of a transaction when the workflow ends. The workflow's own row stays.
     Dbos("dbos", "3.9.0", "2 processes, 5 threads each, 40 claimed jobs each, a poll every 0.1 s, READ COMMITTED", 0, "dbos",
          DBOS, [], [], has_bulk=False, updating=[[*DBOS, "worker", "5"]] * 2, update_share=0.05,

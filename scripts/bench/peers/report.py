@@ -11,15 +11,15 @@
 >>> late = [Measurement("late_p50_ms", "hourhand", 1, 0.5), Measurement("late_p50_ms", "b", 1, 50.0)]
 >>> ratios(late, "late_p50_ms", "b")
 [0.01]
->>> print(table(seen, ["a", "b"]))
+>>> print(table(seen, ["a", "b"], "plain"))
 <BLANKLINE>
 no-op jobs a second, from the first one's beginning until all are settled
-  hourhand                   30  (7 to 99)
-  a                           8  (5 to 10)                 hourhand is at 5.00 times that
+  hourhand                     30  (7 to 99)
+  a                             8  (5 to 10)                 hourhand is at 5.00 times that
 >>> once = [Measurement("module_per_second", queue, 1, value) for queue, value in ((OURS, 30), ("bee-queue", 30), ("dbos", 1))]
->>> [line.split("times that")[1] for line in table(once, ["bee-queue", "dbos"]).splitlines()[3:]]
+>>> [line.split("times that")[1] for line in table(once, ["bee-queue", "dbos"], "package").splitlines()[3:]]
 ['; minimum 1.4, target 1.8: MISSED', '; minimum 15, target 20']
->>> [table([Measurement("waiting_peak_mib", OURS, 1, mib)], []).split("  ")[-1] for mib in (350, 351)]
+>>> [table([Measurement("waiting_peak_mib", OURS, 1, mib)], [], "plain").split("  ")[-1] for mib in (350, 351)]
 ['maximum 350, target 200', 'maximum 350, target 200: MISSED']
 """
 
@@ -30,6 +30,8 @@ from dataclasses import dataclass
 OURS = "hourhand"
 # Hourhand without parked runs, which counts as a peer.
 NONE_PARKED = "none parked"
+# The release build of `cargo install` and `make build`, and the profiled build of `make package`.
+BUILDS = ["plain", "package"]
 
 # Name in JSON, what it is, and how a value is written.
 FIGURES = [
@@ -54,6 +56,14 @@ FIGURES = [
     ("steps_event_p99_ms", "from sending an event to the next step's start, idle, p99, ms (at most 20, target 5)", "{:,.2f}"),
     ("steps_parked_per_second", "no-op jobs a second beside parked runs", "{:,.0f}"),
     ("run_per_second", "no-op jobs a second, from the first one's beginning until all are settled", "{:,.0f}"),
+    ("redis8_due_per_second", "no-op jobs a second on Redis 8, enqueued without a delay", "{:,.0f}"),
+    ("redis8_due_worker_us", "the worker's CPU time for such a job, µs (less is better)", "{:,.1f}"),
+    ("redis8_due_redis_us", "Redis's CPU time for such a job, µs (less is better)", "{:,.1f}"),
+    ("redis8_due_bulk_per_second", "such jobs enqueued a second in bulk", "{:,.0f}"),
+    ("redis8_delayed_per_second", "no-op jobs a second on Redis 8, enqueued with a delay", "{:,.0f}"),
+    ("redis8_delayed_worker_us", "the worker's CPU time for such a job, µs (less is better)", "{:,.1f}"),
+    ("redis8_delayed_redis_us", "Redis's CPU time for such a job, µs (less is better)", "{:,.1f}"),
+    ("redis8_delayed_bulk_per_second", "such jobs enqueued a second in bulk", "{:,.0f}"),
     *((f"{part}_warm_per_second", f"jobs a second of the part {part}, warm: the second half of the run", "{:,.0f}")
       for part in ("https", "http", "javascript", "python", "requests")),
     ("released_per_second", "jobs a second over HTTPS, with a module of release 0.2", "{:,.0f}"),
@@ -74,28 +84,53 @@ FIGURES = [
     ("worker_mib", "resident memory of the workers at its peak in the run, MiB (less is better)", "{:,.0f}"),
 ]
 
-# The minimum and the target of Hourhand's value over a peer's, for the median of the rounds' ratios.
-# A minimum is a guard, just below what the build of the packages reaches. Other builds may miss it.
-GOALS: dict[tuple[str, str], tuple[float, float]] = {
-    ("rust_whole_warm_per_second", "bullmq"): (1.2, 1.5),
-    ("javascript_whole_warm_per_second", "bullmq"): (0.4, 0.6),
-    ("python_whole_warm_per_second", "celery"): (0.7, 0.9),
-    ("javascript_receiver_warm_per_second", "bullmq"): (0.5, 1),
-    ("python_receiver_warm_per_second", "celery"): (0.8, 1),
-    ("https_warm_per_second", "bee-queue"): (1.3, 1.5),
-    ("http_warm_per_second", "bee-queue"): (1.1, 1.5),
-    ("javascript_warm_per_second", "bullmq"): (0.4, 0.6),
-    ("python_warm_per_second", "celery"): (3.2, 4),
-    ("requests_warm_per_second", "celery"): (1, 2),
-    ("autocommit_per_second", "bee-queue"): (1.25, 1.5),
-    ("receipt_per_second", "bee-queue"): (1.7, 2),
-    ("module_per_second", "bee-queue"): (1.4, 1.8),
-    ("module_per_second", "dbos"): (15, 20),
-    ("steps_rust_per_second", "dbos"): (6, 15),
-    ("steps_python_per_second", "dbos"): (3.5, 5),
-    ("steps_parked_per_second", NONE_PARKED): (0.85, 1),
-    ("run_per_second", "bee-queue"): (1.65, 2),
-    ("run_per_second", "apalis-redis"): (1, 1.2),
+
+@dataclass(frozen=True)
+class Goal:
+    """The minimum of a ratio for each build, and its target. A minimum is a guard, just below what that build reaches.
+
+    >>> [Goal(plain=1, package=1.3, target=2).verdict(1, build) for build in BUILDS]
+    ['minimum 1, target 2', 'minimum 1.3, target 2: MISSED']
+    >>> Goal(plain=None, package=1.3, target=2).verdict(1, "plain")
+    'no minimum, target 2'
+    """
+
+    plain: float | None
+    package: float | None
+    target: float
+
+    def verdict(self, ratio: float, build: str) -> str:
+        minimum = self.package if build == "package" else self.plain
+        if minimum is None:
+            return f"no minimum, target {self.target}"
+
+        missed = ": MISSED" if ratio < minimum else ""
+        return f"minimum {minimum}, target {self.target}{missed}"
+
+
+# Hourhand's value over a peer's, for the median of the rounds' ratios.
+GOALS: dict[tuple[str, str], Goal] = {
+    ("rust_whole_warm_per_second", "bullmq"): Goal(plain=None, package=1.2, target=1.5),
+    ("javascript_whole_warm_per_second", "bullmq"): Goal(plain=None, package=0.4, target=0.6),
+    ("python_whole_warm_per_second", "celery"): Goal(plain=None, package=0.7, target=0.9),
+    ("javascript_receiver_warm_per_second", "bullmq"): Goal(plain=None, package=0.5, target=1),
+    ("python_receiver_warm_per_second", "celery"): Goal(plain=None, package=0.8, target=1),
+    ("https_warm_per_second", "bee-queue"): Goal(plain=None, package=1.3, target=1.5),
+    ("http_warm_per_second", "bee-queue"): Goal(plain=None, package=1.1, target=1.5),
+    ("javascript_warm_per_second", "bullmq"): Goal(plain=None, package=0.4, target=0.6),
+    ("python_warm_per_second", "celery"): Goal(plain=None, package=3.2, target=4),
+    ("requests_warm_per_second", "celery"): Goal(plain=None, package=1, target=2),
+    ("autocommit_per_second", "bee-queue"): Goal(plain=None, package=1.25, target=1.5),
+    ("receipt_per_second", "bee-queue"): Goal(plain=None, package=1.7, target=2),
+    ("module_per_second", "bee-queue"): Goal(plain=None, package=1.4, target=1.8),
+    ("module_per_second", "dbos"): Goal(plain=None, package=15, target=20),
+    ("steps_rust_per_second", "dbos"): Goal(plain=None, package=6, target=15),
+    ("steps_python_per_second", "dbos"): Goal(plain=None, package=3.5, target=5),
+    ("steps_parked_per_second", NONE_PARKED): Goal(plain=None, package=0.85, target=1),
+    ("run_per_second", "bee-queue"): Goal(plain=None, package=1.65, target=2),
+    ("run_per_second", "apalis-redis"): Goal(plain=None, package=1, target=1.2),
+    ("redis8_due_per_second", "chasquimq"): Goal(plain=None, package=None, target=1),
+    ("redis8_delayed_per_second", "chasquimq"): Goal(plain=None, package=None, target=1),
 }
 # The maximum and the target of Hourhand's own median.
 LIMITS: dict[str, tuple[float, float]] = {"waiting_peak_mib": (350, 200)}
@@ -140,7 +175,7 @@ def summary(measured: list[Measurement], peers: list[str]) -> list[dict]:
     return rows
 
 
-def table(measured: list[Measurement], peers: list[str]) -> str:
+def table(measured: list[Measurement], peers: list[str], build: str) -> str:
     """The figures of which there is anything, each with a line for each queue that was measured."""
     lines = []
     rows = summary(measured, peers)
@@ -153,8 +188,8 @@ def table(measured: list[Measurement], peers: list[str]) -> str:
             beside = row["hourhand_to_this"]
             told = f"hourhand is at {beside:.{2 if beside >= 0.1 else 4}f} times that" if beside is not None else ""
             if beside is not None and (goal := GOALS.get((figure, row["queue"]))):
-                told += f"; minimum {goal[0]}, target {goal[1]}{': MISSED' if beside < goal[0] else ''}"
+                told += f"; {goal.verdict(beside, build)}"
             if row["queue"] == OURS and (limit := LIMITS.get(figure)):
                 told = f"maximum {limit[0]}, target {limit[1]}{': MISSED' if row['median'] > limit[0] else ''}"
-            lines.append(f"  {row['queue']:<14}{form.format(row['median']):>15}  {spread:<26}{told}".rstrip())
+            lines.append(f"  {row['queue']:<16}{form.format(row['median']):>15}  {spread:<26}{told}".rstrip())
     return "\n".join(lines)
