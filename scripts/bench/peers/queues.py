@@ -379,8 +379,8 @@ PEERS = [
          charging=[[APALIS, "worker", "100"]]),
     ChasquiMq("chasquimq", "1.3.0", "1 process, concurrency 100, batches of 256, events on", 1.0, "chasquimq",
               [CHASQUIMQ], [[CHASQUIMQ, "worker", "100", "256", "events"]], CHASQUIMQ_UNSETTLED),
-    ChasquiMq("chasquimq-quiet", "1.3.0", "1 process, concurrency 100, batches of 256, events off", 1.0, "chasquimq",
-              [CHASQUIMQ], [[CHASQUIMQ, "worker", "100", "256", "quiet"]], CHASQUIMQ_UNSETTLED),
+    ChasquiMq("chasquimq-quiet", "1.3.0", "1 process, concurrency 100, batches of 1,024, events off", 1.0, "chasquimq",
+              [CHASQUIMQ], [[CHASQUIMQ, "worker", "100", "1024", "quiet"]], CHASQUIMQ_UNSETTLED),
     # It deletes the receipt of a transaction when the workflow ends. The workflow's own row stays.
     Dbos("dbos", "3.9.0", "2 processes, 5 threads each, 40 claimed jobs each, a poll every 0.1 s, READ COMMITTED", 0, "dbos",
          DBOS, [], [], has_bulk=False, updating=[[*DBOS, "worker", "5"]] * 2, update_share=0.05,
