@@ -318,7 +318,7 @@ fn module_files_in(dir: &Path) -> Vec<CachedModuleFile> {
             .extension()
             .is_some_and(|extension| extension == EXTENSION || extension == "tmp");
 
-        is_module.then(|| CachedModuleFile {
+        is_module.then_some(CachedModuleFile {
             may_serve: false,
             path,
             size_bytes: metadata.len(),
