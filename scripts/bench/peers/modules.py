@@ -27,6 +27,8 @@ def measure_start(project: TinyProject) -> Start:
     """Starts a runner while a job of the last module is due."""
     last_kind = project.kinds[-1:]
     project.command("enqueue", "--ndjson", str(project.write_jobs(last_kind)))
+    # Only jobs that have been due for a second change the compile order.
+    time.sleep(1)
 
     start = time.monotonic()
     runner = project.spawn_runner()

@@ -17,6 +17,12 @@ PATIENCE_S = 600
 
 PAUSED_KEY = "hourhand:{0}:paused"
 TOTALS_KEY = "hourhand:{0}:totals"
+RESUME_ALL = """
+for _, kind in ipairs(ARGV) do
+  redis.call('PUBLISH', 'hourhand:{0}:wake', 'due ' .. kind .. ':' .. kind .. ' 0')
+end
+return redis.call('DEL', KEYS[1])
+"""
 SUM_OF_FIELDS = """
 local sum = 0
 for _, value in ipairs(redis.call('HMGET', KEYS[1], unpack(ARGV))) do
@@ -101,15 +107,14 @@ class TinyProject:
             self.sql("UPDATE queues SET paused = 1")
 
     def resume_all(self) -> None:
-        """Writes to the store, because with one command for each queue they would drain one after another."""
-        first, *others = self.kinds
-        if isinstance(self.store, Embedded):
-            self.sql("UPDATE queues SET paused = 0 WHERE name != ?", first)
-        elif others:
-            self.store.ask("SREM", PAUSED_KEY, *others)
-
-        # The command also wakes the runner.
-        self.command("queue", "resume", first)
+        """Resumes and signals all queues at once. With one command for each, they would drain one after another."""
+        if isinstance(self.store, Redis):
+            self.store.ask("EVAL", RESUME_ALL, "1", PAUSED_KEY, *self.kinds)
+        else:
+            self.sql("UPDATE queues SET paused = 0")
+            self.sql("INSERT INTO wakes (ns, lane, due_ms) SELECT ns, lane, 0 FROM lanes JOIN queues USING (queue)")
+            # The runner reads new signals when the log is touched.
+            os.utime(self.store.folder / "hourhand.db-wal")
 
     def total(self, counter: str, kinds: list[str]) -> int:
         """Sums a counter of these kinds' queues. Polling `hourhand stats` would slow down the store."""
