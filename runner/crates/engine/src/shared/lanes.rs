@@ -29,7 +29,7 @@ pub(crate) struct LaneScheduler {
     planned_checks: BTreeSet<PlannedLaneCheck>,
     /// Lanes in which suspects wait while this runner has one in flight.
     lanes_with_suspects: BTreeSet<Lane>,
-    /// Counts up whenever a kind is offered to a claim or served by one: see [`KindTurns`].
+    /// Counts up whenever a kind is offered to a claim or delivers to one: see [`KindTurns`].
     turn: u64,
     /// Whether some kind has a weight above 1.
     has_weights: bool,
@@ -167,6 +167,9 @@ impl LaneScheduler {
                 kind.lanes.insert(queue, state);
                 self.all_lanes.push(lane);
             }
+
+            kind.turns.sort_queues(kind.due.make_contiguous());
+            kind.turns.sort_queues(kind.unchecked.make_contiguous());
             self.kinds.insert(name, kind);
         }
 
@@ -338,7 +341,7 @@ impl LaneScheduler {
         horizon_ms: u64,
         allows_suspect: bool,
     ) {
-        let reached_lanes = self.record_served_lanes(claims, jobs);
+        let reached_count = self.record_deliveries(claims, jobs);
 
         for (LaneClaimRequest { lane, .. }, head) in claims.iter().zip(heads) {
             let Some(LaneDueState::Claiming(signalled_ms)) = self.state(lane) else {
@@ -360,7 +363,7 @@ impl LaneScheduler {
             self.set_state(lane, state);
         }
 
-        self.return_to_front(&claims[reached_lanes..]);
+        self.keep_first_lanes(&claims[reached_count..]);
     }
 
     /// Marks the lanes of a claim as unchecked, because the claim failed or was not sent.

@@ -5,8 +5,9 @@
 //! orders apply, to kinds and to the queues of a kind:
 //!
 //! - A claim names those that were least recently *offered*, so that the store soon sees a job of
-//!   a high priority in any lane.
-//! - It lists first those that were least recently *served*, so that small claims starve none.
+//!   a high priority in any lane. If a claim has room for only one queue of a kind, that queue
+//!   stays until the kind has had its turn.
+//! - It lists first those that have least recently *delivered* a job, so that small claims starve none.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
@@ -31,13 +32,18 @@ pub(super) struct KindTurns {
     /// When a claim last named the kind.
     offered: u64,
     /// When a claim last returned one of its jobs.
-    served: u64,
-    served_by_queue: HashMap<Name, u64>,
+    delivered: u64,
+    delivered_by_queue: HashMap<Name, u64>,
 }
 
 impl KindTurns {
+    /// Puts the queues first that have least recently delivered a job.
+    pub(super) fn sort_queues(&self, queues: &mut [Name]) {
+        queues.sort_by_cached_key(|queue| self.delivered_by_queue.get(queue).copied());
+    }
+
     pub(super) fn retain_queues(&mut self, queues: &BTreeSet<Name>) {
-        self.served_by_queue
+        self.delivered_by_queue
             .retain(|queue, _| queues.contains(queue));
     }
 }
@@ -51,11 +57,9 @@ struct SelectedKind<'a> {
 }
 
 impl SelectedKind<'_> {
-    /// Adds the kind's lanes to a claim, the least recently served first.
+    /// Adds the kind's lanes to a claim, in the order of their last deliveries.
     fn append_to(mut self, claims: &mut Vec<LaneClaimRequest>) {
-        let served_by_queue = &self.kind.turns.served_by_queue;
-        self.queues
-            .sort_by_cached_key(|queue| served_by_queue.get(queue).copied());
+        self.kind.turns.sort_queues(&mut self.queues);
 
         let settings = self.kind.settings;
         for queue in self.queues {
@@ -143,7 +147,7 @@ impl LaneScheduler {
             }
         }
 
-        selected_kinds.sort_by(|a, b| a.kind.compare_turns(b.kind, |turns| turns.served));
+        selected_kinds.sort_by(|a, b| a.kind.compare_turns(b.kind, |turns| turns.delivered));
         add_further_queues(&mut selected_kinds, max_lanes);
 
         for selected in selected_kinds {
@@ -154,7 +158,7 @@ impl LaneScheduler {
 
     /// Records the turns of the kinds and queues that delivered jobs. Returns how many of its lanes
     /// the claim reached: those up to the last kind that delivered, or all if none did.
-    pub(super) fn record_served_lanes(
+    pub(super) fn record_deliveries(
         &mut self,
         claims: &[LaneClaimRequest],
         jobs: &[ClaimedJob],
@@ -164,28 +168,30 @@ impl LaneScheduler {
             let job = &jobs_of_lane[0].job;
             if let Some(kind) = self.kinds.get_mut(&job.kind) {
                 self.turn += 1;
-                kind.turns.served = self.turn;
+                kind.turns.delivered = self.turn;
                 kind.turns
-                    .served_by_queue
+                    .delivered_by_queue
                     .insert(job.queue.clone(), self.turn);
             }
         }
 
-        let last_served = claims.iter().rposition(|claim| {
+        let last_delivery = claims.iter().rposition(|claim| {
             let kind = self.kinds.get(&claim.lane.kind);
-            kind.is_some_and(|kind| kind.turns.served > previous_turn)
+            kind.is_some_and(|kind| kind.turns.delivered > previous_turn)
         });
-        last_served.map_or(claims.len(), |index| index + 1)
+        last_delivery.map_or(claims.len(), |index| index + 1)
     }
 
-    /// Moves lanes that were just requeued as due from the back to the front. If a kind's queues
-    /// also rotated in claims that don't reach the kind, its turn could always fall to the same queue.
-    pub(super) fn return_to_front(&mut self, unreached: &[LaneClaimRequest]) {
-        for LaneClaimRequest { lane, .. } in unreached.iter().rev() {
+    /// Keeps the first lane of each unreached kind for the next claim. If all of a kind's queues
+    /// rotated in claims that don't reach the kind, its turn could always fall to the same queue.
+    pub(super) fn keep_first_lanes(&mut self, unreached: &[LaneClaimRequest]) {
+        for claims_of_kind in unreached.chunk_by(|one, next| one.lane.kind == next.lane.kind) {
+            let lane = &claims_of_kind[0].lane;
             if let Some(kind) = self.kinds.get_mut(&lane.kind)
-                && kind.due.back() == Some(&lane.queue)
+                && let Some(index) = kind.due.iter().rposition(|queue| *queue == lane.queue)
             {
-                kind.due.rotate_right(1);
+                kind.due.remove(index);
+                kind.due.push_front(lane.queue.clone());
             }
         }
     }

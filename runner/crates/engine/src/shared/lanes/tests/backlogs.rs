@@ -98,10 +98,10 @@ fn held_back_kinds_take_no_turns_and_are_next_once_they_may_start() {
 
 #[test]
 fn turns_survive_a_new_list_of_lanes() {
-    let mut scheduler = backlogs(128, 1, 1);
+    let mut scheduler = backlogs(128, 2, 1);
     let settings = scheduler.kinds[&name("k0")].settings;
 
-    assert_even_shares(128, 8, || {
+    assert_even_shares(256, 8, || {
         scheduler.rebuild(std::iter::empty(), |_| Some(settings), false);
         claim(&mut scheduler, 8, unlimited)
     });
@@ -135,6 +135,23 @@ fn five_claims_of_one_job_show_the_store_the_priorities_of_300_lanes() {
         }
         assert_eq!(offered.len(), 300, "{kinds} kinds");
     }
+}
+
+#[test]
+fn claims_that_never_reach_a_kind_still_name_all_its_queues() {
+    let mut scheduler = backlogs(2, 100, 1);
+
+    let mut offered = BTreeSet::new();
+    for _ in 0..4 {
+        let mut window = scheduler.select_lanes(64, unlimited).lanes;
+        // As if `k1` held more slots.
+        window.sort_by_key(|request| request.lane.kind.clone());
+
+        let jobs = [job_of(&window[0].lane)];
+        scheduler.on_claim_reply(&window, &[head(1); 64], &jobs, 1, true);
+        offered.extend(window.into_iter().map(|request| request.lane));
+    }
+    assert_eq!(offered.len(), 200);
 }
 
 #[test]
