@@ -3,6 +3,7 @@
 --
 -- It does the same as settle.lua for the usual case, as fast as possible, because nearly every job goes through it.
 -- Nothing is parsed here, and the caller has assembled what it can. Retention is left to trim.lua.
+-- A class is the jobs of a call with the same lane and retention policy.
 --
 -- KEYS  running, recalls, past, totals, holders, sizes, logs, journals (or logs again, for a user who may not use them);
 --       then for each class the indexes of completed jobs of its lane and of that lane's twin (see includes/lanes.lua)

@@ -30,22 +30,24 @@ end
 --- @include permissions
 
 local numbers = ARGV[2]
-local sizes = ARGV[3]
-local first_lane = 5 + 3 * #numbers
-local first_queue = first_lane + #sizes
+local jobs_per_index = ARGV[3]
+local job_count = #numbers
+local index_count = #jobs_per_index
+local first_lane = 5 + 3 * job_count
+local first_queue = first_lane + index_count
 local first_id = first_queue + 2 * ARGV[4]
-local IDS = KEYS[GLOBALS + #sizes + 1]
+local IDS = KEYS[GLOBALS + index_count + 1]
 
 local meta = call('HMGET', META, 'record_max', 'lookalikes')
 local record_max = tonumber(meta[1] or '0') or 0
 local sequence = tonumber(call('GET', SEQ) or '0')
 -- A generated id may be taken if chosen ones look the same.
-if not sequence or sequence < 0 or meta[2] and #ARGV - first_id + 1 < 2 * #numbers then
+if not sequence or sequence < 0 or meta[2] and #ARGV - first_id + 1 < 2 * job_count then
   return nil
 end
 
 -- Integers of 32 bits have a faster format.
-local is_small = sequence + #numbers < 2147483648
+local is_small = sequence + job_count < 2147483648
 
 local clock = redis.call('TIME')
 local now_text = format('%s%03d', clock[1], clock[2] / 1000)
@@ -64,8 +66,8 @@ local delay = 0
 local due_text = now_text
 local times = accepted
 local jobs_read = 0
-for index = 1, #sizes do
-  local size = byte(sizes, index)
+for index = 1, index_count do
+  local size = byte(jobs_per_index, index)
   local shortest_delay, earliest
   for n = jobs_read + 1, jobs_read + size do
     local at = 2 + 3 * n
@@ -126,7 +128,7 @@ if type(try('HLEN', JOBS)) ~= 'number' or type(try('SCARD', LANES)) ~= 'number' 
   return nil
 end
 
-local last = format(is_small and '%d' or '%.0f', sequence + #numbers)
+local last = format(is_small and '%d' or '%.0f', sequence + job_count)
 local answer = now_text .. ' ' .. last
 for at = first_queue, first_id - 1, 2 do
   call('HINCRBY', TOTALS, ARGV[at], ARGV[at + 1])
@@ -139,9 +141,9 @@ if ids then
 end
 
 local last_entry = 0
-for index = 1, #sizes do
+for index = 1, index_count do
   local first_entry = last_entry + 1
-  last_entry = last_entry + 2 * byte(sizes, index)
+  last_entry = last_entry + 2 * byte(jobs_per_index, index)
   call('ZADD', KEYS[GLOBALS + index], unpack(entries, first_entry, last_entry))
 end
 

@@ -2,7 +2,7 @@
 --- @include gates
 --- @include leased
 
--- Returns a lane of `leasing_lane` with these further fields:
+-- Returns a lane with a copy of each field of `leasing_lane`, and these further fields:
 --
 --   [1] to [4]    its due indexes, called parts: high, normal, low, suspects
 --   name          `queue:kind`

@@ -1,6 +1,5 @@
 -- Selects the entries of a claim. Kinds share by their weights, and the lanes of a kind share equally.
 -- Each sits out one turn for each slot that it holds, so free slots go to those that hold the fewest.
---- @include clock
 
 local min = math.min
 

@@ -156,14 +156,14 @@ fn queue_compilation(
     declared: &[HandlerMetadata],
     batch: &mut ModuleLoadBatch<'_>,
 ) {
-    // The entry ignores the declared kinds until its manifest is read.
+    // Start with the module's own kinds, because `intended_kinds` omits them until the manifest is read.
     let mut kinds = served_kinds(served_stem(&request.stem), declared, None).unwrap_or_default();
 
     let now = clock::monotonic();
     if let Some(entry) = registry.directory.lock().get_mut(&request.path) {
         entry.record_compiling(&request, declared, now);
         kinds.extend(entry.intended_kinds(now));
-        // A version that serves continues to. Without one, kinds are reserved and a kept version is restored.
+        // If a version already serves, the snapshot doesn't change. Otherwise publishing reserves the kinds and restores a kept version.
         batch.needs_publish |= entry.last_served.is_none();
     }
 

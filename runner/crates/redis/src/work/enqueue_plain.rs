@@ -151,7 +151,7 @@ fn fast_enqueue_arguments(
     id_suffix: &str,
 ) -> ScriptArguments {
     let numbers: Vec<u8> = sorted.iter().map(|job| job.number).collect();
-    let sizes: Vec<u8> = indexes.iter().map(|index| index.jobs.len() as u8).collect();
+    let jobs_per_index: Vec<u8> = indexes.iter().map(|index| index.jobs.len() as u8).collect();
     let queues: Vec<_> = sorted
         .chunk_by(|one, next| one.job.queue == next.job.queue)
         .collect();
@@ -159,7 +159,7 @@ fn fast_enqueue_arguments(
     let mut args = ScriptArguments::with_capacity(4 + 8 * sorted.len());
     args.push(token);
     args.push(numbers);
-    args.push(sizes);
+    args.push(jobs_per_index);
     args.push_number(queues.len());
 
     let generated_id = format!("{OPTION_SEPARATOR}{id_suffix}");
