@@ -14,7 +14,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{block_in_place, yield_now};
 
 use super::activity::GuestActivity;
-use super::time_spent::{COMPUTING_MIN, TimeSpent, WaitCause};
+use super::time_spent::{TimeSpent, WaitCause};
 use crate::GuestJob;
 use crate::limits::core_demand::GuestDemand;
 use crate::limits::core_scheduler::{CoreScheduler, CoreTurn, TurnRank};
@@ -23,6 +23,10 @@ use crate::limits::guest_threads::possible_reply_delay;
 
 #[cfg(test)]
 mod tests;
+
+/// A guest that has computed for this long continues [`outside_the_runtime`]. The first page faults of a slot should take less:
+/// wasmtime assigns slots by thread, so the thread that takes over may get cold slots again.
+const LONG_COMPUTATION: Duration = Duration::from_millis(15);
 
 pub(super) struct TimeSlicer<'a> {
     scheduler: &'a Arc<CoreScheduler>,
@@ -101,7 +105,7 @@ impl<'a> TimeSlicer<'a> {
 
         let began_at = monotonic();
         let timer = CpuTimer::start(began_at);
-        let polled = if self.cpu_since_call >= COMPUTING_MIN {
+        let polled = if self.cpu_since_call >= LONG_COMPUTATION {
             outside_the_runtime(|| guest.poll(cx))
         } else {
             guest.poll(cx)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hourhand_core::cpu_usage::CpuUsage;
 
 /// Less CPU time than this doesn't count as computing. It is half a time slice.
-pub(super) const COMPUTING_MIN: Duration = Duration::from_millis(5);
+const COMPUTING_MIN: Duration = Duration::from_millis(5);
 
 /// What a guest waits for in a host call.
 #[derive(Debug, Clone, Copy)]

@@ -45,7 +45,7 @@ async fn other_tasks_run_during_the_slice_of_a_computing_guest() {
         let mut slicer = TimeSlicer::new(&scheduler, &job, &activity, monotonic());
 
         let guest = Box::pin(async {
-            let until = thread_cpu_time() + 2 * COMPUTING_MIN;
+            let until = thread_cpu_time() + 2 * LONG_COMPUTATION;
             while thread_cpu_time() < until {}
             activity.preempt().await;
 
