@@ -69,8 +69,8 @@ def options() -> argparse.Namespace:
                         help=f"to PostgreSQL, for all workers of a queue together; even [default: {FULL['connections']}]")
     parser.add_argument("--binary", type=Path, default=os.environ.get("HOURHAND_BIN", queues.ROOT / "target/release/hourhand"),
                         help="the build to measure [default: HOURHAND_BIN, else target/release/hourhand]")
-    parser.add_argument("--build", choices=BUILDS, default="plain",
-                        help="the build whose minimums apply: that of cargo install, or of make package [default: plain]")
+    parser.add_argument("--build", choices=BUILDS, default="package",
+                        help="the build whose minimums apply: that of cargo install, or of make package [default: package]")
     parser.add_argument("--fetch", type=Path, default=GUESTS / "fetch.wasm", metavar="MODULE",
                         help="its module of the example fetch [default: target/guests/fetch.wasm]")
     parser.add_argument("--before", type=Path, nargs=2, metavar=("BINARY", "MODULE"),
