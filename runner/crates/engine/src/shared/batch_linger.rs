@@ -33,8 +33,8 @@ impl BatchLinger {
         }
 
         let running = executor.in_flight.counts().running;
-        let is_runner_busy = running >= slots / 2 || executor.pool.has_queued_jobs();
-        is_runner_busy && executor.pool.is_saturated()
+        let has_queued_jobs = executor.pool.has_queued_jobs();
+        is_runner_busy(running, slots, has_queued_jobs) && executor.pool.is_saturated()
     }
 
     /// Counts a step, and returns whether waiting is likely to enlarge the batch.
@@ -48,6 +48,10 @@ impl BatchLinger {
     }
 }
 
+fn is_runner_busy(running: usize, slots: usize, has_queued_jobs: bool) -> bool {
+    running >= slots / 2 || has_queued_jobs
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -59,6 +63,13 @@ mod tests {
             .iter()
             .take_while(|size| batch.take_step(**size, slots))
             .count()
+    }
+
+    #[test]
+    fn a_runner_is_busy_with_half_its_slots_or_with_queued_jobs() {
+        assert!(!is_runner_busy(63, 128, false));
+        assert!(is_runner_busy(64, 128, false));
+        assert!(is_runner_busy(3, 128, true));
     }
 
     #[test]
