@@ -155,6 +155,8 @@ impl LaneScheduler {
                 let state = match old_states.get(&queue) {
                     // As if a job were signalled, so that another claim follows this one.
                     Some(LaneDueState::Claiming(_)) if recheck => LaneDueState::Claiming(Some(0)),
+                    // A claim checks a due lane anyway.
+                    Some(LaneDueState::Due) => LaneDueState::Due,
                     Some(state) if !recheck => *state,
                     _ => LaneDueState::Unchecked,
                 };
@@ -169,7 +171,6 @@ impl LaneScheduler {
             }
 
             kind.turns.sort_queues(kind.due.make_contiguous());
-            kind.turns.sort_queues(kind.unchecked.make_contiguous());
             self.kinds.insert(name, kind);
         }
 

@@ -98,13 +98,17 @@ fn held_back_kinds_take_no_turns_and_are_next_once_they_may_start() {
 
 #[test]
 fn turns_survive_a_new_list_of_lanes() {
-    let mut scheduler = backlogs(128, 2, 1);
-    let settings = scheduler.kinds[&name("k0")].settings;
+    for recheck_all in [false, true] {
+        let mut scheduler = backlogs(128, 2, 1);
+        let settings = scheduler.kinds[&name("k0")].settings;
 
-    assert_even_shares(256, 8, || {
-        scheduler.rebuild(std::iter::empty(), |_| Some(settings), false);
-        claim(&mut scheduler, 8, unlimited)
-    });
+        assert_even_shares(256, 8, || {
+            scheduler.rebuild(std::iter::empty(), |_| Some(settings), recheck_all);
+            let mut delivered = claim(&mut scheduler, 4, unlimited);
+            delivered.extend(claim(&mut scheduler, 4, unlimited));
+            delivered
+        });
+    }
 }
 
 #[test]
