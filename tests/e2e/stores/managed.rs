@@ -400,9 +400,10 @@ fn words_of_scripts(directory: &Path, words: &mut BTreeSet<String>) {
 /// A command counts as used wherever its name is quoted, also in a variable or a condition.
 #[test]
 fn the_doctor_checks_the_permission_for_exactly_the_commands_that_the_store_uses() {
-    // The handshake, scripts themselves, facts that the doctor can do without, the clean-up of `hourhand bench`,
-    // an error code, and a shortcut that claims can do without.
-    const OTHERS: &str = "auth client cluster select ping eval evalsha config dbsize info slowlog unlink readonly exists";
+    // The handshake, scripts themselves, facts that the doctor can do without, the clean-up of `hourhand bench`, and
+    // an error code.
+    const OTHERS: &str =
+        "auth client cluster select ping eval evalsha config dbsize info slowlog unlink readonly";
     let mut used = BTreeSet::new();
     words_of_scripts(
         &Path::new(env!("CARGO_MANIFEST_DIR")).join("../lua"),
