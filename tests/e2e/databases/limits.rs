@@ -395,8 +395,8 @@ fn a_timeout_counts_if_it_is_the_fault_of_the_job() {
     shop.configure_at(proxy.port(), "connections = 1");
     let _runner = shop.runner();
 
-    // Each makes the other one wait.
-    let steps = vec![sql("select pg_sleep(0.01)"); 200];
+    // Each makes the other one wait. A busy runner counts only a tenth of a short wait, which must still exceed the timeout.
+    let steps = vec![sql("select pg_sleep(0.01)"); 900];
     let jobs = ["one", "other"].map(|id| with(job("autocommit", id, &steps), "timeout", "300ms"));
     shop.enqueue(&jobs);
     for job in shop.ended().values() {

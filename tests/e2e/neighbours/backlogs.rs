@@ -1,15 +1,19 @@
 //! One kind has far more jobs than its runner can run at once.
 
+use std::time::Duration;
+
 use serde_json::json;
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
-use hourhand_harness::waiting::eventually;
+use hourhand_harness::waiting::{eventually, eventually_within};
 
 use super::{RUST_ROUNDS, assert_complete_without_failure, enqueue, wait_until_running};
 
 const KIND: &str = "sql_steps";
+/// Next to endless loops, the compiler has only part of a core, which other tests use too.
+const COMPILE_PATIENCE: Duration = Duration::from_secs(600);
 
 on_one_store! {
     Redis:
@@ -105,7 +109,7 @@ fn a_hot_reload_finishes_next_to_endless_loops(store: StoreKind) {
     wait_until_running(&here, "spin", 1);
 
     here.install("greet_v2", "greet");
-    eventually("the new version serves", || {
+    eventually_within("the new version serves", COMPILE_PATIENCE, || {
         let id = here.ok(&["enqueue", "greet", r#""Ada""#]);
         let job = here.job_in(id.trim(), "completed");
         let greeting = job["result"].as_str().expect("a result");

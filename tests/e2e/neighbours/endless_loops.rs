@@ -2,21 +2,25 @@
 
 use serde_json::{Value, json};
 
+use hourhand_harness::api::api_of;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
 use super::{RUST_ROUNDS, assert_complete_without_failure, enqueue, wait_until_running};
+use crate::web::dashboard::Browser;
 
 const KIND: &str = "sql_steps";
 
 on_one_store! {
     Redis:
         quick_jobs_pass_a_few_endless_loops_of_their_own_kind
+        a_cancel_and_a_stop_end_jobs_that_wait_for_a_core
         a_waiting_job_names_the_shortage_of_cores;
     Sqlite:
         a_transaction_that_idles_for_lack_of_a_core_uses_no_attempt
+        a_crowded_loop_times_out_and_shows_its_wait_for_a_core
         a_timeout_names_what_took_the_time;
 }
 
@@ -38,6 +42,33 @@ fn quick_jobs_pass_a_few_endless_loops_of_their_own_kind(store: StoreKind) {
     here.counts(KIND, "the quick jobs complete", |queue| {
         queue["completed"] == 40
     });
+}
+
+/// By the weights, the jobs wait for a core nearly all the time.
+fn a_cancel_and_a_stop_end_jobs_that_wait_for_a_core(store: StoreKind) {
+    let store = store.start();
+    let here = Hourhand::patient(&store.url(), &[KIND, "spin"]);
+    here.manifest(KIND, "timeout = '1h'");
+    here.manifest("spin", "timeout = '1h'\nweight = 100");
+    let mut runner = here.runner_on_one_core(&["--grace", "2s"]);
+
+    let endless = json!({"steps": [{"do": "spin"}]}).to_string();
+    for id in ["unwanted", "unfinished"] {
+        here.ok(&["enqueue", KIND, &endless, "--id", id]);
+        here.job_in(id, "running");
+    }
+    here.ok(&["enqueue", "spin", "--id", "loop"]);
+    here.job_in("loop", "running");
+
+    here.ok(&["job", "cancel", "unwanted"]);
+    here.job_in("unwanted", "cancelled");
+
+    assert_eq!(runner.stop().code(), Some(0));
+    for id in ["loop", "unfinished"] {
+        let job = here.job(id);
+        assert_eq!(job["state"], "ready", "{job:#}");
+        assert_eq!(job["attempt"], 0, "{job:#}");
+    }
 }
 
 fn a_waiting_job_names_the_shortage_of_cores(store: StoreKind) {
@@ -73,17 +104,61 @@ fn a_transaction_that_idles_for_lack_of_a_core_uses_no_attempt(store: StoreKind)
     here.job_in("loop", "running");
 
     let insert = json!({"do": "sql", "text": "insert into visits default values"});
-    let compute = json!({"do": "compute", "rounds": 2 * RUST_ROUNDS});
-    enqueue(&here, KIND, 1, &json!([insert, compute, insert]));
+    let endless = json!({"steps": [insert, {"do": "spin"}]}).to_string();
+    here.ok(&["enqueue", KIND, &endless, "--id", "writer"]);
 
     eventually("the transaction idles for too long", || {
-        let history = here.all_jobs(&["--kind", KIND])[0]["history"].to_string();
+        let history = here.job("writer")["history"].to_string();
         history.contains("idle_timeout").then_some(())
     });
+    here.ok(&["queue", "pause", KIND]);
+    assert_eq!(here.job_in("writer", "ready")["attempt"], 0);
+
+    // No fixed amount of work both starves on a fast machine and beats the idle_timeout on a slow one.
+    let quick = json!({"steps": [insert]}).to_string();
     here.ok(&["job", "cancel", "loop"]);
+    here.ok(&["job", "edit", "writer", &quick]);
+    here.job_in("loop", "cancelled");
+    here.ok(&["queue", "resume", KIND]);
 
     assert_complete_without_failure(&here, KIND, 1);
-    assert_eq!(database.rows("select n from visits").len(), 2);
+    assert_eq!(database.rows("select n from visits").len(), 1);
+}
+
+fn a_crowded_loop_times_out_and_shows_its_wait_for_a_core(store: StoreKind) {
+    let store = store.start();
+    let here = Hourhand::patient(&store.url(), &["spin"]);
+    here.manifest("spin", "timeout = '1h'");
+    let runner = here.runner_on_one_core(&["--http", "127.0.0.1:0"]);
+    let api = api_of(&runner, &here);
+
+    here.enqueue_all([
+        json!({"kind": "spin"}),
+        json!({"kind": "spin", "id": "crowded", "timeout": "500ms", "max_attempts": 1}),
+    ]);
+    let job = here.job_in("crowded", "dead");
+    assert_eq!(job["error"]["reason"], "timeout", "{job:#}");
+    for key in ["cpu_ms", "core_wait_ms"] {
+        assert!(job[key].as_f64() > Some(0.0), "{job:#}");
+    }
+
+    let page = Browser::sign_in(&api).get("/job?queue=spin&id=crowded");
+    for part in ["CPU ", " for a core"] {
+        assert!(page.text.contains(part), "{}", page.text);
+    }
+
+    for name in ["cpu", "core_wait"] {
+        let series = format!("hourhand_run_{name}_seconds_total{{kind=\"spin\"}} ");
+        eventually(&format!("{series}counts the attempt"), || {
+            let metrics = api.get("/metrics").text;
+            let value = metrics
+                .lines()
+                .find_map(|line| line.strip_prefix(&series))?;
+            let seconds: f64 = value.parse().expect("a number");
+
+            (seconds > 0.0).then_some(())
+        });
+    }
 }
 
 fn a_timeout_names_what_took_the_time(store: StoreKind) {

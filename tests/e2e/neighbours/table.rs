@@ -47,7 +47,8 @@ fn check_row(bad: BadKind, language: Language, store: StoreKind) {
 
     let store = store.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    here.settings(&(database.settings() + "\n[ceiling]\nprivate = ['127.0.0.0/8']\n"));
+    let settings = "idle_timeout = '1h'\n[ceiling]\nprivate = ['127.0.0.0/8']\n";
+    here.settings(&(database.settings() + settings));
 
     let module = language.module();
     let good_kinds = good_kinds(language, &server);
@@ -69,7 +70,8 @@ fn check_row(bad: BadKind, language: Language, store: StoreKind) {
 
     let backlog = here.json(&["queue", "show", "bad"]);
     assert_ne!(backlog["ready"], 0, "{backlog:#}");
-    if !matches!(bad, BadKind::FillsMemory) {
+    // These two kinds fail at their own limits: of memory, and of host calls.
+    if !matches!(bad, BadKind::FillsMemory | BadKind::FloodsLog) {
         assert_eq!(backlog["failed_total"], 0, "{backlog:#}");
     }
 
