@@ -7,23 +7,25 @@
 -- The part of a lane that has its suspects. The parts before it are the priorities.
 local SUSPECTS = 4
 
--- Returns the set of parts in which none of `lanes` has an entry. Most jobs have normal priority, so one call for each other
--- part saves several reads of each lane. A Redis user who may not run EXISTS gets an empty set, and reads every index.
+-- An index with foreign data doesn't count as empty, so that a read finds the damage.
+local function is_part_empty(lanes, part)
+  for i = 1, #lanes do
+    if redis.pcall('ZCARD', lanes[i][part]) ~= 0 then
+      return false
+    end
+  end
+  return true
+end
+
+-- Returns the set of parts in which none of `lanes` has an entry. Most jobs have normal priority, so counting each other
+-- index saves several reads of it. One EXISTS would be cheaper, but the Redis users of released versions may not run it.
 local function empty_parts(lanes)
   local HIGH = 1
   local LOW = 3
 
   local is_empty = {}
-  if #lanes == 0 then
-    return is_empty
-  end
-
   for _, part in ipairs({ HIGH, LOW, SUSPECTS }) do
-    local keys = {}
-    for i = 1, #lanes do
-      keys[i] = lanes[i][part]
-    end
-    is_empty[part] = redis.pcall('EXISTS', unpack(keys)) == 0
+    is_empty[part] = is_part_empty(lanes, part)
   end
   return is_empty
 end

@@ -56,8 +56,6 @@ const KEY_COMMANDS: [&str; 36] = [
 const GATE_COMMANDS: [&str; 3] = ["HRANDFIELD", "ZLEXCOUNT", "ZRANGEBYLEX"];
 /// More commands to read journals.
 const JOURNAL_COMMANDS: [&str; 1] = ["ZMSCORE"];
-/// More commands that only make claims faster.
-const FAST_CLAIM_COMMANDS: [&str; 1] = ["EXISTS"];
 /// More commands for enqueues that wait for replicas, one with a key and one without.
 const REPLICA_COMMANDS: [&str; 2] = ["EXPIRE", "WAIT"];
 /// Commands without keys.
@@ -225,7 +223,6 @@ fn commands_to_check(channel: &str, waits_for_replicas: bool) -> Vec<&str> {
     args.extend(KEY_COMMANDS);
     args.extend(GATE_COMMANDS);
     args.extend(JOURNAL_COMMANDS);
-    args.extend(FAST_CLAIM_COMMANDS);
     args.extend(waits_for_replicas.then_some(expire));
     args.push("");
 
@@ -246,7 +243,6 @@ enum FeatureNeedingRedisCommand {
     Replays,
     Doctor,
     WakeUps,
-    FastClaims,
 }
 
 impl FeatureNeedingRedisCommand {
@@ -261,8 +257,6 @@ impl FeatureNeedingRedisCommand {
             Self::Doctor
         } else if CHANNEL_COMMANDS.contains(&command) {
             Self::WakeUps
-        } else if FAST_CLAIM_COMMANDS.contains(&command) {
-            Self::FastClaims
         } else {
             Self::Jobs
         }
@@ -271,9 +265,7 @@ impl FeatureNeedingRedisCommand {
     fn severity_if_refused(self) -> FindingSeverity {
         match self {
             Self::Jobs | Self::Replicas => FindingSeverity::Error,
-            Self::Gates | Self::Replays | Self::Doctor | Self::WakeUps | Self::FastClaims => {
-                FindingSeverity::Warning
-            }
+            Self::Gates | Self::Replays | Self::Doctor | Self::WakeUps => FindingSeverity::Warning,
         }
     }
 
@@ -286,7 +278,6 @@ impl FeatureNeedingRedisCommand {
             Self::Replays => "read journals for replays",
             Self::Doctor => "do what the doctor needs",
             Self::WakeUps => "signal that jobs have come, so they may start up to a second late",
-            Self::FastClaims => "check for empty indexes, so claims from many queues are slower",
         }
     }
 }
