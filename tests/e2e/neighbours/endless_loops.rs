@@ -16,7 +16,7 @@ const KIND: &str = "sql_steps";
 on_one_store! {
     Redis:
         quick_jobs_pass_a_few_endless_loops_of_their_own_kind
-        a_cancel_and_a_stop_end_jobs_that_wait_for_a_core
+        a_crowded_runner_cancels_a_job_and_stops_without_using_attempts
         a_waiting_job_names_the_shortage_of_cores;
     Sqlite:
         a_transaction_that_idles_for_lack_of_a_core_uses_no_attempt
@@ -45,7 +45,7 @@ fn quick_jobs_pass_a_few_endless_loops_of_their_own_kind(store: StoreKind) {
 }
 
 /// By the weights, the jobs wait for a core nearly all the time.
-fn a_cancel_and_a_stop_end_jobs_that_wait_for_a_core(store: StoreKind) {
+fn a_crowded_runner_cancels_a_job_and_stops_without_using_attempts(store: StoreKind) {
     let store = store.start();
     let here = Hourhand::patient(&store.url(), &[KIND, "spin"]);
     here.manifest(KIND, "timeout = '1h'");

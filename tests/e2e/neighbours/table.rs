@@ -70,8 +70,8 @@ fn check_row(bad: BadKind, language: Language, store: StoreKind) {
 
     let backlog = here.json(&["queue", "show", "bad"]);
     assert_ne!(backlog["ready"], 0, "{backlog:#}");
-    // These two kinds fail at their own limits: of memory, and of host calls.
-    if !matches!(bad, BadKind::FillsMemory | BadKind::FloodsLog) {
+    // That kind fails at its own limit.
+    if !matches!(bad, BadKind::FillsMemory) {
         assert_eq!(backlog["failed_total"], 0, "{backlog:#}");
     }
 

@@ -330,13 +330,16 @@ async fn an_id_is_free_for_the_first_programs_when_it_is_free_and_still_names_it
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn foreign_data_in_place_of_an_index_stops_no_other_lane() {
+    for index in ["due:b:b:h", "due:b:b:n", "due:b:b:l"] {
+        check_claim_with_foreign_data_in(index).await;
+    }
+}
+
+async fn check_claim_with_foreign_data_in(index: &str) {
     let fixture = RedisFixture::start().await;
     let store = fixture.store();
     let ids = enqueue_all(store, &[job("a"), job("c")]).await;
-    let _: () = fixture
-        .client()
-        .set(key("due:b:b:n"), "foreign")
-        .expect("set");
+    let _: () = fixture.client().set(key(index), "foreign").expect("set");
     let mut hand = ManualRunner::new(store, "s");
     let request = hand.request(&["a", "b", "c"], 10);
     let claimed = hand.send(request).await;
@@ -344,12 +347,8 @@ async fn foreign_data_in_place_of_an_index_stops_no_other_lane() {
         claimed.jobs.iter().map(|c| &c.job.id).collect::<Vec<_>>(),
         ids.iter().collect::<Vec<_>>()
     );
-    assert_eq!(
-        (claimed.damaged, claimed.next_due_ms),
-        (1, None),
-        "and it is told"
-    );
-    let kept: String = fixture.client().get(key("due:b:b:n")).expect("a string");
+    assert_eq!((claimed.damaged, claimed.next_due_ms), (1, None), "{index}");
+    let kept: String = fixture.client().get(key(index)).expect("a string");
     assert_eq!(kept, "foreign", "what is not ours is left alone");
 }
 
