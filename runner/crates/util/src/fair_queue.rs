@@ -16,9 +16,10 @@ pub struct FairQueue<T> {
     kinds: Vec<KindQueue<T>>,
     /// The kinds that have items, in the order of their arrival.
     waiting_kinds: Vec<usize>,
-    /// The `used` of the kind that was served last. An arriving kind starts here, so that it saves up no
-    /// time while it is idle.
+    /// The highest `used` at which a kind was served. An arriving kind starts here, less its credit, so that
+    /// a long idle time doesn't let it starve the others.
     virtual_time: Duration,
+    max_credit: Duration,
     len: usize,
 }
 
@@ -31,17 +32,23 @@ struct KindQueue<T> {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
+        Self::with_max_credit(Duration::ZERO)
+    }
+}
+
+impl<T> FairQueue<T> {
+    /// A queue in which a kind without waiting items saves up at most this much time.
+    pub fn with_max_credit(max_credit: Duration) -> Self {
         Self {
             indexes: HashMap::new(),
             kinds: Vec::new(),
             waiting_kinds: Vec::new(),
             virtual_time: Duration::ZERO,
+            max_credit,
             len: 0,
         }
     }
-}
 
-impl<T> FairQueue<T> {
     /// Adds an item behind the others of its kind.
     pub fn push(&mut self, kind: &str, weight: u32, item: T) {
         self.push_ahead(kind, weight, item, |_| false);
@@ -60,7 +67,8 @@ impl<T> FairQueue<T> {
         queue.weight = weight.max(1);
 
         if queue.items.is_empty() {
-            queue.used = queue.used.max(self.virtual_time);
+            let credit = self.max_credit / queue.weight;
+            queue.used = queue.used.max(self.virtual_time.saturating_sub(credit));
             self.waiting_kinds.push(index);
         }
 
@@ -81,7 +89,7 @@ impl<T> FairQueue<T> {
             self.waiting_kinds.remove(position);
         }
 
-        self.virtual_time = queue.used;
+        self.virtual_time = self.virtual_time.max(queue.used);
         self.len -= 1;
         Some((KindIndex(index), item))
     }
@@ -178,6 +186,19 @@ mod tests {
 
         add(&mut queue, 5, ("b", 1, 10));
         assert_eq!(take_turns(&mut queue, 6), "bababa");
+    }
+
+    #[test]
+    fn each_arriving_kind_has_saved_up_no_more_than_the_credit() {
+        let mut queue = FairQueue::with_max_credit(Duration::from_millis(30));
+        add(&mut queue, 5, ("a", 1, 10));
+        take_turns(&mut queue, 1_000);
+
+        add(&mut queue, 5, ("b", 1, 10));
+        assert_eq!(take_turns(&mut queue, 1), "b");
+
+        add(&mut queue, 5, ("c", 1, 10));
+        assert_eq!(take_turns(&mut queue, 10), "cbcbcbcabc");
     }
 
     #[test]

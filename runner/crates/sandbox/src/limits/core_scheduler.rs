@@ -14,6 +14,9 @@ use super::core_demand::CoreDemand;
 
 /// No guest overtakes one that has waited for this long, so that no rank starves.
 const OVERTAKING_MAX: Duration = Duration::from_millis(250);
+/// The CPU time that a kind can save up while none of its guests waits. Without it, a kind whose guests all have
+/// a core would lose its lead at every tick, and get less than its share of several cores.
+const CREDIT_MAX: Duration = Duration::from_millis(50);
 
 pub(crate) struct CoreScheduler {
     pub(crate) demand: CoreDemand,
@@ -56,7 +59,7 @@ impl CoreScheduler {
             demand: CoreDemand::new(cores),
             state: Mutex::new(SchedulerState {
                 free_cores: cores,
-                waiting: FairQueue::default(),
+                waiting: FairQueue::with_max_credit(CREDIT_MAX),
             }),
         })
     }
@@ -135,6 +138,8 @@ impl Drop for CoreTurn {
 
 #[cfg(test)]
 mod tests {
+    use std::iter::repeat_n;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -161,6 +166,50 @@ mod tests {
             turn.charge(Duration::from_millis(10));
             drop(turn);
             turn = next.try_recv().unwrap();
+        }
+    }
+
+    /// An endless loop, which either has a turn or waits for one.
+    struct Loop {
+        kind: &'static str,
+        request: oneshot::Receiver<CoreTurn>,
+    }
+
+    /// Runs loops for 100 ticks, and counts the turns of the kind "few". Each tick preempts that kind last.
+    fn turns_of_few_loops(cores: usize, few: usize) -> usize {
+        let scheduler = CoreScheduler::new(cores);
+        let request = |kind| scheduler.request_turn(kind, 1, TurnRank::Computing);
+
+        let mut loops = Vec::new();
+        for kind in repeat_n("many", 100).chain(repeat_n("few", few)) {
+            let request = request(kind);
+            loops.push(Loop { kind, request });
+        }
+
+        let mut turns_of_few = 0;
+        for _ in 0..100 {
+            let mut running = Vec::new();
+            for guest in &mut loops {
+                if let Ok(turn) = guest.request.try_recv() {
+                    running.push((guest, turn));
+                }
+            }
+
+            for (guest, turn) in running {
+                turns_of_few += usize::from(guest.kind == "few");
+                turn.charge(Duration::from_millis(10));
+                guest.request = request(guest.kind);
+            }
+        }
+        turns_of_few
+    }
+
+    #[test]
+    fn a_kind_with_few_guests_gets_its_share_of_several_cores() {
+        // The other kind has all cores until the first tick.
+        for (cores, few, expected) in [(2, 1, 99), (8, 1, 99), (8, 4, 4 * 99)] {
+            let turns = turns_of_few_loops(cores, few);
+            assert_eq!(turns, expected, "{few} guests on {cores} cores");
         }
     }
 
