@@ -32,7 +32,7 @@ pub(crate) struct AttemptTransaction {
     idle_since: Option<Monotonic>,
     /// The job's deadline as of its last statement.
     deadline: Monotonic,
-    /// The clock of the job's timeout. Set with the first statement of a job.
+    /// The clock of the job's timeout. `None` before its first statement.
     pub(crate) clock: Option<AttemptClock>,
     /// The error of a statement. Only a rollback to a savepoint clears it.
     pub(crate) statement_error: Option<String>,

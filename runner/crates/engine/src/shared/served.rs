@@ -91,9 +91,9 @@ impl ServedHandlers {
             .handlers()
             .map(|(kind, handler)| (kind, handler.concurrency));
         // After a restart, the first module's backlog would otherwise take all slots before the second has loaded.
-        let loading = snapshot.reserved_kinds.iter().map(|kind| (kind, None));
+        let unloaded = snapshot.reserved_kinds.iter().map(|kind| (kind, None));
 
-        let kinds = loading
+        let kinds = unloaded
             .chain(served)
             .filter(|(kind, _)| self.allows_kind(kind));
         SlotReserve::new(slots, kinds.collect())

@@ -1,8 +1,8 @@
 //! Counts the guests that compute, and decides how many more jobs a kind may start while it is short of cores.
 //!
-//! A kind at its limit pauses, and then starts jobs one by one. So a few endless loops don't stall its quick jobs. If
-//! such a job computes too, the next pause is twice as long, which leaves a computing backlog in the store. A pause is
-//! undone when the job that caused it ends.
+//! A kind at its limit backs off, and then starts a few jobs at a time. So a few endless loops don't stall its quick jobs.
+//! If such a job computes too, the next backoff is twice as long, which leaves a computing backlog in the store. A backoff
+//! is undone when the job that caused it ends.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -15,9 +15,14 @@ use super::core_scheduler::TurnRank;
 
 /// The limit of a kind's demand: one job computes, and one is ready to follow it. So no core idles during a claim.
 const DEMAND_PER_CORE_MAX: usize = 2;
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-/// Only a job with this much CPU time makes its kind short of cores. Shorter jobs are claimed in batches.
+/// The demand of a guest in a transaction. The next job would open its own, and then wait for the whole of this one.
+const TRANSACTION_DEMAND: usize = DEMAND_PER_CORE_MAX;
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
+/// A job with this much CPU time can make its kind short of cores. Shorter jobs are claimed in batches.
 const LONG_JOB_CPU_TIME: Duration = Duration::from_millis(15);
+/// A kind with this demand is short of cores even without a long job. Next to other kinds that compute, its jobs may
+/// wait for their second slice until the whole backlog has started.
+const CROWDED_DEMAND_PER_CORE: usize = 2 * DEMAND_PER_CORE_MAX;
 /// How long a shortage lasts after it was last seen. It bridges the moment in which some jobs have ended, and the next
 /// ones have not computed yet.
 const SHORTAGE_DURATION: Duration = Duration::from_millis(250);
@@ -40,12 +45,12 @@ struct KindDemand {
     /// The number of its computing guests. One in a transaction counts twice.
     demand: usize,
     short_until: Option<Monotonic>,
-    /// The latest pause since the kind has reached its limit.
-    pause: Option<StartPause>,
+    /// The latest backoff since the kind has reached its limit.
+    backoff: Option<StartBackoff>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-struct StartPause {
+struct StartBackoff {
     duration: Duration,
     ends_at: Monotonic,
 }
@@ -56,7 +61,7 @@ pub(crate) struct GuestDemand<'a> {
     kind: &'a str,
     demand: usize,
     has_computed: bool,
-    caused_pause: Option<StartPause>,
+    caused_backoff: Option<StartBackoff>,
 }
 
 impl KindDemand {
@@ -66,29 +71,29 @@ impl KindDemand {
             return (now < short_until).then_some(demand_max - self.demand);
         }
 
-        let is_paused = self.pause.is_some_and(|pause| now < pause.ends_at);
-        Some(if is_paused { 0 } else { 1 })
+        let is_backing_off = self.backoff.is_some_and(|backoff| now < backoff.ends_at);
+        Some(if is_backing_off { 0 } else { 1 })
     }
 
-    /// Returns the new pause, unless the kind is already paused.
-    fn begin_pause(&mut self, now: Monotonic) -> Option<StartPause> {
-        let duration = match self.pause {
-            Some(pause) if now < pause.ends_at => return None,
-            Some(pause) => pause.duration * 2,
-            None => FIRST_PAUSE,
+    /// Returns the new backoff, unless the kind is already backing off.
+    fn begin_backoff(&mut self, now: Monotonic) -> Option<StartBackoff> {
+        let duration = match self.backoff {
+            Some(backoff) if now < backoff.ends_at => return None,
+            Some(backoff) => backoff.duration * 2,
+            None => FIRST_BACKOFF,
         };
 
-        self.pause = Some(StartPause {
+        self.backoff = Some(StartBackoff {
             duration,
             ends_at: now + duration,
         });
-        self.pause
+        self.backoff
     }
 
-    fn undo_pause(&mut self, pause: StartPause, now: Monotonic) {
-        if self.pause == Some(pause) {
-            self.pause = Some(StartPause {
-                duration: pause.duration / 2,
+    fn undo_backoff(&mut self, backoff: StartBackoff, now: Monotonic) {
+        if self.backoff == Some(backoff) {
+            self.backoff = Some(StartBackoff {
+                duration: backoff.duration / 2,
                 ends_at: now,
             });
         }
@@ -112,7 +117,7 @@ impl CoreDemand {
             kind,
             demand: 0,
             has_computed: false,
-            caused_pause: None,
+            caused_backoff: None,
         }
     }
 
@@ -140,8 +145,7 @@ impl GuestDemand<'_> {
         let demand = match rank {
             TurnRank::Light => return self.mark_idle(),
             TurnRank::Computing => 1,
-            // The next job would open its transaction, and then wait for the whole of this one.
-            TurnRank::InTransaction { .. } => DEMAND_PER_CORE_MAX,
+            TurnRank::InTransaction { .. } => TRANSACTION_DEMAND,
         };
         self.set_demand(demand, cpu_time >= LONG_JOB_CPU_TIME);
         self.has_computed = true;
@@ -164,14 +168,16 @@ impl GuestDemand<'_> {
         kind.demand = kind.demand + demand - old_demand;
         state.total_demand = state.total_demand + demand - old_demand;
 
-        if is_long_job && state.total_demand > state.cores {
+        let are_cores_contended = state.total_demand > state.cores;
+        let is_crowded = kind.demand >= state.cores * CROWDED_DEMAND_PER_CORE;
+        if is_crowded || (is_long_job && are_cores_contended) {
             kind.short_until = Some(now + SHORTAGE_DURATION);
         }
 
         if kind.demand < state.cores * DEMAND_PER_CORE_MAX {
-            kind.pause = None;
-        } else if !self.has_computed || kind.pause.is_none() {
-            self.caused_pause = kind.begin_pause(now);
+            kind.backoff = None;
+        } else if !self.has_computed || kind.backoff.is_none() {
+            self.caused_backoff = kind.begin_backoff(now);
         }
     }
 }
@@ -180,10 +186,10 @@ impl Drop for GuestDemand<'_> {
     fn drop(&mut self) {
         self.mark_idle();
 
-        if let Some(pause) = self.caused_pause
+        if let Some(backoff) = self.caused_backoff
             && let Some(kind) = self.all.state.lock().kinds.get_mut(self.kind)
         {
-            kind.undo_pause(pause, monotonic());
+            kind.undo_backoff(backoff, monotonic());
         }
     }
 }
@@ -206,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_long_computations_that_outnumber_the_cores_hold_back_their_kind() {
+    async fn computations_that_outnumber_the_cores_hold_back_their_kind_if_long_or_many() {
         let in_transaction = TurnRank::InTransaction {
             started_at: monotonic(),
         };
@@ -216,7 +222,8 @@ mod tests {
             (3, TurnRank::Computing, 100, Some(1)),
             (4, TurnRank::Computing, 100, Some(0)),
             (99, TurnRank::Computing, 100, Some(0)),
-            (99, TurnRank::Computing, 10, None),
+            (7, TurnRank::Computing, 10, None),
+            (8, TurnRank::Computing, 10, Some(0)),
             (99, TurnRank::Light, 100, None),
             (1, in_transaction, 100, None),
             (2, in_transaction, 100, Some(0)),
@@ -245,14 +252,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_kind_at_its_limit_pauses_for_longer_with_each_job_that_computes_too() {
+    async fn a_kind_at_its_limit_backs_off_for_longer_with_each_job_that_computes_too() {
         let demand = CoreDemand::new(2);
         let mut loops = guests(&demand, 60, TurnRank::Computing, 100);
 
         for seconds in [1, 2, 4] {
-            let half_of_pause = Duration::from_secs(seconds) / 2;
+            let half_of_backoff = Duration::from_secs(seconds) / 2;
             for expected in [0, 1] {
-                tokio::time::advance(half_of_pause).await;
+                tokio::time::advance(half_of_backoff).await;
                 loops[0].mark_preempted(TurnRank::Computing, LONG_JOB_CPU_TIME);
                 drop(guests(&demand, 1, TurnRank::Light, 1));
 
@@ -270,7 +277,7 @@ mod tests {
 
         loops.truncate(3);
         loops.extend(guests(&demand, 1, TurnRank::Computing, 100));
-        tokio::time::advance(FIRST_PAUSE).await;
-        assert_eq!(demand.max_starts("k"), Some(1), "the pauses begin again");
+        tokio::time::advance(FIRST_BACKOFF).await;
+        assert_eq!(demand.max_starts("k"), Some(1), "the backoffs begin again");
     }
 }

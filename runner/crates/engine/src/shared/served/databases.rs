@@ -61,18 +61,18 @@ impl ServedHandlers {
         in_use
     }
 
-    /// Records for each database whether several served kinds use it. A kind that is still loading may use any.
+    /// Records for each database whether several served kinds use it. A kind whose module is loading or broken may use any.
     pub(crate) fn mark_shared_databases(&self) {
         let snapshot = self.registry.snapshot();
-        let is_loading = |kind| self.allows_kind(kind) && !snapshot.kinds.contains_key(kind);
-        let has_loading_kinds = snapshot.reserved_kinds.iter().any(is_loading);
+        let is_unloaded = |kind| self.allows_kind(kind) && !snapshot.kinds.contains_key(kind);
+        let has_unloaded_kinds = snapshot.reserved_kinds.iter().any(is_unloaded);
 
         for (database, _) in self.databases_in_use() {
             let users = snapshot.handlers().filter(|(kind, handler)| {
                 let mut grants = handler.grants.sql.iter();
                 self.allows_kind(kind) && grants.any(|grant| grant.name == *database.name())
             });
-            database.set_shared(users.count() > 1 || has_loading_kinds);
+            database.set_shared(users.count() > 1 || has_unloaded_kinds);
         }
     }
 
