@@ -19,6 +19,7 @@ on_one_store! {
         a_crowded_runner_cancels_a_job_and_stops_without_using_attempts
         a_waiting_job_names_the_shortage_of_cores;
     Sqlite:
+        a_runner_without_free_slots_names_the_shortage_of_cores
         a_transaction_that_idles_for_lack_of_a_core_uses_no_attempt
         a_crowded_loop_times_out_and_shows_its_wait_for_a_core
         a_timeout_names_what_took_the_time;
@@ -80,6 +81,28 @@ fn a_waiting_job_names_the_shortage_of_cores(store: StoreKind) {
     enqueue(&here, KIND, 200, &json!([{"do": "spin"}]));
     here.ok(&["enqueue", KIND, "--id", "last"]);
 
+    eventually("the job shows its cause", || {
+        let shown = here.ok(&["job", "show", "last"]);
+        shown
+            .contains("kind sql_steps is short of cores")
+            .then_some(())
+    });
+}
+
+/// The jobs fill the slots before they begin to compute.
+fn a_runner_without_free_slots_names_the_shortage_of_cores(store: StoreKind) {
+    let store = store.start();
+    let here = Hourhand::patient(&store.url(), &[KIND]);
+    here.manifest(KIND, "timeout = '1h'");
+
+    let steps = json!([{"do": "sleep", "ms": 500}, {"do": "spin"}]);
+    enqueue(&here, KIND, 10, &steps);
+    here.ok(&["enqueue", KIND, "--id", "last"]);
+
+    let runner = here.runner_on_one_core(&["--concurrency", "4"]);
+    wait_until_running(&here, KIND, 4);
+
+    runner.logs("all cores are busy with jobs that compute");
     eventually("the job shows its cause", || {
         let shown = here.ok(&["job", "show", "last"]);
         shown

@@ -362,10 +362,18 @@ impl JobClaimer {
     }
 
     fn report_no_capacity(&mut self) {
-        let cause = if self.in_flight.is_full() {
-            ClaimStallCause::SlotsBusy(self.in_flight.slots())
-        } else {
+        let short_kinds = self.claimable_kinds_short_of_cores();
+        for kind in &short_kinds {
+            self.reporter.report_kind_short_of_cores(kind);
+        }
+
+        let slots = self.in_flight.slots();
+        let cause = if !self.in_flight.is_full() {
             ClaimStallCause::UnsettledOutcomes
+        } else if short_kinds.is_empty() {
+            ClaimStallCause::SlotsBusy(slots)
+        } else {
+            ClaimStallCause::SlotsAndCoresBusy(slots)
         };
 
         let has_due_jobs = self.lane_watcher.lanes().has_due();
@@ -373,6 +381,15 @@ impl JobClaimer {
             cause,
             has_due_jobs,
         });
+    }
+
+    fn claimable_kinds_short_of_cores(&self) -> Vec<Name> {
+        let lanes = self.lane_watcher.lanes();
+        lanes
+            .claimable_kinds()
+            .filter(|kind| self.executor.max_claims_by_cores(kind).is_some())
+            .cloned()
+            .collect()
     }
 
     /// How many jobs of a kind this runner's limits and its share allow now. `None` if unlimited.
@@ -395,15 +412,17 @@ impl JobClaimer {
         }
 
         let core_limit = self.executor.max_claims_by_cores(kind);
-        if core_limit == Some(0) {
-            skipped.is_any_short_of_cores.set(true);
-            self.reporter.report_kind_short_of_cores(kind);
-        }
-
         let share_limit = self.share.max_jobs(kind);
         let reserve_limit = capacity
             .has_only_reserved_slots
             .then(|| self.in_flight.share_of_reserve(kind, capacity.due));
+
+        // A kind that is short of both cores and slots would gain nothing from more slots.
+        let lacks_both = core_limit.is_some() && reserve_limit == Some(0);
+        if core_limit == Some(0) || lacks_both {
+            skipped.is_any_short_of_cores.set(true);
+            self.reporter.report_kind_short_of_cores(kind);
+        }
 
         let limits = [runner_limit, core_limit, share_limit, reserve_limit];
         limits.into_iter().flatten().min()

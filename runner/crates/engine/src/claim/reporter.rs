@@ -88,7 +88,8 @@ impl ClaimReporter {
                 has_due_jobs,
             } => {
                 match cause {
-                    ClaimStallCause::SlotsBusy(slots) => {
+                    ClaimStallCause::SlotsBusy(slots)
+                    | ClaimStallCause::SlotsAndCoresBusy(slots) => {
                         self.readiness.record_slots_full(slots);
                         self.obstacles.record_slots_full(monotonic());
                     }

@@ -14,6 +14,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) enum ClaimStallCause {
     /// All slots are taken. Holds their number.
     SlotsBusy(usize),
+    /// The same, and jobs of their kinds already wait for cores.
+    SlotsAndCoresBusy(usize),
     /// The free slots are reserved for other kinds.
     OnlyReservedSlots,
     /// Jobs of their kinds already wait for cores.
@@ -51,7 +53,9 @@ impl ClaimStallLogger {
         let reason = match cause {
             ClaimStallCause::SlotsBusy(slots) => format!("all {slots} slots are busy (see --concurrency)"),
             ClaimStallCause::OnlyReservedSlots => "all slots are busy, or reserved for other kinds (see --concurrency)".to_owned(),
-            ClaimStallCause::CoresBusy => "all cores are busy with jobs that compute: add cores or runners".to_owned(),
+            ClaimStallCause::CoresBusy | ClaimStallCause::SlotsAndCoresBusy(_) => {
+                "all cores are busy with jobs that compute: add cores or runners".to_owned()
+            }
             ClaimStallCause::UnsettledOutcomes => "too many outcomes wait for the store".to_owned(),
             ClaimStallCause::KindLimits => {
                 "their kinds are at the limit of their manifests, of their databases or applications, or of the memory that is left \
