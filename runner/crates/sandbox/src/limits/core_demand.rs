@@ -20,9 +20,6 @@ const TRANSACTION_DEMAND: usize = DEMAND_PER_CORE_MAX;
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 /// A job with this much CPU time can make its kind short of cores. Shorter jobs are claimed in batches.
 const LONG_JOB_CPU_TIME: Duration = Duration::from_millis(15);
-/// A kind with this demand is short of cores even without a long job. Next to other kinds that compute, its jobs may
-/// wait for their second slice until the whole backlog has started.
-const CROWDED_DEMAND_PER_CORE: usize = 2 * DEMAND_PER_CORE_MAX;
 /// How long a shortage lasts after it was last seen. It bridges the moment in which some jobs have ended, and the next
 /// ones have not computed yet.
 const SHORTAGE_DURATION: Duration = Duration::from_millis(250);
@@ -168,13 +165,18 @@ impl GuestDemand<'_> {
         kind.demand = kind.demand + demand - old_demand;
         state.total_demand = state.total_demand + demand - old_demand;
 
-        let are_cores_contended = state.total_demand > state.cores;
-        let is_crowded = kind.demand >= state.cores * CROWDED_DEMAND_PER_CORE;
-        if is_crowded || (is_long_job && are_cores_contended) {
+        let is_at_limit = kind.demand >= state.cores * DEMAND_PER_CORE_MAX;
+        let was_short = kind.short_until > Some(now);
+        let other_kinds_compute = state.total_demand > kind.demand;
+
+        let has_long_job_in_contention = is_long_job && state.total_demand > state.cores;
+        // Next to other kinds, no job may get its second slice and become long before the whole backlog has started.
+        let is_crowded_out = other_kinds_compute && (is_at_limit || was_short);
+        if has_long_job_in_contention || is_crowded_out {
             kind.short_until = Some(now + SHORTAGE_DURATION);
         }
 
-        if kind.demand < state.cores * DEMAND_PER_CORE_MAX {
+        if !is_at_limit {
             kind.backoff = None;
         } else if !self.has_computed || kind.backoff.is_none() {
             self.caused_backoff = kind.begin_backoff(now);
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn computations_that_outnumber_the_cores_hold_back_their_kind_if_long_or_many() {
+    async fn only_long_computations_that_outnumber_the_cores_hold_back_a_lone_kind() {
         let in_transaction = TurnRank::InTransaction {
             started_at: monotonic(),
         };
@@ -222,8 +224,7 @@ mod tests {
             (3, TurnRank::Computing, 100, Some(1)),
             (4, TurnRank::Computing, 100, Some(0)),
             (99, TurnRank::Computing, 100, Some(0)),
-            (7, TurnRank::Computing, 10, None),
-            (8, TurnRank::Computing, 10, Some(0)),
+            (99, TurnRank::Computing, 10, None),
             (99, TurnRank::Light, 100, None),
             (1, in_transaction, 100, None),
             (2, in_transaction, 100, Some(0)),
@@ -238,6 +239,31 @@ mod tests {
             );
             assert_eq!(demand.max_starts("other"), None);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn next_to_a_computing_kind_short_jobs_are_held_back_from_the_limit_until_they_stop_computing()
+     {
+        let demand = CoreDemand::new(2);
+        let mut neighbour = demand.for_guest("other");
+        neighbour.mark_preempted(TurnRank::Computing, LONG_JOB_CPU_TIME);
+
+        let mut short_jobs = guests(&demand, 3, TurnRank::Computing, 10);
+        assert_eq!(demand.max_starts("k"), None);
+
+        short_jobs.extend(guests(&demand, 1, TurnRank::Computing, 10));
+        assert_eq!(demand.max_starts("k"), Some(0));
+        drop(short_jobs);
+
+        // If the shortage lapsed, the next claim would take a whole batch, only to release most of it.
+        for _ in 0..4 {
+            tokio::time::advance(SHORTAGE_DURATION / 2).await;
+            drop(guests(&demand, 1, TurnRank::Computing, 10));
+            assert_eq!(demand.max_starts("k"), Some(4));
+        }
+
+        tokio::time::advance(SHORTAGE_DURATION).await;
+        assert_eq!(demand.max_starts("k"), None);
     }
 
     #[tokio::test(start_paused = true)]
