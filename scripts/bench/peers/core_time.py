@@ -14,7 +14,7 @@ from pathlib import Path
 import posts
 import updates
 import whole
-from nginx import make_certificates, served
+from nginx import Nginx, make_certificates, served
 from postgres import Postgres
 from processes import Embedded, Failure, Redis, free_port
 from queues import GUESTS, HOME, NOOP, Hourhand, Job
@@ -22,6 +22,8 @@ from queues import GUESTS, HOME, NOOP, Hourhand, Job
 # The turns of a round. In each four of them, a steady drift of the machine's speed hits both builds alike.
 TURNS = [0, 1, 1, 0] * 2
 FEWEST_JOBS = 20
+# Each thread has its own warm slots, so a small turn can need all its slots on one of them.
+FEWEST_HELD_JOBS = 3 * FEWEST_JOBS
 EVERY_S = 0.01
 # A runner may have to compile its handler first.
 PATIENCE_S = 900
@@ -108,7 +110,24 @@ class Side:
         self.runner.child.send_signal(signal.SIGCONT)
 
     def turn(self, count: int, first: int) -> None:
-        """Enqueues jobs into the paused queue, and then lets the runner run them."""
+        self.start_jobs(count, first)
+        self.until_idle_with("completed_total", self.jobs)
+
+    def held_turn(self, count: int, first: int, server: Nginx) -> None:
+        """A turn whose server answers only when many jobs wait for it, so that each of them warms its own slot.
+
+        In Python, a cold slot costs more than the job itself. A build that ends jobs before it starts others would warm
+        fewer slots in an ordinary turn, and pay for the rest in the measured ones.
+        """
+        server.child.send_signal(signal.SIGSTOP)
+        self.start_jobs(count, first)
+        self.until_idle_with("running", FEWEST_HELD_JOBS)
+
+        server.child.send_signal(signal.SIGCONT)
+        self.until_idle_with("completed_total", self.jobs)
+
+    def start_jobs(self, count: int, first: int) -> None:
+        """Enqueues jobs into the paused queue, and then resumes it."""
         self.switch_queue("pause")
         self.book("run")
         if self.part.single:
@@ -120,9 +139,8 @@ class Side:
         self.book("enqueue")
         self.jobs += count
         self.switch_queue("resume")
-        self.until_completed()
 
-    def until_completed(self) -> None:
+    def until_idle_with(self, counter: str, minimum: int) -> None:
         """Asks the store only while the runner is idle, because the questions would cost a slower build more."""
         give_up = time.monotonic() + PATIENCE_S
         while time.monotonic() < give_up:
@@ -134,9 +152,9 @@ class Side:
             queue = json.loads(self.ask("queue", "show", self.hourhand.kind, "--json"))
             if queue["failed_total"]:
                 raise Failure(f"jobs failed: {self.ask('job', 'list', '--limit', '1')}")
-            if queue["completed_total"] == self.jobs:
+            if queue[counter] >= minimum:
                 return
-        raise Failure(f"jobs were left after {PATIENCE_S} s")
+        raise Failure(f"`{counter}` did not reach {minimum} within {PATIENCE_S} s")
 
 
 def with_handler(binary: Path, handler: str, folder: Path) -> Hourhand:
@@ -167,33 +185,43 @@ class Trial:
             self.post = whole.charge(WHOLE[part.handler], self.post.authority, stack.enter_context(Postgres()), 10)
 
     @contextmanager
-    def job(self, folder: Path, count: int) -> Iterator[Job]:
-        """The job of a round. Afterwards, its server must have seen the work of so many jobs."""
+    def job(self, folder: Path, count: int) -> Iterator[tuple[Job, Nginx | None]]:
+        """The job of a round, and the web server that it calls. Afterwards, its server must have seen the work of so many jobs."""
         if self.shop:
             self.shop.renew(count)
             self.shop.postgres.ask("vacuum analyze orders")
-            yield self.shop.job(self.builds[0], updates.RECEIPT)
+            yield self.shop.job(self.builds[0], updates.RECEIPT), None
             self.shop.closed_per_second("hourhand_receipts", count, updates.RECEIPT)
         elif self.post:
             orders = self.post.orders(count) if isinstance(self.post, whole.Charge) else nullcontext()
             with orders, self.post.server(folder) as nginx:
-                yield self.post.to(nginx.port)
+                yield self.post.to(nginx.port), nginx
                 served(nginx.requests(), count, self.post.body_bytes)
         else:
-            yield NOOP
+            yield NOOP, None
 
     def round(self, turns: list[int], count: int) -> list[dict[str, float]]:
         """Microseconds of core time for a job, by build and figure. Each build has one more turn first, which warms its runner."""
         warming = turns[:2]
+        has_large_slots = self.part.handler in LANGUAGES
+        warming_count = max(count, FEWEST_HELD_JOBS) if has_large_slots else count
+        warming_total = warming_count * len(warming)
+
         with ExitStack() as stack:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=self.folder)))
-            job = stack.enter_context(self.job(folder, count * len(warming + turns)))
+            job, server = stack.enter_context(self.job(folder, warming_total + count * len(turns)))
             sides = {n: Side(stack, folder / str(n), self.builds[n], job, self.part) for n in warming}
-            for place, n in enumerate(warming + turns):
-                if place == len(warming):
-                    for side in sides.values():
-                        side.reset()
-                sides[n].turn(count, place * count)
+
+            for place, n in enumerate(warming):
+                if server and has_large_slots:
+                    sides[n].held_turn(warming_count, place * warming_count, server)
+                else:
+                    sides[n].turn(warming_count, place * warming_count)
+            for side in sides.values():
+                side.reset()
+
+            for place, n in enumerate(turns):
+                sides[n].turn(count, warming_total + place * count)
             for side in sides.values():
                 side.book("run")
         return [{figure: s * 1e6 / (count * turns.count(n)) for figure, s in sides[n].spent_s.items()} for n in (0, 1)]
