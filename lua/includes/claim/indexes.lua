@@ -18,7 +18,7 @@ local function is_part_empty(lanes, part)
 end
 
 -- Returns the set of parts in which none of `lanes` has an entry. Most jobs have normal priority, so counting each other
--- index saves several reads of it. One EXISTS would be cheaper, but the Redis users of released versions may not run it.
+-- index saves several reads of it. One EXISTS would be cheaper, but a Redis user made for 0.5 can lack that permission.
 local function empty_parts(lanes)
   local HIGH = 1
   local LOW = 3

@@ -170,7 +170,7 @@ impl GuestDemand<'_> {
         let other_kinds_compute = state.total_demand > kind.demand;
 
         let has_long_job_in_contention = is_long_job && state.total_demand > state.cores;
-        // Next to other kinds, no job may get its second slice and become long before the whole backlog has started.
+        // Next to other kinds, the whole backlog could start before one of its jobs gets a second slice and counts as long.
         let is_crowded_out = other_kinds_compute && (is_at_limit || was_short);
         if has_long_job_in_contention || is_crowded_out {
             kind.short_until = Some(now + SHORTAGE_DURATION);
