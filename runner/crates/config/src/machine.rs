@@ -87,19 +87,6 @@ pub fn raise_open_file_limit() -> std::io::Result<()> {
     }
 }
 
-/// Turns off glibc's fastbins. It merges them at each large allocation, and each job makes several.
-#[allow(
-    unsafe_code,
-    reason = "the standard library has no way to tune the allocator"
-)]
-pub fn tune_allocator() {
-    // SAFETY: the call takes two numbers, and locks the allocator's state.
-    #[cfg(target_env = "gnu")]
-    unsafe {
-        libc::mallopt(libc::M_MXFAST, 0);
-    }
-}
-
 fn read_host_name() -> String {
     let read = |path: &str| std::fs::read_to_string(path).ok();
     let name = read("/proc/sys/kernel/hostname")

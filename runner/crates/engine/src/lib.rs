@@ -144,7 +144,6 @@ impl Runner {
         services_sender: oneshot::Sender<RunnerServices>,
         stop: oneshot::Receiver<()>,
     ) -> anyhow::Result<RunnerExit> {
-        machine::tune_allocator();
         if let Err(error) = machine::raise_open_file_limit() {
             tracing::warn!(%error, "cannot raise the number of files that may be open");
         }
