@@ -92,7 +92,7 @@ impl<'a> TimeSlicer<'a> {
 
     /// The time of a guest that has returned, or was stopped in a wait.
     pub(super) fn finish(mut self) -> TimeSpent {
-        self.end_wait();
+        self.end_wait(monotonic());
         self.spent
     }
 
@@ -101,16 +101,17 @@ impl<'a> TimeSlicer<'a> {
         guest: Pin<&mut F>,
         cx: &mut Context<'_>,
     ) -> Poll<SliceEnd<F::Output>> {
-        self.end_wait();
-
         let began_at = monotonic();
+        self.end_wait(began_at);
+
         let timer = CpuTimer::start(began_at);
         let polled = if self.cpu_since_call >= LONG_COMPUTATION {
             outside_the_runtime(|| guest.poll(cx))
         } else {
             guest.poll(cx)
         };
-        self.count(&timer.stop());
+        let ended_at = monotonic();
+        self.count(&timer.stop(ended_at));
 
         if let Poll::Ready(output) = polled {
             return Poll::Ready(SliceEnd::Returned(output));
@@ -125,7 +126,7 @@ impl<'a> TimeSlicer<'a> {
         self.cpu_since_call = Duration::ZERO;
         self.wait = Some(OpenWait::InCall {
             cause: self.activity.wait_cause(),
-            since: self.now_without_pauses(),
+            since: self.without_pauses(ended_at),
         });
         Poll::Pending
     }
@@ -179,22 +180,22 @@ impl<'a> TimeSlicer<'a> {
         }
     }
 
-    fn end_wait(&mut self) {
+    fn end_wait(&mut self, now: Monotonic) {
         match self.wait.take() {
             Some(OpenWait::ForCore { since }) => {
-                self.spent.core_wait += monotonic().duration_since(since);
+                self.spent.core_wait += now.duration_since(since);
             }
             Some(OpenWait::InCall { cause, since }) => {
-                let duration = self.now_without_pauses().duration_since(since);
+                let duration = self.without_pauses(now).duration_since(since);
                 self.spent.add_wait(cause, duration);
-                self.lost_time += possible_reply_delay(duration);
+                self.lost_time += possible_reply_delay(duration, now);
             }
             None => {}
         }
     }
 
-    fn now_without_pauses(&self) -> Monotonic {
-        monotonic() - self.activity.clock.time_paused()
+    fn without_pauses(&self, now: Monotonic) -> Monotonic {
+        now - self.activity.clock.time_paused()
     }
 }
 

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::clock::Monotonic;
 
 use super::kernel::thread_cpu_time;
 
@@ -48,8 +48,7 @@ impl CpuTimer {
     }
 
     /// Call it on the thread that has started the timer.
-    pub(crate) fn stop(self) -> MeasuredTime {
-        let now = monotonic();
+    pub(crate) fn stop(self, now: Monotonic) -> MeasuredTime {
         let duration = now.duration_since(self.started_at);
 
         let cpu = if duration < PRECISION {

@@ -54,11 +54,11 @@ fn record_busy_thread() {
 }
 
 /// The part of a wait for a reply, which ends now, that busy threads may have caused.
-pub(crate) fn possible_reply_delay(wait: Duration) -> Duration {
+pub(crate) fn possible_reply_delay(wait: Duration, now: Monotonic) -> Duration {
     let Some(since) = LOAD.lock().all_busy_since else {
         return Duration::ZERO;
     };
-    bounded_reply_delay(wait, monotonic().duration_since(since))
+    bounded_reply_delay(wait, now.duration_since(since))
 }
 
 fn bounded_reply_delay(wait: Duration, busy_for: Duration) -> Duration {
