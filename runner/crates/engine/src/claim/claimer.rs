@@ -446,7 +446,7 @@ impl JobClaimer {
         self.share.spend_credit(&claimed.jobs);
 
         let mut lanes = self.lane_watcher.lanes();
-        lanes.count_claimed_jobs(&request.lanes, &claimed.jobs);
+        lanes.count_claimed_jobs(&claimed.jobs);
         let allows_suspect = request.suspect && !claimed.jobs.iter().any(ClaimedJob::is_suspect);
         lanes.on_claim_reply(
             &request.lanes,

@@ -122,11 +122,6 @@ impl LaneScheduler {
         recheck_all: bool,
     ) {
         let mut old_kinds = std::mem::take(&mut self.kinds);
-        let min_claims = old_kinds
-            .values()
-            .map(|kind| kind.weighted_claims)
-            .min_by(f64::total_cmp)
-            .unwrap_or(0.0);
         let queues_by_kind = queues_to_keep(listed, &old_kinds);
 
         self.planned_checks = BTreeSet::new();
@@ -144,8 +139,7 @@ impl LaneScheduler {
             if let Some(old) = old_kinds.remove(&name) {
                 // Under new limits, jobs may start earlier. Only a claim sends limits to the store.
                 recheck |= old.settings.fleet != settings.fleet;
-                // A kind keeps its lead over the least served kind. A new kind starts without one.
-                kind.weighted_claims = old.weighted_claims - min_claims;
+                kind.weighted_claims = old.weighted_claims;
                 kind.turns = old.turns;
                 kind.turns.retain_queues(&queues);
                 old_states = old.lanes;

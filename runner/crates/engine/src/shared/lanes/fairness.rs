@@ -7,15 +7,20 @@
 //! - A claim names those that were least recently *offered*, so that the store soon sees a job of
 //!   a high priority in any lane. If a claim has room for only one queue of a kind, that queue
 //!   stays until the kind has had its turn.
-//! - It lists first those that have least recently *delivered* a job, so that small claims starve none.
+//! - It lists first those that have *delivered* the fewest jobs for their weights, and then those that
+//!   have done so least recently. So small claims starve none.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use hourhand_core::names::Name;
 use hourhand_store::{ClaimedJob, HeldSlots, Lane, LaneClaimRequest};
 
 use super::{KindLanes, LaneDueState, LaneScheduler};
+
+/// How many turns a kind can be ahead of the kinds that deliver jobs, or behind them. So an idle kind saves up no
+/// turns, and jobs that go first by their priority leave no kind waiting for the others to catch up.
+const LEAD_MAX: f64 = 2.0;
 
 /// Lanes for one claim.
 pub(crate) struct LaneSelection {
@@ -123,7 +128,7 @@ impl LaneScheduler {
             .iter_mut()
             .filter(|(_, kind)| kind.is_claimable())
             .collect();
-        candidates.sort_by(|(_, a), (_, b)| a.compare_turns(b, |turns| turns.offered));
+        candidates.sort_by_key(|(_, kind)| kind.turns.offered);
 
         let mut selected_kinds = Vec::new();
         for (name, kind) in candidates {
@@ -147,7 +152,7 @@ impl LaneScheduler {
             }
         }
 
-        selected_kinds.sort_by(|a, b| a.kind.compare_turns(b.kind, |turns| turns.delivered));
+        selected_kinds.sort_by(|a, b| a.kind.compare_turns(b.kind));
         add_further_queues(&mut selected_kinds, max_lanes);
 
         for selected in selected_kinds {
@@ -205,7 +210,7 @@ impl LaneScheduler {
     }
 
     /// Counts the claimed jobs against their kinds, so that weights also hold across many small claims.
-    pub(crate) fn count_claimed_jobs(&mut self, claims: &[LaneClaimRequest], jobs: &[ClaimedJob]) {
+    pub(crate) fn count_claimed_jobs(&mut self, jobs: &[ClaimedJob]) {
         if jobs.is_empty() || !self.has_weights {
             return;
         }
@@ -220,39 +225,16 @@ impl LaneScheduler {
             }
         }
 
-        self.advance_idle_kinds(claims, &jobs_by_kind);
-    }
-
-    /// Raises idle kinds to the level of the least served busy kind, so that they save up no
-    /// credit. A kind is idle if it has nothing due, or if it delivered nothing although a later
-    /// lane of the claim did.
-    fn advance_idle_kinds(
-        &mut self,
-        claims: &[LaneClaimRequest],
-        jobs_by_kind: &BTreeMap<&Name, u32>,
-    ) {
-        let min_claims = jobs_by_kind
+        let least_served = jobs_by_kind
             .keys()
             .filter_map(|name| self.kinds.get(*name))
             .map(|kind| kind.weighted_claims)
-            .min_by(f64::total_cmp)
-            .unwrap_or(0.0);
-
-        let last_with_jobs = claims
-            .iter()
-            .rposition(|claim| jobs_by_kind.contains_key(&claim.lane.kind))
-            .unwrap_or(0);
-        let (passed, unreached) = claims.split_at(last_with_jobs);
-        for claim in passed {
-            if let Some(kind) = self.kinds.get_mut(&claim.lane.kind) {
-                kind.weighted_claims = kind.weighted_claims.max(min_claims);
-            }
-        }
-
-        let unreached: HashSet<&Name> = unreached.iter().map(|claim| &claim.lane.kind).collect();
-        for (name, kind) in &mut self.kinds {
-            if kind.due.is_empty() && !unreached.contains(name) {
-                kind.weighted_claims = kind.weighted_claims.max(min_claims);
+            .min_by(f64::total_cmp);
+        if let Some(level) = least_served {
+            for kind in self.kinds.values_mut() {
+                kind.weighted_claims = kind
+                    .weighted_claims
+                    .clamp(level - LEAD_MAX, level + LEAD_MAX);
             }
         }
     }
@@ -263,10 +245,10 @@ impl KindLanes {
         !self.due.is_empty() || !self.unchecked.is_empty()
     }
 
-    /// Orders kinds by their weighted claims, and then by one of their last turns.
-    fn compare_turns(&self, other: &Self, last_turn: impl Fn(&KindTurns) -> u64) -> Ordering {
+    /// Orders kinds by their weighted claims, and then by their last deliveries.
+    fn compare_turns(&self, other: &Self) -> Ordering {
         let by_weight = self.weighted_claims.total_cmp(&other.weighted_claims);
-        let by_turn = last_turn(&self.turns).cmp(&last_turn(&other.turns));
+        let by_turn = self.turns.delivered.cmp(&other.turns.delivered);
         by_weight.then(by_turn)
     }
 

@@ -338,7 +338,7 @@ fn job_of(lane: &Lane) -> ClaimedJob {
 }
 
 #[test]
-fn claims_of_a_single_job_keep_to_the_weights_and_idle_kinds_save_nothing_up() {
+fn claims_of_a_single_job_keep_to_the_weights_and_idle_kinds_save_little_up() {
     let mut lanes = lanes(&[("idle", 1, 1), ("heavy", 1, 3), ("light", 1, 1)]);
 
     // Each claim brings one job of the first kind that has any.
@@ -352,7 +352,7 @@ fn claims_of_a_single_job_keep_to_the_weights_and_idle_kinds_save_nothing_up() {
             .iter()
             .find(|claim| busy.contains(&claim.lane.kind.as_str()))
             .expect("a busy one");
-        lanes.count_claimed_jobs(&window, &[job_of(&first.lane)]);
+        lanes.count_claimed_jobs(&[job_of(&first.lane)]);
         lanes.on_claim_reply(&window, &[LaneNextDue::default(); 3], &[], 0, true);
         first.lane.kind.to_string()
     };

@@ -34,7 +34,7 @@ fn claim(
         .collect();
     let jobs: Vec<ClaimedJob> = served.iter().map(job_of).collect();
 
-    scheduler.count_claimed_jobs(&window, &jobs);
+    scheduler.count_claimed_jobs(&jobs);
     scheduler.on_claim_reply(&window, &[head(1); 64], &jobs, 1, true);
     served
 }
@@ -114,14 +114,61 @@ fn turns_survive_a_new_list_of_lanes() {
 #[test]
 fn a_weight_holds_among_many_kinds() {
     let mut scheduler = backlogs(300, 1, 4);
-    let served: Vec<Lane> = (0..2 * 303)
+    let served: Vec<Lane> = (0..10 * 303)
         .flat_map(|_| claim(&mut scheduler, 1, unlimited))
         .collect();
 
     for lane in &scheduler.all_lanes {
         let share = served.iter().filter(|other| *other == lane).count();
-        let expected = if lane.kind.as_str() == "k0" { 8 } else { 2 };
-        assert_eq!(share, expected, "{lane:?}");
+        let weight = if lane.kind.as_str() == "k0" { 4 } else { 1 };
+        let expected = 9 * weight..=11 * weight;
+        assert!(expected.contains(&share), "{lane:?} got {share}");
+    }
+}
+
+/// Makes claims until one names `kind`, which delivers `count` jobs in it because they have a high priority.
+/// Returns the number of claims.
+fn claim_high_jobs(scheduler: &mut LaneScheduler, kind: &str, count: usize) -> usize {
+    for claims in 1..=1_000 {
+        let window = scheduler.select_lanes(64, unlimited).lanes;
+        let urgent = window
+            .iter()
+            .find(|request| request.lane.kind.as_str() == kind);
+        let jobs: Vec<ClaimedJob> = match urgent {
+            Some(request) => (0..count).map(|_| job_of(&request.lane)).collect(),
+            None => vec![job_of(&window[0].lane)],
+        };
+
+        scheduler.count_claimed_jobs(&jobs);
+        scheduler.on_claim_reply(&window, &[head(1); 64], &jobs, 1, true);
+        if urgent.is_some() {
+            return claims;
+        }
+    }
+    panic!("no claim has named {kind}");
+}
+
+#[test]
+fn with_weights_a_kind_of_high_jobs_is_named_in_every_third_claim() {
+    let mut scheduler = backlogs(150, 1, 2);
+
+    for _ in 0..20 {
+        assert!(claim_high_jobs(&mut scheduler, "k7", 30) <= 3);
+    }
+}
+
+#[test]
+fn with_weights_every_kind_gets_its_turn_soon_after_a_run_of_high_jobs() {
+    for kinds in [10, 150] {
+        let mut scheduler = backlogs(kinds, 1, 2);
+        for _ in 0..3 {
+            claim_high_jobs(&mut scheduler, "k7", 100);
+        }
+
+        let served: BTreeSet<Lane> = (0..4 * kinds)
+            .flat_map(|_| claim(&mut scheduler, 1, unlimited))
+            .collect();
+        assert_eq!(served.len(), kinds);
     }
 }
 
