@@ -19,10 +19,13 @@ use hourhand_tools::dev;
 
 use self::commands::{CliCommand, run_command};
 
+mod allocator;
 mod commands;
 mod flags;
 mod help;
 mod secret;
+
+pub use allocator::SwitchingAllocator;
 
 /// Delayed and scheduled jobs, on time, each in a fresh WebAssembly sandbox.
 #[derive(Debug, Parser)]
@@ -84,6 +87,9 @@ pub fn main() -> std::process::ExitCode {
         }
     };
     secret::hide_from_process_list(&args);
+    if matches!(cli.command, CliCommand::Run { .. }) {
+        allocator::switch_to_mimalloc();
+    }
 
     match run_with_logging(&cli) {
         Ok(code) => code.into(),

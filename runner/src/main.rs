@@ -1,8 +1,9 @@
 //! The binary `hourhand`: everything is in the library.
 
-/// Jobs allocate on one thread and free on another, which is slow with glibc's allocator.
+use hourhand::cli::SwitchingAllocator;
+
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: SwitchingAllocator = SwitchingAllocator;
 
 fn main() -> std::process::ExitCode {
     hourhand::cli::main()

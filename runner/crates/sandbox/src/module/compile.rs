@@ -142,8 +142,6 @@ impl WasmCompiler {
             .arg(COMMAND)
             .args(task.to_args())
             .env_clear()
-            // Reserved memory counts towards the process's limit, and the allocator would reserve 1 GiB at a time.
-            .env("MIMALLOC_ARENA_RESERVE", "32MiB")
             .current_dir("/")
             // Its own process group, so that Ctrl-C in a terminal reaches only the runner.
             .process_group(0)

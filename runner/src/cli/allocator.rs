@@ -1,0 +1,102 @@
+//! The binary's allocator: mimalloc in a runner, and the system's in every other process.
+//!
+//! Jobs allocate on one thread and free on another, which is slow with glibc. But mimalloc costs a short command more
+//! than it saves, and a compile process would reach its memory limit earlier.
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::ffi::c_long;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use mimalloc::{MiMalloc, sys};
+
+/// The address space that mimalloc reserves at a time. Its default of 1 GiB leaves too little under `ulimit -v`.
+const ARENA_KIB: c_long = 32 << 10;
+/// A block of this size returns to the system when it is freed, which bounds the memory of large requests.
+const LARGE_BLOCK_KIB: c_long = 2 << 10;
+
+static USES_MIMALLOC: AtomicBool = AtomicBool::new(false);
+
+/// The system's allocator, until the process turns out to be a runner.
+pub struct SwitchingAllocator;
+
+/// Takes all further blocks from mimalloc. Call it before any other thread starts.
+pub(super) fn switch_to_mimalloc() {
+    mimalloc::option_set(sys::mi_option_arena_reserve, ARENA_KIB);
+    mimalloc::option_set(sys::mi_option_arena_purge_immediate_size, LARGE_BLOCK_KIB);
+    // Huge pages would make the heap resident in steps of 2 MiB.
+    mimalloc::option_set_enabled(sys::mi_option_allow_thp, false);
+
+    USES_MIMALLOC.store(true, Relaxed);
+}
+
+fn is_from_mimalloc(block: *mut u8) -> bool {
+    // SAFETY: the call looks up the address in mimalloc's map of pages, and doesn't read the block.
+    USES_MIMALLOC.load(Relaxed) && unsafe { sys::mi_any_heap_contains(block.cast()) }
+}
+
+// SAFETY: each call goes to one of two allocators with its arguments unchanged, and a block returns to the one that made it.
+unsafe impl GlobalAlloc for SwitchingAllocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if USES_MIMALLOC.load(Relaxed) {
+            unsafe { MiMalloc.alloc(layout) }
+        } else {
+            unsafe { System.alloc(layout) }
+        }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if USES_MIMALLOC.load(Relaxed) {
+            unsafe { MiMalloc.alloc_zeroed(layout) }
+        } else {
+            unsafe { System.alloc_zeroed(layout) }
+        }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        if is_from_mimalloc(block) {
+            unsafe { MiMalloc.realloc(block, layout, new_size) }
+        } else {
+            unsafe { System.realloc(block, layout, new_size) }
+        }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        if is_from_mimalloc(block) {
+            unsafe { MiMalloc.dealloc(block, layout) }
+        } else {
+            unsafe { System.dealloc(block, layout) }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_stays_with_the_allocator_that_made_it() {
+        let small = Layout::new::<u64>();
+        let large = Layout::from_size_align(100 << 20, small.align()).unwrap();
+
+        // SAFETY: each block is written within its size, and is freed once with its current layout.
+        unsafe {
+            let early = SwitchingAllocator.alloc(small);
+            switch_to_mimalloc();
+            let late = SwitchingAllocator.alloc_zeroed(small);
+
+            for (block, expected) in [(early, false), (late, true)] {
+                assert_eq!(is_from_mimalloc(block), expected);
+                block.write(7);
+
+                let grown = SwitchingAllocator.realloc(block, small, large.size());
+                assert_eq!(is_from_mimalloc(grown), expected);
+                assert_eq!(grown.read(), 7);
+                SwitchingAllocator.dealloc(grown, large);
+            }
+        }
+    }
+}
