@@ -1,0 +1,34 @@
+//! The order in which a runner with an empty cache compiles its modules.
+
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::test_store::StoreKind;
+use hourhand_test_guests as guests;
+
+use super::deploy_fleet::module;
+
+/// The runner compiles by name until the store has answered, so that needs enough modules before the due one.
+const IDLE_KINDS: usize = 20;
+
+#[test]
+fn a_module_with_due_jobs_compiles_before_modules_without_any() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+
+    let idle_files = (1..=IDLE_KINDS).map(|number| format!("idle_{number:02}.wasm"));
+    for file in idle_files.chain(["urgent.wasm".to_owned()]) {
+        here.install_backdated(&file, module(&guests::echo(), &file, 0));
+    }
+    let id = here.ok(&["enqueue", "urgent", "1", "--at", "2020-01-01T00:00:00Z"]);
+
+    let runner = here.runner_unready(&["--cache-dir", "empty-cache"]);
+    here.job_in(id.trim(), "completed");
+    runner.logs("the runner serves");
+
+    let log = runner.log();
+    let loads: Vec<&str> = log
+        .lines()
+        .filter(|line| line.contains("handler loaded"))
+        .collect();
+    assert_eq!(loads.len(), IDLE_KINDS + 1, "{log}");
+    assert!(loads[IDLE_KINDS].contains("idle_"), "{log}");
+}
