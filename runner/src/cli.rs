@@ -87,7 +87,12 @@ pub fn main() -> std::process::ExitCode {
         }
     };
     secret::hide_from_process_list(&args);
-    if matches!(cli.command, CliCommand::Run { .. }) {
+
+    let starts_runner = matches!(
+        cli.command,
+        CliCommand::Run { .. } | CliCommand::Dev(_) | CliCommand::Bench(_)
+    );
+    if starts_runner {
         allocator::switch_to_mimalloc();
     }
 

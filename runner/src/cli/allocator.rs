@@ -11,7 +11,7 @@ use mimalloc::{MiMalloc, sys};
 
 /// The address space that mimalloc reserves at a time. Its default of 1 GiB leaves too little under `ulimit -v`.
 const ARENA_KIB: c_long = 32 << 10;
-/// A block of this size returns to the system when it is freed, which bounds the memory of large requests.
+/// A block of at least this size returns to the system when it is freed, which bounds the memory of large requests.
 const LARGE_BLOCK_KIB: c_long = 2 << 10;
 
 static USES_MIMALLOC: AtomicBool = AtomicBool::new(false);
@@ -23,8 +23,6 @@ pub struct SwitchingAllocator;
 pub(super) fn switch_to_mimalloc() {
     mimalloc::option_set(sys::mi_option_arena_reserve, ARENA_KIB);
     mimalloc::option_set(sys::mi_option_arena_purge_immediate_size, LARGE_BLOCK_KIB);
-    // Huge pages would make the heap resident in steps of 2 MiB.
-    mimalloc::option_set_enabled(sys::mi_option_allow_thp, false);
 
     USES_MIMALLOC.store(true, Relaxed);
 }

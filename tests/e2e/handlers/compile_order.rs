@@ -6,11 +6,11 @@ use hourhand_test_guests as guests;
 
 use super::deploy_fleet::module;
 
-/// The runner compiles by name until the store has answered, so that needs enough modules before the due one.
+/// The runner compiles in name order until the store answers. These modules keep it busy until then.
 const IDLE_KINDS: usize = 20;
 
 #[test]
-fn a_module_with_due_jobs_compiles_before_modules_without_any() {
+fn the_last_module_by_name_is_not_compiled_last_if_it_has_due_jobs() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
 

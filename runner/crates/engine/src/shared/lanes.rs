@@ -57,8 +57,8 @@ struct KindLanes {
     unchecked: VecDeque<Name>,
     /// Alternates between due and unchecked lanes, so that neither starve the others.
     prefers_unchecked: bool,
-    /// Claimed jobs divided by the weight: the kind with the lowest value goes first. It stays 0
-    /// unless some kind has a weight above 1.
+    /// Claimed jobs divided by the weight, kept close to the other kinds' values. The kind with the
+    /// lowest value goes first. It stays 0 unless some kind has a weight above 1.
     weighted_claims: f64,
     turns: KindTurns,
 }

@@ -9,6 +9,8 @@
 //!   stays until the kind has had its turn.
 //! - It lists first those that have *delivered* the fewest jobs for their weights, and then those that
 //!   have done so least recently. So small claims starve none.
+//!
+//! Weights only order the kinds that a claim names, so they hold roughly if it can't name all.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -18,8 +20,8 @@ use hourhand_store::{ClaimedJob, HeldSlots, Lane, LaneClaimRequest};
 
 use super::{KindLanes, LaneDueState, LaneScheduler};
 
-/// How many turns a kind can be ahead of the kinds that deliver jobs, or behind them. So an idle kind saves up no
-/// turns, and jobs that go first by their priority leave no kind waiting for the others to catch up.
+/// The most by which a kind's `weighted_claims` may differ from that of the least served kind that has just delivered.
+/// This limits the credit of an idle kind, and each kind's wait after a run of high-priority jobs.
 const LEAD_MAX: f64 = 2.0;
 
 /// Lanes for one claim.
@@ -231,11 +233,16 @@ impl LaneScheduler {
             .map(|kind| kind.weighted_claims)
             .min_by(f64::total_cmp);
         if let Some(level) = least_served {
-            for kind in self.kinds.values_mut() {
-                kind.weighted_claims = kind
-                    .weighted_claims
-                    .clamp(level - LEAD_MAX, level + LEAD_MAX);
-            }
+            self.limit_leads(level);
+        }
+    }
+
+    fn limit_leads(&mut self, level: f64) {
+        let lowest = level - LEAD_MAX;
+        let highest = level + LEAD_MAX;
+
+        for kind in self.kinds.values_mut() {
+            kind.weighted_claims = kind.weighted_claims.clamp(lowest, highest);
         }
     }
 }

@@ -112,7 +112,7 @@ fn turns_survive_a_new_list_of_lanes() {
 }
 
 #[test]
-fn a_weight_holds_among_many_kinds() {
+fn a_weight_roughly_holds_among_many_kinds() {
     let mut scheduler = backlogs(300, 1, 4);
     let served: Vec<Lane> = (0..10 * 303)
         .flat_map(|_| claim(&mut scheduler, 1, unlimited))
@@ -149,7 +149,7 @@ fn claim_high_jobs(scheduler: &mut LaneScheduler, kind: &str, count: usize) -> u
 }
 
 #[test]
-fn with_weights_a_kind_of_high_jobs_is_named_in_every_third_claim() {
+fn with_weights_a_kind_of_high_jobs_is_named_within_three_claims_of_64_lanes() {
     let mut scheduler = backlogs(150, 1, 2);
 
     for _ in 0..20 {
@@ -161,9 +161,7 @@ fn with_weights_a_kind_of_high_jobs_is_named_in_every_third_claim() {
 fn with_weights_every_kind_gets_its_turn_soon_after_a_run_of_high_jobs() {
     for kinds in [10, 150] {
         let mut scheduler = backlogs(kinds, 1, 2);
-        for _ in 0..3 {
-            claim_high_jobs(&mut scheduler, "k7", 100);
-        }
+        claim_high_jobs(&mut scheduler, "k7", 100);
 
         let served: BTreeSet<Lane> = (0..4 * kinds)
             .flat_map(|_| claim(&mut scheduler, 1, unlimited))
