@@ -7,7 +7,7 @@ use hourhand_test_guests as guests;
 use super::deploy_fleet::module;
 
 /// The runner compiles in name order until the store answers. These modules keep it busy until then.
-const IDLE_KINDS: usize = 20;
+const IDLE_KINDS: usize = 50;
 
 #[test]
 fn the_last_module_by_name_is_not_compiled_last_if_it_has_due_jobs() {
@@ -18,7 +18,11 @@ fn the_last_module_by_name_is_not_compiled_last_if_it_has_due_jobs() {
     for file in idle_files.chain(["urgent.wasm".to_owned()]) {
         here.install_backdated(&file, module(&guests::echo(), &file, 0));
     }
-    let id = here.ok(&["enqueue", "urgent", "1", "--at", "2020-01-01T00:00:00Z"]);
+
+    let id = here.ok(&["enqueue", "urgent", "1"]);
+    here.counts("urgent", "the job is overdue", |queue| {
+        queue["overdue"] == 1
+    });
 
     let runner = here.runner_unready(&["--cache-dir", "empty-cache"]);
     here.job_in(id.trim(), "completed");
