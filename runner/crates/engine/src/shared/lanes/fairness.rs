@@ -10,7 +10,8 @@
 //! - It lists first those that have *delivered* the fewest jobs for their weights, and then those that
 //!   have done so least recently. So small claims starve none.
 //!
-//! Weights only order the kinds that a claim names, so they hold roughly if it can't name all.
+//! If kinds have weights, a claim also names a few that come first in the second order. Otherwise a kind
+//! with a large weight would be named too rarely to get its share.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -23,6 +24,9 @@ use super::{KindLanes, LaneDueState, LaneScheduler};
 /// The most by which a kind's `weighted_claims` may differ from that of the least served kind that has just delivered.
 /// This limits the credit of an idle kind, and each kind's wait after a run of high-priority jobs.
 const LEAD_MAX: f64 = 2.0;
+
+/// If kinds have weights, one in this many places of a claim goes to the least served kinds.
+const PLACES_PER_LEAST_SERVED: usize = 8;
 
 /// Lanes for one claim.
 pub(crate) struct LaneSelection {
@@ -85,6 +89,20 @@ impl SelectedKind<'_> {
     }
 }
 
+/// Moves the least served kinds to the front, up to the `count`th that may start. Returns the other kinds.
+fn put_least_served_first<'a, 'k>(
+    kinds: &'a mut [(&'k Name, &'k mut KindLanes)],
+    count: usize,
+    may_start: impl Fn(&Name) -> bool,
+) -> &'a mut [(&'k Name, &'k mut KindLanes)] {
+    kinds.sort_by(|(_, a), (_, b)| a.compare_turns(b));
+
+    let startable_positions = (0..kinds.len()).filter(|position| may_start(kinds[*position].0));
+    let last_position = startable_positions.take(count).last();
+    let front_length = last_position.map_or(0, |position| position + 1);
+    &mut kinds[front_length..]
+}
+
 /// Fills a claim that has one queue of each kind. Each round adds another queue of each kind that has one left.
 fn add_further_queues(kinds: &mut [SelectedKind<'_>], max_lanes: usize) {
     let mut room = max_lanes - kinds.len();
@@ -130,7 +148,14 @@ impl LaneScheduler {
             .iter_mut()
             .filter(|(_, kind)| kind.is_claimable())
             .collect();
-        candidates.sort_by_key(|(_, kind)| kind.turns.offered);
+
+        let rotating = if self.has_weights {
+            let places = max_lanes / PLACES_PER_LEAST_SERVED;
+            put_least_served_first(&mut candidates, places, |name| max_jobs(name) != Some(0))
+        } else {
+            &mut candidates[..]
+        };
+        rotating.sort_by_key(|(_, kind)| kind.turns.offered);
 
         let mut selected_kinds = Vec::new();
         for (name, kind) in candidates {

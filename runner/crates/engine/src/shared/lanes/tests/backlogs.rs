@@ -112,18 +112,35 @@ fn turns_survive_a_new_list_of_lanes() {
 }
 
 #[test]
-fn a_weight_roughly_holds_among_many_kinds() {
-    let mut scheduler = backlogs(300, 1, 4);
-    let served: Vec<Lane> = (0..10 * 303)
-        .flat_map(|_| claim(&mut scheduler, 1, unlimited))
+fn a_weight_holds_among_many_kinds() {
+    for (kinds, weight) in [(300, 4), (300, 100), (128, 20)] {
+        let mut scheduler = backlogs(kinds, 1, weight);
+        let round_length = kinds - 1 + weight as usize;
+        let served: Vec<Lane> = (0..2 * round_length)
+            .flat_map(|_| claim(&mut scheduler, 1, unlimited))
+            .collect();
+
+        for lane in &scheduler.all_lanes {
+            let share = served.iter().filter(|other| *other == lane).count();
+            let is_weighted = lane.kind.as_str() == "k0";
+            let expected = if is_weighted { 2 * weight as usize } else { 2 };
+            assert_eq!(share, expected, "{lane:?} of {kinds} with weight {weight}");
+        }
+    }
+}
+
+#[test]
+fn held_back_kinds_dont_take_the_places_of_the_least_served() {
+    let max_jobs = |kind: &Name| kind.as_str().ends_with('9').then_some(0);
+    let mut scheduler = backlogs(300, 1, 20);
+
+    let round_length = 269 + 20;
+    let served: Vec<Lane> = (0..2 * round_length)
+        .flat_map(|_| claim(&mut scheduler, 1, max_jobs))
         .collect();
 
-    for lane in &scheduler.all_lanes {
-        let share = served.iter().filter(|other| *other == lane).count();
-        let weight = if lane.kind.as_str() == "k0" { 4 } else { 1 };
-        let expected = 9 * weight..=11 * weight;
-        assert!(expected.contains(&share), "{lane:?} got {share}");
-    }
+    let weighted = served.iter().filter(|lane| lane.kind.as_str() == "k0");
+    assert_eq!(weighted.count(), 40);
 }
 
 /// Makes claims until one names `kind`, which delivers `count` jobs in it because they have a high priority.
