@@ -10,8 +10,8 @@
 //! - It lists first those that have *delivered* the fewest jobs for their weights, and then those that
 //!   have done so least recently. So small claims starve none.
 //!
-//! If kinds have weights, a claim also names a few that come first in the second order. Otherwise a kind
-//! with a large weight would be named too rarely to get its share.
+//! If kinds have weights, a few places of each claim go to the *least served* kinds: those that have
+//! delivered the fewest jobs for their weights. Otherwise a kind with a large weight would be named too rarely.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -89,20 +89,6 @@ impl SelectedKind<'_> {
     }
 }
 
-/// Moves the least served kinds to the front, up to the `count`th that may start. Returns the other kinds.
-fn put_least_served_first<'a, 'k>(
-    kinds: &'a mut [(&'k Name, &'k mut KindLanes)],
-    count: usize,
-    may_start: impl Fn(&Name) -> bool,
-) -> &'a mut [(&'k Name, &'k mut KindLanes)] {
-    kinds.sort_by(|(_, a), (_, b)| a.compare_turns(b));
-
-    let startable_positions = (0..kinds.len()).filter(|position| may_start(kinds[*position].0));
-    let last_position = startable_positions.take(count).last();
-    let front_length = last_position.map_or(0, |position| position + 1);
-    &mut kinds[front_length..]
-}
-
 /// Fills a claim that has one queue of each kind. Each round adds another queue of each kind that has one left.
 fn add_further_queues(kinds: &mut [SelectedKind<'_>], max_lanes: usize) {
     let mut room = max_lanes - kinds.len();
@@ -149,13 +135,17 @@ impl LaneScheduler {
             .filter(|(_, kind)| kind.is_claimable())
             .collect();
 
-        let rotating = if self.has_weights {
+        let mut rotation_start = 0;
+        if self.has_weights {
+            candidates.sort_by(|(_, a), (_, b)| a.compare_turns(b));
+
+            // Kinds that may not start take no place.
             let places = max_lanes / PLACES_PER_LEAST_SERVED;
-            put_least_served_first(&mut candidates, places, |name| max_jobs(name) != Some(0))
-        } else {
-            &mut candidates[..]
-        };
-        rotating.sort_by_key(|(_, kind)| kind.turns.offered);
+            let may_start = |index: &usize| max_jobs(candidates[*index].0) != Some(0);
+            let least_served = (0..candidates.len()).filter(may_start).take(places);
+            rotation_start = least_served.last().map_or(0, |index| index + 1);
+        }
+        candidates[rotation_start..].sort_by_key(|(_, kind)| kind.turns.offered);
 
         let mut selected_kinds = Vec::new();
         for (name, kind) in candidates {
