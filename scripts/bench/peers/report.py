@@ -127,8 +127,8 @@ GOALS: dict[tuple[str, str], Goal] = {
     ("steps_rust_per_second", "dbos"): Goal(plain=None, package=6, target=15),
     ("steps_python_per_second", "dbos"): Goal(plain=None, package=3.5, target=5),
     ("steps_parked_per_second", NONE_PARKED): Goal(plain=None, package=0.85, target=1),
-    ("run_per_second", "bee-queue"): Goal(plain=None, package=1.65, target=2),
-    ("run_per_second", "apalis-redis"): Goal(plain=None, package=1, target=1.2),
+    ("run_per_second", "bee-queue"): Goal(plain=1.15, package=1.65, target=2),
+    ("run_per_second", "apalis-redis"): Goal(plain=0.9, package=1, target=1.2),
     ("redis8_due_per_second", "chasquimq"): Goal(plain=0.85, package=None, target=1),
     ("redis8_delayed_per_second", "chasquimq"): Goal(plain=2.3, package=None, target=1),
 }
