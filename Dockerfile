@@ -1,7 +1,7 @@
 # A runner with its store and its handlers in one volume: docs/operate/deploy.md has the line that starts it.
 
 # The engines for JavaScript and Python, as WebAssembly.
-FROM node:20-bookworm-slim AS engines
+FROM node:24-bookworm-slim AS engines
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3 python3-venv
 WORKDIR /src
 COPY wit wit

@@ -117,7 +117,7 @@ package-tools: toolchain
 ##@ Long tests
 
 FULL_AREAS = $(filter-out full-all,$(shell sed -n 's/^\(full-[a-z-]*\):.*/\1/p' Makefile))
-TESTS = faults cluster mutants mutants-crossings mutants-rust soak soak-handlers fuzz crates newest-servers live-upgrade $(FULL_AREAS) bench-cost
+TESTS = faults cluster mutants mutants-crossings mutants-rust soak soak-handlers fuzz crates newest-servers live-upgrade service $(FULL_AREAS) bench-cost
 
 long-tests: setup guests ## each test and area of this group, and PART=cost, with a table of the results (some three hours): TESTS="fuzz full-keys"
 	@scripts/test/long-tests.sh $(TESTS)
@@ -146,6 +146,10 @@ newest-servers: setup ## the suite of the stores on the newest Redis and the new
 live-upgrade: setup ## a fleet of the last release, upgraded runner by runner under load: BEFORE=its binary, beside its directory guests (two minutes after the builds)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@before=$$(scripts/bench/earlier.sh "$(or $(BEFORE),release)") && scripts/test/live_upgrade.py "$$before" "$(or $(HOURHAND_BIN),target/release/hourhand)"
+
+service: setup guests ## the package under the real systemd, by the manual's commands, and the image's last stage; needs root: BEFORE as above (five minutes after the builds)
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
+	@scripts/test/service.sh "$(or $(HOURHAND_BIN),target/release/hourhand)" "$(BEFORE)"
 
 mutants: setup guests ## deliberate faults in the stores: the conformance suite must notice each (some three minutes)
 	python3 tests/mutants/run.py

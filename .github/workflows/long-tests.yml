@@ -10,9 +10,12 @@ permissions:
   contents: read
 
 jobs:
+  advisories:
+    uses: ./.github/workflows/advisories.yml
+
   long-tests:
     runs-on: ubuntu-24.04
-    # Tests wait for orphans to end, which needs an init process. Those of a full disk mount one.
+    # Tests wait for orphans to end, which needs an init process. Those of a full disk mount one, and another boots systemd.
     container:
       image: rust:1.95-bookworm
       options: --init --shm-size 2g --privileged
@@ -28,9 +31,9 @@ jobs:
       # Debian 12 has Node.js 18.
       - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 24
       # For the newest Redis and Valkey.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: make long-tests

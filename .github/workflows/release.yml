@@ -1,4 +1,4 @@
-# A tag vVERSION runs the tests, builds and tries the packages for both architectures, and publishes them as a release.
+# A tag vVERSION runs the tests, checks the advisories, builds and tries the packages for both architectures, and publishes them as a release.
 name: release
 
 on:
@@ -13,8 +13,13 @@ jobs:
     permissions:
       contents: read
 
+  advisories:
+    uses: ./.github/workflows/advisories.yml
+    permissions:
+      contents: read
+
   package:
-    needs: test
+    needs: [test, advisories]
     runs-on: ubuntu-24.04
     # Binaries that are built on Debian 12 also run on Ubuntu 22.04.
     container: rust:1.95-bookworm
@@ -34,7 +39,7 @@ jobs:
       # Debian 12 has Node.js 18, which is too old for the JavaScript SDK.
       - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 24
       - run: make package try-package ARCH=amd64
       - run: make package try-package ARCH=arm64
       - uses: actions/upload-artifact@v6

@@ -37,7 +37,7 @@ jobs:
           persist-credentials: false
       # The checkout belongs to another user than the container's.
       - run: git config --global --add safe.directory "$PWD"
-      # Debian 12 has Node.js 18.
+      # The oldest that the SDK supports. The weekly tests and the packages use a current one.
       - uses: actions/setup-node@v6
         with:
           node-version: 20

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
@@ -12,10 +13,12 @@ use hourhand_commands::binary::compile_in_child_processes;
 use hourhand_commands::context::{CommandContext, print_store_origin};
 use hourhand_commands::jobs::job::JobCommand;
 use hourhand_commands::print::output::{print_clap_message, print_error};
+use hourhand_commands::service::{self, RootFileAccess};
 use hourhand_config::{LogFormat, LogSettings};
 use hourhand_sandbox as sandbox;
 use hourhand_telemetry::logging;
 use hourhand_tools::dev;
+use hourhand_tools::handler::HandlerCommand;
 
 use self::commands::{CliCommand, run_command};
 
@@ -62,6 +65,9 @@ struct GlobalArgs {
     /// Settings file [default: hourhand.toml in the working directory, if it exists]
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<String>,
+    /// Use the settings and directories of the systemd service on this machine. Root also becomes the service's user
+    #[arg(long, global = true)]
+    service: bool,
 }
 
 /// Runs the command of this process.
@@ -108,8 +114,13 @@ pub fn main() -> std::process::ExitCode {
 /// Runs the command. The command's own error takes precedence over an error in writing its output.
 fn run_with_logging(cli: &CliArgs) -> Result<ExitCode, ActionError> {
     let common = &cli.common;
-    let mut context =
-        CommandContext::new(cli.settings.clone(), common.config.as_deref(), common.json)?;
+    let settings_dir = adopt_service_if_asked(cli)?;
+    let mut context = CommandContext::new(
+        cli.settings.clone(),
+        common.config.as_deref(),
+        settings_dir.as_deref(),
+        common.json,
+    )?;
 
     let (level, format) = cli.log_defaults();
     let log = LogSettings::resolve(&context.layers, level, format)
@@ -141,6 +152,31 @@ fn run_with_logging(cli: &CliArgs) -> Result<ExitCode, ActionError> {
     Ok(code)
 }
 
+/// Applies `--service`, and returns the directory of the service's settings file.
+fn adopt_service_if_asked(cli: &CliArgs) -> Result<Option<PathBuf>, ActionError> {
+    if !cli.common.service {
+        return Ok(None);
+    }
+
+    let access = match &cli.command {
+        // Pins are in the handlers directory, which a deploy may have given to another user.
+        CliCommand::Handler(
+            HandlerCommand::Rollback { .. }
+            | HandlerCommand::Pin { .. }
+            | HandlerCommand::Unpin { .. },
+        ) => RootFileAccess::ReadAndWrite,
+        // These commands must fail on the same files as the service.
+        CliCommand::Run { .. }
+        | CliCommand::Doctor(_)
+        | CliCommand::Handler(HandlerCommand::List) => RootFileAccess::None,
+        // Root's own files can be input, such as a payload or a directory to deploy.
+        _ => RootFileAccess::Read,
+    };
+
+    // SAFETY: the first further thread starts with the log, after this call.
+    unsafe { service::adopt(access) }.map(Some)
+}
+
 /// An `outbox` command works without the store, so it waits only this long to record its event.
 const OUTBOX_EVENT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -152,10 +188,11 @@ fn run_and_record_events(
     let (result, changes) = actions::run_and_collect(|| run_command(cli, context));
 
     // Applications cancel and reschedule jobs routinely, so these don't count as operator actions.
-    let is_application_command = matches!(
-        cli.command,
-        CliCommand::Job(JobCommand::Cancel(_) | JobCommand::Reschedule { .. })
-    );
+    let is_application_command = match &cli.command {
+        CliCommand::Job(JobCommand::Cancel(selection)) => !selection.all,
+        CliCommand::Job(JobCommand::Reschedule { .. }) => true,
+        _ => false,
+    };
     if changes.is_empty() || is_application_command {
         return result;
     }

@@ -6,6 +6,7 @@
 #   setup.sh profile what the build needs, and the servers and the tool of profiled.sh
 #   setup.sh tests   what the build needs, and rustfmt, clippy and Redis for make test
 #   setup.sh further that, and the databases, the toolchains and the browser of make test-all
+#   setup.sh service what the build needs, and the tools that boot a system and build an image
 #   setup.sh peers   the same, for make bench-peers
 set -eu
 
@@ -84,6 +85,13 @@ for_profile() {
     [ -n "$llvm_profdata" ] || rustup component add llvm-tools || missing="$missing llvm-$llvm_version"
 }
 
+for_service() {
+    has_server debootstrap || missing="$missing debootstrap"
+    want systemd-nspawn systemd-container
+    want buildah buildah
+    want pgrep procps
+}
+
 for_tests() {
     # A toolchain of the minimal profile has neither.
     for component in rustfmt clippy; do
@@ -123,10 +131,10 @@ for_further() {
 
 case ${1:-} in
 build) ;;
-demo | package | profile | tests | further) "for_$1" ;;
+demo | package | profile | service | tests | further) "for_$1" ;;
 peers) for_further ;;
 *)
-    echo "usage: scripts/build/setup.sh build|demo|package|profile|tests|further|peers" >&2
+    echo "usage: scripts/build/setup.sh build|demo|package|profile|service|tests|further|peers" >&2
     exit 2
     ;;
 esac

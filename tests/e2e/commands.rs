@@ -3,6 +3,7 @@
 pub(crate) mod bench;
 mod causes;
 pub(crate) mod cli;
+mod cli_filters;
 pub(crate) mod cli_input;
 pub(crate) mod cli_jobs;
 pub(crate) mod copying;

@@ -105,7 +105,10 @@ const EVERYDAY_COMMANDS: [EverydayCommandHelp; 18] = [
     EverydayCommandHelp {
         path: "handler rollback",
         shown: &["to", "handlers", "cache-dir"],
-        examples: &["handler rollback pay_timeout"],
+        examples: &[
+            "handler rollback pay_timeout",
+            "--service handler rollback pay_timeout",
+        ],
     },
     EverydayCommandHelp {
         path: "dev",
@@ -140,7 +143,7 @@ const EVERYDAY_COMMANDS: [EverydayCommandHelp; 18] = [
     },
     EverydayCommandHelp {
         path: "job list",
-        shown: &["kind", "state", "retrying", "limit"],
+        shown: &["kind", "state", "meta", "retrying", "limit"],
         examples: &["job list --kind pay_timeout --state scheduled"],
     },
     EverydayCommandHelp {
@@ -155,13 +158,19 @@ const EVERYDAY_COMMANDS: [EverydayCommandHelp; 18] = [
     },
     EverydayCommandHelp {
         path: "job cancel",
-        shown: &["queue"],
-        examples: &["job cancel order-7"],
+        shown: &["queue", "all", "kind", "meta", "dry-run"],
+        examples: &[
+            "job cancel order-7",
+            "job cancel --all --meta customer=42 --dry-run",
+        ],
     },
     EverydayCommandHelp {
         path: "job retry",
-        shown: &["queue"],
-        examples: &["job retry order-7"],
+        shown: &["queue", "all", "state", "kind", "dry-run"],
+        examples: &[
+            "job retry order-7",
+            "job retry --all --state dead --kind pay_timeout",
+        ],
     },
     EverydayCommandHelp {
         path: "stats",

@@ -84,6 +84,7 @@ fn without_a_runner_the_doctor_runs_its_own_job_and_leaves_nothing(on: StoreKind
         );
         assert_eq!(here.all_jobs(&[]), [] as [Value; 0]);
         assert_eq!(here.json(&["runner", "list"])["items"], json!([]));
+        assert_eq!(here.json(&["stats"])["queues"], json!([]));
         queues.push(here.json(&["queue", "list"])["items"].clone());
         assert_eq!(queues[round][0]["completed_total"], round + 1);
         assert_eq!(

@@ -10,6 +10,7 @@ mod backup;
 mod jobs;
 mod machine;
 mod manual;
+mod service;
 mod shards;
 mod upgrade;
 

@@ -348,6 +348,7 @@ macro_rules! conformance {
                 a_report_against_the_rules_is_refused;
             operate::queues:
                 a_paused_queue_is_left_alone
+                waiting_jobs_are_counted_by_the_minute_in_which_they_fall_due
                 pause_recalls_prefetched_jobs
                 purge_deletes_only_waiting_jobs
                 purge_deletes_suspected_poison_pills

@@ -12,6 +12,11 @@ use hourhand_config::{NAMESPACE_DEFAULT, SettingLayers, SpoolSettings, StoreSett
 use hourhand_store::{Store, StoreError};
 
 use super::print::output::{StdoutPrinter, print_note};
+use crate::service;
+
+/// The advice for a command that misses the store of the running service.
+const USE_SERVICE_FLAG: &str =
+    "`hourhand --service` reaches the store of the service that runs on this machine";
 
 /// The settings, the output and the machine of a command.
 pub struct CommandContext {
@@ -24,17 +29,18 @@ pub struct CommandContext {
 }
 
 impl CommandContext {
-    /// Reads flags, variables and file.
+    /// Reads flags, variables and file. `settings_dir` replaces the working directory as the place of that file.
     ///
     /// # Errors
     /// When the settings file or a variable cannot be read.
     pub fn new(
         flags: BTreeMap<&'static str, String>,
         config: Option<&str>,
+        settings_dir: Option<&Path>,
         json: bool,
     ) -> Result<Self, ActionError> {
-        let layers =
-            SettingLayers::new(flags, std::env::vars_os())?.with_file(config, Path::new(""))?;
+        let layers = SettingLayers::new(flags, std::env::vars_os())?;
+        let layers = layers.with_file(config, settings_dir.unwrap_or(Path::new("")))?;
         hourhand_util::private_dir::set_private_volumes(hourhand_config::resolve_private_volumes(
             &layers,
         )?);
@@ -61,10 +67,13 @@ impl CommandContext {
     pub fn open_store(&self) -> Result<Arc<dyn Store>, ActionError> {
         let settings = StoreSettings::resolve(&self.layers)?;
         if let Some(file) = settings.missing_file() {
-            return Err(ActionError::from(StoreError::Unreachable(format!(
-                "{}: no such file: --store names another store, and `hourhand run` or the first job creates this one",
-                file.display()
-            ))));
+            let advice = if service::runs_with_other_settings() {
+                USE_SERVICE_FLAG
+            } else {
+                "--store names another store, and `hourhand run` or the first job creates this one"
+            };
+            let message = format!("{}: no such file: {advice}", file.display());
+            return Err(StoreError::Unreachable(message).into());
         }
 
         Ok(setup::open_store(&settings)?)
@@ -75,8 +84,22 @@ impl CommandContext {
     /// # Errors
     /// When the settings are wrong, or the store cannot be opened.
     pub fn open_or_create_store(&self) -> Result<Arc<dyn Store>, ActionError> {
-        open_or_create(&StoreSettings::resolve(&self.layers)?)
+        let settings = StoreSettings::resolve(&self.layers)?;
+        let warning = second_store_warning(&settings);
+
+        let store = open_or_create(&settings)?;
+        if let Some(warning) = warning {
+            print_note(&format!("warning: {warning}"));
+        }
+        Ok(store)
     }
+}
+
+/// The warning if opening this store would create a second one next to that of the running service.
+pub(crate) fn second_store_warning(settings: &StoreSettings) -> Option<String> {
+    let is_second = settings.missing_file().is_some() && service::runs_with_other_settings();
+    is_second
+        .then(|| format!("the service doesn't run the jobs of this new store: {USE_SERVICE_FLAG}"))
 }
 
 /// Opens a store. Creates the file of an embedded store if it is missing, with a note on stderr.

@@ -9,5 +9,6 @@ pub mod local;
 pub mod no_op;
 pub mod print;
 pub mod runners;
+pub mod service;
 pub mod stop;
 pub mod stores;

@@ -3,5 +3,6 @@
 pub mod confirm;
 pub mod output;
 pub(crate) mod problems;
+pub(crate) mod progress;
 pub mod show;
 pub mod table;

@@ -156,9 +156,10 @@ impl SettingLayers {
         without_file.with_file(self.explicit_path.as_deref(), &self.working_dir)
     }
 
-    /// Whether a settings file is named, or lies in the working directory.
+    /// Whether a settings file or its directory is named, or the file lies in the working directory.
     pub fn has_file(&self) -> bool {
-        self.explicit_path.is_some() || self.working_dir.join(FILE_DEFAULT).exists()
+        let is_named = self.explicit_path.is_some() || self.working_dir != Path::new("");
+        is_named || Path::new(FILE_DEFAULT).exists()
     }
 
     /// The keys that differ between the two, and `ceiling` if that table does.

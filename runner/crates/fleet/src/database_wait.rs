@@ -45,7 +45,7 @@ pub struct KindsWaitingForDatabase {
     /// The kinds that wait.
     #[schemars(with = "Vec<schema::NameSchema>")]
     pub kinds: Vec<Name>,
-    /// The cause, and what to do.
+    /// The cause.
     pub message: String,
 }
 

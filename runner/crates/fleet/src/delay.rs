@@ -43,6 +43,8 @@ spelled! {
         Failing = "failing",
         /// Jobs keep retrying, or wait long for a retry.
         Retrying = "retrying",
+        /// Jobs keep snoozing.
+        Snoozing = "snoozing",
         /// It is too late to start the jobs.
         Expired = "expired",
         /// Its runners complete jobs, but too few.

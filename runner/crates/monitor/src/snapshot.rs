@@ -1,8 +1,11 @@
 //! The state of a fleet at one moment, which is the whole input of a verdict.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::operate::dead::{error_group, headline};
+use hourhand_core::job::JobView;
 use hourhand_core::names::Name;
 use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::events::FleetEventRecord;
@@ -13,12 +16,16 @@ use hourhand_store::store_view::{LastHourCounts, StoreStatsSnapshot};
 use hourhand_store::{
     ConcurrencyKeyStatus, DoctorFinding, Lane, QueueCounts, StoreError, WaitingJobCountsByLane,
 };
+use hourhand_util::problems::truncate_middle;
 
+mod dead_letters;
 pub(crate) mod reader;
 pub mod retries;
 mod retry_search;
+pub(crate) mod snoozes;
 
 use retries::RetryingJobs;
+use snoozes::SnoozingJobs;
 
 pub(crate) struct FleetSnapshot {
     pub reading: Arc<StoreStatsSnapshot>,
@@ -31,6 +38,9 @@ pub(crate) struct FleetSnapshot {
     pub events: Vec<FleetEventRecord>,
     pub skipping_schedules: Vec<ScheduleBlockedByOverlap>,
     pub retries: Arc<RetryingJobs>,
+    pub snoozes: Arc<Vec<SnoozingJobs>>,
+    /// The errors of each kind's newest dead letters.
+    pub dead_letter_errors: BTreeMap<Name, Vec<JobErrorSample>>,
     /// The schedules that will fire again. They are read only if a lane has no runner.
     pub schedules: Vec<(Name, Lane)>,
     /// The doctor's quick checks of the store.
@@ -48,6 +58,24 @@ pub(crate) struct UnreadableSnapshotPart {
     pub error: StoreError,
     /// The causes that can't be judged without it.
     pub causes: &'static [ProblemCause],
+}
+
+/// The last error of one job.
+#[derive(Debug, Clone)]
+pub(crate) struct JobErrorSample {
+    /// The error with ids and numbers as `#`.
+    pub group: String,
+    pub first_line: String,
+}
+
+impl JobErrorSample {
+    fn new(view: &JobView) -> Self {
+        let message = view.error.as_ref().map_or("", |error| &error.message);
+        Self {
+            group: error_group(view),
+            first_line: truncate_middle(headline(message)),
+        }
+    }
 }
 
 impl FleetSnapshot {

@@ -22,8 +22,9 @@ use hourhand_store::{
     RunnerInfo, SessionId, SessionSnapshot,
 };
 
-use crate::snapshot::FleetSnapshot;
 use crate::snapshot::retries::RetryingJob;
+use crate::snapshot::snoozes::SnoozingJobs;
+use crate::snapshot::{FleetSnapshot, JobErrorSample};
 use crate::verdict::{FleetHealthVerdict, FleetProblem, judge};
 
 /// The module that runners serve.
@@ -38,6 +39,13 @@ pub(crate) fn lane(kind: &str) -> Lane {
     Lane {
         queue: name("q"),
         kind: name(kind),
+    }
+}
+
+pub(crate) fn error_sample(text: &str) -> JobErrorSample {
+    JobErrorSample {
+        group: text.to_owned(),
+        first_line: text.to_owned(),
     }
 }
 
@@ -82,6 +90,8 @@ impl TestSnapshotBuilder {
             events: Vec::new(),
             skipping_schedules: Vec::new(),
             retries: Arc::default(),
+            snoozes: Arc::default(),
+            dead_letter_errors: Default::default(),
             schedules: Vec::new(),
             findings: Vec::new(),
             enqueue_error: None,
@@ -271,6 +281,17 @@ impl TestSnapshotBuilder {
         )
     }
 
+    pub(crate) fn snoozing(self, jobs: u64, for_ms: u64) -> Self {
+        let snoozing = SnoozingJobs {
+            kind: name("k"),
+            jobs,
+            is_partial: false,
+            oldest: JobId::new("first").unwrap(),
+            since_ms: NOW - for_ms,
+        };
+        self.with(|snapshot| snapshot.snoozes = Arc::new(vec![snoozing]))
+    }
+
     /// A job that failed 20 s ago, and runs again in an hour.
     pub(crate) fn long_retry(self, change: impl FnOnce(&mut RetryingJob)) -> Self {
         let mut retry = RetryingJob {
@@ -282,11 +303,9 @@ impl TestSnapshotBuilder {
             has_ordering_key: false,
             first_failure_ms: NOW - 20_000,
             due_ms: NOW + 3_600_000,
-            error: "status 500".to_owned(),
-            error_group: String::new(),
+            error: error_sample("status 500"),
         };
         change(&mut retry);
-        retry.error_group.clone_from(&retry.error);
         self.with(|snapshot| {
             Arc::get_mut(&mut snapshot.retries)
                 .unwrap()

@@ -13,6 +13,7 @@ use hourhand_core::cpu_usage::CpuUsageByStart;
 use hourhand_core::job::{DueTime, JobView};
 use hourhand_core::names::{JobId, Name};
 
+use self::counts::DueJobsByMinute;
 use crate::{
     BacklogsByLane, BatchQuery, BatchSnapshot, DeleteBatchOutcome, InspectJobKeys, JobAmendment,
     JobChange, JobChangeOutcome, JobListQuery, JobRanOrRequeuedFlags, JobRef, NamespaceCounts,
@@ -259,6 +260,17 @@ pub trait CountJobs: Send + Sync {
             backlogs,
             waiting: Default::default(),
         })
+    }
+
+    /// The waiting jobs of all queues that fall due in the hour after this timestamp; `None` from a
+    /// custom store. Only product code calls this method.
+    #[doc(hidden)]
+    async fn count_due_by_minute(
+        &self,
+        after_ms: u64,
+    ) -> Result<Option<DueJobsByMinute>, StoreError> {
+        let _ = after_ms;
+        Ok(None)
     }
 
     /// Fails if the store would refuse any enqueue now, as a full one does. Writes nothing.

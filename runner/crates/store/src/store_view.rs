@@ -10,9 +10,10 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic};
 use tokio::sync::Mutex;
 
+use crate::operate::counts::{DueJobsByMinute, SMOKE_QUEUE};
 use crate::{
-    BacklogsByLane, KindMinuteCounts, NamespaceCounts, OperatorStore, QueueSelection,
-    RegisteredSessions, ReportsBySession, SessionSnapshot, Store, StoreError,
+    BacklogsByLane, KindMinuteCounts, LISTED_MAX, NamespaceCounts, OperatorStore, QueueCounts,
+    QueueSelection, RegisteredSessions, ReportsBySession, SessionSnapshot, Store, StoreError,
     WaitingJobCountsByLane,
 };
 
@@ -22,6 +23,11 @@ const MIN_READ_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_READ_INTERVAL: Duration = Duration::from_secs(20);
 /// The interval is this multiple of a reading's duration, so reading takes a hundredth of the time.
 const INTERVAL_FACTOR: u32 = 100;
+
+/// The longest time between two counts of the jobs that fall due.
+const MAX_DUE_INTERVAL: Duration = Duration::from_secs(60);
+/// A page waits no longer for that count.
+const DUE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Minutes of an hour of charts, with the current one.
 const MINUTES_PER_HOUR: u64 = 60;
@@ -74,11 +80,18 @@ struct LastHourCache {
     last_success: Arc<LastHourCounts>,
 }
 
+/// The last count of the jobs that fall due, with its expiry.
+struct CachedDueJobs {
+    expires_at: Monotonic,
+    jobs: Option<DueJobsByMinute>,
+}
+
 /// Caches a store's counts and runners for several viewers.
 pub struct StoreStatsCache {
     store: Arc<dyn Store>,
     snapshot_cache: Mutex<Option<CachedStoreRead<StoreStatsWithLanes>>>,
     hour_cache: Mutex<LastHourCache>,
+    due_cache: Mutex<Option<CachedDueJobs>>,
 }
 
 impl StoreStatsCache {
@@ -88,6 +101,7 @@ impl StoreStatsCache {
             store,
             snapshot_cache: Mutex::default(),
             hour_cache: Mutex::default(),
+            due_cache: Mutex::default(),
         }
     }
 
@@ -162,6 +176,39 @@ impl StoreStatsCache {
         result
     }
 
+    /// The jobs that fall due in the next hour; `None` if the store fails, is slow, or has too many
+    /// lanes to count them.
+    pub async fn next_hour(&self) -> Option<DueJobsByMinute> {
+        let mut cache = self.due_cache.lock().await;
+        if let Some(cached) = &*cache
+            && monotonic() < cached.expires_at
+        {
+            return cached.jobs;
+        }
+
+        let began = monotonic();
+        let counted = tokio::time::timeout(DUE_TIMEOUT, self.read_next_hour()).await;
+        let jobs = counted.ok().flatten();
+
+        let took = monotonic().saturating_duration_since(began);
+        let interval = (took * INTERVAL_FACTOR).clamp(MIN_READ_INTERVAL, MAX_DUE_INTERVAL);
+        *cache = Some(CachedDueJobs {
+            expires_at: monotonic() + interval,
+            jobs,
+        });
+        jobs
+    }
+
+    async fn read_next_hour(&self) -> Option<DueJobsByMinute> {
+        let reading = self.snapshot_with_lanes().await.ok()?;
+        if reading.waiting.0.len() as u64 > LISTED_MAX {
+            return None;
+        }
+
+        let now_ms = reading.snapshot.counts.now_ms;
+        self.store.count_due_by_minute(now_ms).await.ok()?
+    }
+
     /// Reads the minutes that may have changed since `cached`, and joins them with its older ones.
     async fn read_hour(&self, cached: &LastHourCounts) -> Result<LastHourCounts, StoreError> {
         let snapshot_minute = self.look().await?.counts.now_ms / 60_000;
@@ -196,7 +243,11 @@ async fn read_snapshot(
     began: Monotonic,
 ) -> Result<StoreStatsWithLanes, StoreError> {
     let RegisteredSessions { sessions, reports } = store.registered().await?;
-    let lanes = store.count_lanes(QueueSelection::Busy).await?;
+    let mut lanes = store.count_lanes(QueueSelection::Busy).await?;
+    lanes
+        .counts
+        .queues
+        .retain(|queue| !is_idle_smoke_queue(queue));
 
     let snapshot = StoreStatsSnapshot {
         counts: lanes.counts,
@@ -209,4 +260,10 @@ async fn read_snapshot(
         snapshot: Arc::new(snapshot),
         waiting: Arc::new(lanes.waiting),
     })
+}
+
+/// The doctor deletes its smoke job, but a store keeps every queue that ever had a job.
+fn is_idle_smoke_queue(counts: &QueueCounts) -> bool {
+    let jobs = counts.scheduled + counts.ready + counts.running + counts.dead;
+    counts.queue.as_str() == SMOKE_QUEUE && jobs == 0 && !counts.paused
 }

@@ -18,9 +18,19 @@ use tracing_subscriber::fmt::format::{Writer, debug_fn};
 use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
+mod journal;
 mod log_thread;
 
 pub use log_thread::{flush, write_last};
+
+/// `text` as it goes to stderr: for the journal, each line gets the priority of an error.
+pub fn with_error_priority(text: &str) -> String {
+    if journal::is_stderr() {
+        journal::with_priority(text, tracing::Level::ERROR)
+    } else {
+        text.to_owned()
+    }
+}
 
 /// Starts logging for this process. A second call changes nothing.
 pub fn start(settings: &LogSettings) {
@@ -40,6 +50,8 @@ fn start_with(settings: &LogSettings, writer: BoxMakeWriter) {
     let is_json_on_terminal = settings.format == LogFormat::Json && std::io::stderr().is_terminal();
     let writer = if is_json_on_terminal {
         BoxMakeWriter::new(TerminalSafeJsonWriter(writer))
+    } else if journal::is_stderr() {
+        BoxMakeWriter::new(journal::JournalWriter(writer))
     } else {
         writer
     };

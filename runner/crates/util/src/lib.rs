@@ -11,6 +11,7 @@ pub mod memory;
 pub mod phrases;
 pub mod private_dir;
 pub mod problems;
+pub mod process_user;
 pub mod schema;
 pub mod secret_source;
 pub mod terminal;

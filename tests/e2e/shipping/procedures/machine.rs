@@ -345,7 +345,7 @@ fn real_path() -> std::ffi::OsString {
     std::env::var_os("PATH").unwrap_or_default()
 }
 
-/// The owners for [`Machine::owners`]: ids without an account if the test can become them, else its own.
+/// The owners for [`Machine::owners`]: those of `nobody` and of no account if the test can become them, else its own.
 fn owners(root: &Path) -> [String; 3] {
     fs::set_permissions(root, std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("a mode");
     let own = fs::metadata(root)
@@ -355,16 +355,16 @@ fn owners(root: &Path) -> [String; 3] {
     probe
         .args([
             "--reuid",
-            "61001",
+            "65534",
             "--regid",
-            "61001",
+            "65534",
             "--clear-groups",
             "test",
             "-x",
         ])
         .arg(root);
     if probe.output().is_ok_and(|output| output.status.success()) {
-        return [own, "61001:61001".to_owned(), "61002:61002".to_owned()];
+        return [own, "65534:65534".to_owned(), "61002:61002".to_owned()];
     }
     not_tried("the procedures ran with one user for all files and services: other users need root");
     [own.clone(), own.clone(), own]

@@ -259,6 +259,7 @@ fn own() -> Vec<Situation> {
         row(Busy, "a few expired jobs", &[Handler("ping", ""), Jobs(5, r#"{"kind":"ping","expires_in":"1ms"}"#)],
             [problem("waiting expired ping", 5, Silent)]),
         row(Busy, "a job that keeps snoozing",
-            &[File("faults.toml", "kinds = ['snooze']"), Module("faults"), Jobs(1, r#"{"kind":"snooze","payload":{"ms":1000}}"#)], []),
+            &[File("faults.toml", "kinds = ['snooze']"), Module("faults"), Jobs(1, r#"{"kind":"snooze","payload":{"ms":1000}}"#)],
+            [problem("waiting snoozing snooze", 1, Silent)]),
     ]
 }

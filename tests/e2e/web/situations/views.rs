@@ -171,9 +171,22 @@ pub fn of_html(html: &str) -> Vec<Shown> {
     let shown: Vec<Shown> = html.match_indices("data-state=").map(shown).collect();
     let is_well = shown
         .iter()
-        .all(|one| one.state == "waiting" && one.cause != "expired");
+        .all(|one| one.state == "waiting" && one.cause != "expired" && !has_waited_a_minute(one));
     assert_eq!(html.contains("All on time"), is_well, "{html}");
     shown
+}
+
+/// Whether the sentence of a problem that waits on purpose has an age of 60 s or more.
+fn has_waited_a_minute(problem: &Shown) -> bool {
+    let Facts::Text(text) = &problem.facts else {
+        return false;
+    };
+    let Some((_, age)) = text.split_once(", for ") else {
+        return false;
+    };
+
+    let words = Vec::from_iter(age.split_whitespace().take(2));
+    words[1] != "s" || words[0].parse::<u64>().expect("seconds") >= 60
 }
 
 /// The series of a metric, each with its labels.

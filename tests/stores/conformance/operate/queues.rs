@@ -1,7 +1,7 @@
 //! An operator's verbs on whole queues.
 
 use hourhand_core::compat::outcome::Outcome;
-use hourhand_core::job::{DueTime, JobState, NewJob};
+use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
 use hourhand_store::EnqueueDisposition;
 use hourhand_store::compat::Settlement;
 
@@ -219,4 +219,40 @@ pub async fn purge_deletes_suspected_poison_pills<B: Fixture>(fixture: B) {
 
     store.purge(&name("a")).await.expect("purged");
     assert_eq!(store.find(None, &suspect).await, Ok(vec![]));
+}
+
+pub async fn waiting_jobs_are_counted_by_the_minute_in_which_they_fall_due<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let after_ms = store.counts().await.expect("counts").now_ms + 600_000;
+    let due = |kind, ms| NewJob {
+        due: DueTime::At(after_ms + ms),
+        ..job(kind)
+    };
+
+    let urgent = NewJob {
+        priority: Priority::High,
+        ..due("a", 60_000)
+    };
+    let with_key = NewJob {
+        meta: vec![("hourhand.ordering_key".to_owned(), "k".to_owned())],
+        ..due("a", 60_001)
+    };
+    let within = [
+        due("a", 1),
+        due("b", 1),
+        urgent,
+        with_key,
+        due("b", 3_600_000),
+    ];
+    enqueue_all(store, &within).await;
+    enqueue_all(store, &[job("a"), due("a", 0), due("a", 3_600_001)]).await;
+
+    let mut expected = [0; 60];
+    expected[0] = 3;
+    expected[1] = 1;
+    expected[59] = 1;
+    assert_eq!(
+        store.count_due_by_minute(after_ms).await,
+        Ok(Some(expected))
+    );
 }

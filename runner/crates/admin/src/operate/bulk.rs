@@ -2,6 +2,7 @@
 
 use std::borrow::Borrow;
 use std::cmp::Reverse;
+use std::collections::HashSet;
 use std::mem::take;
 use std::str::FromStr;
 use std::time::Duration;
@@ -19,12 +20,14 @@ use self::order::{
     ListedJobWithSortKey, change_in_one_call, count_safe_to_retry, drop_past_deadline,
     drop_superseded, split_into_store_calls,
 };
+use self::selection::BulkSelection;
 use super::act::requeues;
 use super::exit::ActionError;
 use super::search::JobSearchFilter;
 use super::{actions, removal};
 
 pub mod order;
+pub mod selection;
 
 /// How many jobs that [held their keys](ListedJobWithSortKey::held_key) a retry keeps in memory.
 const KEY_HOLDERS_MAX: usize = 100_000;
@@ -253,6 +256,42 @@ pub async fn change_all(
         changer.change_in_list_order().await
     };
     (changer.counts, result)
+}
+
+/// Counts the jobs that [`change_all`] would change or leave out, and changes none. `on_page` gets the jobs of each
+/// page that would change.
+pub async fn preview_all(
+    store: &dyn OperatorStore,
+    selection: &BulkSelection,
+    filter: &JobSearchFilter,
+    mut on_page: impl FnMut(&[&JobView]),
+) -> Result<BulkChangeCounts, StoreError> {
+    let mut counts = BulkChangeCounts::default();
+    let mut query = JobListQuery {
+        limit: BATCH_MAX,
+        ..selection.query.clone()
+    };
+
+    loop {
+        let page = filter
+            .list(store, &query, |view| selection.matched_at_cutoff(view))
+            .await?;
+        let listed = Vec::from_iter(page.items.iter().map(ListedJobWithSortKey::from));
+
+        let mut jobs = Vec::from_iter(&listed);
+        counts.superseded += drop_superseded(&mut jobs, selection.change);
+        counts.expired += drop_past_deadline(store, &mut jobs, selection.change).await?;
+        counts.done += jobs.len() as u64;
+
+        let remaining = HashSet::<_>::from_iter(jobs.iter().map(|it| (&it.job.queue, &it.job.id)));
+        let would_change = |view: &&JobView| remaining.contains(&(&view.job.queue, &view.job.id));
+        on_page(&Vec::from_iter(page.items.iter().filter(would_change)));
+
+        query.cursor = page.cursor;
+        if query.cursor.is_none() {
+            return Ok(counts);
+        }
+    }
 }
 
 /// Whether jobs may have changed since they were listed.

@@ -33,6 +33,8 @@ pub struct JobSearchFilter {
     pub texts: Vec<String>,
     /// Whether the text may not be searched in payloads.
     pub without_payloads: bool,
+    /// The keys and values that its metadata must all have.
+    pub meta: Vec<(String, String)>,
     /// The group of its error, as [`error_group`] names it.
     pub error_group: Option<String>,
     /// The stored name of the batch that it belongs to, or waits for.
@@ -54,6 +56,7 @@ impl Default for JobSearchFilter {
         Self {
             texts: Vec::new(),
             without_payloads: false,
+            meta: Vec::new(),
             error_group: None,
             batch: None,
             runner: None,
@@ -131,6 +134,7 @@ impl JobSearchFilter {
     /// Whether about every job that the store returns matches.
     pub fn matches_most_jobs(&self) -> bool {
         self.texts.is_empty()
+            && self.meta.is_empty()
             && self.error_group.is_none()
             && self.batch.is_none()
             && !self.names_a_runner()
@@ -168,8 +172,10 @@ impl JobSearchFilter {
     /// Whether a job meets all criteria except the batch.
     pub fn matches(&self, view: &JobView) -> bool {
         let mut failures = view.history.iter().filter(|event| event.reason.is_some());
+        let has_meta = |wanted| view.job.shown_meta().any(|pair| pair == wanted);
 
         self.matches_text(&view.job)
+            && self.meta.iter().all(has_meta)
             && (self.runner.is_none() || view.runner == self.runner)
             && (self.failed_on.is_none() || failures.any(|event| event.runner == self.failed_on))
             && (!self.retrying || is_retrying(view))
@@ -373,6 +379,26 @@ mod tests {
         assert!(job.meta.iter().all(|(key, value)| has(key) && has(value)));
         assert!(has(&String::from_utf8_lossy(&job.payload)[1..]));
         assert!(!has("nowhere") && !has(&"x".repeat(5_000)));
+    }
+
+    #[test]
+    fn every_pair_of_metadata_must_match_exactly() {
+        let pairs = |pairs: &[(&str, &str)]| {
+            Vec::from_iter(pairs.iter().map(|&(key, value)| (key.into(), value.into())))
+        };
+        let mut view = dead_job();
+        view.job.meta = pairs(&[("customer", "42"), ("shop", "a")]);
+        let has = |wanted: &[(&str, &str)]| {
+            let filter = JobSearchFilter {
+                meta: pairs(wanted),
+                ..JobSearchFilter::default()
+            };
+            filter.matches(&view)
+        };
+
+        assert!(has(&[("shop", "a")]) && has(&[("shop", "a"), ("customer", "42")]));
+        assert!(!has(&[("customer", "4")]) && !has(&[("shop", "A")]) && !has(&[("shop", "42")]));
+        assert!(!has(&[("shop", "a"), ("customer", "7")]));
     }
 
     #[test]

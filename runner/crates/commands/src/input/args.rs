@@ -13,9 +13,6 @@ use hourhand_util::units;
 /// A part of a list.
 #[derive(Debug, Args)]
 pub struct PageArgs {
-    /// Only jobs that were enqueued or have finished since this time: a timestamp, or a duration back from now
-    #[arg(long, value_name = "WHEN", value_parser = parse_filter::<String>)]
-    pub since: Option<String>,
     /// Maximum number of jobs to list
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: u64,

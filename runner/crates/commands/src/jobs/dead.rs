@@ -23,6 +23,7 @@ use super::listing::{self, PAGE_MAX};
 use crate::context::CommandContext;
 use crate::input::args::{PageArgs, parse_filter, parse_since};
 use crate::print::output::print_note;
+use crate::print::progress::ProgressReporter;
 use crate::print::table::TextTable;
 
 /// Commands of `dead`.
@@ -79,6 +80,9 @@ pub struct DeadLetterFilterArgs {
     /// Only dead letters whose reason or message contains this text, or a group of `dead list --by error`
     #[arg(long, value_name = "TEXT", value_parser = parse_filter::<String>)]
     error: Option<String>,
+    /// Only dead letters since this time: a timestamp, or a duration back from now
+    #[arg(long, value_name = "WHEN", value_parser = parse_filter::<String>)]
+    since: Option<String>,
 }
 
 /// Which dead letters to change.
@@ -89,9 +93,6 @@ pub struct DeadLetterSelectionArgs {
     id: Vec<JobId>,
     #[command(flatten)]
     filter: DeadLetterFilterArgs,
-    /// Only dead letters since this time: a timestamp, or a duration back from now
-    #[arg(long, value_name = "WHEN", value_parser = parse_filter::<String>)]
-    since: Option<String>,
     /// All dead letters, or all in the queue with --queue
     #[arg(long, conflicts_with_all = ["kind", "error", "since"])]
     all: bool,
@@ -136,7 +137,7 @@ async fn list_dead_letters(
     filter: &DeadLetterFilterArgs,
     page: &PageArgs,
 ) -> Result<ExitCode, ActionError> {
-    let since = parse_since(page.since.as_deref())?;
+    let since = parse_since(filter.since.as_deref())?;
     let store = context.open_store()?;
     let mut query = dead_letter_query(filter, since.resolve_ms(&*store).await?);
     let Some(by) = by else {
@@ -290,18 +291,24 @@ async fn change_dead_letters(
         .await;
     }
 
-    let has_filter = filter.kind.is_some() || filter.error.is_some() || selection.since.is_some();
+    let has_filter = filter.kind.is_some() || filter.error.is_some() || filter.since.is_some();
     if !selection.all && !has_filter {
         return Err(ActionError::usage(
             "expected ids, --kind, --error, --since or --all: nothing selects the dead letters",
         ));
     }
 
-    let since = parse_since(selection.since.as_deref())?;
+    let since = parse_since(filter.since.as_deref())?;
     let store = context.open_store()?;
     let query = dead_letter_query(filter, since.resolve_ms(&*store).await?);
     // Jobs that die later, maybe because of this retry, are not selected.
     let change = change_until(cutoff_ms(&*store).await?);
+
+    let progress = ProgressReporter::start();
+    let report_progress = |counts: BulkChangeCounts| {
+        progress.report(counts.done, change.done());
+        true
+    };
     let (counts, result) = change_all(
         &*store,
         change,
@@ -309,9 +316,10 @@ async fn change_dead_letters(
         query,
         &JobSearchFilter::default(),
         |_| true,
-        |_| true,
+        report_progress,
     )
     .await;
+    drop(progress);
 
     print_change_counts(context, change, counts);
     if result.is_err() {

@@ -1,35 +1,38 @@
-//! `job`: lists, shows and changes jobs by id.
+//! `job`: lists, shows and changes jobs.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::slice;
-use std::str::FromStr;
 
 use clap::{Args, Subcommand};
 use hourhand_admin::json::job_out::JobOut;
 use hourhand_admin::operate::act;
+use hourhand_admin::operate::bulk::BulkAction;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::find::{
     RemovedJobOut, find_job, locate_job, read_cpu_usage, read_wait_reasons, removed_jobs,
 };
-use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_admin::operate::steps::{read_steps, retry_or_reschedule_advice};
 use hourhand_core::clock::wall_ms;
+use hourhand_core::job::JobState;
 use hourhand_core::names::{JobId, Name};
 use hourhand_input::job_in::parse_time_or_delay;
-use hourhand_store::{JobAmendment, JobChange, JobListQuery};
+use hourhand_store::{JobAmendment, JobChange};
 
 use super::action::{self, KeepOrFreeJobIds};
 use super::listing;
 use crate::context::CommandContext;
-use crate::input::args::{PageArgs, parse_due, parse_filter, parse_since};
+use crate::input::args::{PageArgs, parse_due, parse_filter};
 use crate::input::payload;
 use crate::print::output::print_note;
 use crate::print::show;
 
+mod bulk;
+mod filter;
 mod logs;
 mod replay;
 
+use filter::{FILTERS_WITHOUT_IDS, JobFilterArgs};
 use replay::JobReplayArgs;
 
 /// Commands of `job`.
@@ -50,9 +53,16 @@ pub enum JobCommand {
     /// Run a recorded attempt again on this machine, without any effect, and compare the outcomes
     Replay(JobReplayArgs),
     /// Cancel waiting or running jobs. A running job is asked to stop
-    Cancel(JobIdsArgs),
+    ///
+    /// Give ids, or --all for the jobs that match the filters when the command starts. It doesn't ask for confirmation,
+    /// so try --dry-run first.
+    Cancel(JobSelectionArgs),
     /// Run finished jobs again as new, and scheduled ones now, in the order of the given ids. Attempts count from 1 again
-    Retry(JobIdsArgs),
+    ///
+    /// Give ids, or --all with --state for the jobs that match the filters when the command starts. It doesn't ask for
+    /// confirmation, so try --dry-run first. --all retries the oldest job first, and leaves out a job whose id a newer
+    /// job has taken. With `--all --state scheduled`, the jobs run now and keep their count of attempts.
+    Retry(JobSelectionArgs),
     /// Change the due time of a waiting job
     Reschedule {
         #[command(flatten)]
@@ -137,41 +147,32 @@ pub struct JobIdsArgs {
     queue: Option<Name>,
 }
 
+/// The jobs to cancel or retry: by their ids, or by filters.
+#[derive(Debug, Args)]
+pub struct JobSelectionArgs {
+    /// Ids of the jobs
+    #[arg(conflicts_with_all = FILTERS_WITHOUT_IDS, conflicts_with_all = ["all", "dry_run"])]
+    id: Vec<JobId>,
+    /// Change all jobs that match the filters, in place of jobs with given ids
+    #[arg(long)]
+    pub all: bool,
+    /// With --all, show which jobs would change, and change none
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    filter: JobFilterArgs,
+}
+
 /// Which jobs to list.
 #[derive(Debug, Args)]
 pub struct JobListArgs {
-    /// List only jobs of this kind
-    #[arg(long, value_parser = parse_filter::<Name>)]
-    kind: Option<Name>,
-    /// List only jobs in this queue
-    #[arg(long, value_parser = parse_filter::<Name>)]
-    queue: Option<Name>,
-    /// List only jobs in these states, such as ready,running
-    #[arg(long, value_delimiter = ',', value_parser = parse_filter::<JobStateName>)]
-    #[arg(default_value_if("ndjson", "true", "scheduled,ready,blocked,running"))]
-    state: Vec<JobStateName>,
-    /// List only jobs that have failed and wait for another attempt
-    #[arg(long)]
-    retrying: bool,
+    #[command(flatten)]
+    filter: JobFilterArgs,
     /// Print all unfinished jobs, or those of --state, as lines for `enqueue --ndjson`. Warns of jobs that no line can stand for
     #[arg(long, conflicts_with_all = ["limit", "cursor"])]
     ndjson: bool,
     #[command(flatten)]
     page: PageArgs,
-}
-
-/// A state name as typed for `--state`, already validated.
-#[derive(Debug, Clone)]
-struct JobStateName(String);
-
-impl FromStr for JobStateName {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        JobListQuery::default()
-            .in_states([text])
-            .map(|_| Self(text.to_owned()))
-    }
 }
 
 /// Runs `job`.
@@ -186,18 +187,11 @@ pub async fn run(
             logs::run(context, job.queue.as_ref(), &job.id, *follow).await
         }
         JobCommand::Replay(args) => replay::run(context, args).await,
-        JobCommand::Cancel(jobs) => {
-            let retention = hourhand_config::resolve_retention(&context.layers)?.finished;
-            change_selected(
-                context,
-                JobChange::Cancel(retention),
-                jobs,
-                KeepOrFreeJobIds::Keep,
-            )
-            .await
+        JobCommand::Cancel(selection) => {
+            cancel_or_retry(context, BulkAction::Cancel, selection).await
         }
-        JobCommand::Retry(jobs) => {
-            change_selected(context, JobChange::Requeue, jobs, KeepOrFreeJobIds::Keep).await
+        JobCommand::Retry(selection) => {
+            cancel_or_retry(context, BulkAction::Retry, selection).await
         }
         JobCommand::Delete { jobs, free_id } => {
             let keep_or_free_ids = if *free_id {
@@ -205,7 +199,15 @@ pub async fn run(
             } else {
                 KeepOrFreeJobIds::Keep
             };
-            change_selected(context, JobChange::Delete, jobs, keep_or_free_ids).await
+            let queue = jobs.queue.as_ref();
+            action::change_jobs(
+                context,
+                JobChange::Delete,
+                &jobs.id,
+                queue,
+                keep_or_free_ids,
+            )
+            .await
         }
         JobCommand::Wake(job) => wake_run(context, job).await,
         JobCommand::Edit(args) => edit_job(context, args).await,
@@ -215,18 +217,28 @@ pub async fn run(
     }
 }
 
-async fn change_selected(
+async fn cancel_or_retry(
     context: &mut CommandContext,
-    change: JobChange,
-    jobs: &JobIdsArgs,
-    keep_or_free_ids: KeepOrFreeJobIds,
+    command: BulkAction,
+    selection: &JobSelectionArgs,
 ) -> Result<ExitCode, ActionError> {
+    if selection.id.is_empty() {
+        return bulk::run(context, command, selection).await;
+    }
+
+    let change = match command {
+        BulkAction::Cancel => {
+            JobChange::Cancel(hourhand_config::resolve_retention(&context.layers)?.finished)
+        }
+        _ => JobChange::Requeue,
+    };
+    let queue = selection.filter.queue.as_ref();
     action::change_jobs(
         context,
         change,
-        &jobs.id,
-        jobs.queue.as_ref(),
-        keep_or_free_ids,
+        &selection.id,
+        queue,
+        KeepOrFreeJobIds::Keep,
     )
     .await
 }
@@ -270,23 +282,15 @@ async fn list_jobs(
     context: &mut CommandContext,
     args: &JobListArgs,
 ) -> Result<ExitCode, ActionError> {
-    let since = parse_since(args.page.since.as_deref())?;
+    args.filter.check()?;
     let store = context.open_store()?;
 
-    let query = JobListQuery {
-        queue: args.queue.clone(),
-        kind: args.kind.clone(),
-        since_ms: since.resolve_ms(&*store).await?,
-        cursor: args.page.cursor.clone(),
-        ..JobListQuery::default()
-    };
-    let query = query
-        .in_states(args.state.iter().map(|word| &*word.0))
-        .map_err(ActionError::usage)?;
-    let filter = JobSearchFilter {
-        retrying: args.retrying,
-        ..JobSearchFilter::default()
-    };
+    let mut query = args.filter.query(&*store).await?;
+    query.cursor.clone_from(&args.page.cursor);
+    if args.ndjson && query.states.is_empty() {
+        query.states = vec![JobState::Scheduled, JobState::Ready, JobState::Running];
+    }
+    let filter = args.filter.search();
 
     if args.ndjson {
         return super::export::export_jobs(context, &*store, query, &filter).await;

@@ -6,10 +6,12 @@
 use hourhand_admin::json::job_out::{JobOut, ListPageOut};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::search::JobSearchFilter;
-use hourhand_store::{FindJobs, JobListQuery};
+use hourhand_core::job::JobView;
+use hourhand_store::{FindJobs, JobListQuery, Page, StoreError};
 use serde::Serialize;
 
 use crate::context::CommandContext;
+use crate::print::progress::ProgressReporter;
 use crate::print::show::{add_job_row, job_table};
 
 /// Maximum number of items in one page of a store.
@@ -30,6 +32,31 @@ pub async fn print_jobs(
     }
 }
 
+/// Reads the next page, with at most `jobs_max` jobs. If few jobs match the filter, it scans more than that.
+async fn read_page(
+    store: &dyn FindJobs,
+    query: &JobListQuery,
+    filter: &JobSearchFilter,
+    jobs_max: u64,
+) -> Result<Page<JobView>, StoreError> {
+    let jobs_max = jobs_max.min(PAGE_MAX) as usize;
+    let mut query = query.clone();
+    query.limit = if filter.matches_most_jobs() {
+        jobs_max
+    } else {
+        PAGE_MAX as usize
+    };
+
+    // A page can't be cut, because its cursor would skip the rest.
+    loop {
+        let page = filter.list(store, &query, |_| true).await?;
+        if page.items.len() <= jobs_max || query.limit == jobs_max {
+            return Ok(page);
+        }
+        query.limit = jobs_max.max(query.limit / 2);
+    }
+}
+
 async fn stream_jobs_as_json(
     context: &mut CommandContext,
     store: &dyn FindJobs,
@@ -43,8 +70,7 @@ async fn stream_jobs_as_json(
     let mut has_opened_list = false;
 
     while remaining > 0 && !context.out.is_closed() {
-        query.limit = remaining.min(PAGE_MAX) as usize;
-        let page = match filter.list(store, &query, |_| true).await {
+        let page = match read_page(store, &query, filter, remaining).await {
             Ok(page) => page,
             // Nothing was written yet that needs closing.
             Err(error) if !has_opened_list => return Err(error.into()),
@@ -90,9 +116,9 @@ async fn print_jobs_as_table(
 ) -> Result<ExitCode, ActionError> {
     let mut remaining = limit;
     let mut table = job_table();
+    let progress = ProgressReporter::start();
     loop {
-        query.limit = remaining.min(PAGE_MAX) as usize;
-        let page = filter.list(store, &query, |_| true).await?;
+        let page = read_page(store, &query, filter, remaining).await?;
         for view in &page.items {
             add_job_row(&mut table, view);
         }
@@ -102,7 +128,9 @@ async fn print_jobs_as_table(
         if remaining == 0 || query.cursor.is_none() {
             break;
         }
+        progress.report(limit - remaining, "found");
     }
+    drop(progress);
 
     table.print_page(&mut context.out, "no jobs", query.cursor);
     Ok(ExitCode::Done)

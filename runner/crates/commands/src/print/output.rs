@@ -210,7 +210,7 @@ pub fn print_error(error: &ActionError) {
         .lines()
         .map(|line| format!("error: {line}\n"))
         .collect();
-    let text = escaped(&text);
+    let text = logging::with_error_priority(&escaped(&text));
     if !logging::write_last(&text) {
         let _ = io::stderr().lock().write_all(text.as_bytes());
     }

@@ -18,7 +18,7 @@ use hourhand_web::dashboard;
 
 use super::background_thread::BackgroundThread;
 use super::dashboard::announce_sign_in_link;
-use crate::context::{CommandContext, store_flags, store_origin_note};
+use crate::context::{CommandContext, second_store_warning, store_flags, store_origin_note};
 
 /// Runs a runner until it ends.
 pub fn run(context: &mut CommandContext, until_idle: bool) -> Result<ExitCode, ActionError> {
@@ -36,6 +36,12 @@ pub fn run(context: &mut CommandContext, until_idle: bool) -> Result<ExitCode, A
 
     if let Some(note) = store_origin_note(&context.layers) {
         tracing::info!("{note}");
+    }
+    // A runner whose store is named may be the service itself.
+    if context.layers.find("store").is_none()
+        && let Some(warning) = second_store_warning(&settings.store)
+    {
+        tracing::warn!("{warning}");
     }
 
     let runner = Runner::new(settings.clone())

@@ -43,10 +43,7 @@ impl ServedHandlers {
                 continue;
             }
 
-            let message = format!(
-                "{busy} of {max} connections are in use: shorten the statements and transactions, or raise \
-                 `connections` in [databases.{name}]"
-            );
+            let message = format!("{busy} of {max} connections are in use");
             let cause = DatabaseWaitCause {
                 state: DependencyDownOrBusy::Busy,
                 database: name.clone(),

@@ -7,7 +7,7 @@ use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_fleet::delay::ProblemCause;
 
-use crate::verdict::FleetProblem;
+use crate::verdict::{FleetProblem, FleetProblemCategory};
 
 /// Finds the late queues that don't catch up.
 ///
@@ -40,7 +40,8 @@ pub(super) struct OverdueQueue<'a> {
 
 /// Whether its jobs keep to a limit over all runners.
 pub(super) fn waits_for_fleet_limit(problem: &FleetProblem) -> bool {
-    problem.is_on_time() && matches!(problem.cause, ProblemCause::Rate | ProblemCause::FleetLimit)
+    problem.state == FleetProblemCategory::Waiting
+        && matches!(problem.cause, ProblemCause::Rate | ProblemCause::FleetLimit)
 }
 
 fn affected_lanes(problem: &FleetProblem) -> impl Iterator<Item = (Name, Name)> {

@@ -8,6 +8,7 @@ use hourhand_core::names::Name;
 use hourhand_fleet::liveness::serving_runners;
 use hourhand_fleet::open_alert::AlertCategory;
 use hourhand_fleet::report::{LiveRunner, merged_outbox_reports};
+use hourhand_fleet::work::RECENT_MINUTES;
 use hourhand_handlers::canary::CanaryEvent;
 use hourhand_store::store_view::{StoreStatsCache, StoreStatsSnapshot};
 use hourhand_store::{Store, StoreError};
@@ -272,13 +273,21 @@ impl AlertWatcher {
         }
     }
 
-    /// While nothing is late, one check in each `alert_after` is early enough.
+    /// While nothing is late and no attempt fails, one check in each `alert_after` is early enough.
     fn min_time_to_next_check(&self, verdict: &FleetHealthVerdict) -> Duration {
         let has_late_jobs = verdict
             .problems
             .iter()
             .any(|problem| problem.is_overdue() || waits_for_fleet_limit(problem));
+        // Failures become a problem only once they outweigh the successes of the last minutes.
+        let hour = &verdict.last_hour;
+        let has_recent_failures = hour
+            .counts
+            .iter()
+            .any(|counts| counts.minute + RECENT_MINUTES > hour.minute && counts.failed() > 0);
+
         let is_idle = !has_late_jobs
+            && !has_recent_failures
             && self.alerters.outboxes.has_no_late_row()
             && self.alerters.persistent.has_no_pending_alert();
 

@@ -13,7 +13,9 @@ use hourhand_fleet::schedules::skipping::ScheduleBlockedByOverlap;
 use hourhand_store::store_view::{StoreStatsCache, StoreStatsWithLanes};
 use hourhand_store::{DoctorFinding, Lane, Store, StoreError};
 
+use super::dead_letters::DeadLetterErrorReader;
 use super::retry_search::RetryingJobScanner;
+use super::snoozes::SnoozingJobScanner;
 use super::{FleetSnapshot, UnreadableSnapshotPart};
 
 /// Findings and schedules change slowly. The pause after reading them is this multiple of the read's
@@ -25,6 +27,8 @@ const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(crate) struct FleetSnapshotReader {
     retry_scanner: RetryingJobScanner,
+    snooze_scanner: SnoozingJobScanner,
+    dead_letter_reader: DeadLetterErrorReader,
     findings: Vec<DoctorFinding>,
     schedules: Vec<(Name, Lane)>,
     last_refresh_took: Duration,
@@ -91,6 +95,11 @@ impl FleetSnapshotReader {
             &mut unreadable,
         );
         let retries = self.retry_scanner.read(store, counts, &last_hour).await;
+        let snoozes = self.snooze_scanner.read(store, &last_hour).await;
+        let dead_letter_errors = self
+            .dead_letter_reader
+            .read(store, &snapshot.backlogs)
+            .await;
 
         Ok(FleetSnapshot {
             reading: snapshot.clone(),
@@ -101,6 +110,9 @@ impl FleetSnapshotReader {
             events,
             skipping_schedules,
             retries: or_note_unreadable(retries, "retries", &[Retrying], &mut unreadable),
+            snoozes: or_note_unreadable(snoozes, "snoozes", &[Snoozing], &mut unreadable),
+            // Their problem is reported without them too.
+            dead_letter_errors: dead_letter_errors.unwrap_or_default(),
             schedules: self.schedules.clone(),
             findings: self.findings.clone(),
             enqueue_error,

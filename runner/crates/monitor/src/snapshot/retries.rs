@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_admin::operate::dead::{error_group, headline};
 use hourhand_core::job::{ConcurrencyKey, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_util::problems::truncate_middle;
+
+use super::JobErrorSample;
 
 /// Retries are long if they delay a job by this many milliseconds. The default retries end earlier.
 pub(crate) const LONG_RETRY_MS: u64 = 300_000;
@@ -29,10 +29,7 @@ pub(crate) struct RetryingJob {
     /// Its first failure and its next attempt, in milliseconds since 1970.
     pub first_failure_ms: u64,
     pub due_ms: u64,
-    /// Its last error, with ids and numbers as `#`.
-    pub error_group: String,
-    /// The first line of that error.
-    pub error: String,
+    pub error: JobErrorSample,
 }
 
 /// A number of retrying jobs.
@@ -99,11 +96,9 @@ impl RetryingJob {
         let first_failure = failures()
             .rfind(|event| event.attempt == 1)
             .or_else(|| failures().next());
-        let message = view.error.as_ref().map_or("", |error| &error.message);
 
         Self {
-            error_group: error_group(&view),
-            error: truncate_middle(headline(message)),
+            error: JobErrorSample::new(&view),
             has_ordering_key: matches!(view.job.key(), Some(ConcurrencyKey::Ordering(_))),
             first_failure_ms: first_failure.map_or(view.due_ms, |event| event.at_us / 1_000),
             due_ms: view.due_ms,

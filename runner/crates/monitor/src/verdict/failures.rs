@@ -1,4 +1,4 @@
-//! The problems of kinds: attempts fail, retries delay jobs, or jobs have died or expired.
+//! The problems of kinds: attempts fail, retries delay jobs, or jobs keep snoozing, have died or have expired.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,8 +13,9 @@ use hourhand_util::units::count_with_noun;
 
 use super::kind_history::{AttemptHistoriesByKind, KindAttemptHistory};
 use super::{FleetProblem, FleetProblemCategory};
-use crate::snapshot::FleetSnapshot;
-use crate::snapshot::retries::{LONG_RETRY_MS, RetryingJob};
+use crate::snapshot::retries::LONG_RETRY_MS;
+use crate::snapshot::snoozes::SnoozingJobs;
+use crate::snapshot::{FleetSnapshot, JobErrorSample};
 
 /// Jobs can expire on purpose. Without a failure, a kind is failing from this number on, if more expire than complete.
 pub const EXPIRED_MIN: u64 = 20;
@@ -53,16 +54,26 @@ pub(super) fn problems(
         let attempts_problem = failing_problem(kind, history, snapshot)
             .or_else(|| retrying_problem(kind, history, snapshot, queue_problems));
         if let Some(mut problem) = attempts_problem {
-            problem.commonest_error = commonest_error(&history.retries);
+            problem.commonest_error = if problem.are_most_dead {
+                commonest_error(history.dead_letter_errors)
+            } else {
+                commonest_error(history.retries.iter().map(|retry| &retry.error))
+            };
             problems.push(problem);
         }
 
         let dead = history.new_dead;
         if dead.jobs > 0 {
-            problems
-                .push(dead_letters_problem(kind, dead.jobs).with_age(snapshot.age(dead.since_ms)));
+            let mut problem =
+                dead_letters_problem(kind, dead.jobs).with_age(snapshot.age(dead.since_ms));
+            problem.commonest_error = commonest_error(history.dead_letter_errors);
+            problems.push(problem);
         }
         problems.extend(expired_problem(kind, history));
+    }
+
+    for snoozing in snapshot.snoozes.iter() {
+        problems.push(snoozing_problem(snoozing).with_age(snapshot.age(Some(snoozing.since_ms))));
     }
     problems
 }
@@ -125,7 +136,8 @@ fn failing_problem(
     let reason = commonest_reason(&counts);
 
     let mut details = Vec::new();
-    if let Some(reason) = reason {
+    // `error` only means that the handler has returned one.
+    if let Some(reason) = reason.filter(|reason| *reason != FailureReason::Error) {
         details.push(format!("the commonest reason is {reason}"));
     }
     if snapshot.runners.len() > 1 && !runner_rates.is_empty() {
@@ -152,7 +164,10 @@ fn failing_problem(
             "{} shows the errors",
             job_list_command(filter, kind)
         ));
-    Some(problem)
+    Some(FleetProblem {
+        are_most_dead,
+        ..problem
+    })
 }
 
 /// `None` if no reason is recorded, as by runners of 0.4.
@@ -163,13 +178,13 @@ fn commonest_reason(counts: &KindMinuteCounts) -> Option<FailureReason> {
     (counts.failed_with(reason) > 0).then_some(reason)
 }
 
-fn commonest_error(retries: &[&RetryingJob]) -> Option<String> {
+fn commonest_error<'a>(errors: impl IntoIterator<Item = &'a JobErrorSample>) -> Option<String> {
     let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for retry in retries {
+    for error in errors {
         groups
-            .entry(&retry.error_group)
+            .entry(&error.group)
             .or_default()
-            .push(&retry.error);
+            .push(&error.first_line);
     }
 
     let largest_group = groups.into_values().max_by_key(Vec::len)?;
@@ -265,6 +280,23 @@ fn retrying_problem(
                 + " shows the errors; then retry or cancel the jobs",
         );
     Some(problem)
+}
+
+fn snoozing_problem(snoozing: &SnoozingJobs) -> FleetProblem {
+    let at_least = if snoozing.is_partial { "at least " } else { "" };
+    let verb = if snoozing.jobs == 1 { "keeps" } else { "keep" };
+    let summary = format!("{at_least}{} {verb} snoozing", job_count(snoozing.jobs));
+
+    let mut problem = kind_problem(snoozing.kind.as_str(), ProblemCause::Snoozing, snoozing.jobs, &summary)
+        .with_detail(format!(
+            "a snooze uses no attempt, so they go on until their handler ends them; the oldest is {}",
+            snoozing.oldest
+        ))
+        .with_next_step(
+            "check the service that their handler waits for, or cancel them; `hourhand job logs ID` shows each attempt",
+        );
+    problem.state = FleetProblemCategory::Waiting;
+    problem
 }
 
 pub(crate) fn dead_letters_problem(kind: &str, count: u64) -> FleetProblem {

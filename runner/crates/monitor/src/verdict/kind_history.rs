@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use hourhand_fleet::work::AttemptCounts;
 use hourhand_store::{JobCountWithOldestTime, KindMinuteCounts};
 
-use crate::snapshot::FleetSnapshot;
 use crate::snapshot::retries::RetryingJob;
+use crate::snapshot::{FleetSnapshot, JobErrorSample};
 
 /// By kind. A store with many kinds counts some of them together, under a label that is no name.
 pub(super) type AttemptHistoriesByKind<'a> = BTreeMap<&'a str, KindAttemptHistory<'a>>;
@@ -19,6 +19,7 @@ pub(super) struct KindAttemptHistory<'a> {
     pub counts: Vec<&'a KindMinuteCounts>,
     pub retries: Vec<&'a RetryingJob>,
     pub new_dead: JobCountWithOldestTime,
+    pub dead_letter_errors: &'a [JobErrorSample],
 }
 
 pub(super) fn group_by_kind(snapshot: &FleetSnapshot) -> AttemptHistoriesByKind<'_> {
@@ -37,6 +38,10 @@ pub(super) fn group_by_kind(snapshot: &FleetSnapshot) -> AttemptHistoriesByKind<
     for (lane, backlog) in &snapshot.reading.backlogs.0 {
         let history = kinds.entry(lane.kind.as_str()).or_default();
         history.new_dead.add(backlog.new_dead);
+    }
+
+    for (kind, errors) in &snapshot.dead_letter_errors {
+        kinds.entry(kind.as_str()).or_default().dead_letter_errors = errors;
     }
     kinds
 }

@@ -9,6 +9,9 @@ use hourhand_fleet::delay::ProblemCause;
 use hourhand_util::phrases::{LISTED_NAMES_MAX, human_duration};
 use serde::{Serialize, Serializer};
 
+/// Jobs that wait on purpose count as on time until they have waited this long.
+const ON_TIME_WAIT_MAX: Duration = Duration::from_secs(60);
+
 spelled! {
     /// The sorts of problem, the worst first.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,7 +26,7 @@ spelled! {
         Failing = "failing",
         /// A module or schedule doesn't load, or runners differ.
         Broken = "broken",
-        /// Jobs wait on purpose: for a limit, a key, or the end of a pause.
+        /// Jobs wait on purpose: for a limit, a key, a snooze, or the end of a pause.
         Waiting = "waiting",
     }
 }
@@ -56,9 +59,15 @@ pub struct FleetProblem {
     pub detail: String,
     /// What an operator should do.
     pub next_step: String,
-    /// The commonest error among its retrying jobs. Alerts and JSON leave it out.
+    /// The commonest error among its retrying jobs or dead letters. Alerts and JSON leave it out.
     #[serde(skip)]
     pub commonest_error: Option<String>,
+    /// Whether most of its failed attempts have left dead letters, and not retries.
+    #[serde(skip)]
+    pub are_most_dead: bool,
+    /// The database or the origin that its jobs wait for.
+    #[serde(skip)]
+    pub dependency: Option<String>,
 }
 
 fn serialize_seconds<S: Serializer>(
@@ -88,6 +97,8 @@ impl FleetProblem {
             detail: String::new(),
             next_step: String::new(),
             commonest_error: None,
+            are_most_dead: false,
+            dependency: None,
         }
     }
 
@@ -158,11 +169,30 @@ impl FleetProblem {
             && (self.state == FleetProblemCategory::Late || is_paused_with_due_jobs)
     }
 
-    /// Whether its jobs are on time: they keep to a limit, or wait for their turn.
+    /// Whether its jobs are on time: they wait on purpose, and only since a moment ago.
     pub fn is_on_time(&self) -> bool {
         self.state == FleetProblemCategory::Waiting
             && !self.is_overdue()
             && self.cause != ProblemCause::Expired
+            && self.age.is_none_or(|age| age < ON_TIME_WAIT_MAX)
+    }
+
+    /// Whether a reader who has seen this problem's detail and next step learns nothing from those of the other.
+    pub fn explains(&self, other: &Self) -> bool {
+        use ProblemCause::*;
+        let shares_a_kind = self.kinds.iter().any(|kind| other.kinds.contains(kind));
+
+        match (self.cause, other.cause) {
+            (RefusingStore | FailingClaims, FailingClaims) => true,
+            (Failing, DeadLetters) => self.are_most_dead && shares_a_kind,
+            (UnavailableDatabase, UnavailableDatabase) | (UnavailableOrigin, UnavailableOrigin) => {
+                self.dependency.is_some() && self.dependency == other.dependency
+            }
+            _ => {
+                (&self.detail, &self.next_step, &self.commonest_error)
+                    == (&other.detail, &other.next_step, &other.commonest_error)
+            }
+        }
     }
 
     /// Its age for people. Failures are counted by minute, and only their last minutes are known.

@@ -259,12 +259,22 @@ fn group_problem(
                 _ => abbreviated_list(snapshot.claim_error()),
             };
             late("claims fail")
-                .with_detail(format!("claims fail: {error}"))
+                .with_detail(error)
                 .with_next_step("run `hourhand doctor` on a runner's machine")
         }
         (_, Some(LaneWaitReason::Dependency(_, awaited))) => {
-            let (reason, next_step) = dependency_texts(cause);
-            late(reason)
+            let is_stalled = group.kinds.iter().all(|kind| {
+                let history = &histories[kind.as_str()];
+                history.attempts_in_last(RECENT_MINUTES).completed == 0
+            });
+            let (reason, next_step) = dependency_texts(cause, is_stalled);
+
+            let mut problem = late(reason);
+            problem.dependency = group
+                .kinds
+                .first()
+                .and_then(|kind| unavailable_dependency(kind, snapshot));
+            problem
                 .with_detail(format!(
                     "kind {} waits for {awaited}",
                     abbreviated_list(group.kinds.first())
@@ -350,16 +360,40 @@ fn group_problem(
     }
 }
 
+/// The name of a database or an origin that a kind needs, and that a runner finds unavailable.
+fn unavailable_dependency(kind: &Name, snapshot: &FleetSnapshot) -> Option<String> {
+    for report in snapshot.runners.iter().flat_map(|runner| &runner.report) {
+        for wait in &report.databases {
+            if wait.is_unavailable() && wait.kinds.contains(kind) {
+                return Some(wait.database.to_string());
+            }
+        }
+        for wait in &report.origins {
+            if wait.is_unavailable() && wait.kinds.contains(kind) {
+                return Some(wait.origin.clone());
+            }
+        }
+    }
+    None
+}
+
 /// The reason and the next step for jobs that wait for a database, an application or an outbox table.
-fn dependency_texts(cause: ProblemCause) -> (&'static str, &'static str) {
+/// `is_stalled` means that no job of their kinds has completed lately.
+fn dependency_texts(cause: ProblemCause, is_stalled: bool) -> (&'static str, &'static str) {
     match cause {
         ProblemCause::UnavailableDatabase => (
             "a database is unavailable",
             "remove this cause; the jobs use no attempts meanwhile",
         ),
+        ProblemCause::BusyDatabase if is_stalled => (
+            "all connections to a database are busy, and no job completes",
+            "look for a session that holds locks, such as a forgotten transaction, and end it. PostgreSQL lists \
+             sessions in `pg_stat_activity`, and MySQL in `information_schema.innodb_trx`",
+        ),
         ProblemCause::BusyDatabase => (
             "all connections to a database are busy",
-            "shorten the transactions, or raise the database's `connections`",
+            "if the jobs wait for locks, end the session that holds them; otherwise shorten the transactions, or \
+             raise the database's `connections`",
         ),
         ProblemCause::UnavailableOrigin => ("its application is unavailable", REPAIR_ORIGIN),
         ProblemCause::BusyOrigin => (

@@ -134,7 +134,10 @@ fn fault_problem(cause: ProblemCause, name: &str) -> FleetProblem {
     let broken = |summary| FleetProblem::new(FleetProblemCategory::Broken, cause, summary);
     let unavailable = |dependency| {
         let summary = format!("{dependency} {name} is unavailable");
-        FleetProblem::new(FleetProblemCategory::Failing, cause, summary)
+        FleetProblem {
+            dependency: Some(name.to_owned()),
+            ..FleetProblem::new(FleetProblemCategory::Failing, cause, summary)
+        }
     };
 
     match cause {

@@ -15,9 +15,9 @@ use hourhand_store::{
     StoreError,
 };
 
-use super::FleetProblem;
+use super::{FleetProblem, FleetProblemCategory};
 use crate::snapshot::UnreadableSnapshotPart;
-use crate::snapshot_builder::{TestSnapshotBuilder, lane};
+use crate::snapshot_builder::{TestSnapshotBuilder, error_sample, lane};
 
 /// The texts of a situation's problems.
 struct ProblemTextAssertions(String);
@@ -149,11 +149,13 @@ fn late_jobs_have_the_cause_that_runners_report() {
     check("a runner's own limit", due(6).edit_report(|it| it.obstacles.no_room = vec![name("k")]), "late limit 6!");
     check("an application is down", due(3).application_down(), "late unavailable_origin 3!, failing unavailable_origin 1");
     check("claims are refused", due(3).using_limit(concurrency_of_four(4)).edit_report(|it| it.obstacles.claims = Some("NOPERM".to_owned())),
-        "late failing_claims 3!, failing failing_claims 1!").with("claims fail: NOPERM");
+        "late failing_claims 3!, failing failing_claims 1!").with("because claims fail").with("detail: \"NOPERM");
 
     let database = |state| due(2).edit_report(|it| it.databases.push(database_wait("shop", state, &["k"])));
     check("a database is down", database(DependencyDownOrBusy::Unavailable), "late unavailable_database 2!, failing unavailable_database 1");
-    check("a database is busy", database(DependencyDownOrBusy::Busy), "late busy_database 2!");
+    let busy = || database(DependencyDownOrBusy::Busy);
+    check("a database is busy", busy().ran(0, 90, 0), "late busy_database 2!").with("raise the database's `connections`");
+    check("its rows are locked", busy().ran(2, 90, 0), "late busy_database 2!").with("a session that holds locks").without("raise");
 }
 
 #[test]
@@ -174,6 +176,7 @@ fn jobs_wait_on_purpose_only_while_a_limit_holds_them_back() {
     check("only a runner of other queues has", met().edit_info(|info| info.queues = vec![name("other")]).with_runner("r2"),
         "late too_slow 500!");
 
+    check("snoozes", fleet().snoozing(12, 660_000), "waiting snoozing 12").with("12 jobs keep snoozing").with("oldest is first");
     check("the next jobs of keys", due(3).blocked(50), "waiting key 53");
     check("more than the next jobs", due(500).blocked(50), "late too_slow 500!, waiting key 50");
     check("a pause, due", due(5).edit_queue(|queue| queue.paused = true), "waiting paused_queue 5");
@@ -212,13 +215,18 @@ fn failures_have_their_recorded_cause() {
     check("15 of 16 payments fail", fleet().ran(0, 1, 0).failed(12, FailureReason::Panic).failed(3, FailureReason::Timeout).reporting_runs(1, 15),
         "failing failing 15").with("the commonest reason is panic").without("fail on r1").without("timeout");
     check("40 % time out", fleet().ran(0, 30, 0).failed(20, FailureReason::Timeout), "failing failing 20").with("reason is timeout");
+    check("the handler returns errors", fleet().failed(9, FailureReason::Error), "failing failing 9").without("reason");
+    let permanent = fleet().ran(0, 0, 0).edit_counts(|counts| counts.outcomes[2] = 9).dead(9)
+        .with(|it| it.dead_letter_errors = [(name("k"), ["no total", "other", "no total"].map(error_sample).into())].into());
+    check("all failures are dead letters", permanent, "failing failing 9, failing dead_letters 9")
+        .with("no total").without("other").without("commonest_error: None").without("--retrying");
     check("a runner of 0.4 records no reason", fleet().ran(0, 0, 9), "failing failing 9").without("reason");
     check("one of two runners fails", fleet().ran(0, 7, 3).with_runner("r2").reporting_runs(0, 3), "failing failing 3")
         .with("100 % fail on r2");
     check("new dead letters among many successes", fleet().ran(0, 8, 3).dead(3), "failing dead_letters 3");
 
     // The calls of a cron service got status 301, so the task never ran: https://github.com/uccser/codewof/issues/249
-    let redirected = |builder: TestSnapshotBuilder| builder.long_retry(|retry| retry.error = "error: status 301".to_owned());
+    let redirected = |builder: TestSnapshotBuilder| builder.long_retry(|retry| retry.error = error_sample("error: status 301"));
     check("a rare kind waits for long retries", redirected(redirected(fleet())).long_retry(|_| ()), "failing retrying 3")
         .with("status 301").without("status 500");
     // One SQS message failed every 10 minutes, and blocked the others: https://github.com/RobotLocomotion/drake/issues/11192
@@ -303,4 +311,39 @@ fn refused_enqueues_and_blocked_schedules_are_problems() {
 
     let skipping = ScheduleBlockedByOverlap { schedule: name("poll"), kind: name("k"), job: JobId::new("j").unwrap(), since_ms: 0, skipped: 3 };
     check("a job blocks its schedule", fleet().with(|it| it.skipping_schedules.push(skipping)), "failing skipped_schedule 3");
+}
+
+#[test]
+fn jobs_that_wait_on_purpose_are_on_time_for_a_minute() {
+    for (waited_ms, is_on_time) in [(59_999, true), (60_000, false)] {
+        let overdue = || fleet().overdue(854, waited_ms);
+
+        for builder in [
+            overdue().using_limit(rate(100, NOW)),
+            overdue().using_limit(concurrency_of_four(4)),
+            fleet().snoozing(12, waited_ms),
+        ] {
+            let problem = builder.verdict().problems.remove(0);
+            assert_eq!(problem.state, FleetProblemCategory::Waiting);
+            assert_eq!(problem.is_on_time(), is_on_time, "{problem:?}");
+        }
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn the_first_problem_explains_those_with_the_same_cause() {
+    let explained = |builder: TestSnapshotBuilder| {
+        let problems = builder.verdict().problems;
+        Vec::from_iter(problems[1..].iter().map(|other| problems[0].explains(other)))
+    };
+    let down = |builder: TestSnapshotBuilder, database, kind| {
+        builder.edit_report(|it| it.databases.push(database_wait(database, DependencyDownOrBusy::Unavailable, &[kind])))
+    };
+
+    let replica = due(5).edit_report(|it| it.obstacles.claims = Some("READONLY".to_owned()))
+        .with(|it| it.enqueue_error = Some(StoreError::NotReady("READONLY".to_owned())));
+    assert_eq!(explained(replica), [true, true]);
+    assert_eq!(explained(down(down(due(5), "reports", "other"), "shop", "k")), [false, true]);
+    assert_eq!(explained(due(3).application_down().dead(1)), [true, false]);
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
+use hourhand_store::operate::counts::{DUE_MINUTES, DueJobsByMinute};
 use hourhand_store::{
     BacklogsByLane, CountJobs, JobCountWithOldestTime, Lane, LaneBacklog, NamespaceCounts,
     QueueAndLaneCounts, QueueCounts, QueueSelection, StoreError, WaitingJobCountsByLane,
@@ -16,6 +17,8 @@ use crate::format::reply::ArrayReplyReader;
 
 /// Lanes that one script counts.
 const LANES_PER_SCRIPT: usize = 150;
+/// The same for counts by minute, which take a command for each minute of a lane.
+const LANES_PER_MINUTE_SCRIPT: usize = 10;
 
 /// The lanes and queues that a count covers.
 struct LanesToCount {
@@ -40,6 +43,33 @@ impl CountJobs for RedisStore {
         selection: QueueSelection<'_>,
     ) -> Result<QueueAndLaneCounts, StoreError> {
         self.count_lanes_with_busy(selection, &[]).await
+    }
+
+    async fn count_due_by_minute(
+        &self,
+        after_ms: u64,
+    ) -> Result<Option<DueJobsByMinute>, StoreError> {
+        let args = [after_ms.to_string(), DUE_MINUTES.to_string()];
+        let mut due = [0; DUE_MINUTES];
+
+        for lanes in self.listed_lanes().await?.chunks(LANES_PER_MINUTE_SCRIPT) {
+            let keys = Vec::from_iter(lanes.iter().flat_map(|lane| self.keys.due_indexes(lane)));
+            let reply = self
+                .connection
+                .run_script(
+                    &self.scripts.due_by_minute,
+                    &keys,
+                    &args,
+                    ResendPolicy::Once,
+                )
+                .await?;
+
+            let mut items = ArrayReplyReader::new(reply)?;
+            for jobs in &mut due {
+                *jobs += items.next_number::<u64>()?;
+            }
+        }
+        Ok(Some(due))
     }
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
+use hourhand_store::operate::counts::{DUE_MINUTES, DueJobsByMinute};
 use hourhand_store::{
     BacklogsByLane, CountJobs, ManageQueues, NamespaceCounts, PurgeProgress, QueueAndLaneCounts,
     QueueCounts, QueueSelection, StoreError, WaitingJobCountsByLane,
@@ -78,6 +79,23 @@ impl CountJobs for ClusterStore {
             backlogs,
             waiting,
         })
+    }
+
+    async fn count_due_by_minute(
+        &self,
+        after_ms: u64,
+    ) -> Result<Option<DueJobsByMinute>, StoreError> {
+        let shards = self
+            .call_used_shards(|shard| shard.count_due_by_minute(after_ms))
+            .await?;
+
+        let mut due = [0; DUE_MINUTES];
+        for shard in shards.into_iter().flatten() {
+            for (sum, jobs) in due.iter_mut().zip(shard) {
+                *sum += jobs;
+            }
+        }
+        Ok(Some(due))
     }
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_util::private_dir;
+use hourhand_util::{private_dir, process_user};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use wasmtime::Engine;
@@ -63,6 +63,11 @@ impl CodeCache {
 
     /// The compiled code of the module with this hash, if it is there and undamaged.
     pub(crate) fn get(&self, sha256: &str, engine: &Engine) -> Option<CompiledCode> {
+        // The cache's user wrote this native code, and must not gain root's access to files through it.
+        if process_user::has_root_file_access() {
+            return None;
+        }
+
         let path = self.path(sha256);
         let file = fs::read(&path).ok()?;
         let code = verify_and_strip_header(&file)?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
-use hourhand_store::operate::counts::{NEW_DEAD_MS, OVERDUE_MS};
+use hourhand_store::operate::counts::{DUE_MINUTES, DueJobsByMinute, NEW_DEAD_MS, OVERDUE_MS};
 use hourhand_store::{
     BacklogsByLane, CountJobs, JobCountWithOldestTime, LaneBacklog, NamespaceCounts,
     QueueAndLaneCounts, QueueCounts, QueueSelection, StoreError, WaitingJobCountsByLane,
@@ -41,6 +41,16 @@ impl CountJobs for SqliteStore {
         self.database
             .read(move |tx| count_jobs(tx, selection.as_ref()))
             .await
+    }
+
+    async fn count_due_by_minute(
+        &self,
+        after_ms: u64,
+    ) -> Result<Option<DueJobsByMinute>, StoreError> {
+        let due = self
+            .database
+            .read(move |tx| count_due_by_minute(tx, after_ms));
+        due.await.map(Some)
     }
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {
@@ -141,6 +151,30 @@ fn count_jobs(
         backlogs,
         waiting,
     })
+}
+
+fn count_due_by_minute(tx: &Tx<'_>, after_ms: u64) -> Result<DueJobsByMinute, StoreError> {
+    let count_due = |lane: i64, part: u8, from_minute: usize, until_minute: usize| {
+        let [from_ms, until_ms] =
+            [from_minute, until_minute].map(|it| after_ms + it as u64 * 60_000);
+        tx.number(
+            "SELECT count(*) FROM waiting WHERE lane = ?1 AND part = ?2 AND due_ms > ?3 AND due_ms <= ?4",
+            (lane, part, from_ms, until_ms),
+        )
+    };
+
+    let mut due = [0; DUE_MINUTES];
+    for lane in load_lanes(tx, &busy_lanes(tx)?)? {
+        for part in LANE_PARTS {
+            if count_due(lane.row_id, part, 0, DUE_MINUTES)? == 0 {
+                continue;
+            }
+            for (minute, jobs) in due.iter_mut().enumerate() {
+                *jobs += count_due(lane.row_id, part, minute, minute + 1)?;
+            }
+        }
+    }
+    Ok(due)
 }
 
 /// The totals of all queues, or of one.

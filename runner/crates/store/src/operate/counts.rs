@@ -16,6 +16,15 @@ pub const OVERDUE_MS: u64 = 1_000;
 /// How long a dead letter counts as new, in milliseconds. Keep in sync with lua/operate/counts.lua.
 pub const NEW_DEAD_MS: u64 = 600_000;
 
+/// The kind and the queue of the doctor's own smoke jobs.
+pub const SMOKE_QUEUE: &str = "hourhand_smoke";
+
+/// How many minutes ahead a store counts the jobs that fall due.
+pub const DUE_MINUTES: usize = 60;
+
+/// The jobs that fall due in each minute of an hour. A minute includes its end, but not its start.
+pub type DueJobsByMinute = [u64; DUE_MINUTES];
+
 /// A number of jobs, and the earliest of their timestamps.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct JobCountWithOldestTime {

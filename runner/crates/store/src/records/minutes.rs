@@ -232,6 +232,12 @@ impl KindMinuteCounts {
         dead
     }
 
+    /// How many attempts snoozed their job.
+    pub fn snoozed(&self) -> u64 {
+        let [_completed, _retry, _dead, snoozed, ..] = self.outcomes;
+        snoozed
+    }
+
     /// How many attempts failed for this reason.
     pub fn failed_with(&self, reason: FailureReason) -> u64 {
         self.failures_by_reason[reason as usize]

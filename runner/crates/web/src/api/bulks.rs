@@ -6,11 +6,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use hourhand_admin::operate::actions;
-use hourhand_admin::operate::bulk::{
-    BulkAction, BulkChangeCounts, change_all, is_unchanged_since, was_retrying,
-};
+use hourhand_admin::operate::bulk::selection::{BulkCutoff, BulkSelection};
+use hourhand_admin::operate::bulk::{BulkAction, BulkChangeCounts, change_all};
 use hourhand_core::clock::wall_ms;
-use hourhand_core::job::{JobState, JobView};
+use hourhand_core::job::JobView;
 use hourhand_store::{JobChange, JobListQuery, OperatorStore};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -43,25 +42,6 @@ pub(crate) struct BulkRequest {
     pub(crate) matched_at_cutoff: Box<dyn Fn(&JobView) -> bool + Send + Sync>,
 }
 
-/// The time at which the jobs of a bulk operation must have matched, in milliseconds since 1970.
-#[derive(Clone, Copy)]
-pub(crate) enum BulkCutoff {
-    AtRequest(u64),
-    /// The caller's `until`, or the time of a dashboard's page.
-    Given(u64),
-}
-
-impl BulkCutoff {
-    /// Whether a job continues one that was in these states at the cutoff, as its retry or its hand-over.
-    fn is_continued_by(self, view: &JobView, states: &[JobState]) -> bool {
-        match self {
-            Self::AtRequest(ms) => view.job.is_hand_over() || was_retrying(view, states, ms),
-            // A hand-over doesn't show when its loop began, so the loop could be newer than this cutoff.
-            Self::Given(ms) => was_retrying(view, states, ms),
-        }
-    }
-}
-
 impl BulkRequest {
     /// Selects the jobs that matched at the cutoff. `params` are those of the filter.
     ///
@@ -76,7 +56,6 @@ impl BulkRequest {
         params: &QueryParams,
         cutoff: BulkCutoff,
     ) -> Result<Self, ApiError> {
-        let (BulkCutoff::AtRequest(until_ms) | BulkCutoff::Given(until_ms)) = cutoff;
         let role = match action {
             BulkAction::Retry | BulkAction::Delete => TokenRole::Admin,
             BulkAction::RunNow | BulkAction::Cancel => TokenRole::Cancel,
@@ -85,59 +64,24 @@ impl BulkRequest {
         caller.check_role(TokenRole::Read)?;
         check_filter(caller, &filter.query, &filter.search)?;
 
-        let states = action.applicable_states(&filter.query.states);
-        if states.is_empty() {
-            return Err(ApiError::bad_request(format!(
-                "{} applies to none of these states: retry is for finished jobs, run-now for scheduled ones, cancel for \
-                 unfinished ones, and delete for those that don't run",
-                action.as_str()
-            )));
-        }
-        // A job moves between the two without an event, also through this very change.
-        if filter.query.blocked.is_some() && states.contains(&JobState::Ready) {
-            return Err(ApiError::bad_request(
-                "state: expected both ready and blocked, got one of them: when a job goes, the next one of its key or \
-                 batch becomes ready. Name both, or change the jobs by their ids",
-            ));
-        }
+        let retention = api.retention.finished;
+        let selection = BulkSelection::new(action, filter.query, &filter.search, cutoff, retention)
+            .map_err(|error| ApiError::bad_request(error.to_string()))?;
 
-        let change = match (action, &states[..]) {
-            (BulkAction::Retry, [JobState::Dead]) => JobChange::RequeueDead(until_ms),
-            (BulkAction::Delete, [JobState::Dead]) => JobChange::DeleteDead(until_ms),
-            _ => action.change(api.retention.finished),
-        };
-        filter.query = JobListQuery {
-            states: states.clone(),
-            cursor: None,
-            ..filter.query
-        };
+        filter.query = selection.query.clone();
         let description = format!(
             "{} ({})",
             action.imperative_text("all"),
             filter.describe(params)
         );
 
-        // Another failure moves a job only into a filter by error, by runner, or by one waiting
-        // state.
-        let covers_waiting_states =
-            states.contains(&JobState::Scheduled) && states.contains(&JobState::Ready);
-        let filters_by_failure = filter.query.error.is_some()
-            || filter.search.error_group.is_some()
-            || filter.search.names_a_runner();
-        let follows_retries =
-            action == BulkAction::Cancel && covers_waiting_states && !filters_by_failure;
-        let matched_at_cutoff = Box::new(move |view: &JobView| {
-            is_unchanged_since(view, &states, until_ms)
-                || follows_retries && cutoff.is_continued_by(view, &states)
-        });
-
         Ok(Self {
-            change,
+            change: selection.change,
             description,
             filter,
-            until_ms,
+            until_ms: cutoff.ms(),
             confirmed_jobs: 0,
-            matched_at_cutoff,
+            matched_at_cutoff: Box::new(move |view| selection.matched_at_cutoff(view)),
         })
     }
 }
@@ -333,30 +277,5 @@ impl BulkOperationRegistry {
             .filter(|bulk| sees_all || caller.is_same_token(&bulk.started_by))
             .cloned()
             .collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use hourhand_core::effects::META_PARENT;
-    use hourhand_fleet::samples::dead_job;
-
-    use super::*;
-
-    #[test]
-    fn only_a_cancel_without_until_follows_a_later_hand_over() {
-        let states = [JobState::Scheduled, JobState::Ready];
-        let mut later = JobView {
-            state: JobState::Ready,
-            history: Vec::new(),
-            ..dead_job()
-        };
-        let cutoff_ms = later.job.enqueued_ms - 1;
-        assert!(!BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later, &states));
-
-        let own_name = format!("{}/{}", later.job.queue, later.job.id);
-        later.job.meta = vec![(META_PARENT.to_owned(), own_name)];
-        assert!(BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later, &states));
-        assert!(!BulkCutoff::Given(cutoff_ms).is_continued_by(&later, &states));
     }
 }

@@ -1,4 +1,4 @@
-//! The order and the job rates of the overview's queues, computed once for all viewers.
+//! The order and the job rates of the overview's queues, and the jobs that fall due, computed once for all viewers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,8 +8,10 @@ use hourhand_admin::json::stats_out::urgency_sort_key;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_fleet::liveness::serving_runners;
 use hourhand_monitor::verdict::FleetHealthVerdict;
-use hourhand_store::QueueCounts;
-use hourhand_store::store_view::StoreStatsSnapshot;
+use hourhand_store::operate::counts::DueJobsByMinute;
+use hourhand_store::records::minutes::OTHERS;
+use hourhand_store::store_view::{LastHourCounts, StoreStatsCache, StoreStatsSnapshot};
+use hourhand_store::{KindMinuteCounts, QueueCounts};
 use parking_lot::Mutex;
 
 /// Rates cover at least this time, once pages have been open for so long.
@@ -23,8 +25,18 @@ pub(super) struct OverviewSnapshot {
     pub(super) snapshot: Arc<StoreStatsSnapshot>,
     /// The indexes of all queues, with those first that need attention.
     pub(super) queue_order: Vec<usize>,
+    /// `None` if the store hasn't counted them.
+    pub(super) due: Option<DueJobsByMinute>,
+    last_hour: Arc<LastHourCounts>,
     baseline: TimedStoreSnapshot,
     baseline_age: Duration,
+}
+
+/// The attempts of a queue in a minute.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct QueueRates {
+    pub(super) completed: u64,
+    pub(super) failed: u64,
 }
 
 /// The names of live runners by the module that they can't load, and its error. Runners often share
@@ -62,11 +74,14 @@ struct LatestOverviewAndBaselines {
 
 impl OverviewCache {
     /// The overview for a verdict; `None` if the store is unavailable.
-    pub(super) fn get_or_build(
+    pub(super) async fn get_or_build(
         &self,
         verdict: &FleetHealthVerdict,
+        stats_cache: &StoreStatsCache,
     ) -> Option<Arc<OverviewSnapshot>> {
         let snapshot = verdict.reading.clone()?;
+        let due = stats_cache.next_hour().await;
+
         let mut cache = self.0.lock();
         if let Some(last) = &cache.last
             && Arc::ptr_eq(&last.snapshot, &snapshot)
@@ -78,6 +93,8 @@ impl OverviewCache {
         let overview = Arc::new(OverviewSnapshot {
             queue_order: order_by_urgency(verdict, &snapshot),
             snapshot,
+            due,
+            last_hour: Arc::clone(&verdict.last_hour),
             baseline_age: monotonic().saturating_duration_since(baseline.at),
             baseline,
         });
@@ -131,19 +148,98 @@ fn order_by_urgency(verdict: &FleetHealthVerdict, snapshot: &StoreStatsSnapshot)
 }
 
 impl OverviewSnapshot {
-    /// How much a counter of a queue grows in a minute; `None` while the baseline is too recent.
-    pub(super) fn per_minute(&self, index: usize, total: fn(&QueueCounts) -> u64) -> Option<u64> {
+    /// The rates of a queue, if they are known yet.
+    pub(super) fn rates(&self, queue: &QueueCounts) -> Option<QueueRates> {
+        self.rates_since_baseline(queue).or_else(|| {
+            let counts = &self.snapshot.counts;
+            let are_all_queues_known = !counts.left_out;
+            are_all_queues_known
+                .then(|| rates_of_last_minute(queue, &counts.queues, &self.last_hour))?
+        })
+    }
+
+    /// `None` while the baseline is too recent, as on a first visit.
+    fn rates_since_baseline(&self, queue: &QueueCounts) -> Option<QueueRates> {
         if self.baseline_age < RATE_WINDOW_MIN {
             return None;
         }
 
-        let queue = &self.snapshot.counts.queues[index];
         let old_queues = &self.baseline.snapshot.counts.queues;
         let old_index = old_queues
             .binary_search_by(|other| other.queue.cmp(&queue.queue))
             .ok()?;
+        let old = &old_queues[old_index];
 
-        let growth = total(queue).saturating_sub(total(&old_queues[old_index]));
-        Some((growth as f64 * 60.0 / self.baseline_age.as_secs_f64()).round() as u64)
+        let per_minute = |total: u64, old_total: u64| {
+            let growth = total.saturating_sub(old_total);
+            (growth as f64 * 60.0 / self.baseline_age.as_secs_f64()).round() as u64
+        };
+        Some(QueueRates {
+            completed: per_minute(queue.completed_total, old.completed_total),
+            failed: per_minute(queue.failed_total, old.failed_total),
+        })
+    }
+}
+
+/// The attempts of a queue in the last full minute. They are counted by kind, so this is `None` if another queue has one
+/// of the kinds that ran, or if some kinds weren't counted by name.
+fn rates_of_last_minute(
+    queue: &QueueCounts,
+    all_queues: &[QueueCounts],
+    hour: &LastHourCounts,
+) -> Option<QueueRates> {
+    let mut sum = KindMinuteCounts::default();
+
+    for counts in hour.counts.iter().filter(|it| it.minute + 1 == hour.minute) {
+        let has_kind =
+            |queue: &QueueCounts| queue.kinds.iter().any(|kind| kind.as_str() == counts.kind);
+        if counts.kind == OTHERS {
+            return None;
+        }
+        if !has_kind(queue) {
+            continue;
+        }
+
+        if all_queues.iter().filter(|other| has_kind(other)).count() > 1 {
+            return None;
+        }
+        sum.add(counts);
+    }
+
+    Some(QueueRates {
+        completed: sum.completed() + sum.events,
+        failed: sum.failed(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use hourhand_fleet::samples::name;
+
+    use super::*;
+
+    #[test]
+    fn the_last_full_minute_gives_the_rates_of_a_queue_whose_kinds_are_its_own() {
+        let queues =
+            [("a", "mail"), ("b", "pay"), ("c", "pay"), ("d", "idle")].map(|(queue, kind)| {
+                QueueCounts {
+                    kinds: vec![name(kind)],
+                    ..QueueCounts::none(name(queue))
+                }
+            });
+        let counts = [(8, "mail"), (9, "mail"), (9, "pay"), (10, "mail")].map(|(minute, kind)| {
+            let mut counts = KindMinuteCounts::new(minute, kind, "");
+            counts.outcomes[..3].copy_from_slice(&[minute, 2, 1]);
+            counts
+        });
+        let hour = LastHourCounts {
+            minute: 10,
+            counts: counts.into(),
+        };
+
+        let rates = queues.each_ref().map(|queue| {
+            rates_of_last_minute(queue, &queues, &hour).map(|it| (it.completed, it.failed))
+        });
+        assert_eq!(rates, [Some((9, 3)), None, None, Some((0, 0))]);
     }
 }

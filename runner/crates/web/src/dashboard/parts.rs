@@ -2,9 +2,11 @@
 
 pub(crate) mod attempts;
 pub(crate) mod badges;
+mod chart_frame;
 pub(crate) mod charts;
 pub(crate) mod confirmation;
 pub(crate) mod content;
+pub(crate) mod due_chart;
 pub(crate) mod fields;
 pub(crate) mod json_tree;
 pub(crate) mod layout;

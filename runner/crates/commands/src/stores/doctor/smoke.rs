@@ -15,6 +15,7 @@ use hourhand_core::job::{DueTime, JobState, JobView, NewJob, facts};
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_lane_served;
 use hourhand_store::checks::unique_id;
+use hourhand_store::operate::counts::SMOKE_QUEUE;
 use hourhand_store::{
     ChangeJobs, DoctorFinding, FindJobs, FindingSeverity, JobChangeOutcome, JobIdReservationStore,
     JobListQuery, JobRef, OperatorStore, QueueSelection, Retention, Store, StoreError,
@@ -27,8 +28,6 @@ use crate::stop::ShutdownSignals;
 
 mod own;
 
-/// The kind and queue of jobs for the doctor's own runner.
-const OWN_KIND: &str = "hourhand_smoke";
 /// The delay of the smoke job.
 const DUE_IN: Duration = Duration::from_secs(1);
 /// A start delay above this causes a warning, in milliseconds.
@@ -86,7 +85,7 @@ async fn run_on_own_runner(
     timeout: Duration,
     stop: &mut ShutdownSignals,
 ) -> Result<(Option<SmokeTestOut>, Vec<DoctorFinding>), ActionError> {
-    let kind = Name::new(OWN_KIND).map_err(|error| ActionError::failed(error.to_string()))?;
+    let kind = Name::new(SMOKE_QUEUE).map_err(|error| ActionError::failed(error.to_string()))?;
     let mut runner = SmokeTestRunner::start(context, &kind)?;
     let ready = tokio::select! {
         ready = runner.wait_until_ready() => Some(ready),

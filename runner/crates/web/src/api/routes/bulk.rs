@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hourhand_admin::operate::bulk::cutoff_ms;
+use hourhand_admin::operate::bulk::selection::BulkCutoff;
 use hourhand_store::Store;
 use hourhand_util::schema;
 use hourhand_util::units::{parse_timestamp_ms, rfc3339};
@@ -14,7 +15,7 @@ use tokio::time::sleep_until;
 use super::filter::JobFilter;
 use super::result;
 use crate::api::ApiError;
-use crate::api::bulks::{BulkCutoff, BulkOperation, BulkRequest};
+use crate::api::bulks::{BulkOperation, BulkRequest};
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::query::QueryParams;
 

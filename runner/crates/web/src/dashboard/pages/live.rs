@@ -109,7 +109,11 @@ async fn render_update(viewer: &mut OverviewSseSubscriber) -> Option<String> {
         }
     }
 
-    let overview = viewer.dashboard.overview_cache.get_or_build(&verdict);
+    let overview = viewer
+        .dashboard
+        .overview_cache
+        .get_or_build(&verdict, &backend.stats_cache)
+        .await;
     let html = live_fragments(&verdict, overview.as_deref(), &viewer.session);
     Some(server_sent_event(&html.into_string()))
 }

@@ -1,5 +1,5 @@
-//! The overview: first whether everything is on time, and if not, why; then the last hour, queues
-//! and runners.
+//! The overview: first whether everything is on time, and if not, why; then the last and the next
+//! hour, queues and runners.
 
 use hourhand_admin::operate::queues;
 use hourhand_core::clock::wall_ms;
@@ -9,7 +9,7 @@ use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::report::RunnerReport;
 use hourhand_fleet::work::{AttemptCounts, RECENT_MINUTES};
 use hourhand_monitor::verdict::{FleetHealthVerdict, FleetProblemCategory};
-use hourhand_store::{QueueCounts, ReportsBySession, SessionSnapshot};
+use hourhand_store::{ReportsBySession, SessionSnapshot};
 use hourhand_util::phrases::human_duration;
 use http::StatusCode;
 use maud::{Markup, html};
@@ -23,6 +23,7 @@ use crate::dashboard::address::redirect_to;
 use crate::dashboard::overview_snapshot::OverviewSnapshot;
 use crate::dashboard::parts::badges::NavigationBadges;
 use crate::dashboard::parts::charts;
+use crate::dashboard::parts::due_chart::due_chart;
 use crate::dashboard::parts::layout::{PageLayout, title_element};
 use crate::dashboard::parts::marks::ChartEventMarkers;
 use crate::dashboard::parts::text::{
@@ -42,9 +43,14 @@ const RUNNERS_MAX: usize = 200;
 const KINDS_SHOWN: usize = 12;
 
 pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
-    let verdict = request.store()?.health_cache.latest().await;
+    let backend = request.store()?;
+    let verdict = backend.health_cache.latest().await;
     let problems = VisibleFleetProblems::new(&verdict, request.caller());
-    let overview = request.dashboard.overview_cache.get_or_build(&verdict);
+    let overview = request
+        .dashboard
+        .overview_cache
+        .get_or_build(&verdict, &backend.stats_cache)
+        .await;
 
     let has_no_queues = overview
         .as_ref()
@@ -65,7 +71,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
             button #live-pause type="button" hidden { "Pause updates" }
         }
         (problems.render())
-        (last_hour_charts(&verdict, request.caller()))
+        (charts_section(&verdict, overview.as_deref(), request.caller()))
         div.beside { (tables(renderer.as_ref())) }
     };
 
@@ -99,7 +105,7 @@ pub(crate) fn live_fragments(
         (badges.dead())
         (snapshot_time(verdict))
         (problems.render())
-        (last_hour_charts(verdict, caller))
+        (charts_section(verdict, overview, caller))
         (tables(renderer.as_ref()))
     }
 }
@@ -114,7 +120,11 @@ fn snapshot_time(verdict: &FleetHealthVerdict) -> Markup {
 
 /// Without the store, the charts and the tables are empty: old numbers would mislead, and so would
 /// zeros.
-fn last_hour_charts(verdict: &FleetHealthVerdict, caller: &ApiCaller) -> Markup {
+fn charts_section(
+    verdict: &FleetHealthVerdict,
+    overview: Option<&OverviewSnapshot>,
+    caller: &ApiCaller,
+) -> Markup {
     let at_limits = verdict
         .worst_problems()
         .iter()
@@ -136,8 +146,11 @@ fn last_hour_charts(verdict: &FleetHealthVerdict, caller: &ApiCaller) -> Markup 
 
     html! {
         @if !caller.is_bound() {
-            section.charts #charts aria-label="The last 60 minutes" {
-                @if is_known { (charts::overview_charts(&verdict.last_hour, &throttled_kinds, &markers)) }
+            section.charts #charts aria-label="The last and the next hour" {
+                @if is_known && let Some(overview) = overview {
+                    (charts::overview_charts(&verdict.last_hour, &throttled_kinds, &markers))
+                    (due_chart(overview.due.as_ref()))
+                }
             }
             (markers.legend(until_minute * 60_000))
         }
@@ -260,6 +273,9 @@ impl OverviewTableRenderer<'_> {
                 let age = human_duration(problem.age.unwrap_or_default());
                 ("late", format!("late by {age}"))
             }
+            Some(problem) if problem.cause == ProblemCause::Snoozing => {
+                (problems::css_class(problem), "snoozing".to_owned())
+            }
             Some(problem) => (
                 problems::css_class(problem),
                 problem.state.as_str().to_owned(),
@@ -276,11 +292,7 @@ impl OverviewTableRenderer<'_> {
             };
             format!("{prefix} {}", from_now(due_ms, self.now_ms()))
         });
-        let per_minute =
-            |label, total: fn(&QueueCounts) -> u64| match self.overview.per_minute(index, total) {
-                Some(per_minute) => count_cell(label, per_minute),
-                None => html! { td.n.zero { "–" } },
-            };
+        let rates = self.overview.rates(counts);
         let (action, label) = if counts.paused {
             ("resume", "Resume")
         } else {
@@ -290,7 +302,7 @@ impl OverviewTableRenderer<'_> {
         html! {
             tr id=(format!("queue-{queue}")) {
                 th scope="row" { a.name href=(link("/jobs", &[("queue", name)])) { (queue) } }
-                td.when.(class) { (state) }
+                td.when.(class) { span.pill { (state) } }
                 (count_cell("scheduled", counts.scheduled))
                 (count_cell("ready", counts.ready))
                 (count_cell("blocked", counts.blocked))
@@ -309,8 +321,13 @@ impl OverviewTableRenderer<'_> {
                 } @else {
                     (count_cell("dead", 0))
                 }
-                (per_minute("completed/min", |counts| counts.completed_total))
-                (per_minute("failed/min", |counts| counts.failed_total))
+                @if let Some(rates) = rates {
+                    (count_cell("completed/min", rates.completed))
+                    (count_cell("failed/min", rates.failed))
+                } @else {
+                    td.n.zero { "–" }
+                    td.n.zero { "–" }
+                }
                 td.when { (due.unwrap_or_default()) }
                 td.act.corner {
                     @if self.caller().has_role(TokenRole::Admin) {

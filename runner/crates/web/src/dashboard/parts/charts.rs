@@ -6,15 +6,12 @@ use hourhand_store::{KindMinuteCounts, quantile_us};
 use hourhand_util::units::rfc3339;
 use maud::{Markup, html};
 
+use super::chart_frame::{BAR_WIDTH, ChartFrame, GridLine, bar_grid, round_axis_max};
 use super::marks::ChartEventMarkers;
 use super::text::{format_count, format_micros};
 
 /// Minutes of a chart of the overview, with the current one.
 pub(crate) const MINUTES: u64 = 60;
-/// Width of a bar, in the units of a chart.
-const BAR_WIDTH: usize = 10;
-/// The lowest maximum of a bar chart's axis, so that a single failure doesn't fill the chart.
-const TOP_MIN: u64 = 10;
 /// A duration at the bottom of a chart with lines, in microseconds.
 const BOTTOM_US: f64 = 100.0;
 /// Above this start delay, the overview highlights the 99th percentile.
@@ -29,6 +26,8 @@ const DURATION_GRID_LINES: [(&str, f64); 4] = [
 /// The times that captions are about.
 const LAST_MINUTE_CAPTION: &str = "Last full minute: ";
 const TOTAL_CAPTION: &str = "Whole range: ";
+const NO_RUNS: &str = "no job ran";
+const NO_OTHER_RUNS: &str = "no job of another kind ran";
 
 /// The attempts in the time of one bar.
 #[derive(Default)]
@@ -50,6 +49,8 @@ pub(crate) struct ChartData {
     /// The powers of ten on the logarithmic axis of a line chart.
     decades: f64,
     event_markers: Markup,
+    /// The caption of a line chart without any run.
+    no_runs_text: &'static str,
 }
 
 /// One layer of a stacked bar chart.
@@ -74,11 +75,18 @@ const EVENTS: StackedBarLayer = StackedBarLayer {
     label: "events",
     count: |counts| counts.events,
 };
+const SNOOZED: StackedBarLayer = StackedBarLayer {
+    class: "snoozed",
+    label: "snoozed",
+    count: KindMinuteCounts::snoozed,
+};
 const FAILED: StackedBarLayer = StackedBarLayer {
     class: "fail",
     label: "failed",
     count: KindMinuteCounts::failed,
 };
+
+const ALL_OUTCOMES: [StackedBarLayer; 5] = [COMPLETED, STEPS, EVENTS, SNOOZED, FAILED];
 
 /// The texts that identify and summarize a chart.
 struct ChartTitleAndCaption<'a> {
@@ -93,7 +101,7 @@ type HistogramGetterFn = fn(&KindMinuteCounts) -> &[u64; BUCKETS];
 const DELAY: HistogramGetterFn = |counts| &counts.start_delay;
 const DURATION: HistogramGetterFn = |counts| &counts.run;
 
-/// The charts of the overview. The start delay leaves out the kinds that wait on purpose: they
+/// The overview's charts of the last hour. The start delay leaves out the kinds that wait on purpose: they
 /// would hide all others.
 pub(crate) fn overview_charts(
     hour: &LastHourCounts,
@@ -119,16 +127,14 @@ pub(crate) fn overview_charts(
     } else {
         "Start delay, without kinds at a limit"
     };
-    let failures = html! { (LAST_MINUTE_CAPTION) b { (format_count(last.failed())) } };
     html! {
         (data.bar_chart(
             "chart-jobs",
             "Attempts per minute",
             &outcomes_caption(LAST_MINUTE_CAPTION, last),
-            &[COMPLETED, STEPS, EVENTS, FAILED],
+            &ALL_OUTCOMES,
         ))
         (unthrottled.quantile_chart("chart-delay", delay_title, DELAY, delay, LATE_US))
-        (data.bar_chart("chart-failed", "Failed attempts per minute", &failures, &[FAILED]))
     }
 }
 
@@ -148,6 +154,7 @@ pub(crate) fn range_charts(
         ticks,
         decades: 7.5,
         event_markers: markers.to_svg(),
+        no_runs_text: NO_RUNS,
     };
 
     let failures = html! { (TOTAL_CAPTION) b { (format_count(sum.failed())) } };
@@ -156,7 +163,7 @@ pub(crate) fn range_charts(
             "chart-jobs",
             &format!("Attempts per {per}"),
             &outcomes_caption(TOTAL_CAPTION, &sum),
-            &[COMPLETED, STEPS, EVENTS, FAILED],
+            &ALL_OUTCOMES,
         ))
         (data.bar_chart("chart-failed", &format!("Failed attempts per {per}"), &failures, &[FAILED]))
         (data.quantile_chart("chart-delay", "Start delay", DELAY, &sum, u64::MAX))
@@ -165,7 +172,7 @@ pub(crate) fn range_charts(
 }
 
 fn outcomes_caption(when: &str, counts: &KindMinuteCounts) -> Markup {
-    let layers = labelled_counts(&[COMPLETED, STEPS, EVENTS], counts);
+    let layers = labelled_counts(&[COMPLETED, STEPS, EVENTS, SNOOZED], counts);
     html! {
         (when)
         @for (word, count) in layers { b { (format_count(count)) } " " (word) ", " }
@@ -174,7 +181,7 @@ fn outcomes_caption(when: &str, counts: &KindMinuteCounts) -> Markup {
     }
 }
 
-/// The words and numbers of layers. Steps and events are named only if there are any.
+/// The words and numbers of layers. Only completed and failed attempts are named even if there are none.
 fn labelled_counts(
     layers: &[StackedBarLayer],
     counts: &KindMinuteCounts,
@@ -182,7 +189,7 @@ fn labelled_counts(
     layers
         .iter()
         .map(|layer| (layer.label, (layer.count)(counts)))
-        .filter(|(label, count)| *count > 0 || ![STEPS.label, EVENTS.label].contains(label))
+        .filter(|(label, count)| *count > 0 || [COMPLETED.label, FAILED.label].contains(label))
 }
 
 /// The upper limit of a quantile.
@@ -217,6 +224,11 @@ impl ChartData {
             ticks: 0,
             decades: 6.0,
             event_markers: markers.to_svg(),
+            no_runs_text: if excluded_kinds.is_empty() {
+                NO_RUNS
+            } else {
+                NO_OTHER_RUNS
+            },
         }
     }
 
@@ -239,7 +251,7 @@ impl ChartData {
                 .sum::<u64>()
         };
         let highest = self.bars.iter().map(sum).max().unwrap_or_default();
-        let top = round_axis_max(highest.max(TOP_MIN));
+        let top = round_axis_max(highest);
         let description = match self.bars.iter().position(|bar| sum(bar) == highest) {
             Some(busiest) if highest > 0 => {
                 let total = format_count(self.bars.iter().map(sum).sum());
@@ -271,7 +283,7 @@ impl ChartData {
                 .map(|(word, count)| format!("{} {word}", format_count(count)));
             layers.collect::<Vec<_>>().join(", ")
         };
-        let grid = [(format_count(top), 0.0), (String::new(), 50.0)];
+        let grid = bar_grid(top);
         let labels = ChartTitleAndCaption {
             id,
             title,
@@ -301,7 +313,7 @@ impl ChartData {
             .filter_map(|bar| quantiles(&bar.counts)[1])
             .max();
         let description = match worst_p99 {
-            None => "no job ran".to_owned(),
+            None => self.no_runs_text.to_owned(),
             worst => format!(
                 "99 % within {}, and within {} at the worst time",
                 format_quantile(p99),
@@ -326,7 +338,7 @@ impl ChartData {
                 span.p50 { "half " (preposition(median)) b { (format_quantile(median)) } "," } " "
                 span.p99 { "99 % " (preposition(p99)) b.(class) { (format_quantile(p99)) } }
             } @else {
-                "no job ran"
+                (self.no_runs_text)
             }
         };
 
@@ -335,7 +347,7 @@ impl ChartData {
             path.p99 d=(self.svg_path(|counts| quantiles(counts)[1])) {}
         };
         let tooltip = |counts: &KindMinuteCounts| match quantiles(counts) {
-            [None, _] => "no job ran".to_owned(),
+            [None, _] => self.no_runs_text.to_owned(),
             [median, p99] => format!(
                 "half within {}, 99 % within {}",
                 format_quantile(median),
@@ -353,12 +365,11 @@ impl ChartData {
         self.figure(labels, &grid, &shapes, tooltip)
     }
 
-    /// Adds the caption, axes and tooltips to a chart's shapes. Each line of `grid` has a label and
-    /// a distance from the top, in percent.
+    /// Adds the caption, axes and tooltips to a chart's shapes.
     fn figure(
         &self,
         labels: ChartTitleAndCaption<'_>,
-        grid: &[(String, f64)],
+        grid: &[GridLine],
         shapes: &Markup,
         tooltip: impl Fn(&KindMinuteCounts) -> String,
     ) -> Markup {
@@ -387,50 +398,46 @@ impl ChartData {
                 }
             }
         };
+        let shapes = html! {
+            (shapes)
+            @for (index, bar) in self.bars.iter().enumerate() {
+                @match &bar.link {
+                    // A keyboard uses the links above the charts.
+                    Some(link) => a href=(link) tabindex="-1" { (hover_area(index, bar)) },
+                    None => (hover_area(index, bar)),
+                }
+            }
+        };
+
         let (role, time) = if self.has_relative_times() {
             ("img", " in the last 60 minutes")
         } else {
             ("group", "")
         };
+        let frame = ChartFrame {
+            id,
+            title,
+            caption,
+            role,
+            description: &format!("{title}{time}: {description}"),
+            grid,
+            event_markers: &self.event_markers,
+            bar_count: self.bars.len(),
+            time_axis: &self.time_axis(),
+        };
+        frame.around(&shapes)
+    }
 
+    fn time_axis(&self) -> Markup {
         html! {
-            figure.chart id=(id) {
-                figcaption { h2 { (title) } p { (caption) } }
-                svg role=(role) aria-label=(format!("{title}{time}: {description}")) width="100%"
-                    height="96" {
-                    @for depth in grid.iter().map(|(_, depth)| *depth).chain([100.0]) {
-                        @let y = format!("{depth:.1}%");
-                        line.grid x1="0" x2="100%" y1=(y) y2=(y) {}
-                    }
-                    (self.event_markers)
-                    svg viewBox=(format!("0 0 {} 100", self.bars.len() * BAR_WIDTH))
-                        preserveAspectRatio="none"
-                        width="100%" height="100%" aria-hidden="true" {
-                        (shapes)
-                        @for (index, bar) in self.bars.iter().enumerate() {
-                            @match &bar.link {
-                                // A keyboard uses the links above the charts.
-                                Some(link) => a href=(link) tabindex="-1" {
-                                    (hover_area(index, bar))
-                                },
-                                None => (hover_area(index, bar)),
-                            }
+            div.ends.ticks[!self.has_relative_times()] aria-hidden="true" {
+                @match self.bars.len().checked_div(self.ticks) {
+                    Some(bars_per_tick) => {
+                        @for bar in self.bars.iter().step_by(bars_per_tick) {
+                            (short_time(bar.counts.minute))
                         }
                     }
-                    // Over the lines, which would cross them out.
-                    @for (mark, depth) in grid.iter().filter(|(mark, _)| !mark.is_empty()) {
-                        text x="0" y=(format!("{depth:.1}%")) dy="-4" { (mark) }
-                    }
-                }
-                div.ends.ticks[!self.has_relative_times()] aria-hidden="true" {
-                    @match self.bars.len().checked_div(self.ticks) {
-                        Some(bars_per_tick) => {
-                            @for bar in self.bars.iter().step_by(bars_per_tick) {
-                                (short_time(bar.counts.minute))
-                            }
-                        }
-                        None => { span { "60 min ago" } span { "now" } }
-                    }
+                    None => { span { "60 min ago" } span { "now" } }
                 }
             }
         }
@@ -476,20 +483,6 @@ impl ChartData {
     }
 }
 
-/// The next number above the highest bar that is easy to read.
-fn round_axis_max(highest: u64) -> u64 {
-    let mut unit = 1;
-    loop {
-        for step in [1, 2, 4, 5, 8] {
-            let candidate = u64::saturating_mul(step, unit);
-            if candidate >= highest {
-                return candidate;
-            }
-        }
-        unit = u64::saturating_mul(unit, 10);
-    }
-}
-
 /// A minute since 1970 by weekday and clock. The script shows it in the viewer's zone; with a
 /// title, it keeps this short form.
 fn short_time(minute: u64) -> Markup {
@@ -507,13 +500,6 @@ fn day_and_clock(minute: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_chart_ends_at_a_round_number() {
-        let tops = [0, 1, 3, 6, 9, 11, 412, 1_390, 100_000].map(round_axis_max);
-        assert_eq!(tops, [1, 1, 4, 8, 10, 20, 500, 2_000, 100_000]);
-        assert_eq!(round_axis_max(u64::MAX), u64::MAX);
-    }
 
     #[test]
     fn each_minute_has_its_bar_and_lines_skip_empty_minutes() {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use hourhand_fleet::events::{FleetEventRecord, FleetEventType};
+use hourhand_util::phrases::abbreviated_list;
 use maud::{Markup, html};
 
 use super::text::{link, time};
@@ -28,7 +29,11 @@ impl<'a> ChartEventMarkers<'a> {
             .iter()
             .filter(|event| event.sort != FleetEventType::Alert)
         {
-            let times = BTreeSet::from([event.first_ms, event.last_ms]);
+            let mut times = BTreeSet::from([event.last_ms]);
+            // The repeats of a hot reload are the same change on further runners.
+            if event.sort != FleetEventType::Reload {
+                times.insert(event.first_ms);
+            }
             events.extend(times.range(range_ms.clone()).map(|at_ms| (*at_ms, event)));
         }
 
@@ -54,17 +59,53 @@ impl<'a> ChartEventMarkers<'a> {
 
     /// The first marks in words, because a phone shows no tooltips.
     pub(crate) fn legend(&self, now_ms: u64) -> Markup {
-        let mut listed = Vec::from_iter(self.events.iter().take(LEGEND_ENTRIES_MAX));
+        let mut seen_ids = BTreeSet::new();
+        let distinct = self
+            .events
+            .iter()
+            .filter(|(_, event)| seen_ids.insert(&event.id));
+        let mut listed = Vec::from_iter(distinct.take(LEGEND_ENTRIES_MAX));
         listed.sort_by_key(|(at_ms, _)| Reverse(*at_ms));
         html! {
             ul #marks aria-label="Events in the charts" {
                 @for (at_ms, event) in listed {
-                    li.cut.event.(event.sort.as_str()) { (time(*at_ms, now_ms)) " " (event.text) }
+                    li.cut.event.(event.sort.as_str()) { (time(*at_ms, now_ms)) " " (legend_text(event)) }
                 }
                 @if !self.events.is_empty() {
                     li { a href=(link("/events", &[])) { "All events" } }
                 }
             }
         }
+    }
+}
+
+/// The text of a hot reload has two long hashes, and names only one of its runners.
+fn legend_text(event: &FleetEventRecord) -> String {
+    match event.sort {
+        FleetEventType::Reload => format!("Hot reload of {}", abbreviated_list(&event.kinds)),
+        _ => event.text.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hourhand_fleet::samples::name;
+
+    use super::*;
+
+    #[test]
+    fn a_hot_reload_on_two_runners_is_listed_once_without_hashes() {
+        let events = [FleetEventRecord {
+            kinds: vec![name("pay")],
+            first_ms: 1_000,
+            last_ms: 2_000,
+            ..FleetEventRecord::new(FleetEventType::Reload, "", "3f1c replaces 9b41 on r1")
+        }];
+        let markers = ChartEventMarkers::new(&events, 0..1);
+
+        let legend = markers.legend(60_000).0;
+        assert_eq!(legend.matches("Hot reload of pay").count(), 1, "{legend}");
+        assert!(!legend.contains("3f1c"), "{legend}");
+        assert_eq!(markers.to_svg().0.matches("<circle").count(), 1);
     }
 }

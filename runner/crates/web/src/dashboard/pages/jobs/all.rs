@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hourhand_admin::operate::bulk::selection::BulkCutoff;
 use hourhand_admin::operate::bulk::{BulkAction, cutoff_ms};
 use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_core::clock::monotonic;
@@ -13,7 +14,7 @@ use maud::{Markup, html};
 use super::{JobListPageRequest, bulk, filters};
 use crate::api::ApiError;
 use crate::api::access::tokens::TokenRole;
-use crate::api::bulks::{BulkCutoff, BulkRequest};
+use crate::api::bulks::BulkRequest;
 use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::search_visible_jobs;

@@ -5,8 +5,6 @@ use hourhand_fleet::events::FleetEventType;
 use hourhand_monitor::snapshot::retries::{RetryingJobCount, RetryingJobs};
 use hourhand_monitor::verdict::{FleetHealthVerdict, FleetProblem, FleetProblemCategory};
 use hourhand_store::{NamespaceCounts, QueueCounts};
-use hourhand_util::phrases::job_count;
-use hourhand_util::units::count_with_noun;
 use maud::{Markup, html};
 
 use crate::api::access::tokens::ApiCaller;
@@ -36,7 +34,7 @@ impl<'a> VisibleFleetProblems<'a> {
         }
     }
 
-    /// The worst problem of a queue, or of one of its kinds that fails.
+    /// The worst problem of a queue, or of one of its kinds that fails or keeps snoozing.
     pub(super) fn worst_for_queue(&self, counts: &QueueCounts) -> Option<&FleetProblem> {
         self.all
             .iter()
@@ -46,7 +44,10 @@ impl<'a> VisibleFleetProblems<'a> {
                 None => {
                     let is_failure = matches!(
                         problem.cause,
-                        ProblemCause::Failing | ProblemCause::Retrying | ProblemCause::Expired
+                        ProblemCause::Failing
+                            | ProblemCause::Retrying
+                            | ProblemCause::Snoozing
+                            | ProblemCause::Expired
                     );
                     is_failure && problem.kinds.iter().any(|kind| counts.kinds.contains(kind))
                 }
@@ -68,7 +69,7 @@ impl<'a> VisibleFleetProblems<'a> {
     /// The title of the page.
     pub(crate) fn title(&self) -> String {
         match self.headline_problem() {
-            Some(problem) => headline(problem),
+            Some(problem) => sentence(problem),
             None => self.retrying().on_time_headline(),
         }
     }
@@ -103,12 +104,9 @@ impl<'a> VisibleFleetProblems<'a> {
             section.now.(first.map_or("", css_class)) #now {
                 @if let Some(first) = first {
                     h1 data-state=(first.state.as_str()) data-cause=(first.cause.as_str()) {
-                        (with_bold_name(&headline(first), first))
+                        (with_bold_name(&sentence(first), first))
                     }
-                    p.details {
-                        @if headline(first) != sentence(first) { span { (sentence(first)) ". " } }
-                        (self.explanation(first))
-                    }
+                    p.details { (self.explanation(first)) }
                     p.row {
                         @for (path, text) in self.links(first) {
                             a.button href=(path) { (text) } " "
@@ -156,17 +154,29 @@ impl<'a> VisibleFleetProblems<'a> {
         html! {
             li data-state=(problem.state.as_str()) data-cause=(problem.cause.as_str()) {
                 span.(css_class(problem)) { (with_bold_name(&sentence(problem), problem)) }
-                @for (path, text) in self.links(problem) { " " a href=(path) { (text) } }
-                small { (self.explanation(problem)) }
+                @if !self.is_explained_above(problem) {
+                    @for (path, text) in self.links(problem) { " " a href=(path) { (text) } }
+                    small { (self.explanation(problem)) }
+                } @else if let Some((path, text)) = self.links(problem).first() {
+                    " " a href=(path) { (text) }
+                }
             }
         }
+    }
+
+    /// Whether a problem above this one has shown its cause and its next step already.
+    fn is_explained_above(&self, problem: &FleetProblem) -> bool {
+        let mut above = self.all.iter().take_while(|other| **other != problem);
+        above.any(|other| other.is_on_time() <= problem.is_on_time() && other.explains(problem))
     }
 
     /// Age, detail and next step. The detail names runners, servers and jobs, so a bound token gets
     /// none.
     fn explanation(&self, problem: &FleetProblem) -> Markup {
         let is_bound = self.caller.is_bound();
-        let parts = problem.next_step.split('`').enumerate();
+        let age = problem
+            .age_text()
+            .filter(|_| problem.state != FleetProblemCategory::Waiting);
         let commonest_error = if self.caller.may_read_payloads {
             problem.commonest_error.as_ref()
         } else {
@@ -174,20 +184,15 @@ impl<'a> VisibleFleetProblems<'a> {
         };
 
         html! {
-            @if let Some(age) = problem.age_text() { "It has lasted " (age) ". " }
+            @if let Some(age) = age { span.line { b { "Has lasted " } span { (age) } } " " }
             @if !is_bound {
                 @if !problem.detail.is_empty() {
-                    span.line { b { "Cause: " } (problem.detail.trim_end_matches('.')) ". " }
+                    span.line { b { "Cause " } span { (with_code(&problem.detail)) } } " "
                 }
                 @if let Some(error) = commonest_error {
-                    span.line { b { "Commonest error: " } bdi { (error) } " " }
+                    span.line { b { "Commonest error " } bdi.mono { (error) } } " "
                 }
-                span.line {
-                    b { "Next step: " }
-                    @for (index, part) in parts {
-                        @if index % 2 == 1 { code { (part) } } @else { (part) }
-                    } "."
-                }
+                span.line { b { "Next step " } span { (with_code(&problem.next_step)) } }
             }
         }
     }
@@ -206,29 +211,32 @@ impl<'a> VisibleFleetProblems<'a> {
     fn links_for_fleet_problem(&self, problem: &FleetProblem) -> Vec<LabelledUrl> {
         let is_bound = self.caller.is_bound();
         let name = problem.name.as_deref().unwrap_or_default();
-        let retries = || (link("/retries", &[("kind", name)]), "Show its retries");
+        let dead_letters = if self.caller.may_read_payloads {
+            link("/dead", &[("kind", name)])
+        } else {
+            link("/jobs", &[("state", "dead"), ("kind", name)])
+        };
+        let failed_jobs = if problem.are_most_dead {
+            (dead_letters.clone(), "Show its dead letters")
+        } else {
+            (link("/retries", &[("kind", name)]), "Show its retries")
+        };
         let events =
             |sort: FleetEventType, text| vec![(link("/events", &[("sort", sort.as_str())]), text)];
 
         match problem.cause {
-            ProblemCause::Failing | ProblemCause::Retrying if is_bound => {
-                vec![retries()]
-            }
+            ProblemCause::Failing | ProblemCause::Retrying if is_bound => vec![failed_jobs],
             ProblemCause::Failing | ProblemCause::Retrying if !problem.kinds.is_empty() => {
                 vec![
-                    retries(),
+                    failed_jobs,
                     (link("/charts", &[("kind", name)]), "Show its charts"),
                 ]
             }
-            ProblemCause::DeadLetters if self.caller.may_read_payloads => {
-                vec![(link("/dead", &[("kind", name)]), "Show them")]
-            }
-            ProblemCause::DeadLetters => {
-                vec![(
-                    link("/jobs", &[("state", "dead"), ("kind", name)]),
-                    "Show them",
-                )]
-            }
+            ProblemCause::DeadLetters => vec![(dead_letters, "Show them")],
+            ProblemCause::Snoozing => vec![(
+                link("/jobs", &[("state", "scheduled"), ("kind", name)]),
+                "Show the jobs",
+            )],
             ProblemCause::Expired => vec![(
                 link("/jobs", &[("state", "cancelled"), ("kind", name)]),
                 "Show them",
@@ -328,7 +336,7 @@ fn is_visible(problem: &FleetProblem, verdict: &FleetHealthVerdict, caller: &Api
         .is_some_and(|snapshot| is_about_exclusive_kind(problem, &snapshot.counts, caller))
 }
 
-/// Whether a problem is about the failed jobs of a kind that only this caller's queues have.
+/// Whether a problem is about the failed or snoozing jobs of a kind that only this caller's queues have.
 /// The problem's numbers cover all queues.
 fn is_about_exclusive_kind(
     problem: &FleetProblem,
@@ -342,6 +350,7 @@ fn is_about_exclusive_kind(
         problem.cause,
         ProblemCause::Failing
             | ProblemCause::Retrying
+            | ProblemCause::Snoozing
             | ProblemCause::Expired
             | ProblemCause::DeadLetters
     );
@@ -380,43 +389,33 @@ fn subject_name(problem: &FleetProblem) -> &str {
     }
 }
 
-/// A problem's summary, capitalized unless it begins with a name.
+/// A problem in one sentence, capitalized unless it begins with a name. A wait on purpose has its age, because only that
+/// shows whether it matters.
 fn sentence(problem: &FleetProblem) -> String {
     let is_named = problem
         .summary
         .starts_with(&format!("{}:", subject_name(problem)));
-    if is_named {
+    let mut text = if is_named {
         problem.summary.clone()
     } else {
         capitalize(&problem.summary)
+    };
+
+    if problem.state == FleetProblemCategory::Waiting
+        && let Some(age) = problem.age_text()
+    {
+        text += &format!(", for {age}");
     }
+    text
 }
 
-/// The few words for the top of the page. The summary follows below them if it has more.
-fn headline(problem: &FleetProblem) -> String {
-    let name = subject_name(problem);
-    let jobs = job_count(problem.size);
-
-    match problem.cause {
-        _ if problem.state == FleetProblemCategory::Late && problem.queue.is_some() => {
-            format!("{name}: {jobs} late")
+/// A text as a sentence, with the parts between backticks as code. Its first word may be a name, so it keeps its case.
+fn with_code(text: &str) -> Markup {
+    html! {
+        @for (index, part) in text.trim_end_matches('.').split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
         }
-        ProblemCause::HeldKey => format!("{name}: {jobs} held"),
-        ProblemCause::NoHandler => format!("{name}: no handler"),
-        ProblemCause::PausedQueue => format!("{name}: paused"),
-        ProblemCause::Failing => format!("{name}: attempts fail"),
-        ProblemCause::Retrying => format!("{name}: {jobs} retrying"),
-        ProblemCause::Expired => format!("{name}: {jobs} expired"),
-        ProblemCause::DeadLetters => format!(
-            "{name}: {}",
-            count_with_noun(problem.size, "new dead letter")
-        ),
-        ProblemCause::SkippedSchedule => format!("Schedule {name} is blocked"),
-        ProblemCause::NotGranted => format!("Handler {name} lacks a grant"),
-        ProblemCause::Outbox => format!("The outbox of {name} is behind"),
-        ProblemCause::UnavailableOrigin => "An application is unavailable".to_owned(),
-        ProblemCause::DataLost => "The store lost data".to_owned(),
-        _ => sentence(problem),
+        "."
     }
 }
 

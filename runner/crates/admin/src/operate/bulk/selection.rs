@@ -1,0 +1,197 @@
+//! Which jobs of a filter a bulk action changes: those in a state that it applies to, which matched when it began.
+
+use hourhand_core::job::{JobState, JobView};
+use hourhand_store::{JobChange, JobListQuery, Retention};
+
+use super::{BulkAction, is_unchanged_since, was_retrying};
+use crate::operate::search::JobSearchFilter;
+
+/// The time at which the jobs of a bulk operation must have matched, in milliseconds since 1970.
+#[derive(Clone, Copy)]
+pub enum BulkCutoff {
+    AtRequest(u64),
+    /// The caller's `until`, or the time of a dashboard's page.
+    Given(u64),
+}
+
+impl BulkCutoff {
+    pub fn ms(self) -> u64 {
+        let (Self::AtRequest(ms) | Self::Given(ms)) = self;
+        ms
+    }
+
+    /// Whether a job continues one that was in these states at the cutoff, as its retry or its hand-over.
+    fn is_continued_by(self, view: &JobView, states: &[JobState]) -> bool {
+        match self {
+            Self::AtRequest(ms) => view.job.is_hand_over() || was_retrying(view, states, ms),
+            // A hand-over doesn't show when its loop began, so the loop could be newer than this cutoff.
+            Self::Given(ms) => was_retrying(view, states, ms),
+        }
+    }
+}
+
+/// Why an action can't be applied to the states of a filter.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BulkStatesError {
+    #[error(
+        "{} applies to none of these states: retry is for finished jobs, run-now for scheduled ones, cancel for \
+         unfinished ones, and delete for those that don't run",
+        .0.as_str()
+    )]
+    NoneApplies(BulkAction),
+    /// A job moves between the two without an event, also through this very change.
+    #[error(
+        "state: expected both ready and blocked, got one of them: when a job goes, the next one of its key or \
+         batch becomes ready. Name both, or change the jobs by their ids"
+    )]
+    OnlyReadyOrBlocked,
+}
+
+/// A change, and the jobs to apply it to.
+pub struct BulkSelection {
+    pub change: JobChange,
+    /// The query of the filter, for the states that the action applies to.
+    pub query: JobListQuery,
+    cutoff: BulkCutoff,
+    follows_retries: bool,
+    /// Whether no attempt can move an unfinished job into the filter, or out of it.
+    follows_attempts: bool,
+}
+
+impl BulkSelection {
+    /// A cancelled job is kept for `retention`.
+    pub fn new(
+        action: BulkAction,
+        query: JobListQuery,
+        search: &JobSearchFilter,
+        cutoff: BulkCutoff,
+        retention: Retention,
+    ) -> Result<Self, BulkStatesError> {
+        let states = action.applicable_states(&query.states);
+        if states.is_empty() {
+            return Err(BulkStatesError::NoneApplies(action));
+        }
+        if query.blocked.is_some() && states.contains(&JobState::Ready) {
+            return Err(BulkStatesError::OnlyReadyOrBlocked);
+        }
+
+        let change = match (action, &states[..]) {
+            (BulkAction::Retry, [JobState::Dead]) => JobChange::RequeueDead(cutoff.ms()),
+            (BulkAction::Delete, [JobState::Dead]) => JobChange::DeleteDead(cutoff.ms()),
+            _ => action.change(retention),
+        };
+
+        // Another failure moves a job only into a filter by error, by runner, or by one waiting
+        // state.
+        let covers_waiting_states =
+            states.contains(&JobState::Scheduled) && states.contains(&JobState::Ready);
+        let filters_by_failure =
+            query.error.is_some() || search.error_group.is_some() || search.names_a_runner();
+        let follows_retries =
+            action == BulkAction::Cancel && covers_waiting_states && !filters_by_failure;
+        let follows_attempts = follows_retries
+            && states.contains(&JobState::Running)
+            && !search.retrying
+            && matches!(cutoff, BulkCutoff::AtRequest(_));
+
+        Ok(Self {
+            change,
+            query: JobListQuery {
+                states,
+                cursor: None,
+                ..query
+            },
+            cutoff,
+            follows_retries,
+            follows_attempts,
+        })
+    }
+
+    /// False for a job of the filter that came later.
+    pub fn matched_at_cutoff(&self, view: &JobView) -> bool {
+        let states = &self.query.states;
+        is_unchanged_since(view, states, self.cutoff.ms())
+            || self.follows_retries && self.cutoff.is_continued_by(view, states)
+            || self.follows_attempts && has_only_run_since(view, self.cutoff.ms())
+    }
+}
+
+/// Whether all events of a job after this time belong to its attempts.
+fn has_only_run_since(view: &JobView, since_ms: u64) -> bool {
+    const ATTEMPT_EVENTS: [&str; 5] = ["started", "retry", "snoozed", "released", "reclaimed"];
+
+    let mut later = view
+        .history
+        .iter()
+        .filter(|event| event.at_us / 1_000 > since_ms);
+    later.all(|event| ATTEMPT_EVENTS.contains(&event.event.as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use hourhand_core::effects::META_PARENT;
+    use hourhand_core::outcome::HistoryEvent;
+    use hourhand_fleet::samples::dead_job;
+
+    use super::*;
+
+    #[test]
+    fn a_cancel_of_all_unfinished_jobs_follows_their_attempts_but_no_later_enqueue() {
+        let cutoff_ms = dead_job().job.enqueued_ms;
+        let selection = |states: &[JobState], cutoff| {
+            let query = JobListQuery {
+                states: states.to_vec(),
+                ..JobListQuery::default()
+            };
+            let search = JobSearchFilter::default();
+            BulkSelection::new(
+                BulkAction::Cancel,
+                query,
+                &search,
+                cutoff,
+                Retention::FINISHED,
+            )
+            .unwrap()
+        };
+        let after_event = |event: &str| {
+            let mut view = dead_job();
+            view.state = JobState::Scheduled;
+            view.history.push(HistoryEvent {
+                at_us: (cutoff_ms + 1) * 1_000,
+                event: event.to_owned(),
+                ..view.history[0].clone()
+            });
+            view
+        };
+
+        let unfinished = selection(&[], BulkCutoff::AtRequest(cutoff_ms));
+        let matched = ["started", "snoozed", "enqueued", "requeued"]
+            .map(|event| unfinished.matched_at_cutoff(&after_event(event)));
+        assert_eq!(matched, [true, true, false, false]);
+
+        let waiting = [JobState::Scheduled, JobState::Ready];
+        for narrower in [
+            selection(&waiting, BulkCutoff::AtRequest(cutoff_ms)),
+            selection(&[], BulkCutoff::Given(cutoff_ms)),
+        ] {
+            assert!(!narrower.matched_at_cutoff(&after_event("snoozed")));
+        }
+    }
+
+    #[test]
+    fn only_a_cancel_without_until_follows_a_later_hand_over() {
+        let states = [JobState::Scheduled, JobState::Ready];
+        let mut later = JobView {
+            state: JobState::Ready,
+            history: Vec::new(),
+            ..dead_job()
+        };
+        let cutoff_ms = later.job.enqueued_ms - 1;
+        assert!(!BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later, &states));
+
+        let own_name = format!("{}/{}", later.job.queue, later.job.id);
+        later.job.meta = vec![(META_PARENT.to_owned(), own_name)];
+        assert!(BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later, &states));
+        assert!(!BulkCutoff::Given(cutoff_ms).is_continued_by(&later, &states));
+    }
+}

@@ -1,0 +1,130 @@
+//! `--service`: gives a command the settings, the directories and the user of the installed systemd service.
+
+mod env_file;
+mod unit;
+
+use std::collections::BTreeMap;
+use std::env;
+use std::ffi::OsStr;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+use hourhand_admin::operate::exit::ActionError;
+use hourhand_config::settings;
+use hourhand_util::private_dir::{ROOT_UID, current_uid};
+pub use hourhand_util::process_user::RootFileAccess;
+use hourhand_util::process_user::UserAccount;
+
+use self::unit::ServiceUnit;
+use crate::print::output::print_note;
+
+/// The prefix of the variables with the defaults of a package.
+const DEFAULTS_PREFIX: &str = "HOURHAND_DEFAULT_";
+/// Only the service's user can use these directories, so a member of its group keeps the member's own.
+const PRIVATE_DIRECTORY_DEFAULTS: [&str; 2] =
+    ["HOURHAND_DEFAULT_CACHE_DIR", "HOURHAND_DEFAULT_STATE_DIR"];
+
+/// Gives this process the variables of the service, and root's process also its user. Returns the directory in which
+/// the service looks for its settings file.
+///
+/// # Errors
+/// When there is no service, or this user can't read its settings or have this access.
+///
+/// # Safety
+/// The process must have only one thread, because this changes its environment.
+pub unsafe fn adopt(access: RootFileAccess) -> Result<PathBuf, ActionError> {
+    let unit = ServiceUnit::read()?;
+    let user = UserAccount::find(&unit.user).ok_or_else(|| {
+        ActionError::usage(format!(
+            "--service: the service runs as the user {:?}, which doesn't exist",
+            unit.user
+        ))
+    })?;
+
+    let is_root = current_uid() == ROOT_UID;
+    let is_other_user = !is_root && current_uid() != user.uid;
+    if is_other_user && access == RootFileAccess::ReadAndWrite {
+        return Err(ActionError::usage(
+            "--service: only root can reach the versions that the service keeps: run this command with sudo",
+        ));
+    }
+
+    let mut variables = read_variables(&unit)?;
+    if is_other_user {
+        variables.retain(|name, _| !PRIVATE_DIRECTORY_DEFAULTS.contains(&name.as_str()));
+    }
+    if unit.has_flags {
+        print_note(
+            "warning: --service doesn't read the flags in the unit's ExecStart: move them into hourhand.toml",
+        );
+    }
+    for name in overriding_variables(&variables) {
+        print_note(&format!(
+            "warning: your variable {name} overrides the service's setting"
+        ));
+        variables.remove(&name);
+    }
+
+    // SAFETY: the caller guarantees that no other thread reads the environment.
+    unsafe {
+        env::remove_var("REDIS_URL");
+        if is_root {
+            env::remove_var("TMPDIR");
+            env::set_var("HOME", &user.home);
+        }
+        for (name, value) in &variables {
+            env::set_var(name, value);
+        }
+    }
+
+    if is_root && user.uid != ROOT_UID {
+        user.become_user(access).map_err(|error| {
+            ActionError::failed(format!(
+                "--service: cannot become the user {}: {error}",
+                unit.user
+            ))
+        })?;
+    }
+    Ok(unit.working_dir)
+}
+
+/// The variables that systemd would give the service now. Those of files override those of the unit.
+fn read_variables(unit: &ServiceUnit) -> Result<BTreeMap<String, String>, ActionError> {
+    let mut variables = unit.variables.clone();
+
+    for file in &unit.env_files {
+        match std::fs::read(file) {
+            Ok(bytes) => variables.extend(env_file::parse(&String::from_utf8_lossy(&bytes))),
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => {
+                return Err(ActionError::usage(format!(
+                    "--service: cannot read {}, which may name the store: {error}. Run this command with sudo, or \
+                     with --store in place of --service",
+                    file.display()
+                )));
+            }
+        }
+    }
+    Ok(variables)
+}
+
+/// The caller's variables that hold a setting, unless the service has the same value. They count like flags, because a
+/// flag with a password becomes such a variable.
+fn overriding_variables(of_service: &BTreeMap<String, String>) -> Vec<String> {
+    let mut names = Vec::from_iter(settings::all().map(|setting| setting.variable()));
+    names.push("HOURHAND_CONFIG".to_owned());
+
+    names.retain(|name| {
+        let own_value = env::var_os(name).filter(|value| !value.is_empty());
+        own_value.is_some() && own_value.as_deref() != of_service.get(name).map(OsStr::new)
+    });
+    names
+}
+
+/// Whether the service runs on this machine, and this process doesn't have its settings.
+pub(crate) fn runs_with_other_settings() -> bool {
+    let has_package_defaults =
+        env::vars_os().any(|(name, _)| name.to_string_lossy().starts_with(DEFAULTS_PREFIX));
+
+    !has_package_defaults && ServiceUnit::read().is_ok_and(|unit| unit.is_active)
+}
