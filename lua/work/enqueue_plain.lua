@@ -41,8 +41,10 @@ local IDS = KEYS[GLOBALS + index_count + 1]
 local meta = call('HMGET', META, 'record_max', 'lookalikes')
 local record_max = tonumber(meta[1] or '0') or 0
 local sequence = tonumber(call('GET', SEQ) or '0')
+local chosen_id_count = (#ARGV - first_id + 1) / 2
 -- A generated id may be taken if chosen ones look the same.
-if not sequence or sequence < 0 or meta[2] and #ARGV - first_id + 1 < 2 * job_count then
+local may_collide = meta[2] and chosen_id_count < job_count
+if not sequence or sequence < 0 or may_collide then
   return nil
 end
 
@@ -113,7 +115,9 @@ if ids then
   end
   local fields = {}
   for i = 2, #ids, 2 do
-    fields[i / 2], ids[i] = ids[i - 1], entries[2 * ids[i]]
+    local position = ids[i]
+    fields[i / 2] = ids[i - 1]
+    ids[i] = entries[2 * position] -- The job's record id replaces its position.
   end
   for _, taken in ipairs(call('HMGET', IDS, unpack(fields))) do
     if taken then

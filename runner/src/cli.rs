@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use hourhand_commands::binary::compile_in_child_processes;
 use hourhand_commands::context::{CommandContext, print_store_origin};
 use hourhand_commands::jobs::job::JobCommand;
 use hourhand_commands::print::output::{print_clap_message, print_error};
-use hourhand_commands::service::{self, RootFileAccess};
+use hourhand_commands::service::{self, AdoptedService, RootFileAccess};
 use hourhand_config::{LogFormat, LogSettings};
 use hourhand_sandbox as sandbox;
 use hourhand_telemetry::logging;
@@ -106,6 +105,9 @@ pub fn main() -> std::process::ExitCode {
         Ok(code) => code.into(),
         Err(error) => {
             print_error(&error);
+            if cli.common.service && error.message.contains("Permission denied") {
+                service::print_rights_note();
+            }
             error.code.into()
         }
     }
@@ -114,11 +116,11 @@ pub fn main() -> std::process::ExitCode {
 /// Runs the command. The command's own error takes precedence over an error in writing its output.
 fn run_with_logging(cli: &CliArgs) -> Result<ExitCode, ActionError> {
     let common = &cli.common;
-    let settings_dir = adopt_service_if_asked(cli)?;
+    let service = adopt_service_if_asked(cli)?;
     let mut context = CommandContext::new(
         cli.settings.clone(),
         common.config.as_deref(),
-        settings_dir.as_deref(),
+        service,
         common.json,
     )?;
 
@@ -152,8 +154,8 @@ fn run_with_logging(cli: &CliArgs) -> Result<ExitCode, ActionError> {
     Ok(code)
 }
 
-/// Applies `--service`, and returns the directory of the service's settings file.
-fn adopt_service_if_asked(cli: &CliArgs) -> Result<Option<PathBuf>, ActionError> {
+/// Applies `--service`.
+fn adopt_service_if_asked(cli: &CliArgs) -> Result<Option<AdoptedService>, ActionError> {
     if !cli.common.service {
         return Ok(None);
     }
@@ -165,16 +167,25 @@ fn adopt_service_if_asked(cli: &CliArgs) -> Result<Option<PathBuf>, ActionError>
             | HandlerCommand::Pin { .. }
             | HandlerCommand::Unpin { .. },
         ) => RootFileAccess::ReadAndWrite,
-        // These commands must fail on the same files as the service.
-        CliCommand::Run { .. }
-        | CliCommand::Doctor(_)
-        | CliCommand::Handler(HandlerCommand::List) => RootFileAccess::None,
-        // Root's own files can be input, such as a payload or a directory to deploy.
-        _ => RootFileAccess::Read,
+        // These commands take root's own files as input, such as a payload or a directory to deploy.
+        CliCommand::Api(_)
+        | CliCommand::Cron(_)
+        | CliCommand::Deploy(_)
+        | CliCommand::Enqueue(_)
+        | CliCommand::Job(JobCommand::Edit(_))
+        | CliCommand::Send(_)
+        | CliCommand::State(_) => RootFileAccess::Read,
+        _ => RootFileAccess::None,
     };
 
+    let lists_versions = matches!(
+        cli.command,
+        CliCommand::Handler(HandlerCommand::Versions { .. })
+    );
+    let needs_cache = lists_versions || access == RootFileAccess::ReadAndWrite;
+
     // SAFETY: the first further thread starts with the log, after this call.
-    unsafe { service::adopt(access) }.map(Some)
+    unsafe { service::adopt(access, needs_cache) }.map(Some)
 }
 
 /// An `outbox` command works without the store, so it waits only this long to record its event.

@@ -15,5 +15,5 @@ strict=yes
 command -v cargo-deny >/dev/null 2>&1 || cannot "cargo-deny is missing: cargo install --locked cargo-deny"
 cargo deny fetch db || cannot "the database of advisories cannot be fetched"
 for manifest in Cargo.toml guest-examples/Cargo.toml guest-examples/ecosystem/Cargo.toml examples/plain-rust/Cargo.toml; do
-    cargo deny --offline --manifest-path "$manifest" check --config "$PWD/deny.toml"
+    cargo deny --manifest-path "$manifest" check --disable-fetch --config "$PWD/deny.toml"
 done

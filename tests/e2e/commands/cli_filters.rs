@@ -99,7 +99,10 @@ fn an_empty_variable_changes_no_job() {
         ("job cancel one --all", "cannot be used with"),
         ("job cancel one --dry-run", "cannot be used with"),
         ("job cancel one --kind other", "cannot be used with"),
-        ("job cancel --all --state scheduled,dead", "got dead"),
+        (
+            "job cancel --all --state scheduled,dead",
+            "got scheduled,dead",
+        ),
     ] {
         let (code, printed) = here.code_and_output(&words(line));
         assert!(

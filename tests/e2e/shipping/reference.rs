@@ -24,10 +24,12 @@ fn matches_page(name: &str, body: &str) {
 /// Fails unless the file `name` of the repository has this text. With `UPDATE_REFERENCE=1`, writes the file instead.
 fn matches_file(name: &str, expected: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name);
-    if env::var_os("UPDATE_REFERENCE").is_some_and(|value| value == "1") {
+    let found = fs::read_to_string(&path).unwrap_or_default();
+    // Writing an unchanged script would make cargo build the runner again.
+    if found != expected && env::var_os("UPDATE_REFERENCE").is_some_and(|value| value == "1") {
         return fs::write(path, expected).expect("write the file");
     }
-    let found = fs::read_to_string(path).unwrap_or_default();
+
     let equal = found
         .lines()
         .zip(expected.lines())

@@ -12,7 +12,7 @@ use hourhand_config::{NAMESPACE_DEFAULT, SettingLayers, SpoolSettings, StoreSett
 use hourhand_store::{Store, StoreError};
 
 use super::print::output::{StdoutPrinter, print_note};
-use crate::service;
+use crate::service::{self, AdoptedService};
 
 /// The advice for a command that misses the store of the running service.
 const USE_SERVICE_FLAG: &str =
@@ -29,18 +29,28 @@ pub struct CommandContext {
 }
 
 impl CommandContext {
-    /// Reads flags, variables and file. `settings_dir` replaces the working directory as the place of that file.
+    /// Reads flags, variables and file.
     ///
     /// # Errors
     /// When the settings file or a variable cannot be read.
     pub fn new(
         flags: BTreeMap<&'static str, String>,
         config: Option<&str>,
-        settings_dir: Option<&Path>,
+        service: Option<AdoptedService>,
         json: bool,
     ) -> Result<Self, ActionError> {
-        let layers = SettingLayers::new(flags, std::env::vars_os())?;
-        let layers = layers.with_file(config, settings_dir.unwrap_or(Path::new("")))?;
+        let settings_dir = service
+            .as_ref()
+            .map_or(Path::new(""), |it| &it.settings_dir);
+        let layers =
+            SettingLayers::new(flags, std::env::vars_os())?.with_file(config, settings_dir)?;
+
+        let mut machine = MachineInfo::read();
+        if let Some(service) = service {
+            service::check_absolute_paths(&layers)?;
+            machine.user = service.caller;
+        }
+
         hourhand_util::private_dir::set_private_volumes(hourhand_config::resolve_private_volumes(
             &layers,
         )?);
@@ -55,7 +65,7 @@ impl CommandContext {
         Ok(Self {
             layers,
             out: StdoutPrinter::stdout(json),
-            machine: MachineInfo::read(),
+            machine,
         })
     }
 
@@ -67,7 +77,8 @@ impl CommandContext {
     pub fn open_store(&self) -> Result<Arc<dyn Store>, ActionError> {
         let settings = StoreSettings::resolve(&self.layers)?;
         if let Some(file) = settings.missing_file() {
-            let advice = if service::runs_with_other_settings() {
+            let is_default = self.layers.find("store").is_none();
+            let advice = if is_default && service::runs_with_other_settings() {
                 USE_SERVICE_FLAG
             } else {
                 "--store names another store, and `hourhand run` or the first job creates this one"

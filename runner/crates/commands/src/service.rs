@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsStr;
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use hourhand_admin::operate::exit::ActionError;
-use hourhand_config::settings;
+use hourhand_config::machine::MachineInfo;
+use hourhand_config::{SettingLayers, settings};
 use hourhand_util::private_dir::{ROOT_UID, current_uid};
 pub use hourhand_util::process_user::RootFileAccess;
 use hourhand_util::process_user::UserAccount;
@@ -24,26 +25,43 @@ const DEFAULTS_PREFIX: &str = "HOURHAND_DEFAULT_";
 const PRIVATE_DIRECTORY_DEFAULTS: [&str; 2] =
     ["HOURHAND_DEFAULT_CACHE_DIR", "HOURHAND_DEFAULT_STATE_DIR"];
 
-/// Gives this process the variables of the service, and root's process also its user. Returns the directory in which
-/// the service looks for its settings file.
+/// What a command needs besides the service's variables.
+pub struct AdoptedService {
+    /// Where the service looks for its settings file.
+    pub(crate) settings_dir: PathBuf,
+    /// The user who has started the command.
+    pub(crate) caller: String,
+}
+
+/// Gives this process the variables of the service, and root's process also its user.
 ///
 /// # Errors
-/// When there is no service, or this user can't read its settings or have this access.
+/// When there is no service, or this user can't read its settings, or its cache for a command that needs it.
 ///
 /// # Safety
 /// The process must have only one thread, because this changes its environment.
-pub unsafe fn adopt(access: RootFileAccess) -> Result<PathBuf, ActionError> {
+pub unsafe fn adopt(
+    access: RootFileAccess,
+    needs_cache: bool,
+) -> Result<AdoptedService, ActionError> {
+    let caller = MachineInfo::read().user;
     let unit = ServiceUnit::read()?;
+    if unit.has_flags {
+        return Err(ActionError::usage(
+            "--service: the unit's ExecStart has flags, which may name another store: move them into hourhand.toml, \
+             or use --store in place of --service",
+        ));
+    }
     let user = UserAccount::find(&unit.user).ok_or_else(|| {
         ActionError::usage(format!(
-            "--service: the service runs as the user {:?}, which doesn't exist",
+            "--service: expected the name of a user of this machine in the unit's User, got {:?}",
             unit.user
         ))
     })?;
 
     let is_root = current_uid() == ROOT_UID;
     let is_other_user = !is_root && current_uid() != user.uid;
-    if is_other_user && access == RootFileAccess::ReadAndWrite {
+    if is_other_user && needs_cache {
         return Err(ActionError::usage(
             "--service: only root can reach the versions that the service keeps: run this command with sudo",
         ));
@@ -53,14 +71,9 @@ pub unsafe fn adopt(access: RootFileAccess) -> Result<PathBuf, ActionError> {
     if is_other_user {
         variables.retain(|name, _| !PRIVATE_DIRECTORY_DEFAULTS.contains(&name.as_str()));
     }
-    if unit.has_flags {
-        print_note(
-            "warning: --service doesn't read the flags in the unit's ExecStart: move them into hourhand.toml",
-        );
-    }
     for name in overriding_variables(&variables) {
         print_note(&format!(
-            "warning: your variable {name} overrides the service's setting"
+            "warning: your own {name} overrides the service's setting"
         ));
         variables.remove(&name);
     }
@@ -71,6 +84,7 @@ pub unsafe fn adopt(access: RootFileAccess) -> Result<PathBuf, ActionError> {
         if is_root {
             env::remove_var("TMPDIR");
             env::set_var("HOME", &user.home);
+            env::set_var("USER", &unit.user);
         }
         for (name, value) in &variables {
             env::set_var(name, value);
@@ -85,7 +99,29 @@ pub unsafe fn adopt(access: RootFileAccess) -> Result<PathBuf, ActionError> {
             ))
         })?;
     }
-    Ok(unit.working_dir)
+    Ok(AdoptedService {
+        settings_dir: unit.working_dir,
+        caller,
+    })
+}
+
+/// Fails if the service's store or handlers are at a relative path, which would lead elsewhere from this directory.
+pub(crate) fn check_absolute_paths(layers: &SettingLayers) -> Result<(), ActionError> {
+    for (key, prefix) in [("store", "sqlite://"), ("handlers", "")] {
+        let Some(setting) = layers.find(key) else {
+            continue;
+        };
+
+        let is_flag = setting.origin.starts_with("--");
+        let path = setting.text.strip_prefix(prefix);
+        if !is_flag && path.is_some_and(|path| Path::new(path).is_relative()) {
+            return Err(ActionError::usage(format!(
+                "{}: expected an absolute path with --service, got {:?}",
+                setting.origin, setting.text
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// The variables that systemd would give the service now. Those of files override those of the unit.
@@ -104,6 +140,10 @@ fn read_variables(unit: &ServiceUnit) -> Result<BTreeMap<String, String>, Action
                 )));
             }
         }
+    }
+
+    if let Some(settings_file) = variables.get_mut("HOURHAND_CONFIG") {
+        *settings_file = unit.working_dir.join(&settings_file).display().to_string();
     }
     Ok(variables)
 }
@@ -127,4 +167,11 @@ pub(crate) fn runs_with_other_settings() -> bool {
         env::vars_os().any(|(name, _)| name.to_string_lossy().starts_with(DEFAULTS_PREFIX));
 
     !has_package_defaults && ServiceUnit::read().is_ok_and(|unit| unit.is_active)
+}
+
+/// Explains a permission error under `--service`, which root doesn't expect.
+pub fn print_rights_note() {
+    print_note(
+        "with --service, root's command runs as the service's user. Other users need sudo, or the service's group",
+    );
 }

@@ -49,8 +49,8 @@ pub struct SettingLayers {
     file_problems: ValidationErrors,
     /// The file's path, if a flag or a variable gave one. Kept to read the file again.
     explicit_path: Option<String>,
-    /// Where to look for [`FILE_DEFAULT`] otherwise.
-    working_dir: PathBuf,
+    /// Where to look for [`FILE_DEFAULT`] otherwise. Empty for the working directory.
+    settings_dir: PathBuf,
 }
 
 impl fmt::Debug for SettingLayers {
@@ -107,7 +107,7 @@ impl SettingLayers {
         self.explicit_path = path
             .map(str::to_owned)
             .or_else(|| self.variables.get("HOURHAND_CONFIG").cloned());
-        self.working_dir = dir.to_owned();
+        self.settings_dir = dir.to_owned();
 
         let path = match &self.explicit_path {
             Some(path) => PathBuf::from(path),
@@ -138,7 +138,7 @@ impl SettingLayers {
             return None;
         }
 
-        let default_path = self.working_dir.join(FILE_DEFAULT);
+        let default_path = self.settings_dir.join(FILE_DEFAULT);
         let error = default_path.symlink_metadata().err()?;
         (error.kind() == std::io::ErrorKind::PermissionDenied).then_some(error)
     }
@@ -153,12 +153,12 @@ impl SettingLayers {
             variables: self.variables.clone(),
             ..Self::default()
         };
-        without_file.with_file(self.explicit_path.as_deref(), &self.working_dir)
+        without_file.with_file(self.explicit_path.as_deref(), &self.settings_dir)
     }
 
     /// Whether a settings file or its directory is named, or the file lies in the working directory.
     pub fn has_file(&self) -> bool {
-        let is_named = self.explicit_path.is_some() || self.working_dir != Path::new("");
+        let is_named = self.explicit_path.is_some() || self.settings_dir != Path::new("");
         is_named || Path::new(FILE_DEFAULT).exists()
     }
 

@@ -102,6 +102,23 @@ impl FleetSnapshot {
         self.queue(queue).is_some_and(|counts| counts.paused)
     }
 
+    /// The name of a database or an origin that a kind needs, and that a runner finds unavailable.
+    pub(crate) fn unavailable_dependency(&self, kind: &Name) -> Option<String> {
+        for report in self.runners.iter().flat_map(|runner| &runner.report) {
+            for wait in &report.databases {
+                if wait.is_unavailable() && wait.kinds.contains(kind) {
+                    return Some(wait.database.to_string());
+                }
+            }
+            for wait in &report.origins {
+                if wait.is_unavailable() && wait.kinds.contains(kind) {
+                    return Some(wait.origin.clone());
+                }
+            }
+        }
+        None
+    }
+
     /// Whether no runner is left. One that is stopping still ends its jobs.
     pub(crate) fn has_no_runner(&self) -> bool {
         let mut sessions = self.reading.sessions.iter();

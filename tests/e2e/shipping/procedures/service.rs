@@ -89,4 +89,8 @@ fn the_store_of_the_service_is_found_in_its_variables_and_a_second_one_gets_a_wa
         overridden.contains("HOURHAND_NAMESPACE overrides"),
         "{overridden}"
     );
+
+    machine.write("/etc/hourhand/env", "HOURHAND_STORE=sqlite://relative.db");
+    let refusal = warnings("hourhand --service enqueue greet");
+    assert!(refusal.contains("expected an absolute path"), "{refusal}");
 }

@@ -331,7 +331,10 @@ impl StoreModel {
                 model.cancel(key, *retention, now)
             }),
             StoreOp::Requeue(jobs) => {
-                self.change_each(jobs, outcomes, |model, key| model.requeue(key, now))
+                let checked =
+                    self.change_each(jobs, outcomes, |model, key| model.requeue(key, now));
+                self.rejoin_batches(now);
+                checked
             }
             StoreOp::Delete(jobs) => {
                 self.change_each(jobs, outcomes, |model, key| model.delete(key, now))

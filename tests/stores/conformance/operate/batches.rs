@@ -203,3 +203,31 @@ pub async fn every_batch_is_listed_once_whatever_the_page<B: Fixture>(fixture: B
         );
     }
 }
+
+pub async fn a_cancelled_batch_that_is_requeued_waits_for_its_jobs_in_any_order<B: Fixture>(
+    fixture: B,
+) {
+    let store = fixture.store();
+    enqueue_all(store, &[member("1"), member("2"), last("report")]).await;
+    let mut jobs = [
+        job_ref("then", "report"),
+        job_ref("a", "1"),
+        job_ref("a", "2"),
+    ];
+
+    for _ in 0..jobs.len() {
+        store.cancel(&jobs, KEEP).await.expect("cancelled");
+        store.requeue(&jobs).await.expect("requeued");
+
+        assert_eq!(
+            numbers(store).await,
+            (BatchState::Open, [2, 0, 0, 0]),
+            "{jobs:?}"
+        );
+        assert!(
+            view(store, &id("report")).await.blocked.is_some(),
+            "{jobs:?}"
+        );
+        jobs.rotate_left(1);
+    }
+}

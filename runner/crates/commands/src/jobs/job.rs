@@ -7,7 +7,6 @@ use std::slice;
 use clap::{Args, Subcommand};
 use hourhand_admin::json::job_out::JobOut;
 use hourhand_admin::operate::act;
-use hourhand_admin::operate::bulk::BulkAction;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::find::{
     RemovedJobOut, find_job, locate_job, read_cpu_usage, read_wait_reasons, removed_jobs,
@@ -147,6 +146,13 @@ pub struct JobIdsArgs {
     queue: Option<Name>,
 }
 
+/// The two commands that take ids or filters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum CancelOrRetry {
+    Cancel,
+    Retry,
+}
+
 /// The jobs to cancel or retry: by their ids, or by filters.
 #[derive(Debug, Args)]
 pub struct JobSelectionArgs {
@@ -188,10 +194,10 @@ pub async fn run(
         }
         JobCommand::Replay(args) => replay::run(context, args).await,
         JobCommand::Cancel(selection) => {
-            cancel_or_retry(context, BulkAction::Cancel, selection).await
+            cancel_or_retry(context, CancelOrRetry::Cancel, selection).await
         }
         JobCommand::Retry(selection) => {
-            cancel_or_retry(context, BulkAction::Retry, selection).await
+            cancel_or_retry(context, CancelOrRetry::Retry, selection).await
         }
         JobCommand::Delete { jobs, free_id } => {
             let keep_or_free_ids = if *free_id {
@@ -219,7 +225,7 @@ pub async fn run(
 
 async fn cancel_or_retry(
     context: &mut CommandContext,
-    command: BulkAction,
+    command: CancelOrRetry,
     selection: &JobSelectionArgs,
 ) -> Result<ExitCode, ActionError> {
     if selection.id.is_empty() {
@@ -227,10 +233,10 @@ async fn cancel_or_retry(
     }
 
     let change = match command {
-        BulkAction::Cancel => {
+        CancelOrRetry::Cancel => {
             JobChange::Cancel(hourhand_config::resolve_retention(&context.layers)?.finished)
         }
-        _ => JobChange::Requeue,
+        CancelOrRetry::Retry => JobChange::Requeue,
     };
     let queue = selection.filter.queue.as_ref();
     action::change_jobs(

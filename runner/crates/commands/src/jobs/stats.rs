@@ -37,7 +37,7 @@ pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> 
         print_queue_table(&mut context.out, &stats);
         if stats.more_queues {
             context.out.line(
-                "some queues without waiting, running or dead jobs are left out: hourhand queue list shows all",
+                "some queues without waiting, running or dead jobs are left out, and so are the completed jobs of such kinds: hourhand queue list shows all",
             );
         }
 

@@ -30,8 +30,8 @@ pub(super) fn parse(text: &str) -> Vec<(String, String)> {
 }
 
 fn is_valid_name(name: &str) -> bool {
-    let begins_well = name.starts_with(|c: char| !c.is_ascii_digit());
-    begins_well && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    let starts_with_non_digit = name.starts_with(|c: char| !c.is_ascii_digit());
+    starts_with_non_digit && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// Leaves the character that ends the text unread.

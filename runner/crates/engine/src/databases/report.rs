@@ -43,7 +43,9 @@ impl ServedHandlers {
                 continue;
             }
 
-            let message = format!("{busy} of {max} connections are in use");
+            let message = format!(
+                "{busy} of {max} connections are in use, by slow jobs or by jobs that wait for locks"
+            );
             let cause = DatabaseWaitCause {
                 state: DependencyDownOrBusy::Busy,
                 database: name.clone(),

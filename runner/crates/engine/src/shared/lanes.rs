@@ -358,7 +358,7 @@ impl LaneScheduler {
             self.set_state(lane, state);
         }
 
-        self.keep_first_lanes(&claims[reached_count..]);
+        self.retry_unreached_queues_first(&claims[reached_count..]);
     }
 
     /// Marks the lanes of a claim as unchecked, because the claim failed or was not sent.

@@ -1,4 +1,4 @@
-//! Passes the kinds with due jobs from the store to the registry, which compiles their modules first.
+//! Passes the kinds with overdue jobs from the store to the registry, which compiles their modules first.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs as long as the runner, but reads the store only while several modules wait for the compiler.
 /// An empty `only_queues` means all queues.
-pub(super) async fn compile_due_kinds_first(
+pub(super) async fn compile_overdue_kinds_first(
     served: Arc<ServedHandlers>,
     store: Arc<dyn Store>,
     only_queues: BTreeSet<Name>,

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::RunnerComponents;
-use super::compile_order::compile_due_kinds_first;
+use super::compile_order::compile_overdue_kinds_first;
 use crate::canaries::controller::CanaryController;
 use crate::claim::claimer::JobClaimer;
 use crate::claim::reporter::ClaimReporter;
@@ -145,7 +145,7 @@ impl RunnerComponents {
                 store_handle.store.clone(),
                 settings.name.clone(),
             ));
-            serving.spawn(compile_due_kinds_first(
+            serving.spawn(compile_overdue_kinds_first(
                 served.clone(),
                 store_handle.store.clone(),
                 settings.queues.clone().unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! The order in which modules are compiled: those with due jobs first. No IO, no clock.
+//! The order in which modules are compiled: those with overdue jobs first. No IO, no clock.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -11,20 +11,21 @@ pub(crate) struct WaitingCompilation {
     pub(crate) request: ModuleLoadRequest,
     /// The kinds that it is expected to serve.
     kinds: Vec<Name>,
-    pub(crate) has_due_jobs: bool,
+    pub(crate) has_overdue_jobs: bool,
 }
 
 #[derive(Default)]
 pub(crate) struct CompileQueue {
     waiting: VecDeque<WaitingCompilation>,
-    due_kinds: BTreeSet<Name>,
+    overdue_kinds: BTreeSet<Name>,
 }
 
 impl CompileQueue {
     pub(crate) fn push(&mut self, request: ModuleLoadRequest, kinds: Vec<Name>) {
-        let has_due_jobs = kinds.iter().any(|kind| self.due_kinds.contains(kind));
-        let index = if has_due_jobs {
-            self.waiting.partition_point(|module| module.has_due_jobs)
+        let has_overdue_jobs = kinds.iter().any(|kind| self.overdue_kinds.contains(kind));
+        let index = if has_overdue_jobs {
+            self.waiting
+                .partition_point(|module| module.has_overdue_jobs)
         } else {
             self.waiting.len()
         };
@@ -32,7 +33,7 @@ impl CompileQueue {
         let module = WaitingCompilation {
             request,
             kinds,
-            has_due_jobs,
+            has_overdue_jobs,
         };
         self.waiting.insert(index, module);
     }
@@ -47,15 +48,15 @@ impl CompileQueue {
     }
 
     /// Moves the modules of these kinds to the front, including those that are pushed later.
-    pub(crate) fn set_due_kinds(&mut self, due_kinds: BTreeSet<Name>) {
+    pub(crate) fn set_overdue_kinds(&mut self, overdue_kinds: BTreeSet<Name>) {
         for module in &mut self.waiting {
-            module.has_due_jobs = module.kinds.iter().any(|kind| due_kinds.contains(kind));
+            module.has_overdue_jobs = module.kinds.iter().any(|kind| overdue_kinds.contains(kind));
         }
 
         self.waiting
             .make_contiguous()
-            .sort_by_key(|module| !module.has_due_jobs);
-        self.due_kinds = due_kinds;
+            .sort_by_key(|module| !module.has_overdue_jobs);
+        self.overdue_kinds = overdue_kinds;
     }
 }
 
@@ -93,7 +94,7 @@ mod tests {
         push(&mut queue, "b", "b");
         push(&mut queue, "shop", "charge refund");
 
-        queue.set_due_kinds(names("refund y unknown").collect());
+        queue.set_overdue_kinds(names("refund y unknown").collect());
         push(&mut queue, "x", "x");
         push(&mut queue, "y", "y");
 
@@ -103,13 +104,13 @@ mod tests {
     #[test]
     fn a_kind_that_is_no_longer_due_loses_its_precedence() {
         let mut queue = CompileQueue::default();
-        queue.set_due_kinds(names("a").collect());
+        queue.set_overdue_kinds(names("a").collect());
         push(&mut queue, "a", "a");
         assert!(!queue.has_backlog());
         push(&mut queue, "b", "b");
         assert!(queue.has_backlog());
 
-        queue.set_due_kinds(names("b").collect());
+        queue.set_overdue_kinds(names("b").collect());
 
         assert_eq!(order(queue), ["b", "a"]);
     }

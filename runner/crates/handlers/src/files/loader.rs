@@ -99,7 +99,7 @@ pub(crate) fn run_module_compiler(
 ) {
     let may_compile = true;
     let mut batch = ModuleLoadBatch::new(registry, wake_scanner);
-    let mut previous_had_due_jobs = false;
+    let mut previous_had_overdue_jobs = false;
 
     while receive_next(monitored, queued, || batch.finish()).is_some() {
         if registry.stopping.load(Ordering::Acquire) {
@@ -110,12 +110,12 @@ pub(crate) fn run_module_compiler(
         };
 
         // Due jobs don't wait for a module that has none.
-        if previous_had_due_jobs && !next.has_due_jobs {
+        if previous_had_overdue_jobs && !next.has_overdue_jobs {
             batch.publish();
         } else {
             batch.publish_if_interval_has_passed();
         }
-        previous_had_due_jobs = next.has_due_jobs;
+        previous_had_overdue_jobs = next.has_overdue_jobs;
 
         // Only a load that may not compile returns an error.
         let _ = load_and_record(registry, monitored, &next.request, may_compile, &mut batch);

@@ -149,7 +149,7 @@ impl HandlerRegistry {
 
     /// Compiles the modules of these kinds before all others, until the next call. A running compilation continues.
     pub fn compile_first(&self, kinds: BTreeSet<Name>) {
-        self.0.shared.compile_queue.lock().set_due_kinds(kinds);
+        self.0.shared.compile_queue.lock().set_overdue_kinds(kinds);
     }
 
     /// Triggers a scan now, and retries all files that failed to load.

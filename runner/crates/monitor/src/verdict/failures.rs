@@ -73,6 +73,10 @@ pub(super) fn problems(
     }
 
     for snoozing in snapshot.snoozes.iter() {
+        // During an outage, the runner itself snoozes the jobs, and the outage is their problem.
+        if snapshot.unavailable_dependency(&snoozing.kind).is_some() {
+            continue;
+        }
         problems.push(snoozing_problem(snoozing).with_age(snapshot.age(Some(snoozing.since_ms))));
     }
     problems
@@ -136,8 +140,10 @@ fn failing_problem(
     let reason = commonest_reason(&counts);
 
     let mut details = Vec::new();
-    // `error` only means that the handler has returned one.
-    if let Some(reason) = reason.filter(|reason| *reason != FailureReason::Error) {
+    // These two only mean that the handler has returned an error.
+    let is_informative =
+        |reason: &_| !matches!(reason, FailureReason::Error | FailureReason::Permanent);
+    if let Some(reason) = reason.filter(is_informative) {
         details.push(format!("the commonest reason is {reason}"));
     }
     if snapshot.runners.len() > 1 && !runner_rates.is_empty() {

@@ -169,7 +169,7 @@ impl FleetProblem {
             && (self.state == FleetProblemCategory::Late || is_paused_with_due_jobs)
     }
 
-    /// Whether its jobs are on time: they wait on purpose, and only since a moment ago.
+    /// Whether its jobs are on time: they wait on purpose, and have for less than a minute.
     pub fn is_on_time(&self) -> bool {
         self.state == FleetProblemCategory::Waiting
             && !self.is_overdue()

@@ -273,7 +273,7 @@ fn group_problem(
             problem.dependency = group
                 .kinds
                 .first()
-                .and_then(|kind| unavailable_dependency(kind, snapshot));
+                .and_then(|kind| snapshot.unavailable_dependency(kind));
             problem
                 .with_detail(format!(
                     "kind {} waits for {awaited}",
@@ -360,23 +360,6 @@ fn group_problem(
     }
 }
 
-/// The name of a database or an origin that a kind needs, and that a runner finds unavailable.
-fn unavailable_dependency(kind: &Name, snapshot: &FleetSnapshot) -> Option<String> {
-    for report in snapshot.runners.iter().flat_map(|runner| &runner.report) {
-        for wait in &report.databases {
-            if wait.is_unavailable() && wait.kinds.contains(kind) {
-                return Some(wait.database.to_string());
-            }
-        }
-        for wait in &report.origins {
-            if wait.is_unavailable() && wait.kinds.contains(kind) {
-                return Some(wait.origin.clone());
-            }
-        }
-    }
-    None
-}
-
 /// The reason and the next step for jobs that wait for a database, an application or an outbox table.
 /// `is_stalled` means that no job of their kinds has completed lately.
 fn dependency_texts(cause: ProblemCause, is_stalled: bool) -> (&'static str, &'static str) {
@@ -396,6 +379,10 @@ fn dependency_texts(cause: ProblemCause, is_stalled: bool) -> (&'static str, &'s
              raise the database's `connections`",
         ),
         ProblemCause::UnavailableOrigin => ("its application is unavailable", REPAIR_ORIGIN),
+        ProblemCause::BusyOrigin if is_stalled => (
+            "its application is busy, and no job completes",
+            "look at what the application waits for, such as a lock or another service; restart it if it hangs",
+        ),
         ProblemCause::BusyOrigin => (
             "its application is busy",
             "after a burst of jobs, wait; else give the application more workers, or set `parallel` in `[webhook]`",

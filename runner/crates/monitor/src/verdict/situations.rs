@@ -148,6 +148,10 @@ fn late_jobs_have_the_cause_that_runners_report() {
     check("a kind is short of cores", computing, "late full_runners 5!").with("jobs of k wait for cores").with("more cores");
     check("a runner's own limit", due(6).edit_report(|it| it.obstacles.no_room = vec![name("k")]), "late limit 6!");
     check("an application is down", due(3).application_down(), "late unavailable_origin 3!, failing unavailable_origin 1");
+    check("its jobs snooze meanwhile", fleet().application_down().snoozing(3, 90_000), "failing unavailable_origin 1");
+    let busy_application = || due(3).application_down().edit_report(|it| it.origins[0].state = DependencyDownOrBusy::Busy);
+    check("an application is slow", busy_application().ran(0, 9, 0), "late busy_origin 3!").with("more workers");
+    check("it hangs", busy_application().ran(2, 9, 0), "late busy_origin 3!").with("restart it if it hangs").without("workers");
     check("claims are refused", due(3).using_limit(concurrency_of_four(4)).edit_report(|it| it.obstacles.claims = Some("NOPERM".to_owned())),
         "late failing_claims 3!, failing failing_claims 1!").with("because claims fail").with("detail: \"NOPERM");
 
@@ -291,7 +295,8 @@ fn the_faults_that_runners_report_are_problems() {
 fn the_faults_of_the_store_come_first() {
     let refusing = |error| due(5).with(|it| it.enqueue_error = Some(error));
     check("it is full", refusing(StoreError::Full("OOM".to_owned())), "failing refusing_store 1!, late too_slow 5!");
-    check("it is a replica", refusing(StoreError::NotReady("READONLY".to_owned())), "failing refusing_store 1!, late failing_claims 5!");
+    check("it is a replica", refusing(StoreError::NotReady("READONLY".to_owned())), "failing refusing_store 1!, late failing_claims 5!")
+        .with("no job starts");
     check("it has lost data", due(5).event(FleetEventRecord::new(FleetEventType::DataLost, "store", ""), 9_000), "failing data_lost 1!, late too_slow 5!");
 
     let refused = StoreError::Refused("NOPERM".to_owned());

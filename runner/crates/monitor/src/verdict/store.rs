@@ -22,6 +22,12 @@ pub(super) fn problems(snapshot: &FleetSnapshot) -> Vec<FleetProblem> {
 
     if let Some(error) = &snapshot.enqueue_error {
         let summary = "the store takes no new jobs";
+        let next_step = match error {
+            StoreError::Full(_) => {
+                "remove this cause; until then, enqueues fail and schedules don’t fire"
+            }
+            _ => "remove this cause; until then, no job starts, and enqueues fail",
+        };
         let problem = FleetProblem::new(
             FleetProblemCategory::Failing,
             ProblemCause::RefusingStore,
@@ -29,7 +35,7 @@ pub(super) fn problems(snapshot: &FleetSnapshot) -> Vec<FleetProblem> {
         )
         .with_subject("store", 1)
         .with_detail(error.to_string())
-        .with_next_step("remove this cause; until then, enqueues fail and schedules don’t fire");
+        .with_next_step(next_step);
         problems.push(problem);
 
         // Warnings about risks add nothing once the store refuses jobs.

@@ -20,6 +20,7 @@ use crate::format::reply::{into_text, unexpected_data};
 // The numbers of arguments of lua/work/complete.lua.
 const ARGUMENTS_PER_CALL: usize = 2;
 const ARGUMENTS_PER_GROUP: usize = 6;
+/// The record id, and the six arguments in the job's class.
 const ARGUMENTS_PER_JOB: usize = 7;
 /// The script takes a policy without its last argument, the bytes of remembered ids.
 const POLICY_ARGUMENTS: usize = 4;
@@ -225,7 +226,7 @@ fn are_distinct_jobs(settlements: &[Settlement]) -> bool {
         .all(|settlement| seen.insert(settlement.lease.record))
 }
 
-/// Settlements with the same lane and retention policy. These shared arguments are sent once.
+/// Settlements with the same lane and retention policy: a "class" in lua/work/complete.lua. These shared arguments are sent once.
 struct CompletionGroup<'a> {
     first: &'a Settlement,
     jobs: Vec<(usize, FastPathCompletion<'a>)>,

@@ -54,7 +54,7 @@ pub(crate) fn replace_membership(
     Ok(())
 }
 
-/// Makes a finished job that is being requeued an open member again, if its batch is still open.
+/// Makes a finished job that was requeued an open member again, if its batch is still open.
 pub(crate) fn restore_member(tx: &Tx<'_>, record: u64, ended: JobState) -> Result<(), StoreError> {
     let member = super::holders::JobWithoutPayload::load(tx, record)?;
     let Some(batch) = member.as_ref().and_then(|member| member.job.batch()) else {

@@ -55,7 +55,7 @@ pub struct BulkSelection {
     cutoff: BulkCutoff,
     follows_retries: bool,
     /// Whether no attempt can move an unfinished job into the filter, or out of it.
-    follows_attempts: bool,
+    includes_started_and_snoozed: bool,
 }
 
 impl BulkSelection {
@@ -89,7 +89,7 @@ impl BulkSelection {
             query.error.is_some() || search.error_group.is_some() || search.names_a_runner();
         let follows_retries =
             action == BulkAction::Cancel && covers_waiting_states && !filters_by_failure;
-        let follows_attempts = follows_retries
+        let includes_started_and_snoozed = follows_retries
             && states.contains(&JobState::Running)
             && !search.retrying
             && matches!(cutoff, BulkCutoff::AtRequest(_));
@@ -103,7 +103,7 @@ impl BulkSelection {
             },
             cutoff,
             follows_retries,
-            follows_attempts,
+            includes_started_and_snoozed,
         })
     }
 
@@ -112,7 +112,7 @@ impl BulkSelection {
         let states = &self.query.states;
         is_unchanged_since(view, states, self.cutoff.ms())
             || self.follows_retries && self.cutoff.is_continued_by(view, states)
-            || self.follows_attempts && has_only_run_since(view, self.cutoff.ms())
+            || self.includes_started_and_snoozed && has_only_run_since(view, self.cutoff.ms())
     }
 }
 

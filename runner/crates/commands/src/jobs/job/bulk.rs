@@ -11,7 +11,7 @@ use hourhand_store::{JobChange, Store};
 use hourhand_util::phrases::job_count;
 use serde::Serialize;
 
-use super::JobSelectionArgs;
+use super::{CancelOrRetry, JobSelectionArgs};
 use crate::context::CommandContext;
 use crate::print::output::print_note;
 use crate::print::progress::ProgressReporter;
@@ -49,7 +49,7 @@ impl JobsChangedOut {
 /// Cancels or retries the jobs that match the filters when the command starts.
 pub(super) async fn run(
     context: &mut CommandContext,
-    command: BulkAction,
+    command: CancelOrRetry,
     args: &JobSelectionArgs,
 ) -> Result<ExitCode, ActionError> {
     if !args.all {
@@ -58,7 +58,7 @@ pub(super) async fn run(
              shows those jobs first",
         ));
     }
-    if command == BulkAction::Retry && !args.filter.names_states() {
+    if command == CancelOrRetry::Retry && !args.filter.names_states() {
         return Err(ActionError::usage(
             "expected --state with --all, such as --state dead: otherwise completed jobs would run again",
         ));
@@ -84,21 +84,24 @@ pub(super) async fn run(
 }
 
 /// The action of a command for the states that its filter names. Fails unless it applies to all of them.
-fn action_for_states(command: BulkAction, states: &[JobState]) -> Result<BulkAction, String> {
+fn action_for_states(command: CancelOrRetry, states: &[JobState]) -> Result<BulkAction, String> {
     let action = match (command, states) {
-        (BulkAction::Retry, [JobState::Scheduled]) => BulkAction::RunNow,
-        _ => command,
+        (CancelOrRetry::Cancel, _) => BulkAction::Cancel,
+        (CancelOrRetry::Retry, [JobState::Scheduled]) => BulkAction::RunNow,
+        (CancelOrRetry::Retry, _) => BulkAction::Retry,
     };
 
     let applicable = action.applicable_states(states);
-    let Some(other) = states.iter().find(|state| !applicable.contains(state)) else {
+    if states.iter().all(|state| applicable.contains(state)) {
         return Ok(action);
-    };
+    }
+
     let expected = match command {
-        BulkAction::Retry => "dead, cancelled or completed, or scheduled alone",
-        _ => "scheduled, ready, blocked or running",
+        CancelOrRetry::Retry => "dead, cancelled or completed, or scheduled alone",
+        CancelOrRetry::Cancel => "scheduled, ready, blocked or running",
     };
-    Err(format!("--state: expected {expected}, got {other}"))
+    let got = Vec::from_iter(states.iter().map(|state| state.as_str())).join(",");
+    Err(format!("--state: expected {expected}, got {got}"))
 }
 
 async fn change(
@@ -201,7 +204,7 @@ fn print_answer(context: &mut CommandContext, answer: &JobsChangedOut, text: &st
 
 #[cfg(test)]
 mod tests {
-    use BulkAction::{Cancel, Retry, RunNow};
+    use CancelOrRetry::{Cancel, Retry};
     use JobState::{Cancelled, Completed, Dead, Ready, Running, Scheduled};
 
     use super::*;
@@ -209,11 +212,19 @@ mod tests {
     #[test]
     fn a_command_must_apply_to_every_named_state() {
         for (command, states, action) in [
-            (Cancel, &[][..], Some(Cancel)),
-            (Cancel, &[Scheduled, Ready, Running], Some(Cancel)),
+            (Cancel, &[][..], Some(BulkAction::Cancel)),
+            (
+                Cancel,
+                &[Scheduled, Ready, Running],
+                Some(BulkAction::Cancel),
+            ),
             (Cancel, &[Scheduled, Dead], None),
-            (Retry, &[Dead, Cancelled, Completed], Some(Retry)),
-            (Retry, &[Scheduled], Some(RunNow)),
+            (
+                Retry,
+                &[Dead, Cancelled, Completed],
+                Some(BulkAction::Retry),
+            ),
+            (Retry, &[Scheduled], Some(BulkAction::RunNow)),
             (Retry, &[Scheduled, Dead], None),
             (Retry, &[Running], None),
         ] {

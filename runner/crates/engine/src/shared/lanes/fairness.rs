@@ -206,7 +206,7 @@ impl LaneScheduler {
 
     /// Keeps the first lane of each unreached kind for the next claim. If all of a kind's queues
     /// rotated in claims that don't reach the kind, its turn could always fall to the same queue.
-    pub(super) fn keep_first_lanes(&mut self, unreached: &[LaneClaimRequest]) {
+    pub(super) fn retry_unreached_queues_first(&mut self, unreached: &[LaneClaimRequest]) {
         for claims_of_kind in unreached.chunk_by(|one, next| one.lane.kind == next.lane.kind) {
             let lane = &claims_of_kind[0].lane;
             if let Some(kind) = self.kinds.get_mut(&lane.kind)

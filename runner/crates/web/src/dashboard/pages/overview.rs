@@ -369,7 +369,9 @@ impl OverviewTableRenderer<'_> {
         html! {
             section #runners {
                 h2 { "Runners" }
-                @if sessions.is_empty() {
+                @if sessions.is_empty() && self.problems.has_failing_claims() {
+                    p.dim { "None can register, because claims fail." }
+                } @else if sessions.is_empty() {
                     p.dim { "None. " code { "hourhand run" } " starts one." }
                 } @else {
                     table.cards {

@@ -62,6 +62,12 @@ impl<'a> VisibleFleetProblems<'a> {
             .find(|problem| !problem.is_on_time())
     }
 
+    pub(super) fn has_failing_claims(&self) -> bool {
+        self.all
+            .iter()
+            .any(|problem| problem.cause == ProblemCause::FailingClaims)
+    }
+
     fn retrying(&self) -> RetryingJobCount {
         self.retries.count(|queue| self.caller.may_use_queue(queue))
     }
@@ -89,9 +95,9 @@ impl<'a> VisibleFleetProblems<'a> {
         // Without numbers, because screen readers read it aloud whenever it changes.
         let announcement = match first {
             Some(problem) => {
-                let subject = match &problem.queue {
-                    Some(queue) => queue.as_str(),
-                    None => problem.cause.as_str(),
+                let subject = match subject_name(problem) {
+                    "" => problem.cause.as_str().replace('_', " "),
+                    name => name.to_owned(),
                 };
                 format!("{}: {subject}", problem.state.as_str())
             }
@@ -128,16 +134,37 @@ impl<'a> VisibleFleetProblems<'a> {
     }
 
     fn render_list(&self, label: &str, problems: &[&FleetProblem]) -> Markup {
-        let (expanded, collapsed) = problems.split_at(problems.len().min(EXPANDED_MAX));
+        let mut expanded = Vec::new();
+        let mut collapsed = Vec::new();
+        let mut are_all_repeats = true;
+
+        for problem in problems {
+            // With a queue, even a problem that is explained already names further jobs.
+            let is_repeat = || problem.queue.is_none() && self.is_explained_above(problem);
+            if expanded.len() == EXPANDED_MAX {
+                collapsed.push(problem);
+                are_all_repeats = false;
+            } else if is_repeat() {
+                collapsed.push(problem);
+            } else {
+                expanded.push(problem);
+            }
+        }
+
         html! {
-            @if !expanded.is_empty() {
+            @if !problems.is_empty() {
                 div.others {
-                    ul.problems aria-label=(label) {
-                        @for problem in expanded { (self.render_item(problem)) }
+                    @if !expanded.is_empty() {
+                        ul.problems aria-label=(label) {
+                            @for problem in expanded { (self.render_item(problem)) }
+                        }
                     }
                     @if !collapsed.is_empty() {
                         details {
-                            summary { "And " (format_count(collapsed.len() as u64)) " more" }
+                            summary {
+                                "And " (format_count(collapsed.len() as u64)) " more"
+                                @if are_all_repeats { " with the same cause" }
+                            }
                             ul.problems {
                                 @for problem in collapsed.iter().take(COLLAPSED_MAX) {
                                     (self.render_item(problem))
@@ -166,8 +193,11 @@ impl<'a> VisibleFleetProblems<'a> {
 
     /// Whether a problem above this one has shown its cause and its next step already.
     fn is_explained_above(&self, problem: &FleetProblem) -> bool {
-        let mut above = self.all.iter().take_while(|other| **other != problem);
-        above.any(|other| other.is_on_time() <= problem.is_on_time() && other.explains(problem))
+        let candidates = self.all.iter().take(EXPANDED_MAX);
+        let mut above = candidates.take_while(|other| **other != problem);
+        // Problems whose jobs are on time are listed last, whatever their rank.
+        let is_listed_above = |other: &FleetProblem| problem.is_on_time() || !other.is_on_time();
+        above.any(|other| is_listed_above(other) && other.explains(problem))
     }
 
     /// Age, detail and next step. The detail names runners, servers and jobs, so a bound token gets
@@ -187,12 +217,12 @@ impl<'a> VisibleFleetProblems<'a> {
             @if let Some(age) = age { span.line { b { "Has lasted " } span { (age) } } " " }
             @if !is_bound {
                 @if !problem.detail.is_empty() {
-                    span.line { b { "Cause " } span { (with_code(&problem.detail)) } } " "
+                    span.line { b { "Cause " } span { (with_code(&as_sentence(&problem.detail))) } } " "
                 }
                 @if let Some(error) = commonest_error {
                     span.line { b { "Commonest error " } bdi.mono { (error) } } " "
                 }
-                span.line { b { "Next step " } span { (with_code(&problem.next_step)) } }
+                span.line { b { "Next step " } span { (with_code(&as_sentences(&problem.next_step))) } }
             }
         }
     }
@@ -409,13 +439,31 @@ fn sentence(problem: &FleetProblem) -> String {
     text
 }
 
-/// A text as a sentence, with the parts between backticks as code. Its first word may be a name, so it keeps its case.
+/// Ends a text with a full stop, and capitalizes its first word unless that looks like a name or a command.
+fn as_sentence(text: &str) -> String {
+    let text = text.trim_end_matches('.');
+    let first_word = text.split([' ', ',']).next().unwrap_or_default();
+    let is_plain_word =
+        first_word != "hourhand" && first_word.bytes().all(|byte| byte.is_ascii_lowercase());
+
+    if is_plain_word {
+        capitalize(text) + "."
+    } else {
+        format!("{text}.")
+    }
+}
+
+/// Makes a sentence of each clause of a next step. A cause stays whole, because it may quote an error.
+fn as_sentences(next_step: &str) -> String {
+    Vec::from_iter(next_step.split("; ").map(as_sentence)).join(" ")
+}
+
+/// Shows the parts between backticks as code.
 fn with_code(text: &str) -> Markup {
     html! {
-        @for (index, part) in text.trim_end_matches('.').split('`').enumerate() {
+        @for (index, part) in text.split('`').enumerate() {
             @if index % 2 == 1 { code { (part) } } @else { (part) }
         }
-        "."
     }
 }
 
@@ -436,5 +484,28 @@ fn capitalize(text: &str) -> String {
     match letters.next() {
         Some(first) => first.to_uppercase().chain(letters).collect(),
         None => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_next_step_becomes_sentences_that_keep_names_and_commands() {
+        for (next_step, html) in [
+            (
+                "wait, or raise `rate`; then retry",
+                "Wait, or raise <code>rate</code>. Then retry.",
+            ),
+            (
+                "`hourhand events` names it.",
+                "<code>hourhand events</code> names it.",
+            ),
+            ("hourhand queue resume q", "hourhand queue resume q."),
+            ("app-1 is <down>", "app-1 is &lt;down&gt;."),
+        ] {
+            assert_eq!(with_code(&as_sentences(next_step)).0, html);
+        }
     }
 }
