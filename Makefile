@@ -199,8 +199,8 @@ full-outbox: setup guests ## the outbox table on each database with each store: 
 full-planning: setup guests ## what `hourhand plan` says, beside a minute of the load that it was asked about (some two minutes)
 	$(E2E) --include-ignored --test-threads=1 planning::
 
-full-scale: toolchain setup ## the longest scripts, and the size of a job, with a million jobs in Redis (a minute, and half a gigabyte)
-	cargo test -q --test redis_details -- --ignored --nocapture --test-threads=1 scale::
+full-scale: toolchain setup ## the size of a job, and the steps of each operation, with a million jobs in Redis (a minute, and half a gigabyte)
+	cargo test -q --test redis_details -- --ignored scale::a_million
 
 full-schedules: setup guests ## a schedule of seconds on both stores, while runners and stores are killed: SECONDS=300
 	HOURHAND_TEST_SECONDS=$(SECONDS) $(E2E) --test-threads=1 schedules::on_
@@ -268,6 +268,9 @@ bench-peers: setup guests ## whole jobs, and jobs that only POST, update a row o
 	@scripts/build/setup.sh peers
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/peers/bench.py $(PEERS) $(if $(QUICK),--quick,$(addprefix --rounds ,$(ROUNDS)) --jobs $(JOBS)) $(addprefix --part ,$(filter-out peers,$(PART))) $(BENCH)
+
+bench-scale: toolchain setup ## the longest script of each operation with a million jobs in Redis, and Redis's time for a job (a minute, and half a gigabyte)
+	cargo test -q --test redis_details -- --ignored --nocapture --test-threads=1 scale::measure
 
 bench-shards: setup guests build ## one queue in 1, 2 and 4 shards of a cluster: jobs/s, and the core time of its nodes (some three minutes)
 	@scripts/bench/peers/shards.py $(ROUNDS)

@@ -1,6 +1,7 @@
-//! A million jobs in Redis: no script takes over 5 ms, and no job over 400 bytes.
+//! A million jobs in Redis: no job takes over 400 bytes, and no script's work grows with the backlog.
 //!
-//! Ignored by default: it takes half a minute and half a gigabyte. `make scale` runs it.
+//! Ignored by default, because it takes half a minute and half a gigabyte. `make full AREA=scale`
+//! runs the test, and `make bench PART=scale` the measurements.
 
 #![allow(
     clippy::print_stdout,
@@ -20,7 +21,9 @@ use hourhand_store::{
 use hourhand_harness::servers::redis_server::RedisServer;
 
 const JOBS: usize = 1_000_000;
-const SCRIPT_US_MAX: u64 = 5_000;
+const SCRIPT_BUDGET_US: u64 = 5_000;
+const COMMANDS_A_SCRIPT_MAX: u64 = 5_000;
+const JOBS_A_PURGE_STEP: u64 = 500;
 const BYTES_A_JOB_MAX: u64 = 400;
 
 fn info(server: &RedisServer, section: &str, field: &str) -> u64 {
@@ -51,28 +54,52 @@ fn cpu_us(server: &RedisServer) -> f64 {
     (field("used_cpu_user_main_thread:") + field("used_cpu_sys_main_thread:")) * 1e6
 }
 
-/// The slowest commands since the last look: microseconds and the beginning of the command.
-fn slowest(server: &RedisServer) -> Vec<(u64, String)> {
+/// What Redis has done for one operation of the store.
+#[derive(Debug)]
+struct OperationCost {
+    operation: &'static str,
+    scripts: u64,
+    /// All commands, including those that the scripts have called.
+    commands: u64,
+    /// `None` if every script was too quick for the slow log.
+    slowest_us: Option<u64>,
+}
+
+/// Returns the cost of everything since the previous call, and resets the server's counters.
+fn take_cost(server: &RedisServer, operation: &'static str) -> OperationCost {
+    type SlowLogEntry = (u64, u64, u64, Vec<Vec<u8>>, String, String);
     let mut client = server.client();
-    type Entry = (u64, u64, u64, Vec<Vec<u8>>, String, String);
-    let entries: Vec<Entry> = redis::cmd("SLOWLOG")
+
+    let commands = info(server, "stats", "total_commands_processed:");
+    let statistics: String = redis::cmd("INFO")
+        .arg("commandstats")
+        .query(&mut client)
+        .expect("info");
+    let scripts = statistics
+        .lines()
+        .filter(|line| line.starts_with("cmdstat_eval"))
+        .filter_map(|line| line.split(['=', ',']).nth(1)?.parse::<u64>().ok())
+        .sum();
+    let slow_log: Vec<SlowLogEntry> = redis::cmd("SLOWLOG")
         .arg("GET")
         .arg(-1)
         .query(&mut client)
         .expect("the slow log");
-    let _: () = redis::cmd("SLOWLOG")
+
+    let _: () = redis::pipe()
+        .cmd("SLOWLOG")
         .arg("RESET")
+        .cmd("CONFIG")
+        .arg("RESETSTAT")
         .query(&mut client)
         .expect("reset");
-    let name = |args: &[Vec<u8>]| {
-        String::from_utf8_lossy(&args[..args.len().min(3)].join(&b' ')).into_owned()
-    };
-    let mut slow: Vec<(u64, String)> = entries
-        .into_iter()
-        .map(|(_, _, us, args, _, _)| (us, name(&args)))
-        .collect();
-    slow.sort_unstable_by(|a, b| b.cmp(a));
-    slow
+
+    OperationCost {
+        operation,
+        scripts,
+        commands,
+        slowest_us: slow_log.iter().map(|(_, _, us, ..)| *us).max(),
+    }
 }
 
 fn outcome(i: usize) -> Outcome {
@@ -133,12 +160,16 @@ async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "half a minute and half a gigabyte: make scale"]
-async fn a_million_scheduled_jobs_slow_no_script() {
+struct BacklogCosts {
+    bytes_a_job: u64,
+    operations: Vec<OperationCost>,
+}
+
+/// Schedules a million jobs, and runs each operation of the store next to them.
+async fn operate_on_a_million_jobs() -> BacklogCosts {
     let server = RedisServer::start_with(&[
         "--slowlog-log-slower-than",
-        "2000",
+        "1000",
         "--slowlog-max-len",
         "10000",
     ]);
@@ -146,6 +177,9 @@ async fn a_million_scheduled_jobs_slow_no_script() {
     let store =
         RedisStore::connect(&server.url(), &namespace, RedisOptions::default()).expect("a URL");
     let kind = Name::new("order_close").expect("a name");
+    let mut operations = Vec::new();
+    let mut record = |operation| operations.push(take_cost(&server, operation));
+
     let empty = info(&server, "memory", "used_memory:");
     let job = NewJob {
         payload: vec![b'p'; 150].into(),
@@ -158,12 +192,7 @@ async fn a_million_scheduled_jobs_slow_no_script() {
             .await
             .expect("taken");
     }
-    let bytes = (info(&server, "memory", "used_memory:") - empty) / JOBS as u64;
-    let enqueues = slowest(&server);
-    println!(
-        "{bytes} bytes a job; slowest enqueues: {:?}",
-        &enqueues[..3.min(enqueues.len())]
-    );
+    let bytes_a_job = (info(&server, "memory", "used_memory:") - empty) / JOBS as u64;
 
     let due = NewJob {
         due: DueTime::NOW,
@@ -175,17 +204,20 @@ async fn a_million_scheduled_jobs_slow_no_script() {
             .await
             .expect("taken");
     }
+    record("enqueue 250");
+
     work(&store, &kind, 40).await;
-    let queue = Some(kind.clone());
-    let listed = store
-        .list(&JobListQuery {
-            queue: queue.clone(),
-            states: vec![JobState::Scheduled],
-            limit: 1_000,
-            ..JobListQuery::default()
-        })
-        .await
-        .expect("listed");
+    record("claim and settle 250");
+
+    let query = JobListQuery {
+        queue: Some(kind.clone()),
+        states: vec![JobState::Scheduled],
+        limit: 1_000,
+        ..JobListQuery::default()
+    };
+    let listed = store.list(&query).await.expect("listed");
+    record("list 1,000");
+
     let refs: Vec<JobRef> = listed
         .items
         .iter()
@@ -198,33 +230,82 @@ async fn a_million_scheduled_jobs_slow_no_script() {
         .cancel(&refs[..250], Retention::FINISHED)
         .await
         .expect("cancelled");
+    record("cancel 250");
+
     store.requeue(&refs[..250]).await.expect("requeued");
+    record("retry 250");
+
     store.delete(&refs[250..500]).await.expect("deleted");
+    record("delete 250");
+
     store
         .reschedule(&refs[700], DueTime::NOW)
         .await
         .expect("rescheduled");
+    record("reschedule");
+
     store.counts().await.expect("counted");
+    record("count");
+
     store.prune().await.expect("pruned");
-    let start = hourhand_core::clock::monotonic();
+    record("prune");
+
     assert_eq!(store.doctor(false).await, Ok(vec![]), "nothing is wrong");
-    println!("the doctor took {:?}", start.elapsed());
+    record("doctor");
+
     for _ in 0..5 {
-        store.purge(&kind).await.expect("purged");
+        let progress = store.purge(&kind).await.expect("purged");
+        assert_eq!(progress, (JOBS_A_PURGE_STEP, true));
     }
-    let slow = slowest(&server);
-    println!("slowest: {:?}", &slow[..10.min(slow.len())]);
-    assert!(bytes <= BYTES_A_JOB_MAX, "{bytes} bytes a job");
+    record("purge");
+
+    BacklogCosts {
+        bytes_a_job,
+        operations,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "half a minute and half a gigabyte: make full AREA=scale"]
+async fn a_million_scheduled_jobs_stay_small_and_are_handled_in_steps() {
+    let costs = operate_on_a_million_jobs().await;
+
     assert!(
-        slow.iter().all(|(us, _)| *us <= SCRIPT_US_MAX),
-        "{:?}",
-        slow.first()
+        costs.bytes_a_job <= BYTES_A_JOB_MAX,
+        "{} bytes a job",
+        costs.bytes_a_job
     );
+    for cost in costs.operations {
+        assert!(
+            cost.commands <= cost.scripts * COMMANDS_A_SCRIPT_MAX,
+            "{cost:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a measurement: make bench PART=scale"]
+async fn measure_the_longest_scripts() {
+    let costs = operate_on_a_million_jobs().await;
+
+    println!("\n{} bytes a job", costs.bytes_a_job);
+    println!("operation               scripts  commands  slowest script");
+    for cost in costs.operations {
+        let slowest = match cost.slowest_us {
+            None => "under 1000 us".to_owned(),
+            Some(us) if us <= SCRIPT_BUDGET_US => format!("{us} us"),
+            Some(us) => format!("{us} us, over the budget of {SCRIPT_BUDGET_US}"),
+        };
+        println!(
+            "{:<22}{:>9}{:>10}  {slowest}",
+            cost.operation, cost.scripts, cost.commands
+        );
+    }
 }
 
 /// What Redis spends on a claimed and settled job, in batches of 100.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a measurement: make scale"]
+#[ignore = "a measurement: make bench PART=scale"]
 async fn measure_redis_cpu_time_per_job() {
     let server = RedisServer::start();
     let namespace = Name::new("scale").expect("a name");
