@@ -63,6 +63,7 @@ macro_rules! conformance {
                 a_claim_removes_exactly_what_it_returns
                 claim_takes_the_earliest_due_job_first
                 nothing_is_claimed_before_its_due_time
+                a_claim_leaves_nothing_that_is_due_by_its_own_clock
                 prefetch_claims_only_jobs_due_within_the_look_ahead
                 priorities_are_strict_over_all_lanes
                 a_retry_keeps_its_priority

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
 use hourhand_core::names::JobId;
 use hourhand_store::{
-    BATCH_MAX, CLAIM_LANES_MAX, ClaimRequest, HeldSlots, Lane, LaneClaimRequest, SessionId, Store,
-    StoreError,
+    BATCH_MAX, CLAIM_LANES_MAX, ClaimReply, ClaimRequest, HeldSlots, Lane, LaneClaimRequest,
+    SessionId, Store, StoreError,
 };
 
 use crate::fixture::*;
@@ -64,7 +64,8 @@ pub async fn a_claim_removes_exactly_what_it_returns<B: Fixture>(fixture: B) {
     assert_eq!(got, expected);
 }
 
-pub async fn nothing_is_claimed_before_its_due_time<B: Fixture>(fixture: B) {
+/// Claims 20 times while jobs fall due every 10 ms, and returns the replies.
+async fn claims_while_jobs_fall_due<B: Fixture>(fixture: &B) -> Vec<ClaimReply> {
     let store = fixture.store();
     let jobs: Vec<NewJob> = (0..20)
         .map(|i| NewJob {
@@ -73,10 +74,25 @@ pub async fn nothing_is_claimed_before_its_due_time<B: Fixture>(fixture: B) {
         })
         .collect();
     enqueue_all(store, &jobs).await;
+
     let mut hand = ManualRunner::new(store, "s");
+    let mut replies = Vec::new();
     for _ in 0..20 {
         let request = hand.request(&["a"], BATCH_MAX);
         let claimed = hand.send(request).await;
+        if let Some(due_ms) = claimed.next_due_ms {
+            let wait_us = (due_ms * 1_000).saturating_sub(claimed.now_us);
+            tokio::time::sleep(std::time::Duration::from_micros(wait_us / 2)).await;
+        }
+        replies.push(claimed);
+    }
+    replies
+}
+
+pub async fn nothing_is_claimed_before_its_due_time<B: Fixture>(fixture: B) {
+    let mut previous_claim_us = 0;
+
+    for claimed in claims_while_jobs_fall_due(&fixture).await {
         for job in &claimed.jobs {
             assert!(
                 job.due_ms * 1_000 <= claimed.now_us,
@@ -87,11 +103,22 @@ pub async fn nothing_is_claimed_before_its_due_time<B: Fixture>(fixture: B) {
         }
         if let Some(due_ms) = claimed.next_due_ms {
             assert!(
-                due_ms * 1_000 > claimed.now_us,
-                "nothing that is due was left"
+                due_ms * 1_000 > previous_claim_us,
+                "a job that was due before the claim is left"
             );
-            let wait_us = (due_ms * 1_000).saturating_sub(claimed.now_us);
-            tokio::time::sleep(std::time::Duration::from_micros(wait_us / 2)).await;
+        }
+        previous_claim_us = claimed.now_us;
+    }
+}
+
+pub async fn a_claim_leaves_nothing_that_is_due_by_its_own_clock<B: Fixture>(fixture: B) {
+    for claimed in claims_while_jobs_fall_due(&fixture).await {
+        if let Some(due_ms) = claimed.next_due_ms {
+            assert!(
+                due_ms * 1_000 > claimed.now_us,
+                "{due_ms} is left at {}",
+                claimed.now_us
+            );
         }
     }
 }

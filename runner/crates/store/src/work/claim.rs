@@ -174,7 +174,7 @@ pub struct ClaimReply {
     /// The jobs, each under a lease of the session. Due jobs come first.
     pub jobs: Vec<ClaimedJob>,
     /// The store's clock during the claim, in microseconds since 1970. The claim compared due times
-    /// with this value.
+    /// with this value. Shards answer one after the other, so with shards it is the time of the reply.
     pub now_us: u64,
     /// The store's clock, read as late as possible before replying, in microseconds since 1970. The
     /// caller synchronises its own clock with it. It is later than `now_us` if the reply waited for
