@@ -65,7 +65,7 @@ pub(super) enum CliCommand {
     Dev(DevArgs),
     /// Enqueue a job and print its id, or enqueue many from NDJSON
     Enqueue(Box<EnqueueArgs>),
-    /// Send an event to a run: a job whose handler has steps
+    /// Send an event to a workflow: a job whose handler has steps
     Send(SendEventArgs),
     /// List, show, check, add, remove, pause, resume or trigger schedules, or print their next times
     #[command(subcommand)]

@@ -175,7 +175,7 @@ fn wrong_events_are_rejected(store: StoreKind) {
         "no reserved one",
     );
     for (key, value, part) in [
-        ("to", Value::Null, "event: expected the id of its run"),
+        ("to", Value::Null, "event: expected the id of its workflow"),
         ("event", Value::Null, "to: expected the name of an event"),
         ("id", json!("b"), "no id"),
         ("event_id", json!("x".repeat(101)), "1 to 100 bytes"),

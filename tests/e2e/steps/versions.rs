@@ -52,7 +52,7 @@ fn refused(sagas: &Sagas, line: &str, count: usize) {
     let output = sagas.here.run(&Vec::from_iter(line.split(' ')));
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(
-        error.contains(&format!("saga has {count} open run")),
+        error.contains(&format!("saga has {count} open workflow")),
         "{line}: {error}"
     );
     assert_eq!(output.status.code(), Some(4));
@@ -135,7 +135,7 @@ fn a_directory_keeps_the_version_with_steps_for_open_runs(store: StoreKind) {
     refused(&sagas, "handler unpin saga", 3);
     refused(&sagas, "handler pin saga", 3);
     fs::remove_file(sagas.here.handlers().join("saga.pin")).unwrap();
-    runner.logs("open runs continue on");
+    runner.logs("open workflows continue on");
     finish(&sagas, "a");
     sagas.enqueue(&[saga(
         "new",
@@ -145,7 +145,7 @@ fn a_directory_keeps_the_version_with_steps_for_open_runs(store: StoreKind) {
     runner.stop();
     let runner = sagas.here.runner(&[]);
     finish(&sagas, "b");
-    runner.logs("open runs continue on");
+    runner.logs("open workflows continue on");
 }
 
 fn a_candidate_without_steps_gets_no_open_run(store: StoreKind) {

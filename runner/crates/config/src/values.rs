@@ -60,7 +60,7 @@ pub(super) fn parse_memory_total(text: &str) -> Result<u64, String> {
     let bytes = units::parse_size_bytes(text)?;
     if bytes < MIN {
         return Err(format!(
-            "expected at least 16MiB for all guests together, got {text:?}"
+            "expected at least 16MiB for all handlers together, got {text:?}"
         ));
     }
     Ok(bytes)

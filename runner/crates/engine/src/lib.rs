@@ -150,8 +150,8 @@ impl Runner {
 
         let cores = std::thread::available_parallelism().map_or(2, usize::from);
         let io_runtime = build_io_runtime(cores.clamp(1, IO_THREADS_MAX))?;
-        let guest_runtime =
-            hourhand_sandbox::build_guest_runtime().context("cannot make the guest threads")?;
+        let guest_runtime = hourhand_sandbox::build_guest_runtime()
+            .context("cannot start the threads for handlers")?;
         let exit =
             io_runtime.block_on(self.serve(guest_runtime.handle().clone(), services_sender, stop));
 

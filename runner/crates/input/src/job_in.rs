@@ -154,7 +154,7 @@ fn with_event(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, Str
         (Some(_), None) => {
             Err("to: expected the name of an event beside it, got no event".to_owned())
         }
-        (None, Some(_)) => Err("event: expected the id of its run in to, got none".to_owned()),
+        (None, Some(_)) => Err("event: expected the id of its workflow in to, got none".to_owned()),
     }
 }
 

@@ -251,24 +251,24 @@ impl MetricsSnapshot {
         };
         metrics.histograms(
             "hourhand_start_delay_seconds",
-            "Time from a job's due time to its start, counted when the run ends",
+            "Time from a job's due time to its start, counted when the attempt ends",
             kinds_with_runs().map(|(kind, counts)| ([("kind", kind)], &counts.start_delay)),
         )?;
         metrics.histograms(
             "hourhand_run_duration_seconds",
-            "Duration of a run of a job",
+            "Duration of an attempt",
             kinds_with_runs().map(|(kind, counts)| ([("kind", kind)], &counts.run_duration)),
         )?;
         metrics.time_counters(
             "hourhand_run_cpu_seconds",
-            "CPU time of handlers, counted when the run ends",
+            "CPU time of handlers, counted when the attempt ends",
             kinds
                 .iter()
                 .map(|(kind, counts)| ([("kind", kind)], counts.cpu.cpu_us)),
         )?;
         metrics.time_counters(
             "hourhand_run_core_wait_seconds",
-            "Time that running handlers have waited for a core, counted when the run ends",
+            "Time that running handlers have waited for a core, counted when the attempt ends",
             kinds
                 .iter()
                 .map(|(kind, counts)| ([("kind", kind)], counts.cpu.core_wait_us)),

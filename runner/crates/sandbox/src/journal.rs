@@ -42,9 +42,9 @@ const VERSION_DIGITS: usize = 12;
 pub enum JournalError {
     #[error("the attempt was given {bytes} bytes, over the limit of {JOURNAL_BYTES_MAX}")]
     TooLarge { bytes: usize },
-    #[error("the journal cannot be read by this version: {0}")]
+    #[error("the recording cannot be read by this version: {0}")]
     Unreadable(String),
-    #[error("expected a journal of format {FORMAT_VERSION}, got {0}")]
+    #[error("expected a recording of format {FORMAT_VERSION}, got {0}")]
     UnknownFormat(u32),
 }
 

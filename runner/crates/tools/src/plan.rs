@@ -32,7 +32,7 @@ pub struct CapacityPlanArgs {
     /// Bytes that an attempt logs, up to 1048576
     #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_048_576))]
     log_bytes: u32,
-    /// Bytes of an attempt's journal, up to 1048576, if the manifests say `record = "all"`
+    /// Bytes of an attempt's recording, up to 1048576, if the manifests say `record = "all"`
     #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_048_576))]
     journal_bytes: u32,
     /// Number of kinds that share the jobs evenly. Each has its own retention limits. Count a kind once for each queue

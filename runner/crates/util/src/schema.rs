@@ -65,8 +65,8 @@ pub struct PrioritySchema(#[schemars(extend("enum" = job::Priority::ALL))] pub S
 /// | `broken_module` | a module that loads. `message` has the error |
 /// | `unavailable_database` | a database that none of its runners can use. `message` has the name and the cause |
 /// | `busy_database` | a free connection to the database that `message` names |
-/// | `unavailable_origin` | a webhook's server that no request reaches. `message` has the origin and the cause |
-/// | `busy_origin` | a place among the parallel requests to the origin that `message` names |
+/// | `unavailable_origin` | a webhook's server that no request reaches. `message` names the server and the cause |
+/// | `busy_origin` | a place among the parallel requests to the webhook's server that `message` names |
 /// | `outbox` | the rows of the outbox table that `message` names, which may cancel it |
 /// | `failing_claims` | a runner whose claims work. `message` has the error |
 /// | `rate`, `fleet_limit` | the rate of its kind, or its other limits over all runners |

@@ -29,7 +29,7 @@ pub struct HandlerOut<'a> {
     since: String,
     /// Why the module doesn't load.
     error: Option<&'a str>,
-    /// Whether its jobs are runs, which consist of steps.
+    /// Whether its jobs are workflows, which consist of steps.
     steps: bool,
     /// The limits that apply.
     limits: HandlerLimitsOut,

@@ -98,7 +98,7 @@ pub struct JobOut<'a> {
     result: JobResultOut<'a>,
     /// An explanation, if the handler's result was too large to keep, or a webhook's response broke off.
     result_not_kept: Option<&'a str>,
-    /// How many warnings the log of a completed job has, or the steps of an open run.
+    /// How many warnings the log of a completed job has, or the steps of an open workflow.
     warnings: u64,
     /// Whether the job is dead or cancelled after a runner was lost during an attempt, which may have done its work.
     may_have_worked: bool,
@@ -108,7 +108,7 @@ pub struct JobOut<'a> {
     meta: &'a [(String, String)],
     /// The trace context of the program that enqueued the job.
     traceparent: Option<&'a str>,
-    /// The steps of a run. Show the single job to get them: other answers have `null`.
+    /// The steps of a workflow. Show the single job to get them: other answers have `null`.
     steps: Option<&'a [WorkflowStepOut]>,
     /// The first 10 and the last 40 events.
     history: Vec<JobHistoryEventOut<'a>>,

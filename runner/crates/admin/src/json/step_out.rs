@@ -7,7 +7,7 @@ use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
-/// A step of a run.
+/// A step of a workflow.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Step")]
 pub struct WorkflowStepOut {
@@ -17,7 +17,7 @@ pub struct WorkflowStepOut {
     pub kind: StepKind,
     /// Empty until an attempt has ended inside the step.
     pub name: String,
-    /// The run has gone on after a step that is `completed`, `failed` or `timed_out`.
+    /// The workflow has gone on after a step that is `completed`, `failed` or `timed_out`.
     #[schemars(extend("enum" = ["completed", "failed", "timed_out", "waiting", "running", "retrying", "dead", "cancelled"]))]
     pub state: &'static str,
     /// Its value as JSON text. It is `null` once the job has completed, or if the token may not read payloads.
@@ -82,7 +82,7 @@ impl WorkflowStepOut {
     }
 }
 
-/// The log of one step of a run.
+/// The log of one step of a workflow.
 #[derive(Clone, Copy)]
 pub struct StepLogText<'a> {
     pub number: usize,

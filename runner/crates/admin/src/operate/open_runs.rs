@@ -24,7 +24,7 @@ pub async fn ensure_not_stranded(
     for kind in before.iter().filter(|kind| !after.contains(kind)) {
         let count = count_open_runs(store, kind).await?;
         if count > 0 {
-            let runs = if count == 1 { "run" } else { "runs" };
+            let runs = if count == 1 { "workflow" } else { "workflows" };
             return Err(ActionError::conflict(format!(
                 "nothing was changed: {kind} has {count} open {runs}, and would have no version with steps. Wait for \
                  their end, cancel them, or use a new kind. `hourhand job list --kind {kind}` lists them"

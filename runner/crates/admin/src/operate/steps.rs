@@ -145,7 +145,7 @@ pub(super) fn payload_edit_warning(view: &JobView) -> Option<String> {
     is_open_run.then(|| {
         format!(
             "the finished steps of {} keep their places: a list in the payload must still begin with the finished items, \
-             or the run skips as many others",
+             or the workflow skips as many others",
             view.job.id
         )
     })

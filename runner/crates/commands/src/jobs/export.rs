@@ -175,7 +175,7 @@ impl JobExporter<'_> {
         for (loss, (count, first_id)) in &self.losses {
             let text = match loss {
                 JobExportLoss::LeftOut(ExportSkipReason::Internal) => {
-                    "left out, because schedules and runs enqueue them"
+                    "left out, because schedules and workflows enqueue them"
                 }
                 JobExportLoss::LeftOut(ExportSkipReason::Cancelled) => {
                     "left out, because their cancel waits for a runner"
@@ -190,7 +190,7 @@ impl JobExporter<'_> {
                     "left out, because the lines lack jobs of the batch before them"
                 }
                 JobExportLoss::StepsLost => {
-                    "exported without their steps, so these runs start again"
+                    "exported without their steps, so these workflows start again"
                 }
                 JobExportLoss::IdOrderLost => {
                     "exported under other ids, so newer jobs of their ids won't wait for them"

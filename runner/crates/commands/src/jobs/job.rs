@@ -83,7 +83,7 @@ pub enum JobCommand {
         )]
         at: Option<String>,
     },
-    /// End the sleep of a run now, or let its wait or call time out
+    /// End the sleep of a workflow now, or let its wait or call time out
     Wake(SingleJobArgs),
     /// Change the payload or the deadline of a job that is not running
     ///

@@ -14,24 +14,24 @@ use crate::input::payload;
 /// Arguments of `send`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "An event may come before its wait. Without --event-id, a run keeps the first event of each name.\nWith --wait, \
+    after_help = "An event may come before its wait. Without --event-id, a workflow keeps the first event of each name.\nWith --wait, \
                   the exit code is 0 for each result. It is 1 if the event's job did not complete, as when \
-                  there is no such run. It is 5 if the event went to the spool, where it is not lost."
+                  there is no such workflow. It is 5 if the event went to the spool, where it is not lost."
 )]
 pub struct SendEventArgs {
-    /// Kind of the run
+    /// Kind of the workflow
     kind: Name,
-    /// Id of the run
+    /// Id of the workflow
     id: JobId,
     /// Name of the event
     event: String,
     /// Value of the event: JSON, @FILE for the text of a file, or - for stdin [default: true]
     #[arg(allow_negative_numbers = true)]
     payload: Option<OsString>,
-    /// Your id for the event. A run reads events with ids once each, in order
+    /// Your id for the event. A workflow reads events with ids once each, in order
     #[arg(long, value_name = "ID")]
     event_id: Option<String>,
-    /// Queue of the run [default: the name of its kind]
+    /// Queue of the workflow [default: the name of its kind]
     #[arg(long)]
     queue: Option<Name>,
     /// Wait until a runner has handled the event, and print the result: "delivered", "late", "repeat", "too_late" or "unknown"

@@ -50,7 +50,7 @@ pub struct StoreCopyArgs {
     /// Store to copy into. It may have jobs of its own
     #[arg(long, value_name = "URL", env = COPY_TO, hide_env_values = true)]
     to: String,
-    /// Copy the journals of attempts too. They may have personal data
+    /// Copy the recordings of attempts too. They may have personal data
     #[arg(long)]
     journals: bool,
     /// Print what the copy would do, and write nothing

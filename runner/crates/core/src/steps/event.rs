@@ -229,7 +229,7 @@ pub fn from_meta(job: NewJob) -> Result<NewJob, InvalidEventError> {
 
     match (run_id, name) {
         (None, None) if job.facts().event_id().is_some() => Err(InvalidEventError(
-            "the id of an event: expected its run and its name too, got neither".to_owned(),
+            "the id of an event: expected its workflow and its name too, got neither".to_owned(),
         )),
         (None, None) => Ok(job),
         (Some(run_id), Some(name)) => {

@@ -376,7 +376,7 @@ impl OutcomeWriter {
                         tracing::warn!(
                             %error,
                             left_out,
-                            "the store refuses the journals of attempts"
+                            "the store refuses the recordings of attempts"
                         );
                     }
                 }

@@ -170,7 +170,7 @@ impl AttemptCountReporter {
                 .add_minute_counts(session, report.number, &report.counts)
                 .await;
             if let Err(error) = sent {
-                tracing::debug!(%error, "cannot report counts of runs");
+                tracing::debug!(%error, "cannot report counts of attempts");
                 if error.is_passing() {
                     // Retry under the same number, so that the store can deduplicate the report.
                     self.arrived.notify_one();
@@ -269,7 +269,7 @@ pub(crate) async fn roll_up_attempt_counts(store_handle: &StoreHandle) -> bool {
             has_written
         }
         Err(error) => {
-            tracing::debug!(%error, "cannot write the history of runs");
+            tracing::debug!(%error, "cannot write the history of attempts");
             false
         }
     }

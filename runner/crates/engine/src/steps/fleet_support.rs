@@ -107,7 +107,7 @@ impl FleetWorkflowSupportMonitor {
             let kind = &job.job.kind;
             let before = self.stranded.lock().replace((kind.clone(), job.taken_ms));
             if before.is_none() {
-                tracing::error!(%kind, "open runs wait for a version with steps");
+                tracing::error!(%kind, "open workflows wait for a version with steps");
             }
         }
 
@@ -126,9 +126,9 @@ fn report_old_runner(runner: Option<&LiveRunner>) {
     if is_new {
         tracing::error!(
             runner,
-            "a runner without support for steps serves a queue of runs"
+            "a runner without support for steps serves a queue of workflows"
         );
     }
 
-    RunnerProblemKind::OldRunner.set("no run starts beside", runner);
+    RunnerProblemKind::OldRunner.set("no workflow starts alongside", runner);
 }

@@ -58,7 +58,8 @@ pub(crate) async fn sweep_orphaned_runs(
             Ok(()) => SWEEP_INTERVAL_MS,
             Err(error) => {
                 if !error.is_passing() {
-                    RunnerProblemKind::StoreCalls.recur("deleting the steps of ended runs", error);
+                    RunnerProblemKind::StoreCalls
+                        .recur("deleting the steps of ended workflows", error);
                 }
                 RETRY_MS
             }

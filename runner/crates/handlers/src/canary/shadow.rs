@@ -16,11 +16,11 @@ pub struct ShadowRunStats {
     pub compared: u64,
     /// Jobs for which the candidate did something else.
     pub different: u64,
-    /// Jobs that were skipped for lack of time, memory or a journal.
+    /// Jobs that were skipped for lack of time, memory or a recording.
     pub left_out: u64,
-    /// The total time of the compared runs: first of the stable version, then of the candidate.
+    /// The total time of the compared attempts: first of the stable version, then of the candidate.
     pub duration_us: [u64; 2],
-    /// The peak memory of the compared runs: first of the stable version, then of the candidate.
+    /// The peak memory of the compared attempts: first of the stable version, then of the candidate.
     pub memory_bytes: [u64; 2],
     /// The latest differences, as long as they are kept. The list is always empty over HTTP.
     pub examples: Vec<ShadowDifferenceExample>,

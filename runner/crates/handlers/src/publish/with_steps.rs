@@ -86,7 +86,8 @@ impl HandlersSnapshotBuilder {
             }
 
             let hash = &with_steps.version.module.sha256()[..SHORT_HASH_LEN];
-            let note = format!("{kind} has a version without steps: open runs continue on {hash}");
+            let note =
+                format!("{kind} has a version without steps: open workflows continue on {hash}");
             for file in &mut next.files {
                 if !file.has_steps && file.kind == kind.as_str() {
                     file.notes.push(note.clone());

@@ -79,11 +79,11 @@ keys! {
         /// The job starts once all jobs of this batch have ended, and gets their counts as its payload.
         #[schemars(length(min = 1, max = BATCH_BYTES_MAX))]
         after_batch: Option<String>,
-        /// With `event`: the id of a run of this kind and queue. The job is then an event for that run, and `payload` is its value.
+        /// With `event`: the id of a workflow of this kind and queue. The job is then an event for that workflow, and `payload` is its value.
         to: Option<String>,
         /// With `to`: the name of the event. The job's result is `delivered`, `late`, `repeat`, `too_late` or `unknown`.
         event: Option<String>,
-        /// With `event`: your id for the event. A run reads events with ids once each, in order. Without one, it keeps only the first event of a name.
+        /// With `event`: your id for the event. A workflow reads events with ids once each, in order. Without one, it keeps only the first event of a name.
         event_id: Option<String>,
     }
 }

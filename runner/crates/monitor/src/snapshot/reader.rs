@@ -90,7 +90,7 @@ impl FleetSnapshotReader {
         );
         let last_hour = or_note_unreadable(
             last_hour,
-            "counts of runs",
+            "counts of attempts",
             &[Failing, Expired],
             &mut unreadable,
         );

@@ -48,11 +48,11 @@ fn summary_and_next_step(kind: RunnerProblemKind) -> (&'static str, &'static str
             "restore it before its runner restarts",
         ),
         NoSteps => (
-            "open runs wait for a version with steps",
-            "deploy such a version, or cancel the runs",
+            "open workflows wait for a version with steps",
+            "deploy such a version, or cancel the workflows",
         ),
         OldRunner => (
-            "an old runner would repeat the steps of runs",
+            "an old runner would repeat the steps of workflows",
             "stop or upgrade that runner",
         ),
         Receipts => (

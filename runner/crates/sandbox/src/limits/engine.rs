@@ -149,7 +149,7 @@ fn warn_about_fallback(allocation: WasmInstancePoolingMode, config: &SandboxConf
         WasmInstancePoolingMode::TightPool => tracing::warn!(
             concurrency,
             error,
-            "not enough address space for the sandbox's pool: guests get smaller reservations and run slower; \
+            "not enough address space for the sandbox's pool: handlers get smaller reservations and run slower; \
              raise the limit (ulimit -v) or lower the concurrency"
         ),
         _ => tracing::warn!(

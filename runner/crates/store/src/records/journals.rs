@@ -42,7 +42,7 @@ pub fn check_journals(journals: &[JournalWrite]) -> Result<(), StoreError> {
         .unwrap_or(0);
     if longest > JOURNAL_BYTES_MAX {
         return Err(StoreError::Invalid(format!(
-            "journal of {longest} bytes: expected at most {JOURNAL_BYTES_MAX}"
+            "recording of {longest} bytes: expected at most {JOURNAL_BYTES_MAX}"
         )));
     }
     Ok(())

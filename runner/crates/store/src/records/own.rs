@@ -77,7 +77,10 @@ impl InternalStateBucket {
             Self::OutboxMarks => ("hourhand.outbox", "the markers of outbox tables"),
             Self::OutboxResults => ("hourhand.outbox.results", "the results of outbox rows"),
             Self::Events => ("hourhand.events", "events"),
-            Self::Steps => (hourhand_core::steps::stored::BUCKET, "the steps of runs"),
+            Self::Steps => (
+                hourhand_core::steps::stored::BUCKET,
+                "the steps of workflows",
+            ),
             Self::Links => ("hourhand.links", "sign-in links"),
         }
     }

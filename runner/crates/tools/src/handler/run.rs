@@ -68,7 +68,7 @@ pub struct RunHandlerArgs {
     /// File with answers to the HTTP requests, in TOML or JSON. No request is sent then [default: requests are sent]
     #[arg(long, value_name = "FILE")]
     http: Option<PathBuf>,
-    /// File with the state before the run, a JSON object [default: empty]
+    /// File with the state before the attempt, a JSON object [default: empty]
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
     /// Event for a wait; give several in the order of their arrival [default: waits time out]

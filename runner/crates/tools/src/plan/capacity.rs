@@ -143,7 +143,7 @@ impl EndedJobsPerDay {
         );
         if costs.journal_bytes > 0.0 {
             formula += &format!(
-                " + {} journals × {} B",
+                " + {} recordings × {} B",
                 format_integer(journals),
                 format_integer(costs.journal_bytes)
             );

@@ -20,7 +20,7 @@ pub async fn wake(store: &dyn Store, view: &JobView, by: &str) -> Result<Step, A
     };
     let not_parked = || {
         ActionError::conflict(format!(
-            "{} is not parked: expected a run in a sleep, a wait or a call",
+            "{} is not parked: expected a workflow in a sleep, a wait or a call",
             job.id
         ))
     };
@@ -43,7 +43,8 @@ pub async fn wake(store: &dyn Store, view: &JobView, by: &str) -> Result<Step, A
     change_job_once_released(store, &job, JobChange::Reschedule(DueTime::NOW), by)
         .await
         .map_err(|error| {
-            ActionError::from(error).with_appended_line("`hourhand job retry` makes the run due")
+            ActionError::from(error)
+                .with_appended_line("`hourhand job retry` makes the workflow due")
         })?;
     actions::report_job(&job, "woken");
     Ok(step)

@@ -43,7 +43,7 @@ use crate::print::output::{StdoutPrinter, escape_line, print_note};
 pub struct JobReplayArgs {
     #[command(flatten)]
     job: SingleJobArgs,
-    /// Number of the attempt; in a run, of the last step that recorded such an attempt [default: the last one with a journal]
+    /// Number of the attempt; in a workflow, of the last step that recorded such an attempt [default: the last one with a recording]
     #[arg(long, value_name = "N")]
     attempt: Option<u32>,
     /// Run the attempt on this module, to see whether a fix would have worked [default: the version that ran it]
@@ -104,8 +104,8 @@ pub(super) async fn run(
             None => "any attempt".to_owned(),
         };
         return Err(ActionError::not_found(format!(
-            "there is no journal of {which} of {}. The manifest of {} must have `record = \"failures\"` or \"all\" while the job \
-             runs, and a journal is kept for 7 days at most. One that is too large is named in the job's log",
+            "there is no recording of {which} of {}. The manifest of {} must have `record = \"failures\"` or \"all\" while the job \
+             runs, and a recording is kept for 7 days at most. One that is too large is named in the job's log",
             args.job.id, view.job.kind
         )));
     };
@@ -440,12 +440,12 @@ impl ReplayComparison<'_> {
 
         if !self.recorded.left_out.is_empty() {
             print_note(&format!(
-                "the journal leaves out: {}",
+                "the recording leaves out: {}",
                 escape_line(&self.recorded.left_out.join("; "))
             ));
         }
         for missing in self.missing_inputs() {
-            print_note(&format!("not in the journal: {}", escape_line(&missing)));
+            print_note(&format!("not in the recording: {}", escape_line(&missing)));
         }
     }
 }

@@ -189,7 +189,7 @@ impl StoreCopyReport {
                 "jobs may have run since the backup was made, and {are} dead letters: `hourhand dead retry` runs them"
             ),
         );
-        note_count(self.journals, "journals of attempts copied");
+        note_count(self.journals, "recordings of attempts copied");
 
         if self.releases && !self.is_dry_run() {
             print_note("the target now has the releases of the source");

@@ -275,7 +275,7 @@ impl FeatureNeedingRedisCommand {
             Self::Jobs => "do what jobs need",
             Self::Replicas => "wait for replicas, as wait_replicas asks",
             Self::Gates => "give jobs keys, or limit kinds over all runners",
-            Self::Replays => "read journals for replays",
+            Self::Replays => "read recordings for replays",
             Self::Doctor => "do what the doctor needs",
             Self::WakeUps => "signal that jobs have come, so they may start up to a second late",
         }

@@ -345,7 +345,7 @@ pub(super) fn replay(
     recorder: &JournalRecorder,
     index: Option<usize>,
 ) -> Result<Option<StatementResult>, String> {
-    let index = index.ok_or("this run has sent more than a journal can have")?;
+    let index = index.ok_or("this attempt has sent more than a recording can hold")?;
     let mut log = recorder.sql.lock();
     let scrubber = recorder.scrubber();
     let statement = scrubber.redacted_statement(log.statements[index].clone());

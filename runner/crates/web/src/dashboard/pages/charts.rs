@@ -128,7 +128,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
     });
     let sums = summing
         .await
-        .map_err(|_| ApiError::unavailable("cannot sum the counts of runs"))?;
+        .map_err(|_| ApiError::unavailable("cannot sum the counts of attempts"))?;
 
     let markers = ChartEventMarkers::new(&verdict.events, window.from_minute..window.until_minute);
     let content = params.render(sums, &snapshot, &markers);
