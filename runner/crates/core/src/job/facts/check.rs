@@ -206,7 +206,7 @@ mod tests {
     fn the_manual_has_every_key() {
         let page = std::fs::read_to_string(concat!(
             env!("CARGO_MANIFEST_DIR"),
-            "/../../../docs/guide/enqueuing.md"
+            "/../../../docs/reference/job-rules.md"
         ));
         let page = page.expect("the page");
 
