@@ -18,7 +18,10 @@ export class Client<Kinds = AnyKinds> {
   enqueue<K extends Kind<Kinds>>(kind: K, ...rest: Rest<Kinds, K, JobOptions & Abortable>): Promise<Enqueued>;
   /** Checks all jobs, and then sends them in as many requests as they need. A conflict is the `result` of its job. */
   enqueueMany(jobs: Iterable<NewJob<Kinds>>, options?: Abortable): Promise<Enqueued[]>;
-  /** Sends an event to the run with this kind and id. Returns the event's job, or with `wait` the result of that job. */
+  /**
+   * Sends an event to the workflow with this kind and id, and returns the event's job. With `wait`, it returns the
+   * result of that job instead, for which the token needs the `result` role.
+   */
   send(kind: Kind<Kinds>, id: Id, event: string, payload: unknown, options: Waiting): Promise<Delivery>;
   send(
     kind: Kind<Kinds>,
@@ -30,9 +33,10 @@ export class Client<Kinds = AnyKinds> {
   cancel(id: Id, options?: Target & Abortable): Promise<Cancelled>;
   /** Like `cancel`, and also returns whether an attempt had started. */
   cancelWithDetails(id: Id, options?: Target & Abortable): Promise<CancelDetails>;
+  /** Changes the due time of a waiting job. A time after the job's deadline is an error. */
   reschedule(id: Id, options: Target & DueOptions & Abortable): Promise<Rescheduled>;
   /**
-   * Waits until the job has ended, also if its outbox row is not sent yet. Returns its result, read as JSON. A result
+   * Waits until the job has ended, even if its outbox row is not sent yet. Returns its result, read as JSON. A result
    * that is not JSON is a `Uint8Array`, and an empty one is `undefined`. Nothing checks that it is a `Result`.
    * @throws {JobFailed | ResultTimeout}
    */
@@ -88,7 +92,7 @@ export interface JobOptions extends Omit<EnqueueOptions, "id"> {
   id?: Id | undefined;
   /** What to do if another job has the id. Default: `"keep"`. */
   onConflict?: "keep" | "reject" | "replace" | "reschedule" | undefined;
-  /** With `"replace"` or `"reschedule"`: the longest that the waiting job can be put off in all. */
+  /** With `"replace"` or `"reschedule"`: the longest total time by which the waiting job can be postponed. */
   atLatest?: Duration | undefined;
   /** Like `deadline`, but only for the first attempt. */
   expiresIn?: Duration | undefined;
@@ -121,7 +125,7 @@ export interface Target {
   queue?: string | undefined;
 }
 export interface RowTarget extends Target {
-  /** Changes only a job of this kind. The runner refuses the row if its setting `outbox` doesn't list the kind. */
+  /** Changes only a job of this kind. The runner refuses the row if its `outbox` setting doesn't list the kind. */
   kind?: string | undefined;
 }
 /** `at` is a `Date`, or milliseconds since 1970. */
@@ -147,7 +151,10 @@ export interface Enqueued {
 export type Cancelled = "cancelled" | "asked" | "too_late" | "not_found";
 export interface CancelDetails {
   result: Cancelled;
-  /** Whether an attempt had started, whose requests the cancel doesn't undo. `undefined` if the answer doesn't show it. */
+  /**
+   * Whether an attempt had started, whose requests the cancel doesn't undo. `undefined` if the answer doesn't show it,
+   * as after `"too_late"` or `"not_found"`.
+   */
   started: boolean | undefined;
 }
 export type Rescheduled = "rescheduled" | "too_late" | "not_found";

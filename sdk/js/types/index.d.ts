@@ -1,4 +1,4 @@
-/** Milliseconds, or a text with the units `ms`, `s`, `m`, `h` and `d`, such as `"1m30s"`. */
+/** Milliseconds, or a string with the units `ms`, `s`, `m`, `h` and `d`, such as `"1m30s"`. */
 export type Duration = number | string;
 
 /** A `Uint8Array` that `fetch` and `crypto` take, in every version of TypeScript. */
@@ -58,7 +58,7 @@ export interface SchemaIssue {
 export interface Settings<P extends Parser | undefined = Parser | undefined> {
   /**
    * A Standard Schema (zod, valibot and others), or a function that converts the JSON or throws. A payload that doesn't
-   * fit is a dead letter at once. With `"bytes"`, the handler gets the bytes. By default, nothing checks the JSON.
+   * fit fails the job permanently. With `"bytes"`, the handler gets the bytes. By default, nothing checks the JSON.
    */
   payload?: P;
   /** For one attempt: 1 ms to 24 h. Default: 30 s. */
@@ -83,7 +83,7 @@ export interface Settings<P extends Parser | undefined = Parser | undefined> {
   enqueue?: readonly string[];
   /** Whether the handler uses state. It narrows what the manifest grants. */
   state?: boolean;
-  /** When jobs of this kind come by themselves, such as `"30 2 * * *"`. */
+  /** A schedule that enqueues jobs of this kind, such as `"30 2 * * *"`. */
   cron?: string;
   /** The time zone of `cron`, such as `"Europe/Berlin"`. Default: UTC. */
   tz?: string;
@@ -133,7 +133,7 @@ export interface Job {
   /**
    * Enqueues a job together with this job's completion, and returns its id. The payload is written like a result.
    * With a handler in place of its kind, the type checker compares the payload.
-   * Outside its steps, a run can only hand over: it enqueues one job with its own id and queue, and returns.
+   * Outside its steps, a workflow can only hand over: it enqueues one job with its own id and queue, and returns.
    * @throws {Refused}
    */
   enqueue<Payload = unknown>(
@@ -144,7 +144,7 @@ export interface Job {
   ): string;
   /** The database that has this name in the runner's settings. */
   sql(database: string): Database;
-  /** Sends an event to the run with this kind and id. It is committed like a job of `enqueue`. */
+  /** Sends an event to the workflow with this kind and id. It is committed like a job of `enqueue`. */
   send(kind: string | Handler, id: string, event: string, payload?: unknown, options?: EventOptions): void;
   /** Runs `body` as an attempt of its own, and stores its value. With `catch`, a last failure throws `StepFailed`. */
   step<T>(name: string, body: () => T, options?: { catch?: boolean }): Promise<Stored<Awaited<T>>>;
@@ -158,7 +158,7 @@ export interface Job {
     events: readonly Name[],
     options: { timeout: Duration },
   ): Promise<NoInfer<ReceivedEvent<Payloads, Name>> | null>;
-  /** Marks a change of the code, outside a step. `false` where the run has passed this place before the change. */
+  /** Marks a change of the code, outside a step. `false` if the workflow passed this point before the change. */
   changed(name: string): boolean;
   /** Runs a child job for each payload, and returns their answers in the same order. */
   call<Result = unknown, Payload = unknown>(
@@ -175,9 +175,12 @@ export type ReceivedEvent<Payloads, Name extends keyof Payloads = keyof Payloads
   : never;
 
 export interface EventOptions {
-  /** The run's queue. Default: the kind. */
+  /** The workflow's queue. Default: the kind. */
   queue?: string | undefined;
-  /** At most 100 bytes. A run reads each event with an id once, in order. Without ids, it keeps only a name's first. */
+  /**
+   * At most 100 bytes. A workflow reads each event with an id once, in order, and the same name and id again is a
+   * `"repeat"`. Without ids, it keeps only the first event of each name.
+   */
   eventId?: string | number | bigint | undefined;
 }
 
@@ -251,7 +254,7 @@ export interface State {
 }
 
 export type Row = Record<string, unknown>;
-/** A tagged template, or a text with `$1`, `$2` and so on. */
+/** A tagged template, or a string with `$1`, `$2` and so on. */
 export type Statement = TemplateStringsArray | string;
 
 /** Values never become part of a statement's text. Calls can throw `SqlError`. Nothing checks that a row is a `T`. */
@@ -276,7 +279,7 @@ export interface Answer<T = Row> {
   lastId: number | bigint | null;
 }
 
-/** A parameter that is sent as JSON, also if it is an array, a string or null. */
+/** A parameter that is sent as JSON, even if it is an array, a string or null. */
 export class Json {
   constructor(value: unknown);
   readonly value: unknown;
@@ -288,7 +291,7 @@ export class Retry extends Error {
   readonly afterMs: number | undefined;
 }
 
-/** Makes the job a dead letter at once. */
+/** Fails the job permanently: it becomes a dead letter without further attempts. */
 export class Permanent extends Error {
   constructor(message: string, options?: { cause?: unknown });
 }
@@ -317,7 +320,7 @@ export class Snooze extends Error {
   readonly afterMs: number;
 }
 
-/** Makes the job a dead letter at once, because its payload is not what the handler takes. */
+/** Fails the job permanently, because its payload is not what the handler takes. */
 export class Decode extends Error {
   constructor(message: string, options?: { cause?: unknown });
 }

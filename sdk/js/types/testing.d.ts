@@ -3,7 +3,7 @@ import type { Duration, Handler, Job, Level, Priority, Row } from "./index.js";
 
 /**
  * Runs handlers natively, in place of a runner. It refuses what a runner refuses under any manifest.
- * It has no manifest, timeouts, memory limits or retries. Runs are independent, also if they overlap.
+ * It has no manifest, timeouts, memory limits or retries. Runs are independent, even if they overlap.
  */
 export class TestHost {
   constructor(options?: TestOptions);
@@ -99,9 +99,9 @@ export interface TestRun<Result = unknown> {
   enqueued: EnqueuedJob[];
   /** All entries: as before the run, unless it completed. An entry that is not JSON is a `Uint8Array`. */
   state: Record<string, unknown>;
-  /** All requests, also if the run did not complete. */
+  /** All requests, even if the run did not complete. */
   requests: Request[];
-  /** All statements, also if the run did not complete. */
+  /** All statements, even if the run did not complete. */
   statements: SentStatement[];
 }
 
@@ -135,7 +135,7 @@ export class FakeClient<Kinds = AnyKinds> extends Client<Kinds> {
   readonly syncOutbox: SyncOutbox<Kinds>;
   /** Ends a waiting job with this result. */
   complete(id: Id, result?: unknown, options?: Target): void;
-  /** Makes a waiting job a dead letter. */
+  /** Fails a waiting job permanently. */
   fail(id: Id, message: string, options?: Target): void;
 }
 
