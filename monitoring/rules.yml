@@ -1,4 +1,4 @@
-# Alerts for Prometheus. docs/operate/monitoring.md says how to load them, and what to do about each.
+# Alerts for Prometheus. docs/operate/monitoring.md shows how to load them, and docs/reference/alert-rules.md what to do about each.
 # The job of the scrape configuration is `hourhand`. Deployments with stores of their own get jobs of their own: `hourhand-eu`, `hourhand-us`.
 groups:
   - name: hourhand

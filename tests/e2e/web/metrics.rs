@@ -301,7 +301,7 @@ fn each_alert_fires_when_it_should() {
     let (rules, tests, page) = (
         read("monitoring/rules.yml"),
         read("monitoring/rules.test.yml"),
-        read("docs/operate/monitoring.md"),
+        read("docs/reference/alert-rules.md"),
     );
     let alerts: Vec<&str> = rules
         .lines()
@@ -313,7 +313,7 @@ fn each_alert_fires_when_it_should() {
         assert!(tests.contains(&fires), "no test has {alert} fire");
         assert!(
             page.contains(&format!("`{alert}`")),
-            "docs/operate/monitoring.md lacks {alert}"
+            "docs/reference/alert-rules.md lacks {alert}"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Traces of attempts, for a collector of OpenTelemetry. docs/operate/monitoring.md lists the spans and their attributes.
+//! Traces of attempts, for a collector of OpenTelemetry. docs/reference/alert-rules.md lists the spans and their attributes.
 //!
 //! A guest's thread encodes the spans of an attempt and adds them to a bounded queue. One task sends them, and nothing
 //! waits for it.
