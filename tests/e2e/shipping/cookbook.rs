@@ -1,7 +1,8 @@
-//! The cookbook's recipes with commands, and the first workflow of the guide to steps, typed as they stand.
+//! The cookbook's recipes with commands, their READMEs in `examples`, and the code of the guides to databases and steps, typed as they stand.
 //! Of the source, they get only the examples, as in a package.
 
 use std::fs;
+use std::path::Path;
 
 use super::newcomer::{Newcomer, WITHIN};
 use super::pages::{Block, blocks};
@@ -12,8 +13,16 @@ use hourhand_harness::servers::database::{Database, DatabaseKind};
 use hourhand_harness::servers::redis_server::free_port;
 use hourhand_harness::waiting::eventually_within;
 
+const COOKBOOK: &str = "docs/guide/cookbook.md";
+/// Has the Python handlers and the mocks of the cookbook's recipes, under the same headings.
+const COMPANION: &str = "examples/cookbook/README.md";
+
+/// The blocks of a recipe from both pages: first its files, then its commands and their output.
 fn recipe(heading: &str) -> Vec<Block> {
-    blocks("docs/guide/cookbook.md", Some(heading))
+    let mut steps = blocks(COOKBOOK, Some(heading));
+    steps.extend(blocks(COMPANION, Some(heading)));
+    steps.sort_by_key(|block| matches!(block.language.as_str(), "sh" | "text"));
+    steps
 }
 
 /// Saves the files of a recipe, runs its commands, and compares their output exactly.
@@ -50,7 +59,7 @@ fn closes_the_unpaid_order(
     newcomer.ports.push((usual_port, database.port()));
     follows(
         &mut newcomer,
-        recipe("Close unpaid orders")
+        blocks("examples/shop/README.md", None)
             .into_iter()
             .filter(|block| block.heading != other),
     );
@@ -68,28 +77,28 @@ fn closes_the_unpaid_order(
 fn the_application_runs_its_own_function() {
     let mut newcomer = Newcomer::new();
     newcomer.ports.push((8018, free_port()));
-    follows(&mut newcomer, recipe("Call your application"));
+    follows(
+        &mut newcomer,
+        blocks(COMPANION, Some("Call your application")),
+    );
 }
 
 #[test]
 fn the_recipes_in_rust_do_what_they_show() {
-    follows_the_recipes_with_modules(with_project("A Rust project"), "python");
+    follows_the_recipes_with_modules(with_project(COOKBOOK), "python");
 }
 
 #[test]
 fn the_recipes_in_python_do_what_they_show() {
-    let mut newcomer = with_project("A Python project");
+    let mut newcomer = with_project(COMPANION);
     follows(&mut newcomer, recipe("Deliver webhooks"));
     follows_the_recipes_with_modules(newcomer, "rust");
 }
 
-/// A newcomer in the project that the commands below this heading create.
-fn with_project(heading: &str) -> Newcomer {
-    let mut setup = recipe("Before you start");
-    setup.retain(|block| block.heading == heading);
-
+/// A newcomer in the project that the first block of this page creates.
+fn with_project(page: &str) -> Newcomer {
     let mut newcomer = Newcomer::new();
-    newcomer.follows(&setup);
+    newcomer.follows(&blocks(page, None)[..1]);
     newcomer
 }
 
@@ -106,7 +115,10 @@ fn follows_the_recipes_with_modules(mut newcomer: Newcomer, skipped_language: &s
         newcomer.types("rm -f src/lib.rs handlers.py recipe.toml hourhand.toml mock.toml *.wasm");
         follows(&mut newcomer, steps);
     }
-    follows(&mut newcomer, recipe("Run a job every night"));
+    follows(
+        &mut newcomer,
+        blocks(COOKBOOK, Some("Run a job every night")),
+    );
     let reports = newcomer.types("hourhand job list --kind report_close --state completed");
     assert_eq!(
         reports
@@ -151,6 +163,79 @@ fn the_test_case_of_the_example_shop_passes() {
 
     let shown = newcomer.types("hourhand handler test handlers/order_close.sql");
     assert!(shown.contains("unpaid  passed"), "{shown}");
+}
+
+/// A newcomer in a workspace like that of the manual, with the job type `CloseOrder`.
+fn with_workspace(database_url: &str) -> Newcomer {
+    let job_type = r#"// types/src/lib.rs
+        #[derive(serde::Deserialize, hourhand_jobs::Job)]
+        #[job(kind = "app.close_order")]
+        pub struct CloseOrder { pub id: i64 }"#;
+    let shared_target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("new-handlers");
+
+    let mut newcomer = Newcomer::new();
+    for line in [
+        format!("export CARGO_TARGET_DIR={shared_target:?}").as_str(),
+        "cargo new --vcs none shop && cd shop",
+        &format!("hourhand init --lang rust --database {database_url}"),
+        // Other tests build a crate named `jobs` into the same directory.
+        "hourhand handler new restock_jobs --member --no-cases --dir jobs",
+        "rm jobs/manifests/restock_jobs.toml",
+        "cargo new --lib --vcs none types",
+        "cargo add --package types --path hourhand-sdk/jobs",
+        "cargo add --package types serde@1 --features derive",
+        "cargo add --package restock_jobs --path types",
+        ". ./hourhand.env",
+    ] {
+        newcomer.types(line);
+    }
+    saves(&mut newcomer, job_type);
+    newcomer
+}
+
+#[test]
+fn the_handler_of_the_guide_to_databases_restocks_once_as_a_restricted_user() {
+    let mut database = DatabaseKind::Postgres.prepare();
+    database.start();
+    database.sql(
+        "create table orders (id bigint, state text); insert into orders values (7, 'unpaid');
+        create table items (order_id bigint, product_id bigint, quantity int); insert into items values (7, 1, 2), (7, 2, 3);
+        create table products (id bigint, stock int); insert into products values (1, 10), (2, 10);",
+    );
+
+    let port = database.port();
+    let mut newcomer = with_workspace(&format!(
+        "postgres://hourhand:PASSWORD@127.0.0.1:{port}/shop"
+    ));
+    for block in blocks("docs/handlers/databases.md", None) {
+        let code = block.text();
+        match block.language.as_str() {
+            "rust" | "toml" => saves(&mut newcomer, &code),
+            "sh" => {
+                database.sql(&newcomer.types(&code));
+            }
+            "sql" => {
+                database.admin(&code);
+            }
+            // The doctor's transcript names a server on another machine.
+            "console" => {}
+            other => panic!("no test follows a block of {other:?}"),
+        }
+    }
+    database.admin("grant select, update on items, products to hourhand");
+
+    let script = r#"hourhand handler build
+        hourhand enqueue app.close_order '{"id": 7}'
+        hourhand enqueue app.close_order '{"id": 7}'
+        hourhand run --until-idle"#;
+    newcomer.types(script);
+
+    assert_eq!(database.sql("select state from orders"), "closed");
+    assert_eq!(
+        database.sql("select stock from products order by id"),
+        "12\n13"
+    );
+    assert_eq!(database.number("select count(*) from hourhand_receipts"), 2);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The cookbook's receiver in PHP, with `display_errors` on: PHP then gives a crash the status 200.
+//! The receiver of `examples/php`, with `display_errors` on: PHP then gives a crash the status 200.
 
 use std::fs;
 use std::process::Command;
@@ -44,7 +44,7 @@ fn only_a_function_that_returns_completes_its_job() {
     let here = Hourhand::patient(&store.url(), &[]);
     let write =
         |name: &str, text: &str| fs::write(here.dir.path().join(name), text).expect("a file");
-    let script = blocks("docs/guide/cookbook.md", Some("Receive jobs in PHP"))[0].text();
+    let script = blocks("examples/php/README.md", None)[0].text();
     write("jobs.php", &script.replace("\n]);", MORE_FUNCTIONS));
     write(
         "receiver.php",
