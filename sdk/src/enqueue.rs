@@ -140,7 +140,7 @@ impl Context {
         self.enqueue(kind, Raw(bytes.as_ref().to_vec()))
     }
 
-    /// Sends an event to the run of this kind and id. Returns the id of the event's job.
+    /// Sends an event to the workflow of this kind and id. Returns the id of the event's job.
     ///
     /// # Errors
     /// As [`Enqueue::send`].
@@ -254,13 +254,13 @@ impl Enqueue {
         self.meta("hourhand.id_until", until)
     }
 
-    /// Makes the job an event for the run with this id, which has the same kind and queue.
+    /// Makes the job an event for the workflow with this id, which has the same kind and queue.
     pub fn event(self, id: &str, name: &str) -> Self {
         self.meta("hourhand.to", id).meta(META_EVENT, name)
     }
 
-    /// Gives an [`event`](Self::event) an id of at most 100 bytes. The run reads each event with an id once, in order, and drops
-    /// a repeat of the same name and id. Without an id, the run keeps only the first event of a name.
+    /// Gives an [`event`](Self::event) an id of at most 100 bytes. The workflow reads each event with an id once, in order, and drops
+    /// a repeat of the same name and id. Without an id, the workflow keeps only the first event of a name.
     pub fn event_id(self, id: impl Into<String>) -> Self {
         self.meta("hourhand.event_id", id)
     }

@@ -55,7 +55,7 @@ impl Failure {
         }
     }
 
-    /// Makes the job a dead letter at once, because a retry cannot help.
+    /// Fails the job permanently, because a retry cannot help.
     pub fn permanent(message: impl fmt::Display) -> Self {
         Self::Permanent(message.to_string())
     }
@@ -65,7 +65,7 @@ impl Failure {
         Self::Snooze(delay.max(SNOOZE_MIN))
     }
 
-    /// Makes the job a dead letter with the reason `decode`. Use it in a handler that parses raw
+    /// Fails the job permanently, with the reason `decode`. Use it in a handler that parses raw
     /// bytes. An invalid typed payload fails like this automatically.
     pub fn decode(message: impl fmt::Display) -> Self {
         Self::Decode(message.to_string())
@@ -118,7 +118,7 @@ impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for Failure {
 /// assert!(matches!(port("x"), Err(Failure::Permanent(_))));
 /// ```
 ///
-/// `anyhow::Error`, `Box<dyn Error>` and texts don't implement [`Error`]. For them, write `.map_err(Permanent::new)`.
+/// `anyhow::Error`, `Box<dyn Error>` and strings don't implement [`Error`]. For them, write `.map_err(Permanent::new)`.
 // Wider bounds would clash with the methods of these names that handlers have defined for such errors.
 pub trait FailureExt<T> {
     /// The error is permanent: the job becomes a dead letter.

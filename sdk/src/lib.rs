@@ -45,7 +45,7 @@
 //! To deploy a new version, build again. The runner needs no restart.
 //!
 //! Each attempt runs in a fresh sandbox without threads or sockets, so static variables don't carry over.
-//! The handler reaches the outside through its [`Context`], as far as the table `[allow]` of its manifest grants:
+//! The handler reaches the outside through its [`Context`], as far as the `[allow]` table of its manifest grants:
 //!
 //! | to | call | grant |
 //! |---|---|---|
@@ -123,9 +123,9 @@
 //!
 //! # Logs
 //!
-//! `hourhand job logs ID` shows what the handler has written with `println!`, [`Context::info`] or the module [`log`].
+//! `hourhand job logs ID` shows what the handler has written with `println!`, [`Context::info`] or the [`log`] module.
 //!
-//! With the SDK's feature `log`, which new projects have, the crate `log` writes there too, each line with its level.
+//! With the SDK's `log` feature, which new projects have, the `log` crate writes there too, each line with its level.
 //! So does `tracing` after `cargo add tracing --features log`. Install no logger and no subscriber: the SDK has done that.
 //!
 //! # Further topics
@@ -220,3 +220,8 @@ pub mod __private {
 /// The examples of this page are tests.
 #[doc = include_str!("../../docs/handlers/rust.md")]
 struct HandbookDoctests;
+
+#[cfg(doctest)]
+/// The examples of this page are tests.
+#[doc = include_str!("../../docs/reference/rust.md")]
+struct ReferenceDoctests;

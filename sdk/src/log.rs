@@ -8,7 +8,7 @@
 //! hourhand_sdk::log::info(format_args!("{} of {} done", 3, 7));
 //! ```
 //!
-//! With the feature `log`, the lines of the crate `log` go there too, and this module has its macros:
+//! With the `log` feature, the lines of the `log` crate go there too, and this module has its macros:
 //!
 //! ```
 //! use hourhand_sdk::log;

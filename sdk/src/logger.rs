@@ -1,11 +1,11 @@
-//! The logger behind the crate `log`: it writes each record to the job's log.
+//! The logger behind the `log` crate: it writes each record to the job's log.
 
 use ::log::kv::{self, Key, Value, VisitSource};
 use ::log::{LevelFilter, Log, Metadata, Record};
 
 use crate::Level;
 
-/// With its feature `log`, the crate `tracing` writes a record with this target whenever code enters or leaves a span.
+/// With its `log` feature, the `tracing` crate writes a record with this target whenever code enters or leaves a span.
 const SPAN_ACTIVITY: &str = "tracing::span::active";
 
 struct JobLogger;

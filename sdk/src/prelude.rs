@@ -1,6 +1,6 @@
 //! What almost every handler uses: `use hourhand_sdk::prelude::*;`.
 //!
-//! Its `log` is the SDK's [module](crate::log). If your crate also depends on the crate `log`, choose one of the two:
+//! Its `log` is the SDK's [module](crate::log). If your crate also depends on the `log` crate, choose one of the two:
 //! `use hourhand_sdk::log;` or `use ::log;`.
 
 pub use crate::log::{self, Level};

@@ -1,6 +1,6 @@
 //! The minimal runtime of the generated bindings, which dictate the names in this file.
 //!
-//! It replaces the runtime of the crate `wit-bindgen`, so that a handler's first build doesn't
+//! It replaces the runtime of the `wit-bindgen` crate, so that a handler's first build doesn't
 //! compile a bindings generator. After upgrading the generator, compare this file with that crate's
 //! module `rt`. If an item is missing here, the bindings fail to compile for WebAssembly.
 

@@ -1,6 +1,6 @@
 //! Statements to the databases that the manifest grants (`[allow] sql`).
 //!
-//! The runner has the connections, and begins and ends transactions. Values travel beside the statement, never in its text.
+//! The runner has the connections, and begins and ends transactions. Values are sent separately from the statement, never in its text.
 //!
 //! ```
 //! use hourhand_sdk::prelude::*;

@@ -43,7 +43,7 @@ impl std::error::Error for StepFailed {}
 /// An event that [`Context::wait_for_any`] has received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// One of the names that the run has waited for.
+    /// One of the names that the workflow has waited for.
     pub name: String,
     json: String,
 }
@@ -58,7 +58,7 @@ impl Event {
     }
 }
 
-/// Whether a step's permanent failure ends the run, or is stored and returned to the handler.
+/// Whether a step's permanent failure ends the workflow, or is stored and returned to the handler.
 #[derive(PartialEq)]
 enum OnStepFailure {
     FailRun,
@@ -87,7 +87,7 @@ impl Context {
         run_step(name, OnStepFailure::FailRun, body).map_err(Failure::permanent)
     }
 
-    /// Like [`step`](Self::step), but if the step fails permanently, the run continues with the
+    /// Like [`step`](Self::step), but if the step fails permanently, the workflow continues with the
     /// inner error.
     pub fn try_step<T: Serialize + DeserializeOwned>(
         &self,
@@ -109,7 +109,7 @@ impl Context {
         }))
     }
 
-    /// Marks a change of the code. Returns `false` where the run has passed this place before the change, and `true` from then on.
+    /// Marks a change of the code. Returns `false` where the workflow has passed this place before the change, and `true` from then on.
     ///
     /// Each call in a loop has its own stored answer. A marker is not a step. A call inside a step
     /// fails the job permanently.
@@ -128,13 +128,13 @@ impl Context {
         }
     }
 
-    /// Parks the run for this long.
+    /// Parks the workflow for this long.
     pub fn sleep(&self, name: &str, duration: Duration) -> Result<(), Failure> {
         steps::sleep(name, millis_rounded_up(duration));
         Ok(())
     }
 
-    /// Parks the run until it has the next event of this name. `None` after the timeout. `()` takes any event.
+    /// Parks the workflow until it has the next event of this name. `None` after the timeout. `()` takes any event.
     pub fn wait_for<T: DeserializeOwned>(
         &self,
         name: &str,
@@ -161,7 +161,7 @@ impl Context {
         Ok(received.map(|(name, json)| Event { name, json }))
     }
 
-    /// Enqueues a job of `kind` for each payload, and parks the run until all have ended. Returns their results in order.
+    /// Enqueues a job of `kind` for each payload, and parks the workflow until all have ended. Returns their results in order.
     pub fn call<T: DeserializeOwned>(
         &self,
         name: &str,

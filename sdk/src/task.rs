@@ -1,6 +1,6 @@
 //! Async handlers, with concurrent requests and timers.
 //!
-//! Await a [`Request`](crate::http::Request) instead of calling its `send`. Combine futures with the crate `futures`:
+//! Await a [`Request`](crate::http::Request) instead of calling its `send`. Combine futures with the `futures` crate:
 //!
 //! ```
 //! use hourhand_sdk::prelude::*;

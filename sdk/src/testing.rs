@@ -278,10 +278,10 @@ impl TestHost {
         self
     }
 
-    /// Sends the run an event at the time `after` from its start. A wait without an event times out.
+    /// Sends the workflow an event at the time `after` from its start. A wait without an event times out.
     ///
-    /// Call it again for further events, also of the same name: they count as events with different ids.
-    /// The run reads each once, the oldest first. Events with the same time keep the order of the calls.
+    /// Call it again for further events, even of the same name: they count as events with different ids.
+    /// The workflow reads each once, the oldest first. Events with the same time keep the order of the calls.
     #[must_use]
     pub fn event(mut self, name: &str, payload: impl Serialize, after: Duration) -> Self {
         let events = &mut self.initial_tracker.events;
@@ -387,7 +387,7 @@ impl TestHost {
         })
     }
 
-    /// The statements that the last [`run`](Self::run) or [`enter`](Self::enter) sent, in order, also when it did not complete.
+    /// The statements that the last [`run`](Self::run) or [`enter`](Self::enter) sent, in order, even if it did not complete.
     pub fn statements(&self) -> Vec<SentStatement> {
         self.statements.borrow().clone()
     }

@@ -4,9 +4,9 @@ use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
-/// An error that makes the job a dead letter, whatever error type carries it.
+/// An error that fails the job permanently, whatever error type carries it.
 ///
-/// It must be the error itself, or one of its sources. As anyhow's context it is only a text: so write
+/// It must be the error itself, or one of its sources. As anyhow's context it is only a message, so write
 /// `.ok_or(Permanent::new(..))`, and not `.context(Permanent::new(..))`.
 ///
 /// ```

@@ -1,4 +1,4 @@
-//! Converts the types of the crate `http`, which client crates use for their transports.
+//! Converts the types of the `http` crate, which client crates use for their transports.
 
 use ::http::Method;
 use ::http::header::HOST;
@@ -6,7 +6,7 @@ use ::http::header::HOST;
 use super::{Http, HttpError, Request, Response};
 
 impl Http {
-    /// Sends a request of the crate `http`, and returns its response with the whole body. Needs the SDK's feature `http`.
+    /// Sends a request of the `http` crate, and returns its response with the whole body. Needs the SDK's `http` feature.
     ///
     /// For a timeout, redirects or a blocking call, convert the request with `Request::try_from`, and the response with `try_into`.
     ///

@@ -91,7 +91,7 @@ impl Response {
         })
     }
 
-    /// The delay in the header `Retry-After`, which has seconds or a date. `None` without one.
+    /// The delay in the `Retry-After` header, which has seconds or a date. `None` without one.
     /// It can be zero, or decades: [`Context::retry_delay`](crate::Context::retry_delay) bounds it.
     pub fn retry_after(&self) -> Option<Duration> {
         let value = self.header("retry-after")?.trim();

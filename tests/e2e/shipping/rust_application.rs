@@ -1,4 +1,5 @@
-//! The crate hourhand-jobs in the applications of `tests/clients/rust`. `make crates` also runs the ignored tests.
+//! The guides for a Rust application, and the hourhand-jobs crate in the applications of `tests/clients/rust`.
+//! `make crates` also runs the ignored tests.
 
 use std::fs;
 use std::net::TcpListener;
@@ -8,16 +9,22 @@ use hourhand_harness::api::{api_of, runner_with_api};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::applications::{build_rust_applications, rust_application};
 use hourhand_harness::output::{check, text};
-use hourhand_harness::paths::repository;
+use hourhand_harness::paths::{repository, scratch};
 use hourhand_harness::servers::database::{Database, DatabaseKind};
+use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually_within;
 use serde_json::json;
 
 use super::newcomer::{Newcomer, WITHIN};
 use super::pages::blocks;
+use super::tutorials::{edits, saves};
 
 const SECRET: &str = "whsec_MDEyMzQ1Njc4OWFiY2RlZg==";
+
+/// The servers on the pages, for which the test has its own.
+const REDIS_URL: &str = "redis://127.0.0.1:6379";
+const TEST_DATABASE_URL: &str = "postgres://shop:PASSWORD@127.0.0.1/shop_test";
 
 /// A directory after `hourhand init --lang rust`, and its database.
 struct Project {
@@ -118,13 +125,14 @@ fn the_code_of_the_guides_closes_an_order() {
         fs::read_to_string(repository().join("tests/clients/rust/src/bin").join(name)).unwrap()
     };
     let source = without_spaces(&(read("guide.rs") + &read("orms.rs")));
-    for page in [
-        "docs/guide/rust-application.md",
-        "docs/guide/receiver-rust.md",
+    for (page, section) in [
+        ("docs/guide/rust-application.md", None),
+        ("docs/guide/receiver-rust.md", None),
+        ("docs/reference/rust.md", Some("The hourhand-jobs crate")),
     ] {
-        for block in blocks(page, None)
+        for block in blocks(page, section)
             .iter()
-            .filter(|block| block.language == "rust")
+            .filter(|block| block.language.starts_with("rust"))
         {
             assert!(
                 source.contains(&without_spaces(&block.text())),
@@ -143,12 +151,78 @@ fn the_code_of_the_guides_closes_an_order() {
     let api = api_of(&runner, &project.here);
     run_with_client(project.application("guide"), &project.here, &api.address);
     assert_eq!(
-        project.db.rows("select * from orders"),
-        [["1", "closed", "100"]]
+        project.db.rows("select * from orders order by id"),
+        [["1", "closed", "100"], ["2", "paid", "0"]]
     );
 
-    project.wait_for_sent_rows(1);
+    project.wait_for_sent_rows(3);
     assert_eq!(project.here.job("order-1")["state"], "scheduled");
+    assert_eq!(project.here.job("order-2")["state"], "cancelled");
+}
+
+/// One test, because the two pages share their workspace and its build.
+#[test]
+fn the_workspace_of_the_guides_closes_an_order_and_passes_its_tests() {
+    let redis = RedisServer::start();
+    let database = DatabaseKind::Postgres.start();
+    database.sql("create table orders (id bigint primary key, state text)");
+    database.sql("insert into orders values (7, 'unpaid'), (8, 'paid')");
+
+    let shared_target = scratch().join("new-handlers");
+    let mut reader = Newcomer::new();
+    reader.types("cargo new --vcs none shop && cd shop");
+    reader.types(&format!(
+        "mkdir -p {shared_target:?} && ln -s {shared_target:?} target"
+    ));
+    reader.types(&format!("export DATABASE_URL={:?}", database.url()));
+
+    follows_the_set_up(&mut reader, &redis.url());
+    assert_eq!(
+        database.rows("select state from orders order by id"),
+        [["closed"], ["paid"]]
+    );
+
+    reader.stops();
+    follows_the_page_on_testing(&mut reader, &database.url());
+}
+
+fn follows_the_set_up(reader: &mut Newcomer, redis_url: &str) {
+    let steps = blocks("docs/handlers/workspace.md", None)
+        .into_iter()
+        .take_while(|block| block.heading != "Give each kind its own grants");
+
+    for block in steps {
+        let code = block.text().replace(REDIS_URL, redis_url);
+        match block.language.as_str() {
+            "diff" => edits(reader, "hourhand.toml", &code),
+            "rust" | "toml" => saves(reader, &code),
+            _ => reader.follows(&[block]),
+        }
+    }
+}
+
+fn follows_the_page_on_testing(reader: &mut Newcomer, database_url: &str) {
+    reader.types(". ./hourhand.env");
+
+    for block in blocks("docs/handlers/testing.md", None) {
+        let code = block.text().replace(TEST_DATABASE_URL, database_url);
+        match block.language.as_str() {
+            "rust" => {
+                reader.types(&format!("cat >>jobs/src/lib.rs <<'END'\n{code}\nEND"));
+            }
+            // The mock is a fragment, for a handler that the workspace doesn't have.
+            "toml" if block.heading == "Mock HTTP requests" => {}
+            "toml" => saves(reader, &code),
+            _ if code.starts_with("hourhand handler run") => {
+                let printed = reader.types(&code);
+                assert!(printed.contains("result    false"), "{printed}");
+            }
+            _ => {
+                let printed = reader.types(&format!("{code} 2>&1"));
+                assert!(printed.contains("1 passed"), "{code}: {printed}");
+            }
+        }
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Each handler uses one crate of the table in `docs/handlers/rust.md` as a job would, and checks the result.
+//! Each handler uses one crate of the table in `docs/reference/rust.md` as a job would, and checks the result.
 //! `tests/e2e/examples/ecosystem.rs` runs them all.
 
 mod orm;

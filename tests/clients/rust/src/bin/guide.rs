@@ -12,10 +12,11 @@ mod types {
 }
 
 mod checkout {
-    use crate::types::CloseOrder;
+    use crate::types;
 
     use hourhand_jobs::outbox::Outbox;
     use hourhand_jobs::{Dialect, Job, minutes};
+    use types::CloseOrder;
 
     const OUTBOX: Outbox = Outbox::new(Dialect::Postgres);
 
@@ -33,6 +34,35 @@ mod checkout {
 
         tx.commit().await?;
         Ok(id)
+    }
+
+    use axum::{Json, Router, extract::State, http::StatusCode, routing::post};
+
+    pub fn routes(pool: sqlx::PgPool) -> Router {
+        Router::new()
+            .route("/orders", post(checkout))
+            .with_state(pool)
+    }
+
+    pub async fn checkout(State(pool): State<sqlx::PgPool>) -> Result<Json<i64>, StatusCode> {
+        place_order(&pool).await.map(Json).map_err(|error| {
+            eprintln!("checkout failed: {error:#}");
+            StatusCode::INTERNAL_SERVER_ERROR
+        })
+    }
+
+    pub async fn pay_order(pool: &sqlx::PgPool, id: i64) -> anyhow::Result<()> {
+        let mut tx = pool.begin().await?;
+        let pay = "update orders set state = 'paid' where id = $1 and state = 'unpaid'";
+        let paid = sqlx::query(pay).bind(id).execute(&mut *tx).await?;
+        anyhow::ensure!(paid.rows_affected() == 1, "order {id} isn't open");
+
+        let row = OUTBOX.cancel(format!("order-{id}"))?;
+        sqlx::query(row.sql())
+            .bind(row.json())
+            .execute(&mut *tx)
+            .await?;
+        Ok(tx.commit().await?)
     }
 }
 
@@ -124,5 +154,11 @@ async fn main() -> anyhow::Result<()> {
 
     let id = checkout::place_order(&pool).await?;
     assert!(close_now(&Client::from_env()?, id).await?);
+
+    let _routes = checkout::routes(pool.clone());
+    let response = checkout::checkout(axum::extract::State(pool.clone())).await;
+    let axum::Json(second_id) = response.map_err(anyhow::Error::msg)?;
+    checkout::pay_order(&pool, second_id).await?;
+
     run_tests(pool).await
 }
