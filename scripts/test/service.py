@@ -20,6 +20,7 @@ from service_machine import Machine, TestError, UnsupportedHostError, base_syste
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = "docs/operate/deploy.md"
 HOT_RELOAD = "docs/handlers/hot-reload.md"
+SERVICE = "docs/reference/service.md"
 UPGRADE = "docs/operate/upgrade.md"
 HANDLERS = "/var/lib/hourhand/handlers"
 # The released module runs on the old package and on the new one.
@@ -39,8 +40,8 @@ def root_blocks(page: str, heading: str) -> list[str]:
 
 def follow(machine: Machine, page: str, heading: str, block: int = 0) -> str:
     """Runs a block of the manual on a terminal, where apt has its answer and `dashboard` prints its link."""
-    # The manual's handler needs a database.
-    script = root_blocks(page, heading)[block].replace("pay_timeout", "greet")
+    # The manual's handlers need a database.
+    script = re.sub(r"pay_timeout|app\.close_order", "greet", root_blocks(page, heading)[block])
     (machine.root / "root/block.sh").write_text(script)
     return machine.run("script --quiet --return --command 'sh -e block.sh' /dev/null")
 
@@ -67,7 +68,8 @@ def expect_one_start(machine: Machine, job_id: str) -> None:
 
 
 def install_and_look(machine: Machine) -> None:
-    follow(machine, DEPLOY, "Debian and Ubuntu")
+    follow(machine, DEPLOY, "Install the service")
+    follow(machine, SERVICE, "Handlers in a directory")
     expect(serves_first_version(machine), "expected the result of the module that was dropped in")
 
     printed = follow(machine, DEPLOY, "Use the command line")
@@ -89,7 +91,7 @@ def try_other_users(machine: Machine) -> None:
     expect(as_user("stranger", f"--service {enqueue}") == 5, "another user can enqueue")
     expect(as_user("member", "--service handler unpin greet") == 2, "a member can end only half of a rollback")
 
-    machine.run("install -m 600 /dev/null /etc/hourhand/env")
+    follow(machine, DEPLOY, "Settings and passwords")
     expect(as_user("member", f"--service {enqueue}") == 2, "a member enqueues without the service's variables")
     store = "--store sqlite:///var/lib/hourhand/hourhand.db"
     expect(as_user("member", f"{enqueue} {store}") == 0, "a member can't enqueue into the named store")
@@ -144,7 +146,7 @@ def change_the_settings(machine: Machine) -> None:
 
 
 def purge(machine: Machine) -> None:
-    follow(machine, DEPLOY, "Remove the service")
+    follow(machine, SERVICE, "Remove the service")
     expect(machine.attempt("pgrep hourhand").returncode == 1, "a runner is left")
     machine.run(f"test -e /var/lib/hourhand/hourhand.db -a -e {HANDLERS}/greet.wasm -a -e /etc/hourhand/env")
 

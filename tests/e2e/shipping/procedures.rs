@@ -1,4 +1,4 @@
-//! The procedures of backup.md and upgrade.md in docs/operate, with the commands that the pages have, on a [machine](machine) of their own.
+//! The manual's procedures for backups and upgrades, with the commands that the pages have, on a [machine](machine) of their own.
 //!
 //! No binary of an earlier release is in the tree. So every package has today's binary, and only stored data is that of a release.
 
@@ -33,7 +33,7 @@ procedures! {
     backup::redis_is_restored_under_a_runner_and_keeps_the_jobs: ["Back up Redis", "Restore Redis"];
     backup::deleted_jobs_come_back_from_a_backup: ["Bring back single jobs from a backup"];
     backup::jobs_move_from_a_file_to_redis: ["Move to another store"];
-    shards::the_files_of_all_shards_bring_back_single_jobs_and_restore_all: ["Back up shards", "With shards"];
+    shards::the_files_of_all_shards_bring_back_single_jobs_and_restore_all: ["Back up shards", "Bring back jobs of shards"];
     upgrade::a_package_and_a_binary_are_replaced_while_a_job_runs: ["Upgrade one machine"];
     upgrade::runners_on_one_redis_are_upgraded_and_go_back_in_turn: ["Go back to an earlier version"];
     upgrade::the_stores_of_the_releases_are_upgraded_and_go_back_with_the_backup: ["Back up", "Restore"];

@@ -273,7 +273,7 @@ fn the_enqueuer_of_the_manual_enqueues_every_job_and_writes_no_tokens_or_schedul
     );
     enqueues("--batch early --then reach", "created");
 
-    follow(include_str!("../../../docs/operate/scale.md"));
+    follow(include_str!("../../../docs/reference/shards.md"));
     here.ok(&["shards", "set", "3"]);
     here.ok(&["shards", "buckets", "a", "3"]);
     let named = |prefix: &'static str| (0..12).map(move |n| format!("{prefix}{n}"));

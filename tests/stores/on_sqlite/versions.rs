@@ -76,7 +76,7 @@ async fn the_manual_names_this_version() {
         .and_then(|client| client.query_row("PRAGMA user_version", [], |row| row.get(0)))
         .expect("a version");
     let (formats, backup) = (
-        include_str!("../../../docs/operate/upgrade.md"),
+        include_str!("../../../docs/reference/store-copy.md"),
         include_str!("../../../docs/operate/backup.md"),
     );
     assert!(formats.contains(&format!("| SQLite schema | {version} |")));

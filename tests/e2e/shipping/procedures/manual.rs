@@ -5,6 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::shipping::pages::blocks;
 
+/// The pages with procedures: each whole, or one of its sections.
+const PROCEDURES: [(&str, Option<&str>); 7] = [
+    ("docs/operate/backup.md", None),
+    ("docs/operate/upgrade.md", None),
+    ("docs/upgrade/from-0.1.md", None),
+    ("docs/reference/store-copy.md", None),
+    ("docs/reference/shards.md", Some("Back up shards")),
+    (
+        "docs/reference/shards.md",
+        Some("Bring back jobs of shards"),
+    ),
+    (
+        "docs/reference/service.md",
+        Some("From a manual installation to the package"),
+    ),
+];
+
 /// A command, with the output that the page shows for it.
 pub(super) type Step = (String, String);
 
@@ -17,13 +34,9 @@ pub(super) struct Manual {
 impl Manual {
     pub(super) fn read() -> Self {
         let mut sections: BTreeMap<String, Vec<Vec<Step>>> = BTreeMap::new();
-        for block in [
-            "docs/operate/backup.md",
-            "docs/operate/upgrade.md",
-            "docs/upgrade/from-0.1.md",
-        ]
-        .into_iter()
-        .flat_map(|page| blocks(page, None))
+        for block in PROCEDURES
+            .into_iter()
+            .flat_map(|(page, section)| blocks(page, section))
         {
             match block.language.as_str() {
                 "console" => sections

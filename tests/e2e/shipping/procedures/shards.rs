@@ -1,4 +1,4 @@
-//! The procedures of docs/operate/backup.md for a namespace with shards, on a cluster of three machines.
+//! The procedures of docs/reference/shards.md for a namespace with shards, on a cluster of three machines.
 
 use std::fs;
 
@@ -9,6 +9,8 @@ use super::manual::Manual;
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::waiting::eventually;
+
+const BRING_BACK: &str = "Bring back jobs of shards";
 
 fn start_cluster(nodes: &[Machine; 3]) -> Hourhand {
     for (node, slots) in nodes.iter().zip(["0 5460", "5461 10922", "10923 16383"]) {
@@ -90,12 +92,12 @@ pub(super) fn the_files_of_all_shards_bring_back_single_jobs_and_restore_all(man
         store.ok(&[&["job", "delete"][..], &ids].concat());
     };
     delete_orders();
-    machine.follows_block("With shards", 0);
-    machine.repeats("With shards", 1, 0, |printed| {
+    machine.follows_block(BRING_BACK, 0);
+    machine.repeats(BRING_BACK, 1, 0, |printed| {
         printed.contains("orders has 3 buckets")
     });
-    machine.follows_block("With shards", 2);
-    machine.follows_block("With shards", 3);
+    machine.follows_block(BRING_BACK, 2);
+    machine.follows_block(BRING_BACK, 3);
     assert_eq!(contents(&store), before);
 
     delete_orders();

@@ -1,4 +1,4 @@
-//! The procedures of docs/operate/upgrade.md, and of docs/upgrade.
+//! The procedures of docs/operate/upgrade.md, of the reference pages that it links to, and of docs/upgrade.
 
 use std::path::Path;
 
@@ -18,7 +18,7 @@ const PACKAGE: usize = 0;
 const BINARY: usize = 1;
 const CHECK: usize = 2;
 
-/// Replaces the package by the binary and the unit that docs/operate/deploy.md installs by hand.
+/// Replaces the package by the binary and the unit that docs/reference/service.md installs by hand.
 fn install_manually(machine: &Machine) {
     machine.prepare(&format!(
         "rm usr/bin/hourhand usr/lib/systemd/system/hourhand.service
