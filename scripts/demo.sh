@@ -1,5 +1,5 @@
 #!/bin/sh
-# Tells the story of the README in a temporary directory: a Rust handler closes an order, a second module is replaced
+# Shows Hourhand at work in a temporary directory: a Rust handler closes an order, a second module is replaced
 # without a restart, and a third one fails alone. Leaves nothing running, also after Ctrl-C or a failure.
 #   demo.sh             on the embedded store
 #   demo.sh REDIS_URL   on that Redis, in a new namespace
@@ -127,7 +127,7 @@ run "hourhand enqueue greet '\"Grace\"' --id meanwhile --wait"
 wait_until "the loop is stopped" has_left endless running
 run "hourhand job show endless | grep -E '^(state|error) '"
 
-say "Next: write this handler yourself, with the quick start in README.md."
+say "Next: write a handler yourself, with the quick start in README.md."
 if [ -n "$redis" ]; then
     echo "Its few keys stay in Redis. \`redis-cli --scan --pattern '*$namespace*'\` lists them."
 fi

@@ -20,8 +20,8 @@ mv "$staged/src/book.toml" "$staged"
 sed 's,](docs/,](,g' CHANGELOG.md >"$staged/src/CHANGELOG.md"
 printf '\n[Changelog](CHANGELOG.md)\n' >>"$staged/src/SUMMARY.md"
 sed -i 's,](\.\./\.\./CHANGELOG,](../CHANGELOG,g' "$staged"/src/*/*.md
-# The tutorial continues the README's quick start.
-sed -e '/^## Further kinds/,$d' -e 's,](docs/,](,g' README.md >"$staged/src/quick-start.md"
+# The tutorial follows the README's quick start.
+sed -e '/^## Guarantees/,$d' -e 's,](docs/,](,g' README.md >"$staged/src/quick-start.md"
 sed -i '/](index\.md)/a\  - [Quick start](quick-start.md)' "$staged/src/SUMMARY.md"
 sed -i 's,\.\./README\.md#quick-start,quick-start.md#quick-start,' "$staged"/src/*.md "$staged"/src/*/*.md
 sed -i 's,the SDK.s own guide and reference,[&](../sdk/hourhand_sdk/index.html),' "$staged/src/handlers/rust.md"

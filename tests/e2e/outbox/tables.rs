@@ -105,19 +105,15 @@ fn a_database_without_an_encoding_stops_no_row() {
 fn the_inserts_of_the_manual_work() {
     let shop = Shop::with_outbox(StoreKind::Sqlite, Sqlite.start());
     let _runner = shop.runner();
-    for page in ["README.md", "docs/guide/outbox.md"] {
-        let text = fs::read_to_string(format!("{}/../{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-        shop.db.sql(
-            &text
-                .lines()
-                .filter(|line| line.starts_with("insert into hourhand_outbox"))
-                .collect::<String>(),
-        );
-    }
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guide/outbox.md");
+    let text = fs::read_to_string(page).unwrap();
+    let inserts: String = text
+        .lines()
+        .filter(|line| line.starts_with("insert into hourhand_outbox"))
+        .collect();
+
+    shop.db.sql(&inserts);
     shop.drained();
-    assert_eq!(
-        ["order-9", "order-7"].map(|id| shop.here.job(id)["state"].clone()),
-        ["scheduled", "cancelled"]
-    );
+    assert_eq!(shop.here.job("order-7")["state"], "cancelled");
     assert_eq!(shop.rows_in(REFUSED), 0);
 }

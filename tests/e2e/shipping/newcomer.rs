@@ -25,12 +25,7 @@ use hourhand_harness::waiting::eventually_within;
 
 /// Beginnings of commands whose work is done before the test. The binary of the tests is on the PATH, and Rust's
 /// target for handlers is installed. demo.rs tests the demo.
-const DONE_ALREADY: [&str; 4] = [
-    "make ",
-    "install target/",
-    "cargo install ",
-    "rustup target add ",
-];
+const DONE_ALREADY: [&str; 3] = ["make ", "cargo install ", "rustup target add "];
 
 /// The file with what a terminal keeps from one command to the next: its variables and its directory.
 const TERMINAL: &str = ".terminal";

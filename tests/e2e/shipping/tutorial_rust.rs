@@ -1,4 +1,4 @@
-//! The tutorial that continues the quick start, with PostgreSQL, Redis and two runners. readme.rs has its test.
+//! The tutorial that follows the quick start, with PostgreSQL, Redis and two runners. readme.rs has its test.
 //! Where the page tells its reader to wait, the test waits for the event.
 
 use std::fs;
@@ -14,11 +14,12 @@ use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::waiting::eventually_within;
 
-const REDIS_URL: &str = "redis://127.0.0.1:6379";
+pub(super) const PAGE: &str = "docs/guide/tutorial.md";
+pub(super) const REDIS_URL: &str = "redis://127.0.0.1:6379";
 const SHOP_URL: &str = "postgres://shop:secret@127.0.0.1:5432/shop";
 const SECOND_PORT: u16 = 7678;
 
-/// The reader has followed the quick start, with its rollback.
+/// The reader has followed the quick start, whose runner is still up.
 pub(super) fn follows_the_tutorial(mut reader: Newcomer) {
     let redis = RedisServer::start();
     let database = DatabaseKind::Postgres.start();
@@ -26,13 +27,12 @@ pub(super) fn follows_the_tutorial(mut reader: Newcomer) {
     let mut runners = Vec::new();
 
     reader.stops();
-    reader.types("hourhand handler unpin pay_timeout");
     reader.ports.push((SECOND_PORT, 0));
 
-    for block in blocks("docs/guide/tutorial.md", None) {
+    for block in blocks(PAGE, None) {
         if block.heading.ends_with("Test it") && dev.is_some() {
-            // The retry for order 10 prints the same lines as the job for order 11.
-            let query = "sqlite3 shop.db 'select state from orders where id in (9, 11)'";
+            // The retry for order 8 prints the same lines as the job for order 9.
+            let query = "sqlite3 shop.db 'select state from orders where id in (7, 9)'";
             waits_for_output(&reader, query, "closed\nclosed");
             dev = None;
         }
