@@ -1,4 +1,4 @@
-# A runner with its store and its handlers in one volume: docs/operate/deploy.md has the line that starts it.
+# A runner with its store and its handlers in one volume: docs/operate/kubernetes.md has the line that starts it.
 
 # The engines for JavaScript and Python, as WebAssembly.
 FROM node:24-bookworm-slim AS engines

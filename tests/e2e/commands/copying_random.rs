@@ -1,4 +1,4 @@
-//! Random work on two stores, copies in both directions, and copies from backups, compared with a model of docs/operate/backup.md.
+//! Random work on two stores, copies in both directions, and copies from backups, compared with a model of docs/reference/store-copy.md.
 //!
 //! The test reads each store after each step, so the model has only the rules of copies. It knows jobs by the serial numbers in their
 //! payloads. A ledger checks the promise of exit code 0 without those rules.

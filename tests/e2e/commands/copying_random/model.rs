@@ -1,4 +1,4 @@
-//! The rules of docs/operate/backup.md for a copy between two stores.
+//! The rules of docs/reference/store-copy.md for a copy between two stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 

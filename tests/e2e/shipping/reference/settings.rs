@@ -35,7 +35,7 @@ fn is_shared(section: &SettingsHelpSection) -> bool {
 fn explanation(heading: &str) -> &'static str {
     match heading {
         "Store and log" => {
-            "[store URLs](configuration.md#store-urls) and [durability](../operate/deploy.md#durability)"
+            "[store URLs](configuration.md#store-urls) and [durability](service.md#durability)"
         }
         "Runner" => "the [default directories](configuration.md#cache-and-state-directories)",
         "Releases" => "[deploying releases](../handlers/releases.md)",

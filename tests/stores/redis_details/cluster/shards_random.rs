@@ -125,7 +125,7 @@ fn any_step(random: &mut XorshiftRng) -> Step {
     }
 }
 
-/// A job with a key can't replace or reschedule a waiting job in another shard (docs/operate/scale.md). So it doesn't try.
+/// A job with a key can't replace or reschedule a waiting job in another shard (docs/reference/shards.md). So it doesn't try.
 async fn spare_waiting_jobs(store: &dyn Store, jobs: &mut [NewJob]) {
     for job in jobs
         .iter_mut()

@@ -1,7 +1,7 @@
 //! `store copy`: copies a namespace from one store into another.
 //!
 //! The only write to the source is a mark of the copy. If a runner works on the source, the copy is refused: a job could
-//! run in both stores. Jobs of lost runners are copied as if they had been reclaimed. docs/operate/backup.md has the rules.
+//! run in both stores. Jobs of lost runners are copied as if they had been reclaimed. docs/reference/store-copy.md has the rules.
 
 use std::collections::HashSet;
 use std::path::Path;
