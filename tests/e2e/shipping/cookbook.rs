@@ -217,8 +217,6 @@ fn the_handler_of_the_guide_to_databases_restocks_once_as_a_restricted_user() {
             "sql" => {
                 database.admin(&code);
             }
-            // The doctor's transcript names a server on another machine.
-            "console" => {}
             other => panic!("no test follows a block of {other:?}"),
         }
     }

@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::newcomer::{Newcomer, WITHIN};
 use super::pages::blocks;
-use super::tutorials::{edits, saves};
+use super::tutorials::saves;
 
 const SECRET: &str = "whsec_MDEyMzQ1Njc4OWFiY2RlZg==";
 
@@ -187,14 +187,9 @@ fn the_workspace_of_the_guides_closes_an_order_and_passes_its_tests() {
 }
 
 fn follows_the_set_up(reader: &mut Newcomer, redis_url: &str) {
-    let steps = blocks("docs/handlers/workspace.md", None)
-        .into_iter()
-        .take_while(|block| block.heading != "Give each kind its own grants");
-
-    for block in steps {
+    for block in blocks("docs/handlers/workspace.md", None) {
         let code = block.text().replace(REDIS_URL, redis_url);
         match block.language.as_str() {
-            "diff" => edits(reader, "hourhand.toml", &code),
             "rust" | "toml" => saves(reader, &code),
             _ => reader.follows(&[block]),
         }
