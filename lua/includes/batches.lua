@@ -42,13 +42,17 @@ local function new_batches(key_lines, pending, change, refresh)
     end
   end
 
-  -- Takes back the end of a requeued job, if its batch is still open.
+  -- Takes back the end of a requeued job, unless its batch has ended. A batch that is given up stays so, and keeps its numbers.
   function batches.rejoin(job)
     local batch = meta_value(meta_in(job.options), 'hourhand.batch')
-    local count = 'n' .. job.letter .. 'b/' .. batch
-    if key_lines.batch_state('b/' .. batch) == 'o' and tonumber(redis.call('HGET', KEY.gates, count) or '0') > 0 then
+    local gate = 'b/' .. batch
+    local count = 'n' .. job.letter .. gate
+    local state = key_lines.batch_state(gate)
+    if (state == 'o' or state == 'g') and tonumber(redis.call('HGET', KEY.gates, count) or '0') > 0 then
       redis.call('HINCRBY', KEY.gates, count, '-1')
-      key_lines.show(key_lines.join_batch(job.rid, batch))
+      redis.call('HSET', KEY.members, job.rid, batch)
+      redis.call('ZADD', KEY.places, '0', key_lines.place_of(gate, job.rid))
+      key_lines.show(gate)
     end
   end
 

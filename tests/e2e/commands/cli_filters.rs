@@ -5,7 +5,10 @@ use serde_json::{Value, json};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
-on_both_stores!(the_three_commands_select_the_same_jobs);
+on_both_stores!(
+    the_three_commands_select_the_same_jobs
+    a_retry_of_a_large_cancelled_batch_makes_its_last_job_wait_for_all_jobs
+);
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -80,6 +83,35 @@ fn the_three_commands_select_the_same_jobs(on: StoreKind) {
     assert_eq!(listed("--state scheduled,ready").len(), 0);
 }
 
+fn a_retry_of_a_large_cancelled_batch_makes_its_last_job_wait_for_all_jobs(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    here.enqueue_all((0..1_200).map(|_| json!({"kind": "row", "batch": "import"})));
+    here.enqueue_all([json!({"kind": "report", "id": "last", "after_batch": "import"})]);
+
+    here.ok(&words("job cancel --all"));
+    here.ok(&words("job retry --all --state cancelled"));
+
+    let batch = here.json(&words("batch show import"));
+    assert_eq!(
+        json!([batch["state"], batch["open"], batch["cancelled"]]),
+        json!(["open", 1_200, 0])
+    );
+
+    // Otherwise a quick runner could finish the first jobs, and start the last one too early.
+    let requeued_at = |id: &str| {
+        let job = here.json(&["job", "show", id]);
+        let history = job["history"].as_array().expect("a history");
+        history.last().expect("an entry")["at"]
+            .as_str()
+            .expect("a time")
+            .to_owned()
+    };
+    let rows = here.all_jobs(&words("--kind row"));
+    let newest_row = ids(&rows).pop().expect("a job");
+    assert!(requeued_at("last") >= requeued_at(newest_row));
+}
+
 #[test]
 fn an_empty_variable_changes_no_job() {
     let store = StoreKind::Sqlite.start();
@@ -93,6 +125,7 @@ fn an_empty_variable_changes_no_job() {
         ("job cancel --queue close", "expected ids or --all"),
         ("job retry --state scheduled", "expected ids or --all"),
         ("job retry --all --kind close", "expected --state"),
+        ("job retry --all --state blocked", "got blocked"),
         ("job cancel --all --kind=", "an empty filter"),
         ("job cancel --all --meta customer=", "an empty filter"),
         ("job cancel --kind --all", "a value is required"),

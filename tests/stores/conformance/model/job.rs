@@ -113,8 +113,6 @@ pub(super) struct ModelJob {
     /// Whether a crash is recorded, or a run that counts as a start.
     pub(super) has_run: bool,
     pub(super) was_requeued: bool,
-    /// The final state from which the current call has requeued it.
-    pub(super) requeued_from: Option<JobState>,
     /// Whether it has had any run, or has replaced a job that held their ordering key.
     pub(super) has_had_turn: bool,
     /// Whether it keeps its ordering key without a lease.
@@ -190,7 +188,6 @@ impl ModelJob {
             is_keyed: new_job.key().is_some(),
             has_run: false,
             was_requeued: false,
-            requeued_from: None,
             has_had_turn: false,
             holds_key: false,
             dead_keeps_key: false,

@@ -129,6 +129,7 @@ impl StoreModel {
 
     pub(super) fn requeue(&mut self, key: &JobKey, now: TimeWindow) -> JobChangeOutcome {
         let order = self.next_order();
+        self.rejoin_batch(key, now);
 
         let no_key_is_in_use = !self
             .jobs
@@ -147,7 +148,6 @@ impl StoreModel {
                     .filter(|_| !job.is_waiting())
                     .map(str::to_owned);
 
-                job.requeued_from = job.finished().map(|end| end.state);
                 job.reset_for_requeue();
                 job.phase = JobPhase::Waiting;
                 job.order = order;
@@ -191,7 +191,6 @@ impl StoreModel {
         if edit.requeue {
             // A ready job stays as it is.
             self.requeue(key, now);
-            self.rejoin_batches(now);
         }
         JobChangeOutcome::Done
     }

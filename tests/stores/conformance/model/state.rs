@@ -331,10 +331,7 @@ impl StoreModel {
                 model.cancel(key, *retention, now)
             }),
             StoreOp::Requeue(jobs) => {
-                let checked =
-                    self.change_each(jobs, outcomes, |model, key| model.requeue(key, now));
-                self.rejoin_batches(now);
-                checked
+                self.change_each(jobs, outcomes, |model, key| model.requeue(key, now))
             }
             StoreOp::Delete(jobs) => {
                 self.change_each(jobs, outcomes, |model, key| model.delete(key, now))

@@ -231,3 +231,25 @@ pub async fn a_cancelled_batch_that_is_requeued_waits_for_its_jobs_in_any_order<
         jobs.rotate_left(1);
     }
 }
+
+pub async fn a_batch_that_is_given_up_counts_its_requeued_jobs<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    enqueue_all(store, &[member("1"), member("2"), last("report")]).await;
+    let report = [job_ref("then", "report")];
+    let members = [job_ref("a", "1"), job_ref("a", "2")];
+    store.cancel(&report, KEEP).await.expect("cancelled");
+    store.cancel(&members, KEEP).await.expect("cancelled");
+
+    store.requeue(&members[..1]).await.expect("requeued");
+    assert_eq!(numbers(store).await, (BatchState::GivenUp, [1, 0, 0, 1]));
+
+    let mut hand = ManualRunner::new(store, "s");
+    let first = hand.claim_one("a").await;
+    hand.complete(&first).await;
+    store.requeue(&members[1..]).await.expect("requeued");
+    store.requeue(&report).await.expect("requeued");
+
+    assert_eq!(numbers(store).await, (BatchState::Open, [1, 1, 0, 0]));
+    assert!(view(store, &id("report")).await.blocked.is_some());
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}

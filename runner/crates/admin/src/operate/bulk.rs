@@ -29,8 +29,8 @@ use super::{actions, removal};
 pub mod order;
 pub mod selection;
 
-/// How many jobs that [held their keys](ListedJobWithSortKey::held_key) a retry keeps in memory.
-const KEY_HOLDERS_MAX: usize = 100_000;
+/// How many jobs [out of list order](ListedJobWithSortKey::is_out_of_list_order) a retry keeps in memory.
+const DISPLACED_JOBS_MAX: usize = 100_000;
 
 spelled! {
     /// What an operator does to many jobs.
@@ -358,15 +358,15 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
     /// A first pass walks to the end of the list and saves the cursors. A second pass reads the pages
     /// again, backwards. These jobs stay in memory between the passes:
     /// - the first page, which has no cursor, and would shift as more jobs end;
-    /// - the jobs that [held their keys](ListedJobWithSortKey::held_key), which may sort into an older
-    ///   page.
+    /// - the jobs [out of list order](ListedJobWithSortKey::is_out_of_list_order), which may sort into
+    ///   another page.
     async fn change_oldest_first(&mut self) -> Result<(), ActionError> {
         let first_page = self.read_page(None).await?;
         let mut next_cursor = first_page.cursor;
-        let (mut key_holders, newest): (Vec<_>, Vec<_>) = first_page
+        let (mut displaced, newest): (Vec<_>, Vec<_>) = first_page
             .items
             .into_iter()
-            .partition(|job| job.held_ordering_key);
+            .partition(|job| job.is_out_of_list_order);
 
         // The store checks dead letters as it changes them. Other jobs may change during the passes.
         let first_page_freshness = if next_cursor.is_some() && !self.change.only_if_dead() {
@@ -386,22 +386,26 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
                 cursors.push(cursor);
             }
 
-            key_holders.extend(page.items.into_iter().filter(|job| job.held_ordering_key));
-            if key_holders.len() > KEY_HOLDERS_MAX {
+            displaced.extend(
+                page.items
+                    .into_iter()
+                    .filter(|job| job.is_out_of_list_order),
+            );
+            if displaced.len() > DISPLACED_JOBS_MAX {
                 return Err(ActionError::conflict(format!(
-                    "expected at most {KEY_HOLDERS_MAX} jobs that were cancelled while they held an ordering key, got more: \
-                     none of them was retried. Retry one queue at a time, or narrow the filter"
+                    "expected at most {DISPLACED_JOBS_MAX} jobs that were cancelled while they held an ordering key or \
+                     waited for a batch, got more: none of them was retried. Retry one queue at a time, or narrow the filter"
                 )));
             }
             next_cursor = page.cursor;
         }
-        key_holders.sort_by_key(|job| Reverse(job.sort_key));
+        displaced.sort_by_key(|job| Reverse(job.sort_key));
 
         let mut jobs: Vec<ListedJobWithSortKey> = Vec::new();
         while let Some(cursor) = cursors.pop() {
             let mut page = self.read_page(Some(cursor)).await?.items;
             page.retain(|new| {
-                !new.held_ordering_key && jobs.iter().all(|known| known.job != new.job)
+                !new.is_out_of_list_order && jobs.iter().all(|known| known.job != new.job)
             });
             jobs.extend(page);
 
@@ -410,10 +414,9 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
                 .map(|job| job.sort_key)
                 .max()
                 .unwrap_or_default();
-            let later_holder_count =
-                key_holders.partition_point(|job| job.sort_key > last_sort_key);
-            let due_holders = key_holders.split_off(later_holder_count);
-            jobs.extend(self.retain_still_selected(due_holders).await?);
+            let later_count = displaced.partition_point(|job| job.sort_key > last_sort_key);
+            let due_displaced = displaced.split_off(later_count);
+            jobs.extend(self.retain_still_selected(due_displaced).await?);
             jobs.sort_by_key(|job| job.sort_key);
 
             let deferred = jobs.split_off(count_safe_to_retry(&jobs));
@@ -424,7 +427,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
             }
         }
 
-        jobs.extend(newest.into_iter().chain(key_holders));
+        jobs.extend(newest.into_iter().chain(displaced));
         jobs.sort_by_key(|job| job.sort_key);
         self.apply(&jobs, first_page_freshness).await
     }

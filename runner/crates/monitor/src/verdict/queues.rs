@@ -381,7 +381,8 @@ fn dependency_texts(cause: ProblemCause, is_stalled: bool) -> (&'static str, &'s
         ProblemCause::UnavailableOrigin => ("its application is unavailable", REPAIR_ORIGIN),
         ProblemCause::BusyOrigin if is_stalled => (
             "its application is busy, and no job completes",
-            "look at what the application waits for, such as a lock or another service; restart it if it hangs",
+            "look at what the application waits for, such as a lock or another service; restart it if it hangs, and \
+             set `parallel` in `[webhook]` if its jobs are only slow",
         ),
         ProblemCause::BusyOrigin => (
             "its application is busy",

@@ -151,7 +151,7 @@ fn late_jobs_have_the_cause_that_runners_report() {
     check("its jobs snooze meanwhile", fleet().application_down().snoozing(3, 90_000), "failing unavailable_origin 1");
     let busy_application = || due(3).application_down().edit_report(|it| it.origins[0].state = DependencyDownOrBusy::Busy);
     check("an application is slow", busy_application().ran(0, 9, 0), "late busy_origin 3!").with("more workers");
-    check("it hangs", busy_application().ran(2, 9, 0), "late busy_origin 3!").with("restart it if it hangs").without("workers");
+    check("it hangs", busy_application().ran(2, 9, 0), "late busy_origin 3!").with("restart it if it hangs").with("`parallel`").without("workers");
     check("claims are refused", due(3).using_limit(concurrency_of_four(4)).edit_report(|it| it.obstacles.claims = Some("NOPERM".to_owned())),
         "late failing_claims 3!, failing failing_claims 1!").with("because claims fail").with("detail: \"NOPERM");
 

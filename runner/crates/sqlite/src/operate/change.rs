@@ -114,8 +114,6 @@ struct JobChanger<'a> {
     finisher: JobFinisher,
     remover: FinishedJobRemover,
     recalled_sessions: HashSet<String>,
-    /// The records of the finished jobs that were requeued, each with the state that it had.
-    requeued: Vec<(u64, JobState)>,
 }
 
 impl<'a> JobChanger<'a> {
@@ -127,7 +125,6 @@ impl<'a> JobChanger<'a> {
             finisher: JobFinisher::default(),
             remover: FinishedJobRemover::default(),
             recalled_sessions: HashSet::new(),
-            requeued: Vec::new(),
         }
     }
 
@@ -153,11 +150,6 @@ impl<'a> JobChanger<'a> {
             };
             outcome_by_job.insert(job, outcome);
             outcomes.push(outcome);
-        }
-
-        // Only now, because a later job of this call may be the last job that opens their batch again.
-        for (record, ended) in self.requeued {
-            batches::restore_member(tx, record, ended)?;
         }
 
         self.finisher.apply_retention(tx)?;
@@ -333,7 +325,7 @@ impl<'a> JobChanger<'a> {
         let mut past = job.past_or_new();
         match past.end.take() {
             Some(end) => {
-                self.requeued.push((job.record, job.state(tx)));
+                batches::restore_member(tx, job.record, job.state(tx))?;
                 adjust_retained_counts(tx, end.lane, &past.state, -1, -(end.bytes as i64))?;
             }
             None if job.due_ms() <= tx.now_ms => {

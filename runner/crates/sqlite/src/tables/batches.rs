@@ -54,21 +54,28 @@ pub(crate) fn replace_membership(
     Ok(())
 }
 
-/// Makes a finished job that was requeued an open member again, if its batch is still open.
+/// Makes a finished job that is being requeued an open member again, unless its batch has ended. A batch that is
+/// given up stays so, and keeps its counts.
 pub(crate) fn restore_member(tx: &Tx<'_>, record: u64, ended: JobState) -> Result<(), StoreError> {
     let member = super::holders::JobWithoutPayload::load(tx, record)?;
     let Some(batch) = member.as_ref().and_then(|member| member.job.batch()) else {
         return Ok(());
     };
+    let gate = batch_gate(tx, batch);
 
     let uncount = format!(
-        "UPDATE batches SET {ended} = {ended} - 1 WHERE gate = ?1 AND state = 'o' AND {ended} > 0"
+        "UPDATE batches SET {ended} = {ended} - 1, changed_ms = 0 WHERE gate = ?1 AND state <> 'e' AND {ended} > 0 \
+         RETURNING state"
     );
-    let was_counted = tx.exec(&uncount, [batch_gate(tx, batch)])? > 0;
-    if was_counted {
-        add_member(tx, record, batch)?;
-    }
-    Ok(())
+    let Some(state) = tx.row(&uncount, [&gate], |row| row.get::<_, String>(0))? else {
+        return Ok(());
+    };
+
+    // The trigger `member_joins` would replace a batch that is given up by a new one.
+    let set_state = "UPDATE batches SET state = ?2 WHERE gate = ?1";
+    tx.exec(set_state, (&gate, "o"))?;
+    add_member(tx, record, batch)?;
+    tx.exec(set_state, (&gate, state)).map(drop)
 }
 
 /// Gives a batch the state and the counts that it has in another store. If it has ended there, its

@@ -138,30 +138,20 @@ impl StoreModel {
         self.coverage.add(StoreRule::RescheduleJoinsBatch);
     }
 
-    /// Ends a call that has requeued jobs. Its last jobs have opened their batches again by now.
-    pub(crate) fn rejoin_batches(&mut self, now: TimeWindow) {
-        let mut keys = Vec::from_iter(self.jobs.keys().cloned());
-        keys.sort_by_key(|key| self.jobs[key].order);
-
-        for key in keys {
-            self.rejoin_batch(&key, now);
-        }
-    }
-
-    /// A finished job that is requeued rejoins its batch, if that is open and counts a job in its state.
-    fn rejoin_batch(&mut self, key: &JobKey, now: TimeWindow) -> Option<()> {
+    /// A finished job that is requeued rejoins its batch, if that hasn't ended and counts a job in its state.
+    pub(crate) fn rejoin_batch(&mut self, key: &JobKey, now: TimeWindow) -> Option<()> {
         let job = self.jobs.get_mut(key)?;
-        let state = job.requeued_from.take()?;
+        let state = job.finished()?.state;
         let name = job.job.batch()?.to_owned();
         let batch = self.batches.get_mut(&name)?;
 
         let index = FINAL_STATES.iter().position(|end| *end == state)?;
-        if batch.state != BatchState::Open || batch.ended[index] == 0 {
+        if batch.state == BatchState::Ended || batch.ended[index] == 0 {
             return None;
         }
 
         batch.ended[index] -= 1;
-        self.add_member(&name, now);
+        batch.changed = now;
         self.jobs.get_mut(key)?.is_member = true;
         self.coverage.add(StoreRule::RequeueRejoinsBatch);
         Some(())

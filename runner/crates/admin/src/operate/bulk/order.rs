@@ -1,9 +1,9 @@
-//! The order in which many jobs are changed, so that those of an ordering key keep theirs.
+//! The order in which many jobs are changed, so that those of an ordering key keep theirs, and batches wait for theirs.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use hourhand_core::job::{JobState, JobView};
+use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_store::checks::lasting_record;
 use hourhand_store::{
     BATCH_MAX, JobChange, JobChangeOutcome, JobRef, OperatorStore, QueueSelection, StoreError,
@@ -13,9 +13,33 @@ use crate::json::job_out::finished_us;
 use crate::operate::act::{change_jobs_once_released, requeues};
 use crate::operate::removal::{self, JobBlockingProperties, cancels_or_deletes};
 
+/// A cancelled last job is retried after all other jobs, because it starts as soon as its batch has no unfinished job.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum RetryStage {
+    #[default]
+    OrdinaryJob,
+    LastJobInAnotherBatch,
+    LastJob,
+}
+
+impl RetryStage {
+    fn of(view: &JobView) -> Self {
+        let is_last_job = matches!(view.job.key(), Some(ConcurrencyKey::AfterBatch(_)));
+
+        if !is_last_job || view.state != JobState::Cancelled {
+            Self::OrdinaryJob
+        } else if view.job.batch().is_some() {
+            Self::LastJobInAnotherBatch
+        } else {
+            Self::LastJob
+        }
+    }
+}
+
 /// A job's position in a bulk change.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BulkChangeSortKey {
+    stage: RetryStage,
     /// When the job finished, or when it started if it held its key. `u64::MAX` for an unfinished job,
     /// so that finished jobs come first.
     at_us: u64,
@@ -29,9 +53,9 @@ pub struct ListedJobWithSortKey {
     pub(super) dependencies: JobBlockingProperties,
     /// Jobs are changed in ascending order of this key.
     pub sort_key: BulkChangeSortKey,
-    /// Whether the job was cancelled while it held its ordering key. Such a job is sorted by its start,
-    /// because the jobs behind it may have ended before it.
-    pub(super) held_ordering_key: bool,
+    /// Whether the job's position differs from that in a list. This applies to a cancelled last job, and to a job
+    /// that was cancelled while it held its ordering key, because the jobs behind it may have ended before it.
+    pub(super) is_out_of_list_order: bool,
     deadline_ms: Option<u64>,
     /// Whether it has ended, and a newer job has taken its id.
     is_superseded: bool,
@@ -54,6 +78,8 @@ impl From<&JobView> for ListedJobWithSortKey {
             (None, None) => (u64::MAX, view.due_ms),
         };
 
+        let stage = RetryStage::of(view);
+
         let job = JobRef {
             queue: view.job.queue.clone(),
             id: view.job.id.clone(),
@@ -61,8 +87,12 @@ impl From<&JobView> for ListedJobWithSortKey {
         Self {
             job,
             dependencies,
-            sort_key: BulkChangeSortKey { at_us, due_ms },
-            held_ordering_key: held_key_since_us.is_some(),
+            sort_key: BulkChangeSortKey {
+                stage,
+                at_us,
+                due_ms,
+            },
+            is_out_of_list_order: held_key_since_us.is_some() || stage != RetryStage::OrdinaryJob,
             deadline_ms: view.job.deadline_ms(),
             is_superseded: view.state.is_finished() && lasting_record(&view.job.id).is_some(),
         }

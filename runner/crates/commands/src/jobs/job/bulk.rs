@@ -70,7 +70,9 @@ pub(super) async fn run(
     let query = args.filter.query(&*store).await?;
     let search = args.filter.search();
 
-    let action = action_for_states(command, &query.states).map_err(ActionError::usage)?;
+    let action = action_for_states(command, &query.states).map_err(|expected| {
+        ActionError::usage(format!("{expected}, got {}", args.filter.states_as_typed()))
+    })?;
     let cutoff = BulkCutoff::AtRequest(cutoff_ms(&*store).await?);
     let selection = BulkSelection::new(action, query, &search, cutoff, retention)
         .map_err(|error| ActionError::usage(error.to_string()))?;
@@ -100,8 +102,7 @@ fn action_for_states(command: CancelOrRetry, states: &[JobState]) -> Result<Bulk
         CancelOrRetry::Retry => "dead, cancelled or completed, or scheduled alone",
         CancelOrRetry::Cancel => "scheduled, ready, blocked or running",
     };
-    let got = Vec::from_iter(states.iter().map(|state| state.as_str())).join(",");
-    Err(format!("--state: expected {expected}, got {got}"))
+    Err(format!("--state: expected {expected}"))
 }
 
 async fn change(

@@ -64,6 +64,10 @@ impl JobFilterArgs {
         !self.state.is_empty()
     }
 
+    pub(super) fn states_as_typed(&self) -> String {
+        Vec::from_iter(self.state.iter().map(|name| &*name.0)).join(",")
+    }
+
     /// Fails if a filter is invalid. It needs no store.
     pub(super) fn check(&self) -> Result<(), ActionError> {
         parse_since(self.since.as_deref()).map(drop)
