@@ -52,6 +52,28 @@ pub(crate) fn cancels_or_deletes(change: JobChange) -> bool {
     matches!(change, JobChange::Cancel(_) | JobChange::Delete)
 }
 
+/// Sorts last jobs so that each comes before those that are members of its batch.
+pub(super) fn outermost_first<'a, T>(
+    mut last_jobs: Vec<T>,
+    properties: impl Fn(&T) -> &'a JobBlockingProperties,
+) -> Vec<T> {
+    let mut order = Vec::new();
+
+    for _ in 0..last_jobs.len() {
+        let awaited_batches: HashSet<_> = last_jobs
+            .iter()
+            .map(|job| &properties(job).after_batch)
+            .collect();
+        order.extend(
+            last_jobs.extract_if(.., |job| !awaited_batches.contains(&properties(job).batch)),
+        );
+    }
+
+    // The rest wait for each other in a cycle.
+    order.extend(last_jobs);
+    order
+}
+
 /// Splits jobs, given in list order, into calls of the store. Returns the indexes of each call's jobs.
 ///
 /// Last jobs go before the members of their batches. The jobs of an ordering key go in one call if
@@ -61,27 +83,15 @@ pub(crate) fn plan_store_calls(
     jobs: &[&JobBlockingProperties],
     change: JobChange,
 ) -> Vec<Vec<usize>> {
-    let (mut last_jobs, mut others): (Vec<_>, Vec<_>) =
+    let (last_jobs, mut others): (Vec<_>, Vec<_>) =
         (0..jobs.len()).partition(|index| jobs[*index].after_batch.is_some());
-
-    let mut order = Vec::new();
-    // A last job may be a member of another batch.
-    for _ in 0..last_jobs.len() {
-        let awaited_batches: HashSet<_> = last_jobs
-            .iter()
-            .map(|index| &jobs[*index].after_batch)
-            .collect();
-        order.extend(
-            last_jobs.extract_if(.., |index| !awaited_batches.contains(&jobs[*index].batch)),
-        );
-    }
+    let mut order = outermost_first(last_jobs, |index| jobs[*index]);
 
     if change.deletes() {
         others.reverse();
         others.sort_by_key(|index| !jobs[*index].is_blocked);
     }
     others.sort_by_key(|index| (&jobs[*index].ordering_key, jobs[*index].has_run));
-    order.extend(last_jobs);
     order.extend(others);
 
     let mut calls: Vec<Vec<usize>> = Vec::new();

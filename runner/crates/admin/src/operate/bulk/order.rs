@@ -13,33 +13,11 @@ use crate::json::job_out::finished_us;
 use crate::operate::act::{change_jobs_once_released, requeues};
 use crate::operate::removal::{self, JobBlockingProperties, cancels_or_deletes};
 
-/// A cancelled last job is retried after all other jobs, because it starts as soon as its batch has no unfinished job.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum RetryStage {
-    #[default]
-    OrdinaryJob,
-    LastJobInAnotherBatch,
-    LastJob,
-}
-
-impl RetryStage {
-    fn of(view: &JobView) -> Self {
-        let is_last_job = matches!(view.job.key(), Some(ConcurrencyKey::AfterBatch(_)));
-
-        if !is_last_job || view.state != JobState::Cancelled {
-            Self::OrdinaryJob
-        } else if view.job.batch().is_some() {
-            Self::LastJobInAnotherBatch
-        } else {
-            Self::LastJob
-        }
-    }
-}
-
 /// A job's position in a bulk change.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BulkChangeSortKey {
-    stage: RetryStage,
+    /// Such a job is retried after all others, because it starts as soon as its batch has no unfinished job.
+    is_cancelled_last_job: bool,
     /// When the job finished, or when it started if it held its key. `u64::MAX` for an unfinished job,
     /// so that finished jobs come first.
     at_us: u64,
@@ -78,7 +56,8 @@ impl From<&JobView> for ListedJobWithSortKey {
             (None, None) => (u64::MAX, view.due_ms),
         };
 
-        let stage = RetryStage::of(view);
+        let is_last_job = matches!(view.job.key(), Some(ConcurrencyKey::AfterBatch(_)));
+        let is_cancelled_last_job = is_last_job && view.state == JobState::Cancelled;
 
         let job = JobRef {
             queue: view.job.queue.clone(),
@@ -88,11 +67,11 @@ impl From<&JobView> for ListedJobWithSortKey {
             job,
             dependencies,
             sort_key: BulkChangeSortKey {
-                stage,
+                is_cancelled_last_job,
                 at_us,
                 due_ms,
             },
-            is_out_of_list_order: held_key_since_us.is_some() || stage != RetryStage::OrdinaryJob,
+            is_out_of_list_order: held_key_since_us.is_some() || is_cancelled_last_job,
             deadline_ms: view.job.deadline_ms(),
             is_superseded: view.state.is_finished() && lasting_record(&view.job.id).is_some(),
         }
@@ -125,6 +104,12 @@ pub fn split_into_store_calls(
             .map(|indexes| indexes.iter().map(|&index| &jobs[index]).collect())
             .collect();
     }
+
+    let (last_jobs, others): (Vec<_>, Vec<_>) = jobs
+        .iter()
+        .partition(|job| job.sort_key.is_cancelled_last_job);
+    let last_jobs = removal::outermost_first(last_jobs, |job| &job.dependencies);
+    let jobs = others.into_iter().chain(last_jobs.into_iter().rev());
 
     let is_reschedule = matches!(change, JobChange::Reschedule(_));
     let mut rounds: Vec<Vec<&ListedJobWithSortKey>> = Vec::new();
@@ -193,4 +178,39 @@ pub async fn change_in_one_call(
 
     let jobs: Vec<JobRef> = jobs.iter().map(|job| job.job.clone()).collect();
     change_jobs_once_released(store, &jobs, change, by).await
+}
+
+#[cfg(test)]
+mod tests {
+    use hourhand_core::job::facts::{META_AFTER_BATCH, META_BATCH};
+    use hourhand_core::names::JobId;
+    use hourhand_fleet::samples::dead_job;
+
+    use super::*;
+
+    fn cancelled(id: &str, meta: &[(&str, &str)]) -> ListedJobWithSortKey {
+        let mut view = dead_job();
+        view.state = JobState::Cancelled;
+        view.job.id = JobId::new(id).unwrap();
+        view.job.meta = Vec::from_iter(
+            meta.iter()
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned())),
+        );
+
+        ListedJobWithSortKey::from(&view)
+    }
+
+    #[test]
+    fn a_last_job_is_retried_after_all_jobs_of_its_batch_at_any_depth() {
+        let jobs = [
+            cancelled("middle", &[(META_AFTER_BATCH, "b"), (META_BATCH, "c")]),
+            cancelled("outer", &[(META_AFTER_BATCH, "c")]),
+            cancelled("inner", &[(META_AFTER_BATCH, "a"), (META_BATCH, "b")]),
+            cancelled("member", &[(META_BATCH, "a")]),
+        ];
+
+        let calls = split_into_store_calls(&jobs, JobChange::Requeue).concat();
+        let ids = Vec::from_iter(calls.iter().map(|listed| listed.job.id.as_str()));
+        assert_eq!(ids, ["member", "inner", "middle", "outer"]);
+    }
 }
