@@ -74,7 +74,7 @@ def install_and_look(machine: Machine) -> None:
 
     printed = follow(machine, DEPLOY, "Use the command line")
     expect("All on time" in printed and "/sign-in?code=" in printed, printed)
-    expect(job(machine, "order-7")["state"] == "scheduled", "expected the manual's job in the service's store")
+    expect(job(machine, "try-0")["state"] == "scheduled", "expected the manual's job in the service's store")
 
     printed = machine.run("hourhand enqueue greet; rm hourhand.db*")
     expect("the service doesn't run the jobs" in printed, f"expected a warning of a second store, got {printed}")
