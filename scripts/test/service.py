@@ -108,7 +108,9 @@ def ship_and_roll_back(machine: Machine) -> None:
     machine.run(f"{ship}; hourhand --service handler unpin greet")
     wait_until("the new version serves again", lambda: not serves_first_version(machine))
 
-    foreign = machine.run(f"find /var/lib/hourhand /var/cache/hourhand -path {HANDLERS} -prune -o ! -user hourhand -print")
+    foreign = machine.run(
+        f"find /var/lib/hourhand /var/cache/hourhand -path {HANDLERS} -prune -o ! -user hourhand -print"
+    )
     expect(not foreign, f"expected only files of the service's user, got {foreign}")
 
 
