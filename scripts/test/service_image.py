@@ -24,6 +24,18 @@ def write_context(dockerfile: Path, deb: Path, context: Path) -> None:
     (context / "Dockerfile").write_text("FROM " + last_stage.replace("--from=build /out", "out"))
 
 
+def find_hourhand(pid: int) -> int | None:
+    """The first process named hourhand among this process and its descendants."""
+    process = Path(f"/proc/{pid}")
+    if (process / "comm").read_text() == "hourhand\n":
+        return pid
+
+    for child in capture("pgrep", "--parent", str(pid)).stdout.split():
+        if found := find_hourhand(int(child)):
+            return found
+    return None
+
+
 def try_image(dockerfile: Path, deb: Path, base: Path, guests: Path, work: Path) -> None:
     os.environ["BUILDAH_ISOLATION"] = "chroot"
     buildah = ["buildah", "--storage-driver=vfs", f"--root={work}/images", f"--runroot={work}/containers"]
@@ -50,7 +62,8 @@ def try_image(dockerfile: Path, deb: Path, base: Path, guests: Path, work: Path)
         wait_until("the runner is ready", lambda: capture(*hourhand, "api", "/readyz").returncode == 0)
         use_runner(hourhand, guests, volume / "handlers")
     finally:
-        runner.send_signal(signal.SIGTERM)
+        # An engine signals the container's process. Buildah would kill it instead.
+        os.kill(find_hourhand(runner.pid) or runner.pid, signal.SIGTERM)
         runner.wait(PATIENCE_S)
 
     expect(runner.returncode == 0, f"expected the exit code 0 after SIGTERM, got {runner.returncode}")

@@ -210,7 +210,7 @@ fn own() -> Vec<Situation> {
         row(Busy, "15 of 16 payments fail",
             &[Handler("charge", "retry.base = '1h'"), Waves(1, r#"{"kind":"charge","payload":200}"#, (12, 50_000)),
               Waves(15, r#"{"kind":"charge","payload":503}"#, (12, 50_000))],
-            [Wanted { sizes: (3..=180).collect(), ..problem("failing failing charge", 0, Calm("failing")).saying("reason is error") }]),
+            [Wanted { sizes: (3..=180).collect(), ..problem("failing failing charge", 0, Calm("failing")).saying("--retrying --kind charge") }]),
         row(Ailing, "Redis uses 95 % of its memory", &[Redis(|redis, here| use_memory(redis, here, 95))],
             [problem("failing store_at_risk memory", 1, Calm("failing")).saying("maxmemory")]),
 
