@@ -217,7 +217,7 @@ impl<'a> VisibleFleetProblems<'a> {
             @if let Some(age) = age { span.line { b { "Has lasted " } span { (age) } } " " }
             @if !is_bound {
                 @if !problem.detail.is_empty() {
-                    span.line { b { "Cause " } span { (with_code(&as_sentence(&problem.detail))) } } " "
+                    span.line { b { "Cause " } span { (with_code(&with_full_stop(&problem.detail))) } } " "
                 }
                 @if let Some(error) = commonest_error {
                     span.line { b { "Commonest error " } bdi.mono { (error) } } " "
@@ -439,21 +439,25 @@ fn sentence(problem: &FleetProblem) -> String {
     text
 }
 
+/// A cause gets no more than this, because it may begin with the name of a kind or quote an error.
+fn with_full_stop(text: &str) -> String {
+    format!("{}.", text.trim_end_matches('.'))
+}
+
 /// Ends a text with a full stop, and capitalizes its first word unless that looks like a name or a command.
 fn as_sentence(text: &str) -> String {
-    let text = text.trim_end_matches('.');
     let first_word = text.split([' ', ',']).next().unwrap_or_default();
     let is_plain_word =
         first_word != "hourhand" && first_word.bytes().all(|byte| byte.is_ascii_lowercase());
 
     if is_plain_word {
-        capitalize(text) + "."
+        with_full_stop(&capitalize(text))
     } else {
-        format!("{text}.")
+        with_full_stop(text)
     }
 }
 
-/// Makes a sentence of each clause of a next step. A cause stays whole, because it may quote an error.
+/// Makes a sentence of each clause of a next step.
 fn as_sentences(next_step: &str) -> String {
     Vec::from_iter(next_step.split("; ").map(as_sentence)).join(" ")
 }
