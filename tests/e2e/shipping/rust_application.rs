@@ -205,7 +205,7 @@ fn follows_the_page_on_testing(reader: &mut Newcomer, database_url: &str) {
             "rust" => {
                 reader.types(&format!("cat >>jobs/src/lib.rs <<'END'\n{code}\nEND"));
             }
-            // The mock is a fragment, for a handler that the workspace doesn't have.
+            // This case is for a handler that the workspace doesn't have.
             "toml" if block.heading == "Mock HTTP requests" => {}
             "toml" => saves(reader, &code),
             _ if code.starts_with("hourhand handler run") => {
