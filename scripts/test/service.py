@@ -68,7 +68,7 @@ def expect_one_start(machine: Machine, job_id: str) -> None:
 
 
 def install_and_look(machine: Machine) -> None:
-    follow(machine, DEPLOY, "Install the service")
+    follow(machine, DEPLOY, "1. Install the service")
     follow(machine, SERVICE, "Handlers in a directory")
     expect(serves_first_version(machine), "expected the result of the module that was dropped in")
 
@@ -91,7 +91,7 @@ def try_other_users(machine: Machine) -> None:
     expect(as_user("stranger", f"--service {enqueue}") == 5, "another user can enqueue")
     expect(as_user("member", "--service handler unpin greet") == 2, "a member can end only half of a rollback")
 
-    follow(machine, DEPLOY, "Settings and passwords")
+    follow(machine, DEPLOY, "4. Connect the runner")
     expect(as_user("member", f"--service {enqueue}") == 2, "a member enqueues without the service's variables")
     store = "--store sqlite:///var/lib/hourhand/hourhand.db"
     expect(as_user("member", f"{enqueue} {store}") == 0, "a member can't enqueue into the named store")

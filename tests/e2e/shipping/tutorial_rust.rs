@@ -19,6 +19,14 @@ pub(super) const REDIS_URL: &str = "redis://127.0.0.1:6379";
 const SHOP_URL: &str = "postgres://shop:secret@127.0.0.1:5432/shop";
 const SECOND_PORT: u16 = 7678;
 
+/// The parts of the late job's report that the page replaces with `…`, in order.
+const ELIDED_PARTS: [&str; 2] = [
+    "kind pay_timeout waits for database shop, which is unavailable on r2: \
+     cannot use the table hourhand_receipts:",
+    "(SQLSTATE 42P01): create it as `hourhand database schema NAME` prints it; \
+     the runner must be allowed to select, insert, update and delete",
+];
+
 /// The reader has followed the quick start, whose runner is still up.
 pub(super) fn follows_the_tutorial(mut reader: Newcomer) {
     let redis = RedisServer::start();
@@ -97,9 +105,16 @@ fn follows_transcript(reader: &Newcomer, block: &Block) {
                 "{command}: {output:?}"
             );
         } else {
-            waits_for_output(reader, &command, &shown);
+            waits_for_output(reader, &command, &with_elided_parts(shown));
         }
     }
+}
+
+fn with_elided_parts(mut shown: String) -> String {
+    for part in ELIDED_PARTS {
+        shown = shown.replacen('…', part, 1);
+    }
+    shown
 }
 
 fn waits_for_output(reader: &Newcomer, query: &str, shown: &str) {
