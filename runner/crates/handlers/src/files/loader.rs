@@ -190,10 +190,13 @@ pub(crate) fn run_version_tasks(
         versions.record_removed_modules(|stem| registry.directory.lock().get(stem).is_some());
     }
 
-    while let Some(task) = receive_next(monitored, tasks, || {}) {
+    let mut batch = ModuleLoadBatch::new(registry, wake_scanner);
+
+    while let Some(task) = receive_next(monitored, tasks, || batch.publish()) {
         if registry.stopping.load(Ordering::Acquire) {
             return;
         }
+        batch.publish_if_interval_has_passed();
 
         let blocked = monitored.loading_modules();
         let request = match task {
@@ -205,6 +208,7 @@ pub(crate) fn run_version_tasks(
                 continue;
             }
             VersionCacheTask::Flush(reply) => {
+                batch.publish();
                 let _ = reply.send(());
                 continue;
             }
@@ -220,8 +224,7 @@ pub(crate) fn run_version_tasks(
         if let Some(entry) = registry.directory.lock().get_mut(&request.path) {
             entry.apply_restore_result(&request, restored, clock::wall_ms());
         }
-        registry.publish();
-        let _ = wake_scanner.try_send(());
+        batch.needs_publish = true;
     }
 }
 
