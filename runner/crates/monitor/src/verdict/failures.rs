@@ -140,11 +140,8 @@ fn failing_problem(
     let reason = commonest_reason(&counts);
 
     let mut details = Vec::new();
-    // These two only mean that the handler has returned an error.
-    let is_informative =
-        |reason: &_| !matches!(reason, FailureReason::Error | FailureReason::Permanent);
-    if let Some(reason) = reason.filter(is_informative) {
-        details.push(format!("the commonest reason is {reason}"));
+    if let Some(reason) = reason {
+        details.push(reason_clause(reason));
     }
     if snapshot.runners.len() > 1 && !runner_rates.is_empty() {
         details.push(abbreviated_list(runner_rates));
@@ -174,6 +171,21 @@ fn failing_problem(
         are_most_dead,
         ..problem
     })
+}
+
+fn reason_clause(reason: FailureReason) -> String {
+    format!("the commonest reason is {reason}")
+}
+
+impl FleetProblem {
+    /// The detail without a reason that only means that the handler has returned an error. Programs read that reason
+    /// in `detail`, but it tells a person nothing.
+    pub fn informative_detail(&self) -> String {
+        let plain_reasons = [FailureReason::Error, FailureReason::Permanent].map(reason_clause);
+        let is_informative = |clause: &&str| plain_reasons.iter().all(|plain| plain != clause);
+
+        Vec::from_iter(self.detail.split("; ").filter(is_informative)).join("; ")
+    }
 }
 
 /// `None` if no reason is recorded, as by runners of 0.4.
@@ -341,4 +353,25 @@ fn expired_problem(kind: &str, history: &KindAttemptHistory<'_>) -> Option<Fleet
     }
     let next_step = list + " lists them; remove the cause of their delay, or give them more time";
     Some(problem.with_next_step(next_step))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_informative_detail_has_only_reasons_that_name_a_cause() {
+        for (reason, expected) in [
+            (FailureReason::Error, "9 % fail on r2"),
+            (FailureReason::Permanent, "9 % fail on r2"),
+            (
+                FailureReason::Panic,
+                "the commonest reason is panic; 9 % fail on r2",
+            ),
+        ] {
+            let detail = format!("{}; 9 % fail on r2", reason_clause(reason));
+            let problem = kind_problem("k", ProblemCause::Failing, 9, "").with_detail(detail);
+            assert_eq!(problem.informative_detail(), expected);
+        }
+    }
 }

@@ -219,7 +219,7 @@ fn failures_have_their_recorded_cause() {
     check("15 of 16 payments fail", fleet().ran(0, 1, 0).failed(12, FailureReason::Panic).failed(3, FailureReason::Timeout).reporting_runs(1, 15),
         "failing failing 15").with("the commonest reason is panic").without("fail on r1").without("timeout");
     check("40 % time out", fleet().ran(0, 30, 0).failed(20, FailureReason::Timeout), "failing failing 20").with("reason is timeout");
-    check("the handler returns errors", fleet().failed(9, FailureReason::Error), "failing failing 9").without("reason");
+    check("the handler returns errors", fleet().failed(9, FailureReason::Error), "failing failing 9").with("reason is error");
     let permanent = fleet().ran(0, 0, 0).edit_counts(|counts| counts.outcomes[2] = 9).dead(9)
         .with(|it| it.dead_letter_errors = [(name("k"), ["no total", "other", "no total"].map(error_sample).into())].into());
     check("all failures are dead letters", permanent, "failing failing 9, failing dead_letters 9")

@@ -207,6 +207,7 @@ impl<'a> VisibleFleetProblems<'a> {
         let age = problem
             .age_text()
             .filter(|_| problem.state != FleetProblemCategory::Waiting);
+        let cause = problem.informative_detail();
         let commonest_error = if self.caller.may_read_payloads {
             problem.commonest_error.as_ref()
         } else {
@@ -216,8 +217,8 @@ impl<'a> VisibleFleetProblems<'a> {
         html! {
             @if let Some(age) = age { span.line { b { "Has lasted " } span { (age) } } " " }
             @if !is_bound {
-                @if !problem.detail.is_empty() {
-                    span.line { b { "Cause " } span { (with_code(&with_full_stop(&problem.detail))) } } " "
+                @if !cause.is_empty() {
+                    span.line { b { "Cause " } span { (with_code(&with_full_stop(&cause))) } } " "
                 }
                 @if let Some(error) = commonest_error {
                     span.line { b { "Commonest error " } bdi.mono { (error) } } " "
