@@ -18,7 +18,7 @@ no-op jobs a second, from the first one's beginning until all are settled
   a                             8  (5 to 10)                 hourhand is at 5.00 times that
 >>> once = [Measurement("module_per_second", queue, 1, value) for queue, value in ((OURS, 30), ("bee-queue", 30), ("dbos", 1))]
 >>> [line.split("times that")[1] for line in table(once, ["bee-queue", "dbos"], "package").splitlines()[3:]]
-['; minimum 1.4, target 1.8: MISSED', '; minimum 15, target 20']
+['; minimum 1.5, target 1.8: MISSED', '; minimum 18, target 20']
 >>> [table([Measurement("waiting_peak_mib", OURS, 1, mib)], [], "plain").split("  ")[-1] for mib in (350, 351)]
 ['maximum 350, target 200', 'maximum 350, target 200: MISSED']
 """
@@ -91,19 +91,14 @@ class Goal:
 
     >>> [Goal(plain=1, package=1.3, target=2).verdict(1, build) for build in BUILDS]
     ['minimum 1, target 2', 'minimum 1.3, target 2: MISSED']
-    >>> Goal(plain=None, package=1.3, target=2).verdict(1, "plain")
-    'no minimum, target 2'
     """
 
-    plain: float | None
-    package: float | None
+    plain: float
+    package: float
     target: float
 
     def verdict(self, ratio: float, build: str) -> str:
         minimum = self.package if build == "package" else self.plain
-        if minimum is None:
-            return f"no minimum, target {self.target}"
-
         missed = ": MISSED" if ratio < minimum else ""
         return f"minimum {minimum}, target {self.target}{missed}"
 
@@ -111,26 +106,26 @@ class Goal:
 # Hourhand's value over a peer's, for the median of the rounds' ratios.
 GOALS: dict[tuple[str, str], Goal] = {
     ("rust_whole_warm_per_second", "bullmq"): Goal(plain=1.05, package=1.2, target=1.5),
-    ("javascript_whole_warm_per_second", "bullmq"): Goal(plain=0.4, package=0.4, target=0.6),
+    ("javascript_whole_warm_per_second", "bullmq"): Goal(plain=0.4, package=0.44, target=0.6),
     ("python_whole_warm_per_second", "celery"): Goal(plain=0.6, package=0.7, target=0.9),
-    ("javascript_receiver_warm_per_second", "bullmq"): Goal(plain=0.6, package=0.5, target=1),
-    ("python_receiver_warm_per_second", "celery"): Goal(plain=0.85, package=0.8, target=1),
-    ("https_warm_per_second", "bee-queue"): Goal(plain=1, package=1.3, target=1.5),
-    ("http_warm_per_second", "bee-queue"): Goal(plain=0.8, package=1.1, target=1.5),
-    ("javascript_warm_per_second", "bullmq"): Goal(plain=0.45, package=0.4, target=0.6),
-    ("python_warm_per_second", "celery"): Goal(plain=3.1, package=3.2, target=4),
-    ("requests_warm_per_second", "celery"): Goal(plain=1.05, package=1, target=2),
-    ("autocommit_per_second", "bee-queue"): Goal(plain=1.15, package=1.25, target=1.5),
+    ("javascript_receiver_warm_per_second", "bullmq"): Goal(plain=0.6, package=0.58, target=1),
+    ("python_receiver_warm_per_second", "celery"): Goal(plain=0.85, package=0.85, target=1),
+    ("https_warm_per_second", "bee-queue"): Goal(plain=1, package=1.4, target=1.5),
+    ("http_warm_per_second", "bee-queue"): Goal(plain=0.8, package=1.15, target=1.5),
+    ("javascript_warm_per_second", "bullmq"): Goal(plain=0.45, package=0.45, target=0.6),
+    ("python_warm_per_second", "celery"): Goal(plain=3.1, package=3.5, target=4),
+    ("requests_warm_per_second", "celery"): Goal(plain=1.05, package=1.15, target=2),
+    ("autocommit_per_second", "bee-queue"): Goal(plain=1.15, package=1.45, target=1.5),
     ("receipt_per_second", "bee-queue"): Goal(plain=1.4, package=1.7, target=2),
-    ("module_per_second", "bee-queue"): Goal(plain=1.2, package=1.4, target=1.8),
-    ("module_per_second", "dbos"): Goal(plain=16, package=15, target=20),
-    ("steps_rust_per_second", "dbos"): Goal(plain=6, package=6, target=15),
-    ("steps_python_per_second", "dbos"): Goal(plain=3.5, package=3.5, target=5),
+    ("module_per_second", "bee-queue"): Goal(plain=1.2, package=1.5, target=1.8),
+    ("module_per_second", "dbos"): Goal(plain=16, package=18, target=20),
+    ("steps_rust_per_second", "dbos"): Goal(plain=6, package=7, target=15),
+    ("steps_python_per_second", "dbos"): Goal(plain=3.5, package=4, target=5),
     ("steps_parked_per_second", NONE_PARKED): Goal(plain=0.85, package=0.85, target=1),
-    ("run_per_second", "bee-queue"): Goal(plain=1.15, package=1.65, target=2),
+    ("run_per_second", "bee-queue"): Goal(plain=1.15, package=1.8, target=2),
     ("run_per_second", "apalis-redis"): Goal(plain=0.9, package=1, target=1.2),
-    ("redis8_due_per_second", "chasquimq"): Goal(plain=0.85, package=None, target=1),
-    ("redis8_delayed_per_second", "chasquimq"): Goal(plain=2.3, package=None, target=1),
+    ("redis8_due_per_second", "chasquimq"): Goal(plain=0.85, package=1.05, target=1),
+    ("redis8_delayed_per_second", "chasquimq"): Goal(plain=2.3, package=3.4, target=1),
 }
 # The maximum and the target of Hourhand's own median.
 LIMITS: dict[str, tuple[float, float]] = {"waiting_peak_mib": (350, 200)}
