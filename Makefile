@@ -272,7 +272,8 @@ bench-peers: setup guests ## whole jobs, and jobs that only POST, update a row o
 bench-scale: toolchain setup ## the longest script of each operation with a million jobs in Redis, and Redis's time for a job (a minute, and half a gigabyte)
 	cargo test -q --test redis_details -- --ignored --nocapture --test-threads=1 scale::measure
 
-bench-shards: setup guests build ## one queue in 1, 2 and 4 shards of a cluster: jobs/s, and the core time of its nodes (some three minutes)
+bench-shards: setup guests ## one queue in 1, 2 and 4 shards of a cluster: jobs/s, and the core time of its nodes (some three minutes)
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/peers/shards.py $(ROUNDS)
 
 bench-stages: setup guests build ## where the time of a job goes, by thread and script: STAGES="500000 256"

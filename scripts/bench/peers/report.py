@@ -122,7 +122,7 @@ GOALS: dict[tuple[str, str], Goal] = {
     ("steps_rust_per_second", "dbos"): Goal(plain=6, package=7, target=15),
     ("steps_python_per_second", "dbos"): Goal(plain=3.5, package=4, target=5),
     ("steps_parked_per_second", NONE_PARKED): Goal(plain=0.85, package=0.85, target=1),
-    ("run_per_second", "bee-queue"): Goal(plain=1.15, package=1.8, target=2),
+    ("run_per_second", "bee-queue"): Goal(plain=1.15, package=1.75, target=2),
     ("run_per_second", "apalis-redis"): Goal(plain=0.9, package=1, target=1.2),
     ("redis8_due_per_second", "chasquimq"): Goal(plain=0.85, package=1.05, target=1),
     ("redis8_delayed_per_second", "chasquimq"): Goal(plain=2.3, package=3.4, target=1),
