@@ -239,7 +239,7 @@ bench-cost: setup guests ## measure a runner that is idle, cut off from its stor
 
 bench-kinds: setup ## runs and bulk enqueues with 1, 30 and 300 kinds, on both stores: BENCH="--store redis --kinds 300" (some four minutes)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
-	@scripts/bench/peers/kinds.py $(addprefix --rounds ,$(ROUNDS)) $(BENCH)
+	@scripts/bench/peers/kinds.py $(if $(HOURHAND_BIN),,--build plain) $(addprefix --rounds ,$(ROUNDS)) $(BENCH)
 
 bench-loop: setup ## how soon a change in JavaScript or Python shows, and what their jobs cost: BEFORE=path/to/an/earlier/hourhand (some five minutes)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
@@ -267,7 +267,7 @@ bench-outbox: setup guests ## the outbox table on each database with each store:
 bench-peers: setup guests ## whole jobs, and jobs that only POST, update a row or do nothing, beside bee-queue, BullMQ, Celery, apalis-redis, ChasquiMQ and DBOS: PART="peers https http" PEERS=bullmq (half an hour for all)
 	@scripts/build/setup.sh peers
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
-	@scripts/bench/peers/bench.py $(PEERS) $(if $(QUICK),--quick,$(addprefix --rounds ,$(ROUNDS)) --jobs $(JOBS)) $(addprefix --part ,$(filter-out peers,$(PART))) $(BENCH)
+	@scripts/bench/peers/bench.py $(PEERS) $(if $(HOURHAND_BIN),,--build plain) $(if $(QUICK),--quick,$(addprefix --rounds ,$(ROUNDS)) --jobs $(JOBS)) $(addprefix --part ,$(filter-out peers,$(PART))) $(BENCH)
 
 bench-scale: toolchain setup ## the longest script of each operation with a million jobs in Redis, and Redis's time for a job (a minute, and half a gigabyte)
 	cargo test -q --test redis_details -- --ignored --nocapture --test-threads=1 scale::measure
