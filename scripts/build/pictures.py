@@ -137,7 +137,8 @@ class Fleet:
 
     def sell(self, orders: int, seconds: float) -> None:
         for _ in range(orders):
-            self.enqueue("order_close", delay="1d")
+            # Due after the last jump of the clock, which would make it late.
+            self.enqueue("order_close", delay="65m")
             for kind, share in ("send_email", 1.0), ("charge_card", 0.8), ("make_invoice", 0.6):
                 if random.random() < share:
                     self.enqueue(kind, delay="500ms")
