@@ -30,6 +30,8 @@ pub(super) struct LocalReleaseCache {
     dir: Option<PathBuf>,
     bytes_max: u64,
     in_memory: Mutex<BTreeMap<FileHash, Bytes>>,
+    /// Held while files are saved or removed. Without its index, a half-saved release's files would look unused.
+    changing: Mutex<()>,
     warned: Once,
 }
 
@@ -57,6 +59,7 @@ impl LocalReleaseCache {
             dir: settings.cache_dir.as_ref().map(dir_in),
             bytes_max: settings.deploy.bytes_max,
             in_memory: Mutex::default(),
+            changing: Mutex::default(),
             warned: Once::new(),
         }
     }
@@ -91,6 +94,8 @@ impl LocalReleaseCache {
     }
 
     pub(super) fn save_files(&self, files: BTreeMap<FileHash, Bytes>) {
+        let _changing = self.changing.lock();
+
         for (hash, bytes) in files {
             let is_cached = self.read_unverified(&hash).as_ref() == Some(&bytes);
             if is_cached {
@@ -122,6 +127,8 @@ impl LocalReleaseCache {
     /// Removes all files but those of the releases `in_use`. On disk, those of the newest releases of `list` stay too, as far
     /// as `deploy_bytes` has room.
     pub(super) fn remove_unused_files(&self, in_use: &[Release], list: &[Release]) {
+        let _changing = self.changing.lock();
+
         let sizes = |release| {
             self.files_of(release)
                 .map(|file| (file.hash.to_string(), file.bytes))
@@ -214,4 +221,65 @@ fn dir_bytes(dir: &Path) -> u64 {
 /// Ignores all errors.
 fn dir_entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{slice, thread};
+
+    use serde_json::json;
+
+    use super::*;
+
+    /// A release of 50 SQL handlers, and its files.
+    fn sample_release() -> (Release, BTreeMap<FileHash, Bytes>) {
+        let mut files = BTreeMap::new();
+        let mut modules = BTreeMap::new();
+        for number in 0..50 {
+            let name = format!("handler_{number}");
+            let contents = Bytes::from(format!("SELECT {number}"));
+            let hash = FileHash::from_contents(&contents);
+            let file = FileHashAndSize {
+                hash: hash.clone(),
+                bytes: contents.len() as u64,
+            };
+
+            let entry = json!({"format": "sql", "file": file, "kinds": [name]});
+            modules.insert(name, serde_json::from_value(entry).unwrap());
+            files.insert(hash, contents);
+        }
+
+        let index = Bytes::from(HandlerSetIndex::serialize_index(modules, None));
+        let set = FileHash::from_contents(&index);
+        let release =
+            json!({"number": 1, "id": 1, "at_ms": 1, "by": "test", "what": "deploy", "set": set});
+        files.insert(set, index);
+
+        (serde_json::from_value(release).unwrap(), files)
+    }
+
+    #[test]
+    fn a_cleanup_removes_no_file_of_a_release_that_is_being_saved() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = LocalReleaseCache {
+            dir: Some(directory.path().join("releases")),
+            bytes_max: 1 << 20,
+            in_memory: Mutex::default(),
+            changing: Mutex::default(),
+            warned: Once::new(),
+        };
+        let (release, files) = sample_release();
+        let releases = slice::from_ref(&release);
+
+        thread::scope(|scope| {
+            let saver = scope.spawn(|| cache.save_files(files.clone()));
+            while !saver.is_finished() {
+                cache.remove_unused_files(releases, releases);
+            }
+        });
+
+        for (hash, contents) in files {
+            assert_eq!(cache.read_verified(&hash), Some(contents));
+        }
+    }
 }
