@@ -3,11 +3,13 @@
 use serde_json::{Value, json};
 
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::text;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
 on_both_stores!(
     the_three_commands_select_the_same_jobs
     a_retry_of_a_large_cancelled_batch_makes_its_last_job_wait_for_all_jobs
+    a_last_job_is_not_retried_once_its_batch_is_gone
 );
 
 fn words(line: &str) -> Vec<&str> {
@@ -110,6 +112,42 @@ fn a_retry_of_a_large_cancelled_batch_makes_its_last_job_wait_for_all_jobs(on: S
     let rows = here.all_jobs(&words("--kind row"));
     let newest_row = ids(&rows).pop().expect("a job");
     assert!(requeued_at("last") >= requeued_at(newest_row));
+}
+
+fn a_last_job_is_not_retried_once_its_batch_is_gone(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    for batch in ["deleted", "kept"] {
+        here.enqueue_all([
+            json!({"kind": "row", "id": format!("row-{batch}"), "batch": batch}),
+            json!({"kind": "report", "id": format!("last-{batch}"), "after_batch": batch}),
+        ]);
+    }
+    here.ok(&words("job cancel --all"));
+    here.ok(&words("batch delete deleted"));
+
+    for line in [
+        "job retry last-deleted",
+        "job edit last-deleted --deadline 1h --retry",
+    ] {
+        let output = here.run(&words(line));
+        let said = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(4), "{line}: {said}");
+        assert!(said.contains("has ended or was deleted"), "{line}: {said}");
+    }
+
+    for line in [
+        "job retry --all --state cancelled --dry-run",
+        "job retry --all --state cancelled",
+    ] {
+        let answer = here.json(&words(line));
+        let warning = answer["warning"].as_str().expect("a warning");
+        assert_eq!(answer["done"], 3, "{line}");
+        assert!(warning.starts_with("1 left out, because the batches"));
+    }
+
+    let cancelled = here.all_jobs(&words("--state cancelled"));
+    assert_eq!(ids(&cancelled), ["last-deleted"]);
 }
 
 #[test]

@@ -27,7 +27,7 @@ use super::find::{
 use super::removal::{self, JobBlockingProperties, cancels_or_deletes};
 
 mod cancel;
-mod deadline;
+mod precondition;
 mod reschedule;
 mod wake;
 
@@ -200,7 +200,7 @@ async fn change_chunk<'a>(
     result
 }
 
-/// Finds the queue of each job. A job that is missing, is ambiguous, or would expire after a retry
+/// Finds the queue of each job. A job that is missing, is ambiguous, or can't be retried
 /// gets its answer here, and is not returned.
 async fn locate_changeable_jobs<'a>(
     store: &dyn OperatorStore,
@@ -226,7 +226,8 @@ async fn locate_changeable_jobs<'a>(
         };
 
         if requeues(change)
-            && let Err(error) = deadline::ensure_can_start(store, &job, Some(change), None).await
+            && let Err(error) =
+                precondition::ensure_can_start(store, &job, Some(change), None).await
         {
             if error.code != ExitCode::Conflict {
                 return Err(error);
@@ -363,7 +364,7 @@ pub async fn edit_job<'a>(
 ) -> Result<JobChangeOut<'a>, ActionError> {
     let JobRef { queue, id } = job;
     let change = amendment.requeue.then_some(JobChange::Requeue);
-    let deadline_ms = deadline::ensure_can_start(store, job, change, deadline).await?;
+    let deadline_ms = precondition::ensure_can_start(store, job, change, deadline).await?;
     if deadline.is_some()
         && let Some(ms) = deadline_ms
     {

@@ -1,8 +1,10 @@
 //! Lists, finds and deletes batches.
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::TokenBatchNameSuffix;
-use hourhand_store::{BatchQuery, BatchSnapshot, DeleteBatchOutcome, OperatorStore, Page};
+use hourhand_core::job::{ConcurrencyKey, JobView, TokenBatchNameSuffix};
+use hourhand_store::{
+    BatchQuery, BatchSnapshot, BatchState, DeleteBatchOutcome, OperatorStore, Page, StoreError,
+};
 use hourhand_util::problems::truncate_middle;
 
 use super::exit::ActionError;
@@ -159,6 +161,29 @@ impl<'a> ScopedBatchStore<'a> {
 pub fn sort_and_dedup(batches: &mut Vec<BatchSnapshot>) {
     batches.sort_by(|a, b| a.name.cmp(&b.name));
     batches.dedup_by(|a, b| a.name == b.name);
+}
+
+/// The batch that a finished last job would wait for after a retry, if the job never got that batch's counts.
+pub(super) fn abandoned_batch(view: &JobView) -> Option<&str> {
+    let Some(ConcurrencyKey::AfterBatch(name)) = view.job.key() else {
+        return None;
+    };
+
+    let has_counts = !view.job.payload.is_empty();
+    (view.state.is_finished() && !has_counts).then_some(name)
+}
+
+/// Whether a retry would make this job the last job of a new, empty batch, so that it would start at once.
+pub(super) async fn has_lost_its_batch(
+    store: &dyn OperatorStore,
+    view: &JobView,
+) -> Result<bool, StoreError> {
+    let Some(name) = abandoned_batch(view) else {
+        return Ok(false);
+    };
+
+    let batch = store.batch(name).await?;
+    Ok(batch.is_none_or(|batch| batch.state == BatchState::Ended))
 }
 
 fn no_such_batch(name: &str) -> ActionError {

@@ -17,8 +17,8 @@ use hourhand_store::{
 };
 
 use self::order::{
-    ListedJobWithSortKey, change_in_one_call, count_safe_to_retry, drop_past_deadline,
-    drop_superseded, split_into_store_calls,
+    ListedJobWithSortKey, change_in_one_call, count_safe_to_retry, drop_superseded,
+    drop_unable_to_start, split_into_store_calls,
 };
 use self::selection::BulkSelection;
 use super::act::requeues;
@@ -148,6 +148,8 @@ pub struct BulkChangeCounts {
     pub superseded: u64,
     /// Jobs that are past their deadline.
     pub expired: u64,
+    /// Last jobs that were not retried, because their batches have ended or were deleted.
+    pub without_batch: u64,
 }
 
 impl BulkChangeCounts {
@@ -160,6 +162,7 @@ impl BulkChangeCounts {
             died_later: self.died_later + other.died_later,
             superseded: self.superseded + other.superseded,
             expired: self.expired + other.expired,
+            without_batch: self.without_batch + other.without_batch,
         }
     }
 
@@ -172,6 +175,7 @@ impl BulkChangeCounts {
         let Self {
             superseded,
             expired,
+            without_batch,
             ..
         } = self;
 
@@ -184,6 +188,11 @@ impl BulkChangeCounts {
         if expired > 0 {
             texts.push(format!(
                 "{expired} left out, past their deadline: `hourhand job edit ID --deadline WHEN` sets a new one"
+            ));
+        }
+        if without_batch > 0 {
+            texts.push(format!(
+                "{without_batch} left out, because the batches that they waited for have ended or were deleted: enqueue new batches with last jobs"
             ));
         }
         (!texts.is_empty()).then(|| texts.join("; "))
@@ -207,8 +216,8 @@ pub fn is_superseded(job: &JobRef, change: JobChange, outcome: JobChangeOutcome)
 }
 
 /// The warning for jobs that were chosen one by one: for those retried although newer jobs have their ids, and for those that
-/// are past their deadline.
-pub fn selection_warning(superseded: u64, expired: u64) -> Option<String> {
+/// were left out.
+pub fn selection_warning(superseded: u64, left_out: BulkChangeCounts) -> Option<String> {
     let mut texts = Vec::new();
     if superseded > 0 {
         texts.push(format!(
@@ -216,10 +225,6 @@ pub fn selection_warning(superseded: u64, expired: u64) -> Option<String> {
         ));
     }
 
-    let left_out = BulkChangeCounts {
-        expired,
-        ..BulkChangeCounts::default()
-    };
     texts.extend(left_out.warning());
     (!texts.is_empty()).then(|| texts.join("; "))
 }
@@ -280,7 +285,8 @@ pub async fn preview_all(
 
         let mut jobs = Vec::from_iter(&listed);
         counts.superseded += drop_superseded(&mut jobs, selection.change);
-        counts.expired += drop_past_deadline(store, &mut jobs, selection.change).await?;
+        let left_out = drop_unable_to_start(store, &mut jobs, selection.change).await?;
+        counts = counts.plus(left_out);
         counts.done += jobs.len() as u64;
 
         let remaining = HashSet::<_>::from_iter(jobs.iter().map(|it| (&it.job.queue, &it.job.id)));
@@ -493,7 +499,8 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(BulkChangeCounts) -> bool> BulkJobChange
             }
 
             self.counts.superseded += drop_superseded(&mut jobs, change);
-            self.counts.expired += drop_past_deadline(self.store, &mut jobs, change).await?;
+            let left_out = drop_unable_to_start(self.store, &mut jobs, change).await?;
+            self.counts = self.counts.plus(left_out);
 
             let write_error = |error| {
                 ActionError::from_store_write(

@@ -93,7 +93,7 @@ pub enum JobCommand {
     /// Without --retry, a scheduled job keeps its due time and its attempts, and a finished job stays finished. With
     /// --retry, a dead letter that holds its ordering key runs before the other jobs of that key.
     ///
-    /// The exit code is 4 if the job is running, or can't start by its deadline. The last job of a batch keeps its payload,
+    /// The exit code is 4 if the job is running, can't start by its deadline, or has lost its batch. The last job of a batch keeps its payload,
     /// which is the batch's job counts.
     Edit(JobEditArgs),
     /// Delete jobs that are not running, with their logs and history

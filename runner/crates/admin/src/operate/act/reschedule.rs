@@ -3,7 +3,7 @@
 use hourhand_core::job::{DueTime, JobView};
 use hourhand_store::{JobChange, JobChangeOutcome, JobRef, OperatorStore};
 
-use super::{change_job_once_released, deadline};
+use super::{change_job_once_released, precondition};
 use crate::operate::actions;
 use crate::operate::exit::{ActionError, JobChangeError};
 use crate::operate::find::missing_job_error;
@@ -20,7 +20,7 @@ pub async fn reschedule(
 ) -> Result<Option<JobView>, JobChangeError> {
     let JobRef { queue, id } = job;
     let change = JobChange::Reschedule(due);
-    deadline::ensure_can_start(store, job, Some(change), None).await?;
+    precondition::ensure_can_start(store, job, Some(change), None).await?;
 
     let outcome = change_job_once_released(store, job, change, by)
         .await

@@ -9,8 +9,10 @@ use hourhand_store::{
     BATCH_MAX, JobChange, JobChangeOutcome, JobRef, OperatorStore, QueueSelection, StoreError,
 };
 
+use super::BulkChangeCounts;
 use crate::json::job_out::finished_us;
 use crate::operate::act::{change_jobs_once_released, requeues};
+use crate::operate::batches::{abandoned_batch, has_lost_its_batch};
 use crate::operate::removal::{self, JobBlockingProperties, cancels_or_deletes};
 
 /// A job's position in a bulk change.
@@ -37,6 +39,8 @@ pub struct ListedJobWithSortKey {
     deadline_ms: Option<u64>,
     /// Whether it has ended, and a newer job has taken its id.
     is_superseded: bool,
+    /// Whether it is a last job that has ended before its batch.
+    has_abandoned_batch: bool,
 }
 
 impl From<&JobView> for ListedJobWithSortKey {
@@ -74,6 +78,7 @@ impl From<&JobView> for ListedJobWithSortKey {
             is_out_of_list_order: held_key_since_us.is_some() || is_cancelled_last_job,
             deadline_ms: view.job.deadline_ms(),
             is_superseded: view.state.is_finished() && lasting_record(&view.job.id).is_some(),
+            has_abandoned_batch: abandoned_batch(view).is_some(),
         }
     }
 }
@@ -137,8 +142,24 @@ pub fn split_into_store_calls(
         .collect()
 }
 
+/// Removes the jobs that can't start properly after this change, and counts them by reason.
+pub async fn drop_unable_to_start(
+    store: &dyn OperatorStore,
+    jobs: &mut Vec<&ListedJobWithSortKey>,
+    change: JobChange,
+) -> Result<BulkChangeCounts, StoreError> {
+    let expired = drop_past_deadline(store, jobs, change).await?;
+    let without_batch = drop_without_batch(store, jobs, change).await?;
+
+    Ok(BulkChangeCounts {
+        expired,
+        without_batch,
+        ..BulkChangeCounts::default()
+    })
+}
+
 /// Removes the jobs that this change would run after their deadline, and counts them.
-pub async fn drop_past_deadline(
+async fn drop_past_deadline(
     store: &dyn OperatorStore,
     jobs: &mut Vec<&ListedJobWithSortKey>,
     change: JobChange,
@@ -153,6 +174,31 @@ pub async fn drop_past_deadline(
         jobs.retain(|job| job.deadline_ms.is_none_or(|ms| now_ms < ms));
     }
     Ok((count_before - jobs.len()) as u64)
+}
+
+/// Removes the last jobs that this change would retry although their batches are gone, and counts them.
+async fn drop_without_batch(
+    store: &dyn OperatorStore,
+    jobs: &mut Vec<&ListedJobWithSortKey>,
+    change: JobChange,
+) -> Result<u64, StoreError> {
+    if !requeues(change) {
+        return Ok(0);
+    }
+
+    let mut without_batch = Vec::new();
+    for ListedJobWithSortKey { job, .. } in jobs.iter().filter(|job| job.has_abandoned_batch) {
+        // The list of a bound token has other names for its batches than the store.
+        let stored = store.find(Some(&job.queue), &job.id).await?.pop();
+        if let Some(view) = stored
+            && has_lost_its_batch(store, &view).await?
+        {
+            without_batch.push(job.clone());
+        }
+    }
+
+    jobs.retain(|listed| !without_batch.contains(&listed.job));
+    Ok(without_batch.len() as u64)
 }
 
 /// Removes the jobs whose retry would apply an old payload after that of a newer job with their id, and counts them.

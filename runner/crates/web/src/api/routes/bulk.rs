@@ -38,7 +38,7 @@ pub(crate) struct BulkProgressOut {
     /// Jobs that were enqueued or changed after this time stay as they are.
     #[schemars(with = "schema::TimestampSchema")]
     until: String,
-    /// Only if jobs were left out, because newer jobs have taken their ids or they are past their deadline.
+    /// Only if jobs were left out, because newer jobs have taken their ids, they are past their deadline, or their batches are gone.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     warning: Option<String>,

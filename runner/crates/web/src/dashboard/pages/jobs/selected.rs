@@ -2,9 +2,11 @@
 
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::bulk::order::{
-    ListedJobWithSortKey, change_in_one_call, drop_past_deadline, split_into_store_calls,
+    ListedJobWithSortKey, change_in_one_call, drop_unable_to_start, split_into_store_calls,
 };
-use hourhand_admin::operate::bulk::{BulkAction, is_superseded, selection_warning};
+use hourhand_admin::operate::bulk::{
+    BulkAction, BulkChangeCounts, is_superseded, selection_warning,
+};
 use hourhand_core::job::JobState;
 use hourhand_store::{JobChange, JobChangeOutcome, JobRef};
 use maud::{Markup, html};
@@ -111,10 +113,12 @@ async fn change_and_summarize(
     let mut stop_requested = 0;
     let mut conflicts = 0;
     let mut superseded = 0;
-    let mut expired = 0;
+    let mut left_out = BulkChangeCounts::default();
 
     for mut chunk in split_into_store_calls(jobs, change) {
-        expired += drop_past_deadline(&*backend.store, &mut chunk, change).await?;
+        let unable_to_start = drop_unable_to_start(&*backend.store, &mut chunk, change).await?;
+        left_out = left_out.plus(unable_to_start);
+
         let outcomes =
             change_in_one_call(&*backend.store, &chunk, change, &request.caller().source()).await?;
         for (ListedJobWithSortKey { job, .. }, outcome) in chunk.into_iter().zip(outcomes) {
@@ -139,7 +143,7 @@ async fn change_and_summarize(
         "jobs were changed over HTTP"
     );
 
-    let warning = selection_warning(superseded, expired)
+    let warning = selection_warning(superseded, left_out)
         .map(|warning| format!(" ({warning})"))
         .unwrap_or_default();
     let mut summary = vec![format!("{done} {verb}{warning}")];

@@ -1,13 +1,15 @@
-//! Refuses a change after which a job could only expire, or be cancelled.
+//! Refuses a change after which a job could only expire, be cancelled, or start without its batch.
 
 use hourhand_core::job::{DueTime, JobState};
 use hourhand_store::work::unconfirmed::has_deferred_cancel;
 use hourhand_store::{JobChange, JobRef, OperatorStore, QueueSelection};
 use hourhand_util::units::rfc3339;
 
+use super::requeues;
+use crate::operate::batches::has_lost_its_batch;
 use crate::operate::exit::ActionError;
 
-/// Checks that the job can start by its deadline after a reschedule, a requeue or an edit. `deadline` is a new one.
+/// Checks that the job can start after a reschedule, a requeue or an edit. `deadline` is a new one.
 /// Returns the deadline, in milliseconds since 1970.
 pub(super) async fn ensure_can_start(
     store: &dyn OperatorStore,
@@ -23,6 +25,12 @@ pub(super) async fn ensure_can_start(
     if is_waiting && has_deferred_cancel(&view) {
         return Err(ActionError::conflict(format!(
             "{id} was cancelled, and waits for a runner to check its receipt: change it once it has ended"
+        )));
+    }
+
+    if change.is_some_and(requeues) && has_lost_its_batch(store, &view).await? {
+        return Err(ActionError::conflict(format!(
+            "{id} can't wait for its batch again, because that has ended or was deleted: enqueue a new batch with a last job"
         )));
     }
 
