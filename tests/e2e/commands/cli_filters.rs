@@ -123,7 +123,9 @@ fn a_last_job_is_not_retried_once_its_batch_is_gone(on: StoreKind) {
             json!({"kind": "report", "id": format!("last-{batch}"), "after_batch": batch}),
         ]);
     }
-    here.ok(&words("job cancel --all"));
+    // In this order, the last jobs get counts in their payloads before they are cancelled.
+    here.ok(&words("job cancel --all --kind row"));
+    here.ok(&words("job cancel --all --kind report"));
     here.ok(&words("batch delete deleted"));
 
     for line in [

@@ -329,6 +329,7 @@ macro_rules! conformance {
             operate::batches:
                 a_batch_shows_its_state_its_numbers_and_its_last_jobs
                 a_batch_that_is_given_up_counts_its_requeued_jobs
+                a_last_job_awaits_its_batch_until_it_has_the_final_counts
                 a_cancelled_batch_that_is_requeued_waits_for_its_jobs_in_any_order
                 a_batch_is_deleted_only_without_open_members_and_last_jobs
                 every_batch_is_listed_once_whatever_the_page;

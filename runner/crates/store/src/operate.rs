@@ -68,6 +68,14 @@ pub trait FindJobs: Send + Sync {
         let _ = job;
         Ok(CpuUsageByStart::new())
     }
+
+    /// The batch that a last job waits for, or would wait for after a requeue. `None` once the job has that batch's final
+    /// counts, and for any other job. Only product code calls this method.
+    #[doc(hidden)]
+    async fn awaited_batch(&self, job: &JobRef) -> Result<Option<String>, StoreError> {
+        let _ = job;
+        Ok(None)
+    }
 }
 
 /// The ids that are still reserved by finished jobs.

@@ -253,3 +253,32 @@ pub async fn a_batch_that_is_given_up_counts_its_requeued_jobs<B: Fixture>(fixtu
     assert!(view(store, &id("report")).await.blocked.is_some());
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
+
+pub async fn a_last_job_awaits_its_batch_until_it_has_the_final_counts<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let awaited = async |queue, id| {
+        let job = job_ref(queue, id);
+        store.awaited_batch(&job).await.expect("an answer")
+    };
+
+    enqueue_all(store, &[member("1"), last("early")]).await;
+    assert_eq!(awaited("a", "1").await, None);
+    assert_eq!(awaited("then", "missing").await, None);
+
+    // Without open members, the last job gets counts that may still change.
+    for job in [job_ref("a", "1"), job_ref("then", "early")] {
+        store.cancel(&[job], KEEP).await.expect("cancelled");
+    }
+    assert!(!view(store, &id("early")).await.job.payload.is_empty());
+    assert_eq!(awaited("then", "early").await.as_deref(), Some("night"));
+
+    enqueue_all(store, &[last("first"), last("second")]).await;
+    let mut hand = ManualRunner::new(store, "s");
+    hand.claim_one("then").await;
+    let second = [job_ref("then", "second")];
+    store.cancel(&second, KEEP).await.expect("cancelled");
+
+    assert_eq!(awaited("then", "first").await, None);
+    assert_eq!(awaited("then", "second").await, None);
+    assert_eq!(awaited("then", "early").await.as_deref(), Some("night"));
+}

@@ -1,9 +1,10 @@
 //! Lists, finds and deletes batches.
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::{ConcurrencyKey, JobView, TokenBatchNameSuffix};
+use hourhand_core::job::{ConcurrencyKey, JobState, JobView, TokenBatchNameSuffix};
 use hourhand_store::{
-    BatchQuery, BatchSnapshot, BatchState, DeleteBatchOutcome, OperatorStore, Page, StoreError,
+    BatchQuery, BatchSnapshot, BatchState, DeleteBatchOutcome, JobRef, OperatorStore, Page,
+    StoreError,
 };
 use hourhand_util::problems::truncate_middle;
 
@@ -163,26 +164,22 @@ pub fn sort_and_dedup(batches: &mut Vec<BatchSnapshot>) {
     batches.dedup_by(|a, b| a.name == b.name);
 }
 
-/// The batch that a finished last job would wait for after a retry, if the job never got that batch's counts.
-pub(super) fn abandoned_batch(view: &JobView) -> Option<&str> {
-    let Some(ConcurrencyKey::AfterBatch(name)) = view.job.key() else {
-        return None;
-    };
-
-    let has_counts = !view.job.payload.is_empty();
-    (view.state.is_finished() && !has_counts).then_some(name)
+pub(super) fn is_cancelled_last_job(view: &JobView) -> bool {
+    let is_last_job = matches!(view.job.key(), Some(ConcurrencyKey::AfterBatch(_)));
+    is_last_job && view.state == JobState::Cancelled
 }
 
-/// Whether a retry would make this job the last job of a new, empty batch, so that it would start at once.
-pub(super) async fn has_lost_its_batch(
+/// Whether a cancelled last job never got its batch's final counts, and that batch has ended or was deleted. A retry would
+/// put the job after a new, empty batch, so it would start at once.
+pub(super) async fn is_batch_gone(
     store: &dyn OperatorStore,
-    view: &JobView,
+    last_job: &JobRef,
 ) -> Result<bool, StoreError> {
-    let Some(name) = abandoned_batch(view) else {
+    let Some(name) = store.awaited_batch(last_job).await? else {
         return Ok(false);
     };
 
-    let batch = store.batch(name).await?;
+    let batch = store.batch(&name).await?;
     Ok(batch.is_none_or(|batch| batch.state == BatchState::Ended))
 }
 

@@ -217,11 +217,11 @@ pub fn is_superseded(job: &JobRef, change: JobChange, outcome: JobChangeOutcome)
 
 /// The warning for jobs that were chosen one by one: for those retried although newer jobs have their ids, and for those that
 /// were left out.
-pub fn selection_warning(superseded: u64, left_out: BulkChangeCounts) -> Option<String> {
+pub fn selection_warning(retried_with_taken_id: u64, left_out: BulkChangeCounts) -> Option<String> {
     let mut texts = Vec::new();
-    if superseded > 0 {
+    if retried_with_taken_id > 0 {
         texts.push(format!(
-            "newer jobs have taken the ids of {superseded} of them: a retry does not replace those"
+            "newer jobs have taken the ids of {retried_with_taken_id} of them: a retry does not replace those"
         ));
     }
 

@@ -61,6 +61,8 @@ pub enum JobCommand {
     /// Give ids, or --all with --state for the jobs that match the filters when the command starts. It doesn't ask for
     /// confirmation, so try --dry-run first. --all retries the oldest job first, and leaves out a job whose id a newer
     /// job has taken. With `--all --state scheduled`, the jobs run now and keep their count of attempts.
+    ///
+    /// A cancelled last job can't be retried if its batch has since ended or was deleted.
     Retry(JobSelectionArgs),
     /// Change the due time of a waiting job
     Reschedule {
@@ -93,7 +95,7 @@ pub enum JobCommand {
     /// Without --retry, a scheduled job keeps its due time and its attempts, and a finished job stays finished. With
     /// --retry, a dead letter that holds its ordering key runs before the other jobs of that key.
     ///
-    /// The exit code is 4 if the job is running, can't start by its deadline, or has lost its batch. The last job of a batch keeps its payload,
+    /// The exit code is 4 if the job is running, or can't start by its deadline. The last job of a batch keeps its payload,
     /// which is the batch's job counts.
     Edit(JobEditArgs),
     /// Delete jobs that are not running, with their logs and history

@@ -30,8 +30,8 @@ pub(super) struct LocalReleaseCache {
     dir: Option<PathBuf>,
     bytes_max: u64,
     in_memory: Mutex<BTreeMap<FileHash, Bytes>>,
-    /// Held while files are saved or removed. Without its index, a half-saved release's files would look unused.
-    changing: Mutex<()>,
+    /// Keeps the cleanup from running during a save. It finds a release's files through the index, which may be written last.
+    save_or_cleanup: Mutex<()>,
     warned: Once,
 }
 
@@ -59,7 +59,7 @@ impl LocalReleaseCache {
             dir: settings.cache_dir.as_ref().map(dir_in),
             bytes_max: settings.deploy.bytes_max,
             in_memory: Mutex::default(),
-            changing: Mutex::default(),
+            save_or_cleanup: Mutex::default(),
             warned: Once::new(),
         }
     }
@@ -94,7 +94,7 @@ impl LocalReleaseCache {
     }
 
     pub(super) fn save_files(&self, files: BTreeMap<FileHash, Bytes>) {
-        let _changing = self.changing.lock();
+        let _guard = self.save_or_cleanup.lock();
 
         for (hash, bytes) in files {
             let is_cached = self.read_unverified(&hash).as_ref() == Some(&bytes);
@@ -127,7 +127,7 @@ impl LocalReleaseCache {
     /// Removes all files but those of the releases `in_use`. On disk, those of the newest releases of `list` stay too, as far
     /// as `deploy_bytes` has room.
     pub(super) fn remove_unused_files(&self, in_use: &[Release], list: &[Release]) {
-        let _changing = self.changing.lock();
+        let _guard = self.save_or_cleanup.lock();
 
         let sizes = |release| {
             self.files_of(release)
@@ -265,7 +265,7 @@ mod tests {
             dir: Some(directory.path().join("releases")),
             bytes_max: 1 << 20,
             in_memory: Mutex::default(),
-            changing: Mutex::default(),
+            save_or_cleanup: Mutex::default(),
             warned: Once::new(),
         };
         let (release, files) = sample_release();

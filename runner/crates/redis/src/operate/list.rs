@@ -5,8 +5,9 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use hourhand_core::cpu_usage::CpuUsageByStart;
-use hourhand_core::job::{JobState, JobView};
+use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{lasting_name, named_record};
 use hourhand_store::history::{netstring, read_cpu_usage};
@@ -20,7 +21,10 @@ use hourhand_store::{
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
 use crate::format::lanes::NumberedLanes;
-use crate::format::record::{RECORD_ID_DIGITS, parse_history, parse_lease, record_id_text};
+use crate::format::record::{
+    RECORD_ID_DIGITS, has_batch_ended_flag, parse_history, parse_lease, parse_record,
+    record_id_text,
+};
 use crate::format::reply::{ArrayReplyReader, into_bytes};
 use crate::format::scan::SCAN_START;
 use crate::shards::global_record_id;
@@ -98,6 +102,21 @@ impl SortedSetPage {
     }
 }
 
+impl RedisStore {
+    /// A job's entry in one of the store's hashes, or no bytes if it has none.
+    async fn read_entry(&self, hash: &str, record: u64) -> Result<Bytes, StoreError> {
+        let mut get = redis::cmd("HGET");
+        get.arg(self.keys.global(hash));
+        get.arg(record_id_text(record));
+
+        let reply = self
+            .connection
+            .run_command(&get, ResendPolicy::Once)
+            .await?;
+        into_bytes(reply)
+    }
+}
+
 #[async_trait]
 impl FindJobs for RedisStore {
     async fn find(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<JobView>, StoreError> {
@@ -136,14 +155,7 @@ impl FindJobs for RedisStore {
             return Ok(CpuUsageByStart::new());
         };
 
-        let mut get = redis::cmd("HGET");
-        get.arg(self.keys.global("past"));
-        get.arg(record_id_text(location.record));
-        let reply = self
-            .connection
-            .run_command(&get, ResendPolicy::Once)
-            .await?;
-        let stored = into_bytes(reply)?;
+        let stored = self.read_entry("past", location.record).await?;
         let Some(past) = parse_history(&stored) else {
             return Ok(CpuUsageByStart::new());
         };
@@ -151,6 +163,25 @@ impl FindJobs for RedisStore {
         let mut rest = past.history;
         let events = std::iter::from_fn(|| netstring(&mut rest));
         Ok(read_cpu_usage(events))
+    }
+
+    async fn awaited_batch(&self, job: &JobRef) -> Result<Option<String>, StoreError> {
+        let Some(location) = self.locate_one(job).await? else {
+            return Ok(None);
+        };
+
+        let record = self.read_entry("jobs", location.record).await?;
+        let Some((stored, _)) = parse_record(location.record, &record) else {
+            return Ok(None);
+        };
+        let Some(ConcurrencyKey::AfterBatch(batch)) = stored.key() else {
+            return Ok(None);
+        };
+
+        // Earlier versions started a last job without setting the flag.
+        let has_run = self.life(job).await?.is_some_and(|life| life.has_run);
+        let has_final_counts = has_batch_ended_flag(&record) || has_run;
+        Ok((!has_final_counts).then(|| batch.to_owned()))
     }
 
     async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError> {

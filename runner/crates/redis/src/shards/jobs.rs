@@ -110,6 +110,10 @@ impl FindJobs for ClusterStore {
         self.shard_holding(job).await?.cpu_usage(job).await
     }
 
+    async fn awaited_batch(&self, job: &JobRef) -> Result<Option<String>, StoreError> {
+        self.shard_holding(job).await?.awaited_batch(job).await
+    }
+
     async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError> {
         match self.shard_holding(job).await?.life(job).await? {
             None => self.shard_holding_after_relay(job).await?.life(job).await,

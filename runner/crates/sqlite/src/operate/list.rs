@@ -96,6 +96,21 @@ impl FindJobs for SqliteStore {
             .await
     }
 
+    async fn awaited_batch(&self, job: &JobRef) -> Result<Option<String>, StoreError> {
+        let job = job.clone();
+        self.database
+            .read(move |tx| {
+                let Some(record) = find_record(tx, &job)? else {
+                    return Ok(None);
+                };
+
+                let sql = "SELECT substr(gate, instr(gate, '/') + 1) FROM keyed WHERE record = ?1 AND gate LIKE 'b%' \
+                           AND NOT EXISTS (SELECT 1 FROM jobs_that_ran WHERE record = ?1)";
+                tx.row(sql, [record], |row| row.get(0))
+            })
+            .await
+    }
+
     async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError> {
         let job = job.clone();
         self.database

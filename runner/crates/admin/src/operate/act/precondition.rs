@@ -6,17 +6,18 @@ use hourhand_store::{JobChange, JobRef, OperatorStore, QueueSelection};
 use hourhand_util::units::rfc3339;
 
 use super::requeues;
-use crate::operate::batches::has_lost_its_batch;
+use crate::operate::batches::{is_batch_gone, is_cancelled_last_job};
 use crate::operate::exit::ActionError;
 
 /// Checks that the job can start after a reschedule, a requeue or an edit. `deadline` is a new one.
 /// Returns the deadline, in milliseconds since 1970.
 pub(super) async fn ensure_can_start(
     store: &dyn OperatorStore,
-    JobRef { queue, id }: &JobRef,
+    job: &JobRef,
     change: Option<JobChange>,
     deadline: Option<DueTime>,
 ) -> Result<Option<u64>, ActionError> {
+    let JobRef { queue, id } = job;
     let Some(view) = store.find(Some(queue), id).await?.pop() else {
         return Ok(None);
     };
@@ -28,9 +29,10 @@ pub(super) async fn ensure_can_start(
         )));
     }
 
-    if change.is_some_and(requeues) && has_lost_its_batch(store, &view).await? {
+    let retries_last_job = change.is_some_and(requeues) && is_cancelled_last_job(&view);
+    if retries_last_job && is_batch_gone(store, job).await? {
         return Err(ActionError::conflict(format!(
-            "{id} can't wait for its batch again, because that has ended or was deleted: enqueue a new batch with a last job"
+            "cannot retry {id}: its batch has ended or was deleted. Enqueue a new batch with a last job"
         )));
     }
 

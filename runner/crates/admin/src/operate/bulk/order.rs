@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
+use hourhand_core::job::{JobState, JobView};
 use hourhand_store::checks::lasting_record;
 use hourhand_store::{
     BATCH_MAX, JobChange, JobChangeOutcome, JobRef, OperatorStore, QueueSelection, StoreError,
@@ -12,7 +12,7 @@ use hourhand_store::{
 use super::BulkChangeCounts;
 use crate::json::job_out::finished_us;
 use crate::operate::act::{change_jobs_once_released, requeues};
-use crate::operate::batches::{abandoned_batch, has_lost_its_batch};
+use crate::operate::batches::{is_batch_gone, is_cancelled_last_job};
 use crate::operate::removal::{self, JobBlockingProperties, cancels_or_deletes};
 
 /// A job's position in a bulk change.
@@ -39,8 +39,6 @@ pub struct ListedJobWithSortKey {
     deadline_ms: Option<u64>,
     /// Whether it has ended, and a newer job has taken its id.
     is_superseded: bool,
-    /// Whether it is a last job that has ended before its batch.
-    has_abandoned_batch: bool,
 }
 
 impl From<&JobView> for ListedJobWithSortKey {
@@ -60,8 +58,7 @@ impl From<&JobView> for ListedJobWithSortKey {
             (None, None) => (u64::MAX, view.due_ms),
         };
 
-        let is_last_job = matches!(view.job.key(), Some(ConcurrencyKey::AfterBatch(_)));
-        let is_cancelled_last_job = is_last_job && view.state == JobState::Cancelled;
+        let is_cancelled_last_job = is_cancelled_last_job(view);
 
         let job = JobRef {
             queue: view.job.queue.clone(),
@@ -78,7 +75,6 @@ impl From<&JobView> for ListedJobWithSortKey {
             is_out_of_list_order: held_key_since_us.is_some() || is_cancelled_last_job,
             deadline_ms: view.job.deadline_ms(),
             is_superseded: view.state.is_finished() && lasting_record(&view.job.id).is_some(),
-            has_abandoned_batch: abandoned_batch(view).is_some(),
         }
     }
 }
@@ -187,13 +183,9 @@ async fn drop_without_batch(
     }
 
     let mut without_batch = Vec::new();
-    for ListedJobWithSortKey { job, .. } in jobs.iter().filter(|job| job.has_abandoned_batch) {
-        // The list of a bound token has other names for its batches than the store.
-        let stored = store.find(Some(&job.queue), &job.id).await?.pop();
-        if let Some(view) = stored
-            && has_lost_its_batch(store, &view).await?
-        {
-            without_batch.push(job.clone());
+    for listed in jobs.iter() {
+        if listed.sort_key.is_cancelled_last_job && is_batch_gone(store, &listed.job).await? {
+            without_batch.push(listed.job.clone());
         }
     }
 
