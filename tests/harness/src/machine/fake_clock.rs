@@ -7,11 +7,11 @@ use tempfile::TempDir;
 
 use crate::not_tried::not_tried;
 
-/// The library's paths on Debian and Ubuntu.
+/// The paths of the library's thread-safe build on Debian and Ubuntu. The other build sometimes gives a thread the real time.
 const LIBRARIES: [&str; 3] = [
-    "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
-    "/usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1",
-    "/usr/lib/faketime/libfaketime.so.1",
+    "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
+    "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
+    "/usr/lib/faketime/libfaketimeMT.so.1",
 ];
 
 /// A clock that any number of processes can share.
