@@ -2,11 +2,14 @@
 //!
 //! Those are the rows of the same id up to the last cancel, reschedule or resent row, and the jobs of the same ordering key that
 //! are due earlier. The table has no columns for ids and keys. So the later rows are indexed in memory, once for a whole backlog.
+//!
+//! The jobs of a job batch must keep their order too, or its last job would miss some of them. If a later row is such a job, the
+//! batch is read again with more first rows.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 
-use hourhand_core::job::DueTime;
+use hourhand_core::job::{DueTime, NewJob};
 use hourhand_input::job_in;
 use hourhand_sql::SqlDriverError;
 use hourhand_sql::outbox::{LockedOutboxTable, OutboxRow};
@@ -17,6 +20,8 @@ use super::request::ROW_BYTES_MAX;
 /// The first rows of a batch, and the bytes after which it takes no further one.
 const FIRST_ROWS_MAX: usize = 1_000;
 const FIRST_BYTES_MAX: usize = 8 << 20;
+/// The first rows of a batch that is read again.
+const WIDE_ROWS_MAX: usize = 4_000;
 /// A batch takes no further id once its later rows have this weight, nor more of one id. A row weighs 1, and 1 for each 4 KiB.
 const LATER_WEIGHT_MAX: usize = 4_000;
 const BYTES_PER_WEIGHT: usize = 4 << 10;
@@ -92,7 +97,33 @@ impl OutboxBatchReader {
         &mut self,
         locked_table: &mut LockedOutboxTable,
     ) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
-        let (mut rows, is_full) = self.read_first_rows(locked_table).await?;
+        let waiting = locked_table.waiting_rows(self.first_rows_max).await?;
+        let batch = self
+            .read_with_related_rows(locked_table, waiting, self.first_rows_max)
+            .await?;
+        if !batch.has_later_job_of_job_batch() {
+            return Ok((batch.rows, batch.has_more));
+        }
+
+        let seqs = locked_table.waiting_seqs(WIDE_ROWS_MAX).await?;
+        let mut waiting = locked_table.rows_by_seq(&seqs).await?;
+        waiting.sort_by_key(|row| row.seq);
+
+        let mut batch = self
+            .read_with_related_rows(locked_table, waiting, WIDE_ROWS_MAX)
+            .await?;
+        batch.postpone_later_last_jobs();
+        Ok((batch.rows, batch.has_more))
+    }
+
+    /// Builds a batch from the first `waiting` rows of the table, of which `rows_max` were requested.
+    async fn read_with_related_rows(
+        &mut self,
+        locked_table: &mut LockedOutboxTable,
+        waiting: Vec<OutboxRow>,
+        rows_max: usize,
+    ) -> Result<OutboxBatchRows, SqlDriverError> {
+        let (mut rows, is_full) = read_first_rows(locked_table, waiting, rows_max).await?;
         let named: Vec<OutboxRowWithJobId> = rows
             .iter()
             .filter_map(|row| self.parse_job_id(row))
@@ -110,7 +141,11 @@ impl OutboxBatchReader {
         let first_keyed_seq = keyed.first().map(|row| row.seq);
         let first_seq = first_named_seq.into_iter().chain(first_keyed_seq).min();
         let (Some(first_seq), Some(last)) = (first_seq, rows.last()) else {
-            return Ok((rows, is_full));
+            return Ok(OutboxBatchRows {
+                rows,
+                last_first_seq: i64::MAX,
+                has_more: is_full,
+            });
         };
         let last_seq = last.seq;
         let now = DatabaseTimestamp::row_read(last);
@@ -140,7 +175,11 @@ impl OutboxBatchReader {
         }
 
         rows.sort_by_key(|row| row.seq);
-        Ok((rows, is_full || cutoff_seq.is_some()))
+        Ok(OutboxBatchRows {
+            rows,
+            last_first_seq: last_kept_seq,
+            has_more: is_full || cutoff_seq.is_some(),
+        })
     }
 
     /// Keeps the index for the next batch of a backlog, and otherwise begins it again with the rows `named`.
@@ -158,26 +197,6 @@ impl OutboxBatchReader {
             self.last_indexed_seq = first_seq;
         }
         self.first_seq = first_seq;
-    }
-
-    /// Returns the first waiting rows, and whether they fill a batch.
-    async fn read_first_rows(
-        &self,
-        locked_table: &mut LockedOutboxTable,
-    ) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
-        let mut rows = Vec::new();
-        let mut bytes = 0;
-        for mut row in locked_table.waiting_rows(self.first_rows_max).await? {
-            locked_table.read_full_job(&mut row, ROW_BYTES_MAX).await?;
-            bytes += row.job.len();
-            rows.push(row);
-            if bytes > FIRST_BYTES_MAX {
-                break;
-            }
-        }
-
-        let is_full = rows.len() == self.first_rows_max || bytes > FIRST_BYTES_MAX;
-        Ok((rows, is_full))
     }
 
     fn parse_job_id(&self, row: &OutboxRow) -> Option<OutboxRowWithJobId> {
@@ -344,6 +363,72 @@ impl OutboxRowWithJobId {
 struct RelatedOutboxRows {
     seqs: BTreeSet<i64>,
     weight: usize,
+}
+
+/// The rows of a batch, in order.
+struct OutboxBatchRows {
+    rows: Vec<OutboxRow>,
+    /// The rows after this one overtake others that still wait in the table.
+    last_first_seq: i64,
+    has_more: bool,
+}
+
+impl OutboxBatchRows {
+    fn has_later_job_of_job_batch(&self) -> bool {
+        let mut later_rows = self.rows.iter().filter(|row| row.seq > self.last_first_seq);
+        later_rows.any(|row| parse_job_of_job_batch(row).is_some())
+    }
+
+    /// Leaves the last jobs among the later rows in the table, together with the further rows of their ids.
+    fn postpone_later_last_jobs(&mut self) {
+        let is_last_job = |job: NewJob| job.facts().after_batch().is_some();
+        let mut postponed_ids = HashSet::new();
+
+        self.rows.retain(|row| {
+            if row.seq <= self.last_first_seq {
+                return true;
+            }
+
+            let id = job_in::parse_id(&row.job);
+            if parse_job_of_job_batch(row).is_some_and(is_last_job) {
+                postponed_ids.insert(id.clone());
+            }
+            !postponed_ids.contains(&id)
+        });
+        self.has_more |= !postponed_ids.is_empty();
+    }
+}
+
+/// Reads the whole jobs of as many `waiting` rows as a batch has room for. Returns those rows, and whether they fill it.
+async fn read_first_rows(
+    locked_table: &mut LockedOutboxTable,
+    waiting: Vec<OutboxRow>,
+    rows_max: usize,
+) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
+    let mut rows = Vec::new();
+    let mut bytes = 0;
+    for mut row in waiting {
+        locked_table.read_full_job(&mut row, ROW_BYTES_MAX).await?;
+        bytes += row.job.len();
+        rows.push(row);
+        if bytes > FIRST_BYTES_MAX {
+            break;
+        }
+    }
+
+    let is_full = rows.len() == rows_max || bytes > FIRST_BYTES_MAX;
+    Ok((rows, is_full))
+}
+
+/// The job of a row that has never been sent, if it is a member or the last job of a job batch.
+fn parse_job_of_job_batch(row: &OutboxRow) -> Option<NewJob> {
+    if row.action != "enqueue" || row.was_sent {
+        return None;
+    }
+
+    let job = job_in::parse(&row.job, row.inserted_ms(), "").ok()?;
+    let has_batch = job.batch().is_some() || job.facts().after_batch().is_some();
+    has_batch.then_some(job)
 }
 
 fn row_weight(row: &OutboxRow) -> u16 {
