@@ -3,8 +3,7 @@
 //! Those are the rows of the same id up to the last cancel, reschedule or resent row, and the jobs of the same ordering key that
 //! are due earlier. The table has no columns for ids and keys. So the later rows are indexed in memory, once for a whole backlog.
 //!
-//! The jobs of a job batch must keep their order too, or its last job would miss some of them. If a later row is such a job, the
-//! batch is read again with more first rows.
+//! The rows of an id end early at a last job whose members may still be in the table. It must not reach the store before them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -20,12 +19,10 @@ use super::request::ROW_BYTES_MAX;
 /// The first rows of a batch, and the bytes after which it takes no further one.
 const FIRST_ROWS_MAX: usize = 1_000;
 const FIRST_BYTES_MAX: usize = 8 << 20;
-/// The first rows of a batch that is read again.
-const WIDE_ROWS_MAX: usize = 4_000;
 /// A batch takes no further id once its later rows have this weight, nor more of one id. A row weighs 1, and 1 for each 4 KiB.
 const LATER_WEIGHT_MAX: usize = 4_000;
 const BYTES_PER_WEIGHT: usize = 4 << 10;
-/// The most rows in the index: about 40 MB, and as much again if all have ordering keys.
+/// The most rows in the index: about 60 MB, and 40 MB more if all have ordering keys.
 const INDEXED_MAX: usize = 1_000_000;
 
 /// The hash of an id or of an ordering key.
@@ -52,6 +49,8 @@ struct OutboxRowBatchingInfo {
     weight: u16,
     /// Whether the row must go with the earlier rows of its id.
     joins_earlier: bool,
+    /// For a new last job, the latest indexed member before it. Otherwise 0.
+    must_follow_seq: i64,
 }
 
 #[derive(Clone, Copy)]
@@ -71,6 +70,8 @@ pub(super) struct OutboxBatchReader {
     /// The first row of the last batch.
     first_seq: i64,
     last_indexed_seq: i64,
+    /// The latest indexed row that enqueues a member, for any last job.
+    last_member_seq: i64,
 }
 
 impl Default for OutboxBatchReader {
@@ -89,6 +90,7 @@ impl OutboxBatchReader {
             hasher: RandomState::new(),
             first_seq: 0,
             last_indexed_seq: 0,
+            last_member_seq: 0,
         }
     }
 
@@ -97,33 +99,7 @@ impl OutboxBatchReader {
         &mut self,
         locked_table: &mut LockedOutboxTable,
     ) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
-        let waiting = locked_table.waiting_rows(self.first_rows_max).await?;
-        let batch = self
-            .read_with_related_rows(locked_table, waiting, self.first_rows_max)
-            .await?;
-        if !batch.has_later_job_of_job_batch() {
-            return Ok((batch.rows, batch.has_more));
-        }
-
-        let seqs = locked_table.waiting_seqs(WIDE_ROWS_MAX).await?;
-        let mut waiting = locked_table.rows_by_seq(&seqs).await?;
-        waiting.sort_by_key(|row| row.seq);
-
-        let mut batch = self
-            .read_with_related_rows(locked_table, waiting, WIDE_ROWS_MAX)
-            .await?;
-        batch.postpone_later_last_jobs();
-        Ok((batch.rows, batch.has_more))
-    }
-
-    /// Builds a batch from the first `waiting` rows of the table, of which `rows_max` were requested.
-    async fn read_with_related_rows(
-        &mut self,
-        locked_table: &mut LockedOutboxTable,
-        waiting: Vec<OutboxRow>,
-        rows_max: usize,
-    ) -> Result<OutboxBatchRows, SqlDriverError> {
-        let (mut rows, is_full) = read_first_rows(locked_table, waiting, rows_max).await?;
+        let (mut rows, is_full) = self.read_first_rows(locked_table).await?;
         let named: Vec<OutboxRowWithJobId> = rows
             .iter()
             .filter_map(|row| self.parse_job_id(row))
@@ -141,11 +117,7 @@ impl OutboxBatchReader {
         let first_keyed_seq = keyed.first().map(|row| row.seq);
         let first_seq = first_named_seq.into_iter().chain(first_keyed_seq).min();
         let (Some(first_seq), Some(last)) = (first_seq, rows.last()) else {
-            return Ok(OutboxBatchRows {
-                rows,
-                last_first_seq: i64::MAX,
-                has_more: is_full,
-            });
+            return Ok((rows, is_full));
         };
         let last_seq = last.seq;
         let now = DatabaseTimestamp::row_read(last);
@@ -154,7 +126,7 @@ impl OutboxBatchReader {
         self.extend_index(locked_table, last_seq).await?;
 
         let mut later = RelatedOutboxRows::default();
-        let cutoff_seq = self.add_rows_of_ids(&named, &mut later);
+        let cutoff_seq = self.add_rows_of_ids(&named, last_seq, &mut later);
         let last_kept_seq = cutoff_seq.map_or(last_seq, |seq| seq - 1);
         self.add_earlier_due(&keyed, last_kept_seq, now, &mut later);
 
@@ -175,11 +147,7 @@ impl OutboxBatchReader {
         }
 
         rows.sort_by_key(|row| row.seq);
-        Ok(OutboxBatchRows {
-            rows,
-            last_first_seq: last_kept_seq,
-            has_more: is_full || cutoff_seq.is_some(),
-        })
+        Ok((rows, is_full || cutoff_seq.is_some()))
     }
 
     /// Keeps the index for the next batch of a backlog, and otherwise begins it again with the rows `named`.
@@ -195,8 +163,29 @@ impl OutboxBatchReader {
             self.by_id = named.iter().map(OutboxRowWithJobId::index_entry).collect();
             self.by_key.clear();
             self.last_indexed_seq = first_seq;
+            self.last_member_seq = 0;
         }
         self.first_seq = first_seq;
+    }
+
+    /// Returns the first waiting rows, and whether they fill a batch.
+    async fn read_first_rows(
+        &self,
+        locked_table: &mut LockedOutboxTable,
+    ) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        for mut row in locked_table.waiting_rows(self.first_rows_max).await? {
+            locked_table.read_full_job(&mut row, ROW_BYTES_MAX).await?;
+            bytes += row.job.len();
+            rows.push(row);
+            if bytes > FIRST_BYTES_MAX {
+                break;
+            }
+        }
+
+        let is_full = rows.len() == self.first_rows_max || bytes > FIRST_BYTES_MAX;
+        Ok((rows, is_full))
     }
 
     fn parse_job_id(&self, row: &OutboxRow) -> Option<OutboxRowWithJobId> {
@@ -206,6 +195,7 @@ impl OutboxBatchReader {
             entry: OutboxRowBatchingInfo {
                 weight: row_weight(row),
                 joins_earlier: row.action != "enqueue" || row.was_sent,
+                must_follow_seq: 0,
             },
         })
     }
@@ -255,7 +245,18 @@ impl OutboxBatchReader {
     }
 
     fn index_row(&mut self, row: &OutboxRow) {
-        let named = self.parse_job_id(row);
+        let mut named = self.parse_job_id(row);
+        if let Some(job) = parse_member_or_last_job(row) {
+            if let Some(named) = &mut named
+                && job.facts().after_batch().is_some()
+            {
+                named.entry.must_follow_seq = self.last_member_seq;
+            }
+            if job.batch().is_some() {
+                self.last_member_seq = row.seq;
+            }
+        }
+
         self.by_id
             .extend(named.as_ref().map(OutboxRowWithJobId::index_entry));
 
@@ -273,6 +274,7 @@ impl OutboxBatchReader {
     fn add_rows_of_ids(
         &self,
         first_rows: &[OutboxRowWithJobId],
+        last_seq: i64,
         later: &mut RelatedOutboxRows,
     ) -> Option<i64> {
         let mut ids = HashSet::new();
@@ -280,17 +282,19 @@ impl OutboxBatchReader {
             if later.weight >= LATER_WEIGHT_MAX {
                 return Some(first.seq);
             }
-            self.add_rows_of_id(first.id, first.seq, first.seq, later);
+            self.add_rows_of_id(first.id, first.seq, first.seq, last_seq, later);
         }
         None
     }
 
     /// Adds the rows of an id after the row `after`: up to `needed`, or up to the last that joins earlier ones.
+    /// `last_seq` is the last of the batch's first rows.
     fn add_rows_of_id(
         &self,
         id: JobIdOrOrderingKeyHash,
         after: i64,
         needed: i64,
+        last_seq: i64,
         later: &mut RelatedOutboxRows,
     ) {
         let weight_before = later.weight;
@@ -299,7 +303,8 @@ impl OutboxBatchReader {
         let rows_after = (id, after.saturating_add(1))..=(id, i64::MAX);
         for (&(_, seq), entry) in self.by_id.range(rows_after) {
             weight += usize::from(entry.weight);
-            if weight > LATER_WEIGHT_MAX {
+            let would_overtake_member = entry.must_follow_seq > last_seq;
+            if weight > LATER_WEIGHT_MAX || would_overtake_member {
                 break;
             }
 
@@ -339,7 +344,7 @@ impl OutboxBatchReader {
                 if row.seq > last_seq && later.seqs.insert(row.seq) {
                     later.weight += usize::from(entry.weight);
                     if let Some(id) = entry.id {
-                        self.add_rows_of_id(id, last_seq, row.seq, later);
+                        self.add_rows_of_id(id, last_seq, row.seq, last_seq, later);
                     }
                 }
             }
@@ -365,70 +370,15 @@ struct RelatedOutboxRows {
     weight: usize,
 }
 
-/// The rows of a batch, in order.
-struct OutboxBatchRows {
-    rows: Vec<OutboxRow>,
-    /// The rows after this one overtake others that still wait in the table.
-    last_first_seq: i64,
-    has_more: bool,
-}
-
-impl OutboxBatchRows {
-    fn has_later_job_of_job_batch(&self) -> bool {
-        let mut later_rows = self.rows.iter().filter(|row| row.seq > self.last_first_seq);
-        later_rows.any(|row| parse_job_of_job_batch(row).is_some())
-    }
-
-    /// Leaves the last jobs among the later rows in the table, together with the further rows of their ids.
-    fn postpone_later_last_jobs(&mut self) {
-        let is_last_job = |job: NewJob| job.facts().after_batch().is_some();
-        let mut postponed_ids = HashSet::new();
-
-        self.rows.retain(|row| {
-            if row.seq <= self.last_first_seq {
-                return true;
-            }
-
-            let id = job_in::parse_id(&row.job);
-            if parse_job_of_job_batch(row).is_some_and(is_last_job) {
-                postponed_ids.insert(id.clone());
-            }
-            !postponed_ids.contains(&id)
-        });
-        self.has_more |= !postponed_ids.is_empty();
-    }
-}
-
-/// Reads the whole jobs of as many `waiting` rows as a batch has room for. Returns those rows, and whether they fill it.
-async fn read_first_rows(
-    locked_table: &mut LockedOutboxTable,
-    waiting: Vec<OutboxRow>,
-    rows_max: usize,
-) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
-    let mut rows = Vec::new();
-    let mut bytes = 0;
-    for mut row in waiting {
-        locked_table.read_full_job(&mut row, ROW_BYTES_MAX).await?;
-        bytes += row.job.len();
-        rows.push(row);
-        if bytes > FIRST_BYTES_MAX {
-            break;
-        }
-    }
-
-    let is_full = rows.len() == rows_max || bytes > FIRST_BYTES_MAX;
-    Ok((rows, is_full))
-}
-
-/// The job of a row that has never been sent, if it is a member or the last job of a job batch.
-fn parse_job_of_job_batch(row: &OutboxRow) -> Option<NewJob> {
-    if row.action != "enqueue" || row.was_sent {
+/// The job of a new row, if it may be a member or a last job. Resent rows keep going together, because their plan needs that.
+fn parse_member_or_last_job(row: &OutboxRow) -> Option<NewJob> {
+    // Most rows have no batch, and need not be parsed.
+    let mentions_batch = str::from_utf8(&row.job).ok()?.contains("batch");
+    if row.action != "enqueue" || row.was_sent || !mentions_batch {
         return None;
     }
 
-    let job = job_in::parse(&row.job, row.inserted_ms(), "").ok()?;
-    let has_batch = job.batch().is_some() || job.facts().after_batch().is_some();
-    has_batch.then_some(job)
+    job_in::parse(&row.job, row.inserted_ms(), "").ok()
 }
 
 fn row_weight(row: &OutboxRow) -> u16 {

@@ -221,31 +221,27 @@ async fn a_last_job_does_not_overtake_the_jobs_of_its_batch_in_a_backlog() {
         SimulatedOutboxRow::new("report", action, settings)
     };
 
-    // With the first gap, all rows fit into a batch that is read again. With the second, they don't.
-    for gap in [1_100, 4_100] {
-        let mut simulation = OutboxSimulation::begin(&mut stores, &table, SeededRng::new(1)).await;
-        simulation.disable_faults();
-        simulation.works_between_calls = false;
+    let mut simulation = OutboxSimulation::begin(&mut stores, &table, SeededRng::new(1)).await;
+    simulation.disable_faults();
+    simulation.works_between_calls = false;
 
-        let mut rows = vec![report(keep), report(SimulatedRowAction::Cancel)];
-        for number in 0..gap {
-            let id = format!("other-{number}");
-            rows.push(SimulatedOutboxRow::new(&id, keep, json!({})));
-        }
-        let member = json!({"batch": "import"});
-        rows.push(SimulatedOutboxRow::new("member", keep, member));
-
-        // This job gets the cancelled one's id only if the member is there before it.
-        let second_report = rows.len();
-        rows.extend([report(keep), report(SimulatedRowAction::Reschedule)]);
-        simulation.commit(rows);
-        simulation.drain().await;
-
-        let expected = [OutboxRowResult::Created, OutboxRowResult::Rescheduled];
-        assert_eq!(
-            simulation.results()[second_report..],
-            expected.map(|result| Some(ReportedRowStatus::Sent(result))),
-            "a gap of {gap} rows"
-        );
+    let mut rows = vec![report(keep), report(SimulatedRowAction::Cancel)];
+    for number in 0..1_100 {
+        let id = format!("other-{number}");
+        rows.push(SimulatedOutboxRow::new(&id, keep, json!({})));
     }
+    let member = json!({"batch": "import"});
+    rows.push(SimulatedOutboxRow::new("member", keep, member));
+
+    // This job gets the cancelled one's id only if the member is there before it.
+    let second_report = rows.len();
+    rows.extend([report(keep), report(SimulatedRowAction::Reschedule)]);
+    simulation.commit(rows);
+    simulation.drain().await;
+
+    let expected = [OutboxRowResult::Created, OutboxRowResult::Rescheduled];
+    assert_eq!(
+        simulation.results()[second_report..],
+        expected.map(|result| Some(ReportedRowStatus::Sent(result)))
+    );
 }

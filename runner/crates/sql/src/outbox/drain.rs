@@ -79,12 +79,6 @@ impl LockedOutboxTable {
             .await
     }
 
-    /// The numbers of the first waiting rows, for more rows than one answer can hold.
-    pub async fn waiting_seqs(&mut self, limit: usize) -> Result<Vec<i64>, SqlDriverError> {
-        let select = select_seqs(&in_state(OutboxRowState::Waiting, None), limit);
-        self.session.read_integers(&select).await
-    }
-
     /// A page of the rows after `seq`, in order: the sent cancels and reschedules, and the waiting rows after `waiting_seq`.
     pub async fn rows_after(
         &mut self,
