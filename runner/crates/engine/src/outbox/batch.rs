@@ -2,13 +2,11 @@
 //!
 //! Those are the rows of the same id up to the last cancel, reschedule or resent row, and the jobs of the same ordering key that
 //! are due earlier. The table has no columns for ids and keys. So the later rows are indexed in memory, once for a whole backlog.
-//!
-//! The rows of an id end early at a last job whose members may still be in the table. It must not reach the store before them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 
-use hourhand_core::job::{DueTime, NewJob};
+use hourhand_core::job::DueTime;
 use hourhand_input::job_in;
 use hourhand_sql::SqlDriverError;
 use hourhand_sql::outbox::{LockedOutboxTable, OutboxRow};
@@ -22,7 +20,7 @@ const FIRST_BYTES_MAX: usize = 8 << 20;
 /// A batch takes no further id once its later rows have this weight, nor more of one id. A row weighs 1, and 1 for each 4 KiB.
 const LATER_WEIGHT_MAX: usize = 4_000;
 const BYTES_PER_WEIGHT: usize = 4 << 10;
-/// The most rows in the index: about 60 MB, and 40 MB more if all have ordering keys.
+/// The most rows in the index: about 40 MB, and as much again if all have ordering keys.
 const INDEXED_MAX: usize = 1_000_000;
 
 /// The hash of an id or of an ordering key.
@@ -49,8 +47,6 @@ struct OutboxRowBatchingInfo {
     weight: u16,
     /// Whether the row must go with the earlier rows of its id.
     joins_earlier: bool,
-    /// For a new last job, the latest indexed member before it. Otherwise 0.
-    must_follow_seq: i64,
 }
 
 #[derive(Clone, Copy)]
@@ -70,8 +66,6 @@ pub(super) struct OutboxBatchReader {
     /// The first row of the last batch.
     first_seq: i64,
     last_indexed_seq: i64,
-    /// The latest indexed row that enqueues a member, for any last job.
-    last_member_seq: i64,
 }
 
 impl Default for OutboxBatchReader {
@@ -90,7 +84,6 @@ impl OutboxBatchReader {
             hasher: RandomState::new(),
             first_seq: 0,
             last_indexed_seq: 0,
-            last_member_seq: 0,
         }
     }
 
@@ -126,7 +119,7 @@ impl OutboxBatchReader {
         self.extend_index(locked_table, last_seq).await?;
 
         let mut later = RelatedOutboxRows::default();
-        let cutoff_seq = self.add_rows_of_ids(&named, last_seq, &mut later);
+        let cutoff_seq = self.add_rows_of_ids(&named, &mut later);
         let last_kept_seq = cutoff_seq.map_or(last_seq, |seq| seq - 1);
         self.add_earlier_due(&keyed, last_kept_seq, now, &mut later);
 
@@ -163,7 +156,6 @@ impl OutboxBatchReader {
             self.by_id = named.iter().map(OutboxRowWithJobId::index_entry).collect();
             self.by_key.clear();
             self.last_indexed_seq = first_seq;
-            self.last_member_seq = 0;
         }
         self.first_seq = first_seq;
     }
@@ -195,7 +187,6 @@ impl OutboxBatchReader {
             entry: OutboxRowBatchingInfo {
                 weight: row_weight(row),
                 joins_earlier: row.action != "enqueue" || row.was_sent,
-                must_follow_seq: 0,
             },
         })
     }
@@ -245,18 +236,7 @@ impl OutboxBatchReader {
     }
 
     fn index_row(&mut self, row: &OutboxRow) {
-        let mut named = self.parse_job_id(row);
-        if let Some(job) = parse_member_or_last_job(row) {
-            if let Some(named) = &mut named
-                && job.facts().after_batch().is_some()
-            {
-                named.entry.must_follow_seq = self.last_member_seq;
-            }
-            if job.batch().is_some() {
-                self.last_member_seq = row.seq;
-            }
-        }
-
+        let named = self.parse_job_id(row);
         self.by_id
             .extend(named.as_ref().map(OutboxRowWithJobId::index_entry));
 
@@ -274,7 +254,6 @@ impl OutboxBatchReader {
     fn add_rows_of_ids(
         &self,
         first_rows: &[OutboxRowWithJobId],
-        last_seq: i64,
         later: &mut RelatedOutboxRows,
     ) -> Option<i64> {
         let mut ids = HashSet::new();
@@ -282,19 +261,17 @@ impl OutboxBatchReader {
             if later.weight >= LATER_WEIGHT_MAX {
                 return Some(first.seq);
             }
-            self.add_rows_of_id(first.id, first.seq, first.seq, last_seq, later);
+            self.add_rows_of_id(first.id, first.seq, first.seq, later);
         }
         None
     }
 
     /// Adds the rows of an id after the row `after`: up to `needed`, or up to the last that joins earlier ones.
-    /// `last_seq` is the last of the batch's first rows.
     fn add_rows_of_id(
         &self,
         id: JobIdOrOrderingKeyHash,
         after: i64,
         needed: i64,
-        last_seq: i64,
         later: &mut RelatedOutboxRows,
     ) {
         let weight_before = later.weight;
@@ -303,8 +280,7 @@ impl OutboxBatchReader {
         let rows_after = (id, after.saturating_add(1))..=(id, i64::MAX);
         for (&(_, seq), entry) in self.by_id.range(rows_after) {
             weight += usize::from(entry.weight);
-            let would_overtake_member = entry.must_follow_seq > last_seq;
-            if weight > LATER_WEIGHT_MAX || would_overtake_member {
+            if weight > LATER_WEIGHT_MAX {
                 break;
             }
 
@@ -344,7 +320,7 @@ impl OutboxBatchReader {
                 if row.seq > last_seq && later.seqs.insert(row.seq) {
                     later.weight += usize::from(entry.weight);
                     if let Some(id) = entry.id {
-                        self.add_rows_of_id(id, last_seq, row.seq, last_seq, later);
+                        self.add_rows_of_id(id, last_seq, row.seq, later);
                     }
                 }
             }
@@ -368,17 +344,6 @@ impl OutboxRowWithJobId {
 struct RelatedOutboxRows {
     seqs: BTreeSet<i64>,
     weight: usize,
-}
-
-/// The job of a new row, if it may be a member or a last job. Resent rows keep going together, because their plan needs that.
-fn parse_member_or_last_job(row: &OutboxRow) -> Option<NewJob> {
-    // Most rows have no batch, and need not be parsed.
-    let mentions_batch = str::from_utf8(&row.job).ok()?.contains("batch");
-    if row.action != "enqueue" || row.was_sent || !mentions_batch {
-        return None;
-    }
-
-    job_in::parse(&row.job, row.inserted_ms(), "").ok()
 }
 
 fn row_weight(row: &OutboxRow) -> u16 {

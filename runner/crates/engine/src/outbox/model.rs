@@ -13,17 +13,11 @@ mod world;
 
 use std::time::Duration;
 
-use hourhand_core::job::OnConflict;
-use hourhand_core::outbox::OutboxRowResult;
 use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seeds_or;
 use hourhand_harness::servers::database::DatabaseKind;
-use serde_json::json;
 
-use self::judge::ReportedRowStatus;
-use self::rows::{
-    RandomOutboxRowGenerator, SimulatedDeadlines, SimulatedOutboxRow, SimulatedRowAction,
-};
+use self::rows::{RandomOutboxRowGenerator, SimulatedDeadlines, SimulatedOutboxRow};
 use self::site::{RestorableTestStore, TestOutboxDatabase};
 use self::world::OutboxSimulation;
 
@@ -209,39 +203,4 @@ async fn overdue_jobs_of_a_key_run_by_their_due_times_across_batches() {
             "HOURHAND_TEST_SEED={seed}"
         );
     }
-}
-
-#[tokio::test]
-async fn a_last_job_does_not_overtake_the_jobs_of_its_batch_in_a_backlog() {
-    let mut stores = RestorableTestStore::embedded().await;
-    let table = TestOutboxDatabase::embedded();
-    let keep = SimulatedRowAction::Enqueue(OnConflict::Keep);
-    let report = |action| {
-        let settings = json!({"after_batch": "import", "delay": "0s"});
-        SimulatedOutboxRow::new("report", action, settings)
-    };
-
-    let mut simulation = OutboxSimulation::begin(&mut stores, &table, SeededRng::new(1)).await;
-    simulation.disable_faults();
-    simulation.works_between_calls = false;
-
-    let mut rows = vec![report(keep), report(SimulatedRowAction::Cancel)];
-    for number in 0..1_100 {
-        let id = format!("other-{number}");
-        rows.push(SimulatedOutboxRow::new(&id, keep, json!({})));
-    }
-    let member = json!({"batch": "import"});
-    rows.push(SimulatedOutboxRow::new("member", keep, member));
-
-    // This job gets the cancelled one's id only if the member is there before it.
-    let second_report = rows.len();
-    rows.extend([report(keep), report(SimulatedRowAction::Reschedule)]);
-    simulation.commit(rows);
-    simulation.drain().await;
-
-    let expected = [OutboxRowResult::Created, OutboxRowResult::Rescheduled];
-    assert_eq!(
-        simulation.results()[second_report..],
-        expected.map(|result| Some(ReportedRowStatus::Sent(result)))
-    );
 }
