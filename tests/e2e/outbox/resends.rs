@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Row, enqueue, order, reschedule};
-use crate::databases::shop::{Shop, events, job, with};
+use crate::databases::shop::{Shop, events, fail, job, with};
 use hourhand_harness::servers::database::DatabaseKind::Sqlite;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::eventually;
@@ -12,7 +12,8 @@ on_both_stores! {
     each_row_that_made_a_job_writes_once_after_a_loss
     a_job_that_an_operator_had_cancelled_does_not_come_back_before_its_successor
     after_a_loss_a_row_still_moves_a_job_that_was_never_due
-    after_a_loss_only_an_overdue_retry_gives_way_to_a_repeat
+    after_a_loss_only_an_overdue_snooze_gives_way_to_a_repeat
+    a_resent_job_that_fails_gives_way_to_a_debounce
     a_resent_row_that_moved_a_job_makes_no_second_one
     a_replaced_job_keeps_its_place_in_its_key
     a_cancel_does_not_delay_its_id_in_another_queue
@@ -96,7 +97,7 @@ fn after_a_loss_a_row_still_moves_a_job_that_was_never_due(store: StoreKind) {
     assert_eq!(written(&shop), ["x"]);
 }
 
-fn after_a_loss_only_an_overdue_retry_gives_way_to_a_repeat(store: StoreKind) {
+fn after_a_loss_only_an_overdue_snooze_gives_way_to_a_repeat(store: StoreKind) {
     let mut shop = Shop::with_outbox(store, Sqlite.start());
     let row = |id| {
         let resting = job("write", id, &[json!({"do": "snooze", "ms": 3_600_000})]);
@@ -126,6 +127,29 @@ fn after_a_loss_only_an_overdue_retry_gives_way_to_a_repeat(store: StoreKind) {
     shop.send(&[row("far"), row("overdue")]);
     let query = "select result from hourhand_outbox where seq > 3 order by seq";
     assert_eq!(shop.db.rows(query).concat(), ["kept", "created"]);
+}
+
+fn a_resent_job_that_fails_gives_way_to_a_debounce(store: StoreKind) {
+    let shop = Shop::with_outbox(store, Sqlite.start());
+    let job = job("write", "product", &[fail()]);
+    let row = || enqueue(with(job.clone(), "on_conflict", "reschedule"));
+    let mut runner = shop.runner();
+    shop.send(&[row()]);
+
+    runner.stop();
+    shop.store.wipe();
+    shop.here
+        .manifest("write", "retry = { attempts = 2, base = '1h' }");
+    let _runner = shop.runner();
+    eventually("the resent job waits for its retry", || {
+        let job = shop.jobs().remove("product")?;
+        (job["state"] == "scheduled" && job["attempt"] == 1).then_some(())
+    });
+
+    // The job may have written in the lost period, and would then complete from its receipt.
+    shop.send(&[row()]);
+    let query = "select result from hourhand_outbox order by seq";
+    assert_eq!(shop.db.rows(query).concat(), ["created", "created"]);
 }
 
 #[test]

@@ -1,16 +1,20 @@
 //! Reads a batch: the first waiting rows, and the later rows that must reach the store in the same step as one of them.
 //!
 //! Those are the rows of the same id up to the last cancel, reschedule or resent row, and the jobs of the same ordering key that
-//! are due earlier. The table has no columns for ids and keys. So the later rows are indexed in memory, once for a whole backlog.
+//! are due earlier. Such a row brings along the rows of [job batches](job_batches) that it must not overtake. The table has no
+//! columns for ids and keys. So the later rows are indexed in memory, once for a whole backlog.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+mod job_batches;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 
-use hourhand_core::job::DueTime;
+use hourhand_core::job::{DueTime, NewJob};
 use hourhand_input::job_in;
 use hourhand_sql::SqlDriverError;
 use hourhand_sql::outbox::{LockedOutboxTable, OutboxRow};
 
+use self::job_batches::{JobBatchRoles, JobBatchRowIndex};
 use super::clocks::DatabaseTimestamp;
 use super::request::ROW_BYTES_MAX;
 
@@ -20,7 +24,7 @@ const FIRST_BYTES_MAX: usize = 8 << 20;
 /// A batch takes no further id once its later rows have this weight, nor more of one id. A row weighs 1, and 1 for each 4 KiB.
 const LATER_WEIGHT_MAX: usize = 4_000;
 const BYTES_PER_WEIGHT: usize = 4 << 10;
-/// The most rows in the index: about 40 MB, and as much again if all have ordering keys.
+/// The most rows in the index: about 40 MB, as much again if all have ordering keys, and MEASURE MB more if all are in job batches.
 const INDEXED_MAX: usize = 1_000_000;
 
 /// The hash of an id or of an ordering key.
@@ -49,8 +53,10 @@ struct OutboxRowBatchingInfo {
     joins_earlier: bool,
 }
 
+/// A row that may be sent ahead of its turn.
 #[derive(Clone, Copy)]
-struct OutboxRowWeightAndIdHash {
+struct LaterOutboxRow {
+    seq: i64,
     id: Option<JobIdOrOrderingKeyHash>,
     weight: u16,
 }
@@ -59,9 +65,10 @@ pub(super) struct OutboxBatchReader {
     first_rows_max: usize,
     by_id: BTreeMap<(JobIdOrOrderingKeyHash, i64), OutboxRowBatchingInfo>,
     /// The waiting rows with an ordering key.
-    by_key: BTreeMap<OutboxRowWithOrderingKey, OutboxRowWeightAndIdHash>,
+    by_key: BTreeMap<OutboxRowWithOrderingKey, LaterOutboxRow>,
     /// What the last batch has taken out of `by_key`. It goes back if that batch fails.
-    taken: Vec<(OutboxRowWithOrderingKey, OutboxRowWeightAndIdHash)>,
+    taken: Vec<(OutboxRowWithOrderingKey, LaterOutboxRow)>,
+    job_batches: JobBatchRowIndex,
     hasher: RandomState,
     /// The first row of the last batch.
     first_seq: i64,
@@ -81,6 +88,7 @@ impl OutboxBatchReader {
             by_id: BTreeMap::new(),
             by_key: BTreeMap::new(),
             taken: Vec::new(),
+            job_batches: JobBatchRowIndex::default(),
             hasher: RandomState::new(),
             first_seq: 0,
             last_indexed_seq: 0,
@@ -116,6 +124,9 @@ impl OutboxBatchReader {
         let now = DatabaseTimestamp::row_read(last);
 
         self.begin_index_at(first_seq, &named, is_full);
+        for row in &rows {
+            self.index_job_batches(row);
+        }
         self.extend_index(locked_table, last_seq).await?;
 
         let mut later = RelatedOutboxRows::default();
@@ -155,6 +166,7 @@ impl OutboxBatchReader {
         if !is_backlog || first_seq < self.first_seq || named.iter().any(is_unknown) {
             self.by_id = named.iter().map(OutboxRowWithJobId::index_entry).collect();
             self.by_key.clear();
+            self.job_batches = JobBatchRowIndex::default();
             self.last_indexed_seq = first_seq;
         }
         self.first_seq = first_seq;
@@ -192,12 +204,7 @@ impl OutboxBatchReader {
     }
 
     fn parse_ordering_key(&self, row: &OutboxRow) -> Option<OutboxRowWithOrderingKey> {
-        // Most rows have no key, and need not be parsed.
-        if row.action != "enqueue" || !str::from_utf8(&row.job).ok()?.contains("ordering_key") {
-            return None;
-        }
-
-        let job = job_in::parse(&row.job, row.inserted_ms(), "").ok()?;
+        let job = parse_job_that_mentions("ordering_key", row)?;
         Some(OutboxRowWithOrderingKey {
             key: self.hasher.hash_one((&job.queue, job.key()?.as_str())),
             due_ms: match job.due {
@@ -208,20 +215,40 @@ impl OutboxBatchReader {
         })
     }
 
+    fn parse_job_batch_roles(&self, row: &OutboxRow) -> Option<JobBatchRoles> {
+        let job = parse_job_that_mentions("batch", row)?;
+        let hash = |batch: &str| self.hasher.hash_one(batch);
+        let roles = JobBatchRoles {
+            member_of: job.batch().map(hash),
+            last_job_of: job.facts().after_batch().map(hash),
+        };
+
+        let has_role = roles.member_of.is_some() || roles.last_job_of.is_some();
+        has_role.then_some(roles)
+    }
+
+    fn parse_later_row(&self, row: &OutboxRow) -> LaterOutboxRow {
+        LaterOutboxRow {
+            seq: row.seq,
+            id: self.parse_job_id(row).map(|named| named.id),
+            weight: row_weight(row),
+        }
+    }
+
     /// Indexes the rows up to the end of the table, except waiting rows up to `last_read_seq`.
     async fn extend_index(
         &mut self,
         locked_table: &mut LockedOutboxTable,
         last_read_seq: i64,
     ) -> Result<(), SqlDriverError> {
-        let is_full = |index: &Self| index.by_id.len().max(index.by_key.len()) >= INDEXED_MAX;
-        if is_full(self) {
+        if self.is_index_full() {
             self.by_id.retain(|(_, seq), _| *seq >= self.first_seq);
             self.by_key.retain(|row, _| row.seq >= self.first_seq);
+            self.job_batches.forget_before(self.first_seq);
         }
 
         let table_end = locked_table.last_seq().await?;
-        while self.last_indexed_seq < table_end && !is_full(self) {
+        while self.last_indexed_seq < table_end && !self.is_index_full() {
             let rows = locked_table
                 .rows_after(self.last_indexed_seq, last_read_seq)
                 .await?;
@@ -235,17 +262,24 @@ impl OutboxBatchReader {
         Ok(())
     }
 
-    fn index_row(&mut self, row: &OutboxRow) {
-        let named = self.parse_job_id(row);
-        self.by_id
-            .extend(named.as_ref().map(OutboxRowWithJobId::index_entry));
+    fn is_index_full(&self) -> bool {
+        let lengths = [self.by_id.len(), self.by_key.len(), self.job_batches.len()];
+        lengths.iter().any(|length| *length >= INDEXED_MAX)
+    }
 
+    fn index_row(&mut self, row: &OutboxRow) {
+        if let Some(named) = self.parse_job_id(row) {
+            self.by_id.extend([named.index_entry()]);
+        }
         if let Some(keyed) = self.parse_ordering_key(row) {
-            let entry = OutboxRowWeightAndIdHash {
-                id: named.map(|row| row.id),
-                weight: row_weight(row),
-            };
-            self.by_key.insert(keyed, entry);
+            self.by_key.insert(keyed, self.parse_later_row(row));
+        }
+        self.index_job_batches(row);
+    }
+
+    fn index_job_batches(&mut self, row: &OutboxRow) {
+        if let Some(roles) = self.parse_job_batch_roles(row) {
+            self.job_batches.insert(self.parse_later_row(row), roles);
         }
     }
 
@@ -261,22 +295,24 @@ impl OutboxBatchReader {
             if later.weight >= LATER_WEIGHT_MAX {
                 return Some(first.seq);
             }
-            self.add_rows_of_id(first.id, first.seq, first.seq, later);
+
+            let rows = self.rows_of_id(first.id, first.seq, first.seq);
+            self.add_with_predecessors(&rows, first.seq, later);
         }
         None
     }
 
-    /// Adds the rows of an id after the row `after`: up to `needed`, or up to the last that joins earlier ones.
-    fn add_rows_of_id(
+    /// The rows of an id after the row `after`: up to `needed`, or up to the last that joins earlier ones.
+    fn rows_of_id(
         &self,
         id: JobIdOrOrderingKeyHash,
         after: i64,
         needed: i64,
-        later: &mut RelatedOutboxRows,
-    ) {
-        let weight_before = later.weight;
+    ) -> Vec<LaterOutboxRow> {
+        let mut rows = Vec::new();
+        let mut needed_count = 0;
         let mut weight = 0;
-        let mut seqs = Vec::new();
+
         let rows_after = (id, after.saturating_add(1))..=(id, i64::MAX);
         for (&(_, seq), entry) in self.by_id.range(rows_after) {
             weight += usize::from(entry.weight);
@@ -284,11 +320,79 @@ impl OutboxBatchReader {
                 break;
             }
 
-            seqs.push(seq);
+            rows.push(LaterOutboxRow {
+                seq,
+                id: Some(id),
+                weight: entry.weight,
+            });
             if entry.joins_earlier || seq <= needed {
-                later.seqs.extend(seqs.drain(..));
-                later.weight = weight_before + weight;
+                needed_count = rows.len();
             }
+        }
+
+        rows.truncate(needed_count);
+        rows
+    }
+
+    /// Adds the `rows` of one id, each with its predecessors after the row `after`. If those of a last job don't fit, it stays in
+    /// the table with the further rows. A member may go alone, because it only makes a last job wait longer.
+    fn add_with_predecessors(
+        &self,
+        rows: &[LaterOutboxRow],
+        after: i64,
+        later: &mut RelatedOutboxRows,
+    ) {
+        let weight_max = later.weight + LATER_WEIGHT_MAX;
+        for row in rows {
+            let is_last_job = self.job_batches.is_last_job(row.seq);
+            if is_last_job || !later.members_go_alone {
+                match self.find_predecessors(row.seq, after, later, weight_max) {
+                    Some(predecessors) => later.extend(predecessors),
+                    None if is_last_job => return,
+                    None => later.members_go_alone = true,
+                }
+            }
+            later.extend([*row]);
+        }
+    }
+
+    /// The rows of job batches that row `seq` must not overtake, with the rows of their ids, and so on in turn.
+    /// `None` if they would bring `later` above `weight_max`.
+    fn find_predecessors(
+        &self,
+        seq: i64,
+        after: i64,
+        later: &RelatedOutboxRows,
+        weight_max: usize,
+    ) -> Option<Vec<LaterOutboxRow>> {
+        let mut found = BTreeMap::new();
+        let mut weight = later.weight;
+        let mut unvisited = VecDeque::from([seq]);
+
+        while let Some(seq) = unvisited.pop_front() {
+            for predecessor in self.job_batches.predecessors(after, seq) {
+                if later.seqs.contains(&predecessor.seq) || found.contains_key(&predecessor.seq) {
+                    continue;
+                }
+
+                for row in self.with_rows_of_its_id(predecessor, after) {
+                    if !later.seqs.contains(&row.seq) && found.insert(row.seq, row).is_none() {
+                        weight += usize::from(row.weight);
+                        unvisited.push_back(row.seq);
+                    }
+                }
+                if weight > weight_max {
+                    return None;
+                }
+            }
+        }
+        Some(found.into_values().collect())
+    }
+
+    fn with_rows_of_its_id(&self, row: LaterOutboxRow, after: i64) -> Vec<LaterOutboxRow> {
+        match row.id {
+            Some(id) => self.rows_of_id(id, after, row.seq),
+            None => vec![row],
         }
     }
 
@@ -313,15 +417,13 @@ impl OutboxBatchReader {
                 seq: i64::MIN,
             };
             while later.weight < LATER_WEIGHT_MAX
-                && let Some((&row, &entry)) =
+                && let Some((&keyed, &row)) =
                     self.by_key.range(position(0)..position(due_ms)).next()
             {
-                self.taken.extend(self.by_key.remove_entry(&row));
-                if row.seq > last_seq && later.seqs.insert(row.seq) {
-                    later.weight += usize::from(entry.weight);
-                    if let Some(id) = entry.id {
-                        self.add_rows_of_id(id, last_seq, row.seq, later);
-                    }
+                self.taken.extend(self.by_key.remove_entry(&keyed));
+                if row.seq > last_seq && !later.seqs.contains(&row.seq) {
+                    let rows = self.with_rows_of_its_id(row, last_seq);
+                    self.add_with_predecessors(&rows, last_seq, later);
                 }
             }
         }
@@ -344,6 +446,26 @@ impl OutboxRowWithJobId {
 struct RelatedOutboxRows {
     seqs: BTreeSet<i64>,
     weight: usize,
+    /// Set once the predecessors of a member don't fit. Otherwise thousands of members would repeat the same search.
+    members_go_alone: bool,
+}
+
+impl RelatedOutboxRows {
+    fn extend(&mut self, rows: impl IntoIterator<Item = LaterOutboxRow>) {
+        for row in rows {
+            if self.seqs.insert(row.seq) {
+                self.weight += usize::from(row.weight);
+            }
+        }
+    }
+}
+
+/// The job of an enqueue. Most rows lack the `word`, and need not be parsed.
+fn parse_job_that_mentions(word: &str, row: &OutboxRow) -> Option<NewJob> {
+    if row.action != "enqueue" || !str::from_utf8(&row.job).ok()?.contains(word) {
+        return None;
+    }
+    job_in::parse(&row.job, row.inserted_ms(), "").ok()
 }
 
 fn row_weight(row: &OutboxRow) -> u16 {

@@ -5,6 +5,7 @@
 #![allow(clippy::print_stdout, reason = "the seeds and stories of a test")]
 
 mod crashing;
+mod job_batches;
 mod judge;
 mod rows;
 mod site;

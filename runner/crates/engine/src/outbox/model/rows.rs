@@ -37,6 +37,14 @@ impl SimulatedOutboxRow {
         }
     }
 
+    pub(super) fn new(id: &str, action: SimulatedRowAction, settings: Value) -> Self {
+        Self {
+            id: id.to_owned(),
+            action,
+            settings,
+        }
+    }
+
     /// Whether its job may miss its deadline.
     pub(super) fn may_expire(&self) -> bool {
         self.settings["deadline"] == SHORT_DEADLINE

@@ -118,6 +118,12 @@ impl<'a> OutboxSimulation<'a> {
         self.log_step(format!("crashed after {calls} calls"));
     }
 
+    /// Sends one batch of at most so many first rows.
+    pub(super) async fn send_first_rows(&mut self, batch_rows: usize) {
+        self.processor = new_processor(batch_rows);
+        self.take_turn(u64::MAX).await;
+    }
+
     /// Returns whether more rows wait.
     async fn take_turn(&mut self, calls: u64) -> bool {
         let may_work = self.works_between_calls && !self.is_held && self.rng.percent(60);

@@ -198,11 +198,13 @@ impl JobMaybeRunBeforeDataLoss {
         // A wait for an earlier job overwrites the due time.
         let may_be_postponed =
             view.job.follows().next().is_some() && view.due_ms <= now_ms + POSTPONED_MS_MAX;
+        // So does a retry, and the failed attempt may have been the one that repeats a lost one.
+        let has_failed = view.error.is_some();
 
         let enqueued_ms = view.job.enqueued_ms;
         Self {
             enqueued_ms,
-            due_ms: if may_be_postponed {
+            due_ms: if may_be_postponed || has_failed {
                 enqueued_ms
             } else {
                 view.due_ms

@@ -1,0 +1,97 @@
+//! Members and last jobs keep their order when a backlog sends later rows ahead.
+
+use hourhand_core::job::OnConflict;
+use hourhand_core::outbox::OutboxRowResult::{self, Cancelled, Created, Kept, Rescheduled};
+use hourhand_harness::random::SeededRng;
+use serde_json::json;
+
+use super::judge::ReportedRowStatus;
+use super::rows::SimulatedRowAction::{Cancel, Reschedule};
+use super::rows::{SimulatedOutboxRow, SimulatedRowAction};
+use super::site::{RestorableTestStore, TestOutboxDatabase};
+use super::world::OutboxSimulation;
+
+const ENQUEUE: SimulatedRowAction = SimulatedRowAction::Enqueue(OnConflict::Keep);
+
+fn last_job(action: SimulatedRowAction) -> SimulatedOutboxRow {
+    let settings = json!({"after_batch": "import", "delay": "0s"});
+    SimulatedOutboxRow::new("report", action, settings)
+}
+
+fn member(id: &str, action: SimulatedRowAction) -> SimulatedOutboxRow {
+    SimulatedOutboxRow::new(id, action, json!({"batch": "import"}))
+}
+
+fn plain(id: &str, action: SimulatedRowAction) -> SimulatedOutboxRow {
+    SimulatedOutboxRow::new(id, action, json!({}))
+}
+
+/// The results of the rows after a batch with so many first rows. Those that still wait have none.
+async fn results_of_first_batch(
+    rows: Vec<SimulatedOutboxRow>,
+    batch_rows: usize,
+) -> Vec<Option<OutboxRowResult>> {
+    let mut stores = RestorableTestStore::embedded().await;
+    let table = TestOutboxDatabase::embedded();
+    let mut simulation = OutboxSimulation::begin(&mut stores, &table, SeededRng::new(1)).await;
+    simulation.works_between_calls = false;
+
+    simulation.commit(rows);
+    simulation.send_first_rows(batch_rows).await;
+
+    let to_result = |status| match status {
+        ReportedRowStatus::Sent(result) => result,
+        ReportedRowStatus::Refused => panic!("a row was refused"),
+    };
+    let statuses = simulation.results().into_iter();
+    statuses.map(|status| status.map(to_result)).collect()
+}
+
+#[tokio::test]
+async fn a_last_job_brings_its_members_and_their_cancels_along() {
+    // The second last job gets the id of the cancelled one only if a member is there before it.
+    let (rows, expected): (Vec<_>, Vec<_>) = [
+        (last_job(ENQUEUE), Some(Created)),
+        (last_job(Cancel), Some(Cancelled)),
+        (plain("other", ENQUEUE), None),
+        (member("a", ENQUEUE), Some(Created)),
+        (member("b", ENQUEUE), Some(Created)),
+        (last_job(ENQUEUE), Some(Created)),
+        (last_job(Reschedule), Some(Rescheduled)),
+        (member("c", ENQUEUE), None),
+        (member("b", Cancel), Some(Cancelled)),
+    ]
+    .into_iter()
+    .unzip();
+
+    assert_eq!(results_of_first_batch(rows, 2).await, expected);
+}
+
+#[tokio::test]
+async fn a_member_brings_an_earlier_last_job_along() {
+    // Behind the member, the last job would take over the id of the cancelled job.
+    let (rows, expected): (Vec<_>, Vec<_>) = [
+        (plain("report", ENQUEUE), Some(Created)),
+        (plain("report", Cancel), Some(Cancelled)),
+        (plain("a", ENQUEUE), Some(Created)),
+        (plain("other", ENQUEUE), None),
+        (last_job(ENQUEUE), Some(Kept)),
+        (member("a", ENQUEUE), Some(Kept)),
+        (member("a", Cancel), Some(Cancelled)),
+    ]
+    .into_iter()
+    .unzip();
+
+    assert_eq!(results_of_first_batch(rows, 3).await, expected);
+}
+
+#[tokio::test]
+async fn a_last_job_with_too_many_members_waits_for_its_turn() {
+    let mut rows = vec![last_job(ENQUEUE), last_job(Cancel)];
+    rows.extend((0..4_001).map(|number| member(&format!("member-{number}"), ENQUEUE)));
+    rows.extend([last_job(ENQUEUE), last_job(Reschedule)]);
+
+    let mut expected = vec![None; rows.len()];
+    expected[..2].copy_from_slice(&[Some(Created), Some(Cancelled)]);
+    assert_eq!(results_of_first_batch(rows, 1).await, expected);
+}
