@@ -117,7 +117,7 @@ package-tools: toolchain
 ##@ Long tests
 
 FULL_AREAS = $(filter-out full-all,$(shell sed -n 's/^\(full-[a-z-]*\):.*/\1/p' Makefile))
-TESTS = faults cluster mutants mutants-crossings mutants-rust soak soak-handlers fuzz crates newest-servers live-upgrade service $(FULL_AREAS) bench-cost
+TESTS = faults cluster $(FULL_AREAS) mutants mutants-crossings mutants-rust soak-handlers newest-servers crates service soak fuzz live-upgrade bench-cost
 
 long-tests: setup guests ## each test and area of this group, and PART=cost, with a table of the results (some three hours): TESTS="fuzz full-keys"
 	@scripts/test/long-tests.sh $(TESTS)

@@ -1,32 +1,60 @@
 #!/bin/sh
-# Runs make targets one after the other, goes on after a failure, and prints a table of the results: long-tests.sh faults full-keys
+# Runs make targets, goes on after a failure, and prints a table of the results: long-tests.sh faults full-keys
+# Most of them wait for much of their time, so LANES (3) run at once. Those that need the machine or the source to themselves run last.
 # The output of each target is in target/long-tests/NAME.log. A test that this machine can't run prints "NOT RUN: REASON".
 set -eu
 cd "$(dirname "$0")/../.."
-[ "$#" -gt 0 ] || { echo "error: expected make targets such as 'faults fuzz', got none" >&2; exit 2; }
 logs=target/long-tests
-mkdir -p "$logs"
 
-table=$logs/results.md
-printf '| test | result | seconds |\n|---|---|---|\n' >"$table"
-
-status=0
-for name in "$@"; do
-    log=$logs/$name.log
-    echo "long-tests: make $name >$log" >&2
+# Runs one target, and writes its row of the table.
+run_target() { # name
+    log=$logs/$1.log
+    echo "long-tests: make $1 >$log" >&2
 
     started=$(date +%s)
-    if ! make --no-print-directory "$name" >"$log" 2>&1; then
+    if ! make --no-print-directory "$1" >"$log" 2>&1 </dev/null; then
         result=FAILED
-        status=1
+        echo "long-tests: $1 has failed" >&2
         tail -n 20 "$log" >&2
     elif ! result=$(grep -m 1 '^NOT RUN: ' "$log"); then
         result=passed
     fi
     seconds=$(($(date +%s) - started))
 
-    echo "| $name | $result | $seconds |" >>"$table"
+    echo "| $1 | $result | $seconds |" >"$logs/$1.row"
+}
+
+# A lane calls this script again.
+if [ "${1:-}" = --one ]; then
+    run_target "$2"
+    exit
+fi
+
+[ "$#" -gt 0 ] || { echo "error: expected make targets such as 'faults fuzz', got none" >&2; exit 2; }
+lanes=${LANES:-3}
+[ "$lanes" -ge 1 ] 2>/dev/null || { echo "error: expected a number from 1 in LANES, got '$lanes'" >&2; exit 2; }
+mkdir -p "$logs"
+rm -f "$logs"/*.row "$logs/results.md"
+
+together=""
+alone=""
+for name in "$@"; do
+    case $name in
+    mutants-crossings | mutants-rust | full-planning | planning | bench-* | cost) alone="$alone $name" ;;
+    *) together="$together $name" ;;
+    esac
+done
+
+echo "$together" | xargs --no-run-if-empty --max-args 1 --max-procs "$lanes" scripts/test/long-tests.sh --one
+for name in $alone; do
+    run_target "$name"
+done
+
+table=$logs/results.md
+printf '| test | result | seconds |\n|---|---|---|\n' >"$table"
+for name in "$@"; do
+    cat "$logs/$name.row" >>"$table"
 done
 
 cat "$table"
-exit "$status"
+! grep -q '| FAILED |' "$table"

@@ -111,6 +111,13 @@ impl Job {
         job
     }
 
+    /// A reschedule is a change, even if the job was due already and keeps its time.
+    pub fn last_reschedule_us(&self) -> Option<u64> {
+        let mut history = self.view.history.iter();
+        let event = history.rfind(|event| event.event == "rescheduled")?;
+        Some(event.at_us)
+    }
+
     /// Whether the two are alike in all that a copy must keep.
     pub fn is_like(&self, other: &Self) -> bool {
         let (own, its) = (&self.view, &other.view);

@@ -129,7 +129,11 @@ impl World {
         }
         for serial in keys_of([&before.jobs, &after.jobs]) {
             match (before.jobs.get(&serial), after.jobs.get_mut(&serial)) {
-                (Some(old), Some(new)) if old.is_like(new) => new.change = old.change,
+                (Some(old), Some(new))
+                    if old.is_like(new) && old.last_reschedule_us() == new.last_reschedule_us() =>
+                {
+                    new.change = old.change;
+                }
                 (Some(old), Some(new)) if step == Step::Run && new.waits() => {
                     new.change = old.change;
                     self.ledger.note_failed_attempt(serial, new);
