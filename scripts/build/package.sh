@@ -43,7 +43,7 @@ version=$(echo "$version" | cut -d' ' -f2)
 deb_version=$(echo "$version" | tr - '~')
 glibc=$("${cross}objdump" -T "$binary" | grep -o 'GLIBC_[0-9.]*' | cut -d_ -f2 | sort -uV | tail -1)
 [ "$(printf '%s\n' "$glibc" "$newest_glibc" | sort -V | tail -1)" = "$newest_glibc" ] ||
-    fail "this binary needs glibc $glibc: build it on Debian 12 or Ubuntu 22.04, whose programs run on newer systems too"
+    fail "this binary needs glibc $glibc: build it on Debian 12, whose programs run on newer systems too"
 # All files get the time of the commit, so that the same binary gives the same package.
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct 2>/dev/null || date +%s)
 export SOURCE_DATE_EPOCH
