@@ -5,8 +5,9 @@
 set -eu
 cd "$(dirname "$0")/../.."
 logs=target/long-tests
+table=$logs/results.md
 
-# Runs one target, and writes its row of the table.
+# Runs one target, and adds its row to the table.
 run_target() { # name
     log=$logs/$1.log
     echo "long-tests: make $1 >$log" >&2
@@ -21,7 +22,7 @@ run_target() { # name
     fi
     seconds=$(($(date +%s) - started))
 
-    echo "| $1 | $result | $seconds |" >"$logs/$1.row"
+    echo "| $1 | $result | $seconds |" >>"$table"
 }
 
 # A lane calls this script again.
@@ -34,7 +35,7 @@ fi
 lanes=${LANES:-3}
 [ "$lanes" -ge 1 ] 2>/dev/null || { echo "error: expected a number from 1 in LANES, got '$lanes'" >&2; exit 2; }
 mkdir -p "$logs"
-rm -f "$logs"/*.row "$logs/results.md"
+printf '| test | result | seconds |\n|---|---|---|\n' >"$table"
 
 together=""
 alone=""
@@ -48,12 +49,6 @@ done
 echo "$together" | xargs --no-run-if-empty --max-args 1 --max-procs "$lanes" scripts/test/long-tests.sh --one
 for name in $alone; do
     run_target "$name"
-done
-
-table=$logs/results.md
-printf '| test | result | seconds |\n|---|---|---|\n' >"$table"
-for name in "$@"; do
-    cat "$logs/$name.row" >>"$table"
 done
 
 cat "$table"

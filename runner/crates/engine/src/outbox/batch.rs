@@ -1,12 +1,12 @@
 //! Reads a batch: the first waiting rows, and the later rows that must reach the store in the same step as one of them.
 //!
 //! Those are the rows of the same id up to the last cancel, reschedule or resent row, and the jobs of the same ordering key that
-//! are due earlier. Such a row brings along the rows of [job batches](job_batches) that it must not overtake. The table has no
-//! columns for ids and keys. So the later rows are indexed in memory, once for a whole backlog.
+//! are due earlier. The table has no columns for ids and keys. So the later rows are indexed in memory, once for a whole backlog.
+//!
+//! The members and the last job of a job batch should not be sent ahead of each other. Where that would happen, the batch is read
+//! again with more first rows. A last job that is still further on waits for its turn, unless it is cancelled in the same step.
 
-mod job_batches;
-
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 
 use hourhand_core::job::{DueTime, NewJob};
@@ -14,17 +14,18 @@ use hourhand_input::job_in;
 use hourhand_sql::SqlDriverError;
 use hourhand_sql::outbox::{LockedOutboxTable, OutboxRow};
 
-use self::job_batches::{JobBatchRoles, JobBatchRowIndex};
 use super::clocks::DatabaseTimestamp;
 use super::request::ROW_BYTES_MAX;
 
 /// The first rows of a batch, and the bytes after which it takes no further one.
 const FIRST_ROWS_MAX: usize = 1_000;
 const FIRST_BYTES_MAX: usize = 8 << 20;
+/// The first rows of a batch that is read again to keep a job batch in order.
+const WIDE_FIRST_ROWS_MAX: usize = 4_000;
 /// A batch takes no further id once its later rows have this weight, nor more of one id. A row weighs 1, and 1 for each 4 KiB.
 const LATER_WEIGHT_MAX: usize = 4_000;
 const BYTES_PER_WEIGHT: usize = 4 << 10;
-/// The most rows in the index: about 40 MB, as much again if all have ordering keys, and MEASURE MB more if all are in job batches.
+/// The most rows in the index: about 40 MB, and as much again if all have ordering keys.
 const INDEXED_MAX: usize = 1_000_000;
 
 /// The hash of an id or of an ordering key.
@@ -51,12 +52,12 @@ struct OutboxRowBatchingInfo {
     weight: u16,
     /// Whether the row must go with the earlier rows of its id.
     joins_earlier: bool,
+    is_cancel: bool,
+    is_last_job: bool,
 }
 
-/// A row that may be sent ahead of its turn.
 #[derive(Clone, Copy)]
-struct LaterOutboxRow {
-    seq: i64,
+struct OutboxRowWeightAndIdHash {
     id: Option<JobIdOrOrderingKeyHash>,
     weight: u16,
 }
@@ -65,10 +66,9 @@ pub(super) struct OutboxBatchReader {
     first_rows_max: usize,
     by_id: BTreeMap<(JobIdOrOrderingKeyHash, i64), OutboxRowBatchingInfo>,
     /// The waiting rows with an ordering key.
-    by_key: BTreeMap<OutboxRowWithOrderingKey, LaterOutboxRow>,
+    by_key: BTreeMap<OutboxRowWithOrderingKey, OutboxRowWeightAndIdHash>,
     /// What the last batch has taken out of `by_key`. It goes back if that batch fails.
-    taken: Vec<(OutboxRowWithOrderingKey, LaterOutboxRow)>,
-    job_batches: JobBatchRowIndex,
+    taken: Vec<(OutboxRowWithOrderingKey, OutboxRowWeightAndIdHash)>,
     hasher: RandomState,
     /// The first row of the last batch.
     first_seq: i64,
@@ -88,7 +88,6 @@ impl OutboxBatchReader {
             by_id: BTreeMap::new(),
             by_key: BTreeMap::new(),
             taken: Vec::new(),
-            job_batches: JobBatchRowIndex::default(),
             hasher: RandomState::new(),
             first_seq: 0,
             last_indexed_seq: 0,
@@ -100,7 +99,23 @@ impl OutboxBatchReader {
         &mut self,
         locked_table: &mut LockedOutboxTable,
     ) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
-        let (mut rows, is_full) = self.read_first_rows(locked_table).await?;
+        let mut batch = self
+            .read_with_later_rows(locked_table, self.first_rows_max)
+            .await?;
+        if batch.splits_job_batch {
+            batch = self
+                .read_with_later_rows(locked_table, WIDE_FIRST_ROWS_MAX)
+                .await?;
+        }
+        Ok((batch.rows, batch.has_more))
+    }
+
+    async fn read_with_later_rows(
+        &mut self,
+        locked_table: &mut LockedOutboxTable,
+        first_rows_max: usize,
+    ) -> Result<OutboxBatchRows, SqlDriverError> {
+        let (mut rows, is_full) = read_first_rows(locked_table, first_rows_max).await?;
         let named: Vec<OutboxRowWithJobId> = rows
             .iter()
             .filter_map(|row| self.parse_job_id(row))
@@ -118,16 +133,19 @@ impl OutboxBatchReader {
         let first_keyed_seq = keyed.first().map(|row| row.seq);
         let first_seq = first_named_seq.into_iter().chain(first_keyed_seq).min();
         let (Some(first_seq), Some(last)) = (first_seq, rows.last()) else {
-            return Ok((rows, is_full));
+            return Ok(OutboxBatchRows {
+                rows,
+                has_more: is_full,
+                splits_job_batch: false,
+            });
         };
         let last_seq = last.seq;
         let now = DatabaseTimestamp::row_read(last);
 
+        // If a wide batch fails, the next one begins with the usual first rows, and needs the others in the index.
+        let last_usual_row = rows.get(self.first_rows_max - 1).unwrap_or(last);
         self.begin_index_at(first_seq, &named, is_full);
-        for row in &rows {
-            self.index_job_batches(row);
-        }
-        self.extend_index(locked_table, last_seq).await?;
+        self.extend_index(locked_table, last_usual_row.seq).await?;
 
         let mut later = RelatedOutboxRows::default();
         let cutoff_seq = self.add_rows_of_ids(&named, &mut later);
@@ -139,6 +157,8 @@ impl OutboxBatchReader {
             let is_related = later.seqs.remove(&row.seq);
             is_related || cutoff_seq.is_none_or(|cutoff| row.seq < cutoff)
         });
+
+        let mut splits_job_batch = later.stops_at_last_job;
         for mut row in locked_table
             .rows_by_seq(&Vec::from_iter(later.seqs))
             .await?
@@ -146,12 +166,17 @@ impl OutboxBatchReader {
             let is_sent_change = row.was_sent && row.action != "enqueue";
             if row.is_waiting || is_sent_change {
                 locked_table.read_full_job(&mut row, ROW_BYTES_MAX).await?;
+                splits_job_batch |= is_member(&row) || is_last_job(&row);
                 rows.push(row);
             }
         }
 
         rows.sort_by_key(|row| row.seq);
-        Ok((rows, is_full || cutoff_seq.is_some()))
+        Ok(OutboxBatchRows {
+            rows,
+            has_more: is_full || cutoff_seq.is_some(),
+            splits_job_batch,
+        })
     }
 
     /// Keeps the index for the next batch of a backlog, and otherwise begins it again with the rows `named`.
@@ -166,30 +191,9 @@ impl OutboxBatchReader {
         if !is_backlog || first_seq < self.first_seq || named.iter().any(is_unknown) {
             self.by_id = named.iter().map(OutboxRowWithJobId::index_entry).collect();
             self.by_key.clear();
-            self.job_batches = JobBatchRowIndex::default();
             self.last_indexed_seq = first_seq;
         }
         self.first_seq = first_seq;
-    }
-
-    /// Returns the first waiting rows, and whether they fill a batch.
-    async fn read_first_rows(
-        &self,
-        locked_table: &mut LockedOutboxTable,
-    ) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
-        let mut rows = Vec::new();
-        let mut bytes = 0;
-        for mut row in locked_table.waiting_rows(self.first_rows_max).await? {
-            locked_table.read_full_job(&mut row, ROW_BYTES_MAX).await?;
-            bytes += row.job.len();
-            rows.push(row);
-            if bytes > FIRST_BYTES_MAX {
-                break;
-            }
-        }
-
-        let is_full = rows.len() == self.first_rows_max || bytes > FIRST_BYTES_MAX;
-        Ok((rows, is_full))
     }
 
     fn parse_job_id(&self, row: &OutboxRow) -> Option<OutboxRowWithJobId> {
@@ -199,6 +203,8 @@ impl OutboxBatchReader {
             entry: OutboxRowBatchingInfo {
                 weight: row_weight(row),
                 joins_earlier: row.action != "enqueue" || row.was_sent,
+                is_cancel: row.action == "cancel",
+                is_last_job: is_last_job(row),
             },
         })
     }
@@ -215,40 +221,20 @@ impl OutboxBatchReader {
         })
     }
 
-    fn parse_job_batch_roles(&self, row: &OutboxRow) -> Option<JobBatchRoles> {
-        let job = parse_job_that_mentions("batch", row)?;
-        let hash = |batch: &str| self.hasher.hash_one(batch);
-        let roles = JobBatchRoles {
-            member_of: job.batch().map(hash),
-            last_job_of: job.facts().after_batch().map(hash),
-        };
-
-        let has_role = roles.member_of.is_some() || roles.last_job_of.is_some();
-        has_role.then_some(roles)
-    }
-
-    fn parse_later_row(&self, row: &OutboxRow) -> LaterOutboxRow {
-        LaterOutboxRow {
-            seq: row.seq,
-            id: self.parse_job_id(row).map(|named| named.id),
-            weight: row_weight(row),
-        }
-    }
-
     /// Indexes the rows up to the end of the table, except waiting rows up to `last_read_seq`.
     async fn extend_index(
         &mut self,
         locked_table: &mut LockedOutboxTable,
         last_read_seq: i64,
     ) -> Result<(), SqlDriverError> {
-        if self.is_index_full() {
+        let is_full = |index: &Self| index.by_id.len().max(index.by_key.len()) >= INDEXED_MAX;
+        if is_full(self) {
             self.by_id.retain(|(_, seq), _| *seq >= self.first_seq);
             self.by_key.retain(|row, _| row.seq >= self.first_seq);
-            self.job_batches.forget_before(self.first_seq);
         }
 
         let table_end = locked_table.last_seq().await?;
-        while self.last_indexed_seq < table_end && !self.is_index_full() {
+        while self.last_indexed_seq < table_end && !is_full(self) {
             let rows = locked_table
                 .rows_after(self.last_indexed_seq, last_read_seq)
                 .await?;
@@ -262,24 +248,17 @@ impl OutboxBatchReader {
         Ok(())
     }
 
-    fn is_index_full(&self) -> bool {
-        let lengths = [self.by_id.len(), self.by_key.len(), self.job_batches.len()];
-        lengths.iter().any(|length| *length >= INDEXED_MAX)
-    }
-
     fn index_row(&mut self, row: &OutboxRow) {
-        if let Some(named) = self.parse_job_id(row) {
-            self.by_id.extend([named.index_entry()]);
-        }
-        if let Some(keyed) = self.parse_ordering_key(row) {
-            self.by_key.insert(keyed, self.parse_later_row(row));
-        }
-        self.index_job_batches(row);
-    }
+        let named = self.parse_job_id(row);
+        self.by_id
+            .extend(named.as_ref().map(OutboxRowWithJobId::index_entry));
 
-    fn index_job_batches(&mut self, row: &OutboxRow) {
-        if let Some(roles) = self.parse_job_batch_roles(row) {
-            self.job_batches.insert(self.parse_later_row(row), roles);
+        if let Some(keyed) = self.parse_ordering_key(row) {
+            let entry = OutboxRowWeightAndIdHash {
+                id: named.map(|row| row.id),
+                weight: row_weight(row),
+            };
+            self.by_key.insert(keyed, entry);
         }
     }
 
@@ -291,27 +270,35 @@ impl OutboxBatchReader {
         later: &mut RelatedOutboxRows,
     ) -> Option<i64> {
         let mut ids = HashSet::new();
-        for first in first_rows.iter().filter(|row| ids.insert(row.id)) {
+        for first in first_rows {
+            // The rows of an id may have stopped at this last job, whose turn has now come.
+            let begins_rows_of_id = ids.insert(first.id) || first.entry.is_last_job;
+            if !begins_rows_of_id {
+                continue;
+            }
+
             if later.weight >= LATER_WEIGHT_MAX {
                 return Some(first.seq);
             }
-
-            let rows = self.rows_of_id(first.id, first.seq, first.seq);
-            self.add_with_predecessors(&rows, first.seq, later);
+            self.add_rows_of_id(first.id, first.seq, first.seq, later);
         }
         None
     }
 
-    /// The rows of an id after the row `after`: up to `needed`, or up to the last that joins earlier ones.
-    fn rows_of_id(
+    /// Adds the rows of an id after the row `after`: up to `needed`, or up to the last that joins earlier ones.
+    ///
+    /// A last job that came before its members could start too early, or be dropped as a duplicate of an earlier last job.
+    /// So from such a job on, only a cancel brings rows along.
+    fn add_rows_of_id(
         &self,
         id: JobIdOrOrderingKeyHash,
         after: i64,
         needed: i64,
-    ) -> Vec<LaterOutboxRow> {
-        let mut rows = Vec::new();
-        let mut needed_count = 0;
+        later: &mut RelatedOutboxRows,
+    ) {
         let mut weight = 0;
+        let mut pending = Vec::new();
+        let mut has_met_last_job = false;
 
         let rows_after = (id, after.saturating_add(1))..=(id, i64::MAX);
         for (&(_, seq), entry) in self.by_id.range(rows_after) {
@@ -320,79 +307,20 @@ impl OutboxBatchReader {
                 break;
             }
 
-            rows.push(LaterOutboxRow {
-                seq,
-                id: Some(id),
-                weight: entry.weight,
-            });
-            if entry.joins_earlier || seq <= needed {
-                needed_count = rows.len();
+            pending.push((seq, entry.weight));
+            has_met_last_job |= entry.is_last_job;
+            let is_needed = entry.joins_earlier || seq <= needed;
+            if !is_needed {
+                continue;
             }
-        }
 
-        rows.truncate(needed_count);
-        rows
-    }
-
-    /// Adds the `rows` of one id, each with its predecessors after the row `after`. If those of a last job don't fit, it stays in
-    /// the table with the further rows. A member may go alone, because it only makes a last job wait longer.
-    fn add_with_predecessors(
-        &self,
-        rows: &[LaterOutboxRow],
-        after: i64,
-        later: &mut RelatedOutboxRows,
-    ) {
-        let weight_max = later.weight + LATER_WEIGHT_MAX;
-        for row in rows {
-            let is_last_job = self.job_batches.is_last_job(row.seq);
-            if is_last_job || !later.members_go_alone {
-                match self.find_predecessors(row.seq, after, later, weight_max) {
-                    Some(predecessors) => later.extend(predecessors),
-                    None if is_last_job => return,
-                    None => later.members_go_alone = true,
-                }
+            if has_met_last_job && !entry.is_cancel {
+                later.stops_at_last_job = true;
+                continue;
             }
-            later.extend([*row]);
-        }
-    }
-
-    /// The rows of job batches that row `seq` must not overtake, with the rows of their ids, and so on in turn.
-    /// `None` if they would bring `later` above `weight_max`.
-    fn find_predecessors(
-        &self,
-        seq: i64,
-        after: i64,
-        later: &RelatedOutboxRows,
-        weight_max: usize,
-    ) -> Option<Vec<LaterOutboxRow>> {
-        let mut found = BTreeMap::new();
-        let mut weight = later.weight;
-        let mut unvisited = VecDeque::from([seq]);
-
-        while let Some(seq) = unvisited.pop_front() {
-            for predecessor in self.job_batches.predecessors(after, seq) {
-                if later.seqs.contains(&predecessor.seq) || found.contains_key(&predecessor.seq) {
-                    continue;
-                }
-
-                for row in self.with_rows_of_its_id(predecessor, after) {
-                    if !later.seqs.contains(&row.seq) && found.insert(row.seq, row).is_none() {
-                        weight += usize::from(row.weight);
-                        unvisited.push_back(row.seq);
-                    }
-                }
-                if weight > weight_max {
-                    return None;
-                }
+            for (seq, weight) in pending.drain(..) {
+                later.insert(seq, weight);
             }
-        }
-        Some(found.into_values().collect())
-    }
-
-    fn with_rows_of_its_id(&self, row: LaterOutboxRow, after: i64) -> Vec<LaterOutboxRow> {
-        match row.id {
-            Some(id) => self.rows_of_id(id, after, row.seq),
-            None => vec![row],
         }
     }
 
@@ -417,13 +345,15 @@ impl OutboxBatchReader {
                 seq: i64::MIN,
             };
             while later.weight < LATER_WEIGHT_MAX
-                && let Some((&keyed, &row)) =
+                && let Some((&row, &entry)) =
                     self.by_key.range(position(0)..position(due_ms)).next()
             {
-                self.taken.extend(self.by_key.remove_entry(&keyed));
-                if row.seq > last_seq && !later.seqs.contains(&row.seq) {
-                    let rows = self.with_rows_of_its_id(row, last_seq);
-                    self.add_with_predecessors(&rows, last_seq, later);
+                self.taken.extend(self.by_key.remove_entry(&row));
+                if row.seq > last_seq
+                    && later.insert(row.seq, entry.weight)
+                    && let Some(id) = entry.id
+                {
+                    self.add_rows_of_id(id, last_seq, row.seq, later);
                 }
             }
         }
@@ -446,21 +376,58 @@ impl OutboxRowWithJobId {
 struct RelatedOutboxRows {
     seqs: BTreeSet<i64>,
     weight: usize,
-    /// Set once the predecessors of a member don't fit. Otherwise thousands of members would repeat the same search.
-    members_go_alone: bool,
+    /// Whether a needed row was left out, because a last job with its id comes first.
+    stops_at_last_job: bool,
 }
 
 impl RelatedOutboxRows {
-    fn extend(&mut self, rows: impl IntoIterator<Item = LaterOutboxRow>) {
-        for row in rows {
-            if self.seqs.insert(row.seq) {
-                self.weight += usize::from(row.weight);
-            }
+    /// Returns whether the row is new.
+    fn insert(&mut self, seq: i64, weight: u16) -> bool {
+        let is_new = self.seqs.insert(seq);
+        if is_new {
+            self.weight += usize::from(weight);
         }
+        is_new
     }
 }
 
-/// The job of an enqueue. Most rows lack the `word`, and need not be parsed.
+struct OutboxBatchRows {
+    rows: Vec<OutboxRow>,
+    has_more: bool,
+    /// Whether the first rows need a later member or last job of a job batch.
+    splits_job_batch: bool,
+}
+
+/// Returns the first waiting rows, and whether they fill a batch.
+async fn read_first_rows(
+    locked_table: &mut LockedOutboxTable,
+    rows_max: usize,
+) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
+    let mut rows = Vec::new();
+    let mut bytes = 0;
+    for mut row in locked_table.waiting_rows(rows_max).await? {
+        locked_table.read_full_job(&mut row, ROW_BYTES_MAX).await?;
+        bytes += row.job.len();
+        rows.push(row);
+        if bytes > FIRST_BYTES_MAX {
+            break;
+        }
+    }
+
+    let is_full = rows.len() == rows_max || bytes > FIRST_BYTES_MAX;
+    Ok((rows, is_full))
+}
+
+fn is_member(row: &OutboxRow) -> bool {
+    parse_job_that_mentions("batch", row).is_some_and(|job| job.batch().is_some())
+}
+
+fn is_last_job(row: &OutboxRow) -> bool {
+    let job = parse_job_that_mentions("after_batch", row);
+    job.is_some_and(|job| job.facts().after_batch().is_some())
+}
+
+/// Parses an enqueue only if its JSON contains `word`, because most rows don't, and parsing is slow.
 fn parse_job_that_mentions(word: &str, row: &OutboxRow) -> Option<NewJob> {
     if row.action != "enqueue" || !str::from_utf8(&row.job).ok()?.contains(word) {
         return None;

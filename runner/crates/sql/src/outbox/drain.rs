@@ -74,9 +74,19 @@ impl LockedOutboxTable {
 
     /// The first waiting rows. A row with a lower number may still be committed later.
     pub async fn waiting_rows(&mut self, limit: usize) -> Result<Vec<OutboxRow>, SqlDriverError> {
-        self.session
-            .select_rows(&in_state(OutboxRowState::Waiting, None), limit)
-            .await
+        let mut rows: Vec<OutboxRow> = Vec::new();
+        loop {
+            let last_seq = rows.last().map(|row| row.seq);
+            let condition = in_state(OutboxRowState::Waiting, last_seq);
+            let page_size = PAGE_SIZE.min(limit - rows.len());
+            let page = self.session.select_rows(&condition, page_size).await?;
+
+            let is_last_page = page.len() < page_size;
+            rows.extend(page);
+            if is_last_page || rows.len() == limit {
+                return Ok(rows);
+            }
+        }
     }
 
     /// A page of the rows after `seq`, in order: the sent cancels and reschedules, and the waiting rows after `waiting_seq`.

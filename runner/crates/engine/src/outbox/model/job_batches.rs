@@ -48,18 +48,14 @@ async fn results_of_first_batch(
 }
 
 #[tokio::test]
-async fn a_last_job_brings_its_members_and_their_cancels_along() {
-    // The second last job gets the id of the cancelled one only if a member is there before it.
+async fn a_last_job_does_not_overtake_its_members() {
+    // The second last job gets the id of the cancelled one only if the member is there before it.
     let (rows, expected): (Vec<_>, Vec<_>) = [
         (last_job(ENQUEUE), Some(Created)),
         (last_job(Cancel), Some(Cancelled)),
-        (plain("other", ENQUEUE), None),
         (member("a", ENQUEUE), Some(Created)),
-        (member("b", ENQUEUE), Some(Created)),
         (last_job(ENQUEUE), Some(Created)),
         (last_job(Reschedule), Some(Rescheduled)),
-        (member("c", ENQUEUE), None),
-        (member("b", Cancel), Some(Cancelled)),
     ]
     .into_iter()
     .unzip();
@@ -68,13 +64,12 @@ async fn a_last_job_brings_its_members_and_their_cancels_along() {
 }
 
 #[tokio::test]
-async fn a_member_brings_an_earlier_last_job_along() {
+async fn a_member_does_not_overtake_an_earlier_last_job() {
     // Behind the member, the last job would take over the id of the cancelled job.
     let (rows, expected): (Vec<_>, Vec<_>) = [
         (plain("report", ENQUEUE), Some(Created)),
         (plain("report", Cancel), Some(Cancelled)),
         (plain("a", ENQUEUE), Some(Created)),
-        (plain("other", ENQUEUE), None),
         (last_job(ENQUEUE), Some(Kept)),
         (member("a", ENQUEUE), Some(Kept)),
         (member("a", Cancel), Some(Cancelled)),
@@ -85,13 +80,27 @@ async fn a_member_brings_an_earlier_last_job_along() {
     assert_eq!(results_of_first_batch(rows, 3).await, expected);
 }
 
-#[tokio::test]
-async fn a_last_job_with_too_many_members_waits_for_its_turn() {
-    let mut rows = vec![last_job(ENQUEUE), last_job(Cancel)];
-    rows.extend((0..4_001).map(|number| member(&format!("member-{number}"), ENQUEUE)));
-    rows.extend([last_job(ENQUEUE), last_job(Reschedule)]);
+/// Two rows for a first last job, more members than any batch has first rows, and then `ending`.
+fn long_backlog(ending: [SimulatedOutboxRow; 2]) -> Vec<SimulatedOutboxRow> {
+    let mut rows = vec![last_job(ENQUEUE), last_job(Reschedule)];
+    rows.extend((0..4_000).map(|number| member(&format!("member-{number}"), ENQUEUE)));
+    rows.extend(ending);
+    rows
+}
 
-    let mut expected = vec![None; rows.len()];
-    expected[..2].copy_from_slice(&[Some(Created), Some(Cancelled)]);
-    assert_eq!(results_of_first_batch(rows, 1).await, expected);
+#[tokio::test]
+async fn a_distant_last_job_waits_for_its_turn() {
+    let rows = long_backlog([last_job(ENQUEUE), last_job(Reschedule)]);
+    let results = results_of_first_batch(rows, 1_000).await;
+
+    assert_eq!(results[..2], [Some(Created), Some(Rescheduled)]);
+    assert_eq!(results[3_999..], [Some(Created), None, None, None, None]);
+}
+
+#[tokio::test]
+async fn a_cancel_behind_a_distant_last_job_still_goes_with_the_first_enqueue() {
+    let rows = long_backlog([last_job(ENQUEUE), last_job(Cancel)]);
+    let results = results_of_first_batch(rows, 1_000).await;
+
+    assert_eq!(results[4_000..], [None, None, Some(Kept), Some(Cancelled)]);
 }

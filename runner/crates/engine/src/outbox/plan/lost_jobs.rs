@@ -198,7 +198,7 @@ impl JobMaybeRunBeforeDataLoss {
         // A wait for an earlier job overwrites the due time.
         let may_be_postponed =
             view.job.follows().next().is_some() && view.due_ms <= now_ms + POSTPONED_MS_MAX;
-        // So does a retry, and the failed attempt may have been the one that repeats a lost one.
+        // A retry overwrites it too. The job may have run before the loss, even though its attempt after the loss failed.
         let has_failed = view.error.is_some();
 
         let enqueued_ms = view.job.enqueued_ms;
