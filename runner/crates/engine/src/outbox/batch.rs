@@ -20,16 +20,25 @@ use super::request::ROW_BYTES_MAX;
 /// The first rows of a batch, and the bytes after which it takes no further one.
 const FIRST_ROWS_MAX: usize = 1_000;
 const FIRST_BYTES_MAX: usize = 8 << 20;
-/// The first rows of a batch that is read again to keep a job batch in order.
-const WIDE_FIRST_ROWS_MAX: usize = 4_000;
 /// A batch takes no further id once its later rows have this weight, nor more of one id. A row weighs 1, and 1 for each 4 KiB.
 const LATER_WEIGHT_MAX: usize = 4_000;
+/// The limits of a batch that is read again to keep a job batch in order. Its later rows grow with its first rows.
+const WIDE_LIMITS: OutboxBatchLimits = OutboxBatchLimits {
+    first_rows: 4 * FIRST_ROWS_MAX,
+    later_weight: 4 * LATER_WEIGHT_MAX,
+};
 const BYTES_PER_WEIGHT: usize = 4 << 10;
 /// The most rows in the index: about 40 MB, and as much again if all have ordering keys.
 const INDEXED_MAX: usize = 1_000_000;
 
 /// The hash of an id or of an ordering key.
 type JobIdOrOrderingKeyHash = u64;
+
+#[derive(Clone, Copy)]
+struct OutboxBatchLimits {
+    first_rows: usize,
+    later_weight: usize,
+}
 
 /// A row that names an id.
 #[derive(Clone, Copy)]
@@ -69,6 +78,8 @@ pub(super) struct OutboxBatchReader {
     by_key: BTreeMap<OutboxRowWithOrderingKey, OutboxRowWeightAndIdHash>,
     /// What the last batch has taken out of `by_key`. It goes back if that batch fails.
     taken: Vec<(OutboxRowWithOrderingKey, OutboxRowWeightAndIdHash)>,
+    /// The rows that add a member to any job batch.
+    member_seqs: BTreeSet<i64>,
     hasher: RandomState,
     /// The first row of the last batch.
     first_seq: i64,
@@ -88,6 +99,7 @@ impl OutboxBatchReader {
             by_id: BTreeMap::new(),
             by_key: BTreeMap::new(),
             taken: Vec::new(),
+            member_seqs: BTreeSet::new(),
             hasher: RandomState::new(),
             first_seq: 0,
             last_indexed_seq: 0,
@@ -99,23 +111,24 @@ impl OutboxBatchReader {
         &mut self,
         locked_table: &mut LockedOutboxTable,
     ) -> Result<(Vec<OutboxRow>, bool), SqlDriverError> {
-        let mut batch = self
-            .read_with_later_rows(locked_table, self.first_rows_max)
-            .await?;
+        let usual_limits = OutboxBatchLimits {
+            first_rows: self.first_rows_max,
+            later_weight: LATER_WEIGHT_MAX,
+        };
+
+        let mut batch = self.read_within(usual_limits, locked_table).await?;
         if batch.splits_job_batch {
-            batch = self
-                .read_with_later_rows(locked_table, WIDE_FIRST_ROWS_MAX)
-                .await?;
+            batch = self.read_within(WIDE_LIMITS, locked_table).await?;
         }
         Ok((batch.rows, batch.has_more))
     }
 
-    async fn read_with_later_rows(
+    async fn read_within(
         &mut self,
+        limits: OutboxBatchLimits,
         locked_table: &mut LockedOutboxTable,
-        first_rows_max: usize,
     ) -> Result<OutboxBatchRows, SqlDriverError> {
-        let (mut rows, is_full) = read_first_rows(locked_table, first_rows_max).await?;
+        let (mut rows, is_full) = read_first_rows(locked_table, limits.first_rows).await?;
         let named: Vec<OutboxRowWithJobId> = rows
             .iter()
             .filter_map(|row| self.parse_job_id(row))
@@ -147,7 +160,10 @@ impl OutboxBatchReader {
         self.begin_index_at(first_seq, &named, is_full);
         self.extend_index(locked_table, last_usual_row.seq).await?;
 
-        let mut later = RelatedOutboxRows::default();
+        let first_members = rows.iter().filter(|row| is_member(row));
+        self.member_seqs.extend(first_members.map(|row| row.seq));
+
+        let mut later = RelatedOutboxRows::new(limits.later_weight);
         let cutoff_seq = self.add_rows_of_ids(&named, &mut later);
         let last_kept_seq = cutoff_seq.map_or(last_seq, |seq| seq - 1);
         self.add_earlier_due(&keyed, last_kept_seq, now, &mut later);
@@ -191,6 +207,7 @@ impl OutboxBatchReader {
         if !is_backlog || first_seq < self.first_seq || named.iter().any(is_unknown) {
             self.by_id = named.iter().map(OutboxRowWithJobId::index_entry).collect();
             self.by_key.clear();
+            self.member_seqs.clear();
             self.last_indexed_seq = first_seq;
         }
         self.first_seq = first_seq;
@@ -227,14 +244,14 @@ impl OutboxBatchReader {
         locked_table: &mut LockedOutboxTable,
         last_read_seq: i64,
     ) -> Result<(), SqlDriverError> {
-        let is_full = |index: &Self| index.by_id.len().max(index.by_key.len()) >= INDEXED_MAX;
-        if is_full(self) {
+        if self.is_index_full() {
             self.by_id.retain(|(_, seq), _| *seq >= self.first_seq);
             self.by_key.retain(|row, _| row.seq >= self.first_seq);
+            self.member_seqs.retain(|seq| *seq >= self.first_seq);
         }
 
         let table_end = locked_table.last_seq().await?;
-        while self.last_indexed_seq < table_end && !is_full(self) {
+        while self.last_indexed_seq < table_end && !self.is_index_full() {
             let rows = locked_table
                 .rows_after(self.last_indexed_seq, last_read_seq)
                 .await?;
@@ -248,7 +265,16 @@ impl OutboxBatchReader {
         Ok(())
     }
 
+    fn is_index_full(&self) -> bool {
+        let lengths = [self.by_id.len(), self.by_key.len(), self.member_seqs.len()];
+        lengths.iter().any(|length| *length >= INDEXED_MAX)
+    }
+
     fn index_row(&mut self, row: &OutboxRow) {
+        if is_member(row) {
+            self.member_seqs.insert(row.seq);
+        }
+
         let named = self.parse_job_id(row);
         self.by_id
             .extend(named.as_ref().map(OutboxRowWithJobId::index_entry));
@@ -277,7 +303,7 @@ impl OutboxBatchReader {
                 continue;
             }
 
-            if later.weight >= LATER_WEIGHT_MAX {
+            if later.is_full() {
                 return Some(first.seq);
             }
             self.add_rows_of_id(first.id, first.seq, first.seq, later);
@@ -298,7 +324,8 @@ impl OutboxBatchReader {
     ) {
         let mut weight = 0;
         let mut pending = Vec::new();
-        let mut has_met_last_job = false;
+        let mut would_overtake_member = false;
+        let next_member_seq = self.member_seqs.range(after.saturating_add(1)..).next();
 
         let rows_after = (id, after.saturating_add(1))..=(id, i64::MAX);
         for (&(_, seq), entry) in self.by_id.range(rows_after) {
@@ -308,13 +335,15 @@ impl OutboxBatchReader {
             }
 
             pending.push((seq, entry.weight));
-            has_met_last_job |= entry.is_last_job;
+            let follows_member = next_member_seq.is_some_and(|member_seq| *member_seq < seq);
+            would_overtake_member |= entry.is_last_job && follows_member;
+
             let is_needed = entry.joins_earlier || seq <= needed;
             if !is_needed {
                 continue;
             }
 
-            if has_met_last_job && !entry.is_cancel {
+            if would_overtake_member && !entry.is_cancel {
                 later.stops_at_last_job = true;
                 continue;
             }
@@ -344,7 +373,7 @@ impl OutboxBatchReader {
                 due_ms,
                 seq: i64::MIN,
             };
-            while later.weight < LATER_WEIGHT_MAX
+            while !later.is_full()
                 && let Some((&row, &entry)) =
                     self.by_key.range(position(0)..position(due_ms)).next()
             {
@@ -372,15 +401,28 @@ impl OutboxRowWithJobId {
 }
 
 /// The numbers of the rows that go with the first rows of a batch.
-#[derive(Default)]
 struct RelatedOutboxRows {
     seqs: BTreeSet<i64>,
     weight: usize,
+    weight_max: usize,
     /// Whether a needed row was left out, because a last job with its id comes first.
     stops_at_last_job: bool,
 }
 
 impl RelatedOutboxRows {
+    fn new(weight_max: usize) -> Self {
+        Self {
+            seqs: BTreeSet::new(),
+            weight: 0,
+            weight_max,
+            stops_at_last_job: false,
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.weight >= self.weight_max
+    }
+
     /// Returns whether the row is new.
     fn insert(&mut self, seq: i64, weight: u16) -> bool {
         let is_new = self.seqs.insert(seq);

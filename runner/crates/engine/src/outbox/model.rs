@@ -65,6 +65,13 @@ async fn each_row_does_its_work_once_through_crashes_and_losses() {
     .await;
 }
 
+/// In this story, a crash undoes the refusal of a last job after a loss of data.
+#[tokio::test]
+async fn a_refused_row_that_is_tried_again_leaves_a_later_job_its_id() {
+    let mut stores = RestorableTestStore::embedded().await;
+    simulate_seed(&mut stores, &TestOutboxDatabase::embedded(), 3_010_187_012).await;
+}
+
 #[tokio::test]
 #[ignore = "it needs servers"]
 async fn each_row_works_once_on_redis_with_postgres() {
@@ -140,9 +147,10 @@ async fn drain_random_rows(
         .flat_map(|_| generator.transaction(&mut rng))
         .collect();
     for row in rows {
-        // Rows of the same millisecond tie in the order of a key, and only a batch has such rows.
-        tokio::time::sleep(Duration::from_millis(2)).await;
         simulation.commit(vec![row]);
+        // Rows of the same millisecond tie in the order of a key, and only a batch has such rows. And a row isn't due until
+        // the margin of the clocks has passed, so a faster drain would move a debounced job to the end of its key.
+        tokio::time::sleep(Duration::from_millis(6)).await;
         if mode == OutboxDrainMode::RowByRow {
             simulation.drain().await;
         }

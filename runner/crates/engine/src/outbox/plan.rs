@@ -191,6 +191,10 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
             is_from_elsewhere && is_later && view.state.is_finished()
         });
         let meets_workflow = holder.is_some_and(is_parked_workflow_with_id);
+        let is_taken_by_later_row = holder
+            .and_then(|view| view.job.facts().outbox_row())
+            .is_some_and(|creating_row| creating_row.is_at_or_after(request.row));
+        let rejects = job.on_conflict == OnConflict::Reject;
         let replaces = job.on_conflict == OnConflict::Replace;
         let id_rule = match request.send_state.first_result() {
             Some(OutboxRowResult::Created) if is_done_by_later_job => IdCollisionRule::Usual,
@@ -200,6 +204,8 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
             Some(OutboxRowResult::Replaced) => IdCollisionRule::Usual,
             Some(OutboxRowResult::Kept | OutboxRowResult::Rescheduled) => IdCollisionRule::Merge,
             Some(_) => return OutboxRowDecision::SUPERSEDED,
+            // A crash has undone the row's refusal, and it is tried again after later rows.
+            None if is_taken_by_later_row && rejects => IdCollisionRule::Usual,
             None => self.lost_jobs.rule_for_new_row(request, job),
         };
 

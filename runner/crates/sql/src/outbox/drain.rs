@@ -74,19 +74,19 @@ impl LockedOutboxTable {
 
     /// The first waiting rows. A row with a lower number may still be committed later.
     pub async fn waiting_rows(&mut self, limit: usize) -> Result<Vec<OutboxRow>, SqlDriverError> {
-        let mut rows: Vec<OutboxRow> = Vec::new();
-        loop {
-            let last_seq = rows.last().map(|row| row.seq);
-            let condition = in_state(OutboxRowState::Waiting, last_seq);
-            let page_size = PAGE_SIZE.min(limit - rows.len());
-            let page = self.session.select_rows(&condition, page_size).await?;
-
-            let is_last_page = page.len() < page_size;
-            rows.extend(page);
-            if is_last_page || rows.len() == limit {
-                return Ok(rows);
-            }
+        let condition = in_state(OutboxRowState::Waiting, None);
+        if limit <= PAGE_SIZE {
+            return self.session.select_rows(&condition, limit).await;
         }
+
+        // One statement chooses all rows. Pages could see the end of a transaction without its beginning.
+        let select = select_seqs(&condition, limit);
+        let seqs = self.session.read_integers(&select).await?;
+
+        let mut rows = self.rows_by_seq(&seqs).await?;
+        rows.retain(|row| row.is_waiting);
+        rows.sort_by_key(|row| row.seq);
+        Ok(rows)
     }
 
     /// A page of the rows after `seq`, in order: the sent cancels and reschedules, and the waiting rows after `waiting_seq`.

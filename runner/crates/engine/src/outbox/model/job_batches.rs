@@ -104,3 +104,13 @@ async fn a_cancel_behind_a_distant_last_job_still_goes_with_the_first_enqueue() 
 
     assert_eq!(results[4_000..], [None, None, Some(Kept), Some(Cancelled)]);
 }
+
+#[tokio::test]
+async fn a_distant_last_job_goes_ahead_if_it_overtakes_no_member() {
+    let mut rows = vec![last_job(ENQUEUE)];
+    rows.extend((0..4_000).map(|number| plain(&format!("other-{number}"), ENQUEUE)));
+    rows.extend([last_job(ENQUEUE), last_job(Reschedule)]);
+    let results = results_of_first_batch(rows, 1_000).await;
+
+    assert_eq!(results[4_000..], [None, Some(Kept), Some(Rescheduled)]);
+}
