@@ -166,6 +166,9 @@ impl OutboxBatchReader {
         let mut later = RelatedOutboxRows::new(limits.later_weight);
         let cutoff_seq = self.add_rows_of_ids(&named, &mut later);
         let last_kept_seq = cutoff_seq.map_or(last_seq, |seq| seq - 1);
+
+        // The keys have room of their own, because the ids may have filled the batch.
+        later.weight_max = later.weight + limits.later_weight;
         self.add_earlier_due(&keyed, last_kept_seq, now, &mut later);
 
         // Afterwards, `later` has only the rows that are still to be read.

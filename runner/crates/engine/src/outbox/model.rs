@@ -14,11 +14,16 @@ mod world;
 
 use std::time::Duration;
 
+use hourhand_core::outbox::OutboxRowResult;
 use hourhand_harness::random::SeededRng;
 use hourhand_harness::seeds::seeds_or;
 use hourhand_harness::servers::database::DatabaseKind;
+use serde_json::json;
 
-use self::rows::{RandomOutboxRowGenerator, SimulatedDeadlines, SimulatedOutboxRow};
+use self::judge::ReportedRowStatus;
+use self::rows::{
+    RandomOutboxRowGenerator, SimulatedDeadlines, SimulatedOutboxRow, SimulatedRowAction,
+};
 use self::site::{RestorableTestStore, TestOutboxDatabase};
 use self::world::OutboxSimulation;
 
@@ -212,4 +217,22 @@ async fn overdue_jobs_of_a_key_run_by_their_due_times_across_batches() {
             "HOURHAND_TEST_SEED={seed}"
         );
     }
+}
+
+#[tokio::test]
+async fn overdue_jobs_of_a_key_keep_their_order_if_other_ids_fill_the_batch() {
+    let mut stores = RestorableTestStore::embedded().await;
+    let table = TestOutboxDatabase::embedded();
+    let mut simulation = OutboxSimulation::begin(&mut stores, &table, SeededRng::new(1)).await;
+    simulation.works_between_calls = false;
+
+    let cancel = SimulatedOutboxRow::new("busy", SimulatedRowAction::Cancel, json!({}));
+    let mut rows = vec![SimulatedOutboxRow::overdue(0, 30)];
+    rows.extend(std::iter::repeat_n(cancel, 4_001));
+    rows.push(SimulatedOutboxRow::overdue(1, 10));
+    simulation.commit(rows);
+    simulation.send_first_rows(2).await;
+
+    let created = ReportedRowStatus::Sent(OutboxRowResult::Created);
+    assert_eq!(simulation.results().last(), Some(&Some(created)));
 }

@@ -204,7 +204,7 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
             Some(OutboxRowResult::Replaced) => IdCollisionRule::Usual,
             Some(OutboxRowResult::Kept | OutboxRowResult::Rescheduled) => IdCollisionRule::Merge,
             Some(_) => return OutboxRowDecision::SUPERSEDED,
-            // A crash has undone the row's refusal, and it is tried again after later rows.
+            // The row has committed late, or is tried again because a crash has undone its refusal.
             None if is_taken_by_later_row && rejects => IdCollisionRule::Usual,
             None => self.lost_jobs.rule_for_new_row(request, job),
         };
