@@ -167,6 +167,11 @@ impl OutboxBatchReader {
         let cutoff_seq = self.add_rows_of_ids(&named, &mut later);
         let last_kept_seq = cutoff_seq.map_or(last_seq, |seq| seq - 1);
 
+        // The first rows for which the batch has no room count as later rows.
+        for row in rows.iter().filter(|row| row.seq > last_kept_seq) {
+            self.index_row(row);
+        }
+
         // The keys have room of their own, because the ids may have filled the batch.
         later.weight_max = later.weight + limits.later_weight;
         self.add_earlier_due(&keyed, last_kept_seq, now, &mut later);

@@ -226,13 +226,19 @@ async fn overdue_jobs_of_a_key_keep_their_order_if_other_ids_fill_the_batch() {
     let mut simulation = OutboxSimulation::begin(&mut stores, &table, SeededRng::new(1)).await;
     simulation.works_between_calls = false;
 
+    // The cancels fill the batch. Two jobs are due before the first: the last of the first rows, and the last row.
     let cancel = SimulatedOutboxRow::new("busy", SimulatedRowAction::Cancel, json!({}));
-    let mut rows = vec![SimulatedOutboxRow::overdue(0, 30)];
-    rows.extend(std::iter::repeat_n(cancel, 4_001));
-    rows.push(SimulatedOutboxRow::overdue(1, 10));
+    let mut rows = vec![
+        SimulatedOutboxRow::overdue(0, 30),
+        cancel.clone(),
+        SimulatedOutboxRow::overdue(1, 10),
+    ];
+    rows.extend(std::iter::repeat_n(cancel, 4_000));
+    rows.push(SimulatedOutboxRow::overdue(2, 20));
     simulation.commit(rows);
-    simulation.send_first_rows(2).await;
+    simulation.send_first_rows(3).await;
 
-    let created = ReportedRowStatus::Sent(OutboxRowResult::Created);
-    assert_eq!(simulation.results().last(), Some(&Some(created)));
+    let results = simulation.results();
+    let created = Some(ReportedRowStatus::Sent(OutboxRowResult::Created));
+    assert_eq!([results[2], results[4_003]], [created, created]);
 }
