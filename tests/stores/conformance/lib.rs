@@ -196,6 +196,7 @@ macro_rules! conformance {
                 a_full_batch_of_offers_is_one_step;
             work::cancels:
                 a_cancel_of_a_running_job_ends_its_hand_over
+                a_cancel_reports_an_earlier_job_that_it_has_already_removed
                 a_cancelled_hand_over_of_another_kind_frees_its_key
                 only_the_cancel_of_a_lost_job_with_receipts_is_deferred
                 a_cancel_is_immediate_again_after_a_later_attempt

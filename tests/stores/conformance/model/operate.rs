@@ -1,5 +1,7 @@
 //! The model's operator commands: what each does to a job in each state.
 
+use std::collections::HashMap;
+
 use anyhow::{Result, ensure};
 use hourhand_core::job::{DueTime, JobState};
 use hourhand_core::names::Name;
@@ -39,15 +41,22 @@ impl StoreModel {
     }
 
     /// Cancelling by an id also cancels the open jobs of its kind that its holder follows.
+    /// `cancelled_earlier` has those of this call, which it may name too.
     pub(super) fn cancel(
         &mut self,
         key: &JobKey,
         retention: Retention,
         now: TimeWindow,
+        cancelled_earlier: &mut HashMap<JobKey, JobChangeOutcome>,
     ) -> JobChangeOutcome {
+        if let Some(outcome) = cancelled_earlier.get(key) {
+            return *outcome;
+        }
+
         for earlier in self.cancelled_along_with(key, now) {
             self.coverage.add(StoreRule::CancelReachesEarlierJob);
-            self.cancel_one(&earlier, retention, now);
+            let outcome = self.cancel_one(&earlier, retention, now);
+            cancelled_earlier.insert(earlier, outcome);
         }
         self.cancel_one(key, retention, now)
     }

@@ -327,9 +327,12 @@ impl StoreModel {
         use std::slice::from_ref;
 
         match op {
-            StoreOp::Cancel(jobs, retention) => self.change_each(jobs, outcomes, |model, key| {
-                model.cancel(key, *retention, now)
-            }),
+            StoreOp::Cancel(jobs, retention) => {
+                let mut cancelled_earlier = HashMap::new();
+                self.change_each(jobs, outcomes, |model, key| {
+                    model.cancel(key, *retention, now, &mut cancelled_earlier)
+                })
+            }
             StoreOp::Requeue(jobs) => {
                 self.change_each(jobs, outcomes, |model, key| model.requeue(key, now))
             }

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use hourhand_core::compat::outcome::{HISTORY_FIRST, HISTORY_LAST, Outcome};
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, OnConflict};
+use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict};
 use hourhand_store::maintain::copy::{
     CopyBaseline, CopyOptions, CopyPlan, MergeDecision, StoreInventory, merge,
 };
 use hourhand_store::operate::change::{CANCELLED_AT_HAND_OVER, CANCELLING};
 use hourhand_store::{
     ClaimedJob, EnqueueDisposition, JobChange, JobChangeOutcome, JobRestoreOutcome, ReclaimCounts,
-    Store,
+    Retention, Store,
 };
 
 use super::commit::{children, committing};
@@ -95,6 +95,25 @@ pub async fn a_cancel_of_a_running_job_ends_its_hand_over<B: Fixture>(fixture: B
         .await
         .expect("a retry");
     assert!(hand.claim_one(WRITING).await.job.is_hand_over());
+}
+
+pub async fn a_cancel_reports_an_earlier_job_that_it_has_already_removed<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = ManualRunner::new(store, "s");
+    let job = job_with_id(WRITING, "7").id_until(IdReservation::Started);
+    enqueue_one(store, &job).await;
+    let earlier = hand.claim_one(WRITING).await;
+    enqueue_one(store, &job).await;
+    hand.settle(&earlier, retry(SOON_MS)).await;
+
+    let earlier_id = format!("7~{}", earlier.lease.record);
+    let jobs = [job_ref(WRITING, "7"), job_ref(WRITING, &earlier_id)];
+    let no_record = Retention {
+        age_ms: Some(0),
+        ..KEEP
+    };
+    let outcomes = store.cancel(&jobs, no_record).await.expect("an answer");
+    assert_eq!(outcomes, [JobChangeOutcome::Done; 2]);
 }
 
 pub async fn a_cancelled_hand_over_of_another_kind_frees_its_key<B: Fixture>(fixture: B) {

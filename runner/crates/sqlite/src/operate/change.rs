@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
 use hourhand_core::job::{ConcurrencyKey, DELAY_MS_MAX, DueTime, JobState};
+use hourhand_store::checks::lasting_name;
 use hourhand_store::history::letter_of;
 use hourhand_store::operate::change::{CANCELLING, message_of};
 use hourhand_store::{
@@ -114,6 +115,8 @@ struct JobChanger<'a> {
     finisher: JobFinisher,
     remover: FinishedJobRemover,
     recalled_sessions: HashSet<String>,
+    /// The jobs that a cancel of their id has reached. The call may name them too, after retention has removed them.
+    cancelled_earlier_jobs: HashMap<JobRef, JobChangeOutcome>,
 }
 
 impl<'a> JobChanger<'a> {
@@ -125,6 +128,7 @@ impl<'a> JobChanger<'a> {
             finisher: JobFinisher::default(),
             remover: FinishedJobRemover::default(),
             recalled_sessions: HashSet::new(),
+            cancelled_earlier_jobs: HashMap::new(),
         }
     }
 
@@ -140,6 +144,8 @@ impl<'a> JobChanger<'a> {
         let mut outcomes = Vec::with_capacity(jobs.len());
         for job in jobs {
             let outcome = if let Some(outcome) = outcome_by_job.get(job) {
+                *outcome
+            } else if let Some(outcome) = self.cancelled_earlier_jobs.get(job) {
                 *outcome
             } else if let Some(record) = find_record(tx, job)?
                 && let Some(row) = JobRow::load(tx, record)?
@@ -221,7 +227,12 @@ impl<'a> JobChanger<'a> {
 
         for earlier in owner.earlier_jobs(tx)? {
             if earlier.job.kind == owner.job.kind {
-                self.cancel(&earlier.row, retention)?;
+                let outcome = self.cancel(&earlier.row, retention)?;
+                let job_ref = JobRef {
+                    id: lasting_name(&earlier.job.id, earlier.row.record),
+                    queue: earlier.job.queue,
+                };
+                self.cancelled_earlier_jobs.insert(job_ref, outcome);
             }
         }
         Ok(())
