@@ -62,7 +62,16 @@ impl World {
         before.read_kept_ids(&*self.places[to].store, ids).await;
         let completed = self.places[to].completed.clone();
         let last_copy = std::mem::take(&mut self.last_copy);
-        let merge = Merge::new(&source, &before, &completed, &last_copy, prefer);
+        let mut merge = Merge::new(&source, &before, &completed, &last_copy, prefer);
+
+        // A copy compares only the counts of a batch. So it misses the work of one store if the counts happen to agree.
+        let recounted_in_both =
+            &self.places[from].recounted_batches & &self.places[to].recounted_batches;
+        for batch in &recounted_in_both {
+            let key = (What::Batch, batch.clone());
+            merge.expected.things.insert(key, vec![]);
+        }
+
         let answer = self
             .carry_out(&self.places[from].url(), to, flags, &merge.expected)
             .await;
@@ -98,6 +107,10 @@ impl World {
                 .keys()
                 .for_each(|batch| self.ledger.stop_counting(Some(batch)));
         }
+        for batch in &recounted_in_both {
+            self.ledger.stop_counting(Some(batch));
+        }
+        self.places[from].recounted_batches.clear();
         self.ledger.check(&after, &mut self.hits);
         order::check_ids(&source, &before, &after);
         for id in merge.ids_to_remember() {

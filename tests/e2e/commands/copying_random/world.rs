@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use hourhand::queue::BatchState;
+use hourhand::queue::{BatchSnapshot, BatchState};
 
 use super::contents::{Contents, keys_of};
 use super::ledger::Ledger;
@@ -53,6 +53,10 @@ impl Drop for World {
             println!("{}", self.diary.join("\n"));
         }
     }
+}
+
+fn ended_counts(batch: &BatchSnapshot) -> [u64; 3] {
+    [batch.completed, batch.dead, batch.cancelled]
 }
 
 /// Plays the world of a seed. Returns the rules that have decided in it.
@@ -144,6 +148,12 @@ impl World {
                         self.ledger.note(serial, new.as_deref());
                     }
                 }
+            }
+        }
+        for (name, batch) in &after.batches {
+            let old_counts = before.batches.get(name).map_or([0; 3], ended_counts);
+            if ended_counts(batch) != old_counts {
+                place.recounted_batches.insert(name.clone());
             }
         }
         for batch in after
