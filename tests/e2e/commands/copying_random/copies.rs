@@ -65,9 +65,10 @@ impl World {
         let mut merge = Merge::new(&source, &before, &completed, &last_copy, prefer);
 
         // A copy compares only the counts of a batch. So it misses the work of one store if the counts happen to agree.
-        let recounted_in_both =
+        let mut maybe_miscounted =
             &self.places[from].recounted_batches & &self.places[to].recounted_batches;
-        for batch in &recounted_in_both {
+        maybe_miscounted.retain(|batch| !merge.counts_show_conflict(batch));
+        for batch in &maybe_miscounted {
             let key = (What::Batch, batch.clone());
             merge.expected.things.insert(key, vec![]);
         }
@@ -107,7 +108,7 @@ impl World {
                 .keys()
                 .for_each(|batch| self.ledger.stop_counting(Some(batch)));
         }
-        for batch in &recounted_in_both {
+        for batch in &maybe_miscounted {
             self.ledger.stop_counting(Some(batch));
         }
         self.places[from].recounted_batches.clear();

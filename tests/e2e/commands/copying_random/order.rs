@@ -65,7 +65,7 @@ pub fn check_merged_line(
             Some(_) => return None,
             // A job that comes back is not new: it may be older than those that stayed.
             None if copied_earlier.contains(&serial) => return None,
-            // Nor is a replacement: as in one store, it has the place of the job that it replaces.
+            // Nor is a replacement: as in one store, it inherits the place of the job that it replaces, which may have had another key.
             None if replaces_job(job, before, after) => return None,
             None => (true, source.jobs[&serial].position),
         };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use hourhand::queue::{BatchSnapshot, BatchState};
+use hourhand::queue::BatchState;
 
 use super::contents::{Contents, keys_of};
 use super::ledger::Ledger;
@@ -53,10 +53,6 @@ impl Drop for World {
             println!("{}", self.diary.join("\n"));
         }
     }
-}
-
-fn ended_counts(batch: &BatchSnapshot) -> [u64; 3] {
-    [batch.completed, batch.dead, batch.cancelled]
 }
 
 /// Plays the world of a seed. Returns the rules that have decided in it.
@@ -150,9 +146,8 @@ impl World {
                 }
             }
         }
-        for (name, batch) in &after.batches {
-            let old_counts = before.batches.get(name).map_or([0; 3], ended_counts);
-            if ended_counts(batch) != old_counts {
+        for name in after.batches.keys() {
+            if after.ended_counts(name) != before.ended_counts(name) {
                 place.recounted_batches.insert(name.clone());
             }
         }

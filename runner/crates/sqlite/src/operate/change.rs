@@ -115,7 +115,7 @@ struct JobChanger<'a> {
     finisher: JobFinisher,
     remover: FinishedJobRemover,
     recalled_sessions: HashSet<String>,
-    /// The jobs that a cancel of their id has reached. The call may name them too, after retention has removed them.
+    /// Outcomes of earlier jobs that were cancelled along with their id. Retention may remove such a job before the same call names it.
     cancelled_earlier_jobs: HashMap<JobRef, JobChangeOutcome>,
 }
 
