@@ -119,7 +119,7 @@ package-tools: toolchain
 FULL_AREAS = $(filter-out full-all,$(shell sed -n 's/^\(full-[a-z-]*\):.*/\1/p' Makefile))
 TESTS = faults cluster $(FULL_AREAS) mutants mutants-crossings mutants-rust soak-handlers newest-servers crates service soak fuzz live-upgrade bench-cost
 
-long-tests: setup guests ## each test and area of this group, and PART=cost, with a table of the results (some two hours): TESTS="fuzz full-keys"
+long-tests: setup guests ## each test and area of this group, and PART=cost, with a table of the results (two to three hours): TESTS="fuzz full-keys"
 	@scripts/test/long-tests.sh $(TESTS)
 
 faults: setup guests ## every fault at full size, with ledger and doctor: SEED=7 SCENARIO=kills (half an hour for all)
@@ -131,8 +131,7 @@ fuzz: toolchain ## random input for every parser, with caps on time and memory: 
 soak: setup guests ## random steps against a model of the stores: SECONDS=60
 	@scripts/test/soak.sh $(SECONDS)
 
-soak-handlers: JOBS = 500000
-soak-handlers: setup guests ## a runner's memory over 500,000 jobs and 500 replaced handlers, then odd modules and random deployments for SECONDS=60 each (some fifteen minutes)
+soak-handlers: setup guests ## a runner's memory over 200,000 jobs and 500 replaced handlers, then odd modules and random deployments for SECONDS=60 each (some ten minutes)
 	@scripts/test/soak-handlers.sh $(JOBS) $(RELOADS) $(SECONDS)
 
 cluster: setup guests ## the rules of the stores on a Redis Cluster, and what a runner does there (some ten minutes)

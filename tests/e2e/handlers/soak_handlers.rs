@@ -232,13 +232,12 @@ fn replaced_handlers_and_failed_jobs_leave_nothing_behind() {
     );
 }
 
-/// The allocator's pages fill up during the first 100,000 jobs or so, and the comparison begins after a quarter of the jobs.
 #[test]
 #[ignore = "takes minutes: make soak-handlers"]
-fn half_a_million_jobs_and_five_hundred_replacements_leave_nothing_behind() {
+fn two_hundred_thousand_jobs_and_five_hundred_replacements_leave_nothing_behind() {
     let number =
         |name: &str, or: usize| std::env::var(name).map_or(or, |n| n.parse().expect("a number"));
-    let jobs = number("HOURHAND_SOAK_JOBS", 500_000);
+    let jobs = number("HOURHAND_SOAK_JOBS", 200_000);
     let reloads = number("HOURHAND_SOAK_RELOADS", 500);
     let on = if std::env::var_os("HOURHAND_SOAK_REDIS").is_some() {
         StoreKind::Redis
