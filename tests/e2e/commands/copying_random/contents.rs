@@ -178,14 +178,6 @@ impl Contents {
         contents
     }
 
-    /// The completed, dead and cancelled jobs of a batch.
-    pub fn ended_counts(&self, batch: &str) -> [u64; 3] {
-        match self.batches.get(batch) {
-            Some(batch) => [batch.completed, batch.dead, batch.cancelled],
-            None => [0; 3],
-        }
-    }
-
     pub async fn read_kept_ids(&mut self, store: &dyn Store, ids: impl IntoIterator<Item = &str>) {
         self.kept_ids.clear();
         for id in ids {

@@ -62,17 +62,7 @@ impl World {
         before.read_kept_ids(&*self.places[to].store, ids).await;
         let completed = self.places[to].completed.clone();
         let last_copy = std::mem::take(&mut self.last_copy);
-        let mut merge = Merge::new(&source, &before, &completed, &last_copy, prefer);
-
-        // A copy compares only the counts of a batch. So it misses the work of one store if the counts happen to agree.
-        let mut maybe_miscounted =
-            &self.places[from].recounted_batches & &self.places[to].recounted_batches;
-        maybe_miscounted.retain(|batch| !merge.counts_show_conflict(batch));
-        for batch in &maybe_miscounted {
-            let key = (What::Batch, batch.clone());
-            merge.expected.things.insert(key, vec![]);
-        }
-
+        let merge = Merge::new(&source, &before, &completed, &last_copy, prefer);
         let answer = self
             .carry_out(&self.places[from].url(), to, flags, &merge.expected)
             .await;
@@ -108,10 +98,6 @@ impl World {
                 .keys()
                 .for_each(|batch| self.ledger.stop_counting(Some(batch)));
         }
-        for batch in &maybe_miscounted {
-            self.ledger.stop_counting(Some(batch));
-        }
-        self.places[from].recounted_batches.clear();
         self.ledger.check(&after, &mut self.hits);
         order::check_ids(&source, &before, &after);
         for id in merge.ids_to_remember() {

@@ -147,13 +147,6 @@ impl<'a> Merge<'a> {
             .collect()
     }
 
-    /// Whether the counts of a batch show that both stores have changed it in different ways.
-    pub fn counts_show_conflict(&self, batch: &str) -> bool {
-        let [source, target, last] =
-            [self.source, self.target, &self.last.source].map(|it| it.ended_counts(batch));
-        source != target && source != last && target != last
-    }
-
     /// Whether the target has changed a job with this ordering key since the last copy.
     pub fn has_own_jobs(&self, key: &str) -> bool {
         keys_of([&self.target.jobs, &self.last.source.jobs])

@@ -65,8 +65,6 @@ pub fn check_merged_line(
             Some(_) => return None,
             // A job that comes back is not new: it may be older than those that stayed.
             None if copied_earlier.contains(&serial) => return None,
-            // Nor is a replacement: as in one store, it inherits the place of the job that it replaces, which may have had another key.
-            None if replaces_job(job, before, after) => return None,
             None => (true, source.jobs[&serial].position),
         };
         Some((job.view.due_ms, is_new, position, serial))
@@ -76,13 +74,6 @@ pub fn check_merged_line(
         places.is_sorted(),
         "the jobs of {key} by due time, whether new, old position, serial: {places:?}"
     );
-}
-
-/// Whether `job` has the id of a job that waited before the copy, and is now gone.
-fn replaces_job(job: &Job, before: &Contents, after: &Contents) -> bool {
-    before.jobs.iter().any(|(serial, old)| {
-        old.waits() && old.reference() == job.reference() && !after.jobs.contains_key(serial)
-    })
 }
 
 /// Checks that a waiting job is still found by its id, unless another job had that id in its store.

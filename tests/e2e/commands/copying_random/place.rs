@@ -16,8 +16,6 @@ pub struct Place {
     pub contents: Contents,
     /// The jobs that have completed here, also those without a record.
     pub completed: BTreeSet<u64>,
-    /// The batches of which a job has ended or was retried here, since this store was last the source of a copy.
-    pub recounted_batches: BTreeSet<String>,
     test_store: TestStore,
 }
 
@@ -36,7 +34,6 @@ impl Place {
             store,
             contents: Contents::default(),
             completed: BTreeSet::new(),
-            recounted_batches: BTreeSet::new(),
             test_store,
         }
     }

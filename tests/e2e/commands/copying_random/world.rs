@@ -146,11 +146,6 @@ impl World {
                 }
             }
         }
-        for name in after.batches.keys() {
-            if after.ended_counts(name) != before.ended_counts(name) {
-                place.recounted_batches.insert(name.clone());
-            }
-        }
         for batch in after
             .batches
             .values()
