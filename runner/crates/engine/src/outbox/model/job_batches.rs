@@ -26,7 +26,7 @@ fn plain(id: &str, action: SimulatedRowAction) -> SimulatedOutboxRow {
     SimulatedOutboxRow::new(id, action, json!({}))
 }
 
-/// The results of the rows after a batch with so many first rows. Those that still wait have none.
+/// Sends one batch of `batch_rows` first rows, and returns each row's result. A row that still waits has `None`.
 async fn results_of_first_batch(
     rows: Vec<SimulatedOutboxRow>,
     batch_rows: usize,

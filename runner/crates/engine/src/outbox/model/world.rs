@@ -118,7 +118,7 @@ impl<'a> OutboxSimulation<'a> {
         self.log_step(format!("crashed after {calls} calls"));
     }
 
-    /// Sends one batch of at most so many first rows.
+    /// Sends one batch, with `batch_rows` as its limit on first rows.
     pub(super) async fn send_first_rows(&mut self, batch_rows: usize) {
         self.processor = new_processor(batch_rows);
         self.take_turn(u64::MAX).await;
