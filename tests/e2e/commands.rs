@@ -8,6 +8,7 @@ pub(crate) mod cli_input;
 pub(crate) mod cli_jobs;
 pub(crate) mod copying;
 pub(crate) mod copying_again;
+pub(crate) mod copying_batches;
 pub(crate) mod copying_random;
 pub(crate) mod copying_rehearsals;
 pub(crate) mod dead_groups;

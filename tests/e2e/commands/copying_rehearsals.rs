@@ -25,6 +25,7 @@ on_one_store! {
         a_key_is_free_once_a_copy_has_cancelled_the_job_that_held_it;
     Sqlite:
         the_runs_of_other_jobs_do_not_explain_a_deleted_one
+        a_retry_in_the_source_does_not_bring_back_a_job_that_ran_in_the_target
         a_debounce_keeps_its_latest_due_time
         a_job_that_was_deleted_in_the_source_frees_its_id_in_the_target
         a_schedule_can_change_in_the_source_while_the_target_runs_it;
@@ -120,6 +121,24 @@ fn jobs_that_were_purged_in_the_target_are_named_until_the_source_is_preferred(o
     }
     check(&try_copy(&a, &b, &["--prefer", "source"]), 0, "");
     assert_eq!(waiting(&b), waiting(&a));
+}
+
+fn a_retry_in_the_source_does_not_bring_back_a_job_that_ran_in_the_target(on: StoreKind) {
+    let stores = stores(on);
+    let [a, b] = stores
+        .each_ref()
+        .map(|store| Hourhand::new(&store.url(), &["nonce"]));
+    a.ok(&["enqueue", "nonce", "--id", "retried"]);
+    work_off(&a, &[]);
+    a.ok(&["enqueue", "nonce"]);
+    copy(&a, &b);
+
+    work_off(&b, &["--completed-age", "0"]);
+    a.ok(&["job", "retry", "retried"]);
+    check(&try_copy(&a, &b, &["--prefer", "source"]), 0, "");
+
+    let ids = Vec::from_iter(waiting(&b).iter().map(|job| job[0].clone()));
+    assert_eq!(ids, ["retried"]);
 }
 
 fn the_runs_of_other_jobs_do_not_explain_a_deleted_one(on: StoreKind) {

@@ -46,6 +46,10 @@ pub struct Job {
     pub change: u64,
     /// Its position in the list of all jobs.
     pub position: usize,
+    /// The number by which its store orders the jobs of one due time. A job that replaces it inherits the number.
+    pub place: u64,
+    /// Whether its batch waits for it.
+    pub is_member: bool,
     pub view: JobView,
 }
 
@@ -64,10 +68,7 @@ impl Job {
     }
 
     pub fn reference(&self) -> JobRef {
-        JobRef {
-            queue: self.view.job.queue.clone(),
-            id: self.view.job.id.clone(),
-        }
+        reference_to(&self.view)
     }
 
     pub fn payload(&self) -> &str {
@@ -206,10 +207,15 @@ impl Contents {
             }
         }
         (self.jobs, self.slot_jobs) = Default::default();
-        for (position, view) in views.into_iter().enumerate() {
+        let names = Vec::from_iter(views.iter().map(reference_to));
+        let all_exported = store.export_jobs(&names).await.expect("an export");
+        for (position, (view, exported)) in views.into_iter().zip(all_exported).enumerate() {
+            let exported = exported.expect("a listed job");
             let job = Job {
                 change: 0,
                 position,
+                place: exported.place,
+                is_member: exported.is_member,
                 view,
             };
             let meta = &job.view.job.meta;
@@ -361,6 +367,13 @@ impl Contents {
             lines.extend((self.things.get(&key) != thing).then(|| format!("{key:?}: {thing:?}")));
         }
         lines
+    }
+}
+
+fn reference_to(view: &JobView) -> JobRef {
+    JobRef {
+        queue: view.job.queue.clone(),
+        id: view.job.id.clone(),
     }
 }
 

@@ -110,7 +110,14 @@ impl World {
             self.hits.add(Rule::IdIsRemembered, What::Job);
         }
         for key in KEYS {
-            order::check_merged_line(key, &source, &before, &after, &self.copied_jobs);
+            order::check_merged_line(
+                key,
+                &source,
+                &before,
+                &after,
+                &self.copied_jobs,
+                &self.copied_places[from],
+            );
             let mut disputed = merge
                 .disputed
                 .iter()
@@ -123,6 +130,7 @@ impl World {
             }
         }
         self.copied_jobs.extend(source.jobs.keys());
+        self.copied_places[from].note(&source, &before, &after);
         self.last_copy = merge.done(&after);
         true
     }

@@ -182,7 +182,10 @@ impl<'a> Merge<'a> {
             [self.source, self.target, &self.last.source].map(|it| it.things.get(&key));
         let text = |thing: Option<&'a Thing>| thing.map(|thing| &thing.text);
         let step = |thing: Option<&Thing>| thing.map(|thing| thing.step);
-        let (rule, right) = match (text(source) != text(last), text(target) != text(last)) {
+        let in_source = text(source) != text(last) || self.has_retried_member(self.source, &key);
+        let in_target = text(target) != text(last) || self.has_retried_member(self.target, &key);
+
+        let (rule, right) = match (in_source, in_target) {
             (false, false) if step(source) > step(target) => {
                 (Some(Rule::FurtherInSource), vec![source])
             }
@@ -220,6 +223,16 @@ impl<'a> Merge<'a> {
             key,
             right.into_iter().map(Option::<&Thing>::cloned).collect(),
         );
+    }
+
+    /// A retry changes a batch, even if the end of another member restores its numbers.
+    fn has_retried_member(&self, contents: &Contents, (what, name): &(What, String)) -> bool {
+        let is_retried_member = |(serial, job): (&u64, &Job)| {
+            let earlier = self.last.source.jobs.get(serial);
+            let had_ended = earlier.is_some_and(|earlier| !earlier.waits());
+            had_ended && job.is_member && job.batch() == Some(name)
+        };
+        *what == What::Batch && contents.jobs.iter().any(is_retried_member)
     }
 
     /// A job in the source, in the target, and at the last copy. Only the target's counts if a copy has cancelled it.

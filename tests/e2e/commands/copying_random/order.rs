@@ -1,10 +1,40 @@
 //! The order of the jobs of a key, and the ids of waiting jobs, after a copy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hourhand::names::JobId;
 
 use super::contents::{Contents, Job};
+
+/// What the earlier copies in one direction have made of the places of their source.
+#[derive(Default)]
+pub struct CopiedPlaces {
+    /// For each place in the source, the last place in the target that doesn't come after it.
+    in_target: BTreeMap<u64, u64>,
+}
+
+impl CopiedPlaces {
+    /// Notes the places that a copy has met for the first time. They follow all that the target had.
+    pub fn note(&mut self, source: &Contents, before: &Contents, after: &Contents) {
+        let mut jobs = Vec::from_iter(&source.jobs);
+        jobs.retain(|(_, job)| !self.in_target.contains_key(&job.place));
+        jobs.sort_by_key(|(_, job)| job.place);
+
+        let mut last_place = before.jobs.values().map(|job| job.place).max().unwrap_or(0);
+        for (serial, job) in jobs {
+            if let Some(copied) = after.jobs.get(serial) {
+                last_place = last_place.max(copied.place);
+            }
+            self.in_target.insert(job.place, last_place);
+        }
+    }
+
+    /// Where an arriving job belongs in the target. It comes last, unless it has inherited a place that was copied before.
+    fn rank(&self, in_source: &Job) -> (u64, u64) {
+        let in_target = self.in_target.get(&in_source.place);
+        (in_target.copied().unwrap_or(u64::MAX), in_source.place)
+    }
+}
 
 /// The waiting jobs with an ordering key, in the order of their line.
 fn line<'a>(contents: &'a Contents, key: &str) -> Vec<(u64, &'a Job)> {
@@ -42,6 +72,7 @@ pub fn check_merged_line(
     before: &Contents,
     after: &Contents,
     copied_earlier: &BTreeSet<u64>,
+    copied_places: &CopiedPlaces,
 ) {
     for (serial, job) in line(after, key) {
         let by = job
@@ -60,19 +91,19 @@ pub fn check_merged_line(
         );
     }
     let places = line(after, key).into_iter().filter_map(|(serial, job)| {
-        let (is_new, position) = match before.jobs.get(&serial) {
-            Some(old) if old.is_like(job) => (false, old.position),
+        let rank = match before.jobs.get(&serial) {
+            Some(old) if old.is_like(job) => (old.place, 0),
             Some(_) => return None,
             // A job that comes back is not new: it may be older than those that stayed.
             None if copied_earlier.contains(&serial) => return None,
-            None => (true, source.jobs[&serial].position),
+            None => copied_places.rank(&source.jobs[&serial]),
         };
-        Some((job.view.due_ms, is_new, position, serial))
+        Some((job.view.due_ms, rank, serial))
     });
     let places: Vec<_> = places.collect();
     assert!(
         places.is_sorted(),
-        "the jobs of {key} by due time, whether new, old position, serial: {places:?}"
+        "the jobs of {key} by due time, place in the target, place in the source, serial: {places:?}"
     );
 }
 

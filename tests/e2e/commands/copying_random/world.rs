@@ -8,6 +8,7 @@ use hourhand::queue::BatchState;
 use super::contents::{Contents, keys_of};
 use super::ledger::Ledger;
 use super::model::LastCopy;
+use super::order::CopiedPlaces;
 use super::place::{Backup, Place};
 use super::rules::Hits;
 use hourhand_harness::hourhand::Hourhand;
@@ -38,6 +39,8 @@ pub struct World {
     pub last_copy: LastCopy,
     /// The serial numbers of the jobs that the source of any copy had.
     pub copied_jobs: BTreeSet<u64>,
+    /// By the side of the source.
+    pub copied_places: [CopiedPlaces; 2],
     /// The ordering keys whose jobs may have another order in each store.
     pub mixed_keys: BTreeSet<&'static str>,
     pub hits: Hits,
@@ -75,6 +78,7 @@ pub fn play(seed: u64) -> Hits {
             ledger: Ledger::default(),
             last_copy: LastCopy::default(),
             copied_jobs: BTreeSet::new(),
+            copied_places: Default::default(),
             mixed_keys: BTreeSet::new(),
             hits: Hits::default(),
             diary: vec![title],

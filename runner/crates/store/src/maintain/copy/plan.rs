@@ -1,6 +1,7 @@
 //! Plans a whole copy before its first write: [`merge`] for each item, then the rules that span
 //! several items. No IO.
 
+mod batches;
 mod ids;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -17,6 +18,8 @@ use crate::JobRef;
 
 /// The index of completed jobs in the totals of a queue.
 const COMPLETED_INDEX: usize = 1;
+
+const CHANGED_IN_BOTH: &str = "both stores have changed it";
 
 /// The conflict about an open batch under active runners. `--prefer` can't resolve it.
 const BATCH_IN_USE: &str =
@@ -70,6 +73,8 @@ pub struct CopyPlanStep {
     may_be_purged: bool,
     /// Whether the other store has an older job in this one's record.
     pub(super) is_replacement: bool,
+    /// Whether the other store has a newer job in this one's record.
+    is_replaced: bool,
     /// Whether it is a job that takes the place of another one with its id, or that other one.
     pub(super) replaces: bool,
     /// Whether the job comes as a dead letter, because it may have run since the backup was made.
@@ -223,6 +228,7 @@ impl CopyPlan {
         let id_holders = plan.id_holders_in_target();
         plan.report_deleted_jobs(&id_holders, completed_in_target);
         plan.assign_ids(&id_holders);
+        plan.align_batches_with_members(baseline);
 
         for step in plan.steps.values_mut() {
             if let Some(spared_job) = apply_exceptions(step, source.has_quarantine, options) {
@@ -417,6 +423,8 @@ fn mark_replacements(steps: &mut HashMap<u64, CopyPlanStep>, baseline: &CopyBase
             step.is_replacement =
                 step.source.as_ref().map(recency) >= other.target.as_ref().map(recency);
             other.is_replacement = !step.is_replacement;
+            step.is_replaced = other.is_replacement;
+            other.is_replaced = step.is_replacement;
         }
     }
 }
@@ -445,7 +453,7 @@ fn merge_item(step: &mut CopyPlanStep, base: Option<u64>, options: CopyOptions) 
     let reason = match base {
         None => "the stores differ, and the last copy doesn't show which has changed",
         Some(ABSENT) => "the stores have different versions of it",
-        Some(_) => "both stores have changed it",
+        Some(_) => CHANGED_IN_BOTH,
     };
     step.mark_conflict(reason, options);
 }

@@ -107,6 +107,11 @@ impl CopyPlan {
                 continue;
             };
 
+            // A job that the source has retried had completed before the last copy.
+            if step.takes && !step.is_conflict {
+                continue;
+            }
+
             let id_holder = || self.steps[holders.get(&job.name)?].target_item();
             let appears_completed = match step.target_item().or_else(id_holder) {
                 Some(CopyItem::Job(in_target)) => {

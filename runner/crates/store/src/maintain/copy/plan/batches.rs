@@ -1,0 +1,99 @@
+//! Decides about the counts of open batches.
+//!
+//! The counts alone don't show which store has changed a batch. Different members may have ended in
+//! each store, and one member may have died while another was retried.
+
+use std::collections::HashMap;
+
+use super::{CHANGED_IN_BOTH, CopyPlan, CopyPlanStep, content_digest};
+use crate::BatchState;
+use crate::maintain::copy::{CopyBaseline, CopyItem};
+
+/// The stores in which members of a batch have ended or were retried since the last copy.
+#[derive(Debug, Clone, Copy, Default)]
+struct MemberChanges {
+    in_source: bool,
+    in_target: bool,
+}
+
+impl CopyPlan {
+    /// Takes a batch's counts from the store that has changed its members. If both have, neither
+    /// store has the right counts, and that is a conflict.
+    pub(super) fn align_batches_with_members(&mut self, baseline: &CopyBaseline) {
+        if self.options.backup {
+            return;
+        }
+
+        let changes_by_batch = self.member_changes();
+        for step in self.steps.values_mut() {
+            let Some(members) = undisputed_open_batch(step).and_then(|it| changes_by_batch.get(it))
+            else {
+                continue;
+            };
+
+            let base = baseline.base_digest(step);
+            let has_new_counts = |digest| base.is_some_and(|base| base != digest);
+            let in_source = members.in_source || has_new_counts(step.source_digest());
+            let in_target =
+                members.in_target || has_new_counts(content_digest(step.target.as_ref()));
+
+            match (in_source, in_target) {
+                (true, true) => step.mark_conflict(CHANGED_IN_BOTH, self.options),
+                (true, false) => step.take_source(),
+                (false, true) => step.keep_target(),
+                (false, false) => {}
+            }
+        }
+    }
+
+    /// The batches in which the stores have counted different members, by name.
+    fn member_changes(&self) -> HashMap<String, MemberChanges> {
+        let mut changes_by_batch: HashMap<String, MemberChanges> = HashMap::new();
+        for step in self.steps.values() {
+            let Some(job) = step.source_job().or(step.target_job()) else {
+                continue;
+            };
+            let Some(batch) = &job.batch else {
+                continue;
+            };
+
+            let is_in_one_store = step.source.is_none() || step.target.is_none();
+            if has_ended_or_was_retried(step) {
+                let changes = changes_by_batch.entry(batch.clone()).or_default();
+                changes.in_source |= step.takes;
+                changes.in_target |= !step.takes;
+            } else if is_in_one_store && !step.was_in_target && !job.is_waiting() {
+                // It may be new, or its other record may have expired. So the counts must decide.
+                changes_by_batch.entry(batch.clone()).or_default();
+            }
+        }
+        changes_by_batch
+    }
+}
+
+/// The batch's name, if it is open in both stores and its counts are no conflict by themselves.
+fn undisputed_open_batch(step: &CopyPlanStep) -> Option<&str> {
+    let (CopyItem::Batch(in_source), CopyItem::Batch(in_target)) =
+        (&step.source.as_ref()?.thing, step.target_item()?)
+    else {
+        return None;
+    };
+
+    let is_open = in_source.state == BatchState::Open && in_target.state == BatchState::Open;
+    (is_open && !step.is_conflict).then_some(&in_source.name)
+}
+
+/// Whether the batch waits for this job in one store, and has counted its end in the other.
+fn has_ended_or_was_retried(step: &CopyPlanStep) -> bool {
+    // A job that is replaced leaves its batch without being counted.
+    if step.is_replaced || step.may_be_purged {
+        return false;
+    }
+
+    match (step.source_job(), step.target_job()) {
+        (Some(in_source), Some(in_target)) => in_source.is_member != in_target.is_member,
+        (Some(in_source), None) => in_source.is_member && !step.takes,
+        (None, Some(in_target)) => in_target.is_member && step.takes,
+        (None, None) => false,
+    }
+}

@@ -1,0 +1,106 @@
+//! `hourhand store copy` of a batch whose members have changed since the last copy.
+
+use serde_json::{Value, json};
+
+use super::copying_again::{copy, stores};
+use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::check;
+use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
+
+on_both_stores! {
+    different_members_that_end_in_each_store_are_a_conflict
+    a_retry_in_the_target_is_a_conflict_although_its_counts_are_as_before
+    a_retry_in_the_source_arrives_although_its_counts_are_as_before
+    the_same_member_may_end_in_both_stores
+    a_member_that_is_replaced_in_the_target_is_no_conflict
+}
+
+/// Two stores after a copy of a batch with the waiting members `a`, `b` and `c`, and a cancelled one, `ended`.
+struct CopiedBatch {
+    source: Hourhand,
+    target: Hourhand,
+    _stores: [TestStore; 2],
+}
+
+impl CopiedBatch {
+    fn start(on: StoreKind) -> Self {
+        let stores = stores(on);
+        let source = Hourhand::new(&stores[0].url(), &[]);
+        let target = Hourhand::new(&stores[1].url(), &[]);
+
+        source.enqueue_all(["a", "b", "c", "ended"].map(member));
+        source.ok(&["job", "cancel", "ended"]);
+        copy(&source, &target);
+
+        Self {
+            source,
+            target,
+            _stores: stores,
+        }
+    }
+
+    #[track_caller]
+    fn assert_conflict(&self) {
+        let (from, to) = (&self.source.store, &self.target.store);
+        let output = self
+            .source
+            .run(&["store", "copy", "--from", from, "--to", to]);
+
+        check(&output, 4, "batch import: both stores have changed it");
+    }
+
+    /// The number of all, open and cancelled members in the target after another copy.
+    #[track_caller]
+    fn counts_after_copy(&self) -> Value {
+        copy(&self.source, &self.target);
+
+        let batch = self.target.json(&["batch", "show", "import"]);
+        json!([batch["jobs"], batch["open"], batch["cancelled"]])
+    }
+}
+
+fn member(id: &str) -> Value {
+    json!({"kind": "row", "id": id, "batch": "import", "on_conflict": "replace"})
+}
+
+fn different_members_that_end_in_each_store_are_a_conflict(on: StoreKind) {
+    let batch = CopiedBatch::start(on);
+    batch.target.ok(&["job", "cancel", "a"]);
+    batch.source.ok(&["job", "cancel", "b"]);
+
+    batch.assert_conflict();
+}
+
+fn a_retry_in_the_target_is_a_conflict_although_its_counts_are_as_before(on: StoreKind) {
+    let batch = CopiedBatch::start(on);
+    batch.target.ok(&["job", "cancel", "a"]);
+    batch.target.ok(&["job", "retry", "ended"]);
+    batch.source.ok(&["job", "cancel", "a"]);
+
+    batch.assert_conflict();
+}
+
+fn a_retry_in_the_source_arrives_although_its_counts_are_as_before(on: StoreKind) {
+    let batch = CopiedBatch::start(on);
+    batch.source.ok(&["job", "cancel", "a"]);
+    batch.source.ok(&["job", "retry", "ended"]);
+    batch.target.enqueue_all([member("new")]);
+
+    assert_eq!(batch.counts_after_copy(), json!([5, 4, 1]));
+}
+
+fn the_same_member_may_end_in_both_stores(on: StoreKind) {
+    let batch = CopiedBatch::start(on);
+    batch.target.ok(&["job", "cancel", "a"]);
+    batch.source.ok(&["job", "cancel", "a"]);
+
+    assert_eq!(batch.counts_after_copy(), json!([4, 2, 2]));
+}
+
+fn a_member_that_is_replaced_in_the_target_is_no_conflict(on: StoreKind) {
+    let batch = CopiedBatch::start(on);
+    batch.target.enqueue_all([member("a")]);
+    batch.source.ok(&["job", "cancel", "b"]);
+
+    assert_eq!(batch.counts_after_copy(), json!([4, 2, 2]));
+}
