@@ -19,6 +19,7 @@ on_one_store! {
         jobs_that_use_the_ids_of_ended_jobs_wait_after_the_way_back
         a_replaced_job_comes_back_with_its_new_payload_and_due_time
         a_copied_job_still_follows_the_earlier_job_of_its_id
+        a_failed_attempt_arrives_although_the_target_has_passed_the_id_on
         decisions_after_a_rehearsal_reach_the_target
         a_job_from_a_backup_waits_in_both_stores_although_a_copy_has_cancelled_it
         a_last_job_with_its_numbers_does_not_wait_for_the_next_batch_of_that_name;
@@ -155,6 +156,35 @@ fn a_copied_job_still_follows_the_earlier_job_of_its_id(on: StoreKind) {
     copy(&a, &b);
     b.ok(&["job", "cancel", "x"]);
     assert_eq!(b.json(&["queue", "show", "logbook"])["cancelled"], 2);
+}
+
+fn a_failed_attempt_arrives_although_the_target_has_passed_the_id_on(on: StoreKind) {
+    let stores = stores(on);
+    let [a, b] = stores
+        .each_ref()
+        .map(|store| Hourhand::new(&store.url(), &["logbook"]));
+    // Without its directory, this handler fails.
+    a.manifest("logbook", "retry = { base = '1h', jitter = 0 }\n");
+    let event = ["enqueue", "logbook", "--id", "x", "--id-until", "started"];
+    let fail_an_attempt = || {
+        let mut runner = a.runner(&[]);
+        a.job_in("x", "scheduled");
+        assert!(runner.stop().success());
+    };
+    a.ok(&event);
+    fail_an_attempt();
+    a.ok(&["job", "reschedule", "x", "--delay", "0"]);
+    copy(&a, &b);
+
+    b.ok(&event);
+    fail_an_attempt();
+    copy(&a, &b);
+
+    let jobs = b.all_jobs(&[]);
+    let mut attempts = Vec::from_iter(jobs.iter().map(|job| job["attempt"].as_u64()));
+    attempts.sort();
+    assert_eq!(attempts, [Some(0), Some(2)]);
+    assert_eq!(b.job("x")["attempt"], 0);
 }
 
 /// Runs a schedule of the handler `nonce` until so many times have completed. Returns their ids, and their results, which are all different.

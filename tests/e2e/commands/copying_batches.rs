@@ -1,17 +1,23 @@
 //! `hourhand store copy` of a batch whose members have changed since the last copy.
 
+use std::process::Output;
+
 use serde_json::{Value, json};
 
 use super::copying_again::{copy, stores};
+use super::copying_rehearsals::try_copy;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::output::check;
+use hourhand_harness::output::{check, text};
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 
 on_both_stores! {
     different_members_that_end_in_each_store_are_a_conflict
+    new_members_that_end_in_each_store_are_a_conflict
     a_retry_in_the_target_is_a_conflict_although_its_counts_are_as_before
     a_retry_in_the_source_arrives_although_its_counts_are_as_before
     the_same_member_may_end_in_both_stores
+    the_same_member_may_end_in_both_stores_after_a_copy_has_cancelled_another
+    a_conflict_about_one_member_leaves_the_counts_of_the_others
     a_member_that_is_replaced_in_the_target_is_no_conflict
 }
 
@@ -39,13 +45,13 @@ impl CopiedBatch {
         }
     }
 
+    fn try_copy(&self, flags: &[&str]) -> Output {
+        try_copy(&self.source, &self.target, flags)
+    }
+
     #[track_caller]
     fn assert_conflict(&self) {
-        let (from, to) = (&self.source.store, &self.target.store);
-        let output = self
-            .source
-            .run(&["store", "copy", "--from", from, "--to", to]);
-
+        let output = self.try_copy(&[]);
         check(&output, 4, "batch import: both stores have changed it");
     }
 
@@ -67,6 +73,16 @@ fn different_members_that_end_in_each_store_are_a_conflict(on: StoreKind) {
     let batch = CopiedBatch::start(on);
     batch.target.ok(&["job", "cancel", "a"]);
     batch.source.ok(&["job", "cancel", "b"]);
+
+    batch.assert_conflict();
+}
+
+fn new_members_that_end_in_each_store_are_a_conflict(on: StoreKind) {
+    let batch = CopiedBatch::start(on);
+    for (here, id) in [(&batch.target, "x"), (&batch.source, "y")] {
+        here.enqueue_all([member(id)]);
+        here.ok(&["job", "cancel", id]);
+    }
 
     batch.assert_conflict();
 }
@@ -103,4 +119,29 @@ fn a_member_that_is_replaced_in_the_target_is_no_conflict(on: StoreKind) {
     batch.source.ok(&["job", "cancel", "b"]);
 
     assert_eq!(batch.counts_after_copy(), json!([4, 2, 2]));
+}
+
+fn the_same_member_may_end_in_both_stores_after_a_copy_has_cancelled_another(on: StoreKind) {
+    let batch = CopiedBatch::start(on);
+    batch.source.ok(&["job", "delete", "a"]);
+    assert_eq!(batch.counts_after_copy(), json!([4, 2, 2]));
+
+    batch.target.ok(&["job", "cancel", "b"]);
+    batch.source.ok(&["job", "cancel", "b"]);
+
+    assert_eq!(batch.counts_after_copy(), json!([4, 1, 3]));
+}
+
+fn a_conflict_about_one_member_leaves_the_counts_of_the_others(on: StoreKind) {
+    let batch = CopiedBatch::start(on);
+    batch.target.ok(&["job", "cancel", "a"]);
+    batch.target.ok(&["job", "cancel", "b"]);
+    batch
+        .source
+        .ok(&["job", "reschedule", "a", "--delay", "1h"]);
+
+    let output = batch.try_copy(&["--prefer", "source"]);
+
+    assert!(!text(&output.stderr).contains("batch import"), "{output:?}");
+    assert_eq!(batch.target.job("a")["state"], "scheduled");
 }

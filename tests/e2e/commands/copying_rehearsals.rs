@@ -31,7 +31,7 @@ on_one_store! {
         a_schedule_can_change_in_the_source_while_the_target_runs_it;
 }
 
-fn try_copy(from: &Hourhand, to: &Hourhand, flags: &[&str]) -> Output {
+pub(super) fn try_copy(from: &Hourhand, to: &Hourhand, flags: &[&str]) -> Output {
     from.run(
         &[
             &["store", "copy", "--from", &from.store, "--to", &to.store],

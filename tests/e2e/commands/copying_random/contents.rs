@@ -48,8 +48,7 @@ pub struct Job {
     pub position: usize,
     /// The number by which its store orders the jobs of one due time. A job that replaces it inherits the number.
     pub place: u64,
-    /// Whether its batch waits for it.
-    pub is_member: bool,
+    pub is_awaited_by_batch: bool,
     pub view: JobView,
 }
 
@@ -215,7 +214,7 @@ impl Contents {
                 change: 0,
                 position,
                 place: exported.place,
-                is_member: exported.is_member,
+                is_awaited_by_batch: exported.is_member,
                 view,
             };
             let meta = &job.view.job.meta;

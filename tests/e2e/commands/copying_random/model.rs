@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hourhand::job::JobState;
+use hourhand::queue::BatchState;
 
 use super::contents::{Contents, Job, Thing, What, keys_of};
 use super::expected::Expected;
@@ -182,10 +183,16 @@ impl<'a> Merge<'a> {
             [self.source, self.target, &self.last.source].map(|it| it.things.get(&key));
         let text = |thing: Option<&'a Thing>| thing.map(|thing| &thing.text);
         let step = |thing: Option<&Thing>| thing.map(|thing| thing.step);
-        let in_source = text(source) != text(last) || self.has_retried_member(self.source, &key);
-        let in_target = text(target) != text(last) || self.has_retried_member(self.target, &key);
+        let in_source = text(source) != text(last);
+        let in_target = text(target) != text(last);
+        let has_hidden_conflict = self.hides_conflict(&key, self.source, self.target)
+            || self.hides_conflict(&key, self.target, self.source);
 
         let (rule, right) = match (in_source, in_target) {
+            _ if has_hidden_conflict => (
+                Some(Rule::Conflict),
+                self.conflict_about(&key, source, target),
+            ),
             (false, false) if step(source) > step(target) => {
                 (Some(Rule::FurtherInSource), vec![source])
             }
@@ -206,17 +213,10 @@ impl<'a> Merge<'a> {
             (true, true) if text(source) == text(target) => {
                 (Some(Rule::SameInBoth), vec![source, target])
             }
-            (true, true) => {
-                self.note_conflict(Certainty::Yes, key.0, &key.1);
-                (
-                    Some(Rule::Conflict),
-                    vec![if self.prefer == Some(Prefer::Source) {
-                        source
-                    } else {
-                        target
-                    }],
-                )
-            }
+            (true, true) => (
+                Some(Rule::Conflict),
+                self.conflict_about(&key, source, target),
+            ),
         };
         self.expected.rules.extend(rule.map(|rule| (rule, key.0)));
         self.expected.things.insert(
@@ -225,14 +225,48 @@ impl<'a> Merge<'a> {
         );
     }
 
-    /// A retry changes a batch, even if the end of another member restores its numbers.
-    fn has_retried_member(&self, contents: &Contents, (what, name): &(What, String)) -> bool {
-        let is_retried_member = |(serial, job): (&u64, &Job)| {
-            let earlier = self.last.source.jobs.get(serial);
-            let had_ended = earlier.is_some_and(|earlier| !earlier.waits());
-            had_ended && job.is_member && job.batch() == Some(name)
+    /// Notes a certain conflict, and returns the right version of the thing.
+    fn conflict_about(
+        &mut self,
+        (what, name): &(What, String),
+        source: Option<&'a Thing>,
+        target: Option<&'a Thing>,
+    ) -> Vec<Option<&'a Thing>> {
+        self.note_conflict(Certainty::Yes, *what, name);
+        match self.prefer {
+            Some(Prefer::Source) => vec![source],
+            _ => vec![target],
+        }
+    }
+
+    /// Whether one store has retried a member of an open batch and has its old numbers again, while members have ended in the other.
+    fn hides_conflict(&self, key: &(What, String), one: &Contents, other: &Contents) -> bool {
+        let (what, name) = key;
+        let last = &self.last.source;
+        let ended_members = |contents: &Contents| {
+            let batch = contents.batches.get(name)?;
+            (batch.state == BatchState::Open).then_some([
+                batch.completed,
+                batch.dead,
+                batch.cancelled,
+            ])
         };
-        *what == What::Batch && contents.jobs.iter().any(is_retried_member)
+        let is_retried_member = |(serial, job): (&u64, &Job)| {
+            let had_ended = last
+                .jobs
+                .get(serial)
+                .is_some_and(|earlier| !earlier.waits());
+            had_ended && job.is_awaited_by_batch && job.batch() == Some(name)
+        };
+
+        let has_old_numbers =
+            ended_members(one).is_some() && one.things.get(key) == last.things.get(key);
+        let has_other_changed =
+            ended_members(other).is_some() && ended_members(other) != ended_members(last);
+        *what == What::Batch
+            && has_old_numbers
+            && has_other_changed
+            && one.jobs.iter().any(is_retried_member)
     }
 
     /// A job in the source, in the target, and at the last copy. Only the target's counts if a copy has cancelled it.

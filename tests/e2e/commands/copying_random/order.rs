@@ -6,7 +6,7 @@ use hourhand::names::JobId;
 
 use super::contents::{Contents, Job};
 
-/// What the earlier copies in one direction have made of the places of their source.
+/// Maps the source's places to the target's, as of the earlier copies in one direction.
 #[derive(Default)]
 pub struct CopiedPlaces {
     /// For each place in the source, the last place in the target that doesn't come after it.
@@ -65,7 +65,8 @@ pub fn check_same_line(key: &str, source: &Contents, after: &Contents) -> bool {
         .any(|pair| pair[0].1.view.due_ms == pair[1].1.view.due_ms)
 }
 
-/// Checks any key. Only a waiting job blocks others. Of the jobs with one due time, those that were there keep their order, and the new ones follow in theirs.
+/// Checks any key. Only a waiting job blocks others. Of the jobs with one due time, those that were there keep their order.
+/// The new ones follow in the source's order, except that a replacement has the place of the job that it has replaced.
 pub fn check_merged_line(
     key: &str,
     source: &Contents,

@@ -99,7 +99,7 @@ pub struct CopyJobSummary {
     /// The schedule that has enqueued the job.
     pub(super) schedule: Option<Name>,
     pub(super) batch: Option<String>,
-    pub(super) is_member: bool,
+    pub(super) is_awaited_by_batch: bool,
     pub(super) stage: CopyWriteStage,
     pub(super) last_event: Vec<u8>,
     /// The complete job, if the source can't be read again.
@@ -342,7 +342,7 @@ pub(super) fn summarize_job(exported: &ExportedJob, shard: usize) -> (u64, Versi
         taken_back: exported.taken_back,
         schedule,
         batch: job.batch().map(str::to_owned),
-        is_member: exported.is_member,
+        is_awaited_by_batch: exported.is_member,
         stage: CopyWriteStage::for_job(exported),
         last_event: exported.last_event(),
         full_job: None,

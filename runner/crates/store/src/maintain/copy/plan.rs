@@ -420,11 +420,16 @@ fn mark_replacements(steps: &mut HashMap<u64, CopyPlanStep>, baseline: &CopyBase
             && let Some(record) = baseline.record_in_target(job)
             && let Some(other) = only_in_target.remove(&record)
         {
-            step.is_replacement =
+            let is_source_newer =
                 step.source.as_ref().map(recency) >= other.target.as_ref().map(recency);
-            other.is_replacement = !step.is_replacement;
-            step.is_replaced = other.is_replacement;
-            other.is_replaced = step.is_replacement;
+            let (newer, older) = if is_source_newer {
+                (step, other)
+            } else {
+                (other, step)
+            };
+
+            newer.is_replacement = true;
+            older.is_replaced = true;
         }
     }
 }

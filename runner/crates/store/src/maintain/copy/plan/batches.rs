@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use super::{CHANGED_IN_BOTH, CopyPlan, CopyPlanStep, content_digest};
 use crate::BatchState;
-use crate::maintain::copy::{CopyBaseline, CopyItem};
+use crate::maintain::copy::{CopyBaseline, CopyItem, CopyJobSummary};
 
 /// The stores in which members of a batch have ended or were retried since the last copy.
 #[derive(Debug, Clone, Copy, Default)]
@@ -46,7 +46,8 @@ impl CopyPlan {
         }
     }
 
-    /// The batches in which the stores have counted different members, by name.
+    /// The batches whose stores may have counted different members, by name. An entry with neither
+    /// flag set means that the jobs don't show which store has changed the batch.
     fn member_changes(&self) -> HashMap<String, MemberChanges> {
         let mut changes_by_batch: HashMap<String, MemberChanges> = HashMap::new();
         for step in self.steps.values() {
@@ -57,13 +58,11 @@ impl CopyPlan {
                 continue;
             };
 
-            let is_in_one_store = step.source.is_none() || step.target.is_none();
             if has_ended_or_was_retried(step) {
                 let changes = changes_by_batch.entry(batch.clone()).or_default();
                 changes.in_source |= step.takes;
                 changes.in_target |= !step.takes;
-            } else if is_in_one_store && !step.was_in_target && !job.is_waiting() {
-                // It may be new, or its other record may have expired. So the counts must decide.
+            } else if may_have_ended_in_one_store(step, job) {
                 changes_by_batch.entry(batch.clone()).or_default();
             }
         }
@@ -83,17 +82,34 @@ fn undisputed_open_batch(step: &CopyPlanStep) -> Option<&str> {
     (is_open && !step.is_conflict).then_some(&in_source.name)
 }
 
-/// Whether the batch waits for this job in one store, and has counted its end in the other.
+/// Whether one store has ended or retried this job, so that its batch counts it differently.
 fn has_ended_or_was_retried(step: &CopyPlanStep) -> bool {
     // A job that is replaced leaves its batch without being counted.
-    if step.is_replaced || step.may_be_purged {
+    if step.is_replaced || step.replaces {
+        return false;
+    }
+
+    // Here `takes` doesn't show which store has changed the job.
+    if step.is_conflict || step.may_be_purged {
         return false;
     }
 
     match (step.source_job(), step.target_job()) {
-        (Some(in_source), Some(in_target)) => in_source.is_member != in_target.is_member,
-        (Some(in_source), None) => in_source.is_member && !step.takes,
-        (None, Some(in_target)) => in_target.is_member && step.takes,
+        (Some(in_source), Some(in_target)) => {
+            let final_state = |job: &CopyJobSummary| job.end.map(|end| end.state);
+            let gets_other_end = step.takes && final_state(in_source) != final_state(in_target);
+            gets_other_end || in_source.is_awaited_by_batch != in_target.is_awaited_by_batch
+        }
+        // The other store had this job and has removed it, so it has counted the job's end.
+        (Some(in_source), None) => in_source.is_awaited_by_batch && !step.takes,
+        (None, Some(in_target)) => in_target.is_awaited_by_batch && step.takes,
         (None, None) => false,
     }
+}
+
+/// Whether only one store has this finished job. It is new, or has expired in the other store.
+fn may_have_ended_in_one_store(step: &CopyPlanStep, job: &CopyJobSummary) -> bool {
+    let is_in_one_store = step.source.is_none() || step.target.is_none();
+    // A job that a copy has cancelled counts as absent, so it doesn't differ.
+    is_in_one_store && step.contents_differ() && !step.was_in_target && !job.is_waiting()
 }

@@ -107,7 +107,8 @@ impl CopyPlan {
                 continue;
             };
 
-            // A job that the source has retried had completed before the last copy.
+            // Only the source has changed this job, for example by a retry. If the target shows it
+            // as completed, that was before the last copy.
             if step.takes && !step.is_conflict {
                 continue;
             }
@@ -217,6 +218,10 @@ fn resolve_id_collision(
     if is_id_taken && final_state.is_some() {
         // A finished job needs no id. If the target remembers the id, it has had the job already.
         step.takes = holder.has_record() || step.target.is_some();
+        return;
+    }
+    if is_id_taken && !step.contents_differ() {
+        // The job has only failed further attempts, and the target has already passed its id on.
         return;
     }
     if is_id_taken && holder.final_state != Some(JobState::Cancelled) {
