@@ -183,16 +183,15 @@ impl<'a> Merge<'a> {
             [self.source, self.target, &self.last.source].map(|it| it.things.get(&key));
         let text = |thing: Option<&'a Thing>| thing.map(|thing| &thing.text);
         let step = |thing: Option<&Thing>| thing.map(|thing| thing.step);
-        let in_source = text(source) != text(last);
-        let in_target = text(target) != text(last);
         let has_hidden_conflict = self.hides_conflict(&key, self.source, self.target)
             || self.hides_conflict(&key, self.target, self.source);
 
-        let (rule, right) = match (in_source, in_target) {
-            _ if has_hidden_conflict => (
-                Some(Rule::Conflict),
-                self.conflict_about(&key, source, target),
-            ),
+        let (rule, right) = match (text(source) != text(last), text(target) != text(last)) {
+            _ if has_hidden_conflict => {
+                self.note_conflict(Certainty::Yes, key.0, &key.1);
+                // With `--prefer`, the members that arrive add to the numbers of the store that wins.
+                (Some(Rule::Conflict), vec![])
+            }
             (false, false) if step(source) > step(target) => {
                 (Some(Rule::FurtherInSource), vec![source])
             }
@@ -213,30 +212,23 @@ impl<'a> Merge<'a> {
             (true, true) if text(source) == text(target) => {
                 (Some(Rule::SameInBoth), vec![source, target])
             }
-            (true, true) => (
-                Some(Rule::Conflict),
-                self.conflict_about(&key, source, target),
-            ),
+            (true, true) => {
+                self.note_conflict(Certainty::Yes, key.0, &key.1);
+                (
+                    Some(Rule::Conflict),
+                    vec![if self.prefer == Some(Prefer::Source) {
+                        source
+                    } else {
+                        target
+                    }],
+                )
+            }
         };
         self.expected.rules.extend(rule.map(|rule| (rule, key.0)));
         self.expected.things.insert(
             key,
             right.into_iter().map(Option::<&Thing>::cloned).collect(),
         );
-    }
-
-    /// Notes a certain conflict, and returns the right version of the thing.
-    fn conflict_about(
-        &mut self,
-        (what, name): &(What, String),
-        source: Option<&'a Thing>,
-        target: Option<&'a Thing>,
-    ) -> Vec<Option<&'a Thing>> {
-        self.note_conflict(Certainty::Yes, *what, name);
-        match self.prefer {
-            Some(Prefer::Source) => vec![source],
-            _ => vec![target],
-        }
     }
 
     /// Whether one store has retried a member of an open batch and has its old numbers again, while members have ended in the other.
