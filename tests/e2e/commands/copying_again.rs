@@ -20,6 +20,7 @@ on_one_store! {
         a_replaced_job_comes_back_with_its_new_payload_and_due_time
         a_copied_job_still_follows_the_earlier_job_of_its_id
         a_failed_attempt_arrives_although_the_target_has_passed_the_id_on
+        more_failed_attempts_win_over_a_later_one
         decisions_after_a_rehearsal_reach_the_target
         a_job_from_a_backup_waits_in_both_stores_although_a_copy_has_cancelled_it
         a_last_job_with_its_numbers_does_not_wait_for_the_next_batch_of_that_name;
@@ -166,18 +167,13 @@ fn a_failed_attempt_arrives_although_the_target_has_passed_the_id_on(on: StoreKi
     // Without its directory, this handler fails.
     a.manifest("logbook", "retry = { base = '1h', jitter = 0 }\n");
     let event = ["enqueue", "logbook", "--id", "x", "--id-until", "started"];
-    let fail_an_attempt = || {
-        let mut runner = a.runner(&[]);
-        a.job_in("x", "scheduled");
-        assert!(runner.stop().success());
-    };
     a.ok(&event);
-    fail_an_attempt();
+    run_until_retry(&a, 1);
     a.ok(&["job", "reschedule", "x", "--delay", "0"]);
     copy(&a, &b);
 
     b.ok(&event);
-    fail_an_attempt();
+    run_until_retry(&a, 2);
     copy(&a, &b);
 
     let jobs = b.all_jobs(&[]);
@@ -185,6 +181,34 @@ fn a_failed_attempt_arrives_although_the_target_has_passed_the_id_on(on: StoreKi
     attempts.sort();
     assert_eq!(attempts, [Some(0), Some(2)]);
     assert_eq!(b.job("x")["attempt"], 0);
+}
+
+fn more_failed_attempts_win_over_a_later_one(on: StoreKind) {
+    let stores = stores(on);
+    let [a, b] = stores
+        .each_ref()
+        .map(|store| Hourhand::new(&store.url(), &["logbook"]));
+    // Without its directory, this handler fails.
+    a.manifest("logbook", "retry = { base = '100ms', attempts = 20 }\n");
+    b.manifest("logbook", "retry = { base = '1h', jitter = 0 }\n");
+    a.ok(&["enqueue", "logbook", "--id", "x"]);
+    copy(&a, &b);
+
+    run_until_retry(&a, 2);
+    run_until_retry(&b, 1);
+    copy(&a, &b);
+
+    assert_eq!(b.job("x")["attempt"], a.job("x")["attempt"]);
+}
+
+/// Runs the job `x` until it waits for a retry after this attempt or a later one.
+fn run_until_retry(here: &Hourhand, attempt: u64) {
+    let mut runner = here.runner(&[]);
+    eventually("the job waits for its retry", || {
+        let job = here.job("x");
+        (job["state"] == "scheduled" && job["attempt"].as_u64() >= Some(attempt)).then_some(())
+    });
+    assert!(runner.stop().success());
 }
 
 /// Runs a schedule of the handler `nonce` until so many times have completed. Returns their ids, and their results, which are all different.

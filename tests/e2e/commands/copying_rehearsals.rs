@@ -24,6 +24,7 @@ on_one_store! {
         a_job_that_ran_in_the_source_is_cancelled_beside_a_runner_and_keeps_its_id
         a_key_is_free_once_a_copy_has_cancelled_the_job_that_held_it;
     Sqlite:
+        a_dead_letter_arrives_although_the_target_remembers_another_job_with_its_id
         the_runs_of_other_jobs_do_not_explain_a_deleted_one
         a_retry_in_the_source_does_not_bring_back_a_job_that_ran_in_the_target
         a_debounce_keeps_its_latest_due_time
@@ -121,6 +122,23 @@ fn jobs_that_were_purged_in_the_target_are_named_until_the_source_is_preferred(o
     }
     check(&try_copy(&a, &b, &["--prefer", "source"]), 0, "");
     assert_eq!(waiting(&b), waiting(&a));
+}
+
+fn a_dead_letter_arrives_although_the_target_remembers_another_job_with_its_id(on: StoreKind) {
+    let stores = stores(on);
+    let [a, b] = stores
+        .each_ref()
+        .map(|store| Hourhand::new(&store.url(), &["command"]));
+    a.ok(&["enqueue", "command", "do exit 65", "--id", "x"]);
+    work_off(&a, &[]);
+    b.ok(&["enqueue", "command", "--id", "x"]);
+    work_off(&b, &["--completed-age", "0"]);
+
+    copy(&a, &b);
+
+    let dead_letters = b.all_jobs(&["--state", "dead"]);
+    let payloads = Vec::from_iter(dead_letters.iter().map(|job| job["payload"].clone()));
+    assert_eq!(payloads, ["do exit 65"]);
 }
 
 fn a_retry_in_the_source_does_not_bring_back_a_job_that_ran_in_the_target(on: StoreKind) {

@@ -381,22 +381,30 @@ fn job_version(
         None => "w",
     };
 
-    // A completion outranks any other end, and then the later event wins. The lowest bit shows that
-    // a last job's batch has ended, which leaves no event.
-    let is_completed = state == letter_of(JobState::Completed);
-    let progress =
-        (u64::from(is_completed) << 63) | (history.latest_us << 1) | u64::from(exported.is_freed);
-
     CopyItemVersion {
         decided: digest(&[
             &enqueue_digest.to_be_bytes(),
             history.last_change,
             state.as_bytes(),
         ]),
-        progress,
+        progress: job_progress(exported, history),
         is_over: exported.end.is_some(),
         history: [&[enqueue_digest], history.event_digests.as_slice()].concat(),
     }
+}
+
+/// How far a job has got. A completion outranks any other end, and a waiting job is further with
+/// more attempts. Then the later event wins. The lowest bit shows that a last job's batch has ended,
+/// which leaves no event.
+fn job_progress(exported: &ExportedJob, history: &JobHistorySummary<'_>) -> u64 {
+    const RANK_BITS: u32 = 11;
+    const RANK_MAX: u64 = (1 << RANK_BITS) - 1;
+
+    let rank = match exported.end {
+        Some(end) => u64::from(end.state == JobState::Completed),
+        None => u64::from(exported.attempt).min(RANK_MAX),
+    };
+    (rank << (u64::BITS - RANK_BITS)) | (history.latest_us << 1) | u64::from(exported.is_freed)
 }
 
 /// The parts of a job's history that a copy compares.

@@ -216,8 +216,11 @@ fn resolve_id_collision(
 
     let is_id_taken = !holder_yields && (holder_waits || (holder_is_newer && holder.is_reserved));
     if is_id_taken && final_state.is_some() {
-        // A finished job needs no id. If the target remembers the id, it has had the job already.
-        step.takes = holder.has_record() || step.target.is_some();
+        // A finished job needs no id. If the target only remembers the id, it has had the job
+        // already, unless no copy between these stores has seen the job. Each store enqueues a
+        // schedule's jobs itself.
+        let is_new = !step.was_in_target && job.schedule.is_none();
+        step.takes = is_new || holder.has_record() || step.target.is_some();
         return;
     }
     if is_id_taken && !step.contents_differ() {
