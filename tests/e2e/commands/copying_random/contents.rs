@@ -40,6 +40,18 @@ pub struct Thing {
     pub step: usize,
 }
 
+impl Thing {
+    pub fn of_batch(batch: &BatchSnapshot) -> Self {
+        let numbers = [batch.open, batch.completed, batch.dead, batch.cancelled];
+        let text = format!(
+            "{} {numbers:?}, last jobs: {}",
+            batch.state.as_str(),
+            batch.last_jobs.len()
+        );
+        Self { text, step: 0 }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq)]
 pub struct Job {
     /// The number of the step that has changed it last. 0 if a copy has cancelled it.
@@ -255,14 +267,8 @@ impl Contents {
             .collect();
         self.things.retain(|(what, _), _| *what != What::Batch);
         for batch in self.batches.values() {
-            let numbers = [batch.open, batch.completed, batch.dead, batch.cancelled];
-            let text = format!(
-                "{} {numbers:?}, last jobs: {}",
-                batch.state.as_str(),
-                batch.last_jobs.len()
-            );
             self.things
-                .insert((What::Batch, batch.name.clone()), Thing { text, step: 0 });
+                .insert((What::Batch, batch.name.clone()), Thing::of_batch(batch));
         }
         // A last job that waits for its batch, or has never run, may carry earlier numbers. Those are replaced when it starts.
         let unfreed: Vec<&JobRef> = self

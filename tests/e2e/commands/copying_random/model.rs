@@ -327,6 +327,7 @@ impl<'a> Merge<'a> {
                 .entry(serial)
                 .or_default()
                 .extend(either());
+            self.allow_batch_without(source, target);
         }
         // The manual doesn't say whether a last job changes when it gets its numbers.
         if let (Some(source), Some(target)) = (source, target)
@@ -339,6 +340,22 @@ impl<'a> Merge<'a> {
         self.dispute(serial, conflict);
         if let Some(job) = source.filter(|job| job.waits() && !in_source && target.is_none()) {
             self.decide_missing(serial, job);
+        }
+    }
+
+    /// If a member that waits in the source may stay ended in the target, its batch may have one open member fewer.
+    fn allow_batch_without(&mut self, source: Option<&Job>, target: Option<&Job>) {
+        let member = source.filter(|job| job.is_awaited_by_batch && !waits(target));
+        let Some(name) = member.and_then(Job::batch) else {
+            return;
+        };
+        let mut batch = self.source.batches[name].clone();
+        let key = (What::Batch, name.to_owned());
+        let right = self.expected.things.entry(key).or_default();
+
+        if right.contains(&Some(Thing::of_batch(&batch))) {
+            batch.open -= 1;
+            right.push(Some(Thing::of_batch(&batch)));
         }
     }
 
