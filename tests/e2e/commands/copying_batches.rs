@@ -15,6 +15,7 @@ on_both_stores! {
     new_members_that_end_in_each_store_are_a_conflict
     a_retry_in_the_target_is_a_conflict_although_its_counts_are_as_before
     a_retry_in_the_source_arrives_although_its_counts_are_as_before
+    a_new_batch_keeps_its_counts_although_the_given_up_one_had_the_same
     the_same_member_may_end_in_both_stores
     the_same_member_may_end_in_both_stores_after_a_copy_has_cancelled_another
     a_conflict_about_one_member_leaves_the_counts_of_the_others
@@ -144,4 +145,25 @@ fn a_conflict_about_one_member_leaves_the_counts_of_the_others(on: StoreKind) {
 
     assert!(!text(&output.stderr).contains("batch import"), "{output:?}");
     assert_eq!(batch.target.job("a")["state"], "scheduled");
+}
+
+fn a_new_batch_keeps_its_counts_although_the_given_up_one_had_the_same(on: StoreKind) {
+    let stores = stores(on);
+    let source = Hourhand::new(&stores[0].url(), &[]);
+    let target = Hourhand::new(&stores[1].url(), &[]);
+
+    source.enqueue_all(["a", "b"].map(member));
+    source.ok(&["job", "cancel", "a"]);
+
+    target.enqueue_all([
+        member("old"),
+        json!({"kind": "row", "id": "last", "after_batch": "import"}),
+    ]);
+    target.ok(&["job", "cancel", "last"]);
+    target.ok(&["job", "cancel", "old"]);
+
+    copy(&source, &target);
+
+    let batch = target.json(&["batch", "show", "import"]);
+    assert_eq!([&batch["open"], &batch["cancelled"]], [1, 1]);
 }

@@ -34,7 +34,7 @@ const REASON_STEP: &str = "step";
 /// Room for the event of a plain completion, so that it takes one allocation.
 const EVENT_BYTES_USUAL: usize = 128;
 /// The most events in a history: the first and the last ones.
-const EVENTS_KEPT: usize = HISTORY_FIRST + HISTORY_LAST;
+pub(crate) const EVENTS_KEPT: usize = HISTORY_FIRST + HISTORY_LAST;
 
 /// An attempt (`Run`), which shows as a start and an end, or another event.
 #[derive(Debug, Clone, PartialEq, Eq)]

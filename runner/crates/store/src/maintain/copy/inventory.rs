@@ -15,7 +15,7 @@ use super::{
     ExportedHandlerStateEntry, ExportedItem, ExportedJob, ExportedJobIdReservation, ExportedQueue,
     JobEnd,
 };
-use crate::history::{StoredHistoryEvent, letter_of, read_event};
+use crate::history::{EVENTS_KEPT, StoredHistoryEvent, letter_of, read_event};
 use crate::records::own::InternalStateBucket;
 use crate::{
     BATCH_MAX, BatchQuery, BatchSnapshot, BatchState, BatchStore, JobRef, MaintenanceStore,
@@ -402,6 +402,8 @@ fn job_progress(exported: &ExportedJob, history: &JobHistorySummary<'_>) -> u64 
 
     let rank = match exported.end {
         Some(end) => u64::from(end.state == JobState::Completed),
+        // A full history may have lost a requeue, after which the attempts count from 1 again.
+        None if exported.events as usize >= EVENTS_KEPT => RANK_MAX,
         None => u64::from(exported.attempt).min(RANK_MAX),
     };
     (rank << (u64::BITS - RANK_BITS)) | (history.latest_us << 1) | u64::from(exported.is_freed)

@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 
 use super::{CHANGED_IN_BOTH, CopyPlan, CopyPlanStep, content_digest};
-use crate::BatchState;
 use crate::maintain::copy::{CopyBaseline, CopyItem, CopyJobSummary};
+use crate::{BatchSnapshot, BatchState};
 
 /// The stores in which members of a batch have ended or were retried since the last copy.
 #[derive(Debug, Clone, Copy, Default)]
@@ -26,6 +26,11 @@ impl CopyPlan {
 
         let changes_by_batch = self.member_changes();
         for step in self.steps.values_mut() {
+            if has_begun_again_with_same_counts(step) {
+                step.take_source();
+                continue;
+            }
+
             let Some(members) = undisputed_open_batch(step).and_then(|it| changes_by_batch.get(it))
             else {
                 continue;
@@ -70,13 +75,29 @@ impl CopyPlan {
     }
 }
 
+/// The step's batch in the source and in the target, if both have it.
+fn both_batches(step: &CopyPlanStep) -> Option<(&BatchSnapshot, &BatchSnapshot)> {
+    match (&step.source.as_ref()?.thing, step.target_item()?) {
+        (CopyItem::Batch(in_source), CopyItem::Batch(in_target)) => Some((in_source, in_target)),
+        _ => None,
+    }
+}
+
+/// Whether the source has new members for a batch that the target has given up. Their arrival resets
+/// the target's counts, so these must be written although they are equal.
+fn has_begun_again_with_same_counts(step: &CopyPlanStep) -> bool {
+    let Some((in_source, in_target)) = both_batches(step) else {
+        return false;
+    };
+
+    let is_running_in_source = in_source.state == BatchState::Open && in_source.open > 0;
+    let is_over_in_target = in_target.state == BatchState::GivenUp && in_target.open == 0;
+    is_running_in_source && is_over_in_target && !step.contents_differ()
+}
+
 /// The batch's name, if it is open in both stores and its counts are no conflict by themselves.
 fn undisputed_open_batch(step: &CopyPlanStep) -> Option<&str> {
-    let (CopyItem::Batch(in_source), CopyItem::Batch(in_target)) =
-        (&step.source.as_ref()?.thing, step.target_item()?)
-    else {
-        return None;
-    };
+    let (in_source, in_target) = both_batches(step)?;
 
     let is_open = in_source.state == BatchState::Open && in_target.state == BatchState::Open;
     (is_open && !step.is_conflict).then_some(&in_source.name)
