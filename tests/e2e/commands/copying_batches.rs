@@ -16,6 +16,7 @@ on_both_stores! {
     a_retry_in_the_target_is_a_conflict_although_its_counts_are_as_before
     a_retry_in_the_source_arrives_although_its_counts_are_as_before
     a_new_batch_keeps_its_counts_although_the_given_up_one_had_the_same
+    a_batch_stays_given_up_if_no_member_arrives
     the_same_member_may_end_in_both_stores
     the_same_member_may_end_in_both_stores_after_a_copy_has_cancelled_another
     a_conflict_about_one_member_leaves_the_counts_of_the_others
@@ -68,6 +69,16 @@ impl CopiedBatch {
 
 fn member(id: &str) -> Value {
     json!({"kind": "row", "id": id, "batch": "import", "on_conflict": "replace"})
+}
+
+/// Gives up the batch, and cancels these members.
+fn give_up(here: &Hourhand, last_job: &str, members: &[&str]) {
+    here.enqueue_all([json!({"kind": "row", "id": last_job, "after_batch": "import"})]);
+    here.ok(&["job", "cancel", last_job]);
+
+    for id in members {
+        here.ok(&["job", "cancel", id]);
+    }
 }
 
 fn different_members_that_end_in_each_store_are_a_conflict(on: StoreKind) {
@@ -155,15 +166,24 @@ fn a_new_batch_keeps_its_counts_although_the_given_up_one_had_the_same(on: Store
     source.enqueue_all(["a", "b"].map(member));
     source.ok(&["job", "cancel", "a"]);
 
-    target.enqueue_all([
-        member("old"),
-        json!({"kind": "row", "id": "last", "after_batch": "import"}),
-    ]);
-    target.ok(&["job", "cancel", "last"]);
-    target.ok(&["job", "cancel", "old"]);
+    target.enqueue_all([member("old")]);
+    give_up(&target, "last", &["old"]);
 
     copy(&source, &target);
 
     let batch = target.json(&["batch", "show", "import"]);
     assert_eq!([&batch["open"], &batch["cancelled"]], [1, 1]);
+}
+
+fn a_batch_stays_given_up_if_no_member_arrives(on: StoreKind) {
+    let batch = CopiedBatch::start(on);
+    give_up(&batch.target, "last", &["a", "b", "c"]);
+    batch.target.enqueue_all([member("x")]);
+    give_up(&batch.target, "next-last", &["x"]);
+
+    assert_eq!(batch.counts_after_copy(), json!([1, 0, 1]));
+    assert_eq!(
+        batch.target.json(&["batch", "show", "import"])["state"],
+        "given_up"
+    );
 }

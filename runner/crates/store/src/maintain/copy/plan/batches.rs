@@ -3,7 +3,7 @@
 //! The counts alone don't show which store has changed a batch. Different members may have ended in
 //! each store, and one member may have died while another was retried.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::{CHANGED_IN_BOTH, CopyPlan, CopyPlanStep, content_digest};
 use crate::maintain::copy::{CopyBaseline, CopyItem, CopyJobSummary};
@@ -25,8 +25,9 @@ impl CopyPlan {
         }
 
         let changes_by_batch = self.member_changes();
+        let joined_batches = self.batches_that_get_members();
         for step in self.steps.values_mut() {
-            if has_begun_again_with_same_counts(step) {
+            if has_begun_again_with_same_counts(step, &joined_batches) {
                 step.take_source();
                 continue;
             }
@@ -49,6 +50,17 @@ impl CopyPlan {
                 (false, false) => {}
             }
         }
+    }
+
+    /// The names of the batches for which the copy writes a waiting member.
+    fn batches_that_get_members(&self) -> HashSet<String> {
+        self.steps
+            .values()
+            .filter(|step| step.takes)
+            .filter_map(CopyPlanStep::source_job)
+            .filter(|job| job.is_awaited_by_batch)
+            .filter_map(|job| job.batch.clone())
+            .collect()
     }
 
     /// The batches whose stores may have counted different members, by name. An entry with neither
@@ -85,12 +97,13 @@ fn both_batches(step: &CopyPlanStep) -> Option<(&BatchSnapshot, &BatchSnapshot)>
 
 /// Whether the source has new members for a batch that the target has given up. Their arrival resets
 /// the target's counts, so these must be written although they are equal.
-fn has_begun_again_with_same_counts(step: &CopyPlanStep) -> bool {
+fn has_begun_again_with_same_counts(step: &CopyPlanStep, joined_batches: &HashSet<String>) -> bool {
     let Some((in_source, in_target)) = both_batches(step) else {
         return false;
     };
 
-    let is_running_in_source = in_source.state == BatchState::Open && in_source.open > 0;
+    let is_running_in_source =
+        in_source.state == BatchState::Open && joined_batches.contains(&in_source.name);
     let is_over_in_target = in_target.state == BatchState::GivenUp && in_target.open == 0;
     is_running_in_source && is_over_in_target && !step.contents_differ()
 }
