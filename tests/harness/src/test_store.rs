@@ -263,13 +263,7 @@ impl TestStore {
 
                 server.restart();
             }
-            Self::Sqlite(file) => {
-                let staged = file.dir.path().join("staged.db");
-                fs::copy(to.path().join("hourhand.db"), &staged).expect("a copy of the backup");
-
-                file.remove();
-                fs::rename(staged, file.path()).expect("put in its place");
-            }
+            Self::Sqlite(file) => file.replace_with(&to.path().join("hourhand.db")),
         }
     }
 
@@ -345,9 +339,28 @@ impl SqliteFile {
             .expect("a backup");
     }
 
+    /// Replaces the file while runners use it.
+    fn replace_with(&self, backup: &Path) {
+        let staged = self.dir.path().join("staged.db");
+        fs::copy(backup, &staged).expect("a copy of the backup");
+
+        // A runner that finds no file creates a store, whose WAL would damage the backup. It refuses a file of one byte.
+        let placeholder = self.dir.path().join("placeholder");
+        fs::write(&placeholder, "-").expect("a placeholder");
+        fs::rename(placeholder, self.path()).expect("put in the file's place");
+
+        self.remove_wal();
+        fs::rename(staged, self.path()).expect("put in the placeholder's place");
+    }
+
     /// Deletes the file with its WAL and shared memory.
     fn remove(&self) {
-        for name in ["hourhand.db", "hourhand.db-wal", "hourhand.db-shm"] {
+        let _ = fs::remove_file(self.path());
+        self.remove_wal();
+    }
+
+    fn remove_wal(&self) {
+        for name in ["hourhand.db-wal", "hourhand.db-shm"] {
             let _ = fs::remove_file(self.dir.path().join(name));
         }
     }
