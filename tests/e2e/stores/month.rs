@@ -14,6 +14,7 @@ use crate::commands::planning::{need, used_bytes};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::versions::marked;
 use hourhand_harness::machine::fake_clock::FakeClock;
+use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
@@ -266,6 +267,14 @@ impl Month {
         all
     }
 
+    /// What the store uses, without Redis's statistics. They take 24 KiB for each command that was ever called, and are no data.
+    fn data_bytes(&self) -> f64 {
+        if let TestStore::Redis(server) = &self.store {
+            redis_admin::command(server, &["CONFIG", "RESETSTAT"]);
+        }
+        used_bytes(&self.here)
+    }
+
     /// What `hourhand plan` says of this load, with the size of a journal of the latest step.
     fn planned_bytes(&self) -> f64 {
         let id = JobId::new(&format!("order-{:07}-{:06}", self.day, self.jobs - 1)).unwrap();
@@ -295,7 +304,7 @@ fn the_store_stops_growing(on: StoreKind) {
         return;
     };
     let (days, is_full) = (small_or_full(5, 1), small_or_full(false, true));
-    let empty = used_bytes(&month.here);
+    let empty = month.data_bytes();
     let mut steady = BTreeMap::new();
     while month.day + days < 30 {
         let mut runner = month.step(days, month.day % 15 == 5);
@@ -306,11 +315,7 @@ fn the_store_stops_growing(on: StoreKind) {
         }
         assert!(runner.stop().success());
         if is_full {
-            println!(
-                "day {}: {} bytes",
-                month.day,
-                used_bytes(&month.here) - empty
-            );
+            println!("day {}: {} bytes", month.day, month.data_bytes() - empty);
         }
     }
     let mut runner = month.step(days, false);
@@ -331,7 +336,7 @@ fn the_store_stops_growing(on: StoreKind) {
     });
     assert!(runner.stop().success());
     if is_full {
-        let used = used_bytes(&month.here) - empty;
+        let used = month.data_bytes() - empty;
         let planned = month.planned_bytes();
         println!(
             "day {}: {used} bytes, and {planned:.0} were planned",
