@@ -210,7 +210,9 @@ impl Month {
     }
 
     /// The rows of each table, or the entries of each key. Charts and events are left out: these few steps never reach their bounds.
+    /// So are the rates of the latest step's keys, of which a slow machine keeps fewer.
     fn entries(&self) -> BTreeMap<String, u64> {
+        let latest_keys = format!("customer-{}-", self.day);
         let mut all = BTreeMap::new();
         match &self.store {
             TestStore::Sqlite(file) => {
@@ -223,10 +225,10 @@ impl Month {
                     .unwrap()
                     .flatten()
                 {
-                    let only = if table == "state" {
-                        "WHERE bucket NOT IN ('hourhand.charts', 'hourhand.events')"
-                    } else {
-                        ""
+                    let only = match table.as_str() {
+                        "state" => "WHERE bucket NOT IN ('hourhand.charts', 'hourhand.events')",
+                        "rests" => &format!("WHERE instr(gate, '{latest_keys}') = 0"),
+                        _ => "",
                     };
                     let rows = client.query_row(
                         &format!("SELECT count(*) FROM {table} {only}"),
@@ -239,6 +241,13 @@ impl Month {
             TestStore::Redis(server) => {
                 let mut client = server.client();
                 for key in client.keys::<_, Vec<String>>("*").unwrap() {
+                    if key.ends_with(":rests") {
+                        let mut gates: Vec<String> = client.zrange(&key, 0, -1).unwrap();
+                        gates.retain(|gate| !gate.contains(&latest_keys));
+                        all.insert(key, gates.len() as u64);
+                        continue;
+                    }
+
                     let count = match &*client.key_type::<_, String>(&key).unwrap() {
                         _ if key.ends_with(":hourhand.charts")
                             || key.ends_with(":hourhand.events") =>

@@ -356,6 +356,7 @@ macro_rules! conformance {
                 waiting_jobs_are_counted_by_the_minute_in_which_they_fall_due
                 pause_recalls_prefetched_jobs
                 purge_deletes_only_waiting_jobs
+                purge_deletes_jobs_without_keys_if_the_first_job_had_one
                 purge_deletes_suspected_poison_pills
                 purge_recalls_prefetched_jobs
                 stepwise_purge_spares_jobs_enqueued_after_its_first_step;

@@ -1,7 +1,7 @@
 //! An operator's verbs on whole queues.
 
 use hourhand_core::compat::outcome::Outcome;
-use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
+use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, Priority};
 use hourhand_store::EnqueueDisposition;
 use hourhand_store::compat::Settlement;
 
@@ -206,6 +206,16 @@ pub async fn stepwise_purge_spares_jobs_enqueued_after_its_first_step<B: Fixture
         [(JobState::Ready, 700)].into()
     );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
+pub async fn purge_deletes_jobs_without_keys_if_the_first_job_had_one<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    enqueue_one(store, &job("a").with_key(ConcurrencyKey::Ordering("key"))).await;
+    let without_key = enqueue_one(store, &job("a")).await;
+
+    while store.purge(&name("a")).await.expect("purged").1 {}
+
+    assert_eq!(store.find(None, &without_key).await, Ok(vec![]));
 }
 
 pub async fn purge_deletes_suspected_poison_pills<B: Fixture>(fixture: B) {

@@ -111,8 +111,9 @@ struct JobToPurge {
 }
 
 /// Where a purge looks for jobs, in this order. A job without a key may still get one from its handler.
+/// A lane without keys has the number 0 if the store's first job had a key.
 const PURGE_SOURCES: [&str; 3] = [
-    "lanes CROSS JOIN waiting USING (lane) WHERE queue = ?1 AND lanes.lane > 0 AND place <= ?2 LIMIT ?3",
+    "lanes CROSS JOIN waiting USING (lane) WHERE queue = ?1 AND lanes.lane >= 0 AND place <= ?2 LIMIT ?3",
     "lines CROSS JOIN waiting USING (lane, part, due_ms, place, record) \
      WHERE gate >= 'o' || ?1 || '/' AND gate < 'o' || ?1 || '0' AND place <= ?2 \
      ORDER BY gate DESC, later DESC, due_ms DESC, place DESC LIMIT ?3",
