@@ -470,3 +470,51 @@ impl<'a> JobHistorySummary<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use hourhand_core::job::{Job, Priority};
+
+    use super::*;
+
+    fn progress_of_waiting_job(attempt: u32, events: usize, latest_us: u64) -> u64 {
+        let name = Name::new("mail").expect("a name");
+        let job = Job {
+            id: JobId::new("x").expect("an id"),
+            kind: name.clone(),
+            queue: name,
+            priority: Priority::Normal,
+            enqueued_ms: 0,
+            max_attempts: None,
+            timeout_ms: None,
+            meta: Vec::new(),
+            traceparent: None,
+            source: String::new(),
+            payload: Default::default(),
+        };
+        let exported = ExportedJob {
+            attempt,
+            events: events as u32,
+            ..ExportedJob::untouched(1, job, true, 0, Vec::new())
+        };
+        let history = JobHistorySummary {
+            latest_us,
+            ..JobHistorySummary::default()
+        };
+
+        job_progress(&exported, &history)
+    }
+
+    #[test]
+    fn more_attempts_are_further_than_a_later_one() {
+        assert!(progress_of_waiting_job(2, 2, 100) > progress_of_waiting_job(1, 1, 200));
+    }
+
+    #[test]
+    fn of_two_full_histories_the_later_one_is_further() {
+        let earlier = progress_of_waiting_job(300, EVENTS_KEPT, 100);
+        let later = progress_of_waiting_job(60, EVENTS_KEPT, 200);
+
+        assert!(later > earlier);
+    }
+}
