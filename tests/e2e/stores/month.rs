@@ -14,7 +14,6 @@ use crate::commands::planning::{need, used_bytes};
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::versions::marked;
 use hourhand_harness::machine::fake_clock::FakeClock;
-use hourhand_harness::servers::redis_admin;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
@@ -210,9 +209,7 @@ impl Month {
     }
 
     /// The rows of each table, or the entries of each key. Charts and events are left out: these few steps never reach their bounds.
-    /// So are the rates of the latest step's keys, of which a slow machine keeps fewer.
     fn entries(&self) -> BTreeMap<String, u64> {
-        let latest_keys = format!("customer-{}-", self.day);
         let mut all = BTreeMap::new();
         match &self.store {
             TestStore::Sqlite(file) => {
@@ -225,10 +222,10 @@ impl Month {
                     .unwrap()
                     .flatten()
                 {
-                    let only = match table.as_str() {
-                        "state" => "WHERE bucket NOT IN ('hourhand.charts', 'hourhand.events')",
-                        "rests" => &format!("WHERE instr(gate, '{latest_keys}') = 0"),
-                        _ => "",
+                    let only = if table == "state" {
+                        "WHERE bucket NOT IN ('hourhand.charts', 'hourhand.events')"
+                    } else {
+                        ""
                     };
                     let rows = client.query_row(
                         &format!("SELECT count(*) FROM {table} {only}"),
@@ -241,13 +238,6 @@ impl Month {
             TestStore::Redis(server) => {
                 let mut client = server.client();
                 for key in client.keys::<_, Vec<String>>("*").unwrap() {
-                    if key.ends_with(":rests") {
-                        let mut gates: Vec<String> = client.zrange(&key, 0, -1).unwrap();
-                        gates.retain(|gate| !gate.contains(&latest_keys));
-                        all.insert(key, gates.len() as u64);
-                        continue;
-                    }
-
                     let count = match &*client.key_type::<_, String>(&key).unwrap() {
                         _ if key.ends_with(":hourhand.charts")
                             || key.ends_with(":hourhand.events") =>
@@ -274,14 +264,6 @@ impl Month {
             }
         }
         all
-    }
-
-    /// What the store uses, without Redis's statistics. They take 24 KiB for each command that was ever called, and are no data.
-    fn data_bytes(&self) -> f64 {
-        if let TestStore::Redis(server) = &self.store {
-            redis_admin::command(server, &["CONFIG", "RESETSTAT"]);
-        }
-        used_bytes(&self.here)
     }
 
     /// What `hourhand plan` says of this load, with the size of a journal of the latest step.
@@ -313,7 +295,7 @@ fn the_store_stops_growing(on: StoreKind) {
         return;
     };
     let (days, is_full) = (small_or_full(5, 1), small_or_full(false, true));
-    let empty = month.data_bytes();
+    let empty = used_bytes(&month.here);
     let mut steady = BTreeMap::new();
     while month.day + days < 30 {
         let mut runner = month.step(days, month.day % 15 == 5);
@@ -324,7 +306,11 @@ fn the_store_stops_growing(on: StoreKind) {
         }
         assert!(runner.stop().success());
         if is_full {
-            println!("day {}: {} bytes", month.day, month.data_bytes() - empty);
+            println!(
+                "day {}: {} bytes",
+                month.day,
+                used_bytes(&month.here) - empty
+            );
         }
     }
     let mut runner = month.step(days, false);
@@ -345,7 +331,7 @@ fn the_store_stops_growing(on: StoreKind) {
     });
     assert!(runner.stop().success());
     if is_full {
-        let used = month.data_bytes() - empty;
+        let used = used_bytes(&month.here) - empty;
         let planned = month.planned_bytes();
         println!(
             "day {}: {used} bytes, and {planned:.0} were planned",
