@@ -56,6 +56,14 @@ impl Expected {
             let is_right = right.is_some_and(|right| right.is_empty() || right.contains(&thing));
             assert!(is_right, "{key:?} is {thing:?}, expected one of {right:?}");
         }
+        for (name, batch) in &target.batches {
+            let is_open_member = |job: &&Job| job.is_awaited_by_batch && job.batch() == Some(name);
+            let open_members = target.jobs.values().filter(is_open_member).count();
+            assert_eq!(
+                batch.open, open_members as u64,
+                "the open members of {batch:?}"
+            );
+        }
         assert_eq!(
             target.slot_jobs, target.slots,
             "each schedule has its job, and there is no other"
