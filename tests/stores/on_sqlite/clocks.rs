@@ -268,6 +268,50 @@ async fn the_rate_of_a_key_goes_on_after_the_clock_was_set_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_heartbeat_deletes_the_bucket_of_a_key_once_it_is_full() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("jobs.db");
+    let machine = Machine::new("one");
+    let store = machine.open(&file);
+    let key = ThroughputLimits {
+        concurrency: None,
+        rate: Some(StartRateLimit {
+            interval_us: HOUR_MS * 1_000,
+            burst: 1,
+        }),
+    };
+    let limits = FleetLimits {
+        key,
+        ..FleetLimits::default()
+    };
+
+    let mut runner = ManualRunner::new(&store, "s");
+    for key in ["early", "late"] {
+        enqueue_one(&store, &limited("a", key, key)).await;
+        assert_eq!(claim_with(&mut runner, "a", limits).await.len(), 1);
+        machine.pass(HOUR_MS / 3);
+    }
+
+    let client = rusqlite::Connection::open(&file).expect("opened");
+    let buckets_after_heartbeat = async || {
+        store
+            .heartbeat(&runner.session, &info(&runner.session), 0, &[])
+            .await
+            .expect("a heartbeat");
+        client
+            .query_row("SELECT count(*) FROM rests", [], |row| row.get::<_, u64>(0))
+            .expect("counted")
+    };
+    assert_eq!(buckets_after_heartbeat().await, 2);
+
+    machine.pass(HOUR_MS / 2);
+    assert_eq!(buckets_after_heartbeat().await, 1);
+
+    machine.pass(HOUR_MS / 2);
+    assert_eq!(buckets_after_heartbeat().await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_whose_last_job_never_comes_is_forgotten_after_twelve_hours() {
     let folder = tempfile::tempdir().expect("a folder");
     let machine = Machine::new("one");

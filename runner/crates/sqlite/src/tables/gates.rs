@@ -8,7 +8,7 @@ use hourhand_store::{FleetLimits, JobKeyAssignment, StoreError};
 
 use super::batches;
 use super::lane_heads::WaitingJobInserter;
-use super::rates::{charge_rate, earliest_start_us, refund_rates};
+use super::rates::{charge_rate, delete_full_buckets, earliest_start_us, refund_rates};
 use super::rows::{JobRow, LeaseRow, WaitingJobRow, meta_json};
 use crate::file::tx::Tx;
 
@@ -156,9 +156,10 @@ fn change_key(tx: &Tx<'_>, record: u64, lane: i64, meta: &str) -> Result<(), Sto
 }
 
 /// Repairs gates after a version without gates has ended a lease or a job, or the doctor has moved
-/// one. Each heartbeat checks up to `limit` places, batch members and idle batches.
+/// one. Each heartbeat checks up to `limit` places, batch members, idle batches and full buckets.
 pub(crate) fn repair_gates(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
     batches::delete_idle_batches(tx, limit)?;
+    delete_full_buckets(tx, limit)?;
     if !tx.uses_gates()? {
         return Ok(());
     }

@@ -6,6 +6,9 @@ use hourhand_store::{StartRateLimit, StoreError};
 use super::rows::LeaseRow;
 use crate::file::tx::Tx;
 
+/// Most full buckets that a start deletes. It adds at most one, so they don't pile up under load.
+const DELETIONS_PER_START: u64 = 10;
+
 /// When a gate's bucket is full again, in microseconds. A stored time that is too far ahead for
 /// `rate` is lowered, so that a new rate applies at once.
 fn load_rested_us(tx: &Tx<'_>, gate: &str, rate: StartRateLimit) -> Result<u64, StoreError> {
@@ -40,12 +43,18 @@ pub(crate) fn charge_rate(
         "INSERT OR REPLACE INTO rests (gate, rested_us) VALUES (?1, ?2)",
         (gate, rested_us),
     )?;
-
-    let delete_full_buckets =
-        "DELETE FROM rests WHERE gate IN (SELECT gate FROM rests WHERE rested_us < ?1 LIMIT 10)";
-    tx.exec(delete_full_buckets, [tx.now_us])?;
+    delete_full_buckets(tx, DELETIONS_PER_START)?;
 
     Ok(format!("{rested_us} {} {gate}\n", rate.interval_us))
+}
+
+/// Deletes the rows of up to `limit` buckets that are full again. A gate without a row has a full bucket.
+pub(super) fn delete_full_buckets(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
+    tx.exec(
+        "DELETE FROM rests WHERE gate IN (SELECT gate FROM rests WHERE rested_us < ?1 LIMIT ?2)",
+        (tx.now_us, limit),
+    )
+    .map(drop)
 }
 
 /// Refunds the starts of a lease that ends without a run, unless the buckets have refilled since.
