@@ -16,6 +16,10 @@ const RUNNERS_MIN: f64 = 2.0;
 /// About what retention counts for a job besides its payload, and for each attempt in its history, in bytes.
 const JOB_OVERHEAD_BYTES: f64 = 220.0;
 const ATTEMPT_OVERHEAD_BYTES: f64 = 80.0;
+/// About what Redis uses at any load, for our scripts and for its statistics of each command that they call. The first job
+/// raises `used_memory` by 1.2 MB on Redis 7.0 and Valkey 9.1, and by 2.4 MB on Redis 8.8.
+const REDIS_OVERHEAD_MIB: f64 = 2.0;
+const MIB_BYTES: f64 = 1_048_576.0;
 
 /// The load to plan for.
 #[derive(Debug, Clone, Serialize)]
@@ -231,13 +235,22 @@ impl CapacityEstimator<'_> {
         let dead_ids = (dying.count_within(id_age_ms) - dead.count).max(0.0);
         let id_bytes = self.add_remembered_ids(completed_ids + dead_ids);
 
-        let total_bytes = waiting_bytes + finished.bytes + dead.bytes + id_bytes;
-        let formula = if self.settings.is_embedded {
-            "the sum: disk space"
-        } else {
-            "the sum: memory for data. Give the server twice as much, for its copy while it saves"
-        };
-        self.add("store_data_bytes", total_bytes, formula.to_owned());
+        self.add_store_total(waiting_bytes + finished.bytes + dead.bytes + id_bytes);
+    }
+
+    fn add_store_total(&mut self, job_bytes: f64) {
+        if self.settings.is_embedded {
+            let formula = "the sum: disk space".to_owned();
+            self.add("store_data_bytes", job_bytes, formula);
+            return;
+        }
+
+        let bytes = job_bytes + REDIS_OVERHEAD_MIB * MIB_BYTES;
+        let formula = format!(
+            "the sum + {REDIS_OVERHEAD_MIB} MiB for scripts and statistics. \
+             Give the server twice as much memory, for its copy while it saves"
+        );
+        self.add("store_data_bytes", bytes, formula);
     }
 
     /// Adds and returns the bytes of the jobs that are not due yet.
@@ -345,7 +358,7 @@ impl CapacityEstimator<'_> {
         let memory_bytes = costs.runner_bytes + running_jobs / runners * costs.running_job_bytes;
         let formula = format!(
             "{:.0} MiB + {:.0} kB for each running job, besides its own memory",
-            costs.runner_bytes / 1_048_576.0,
+            costs.runner_bytes / MIB_BYTES,
             costs.running_job_bytes / 1_000.0
         );
         self.add("runner_memory_bytes", memory_bytes, formula);
@@ -461,9 +474,12 @@ mod tests {
         assert_eq!(need("finished_jobs_bytes"), 360_000.0 * 500.0);
         // 12 hours of ids exceed `id_memory_bytes`.
         assert_eq!(need("remembered_ids_bytes"), f64::from(64 << 20));
+        let job_bytes = 2_400_000.0 + 180_000_000.0 + f64::from(64 << 20);
+        assert_eq!(need("store_data_bytes"), job_bytes + f64::from(2 << 20));
         assert_eq!(
-            need("store_data_bytes"),
-            2_400_000.0 + 180_000_000.0 + f64::from(64 << 20)
+            figure_lookup(&load, &COSTS, true)("store_data_bytes"),
+            job_bytes,
+            "an embedded store has no scripts"
         );
 
         assert!((need("store_cores") - 0.03).abs() < 1e-9);
