@@ -77,6 +77,20 @@ impl HostClock for Machine {
     }
 }
 
+fn one_start_an_hour_for_each_key() -> FleetLimits {
+    let key = ThroughputLimits {
+        concurrency: None,
+        rate: Some(StartRateLimit {
+            interval_us: HOUR_MS * 1_000,
+            burst: 1,
+        }),
+    };
+    FleetLimits {
+        key,
+        ..FleetLimits::default()
+    }
+}
+
 fn in_an_hour(kind: &str) -> NewJob {
     NewJob {
         due: DueTime::In(HOUR_MS),
@@ -241,17 +255,7 @@ async fn the_rate_of_a_key_goes_on_after_the_clock_was_set_back() {
     let folder = tempfile::tempdir().expect("a folder");
     let machine = Machine::new("one");
     let store = machine.open(&folder.path().join("jobs.db"));
-    let key = ThroughputLimits {
-        concurrency: None,
-        rate: Some(StartRateLimit {
-            interval_us: HOUR_MS * 1_000,
-            burst: 1,
-        }),
-    };
-    let limits = FleetLimits {
-        key,
-        ..FleetLimits::default()
-    };
+    let limits = one_start_an_hour_for_each_key();
     let mut hand = ManualRunner::new(&store, "s");
     enqueue_one(&store, &limited("a", "one", "k")).await;
     enqueue_one(&store, &limited("a", "two", "k")).await;
@@ -268,22 +272,43 @@ async fn the_rate_of_a_key_goes_on_after_the_clock_was_set_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_whose_bucket_is_full_goes_on_after_the_clock_was_set_back() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let machine = Machine::new("one");
+    let store = machine.open(&folder.path().join("jobs.db"));
+    let limits = one_start_an_hour_for_each_key();
+    let mut runner = ManualRunner::new(&store, "s");
+
+    // A correction of the clock leaves these due times as they are.
+    let due = DueTime::At(machine.wall_us() / 1_000 + 60_000);
+    for id in ["one", "two"] {
+        let job = limited("a", id, "k");
+        enqueue_one(&store, &NewJob { due, ..job }).await;
+    }
+    machine.pass(DAY_MS as u64);
+    assert_eq!(claim_with(&mut runner, "a", limits).await.len(), 1);
+
+    machine.pass(2 * HOUR_MS);
+    store
+        .heartbeat(&runner.session, &info(&runner.session), 0, &[])
+        .await
+        .expect("a heartbeat");
+
+    // The store corrects its clock once it has seen the difference for a minute.
+    machine.step(-DAY_MS / 2);
+    enqueue_one(&store, &job("other")).await;
+    machine.pass(61_000);
+
+    assert_eq!(claim_with(&mut runner, "a", limits).await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_heartbeat_deletes_the_bucket_of_a_key_once_it_is_full() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("jobs.db");
     let machine = Machine::new("one");
     let store = machine.open(&file);
-    let key = ThroughputLimits {
-        concurrency: None,
-        rate: Some(StartRateLimit {
-            interval_us: HOUR_MS * 1_000,
-            burst: 1,
-        }),
-    };
-    let limits = FleetLimits {
-        key,
-        ..FleetLimits::default()
-    };
+    let limits = one_start_an_hour_for_each_key();
 
     let mut runner = ManualRunner::new(&store, "s");
     for key in ["early", "late"] {

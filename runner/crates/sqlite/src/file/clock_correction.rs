@@ -135,18 +135,18 @@ impl ClockCorrection {
             return Ok(());
         }
 
-        let shifted_rows = tx.exec(
+        tx.mark_gates_changed();
+        tx.exec(
             "UPDATE rests SET rested_us = max(rested_us + ?1 * 1000, 0)",
             [self.by_ms],
         )?;
-        if shifted_rows > 0 {
-            tx.mark_gates_changed();
-            tx.exec(
-                "INSERT INTO changed_gates SELECT gate FROM rests WHERE gate LIKE 'l%'",
-                [],
-            )?;
-        }
-        Ok(())
+
+        // An opening keeps the time that its key's rate gave it, even after the full bucket was deleted.
+        tx.exec(
+            "INSERT INTO changed_gates SELECT gate FROM openings WHERE gate LIKE 'l%' AND at_ms > due_ms",
+            [],
+        )
+        .map(drop)
     }
 
     /// Shifts the due times of delayed jobs, up to `last_record`.

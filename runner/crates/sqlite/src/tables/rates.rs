@@ -6,7 +6,7 @@ use hourhand_store::{StartRateLimit, StoreError};
 use super::rows::LeaseRow;
 use crate::file::tx::Tx;
 
-/// Most full buckets that a start deletes. It adds at most one, so they don't pile up under load.
+/// The maximum number of full buckets that a start deletes. A start adds at most one bucket, so they don't pile up.
 const DELETIONS_PER_START: u64 = 10;
 
 /// When a gate's bucket is full again, in microseconds. A stored time that is too far ahead for

@@ -21,7 +21,7 @@ use crate::tables::lane_heads::{earlier_of, first_start_ms};
 use crate::tables::lanes::has_many_lanes;
 use crate::tables::rows::LANE_PARTS;
 
-/// How many places in gates one heartbeat checks.
+/// How many rows of each table of the gates one heartbeat checks.
 const GATE_REPAIRS_MAX: u64 = 200;
 /// Most recalls in one heartbeat.
 const RECALLS_MAX: u64 = 5_000;
