@@ -507,7 +507,15 @@ mod tests {
 
     #[test]
     fn more_attempts_are_further_than_a_later_one() {
-        assert!(progress_of_waiting_job(2, 2, 100) > progress_of_waiting_job(1, 1, 200));
+        assert!(progress_of_waiting_job(2, 2, 100) > progress_of_waiting_job(1, 3, 200));
+    }
+
+    #[test]
+    fn a_full_history_is_further_than_one_that_is_not_full() {
+        let full = progress_of_waiting_job(1, EVENTS_KEPT, 100);
+        let not_full = progress_of_waiting_job(40, 40, 200);
+
+        assert!(full > not_full);
     }
 
     #[test]
