@@ -16,10 +16,10 @@ const RUNNERS_MIN: f64 = 2.0;
 /// About what retention counts for a job besides its payload, and for each attempt in its history, in bytes.
 const JOB_OVERHEAD_BYTES: f64 = 220.0;
 const ATTEMPT_OVERHEAD_BYTES: f64 = 80.0;
-/// About what Redis uses at any load, for our scripts and for its statistics of each command that they call. The first job
-/// raises `used_memory` by 1.2 MB on Redis 7.0 and Valkey 9.1, and by 2.4 MB on Redis 8.8.
+/// About what Hourhand adds to Redis at any load: its scripts, and the server's statistics of each command that they call.
+/// The first job raises `used_memory` by 1.2 MB on Redis 7.0 and Valkey 9.1, and by 2.4 MB on Redis 8.8.
 const REDIS_OVERHEAD_MIB: f64 = 2.0;
-const MIB_BYTES: f64 = 1_048_576.0;
+const BYTES_PER_MIB: f64 = 1_048_576.0;
 
 /// The load to plan for.
 #[derive(Debug, Clone, Serialize)]
@@ -245,9 +245,9 @@ impl CapacityEstimator<'_> {
             return;
         }
 
-        let bytes = job_bytes + REDIS_OVERHEAD_MIB * MIB_BYTES;
+        let bytes = job_bytes + REDIS_OVERHEAD_MIB * BYTES_PER_MIB;
         let formula = format!(
-            "the sum + {REDIS_OVERHEAD_MIB} MiB for scripts and statistics. \
+            "the sum + {REDIS_OVERHEAD_MIB} MiB of Redis overhead. \
              Give the server twice as much memory, for its copy while it saves"
         );
         self.add("store_data_bytes", bytes, formula);
@@ -358,7 +358,7 @@ impl CapacityEstimator<'_> {
         let memory_bytes = costs.runner_bytes + running_jobs / runners * costs.running_job_bytes;
         let formula = format!(
             "{:.0} MiB + {:.0} kB for each running job, besides its own memory",
-            costs.runner_bytes / MIB_BYTES,
+            costs.runner_bytes / BYTES_PER_MIB,
             costs.running_job_bytes / 1_000.0
         );
         self.add("runner_memory_bytes", memory_bytes, formula);
