@@ -25,6 +25,7 @@ on_both_stores! {
     events_arrive_once_in_order_and_cancels_hold_through_losses
     a_run_whose_steps_were_just_lost_takes_no_event_from_before_them
     after_a_loss_a_parked_workflow_still_drops_repeated_rows
+    a_resent_cancel_that_had_found_no_job_ends_only_that_of_an_earlier_row
 }
 
 /// The workflows that get events.
@@ -106,11 +107,7 @@ impl Stream {
     /// A test's store can be back so soon that a drainer's turn spans the loss without an error. So no turn is left open.
     fn advance_until_loss(&mut self) {
         self.advance(LOST_ROUNDS);
-
-        let waiting_rows = "select count(*) from hourhand_outbox where state = 0";
-        eventually("the rows are sent", || {
-            (self.db.number(waiting_rows) == 0).then_some(())
-        });
+        wait_until_sent(&self.db);
     }
 
     /// The events that each account has booked, in the order of their rows.
@@ -191,6 +188,13 @@ impl Stream {
     fn logs(&self) -> String {
         self.runners.iter().map(Runner::log).collect()
     }
+}
+
+fn wait_until_sent(db: &Database) {
+    let waiting_rows = "select count(*) from hourhand_outbox where state = 0";
+    eventually("the rows are sent", || {
+        (db.number(waiting_rows) == 0).then_some(())
+    });
 }
 
 fn account_id(number: usize) -> String {
@@ -349,10 +353,8 @@ fn after_a_loss_a_parked_workflow_still_drops_repeated_rows(store: StoreKind) {
         ))
     };
     let wait_for_results = || {
-        eventually("the rows are sent", || {
-            let waiting = db.number("select count(*) from hourhand_outbox where state = 0");
-            (waiting == 0).then(|| db.rows("select result from hourhand_outbox order by seq"))
-        })
+        wait_until_sent(&db);
+        db.rows("select result from hourhand_outbox order by seq")
     };
 
     let mut runner = sagas.here.runner(&[]);
@@ -374,4 +376,62 @@ fn after_a_loss_a_parked_workflow_still_drops_repeated_rows(store: StoreKind) {
         wait_for_results().concat(),
         ["created", "kept", "kept", "kept"]
     );
+}
+
+/// The jobs are away while their cancels are sent, like those that a shard has lost and a runner restores later.
+fn a_resent_cancel_that_had_found_no_job_ends_only_that_of_an_earlier_row(store: StoreKind) {
+    let (mut sagas, db) = with_database(store);
+    db.sql(hourhand_sql::outbox::schema(db.kind.dialect()));
+    let outbox = "outbox = { kinds = ['saga'] }";
+    sagas.here.settings(&format!("{}\n{outbox}", db.settings()));
+
+    let send = |action: &str, job: Value| {
+        db.sql(&format!(
+            "insert into hourhand_outbox (action, job) values ('{action}', '{job}')"
+        ));
+        wait_until_sent(&db);
+    };
+    let cancel = |id: &str| send("cancel", json!({"kind": "saga", "id": id}));
+    let start = |sagas: &Sagas, id: &str| {
+        send("enqueue", endless(id, &json!([{"sleep": "month"}])));
+        sagas.parked(id, 1);
+    };
+    let hand_over = |sagas: &Sagas, id: &str| {
+        let enqueued_at = || sagas.here.job(id)["enqueued_at"].clone();
+        let first_run = enqueued_at();
+        sagas.here.ok(&["job", "wake", id]);
+        eventually("the workflow hands over", || {
+            (enqueued_at() != first_run).then_some(())
+        });
+        sagas.parked(id, 1);
+    };
+
+    let mut runner = sagas.here.runner(&[]);
+    cancel("started-later");
+    for id in ["first-run", "second-run", "started-later"] {
+        start(&sagas, id);
+    }
+    hand_over(&sagas, "second-run");
+    hand_over(&sagas, "started-later");
+    let backup = sagas.store.backup();
+
+    sagas.here.ok(&["queue", "purge", "saga", "--yes"]);
+    cancel("first-run");
+    cancel("second-run");
+    let cancel_results = || {
+        let query = "select result from hourhand_outbox where action = 'cancel' order by seq";
+        db.rows(query).concat()
+    };
+    assert_eq!(cancel_results(), ["not_found"; 3]);
+
+    runner.stop();
+    sagas.store.restore(&backup);
+    db.sql("update hourhand_outbox set state = 0");
+    let _runner = sagas.here.runner(&[]);
+    wait_until_sent(&db);
+
+    assert_eq!(cancel_results(), ["not_found", "cancelled", "cancelled"]);
+    sagas.here.job_in("first-run", "cancelled");
+    sagas.here.job_in("second-run", "cancelled");
+    assert_eq!(sagas.here.job("started-later")["state"], "scheduled");
 }

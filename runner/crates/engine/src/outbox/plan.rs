@@ -272,14 +272,29 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
         recorded.or(request.send_state.first_result())
     }
 
-    /// The result of a cancel or a reschedule, unless it is new or the store has lost its effect.
+    /// The result of a cancel or a reschedule, unless it is new, the store has lost its effect, or it has missed its job.
     fn decided_result(&self, request: &ParsedOutboxRow) -> Option<OutboxRowResult> {
+        if self.has_missed_its_job(request) {
+            return None;
+        }
+
         let first = self.first_result(request);
         let is_decided = self.context.results.contains_key(&request.row)
             || first.is_some_and(|result| !result.has_effect())
             || matches!(request.send_state, OutboxRowSendState::Sent(_));
 
         is_decided.then(|| first.unwrap_or(OutboxRowResult::Superseded))
+    }
+
+    /// Whether a resent cancel had found no job, although the job of an earlier row is in the store now. That happens if the
+    /// store loses a job, and a runner restores it after the cancel.
+    fn has_missed_its_job(&self, request: &ParsedOutboxRow) -> bool {
+        let is_cancel = matches!(request.action, RequestedOutboxAction::Cancel(_));
+        let had_found_no_job =
+            request.send_state == OutboxRowSendState::Resent(Some(OutboxRowResult::NotFound));
+        let is_from_earlier_row = |view| newer::is_from_earlier_row(view, request, self.rows);
+
+        is_cancel && had_found_no_job && self.holders.iter().any(is_from_earlier_row)
     }
 
     /// Whether a decided cancel or reschedule must follow an earlier command of its id. It follows a row that has committed

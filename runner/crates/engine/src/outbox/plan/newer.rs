@@ -114,6 +114,23 @@ pub(super) fn may_continue_later_row(
         && rows.iter().any(is_later_resent_enqueue)
 }
 
+/// Whether a row before this one has made the holder of the id. A hand-over names no row, so it counts as the job of the last
+/// enqueue among `rows`.
+pub(super) fn is_from_earlier_row(
+    holder: &JobView,
+    request: &ParsedOutboxRow,
+    rows: &[&ParsedOutboxRow],
+) -> bool {
+    let creating_row = if holder.job.is_hand_over() {
+        let last_enqueue = rows.iter().rfind(|row| row.job().is_some());
+        last_enqueue.map(|enqueue| enqueue.row)
+    } else {
+        holder.job.facts().outbox_row()
+    };
+
+    creating_row.is_some_and(|row| request.row.is_at_or_after(row))
+}
+
 /// Whether a time of the store is surely after the row's insert.
 pub(super) fn is_after_insert(store_ms: u64, request: &ParsedOutboxRow) -> bool {
     store_ms > request.due_ms(DueTime::In(NEWER_BY_MS))
