@@ -25,7 +25,8 @@ on_both_stores! {
     events_arrive_once_in_order_and_cancels_hold_through_losses
     a_run_whose_steps_were_just_lost_takes_no_event_from_before_them
     after_a_loss_a_parked_workflow_still_drops_repeated_rows
-    a_resent_cancel_that_had_found_no_job_ends_only_that_of_an_earlier_row
+    a_resent_cancel_that_had_found_no_job_ends_only_a_job_from_an_earlier_row
+    a_resend_without_a_loss_ends_no_workflow_that_was_enqueued_directly
 }
 
 /// The workflows that get events.
@@ -378,60 +379,118 @@ fn after_a_loss_a_parked_workflow_still_drops_repeated_rows(store: StoreKind) {
     );
 }
 
-/// The jobs are away while their cancels are sent, like those that a shard has lost and a runner restores later.
-fn a_resent_cancel_that_had_found_no_job_ends_only_that_of_an_earlier_row(store: StoreKind) {
-    let (mut sagas, db) = with_database(store);
-    db.sql(hourhand_sql::outbox::schema(db.kind.dialect()));
-    let outbox = "outbox = { kinds = ['saga'] }";
-    sagas.here.settings(&format!("{}\n{outbox}", db.settings()));
+/// Workflows that sleep for ever, and an outbox table that may enqueue and cancel them.
+struct Sleepers {
+    sagas: Sagas,
+    db: Database,
+}
 
-    let send = |action: &str, job: Value| {
-        db.sql(&format!(
+impl Sleepers {
+    fn new(store: StoreKind) -> Self {
+        let (sagas, db) = with_database(store);
+        db.sql(hourhand_sql::outbox::schema(db.kind.dialect()));
+        let outbox = "outbox = { kinds = ['saga'] }";
+        sagas.here.settings(&format!("{}\n{outbox}", db.settings()));
+
+        Self { sagas, db }
+    }
+
+    fn job(id: &str) -> Value {
+        endless(id, &json!([{"sleep": "month"}]))
+    }
+
+    fn send(&self, action: &str, job: &Value) {
+        self.db.sql(&format!(
             "insert into hourhand_outbox (action, job) values ('{action}', '{job}')"
         ));
-        wait_until_sent(&db);
-    };
-    let cancel = |id: &str| send("cancel", json!({"kind": "saga", "id": id}));
-    let start = |sagas: &Sagas, id: &str| {
-        send("enqueue", endless(id, &json!([{"sleep": "month"}])));
-        sagas.parked(id, 1);
-    };
-    let hand_over = |sagas: &Sagas, id: &str| {
-        let enqueued_at = || sagas.here.job(id)["enqueued_at"].clone();
+        wait_until_sent(&self.db);
+    }
+
+    fn start(&self, id: &str) {
+        self.send("enqueue", &Self::job(id));
+        self.sagas.parked(id, 1);
+    }
+
+    fn cancel(&self, id: &str) {
+        self.send("cancel", &json!({"kind": "saga", "id": id}));
+    }
+
+    fn hand_over(&self, id: &str) {
+        let enqueued_at = || self.sagas.here.job(id)["enqueued_at"].clone();
         let first_run = enqueued_at();
-        sagas.here.ok(&["job", "wake", id]);
+
+        self.sagas.here.ok(&["job", "wake", id]);
         eventually("the workflow hands over", || {
             (enqueued_at() != first_run).then_some(())
         });
-        sagas.parked(id, 1);
-    };
-
-    let mut runner = sagas.here.runner(&[]);
-    cancel("started-later");
-    for id in ["first-run", "second-run", "started-later"] {
-        start(&sagas, id);
+        self.sagas.parked(id, 1);
     }
-    hand_over(&sagas, "second-run");
-    hand_over(&sagas, "started-later");
-    let backup = sagas.store.backup();
 
-    sagas.here.ok(&["queue", "purge", "saga", "--yes"]);
-    cancel("first-run");
-    cancel("second-run");
-    let cancel_results = || {
+    fn purge(&self) {
+        self.sagas.here.ok(&["queue", "purge", "saga", "--yes"]);
+    }
+
+    /// Starts a runner, which sends all rows again.
+    fn resend(&self) -> Runner {
+        self.db.sql("update hourhand_outbox set state = 0");
+        let runner = self.sagas.here.runner(&[]);
+        wait_until_sent(&self.db);
+        runner
+    }
+
+    fn cancel_results(&self) -> Vec<String> {
         let query = "select result from hourhand_outbox where action = 'cancel' order by seq";
-        db.rows(query).concat()
-    };
-    assert_eq!(cancel_results(), ["not_found"; 3]);
+        self.db.rows(query).concat()
+    }
+}
 
+/// A purge stands for a shard that loses the jobs, and a backup for the runners that restore them after their cancels.
+fn a_resent_cancel_that_had_found_no_job_ends_only_a_job_from_an_earlier_row(store: StoreKind) {
+    let mut sleepers = Sleepers::new(store);
+    let mut runner = sleepers.sagas.here.runner(&[]);
+
+    sleepers.cancel("started-later");
+    for id in ["started-later", "first-run", "second-run"] {
+        sleepers.start(id);
+    }
+    sleepers.hand_over("started-later");
+    sleepers.hand_over("second-run");
+    let backup = sleepers.sagas.store.backup();
+
+    sleepers.purge();
+    sleepers.cancel("first-run");
+    sleepers.cancel("second-run");
+    assert_eq!(sleepers.cancel_results(), ["not_found"; 3]);
+
+    // The backup lacks this row, which shows the loss to the next runner.
+    sleepers.start("lost");
     runner.stop();
-    sagas.store.restore(&backup);
-    db.sql("update hourhand_outbox set state = 0");
-    let _runner = sagas.here.runner(&[]);
-    wait_until_sent(&db);
+    sleepers.sagas.store.restore(&backup);
+    let _runner = sleepers.resend();
 
-    assert_eq!(cancel_results(), ["not_found", "cancelled", "cancelled"]);
-    sagas.here.job_in("first-run", "cancelled");
-    sagas.here.job_in("second-run", "cancelled");
-    assert_eq!(sagas.here.job("started-later")["state"], "scheduled");
+    assert_eq!(
+        sleepers.cancel_results(),
+        ["not_found", "cancelled", "cancelled"]
+    );
+    let here = &sleepers.sagas.here;
+    assert_eq!(here.job("started-later")["state"], "scheduled");
+    here.job_in("first-run", "cancelled");
+    here.job_in("second-run", "cancelled");
+}
+
+fn a_resend_without_a_loss_ends_no_workflow_that_was_enqueued_directly(store: StoreKind) {
+    let sleepers = Sleepers::new(store);
+    let mut runner = sleepers.sagas.here.runner(&[]);
+    sleepers.start("account");
+    sleepers.purge();
+    sleepers.cancel("account");
+
+    sleepers.sagas.enqueue(&[Sleepers::job("account")]);
+    sleepers.sagas.parked("account", 1);
+    sleepers.hand_over("account");
+    runner.stop();
+    let _runner = sleepers.resend();
+
+    assert_eq!(sleepers.cancel_results(), ["not_found"]);
+    assert_eq!(sleepers.sagas.here.job("account")["state"], "scheduled");
 }

@@ -292,7 +292,8 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
         let is_cancel = matches!(request.action, RequestedOutboxAction::Cancel(_));
         let had_found_no_job =
             request.send_state == OutboxRowSendState::Resent(Some(OutboxRowResult::NotFound));
-        let is_from_earlier_row = |view| newer::is_from_earlier_row(view, request, self.rows);
+        let is_from_earlier_row =
+            |view| newer::is_from_earlier_row(view, request, self.rows, self.context);
 
         is_cancel && had_found_no_job && self.holders.iter().any(is_from_earlier_row)
     }

@@ -114,21 +114,30 @@ pub(super) fn may_continue_later_row(
         && rows.iter().any(is_later_resent_enqueue)
 }
 
-/// Whether a row before this one has made the holder of the id. A hand-over names no row, so it counts as the job of the last
-/// enqueue among `rows`.
+/// Whether a row before this one has made the holder of the id. `rows` are those of the id in this batch.
+///
+/// A hand-over names no row. It counts as the job of the last of `rows` that enqueues into its queue, but only if the store has
+/// lost data since that row. Without a loss, it continues a job that was enqueued in another way.
 pub(super) fn is_from_earlier_row(
     holder: &JobView,
     request: &ParsedOutboxRow,
     rows: &[&ParsedOutboxRow],
+    context: &OutboxPlanContext<'_>,
 ) -> bool {
-    let creating_row = if holder.job.is_hand_over() {
-        let last_enqueue = rows.iter().rfind(|row| row.job().is_some());
-        last_enqueue.map(|enqueue| enqueue.row)
-    } else {
-        holder.job.facts().outbox_row()
-    };
+    let is_earlier = |row| request.row.is_at_or_after(row);
+    if !holder.job.is_hand_over() {
+        return holder.job.facts().outbox_row().is_some_and(is_earlier);
+    }
 
-    creating_row.is_some_and(|row| request.row.is_at_or_after(row))
+    let is_for_its_queue = |job: &NewJob| job.queue == holder.job.queue;
+    let last_enqueue = rows
+        .iter()
+        .rfind(|row| row.job().is_some_and(is_for_its_queue));
+
+    last_enqueue.is_some_and(|enqueue| {
+        let precedes_loss = enqueue.due_ms(DueTime::NOW) <= context.lost_at.as_ms();
+        is_earlier(enqueue.row) && precedes_loss
+    })
 }
 
 /// Whether a time of the store is surely after the row's insert.
