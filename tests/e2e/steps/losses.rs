@@ -27,6 +27,7 @@ on_both_stores! {
     after_a_loss_a_parked_workflow_still_drops_repeated_rows
     a_resent_cancel_that_had_found_no_job_ends_only_a_job_from_an_earlier_row
     a_resend_without_a_loss_ends_no_workflow_that_was_enqueued_directly
+    an_earlier_row_for_another_queue_does_not_reopen_a_cancel
 }
 
 /// The workflows that get events.
@@ -493,4 +494,20 @@ fn a_resend_without_a_loss_ends_no_workflow_that_was_enqueued_directly(store: St
 
     assert_eq!(sleepers.cancel_results(), ["not_found"]);
     assert_eq!(sleepers.sagas.here.job("account")["state"], "scheduled");
+}
+
+fn an_earlier_row_for_another_queue_does_not_reopen_a_cancel(store: StoreKind) {
+    let sleepers = Sleepers::new(store);
+    let here = &sleepers.sagas.here;
+    let mut runner = here.runner(&[]);
+    let elsewhere = with(Sleepers::job("account"), "queue", "other");
+    sleepers.send("enqueue", &with(elsewhere, "delay", "1h"));
+    sleepers.send("cancel", &json!({"queue": "saga", "id": "account"}));
+
+    sleepers.sagas.enqueue(&[Sleepers::job("account")]);
+    runner.stop();
+    let _runner = sleepers.resend();
+
+    assert_eq!(sleepers.cancel_results(), ["not_found"]);
+    assert!(here.all_jobs(&["--state", "cancelled"]).is_empty());
 }

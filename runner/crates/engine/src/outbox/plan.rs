@@ -286,16 +286,22 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
         is_decided.then(|| first.unwrap_or(OutboxRowResult::Superseded))
     }
 
-    /// Whether a resent cancel had found no job, although the job of an earlier row is in the store now. That happens if the
+    /// Whether a resent cancel had found no job, but now means exactly one, which an earlier row has made. That happens if the
     /// store loses a job, and a runner restores it after the cancel.
     fn has_missed_its_job(&self, request: &ParsedOutboxRow) -> bool {
-        let is_cancel = matches!(request.action, RequestedOutboxAction::Cancel(_));
-        let had_found_no_job =
-            request.send_state == OutboxRowSendState::Resent(Some(OutboxRowResult::NotFound));
-        let is_from_earlier_row =
-            |view| newer::is_from_earlier_row(view, request, self.rows, self.context);
+        let RequestedOutboxAction::Cancel(target) = &request.action else {
+            return false;
+        };
+        if request.send_state != OutboxRowSendState::Resent(Some(OutboxRowResult::NotFound)) {
+            return false;
+        }
 
-        is_cancel && had_found_no_job && self.holders.iter().any(is_from_earlier_row)
+        let settings = self.context.outbox_settings;
+        let can_end = |view: &&JobView| can_change(request, target, view, settings);
+        match Vec::from_iter(self.holders.iter().filter(can_end))[..] {
+            [holder] => newer::is_from_earlier_row(holder, request, self.rows, self.context),
+            _ => false,
+        }
     }
 
     /// Whether a decided cancel or reschedule must follow an earlier command of its id. It follows a row that has committed

@@ -117,7 +117,7 @@ pub(super) fn may_continue_later_row(
 /// Whether a row before this one has made the holder of the id. `rows` are those of the id in this batch.
 ///
 /// A hand-over names no row. It counts as the job of the last of `rows` that enqueues into its queue, but only if the store has
-/// lost data since that row. Without a loss, it continues a job that was enqueued in another way.
+/// lost data since that row. Otherwise the row's job has gone for good, and someone else has enqueued the id again.
 pub(super) fn is_from_earlier_row(
     holder: &JobView,
     request: &ParsedOutboxRow,
