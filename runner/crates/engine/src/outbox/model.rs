@@ -77,6 +77,13 @@ async fn a_refused_row_that_is_tried_again_leaves_a_later_job_its_id() {
     simulate_seed(&mut stores, &TestOutboxDatabase::embedded(), 3_010_187_012).await;
 }
 
+/// In this story, two rows for a batch's last job and their cancel are committed just before a loss of data.
+#[tokio::test]
+async fn a_cancel_ends_a_last_job_that_was_enqueued_twice_before_a_loss() {
+    let mut stores = RestorableTestStore::embedded().await;
+    simulate_seed(&mut stores, &TestOutboxDatabase::embedded(), 1_355_944_164).await;
+}
+
 #[tokio::test]
 #[ignore = "it needs servers"]
 async fn each_row_works_once_on_redis_with_postgres() {

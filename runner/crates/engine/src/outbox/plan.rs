@@ -22,7 +22,7 @@ use hourhand_store::work::outbox_rows::IdCollisionRule;
 use self::lost_jobs::JobsMaybeRunBeforeDataLoss;
 pub(super) use self::lost_jobs::is_lost_by_store;
 pub(super) use self::target::can_change;
-use self::target::{OutboxTargetJobFinder, OutboxTargetLookupResult};
+use self::target::{OutboxTargetJobFinder, OutboxTargetLookupResult, is_cancelled_later};
 use super::clocks::StoreTimestamp;
 use super::command::{PlannedOutboxAction, PlannedOutboxCommand};
 use super::request::{OutboxRowSendState, ParsedOutboxRow, RequestedOutboxAction, is_ordering_key};
@@ -194,6 +194,7 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
         let is_taken_by_later_row = holder
             .and_then(|view| view.job.facts().outbox_row())
             .is_some_and(|creating_row| creating_row.is_at_or_after(request.row));
+        let is_last_job = job.facts().after_batch().is_some();
         let rejects = job.on_conflict == OnConflict::Reject;
         let replaces = job.on_conflict == OnConflict::Replace;
         let id_rule = match request.send_state.first_result() {
@@ -206,6 +207,10 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
             Some(_) => return OutboxRowDecision::SUPERSEDED,
             // The row has committed late, or is tried again because a crash has undone its refusal.
             None if is_taken_by_later_row && rejects => IdCollisionRule::Usual,
+            // The cancel of a batch's last job would spare the earlier job, if this row took the id from it.
+            None if is_last_job && is_cancelled_later(request, job, self.rows) => {
+                IdCollisionRule::Usual
+            }
             None => self.lost_jobs.rule_for_new_row(request, job),
         };
 

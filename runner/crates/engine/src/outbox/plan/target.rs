@@ -10,7 +10,7 @@ use hourhand_store::JobRef;
 use hourhand_store::work::outbox_rows::OutboxTargetJob;
 
 use super::newer::overrides_change;
-use crate::outbox::request::{ParsedOutboxRow, check_listed};
+use crate::outbox::request::{ParsedOutboxRow, RequestedOutboxAction, check_listed};
 
 pub(super) enum OutboxTargetLookupResult {
     Job(OutboxTargetJob),
@@ -134,6 +134,20 @@ pub(in crate::outbox) fn can_change(
         && check_job_listed(outbox_settings, view).is_ok()
         && !view.state.is_finished()
         && !overrides_change(view, request)
+}
+
+/// Whether a later one of `rows`, which all have the id of `request`, cancels its job.
+pub(super) fn is_cancelled_later(
+    request: &ParsedOutboxRow,
+    job: &NewJob,
+    rows: &[&ParsedOutboxRow],
+) -> bool {
+    let mut later_rows = rows.iter().filter(|later| later.row.seq > request.row.seq);
+
+    later_rows.any(|later| match &later.action {
+        RequestedOutboxAction::Cancel(target) => matches_target(target, &job.kind, &job.queue),
+        _ => false,
+    })
 }
 
 fn matches_target(target: &CancelOrRescheduleTarget, kind: &Name, queue: &Name) -> bool {
