@@ -22,7 +22,7 @@ use hourhand_store::work::outbox_rows::IdCollisionRule;
 use self::lost_jobs::JobsMaybeRunBeforeDataLoss;
 pub(super) use self::lost_jobs::is_lost_by_store;
 pub(super) use self::target::can_change;
-use self::target::{OutboxTargetJobFinder, OutboxTargetLookupResult, is_cancelled_later};
+use self::target::{OutboxTargetJobFinder, OutboxTargetLookupResult, has_later_cancel};
 use super::clocks::StoreTimestamp;
 use super::command::{PlannedOutboxAction, PlannedOutboxCommand};
 use super::request::{OutboxRowSendState, ParsedOutboxRow, RequestedOutboxAction, is_ordering_key};
@@ -194,7 +194,6 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
         let is_taken_by_later_row = holder
             .and_then(|view| view.job.facts().outbox_row())
             .is_some_and(|creating_row| creating_row.is_at_or_after(request.row));
-        let is_last_job = job.facts().after_batch().is_some();
         let rejects = job.on_conflict == OnConflict::Reject;
         let replaces = job.on_conflict == OnConflict::Replace;
         let id_rule = match request.send_state.first_result() {
@@ -207,8 +206,11 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
             Some(_) => return OutboxRowDecision::SUPERSEDED,
             // The row has committed late, or is tried again because a crash has undone its refusal.
             None if is_taken_by_later_row && rejects => IdCollisionRule::Usual,
-            // The cancel of a batch's last job would spare the earlier job, if this row took the id from it.
-            None if is_last_job && is_cancelled_later(request, job, self.rows) => {
+            // A cancel of a last job spares the earlier jobs of its id. So this row must not make a second job, or the first
+            // one would still run.
+            None if self.repeats_last_job(request, job)
+                && has_later_cancel(request, job, self.rows) =>
+            {
                 IdCollisionRule::Usual
             }
             None => self.lost_jobs.rule_for_new_row(request, job),
@@ -221,6 +223,20 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
             self.lost_jobs.record_enqueue(request, job, id_rule);
         }
         OutboxRowDecision::Command(PlannedOutboxAction::Enqueue(job, id_rule))
+    }
+
+    /// Whether `job` is the last job of a batch, and an earlier new row of its id has enqueued it for that batch too.
+    fn repeats_last_job(&self, request: &ParsedOutboxRow, job: &NewJob) -> bool {
+        let Some(batch) = job.facts().after_batch() else {
+            return false;
+        };
+
+        let is_same_last_job =
+            |other: &NewJob| other.queue == job.queue && other.facts().after_batch() == Some(batch);
+        self.rows
+            .iter()
+            .filter(|earlier| earlier.row.seq < request.row.seq && earlier.is_new())
+            .any(|earlier| earlier.job().is_some_and(is_same_last_job))
     }
 
     /// Plans a cancel, or with `due` a reschedule.

@@ -136,8 +136,8 @@ pub(in crate::outbox) fn can_change(
         && !overrides_change(view, request)
 }
 
-/// Whether a later one of `rows`, which all have the id of `request`, cancels its job.
-pub(super) fn is_cancelled_later(
+/// Whether a later one of `rows`, which all have the id of `request`, is a cancel that matches the kind and queue of `job`.
+pub(super) fn has_later_cancel(
     request: &ParsedOutboxRow,
     job: &NewJob,
     rows: &[&ParsedOutboxRow],
