@@ -106,7 +106,7 @@ local function enqueue_children(item, places, outbox, sequence)
       local member = new_member(rid, class.due, NOW_MS)
       local holder = rids[field] or ids[i]
       if holder and (event_follows or not event_takes) then
-        record = record_with(record, 'hourhand.follows', follows(stored(holder, records[field]), item.rid))
+        record = record_with(record, 'hourhand.follows', follows(last_holder(holder, records[field]), item.rid))
       end
       records[field], rids[field] = record, rid
       if is_cancelled then

@@ -9,6 +9,7 @@
 --- @include unconfirmed
 --- @include holders
 --- @include member
+--- @include record
 --- @include record_text
 
 -- Returns the reply of enqueue.lua, and the changes for `write_enqueued`. `id_suffix` is the random part of generated ids.
@@ -92,7 +93,8 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     local value = redis.call('HGET', KEY.ids, field)
     if value then
       local letter, due, forget = string.match(value, '^~(%a) (%d+) (%d+)$')
-      known[field] = letter and { letter = letter, due = tonumber(due), forget = tonumber(forget), has_started = true } or load(value)
+      local rid = entry_record(value)
+      known[field] = letter and { letter = letter, due = tonumber(due), forget = tonumber(forget), has_started = true } or rid and load(rid)
     else
       known[field] = named_by_record(job.lane.queue, job.id)
     end

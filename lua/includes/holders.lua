@@ -3,6 +3,7 @@
 --- @include metadata
 --- @include marks
 --- @include unconfirmed
+--- @include record
 --- @include record_text
 
 local RECORD_HEADER = '^(%d*)\31([^\31]*)\31([^\31]*)\31([^\31]*)\31(%w+)\31(%w*)\31([^\31]*)'
@@ -44,6 +45,12 @@ local function stored(rid, record)
     lease = lease, letter = lease and 'r' or letter or 'w',
     due = tonumber(string.match(lease or '', '^%S+ %d+ %d+ %d+ %d+ (%d+)') or due or accepted + (tonumber(delay, 36) or 0)),
   }
+end
+
+-- The job that took an id last, by the id's entry in the index, even if the id is free; nil if its record is gone.
+local function last_holder(entry, record)
+  local rid = entry_record(entry)
+  return rid and stored(rid, record)
 end
 
 -- The time in ms that `hourhand.deadline` or `hourhand.expires_in` of a job means.

@@ -100,8 +100,8 @@ local function arrive(letter, more, record, is_taken)
   elseif is_taken or owner and not event_takes and not (owner.state and letter == 'c') then
     skipped[#skipped + 1] = field
   else
-    local holder = staged.rid or redis.call('HGET', KEY.ids, field) or ''
-    local earlier = (event_follows or not event_takes) and follows(stored(holder, staged.record))
+    local holder = staged.rid or redis.call('HGET', KEY.ids, field)
+    local earlier = (event_follows or not event_takes) and follows(last_holder(holder, staged.record))
     create(job, record_with(record, 'hourhand.follows', earlier), more, field)
     hincr(KEY.totals, job.queue .. ':enqueued', 1)
   end

@@ -54,8 +54,8 @@ local function in_the_way(field, rid, how)
   local queue, id = string.match(field, '^([^/]*)/(.*)$')
   -- An id with the number of a record would still lead to that, so it stays in this shard.
   if not (job and job.queue == queue and is_called(job, id)) then
-    local is_followed = value and string.find(how, 'f', 1, true) and follows(stored(value))
-    local owner = is_followed and { rid = value } or value and owner_of(value)
+    local is_followed = string.find(how, 'f', 1, true) and follows(last_holder(value))
+    local owner = is_followed and { rid = entry_record(value) } or value and owner_of(value)
     if not owner or owner.state then
       return owner and not string.find(how, 't', 1, true) and owner.state .. ' ' .. owner.due
     end

@@ -342,6 +342,8 @@ macro_rules! conformance {
                 debounce_postpones_a_job_only_until_at_latest
                 debounce_keeps_the_due_time_of_a_job_that_stays_due
                 a_job_waits_for_an_earlier_job_of_its_id
+                a_job_waits_for_an_earlier_job_that_outlasts_a_cancel
+                a_child_waits_for_an_earlier_job_that_outlasts_a_cancel
                 cancel_also_ends_the_earlier_jobs_of_an_id;
             random_keys:
                 random_steps_exceed_no_limit_and_leave_nothing;

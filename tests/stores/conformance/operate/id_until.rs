@@ -1,9 +1,12 @@
 //! How long a job keeps others from having its id, and how long it can be put off.
 
 use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict};
+use hourhand_store::checks::RECORDS;
 use hourhand_store::{EnqueueDisposition, JobChange};
 
 use crate::fixture::*;
+use crate::work::commit::{children, committing};
+use crate::work::retention::prune_all;
 
 pub async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) {
     let store = fixture.store();
@@ -175,4 +178,49 @@ pub async fn cancel_also_ends_the_earlier_jobs_of_an_id<B: Fixture>(fixture: B) 
         count_by_state(store, "a").await,
         [(JobState::Cancelled, 2)].into()
     );
+}
+
+/// Leaves a running job of `a` whose id a cancelled job has had since. Returns its record within its shard.
+pub async fn run_behind_a_free_id(hand: &mut ManualRunner<'_>, text: &str) -> u64 {
+    let job = job_with_id("a", text).id_until(IdReservation::Started);
+    enqueue_one(hand.store, &job).await;
+    let running = hand.claim_one("a").await;
+
+    enqueue_one(hand.store, &job).await;
+    let cancel = hand.store.cancel(&[job_ref("a", text)], KEEP).await;
+    cancel.expect("cancelled");
+    prune_all(hand.store).await;
+
+    running.lease.record % RECORDS
+}
+
+pub async fn a_job_waits_for_an_earlier_job_that_outlasts_a_cancel<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = ManualRunner::new(store, "s");
+    let running = run_behind_a_free_id(&mut hand, "7").await;
+
+    enqueue_one(store, &job_with_id("a", "7")).await;
+
+    let new_job = view(store, &id("7")).await.job;
+    assert_eq!(Vec::from_iter(new_job.follows()), [running]);
+    assert_eq!(hand.claim(&["a"], 10).await, []);
+}
+
+pub async fn a_child_waits_for_an_earlier_job_that_outlasts_a_cancel<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = ManualRunner::new(store, "s");
+
+    // With three shards, the child of `b` comes from another one.
+    for (parent_kind, child_id) in [("a", "7"), ("b", "8")] {
+        enqueue_one(store, &job(parent_kind)).await;
+        let parent = hand.claim_one(parent_kind).await;
+        let running = run_behind_a_free_id(&mut hand, child_id).await;
+
+        let effects = children(&[job_with_id("a", child_id)]);
+        hand.settle_all(&[committing(&parent, effects)]).await;
+
+        let child = view(store, &id(child_id)).await.job;
+        assert_eq!(Vec::from_iter(child.follows()), [running]);
+        assert_eq!(hand.claim(&["a"], 10).await, []);
+    }
 }

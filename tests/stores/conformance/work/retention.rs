@@ -10,7 +10,7 @@ use hourhand_store::{
 
 use crate::fixture::*;
 
-async fn prune_all(store: &dyn Store) -> PruneProgress {
+pub async fn prune_all(store: &dyn Store) -> PruneProgress {
     let mut total = PruneProgress::default();
     for _ in 0..1_000 {
         let pruned = store.prune().await.expect("prune answers");
