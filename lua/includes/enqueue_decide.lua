@@ -94,7 +94,11 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     if value then
       local letter, due, forget = string.match(value, '^~(%a) (%d+) (%d+)$')
       local rid = entry_record(value)
-      known[field] = letter and { letter = letter, due = tonumber(due), forget = tonumber(forget), has_started = true } or rid and load(rid)
+      if letter then
+        known[field] = { letter = letter, due = tonumber(due), forget = tonumber(forget), has_started = true }
+      elseif rid then
+        known[field] = load(rid)
+      end
     else
       known[field] = named_by_record(job.lane.queue, job.id)
     end

@@ -47,7 +47,8 @@ local function stored(rid, record)
   }
 end
 
--- The job that took an id last, by the id's entry in the index, even if the id is free; nil if its record is gone.
+-- The job that took an id last, even if the id is free by now; nil if its record is gone. `entry` is the id's entry in
+-- `ids`, and `record` is the job's record if that is only staged.
 local function last_holder(entry, record)
   local rid = entry_record(entry)
   return rid and stored(rid, record)

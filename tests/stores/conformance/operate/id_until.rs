@@ -180,14 +180,15 @@ pub async fn cancel_also_ends_the_earlier_jobs_of_an_id<B: Fixture>(fixture: B) 
     );
 }
 
-/// Leaves a running job of `a` whose id a cancelled job has had since. Returns its record within its shard.
-pub async fn run_behind_a_free_id(hand: &mut ManualRunner<'_>, text: &str) -> u64 {
-    let job = job_with_id("a", text).id_until(IdReservation::Started);
+/// Starts a job of `a`, enqueues a second one with its id, cancels that id, and lets `prune` mark it as free.
+/// The first job is still running. Returns its record number within its shard.
+pub async fn start_job_and_cancel_its_successor(hand: &mut ManualRunner<'_>, id_text: &str) -> u64 {
+    let job = job_with_id("a", id_text).id_until(IdReservation::Started);
     enqueue_one(hand.store, &job).await;
     let running = hand.claim_one("a").await;
 
     enqueue_one(hand.store, &job).await;
-    let cancel = hand.store.cancel(&[job_ref("a", text)], KEEP).await;
+    let cancel = hand.store.cancel(&[job_ref("a", id_text)], KEEP).await;
     cancel.expect("cancelled");
     prune_all(hand.store).await;
 
@@ -197,7 +198,7 @@ pub async fn run_behind_a_free_id(hand: &mut ManualRunner<'_>, text: &str) -> u6
 pub async fn a_job_waits_for_an_earlier_job_that_outlasts_a_cancel<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = ManualRunner::new(store, "s");
-    let running = run_behind_a_free_id(&mut hand, "7").await;
+    let running = start_job_and_cancel_its_successor(&mut hand, "7").await;
 
     enqueue_one(store, &job_with_id("a", "7")).await;
 
@@ -214,7 +215,7 @@ pub async fn a_child_waits_for_an_earlier_job_that_outlasts_a_cancel<B: Fixture>
     for (parent_kind, child_id) in [("a", "7"), ("b", "8")] {
         enqueue_one(store, &job(parent_kind)).await;
         let parent = hand.claim_one(parent_kind).await;
-        let running = run_behind_a_free_id(&mut hand, child_id).await;
+        let running = start_job_and_cancel_its_successor(&mut hand, child_id).await;
 
         let effects = children(&[job_with_id("a", child_id)]);
         hand.settle_all(&[committing(&parent, effects)]).await;

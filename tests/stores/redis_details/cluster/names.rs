@@ -7,7 +7,7 @@ use hourhand_store::{JobChangeOutcome, JobListQuery};
 use super::shards::Three;
 use conformance::fixture::*;
 use conformance::fixtures::cluster::connect;
-use conformance::operate::id_until::run_behind_a_free_id;
+use conformance::operate::id_until::start_job_and_cancel_its_successor;
 
 #[tokio::test]
 async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
@@ -99,7 +99,7 @@ async fn a_job_follows_an_earlier_job_that_outlasts_a_cancel_into_another_shard(
     let fixture = Three::start().await;
     let store = connect(&fixture.cluster, "other", Default::default());
     let mut hand = ManualRunner::new(&store, "s");
-    let running = run_behind_a_free_id(&mut hand, "x").await;
+    let running = start_job_and_cancel_its_successor(&mut hand, "x").await;
 
     store.set_shards(3).await.expect("set");
     enqueue_one(&store, &job_with_id("a", "x")).await;
