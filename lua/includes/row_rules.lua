@@ -99,12 +99,8 @@ local function apply_rounds(rounds, results, lanes_by_name, policy)
   end
 
   local function change_job(row)
-    if busy[row.field] then
-      return 'busy'
-    end
-    local result_without_change = results.get(row) or row.only_after_change and 'superseded'
-    if result_without_change and not changed[row.field] then
-      return result_without_change
+    if row.only_after_change and not changed[row.field] then
+      return 'superseded'
     end
 
     local job = job_named(row.queue, row.job_id, row.named_rid)
@@ -122,6 +118,18 @@ local function apply_rounds(rounds, results, lanes_by_name, policy)
     return (verdict == 'done' or verdict == 'asked') and 'cancelled' or 'too_late'
   end
 
+  -- A cancel or a reschedule that was applied before only repeats its result, unless this call has changed its job.
+  local function apply_change(row)
+    local recorded = results.get(row)
+    if busy[row.field] then
+      answers[row.number] = 'busy'
+    elseif recorded and not changed[row.field] then
+      answers[row.number] = recorded
+    else
+      answer(row, change_job(row))
+    end
+  end
+
   local function write_changes()
     finish_counts()
     results.flush()
@@ -136,7 +144,7 @@ local function apply_rounds(rounds, results, lanes_by_name, policy)
       if has_lasting_name then
         write_changes()
       end
-      answer(row, change_job(row))
+      apply_change(row)
       if has_lasting_name then
         write_changes()
       end

@@ -223,6 +223,7 @@ macro_rules! conformance {
                 a_lost_row_takes_its_id_from_a_finished_job
                 a_row_that_is_sent_again_gets_its_result_and_changes_nothing
                 a_cancel_applies_again_after_a_row_that_has_committed_late
+                changes_that_are_sent_again_spare_the_job_of_a_later_row
                 a_row_changes_only_the_job_that_it_means
                 the_rows_of_an_id_wait_together_for_a_prefetched_job
                 lost_row_takes_its_id_or_merges_by_its_id_rule

@@ -136,6 +136,21 @@ pub async fn a_cancel_applies_again_after_a_row_that_has_committed_late<B: Fixtu
     assert!(!state(store, &id("x")).await.is_finished());
 }
 
+pub async fn changes_that_are_sent_again_spare_the_job_of_a_later_row<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let rows = [
+        enqueue(1, "x", OnConflict::Keep),
+        reschedule(2, "x", DueTime::In(SOON_MS)),
+        cancel(3, "x"),
+        enqueue(4, "x", OnConflict::Replace),
+    ];
+    let results = "created rescheduled cancelled created";
+    assert_eq!(apply(store, &rows).await, results);
+
+    assert_eq!(apply(store, &rows).await, results);
+    assert_eq!(state(store, &id("x")).await, JobState::Ready);
+}
+
 pub async fn a_row_changes_only_the_job_that_it_means<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut with_deadline = job_with_id("a", "x");
