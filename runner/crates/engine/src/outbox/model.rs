@@ -84,6 +84,13 @@ async fn a_cancel_ends_a_last_job_that_was_enqueued_twice_before_a_loss() {
     simulate_seed(&mut stores, &TestOutboxDatabase::embedded(), 1_355_944_164).await;
 }
 
+/// In this story, a crash undoes the refusals of two rows with `replace`. The second then replaces the job of the first.
+#[tokio::test]
+async fn rows_that_are_tried_again_keep_their_order() {
+    let mut stores = RestorableTestStore::embedded().await;
+    simulate_seed(&mut stores, &TestOutboxDatabase::embedded(), 1_092_974_982).await;
+}
+
 #[tokio::test]
 #[ignore = "it needs servers"]
 async fn each_row_works_once_on_redis_with_postgres() {

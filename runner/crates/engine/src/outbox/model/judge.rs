@@ -204,11 +204,14 @@ impl OutboxInvariantChecker {
             || may_be_resent && row.row.action == SimulatedRowAction::Enqueue(OnConflict::Replace)
     }
 
-    /// The later rows of this row's id, as far as their order is known.
+    /// The later rows of this row's id, as far as their order is known. Rows that are tried again keep their order among themselves.
     fn later_rows(&self, index: usize) -> impl Iterator<Item = usize> {
+        let this = &self.rows[index];
+
         (index + 1..self.rows.len()).filter(move |later| {
             let later = &self.rows[*later];
-            later.row.id == self.rows[index].row.id && !later.is_out_of_order
+            let is_order_known = !later.is_out_of_order || this.is_out_of_order;
+            later.row.id == this.row.id && is_order_known
         })
     }
 }
