@@ -36,6 +36,8 @@ pub(super) struct OutboxInvariantChecker {
     pub(super) rows: Vec<CheckedOutboxRow>,
     /// The number of rows at the last loss of data.
     rows_before_loss: usize,
+    /// The rows that have made jobs, in the order in which the store has applied them before their reports.
+    job_order: Vec<usize>,
 }
 
 impl OutboxInvariantChecker {
@@ -83,6 +85,17 @@ impl OutboxInvariantChecker {
         for seq in seqs {
             let row = &mut self.rows[*seq as usize - 1];
             row.is_out_of_order |= row.report.is_none();
+        }
+    }
+
+    /// `seqs` are numbers of the table, in the order in which the store has made their jobs.
+    pub(super) fn record_made_jobs(&mut self, seqs: &[i64]) {
+        for seq in seqs {
+            let index = *seq as usize - 1;
+            if self.rows[index].report.is_none() {
+                self.job_order.retain(|other| *other != index);
+                self.job_order.push(index);
+            }
         }
     }
 
@@ -149,9 +162,7 @@ impl OutboxInvariantChecker {
                 continue;
             }
 
-            let next_job = self
-                .later_rows(index)
-                .find(|later| self.has_made_job(*later));
+            let next_job = self.holder_after(index);
             if self.has_made_job(index)
                 && !next_job.is_some_and(|next| self.may_have_replaced(next))
                 && !written.contains(&index)
@@ -196,6 +207,16 @@ impl OutboxInvariantChecker {
         holder.filter(|holder| !self.rows[*holder].is_out_of_order)
     }
 
+    /// The row that has made the next job with the id of this one.
+    fn holder_after(&self, index: usize) -> Option<usize> {
+        let order = self.job_order.iter().copied();
+        let mut later_rows = order.skip_while(|row| *row != index).skip(1);
+
+        later_rows.find(|later| {
+            self.rows[*later].row.id == self.rows[index].row.id && self.has_made_job(*later)
+        })
+    }
+
     /// After a loss, a row with `replace` also replaces a job that had started, and had so freed its id.
     fn may_have_replaced(&self, index: usize) -> bool {
         let row = &self.rows[index];
@@ -204,14 +225,11 @@ impl OutboxInvariantChecker {
             || may_be_resent && row.row.action == SimulatedRowAction::Enqueue(OnConflict::Replace)
     }
 
-    /// The later rows of this row's id, as far as their order is known. Rows that are tried again keep their order among themselves.
+    /// The later rows of this row's id, as far as their order is known.
     fn later_rows(&self, index: usize) -> impl Iterator<Item = usize> {
-        let this = &self.rows[index];
-
         (index + 1..self.rows.len()).filter(move |later| {
             let later = &self.rows[*later];
-            let is_order_known = !later.is_out_of_order || this.is_out_of_order;
-            later.row.id == this.row.id && is_order_known
+            later.row.id == self.rows[index].row.id && !later.is_out_of_order
         })
     }
 }
