@@ -350,6 +350,12 @@ fn is_subject_of_guess(view: &JobView) -> bool {
     is_waiting(view) && !view.job.has_stepped() && !has_freed_id_at_start(view)
 }
 
+/// Whether a job is running, and hasn't freed its id by starting. As in [`is_subject_of_guess`], a workflow doesn't count.
+fn is_running_with_id(view: &JobView) -> bool {
+    let frees_id_at_start = view.job.facts().id_until() == Some(IdReservation::Started);
+    view.state == JobState::Running && !view.job.has_stepped() && !frees_id_at_start
+}
+
 /// Rows meet such a job by the usual rules, also after a loss of data.
 fn is_parked_workflow_with_id(view: &JobView) -> bool {
     is_waiting(view) && view.job.has_stepped() && !has_freed_id_at_start(view)

@@ -1,4 +1,4 @@
-//! The waiting jobs of one id that may have run before the store lost data.
+//! The jobs of one id that may have run before the store lost data.
 //!
 //! Such a job completes from its receipt. So a new row that merged into it would lead to no work, and needs a job of its own.
 //! A job that was not yet due can't have run, and a row must still be able to postpone it.
@@ -11,7 +11,7 @@ use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_store::work::outbox_rows::IdCollisionRule;
 
 use super::newer::is_after_insert;
-use super::{OutboxPlanContext, is_subject_of_guess};
+use super::{OutboxPlanContext, is_running_with_id, is_subject_of_guess};
 use crate::outbox::request::{OutboxRowSendState, ParsedOutboxRow};
 
 /// How far ahead a claim can postpone a job that waits for an earlier one of its id, with some room.
@@ -33,7 +33,10 @@ pub(in crate::outbox) fn is_lost_by_store(
 }
 
 pub(super) struct JobsMaybeRunBeforeDataLoss<'a> {
+    /// Those that wait.
     by_queue: HashMap<Name, JobMaybeRunBeforeDataLoss>,
+    /// Those that are running, and still have their id. Only a row with `keep` would merge into one.
+    running_by_queue: HashMap<Name, JobMaybeRunBeforeDataLoss>,
     /// The queues in which a new row has made a job beside a lost one. Later rows merge into that job. Otherwise each row that
     /// came during an outage would make a job.
     renewed_queues: HashSet<Name>,
@@ -58,15 +61,22 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
     ) -> Self {
         let lost_ms = context.lost_at.as_ms();
         let mut by_queue = HashMap::new();
-        for view in holders {
-            if is_subject_of_guess(view) && view.job.enqueued_ms <= lost_ms {
-                let job = JobMaybeRunBeforeDataLoss::from_stored(view, context.now.as_ms());
+        let mut running_by_queue = HashMap::new();
+        for view in holders
+            .iter()
+            .filter(|view| view.job.enqueued_ms <= lost_ms)
+        {
+            let job = JobMaybeRunBeforeDataLoss::from_stored(view, context.now.as_ms());
+            if is_subject_of_guess(view) {
                 by_queue.insert(view.job.queue.clone(), job);
+            } else if is_running_with_id(view) {
+                running_by_queue.insert(view.job.queue.clone(), job);
             }
         }
 
         Self {
             by_queue,
+            running_by_queue,
             renewed_queues: HashSet::new(),
             joined_batches,
             lost_ms,
@@ -79,14 +89,19 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
         request: &ParsedOutboxRow,
         job: &NewJob,
     ) -> IdCollisionRule {
+        if let Some(running) = self.running_by_queue.get(&job.queue)
+            && job.on_conflict == OnConflict::Keep
+            && running.was_due_before(request, self.lost_ms)
+            && running.would_have_freed_id(request)
+        {
+            return IdCollisionRule::Take;
+        }
+
         let Some(lost) = self.due_job(request, &job.queue) else {
             return IdCollisionRule::Usual;
         };
 
-        let inserted_ms = request.due_ms(DueTime::NOW);
-        let had_freed_id = lost
-            .id_until
-            .is_some_and(|until| until.stays_ms(lost.enqueued_ms, inserted_ms) == 0);
+        let had_freed_id = lost.would_have_freed_id(request);
         let awaited_batch = job.facts().after_batch();
         let ends_new_batch = awaited_batch.is_some_and(|batch| self.joined_batches.contains(batch));
 
@@ -127,8 +142,7 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
         queue: &Name,
     ) -> Option<&JobMaybeRunBeforeDataLoss> {
         let lost = self.by_queue.get(queue)?;
-        let was_due = lost.due_ms <= self.lost_ms && !is_after_insert(lost.due_ms, request);
-        was_due.then_some(lost)
+        lost.was_due_before(request, self.lost_ms).then_some(lost)
     }
 
     /// The rule for a lost row that had made a job. The job that now waits with its id had freed the id by then.
@@ -159,6 +173,12 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
             _ => None,
         };
 
+        if matches!(
+            id_rule,
+            IdCollisionRule::Take | IdCollisionRule::TakeUnordered
+        ) {
+            self.running_by_queue.remove(&job.queue);
+        }
         if request.is_new() && id_rule == IdCollisionRule::Take {
             self.renewed_queues.insert(job.queue.clone());
         }
@@ -211,6 +231,17 @@ impl JobMaybeRunBeforeDataLoss {
             },
             id_until: view.job.facts().id_until(),
         }
+    }
+
+    fn was_due_before(&self, request: &ParsedOutboxRow, lost_ms: u64) -> bool {
+        self.due_ms <= lost_ms && !is_after_insert(self.due_ms, request)
+    }
+
+    /// Whether the row would have found the id free, if this job had ended.
+    fn would_have_freed_id(&self, request: &ParsedOutboxRow) -> bool {
+        let inserted_ms = request.due_ms(DueTime::NOW);
+        self.id_until
+            .is_some_and(|until| until.stays_ms(self.enqueued_ms, inserted_ms) == 0)
     }
 
     /// The job that a row makes, or into which it turns `holder`.
