@@ -100,6 +100,13 @@ async fn a_new_row_does_not_merge_into_a_lost_job_that_is_running() {
     simulate_seed(&mut stores, &TestOutboxDatabase::embedded(), 647_153_335).await;
 }
 
+/// In this story, the table has no column for results, and a superseded reschedule is resent to a job with a short deadline.
+#[tokio::test]
+async fn a_resent_reschedule_without_an_effect_is_not_refused() {
+    let mut stores = RestorableTestStore::embedded().await;
+    simulate_seed(&mut stores, &TestOutboxDatabase::embedded(), 1_564_447_892).await;
+}
+
 #[tokio::test]
 #[ignore = "it needs servers"]
 async fn each_row_works_once_on_redis_with_postgres() {

@@ -23,7 +23,7 @@ use super::plan::{
     OutboxBatchPlan, OutboxPlanContext, OutboxRowOutcome, OutboxRowOutcomes, is_lost_by_store,
     is_urgent, plan_batch,
 };
-use super::request::ParsedOutboxRow;
+use super::request::{OutboxRowSendState, ParsedOutboxRow};
 use super::{OutboxDrainError, holders};
 
 /// The pause before busy rows are sent again. It is short, because their jobs may soon be prefetched again.
@@ -207,6 +207,12 @@ impl OutboxRowSender<'_> {
                     due_ms,
                 };
                 conflict::explain(self.store, job, &enqueued).await
+            }
+            // It can't have moved this job at first either, and the table has no result that would show that.
+            (OutboxRowReply::PastDeadline(_), _)
+                if request.send_state == OutboxRowSendState::Resent(None) =>
+            {
+                return Some(Ok(OutboxRowResult::Superseded));
             }
             (
                 OutboxRowReply::PastDeadline(deadline_ms),

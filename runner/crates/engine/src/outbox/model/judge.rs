@@ -36,7 +36,7 @@ pub(super) struct OutboxInvariantChecker {
     pub(super) rows: Vec<CheckedOutboxRow>,
     /// The number of rows at the last loss of data.
     rows_before_loss: usize,
-    /// The rows that have made jobs, in the order in which the store has applied them before their reports.
+    /// The rows that have made jobs, in the store's order. A resend after a row's report doesn't move the row.
     job_order: Vec<usize>,
 }
 
@@ -88,7 +88,7 @@ impl OutboxInvariantChecker {
         }
     }
 
-    /// `seqs` are numbers of the table, in the order in which the store has made their jobs.
+    /// `seqs` begin at 1. A row without a report moves to the end if it makes its job again after a loss of data.
     pub(super) fn record_made_jobs(&mut self, seqs: &[i64]) {
         for seq in seqs {
             let index = *seq as usize - 1;
@@ -162,7 +162,7 @@ impl OutboxInvariantChecker {
                 continue;
             }
 
-            let next_job = self.holder_after(index);
+            let next_job = self.next_job_row(index);
             if self.has_made_job(index)
                 && !next_job.is_some_and(|next| self.may_have_replaced(next))
                 && !written.contains(&index)
@@ -208,11 +208,11 @@ impl OutboxInvariantChecker {
     }
 
     /// The row that has made the next job with the id of this one.
-    fn holder_after(&self, index: usize) -> Option<usize> {
+    fn next_job_row(&self, index: usize) -> Option<usize> {
         let order = self.job_order.iter().copied();
-        let mut later_rows = order.skip_while(|row| *row != index).skip(1);
+        let mut later_jobs = order.skip_while(|row| *row != index).skip(1);
 
-        later_rows.find(|later| {
+        later_jobs.find(|later| {
             self.rows[*later].row.id == self.rows[index].row.id && self.has_made_job(*later)
         })
     }

@@ -32,11 +32,15 @@ pub(in crate::outbox) fn is_lost_by_store(
     }
 }
 
+/// A job that has kept running through a loss can't have ended before it.
+fn has_started_since(view: &JobView, lost_ms: u64) -> bool {
+    view.started_us.is_some_and(|us| us / 1_000 >= lost_ms)
+}
+
 pub(super) struct JobsMaybeRunBeforeDataLoss<'a> {
-    /// Those that wait.
-    by_queue: HashMap<Name, JobMaybeRunBeforeDataLoss>,
-    /// Those that are running, and still have their id. Only a row with `keep` would merge into one.
-    running_by_queue: HashMap<Name, JobMaybeRunBeforeDataLoss>,
+    waiting_by_queue: HashMap<Name, JobMaybeRunBeforeDataLoss>,
+    /// Running jobs that have started since the loss, each with its kind. Only a row with `keep` would merge into one.
+    running_by_queue: HashMap<Name, (Name, JobMaybeRunBeforeDataLoss)>,
     /// The queues in which a new row has made a job beside a lost one. Later rows merge into that job. Otherwise each row that
     /// came during an outage would make a job.
     renewed_queues: HashSet<Name>,
@@ -60,7 +64,7 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
         joined_batches: &'a HashSet<&str>,
     ) -> Self {
         let lost_ms = context.lost_at.as_ms();
-        let mut by_queue = HashMap::new();
+        let mut waiting_by_queue = HashMap::new();
         let mut running_by_queue = HashMap::new();
         for view in holders
             .iter()
@@ -68,14 +72,14 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
         {
             let job = JobMaybeRunBeforeDataLoss::from_stored(view, context.now.as_ms());
             if is_subject_of_guess(view) {
-                by_queue.insert(view.job.queue.clone(), job);
-            } else if is_running_with_id(view) {
-                running_by_queue.insert(view.job.queue.clone(), job);
+                waiting_by_queue.insert(view.job.queue.clone(), job);
+            } else if is_running_with_id(view) && has_started_since(view, lost_ms) {
+                running_by_queue.insert(view.job.queue.clone(), (view.job.kind.clone(), job));
             }
         }
 
         Self {
-            by_queue,
+            waiting_by_queue,
             running_by_queue,
             renewed_queues: HashSet::new(),
             joined_batches,
@@ -89,7 +93,8 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
         request: &ParsedOutboxRow,
         job: &NewJob,
     ) -> IdCollisionRule {
-        if let Some(running) = self.running_by_queue.get(&job.queue)
+        if let Some((kind, running)) = self.running_by_queue.get(&job.queue)
+            && *kind == job.kind
             && job.on_conflict == OnConflict::Keep
             && running.was_due_before(request, self.lost_ms)
             && running.would_have_freed_id(request)
@@ -141,7 +146,7 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
         request: &ParsedOutboxRow,
         queue: &Name,
     ) -> Option<&JobMaybeRunBeforeDataLoss> {
-        let lost = self.by_queue.get(queue)?;
+        let lost = self.waiting_by_queue.get(queue)?;
         lost.was_due_before(request, self.lost_ms).then_some(lost)
     }
 
@@ -153,7 +158,7 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
     ) -> IdCollisionRule {
         let is_earlier =
             |lost: &&JobMaybeRunBeforeDataLoss| lost.enqueued_ms <= request.due_ms(DueTime::NOW);
-        match self.by_queue.get(&job.queue).filter(is_earlier) {
+        match self.waiting_by_queue.get(&job.queue).filter(is_earlier) {
             Some(_) if job.on_conflict == OnConflict::Replace => IdCollisionRule::Usual,
             // An operator had cancelled or hurried that job. The store has lost that too, so it may wait for weeks.
             Some(lost) if is_after_insert(lost.due_ms, request) => IdCollisionRule::TakeUnordered,
@@ -167,16 +172,14 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
         job: &NewJob,
         id_rule: IdCollisionRule,
     ) {
-        let previous = self.by_queue.remove(&job.queue);
-        let holder = match id_rule {
-            IdCollisionRule::Usual | IdCollisionRule::Merge => previous,
-            _ => None,
-        };
-
-        if matches!(
+        let previous = self.waiting_by_queue.remove(&job.queue);
+        let takes_id = matches!(
             id_rule,
             IdCollisionRule::Take | IdCollisionRule::TakeUnordered
-        ) {
+        );
+        let holder = if takes_id { None } else { previous };
+
+        if takes_id {
             self.running_by_queue.remove(&job.queue);
         }
         if request.is_new() && id_rule == IdCollisionRule::Take {
@@ -194,7 +197,7 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
             _ if may_have_been_applied => JobMaybeRunBeforeDataLoss::from_row(request, job, holder),
             _ => return,
         };
-        self.by_queue.insert(job.queue.clone(), lost);
+        self.waiting_by_queue.insert(job.queue.clone(), lost);
     }
 
     pub(super) fn record_reschedule(
@@ -203,7 +206,7 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
         queue: &Name,
         due: DueTime,
     ) {
-        let Some(lost) = self.by_queue.get_mut(queue) else {
+        let Some(lost) = self.waiting_by_queue.get_mut(queue) else {
             return;
         };
         lost.due_ms = match due {
@@ -233,6 +236,7 @@ impl JobMaybeRunBeforeDataLoss {
         }
     }
 
+    /// Whether this job was due before the loss and before this row.
     fn was_due_before(&self, request: &ParsedOutboxRow, lost_ms: u64) -> bool {
         self.due_ms <= lost_ms && !is_after_insert(self.due_ms, request)
     }
