@@ -208,7 +208,7 @@ impl OutboxRowSender<'_> {
                 };
                 conflict::explain(self.store, job, &enqueued).await
             }
-            // It can't have moved this job at first either, and the table has no result that would show that.
+            // The first send can't have moved this job past its deadline either, and the table doesn't show what the row did.
             (OutboxRowReply::PastDeadline(_), _)
                 if request.send_state == OutboxRowSendState::Resent(None) =>
             {

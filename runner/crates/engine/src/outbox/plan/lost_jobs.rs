@@ -32,14 +32,10 @@ pub(in crate::outbox) fn is_lost_by_store(
     }
 }
 
-/// A job that has kept running through a loss can't have ended before it.
-fn has_started_since(view: &JobView, lost_ms: u64) -> bool {
-    view.started_us.is_some_and(|us| us / 1_000 >= lost_ms)
-}
-
 pub(super) struct JobsMaybeRunBeforeDataLoss<'a> {
     waiting_by_queue: HashMap<Name, JobMaybeRunBeforeDataLoss>,
-    /// Running jobs that have started since the loss, each with its kind. Only a row with `keep` would merge into one.
+    /// Running jobs that still have their id, each with its kind. Only a row with `keep` would merge into one.
+    /// Their starts don't show whether they have run through the loss, because its time is only an upper bound.
     running_by_queue: HashMap<Name, (Name, JobMaybeRunBeforeDataLoss)>,
     /// The queues in which a new row has made a job beside a lost one. Later rows merge into that job. Otherwise each row that
     /// came during an outage would make a job.
@@ -73,7 +69,7 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
             let job = JobMaybeRunBeforeDataLoss::from_stored(view, context.now.as_ms());
             if is_subject_of_guess(view) {
                 waiting_by_queue.insert(view.job.queue.clone(), job);
-            } else if is_running_with_id(view) && has_started_since(view, lost_ms) {
+            } else if is_running_with_id(view) {
                 running_by_queue.insert(view.job.queue.clone(), (view.job.kind.clone(), job));
             }
         }
