@@ -36,7 +36,7 @@ pub(super) struct OutboxInvariantChecker {
     pub(super) rows: Vec<CheckedOutboxRow>,
     /// The number of rows at the last loss of data.
     rows_before_loss: usize,
-    /// The rows that have made jobs, in the store's order. A resend after a row's report doesn't move the row.
+    /// The rows that have made jobs, in the store's order.
     job_order: Vec<usize>,
 }
 
@@ -88,14 +88,12 @@ impl OutboxInvariantChecker {
         }
     }
 
-    /// `seqs` begin at 1. A row without a report moves to the end if it makes its job again after a loss of data.
+    /// `seqs` begin at 1. A row moves to the end if it makes its job again after a loss of data.
     pub(super) fn record_made_jobs(&mut self, seqs: &[i64]) {
         for seq in seqs {
             let index = *seq as usize - 1;
-            if self.rows[index].report.is_none() {
-                self.job_order.retain(|other| *other != index);
-                self.job_order.push(index);
-            }
+            self.job_order.retain(|other| *other != index);
+            self.job_order.push(index);
         }
     }
 
