@@ -205,13 +205,15 @@ impl OutboxInvariantChecker {
         holder.filter(|holder| !self.rows[*holder].is_out_of_order)
     }
 
-    /// The row that has made the next job with the id of this one.
+    /// The row that has made the next job with the id of this one. An earlier row counts only if it was tried again.
     fn next_job_row(&self, index: usize) -> Option<usize> {
         let order = self.job_order.iter().copied();
         let mut later_jobs = order.skip_while(|row| *row != index).skip(1);
 
         later_jobs.find(|later| {
-            self.rows[*later].row.id == self.rows[index].row.id && self.has_made_job(*later)
+            let has_same_id = self.rows[*later].row.id == self.rows[index].row.id;
+            let may_come_later = *later > index || self.rows[*later].is_out_of_order;
+            has_same_id && may_come_later && self.has_made_job(*later)
         })
     }
 

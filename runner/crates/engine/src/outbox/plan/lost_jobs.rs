@@ -35,7 +35,7 @@ pub(in crate::outbox) fn is_lost_by_store(
 pub(super) struct JobsMaybeRunBeforeDataLoss<'a> {
     waiting_by_queue: HashMap<Name, JobMaybeRunBeforeDataLoss>,
     /// Running jobs that still have their id, each with its kind. Only a row with `keep` would merge into one.
-    /// Their starts don't show whether they have run through the loss, because its time is only an upper bound.
+    /// Their starts don't show whether they have run through the loss, because the time of the loss is only an upper bound.
     running_by_queue: HashMap<Name, (Name, JobMaybeRunBeforeDataLoss)>,
     /// The queues in which a new row has made a job beside a lost one. Later rows merge into that job. Otherwise each row that
     /// came during an outage would make a job.
