@@ -1,5 +1,6 @@
 //! Real servers and proxies on free ports.
 
+pub(crate) mod append_only_file;
 pub mod cluster;
 pub mod connect_proxy;
 pub mod database;

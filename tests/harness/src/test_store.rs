@@ -14,6 +14,7 @@ use rusqlite::Connection;
 use tempfile::TempDir;
 
 use super::disk::free_bytes;
+use super::servers::append_only_file::AOF_DIR;
 use super::servers::redis_admin;
 use super::servers::redis_server::RedisServer;
 use super::size::small_or_full;
@@ -54,8 +55,6 @@ macro_rules! on_one_store {
 }
 pub use on_one_store;
 
-/// Where a Redis keeps its append-only file, in its directory.
-const AOF_DIR: &str = "appendonlydir";
 /// A disk with less free space may count as nearly full before a test ends.
 const MIN_FREE_BYTES: u64 = 12 << 30;
 

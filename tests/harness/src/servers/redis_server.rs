@@ -15,6 +15,8 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 
+use super::append_only_file::cut_unfinished_transaction;
+
 /// How long a server may take to answer.
 const START_PATIENCE: Duration = Duration::from_secs(120);
 
@@ -260,6 +262,7 @@ impl RedisServer {
     /// Restarts the server on the same port and directory, without waiting for it.
     pub fn respawn(&mut self) {
         self.kill();
+        cut_unfinished_transaction(self.dir.path());
         self.spawn();
     }
 
