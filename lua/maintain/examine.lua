@@ -173,6 +173,13 @@ local function may_have_lost_id(job)
     or meta_value(meta, 'hourhand.outbox_row') or string.find(job.id, '@', 1, true)
 end
 
+-- Whether the holder of an id may have taken it from an unfinished job, which needs no mark of its own. After a loss of data, an
+-- outbox row can do that. A job that replaces the row's job still follows the earlier one.
+local function may_have_taken_id(holder)
+  local meta = meta_in(holder.options)
+  return meta_value(meta, 'hourhand.outbox_row') or meta_value(meta, 'hourhand.follows')
+end
+
 -- Checks that an explicit id leads to its job until that has ended. Returns true if the job needs no further check.
 local function examine_id(job, lane)
   local field = job.queue .. '/' .. job.id
@@ -185,6 +192,8 @@ local function examine_id(job, lane)
   if not (other and other.queue == job.queue and other.id == job.id) then
     hset(KEY.ids, field, job.rid)
     found('lost-id', label(job), 'its id does not lead to it', 'its id leads to it')
+    return false
+  elseif may_have_taken_id(other) then
     return false
   elseif job.leased then
     found('double-id', label(job) .. ', record ' .. job.rid, 'another job has the same id, and a runner has this one', nil)

@@ -221,6 +221,7 @@ macro_rules! conformance {
             work::outbox_rows:
                 the_last_job_of_a_batch_waits_for_a_busy_row
                 a_lost_row_takes_its_id_from_a_finished_job
+                the_doctor_spares_a_job_whose_id_a_row_has_taken
                 a_row_that_is_sent_again_gets_its_result_and_changes_nothing
                 a_cancel_applies_again_after_a_row_that_has_committed_late
                 changes_that_are_sent_again_spare_the_job_of_a_later_row

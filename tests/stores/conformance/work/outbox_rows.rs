@@ -309,3 +309,42 @@ pub async fn a_lost_row_takes_its_id_from_a_finished_job<B: Fixture>(fixture: B)
     ];
     assert_eq!(apply(store, &rows).await, "created cancelled created");
 }
+
+pub async fn the_doctor_spares_a_job_whose_id_a_row_has_taken<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    for id in ["ordered", "unordered", "replaced"] {
+        enqueue_one(store, &job_with_id("a", id)).await;
+    }
+
+    let rows = [
+        enqueue_by(1, job_with_id("a", "ordered"), IdCollisionRule::Take),
+        enqueue_by(
+            2,
+            job_with_id("a", "unordered"),
+            IdCollisionRule::TakeUnordered,
+        ),
+        enqueue_by(3, job_with_id("a", "replaced"), IdCollisionRule::Take),
+    ];
+    assert_eq!(apply(store, &rows).await, "created created created");
+
+    let replacement = NewJob {
+        on_conflict: OnConflict::Replace,
+        ..job_with_id("a", "replaced")
+    };
+    enqueue_one(store, &replacement).await;
+
+    assert_eq!(store.doctor(true).await, Ok(Vec::new()));
+
+    let mut hand = ManualRunner::new(store, "s");
+    let started = hand.claim(&["a"], 10).await;
+    let made_by = started
+        .iter()
+        .filter_map(|job| job.job.facts().outbox_row());
+    assert_eq!(Vec::from_iter(made_by), [row(2)]);
+    assert_eq!(started.len(), 4, "the three earlier jobs start too");
+
+    for job in &started {
+        hand.complete(job).await;
+    }
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}

@@ -479,6 +479,14 @@ fn may_free_id_early(tx: &Tx<'_>, job: &JobRow) -> Result<bool, StoreError> {
     tx.exists(sql, [job.record])
 }
 
+/// Whether the holder of an id may have taken it from an unfinished job, which needs no mark of its own. After a loss of data, an
+/// outbox row can do that. A job that replaces the row's job still follows the earlier one.
+fn may_have_taken_id(tx: &Tx<'_>, holder_record: i64) -> Result<bool, StoreError> {
+    let sql = r#"SELECT 1 FROM jobs WHERE record = ?1
+        AND (instr(meta, '"hourhand.outbox_row"') > 0 OR instr(meta, '"hourhand.follows"') > 0)"#;
+    tx.exists(sql, [holder_record])
+}
+
 /// Whether another job has the id that a job should own.
 #[derive(PartialEq, Eq)]
 enum DuplicateIdCheckResult {
@@ -503,7 +511,12 @@ fn check_id_mapping(
     if mapped_record == Some(job.record as i64) {
         return Ok(DuplicateIdCheckResult::Unique);
     }
-    if mapped_record.is_some() && maps_to_job_with_id {
+    if let Some(holder_record) = mapped_record
+        && maps_to_job_with_id
+    {
+        if may_have_taken_id(tx, holder_record)? {
+            return Ok(DuplicateIdCheckResult::Unique);
+        }
         report_duplicate_id(tx, step, job)?;
         return Ok(DuplicateIdCheckResult::Duplicate);
     }
