@@ -173,8 +173,8 @@ local function may_have_lost_id(job)
     or meta_value(meta, 'hourhand.outbox_row') or string.find(job.id, '@', 1, true)
 end
 
--- Whether the holder of an id may have taken it from an unfinished job, which needs no mark of its own. After a loss of data, an
--- outbox row can do that. A job that replaces the row's job still follows the earlier one.
+-- Whether the holder may have taken its id from an unfinished job, as an outbox row can after a loss of data. Only the holder's
+-- metadata shows this. A replace removes `outbox_row`, but keeps `follows` if the holder had it.
 local function may_have_taken_id(holder)
   local meta = meta_in(holder.options)
   return meta_value(meta, 'hourhand.outbox_row') or meta_value(meta, 'hourhand.follows')
@@ -193,7 +193,7 @@ local function examine_id(job, lane)
     hset(KEY.ids, field, job.rid)
     found('lost-id', label(job), 'its id does not lead to it', 'its id leads to it')
     return false
-  elseif may_have_taken_id(other) then
+  elseif other.rid > job.rid and may_have_taken_id(other) then
     return false
   elseif job.leased then
     found('double-id', label(job) .. ', record ' .. job.rid, 'another job has the same id, and a runner has this one', nil)

@@ -31,6 +31,7 @@ procedures! {
     backup::both_backups_of_a_file_restore_its_jobs: ["Back up", "Restore"];
     backup::most_jobs_of_a_damaged_file_are_saved: ["Save jobs from a damaged file"];
     backup::redis_is_restored_under_a_runner_and_keeps_the_jobs: ["Back up Redis", "Restore Redis"];
+    backup::half_of_a_write_stays_lost_after_a_crash_of_redis: ["After Redis has crashed"];
     backup::deleted_jobs_come_back_from_a_backup: ["Bring back single jobs from a backup"];
     backup::jobs_move_from_a_file_to_redis: ["Move to another store"];
     shards::the_files_of_all_shards_bring_back_single_jobs_and_restore_all: ["Back up shards", "Bring back jobs of shards"];

@@ -153,6 +153,30 @@ pub(super) fn redis_is_restored_under_a_runner_and_keeps_the_jobs(manual: &Manua
     assert_each_runs_once(&store, &[&machine], &[]);
 }
 
+pub(super) fn half_of_a_write_stays_lost_after_a_crash_of_redis(manual: &Manual) {
+    let machine = Machine::new(manual);
+    let store = Hourhand::new(&machine.starts_redis(""), &[]);
+    enqueue(&store, "before", &["--delay", "1h"]);
+    enqueue(&store, "torn", &["--delay", "1h"]);
+
+    // This removes the last transaction's `EXEC`, and the end of the command before it.
+    machine.types("systemctl stop redis-server");
+    machine.prepare("truncate --size -20 var/lib/redis/appendonlydir/*.incr.aof");
+    machine.types("systemctl start redis-server");
+
+    enqueue(&store, "after", &["--delay", "1h"]);
+    let without_torn_job = store.all_jobs(&[]);
+    assert_eq!(without_torn_job.len(), 2);
+
+    machine.repeats("After Redis has crashed", 0, 1, |printed| {
+        printed.matches(":0").count() == 2
+    });
+    machine.types("systemctl restart redis-server");
+
+    assert_eq!(store.all_jobs(&[]), without_torn_job);
+    store.ok(&["doctor"]);
+}
+
 pub(super) fn deleted_jobs_come_back_from_a_backup(manual: &Manual) {
     let machine = Machine::new(manual);
     let store = serve_file(&machine);

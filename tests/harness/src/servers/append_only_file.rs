@@ -9,9 +9,10 @@ pub(crate) const AOF_DIR: &str = "appendonlydir";
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
-/// Removes a partly written transaction from the file of a stopped server. A kill, a copy or a cut can leave one.
+/// Removes a partly written transaction from the file of a stopped server. Killing the server, or copying or truncating the file,
+/// can leave one.
 ///
-/// Redis would remove only its last command, and apply the others after one more restart. That would be half of a script.
+/// Redis itself removes only the incomplete command, and applies the transaction's earlier commands at the following restart.
 pub(super) fn cut_unfinished_transaction(server_dir: &Path) {
     let Ok(entries) = fs::read_dir(server_dir.join(AOF_DIR)) else {
         return;

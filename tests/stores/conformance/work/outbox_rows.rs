@@ -337,10 +337,14 @@ pub async fn the_doctor_spares_a_job_whose_id_a_row_has_taken<B: Fixture>(fixtur
 
     let mut hand = ManualRunner::new(store, "s");
     let started = hand.claim(&["a"], 10).await;
-    let made_by = started
+    let started_rows = started
         .iter()
         .filter_map(|job| job.job.facts().outbox_row());
-    assert_eq!(Vec::from_iter(made_by), [row(2)]);
+    assert_eq!(
+        Vec::from_iter(started_rows),
+        [row(2)],
+        "only the unordered row's job starts without waiting"
+    );
     assert_eq!(started.len(), 4, "the three earlier jobs start too");
 
     for job in &started {

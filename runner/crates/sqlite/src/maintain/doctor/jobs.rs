@@ -299,7 +299,7 @@ fn check_job(tx: &Tx<'_>, step: &mut DoctorStepFindings, job: &JobRow) -> Result
     }
 
     let must_own_id = job.has_given_id && !may_have_lost_id(job) && !may_free_id_early(tx, job)?;
-    if must_own_id && check_id_mapping(tx, step, job)? == DuplicateIdCheckResult::Duplicate {
+    if must_own_id && check_id_mapping(tx, step, job)? == DuplicateIdCheckResult::Reported {
         return Ok(());
     }
 
@@ -479,19 +479,19 @@ fn may_free_id_early(tx: &Tx<'_>, job: &JobRow) -> Result<bool, StoreError> {
     tx.exists(sql, [job.record])
 }
 
-/// Whether the holder of an id may have taken it from an unfinished job, which needs no mark of its own. After a loss of data, an
-/// outbox row can do that. A job that replaces the row's job still follows the earlier one.
+/// Whether the holder may have taken its id from an unfinished job, as an outbox row can after a loss of data. Only the holder's
+/// metadata shows this. A replace removes `outbox_row`, but keeps `follows` if the holder had it.
 fn may_have_taken_id(tx: &Tx<'_>, holder_record: i64) -> Result<bool, StoreError> {
     let sql = r#"SELECT 1 FROM jobs WHERE record = ?1
         AND (instr(meta, '"hourhand.outbox_row"') > 0 OR instr(meta, '"hourhand.follows"') > 0)"#;
     tx.exists(sql, [holder_record])
 }
 
-/// Whether another job has the id that a job should own.
+/// Whether the check of an id has reported a duplicate.
 #[derive(PartialEq, Eq)]
 enum DuplicateIdCheckResult {
-    Unique,
-    Duplicate,
+    NotReported,
+    Reported,
 }
 
 /// Checks that the chosen id of an unfinished job resolves to that job.
@@ -509,16 +509,17 @@ fn check_id_mapping(
 
     let (mapped_record, maps_to_job_with_id) = found.unwrap_or_default();
     if mapped_record == Some(job.record as i64) {
-        return Ok(DuplicateIdCheckResult::Unique);
+        return Ok(DuplicateIdCheckResult::NotReported);
     }
     if let Some(holder_record) = mapped_record
         && maps_to_job_with_id
     {
-        if may_have_taken_id(tx, holder_record)? {
-            return Ok(DuplicateIdCheckResult::Unique);
+        let is_holder_newer = holder_record > job.record as i64;
+        if is_holder_newer && may_have_taken_id(tx, holder_record)? {
+            return Ok(DuplicateIdCheckResult::NotReported);
         }
         report_duplicate_id(tx, step, job)?;
-        return Ok(DuplicateIdCheckResult::Duplicate);
+        return Ok(DuplicateIdCheckResult::Reported);
     }
 
     let message = "its id does not lead to it";
@@ -534,7 +535,7 @@ fn check_id_mapping(
             (job.queue, &*job.id, job.record, tx.ns),
         )?;
     }
-    Ok(DuplicateIdCheckResult::Unique)
+    Ok(DuplicateIdCheckResult::NotReported)
 }
 
 /// Reports a job whose id belongs to another job. A repair quarantines it, unless it is leased.
