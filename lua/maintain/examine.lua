@@ -193,7 +193,7 @@ local function examine_id(job, lane)
     hset(KEY.ids, field, job.rid)
     found('lost-id', label(job), 'its id does not lead to it', 'its id leads to it')
     return false
-  elseif other.rid > job.rid and may_have_taken_id(other) then
+  elseif may_have_taken_id(other) then
     return false
   elseif job.leased then
     found('double-id', label(job) .. ', record ' .. job.rid, 'another job has the same id, and a runner has this one', nil)

@@ -120,11 +120,13 @@ pub(super) fn most_jobs_of_a_damaged_file_are_saved(manual: &Manual) {
     assert_each_runs_once(&store, &[&machine], &[]);
 }
 
+fn has_rewritten_file(persistence_info: &str) -> bool {
+    persistence_info.matches(":0").count() == 2 && persistence_info.contains(":ok")
+}
+
 /// Follows the last two steps of a restore, which switch the append-only file on.
 pub(super) fn finish_restore_of_redis(machine: &Machine) {
-    machine.repeats("Restore Redis", 2, 1, |printed| {
-        printed.matches(":0").count() == 2
-    });
+    machine.repeats("Restore Redis", 2, 1, has_rewritten_file);
     machine.follows_block("Restore Redis", 3);
     assert!(
         machine
@@ -168,12 +170,12 @@ pub(super) fn half_of_a_write_stays_lost_after_a_crash_of_redis(manual: &Manual)
     let without_torn_job = store.all_jobs(&[]);
     assert_eq!(without_torn_job.len(), 2);
 
-    machine.repeats("After Redis has crashed", 0, 1, |printed| {
-        printed.matches(":0").count() == 2
-    });
+    machine.repeats("After Redis has crashed", 0, 1, has_rewritten_file);
     machine.types("systemctl restart redis-server");
 
     assert_eq!(store.all_jobs(&[]), without_torn_job);
+
+    // Without the rewrite, the torn job's id comes back, which only the doctor sees.
     store.ok(&["doctor"]);
 }
 

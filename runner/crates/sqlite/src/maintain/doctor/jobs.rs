@@ -514,8 +514,7 @@ fn check_id_mapping(
     if let Some(holder_record) = mapped_record
         && maps_to_job_with_id
     {
-        let is_holder_newer = holder_record > job.record as i64;
-        if is_holder_newer && may_have_taken_id(tx, holder_record)? {
+        if may_have_taken_id(tx, holder_record)? {
             return Ok(DuplicateIdCheckResult::NotReported);
         }
         report_duplicate_id(tx, step, job)?;
