@@ -184,6 +184,17 @@ fn a_frozen_runner_loses_its_transaction(shop: &Shop) {
     assert_eq!(shop.db.number("select n from counters where id = 1"), 1);
 }
 
+/// A runner also commits when it checks the database. In MariaDB both commits have the same text, so the job's is known only
+/// by the outcome that precedes it on its connection. The `x'` excludes the check's `set outcome = null`.
+fn hold_commit_of_job(kind: DatabaseKind, piece: &[u8]) -> RequestAction {
+    let stores_outcome = String::from_utf8_lossy(piece).contains("set outcome = x'");
+    match kind {
+        MariaDb if stores_outcome => RequestAction::HoldNext,
+        Postgres | PgBouncer if is_commit(kind, piece) => RequestAction::Hold,
+        _ => RequestAction::Forward,
+    }
+}
+
 /// The commit is still in the network when the next attempt begins.
 fn a_late_commit_of_a_lost_runner_counts(shop: &Shop) {
     let links = ProxyGroup::to(shop.db.port(), 1);
@@ -198,13 +209,7 @@ fn a_late_commit_of_a_lost_runner_counts(shop: &Shop) {
     let mut first = shop.runner();
     shop.gates.wait_for("late", 1);
     let kind = shop.db.kind;
-    proxy.filter_requests(move |piece| {
-        if is_commit(kind, piece) {
-            RequestAction::Hold
-        } else {
-            RequestAction::Forward
-        }
-    });
+    proxy.filter_requests(move |piece| hold_commit_of_job(kind, piece));
     shop.gates.open("late");
     eventually("the commit is sent", || proxy.holds().then_some(()));
     first.kill();

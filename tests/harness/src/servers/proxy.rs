@@ -23,6 +23,8 @@ pub enum RequestAction {
     LoseReply,
     /// Holds back this chunk and all later ones, like [`Proxy::hold`].
     Hold,
+    /// Forwards the chunk, and treats the next one of the same connection as [`Hold`](Self::Hold).
+    HoldNext,
 }
 
 type RequestFilter = Box<dyn FnMut(&[u8]) -> RequestAction + Send>;
@@ -43,6 +45,8 @@ struct ProxyState {
     /// Every nth reply is lost. 0 turns this off.
     lose_every: AtomicU64,
     request_filter: Mutex<Option<RequestFilter>>,
+    /// The connection whose next request is held back, with all later requests.
+    hold_next_on: Mutex<Option<usize>>,
     /// The first reply with this text is held back, with all later ones.
     held_reply: Mutex<Option<&'static str>>,
     /// The connection of `held_reply`. With `others_pass`, only this connection is held back.
@@ -223,6 +227,13 @@ impl ProxyState {
     }
 
     fn inspect_request(&self, request: &[u8], connection: usize) {
+        let mut hold_next_on = self.hold_next_on.lock().expect("no panic");
+        if *hold_next_on == Some(connection) {
+            *hold_next_on = None;
+            self.held[TO_SERVER].store(true, SeqCst);
+            return;
+        }
+
         let mut filter = self.request_filter.lock().expect("no panic");
         let Some(filter) = filter.as_mut() else {
             return;
@@ -235,6 +246,7 @@ impl ProxyState {
                 .expect("no panic")
                 .push(connection),
             RequestAction::Hold => self.held[TO_SERVER].store(true, SeqCst),
+            RequestAction::HoldNext => *hold_next_on = Some(connection),
             RequestAction::Forward => {}
         }
     }
