@@ -8,6 +8,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: hourhand
+  # For restarts and new settings. Before you change the version of Hourhand, scale to 0: see docs/operate/upgrade.md.
   strategy:
     rollingUpdate:
       maxUnavailable: 0
