@@ -13,7 +13,4 @@ local HIDDEN_FACTS = {
   ['hourhand.stepped_us'] = true,
   ['hourhand.inbox'] = true,
   ['hourhand.caller'] = true,
-  ['hourhand.unkept_us'] = true,
-  ['hourhand.steps'] = true,
-  ['hourhand.warnings'] = true,
 }

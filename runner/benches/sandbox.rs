@@ -7,8 +7,8 @@ use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use hourhand::clock::monotonic;
-use hourhand::outcome::SandboxOutcome;
+use hourhand_core::clock::monotonic;
+use hourhand_core::outcome::SandboxOutcome;
 use hourhand_sandbox::{
     GuestJob, HandlerModule, JobLimits, JobLog, Sandbox, SandboxConfig, StopSignal,
 };

@@ -6,20 +6,20 @@
 
 use std::time::Duration;
 
-use criterion::{
-    BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main, measurement::WallTime,
-};
-use hourhand::clock::monotonic;
-use hourhand::job::NewJob;
-use hourhand::names::Name;
-use hourhand::outcome::Outcome;
-use hourhand::queue::redis::{RedisOptions, RedisStore};
-use hourhand::queue::sqlite::{Durability, SqliteOptions, SqliteStore};
-use hourhand::queue::{
-    AttemptDetails, BATCH_MAX, ClaimRequest, ClaimedJob, IdRetention, Lane, LaneClaimRequest,
-    Retention, SessionId, Settlement, Store,
-};
+use criterion::measurement::WallTime;
+use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::NewJob;
+use hourhand_core::job::notes::CompletionNote;
+use hourhand_core::names::Name;
+use hourhand_core::outcome::Outcome;
 use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_redis::{RedisOptions, RedisStore};
+use hourhand_sqlite::{Durability, SqliteOptions, SqliteStore};
+use hourhand_store::{
+    AttemptDetails, BATCH_MAX, ClaimRequest, ClaimedJob, HeldSlots, IdRetention, Lane,
+    LaneClaimRequest, Retention, SessionId, Settlement, Store,
+};
 use tokio::runtime::Runtime;
 
 /// The payload: as large as in most comparisons of queues.
@@ -82,6 +82,7 @@ impl<S: Store> Bed<S> {
             suspect: true,
             first_token: self.token,
             beat: 0,
+            held: HeldSlots::default(),
         };
         self.token += BATCH as u64;
         self.runtime
@@ -99,6 +100,8 @@ impl<S: Store> Bed<S> {
             runner: "bench:1".to_owned(),
             handler: "0123456789ab".to_owned(),
             note: None,
+            completion: CompletionNote::default(),
+            steps_summary: None,
         };
         let completed = |job: ClaimedJob| Settlement {
             lease: job.lease,
@@ -109,6 +112,7 @@ impl<S: Store> Bed<S> {
             id_memory: IdRetention::default(),
             effects: None,
             receipt: job.receipt,
+            cpu: None,
         };
         let settlements: Vec<Settlement> = jobs.into_iter().map(completed).collect();
         self.runtime

@@ -7,17 +7,18 @@
 
 use std::time::Duration;
 
-use hourhand::clock::monotonic;
-use hourhand::job::{DueTime, NewJob};
-use hourhand::names::Name;
-use hourhand::outcome::Outcome;
-use hourhand::queue::redis::{RedisOptions, RedisStore};
-use hourhand::queue::sqlite::{Durability, SqliteOptions, SqliteStore};
-use hourhand::queue::{
-    AttemptDetails, BATCH_MAX, ClaimRequest, IdRetention, Lane, LaneClaimRequest, Retention,
-    SessionId, Settlement, Store,
-};
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::notes::CompletionNote;
+use hourhand_core::job::{DueTime, NewJob};
+use hourhand_core::names::Name;
+use hourhand_core::outcome::Outcome;
 use hourhand_harness::servers::redis_server::RedisServer;
+use hourhand_redis::{RedisOptions, RedisStore};
+use hourhand_sqlite::{Durability, SqliteOptions, SqliteStore};
+use hourhand_store::{
+    AttemptDetails, BATCH_MAX, ClaimRequest, HeldSlots, IdRetention, Lane, LaneClaimRequest,
+    Retention, SessionId, Settlement, Store,
+};
 
 /// The payload: as large as in most comparisons of queues.
 const PAYLOAD_BYTES: usize = 150;
@@ -196,6 +197,7 @@ async fn claim_and_settle(store: &impl Store, count: usize, batch: usize) {
             suspect: true,
             first_token: token,
             beat: 0,
+            held: HeldSlots::default(),
         };
         let claimed = store.claim(&request).await.expect("claimed");
         if claimed.jobs.is_empty() {
@@ -217,11 +219,14 @@ async fn claim_and_settle(store: &impl Store, count: usize, batch: usize) {
                     runner: "bench".to_owned(),
                     handler: "0123456789ab".to_owned(),
                     note: None,
+                    completion: CompletionNote::default(),
+                    steps_summary: None,
                 }),
                 retention: Retention::FINISHED,
                 id_memory: IdRetention::default(),
                 effects: None,
                 receipt: job.receipt,
+                cpu: None,
             })
             .collect();
         store.settle(&settlements).await.expect("settled");

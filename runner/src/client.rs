@@ -31,9 +31,5 @@
 //! `hourhand spool drain` or a runner with the same spool directory sends it to the store, in order.
 
 pub use hourhand_client::{
-    ANSWER_WITHIN, AcceptedJob, Client, DrainError, EnqueueError, Spool, SpoolCounts,
-    SpoolDeleteOutcome, SpoolDrainSummary, SpoolEntry, SpoolError, SpoolOptions, SpooledJob,
+    AcceptedJob, Client, EnqueueError, Spool, SpoolError, SpoolOptions, SpooledJob,
 };
-
-#[doc(hidden)]
-pub use crate::compat::client::*;

@@ -1,7 +1,7 @@
 //! Hourhand runs delayed and scheduled jobs on time, each in a fresh WebAssembly sandbox.
 //!
 //! A program that enqueues jobs needs [`client`], [`job`], [`names`] and [`queue`]. Without the feature `runner` the library
-//! has little else, and builds quickly:
+//! has nothing else, and builds quickly:
 //!
 //! ```toml
 //! hourhand = { path = "hourhand/runner", default-features = false }
@@ -10,10 +10,10 @@
 //! With that feature, `cli` is the entry of the binary. ARCHITECTURE.md is the map of its crates.
 
 pub mod client;
-mod compat;
+pub mod job;
+pub mod names;
 pub mod queue;
 
-pub use hourhand_core::compat::{clock, effects, job, names, outcome, throttled};
-
 #[cfg(feature = "runner")]
+#[doc(hidden)]
 pub mod cli;

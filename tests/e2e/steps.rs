@@ -103,7 +103,10 @@ impl Sagas {
     /// The stored steps of a run that has not completed.
     pub fn steps(&self, id: &str) -> Vec<Step> {
         tokio::runtime::Runtime::new().unwrap().block_on(async {
-            let (store, id) = (self.store.open(), hourhand::names::JobId::new(id).unwrap());
+            let (store, id) = (
+                self.store.open(),
+                hourhand_core::names::JobId::new(id).unwrap(),
+            );
             let Some(view) = store.find(None, &id).await.unwrap().pop() else {
                 return Vec::new();
             };

@@ -1,6 +1,6 @@
 //! No job is lost when a runner is killed or stopped, or when the store is unavailable.
 
-use hourhand::clock::wall_us;
+use hourhand_core::clock::wall_us;
 use hourhand_harness::gate::JobGate;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::TestStore;

@@ -1,7 +1,7 @@
 //! The parsers of what a store holds. Another program, or damage, may have written anything there.
 
-use hourhand::names::Name;
 use hourhand_admin::json::schedule_out::ScheduleDetailsOut;
+use hourhand_core::names::Name;
 use hourhand_handlers::canary::CanariesRecord;
 use hourhand_handlers::schedule::ScheduleRecord;
 use hourhand_redis::{RawJobData, read_view};

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand::clock;
+use hourhand_core::clock;
 use parking_lot::Mutex;
 
 use hourhand_harness::seeds::seed;

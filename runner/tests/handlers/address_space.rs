@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hourhand::outcome::SandboxOutcome;
+use hourhand_core::outcome::SandboxOutcome;
 use hourhand_sandbox::{
     JobLimits, JobLog, Sandbox, SandboxConfig, StopSignal, set_compiler_binary,
 };

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use hourhand::effects::{JobProgress, StateSnapshot};
-use hourhand::names::Name;
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::effects::{JobProgress, StateSnapshot};
+use hourhand_core::names::Name;
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::{
     AttemptGrantsAndServices, AttemptStopReason, HandlerModule, HostServiceError, HostServices,
     JobLog, StopSignal,

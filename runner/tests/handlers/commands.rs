@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::Grants;
 use hourhand_sandbox::{
     AttemptGrantsAndServices, AttemptStopReason, GuestJob, HandlerFileFormat, HandlerModule,

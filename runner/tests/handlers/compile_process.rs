@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand::outcome::SandboxOutcome;
+use hourhand_core::outcome::SandboxOutcome;
 use hourhand_sandbox::{
     JobLog, ModuleLoadError, Sandbox, SandboxConfig, StopSignal, set_compiler_binary,
 };

@@ -1,6 +1,6 @@
 //! Modules that need what the sandbox doesn't have get the cause and the remedy.
 
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use wasm_encoder::{
     BlockType, ComponentSection, ContType, HeapType, Instruction as I, Module, ModuleSection,
     TypeSection, ValType,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::{JobLimits, JobLog, StopSignal};
 use wasm_encoder::{Instruction as I, ValType};
 

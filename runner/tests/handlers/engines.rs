@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand::outcome::SandboxOutcome;
+use hourhand_core::outcome::SandboxOutcome;
 use hourhand_sandbox::{
     HandlerFileFormat, HandlerModule, JobLog, ModuleLoadError, Sandbox, SandboxConfig, StopSignal,
     inspect, sha256_of,

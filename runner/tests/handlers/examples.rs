@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::{
     GuestJob, HandlerModule, JobLimits, JobLog, SandboxAttemptReport, StopSignal,
 };

@@ -4,8 +4,8 @@
 use std::fs;
 use std::sync::Arc;
 
-use hourhand::names::Name;
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::names::Name;
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::{
     GuestJob, HandlerMetadata, HandlerModule, JobLimits, JobLog, RequestedGrants, StopSignal,
 };

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand::clock;
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::clock;
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::{DirGrant, Grants, HttpGrant, HttpScheme, OriginPattern};
 use hourhand_sandbox::{
     AttemptGrantsAndServices, GuestJob, HandlerModule, JobLimits, JobLog, Sandbox, SandboxConfig,

@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::{DirGrant, Grants};
 use hourhand_sandbox::{
     AttemptGrantsAndServices, GuestJob, HandlerModule, JobLimits, JobLog, Sandbox, StopSignal,

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hourhand::clock;
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::clock;
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::{AttemptStopReason, JobLimits, JobLog, Sandbox, SandboxConfig, StopSignal};
 use wasm_encoder::{Instruction as I, MemoryType, ValType};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hourhand::outcome::SandboxOutcome;
+use hourhand_core::outcome::SandboxOutcome;
 use hourhand_harness::random::SeededRng;
 use hourhand_sandbox::{
     self as sandbox, JobLog, ModuleInspection, ModuleLoadError, Sandbox, SandboxConfig, StopSignal,

@@ -4,12 +4,13 @@
 //! The seed is printed; `HOURHAND_TEST_SEED` repeats it. `HOURHAND_SOAK_SECONDS` says how long it goes on.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use arbitrary::Unstructured;
-use hourhand::clock;
-use hourhand::outcome::SandboxOutcome;
+use hourhand_core::clock;
+use hourhand_core::outcome::SandboxOutcome;
 use hourhand_harness::random::SeededRng;
 use hourhand_sandbox::{HandlerModule, JobLimits, JobLog, StopSignal};
 use wasm_encoder::ValType::{I32, I64};

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hourhand::effects::{JobProgress, StateSnapshot};
-use hourhand::names::Name;
-use hourhand::outcome::SandboxOutcome;
+use hourhand_core::effects::{JobProgress, StateSnapshot};
+use hourhand_core::names::Name;
+use hourhand_core::outcome::SandboxOutcome;
 use hourhand_sandbox::grants::{
     DirGrant, EnqueueGrant, Grants, HttpGrant, OriginPattern, SecretGrant, SecretText, StateGrant,
 };

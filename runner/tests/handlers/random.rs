@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::{
     AttemptGrantsAndServices, HandlerModule, JobLog, JournalRecorder, SandboxAttemptReport,
     SecretScrubber, StopSignal,

@@ -7,12 +7,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hourhand::effects::{
+use hourhand_core::effects::{
     HandlerEffects, JobProgress, META_DEPTH, META_PARENT, StateChange, StateSnapshot, StateValue,
 };
-use hourhand::job::{DueTime, Priority};
-use hourhand::names::Name;
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::job::{DueTime, Priority};
+use hourhand_core::names::Name;
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::{EnqueueGrant, Grants, SecretGrant, SecretText, StateGrant};
 use hourhand_sandbox::{
     AttemptGrantsAndServices, AttemptId, AttemptStopReason, GuestJob, HOST_CALLS_MAX,

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand::names::Name;
+use hourhand_core::names::Name;
 use hourhand_handlers::manifest::RuntimeOperatorSettings;
 use hourhand_handlers::{
     HandlerCheckReport, HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig,
@@ -201,7 +201,8 @@ async fn a_file_that_is_touched_without_end_still_loads() {
     let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
     let touching = tokio::spawn(async move {
         while stopped.try_recv().is_err() {
-            let now = std::time::UNIX_EPOCH + Duration::from_micros(hourhand::clock::wall_us());
+            let now =
+                std::time::UNIX_EPOCH + Duration::from_micros(hourhand_core::clock::wall_us());
             fs::File::open(&file).unwrap().set_modified(now).unwrap();
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

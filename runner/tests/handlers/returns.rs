@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hourhand::outcome::FailureReason;
+use hourhand_core::outcome::FailureReason;
 use hourhand_sandbox::{JobLog, StopSignal};
 use wasm_encoder::{BlockType, Instruction as I};
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hourhand::names::Name;
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::names::Name;
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::grants::{Grants, SecretGrant, SecretText};
 use hourhand_sandbox::{
     AttemptGrantsAndServices, HandlerModule, JobLimits, JobLog, Journal, JournalError,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 use serde_json::{Value, json};
 
 use hourhand_harness::hourhand::Hourhand;

@@ -2,7 +2,7 @@
 
 use std::process::{Output, Stdio};
 
-use hourhand::queue::JobListQuery;
+use hourhand_store::JobListQuery;
 use serde_json::{Value, json};
 
 use super::copying_again::{assert_no_time_runs_again, copy, run_until, stores, waiting, work_off};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use hourhand::client::Client;
-use hourhand::job::NewJob;
-use hourhand::names::{JobId, Name};
-use hourhand::queue::redis::{RedisOptions, RedisStore};
+use hourhand_client::Client;
+use hourhand_core::job::NewJob;
+use hourhand_core::names::{JobId, Name};
+use hourhand_redis::{RedisOptions, RedisStore};
 use serde_json::Value;
 
 use hourhand_harness::hourhand::Hourhand;
@@ -94,14 +94,14 @@ fn finished_jobs_use_the_planned_storage(on: StoreKind) {
         q["completed_total"] == jobs
     });
     drop(runner);
-    // These jobs have neither a log nor a journal. `make month` compares jobs that have both.
+    // These jobs have neither a log nor a journal. `make full AREA=month` compares jobs that have both.
     let bare = need(&planned, "finished_jobs_bytes") - jobs as f64 * (log + journal);
     assert_near("finished jobs", bare, used_bytes(&here) - before);
 }
 
 /// The time that a core is busy depends on what else a machine does.
 #[test]
-#[ignore = "a measurement: make planning"]
+#[ignore = "a measurement: make full AREA=planning"]
 fn a_minute_of_the_load_takes_the_time_that_was_planned() {
     let redis = RedisServer::start_with(&["--appendonly", "yes"]);
     let here = Hourhand::new(&redis.url(), &["noop"]);

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use hourhand::client::{AcceptedJob, Client};
-use hourhand::job::{DueTime, JobState, JobView, NewJob, OnConflict, facts};
-use hourhand::names::{JobId, Name};
-use hourhand::outcome::Outcome;
-use hourhand::queue::{
+use hourhand_client::{AcceptedJob, Client};
+use hourhand_core::job::{DueTime, JobState, JobView, NewJob, OnConflict, facts};
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{
     ClaimRequest, EnqueueDisposition, IdRetention, JobRef, Lane, LaneClaimRequest, Retention,
     RunnerInfo, SessionId, Settlement, Store,
 };
@@ -90,7 +90,7 @@ impl Site {
         let info = runner_info();
         let beat = || {
             self.io
-                .block_on(self.store.heartbeat(&session, &info, 0, &[]))
+                .block_on(self.store.heartbeat(&session, &info, None, 0, &[]))
                 .expect("a pulse")
         };
         beat();
@@ -109,6 +109,7 @@ impl Site {
             suspect: false,
             first_token: 1,
             beat: 0,
+            held: HeldSlots::default(),
         };
         let held = self
             .io
@@ -128,6 +129,7 @@ impl Site {
                 id_memory: IdRetention::default(),
                 effects: None,
                 receipt: held.receipt,
+                cpu: None,
             };
             self.io
                 .block_on(self.store.settle(&[released]))

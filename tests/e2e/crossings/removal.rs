@@ -1,9 +1,9 @@
 //! A removal of many jobs unblocks none of them.
 
-use hourhand::job::{ConcurrencyKey, NewJob};
-use hourhand::names::Name;
 use hourhand_admin::operate::bulk::change_all;
 use hourhand_admin::operate::search::{JobSearchFilter, WAITING_STATES};
+use hourhand_core::job::{ConcurrencyKey, NewJob};
+use hourhand_core::names::Name;
 use hourhand_store::{JobChange, JobListQuery, Retention};
 use serde_json::json;
 use tokio::runtime::Runtime;

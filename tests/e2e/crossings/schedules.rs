@@ -319,7 +319,7 @@ fn a_job_that_was_moved_out_of_a_time_without_runners_runs(on: StoreKind) {
     here.ok(&["job", "reschedule", id_of(&job), "--delay", "1h"]);
     let ahead = *slots(&here, "s", WAITING).keys().last().expect("a slot");
     eventually("its time passes", || {
-        (hourhand::clock::wall_ms() > slot + 1_000).then_some(())
+        (hourhand_core::clock::wall_ms() > slot + 1_000).then_some(())
     });
     let _runner = here.runner(&[]);
     eventually("the runner updates the schedule", || {
@@ -409,7 +409,7 @@ fn a_job_that_was_moved_to_an_earlier_time_still_expires(on: StoreKind) {
     let job = here.job("a");
     let expires_ms = ms_of(&job, "enqueued_at") + 3_000;
     eventually("its time passes", || {
-        (hourhand::clock::wall_ms() > expires_ms + 100).then_some(())
+        (hourhand_core::clock::wall_ms() > expires_ms + 100).then_some(())
     });
     here.ok(&["run", "--until-idle"]);
     // On a very slow machine, the move came after the deadline.
@@ -492,7 +492,7 @@ fn no_slot_runs_again_when_the_clock_of_redis_is_set_back() {
     };
     ran_after(first + 3_600_000);
     // Back to the first slot that has run. The hour that the clock has jumped over is still to come.
-    let back_s = (hourhand::clock::wall_ms() - first).div_ceil(1_000) + 1;
+    let back_s = (hourhand_core::clock::wall_ms() - first).div_ceil(1_000) + 1;
     let before = *slots(&here, "s", "completed")
         .range(..first + 600_000)
         .last()

@@ -1,6 +1,6 @@
 //! Deadlines of jobs that wait for a database, or have a receipt.
 
-use hourhand::clock::wall_ms;
+use hourhand_core::clock::wall_ms;
 
 use super::shop::{Shop, events, job, with};
 use hourhand_harness::servers::database::DatabaseKind;

@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 use hourhand_util::units::parse_duration_ms;
 use serde_json::{Value, json};
 

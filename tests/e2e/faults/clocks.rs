@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hourhand::clock::wall_us;
+use hourhand_core::clock::wall_us;
 
 use super::scene::RECOVERY_DEADLINE;
 use hourhand_harness::machine::fake_clock::FakeClock;

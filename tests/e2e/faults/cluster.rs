@@ -1,6 +1,6 @@
 //! A Redis Cluster under load: our slot moves, its primary dies, the shards change, and the runners are replaced one after the other.
 
-use hourhand::clock::wall_us;
+use hourhand_core::clock::wall_us;
 
 use super::scene::RECOVERY_DEADLINE;
 use hourhand_harness::scenario::audit::AuditSummary;

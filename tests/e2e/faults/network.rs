@@ -108,7 +108,7 @@ fn runners_replace_half_open_connections() {
             }
             let id = format!("echo-{round}");
             let here = &scene.site.here;
-            let frozen = hourhand::clock::monotonic();
+            let frozen = hourhand_core::clock::monotonic();
             // Whoever runs it has left its dead connection.
             here.ok(&["enqueue", "echo", "null", "--id", &id]);
             here.install("echo", "echo");
@@ -127,17 +127,18 @@ fn a_runner_behind_a_frozen_link_loses_its_jobs_to_the_other_and_comes_back() {
     work.mix.duration_ms_max = 1_000;
     scene.under_load("a frozen link", work, |scene, links, fleet, _| {
         std::thread::sleep(Duration::from_secs(1));
-        let before = hourhand::clock::wall_us();
+        let before = hourhand_core::clock::wall_us();
         links.proxy(0).freeze();
         std::thread::sleep(seconds(7, 20));
         fleet.runner(0).logs("store unavailable");
         links.proxy(0).thaw_for_new_connections();
         fleet.runner(0).logs("store available again");
         // What it had in hand at that time may have been run by the other.
-        scene
-            .site
-            .ledger
-            .record_runner_fault(fleet.name(0), before, hourhand::clock::wall_us());
+        scene.site.ledger.record_runner_fault(
+            fleet.name(0),
+            before,
+            hourhand_core::clock::wall_us(),
+        );
     });
 }
 

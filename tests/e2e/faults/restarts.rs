@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use hourhand::clock::wall_us;
+use hourhand_core::clock::wall_us;
 
 use super::scene::RECOVERY_DEADLINE;
 use hourhand_harness::scenario::deployment::LedgerDeployment;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 
 use super::scene::{RECOVERY_DEADLINE, Scene, USUAL_LEASE};
 use hourhand_harness::scenario::faults::{FaultPlan, full, sized};

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use hourhand::job::NewJob;
+use hourhand_core::job::NewJob;
 use hourhand_handlers::sha256_of;
 use serde_json::json;
 use wasm_encoder::{CustomSection, Section};

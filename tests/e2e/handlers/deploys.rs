@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 use hourhand_handlers::PAIRING_TIMEOUT;
 use serde_json::Value;
 

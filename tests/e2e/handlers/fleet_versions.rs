@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hourhand::queue::{RunnerInfo, SessionId};
+use hourhand_store::{RunnerInfo, SessionId};
 use serde_json::{Value, json};
 
 use super::deploy_fleet;
@@ -59,7 +59,7 @@ fn beat_without_report(store: &TestStore) {
     let beat = async {
         store
             .open()
-            .heartbeat(&SessionId("old".into()), &info, 0, &[])
+            .heartbeat(&SessionId("old".into()), &info, None, 0, &[])
             .await
     };
     tokio::runtime::Runtime::new()

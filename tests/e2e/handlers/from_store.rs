@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hourhand::names::Name;
+use hourhand_core::names::Name;
 use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
 

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use hourhand::names::Name;
-use hourhand::queue::Store;
+use hourhand_core::names::Name;
 use hourhand_handlers::release::{FileHash, files};
+use hourhand_store::Store;
 use serde_json::{Value, json};
 
 use super::deploy_fleet::{module, store_runner, write_set};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hourhand::names::Name;
+use hourhand_core::names::Name;
 use hourhand_handlers::canary::CanariesRecord;
 use hourhand_handlers::release::{FileHash, RELEASES_KEPT};
 use serde_json::{Value, json};

@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 use serde_json::Value;
 
 use super::deploy_fleet::module;
@@ -256,7 +256,7 @@ fn many_strangers_a_restless_file_and_two_gigabytes_stop_no_job_and_take_no_memo
     let cpu = runner.cpu();
     while jiff::Timestamp::now() < until {
         let busy = fs::File::open(here.handlers().join("busy.wasm")).unwrap();
-        busy.set_modified(UNIX_EPOCH + Duration::from_millis(hourhand::clock::wall_ms()))
+        busy.set_modified(UNIX_EPOCH + Duration::from_millis(hourhand_core::clock::wall_ms()))
             .unwrap();
         std::thread::sleep(Duration::from_millis(100));
     }

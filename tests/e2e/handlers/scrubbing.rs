@@ -3,10 +3,10 @@
 use std::fs;
 use std::sync::Arc;
 
-use hourhand::names::{JobId, Name};
-use hourhand::queue::redis::{RedisOptions, RedisStore};
-use hourhand::queue::sqlite::{SqliteOptions, SqliteStore};
-use hourhand::queue::{JobRef, Store};
+use hourhand_core::names::{JobId, Name};
+use hourhand_redis::{RedisOptions, RedisStore};
+use hourhand_sqlite::{SqliteOptions, SqliteStore};
+use hourhand_store::{JobRef, Store};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 

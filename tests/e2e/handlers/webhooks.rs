@@ -1,12 +1,11 @@
 //! Handlers that are a manifest with `[webhook]`: their requests, what each response does to a job, and their versions.
 
 use std::fs;
-use std::sync::Arc;
-use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Barrier};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 use hourhand_handlers::{PAIRING_TIMEOUT, sha256_of};
 use serde_json::{Value, json};
 

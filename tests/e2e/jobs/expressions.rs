@@ -459,7 +459,7 @@ fn newer_zones_of_the_system_count_and_a_time_that_they_move_runs_once() {
             .collect::<Vec<i64>>()
     };
     let first = eventually("the schedule is added before its time", || {
-        let first = hourhand::clock::wall_ms() as i64 / 1_000 + 3;
+        let first = hourhand_core::clock::wall_ms() as i64 / 1_000 + 3;
         let cron = format!(
             "{} {} {} * * * Africa/Abidjan",
             first % 60,

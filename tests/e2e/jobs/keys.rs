@@ -237,7 +237,7 @@ fn a_rate_holds_over_all_runners(on: StoreKind) {
         .map(|n| format!("{{\"kind\":\"ledger\",\"payload\":{{\"key\":\"{n}\"}}}}\n"))
         .collect();
     let mut runners = fleet(&here);
-    let began_us = hourhand::clock::wall_us();
+    let began_us = hourhand_core::clock::wall_us();
     here.enqueue_ndjson(&lines);
     all_end(&here, &mut runners, &mut SeededRng::new(1), jobs, 0);
     for (n, run) in runs(&folder).iter().enumerate() {

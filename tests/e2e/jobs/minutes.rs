@@ -1,7 +1,7 @@
 //! Counts of runs by minute, as runners report them for charts.
 
-use hourhand::queue::KindMinuteCounts;
-use hourhand_store::compat::store_view::StoreStatsCache;
+use hourhand_store::KindMinuteCounts;
+use hourhand_store::store_view::StoreStatsCache;
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, TestStore, on_one_store};

@@ -55,7 +55,7 @@ fn slots(here: &Hourhand, name: &str, state: &str) -> BTreeMap<u64, Value> {
     by_slot
 }
 
-/// `make schedules` runs this for five minutes; `make test-all` for six seconds, and without bounds for the start delay.
+/// `make full AREA=schedules` runs this for five minutes; `make test-all` for six seconds, and without bounds for the start delay.
 fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind) {
     let asked: Option<u64> = std::env::var("HOURHAND_TEST_SECONDS")
         .ok()
@@ -189,9 +189,9 @@ fn missed_slots_are_made_up_as_the_schedule_says(on: StoreKind) {
     });
     // As a machine that sleeps.
     here.freeze(&runner);
-    let stopped = hourhand::clock::wall_ms() / 1_000;
+    let stopped = hourhand_core::clock::wall_ms() / 1_000;
     std::thread::sleep(Duration::from_secs(10));
-    let back = hourhand::clock::wall_ms() / 1_000;
+    let back = hourhand_core::clock::wall_ms() / 1_000;
     runner.signal(libc::SIGCONT);
     let missed = |name: &str| {
         let ran = slots(&here, name, "completed");
@@ -428,7 +428,7 @@ fn a_runner_that_ends_when_idle_makes_up_the_last_time() {
     here.ok(&["run", "--until-idle"]);
     here.ok(&["cron", "add", "rare", "@every 3s", "nonce"]);
     std::thread::sleep(Duration::from_secs(14));
-    let began = hourhand::clock::wall_ms() / 1_000;
+    let began = hourhand_core::clock::wall_ms() / 1_000;
     here.ok(&["run", "--until-idle"]);
     let ran = slots(&here, "rare", "completed");
     // The runner may come up only after another slot has passed.

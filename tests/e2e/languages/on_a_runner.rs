@@ -52,7 +52,7 @@ fn each_job_has_its_own_chance_time_and_memory(here: &Hourhand) {
             here,
             &json!({"kind": "fresh", "id": id, "traceparent": TRACEPARENT}),
         );
-        let ended = hourhand::clock::wall_ms();
+        let ended = hourhand_core::clock::wall_ms();
         for random in result["random"].as_array().expect("a list") {
             assert!(
                 seen.insert(random.to_string()),

@@ -12,7 +12,7 @@ use hourhand_harness::waiting::eventually;
 /// The store's record of the table, or nothing.
 pub(super) fn terms(shop: &Shop) -> String {
     let (bucket, keys) = (
-        hourhand::names::Name::new("hourhand.outbox").unwrap(),
+        hourhand_core::names::Name::new("hourhand.outbox").unwrap(),
         ["terms:shop".to_owned()],
     );
     let read = async { shop.store.open().read_state(&bucket, &keys).await.unwrap() };

@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 use serde_json::{Value, json};
 
 use super::{SENT, WAITING, cancel, enqueue, order, reschedule};

@@ -1,6 +1,6 @@
 //! Overdue jobs keep their due times, and so the order of their key.
 
-use hourhand::client::{Spool, SpoolOptions};
+use hourhand_client::{Spool, SpoolOptions};
 use hourhand_core::job::NewJob;
 use serde_json::json;
 

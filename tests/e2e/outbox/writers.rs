@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 use serde_json::Value;
 
 use super::{OUTBOX, SENT, Writer, cancel, enqueue, order};

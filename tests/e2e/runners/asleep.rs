@@ -1,12 +1,13 @@
 //! A machine that was suspended: its runner wakes up with jobs that others have by then, and touches nothing before it has asked.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use hourhand::names::Name;
-use hourhand::queue::Retention;
-use hourhand::queue::redis::{RedisOptions, RedisStore};
+use hourhand_core::names::Name;
+use hourhand_redis::{RedisOptions, RedisStore};
+use hourhand_store::Retention;
 use serde_json::json;
 
 use crate::handlers::http::fetching;
@@ -31,7 +32,7 @@ async fn take_over(redis: &RedisServer) {
     let leases = store.leases(None).await.expect("leases").items;
     assert_eq!(leases.len(), 1, "the runner has the job");
     store
-        .reclaim(&leases, Retention::DEAD)
+        .reclaim(&leases, None, Retention::DEAD, &Default::default())
         .await
         .expect("reclaimed");
     store

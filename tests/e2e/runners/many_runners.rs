@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -148,7 +148,7 @@ fn jobs_start_while_most_of_the_fleet_hangs() {
 }
 
 #[test]
-#[ignore = "a measurement: make many-runners"]
+#[ignore = "a measurement: make bench PART=many-runners"]
 fn a_large_fleet_is_measured() {
     let count =
         std::env::var("HOURHAND_TEST_RUNNERS").expect("HOURHAND_TEST_RUNNERS has their number");

@@ -191,35 +191,6 @@ fn nothing_outside_of_a_crate_is_included() {
     }
 }
 
-/// The library exports these modules. Besides, only the released methods of the store's traits name them.
-#[test]
-fn no_product_code_imports_a_compat_module() {
-    let library = ["lib.rs", "client.rs", "queue.rs"];
-    let stores = ["store/", "redis/", "sqlite/"];
-    let released_calls = [
-        ".heartbeat(",
-        ".heartbeat_with(",
-        ".reclaim(",
-        ".count_runs(",
-        ".runs_since(",
-    ];
-
-    for (name, code) in sources() {
-        if is_test(&name) || name.contains("compat") || library.contains(&name.as_str()) {
-            continue;
-        }
-        let code = code.split("mod tests {").next().unwrap_or_default();
-        let is_store = stores.iter().any(|store| name.starts_with(store));
-
-        for line in code.lines().filter(|line| line.contains("::compat")) {
-            assert!(is_store && !line.contains("use "), "{name}: {line}");
-        }
-        for call in released_calls {
-            assert!(!code.contains(call), "{name} calls {call}");
-        }
-    }
-}
-
 #[test]
 fn only_the_dashboard_makes_html() {
     only_in("maud", &["web/dashboard"]);

@@ -92,7 +92,7 @@ fn only_a_function_that_returns_completes_its_job() {
         );
     }
     for (timestamp, words) in [
-        (hourhand::clock::wall_ms() / 1_000, "same secret401"),
+        (hourhand_core::clock::wall_ms() / 1_000, "same secret401"),
         (1, "receiver401"),
     ] {
         let header = format!("Webhook-Timestamp: {timestamp}");

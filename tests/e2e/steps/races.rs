@@ -3,9 +3,9 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use hourhand::clock::wall_ms;
-use hourhand::job::NewJob;
-use hourhand::names::{JobId, Name};
+use hourhand_core::clock::wall_ms;
+use hourhand_core::job::NewJob;
+use hourhand_core::names::{JobId, Name};
 use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};

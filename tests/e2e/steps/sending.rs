@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use hourhand::client::Client;
-use hourhand::job::NewJob;
+use hourhand_client::Client;
+use hourhand_core::job::NewJob;
 use hourhand_core::steps::EVENT_BYTES_MAX;
 use serde_json::{Value, json};
 

@@ -197,7 +197,7 @@ fn no_run_starts_beside_an_old_runner(store: StoreKind) {
             let info = json!({"name": "old", "host": "h", "pid": 1, "version": "0.3.0", "started_ms": 1, "concurrency": 1,
                 "running": 0, "held": 0, "kinds": [], "stopping": false, "queues": [*serves.borrow()]});
             let info: RunnerInfo = serde_json::from_value(info).unwrap();
-            drop(store.exchange_reports(&SessionId("old".into()), (&info, Some(&report)), 0, &[]).await);
+            drop(store.heartbeat(&SessionId("old".into()), &info, Some(&report), 0, &[]).await);
             tokio::time::sleep(std::time::Duration::from_millis(200)).await;
         }
     });

@@ -452,25 +452,3 @@ fn the_doctor_checks_the_permission_for_exactly_the_commands_that_the_store_uses
         "correct the lists in maintain/examine/permissions.rs: {differing:?}"
     );
 }
-
-/// A new command would make `doctor --strict` fail for a user that the doctor of 0.5 accepted.
-#[test]
-fn a_user_with_only_the_commands_of_version_0_5_lacks_no_permission() {
-    const COMMANDS: &str = "eval evalsha info get set type pttl renamenx hdel hexists hget hgetall hincrby hkeys hlen hmget \
-                            hscan hset hsetnx hstrlen hvals sadd scard sismember smembers smismember srem sscan watch zadd \
-                            zcard zcount zrange zrangebyscore zrem zremrangebyrank zrevrange zscan zscore hrandfield \
-                            zlexcount zrangebylex zmscore time scan multi exec publish subscribe";
-    let redis = single(&[]);
-    redis.ask(&["ACL", "SETUSER", "few", "on", ">pw", "~*", "&*"]);
-    for command in COMMANDS.split(' ') {
-        redis.ask(&["ACL", "SETUSER", "few", &format!("+{command}")]);
-    }
-
-    let here = Hourhand::patient(&format!("redis://127.0.0.1:{}", redis.port()), &[]);
-    let url = format!("redis://few:pw@127.0.0.1:{}", redis.port());
-    let mut doctor = here.command(&["doctor", "--json", "--store", &url]);
-    let output = doctor.output().expect("it ran");
-
-    let refused = findings(&output, "access");
-    assert!(refused.is_empty(), "{refused:#?}");
-}

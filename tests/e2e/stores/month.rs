@@ -5,8 +5,8 @@ use std::fs;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hourhand::names::{JobId, Name};
-use hourhand::queue::JobRef;
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::JobRef;
 use redis::Commands;
 use serde_json::{Value, json};
 

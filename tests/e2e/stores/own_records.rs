@@ -1,6 +1,6 @@
 //! The runner's own records lie in reserved buckets: commands can't change them, and a copy brings only those that it must.
 
-use hourhand::names::Name;
+use hourhand_core::names::Name;
 use serde_json::json;
 use tokio::runtime::Runtime;
 

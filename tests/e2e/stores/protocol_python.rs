@@ -73,6 +73,7 @@ async fn claim(store: &RedisStore, kind: &str) -> Vec<hourhand_store::ClaimedJob
         suspect: true,
         first_token: 1,
         beat: 0,
+        held: HeldSlots::default(),
     };
     store.claim(&request).await.expect("claimed").jobs
 }

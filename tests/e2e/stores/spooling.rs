@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 
 use crate::commands::lost_replies::{losing, run_at};
 use hourhand_harness::api::runner_with_api;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use hourhand::client::{Spool, SpoolOptions};
+use hourhand_client::{Spool, SpoolOptions};
 use serde_json::json;
 
 use crate::handlers::reload_files::without_terminal;

@@ -6,7 +6,7 @@ use std::fs;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 use serde_json::{Value, json};
 
 use self::receivers::{Mock, RECEIVERS, Receiver, SECRET};

@@ -1,4 +1,4 @@
-//! What the HTTP API costs the jobs, and the jobs the API: `make api-load`. Prints figures.
+//! What the HTTP API costs the jobs, and the jobs the API: `make bench PART=api-load`. Prints figures.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -105,7 +105,7 @@ fn measure(on: StoreKind, jobs_per_second: u64) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["noop"]);
     // Jobs that are due evenly over the time, beside the requests.
-    let now = hourhand::clock::wall_ms() + 5_000 + seconds * jobs_per_second / 25;
+    let now = hourhand_core::clock::wall_ms() + 5_000 + seconds * jobs_per_second / 25;
     let at = |ms: u64| hourhand_util::units::rfc3339(ms);
     let lines: String = (0..seconds * jobs_per_second)
         .map(|n| {
@@ -119,12 +119,12 @@ fn measure(on: StoreKind, jobs_per_second: u64) {
     let args = ["--completed-count", "none", "--completed-bytes", "none"];
     let (runner, api) = runner_with_api(&here, &args);
     assert!(
-        hourhand::clock::wall_ms() < now,
+        hourhand_core::clock::wall_ms() < now,
         "the first jobs were due before the runner could start them"
     );
     let before = memory_mib(&runner);
     std::thread::sleep(Duration::from_millis(
-        now.saturating_sub(hourhand::clock::wall_ms()),
+        now.saturating_sub(hourhand_core::clock::wall_ms()),
     ));
     let api = &api;
     let mut took: Vec<f64> = std::thread::scope(|scope| {
@@ -161,7 +161,7 @@ fn measure(on: StoreKind, jobs_per_second: u64) {
 }
 
 #[test]
-#[ignore = "a measurement: make api-load"]
+#[ignore = "a measurement: make bench PART=api-load"]
 fn requests_beside_jobs_on_redis() {
     measure(
         StoreKind::Redis,
@@ -170,7 +170,7 @@ fn requests_beside_jobs_on_redis() {
 }
 
 #[test]
-#[ignore = "a measurement: make api-load"]
+#[ignore = "a measurement: make bench PART=api-load"]
 fn requests_beside_jobs_on_sqlite() {
     measure(
         StoreKind::Sqlite,

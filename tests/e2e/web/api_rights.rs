@@ -1,6 +1,6 @@
 //! What tokens may do and see. The routes come from the OpenAPI document, so that a new one is tried too.
 
-use hourhand::job::{DueTime, NewJob};
+use hourhand_core::job::{DueTime, NewJob};
 use serde_json::{Value, json};
 
 use super::api::whole_list;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use hourhand::names::Name;
-use hourhand::queue::minutes::{OTHERS, StoredMinuteCounts, bucket_of, lines};
-use hourhand::queue::{KindMinuteCounts, SessionId, Store};
+use hourhand_core::names::Name;
+use hourhand_store::minutes::{OTHERS, StoredMinuteCounts, bucket_of, lines};
+use hourhand_store::{KindMinuteCounts, SessionId, Store};
 use hourhand_util::units::rfc3339;
 use tokio::runtime::Runtime;
 
@@ -43,7 +43,10 @@ impl Counts {
 
     fn report(&self, session: &str, counts: &[KindMinuteCounts]) {
         self.io
-            .block_on(self.store.count_runs(&SessionId(session.into()), 1, counts))
+            .block_on(
+                self.store
+                    .add_minute_counts(&SessionId(session.into()), 1, counts),
+            )
             .expect("counted");
     }
 

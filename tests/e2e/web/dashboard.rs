@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hourhand::job::NewJob;
+use hourhand_core::job::NewJob;
 use serde_json::json;
 
 use super::api::whole_list;

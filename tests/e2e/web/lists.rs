@@ -4,9 +4,9 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use hourhand::job::{ConcurrencyKey, DueTime, NewJob, Priority};
-use hourhand::outcome::{FailureReason, Outcome};
-use hourhand::queue::{
+use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob, Priority};
+use hourhand_core::outcome::{FailureReason, Outcome};
+use hourhand_store::{
     AttemptDetails, ClaimRequest, IdRetention, Lane, LaneClaimRequest, Retention, SessionId,
     Settlement, Store,
 };
@@ -107,6 +107,7 @@ impl Site {
                 suspect: false,
                 first_token: self.token.replace(self.token.get() + 100),
                 beat: 0,
+                held: HeldSlots::default(),
             };
             let claimed = self
                 .io
@@ -120,6 +121,8 @@ impl Site {
                 runner: "test:1".to_owned(),
                 handler: "0123456789ab".to_owned(),
                 note: None,
+                completion: CompletionNote::default(),
+                steps_summary: None,
             };
             ids.extend(
                 claimed
@@ -140,6 +143,7 @@ impl Site {
                     id_memory: IdRetention::default(),
                     effects: None,
                     receipt: claimed.receipt,
+                    cpu: None,
                 });
             self.io
                 .block_on(self.store.settle(&settlements.collect::<Vec<_>>()))

@@ -2,16 +2,15 @@
 //! made for it. `promtool` is the judge (scripts/test/promtool.sh).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 use serde_json::{Value, json};
 
 use hourhand_harness::api::{ApiClient, runner_with_api};

@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpStream};
 use std::thread;
 use std::time::Duration;
 
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 use serde_json::{Value, json};
 
 use hourhand_harness::api::{ApiClient, ApiResponse, runner_with_api};

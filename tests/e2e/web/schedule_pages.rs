@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hourhand::names::Name;
+use hourhand_core::names::Name;
 use hourhand_store::{ScheduleChange, ScheduleContent};
 use serde_json::{Value, json};
 use url::form_urlencoded::Serializer;

@@ -1,6 +1,6 @@
 //! The bounds of tokens: kinds, the role `cancel`, batches, and reserved metadata.
 
-use hourhand::job::{NewJob, facts};
+use hourhand_core::job::{NewJob, facts};
 use serde_json::{Value, json};
 
 use super::api::whole_list;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hourhand::job::{NewJob, facts};
+use hourhand_core::job::{NewJob, facts};
 use serde_json::{Value, json};
 
 use super::dashboard::Browser;

@@ -1,8 +1,9 @@
 //! Large numbers: nothing grows with the backlog, and no step is too large for the store.
 
 use hourhand_core::job::{JobState, NewJob};
-use hourhand_store::compat::Settlement;
-use hourhand_store::{BATCH_MAX, JobChangeOutcome, JobRef};
+use hourhand_store::{
+    BATCH_MAX, ChangeJobs, CountJobs, JobChange, JobChangeOutcome, JobRef, ReclaimJobs, Settlement,
+};
 
 use crate::fixture::*;
 use hourhand_harness::size::small_or_full;
@@ -47,7 +48,7 @@ pub async fn operators_verbs_take_thousands_at_once<B: Fixture>(fixture: B) {
         Ok(vec![JobChangeOutcome::Done; 5_000])
     );
     assert_eq!(
-        store.requeue(&refs).await,
+        store.change(&refs, JobChange::Requeue, "").await,
         Ok(vec![JobChangeOutcome::Done; 5_000])
     );
     assert_eq!(store.counts().await.expect("counts").queues[0].ready, 5_000);
@@ -67,7 +68,10 @@ pub async fn thousands_of_jobs_of_a_lost_runner_are_reclaimed_in_order<B: Fixtur
     assert_eq!(seen.len(), 3_000);
     for batch in seen.chunks(BATCH_MAX) {
         assert_eq!(
-            store.reclaim(batch, KEEP).await.map(|r| r.ready),
+            store
+                .reclaim(batch, None, KEEP, NO_RECEIPTS)
+                .await
+                .map(|r| r.ready),
             Ok(BATCH_MAX as u64)
         );
     }

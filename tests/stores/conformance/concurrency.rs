@@ -1,10 +1,10 @@
 //! Runners and operators work at once, without a model, while a test looks at the store.
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{DueTime, NewJob, OnConflict, Priority};
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, IdRetention, JobRef, Retention, SettleReply, Store,
+    ClaimRequest, ClaimedJob, IdRetention, JobChange, JobRef, Retention, SettleReply, Settlement,
+    Store,
 };
 
 use crate::fixture::*;
@@ -124,7 +124,12 @@ async fn operate(random: &mut XorshiftRng, store: &dyn Store) {
                 .await
                 .expect("cancel"),
         ),
-        2..=4 => drop(store.requeue(&refs).await.expect("requeue")),
+        2..=4 => drop(
+            store
+                .change(&refs, JobChange::Requeue, "")
+                .await
+                .expect("requeue"),
+        ),
         5 => drop(store.delete(&refs).await.expect("delete")),
         6 | 7 => {
             store
@@ -134,12 +139,12 @@ async fn operate(random: &mut XorshiftRng, store: &dyn Store) {
         }
         8 => store.pause(&queue).await.expect("pause"),
         9 => store.resume(&queue).await.expect("resume"),
-        10 if random.below(8) == 0 => drop(store.purge(&queue).await.expect("purge")),
+        10 if random.below(8) == 0 => drop(store.purge_step(&queue, None).await.expect("purge")),
         10 => {
             let mut some = leases(store).await;
             some.truncate(random.below(4));
             store
-                .reclaim(&some, retention(random))
+                .reclaim(&some, None, retention(random), NO_RECEIPTS)
                 .await
                 .expect("reclaim");
         }

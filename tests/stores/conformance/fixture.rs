@@ -3,20 +3,19 @@
 //! All assertions go through the [`Store`] trait. A [`Fixture`] only starts a store, opens it again, and damages its
 //! data in ways that the trait does not offer.
 
-use std::collections::HashMap;
-use std::ops::Deref;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_core::compat::outcome::{FailureReason, Outcome};
+use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{JobState, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{
-    AttemptDetails, BATCH_MAX, ClaimReply, ClaimRequest, ClaimedJob, HeartbeatReply, IdRetention,
-    JobListQuery, JobRef, Lane, LaneClaimRequest, Lease, ListedLease, Retention, RunnerInfo,
-    SessionId, SettleReply, Store,
+    AttemptDetails, BATCH_MAX, ClaimReply, ClaimRequest, ClaimedJob, HeartbeatReply, HeldSlots,
+    IdRetention, JobListQuery, JobRef, Lane, LaneClaimRequest, Lease, ListedLease, Retention,
+    RunnerInfo, SessionId, SettleReply, Settlement, Store,
 };
 
 /// The namespace of a fixture's first store.
@@ -26,7 +25,7 @@ pub const NAMESPACE: &str = "fixture";
 #[async_trait]
 pub trait Fixture: Sized + Send + Sync {
     /// The store.
-    type Store: Store + Deref<Target = dyn Store>;
+    type Store: Store;
 
     /// Starts an empty store.
     async fn start() -> Self;
@@ -93,6 +92,9 @@ pub const KEEP: Retention = Retention {
     count: None,
     bytes: None,
 };
+
+/// For a reclaim of jobs whose kinds have no receipts.
+pub const NO_RECEIPTS: &BTreeSet<Name> = &BTreeSet::new();
 
 /// How far [`ManualRunner::prefetch`] looks ahead. A job that is due in an hour is out of reach.
 pub const LOOK_AHEAD_MS: u64 = 1_800_000;
@@ -237,6 +239,7 @@ impl<'a> ManualRunner<'a> {
         ClaimRequest {
             session: self.session.clone(),
             lanes,
+            held: HeldSlots::default(),
             due_max,
             ahead_max: 0,
             look_ahead_ms: 0,
@@ -329,7 +332,13 @@ impl<'a> ManualRunner<'a> {
     /// A heartbeat of a runner whose last reply had this beat.
     pub async fn heartbeat_after(&self, last_beat: u64) -> HeartbeatReply {
         self.store
-            .heartbeat(&self.session, &info(&self.session), last_beat, &[lane("a")])
+            .heartbeat(
+                &self.session,
+                &info(&self.session),
+                None,
+                last_beat,
+                &[lane("a")],
+            )
             .await
             .expect("heartbeat answers")
     }
@@ -344,6 +353,8 @@ pub fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
         runner: "host:1".to_owned(),
         handler: "0123456789ab".to_owned(),
         note: None,
+        completion: CompletionNote::default(),
+        steps_summary: None,
     };
 
     Settlement {
@@ -351,6 +362,7 @@ pub fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
         lane: job.lane.clone(),
         outcome,
         run: Some(run),
+        cpu: None,
         retention: KEEP,
         id_memory: IdRetention::default(),
         effects: None,

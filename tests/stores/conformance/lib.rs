@@ -321,7 +321,7 @@ macro_rules! conformance {
                 the_marks_of_a_job_outlast_its_history_and_go_with_a_replace;
             operate::facts:
                 every_fact_survives_the_verbs_that_the_table_names
-                the_facts_of_a_view_come_from_its_events;
+                warnings_are_counted_apart_from_the_message;
             operate::hidden:
                 a_requeue_stores_the_last_completion_however_long_the_history
                 a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_be_dropped

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, Priority};
+use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, FleetLimits, JobChange, JobListQuery, JobRef, LaneClaimRequest, Store,
+    ChangeJobs, ClaimRequest, ClaimedJob, CountJobs, FleetLimits, JobChange, JobListQuery, JobRef,
+    LaneClaimRequest, Store,
 };
 
 use crate::fixture::*;
@@ -110,7 +111,10 @@ impl Run<'_> {
                     let lost = self.random.pick(&all);
                     self.held
                         .retain(|job| job.lease.record != lost.lease.record);
-                    store.reclaim(&[lost], KEEP).await.expect("taken back");
+                    store
+                        .reclaim(&[lost], None, KEEP, NO_RECEIPTS)
+                        .await
+                        .expect("taken back");
                 }
             }
             11 => {

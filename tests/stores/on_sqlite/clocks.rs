@@ -2,15 +2,16 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use hourhand_core::clock::{HostClock, SystemClock};
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{DueTime, JobState, NewJob};
+use hourhand_core::outcome::Outcome;
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::{
-    BatchStore, FleetLimits, Retention, RunnerSessionStore, SettleReply, StartRateLimit,
-    ThroughputLimits,
+    BatchStore, EnqueueJobs, FindJobs, FleetLimits, PruneJobs, Retention, RunnerSessionStore,
+    SettleReply, StartRateLimit, ThroughputLimits,
 };
 
 use crate::support::{assert_whole, store_with};
@@ -290,7 +291,7 @@ async fn a_key_whose_bucket_is_full_goes_on_after_the_clock_was_set_back() {
 
     machine.pass(2 * HOUR_MS);
     store
-        .heartbeat(&runner.session, &info(&runner.session), 0, &[])
+        .heartbeat(&runner.session, &info(&runner.session), None, 0, &[])
         .await
         .expect("a heartbeat");
 
@@ -320,7 +321,7 @@ async fn a_heartbeat_deletes_the_bucket_of_a_key_once_it_is_full() {
     let client = rusqlite::Connection::open(&file).expect("opened");
     let buckets_after_heartbeat = async || {
         store
-            .heartbeat(&runner.session, &info(&runner.session), 0, &[])
+            .heartbeat(&runner.session, &info(&runner.session), None, 0, &[])
             .await
             .expect("a heartbeat");
         client
@@ -356,7 +357,7 @@ async fn a_batch_whose_last_job_never_comes_is_forgotten_after_twelve_hours() {
     };
     let beat = async || {
         store
-            .heartbeat(&hand.session, &info(&hand.session), 0, &[])
+            .heartbeat(&hand.session, &info(&hand.session), None, 0, &[])
             .await
             .expect("a heartbeat")
     };

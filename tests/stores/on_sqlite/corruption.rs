@@ -1,6 +1,7 @@
 //! Damage in the file, made behind the store's back. The doctor finds and repairs each. Afterwards the audit, which is
 //! independent of the doctor, finds nothing.
 
+use hourhand_store::RepairStore;
 use rusqlite::Connection;
 
 use conformance::fixture::*;

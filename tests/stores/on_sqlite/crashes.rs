@@ -4,14 +4,13 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use bytes::Bytes;
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::NewJob;
-use hourhand_store::Retention;
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{EnqueueJobs, ReclaimJobs, Retention, SettleJobs, Settlement};
 
 use crate::child::{Child, run, say};
 use crate::support::{assert_whole, beside, bytes_of, store, stranger, tell};
-use conformance::fixture::{ManualRunner, job, settlement};
+use conformance::fixture::{ManualRunner, NO_RECEIPTS, job, settlement};
 
 const KILLS: usize = 20;
 
@@ -113,7 +112,7 @@ async fn twenty_kills_in_the_middle_of_the_work_lose_and_repeat_nothing_that_was
             .expect("leases are listed")
             .items;
         survivor
-            .reclaim(&leases, Retention::DEAD)
+            .reclaim(&leases, None, Retention::DEAD, NO_RECEIPTS)
             .await
             .expect("and taken back");
     }

@@ -4,7 +4,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
-use hourhand_store::{JobListQuery, Store, StoreError, WakeSignal};
+use hourhand_store::{
+    CountJobs, EnqueueJobs, FindJobs, JobListQuery, Store, StoreError, WakeSignal, WakeSignalSource,
+};
 use rusqlite::Connection;
 
 use crate::child::{Child, run, say};
@@ -39,7 +41,7 @@ async fn assert_refused(file: &Path, word: &str) {
         let errors = errors(&store).await;
         assert_eq!(errors.len(), 7, "{word}: {errors:?}");
         for error in errors {
-            assert!(matches!(error, StoreError::Refused(_)), "{error:?}");
+            assert!(matches!(error, StoreError::Refused { .. }), "{error:?}");
             assert!(error.to_string().contains(word), "{error}");
             assert!(
                 error.to_string().contains(&*file.to_string_lossy()),
@@ -321,7 +323,7 @@ async fn corrupt_file_returns_a_damage_error() {
         for error in errors {
             let text = error.to_string();
             assert!(
-                matches!(error, StoreError::Refused(_)),
+                matches!(error, StoreError::Refused { .. }),
                 "case {case}: {error:?}"
             );
             assert!(

@@ -4,9 +4,12 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{JobState, NewJob};
-use hourhand_store::{ClaimedJob, JobListQuery, SettleReply, Store, StoreError, WakeSignal};
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{
+    ClaimedJob, CountJobs, EnqueueJobs, FindJobs, JobListQuery, SettleJobs, SettleReply, Store,
+    StoreError, WakeSignal, WakeSignalSource,
+};
 use tokio::sync::mpsc::Receiver;
 
 use crate::support::{PATIENCE, assert_whole, store, tell};
@@ -94,7 +97,7 @@ async fn fill(disk: &Disk) {
 }
 
 /// A settlement that needs room.
-fn large(job: &ClaimedJob) -> hourhand_store::compat::Settlement {
+fn large(job: &ClaimedJob) -> hourhand_store::Settlement {
     settlement(
         job,
         Outcome::Completed {

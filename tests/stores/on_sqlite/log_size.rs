@@ -1,11 +1,12 @@
 //! The log stays short, even while other programs read.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use hourhand_core::job::NewJob;
-use hourhand_store::JobListQuery;
+use hourhand_store::{EnqueueJobs, FindJobs, JobListQuery, PruneJobs};
 
 use crate::support::{assert_whole, beside, bytes_of, quick_store, stranger, tell};
 use conformance::fixture::job;

@@ -2,16 +2,18 @@
 
 use std::path::Path;
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
 use hourhand_core::job::{DueTime, JobState, NewJob};
-use hourhand_store::compat::Settlement;
-use hourhand_store::{BATCH_MAX, JobListQuery, JobRef, LogWrite, Retention, Store};
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{
+    BATCH_MAX, CountJobs, EnqueueJobs, JobChange, JobListQuery, JobRef, LogWrite, Retention,
+    Settlement, Store,
+};
 
 use crate::support::{quick_store, stranger, tell};
 use crate::traces::{Cost, costs, total, trace};
 use conformance::fixture::{
-    KEEP, ManualRunner, SOON_MS, dead, job, job_with_id, name, retry, settlement,
+    KEEP, ManualRunner, NO_RECEIPTS, SOON_MS, dead, job, job_with_id, name, retry, settlement,
 };
 use hourhand_harness::size::small_or_full;
 
@@ -100,7 +102,10 @@ async fn every_verb(store: &dyn Store) {
         hand.settle(job, outcome).await;
     }
     let leases = store.leases(None).await.expect("listed").items;
-    store.reclaim(&leases, KEEP).await.expect("taken back");
+    store
+        .reclaim(&leases, None, KEEP, NO_RECEIPTS)
+        .await
+        .expect("taken back");
     while store.prune().await.expect("pruned").more {}
     operators_verbs(store).await;
     store.end_session(&hand.session).await.expect("ended");
@@ -129,7 +134,10 @@ async fn operators_verbs(store: &dyn Store) {
         .cancel(&refs[1..4], Retention::FINISHED)
         .await
         .expect("cancelled");
-    store.requeue(&refs[1..3]).await.expect("requeued");
+    store
+        .change(&refs[1..3], JobChange::Requeue, "")
+        .await
+        .expect("requeued");
     store.delete(&refs[3..6]).await.expect("deleted");
     store.logs(&refs[0]).await.expect("read");
     store.find(None, &refs[0].id).await.expect("found");
@@ -153,7 +161,7 @@ async fn operators_verbs(store: &dyn Store) {
     store.counts().await.expect("counted");
     store.sessions().await.expect("listed");
     store.lanes().await.expect("listed");
-    store.purge(&name("a")).await.expect("purged");
+    store.purge_step(&name("a"), None).await.expect("purged");
     let bucket = name("b");
     for key in ["k", "n"] {
         store.set_state(&bucket, key, b"1").await.expect("set");

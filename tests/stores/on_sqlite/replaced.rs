@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use hourhand_store::{StoreError, WakeSignal};
+use hourhand_store::{CountJobs, EnqueueJobs, StoreError, WakeSignal, WakeSignalSource};
 use tokio::sync::mpsc::Receiver;
 
 use crate::support::{PATIENCE, assert_whole, beside, close, quick_store};
@@ -100,7 +100,7 @@ async fn replaced_file_is_rejected_until_the_old_wal_is_removed() {
     // The old log is still there, and would damage the new file.
     for _ in 0..2 {
         let error = store.enqueue(&[job("new")]).await.expect_err("refused");
-        assert!(matches!(error, StoreError::Refused(_)), "{error:?}");
+        assert!(matches!(error, StoreError::Refused { .. }), "{error:?}");
         assert!(
             error.to_string().contains("was replaced") && error.to_string().contains("move"),
             "{error}"

@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::compat::outcome::Outcome;
-use hourhand_store::compat::Settlement;
-use hourhand_store::{ClaimRequest, SettleReply};
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{
+    ClaimJobs, ClaimRequest, EnqueueJobs, SettleJobs, SettleReply, Settlement, WakeSignalSource,
+};
 
 use crate::child::{Child, is_stopped, run, say};
 use crate::support::{assert_whole, eventually, store, stranger, tell};

@@ -1,12 +1,16 @@
 //! Other programs on the file, which lock it or read for long.
 
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::compat::outcome::Outcome;
+use hourhand_core::outcome::Outcome;
 use hourhand_sqlite::SqliteOptions;
-use hourhand_store::{JobListQuery, SettleReply, StoreError};
+use hourhand_store::{
+    ClaimJobs, CountJobs, EnqueueJobs, FindJobs, JobListQuery, PruneJobs, ReclaimJobs, SettleJobs,
+    SettleReply, StoreError,
+};
 
 use crate::support::{assert_whole, store, store_with, stranger, tell};
 use conformance::fixture::{ManualRunner, job, settlement};
@@ -110,12 +114,15 @@ async fn a_lock_that_is_held_for_too_long_fails_calls_clearly_and_nothing_is_hal
     assert!(
         answers
             .iter()
-            .any(|error| matches!(error, StoreError::NotReady(_))),
+            .any(|error| matches!(error, StoreError::NotReady { .. })),
         "{answers:?}"
     );
     for error in answers {
         assert!(
-            matches!(error, StoreError::NotReady(_) | StoreError::Unreachable(_)),
+            matches!(
+                error,
+                StoreError::NotReady { .. } | StoreError::Unreachable(_)
+            ),
             "{error:?}"
         );
         assert!(error.to_string().contains("another program"), "{error}");

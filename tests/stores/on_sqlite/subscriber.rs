@@ -5,7 +5,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use hourhand_core::clock::{HostClock, SystemClock, monotonic};
-use hourhand_store::{Store, WakeSignal};
+use hourhand_store::{EnqueueJobs, Store, WakeSignal, WakeSignalSource};
 
 use crate::child::{Child, is_stopped, run, say};
 use crate::support::{PATIENCE, quick_store, tell};
@@ -202,7 +202,7 @@ pub(crate) fn idler(file: &Path) {
 }
 
 #[test]
-#[ignore = "a measurement: make cost"]
+#[ignore = "a measurement: make bench PART=cost"]
 fn a_listener_of_an_idle_store_costs_next_to_nothing() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut child = Child::start("idler", &folder.path().join("jobs.db"));

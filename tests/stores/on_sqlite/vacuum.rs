@@ -1,10 +1,9 @@
 //! Deleted data is removed from the disk too.
 
 use bytes::Bytes;
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::NewJob;
-use hourhand_store::compat::Settlement;
-use hourhand_store::{BATCH_MAX, Retention};
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{BATCH_MAX, EnqueueJobs, PruneJobs, Retention, Settlement};
 
 use crate::support::{assert_whole, beside, bytes_of, quick_store, tell};
 use conformance::fixture::{ManualRunner, job, settlement};

@@ -1,10 +1,13 @@
 //! Files of earlier versions: opening migrates them, and jobs continue.
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{HandlerEffects, JobProgress, StateChange, StateEffects};
 use hourhand_core::job::JobState;
-use hourhand_store::compat::{KindMinuteCounts, Settlement};
-use hourhand_store::{EnqueueDisposition, LogWrite, SessionId, SettleReply, StoredApiToken};
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{
+    ApiTokenStore, CountJobs, EnqueueDisposition, EnqueueJobs, HandlerStateStore, JobLogStore,
+    KindMinuteCounts, LogWrite, MinuteCountStore, RepairStore, SessionId, SettleJobs, SettleReply,
+    Settlement, StoredApiToken,
+};
 use rusqlite::Connection;
 
 use crate::support::{assert_whole, close, store, stranger};
@@ -139,10 +142,15 @@ async fn open_and_go_on(version: usize) {
         ..KindMinuteCounts::new(minute, "a", "0123456789ab")
     }];
     assert_eq!(
-        store_now.count_runs(&SessionId("s".into()), 1, &runs).await,
+        store_now
+            .add_minute_counts(&SessionId("s".into()), 1, &runs)
+            .await,
         Ok(())
     );
-    assert_eq!(store_now.runs_since(minute).await, Ok(runs.to_vec()));
+    assert_eq!(
+        store_now.minute_counts_since(minute).await,
+        Ok(runs.to_vec())
+    );
     assert_eq!(
         view(&store_now, &id("waits")).await.job.payload,
         &b"\x00\xff"[..]

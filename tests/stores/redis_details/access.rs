@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob};
 use hourhand_core::names::JobId;
+use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
-use hourhand_store::compat::{KindMinuteCounts, Settlement};
 use hourhand_store::{
-    EnqueueDisposition, JobChangeOutcome, JobRef, JournalWrite, Retention, SessionId, SettleReply,
-    StoreError, StoredApiToken, WakeSignal,
+    EnqueueDisposition, JobChangeOutcome, JobRef, JournalWrite, KindMinuteCounts, Retention,
+    SessionId, SettleReply, Settlement, StoreError, StoredApiToken, WakeSignal,
 };
 
 use crate::faults::{PATIENCE, claim_of, completed, connect, connect_with, job, name, runner};
@@ -38,7 +37,7 @@ async fn a_wrong_password_is_refused_and_never_shown() {
     ] {
         let store = connect(&url);
         match store.counts().await {
-            Err(StoreError::Refused(text)) => {
+            Err(StoreError::Refused { message: text, .. }) => {
                 assert!(
                     text.contains("password")
                         && text.contains("127.0.0.1")
@@ -59,7 +58,7 @@ async fn a_wrong_password_is_refused_and_never_shown() {
     .counts()
     .await
     {
-        Err(StoreError::Refused(text)) => {
+        Err(StoreError::Refused { message: text, .. }) => {
             assert!(
                 text.contains("AUTH") && !text.contains("s3cret") && !text.contains("someone"),
                 "{text}"
@@ -96,7 +95,7 @@ async fn a_user_without_permission_is_refused() {
     let store = connect(&format!("redis://reader:pw@127.0.0.1:{}", server.port()));
     let refused = store.enqueue(&[job("a")]).await;
     assert!(
-        matches!(&refused, Err(StoreError::Refused(text)) if text.contains("NOPERM")),
+        matches!(&refused, Err(StoreError::Refused { message: text, .. }) if text.contains("NOPERM")),
         "{refused:?}"
     );
     // A user without permission to wait for replicas is refused too: a repeat does not help.
@@ -117,7 +116,7 @@ async fn a_user_without_permission_is_refused() {
         );
         let refused = store.enqueue(&[job("a")]).await;
         assert!(
-            matches!(&refused, Err(StoreError::Refused(text)) if text.contains("NOPERM") && text.contains("has taken it")),
+            matches!(&refused, Err(StoreError::Refused { message: text, .. }) if text.contains("NOPERM") && text.contains("has taken it")),
             "{rule}: {refused:?}"
         );
         let found = store.examine().await.expect("an examination").findings;
@@ -171,7 +170,7 @@ async fn without_permission_for_keys_only_jobs_with_keys_wait() {
         .await
         .expect("settled");
     store
-        .heartbeat(&SessionId("s".into()), &runner(), 0, &[])
+        .heartbeat(&SessionId("s".into()), &runner(), None, 0, &[])
         .await
         .expect("heartbeats go on");
     store.counts().await.expect("counting goes on");
@@ -190,7 +189,7 @@ async fn a_user_who_may_not_write_all_of_a_job_writes_nothing() {
         let store = connect(&format!("redis://lacking:pw@127.0.0.1:{}", server.port()));
         let refused = store.enqueue(&[job("a")]).await;
         assert!(
-            matches!(&refused, Err(StoreError::Refused(text)) if text.contains("permission")),
+            matches!(&refused, Err(StoreError::Refused { message: text, .. }) if text.contains("permission")),
             "{rule}: {refused:?}"
         );
         let keys: Vec<String> = redis::cmd("KEYS")
@@ -209,7 +208,7 @@ async fn a_user_who_may_not_write_all_of_a_job_writes_nothing() {
         if rule != "-set" && rule != "-sadd" {
             let refused = store.claim(&claim_of("a", "s", 1, 10)).await;
             assert!(
-                matches!(&refused, Err(StoreError::Refused(_))),
+                matches!(&refused, Err(StoreError::Refused { .. })),
                 "{rule}: {refused:?}"
             );
         }
@@ -349,9 +348,9 @@ async fn a_user_who_may_only_use_jobs_has_no_access_to_tokens_and_counts_of_runs
         store.tokens().await.map(drop),
         store.add_token(&token).await.map(drop),
         store.revoke_token(&token.name).await.map(drop),
-        store.runs_since(0).await.map(drop),
+        store.minute_counts_since(0).await.map(drop),
         store
-            .count_runs(
+            .add_minute_counts(
                 &SessionId("s".into()),
                 1,
                 &[KindMinuteCounts::new(1, "a", "")],
@@ -359,7 +358,7 @@ async fn a_user_who_may_only_use_jobs_has_no_access_to_tokens_and_counts_of_runs
             .await,
     ] {
         assert!(
-            matches!(&refused, Err(StoreError::Refused(text)) if text.contains("permission")),
+            matches!(&refused, Err(StoreError::Refused { message: text, .. }) if text.contains("permission")),
             "{refused:?}"
         );
     }
@@ -415,7 +414,7 @@ async fn a_user_without_journals_ends_and_removes_jobs_that_have_some() {
     }];
     assert!(matches!(
         store.write_journals(&write).await,
-        Err(StoreError::Refused(_))
+        Err(StoreError::Refused { .. })
     ));
     assert_eq!(
         all.write_journals(&write).await,
@@ -500,7 +499,7 @@ async fn a_user_who_may_only_read_journals_and_gates_works_with_jobs_and_reads_j
         store.delete(&[ended]).await,
         Ok(vec![JobChangeOutcome::Done])
     );
-    store.purge(&name("a")).await.expect("purged");
+    store.purge_step(&name("a"), None).await.expect("purged");
     store.prune().await.expect("pruned");
 }
 
@@ -739,7 +738,9 @@ async fn a_certificate_is_checked() {
     ]);
     let url = format!("rediss://localhost:{tls_port}/0");
     match connect(&url).counts().await {
-        Err(StoreError::Refused(text)) => assert!(text.contains("certificate"), "{text}"),
+        Err(StoreError::Refused { message: text, .. }) => {
+            assert!(text.contains("certificate"), "{text}")
+        }
         other => panic!("nobody vouches for it: expected to be refused, got {other:?}"),
     }
     // The trusted authorities come from the process's environment, so another process tries with ours.

@@ -10,14 +10,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::NewJob;
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
-use hourhand_store::compat::Settlement;
 use hourhand_store::{
     ClaimRequest, ClaimedJob, EnqueueDisposition, IdRetention, Lane, LaneClaimRequest, Retention,
-    SessionId, SettleReply, Store, StoreError, WakeSignal,
+    SessionId, SettleReply, Settlement, Store, StoreError, WakeSignal,
 };
 
 use crate::record::{PAYLOAD, damage_record};
@@ -70,6 +69,7 @@ pub(crate) fn claim_of(
         suspect: true,
         first_token,
         beat: 0,
+        held: HeldSlots::default(),
     }
 }
 
@@ -90,6 +90,7 @@ pub(crate) fn completed(job: &ClaimedJob) -> Settlement {
         id_memory: IdRetention::default(),
         effects: None,
         receipt: job.receipt.clone(),
+        cpu: None,
     }
 }
 
@@ -337,7 +338,7 @@ async fn overwritten_counter_is_named_in_the_error_and_nothing_is_written() {
             .map(drop)
             .expect_err("no number"),
     ] {
-        let StoreError::Refused(text) = &error else {
+        let StoreError::Refused { message: text, .. } = &error else {
             panic!("{error:?}")
         };
         assert!(text.contains("faults:{0}:seq is not ours"), "{text}");
@@ -543,7 +544,7 @@ async fn store_opened_while_redis_is_down_connects_once_redis_starts() {
     let store = connect(&url);
     let mut wakes = store.wakes();
     match store.enqueue(&[job("a")]).await {
-        Err(StoreError::NotReady(text)) => {
+        Err(StoreError::NotReady { message: text, .. }) => {
             assert!(text.contains("no server listens there"), "{text}")
         }
         other => panic!("expected no connection, got {other:?}"),
@@ -598,7 +599,7 @@ async fn a_server_at_its_memory_limit_takes_no_jobs_but_outcomes() {
         50
     );
     store
-        .heartbeat(&SessionId("s".into()), &runner(), 0, &[])
+        .heartbeat(&SessionId("s".into()), &runner(), None, 0, &[])
         .await
         .expect("heartbeats work");
     store.pause(&name("a")).await.expect("pausing works");
@@ -615,7 +616,10 @@ async fn a_server_at_its_memory_limit_takes_no_jobs_but_outcomes() {
         20
     );
     store.prune().await.expect("cleaning up works");
-    store.purge(&name("a")).await.expect("cleaning up works");
+    store
+        .purge_step(&name("a"), None)
+        .await
+        .expect("cleaning up works");
     let _: () = redis::cmd("CONFIG")
         .arg("SET")
         .arg("maxmemory")
@@ -658,7 +662,7 @@ async fn a_busy_server_is_not_ready_and_then_is() {
     });
     let error = busy.await.expect("an error in time");
     assert!(
-        matches!(&error, StoreError::NotReady(text) if text.contains("BUSY")),
+        matches!(&error, StoreError::NotReady { message: text, .. } if text.contains("BUSY")),
         "{error:?}"
     );
     let killed: redis::RedisResult<()> =
@@ -698,7 +702,9 @@ async fn a_loading_server_is_not_ready_and_then_is() {
             // No call came while it loaded.
             Ok(_) if loading == 0 => server.respawn(),
             Ok(claimed) => break claimed.jobs,
-            Err(StoreError::NotReady(text)) => loading += usize::from(text.contains("LOADING")),
+            Err(StoreError::NotReady { message: text, .. }) => {
+                loading += usize::from(text.contains("LOADING"))
+            }
             Err(error) if error.is_passing() => {}
             Err(error) => panic!("loading passes, but: {error}"),
         }
@@ -733,7 +739,10 @@ async fn database_numbers_share_no_jobs() {
         1
     );
     let beyond = connect(&format!("{base}/99")).counts().await;
-    assert!(matches!(beyond, Err(StoreError::Refused(_))), "{beyond:?}");
+    assert!(
+        matches!(beyond, Err(StoreError::Refused { .. })),
+        "{beyond:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -798,7 +807,7 @@ async fn a_replica_is_not_ready() {
     let store = connect(&replica.url());
     let refused = store.enqueue(&[job("a")]).await;
     assert!(
-        matches!(&refused, Err(StoreError::NotReady(text)) if text.contains("is a replica") && text.contains("primary")),
+        matches!(&refused, Err(StoreError::NotReady { message: text, .. }) if text.contains("is a replica") && text.contains("primary")),
         "{refused:?}"
     );
     assert!(store.counts().await.is_ok(), "a replica may be looked at");
@@ -829,7 +838,7 @@ async fn a_listener_follows_when_the_server_was_demoted_without_a_word() {
     replicate("127.0.0.1", &other.port().to_string());
     let refused = store.enqueue(&[job("a")]).await;
     assert!(
-        matches!(refused, Err(StoreError::NotReady(_))),
+        matches!(refused, Err(StoreError::NotReady { .. })),
         "{refused:?}"
     );
     replicate("NO", "ONE");

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
 use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob};
+use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
-use hourhand_store::compat::{KindMinuteCounts, Settlement};
 use hourhand_store::{
-    FindingSeverity, IdRetention, JobListQuery, JobRef, Retention, SessionId, SettleReply, Store,
-    StoreError, StoredApiToken, StoredJournal,
+    FindingSeverity, IdRetention, JobListQuery, JobRef, KindMinuteCounts, Retention, SessionId,
+    SettleReply, Settlement, Store, StoreError, StoredApiToken, StoredJournal,
 };
 
 use redis::Commands;
@@ -196,7 +195,7 @@ async fn finished_jobs_are_found_where_the_first_programs_have_them() {
         .await
         .expect("deleted");
     store
-        .requeue(&[job_ref("mixed", "retried")])
+        .change(&[job_ref("mixed", "retried")], JobChange::Requeue, "")
         .await
         .expect("requeued");
     assert_eq!(store.counts().await.expect("counts").queues[0].dead, 2);
@@ -221,7 +220,7 @@ async fn finished_jobs_are_found_where_the_first_programs_have_them() {
         .zrange_withscores(key("done:mixed:pay:d"), 0, -1)
         .expect("one");
     store
-        .requeue(&[job_ref("mixed", "retried")])
+        .change(&[job_ref("mixed", "retried")], JobChange::Requeue, "")
         .await
         .expect("requeued");
     let _: () = client
@@ -301,7 +300,10 @@ async fn an_id_is_free_for_the_first_programs_when_it_is_free_and_still_names_it
     assert_eq!(store.kept_ids(None, &id("x")).await, Ok(vec![]));
     assert_eq!(store.doctor(false).await, Ok(vec![]));
     assert_eq!(fixture.audit().await, Vec::<String>::new());
-    store.requeue(&[job_ref("a", "x")]).await.expect("requeued");
+    store
+        .change(&[job_ref("a", "x")], JobChange::Requeue, "")
+        .await
+        .expect("requeued");
     assert_eq!(first_enqueue(), "kept", "a job that waits again has its id");
     ManualRunner::new(store, "again")
         .complete(&ManualRunner::new(store, "again").claim_one("a").await)
@@ -439,7 +441,7 @@ async fn foreign_data_anywhere_stops_a_commit_before_it_writes() {
         let refused = store.settle(&batch).await;
         let told = match &refused {
             Err(StoreError::Invalid(text)) if is_of_one_run => text,
-            Err(StoreError::Refused(text)) if !is_of_one_run => text,
+            Err(StoreError::Refused { message: text, .. }) if !is_of_one_run => text,
             _ => panic!("{foreign}: {refused:?}"),
         };
         assert!(
@@ -526,7 +528,7 @@ async fn a_bucket_of_no_name_is_an_error_and_not_the_end_of_a_copy() {
         }
     };
     assert!(
-        matches!(&told, StoreError::Refused(text) if text.contains("no name")),
+        matches!(&told, StoreError::Refused { message: text, .. } if text.contains("no name")),
         "{told:?}"
     );
 }
@@ -600,7 +602,7 @@ async fn every_verb(store: &RedisStore) -> Vec<(&'static str, Option<StoreError>
         (
             "heartbeat",
             store
-                .heartbeat(&session, &info(&session), 0, &[lane("a")])
+                .heartbeat(&session, &info(&session), None, 0, &[lane("a")])
                 .await
                 .err(),
         ),
@@ -622,13 +624,16 @@ async fn every_verb(store: &RedisStore) -> Vec<(&'static str, Option<StoreError>
         ("pause", store.pause(&a).await.err()),
         ("resume", store.resume(&a).await.err()),
         ("reschedule", store.reschedule(&k, DueTime::NOW).await.err()),
-        ("requeue", store.requeue(jobs).await.err()),
+        (
+            "requeue",
+            store.change(jobs, JobChange::Requeue, "").await.err(),
+        ),
         (
             "cancel",
             store.cancel(jobs, Retention::FINISHED).await.err(),
         ),
         ("delete", store.delete(jobs).await.err()),
-        ("purge", store.purge(&a).await.err()),
+        ("purge", store.purge_step(&a, None).await.err()),
         ("end_session", store.end_session(&session).await.err()),
         ("export_source", store.export_source().await.err()),
     ]
@@ -699,12 +704,14 @@ async fn data_of_a_newer_layout_is_refused_before_anything_is_written() {
     let starts = fixture.connect_with(RedisOptions::default());
     // A running one notices with its next heartbeat.
     let session = SessionId("s".into());
-    let beat = works.heartbeat(&session, &info(&session), 0, &[]).await;
-    assert!(matches!(beat, Err(StoreError::Refused(_))), "{beat:?}");
+    let beat = works
+        .heartbeat(&session, &info(&session), None, 0, &[])
+        .await;
+    assert!(matches!(beat, Err(StoreError::Refused { .. })), "{beat:?}");
     for store in [&starts, works] {
         for (verb, error) in every_verb(store).await {
             let told = match error {
-                Some(StoreError::Refused(text)) => text,
+                Some(StoreError::Refused { message: text, .. }) => text,
                 other => panic!("{verb}: {other:?}"),
             };
             let both = ["layout 3,", "up to 2:"];
@@ -788,7 +795,9 @@ async fn an_erased_namespace_leaves_no_key() {
         let minute = store.counts().await.expect("counts").now_ms / 60_000;
         let runs = KindMinuteCounts::new(minute, "a", "");
         assert_eq!(
-            store.count_runs(&SessionId("s".into()), 1, &[runs]).await,
+            store
+                .add_minute_counts(&SessionId("s".into()), 1, &[runs])
+                .await,
             Ok(())
         );
     }
@@ -810,7 +819,7 @@ async fn counts_of_runs_expire_and_foreign_data_in_their_place_is_moved_aside() 
     let count = async |number| {
         let runs = [0, 60].map(|ago| KindMinuteCounts::new(minute - ago, "a", ""));
         store
-            .count_runs(&SessionId("s".into()), number, &runs)
+            .add_minute_counts(&SessionId("s".into()), number, &runs)
             .await
     };
     assert_eq!(count(1).await, Ok(()));
@@ -824,9 +833,9 @@ async fn counts_of_runs_expire_and_foreign_data_in_their_place_is_moved_aside() 
     let mut client = fixture.client();
     let _: () = client.del(minute_key(minute)).expect("removed");
     let _: () = client.sadd(minute_key(minute), "foreign").expect("added");
-    for refused in [count(2).await, store.runs_since(0).await.map(drop)] {
+    for refused in [count(2).await, store.minute_counts_since(0).await.map(drop)] {
         assert!(
-            matches!(&refused, Err(StoreError::Refused(text)) if text.contains(&minute_key(minute))),
+            matches!(&refused, Err(StoreError::Refused { message: text, .. }) if text.contains(&minute_key(minute))),
             "{refused:?}"
         );
     }
@@ -839,7 +848,14 @@ async fn counts_of_runs_expire_and_foreign_data_in_their_place_is_moved_aside() 
         ["wrong-type"]
     );
     assert_eq!(count(3).await, Ok(()));
-    assert_eq!(store.runs_since(0).await.expect("counts of runs").len(), 2);
+    assert_eq!(
+        store
+            .minute_counts_since(0)
+            .await
+            .expect("counts of runs")
+            .len(),
+        2
+    );
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
@@ -860,7 +876,7 @@ async fn foreign_data_in_the_place_of_tokens_is_named_and_moved_aside() {
         store.add_token(&token).await.map(drop),
     ] {
         assert!(
-            matches!(&refused, Err(StoreError::Refused(text)) if text.contains("fixture:tokens")),
+            matches!(&refused, Err(StoreError::Refused { message: text, .. }) if text.contains("fixture:tokens")),
             "{refused:?}"
         );
     }

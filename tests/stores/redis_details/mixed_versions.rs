@@ -81,7 +81,7 @@ async fn no_key_leaks_and_no_limit_is_exceeded_beside_a_runner_of_the_first_rele
         );
     }
     store
-        .heartbeat(&hand.session, &info(&hand.session), 0, &[])
+        .heartbeat(&hand.session, &info(&hand.session), None, 0, &[])
         .await
         .expect("a heartbeat");
     for kind in ["a", "b"] {
@@ -159,14 +159,14 @@ async fn the_facts_of_a_job_of_version_0_3_are_read_from_its_events() {
     let seen = view(store, &id).await;
     assert_eq!(
         (
-            seen.job.unkept_result(&seen.history[2]),
+            seen.history[2].completion.dropped_result_reason.as_deref(),
             seen.history[2].reason
         ),
         (Some(note), None)
     );
     assert_eq!(seen.job.completed_us(&seen.history, u64::MAX), 1_500);
     store
-        .requeue(&[job_ref("a", "one")])
+        .change(&[job_ref("a", "one")], JobChange::Requeue, "")
         .await
         .expect("requeued");
     assert_eq!(hand.claim_one("a").await.job.completed_us(&[], 0), 1_500);

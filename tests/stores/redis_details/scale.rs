@@ -8,14 +8,13 @@
     reason = "what was measured is for people to read"
 )]
 
-use hourhand_core::compat::outcome::{FailureReason, Outcome};
 use hourhand_core::job::{DueTime, JobState, JobView, NewJob};
 use hourhand_core::names::Name;
+use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_redis::{RedisOptions, RedisStore};
-use hourhand_store::compat::Settlement;
 use hourhand_store::{
     AttemptDetails, BATCH_MAX, ClaimRequest, IdRetention, JobListQuery, JobRef, Lane,
-    LaneClaimRequest, Retention, SessionId,
+    LaneClaimRequest, Retention, SessionId, Settlement,
 };
 
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -133,6 +132,7 @@ async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
             suspect: true,
             first_token: (round * BATCH_MAX) as u64,
             beat: 0,
+            held: HeldSlots::default(),
         };
         let claimed = store.claim(&request).await.expect("claimed");
         let run = AttemptDetails {
@@ -142,6 +142,8 @@ async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
             runner: "host-17:4242".to_owned(),
             handler: "0123456789ab".to_owned(),
             note: None,
+            completion: CompletionNote::default(),
+            steps_summary: None,
         };
         let settlements: Vec<Settlement> = (0..)
             .zip(claimed.jobs)
@@ -154,6 +156,7 @@ async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
                 run: Some(run.clone()),
                 retention: Retention::FINISHED,
                 id_memory: IdRetention::default(),
+                cpu: None,
             })
             .collect();
         store.settle(&settlements).await.expect("settled");
@@ -232,7 +235,10 @@ async fn operate_on_a_million_jobs() -> BacklogCosts {
         .expect("cancelled");
     record("cancel 250");
 
-    store.requeue(&refs[..250]).await.expect("requeued");
+    store
+        .change(&refs[..250], JobChange::Requeue, "")
+        .await
+        .expect("requeued");
     record("retry 250");
 
     store.delete(&refs[250..500]).await.expect("deleted");
@@ -254,8 +260,8 @@ async fn operate_on_a_million_jobs() -> BacklogCosts {
     record("doctor");
 
     for _ in 0..5 {
-        let progress = store.purge(&kind).await.expect("purged");
-        assert_eq!(progress, (JOBS_A_PURGE_STEP, true));
+        let progress = store.purge_step(&kind, None).await.expect("purged");
+        assert_eq!((progress.jobs, progress.more), (JOBS_A_PURGE_STEP, true));
     }
     record("purge");
 
@@ -343,6 +349,7 @@ async fn measure_redis_cpu_time_per_job() {
             suspect: true,
             first_token: round * batch,
             beat: 0,
+            held: HeldSlots::default(),
         };
         pending.push(store.claim(&request).await.expect("claimed"));
     }
@@ -364,9 +371,12 @@ async fn measure_redis_cpu_time_per_job() {
                     runner: "host-17:4242".to_owned(),
                     handler: "0123456789ab".to_owned(),
                     note: None,
+                    completion: CompletionNote::default(),
+                    steps_summary: None,
                 }),
                 retention: Retention::FINISHED,
                 id_memory: IdRetention::default(),
+                cpu: None,
             })
             .collect();
         store.settle(&settlements).await.expect("settled");

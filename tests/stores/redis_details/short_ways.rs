@@ -1,11 +1,10 @@
 //! lua/work/claim_lane.lua and lua/work/complete.lua are short ways for most calls. They answer and write what lua/work/claim.lua and
 //! lua/work/settle.lua do.
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob, Priority};
+use hourhand_core::outcome::Outcome;
 use hourhand_redis::{LuaScriptMutation, RedisOptions, RedisStore};
-use hourhand_store::compat::Settlement;
-use hourhand_store::{ClaimRequest, ClaimedJob, Lane, LaneClaimRequest, Retention};
+use hourhand_store::{ClaimRequest, ClaimedJob, Lane, LaneClaimRequest, Retention, Settlement};
 
 use conformance::fixture::*;
 use conformance::fixtures::redis::{RedisFixture, faults, key};
@@ -223,7 +222,7 @@ async fn compare(lanes: &[Lane], has_keys: bool) {
                             .into_iter()
                             .find(|seen| seen.lease.record == job.lease.record);
                         store
-                            .reclaim(&[lease.expect("a lease")], KEEP)
+                            .reclaim(&[lease.expect("a lease")], None, KEEP, NO_RECEIPTS)
                             .await
                             .expect("taken back");
                     }

@@ -234,7 +234,7 @@ async fn enqueue_without_duplicates(
 
     let mut replies = store.enqueue(&jobs).await?;
     if replies.len() != jobs.len() {
-        return Err(StoreError::Refused(
+        return Err(StoreError::refused(
             "the store answered for other jobs".to_owned(),
         ));
     }

@@ -315,10 +315,10 @@ impl SpoolDrain<'_> {
                 result.refused.push((keys[0].clone(), reason));
                 Ok(())
             }
-            Err(error @ StoreError::Refused(_)) if pending.len() == 1 => {
+            Err(error @ StoreError::Refused { .. }) if pending.len() == 1 => {
                 self.refusals.add(&pending[0].job.queue, error)
             }
-            Err(StoreError::Invalid(_) | StoreError::Refused(_)) => {
+            Err(StoreError::Invalid(_) | StoreError::Refused { .. }) => {
                 self.deliver_one_by_one(keys, pending, result).await
             }
             Err(error) => Err(error),

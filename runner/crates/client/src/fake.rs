@@ -70,7 +70,7 @@ impl EnqueueStore for FakeStore {
             FakeStoreBehaviour::RefusesSome
                 if jobs.iter().any(|job| job.kind.as_str() == "foreign") =>
             {
-                Err(StoreError::Refused("a key is not ours".to_owned()))
+                Err(StoreError::refused("a key is not ours".to_owned()))
             }
             FakeStoreBehaviour::RefusesSome => self.insert(jobs),
             FakeStoreBehaviour::SlowAt(1) => {
@@ -84,7 +84,7 @@ impl EnqueueStore for FakeStore {
             }
             FakeStoreBehaviour::Full => Err(StoreError::Full("no room".to_owned())),
             FakeStoreBehaviour::Silent => std::future::pending().await,
-            FakeStoreBehaviour::Refuses => Err(StoreError::Refused("not you".to_owned())),
+            FakeStoreBehaviour::Refuses => Err(StoreError::refused("not you".to_owned())),
             FakeStoreBehaviour::LosesBatchReplies if jobs.len() == 1 => self.insert(jobs),
             FakeStoreBehaviour::LosesReplyThenFull
             | FakeStoreBehaviour::LosesReplyThenUp
@@ -209,5 +209,7 @@ fn ready_job_view(job: &NewJob) -> JobView {
         result: None,
         progress: None,
         history: Vec::new(),
+        cpu: None,
+        steps_summary: None,
     }
 }

@@ -148,11 +148,7 @@ async fn the_hidden_keys_of_copied_metadata_are_dropped() {
     };
     facts::set_awaited(&mut copied);
     facts::set_request(&mut copied, "1f.2e");
-    for key in [
-        facts::META_COMPLETED,
-        facts::META_UNSURE,
-        facts::META_UNKEPT,
-    ] {
+    for key in [facts::META_COMPLETED, facts::META_UNSURE] {
         copied.meta.push((key.to_owned(), "5".to_owned()));
     }
     assert_eq!(facts::check_given(&copied.meta, &[]), Ok(()));
@@ -415,7 +411,7 @@ async fn refused_and_invalid_jobs_are_not_spooled() {
         .expect_err("refused");
     assert_eq!(
         error,
-        EnqueueError::Store(StoreError::Refused("not you".to_owned()))
+        EnqueueError::Store(StoreError::refused("not you".to_owned()))
     );
     assert!(!fixture.spool.exists());
 
@@ -428,7 +424,7 @@ async fn refused_and_invalid_jobs_are_not_spooled() {
         .await
         .expect_err("refused");
     assert!(
-        matches!(error, EnqueueError::Store(StoreError::Refused(_))),
+        matches!(error, EnqueueError::Store(StoreError::Refused { .. })),
         "{error}"
     );
 
@@ -603,7 +599,7 @@ async fn a_job_that_the_store_refuses_for_now_holds_up_no_other() {
         .await
         .expect_err("refused");
     assert!(
-        matches!(&error, DrainError::Store(StoreError::Refused(text)) if text.contains("not ours")),
+        matches!(&error, DrainError::Store(StoreError::Refused { message: text, .. }) if text.contains("not ours")),
         "{error}"
     );
 

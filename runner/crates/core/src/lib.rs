@@ -3,7 +3,6 @@
 
 pub mod backoff;
 pub mod clock;
-pub mod compat;
 pub mod cpu_usage;
 pub mod effects;
 pub mod hex;

@@ -5,8 +5,9 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::spelled;
-use crate::words;
+use crate::cpu_usage::CpuUsage;
+use crate::job::notes::CompletionNote;
+use crate::{spelled, words};
 
 /// Longest failure message that is kept, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 10;
@@ -224,6 +225,10 @@ pub struct HistoryEvent {
     pub reason: Option<FailureReason>,
     /// What happened, for people.
     pub message: Option<String>,
+    /// Of a `started` event: the CPU usage of that attempt, if its runner has measured it.
+    pub cpu: Option<CpuUsage>,
+    /// Of a `completed` event: what the runner has noted. The message says the same.
+    pub completion: CompletionNote,
 }
 
 impl HistoryEvent {

@@ -338,7 +338,7 @@ impl OutboxDrainer {
         let result = self
             .processor
             .send_batch(
-                store_handle.store.outbox_rows()?,
+                &*store_handle.store,
                 &store_now,
                 &mut locked_table,
                 self.loss_detector.suspicion,

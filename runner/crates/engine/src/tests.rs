@@ -188,5 +188,5 @@ pub(crate) async fn pass_ms(ms: u64) {
 }
 
 pub(crate) fn unavailable() -> StoreError {
-    StoreError::NotReady("no connection".to_owned())
+    StoreError::not_ready("no connection".to_owned())
 }

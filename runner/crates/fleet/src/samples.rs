@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{Job, JobState, JobView, Priority, StoredProgress};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{AttemptFailure, FailureReason, HistoryEvent};
@@ -124,7 +125,11 @@ pub fn dead_job() -> JobView {
             handler: None,
             reason: None,
             message: None,
+            cpu: None,
+            completion: CompletionNote::default(),
         }],
+        cpu: None,
+        steps_summary: None,
     }
 }
 

@@ -8,7 +8,9 @@ pub mod slot_jobs;
 /// Why a stored schedule can't be read or planned. The store itself has refused nothing.
 pub fn error_reason(error: StoreError) -> String {
     match error {
-        StoreError::Refused(reason) => reason,
+        StoreError::Refused {
+            message: reason, ..
+        } => reason,
         other => other.to_string(),
     }
 }

@@ -13,9 +13,7 @@ use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::schedules::skipping::ScheduleBlockedByOverlap;
 use hourhand_store::store_view::{LastHourCounts, StoreStatsSnapshot};
-use hourhand_store::{
-    ConcurrencyKeyStatus, DoctorFinding, Lane, QueueCounts, StoreError, WaitingJobCountsByLane,
-};
+use hourhand_store::{ConcurrencyKeyStatus, DoctorFinding, Lane, QueueCounts, StoreError};
 use hourhand_util::problems::truncate_middle;
 
 mod dead_letters;
@@ -29,7 +27,6 @@ use snoozes::SnoozingJobs;
 
 pub(crate) struct FleetSnapshot {
     pub reading: Arc<StoreStatsSnapshot>,
-    pub waiting: Arc<WaitingJobCountsByLane>,
     pub runners: Vec<LiveRunner>,
     pub last_hour: Arc<LastHourCounts>,
     /// The ordering keys that dead letters hold.

@@ -68,6 +68,7 @@ impl TestSnapshotBuilder {
             ..QueueCounts::none(name("q"))
         };
         let reading = StoreStatsSnapshot {
+            waiting: Arc::default(),
             counts: NamespaceCounts {
                 queues: vec![queue],
                 ..counts()
@@ -80,7 +81,6 @@ impl TestSnapshotBuilder {
 
         let snapshot = FleetSnapshot {
             reading: Arc::new(reading),
-            waiting: Arc::default(),
             runners: Vec::new(),
             last_hour: Arc::new(LastHourCounts {
                 minute: NOW / 60_000,
@@ -236,7 +236,10 @@ impl TestSnapshotBuilder {
     }
 
     fn waiting(self, kind: &str, jobs: u64) -> Self {
-        self.with(|snapshot| Arc::make_mut(&mut snapshot.waiting).add(&lane(kind), jobs))
+        self.with(|snapshot| {
+            let reading = Arc::get_mut(&mut snapshot.reading).unwrap();
+            Arc::make_mut(&mut reading.waiting).add(&lane(kind), jobs);
+        })
     }
 
     pub(crate) fn scheduled(self, kind: &str, jobs: u64) -> Self {

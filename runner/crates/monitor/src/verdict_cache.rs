@@ -108,7 +108,7 @@ impl HealthVerdictCache {
                 return Ok(Arc::clone(&cached.verdict));
             }
         };
-        let (verdict, _) = joined.map_err(|error| StoreError::Refused(error.to_string()))??;
+        let (verdict, _) = joined.map_err(|error| StoreError::refused(error.to_string()))??;
 
         // A store that is large or far away is read only every few seconds.
         let is_fresh = self
@@ -176,8 +176,7 @@ impl HealthVerdictCache {
             last,
             ..
         } = &*self.0;
-        let reading = stats_cache.snapshot_with_lanes().await?;
-        let store_snapshot = reading.snapshot.clone();
+        let store_snapshot = stats_cache.look().await?;
 
         let mut reader = reader.lock().await;
         if let Some(CachedVerdict { verdict, .. }) = &*last.lock()
@@ -193,11 +192,13 @@ impl HealthVerdictCache {
             Some(claims) if claims.time_since_success() >= CLAIMS_FAIL_AFTER => claims.error(),
             _ => None,
         };
-        let snapshot = reader.read(stats_cache, &reading, own_claim_error).await?;
+        let snapshot = reader
+            .read(stats_cache, &store_snapshot, own_claim_error)
+            .await?;
 
         // With a hundred thousand queues, judging would block the async runtime.
         let judged = tokio::task::spawn_blocking(move || judge(snapshot)).await;
-        let verdict = Arc::new(judged.map_err(|error| StoreError::Refused(error.to_string()))?);
+        let verdict = Arc::new(judged.map_err(|error| StoreError::refused(error.to_string()))?);
         *last.lock() = Some(CachedVerdict {
             verdict: Arc::clone(&verdict),
             at: monotonic(),

@@ -4,7 +4,8 @@
 //! extended while data is being transferred (`traffic`).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -395,7 +396,7 @@ impl SharedConnection {
                  server"
             )
         };
-        StoreError::NotReady(message)
+        StoreError::not_ready(message)
     }
 }
 

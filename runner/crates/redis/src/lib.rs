@@ -4,7 +4,6 @@
 //! Only this module and those below it name a Redis key. `connection` holds the connection,
 //! `scripts` the embedded scripts, `keys` the layout, `record` the parser of jobs.
 
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use async_trait::async_trait;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_store::checks::random_text;
-use hourhand_store::{ApplyOutboxRows, IdRetention, Store, StoreError};
+use hourhand_store::{IdRetention, Store, StoreError};
 
 pub use self::connection::cluster_address::is_cluster;
 use self::connection::primary::{PrimaryFinder, with_keepalive};
@@ -34,7 +33,6 @@ use self::shards::ShardWritePreconditions;
 pub use self::shards::{ClusterStore, SHARDS_MAX, ShardStatus, ShardingOverview};
 use self::work::prune;
 
-pub mod compat;
 mod connection;
 mod format;
 mod maintain;
@@ -226,10 +224,6 @@ impl Store for RedisStore {
         format!("{} (namespace {})", self.connection.label(), self.namespace)
     }
 
-    fn outbox_rows(&self) -> Result<&dyn ApplyOutboxRows, StoreError> {
-        Ok(self)
-    }
-
     fn address(&self) -> String {
         self.describe()
     }
@@ -252,14 +246,5 @@ impl Store for RedisStore {
             .run_script(&self.scripts.identity, keys, &args, ResendPolicy::Once)
             .await?;
         into_text(reply)
-    }
-}
-
-/// A program that imports [`Store`] alone can call every method of a store.
-impl Deref for RedisStore {
-    type Target = dyn Store;
-
-    fn deref(&self) -> &Self::Target {
-        self
     }
 }

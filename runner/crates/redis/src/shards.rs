@@ -6,7 +6,6 @@
 //! moves no job: it applies only to new jobs.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
@@ -16,7 +15,7 @@ use futures_util::future::join_all;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_store::checks::RECORDS;
-use hourhand_store::{ApplyOutboxRows, Lease, SessionId, Store, StoreError};
+use hourhand_store::{Lease, SessionId, Store, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -238,10 +237,6 @@ impl Store for ClusterStore {
         self.home_shard().describe()
     }
 
-    fn outbox_rows(&self) -> Result<&dyn ApplyOutboxRows, StoreError> {
-        Ok(self)
-    }
-
     fn address(&self) -> String {
         self.home_shard().address()
     }
@@ -260,14 +255,5 @@ impl Store for ClusterStore {
         self.search_map_once(OnMissingShardMap::StoreVersion)
             .await?;
         Ok(identity)
-    }
-}
-
-/// A program that imports [`Store`] alone can call every method of a store.
-impl Deref for ClusterStore {
-    type Target = dyn Store;
-
-    fn deref(&self) -> &Self::Target {
-        self
     }
 }

@@ -19,19 +19,17 @@
 //! | `gate` | something that jobs wait at: an ordering key, a limit key, a kind's limit or a batch |
 //! | `anchor` | the generation of the store's clock that a timestamp is based on |
 
-use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hourhand_core::clock::{HostClock, SystemClock};
+use hourhand_core::clock::{HostClock, Monotonic, SystemClock};
 use hourhand_core::names::Name;
-use hourhand_core::spelled;
-use hourhand_core::words;
+use hourhand_core::{spelled, words};
 use hourhand_store::checks::random_text;
-use hourhand_store::{ApplyOutboxRows, IdRetention, Store, StoreError};
+use hourhand_store::{IdRetention, Store, StoreError};
 
 use self::file::database::{NeedsFsync, StoreDatabase};
 pub use self::file::open::copy_if_older;
@@ -39,7 +37,6 @@ use self::file::tx::IDENTITY_LENGTH;
 use self::file::{errors, files};
 use self::work::prune;
 
-pub mod compat;
 mod file;
 mod maintain;
 mod operate;
@@ -164,10 +161,6 @@ impl Store for SqliteStore {
         )
     }
 
-    fn outbox_rows(&self) -> Result<&dyn ApplyOutboxRows, StoreError> {
-        Ok(self)
-    }
-
     fn address(&self) -> String {
         let pool = &self.database.pool;
         format!(
@@ -175,6 +168,11 @@ impl Store for SqliteStore {
             files::absolute_path(&pool.path).display(),
             pool.namespace
         )
+    }
+
+    fn alive_until(&self, _silence: Duration) -> Option<Monotonic> {
+        // A file shows no progress while a call waits.
+        None
     }
 
     async fn identity(&self) -> Result<String, StoreError> {
@@ -188,18 +186,9 @@ impl Store for SqliteStore {
                 )?;
 
                 tx.store_identity()?.ok_or_else(|| {
-                    StoreError::Refused("a name that was made is not there".to_owned())
+                    StoreError::refused("a name that was made is not there".to_owned())
                 })
             })
             .await
-    }
-}
-
-/// A program that imports [`Store`] alone can call every method of a store.
-impl Deref for SqliteStore {
-    type Target = dyn Store;
-
-    fn deref(&self) -> &Self::Target {
-        self
     }
 }

@@ -185,7 +185,7 @@ fn check_lane_count(call: &str, lanes: usize) -> Result<(), StoreError> {
 pub fn random_text(length: usize) -> Result<String, StoreError> {
     let mut bytes = vec![0u8; length];
     getrandom::fill(&mut bytes).map_err(|error| {
-        StoreError::NotReady(format!("the system gives no random numbers: {error}"))
+        StoreError::not_ready(format!("the system gives no random numbers: {error}"))
     })?;
 
     Ok(bytes
@@ -197,7 +197,7 @@ pub fn random_text(length: usize) -> Result<String, StoreError> {
 /// An id that no other job has: `prefix` and 103 random bits.
 pub fn unique_id(prefix: &str) -> Result<JobId, StoreError> {
     let id = format!("{prefix}{}", random_text(UNIQUE_TEXT_CHARS)?);
-    JobId::new(&id).map_err(|error| StoreError::Refused(error.to_string()))
+    JobId::new(&id).map_err(|error| StoreError::refused(error.to_string()))
 }
 
 /// How many record numbers a shard has: 14 digits. In leases and lasting names, the shard's number

@@ -6,16 +6,14 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::effects::StoredProgress;
-use hourhand_core::job::facts::{META_SUMMARY, META_UNKEPT, META_WARNINGS};
 use hourhand_core::job::notes::{CompletionNote, WARNINGS_NOTE};
-use hourhand_core::job::{Job, JobState, JobView, MAX_ATTEMPTS_DEFAULT, facts};
+use hourhand_core::job::{Job, JobState, JobView, MAX_ATTEMPTS_DEFAULT};
 use hourhand_core::outcome::{
     AttemptFailure, FailureReason, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome,
 };
-use hourhand_core::steps::stored::split_summary;
 
-pub use self::cpu::read_cpu_usage;
 use self::cpu::{CpuAsZeros, CpuInReason};
 use super::Settlement;
 use crate::operate::change::CANCELLING;
@@ -24,8 +22,9 @@ mod cpu;
 
 /// Separates the parts of an event.
 const SEPARATOR: char = '\u{1f}';
-/// The reason of a completion whose result was not kept. It is no [`FailureReason`], so no version shows a
-/// failure.
+/// Encloses the summary of a workflow's steps at the start of a reason. JSON never has this character.
+const SUMMARY_MARK: char = '\u{1e}';
+/// The reason of a completion whose result was not kept. It is no [`FailureReason`].
 const REASON_RESULT_DROPPED: &str = "unkept";
 /// Stands between the reason of a completion and the number of warnings in its log.
 const WARNINGS_MARKER: &str = "+warnings=";
@@ -50,13 +49,10 @@ pub enum StoredHistoryEvent {
         outcome: String,
         reason: Option<FailureReason>,
         message: Option<String>,
-        /// Whether it is a completion whose result was not kept.
-        is_unkept: bool,
-        /// Of a completion: how many warnings its log has.
-        warnings: u64,
+        cpu: Option<CpuUsage>,
+        completion: CompletionNote,
         is_step: bool,
-        /// The steps of a completed run. They are stored before the reason, where no version shows
-        /// them as a message.
+        /// The steps of a completed run.
         summary: Option<String>,
     },
     Other {
@@ -180,6 +176,8 @@ fn parse_attempt_event(text: &str) -> Option<StoredHistoryEvent> {
     };
 
     let (summary, reason) = split_summary(reason);
+    let zeros = CpuAsZeros::read(started, duration, lateness);
+    let cpu = CpuInReason::decode(reason).or_else(|| zeros.decode());
     let (reason, warnings) = match reason.split_once(WARNINGS_MARKER) {
         Some((reason, count)) => (reason, count.parse().ok()),
         None if outcome == "completed" => (reason, warnings_of_0_4(message)),
@@ -188,6 +186,12 @@ fn parse_attempt_event(text: &str) -> Option<StoredHistoryEvent> {
     // Version 0.3 writes no reason, only the note.
     let is_unkept = outcome == "completed"
         && (reason == REASON_RESULT_DROPPED || message.starts_with("its result of "));
+    // Further notes may follow in the message.
+    let first_note = message.split("; ").next().filter(|_| is_unkept);
+    let completion = CompletionNote {
+        dropped_result_reason: first_note.and_then(non_empty),
+        warnings: warnings.unwrap_or(0),
+    };
 
     Some(StoredHistoryEvent::Run {
         attempt: attempt.parse().ok()?,
@@ -199,11 +203,22 @@ fn parse_attempt_event(text: &str) -> Option<StoredHistoryEvent> {
         outcome: outcome.to_owned(),
         reason: reason.parse().ok(),
         message: non_empty(message),
-        is_unkept,
-        warnings: warnings.unwrap_or(0),
+        cpu,
+        completion,
         is_step: reason == REASON_STEP,
         summary: summary.map(str::to_owned),
     })
+}
+
+/// The summary in a stored reason, and the rest of the reason.
+fn split_summary(reason: &str) -> (Option<&str>, &str) {
+    let parts = reason
+        .strip_prefix(SUMMARY_MARK)
+        .and_then(|rest| rest.split_once(SUMMARY_MARK));
+    match parts {
+        Some((summary, rest)) => (Some(summary), rest),
+        None => (None, reason),
+    }
 }
 
 fn parse_other_event(text: &str) -> Option<StoredHistoryEvent> {
@@ -330,6 +345,8 @@ fn view_at_enqueue(job: Job, due_ms: u64) -> JobView {
         history: vec![enqueued_event(&job)],
         blocked: None,
         job,
+        cpu: None,
+        steps_summary: None,
     }
 }
 
@@ -349,6 +366,7 @@ fn clear_last_attempt(view: &mut JobView) {
     view.started_us = None;
     view.ended_us = None;
     view.lateness_us = None;
+    view.cpu = None;
     view.runner = None;
     view.handler = None;
 }
@@ -362,6 +380,8 @@ fn enqueued_event(job: &Job) -> HistoryEvent {
         handler: None,
         reason: None,
         message: None,
+        cpu: None,
+        completion: CompletionNote::default(),
     }
 }
 
@@ -389,13 +409,8 @@ fn apply_history(view: &mut JobView, history: &JobHistory) {
         }
     }
 
-    if is_completed && let Some(summary) = last_summary {
-        facts::set(&mut view.job.meta, META_SUMMARY, summary.clone());
-    }
-    if let Some(StoredHistoryEvent::Run { warnings, .. }) = history.events.last()
-        && *warnings > 0
-    {
-        facts::set(&mut view.job.meta, META_WARNINGS, warnings.to_string());
+    if is_completed {
+        view.steps_summary = last_summary.cloned();
     }
 
     let event_count = view.history.len();
@@ -417,7 +432,8 @@ fn apply_attempt_event(view: &mut JobView, event: &StoredHistoryEvent) {
         outcome,
         reason,
         message,
-        is_unkept,
+        cpu,
+        completion,
         is_step,
         ..
     } = event
@@ -429,17 +445,20 @@ fn apply_attempt_event(view: &mut JobView, event: &StoredHistoryEvent) {
     view.started_us = Some(*started_us);
     view.ended_us = Some(ended_us);
     view.lateness_us = Some(*lateness_us);
+    view.cpu = *cpu;
     view.runner = non_empty(runner);
     view.handler = non_empty(handler);
 
-    let new_event = |at_us, word: &str, reason, message| HistoryEvent {
+    let new_event = |at_us, word: &str| HistoryEvent {
         at_us,
         event: word.to_owned(),
         attempt: *attempt,
         runner: non_empty(runner),
         handler: non_empty(handler),
-        reason,
-        message,
+        reason: None,
+        message: None,
+        cpu: None,
+        completion: CompletionNote::default(),
     };
 
     // A cancel request during the attempt is stored before the attempt's own event. Show the start
@@ -449,18 +468,21 @@ fn apply_attempt_event(view: &mut JobView, event: &StoredHistoryEvent) {
         .take_while(|event| event.event == CANCELLING && event.at_us >= *started_us)
         .count();
     let start_index = view.history.len() - cancel_requests;
-    let start = new_event(*started_us, "started", None, None);
+    let start = HistoryEvent {
+        cpu: *cpu,
+        ..new_event(*started_us, "started")
+    };
     view.history.insert(start_index, start);
     if outcome.is_empty() {
         return;
     }
 
-    let end = new_event(ended_us, outcome, *reason, message.clone());
-    view.history.push(end);
-    if *is_unkept {
-        let pair = (META_UNKEPT.to_owned(), ended_us.to_string());
-        view.job.meta.push(pair);
-    }
+    view.history.push(HistoryEvent {
+        reason: *reason,
+        message: message.clone(),
+        completion: completion.clone(),
+        ..new_event(ended_us, outcome)
+    });
 
     if outcome == "completed" || *is_step {
         view.error = None;
@@ -491,6 +513,8 @@ fn apply_other_event(view: &mut JobView, event: &StoredHistoryEvent) {
         handler: None,
         reason: *reason,
         message: message.clone(),
+        cpu: None,
+        completion: CompletionNote::default(),
     });
 
     match event.as_str() {
@@ -537,10 +561,9 @@ fn failure(
 /// the attempt and, for `E`, the timestamp. Empty if the settlement adds no event.
 pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
     let run = settlement.run.as_ref();
-    let full_note = run.and_then(|run| run.note.as_deref()).unwrap_or_default();
-    let (_, note) = split_summary(full_note);
+    let note = run.and_then(|run| run.note.as_deref()).unwrap_or_default();
 
-    let mut summary = "";
+    let mut summary = String::new();
     let completion;
     let (reason, message) = match outcome {
         Outcome::Retry {
@@ -550,9 +573,14 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
         | Outcome::NotStarted { reason, message } => (reason.as_str(), message.as_str()),
         Outcome::Released { message } => ("", message.as_deref().unwrap_or_default()),
         Outcome::Completed { .. } | Outcome::EventCompleted { .. } => {
+            if let Some(steps) = run.and_then(|run| run.steps_summary.as_ref()) {
+                summary = format!("{SUMMARY_MARK}{steps}{SUMMARY_MARK}");
+            }
+
             let has_result = outcome.result().is_some();
-            summary = &full_note[..full_note.len() - note.len()];
-            completion = completion_reason_and_message(CompletionNote::decode(note), has_result);
+            completion = run
+                .map(|run| completion_reason_and_message(&run.completion, has_result))
+                .unwrap_or_default();
             let (reason, message) = &completion;
             (reason.as_str(), message.as_str())
         }
@@ -575,7 +603,7 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
         return format!("E{word}{SEPARATOR}{SEPARATOR}{reason}{SEPARATOR}{message}");
     };
 
-    // Released versions compare the reason of any other event with their own words.
+    // The reason of any other event is compared as a whole.
     let is_reason_free = word == "completed" && !reason.starts_with(REASON_RESULT_DROPPED);
     let cpu = CpuInReason(settlement.cpu.filter(|_| is_reason_free));
     let zeros = match settlement.cpu {
@@ -602,7 +630,7 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
 }
 
 /// The reason and the message of a completion's event.
-fn completion_reason_and_message(note: CompletionNote<'_>, has_result: bool) -> (String, String) {
+fn completion_reason_and_message(note: &CompletionNote, has_result: bool) -> (String, String) {
     let mut reason = String::new();
     if note.dropped_result_reason.is_some() && !has_result {
         reason.push_str(REASON_RESULT_DROPPED);
@@ -610,7 +638,7 @@ fn completion_reason_and_message(note: CompletionNote<'_>, has_result: bool) -> 
     if note.warnings > 0 {
         reason = format!("{reason}{WARNINGS_MARKER}{}", note.warnings);
     }
-    (reason, note.message())
+    (reason, note.message().unwrap_or_default())
 }
 
 /// Replaces control characters in a name with `?`, because they separate fields.

@@ -5,15 +5,10 @@
 //! and use only the store's own clock. Every store keeps the rules of ARCHITECTURE.md; the
 //! conformance suite (`tests/stores/conformance`) tests them on each store.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand_core::clock::Monotonic;
-use hourhand_core::names::Name;
-use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
-
-use self::work::outbox_rows::{OutboxRowBatch, OutboxRowReply};
 
 pub use self::batch::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX};
 pub use self::error::{StoreError, StoreErrorCause};
@@ -33,7 +28,7 @@ pub use self::operate::counts::{
     BacklogsByLane, JobCountWithOldestTime, LISTED_MAX, LaneBacklog, NamespaceCounts,
     QueueAndLaneCounts, QueueCounts, QueueSelection, WaitingJobCountsByLane,
 };
-pub use self::operate::edit::{JobAmendment, PayloadEdit};
+pub use self::operate::edit::JobAmendment;
 pub use self::operate::keys::{
     ConcurrencyKeyRef, ConcurrencyKeyStatus, HELD_KEYS_MAX, InspectJobKeys, KeyWaitReason,
 };
@@ -76,7 +71,6 @@ pub use self::work::{
 
 pub mod batch;
 pub mod checks;
-pub mod compat;
 mod error;
 pub mod history;
 mod lane;
@@ -95,11 +89,18 @@ pub mod work;
 ///
 /// The methods are split into roles, and those into traits for one subject each. A function takes
 /// the smallest that it needs, such as `&dyn FindJobs`; a `&dyn Store` converts to each. Every role
-/// includes [`CountJobs`], whose answer has the store's clock. A program only needs to import
-/// `Store`: `dyn Store` has all methods, and both stores deref to it.
+/// includes [`CountJobs`], whose answer has the store's clock.
+///
+/// A method has a default body only if that body does the whole work through other methods. So
+/// each store must implement all that differs between stores.
 #[async_trait]
 pub trait Store:
-    JobLifecycleStore + OperatorStore + AuxiliaryDataStore + MaintenanceStore + 'static
+    JobLifecycleStore
+    + OperatorStore
+    + AuxiliaryDataStore
+    + MaintenanceStore
+    + ApplyOutboxRows
+    + 'static
 {
     /// A human-readable name of the store, without any password.
     fn describe(&self) -> String;
@@ -115,49 +116,5 @@ pub trait Store:
     /// The deadline for a pending call, given how long the store may be silent. The deadline moves
     /// later while data arrives, or while sent data may still be in transit on a slow network.
     /// `None` if the store can't determine it.
-    fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
-        let _ = silence;
-        None
-    }
-
-    /// The part of the store that applies the rows of outbox tables. Only runners need it, so a
-    /// program's own store can leave it out.
-    ///
-    /// # Errors
-    /// The default is a refusal.
-    fn outbox_rows(&self) -> Result<&dyn ApplyOutboxRows, StoreError> {
-        Err(StoreError::Refused(
-            "this store takes no rows of outbox tables: implement Store::outbox_rows".to_owned(),
-        ))
-    }
-}
-
-/// The methods of [`ApplyOutboxRows`], through [`Store::outbox_rows`].
-impl dyn Store {
-    /// See [`ApplyOutboxRows::apply_rows`].
-    pub async fn apply_rows(
-        &self,
-        batch: &OutboxRowBatch,
-    ) -> Result<Vec<OutboxRowReply>, StoreError> {
-        self.outbox_rows()?.apply_rows(batch).await
-    }
-
-    /// See [`ApplyOutboxRows::row_results`].
-    pub async fn row_results(
-        &self,
-        database: &Name,
-        rows: &[OutboxRowId],
-    ) -> Result<HashMap<OutboxRowId, OutboxRowResult>, StoreError> {
-        self.outbox_rows()?.row_results(database, rows).await
-    }
-
-    /// See [`ApplyOutboxRows::forget_row_results`].
-    pub async fn forget_row_results(
-        &self,
-        database: &Name,
-        first_kept: OutboxRowId,
-    ) -> Result<(), StoreError> {
-        let results = self.outbox_rows()?;
-        results.forget_row_results(database, first_kept).await
-    }
+    fn alive_until(&self, silence: Duration) -> Option<Monotonic>;
 }

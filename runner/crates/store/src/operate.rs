@@ -9,15 +9,14 @@ pub mod keys;
 pub mod listing;
 
 use async_trait::async_trait;
-use hourhand_core::cpu_usage::CpuUsageByStart;
 use hourhand_core::job::{DueTime, JobView};
 use hourhand_core::names::{JobId, Name};
 
 use self::counts::DueJobsByMinute;
 use crate::{
-    BacklogsByLane, BatchQuery, BatchSnapshot, DeleteBatchOutcome, InspectJobKeys, JobAmendment,
-    JobChange, JobChangeOutcome, JobListQuery, JobRanOrRequeuedFlags, JobRef, NamespaceCounts,
-    Page, PayloadEdit, PurgeProgress, QueueAndLaneCounts, QueueSelection, ReservedJobId, Retention,
+    BatchQuery, BatchSnapshot, DeleteBatchOutcome, InspectJobKeys, JobAmendment, JobChange,
+    JobChangeOutcome, JobListQuery, JobRanOrRequeuedFlags, JobRef, NamespaceCounts, Page,
+    PurgeProgress, QueueAndLaneCounts, QueueSelection, ReservedJobId, Retention,
     RunnerSessionStore, StoreError,
 };
 
@@ -61,21 +60,9 @@ pub trait FindJobs: Send + Sync {
     /// Whether a job has ever run or been requeued; `None` if the job does not exist.
     async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError>;
 
-    /// The CPU usage of the attempts in a job's history, which the released [`JobView`] has no field
-    /// for. Empty if the job does not exist. Only product code calls this method.
-    #[doc(hidden)]
-    async fn cpu_usage(&self, job: &JobRef) -> Result<CpuUsageByStart, StoreError> {
-        let _ = job;
-        Ok(CpuUsageByStart::new())
-    }
-
     /// The batch that a last job waits for, or would wait for after a requeue. `None` once the job has that batch's final
-    /// counts, and for any other job. Only product code calls this method.
-    #[doc(hidden)]
-    async fn awaited_batch(&self, job: &JobRef) -> Result<Option<String>, StoreError> {
-        let _ = job;
-        Ok(None)
-    }
+    /// counts, and for any other job.
+    async fn awaited_batch(&self, job: &JobRef) -> Result<Option<String>, StoreError>;
 }
 
 /// The ids that are still reserved by finished jobs.
@@ -146,48 +133,12 @@ pub trait ChangeJobs: Send + Sync {
         outcomes
             .first()
             .copied()
-            .ok_or_else(|| StoreError::Refused("no verdict".to_owned()))
-    }
-
-    /// Runs finished jobs again: see [`JobChange::Requeue`].
-    async fn requeue(&self, jobs: &[JobRef]) -> Result<Vec<JobChangeOutcome>, StoreError> {
-        self.change(jobs, JobChange::Requeue, "").await
-    }
-
-    /// Requeues the jobs that have been dead since `until_ms` or earlier: see
-    /// [`JobChange::RequeueDead`].
-    async fn requeue_dead(
-        &self,
-        jobs: &[JobRef],
-        until_ms: u64,
-    ) -> Result<Vec<JobChangeOutcome>, StoreError> {
-        self.change(jobs, JobChange::RequeueDead(until_ms), "")
-            .await
+            .ok_or_else(|| StoreError::refused("no verdict".to_owned()))
     }
 
     /// Deletes jobs that are not running: see [`JobChange::Delete`].
     async fn delete(&self, jobs: &[JobRef]) -> Result<Vec<JobChangeOutcome>, StoreError> {
         self.change(jobs, JobChange::Delete, "").await
-    }
-
-    /// Deletes the jobs that have been dead since `until_ms` or earlier: see
-    /// [`JobChange::DeleteDead`].
-    async fn delete_dead(
-        &self,
-        jobs: &[JobRef],
-        until_ms: u64,
-    ) -> Result<Vec<JobChangeOutcome>, StoreError> {
-        self.change(jobs, JobChange::DeleteDead(until_ms), "").await
-    }
-
-    /// For released programs. [Amends](Self::amend) the payload of a job.
-    async fn edit(
-        &self,
-        job: &JobRef,
-        edit: &PayloadEdit,
-        by: &str,
-    ) -> Result<JobChangeOutcome, StoreError> {
-        crate::compat::wrappers::edit(self, job, edit, by).await
     }
 }
 
@@ -213,12 +164,6 @@ pub trait ManageQueues: Send + Sync {
     /// The mark that the first step of a purge would return now. Deletes nothing. A purge with this
     /// mark spares all jobs that arrive later.
     async fn purge_mark(&self, queue: &Name) -> Result<u64, StoreError>;
-
-    /// For released programs. Like a first `purge_step`. Returns how many jobs it has deleted, and
-    /// whether there are more.
-    async fn purge(&self, queue: &Name) -> Result<(u64, bool), StoreError> {
-        crate::compat::wrappers::purge(self, queue).await
-    }
 }
 
 /// Batches of jobs, by their stored names.
@@ -246,40 +191,17 @@ pub trait CountJobs: Send + Sync {
 
     /// Counts of some queues.
     async fn counts_of(&self, queues: QueueSelection<'_>) -> Result<NamespaceCounts, StoreError> {
-        let (counts, _) = self.counts_by_lane(queues).await?;
-        Ok(counts)
+        Ok(self.count_lanes(queues).await?.counts)
     }
 
-    /// Counts of some queues, and the backlogs of their lanes at the same moment.
-    async fn counts_by_lane(
-        &self,
-        queues: QueueSelection<'_>,
-    ) -> Result<(NamespaceCounts, BacklogsByLane), StoreError>;
-
-    /// Like [`counts_by_lane`](Self::counts_by_lane), with the number of waiting jobs in each lane.
-    /// The default implementation, for custom stores, leaves those numbers out.
+    /// Counts of some queues, and of their lanes at the same moment.
     async fn count_lanes(
         &self,
         queues: QueueSelection<'_>,
-    ) -> Result<QueueAndLaneCounts, StoreError> {
-        let (counts, backlogs) = self.counts_by_lane(queues).await?;
-        Ok(QueueAndLaneCounts {
-            counts,
-            backlogs,
-            waiting: Default::default(),
-        })
-    }
+    ) -> Result<QueueAndLaneCounts, StoreError>;
 
-    /// The waiting jobs of all queues that fall due in the hour after this timestamp; `None` from a
-    /// custom store. Only product code calls this method.
-    #[doc(hidden)]
-    async fn count_due_by_minute(
-        &self,
-        after_ms: u64,
-    ) -> Result<Option<DueJobsByMinute>, StoreError> {
-        let _ = after_ms;
-        Ok(None)
-    }
+    /// The waiting jobs of all queues that fall due in the hour after this timestamp.
+    async fn count_due_by_minute(&self, after_ms: u64) -> Result<DueJobsByMinute, StoreError>;
 
     /// Fails if the store would refuse any enqueue now, as a full one does. Writes nothing.
     async fn takes_jobs(&self) -> Result<(), StoreError>;

@@ -52,7 +52,7 @@ pub trait HandlerStateStore: Send + Sync {
 
     /// Declares that jobs of this kind may use state. A sharded store runs them in the shard that
     /// holds the state.
-    fn expect_state(&self, _kind: &Name) {}
+    fn expect_state(&self, kind: &Name);
 
     /// A page of the buckets that hold anything, in order of name.
     async fn buckets(&self, cursor: Option<String>)
@@ -70,12 +70,8 @@ pub trait HandlerStateStore: Send + Sync {
     async fn set_state(&self, bucket: &Name, key: &str, value: &[u8]) -> Result<u64, StoreError>;
 
     /// Applies all changes atomically, as a completion would. False after a conflict, which changes
-    /// nothing. The default is a refusal, because single changes can't be made atomic.
-    async fn change_state(&self, _effects: &StateEffects) -> Result<bool, StoreError> {
-        Err(StoreError::Refused(
-            "this store can't change several entries at once: implement change_state".to_owned(),
-        ))
-    }
+    /// nothing.
+    async fn change_state(&self, effects: &StateEffects) -> Result<bool, StoreError>;
 
     /// Deletes an entry of a bucket. False when there was none.
     async fn delete_state(&self, bucket: &Name, key: &str) -> Result<bool, StoreError>;
@@ -168,35 +164,15 @@ pub trait MinuteCountStore: Send + Sync {
     /// repeating the last report adds nothing. Takes at most [`REPORT_MAX`](minutes::REPORT_MAX)
     /// counts, and drops those for minutes that the store does not keep. No job depends on this
     /// call, and a full store rejects it.
-    async fn count_runs(
-        &self,
-        session: &SessionId,
-        number: u64,
-        minutes: &[crate::compat::KindMinuteCounts],
-    ) -> Result<(), StoreError>;
-
-    /// The counts of all runners from this minute on, in order of minute, with one entry for each
-    /// kind and handler. A minute is counted since 1970, by the store's clock. The store keeps the
-    /// last [`MINUTES_KEPT`](crate::MINUTES_KEPT).
-    async fn runs_since(
-        &self,
-        minute: u64,
-    ) -> Result<Vec<crate::compat::KindMinuteCounts>, StoreError>;
-
-    /// Like `count_runs`, with the inner type, for product code.
-    #[doc(hidden)]
     async fn add_minute_counts(
         &self,
         session: &SessionId,
         number: u64,
         minutes: &[KindMinuteCounts],
-    ) -> Result<(), StoreError> {
-        crate::compat::wrappers::add_minute_counts(self, session, number, minutes).await
-    }
+    ) -> Result<(), StoreError>;
 
-    /// Like `runs_since`, with the inner type, for product code.
-    #[doc(hidden)]
-    async fn minute_counts_since(&self, minute: u64) -> Result<Vec<KindMinuteCounts>, StoreError> {
-        crate::compat::wrappers::minute_counts_since(self, minute).await
-    }
+    /// The counts of all runners from this minute on, in order of minute, with one entry for each
+    /// kind and handler. A minute is counted since 1970, by the store's clock. The store keeps the
+    /// last [`MINUTES_KEPT`](crate::MINUTES_KEPT).
+    async fn minute_counts_since(&self, minute: u64) -> Result<Vec<KindMinuteCounts>, StoreError>;
 }

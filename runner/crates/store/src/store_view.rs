@@ -41,21 +41,14 @@ pub struct StoreStatsSnapshot {
     pub counts: NamespaceCounts,
     /// The jobs of their lanes that may need attention.
     pub backlogs: BacklogsByLane,
+    /// The waiting jobs of each lane.
+    pub waiting: Arc<WaitingJobCountsByLane>,
     /// All registered runners.
     pub sessions: Vec<SessionSnapshot>,
     /// Their reports.
     pub reports: ReportsBySession,
     /// How long the store took to answer.
     pub took: Duration,
-}
-
-/// A reading, with the waiting jobs of the same moment.
-#[derive(Debug)]
-pub struct StoreStatsWithLanes {
-    /// The counts and the runners.
-    pub snapshot: Arc<StoreStatsSnapshot>,
-    /// The waiting jobs of each lane.
-    pub waiting: Arc<WaitingJobCountsByLane>,
 }
 
 /// The run counts of the last 60 minutes.
@@ -89,7 +82,7 @@ struct CachedDueJobs {
 /// Caches a store's counts and runners for several viewers.
 pub struct StoreStatsCache {
     store: Arc<dyn Store>,
-    snapshot_cache: Mutex<Option<CachedStoreRead<StoreStatsWithLanes>>>,
+    snapshot_cache: Mutex<Option<CachedStoreRead<StoreStatsSnapshot>>>,
     hour_cache: Mutex<LastHourCache>,
     due_cache: Mutex<Option<CachedDueJobs>>,
 }
@@ -115,14 +108,6 @@ impl StoreStatsCache {
     /// # Errors
     /// When the store failed at the last reading.
     pub async fn look(&self) -> Result<Arc<StoreStatsSnapshot>, StoreError> {
-        Ok(Arc::clone(&self.snapshot_with_lanes().await?.snapshot))
-    }
-
-    /// Like [`look`](Self::look), with the waiting jobs of each lane.
-    ///
-    /// # Errors
-    /// When the store failed at the last reading.
-    pub async fn snapshot_with_lanes(&self) -> Result<Arc<StoreStatsWithLanes>, StoreError> {
         let mut cache = self.snapshot_cache.lock().await;
         if let Some(cached) = &*cache
             && monotonic() < cached.expires_at
@@ -135,7 +120,7 @@ impl StoreStatsCache {
         // One slow reading may be an outlier, so only two in a row lengthen the interval.
         let previous = cache.as_ref().map(|cached| &cached.result);
         let read_duration = match (&result, previous) {
-            (Ok(current), Some(Ok(previous))) => current.snapshot.took.min(previous.snapshot.took),
+            (Ok(current), Some(Ok(previous))) => current.took.min(previous.took),
             _ => Duration::ZERO,
         };
         let interval =
@@ -200,13 +185,13 @@ impl StoreStatsCache {
     }
 
     async fn read_next_hour(&self) -> Option<DueJobsByMinute> {
-        let reading = self.snapshot_with_lanes().await.ok()?;
+        let reading = self.look().await.ok()?;
         if reading.waiting.0.len() as u64 > LISTED_MAX {
             return None;
         }
 
-        let now_ms = reading.snapshot.counts.now_ms;
-        self.store.count_due_by_minute(now_ms).await.ok()?
+        let now_ms = reading.counts.now_ms;
+        self.store.count_due_by_minute(now_ms).await.ok()
     }
 
     /// Reads the minutes that may have changed since `cached`, and joins them with its older ones.
@@ -241,7 +226,7 @@ impl StoreStatsCache {
 async fn read_snapshot(
     store: &dyn OperatorStore,
     began: Monotonic,
-) -> Result<StoreStatsWithLanes, StoreError> {
+) -> Result<StoreStatsSnapshot, StoreError> {
     let RegisteredSessions { sessions, reports } = store.registered().await?;
     let mut lanes = store.count_lanes(QueueSelection::Busy).await?;
     lanes
@@ -249,16 +234,13 @@ async fn read_snapshot(
         .queues
         .retain(|queue| !is_idle_smoke_queue(queue));
 
-    let snapshot = StoreStatsSnapshot {
+    Ok(StoreStatsSnapshot {
         counts: lanes.counts,
         backlogs: lanes.backlogs,
+        waiting: Arc::new(lanes.waiting),
         sessions,
         reports,
         took: monotonic().saturating_duration_since(began),
-    };
-    Ok(StoreStatsWithLanes {
-        snapshot: Arc::new(snapshot),
-        waiting: Arc::new(lanes.waiting),
     })
 }
 

@@ -25,9 +25,9 @@ use tokio::sync::mpsc;
 
 use crate::{
     AttemptLog, ClaimReply, ClaimRequest, ClaimedJob, CountJobs, EnqueueReply, HeartbeatReply,
-    HeldSlots, JobKeyAssignment, JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, Page,
-    PruneProgress, ReclaimCounts, RegisteredSessions, ReportsBySession, Retention, RunnerInfo,
-    SessionId, SessionSnapshot, SettleReply, Settlement, StoreError, WakeSignal,
+    JobKeyAssignment, JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, Page, PruneProgress,
+    ReclaimCounts, RegisteredSessions, Retention, RunnerInfo, SessionId, SessionSnapshot,
+    SettleReply, Settlement, StoreError, WakeSignal,
 };
 
 /// The role of a store for runners and for programs that enqueue.
@@ -80,16 +80,6 @@ pub trait ClaimJobs: Send + Sync {
     /// Takes due jobs under leases.
     async fn claim(&self, request: &ClaimRequest) -> Result<ClaimReply, StoreError>;
 
-    /// Like `claim`, but the slots that a kind or a lane holds count as turns that it has had. Only runners call this method.
-    #[doc(hidden)]
-    async fn claim_for_runner(
-        &self,
-        request: &ClaimRequest,
-        _held: &HeldSlots,
-    ) -> Result<ClaimReply, StoreError> {
-        self.claim(request).await
-    }
-
     /// Assigns keys to claimed jobs that had none, and returns them to waiting under those keys.
     /// The claim does not count as an attempt. Skips a job that is cancelled or whose lease is
     /// gone. Returns the number of jobs moved.
@@ -105,19 +95,7 @@ pub trait SettleJobs: Send + Sync {
     /// Effects (jobs and state written by a handler) are committed atomically with a completion or a
     /// step, and dropped for any other outcome. Settlements with effects may be written one by one:
     /// if one is rejected, earlier ones may already be written.
-    async fn settle(
-        &self,
-        settlements: &[crate::compat::Settlement],
-    ) -> Result<Vec<SettleReply>, StoreError>;
-
-    /// Like `settle`, with the inner type. Product code calls only this method, and programs don't.
-    #[doc(hidden)]
-    async fn write_settlements(
-        &self,
-        settlements: &[Settlement],
-    ) -> Result<Vec<SettleReply>, StoreError> {
-        crate::compat::wrappers::write_settlements(self, settlements).await
-    }
+    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<SettleReply>, StoreError>;
 }
 
 /// Writes and reads the logs of jobs.
@@ -153,49 +131,24 @@ pub trait RunnerSessionStore: Send + Sync {
     /// The store keeps the report with the session until its next heartbeat, and returns the reports
     /// of the reply's sessions. Each claim rewrites the session, and all runners read it every
     /// second, so a report must be small.
-    async fn exchange_reports(
-        &self,
-        session: &SessionId,
-        info_and_report: (&RunnerInfo, Option<&RawValue>),
-        known_beat: u64,
-        lanes: &[Lane],
-    ) -> Result<(HeartbeatReply, ReportsBySession), StoreError>;
-
-    /// Removes a session that has no lease.
-    async fn end_session(&self, session: &SessionId) -> Result<(), StoreError>;
-
-    /// Every registered session.
-    async fn sessions(&self) -> Result<Vec<SessionSnapshot>, StoreError>;
-
-    /// Like `sessions`, with their reports.
-    async fn registered(&self) -> Result<RegisteredSessions, StoreError> {
-        Ok(RegisteredSessions {
-            sessions: self.sessions().await?,
-            ..RegisteredSessions::default()
-        })
-    }
-
-    /// For released programs. Like `heartbeat_with`, without a report.
     async fn heartbeat(
         &self,
         session: &SessionId,
         info: &RunnerInfo,
+        report: Option<&RawValue>,
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<HeartbeatReply, StoreError> {
-        crate::compat::wrappers::heartbeat(self, session, info, known_beat, lanes).await
-    }
+    ) -> Result<HeartbeatReply, StoreError>;
 
-    /// For released programs. Like `exchange_reports`, but returns no reports.
-    async fn heartbeat_with(
-        &self,
-        session: &SessionId,
-        info_and_report: (&RunnerInfo, Option<&RawValue>),
-        known_beat: u64,
-        lanes: &[Lane],
-    ) -> Result<HeartbeatReply, StoreError> {
-        crate::compat::wrappers::heartbeat_with(self, session, info_and_report, known_beat, lanes)
-            .await
+    /// Removes a session that has no lease.
+    async fn end_session(&self, session: &SessionId) -> Result<(), StoreError>;
+
+    /// Every registered session, with its report.
+    async fn registered(&self) -> Result<RegisteredSessions, StoreError>;
+
+    /// Like `registered`, without the reports.
+    async fn sessions(&self) -> Result<Vec<SessionSnapshot>, StoreError> {
+        Ok(self.registered().await?.sessions)
     }
 }
 
@@ -214,34 +167,14 @@ pub trait ReclaimJobs: Send + Sync {
     /// different beat means that its runner is alive: the store then reclaims no lease, and counts
     /// all as stale.
     ///
-    /// Records that the started jobs of the given kinds [may have committed](unconfirmed). The
-    /// default, for a program's own store, doesn't record that.
-    async fn reclaim_with_receipts(
-        &self,
-        leases: &[ListedLease],
-        beat: Option<u64>,
-        dead_retention: Retention,
-        _kinds_with_receipts: &BTreeSet<Name>,
-    ) -> Result<ReclaimCounts, StoreError> {
-        self.reclaim_silent(leases, beat, dead_retention).await
-    }
-
-    /// For released programs. Like `reclaim_with_receipts`, without any such kind.
-    async fn reclaim_silent(
-        &self,
-        leases: &[ListedLease],
-        beat: Option<u64>,
-        dead_retention: Retention,
-    ) -> Result<ReclaimCounts, StoreError>;
-
-    /// For released programs. Like `reclaim_silent`, without a beat.
+    /// Records that the started jobs of the given kinds [may have committed](unconfirmed).
     async fn reclaim(
         &self,
         leases: &[ListedLease],
+        beat: Option<u64>,
         dead_retention: Retention,
-    ) -> Result<ReclaimCounts, StoreError> {
-        crate::compat::wrappers::reclaim(self, leases, dead_retention).await
-    }
+        kinds_with_receipts: &BTreeSet<Name>,
+    ) -> Result<ReclaimCounts, StoreError>;
 }
 
 /// Restores jobs to a store that has lost data.
@@ -275,10 +208,8 @@ pub trait WakeSignalSource: Send + Sync {
     /// Sets whether each claim broadcasts its lanes' next due times to all runners
     /// ([`WakeSignal::Heads`]). This costs one signal per claim, and pays off when many runners would
     /// poll for the same job.
-    fn tell_heads(&self, _is_enabled: bool) {}
+    fn tell_heads(&self, is_enabled: bool);
 
     /// Whether claims from this lane broadcast its next due time.
-    fn tells_heads_of(&self, _lane: &Lane) -> bool {
-        false
-    }
+    fn tells_heads_of(&self, lane: &Lane) -> bool;
 }

@@ -10,10 +10,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_core::steps::{Step, StepKind};
-use hourhand_sandbox::{GuestJob, WorkflowRunHistory};
-use hourhand_sandbox::{HandlerModule, JobLog, StopSignal};
+use hourhand_sandbox::{GuestJob, HandlerModule, JobLog, StopSignal, WorkflowRunHistory};
 use wasm_encoder::{Instruction as I, ValType};
 use wit_parser::abi::{AbiVariant, WasmType};
 use wit_parser::{Function, Type};

@@ -1,6 +1,6 @@
 //! What must reach nobody: one case for each way to write it.
 
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use serde_json::json;
 
 use crate::http::support::{get, grants, lookups, name, run};

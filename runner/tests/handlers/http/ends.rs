@@ -1,7 +1,7 @@
 //! When a job ends or loses its permission, so do its HTTP requests.
 
-use hourhand::clock::BootTime;
-use hourhand::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::clock::BootTime;
+use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_sandbox::AttemptStopReason;
 use serde_json::json;
 

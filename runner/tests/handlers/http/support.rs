@@ -1,13 +1,12 @@
 //! A sandbox whose names resolve as the test says, and runs of the example `fetch` in it.
 
 use std::collections::HashMap;
-use std::fs;
-use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock, OnceLock};
+use std::{fs, io};
 
 use async_trait::async_trait;
-use hourhand::outcome::SandboxOutcome;
+use hourhand_core::outcome::SandboxOutcome;
 use hourhand_sandbox::grants::{Grants, HttpGrant, HttpScheme, OriginPattern};
 use hourhand_sandbox::{
     AttemptGrantsAndServices, DnsResolver, GuestJob, HandlerModule, JobLimits, JobLog, Sandbox,

@@ -1,9 +1,9 @@
 //! The SDK's `TestHost` refuses the same jobs and state as a runner: one handler runs each case as a module in the
 //! sandbox, and natively.
 
-use hourhand::clock::wall_ms;
-use hourhand::job::{DELAY_MS_MAX, facts};
-use hourhand::names::Name;
+use hourhand_core::clock::wall_ms;
+use hourhand_core::job::{DELAY_MS_MAX, facts};
+use hourhand_core::names::Name;
 use hourhand_sandbox::grants::{EnqueueGrant, Grants, StateGrant};
 use hourhand_sdk::testing::TestHost;
 use serde_json::{Value, json};

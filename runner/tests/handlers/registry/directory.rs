@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use hourhand::names::Name;
+use hourhand_core::names::Name;
 use hourhand_handlers::{
     HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlerStatus, HandlersSnapshot,
     sha256_of as hash,

@@ -75,7 +75,7 @@ async fn a_slow_copy_from_a_clock_that_is_behind_is_not_reported_either() {
     let old = until_hash(&registry, "k", &old).await;
     let new = guest(ok(0, 0)).text(vec![7_u8; 60_000]).build();
     let behind = || {
-        std::time::UNIX_EPOCH + Duration::from_micros(hourhand::clock::wall_us())
+        std::time::UNIX_EPOCH + Duration::from_micros(hourhand_core::clock::wall_us())
             - Duration::from_secs(3_600)
     };
     fs::write(&file, b"").unwrap();

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use hourhand::names::Name;
+use hourhand_core::names::Name;
 use hourhand_handlers::versions::pins;
 use hourhand_handlers::versions::pins::{ModuleBytesAndManifest, SavedManifestText};
 use hourhand_handlers::{

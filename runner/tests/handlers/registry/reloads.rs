@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hourhand::outcome::SandboxOutcome;
+use hourhand_core::outcome::SandboxOutcome;
 use hourhand_sandbox::{JobLog, Sandbox, SandboxConfig, StopSignal};
 
 use crate::own_process::in_its_own_process;

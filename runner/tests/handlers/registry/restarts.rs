@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::Duration;
 
-use hourhand::names::Name;
+use hourhand_core::names::Name;
 use hourhand_handlers::{
     HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlerVersionCache,
 };

@@ -1,6 +1,6 @@
 //! What the record of canaries answers about promotions and earlier candidates, without a runner.
 
-use hourhand::names::Name;
+use hourhand_core::names::Name;
 use hourhand_handlers::canary::{
     CanariesRecord, Canary, CanaryRamp, CanaryState, CanaryVersions, PromotionStatus,
 };

@@ -1,6 +1,6 @@
-//! The rule by which candidates are judged, in simulated ramps. `make canaries` runs them at full size.
+//! The rule by which candidates are judged, in simulated ramps. `make full AREA=canaries` runs them at full size.
 
-use hourhand::names::Name;
+use hourhand_core::names::Name;
 use hourhand_handlers::canary::{Canary, CanaryRamp, CanarySide, CanaryState, CanaryVersions};
 use hourhand_store::records::minutes::{CanaryAttemptEvent, KindMinuteCounts};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use hourhand::names::Name;
+use hourhand_core::names::Name;
 use hourhand_handlers::canary::{CanariesRecord, Canary, CanaryRamp, CanaryState};
 use hourhand_handlers::release::{
     DeployPrivateKey, DeployPublicKey, FileHash, FileHashAndSize, HandlerSetIndex,

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use hourhand::job::facts::{META_SCHEDULE, value};
-use hourhand::job::{ConcurrencyKey, JobState, JobView};
-use hourhand::names::{JobId, Name};
-use hourhand::queue::{BatchQuery, BatchSnapshot, JobListQuery, JobRef, ReservedJobId, Store};
+use hourhand_core::job::facts::{META_SCHEDULE, value};
+use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
+use hourhand_core::names::{JobId, Name};
 use hourhand_handlers::canary::CanariesRecord;
 use hourhand_handlers::schedule::ScheduleRecord;
+use hourhand_store::{BatchQuery, BatchSnapshot, JobListQuery, JobRef, ReservedJobId, Store};
 
 /// The ids that jobs use again and again, in the first of [`QUEUES`].
 pub const IDS: [&str; 5] = ["id-a", "id-b", "id-c", "id-d", "id-e"];
@@ -382,7 +382,7 @@ fn reference_to(view: &JobView) -> JobRef {
     }
 }
 
-pub fn serial_of(job: &hourhand::job::Job) -> u64 {
+pub fn serial_of(job: &hourhand_core::job::Job) -> u64 {
     let word = value(&job.meta, META_SERIAL)
         .or_else(|| str::from_utf8(&job.payload).ok()?.split(' ').next());
     word.and_then(|word| word.strip_prefix('j')?.parse().ok())

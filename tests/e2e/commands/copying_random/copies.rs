@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use hourhand::job::JobState;
+use hourhand_core::job::JobState;
 use serde_json::Value;
 
 use super::contents::{Contents, IDS, Job, What};

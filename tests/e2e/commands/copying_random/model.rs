@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hourhand::job::JobState;
-use hourhand::queue::BatchState;
+use hourhand_core::job::JobState;
+use hourhand_store::BatchState;
 
 use super::contents::{Contents, Job, Thing, What, keys_of};
 use super::expected::Expected;

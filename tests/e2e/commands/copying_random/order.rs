@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hourhand::names::JobId;
+use hourhand_core::names::JobId;
 
 use super::contents::{Contents, Job};
 

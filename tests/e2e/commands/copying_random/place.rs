@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use hourhand::queue::Store;
+use hourhand_store::Store;
 use rusqlite::types::Value;
 
 use super::contents::Contents;

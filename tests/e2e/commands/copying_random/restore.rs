@@ -1,6 +1,6 @@
 //! The rules for a copy from a backup into the store that it was made from.
 
-use hourhand::job::JobState;
+use hourhand_core::job::JobState;
 
 use super::contents::{Contents, Job, What, keys_of};
 use super::expected::Expected;

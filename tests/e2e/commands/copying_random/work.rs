@@ -1,16 +1,16 @@
 //! Random work on one store, as programs, runners and operators do it.
 
-use hourhand::job::facts::META_DEADLINE;
-use hourhand::job::{
+use hourhand_core::job::facts::META_DEADLINE;
+use hourhand_core::job::{
     ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict, Priority,
 };
-use hourhand::names::JobId;
-use hourhand::outcome::{FailureReason, Outcome};
-use hourhand::queue::{
-    AttemptDetails, ClaimRequest, EnqueueDisposition, IdRetention, JobChange, Lane,
-    LaneClaimRequest, PayloadEdit, Retention, SessionId, SettleReply, Settlement, StoredApiToken,
-};
+use hourhand_core::names::JobId;
+use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_handlers::canary::{self, CanariesRecord, Canary, CanaryRamp, CanaryVersions};
+use hourhand_store::{
+    AttemptDetails, ClaimRequest, EnqueueDisposition, IdRetention, JobAmendment, JobChange, Lane,
+    LaneClaimRequest, Retention, SessionId, SettleReply, Settlement, StoredApiToken,
+};
 use serde_json::json;
 
 use super::contents::{BUCKET, IDS, Job, META_SERIAL, QUEUES, What, name, serial_of};
@@ -232,6 +232,7 @@ impl World {
             suspect: true,
             first_token: 1,
             beat: 0,
+            held: HeldSlots::default(),
         };
         let claimed = store.claim(&request).await.expect("a claim");
         for job in claimed.jobs {
@@ -255,6 +256,8 @@ impl World {
                 runner: "host:1".to_owned(),
                 handler: "0123456789ab".to_owned(),
                 note: None,
+                completion: CompletionNote::default(),
+                steps_summary: None,
             };
             let remembers = IdRetention::default();
             let settlement = Settlement {
@@ -301,11 +304,11 @@ impl World {
             (_, 0..2) if job.awaited_batch().is_none() => {
                 let payload = format!("j{serial} edit {}", self.step).into();
                 store
-                    .edit(
+                    .amend(
                         &job.reference(),
-                        &PayloadEdit {
-                            payload,
-                            ..PayloadEdit::default()
+                        &JobAmendment {
+                            payload: Some(payload),
+                            ..JobAmendment::default()
                         },
                         "",
                     )
@@ -407,7 +410,7 @@ impl World {
         );
         let stored = store.canaries().await.expect("canaries");
         let mut canaries = CanariesRecord::parse(&stored.record).expect("canaries");
-        let now_ms = hourhand::clock::wall_ms();
+        let now_ms = hourhand_core::clock::wall_ms();
         match (canaries.kinds.get_mut(&kind), self.rng.below(10)) {
             (Some(canary), 0..4)
                 if canary.state == canary::CanaryState::Running && canary.step < 3 =>

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use hourhand::queue::BatchState;
+use hourhand_store::BatchState;
 
 use super::contents::{Contents, keys_of};
 use super::ledger::Ledger;

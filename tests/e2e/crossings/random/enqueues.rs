@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::TcpListener;
 
-use hourhand::clock::wall_us;
+use hourhand_core::clock::wall_us;
 use serde_json::{Value, json};
 
 use super::job::{Job, KINDS, Key, PARKED_MS, PRIORITIES, Place, State};

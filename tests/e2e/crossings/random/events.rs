@@ -1,6 +1,6 @@
 //! The steps that meet a job again: debounced events, `replace`, and a retry after the deadline.
 
-use hourhand::clock::wall_us;
+use hourhand_core::clock::wall_us;
 use serde_json::{Value, json};
 
 use super::book::ensure;

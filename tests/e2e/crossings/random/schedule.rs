@@ -1,6 +1,6 @@
 //! The steps of an operator on a world's schedule, if it has one.
 
-use hourhand::clock::wall_us;
+use hourhand_core::clock::wall_us;
 
 use super::book::ensure;
 use super::ticks::{TICK, Ticks};

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Output;
 use std::time::Duration;
 
-use hourhand::clock::wall_us;
+use hourhand_core::clock::wall_us;
 use serde_json::Value;
 
 use super::book::{Book, Checked, ensure};

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
 
-use hourhand::clock::wall_ms;
+use hourhand_core::clock::wall_ms;
 
 use super::*;
 

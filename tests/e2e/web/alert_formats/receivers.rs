@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use hourhand::clock::{Monotonic, monotonic, wall_ms};
+use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
 use serde_json::{Value, json};
 
 use hourhand_harness::inputs::signing::hmac_sha256;

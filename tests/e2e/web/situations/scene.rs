@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::time::{Duration, UNIX_EPOCH};
 
-use hourhand::clock::wall_ms;
+use hourhand_core::clock::wall_ms;
 use hourhand_sql::SqlDialect;
 use rusqlite::Connection;
 use serde_json::Value;

@@ -8,8 +8,9 @@ use hourhand_store::maintain::copy::{
     ExportedJob, ExportedJobIdReservation, IMPORT_BYTES_MAX, ImportWrite,
 };
 use hourhand_store::{
-    AttemptLog, CopySource, EnqueueDisposition, ExportedItem, ImportOutcome, JobListQuery, JobRef,
-    Store, StoreError,
+    AttemptLog, ChangeJobs, CopySource, CountJobs, EnqueueDisposition, EnqueueJobs, ExportJobs,
+    ExportedItem, FindJobs, HandlerStateStore, ImportJobs, ImportOutcome, JobChange, JobListQuery,
+    JobRef, ManageQueues, ReclaimJobs, RepairStore, Store, StoreError,
 };
 
 use crate::fixture::*;
@@ -164,7 +165,7 @@ async fn populate_and_stop(store: &dyn Store) {
         .await
         .expect("rescheduled");
     store
-        .requeue(&[job_ref("a", "stopped")])
+        .change(&[job_ref("a", "stopped")], JobChange::Requeue, "")
         .await
         .expect("requeued");
     drop(hand);
@@ -175,7 +176,9 @@ pub async fn copy_equals_its_source<B: Fixture>(fixture: B) {
     populate_and_stop(from).await;
     // First reclaims the leases of the lost runner: how a copy does that is another test.
     let held = leases(from).await;
-    from.reclaim(&held, KEEP).await.expect("reclaimed");
+    from.reclaim(&held, None, KEEP, NO_RECEIPTS)
+        .await
+        .expect("reclaimed");
     let to = fixture.open("target").await;
     let source = begin(from, &to).await;
     let before = fixture.contents().await;
@@ -212,7 +215,9 @@ pub async fn round_trip_copy_equals_its_source<B: Fixture>(fixture: B) {
     let from = fixture.store();
     populate_and_stop(from).await;
     let held = leases(from).await;
-    from.reclaim(&held, KEEP).await.expect("reclaimed");
+    from.reclaim(&held, None, KEEP, NO_RECEIPTS)
+        .await
+        .expect("reclaimed");
     let (there, back) = (fixture.open("there").await, fixture.open("back").await);
     enqueue_one(&there, &job("noise")).await;
     copy(from, &there).await;
@@ -317,7 +322,9 @@ pub async fn copied_jobs_keep_their_order_behind_existing_jobs<B: Fixture>(fixtu
         ..job_with_id("a", text)
     };
     enqueue_all(from, &[at("a1"), at("a2"), at("a3"), at("a4")]).await;
-    from.requeue(&[job_ref("a", "a2")]).await.expect("requeued");
+    from.change(&[job_ref("a", "a2")], JobChange::Requeue, "")
+        .await
+        .expect("requeued");
     from.reschedule(&job_ref("a", "a2"), due)
         .await
         .expect("rescheduled");
@@ -412,7 +419,7 @@ pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
     hand.heartbeat().await;
     for _ in 0..2 {
         hand.claim_one("pill").await;
-        from.reclaim(&leases(from).await, KEEP)
+        from.reclaim(&leases(from).await, None, KEEP, NO_RECEIPTS)
             .await
             .expect("reclaimed");
     }
@@ -545,7 +552,7 @@ pub async fn copy_overwrites_only_items_unchanged_since_it_read_them<B: Fixture>
 /// Copies a populated store into one of another kind, and that into a third, and compares.
 pub async fn across(from: &dyn Store, to: &dyn Store, back: &dyn Store) {
     populate_and_stop(from).await;
-    from.reclaim(&leases(from).await, KEEP)
+    from.reclaim(&leases(from).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     enqueue_one(to, &job("noise")).await;

@@ -1,10 +1,13 @@
 //! Stores that were copied before, in the other direction, or from a backup: each job has its newest state, and nothing
 //! runs again.
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
-use hourhand_store::compat::Settlement;
-use hourhand_store::{CopySource, ExportedItem, IdRetention, ImportOutcome, JobListQuery, JobRef};
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{
+    ChangeJobs, CopySource, CountJobs, ExportedItem, FindJobs, HandlerStateStore, IdRetention,
+    ImportJobs, ImportOutcome, JobChange, JobListQuery, JobRef, ManageQueues, RepairStore,
+    Settlement,
+};
 
 use crate::fixture::*;
 use crate::maintain::copy::{begin, copy, export_all, import_all};
@@ -59,7 +62,7 @@ pub async fn repeated_copy_applies_changes_from_the_source<B: Fixture>(fixture: 
         ..job_with_id("a", "replaced")
     };
     enqueue_one(from, &new).await;
-    from.requeue(&[job_ref("again", "again")])
+    from.change(&[job_ref("again", "again")], JobChange::Requeue, "")
         .await
         .expect("requeued");
     from.resume(&name("again")).await.expect("resumed");
@@ -271,10 +274,14 @@ pub async fn a_job_keeps_its_own_id_when_a_newer_one_has_it<B: Fixture>(fixture:
     };
     enqueue_one(from, &newer).await;
     let lasting = id(&format!("v~{}", first.lease.record));
-    from.requeue(&[JobRef {
-        queue: name("a"),
-        id: lasting.clone(),
-    }])
+    from.change(
+        &[JobRef {
+            queue: name("a"),
+            id: lasting.clone(),
+        }],
+        JobChange::Requeue,
+        "",
+    )
     .await
     .expect("requeued");
     enqueue_one(&to, &job_with_id("noise", "noise")).await;
@@ -339,7 +346,7 @@ pub async fn backup_jobs_that_may_have_run_are_not_run_again<B: Fixture>(fixture
     .await;
     assert_eq!(state(&live, &id("was due")).await, JobState::Dead);
     assert_eq!(state(&live, &id("to come")).await, JobState::Scheduled);
-    live.requeue(&[job_ref("a", "was due")])
+    live.change(&[job_ref("a", "was due")], JobChange::Requeue, "")
         .await
         .expect("requeued");
     assert_eq!(

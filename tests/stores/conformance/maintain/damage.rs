@@ -1,7 +1,7 @@
 //! What the store does with damaged data.
 
 use hourhand_core::job::JobState;
-use hourhand_store::{SettleReply, StoreError};
+use hourhand_store::{CountJobs, FindJobs, RepairStore, SettleJobs, SettleReply, StoreError};
 
 use crate::fixture::*;
 
@@ -57,7 +57,7 @@ pub async fn foreign_data_under_our_names_stops_a_call_before_it_writes<B: Fixtu
         settlement(&claimed[1], retry(0)),
     ];
     match store.settle(&settlements).await {
-        Err(StoreError::Refused(text)) => assert!(!text.is_empty()),
+        Err(StoreError::Refused { message: text, .. }) => assert!(!text.is_empty()),
         other => panic!("expected to be refused, got {other:?}"),
     }
     assert_eq!(fixture.contents().await, before, "nothing was written");

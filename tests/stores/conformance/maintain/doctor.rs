@@ -6,9 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use hourhand_core::effects::JobProgress;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, Priority};
-use hourhand_store::compat::Settlement;
 use hourhand_store::maintain::examination::DiagnosticValue;
-use hourhand_store::{DoctorFinding, IdRetention, LogWrite, Retention, Store};
+use hourhand_store::{
+    ChangeJobs, DoctorFinding, ExamineStore, IdRetention, JobChange, LogWrite, ManageQueues,
+    PruneJobs, RepairStore, Retention, Settlement, Store,
+};
 
 use crate::concurrency;
 use crate::fixture::*;
@@ -77,7 +79,7 @@ pub async fn populate(store: &dyn Store) -> ManualRunner<'_> {
         .into_iter()
         .find(|seen| seen.lease == of("crashed").lease);
     store
-        .reclaim(&[crashed.expect("it is listed")], KEEP)
+        .reclaim(&[crashed.expect("it is listed")], None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     store
@@ -287,7 +289,11 @@ pub async fn operator_actions_cause_no_findings<B: Fixture>(fixture: B) {
     let hand = populate(store).await;
     fixture.lose_session(&hand.session).await;
     store
-        .requeue(&[job_ref("a", "dead"), job_ref("a", "done")])
+        .change(
+            &[job_ref("a", "dead"), job_ref("a", "done")],
+            JobChange::Requeue,
+            "",
+        )
         .await
         .expect("requeued");
     store
@@ -295,7 +301,13 @@ pub async fn operator_actions_cause_no_findings<B: Fixture>(fixture: B) {
         .await
         .expect("deleted");
     store.resume(&name("b")).await.expect("resumed");
-    while store.purge(&name("b")).await.expect("purged").0 > 0 {}
+    while store
+        .purge_step(&name("b"), None)
+        .await
+        .expect("purged")
+        .jobs
+        > 0
+    {}
     enqueue_all(
         store,
         &[job_with_id("a", "waits"), job_with_id("a", "forgotten")],

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use anyhow::{Context, Result, ensure};
 use hourhand_core::job::{JobState, JobView};
 use hourhand_harness::seeds::SEED_VARIABLE;
-use hourhand_store::{BatchQuery, BatchSnapshot, JobListQuery, Lane, Store};
+use hourhand_store::{
+    BatchQuery, BatchSnapshot, CountJobs, JobListQuery, Lane, RepairStore, Store,
+};
 
 use super::actors::{FeatureMix, SimulatedActors};
 use super::coverage::{RuleCoverage, StoreRule};
@@ -37,7 +39,7 @@ struct NamespaceUnderTest<S> {
     actors: SimulatedActors,
 }
 
-impl<S: Store + std::ops::Deref<Target = dyn Store>> NamespaceUnderTest<S> {
+impl<S: Store> NamespaceUnderTest<S> {
     async fn open(
         fixture: &impl Fixture<Store = S>,
         namespace: &'static str,

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{
     HandlerEffects, StateBucketSummary, StateChange, StateEffects, StateSnapshot, whole_number,
 };
 use hourhand_core::names::Name;
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::Outcome;
+use hourhand_store::Settlement;
 
 use super::coverage::StoreRule;
 use super::enqueue::first_due;
@@ -30,7 +30,7 @@ pub(super) fn effects_to_commit(settlement: &Settlement) -> Option<&HandlerEffec
     let effects = settlement.effects.as_deref()?;
     let can_commit = matches!(
         settlement.outcome,
-        Outcome::Completed { .. } | Outcome::Snoozed { .. }
+        Outcome::Completed { .. } | Outcome::Step { .. }
     );
 
     (can_commit && !effects.is_empty()).then_some(effects)

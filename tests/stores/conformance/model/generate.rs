@@ -12,8 +12,8 @@ use hourhand_core::effects::JobProgress;
 use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    BATCH_MAX, ClaimRequest, ClaimedJob, JobListQuery, JobRef, Lane, LaneClaimRequest, ListedLease,
-    LogWrite, Retention,
+    BATCH_MAX, ClaimRequest, ClaimedJob, HeldSlots, JobListQuery, JobRef, Lane, LaneClaimRequest,
+    ListedLease, LogWrite, Retention,
 };
 
 use super::actors::SimulatedActors;
@@ -284,6 +284,7 @@ fn random_claim(
         suspect: random.below(3) > 0,
         first_token: runner.next_token,
         beat: 0,
+        held: HeldSlots::default(),
     };
 
     if actors.uses_all_features {

@@ -1,10 +1,8 @@
 //! The history of a job in the model, and the details of its last attempt.
 
 use anyhow::{Result, ensure};
-use hourhand_core::compat::outcome::{
-    FailureReason, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome,
-};
 use hourhand_core::job::JobView;
+use hourhand_core::outcome::{FailureReason, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome};
 use hourhand_store::AttemptDetails;
 
 use super::window::TimeWindow;
@@ -135,10 +133,14 @@ impl JobHistory {
         }
 
         let (reason, message) = match outcome {
-            Outcome::Snoozed { .. } => (None, run.note.clone()),
+            Outcome::Snoozed { .. } | Outcome::Step { .. } => (None, run.note.clone()),
             _ => reason_of(outcome),
         };
-        let ended = self.push_event(outcome.as_str(), attempt, TimeWindow::exact(ended_us));
+        let word = match outcome {
+            Outcome::Step { .. } => "snoozed",
+            _ => outcome.as_str(),
+        };
+        let ended = self.push_event(word, attempt, TimeWindow::exact(ended_us));
         ended.runner = Some(run.runner.clone());
         ended.handler = Some(run.handler.clone());
         ended.reason = reason;

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use hourhand_core::job::{DueTime, JobState};
 use hourhand_core::names::Name;
 use hourhand_store::{
-    JobChangeOutcome, JobRanOrRequeuedFlags, JobRef, PayloadEdit, RecallAction, Retention,
+    JobAmendment, JobChangeOutcome, JobRanOrRequeuedFlags, JobRef, RecallAction, Retention,
 };
 
 use super::coverage::StoreRule;
@@ -180,7 +180,7 @@ impl StoreModel {
     pub(super) fn edit(
         &mut self,
         key: &JobKey,
-        edit: &PayloadEdit,
+        edit: &JobAmendment,
         now: TimeWindow,
     ) -> JobChangeOutcome {
         let Some(job) = self.jobs.get_mut(key) else {
@@ -190,8 +190,10 @@ impl StoreModel {
             return recall_or_running(job, now);
         }
 
-        if job.job.payload != edit.payload {
-            job.job.payload = edit.payload.clone();
+        if let Some(payload) = &edit.payload
+            && job.job.payload != *payload
+        {
+            job.job.payload = payload.clone();
             job.history.edited(job.attempt, now);
             self.coverage
                 .add_if(job.gate().is_some(), StoreRule::JobWithKeyIsEdited);

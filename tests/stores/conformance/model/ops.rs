@@ -1,5 +1,6 @@
 //! The operations of a run, and the store's replies.
 
+use crate::fixture::NO_RECEIPTS;
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
@@ -7,13 +8,12 @@ use bytes::Bytes;
 use hourhand_core::effects::StateSnapshot;
 use hourhand_core::job::{DueTime, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::compat::Settlement;
 use hourhand_store::{
     AttemptLog, ClaimReply, ClaimRequest, ClaimedJob, DeleteBatchOutcome, EnqueueReply,
-    HeartbeatReply, JobChangeOutcome, JobKeyAssignment, JobListQuery, JobRanOrRequeuedFlags,
-    JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, PayloadEdit, PruneProgress,
-    ReclaimCounts, Retention, ScheduleChange, ScheduleChangeOutcome, SessionId, SettleReply, Store,
-    StoreError, StoredSchedule,
+    HeartbeatReply, JobAmendment, JobChange, JobChangeOutcome, JobKeyAssignment, JobListQuery,
+    JobRanOrRequeuedFlags, JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, PruneProgress,
+    PurgeProgress, ReclaimCounts, Retention, ScheduleChange, ScheduleChangeOutcome, SessionId,
+    SettleReply, Settlement, Store, StoreError, StoredSchedule,
 };
 
 use super::generate::{KINDS, MIXED};
@@ -39,7 +39,7 @@ pub(super) enum StoreOp {
     Reschedule(JobRef, DueTime),
     Requeue(Vec<JobRef>),
     Delete(Vec<JobRef>),
-    Edit(JobRef, PayloadEdit),
+    Edit(JobRef, JobAmendment),
     Release(JobRef),
     RunFlags(JobRef),
     DeleteBatch(String),
@@ -166,14 +166,18 @@ async fn call_store(store: &dyn Store, op: &StoreOp) -> Result<StoreReply, Store
         StoreOp::WriteLogs(logs) => StoreReply::Settled(store.write_logs(logs).await?),
         StoreOp::Heartbeat(session) => {
             let lanes: Vec<Lane> = all_lanes().into_iter().collect();
-            StoreReply::Heartbeat(store.heartbeat(session, &info(session), 0, &lanes).await?)
+            StoreReply::Heartbeat(
+                store
+                    .heartbeat(session, &info(session), None, 0, &lanes)
+                    .await?,
+            )
         }
         StoreOp::EndSession(session) => {
             store.end_session(session).await?;
             StoreReply::Nothing
         }
         StoreOp::Reclaim(leases, dead) => {
-            StoreReply::Reclaimed(store.reclaim(leases, *dead).await?)
+            StoreReply::Reclaimed(store.reclaim(leases, None, *dead, NO_RECEIPTS).await?)
         }
         StoreOp::Offer(jobs) => {
             let offered = store.offer(jobs).await?;
@@ -186,9 +190,13 @@ async fn call_store(store: &dyn Store, op: &StoreOp) -> Result<StoreReply, Store
         StoreOp::Reschedule(job, due) => {
             StoreReply::JobsChanged(vec![store.reschedule(job, *due).await?])
         }
-        StoreOp::Requeue(jobs) => StoreReply::JobsChanged(store.requeue(jobs).await?),
+        StoreOp::Requeue(jobs) => {
+            StoreReply::JobsChanged(store.change(jobs, JobChange::Requeue, "").await?)
+        }
         StoreOp::Delete(jobs) => StoreReply::JobsChanged(store.delete(jobs).await?),
-        StoreOp::Edit(job, edit) => StoreReply::JobsChanged(vec![store.edit(job, edit, "").await?]),
+        StoreOp::Edit(job, edit) => {
+            StoreReply::JobsChanged(vec![store.amend(job, edit, "").await?])
+        }
         StoreOp::Release(job) => StoreReply::JobsChanged(vec![store.release(job).await?]),
         StoreOp::RunFlags(job) => StoreReply::RunFlags(store.life(job).await?),
         StoreOp::DeleteBatch(name) => StoreReply::BatchDeleted(store.delete_batch(name).await?),
@@ -233,7 +241,9 @@ async fn call_store(store: &dyn Store, op: &StoreOp) -> Result<StoreReply, Store
 async fn purge(store: &dyn Store, queue: &Name) -> Result<StoreReply, StoreError> {
     let mut purged = 0;
     for _ in 0..CALLS_MAX {
-        let (count, more) = store.purge(queue).await?;
+        let PurgeProgress {
+            jobs: count, more, ..
+        } = store.purge_step(queue, None).await?;
         purged += count;
         if !more || count == 0 {
             return Ok(StoreReply::Purged(purged, more));

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{CRASHES_MAX, JobState};
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::Outcome;
 use hourhand_store::{
     AttemptDetails, ListedLease, LogWrite, RecallAction, ReclaimCounts, Retention, SettleReply,
+    Settlement,
 };
 
 use super::coverage::StoreRule;
@@ -304,7 +304,7 @@ fn record_history(
         Some(run) => job.history.run(run, job.attempt, outcome),
         None => job.history.ended_unstarted(job.attempt, outcome, now),
     }
-    if is_step(settlement, outcome) {
+    if matches!(outcome, Outcome::Step { .. }) {
         job.history.stepped();
     }
 
@@ -333,7 +333,7 @@ fn schedule_next_attempt(
 
     match outcome {
         Outcome::Retry { delay_ms, .. } => job.set_due(now.plus(*delay_ms)),
-        Outcome::Snoozed { delay_ms } if is_step(settlement, outcome) => {
+        Outcome::Step { delay_ms } => {
             let ended = match &settlement.run {
                 Some(run) if *delay_ms > 0 => TimeWindow::exact(run.ended_ms()),
                 _ => now,
@@ -360,11 +360,6 @@ fn schedule_next_attempt(
     }
 }
 
-/// A workflow step reaches the store as a snooze with effects.
-fn is_step(settlement: &Settlement, outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Snoozed { .. }) && effects_to_commit(settlement).is_some()
-}
-
 fn final_state(outcome: &Outcome) -> Option<JobState> {
     match outcome {
         Outcome::Completed { .. } => Some(JobState::Completed),
@@ -383,5 +378,5 @@ fn deferred_run(settlement: &Settlement) -> Option<&AttemptDetails> {
     settlement
         .run
         .as_ref()
-        .filter(|run| is_put_back && run.note.is_some() && effects_to_commit(settlement).is_none())
+        .filter(|run| is_put_back && run.note.is_some())
 }

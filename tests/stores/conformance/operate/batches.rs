@@ -2,7 +2,8 @@
 
 use hourhand_core::job::{ConcurrencyKey, NewJob};
 use hourhand_store::{
-    BatchQuery, BatchSnapshot, BatchState, DeleteBatchOutcome, LAST_JOBS_SHOWN, Store, StoreError,
+    BatchQuery, BatchSnapshot, BatchState, BatchStore, ChangeJobs, DeleteBatchOutcome, FindJobs,
+    JobChange, LAST_JOBS_SHOWN, Store, StoreError,
 };
 
 use crate::fixture::*;
@@ -217,7 +218,10 @@ pub async fn a_cancelled_batch_that_is_requeued_waits_for_its_jobs_in_any_order<
 
     for _ in 0..jobs.len() {
         store.cancel(&jobs, KEEP).await.expect("cancelled");
-        store.requeue(&jobs).await.expect("requeued");
+        store
+            .change(&jobs, JobChange::Requeue, "")
+            .await
+            .expect("requeued");
 
         assert_eq!(
             numbers(store).await,
@@ -240,14 +244,23 @@ pub async fn a_batch_that_is_given_up_counts_its_requeued_jobs<B: Fixture>(fixtu
     store.cancel(&report, KEEP).await.expect("cancelled");
     store.cancel(&members, KEEP).await.expect("cancelled");
 
-    store.requeue(&members[..1]).await.expect("requeued");
+    store
+        .change(&members[..1], JobChange::Requeue, "")
+        .await
+        .expect("requeued");
     assert_eq!(numbers(store).await, (BatchState::GivenUp, [1, 0, 0, 1]));
 
     let mut hand = ManualRunner::new(store, "s");
     let first = hand.claim_one("a").await;
     hand.complete(&first).await;
-    store.requeue(&members[1..]).await.expect("requeued");
-    store.requeue(&report).await.expect("requeued");
+    store
+        .change(&members[1..], JobChange::Requeue, "")
+        .await
+        .expect("requeued");
+    store
+        .change(&report, JobChange::Requeue, "")
+        .await
+        .expect("requeued");
 
     assert_eq!(numbers(store).await, (BatchState::Open, [1, 1, 0, 0]));
     assert!(view(store, &id("report")).await.blocked.is_some());

@@ -1,9 +1,11 @@
 //! An operator's verbs on jobs.
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob};
-use hourhand_store::compat::Settlement;
-use hourhand_store::{JobChange, JobChangeOutcome, JobRef, Store, StoreError};
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{
+    ChangeJobs, CountJobs, FindJobs, JobChange, JobChangeOutcome, JobRef, ManageQueues,
+    ReclaimJobs, RepairStore, Settlement, Store, StoreError,
+};
 
 use crate::fixture::*;
 
@@ -17,7 +19,7 @@ async fn cancel(store: &dyn Store, id: &str) -> JobChangeOutcome {
 
 async fn requeue(store: &dyn Store, id: &str) -> JobChangeOutcome {
     store
-        .requeue(&[job_ref("a", id)])
+        .change(&[job_ref("a", id)], JobChange::Requeue, "")
         .await
         .expect("requeue answers")
         .remove(0)
@@ -145,7 +147,7 @@ pub async fn a_requeued_poison_pill_starts_clean<B: Fixture>(fixture: B) {
     for _ in 0..3 {
         hand.claim_one("a").await;
         store
-            .reclaim(&leases(store).await, KEEP)
+            .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
             .await
             .expect("reclaimed");
     }
@@ -172,7 +174,7 @@ pub async fn requeued_jobs_are_due_in_the_order_of_the_request<B: Fixture>(fixtu
     }
     let refs = ["3", "1", "2"].map(|text| job_ref("a", text));
     assert_eq!(
-        store.requeue(&refs).await,
+        store.change(&refs, JobChange::Requeue, "").await,
         Ok(vec![JobChangeOutcome::Done; 3])
     );
     let order: Vec<String> = hand
@@ -203,10 +205,13 @@ pub async fn requeue_of_many_leaves_none_in_limbo<B: Fixture>(fixture: B) {
     store.pause(&name("a")).await.expect("paused");
     let refs: Vec<JobRef> = (0..1_000).map(|i| job_ref("a", &format!("{i}"))).collect();
     assert_eq!(
-        store.requeue(&refs).await,
+        store.change(&refs, JobChange::Requeue, "").await,
         Ok(vec![JobChangeOutcome::Done; 1_000])
     );
-    let again = store.requeue(&refs).await.expect("answered");
+    let again = store
+        .change(&refs, JobChange::Requeue, "")
+        .await
+        .expect("answered");
     assert_eq!(
         again,
         vec![JobChangeOutcome::Conflict(JobState::Ready); 1_000],
@@ -330,7 +335,9 @@ pub async fn operator_actions_recall_a_prefetched_job_and_cancel_wins<B: Fixture
         Ok(JobChangeOutcome::Asked)
     );
     assert_eq!(
-        store.requeue(std::slice::from_ref(&job)).await,
+        store
+            .change(std::slice::from_ref(&job), JobChange::Requeue, "")
+            .await,
         Ok(vec![JobChangeOutcome::Asked])
     );
     assert_eq!(
@@ -362,14 +369,14 @@ pub async fn dead_letter_actions_spare_jobs_requeued_since_the_listing<B: Fixtur
     let listed_ms = now_ms().await;
     let retry = |text, until_ms| async move {
         store
-            .requeue_dead(&[job_ref("a", text)], until_ms)
+            .change(&[job_ref("a", text)], JobChange::RequeueDead(until_ms), "")
             .await
             .expect("answered")
             .remove(0)
     };
     let delete = |text, until_ms| async move {
         store
-            .delete_dead(&[job_ref("a", text)], until_ms)
+            .change(&[job_ref("a", text)], JobChange::DeleteDead(until_ms), "")
             .await
             .expect("answered")
             .remove(0)
@@ -541,7 +548,7 @@ pub async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixture: B)
             Some(outcome) => drop(hand.settle(&claimed, outcome).await),
             None => drop(
                 store
-                    .reclaim(&leases(store).await, KEEP)
+                    .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
                     .await
                     .expect("reclaimed"),
             ),
@@ -578,7 +585,7 @@ pub async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixture: B)
         Ok(vec![JobChangeOutcome::Asked])
     );
     store
-        .reclaim(&leases(store).await, KEEP)
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     let view = view(store, &id("held")).await;

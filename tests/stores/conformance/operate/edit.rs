@@ -1,37 +1,45 @@
 //! Edits of jobs, their marks, and the release of a prefetched job.
 
 use bytes::Bytes;
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{
     ConcurrencyKey, DueTime, JobState, JobView, NewJob, OnConflict, PAYLOAD_BYTES_MAX,
     TokenBatchNameSuffix,
 };
+use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::lasting_name;
 use hourhand_store::{
-    FleetLimits, JobChangeOutcome, JobKeyAssignment, JobRanOrRequeuedFlags, JobRef, PayloadEdit,
-    RecallAction, Retention, SettleReply, Store, StoreError,
+    BatchStore, ChangeJobs, ClaimJobs, FindJobs, FleetLimits, JobAmendment, JobChange,
+    JobChangeOutcome, JobKeyAssignment, JobRanOrRequeuedFlags, JobRef, RecallAction, Retention,
+    SettleReply, Store, StoreError,
 };
 
 use crate::fixture::*;
 use crate::work::keys::{claim_with, ids, ordered};
 
-fn to(payload: &str) -> PayloadEdit {
-    PayloadEdit {
-        payload: Bytes::copy_from_slice(payload.as_bytes()),
-        ..PayloadEdit::default()
+fn to(payload: &str) -> JobAmendment {
+    JobAmendment {
+        payload: Some(Bytes::copy_from_slice(payload.as_bytes())),
+        ..JobAmendment::default()
     }
 }
 
-fn and_requeue(payload: &str) -> PayloadEdit {
-    PayloadEdit {
+fn and_requeue(payload: &str) -> JobAmendment {
+    JobAmendment {
         requeue: true,
         ..to(payload)
     }
 }
 
-async fn edit(store: &dyn Store, job: &JobRef, edit: &PayloadEdit) -> JobChangeOutcome {
+/// Adds the scope of a bound token to the job's metadata.
+pub(super) fn scoped(scope: &TokenBatchNameSuffix) -> JobAmendment {
+    let mut amendment = JobAmendment::default();
+    scope.put(&mut amendment.meta);
+    amendment
+}
+
+async fn edit(store: &dyn Store, job: &JobRef, edit: &JobAmendment) -> JobChangeOutcome {
     store
-        .edit(job, edit, "cli:ada")
+        .amend(job, edit, "cli:ada")
         .await
         .expect("edit answers")
 }
@@ -71,9 +79,9 @@ pub async fn an_edit_changes_the_payload_and_nothing_else<B: Fixture>(fixture: B
     all.extend(["retried", "dead", "completed"].map(id));
     for id in all {
         let (mut expected, place) = (view(store, &id).await, job_ref("a", id.as_str()));
-        let new = PayloadEdit {
-            payload: Bytes::from_static(b"\x00\x1f\x1e\xffnew"),
-            ..PayloadEdit::default()
+        let new = JobAmendment {
+            payload: Some(Bytes::from_static(b"\x00\x1f\x1e\xffnew")),
+            ..JobAmendment::default()
         };
         // A repeat adds no second event.
         for _ in 0..2 {
@@ -89,7 +97,7 @@ pub async fn an_edit_changes_the_payload_and_nothing_else<B: Fixture>(fixture: B
             (event.event.as_str(), event.message.as_deref()),
             ("edited", Some("by cli:ada"))
         );
-        expected.job.payload = new.payload;
+        expected.job.payload = new.payload.expect("a payload");
         assert_eq!(edited, expected);
     }
     assert_eq!(
@@ -143,7 +151,9 @@ pub async fn an_edited_job_keeps_its_place_in_its_ordering_key<B: Fixture>(fixtu
                 "it still holds its key"
             );
             assert_eq!(
-                store.requeue(std::slice::from_ref(&first)).await,
+                store
+                    .change(std::slice::from_ref(&first), JobChange::Requeue, "")
+                    .await,
                 Ok(vec![JobChangeOutcome::Done])
             );
         }
@@ -319,10 +329,7 @@ pub async fn an_edit_puts_a_job_into_the_scope_of_its_editor<B: Fixture>(fixture
         for hash in [1, 2, 2] {
             let scope = TokenBatchNameSuffix::new(&[hash; 32]);
             scope.put(&mut expected.meta);
-            let change = PayloadEdit {
-                scope: Some(scope),
-                ..to("")
-            };
+            let change = scoped(&scope);
             assert_eq!(
                 edit(store, &job_ref("a", id.as_str()), &change).await,
                 JobChangeOutcome::Done
@@ -351,9 +358,9 @@ pub async fn an_edit_against_the_rules_changes_nothing<B: Fixture>(fixture: B) {
         ],
     )
     .await;
-    let scoped = PayloadEdit {
-        scope: Some(TokenBatchNameSuffix::new(&[1; 32])),
-        ..to("new")
+    let scoped = JobAmendment {
+        payload: Some("new".into()),
+        ..scoped(&TokenBatchNameSuffix::new(&[1; 32]))
     };
     for (text, change, by, why) in [
         (
@@ -377,7 +384,7 @@ pub async fn an_edit_against_the_rules_changes_nothing<B: Fixture>(fixture: B) {
         ),
     ] {
         let before = view(store, &id(text)).await;
-        let answer = store.edit(&job_ref("a", text), &change, by).await;
+        let answer = store.amend(&job_ref("a", text), &change, by).await;
         assert!(
             matches!(&answer, Err(StoreError::Invalid(said)) if said.contains(why)),
             "{answer:?}"
@@ -439,7 +446,7 @@ pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_o
             .map(|one| (one.token, one.action))
             .collect();
         assert_eq!(recalls, [(held.lease.token, RecallAction::Release)]);
-        let released = hourhand_store::compat::Settlement {
+        let released = hourhand_store::Settlement {
             run: None,
             ..settlement(&held, Outcome::Released { message: None })
         };

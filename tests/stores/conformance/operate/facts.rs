@@ -1,14 +1,15 @@
 //! Crosses every fact of a job with every verb.
 
 use bytes::Bytes;
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::facts::{
     META_AFTER_BATCH, MetaValueType, RESERVED_KEYS, ReservedMetaKeyDefinition, value, visible_bytes,
 };
 use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{DueTime, Job, META_BYTES_MAX, NewJob, OnConflict};
-use hourhand_core::steps::stored::note_with_summary;
-use hourhand_store::{EnqueueDisposition, JobAmendment, JobChangeOutcome, JobRef, Store};
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{
+    ChangeJobs, EnqueueDisposition, JobAmendment, JobChange, JobChangeOutcome, JobRef, Store,
+};
 
 use crate::fixture::*;
 use crate::maintain::copy::copy;
@@ -134,7 +135,10 @@ async fn apply(store: &dyn Store, verb: Verb, job: &JobRef) {
         Verb::Requeue => {
             let claimed = hand.claim_one(kind).await;
             hand.settle(&claimed, dead()).await;
-            assert_eq!(store.requeue(jobs).await, Ok(vec![JobChangeOutcome::Done]));
+            assert_eq!(
+                store.change(jobs, JobChange::Requeue, "").await,
+                Ok(vec![JobChangeOutcome::Done])
+            );
         }
     }
 }
@@ -142,11 +146,7 @@ async fn apply(store: &dyn Store, verb: Verb, job: &JobRef) {
 pub async fn every_fact_survives_the_verbs_that_the_table_names<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut cases = Vec::new();
-    for (number, fact) in RESERVED_KEYS
-        .iter()
-        .enumerate()
-        .filter(|(_, fact)| fact.kept_by.changes)
-    {
+    for (number, fact) in RESERVED_KEYS.iter().enumerate() {
         for verb in VERBS {
             let kind = format!("{verb:?}-{number}");
             let job = job_with(fact, &kind);
@@ -183,11 +183,11 @@ pub async fn every_fact_survives_the_verbs_that_the_table_names<B: Fixture>(fixt
     }
 }
 
-pub async fn the_facts_of_a_view_come_from_its_events<B: Fixture>(fixture: B) {
+pub async fn warnings_are_counted_apart_from_the_message<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = ManualRunner::new(store, "s");
     let note = CompletionNote {
-        dropped_result_reason: Some("too large; warnings in its log: 9"),
+        dropped_result_reason: Some("too large; warnings in its log: 9".to_owned()),
         warnings: 3,
     };
     enqueue_one(store, &job_with_id("a", "1")).await;
@@ -195,21 +195,15 @@ pub async fn the_facts_of_a_view_come_from_its_events<B: Fixture>(fixture: B) {
         &hand.claim_one("a").await,
         Outcome::Completed { result: None },
     );
-    settlement.run.as_mut().expect("a run").note =
-        Some(note_with_summary(&[], note.encode().as_deref()));
+    settlement.run.as_mut().expect("a run").completion = note;
     hand.settle_all(&[settlement]).await;
 
     let completed = view(store, &id("1")).await;
     assert_eq!(completed.warnings(), 3);
-    let of_view = || RESERVED_KEYS.iter().filter(|fact| !fact.kept_by.changes);
-    for fact in of_view() {
-        let text = value(&completed.job.meta, fact.key).expect(fact.key);
-        assert_eq!(fact.value_type.check(text), Ok(()));
-    }
 
-    store.requeue(&[job_ref("a", "1")]).await.expect("verdicts");
-    let claimed = hand.claim_one("a").await;
-    for fact in of_view() {
-        assert_eq!(value(&claimed.job.meta, fact.key), None);
-    }
+    store
+        .change(&[job_ref("a", "1")], JobChange::Requeue, "")
+        .await
+        .expect("verdicts");
+    assert_eq!(view(store, &id("1")).await.warnings(), 0);
 }

@@ -1,17 +1,23 @@
 //! The facts that a store keeps with a job for Hourhand's own use.
 
 use bytes::Bytes;
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::facts::{self, META_COMPLETED, META_UNSURE, value};
 use hourhand_core::job::{Job, META_BYTES_MAX, NewJob, OnConflict, Priority, TokenBatchNameSuffix};
-use hourhand_store::{ClaimedJob, ExportedItem, JobChangeOutcome, PayloadEdit, SettleReply, Store};
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{
+    ChangeJobs, ClaimedJob, ExportedItem, JobAmendment, JobChange, JobChangeOutcome, SettleReply,
+    Store,
+};
 
+use super::edit::scoped;
 use crate::fixture::*;
 use crate::maintain::copy::{begin, copy, export_all, import_all};
 
 async fn requeue(store: &dyn Store) {
     assert_eq!(
-        store.requeue(&[job_ref("a", "1")]).await,
+        store
+            .change(&[job_ref("a", "1")], JobChange::Requeue, "")
+            .await,
         Ok(vec![JobChangeOutcome::Done])
     );
 }
@@ -19,12 +25,12 @@ async fn requeue(store: &dyn Store) {
 /// Adds so many edits to the history.
 async fn fill_history(store: &dyn Store, events: usize) {
     for n in 0..events {
-        let edit = PayloadEdit {
-            payload: n.to_string().into(),
-            ..PayloadEdit::default()
+        let edit = JobAmendment {
+            payload: Some(n.to_string().into()),
+            ..JobAmendment::default()
         };
         assert_eq!(
-            store.edit(&job_ref("a", "1"), &edit, "").await,
+            store.amend(&job_ref("a", "1"), &edit, "").await,
             Ok(JobChangeOutcome::Done)
         );
     }
@@ -34,7 +40,7 @@ async fn fill_history(store: &dyn Store, events: usize) {
 async fn complete(hand: &ManualRunner<'_>, job: &ClaimedJob, note: Option<&str>) -> u64 {
     let mut settlement = settlement(job, Outcome::Completed { result: None });
     let run = settlement.run.as_mut().expect("a run");
-    run.note = note.map(str::to_owned);
+    run.completion.dropped_result_reason = note.map(str::to_owned);
     let completed_us = run.started_us + run.duration_us;
     assert_eq!(hand.settle_all(&[settlement]).await, [SettleReply::Done]);
     // The next due time must be later than this run's.
@@ -59,19 +65,19 @@ pub async fn a_requeue_stores_the_last_completion_however_long_the_history<B: Fi
     assert_eq!(stored_us(&job.job), Some(0), "it has never completed");
 
     let first_us = complete(&hand, &job, None).await;
-    let edit = PayloadEdit {
-        payload: Bytes::from_static(b"new"),
+    let edit = JobAmendment {
+        payload: Some(Bytes::from_static(b"new")),
         requeue: true,
-        scope: None,
+        meta: Vec::new(),
     };
     assert_eq!(
-        store.edit(&job_ref("a", "1"), &edit, "").await,
+        store.amend(&job_ref("a", "1"), &edit, "").await,
         Ok(JobChangeOutcome::Done)
     );
     let edited = view(store, &id("1")).await.job;
     assert_eq!(
         (stored_us(&edited), edited.payload),
-        (Some(first_us), edit.payload)
+        (Some(first_us), edit.payload.expect("a payload"))
     );
 
     fill_history(store, 45).await;
@@ -122,7 +128,7 @@ pub async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_b
     let other = B::start().await;
     for (namespace, edits_before, edits_after) in [("kept", 55, 0), ("dropped", 10, 45)] {
         let (from, to) = (fixture.open(namespace).await, other.open(namespace).await);
-        let (old, store): (&dyn Store, &dyn Store) = (&*from, &*to);
+        let (old, store): (&dyn Store, &dyn Store) = (&from, &to);
         let mut hand = ManualRunner::new(old, "s");
         enqueue_one(old, &job_with_id("a", "1")).await;
         let mut completions = Vec::new();
@@ -182,11 +188,8 @@ pub async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_b
 
 pub async fn the_facts_leave_an_edit_all_the_room_for_metadata<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let edit = PayloadEdit {
-        scope: Some(TokenBatchNameSuffix::new(&[1; 32])),
-        ..PayloadEdit::default()
-    };
-    let scope = edit.meta_pair().expect("a pair");
+    let edit = scoped(&TokenBatchNameSuffix::new(&[1; 32]));
+    let scope = edit.meta[0].clone();
     let own = (
         "a".to_owned(),
         "b".repeat(META_BYTES_MAX - 1 - scope.0.len() - scope.1.len()),
@@ -208,7 +211,7 @@ pub async fn the_facts_leave_an_edit_all_the_room_for_metadata<B: Fixture>(fixtu
         )
         .await;
         assert_eq!(
-            store.edit(&job_ref("a", id.as_str()), &edit, "").await,
+            store.amend(&job_ref("a", id.as_str()), &edit, "").await,
             Ok(JobChangeOutcome::Done),
             "{key}"
         );
@@ -252,7 +255,9 @@ pub async fn a_requeue_changes_nothing_else_in_a_record<B: Fixture>(fixture: B) 
         for _ in 0..2 {
             let completed_us = complete(&hand, &job, None).await;
             assert_eq!(
-                store.requeue(std::slice::from_ref(&place)).await,
+                store
+                    .change(std::slice::from_ref(&place), JobChange::Requeue, "")
+                    .await,
                 Ok(vec![JobChangeOutcome::Done])
             );
             job = hand.claim_one("a").await;
@@ -278,7 +283,7 @@ pub async fn a_completion_stores_that_its_result_was_not_kept<B: Fixture>(fixtur
         let seen = view(store, &id).await;
         let last = seen.history.last().expect("an event");
         assert_eq!(
-            (seen.job.unkept_result(last), last.reason, &seen.error),
+            (seen.dropped_result_reason(), last.reason, &seen.error),
             (note, None, &None)
         );
         assert_eq!(seen.job.shown_meta().count(), 0);
@@ -312,10 +317,5 @@ pub async fn a_copy_keeps_the_facts_of_a_job<B: Fixture>(fixture: B) {
         (job.is_awaited(), job.request(), stored_us(job)),
         (true, Some("1f.2e"), Some(completed_us))
     );
-    assert_eq!(
-        seen.history
-            .last()
-            .and_then(|event| job.unkept_result(event)),
-        Some("too large")
-    );
+    assert_eq!(seen.dropped_result_reason(), Some("too large"));
 }

@@ -2,7 +2,9 @@
 
 use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict};
 use hourhand_store::checks::RECORDS;
-use hourhand_store::{EnqueueDisposition, JobChange};
+use hourhand_store::{
+    ChangeJobs, EnqueueDisposition, EnqueueJobs, JobChange, ReclaimJobs, RepairStore,
+};
 
 use crate::fixture::*;
 use crate::work::commit::{children, committing};
@@ -84,7 +86,7 @@ pub async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) {
     assert_eq!(enqueue(&lost).await, EnqueueDisposition::Created);
     hand.claim_one("f").await;
     store
-        .reclaim(&leases(store).await, KEEP)
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("taken back");
     assert_eq!(

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimedJob, EnqueueDisposition, IdRetention, JobChangeOutcome, LogWrite, ReservedJobId,
-    Retention, SettleReply, Store,
+    ChangeJobs, ClaimedJob, EnqueueDisposition, EnqueueJobs, FindJobs, IdRetention, JobChange,
+    JobChangeOutcome, JobIdReservationStore, JobLogStore, LogWrite, PruneJobs, ReclaimJobs,
+    RepairStore, ReservedJobId, Retention, SettleReply, Settlement, Store,
 };
 
 use crate::fixture::*;
@@ -170,7 +170,9 @@ pub async fn a_job_whose_id_a_newer_one_has_is_found_by_its_record<B: Fixture>(f
 
     // Verbs reach the named job, and never the newer one.
     assert_eq!(
-        store.requeue(&[job_ref("a", &named)]).await,
+        store
+            .change(&[job_ref("a", &named)], JobChange::Requeue, "")
+            .await,
         Ok(vec![JobChangeOutcome::Done])
     );
     let mut hand = ManualRunner::new(store, "s");
@@ -422,7 +424,7 @@ pub async fn the_memory_of_ids_is_that_of_the_store<B: Fixture>(fixture: B) {
         ManualRunner::new(store, "s").claim_one("a").await;
         assert_eq!(
             store
-                .reclaim(&leases(store).await, KEEP)
+                .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
                 .await
                 .expect("reclaimed")
                 .dead,

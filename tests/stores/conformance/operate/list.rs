@@ -3,8 +3,10 @@
 use std::collections::HashSet;
 
 use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
-use hourhand_store::compat::Settlement;
-use hourhand_store::{JobChangeOutcome, JobListQuery, Store, StoreError};
+use hourhand_store::{
+    ChangeJobs, ClaimJobs, CountJobs, EnqueueJobs, FindJobs, JobChangeOutcome, JobListQuery,
+    Settlement, Store, StoreError,
+};
 
 use crate::fixture::*;
 
@@ -33,7 +35,7 @@ async fn populate(store: &dyn Store) {
         let outcome = match i % 3 {
             0 => completed(b""),
             1 => dead(),
-            _ => hourhand_core::compat::outcome::Outcome::Cancelled,
+            _ => hourhand_core::outcome::Outcome::Cancelled,
         };
         hand.settle(&claimed, outcome).await;
     }
@@ -430,7 +432,7 @@ pub async fn counts_follow_every_step<B: Fixture>(fixture: B) {
         completed(b""),
         retry(60_000),
         dead(),
-        hourhand_core::compat::outcome::Outcome::Cancelled,
+        hourhand_core::outcome::Outcome::Cancelled,
     ];
     let settlements: Vec<Settlement> = outcomes
         .into_iter()

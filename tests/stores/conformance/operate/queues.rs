@@ -1,13 +1,20 @@
 //! An operator's verbs on whole queues.
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, Priority};
-use hourhand_store::EnqueueDisposition;
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{
+    CountJobs, EnqueueDisposition, EnqueueJobs, FindJobs, ManageQueues, Settlement, Store,
+};
 
 use crate::fixture::*;
 use crate::operate::change::one_in_each_state;
 use crate::work::reclaim::reclaim_all;
+
+/// The first step of a purge: how many jobs it has deleted, and whether there are more.
+async fn purge_once(store: &dyn Store, queue: &str) -> (u64, bool) {
+    let step = store.purge_step(&name(queue), None).await.expect("purged");
+    (step.jobs, step.more)
+}
 
 pub async fn a_paused_queue_is_left_alone<B: Fixture>(fixture: B) {
     let store = fixture.store();
@@ -98,7 +105,7 @@ pub async fn purge_deletes_only_waiting_jobs<B: Fixture>(fixture: B) {
     enqueue_one(store, &job_with_id("b", "elsewhere")).await;
     let mut purged = 0;
     for _ in 0..100 {
-        let (some, more) = store.purge(&name("a")).await.expect("purge answers");
+        let (some, more) = purge_once(store, "a").await;
         purged += some;
         if !more {
             break;
@@ -125,7 +132,7 @@ pub async fn purge_deletes_only_waiting_jobs<B: Fixture>(fixture: B) {
         (queue.ready, queue.scheduled, queue.running, queue.dead),
         (0, 0, 1, 1)
     );
-    assert_eq!(store.purge(&name("nowhere")).await, Ok((0, false)));
+    assert_eq!(purge_once(store, "nowhere").await, (0, false));
     let again = store
         .enqueue(&[job_with_id("a", "ready")])
         .await
@@ -153,8 +160,8 @@ pub async fn purge_recalls_prefetched_jobs<B: Fixture>(fixture: B) {
     let mut hand = ManualRunner::new(store, "s");
     let held = hand.prefetch(&["a"], 1).await.remove(0);
     assert_eq!(
-        store.purge(&name("a")).await,
-        Ok((0, true)),
+        purge_once(store, "a").await,
+        (0, true),
         "there is more: it is in a runner's hands"
     );
     assert_eq!(hand.heartbeat().await.recalls.len(), 1);
@@ -163,8 +170,8 @@ pub async fn purge_recalls_prefetched_jobs<B: Fixture>(fixture: B) {
         ..settlement(&held, Outcome::Released { message: None })
     };
     hand.settle_all(&[back]).await;
-    assert_eq!(store.purge(&name("a")).await, Ok((1, true)));
-    assert_eq!(store.purge(&name("a")).await, Ok((0, false)));
+    assert_eq!(purge_once(store, "a").await, (1, true));
+    assert_eq!(purge_once(store, "a").await, (0, false));
 }
 
 pub async fn stepwise_purge_spares_jobs_enqueued_after_its_first_step<B: Fixture>(fixture: B) {
@@ -213,7 +220,12 @@ pub async fn purge_deletes_jobs_without_keys_if_the_first_job_had_one<B: Fixture
     enqueue_one(store, &job("a").with_key(ConcurrencyKey::Ordering("key"))).await;
     let without_key = enqueue_one(store, &job("a")).await;
 
-    while store.purge(&name("a")).await.expect("purged").1 {}
+    while store
+        .purge_step(&name("a"), None)
+        .await
+        .expect("purged")
+        .more
+    {}
 
     assert_eq!(store.find(None, &without_key).await, Ok(vec![]));
 }
@@ -227,7 +239,7 @@ pub async fn purge_deletes_suspected_poison_pills<B: Fixture>(fixture: B) {
         assert_eq!(reclaim_all(store).await.ready, 1);
     }
 
-    store.purge(&name("a")).await.expect("purged");
+    store.purge_step(&name("a"), None).await.expect("purged");
     assert_eq!(store.find(None, &suspect).await, Ok(vec![]));
 }
 
@@ -261,8 +273,5 @@ pub async fn waiting_jobs_are_counted_by_the_minute_in_which_they_fall_due<B: Fi
     expected[0] = 3;
     expected[1] = 1;
     expected[59] = 1;
-    assert_eq!(
-        store.count_due_by_minute(after_ms).await,
-        Ok(Some(expected))
-    );
+    assert_eq!(store.count_due_by_minute(after_ms).await, Ok(expected));
 }

@@ -1,7 +1,7 @@
 //! A purge unblocks none of its jobs, wherever it stops.
 
 use hourhand_core::job::{ConcurrencyKey, NewJob};
-use hourhand_store::{FleetLimits, Store};
+use hourhand_store::{FleetLimits, ManageQueues, Store};
 
 use crate::fixture::*;
 use crate::work::keys::{at_once, claim_with, ids, limited, ordered};
@@ -64,7 +64,13 @@ async fn fill(store: &dyn Store, hand: &mut ManualRunner<'_>) -> u64 {
 
 pub async fn a_purge_unblocks_none_of_its_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let step = async || store.purge(&name("ship")).await.expect("purged").0;
+    let step = async || {
+        store
+            .purge_step(&name("ship"), None)
+            .await
+            .expect("purged")
+            .jobs
+    };
     let mut hand = ManualRunner::new(store, "s");
     let all = fill(store, &mut hand).await;
     let mut removed = 0;

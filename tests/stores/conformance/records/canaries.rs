@@ -1,6 +1,9 @@
 //! The record of canaries, and the journals of attempts.
 
-use hourhand_store::{JournalWrite, SettleReply, StoreError, StoredCanaries};
+use hourhand_store::{
+    CanaryStore, ChangeJobs, JournalStore, JournalWrite, PruneJobs, RepairStore, SettleReply,
+    StoreError, StoredCanaries,
+};
 
 use crate::fixture::*;
 

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_store::compat::KindMinuteCounts;
-use hourhand_store::compat::store_view::StoreStatsCache;
 use hourhand_store::records::minutes::{BUCKETS, MINUTE_KINDS_MAX, OTHERS, REPORT_MAX};
-use hourhand_store::{MINUTES_KEPT, SessionId, Store, StoreError};
+use hourhand_store::store_view::StoreStatsCache;
+use hourhand_store::{
+    KindMinuteCounts, MINUTES_KEPT, MinuteCountStore, RepairStore, SessionId, Store, StoreError,
+};
 
 use crate::fixture::*;
 
@@ -30,7 +31,10 @@ fn runs(minute: u64, kind: &str, count: u64) -> KindMinuteCounts {
 
 /// What the store has from a minute on, by minute and kind.
 async fn since(store: &dyn Store, minute: u64) -> Vec<KindMinuteCounts> {
-    let mut all = store.runs_since(minute).await.expect("counts of runs");
+    let mut all = store
+        .minute_counts_since(minute)
+        .await
+        .expect("counts of runs");
     assert!(
         all.is_sorted_by_key(|kind| kind.minute),
         "in order of minute"
@@ -64,9 +68,9 @@ pub async fn runs_of_all_sessions_are_added_up_and_a_repeat_adds_nothing<B: Fixt
         other.clone(),
         held.clone(),
     ];
-    assert_eq!(store.count_runs(&one, 1, &first).await, Ok(()));
+    assert_eq!(store.add_minute_counts(&one, 1, &first).await, Ok(()));
     assert_eq!(
-        store.count_runs(&one, 1, &first).await,
+        store.add_minute_counts(&one, 1, &first).await,
         Ok(()),
         "the same call again, after a lost reply"
     );
@@ -82,22 +86,28 @@ pub async fn runs_of_all_sessions_are_added_up_and_a_repeat_adds_nothing<B: Fixt
 
     assert_eq!(
         store
-            .count_runs(&two, 1, &[runs(now, "mail", 10), runs(now, "a.b", 1)])
+            .add_minute_counts(&two, 1, &[runs(now, "mail", 10), runs(now, "a.b", 1)])
             .await,
         Ok(())
     );
     assert_eq!(
         store
-            .count_runs(&one, 2, &[runs(now, "mail", 100), runs(now, "mail", 1_000)])
+            .add_minute_counts(&one, 2, &[runs(now, "mail", 100), runs(now, "mail", 1_000)])
             .await,
         Ok(())
     );
     assert_eq!(
-        store.count_runs(&one, 2, &[runs(now, "mail", 7)]).await,
+        store
+            .add_minute_counts(&one, 2, &[runs(now, "mail", 7)])
+            .await,
         Ok(()),
         "a repeat"
     );
-    assert_eq!(store.count_runs(&one, 3, &[]).await, Ok(()), "nothing new");
+    assert_eq!(
+        store.add_minute_counts(&one, 3, &[]).await,
+        Ok(()),
+        "nothing new"
+    );
     let current = [runs(now, "a.b", 1), held, runs(now, "mail", 1_115), other];
     assert_eq!(since(store, now).await, current);
     assert_eq!(since(store, now - 1).await.len(), 5);
@@ -107,7 +117,9 @@ pub async fn runs_of_all_sessions_are_added_up_and_a_repeat_adds_nothing<B: Fixt
     let elsewhere = fixture.open("other").await;
     assert_eq!(since(&elsewhere, 0).await, [], "another namespace");
     assert_eq!(
-        elsewhere.count_runs(&one, 1, &[runs(now, "mail", 1)]).await,
+        elsewhere
+            .add_minute_counts(&one, 1, &[runs(now, "mail", 1)])
+            .await,
         Ok(())
     );
     assert_eq!(since(store, now).await, current);
@@ -122,13 +134,15 @@ pub async fn of_many_kinds_in_a_minute_the_last_are_counted_together<B: Fixture>
         let kinds: Vec<KindMinuteCounts> = (0..100).map(|kind| of(100 * report + kind)).collect();
         assert_eq!(
             store
-                .count_runs(&session("s"), 1 + report as u64, &kinds)
+                .add_minute_counts(&session("s"), 1 + report as u64, &kinds)
                 .await,
             Ok(())
         );
     }
     assert_eq!(
-        store.count_runs(&session("s"), 5, &[of(0), of(999)]).await,
+        store
+            .add_minute_counts(&session("s"), 5, &[of(0), of(999)])
+            .await,
         Ok(())
     );
     let kinds = since(store, now).await;
@@ -159,7 +173,10 @@ pub async fn counts_of_old_minutes_go<B: Fixture>(fixture: B) {
         runs(now, "now", 1),
         runs(now + 30, "ahead", 1),
     ];
-    assert_eq!(store.count_runs(&session("s"), 1, &report).await, Ok(()));
+    assert_eq!(
+        store.add_minute_counts(&session("s"), 1, &report).await,
+        Ok(())
+    );
     assert_eq!(since(store, 0).await, report[1..3]);
     for (kind, is_kept) in [
         ("old", false),
@@ -176,7 +193,10 @@ pub async fn counts_of_old_minutes_go<B: Fixture>(fixture: B) {
     if fixture.pass_time((MINUTES_KEPT + 1) * 60_000).await {
         assert_eq!(since(store, 0).await, []);
         let next = [runs(this_minute(store).await, "next", 1)];
-        assert_eq!(store.count_runs(&session("s"), 2, &next).await, Ok(()));
+        assert_eq!(
+            store.add_minute_counts(&session("s"), 2, &next).await,
+            Ok(())
+        );
         assert_eq!(since(store, 0).await, next);
         assert!(!holds(&fixture, &format!("now {HANDLER}")).await);
     }
@@ -193,7 +213,7 @@ pub async fn viewers_share_a_reading_and_earlier_minutes_are_read_once<B: Fixtur
         ]
     };
     assert_eq!(
-        store.count_runs(&session("s"), 1, &runs_of(1)).await,
+        store.add_minute_counts(&session("s"), 1, &runs_of(1)).await,
         Ok(())
     );
     let view = StoreStatsCache::new(Arc::new(fixture.open(NAMESPACE).await));
@@ -203,7 +223,7 @@ pub async fn viewers_share_a_reading_and_earlier_minutes_are_read_once<B: Fixtur
     assert!((now..now + 2).contains(&first.minute), "{first:?}");
 
     assert_eq!(
-        store.count_runs(&session("s"), 2, &runs_of(1)).await,
+        store.add_minute_counts(&session("s"), 2, &runs_of(1)).await,
         Ok(())
     );
     let second = loop {
@@ -237,14 +257,14 @@ pub async fn a_report_against_the_rules_is_refused<B: Fixture>(fixture: B) {
         with("a", "0123456789abc"),
         vec![good.clone(); REPORT_MAX + 1],
     ] {
-        let refused = store.count_runs(&session("s"), 1, &bad).await;
+        let refused = store.add_minute_counts(&session("s"), 1, &bad).await;
         assert!(
             matches!(refused, Err(StoreError::Invalid(_))),
             "{refused:?}"
         );
     }
     let refused = store
-        .count_runs(&session("a b"), 1, std::slice::from_ref(&good))
+        .add_minute_counts(&session("a b"), 1, std::slice::from_ref(&good))
         .await;
     assert!(
         matches!(refused, Err(StoreError::Invalid(_))),
@@ -253,7 +273,7 @@ pub async fn a_report_against_the_rules_is_refused<B: Fixture>(fixture: B) {
     assert_eq!(since(store, 0).await, []);
     assert_eq!(
         store
-            .count_runs(&session("s"), 1, &vec![good; REPORT_MAX])
+            .add_minute_counts(&session("s"), 1, &vec![good; REPORT_MAX])
             .await,
         Ok(())
     );

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{DueTime, JobState, JobView, NewJob};
 use hourhand_core::names::JobId;
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::Outcome;
 use hourhand_store::records::schedules::{AWAY_MS, SCHEDULE_BYTES_MAX, SCHEDULES_MAX};
 use hourhand_store::{
-    BATCH_MAX, Lane, ScheduleChange, ScheduleChangeOutcome, ScheduleContent, SettleReply, Store,
-    StoreError, StoredSchedule,
+    BATCH_MAX, Lane, RepairStore, ScheduleChange, ScheduleChangeOutcome, ScheduleContent,
+    ScheduleStore, SettleReply, Settlement, Store, StoreError, StoredSchedule,
 };
 
 use crate::fixture::*;
@@ -165,7 +164,7 @@ pub async fn a_schedule_and_its_jobs_change_in_one_step<B: Fixture>(fixture: B) 
 
     let other = fixture.open("other").await;
     assert_eq!(
-        (all(&*other).await, all(store).await),
+        (all(&other).await, all(store).await),
         (vec![], vec![two.clone()])
     );
     let gone = ScheduleChange {

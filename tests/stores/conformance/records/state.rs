@@ -1,6 +1,6 @@
 //! State that operators change, in other namespaces, and in a copy.
 
-use hourhand_store::{ImportOutcome, StoreError};
+use hourhand_store::{HandlerStateStore, ImportOutcome, RepairStore, StoreError};
 
 use crate::fixture::*;
 use crate::maintain::copy::{copy, export_all, import_all};

@@ -2,8 +2,10 @@
 
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects, StateSnapshot};
 use hourhand_core::job::JobState;
-use hourhand_store::compat::Settlement;
-use hourhand_store::{ClaimedJob, JobChangeOutcome, SettleReply, Store};
+use hourhand_store::{
+    ChangeJobs, ClaimedJob, CountJobs, FindJobs, HandlerStateStore, JobChangeOutcome, ReclaimJobs,
+    RepairStore, SettleJobs, SettleReply, Settlement, Store,
+};
 
 use crate::fixture::*;
 use crate::work::commit::committing;
@@ -305,7 +307,7 @@ pub async fn conflicts_in_a_row_wait_longer_each_time<B: Fixture>(fixture: B) {
     assert_eq!(due_ms, claimed.due_ms, "a run that failed is between");
     hand.claim_when_due("parent").await;
     store
-        .reclaim(&leases(store).await, KEEP)
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     claimed = hand.claim_when_due("parent").await;
@@ -726,7 +728,7 @@ pub async fn state_of_any_other_outcome_or_a_stale_lease_is_dropped<B: Fixture>(
     for (n, outcome) in [
         retry(60_000),
         dead(),
-        hourhand_core::compat::outcome::Outcome::Cancelled,
+        hourhand_core::outcome::Outcome::Cancelled,
     ]
     .into_iter()
     .enumerate()

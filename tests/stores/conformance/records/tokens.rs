@@ -2,7 +2,10 @@
 
 use hourhand_core::names::Name;
 use hourhand_store::maintain::copy::{self, CopySeries};
-use hourhand_store::{CopySource, Store, StoreError, StoredApiToken, TOKENS_MAX};
+use hourhand_store::{
+    ApiTokenStore, CopySource, ImportJobs, RepairStore, Store, StoreError, StoredApiToken,
+    TOKENS_MAX,
+};
 
 use crate::fixture::*;
 
@@ -79,7 +82,7 @@ pub async fn a_thousand_tokens_are_the_most<B: Fixture>(fixture: B) {
     }
     let refused = store.add_token(&token("more", "{}")).await;
     assert!(
-        matches!(&refused, Err(StoreError::Refused(text)) if text.contains("revoke")),
+        matches!(&refused, Err(StoreError::Refused { message: text, .. }) if text.contains("revoke")),
         "{refused:?}"
     );
     assert_eq!(

@@ -1,7 +1,7 @@
 //! Batches, and the jobs that come after them.
 
 use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob, OnConflict};
-use hourhand_store::{EnqueueDisposition, Retention, SettleReply};
+use hourhand_store::{ChangeJobs, EnqueueDisposition, EnqueueJobs, Retention, SettleReply};
 
 use crate::fixture::*;
 use crate::work::keys::ids;

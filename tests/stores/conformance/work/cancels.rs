@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use hourhand_core::compat::outcome::{HISTORY_FIRST, HISTORY_LAST, Outcome};
 use hourhand_core::effects::META_PARENT;
 use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict};
+use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, Outcome};
 use hourhand_store::maintain::copy::{
     CopyBaseline, CopyOptions, CopyPlan, MergeDecision, StoreInventory, merge,
 };
 use hourhand_store::operate::change::{CANCELLED_AT_HAND_OVER, CANCELLING};
 use hourhand_store::{
-    ClaimedJob, EnqueueDisposition, JobChange, JobChangeOutcome, JobRestoreOutcome, ReclaimCounts,
-    Retention, Store,
+    ChangeJobs, ClaimedJob, EnqueueDisposition, EnqueueJobs, FindJobs, JobChange, JobChangeOutcome,
+    JobRestoreOutcome, ReclaimCounts, RepairStore, RestoreJobs, Retention, Store,
 };
 
 use super::commit::{children, committing};
@@ -26,7 +26,7 @@ pub const WRITING: &str = "a";
 pub async fn lose_runner(store: &dyn Store) -> ReclaimCounts {
     let with_receipts = BTreeSet::from([name(WRITING)]);
     let all = leases(store).await;
-    let counts = store.reclaim_with_receipts(&all, None, KEEP, &with_receipts);
+    let counts = store.reclaim(&all, None, KEEP, &with_receipts);
     counts.await.expect("a reclaim")
 }
 
@@ -91,7 +91,7 @@ pub async fn a_cancel_of_a_running_job_ends_its_hand_over<B: Fixture>(fixture: B
     assert_only_the_hand_over_is_cancelled(&fixture).await;
 
     store
-        .requeue(&[job_ref(WRITING, "7")])
+        .change(&[job_ref(WRITING, "7")], JobChange::Requeue, "")
         .await
         .expect("a retry");
     assert!(hand.claim_one(WRITING).await.job.is_hand_over());
@@ -230,7 +230,7 @@ pub async fn a_retry_ends_a_deferred_cancel<B: Fixture>(fixture: B) {
     hand.settle(&without_receipt, Outcome::Cancelled).await;
 
     store
-        .requeue(&[job_ref(WRITING, "7")])
+        .change(&[job_ref(WRITING, "7")], JobChange::Requeue, "")
         .await
         .expect("a retry");
     hand.claim_one(WRITING).await;
@@ -277,7 +277,10 @@ pub async fn a_retry_ends_a_cancel_even_if_a_long_history_loses_the_retry<B: Fix
     let request = store.change(&job, JobChange::Cancel(KEEP), "operator");
     request.await.expect("an answer");
     hand.settle(&running, Outcome::Cancelled).await;
-    store.requeue(&job).await.expect("a retry");
+    store
+        .change(&job, JobChange::Requeue, "")
+        .await
+        .expect("a retry");
     snooze(&mut hand, HISTORY_LAST).await;
 
     hand.claim_one(WRITING).await;

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
 use hourhand_core::names::JobId;
 use hourhand_store::{
-    BATCH_MAX, CLAIM_LANES_MAX, ClaimReply, ClaimRequest, HeldSlots, Lane, LaneClaimRequest,
-    SessionId, Store, StoreError,
+    BATCH_MAX, CLAIM_LANES_MAX, ClaimJobs, ClaimReply, ClaimRequest, CountJobs, HeldSlots, Lane,
+    LaneClaimRequest, SessionId, Store, StoreError,
 };
 
 use crate::fixture::*;
@@ -324,8 +324,9 @@ pub async fn a_free_slot_goes_to_the_kind_and_then_the_queue_that_holds_the_fewe
         request.lanes[2].weight = weight_of_b;
         request.due_max = free;
         request.first_token += 100;
+        request.held = held;
 
-        let reply = store.claim_for_runner(&request, &held).await;
+        let reply = store.claim(&request).await;
         let jobs = reply.expect("an answer").jobs;
         let count_in = |lane: &Lane| jobs.iter().filter(|job| job.lane == *lane).count();
         assert_eq!(lanes.each_ref().map(count_in), expected, "{held_by_lane:?}");

@@ -1,11 +1,12 @@
 //! Effects that are written with the outcome (rule 12): the jobs that a run enqueues.
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{CHILDREN_MAX, HandlerEffects};
 use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob, OnConflict, Priority};
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimedJob, JobChangeOutcome, JobListQuery, SettleReply, Store, StoreError, WakeSignal,
+    ChangeJobs, ClaimJobs, ClaimedJob, CountJobs, FindJobs, JobChangeOutcome, JobListQuery,
+    ManageQueues, ReclaimJobs, RepairStore, SettleJobs, SettleReply, Settlement, Store, StoreError,
+    WakeSignal, WakeSignalSource,
 };
 
 use crate::fixture::*;
@@ -191,7 +192,7 @@ pub async fn a_stale_lease_commits_nothing<B: Fixture>(fixture: B) {
     assert_eq!(hand.settle_all(&[late]).await, [SettleReply::Stale]);
     assert_eq!(view(store, &id("p")).await, before);
     store
-        .reclaim(&leases(store).await, KEEP)
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     assert_eq!(
@@ -730,7 +731,7 @@ pub async fn foreign_data_stops_a_commit_before_it_writes<B: Fixture>(fixture: B
     let settlement = committing(&claimed, children(&[job_with_id("child", "x")]));
     let before = fixture.write_foreign_data().await;
     match store.settle(&[settlement]).await {
-        Err(StoreError::Refused(text)) => assert!(!text.is_empty()),
+        Err(StoreError::Refused { message: text, .. }) => assert!(!text.is_empty()),
         other => panic!("expected to be refused, got {other:?}"),
     }
     assert_eq!(fixture.contents().await, before, "nothing was written");

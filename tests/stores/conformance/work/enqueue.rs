@@ -5,8 +5,9 @@ use hourhand_core::job::{
     AGE_MS_MAX, DELAY_MS_MAX, DueTime, JobState, NewJob, OnConflict, Priority, facts,
 };
 use hourhand_store::{
-    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ConcurrencyKeyRef, EnqueueDisposition, EnqueueReply,
-    JobChange, Lane, QueueSelection, Store, StoreError,
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ChangeJobs, ClaimJobs, ConcurrencyKeyRef, CountJobs,
+    EnqueueDisposition, EnqueueJobs, EnqueueReply, FindJobs, InspectJobKeys, JobChange, Lane,
+    ManageQueues, QueueSelection, Store, StoreError,
 };
 
 use crate::fixture::*;
@@ -283,7 +284,7 @@ pub async fn a_past_due_time_neither_is_a_delay_nor_hides_one<B: Fixture>(fixtur
         let queue = name(queue);
         let counts = async || {
             store
-                .counts_by_lane(QueueSelection::One(&queue))
+                .count_lanes(QueueSelection::One(&queue))
                 .await
                 .expect("counts")
         };
@@ -295,7 +296,7 @@ pub async fn a_past_due_time_neither_is_a_delay_nor_hides_one<B: Fixture>(fixtur
             .collect();
         let first = store.enqueue(&past).await.expect("enqueued").remove(0);
         let enqueued_ms = view(store, &first.id).await.job.enqueued_ms;
-        let (seen, _) = counts().await;
+        let seen = counts().await.counts;
         assert!(
             seen.queues[0]
                 .oldest_due_ms
@@ -317,7 +318,13 @@ pub async fn a_past_due_time_neither_is_a_delay_nor_hides_one<B: Fixture>(fixtur
         )
         .await
         .due_ms;
-        let backlog = counts().await.1.0.into_values().next().expect("a backlog");
+        let backlog = counts()
+            .await
+            .backlogs
+            .0
+            .into_values()
+            .next()
+            .expect("a backlog");
         assert_eq!(
             if keys == 1 {
                 backlog.blocked
@@ -912,7 +919,12 @@ pub async fn two_namespaces_never_meet<B: Fixture>(fixture: B) {
         Ok(ids.0),
         "the same from everywhere"
     );
-    while one.purge(&name("b.q")).await.expect("purge").1 {}
+    while one
+        .purge_step(&name("b.q"), None)
+        .await
+        .expect("purge")
+        .more
+    {}
     assert_eq!(one.find(None, &id("x")).await, Ok(vec![]));
     assert_eq!(view(&two, &id("x")).await.job.payload, "two");
 }

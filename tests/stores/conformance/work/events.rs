@@ -1,11 +1,11 @@
 //! The events of runs: their ids (rule 13), and the change of state that stores them.
 
 use bytes::Bytes;
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{StateChange, StateEffects};
 use hourhand_core::job::NewJob;
+use hourhand_core::outcome::Outcome;
 use hourhand_store::EnqueueDisposition::{Conflict, Created, Kept};
-use hourhand_store::{Retention, Store};
+use hourhand_store::{EnqueueJobs, HandlerStateStore, Retention, Store};
 
 use super::commit::{children, committing};
 use crate::fixture::*;

@@ -1,11 +1,10 @@
 //! An id is free when its job has really expired, and not when a time has passed.
 
-use hourhand_core::compat::outcome::{FailureReason, Outcome};
 use hourhand_core::job::facts::META_DEADLINE;
 use hourhand_core::job::notes::MAY_HAVE_COMMITTED_NOTE;
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
-use hourhand_store::compat::Settlement;
-use hourhand_store::{ClaimedJob, EnqueueDisposition, IdRetention, Store};
+use hourhand_core::outcome::{FailureReason, Outcome};
+use hourhand_store::{ClaimedJob, EnqueueDisposition, EnqueueJobs, IdRetention, Settlement, Store};
 
 use super::cancels::{WRITING, lose_runner};
 use crate::fixture::*;

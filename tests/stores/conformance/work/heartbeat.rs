@@ -1,7 +1,9 @@
 //! Heartbeats: what they send and return.
 
 use hourhand_core::job::{DueTime, NewJob, Priority};
-use hourhand_store::{CLAIM_LANES_MAX, Lane, SessionId, StoreError};
+use hourhand_store::{
+    CLAIM_LANES_MAX, EnqueueJobs, Lane, ManageQueues, RunnerSessionStore, SessionId, StoreError,
+};
 
 use crate::fixture::*;
 use crate::work::reclaim::reclaim_all;
@@ -45,7 +47,7 @@ pub async fn a_heartbeat_shows_every_session<B: Fixture>(fixture: B) {
     );
     let report = serde_json::value::to_raw_value(&["any", "JSON"]).expect("a report");
     store
-        .heartbeat_with(&one.session, (&info(&one.session), Some(&report)), 0, &[])
+        .heartbeat(&one.session, &info(&one.session), Some(&report), 0, &[])
         .await
         .expect("a pulse");
     let reports = store.registered().await.expect("sessions").reports;
@@ -54,13 +56,14 @@ pub async fn a_heartbeat_shows_every_session<B: Fixture>(fixture: B) {
         .map(|(session, report)| (session, report.get()))
         .collect();
     assert_eq!(reports, [(&one.session, report.get())]);
-    let (_, heard) = store
-        .exchange_reports(&two.session, (&info(&two.session), None), 0, &[])
+    let heard = store
+        .heartbeat(&two.session, &info(&two.session), None, 0, &[])
         .await
         .expect("a pulse");
     assert_eq!(
         Vec::from_iter(
             heard
+                .reports
                 .iter()
                 .map(|(session, report)| (session, report.get()))
         ),
@@ -129,7 +132,9 @@ pub async fn heartbeat_returns_the_next_due_time_of_its_lanes<B: Fixture>(fixtur
 
     let beat = |lanes: Vec<Lane>| async move {
         let session = SessionId("s".into());
-        store.heartbeat(&session, &info(&session), 0, &lanes).await
+        store
+            .heartbeat(&session, &info(&session), None, 0, &lanes)
+            .await
     };
     let many: Vec<Lane> = (0..CLAIM_LANES_MAX)
         .map(|n| lane(&format!("l{n}")))

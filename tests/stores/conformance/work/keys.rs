@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, OnConflict};
+use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, FleetLimits, JobChange, JobCountWithOldestTime, JobKeyAssignment,
-    JobListQuery, Lane, LaneBacklog, LaneClaimRequest, QueueSelection, Retention, SettleReply,
-    StartRateLimit, ThroughputLimits,
+    ChangeJobs, ClaimJobs, ClaimRequest, ClaimedJob, CountJobs, EnqueueJobs, FindJobs, FleetLimits,
+    JobChange, JobCountWithOldestTime, JobKeyAssignment, JobListQuery, Lane, LaneBacklog,
+    LaneClaimRequest, ManageQueues, QueueAndLaneCounts, QueueSelection, ReclaimJobs, Retention,
+    SettleReply, StartRateLimit, ThroughputLimits, WakeSignalSource,
 };
 
 use crate::fixture::*;
@@ -173,7 +174,7 @@ pub async fn a_job_that_never_ran_holds_no_key<B: Fixture>(fixture: B) {
     let held = hand.prefetch(&["a"], 10).await;
     assert_eq!(ids(&held), ["soon"]);
     assert_eq!(hand.prefetch(&["a"], 10).await, []);
-    let back = hourhand_store::compat::Settlement {
+    let back = hourhand_store::Settlement {
         run: None,
         ..settlement(&held[0], Outcome::Released { message: None })
     };
@@ -207,11 +208,11 @@ pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fix
             continue;
         }
         assert_eq!(next, []);
-        let (counts, backlogs) = store
-            .counts_by_lane(QueueSelection::One(&name(kind)))
-            .await
-            .expect("counts");
-        let lanes = store
+        let QueueAndLaneCounts {
+            counts,
+            backlogs,
+            waiting,
+        } = store
             .count_lanes(QueueSelection::One(&name(kind)))
             .await
             .expect("counts");
@@ -219,7 +220,7 @@ pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fix
             queue: name(kind),
             kind: name(kind),
         };
-        assert_eq!(lanes.waiting.0, [(lane, 1)].into());
+        assert_eq!(waiting.0, [(lane, 1)].into());
         let LaneBacklog {
             overdue,
             blocked,
@@ -246,7 +247,7 @@ pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fix
             "{new_dead:?}"
         );
         store
-            .requeue(&[job_ref(kind, "one")])
+            .change(&[job_ref(kind, "one")], JobChange::Requeue, "")
             .await
             .expect("requeued");
         let one = claim_with(&mut hand, kind, limits).await.remove(0);
@@ -299,7 +300,7 @@ pub async fn a_crash_keeps_the_key_and_frees_the_place<B: Fixture>(fixture: B) {
         assert_eq!(claim_with(&mut hand, kind, limits).await, []);
     }
     store
-        .reclaim(&leases(store).await, KEEP)
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     for kind in ["a", "b"] {
@@ -523,12 +524,15 @@ pub async fn removing_the_first_job_of_a_key_unblocks_the_next<B: Fixture>(fixtu
     enqueue_all(store, &[moved, replaced]).await;
     let held = hand.prefetch(&["a"], 10).await;
     assert_eq!(ids(&held), ["5", "6"], "one of each key");
-    store.requeue(&[job_ref("a", "3")]).await.expect("requeued");
+    store
+        .change(&[job_ref("a", "3")], JobChange::Requeue, "")
+        .await
+        .expect("requeued");
     assert_eq!(hand.claim(&["a"], 10).await, []);
     hand.complete(&held[1]).await;
     let three = hand.claim(&["a"], 10).await;
     assert_eq!(ids(&three), ["3"]);
-    store.purge(&name("a")).await.expect("purged");
+    store.purge_step(&name("a"), None).await.expect("purged");
     hand.complete(&three[0]).await;
     assert_eq!(hand.prefetch(&["a"], 10).await, []);
     enqueue_one(store, &ordered("a", "new", "7")).await;
@@ -862,7 +866,7 @@ pub async fn a_requeued_job_starts_when_no_other_job_has_a_key<B: Fixture>(fixtu
     hand.complete(&one).await;
 
     store
-        .requeue(&[job_ref("a", "one")])
+        .change(&[job_ref("a", "one")], JobChange::Requeue, "")
         .await
         .expect("verdicts");
 

@@ -2,7 +2,8 @@
 
 use hourhand_core::job::{IdReservation, JobState, NewJob, OnConflict};
 use hourhand_store::{
-    ClaimRequest, EnqueueDisposition, JobChangeOutcome, JobKeyAssignment, LaneClaimRequest,
+    ChangeJobs, ClaimJobs, ClaimRequest, EnqueueDisposition, EnqueueJobs, JobChangeOutcome,
+    JobKeyAssignment, LaneClaimRequest, ReclaimJobs,
 };
 
 use crate::fixture::*;
@@ -39,7 +40,7 @@ pub async fn a_job_that_is_claimed_for_its_key_has_not_started<B: Fixture>(fixtu
         (EnqueueDisposition::Conflict, JobState::Scheduled)
     );
     let reclaimed = store
-        .reclaim(&leases(store).await, KEEP)
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     assert_eq!((reclaimed.ready, reclaimed.dead), (1, 0));

@@ -1,7 +1,10 @@
 //! Many names, as with one queue for each customer. Idle queues cost nothing, and can still be found.
 
 use hourhand_core::job::{JobState, NewJob};
-use hourhand_store::{JobListQuery, LISTED_MAX, QueueSelection, Store};
+use hourhand_store::{
+    ChangeJobs, ClaimJobs, CountJobs, EnqueueJobs, FindJobs, JobChange, JobListQuery, LISTED_MAX,
+    ManageQueues, QueueSelection, RepairStore, Store,
+};
 
 use crate::fixture::*;
 use crate::work::reclaim::reclaim_all;
@@ -137,10 +140,14 @@ pub async fn idle_queues_leave_the_lane_list_but_keep_their_jobs_and_counts<B: F
     // A new job makes the lane listed again.
     let rested = rested_of(store).await;
     store
-        .requeue(&[job_ref(
-            &format!("customer-{rested}"),
-            &format!("order-{rested}"),
-        )])
+        .change(
+            &[job_ref(
+                &format!("customer-{rested}"),
+                &format!("order-{rested}"),
+            )],
+            JobChange::Requeue,
+            "",
+        )
         .await
         .expect("requeued");
     assert!(

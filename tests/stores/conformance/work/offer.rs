@@ -1,14 +1,14 @@
 //! A store that has lost data, and the jobs that runners then offer it.
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::JobProgress;
 use hourhand_core::job::facts::META_OUTBOX_ROW;
 use hourhand_core::job::{DueTime, JobState, JobView, NewJob, OnConflict, Priority};
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ClaimRequest, ClaimedJob, EnqueueDisposition, IdRetention,
-    JobChangeOutcome, JobRestoreOutcome, Lease, LogWrite, RecallAction, ReclaimCounts, Retention,
-    SessionId, SettleReply, Store, StoreError,
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ChangeJobs, ClaimJobs, ClaimRequest, ClaimedJob, CountJobs,
+    EnqueueDisposition, EnqueueJobs, IdRetention, JobChangeOutcome, JobLogStore, JobRestoreOutcome,
+    Lease, LogWrite, RecallAction, ReclaimCounts, ReclaimJobs, RepairStore, RestoreJobs, Retention,
+    RunnerSessionStore, SessionId, SettleReply, Settlement, Store, StoreError,
 };
 
 use bytes::Bytes;
@@ -239,7 +239,7 @@ pub async fn a_job_whose_lease_is_lost_is_leased_again<B: Fixture>(fixture: B) {
     for _ in 0..2 {
         ManualRunner::new(store, "lost").claim_one("pill").await;
         store
-            .reclaim(&leases(store).await, KEEP)
+            .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
             .await
             .expect("reclaimed");
     }
@@ -486,7 +486,9 @@ pub async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B)
     let crash = async |session: &str| {
         ManualRunner::new(store, session).claim(&["a"], 1).await;
         assert_eq!(
-            store.reclaim(&leases(store).await, KEEP).await,
+            store
+                .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+                .await,
             Ok(ReclaimCounts {
                 ready: 1,
                 ..ReclaimCounts::default()
@@ -523,7 +525,9 @@ pub async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B)
     );
     hand.heartbeat().await;
     restored(store, &jobs).await;
-    let reclaimed = store.reclaim(&leases(store).await, KEEP).await;
+    let reclaimed = store
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .await;
     assert_eq!(
         reclaimed,
         Ok(ReclaimCounts {
@@ -558,7 +562,7 @@ pub async fn crashes_that_were_forgiven_do_not_come_back_with_old_data<B: Fixtur
     .await;
     ManualRunner::new(store, "lost").claim_one("a").await;
     store
-        .reclaim(&leases(store).await, KEEP)
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     let backup = fixture.backup().await;
@@ -618,7 +622,7 @@ pub async fn offer_leaves_jobs_taken_over_by_others_unchanged<B: Fixture>(fixtur
                     .into_iter()
                     .find(|seen| seen.lease == job.lease);
                 store
-                    .reclaim(&[lease.expect("listed")], KEEP)
+                    .reclaim(&[lease.expect("listed")], None, KEEP, NO_RECEIPTS)
                     .await
                     .expect("reclaimed");
             }
@@ -734,7 +738,7 @@ pub async fn restored_jobs_settle_like_other_jobs<B: Fixture>(fixture: B) {
         .find(|seen| seen.lease == of("crashed").lease);
     let crashed = [crashed.expect("it is listed")];
     assert_eq!(
-        store.reclaim(&crashed, KEEP).await,
+        store.reclaim(&crashed, None, KEEP, NO_RECEIPTS).await,
         Ok(ReclaimCounts {
             ready: 1,
             ..ReclaimCounts::default()

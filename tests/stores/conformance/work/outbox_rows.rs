@@ -1,14 +1,14 @@
 //! The rows of outbox tables: each is decided once, and no job starts between the rows of a call.
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::facts::{META_DEADLINE, META_OUTBOX_ROW};
 use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict};
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
-use hourhand_store::Store;
+use hourhand_core::outcome::Outcome;
 use hourhand_store::work::outbox_rows::{
     IdCollisionRule, OutboxRowAction, OutboxRowBatch, OutboxRowLeaseWait, OutboxRowReply,
     OutboxRowToApply, OutboxTargetJob,
 };
+use hourhand_store::{ApplyOutboxRows, ChangeJobs, JobChange, RepairStore, Store};
 
 use crate::fixture::*;
 
@@ -131,7 +131,10 @@ pub async fn a_cancel_applies_again_after_a_row_that_has_committed_late<B: Fixtu
     assert_eq!(state(store, &id("x")).await, JobState::Cancelled);
 
     // Alone, it leaves the job that an operator has retried since.
-    store.requeue(&[job_ref("a", "x")]).await.expect("verdicts");
+    store
+        .change(&[job_ref("a", "x")], JobChange::Requeue, "")
+        .await
+        .expect("verdicts");
     assert_eq!(apply(store, &[cancel(2, "x")]).await, "cancelled");
     assert!(!state(store, &id("x")).await.is_finished());
 }

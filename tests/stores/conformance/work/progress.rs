@@ -1,9 +1,12 @@
 //! The progress of a running job: it is kept under its lease, and shown for its attempt only.
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::JobProgress;
 use hourhand_core::job::{DueTime, NewJob, OnConflict};
-use hourhand_store::{ClaimedJob, LogWrite, SettleReply, Store, StoreError};
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{
+    ChangeJobs, ClaimedJob, CountJobs, JobChange, JobLogStore, LogWrite, ManageQueues, ReclaimJobs,
+    RepairStore, SettleReply, Store, StoreError,
+};
 
 use crate::fixture::*;
 use crate::maintain::copy::copy;
@@ -134,7 +137,7 @@ pub async fn progress_of_an_older_attempt_is_not_shown<B: Fixture>(fixture: B) {
     let claimed = hand.claim_one("a").await;
     tell(store, &claimed, 30, "three").await;
     store
-        .reclaim(&leases(store).await, KEEP)
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     assert_eq!(shown(store).await, Some((30, "three".to_owned(), 3)));
@@ -143,7 +146,10 @@ pub async fn progress_of_an_older_attempt_is_not_shown<B: Fixture>(fixture: B) {
     tell(store, &claimed, 40, "four").await;
     hand.settle(&claimed, dead()).await;
     assert_eq!(shown(store).await, Some((40, "four".to_owned(), 4)));
-    store.requeue(&[job_ref("a", "x")]).await.expect("requeued");
+    store
+        .change(&[job_ref("a", "x")], JobChange::Requeue, "")
+        .await
+        .expect("requeued");
     assert_eq!(shown(store).await, None);
     for attempt in 1..=4 {
         let claimed = hand.claim_one("a").await;
@@ -165,7 +171,7 @@ pub async fn progress_of_an_older_attempt_is_not_shown<B: Fixture>(fixture: B) {
     let claimed = hand.claim_one("a").await;
     tell(store, &claimed, 60, "before").await;
     store
-        .reclaim(&leases(store).await, KEEP)
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     assert_eq!(shown(store).await, Some((60, "before".to_owned(), 1)));
@@ -173,10 +179,13 @@ pub async fn progress_of_an_older_attempt_is_not_shown<B: Fixture>(fixture: B) {
         .cancel(&[job_ref("a", "x")], KEEP)
         .await
         .expect("cancelled");
-    store.requeue(&[job_ref("a", "x")]).await.expect("requeued");
+    store
+        .change(&[job_ref("a", "x")], JobChange::Requeue, "")
+        .await
+        .expect("requeued");
     hand.claim_one("a").await;
     store
-        .reclaim(&leases(store).await, KEEP)
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     assert_eq!(shown(store).await, None, "of a life before");
@@ -200,7 +209,7 @@ pub async fn progress_of_an_earlier_run_of_the_attempt_is_not_shown<B: Fixture>(
         .await;
     assert_eq!(hand.claim_one("a").await.attempt, 1);
     store
-        .reclaim(&leases(store).await, KEEP)
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     assert_eq!(
@@ -251,14 +260,14 @@ pub async fn progress_goes_with_its_job<B: Fixture>(fixture: B) {
             }
             "purged" => {
                 hand.settle(&claimed, retry(60_000)).await;
-                store.purge(&name("a")).await.expect("purged");
+                store.purge_step(&name("a"), None).await.expect("purged");
             }
             _ => {
                 let nothing = hourhand_store::Retention {
                     age_ms: Some(0),
                     ..KEEP
                 };
-                let settlement = hourhand_store::compat::Settlement {
+                let settlement = hourhand_store::Settlement {
                     retention: nothing,
                     id_memory: hourhand_store::IdRetention {
                         age_ms: 0,
@@ -321,6 +330,9 @@ pub async fn requeue_deletes_the_stored_progress<B: Fixture>(fixture: B) {
     hand.settle(&claimed, dead()).await;
     assert!(holds(&fixture, "half of the rows").await);
 
-    store.requeue(&[job_ref("a", "x")]).await.expect("requeued");
+    store
+        .change(&[job_ref("a", "x")], JobChange::Requeue, "")
+        .await
+        .expect("requeued");
     assert!(!holds(&fixture, "half of the rows").await);
 }

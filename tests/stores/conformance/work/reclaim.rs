@@ -1,18 +1,19 @@
 //! Leases, and what becomes of the jobs of a lost runner.
 
-use hourhand_core::compat::outcome::{FailureReason, Outcome};
 use hourhand_core::effects::{HandlerEffects, StateEffects};
 use hourhand_core::job::{DueTime, JobState, NewJob};
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{
-    JobChangeOutcome, ListedLease, RecallAction, ReclaimCounts, Retention, SettleReply, Store,
+    ChangeJobs, ClaimJobs, CountJobs, FindJobs, HandlerStateStore, JobChangeOutcome, ListedLease,
+    RecallAction, ReclaimCounts, ReclaimJobs, Retention, RunnerSessionStore, SettleReply,
+    Settlement, Store,
 };
 
 use crate::fixture::*;
 
 pub async fn reclaim_all(store: &dyn Store) -> ReclaimCounts {
     store
-        .reclaim(&leases(store).await, KEEP)
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaim answers")
 }
@@ -105,19 +106,19 @@ pub async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
         ..ReclaimCounts::default()
     });
     assert_eq!(
-        store.reclaim_silent(&held, Some(beat), KEEP).await,
+        store.reclaim(&held, Some(beat), KEEP, NO_RECEIPTS).await,
         stale,
         "a claim that takes jobs is a sign of life"
     );
     let beat = hand.heartbeat().await.beat;
     hand.heartbeat().await;
     assert_eq!(
-        store.reclaim_silent(&held, Some(beat), KEEP).await,
+        store.reclaim(&held, Some(beat), KEEP, NO_RECEIPTS).await,
         stale,
         "it came back after somebody had looked"
     );
     assert_eq!(
-        store.reclaim_silent(&held, Some(0), KEEP).await,
+        store.reclaim(&held, Some(0), KEEP, NO_RECEIPTS).await,
         stale,
         "it was not registered when somebody looked"
     );
@@ -126,12 +127,15 @@ pub async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
         ready: 1,
         ..ReclaimCounts::default()
     });
-    assert_eq!(store.reclaim_silent(&held, Some(beat), KEEP).await, taken);
+    assert_eq!(
+        store.reclaim(&held, Some(beat), KEEP, NO_RECEIPTS).await,
+        taken
+    );
     hand.claim(&["a"], 1).await;
     fixture.lose_session(&hand.session).await;
     assert_eq!(
         store
-            .reclaim_silent(&leases(store).await, Some(0), KEEP)
+            .reclaim(&leases(store).await, Some(0), KEEP, NO_RECEIPTS)
             .await,
         taken,
         "it is not registered"
@@ -146,7 +150,7 @@ pub async fn a_reclaim_of_an_old_lease_changes_nothing<B: Fixture>(fixture: B) {
     let old: Vec<ListedLease> = leases(store).await;
     hand.settle(&first, retry(0)).await;
     assert_eq!(
-        store.reclaim(&old, KEEP).await,
+        store.reclaim(&old, None, KEEP, NO_RECEIPTS).await,
         Ok(ReclaimCounts {
             stale: 1,
             ..ReclaimCounts::default()
@@ -154,7 +158,7 @@ pub async fn a_reclaim_of_an_old_lease_changes_nothing<B: Fixture>(fixture: B) {
     );
     let second = hand.claim_one("a").await;
     assert_eq!(
-        store.reclaim(&old, KEEP).await,
+        store.reclaim(&old, None, KEEP, NO_RECEIPTS).await,
         Ok(ReclaimCounts {
             stale: 1,
             ..ReclaimCounts::default()
@@ -517,7 +521,7 @@ pub async fn a_dead_letter_of_a_lost_runner_follows_retention<B: Fixture>(fixtur
     };
     assert_eq!(
         store
-            .reclaim(&leases(store).await, nothing)
+            .reclaim(&leases(store).await, None, nothing, NO_RECEIPTS)
             .await
             .map(|r| r.dead),
         Ok(1)

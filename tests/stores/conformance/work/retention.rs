@@ -1,11 +1,11 @@
 //! Retention and the memory of ids (rule 14).
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{JobState, NewJob};
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    EnqueueDisposition, IdRetention, JobChangeOutcome, JobListQuery, JobRef, PruneProgress,
-    Retention, Store,
+    ChangeJobs, CountJobs, EnqueueDisposition, EnqueueJobs, FindJobs, IdRetention, JobChange,
+    JobChangeOutcome, JobListQuery, JobRef, PruneJobs, PruneProgress, RepairStore, Retention,
+    SettleJobs, Settlement, Store,
 };
 
 use crate::fixture::*;
@@ -322,7 +322,9 @@ pub async fn prune_never_touches_a_job_that_came_back<B: Fixture>(fixture: B) {
     )
     .await;
     assert_eq!(
-        store.requeue(&[job_ref("a", "x")]).await,
+        store
+            .change(&[job_ref("a", "x")], JobChange::Requeue, "")
+            .await,
         Ok(vec![JobChangeOutcome::Done])
     );
     tokio::time::sleep(std::time::Duration::from_millis(3)).await;
@@ -444,7 +446,9 @@ pub async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B
         (EnqueueDisposition::Kept, JobState::Dead, enqueued.due_ms)
     );
     assert_eq!(
-        store.requeue(&[job_ref("a", "x")]).await,
+        store
+            .change(&[job_ref("a", "x")], JobChange::Requeue, "")
+            .await,
         Ok(vec![JobChangeOutcome::NotFound]),
         "its record is gone"
     );

@@ -1,12 +1,12 @@
 //! The limits of retention count everything that a kind keeps: logs, journals, and jobs with and without a key.
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::HandlerEffects;
 use hourhand_core::job::{JobState, NewJob, OnConflict};
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimedJob, JobChangeOutcome, JobListQuery, JournalWrite, LogWrite, PayloadEdit, Retention,
-    SettleReply, Store, StoredJournal,
+    ChangeJobs, ClaimedJob, CountJobs, FindJobs, JobAmendment, JobChange, JobChangeOutcome,
+    JobListQuery, JobLogStore, JournalStore, JournalWrite, LogWrite, ManageQueues, RepairStore,
+    Retention, SettleReply, Settlement, Store, StoredJournal,
 };
 
 use super::commit::children;
@@ -131,7 +131,9 @@ pub async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixture>(fix
     hand.settle_with_retention(&second, dead(), FOUR).await;
     let old = job_ref("a", "old");
     assert_eq!(
-        store.requeue(std::slice::from_ref(&old)).await,
+        store
+            .change(std::slice::from_ref(&old), JobChange::Requeue, "")
+            .await,
         Ok(vec![JobChangeOutcome::Done])
     );
     // This log is a second one, and this journal replaces that of the first attempt.
@@ -141,12 +143,12 @@ pub async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixture>(fix
     hand.settle_with_retention(&again, dead(), FOUR).await;
     assert_eq!(
         store
-            .edit(
+            .amend(
                 &old,
-                &PayloadEdit {
-                    payload: "mended".into(),
+                &JobAmendment {
+                    payload: Some("mended".into()),
                     requeue: false,
-                    scope: None
+                    meta: Vec::new()
                 },
                 ""
             )
@@ -229,7 +231,10 @@ pub async fn logs_and_journals_go_in_the_step_that_removes_their_job<B: Fixture>
         Ok(vec![JobChangeOutcome::Done; 2])
     );
     run("purged", retry(60_000), KEEP).await;
-    store.purge(&name("purged")).await.expect("purged");
+    store
+        .purge_step(&name("purged"), None)
+        .await
+        .expect("purged");
     assert_eq!(store.find(None, &id("x")).await, Ok(vec![]));
 
     let replaced = run("replaced", retry(60_000), KEEP).await;

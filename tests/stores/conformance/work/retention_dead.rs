@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::{JobState, JobView, NewJob};
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, JobChangeOutcome, JobListQuery, JobRef, Lane, LaneClaimRequest, Retention, Store,
+    ChangeJobs, ClaimRequest, ExportJobs, ImportJobs, JobChange, JobChangeOutcome, JobListQuery,
+    JobRef, Lane, LaneClaimRequest, PruneJobs, ReclaimJobs, RepairStore, Retention, Settlement,
+    Store,
 };
 
 use crate::fixture::*;
@@ -103,7 +104,7 @@ pub async fn a_limit_of_one_kind_takes_nothing_of_the_others_in_its_queue<B: Fix
     };
     let ids: Vec<JobRef> = list_all(store, &pay).await.iter().map(ref_of).collect();
     assert_eq!(
-        store.requeue(&ids[..2]).await,
+        store.change(&ids[..2], JobChange::Requeue, "").await,
         Ok(vec![JobChangeOutcome::Done; 2])
     );
     assert_eq!(
@@ -266,7 +267,7 @@ pub async fn dead_letters_that_a_limit_takes_are_counted_for_ever_and_no_others<
     .await;
     assert_eq!(hand.claim(&["many"], 1).await.len(), 1);
     store
-        .reclaim(&leases(store).await, three)
+        .reclaim(&leases(store).await, None, three, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     assert_eq!(dead_and_dropped(store).await["many"], (3, 8));

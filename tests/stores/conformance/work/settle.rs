@@ -1,10 +1,12 @@
 //! Settling: tokens, attempts, and the effect of each outcome.
 
-use hourhand_core::compat::outcome::{FailureReason, Outcome};
-use hourhand_core::cpu_usage::{CpuUsage, CpuUsageByStart};
+use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::job::{DueTime, JobState, NewJob};
-use hourhand_store::compat::Settlement;
-use hourhand_store::{ClaimedJob, JobChangeOutcome, Lane, SettleReply, Store, StoreError};
+use hourhand_core::outcome::{FailureReason, Outcome};
+use hourhand_store::{
+    ChangeJobs, ClaimedJob, CountJobs, EnqueueJobs, JobChange, JobChangeOutcome, JobLogStore, Lane,
+    RepairStore, SettleJobs, SettleReply, Settlement, Store, StoreError,
+};
 
 use crate::fixture::*;
 
@@ -410,23 +412,28 @@ pub async fn each_attempt_keeps_its_cpu_usage<B: Fixture>(fixture: B) {
         ("dead", vec![(dead(), rounded)]),
     ] {
         enqueue_one(store, &job_with_id("a", job_id)).await;
-        let mut expected = CpuUsageByStart::new();
+        let mut expected = Vec::new();
 
         for (outcome, stored) in attempts {
             let claimed = hand.claim_one("a").await;
             let started_us = settle_with_cpu_usage(store, &claimed, outcome, exact).await;
-            expected.insert(started_us, stored);
+            expected.push((started_us, stored));
 
             let shown = view(store, &id(job_id)).await;
             assert_eq!(shown.started_us, Some(started_us));
             assert_eq!(shown.ended_us, Some(started_us + 2_000));
             assert_eq!(shown.lateness_us, Some(250));
+            assert_eq!(shown.cpu, Some(stored));
             assert_eq!(shown.error.is_none(), shown.state == JobState::Completed);
             assert!(shown.job.meta.is_empty());
         }
 
-        let found = store.cpu_usage(&job_ref("a", job_id)).await;
-        assert_eq!(found.expect("an answer"), expected, "{job_id}");
+        let history = view(store, &id(job_id)).await.history;
+        let found: Vec<_> = history
+            .iter()
+            .filter_map(|event| Some((event.at_us, event.cpu?)))
+            .collect();
+        assert_eq!(found, expected, "{job_id}");
     }
 }
 
@@ -437,23 +444,13 @@ async fn settle_with_cpu_usage(
     outcome: Outcome,
     usage: CpuUsage,
 ) -> u64 {
-    let plain = settlement(claimed, outcome);
-    let mut run = plain.run.expect("a run");
+    let mut measured = settlement(claimed, outcome);
+    measured.cpu = Some(usage);
+    let run = measured.run.as_mut().expect("a run");
     run.started_us += u64::from(claimed.attempt);
     let started_us = run.started_us;
 
-    let measured = hourhand_store::Settlement {
-        lease: plain.lease,
-        lane: plain.lane,
-        outcome: plain.outcome.into(),
-        run: Some(run),
-        cpu: Some(usage),
-        retention: plain.retention,
-        id_memory: plain.id_memory,
-        effects: None,
-        receipt: plain.receipt,
-    };
-    let replies = store.write_settlements(&[measured]).await;
+    let replies = store.settle(&[measured]).await;
     assert_eq!(replies.expect("an answer"), [SettleReply::Done]);
     started_us
 }
@@ -572,7 +569,9 @@ pub async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>(fixtur
     // Twice, without a log in between.
     for _ in 0..2 {
         assert_eq!(
-            store.requeue(std::slice::from_ref(&x)).await,
+            store
+                .change(std::slice::from_ref(&x), JobChange::Requeue, "")
+                .await,
             Ok(vec![JobChangeOutcome::Done])
         );
         assert_eq!(
@@ -586,7 +585,9 @@ pub async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>(fixtur
         );
     }
     assert_eq!(
-        store.requeue(std::slice::from_ref(&x)).await,
+        store
+            .change(std::slice::from_ref(&x), JobChange::Requeue, "")
+            .await,
         Ok(vec![JobChangeOutcome::Done])
     );
     crate::maintain::copy::copy(store, &to).await;
@@ -601,7 +602,9 @@ pub async fn logs_after_a_requeue_come_behind_those_before_it<B: Fixture>(fixtur
     );
     // The same attempt again.
     assert_eq!(
-        store.requeue(std::slice::from_ref(&x)).await,
+        store
+            .change(std::slice::from_ref(&x), JobChange::Requeue, "")
+            .await,
         Ok(vec![JobChangeOutcome::Done])
     );
     run("newer 1".to_owned(), completed(b"")).await;

@@ -1,17 +1,18 @@
-//! Steps: snoozes that commit their effects (rule 12).
+//! Steps of workflows, which commit their effects and let the job wait (rule 12).
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
 use hourhand_core::job::facts::{META_AT_LATEST, value};
-use hourhand_core::job::notes::WARNINGS_NOTE;
+use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{
     ConcurrencyKey, DueTime, JobState, META_BYTES_MAX, NewJob, OnConflict, facts,
 };
-use hourhand_core::steps::stored::{WorkflowRunKey, bucket, note_with_summary};
+use hourhand_core::outcome::Outcome;
+use hourhand_core::steps::stored::{WorkflowRunKey, bucket, summarize_steps};
 use hourhand_core::steps::{STEPS_MAX, Step};
-use hourhand_store::compat::Settlement;
 use hourhand_store::{
-    ClaimedJob, JobChange, JobChangeOutcome, LogWrite, PayloadEdit, SettleReply, Store, WakeSignal,
+    ChangeJobs, ClaimedJob, CountJobs, HandlerStateStore, JobAmendment, JobChange,
+    JobChangeOutcome, JobLogStore, LogWrite, ReclaimJobs, SettleJobs, SettleReply, Settlement,
+    Store, WakeSignal,
 };
 
 use super::commit::{children, committing};
@@ -44,7 +45,7 @@ fn step(job: &ClaimedJob, delay_ms: u64) -> Settlement {
     );
     step.run.as_mut().expect("a run").note = Some(NOTE.to_owned());
     Settlement {
-        outcome: Outcome::Snoozed { delay_ms },
+        outcome: Outcome::Step { delay_ms },
         ..step
     }
 }
@@ -97,7 +98,7 @@ pub async fn a_step_commits_once_and_resets_the_attempts<B: Fixture>(fixture: B)
         hand.settle(&job, retry(0)).await;
         hand.claim_one("a").await;
         store
-            .reclaim(&leases(store).await, KEEP)
+            .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
             .await
             .expect("reclaimed");
         let job = hand.claim_one("a").await;
@@ -259,13 +260,13 @@ pub async fn a_run_stays_the_same_until_it_completes<B: Fixture>(fixture: B) {
     take_step(&mut hand, SOON_MS).await;
     let first = stepped_us().await.expect("it has stepped");
     pass(store, 2).await;
-    let edit = PayloadEdit {
-        payload: "new".into(),
+    let edit = JobAmendment {
+        payload: Some("new".into()),
         requeue: true,
-        scope: None,
+        meta: Vec::new(),
     };
     assert_eq!(
-        store.edit(&job_ref("a", "1"), &edit, "").await,
+        store.amend(&job_ref("a", "1"), &edit, "").await,
         Ok(JobChangeOutcome::Done)
     );
     take_step(&mut hand, SOON_MS).await;
@@ -327,12 +328,15 @@ pub async fn a_summary_is_no_message_and_survives_a_copy<B: Fixture>(fixture: B)
     let store = fixture.store();
     let other = fixture.open("other").await;
     let mut hand = begin(store, |job| job).await;
-    let warnings = format!("{WARNINGS_NOTE}2");
-    for (number, note) in [
-        (1, Some("too large")),
-        (2, Some(&*warnings)),
-        (STEPS_MAX, None),
+    for (number, dropped_result_reason, warnings, message) in [
+        (1, Some("too large"), 0, Some("too large")),
+        (2, None, 2, Some("warnings in its log: 2")),
+        (STEPS_MAX, None, 0, None),
     ] {
+        let note = CompletionNote {
+            dropped_result_reason: dropped_result_reason.map(str::to_owned),
+            warnings,
+        };
         let steps = vec![
             Step {
                 name: "\"; \u{1f}".repeat(25),
@@ -343,16 +347,15 @@ pub async fn a_summary_is_no_message_and_survives_a_copy<B: Fixture>(fixture: B)
         let effects = children(&[job_with_id("child", &format!("c{number}"))]);
         let mut end = committing(&hand.claim_one("a").await, effects);
         end.outcome = Outcome::Completed { result: None };
-        end.run.as_mut().expect("a run").note = Some(note_with_summary(&steps, note));
+        let run = end.run.as_mut().expect("a run");
+        run.completion = note.clone();
+        run.steps_summary = Some(summarize_steps(&steps));
         hand.settle_all(&[end]).await;
         copy(store, &other).await;
         for seen in [view(store, &id("1")).await, view(&other, &id("1")).await] {
             let last = seen.history.last().expect("an event");
-            assert_eq!(
-                (last.message.as_deref(), seen.warnings() == 2),
-                (note, number == 2)
-            );
-            assert_eq!(seen.job.unkept_result(last), note.filter(|_| number == 1));
+            assert_eq!(last.message.as_deref(), message);
+            assert_eq!(last.completion, note);
             assert!(seen.completed_steps() == steps && seen.job.shown_meta().count() == 0);
         }
         pass(store, 3).await;

@@ -1,7 +1,10 @@
 //! Wake-ups: there is a signal for whatever makes a job claimable earlier, and for nothing else.
 
 use hourhand_core::job::{DueTime, NewJob};
-use hourhand_store::{JobChangeOutcome, Store, WakeSignal};
+use hourhand_store::{
+    ChangeJobs, EnqueueJobs, JobChange, JobChangeOutcome, ManageQueues, ReclaimJobs, Store,
+    WakeSignal,
+};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 
@@ -71,7 +74,9 @@ pub async fn making_a_job_claimable_earlier_sends_a_wake_signal<B: Fixture>(fixt
         "a reschedule"
     );
     assert_eq!(
-        store.requeue(&[job_ref("a", "x")]).await,
+        store
+            .change(&[job_ref("a", "x")], JobChange::Requeue, "")
+            .await,
         Ok(vec![JobChangeOutcome::Done])
     );
     let now = next_due(&mut wakes, "a").await;
@@ -89,7 +94,7 @@ pub async fn making_a_job_claimable_earlier_sends_a_wake_signal<B: Fixture>(fixt
     next_due(&mut wakes, "a").await;
     hand.claim_one("a").await;
     store
-        .reclaim(&leases(store).await, KEEP)
+        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
         .await
         .expect("reclaimed");
     next_due(&mut wakes, "a").await;

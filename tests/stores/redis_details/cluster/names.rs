@@ -57,13 +57,15 @@ async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
 
     let short = [job_ref("a", first.as_str())];
     assert_eq!(
-        store.delete_dead(&short, u64::MAX >> 12).await,
+        store
+            .change(&short, JobChange::DeleteDead(u64::MAX >> 12), "")
+            .await,
         Ok(vec![JobChangeOutcome::Done])
     );
     // Version 0.3 printed this name for the second job too.
     assert_eq!(view(&store, &first).await.job.id, second);
     assert_eq!(
-        store.requeue(&short).await,
+        store.change(&short, JobChange::Requeue, "").await,
         Ok(vec![JobChangeOutcome::Done])
     );
 

@@ -4,10 +4,9 @@
 
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict, Priority};
 use hourhand_redis::{ClusterStore, LuaScriptMutation, RedisOptions, RedisStore};
-use hourhand_store::compat::Settlement;
 use hourhand_store::{
     ClaimRequest, EnqueueDisposition, FleetLimits, IdRetention, JobChangeOutcome,
-    JobRestoreOutcome, LogWrite, SettleReply, StoreError,
+    JobRestoreOutcome, LogWrite, SettleReply, Settlement, StoreError,
 };
 
 use redis::Commands;
@@ -552,7 +551,7 @@ async fn a_child_whose_id_is_reserved_in_its_own_shard_arrives_in_shard_0() {
     let fixture = Three::start().await;
     let (store, mut hand) = (fixture.store(), ManualRunner::new(fixture.store(), "s"));
     enqueue_all(store, &[job("a"), job("b"), ordered("b", "x", "key")]).await;
-    store.purge(&name("b")).await.expect("purged");
+    store.purge_step(&name("b"), None).await.expect("purged");
     let parent = hand.claim_one("a").await;
     hand.settle_all(&[committing(&parent, children(&[job_with_id("b", "x")]))])
         .await;

@@ -3,13 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::job::facts::META_DEADLINE;
 use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobView, NewJob, OnConflict};
+use hourhand_core::outcome::Outcome;
 use hourhand_redis::RedisOptions;
-use hourhand_store::compat::Settlement;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, IdRetention, JobChange, JobListQuery, QueueCounts, Store,
+    ClaimRequest, ClaimedJob, IdRetention, JobChange, JobListQuery, QueueCounts, Settlement, Store,
 };
 
 use conformance::fixture::*;
@@ -209,7 +208,10 @@ async fn take(
         }
         Step::Pause(queue, true) => vec![format!("{:?}", store.pause(&name(queue)).await)],
         Step::Pause(queue, false) => vec![format!("{:?}", store.resume(&name(queue)).await)],
-        Step::Purge(queue) => vec![format!("{:?}", store.purge(&name(queue)).await)],
+        Step::Purge(queue) => {
+            let step = store.purge_step(&name(queue), None).await;
+            vec![format!("{:?}", step.map(|step| (step.jobs, step.more)))]
+        }
         Step::List(limit) => {
             let all = list_all(
                 store,

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hourhand_client::{AcceptedJob, SpooledJob};
-use hourhand_core::cpu_usage::CpuUsageByStart;
 use hourhand_core::effects::StoredProgress;
 use hourhand_core::job::facts::is_hidden;
 use hourhand_core::job::{JobState, JobView, Priority};
@@ -77,7 +76,7 @@ pub struct JobOut<'a> {
     /// The duration of the last attempt; `null` while an attempt runs.
     duration_ms: Option<f64>,
     /// The CPU time of the last attempt, if its runner has measured it. It is rounded down to two digits after a failure, a
-    /// snooze, a step, or a result that was not kept. Show the single job to get it: other answers have `null`.
+    /// snooze, a step, or a result that was not kept.
     cpu_ms: Option<f64>,
     /// How long the last attempt waited for a core. It is rounded or `null` like `cpu_ms`.
     core_wait_ms: Option<f64>,
@@ -207,7 +206,6 @@ impl<'a> JobResultOut<'a> {
 impl<'a> From<&'a JobView> for JobOut<'a> {
     fn from(view: &'a JobView) -> Self {
         let job = &view.job;
-        let last_event = view.history.last();
 
         Self {
             id: job.id.as_str(),
@@ -227,8 +225,8 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
             finished_at: finished_us(view).map(rfc3339_us),
             lateness_ms: view.lateness_us.map(micros_to_millis),
             duration_ms: duration_us(view).map(micros_to_millis),
-            cpu_ms: None,
-            core_wait_ms: None,
+            cpu_ms: view.cpu.map(|usage| micros_to_millis(usage.cpu_us)),
+            core_wait_ms: view.cpu.map(|usage| micros_to_millis(usage.core_wait_us)),
             runner: view.runner.as_deref(),
             handler: view.handler.as_deref(),
             error: view.error.as_ref().map(JobFailureOut::from),
@@ -236,7 +234,7 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
             source: &job.source,
             payload: JobPayloadOut::new(&job.payload),
             result: JobResultOut::new(view.result.as_deref()),
-            result_not_kept: last_event.and_then(|event| job.unkept_result(event)),
+            result_not_kept: view.dropped_result_reason(),
             warnings: view.warnings(),
             may_have_worked: view.may_have_worked(),
             meta: &job.meta,
@@ -264,25 +262,6 @@ impl<'a> JobOut<'a> {
             steps: Some(steps),
             ..self
         }
-    }
-
-    /// Adds the CPU usage of the attempts. `view` is the job from which this JSON was made.
-    #[must_use]
-    pub fn with_cpu_usage(mut self, view: &JobView, cpu: &CpuUsageByStart) -> Self {
-        if let Some(usage) = view.started_us.and_then(|us| cpu.get(&us)) {
-            self.cpu_ms = Some(micros_to_millis(usage.cpu_us));
-            self.core_wait_ms = Some(micros_to_millis(usage.core_wait_us));
-        }
-
-        for (out, event) in self.history.iter_mut().zip(&view.history) {
-            if event.event == "started"
-                && let Some(usage) = cpu.get(&event.at_us)
-            {
-                out.cpu_ms = Some(micros_to_millis(usage.cpu_us));
-                out.core_wait_ms = Some(micros_to_millis(usage.core_wait_us));
-            }
-        }
-        self
     }
 
     /// Without payload and result, for readers who may not see them.
@@ -335,8 +314,8 @@ impl<'a> From<&'a HistoryEvent> for JobHistoryEventOut<'a> {
             handler: event.handler.as_deref(),
             reason: event.reason,
             message: event.message.as_deref(),
-            cpu_ms: None,
-            core_wait_ms: None,
+            cpu_ms: event.cpu.map(|usage| micros_to_millis(usage.cpu_us)),
+            core_wait_ms: event.cpu.map(|usage| micros_to_millis(usage.core_wait_us)),
         }
     }
 }

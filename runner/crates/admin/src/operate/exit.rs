@@ -154,11 +154,11 @@ impl From<StoreError> for ActionError {
             StoreError::Invalid(_) => ExitCode::Usage,
             StoreError::Unreachable(_)
             | StoreError::Unreplicated(_)
-            | StoreError::NotReady(_)
+            | StoreError::NotReady { .. }
             | StoreError::Full(_) => ExitCode::Unavailable,
             // Passwords and certificates change while scripts run, and those retry on this code.
-            StoreError::Refused(_) if error.is_locked_out() => ExitCode::Unavailable,
-            StoreError::Refused(_) => ExitCode::Failed,
+            StoreError::Refused { .. } if error.is_locked_out() => ExitCode::Unavailable,
+            StoreError::Refused { .. } => ExitCode::Failed,
         };
         Self {
             code,
@@ -180,11 +180,10 @@ mod tests {
     fn only_a_login_error_counts_as_unavailable_not_the_word_password() {
         let login = StoreError::caused_by(
             hourhand_store::StoreErrorCause::Login,
-            StoreError::Refused,
-            "h wants a password",
+            "h wants a password".to_owned(),
         );
         assert_eq!(ActionError::from(login).code, ExitCode::Unavailable);
-        let foreign = StoreError::Refused(
+        let foreign = StoreError::refused(
             "h: key q:password_reset is not ours: it holds a string".to_owned(),
         );
         assert_eq!(ActionError::from(foreign).code, ExitCode::Failed);

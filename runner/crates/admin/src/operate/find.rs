@@ -1,6 +1,5 @@
 //! Finding jobs by id. An id stays taken for a while after the record of its job was removed.
 
-use hourhand_core::cpu_usage::CpuUsageByStart;
 use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_fleet::delay::ProblemCause;
@@ -8,8 +7,8 @@ use hourhand_fleet::report::{LiveRunner, live_runners};
 use hourhand_fleet::work::{AttemptCounts, RECENT_MINUTES};
 use hourhand_store::checks::{is_lasting_name_of, lasting_name};
 use hourhand_store::{
-    FindJobs, JobIdReservationStore, JobRef, Lane, OperatorStore, QueueSelection, ReservedJobId,
-    Store, StoreError,
+    FindJobs, JobIdReservationStore, JobRef, Lane, OperatorStore, QueueAndLaneCounts,
+    QueueSelection, ReservedJobId, Store, StoreError,
 };
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
@@ -138,23 +137,6 @@ pub async fn missing_job_error(
     })
 }
 
-/// The CPU usage of a job's attempts. A job that has never run needs no call to the store.
-pub async fn read_cpu_usage(
-    store: &dyn FindJobs,
-    view: &JobView,
-) -> Result<CpuUsageByStart, StoreError> {
-    let has_run = view.history.iter().any(|event| event.event == "started");
-    if !has_run {
-        return Ok(CpuUsageByStart::new());
-    }
-
-    let job = JobRef {
-        queue: view.job.queue.clone(),
-        id: view.job.id.clone(),
-    };
-    store.cpu_usage(&job).await
-}
-
 /// What a job waits for, and the store's clock in milliseconds since 1970.
 ///
 /// # Errors
@@ -172,7 +154,9 @@ pub async fn read_wait_reasons(
 
     let queue = &view.job.queue;
     let registered = store.registered().await?;
-    let (counts, backlogs) = store.counts_by_lane(QueueSelection::One(queue)).await?;
+    let QueueAndLaneCounts {
+        counts, backlogs, ..
+    } = store.count_lanes(QueueSelection::One(queue)).await?;
     let now_ms = counts.now_ms;
     let is_paused = counts
         .queues

@@ -9,7 +9,7 @@ use hourhand_admin::json::job_out::JobOut;
 use hourhand_admin::operate::act;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::find::{
-    RemovedJobOut, find_job, locate_job, read_cpu_usage, read_wait_reasons, removed_jobs,
+    RemovedJobOut, find_job, locate_job, read_wait_reasons, removed_jobs,
 };
 use hourhand_admin::operate::steps::{read_steps, retry_or_reschedule_advice};
 use hourhand_core::clock::wall_ms;
@@ -272,16 +272,14 @@ async fn show_job(
 
     let (waits, now_ms) = read_wait_reasons(&*store, &view).await?;
     let steps = read_steps(&*store, &view).await?;
-    let cpu = read_cpu_usage(&*store, &view).await?;
 
     if context.out.is_json() {
         let json = JobOut::from(&view)
             .with_wait_reasons(&waits)
-            .with_steps(&steps)
-            .with_cpu_usage(&view, &cpu);
+            .with_steps(&steps);
         context.out.json_line(&json);
     } else {
-        show::print_job_details(&mut context.out, &view, &waits, &steps, &cpu, now_ms);
+        show::print_job_details(&mut context.out, &view, &waits, &steps, now_ms);
     }
     Ok(ExitCode::Done)
 }

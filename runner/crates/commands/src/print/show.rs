@@ -4,7 +4,7 @@ use hourhand_admin::json::job_out::{duration_us, finished_us, micros_to_millis};
 use hourhand_admin::json::step_out::WorkflowStepOut;
 use hourhand_admin::json::waits_out::WaitReasonOut;
 use hourhand_admin::operate::steps::retry_or_reschedule_advice;
-use hourhand_core::cpu_usage::{CpuUsage, CpuUsageByStart};
+use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::job::facts::MAY_HAVE_WORKED;
 use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::steps::history::event_word;
@@ -72,13 +72,12 @@ pub fn print_job_details(
     view: &JobView,
     waits: &[WaitReasonOut],
     steps: &[WorkflowStepOut],
-    cpu: &CpuUsageByStart,
     now_ms: u64,
 ) {
     let mut fields = summary_fields(view);
     fields.extend(timing_fields(view, waits, now_ms));
-    if let Some(usage) = view.started_us.and_then(|us| cpu.get(&us)) {
-        fields.push(("cpu", describe_cpu_usage(*usage)));
+    if let Some(usage) = view.cpu {
+        fields.push(("cpu", describe_cpu_usage(usage)));
     }
     fields.extend(attempt_fields(view, steps));
     fields.extend(data_fields(view));
@@ -88,7 +87,7 @@ pub fn print_job_details(
         out.line("");
         step_table(steps).print(out, "");
     }
-    print_history(out, view, cpu);
+    print_history(out, view);
 }
 
 /// The label and value of each line of a job's details.
@@ -268,7 +267,7 @@ pub(crate) fn describe_cpu_usage(usage: CpuUsage) -> String {
     format!("{cpu_ms} ms, waited {wait_ms} ms for a core")
 }
 
-fn print_history(out: &mut StdoutPrinter, view: &JobView, cpu: &CpuUsageByStart) {
+fn print_history(out: &mut StdoutPrinter, view: &JobView) {
     if view.history.is_empty() {
         return;
     }
@@ -278,11 +277,11 @@ fn print_history(out: &mut StdoutPrinter, view: &JobView, cpu: &CpuUsageByStart)
         let details = match (event.reason, &event.message) {
             (Some(reason), Some(message)) => format!("{reason}: {message}"),
             (Some(reason), None) => reason.to_string(),
-            (None, None) if event.event == "started" => match cpu.get(&event.at_us) {
-                Some(usage) => format!("cpu {}", describe_cpu_usage(*usage)),
+            (None, None) => match event.cpu {
+                Some(usage) => format!("cpu {}", describe_cpu_usage(usage)),
                 None => String::new(),
             },
-            (None, message) => message.clone().unwrap_or_default(),
+            (None, Some(message)) => message.clone(),
         };
         table.add_row([
             rfc3339(event.at_us / 1_000),
@@ -359,8 +358,8 @@ mod tests {
             cpu_us: 1_200,
             core_wait_us: 300,
         };
-        let cpu = CpuUsageByStart::from([(view.started_us.expect("it has run"), usage)]);
-        print_job_details(&mut out, &view, &waits, &[], &cpu, view.due_ms + 60_000);
+        view.cpu = Some(usage);
+        print_job_details(&mut out, &view, &waits, &[], view.due_ms + 60_000);
         let text = captured.text();
         for part in [
             "id          order 7\n",

@@ -159,7 +159,7 @@ async fn reclaim_records(store: &dyn Store, records: &HashSet<u64>) -> Result<()
             let leases = [listed];
             let kinds = sessions.kinds_with_receipts(&leases);
             store
-                .reclaim_with_receipts(&leases, None, Retention::DEAD, &kinds)
+                .reclaim(&leases, None, Retention::DEAD, &kinds)
                 .await?;
         }
     }

@@ -255,7 +255,7 @@ async fn examine_store(
     let (mut server, refusal) = match store.examine().await {
         Ok(examination) => (examination, None),
         // The check of the data may show why the server refused, and whether that can be repaired.
-        Err(error @ StoreError::Refused(_)) => (StoreDiagnostics::default(), Some(error)),
+        Err(error @ StoreError::Refused { .. }) => (StoreDiagnostics::default(), Some(error)),
         Err(error) => return Err(error.into()),
     };
     let place = match server.facts.get("store") {
@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn strict_fails_for_late_and_failing_jobs_but_not_for_a_burst_or_an_update() {
-        let any = hourhand_monitor::verdict::unavailable_store_problem(&StoreError::Refused(
+        let any = hourhand_monitor::verdict::unavailable_store_problem(&StoreError::refused(
             String::new(),
         ));
         for (state, cause, seconds, fails) in [

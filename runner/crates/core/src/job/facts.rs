@@ -23,7 +23,7 @@ pub const HIDDEN_BYTES_MAX: usize = 1 << 10;
 
 /// All reserved metadata keys.
 #[rustfmt::skip]
-pub const RESERVED_KEYS: [ReservedMetaKeyDefinition; 33] = [
+pub const RESERVED_KEYS: [ReservedMetaKeyDefinition; 30] = [
     define(META_ORDERING_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
     define(META_LIMIT_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
     define(META_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::ALL),
@@ -54,9 +54,6 @@ pub const RESERVED_KEYS: [ReservedMetaKeyDefinition; 33] = [
     define(META_STEPPED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
     define(META_INBOX, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES_AND_REPLACE),
     define(META_CALLER, MetaValueType::Json, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
-    define(META_UNKEPT, MetaValueType::Microseconds, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::NOTHING),
-    define(META_SUMMARY, MetaValueType::Json, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::NOTHING),
-    define(META_WARNINGS, MetaValueType::Count, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::NOTHING),
 ];
 
 /// The definition of a reserved metadata key.
@@ -135,12 +132,10 @@ pub enum MetaKeyAccess {
     Hidden,
 }
 
-/// The operations on a job that preserve a reserved metadata key.
+/// Which further operations on a job preserve a reserved metadata key. A retry, an edit, a
+/// reschedule, a cancel, a requeue, and a copy into another store always do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OperationsKeepingMetaKey {
-    /// A retry, an edit, a reschedule, a cancel, a requeue, and a copy into another store.
-    /// Otherwise only a view of the job has the fact, from an event of its history.
-    pub changes: bool,
     /// An enqueue with `replace` that lacks the fact, while the job has not started.
     pub replace: bool,
     /// A handler that gives its own metadata to a new job.
@@ -148,14 +143,9 @@ pub struct OperationsKeepingMetaKey {
 }
 
 impl OperationsKeepingMetaKey {
-    const NOTHING: Self = Self {
-        changes: false,
+    const CHANGES: Self = Self {
         replace: false,
         inheritance: false,
-    };
-    const CHANGES: Self = Self {
-        changes: true,
-        ..Self::NOTHING
     };
     const CHANGES_AND_REPLACE: Self = Self {
         replace: true,

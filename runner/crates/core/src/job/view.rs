@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{Job, JobState};
+use crate::cpu_usage::CpuUsage;
 use crate::names::JobId;
 use crate::outcome::{AttemptFailure, HistoryEvent};
 
@@ -28,6 +29,8 @@ pub struct JobView {
     pub ended_us: Option<u64>,
     /// How long after its due time the last attempt started, in microseconds.
     pub lateness_us: Option<u64>,
+    /// The CPU usage of the last attempt, if its runner has measured it.
+    pub cpu: Option<CpuUsage>,
     /// The runner of the current or last attempt.
     pub runner: Option<String>,
     /// First 12 hex digits of the sha256 of the module that ran it last.
@@ -36,6 +39,8 @@ pub struct JobView {
     pub error: Option<AttemptFailure>,
     /// What the handler returned, if it is kept.
     pub result: Option<Bytes>,
+    /// Of a completed workflow: the summary of its steps, as JSON.
+    pub steps_summary: Option<String>,
     /// The progress of the current or last attempt, if it reported any.
     pub progress: Option<StoredProgress>,
     /// The first 10 and the last 40 events of its life.

@@ -78,6 +78,7 @@ pub fn may_have_run_step(history: &[HistoryEvent], attempt: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::job::notes::CompletionNote;
 
     /// `step` is a stored step, and `!WORD` the end of a mismatch. `quote` is a retry that quotes a mismatch.
     fn event(word: &str) -> HistoryEvent {
@@ -98,6 +99,8 @@ mod tests {
             handler: None,
             reason,
             message: Some(capped(message, MESSAGE_BYTES_MAX)),
+            cpu: None,
+            completion: CompletionNote::default(),
         }
     }
 

@@ -31,8 +31,6 @@ const HEADER_BYTES_MAX: usize = 1 << 10;
 const FORMAT: u32 = 1;
 /// The format of steps that version 0.4 would misread. It makes a dead letter of such a run.
 const EXTENDED_FORMAT: u32 = 2;
-/// Encloses the summary at the start of a completion's note. JSON never has this character.
-const SUMMARY_MARK: char = '\u{1e}';
 /// Longest error of a step in the summary, in bytes.
 const SUMMARY_ERROR_BYTES_MAX: usize = 100;
 /// How many bytes of the job's hash form a [`WorkflowRunKey`].
@@ -174,8 +172,8 @@ impl WorkflowStateEntryHeader {
     }
 }
 
-/// The note of a run's completion: its steps without their data, then the runner's own note.
-pub fn note_with_summary(steps: &[Step], note: Option<&str>) -> String {
+/// What a completed run keeps of its steps: all but their data, as JSON.
+pub fn summarize_steps(steps: &[Step]) -> String {
     let without_data = |step: &Step| Step {
         value: None,
         error: step
@@ -187,23 +185,7 @@ pub fn note_with_summary(steps: &[Step], note: Option<&str>) -> String {
         ..step.clone()
     };
     let summary = RawJson::of(&steps.iter().map(without_data).collect::<Vec<_>>());
-
-    format!(
-        "{SUMMARY_MARK}{}{SUMMARY_MARK}{}",
-        summary.as_str(),
-        note.unwrap_or_default()
-    )
-}
-
-/// The summary in a completion's note, and the rest of the note.
-pub fn split_summary(note: &str) -> (Option<&str>, &str) {
-    let parts = note
-        .strip_prefix(SUMMARY_MARK)
-        .and_then(|rest| rest.split_once(SUMMARY_MARK));
-    match parts {
-        Some((summary, rest)) => (Some(summary), rest),
-        None => (None, note),
-    }
+    summary.as_str().to_owned()
 }
 
 impl Job {
@@ -224,6 +206,7 @@ impl Job {
 impl JobView {
     /// The steps of its last completion, without values and children.
     pub fn completed_steps(&self) -> Vec<Step> {
-        self.job.facts().completed_steps().unwrap_or_default()
+        let summary = self.steps_summary.as_deref().unwrap_or_default();
+        serde_json::from_str(summary).unwrap_or_default()
     }
 }

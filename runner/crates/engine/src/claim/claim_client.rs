@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_store::{
-    BATCH_MAX, CLAIM_LANES_MAX, ClaimReply, ClaimRequest, HeldSlots, JobKeyAssignment, LaneNextDue,
-    StoreError,
+    BATCH_MAX, CLAIM_LANES_MAX, ClaimReply, ClaimRequest, JobKeyAssignment, LaneNextDue, StoreError,
 };
 
 use super::job_keys::{
@@ -63,15 +62,14 @@ impl ClaimClient {
     pub(super) async fn claim(
         &mut self,
         request: &mut ClaimRequest,
-        held: &HeldSlots,
     ) -> Result<(ClaimReply, Monotonic), ClaimError> {
         let keyed_indexes: Vec<usize> = (0..request.lanes.len())
             .filter(|index| needs_keys(&self.served, &request.lanes[*index]))
             .collect();
         let (mut claimed, sent_at) = if keyed_indexes.is_empty() {
-            self.send_claim(request, held).await?
+            self.send_claim(request).await?
         } else {
-            self.claim_by_keys(request, held, &keyed_indexes).await?
+            self.claim_by_keys(request, &keyed_indexes).await?
         };
 
         let misplaced = take_misplaced(&self.served, &mut claimed.jobs);
@@ -91,7 +89,6 @@ impl ClaimClient {
     async fn claim_by_keys(
         &mut self,
         request: &ClaimRequest,
-        held: &HeldSlots,
         keyed_indexes: &[usize],
     ) -> Result<(ClaimReply, Monotonic), ClaimError> {
         let mut unkeyed_heads: Vec<LaneNextDue> = Vec::new();
@@ -106,8 +103,7 @@ impl ClaimClient {
                 suspect: true,
                 ..request.clone()
             };
-            let (ClaimReply { jobs, heads, .. }, _) =
-                self.send_claim(&mut unkeyed_request, held).await?;
+            let (ClaimReply { jobs, heads, .. }, _) = self.send_claim(&mut unkeyed_request).await?;
 
             let jobs: Vec<JobKeyAssignment> = jobs
                 .into_iter()
@@ -124,7 +120,7 @@ impl ClaimClient {
         for &index in keyed_indexes {
             keyed_request.lanes[index] = keyed_lane_claim(&request.lanes[index]);
         }
-        let (mut claimed, sent_at) = self.send_claim(&mut keyed_request, held).await?;
+        let (mut claimed, sent_at) = self.send_claim(&mut keyed_request).await?;
 
         for (&index, unkeyed_head) in keyed_indexes.iter().zip(unkeyed_heads) {
             claimed.heads[index] = claimed.heads[index].or_earlier(unkeyed_head);
@@ -136,17 +132,12 @@ impl ClaimClient {
     async fn send_claim(
         &mut self,
         request: &mut ClaimRequest,
-        held: &HeldSlots,
     ) -> Result<(ClaimReply, Monotonic), ClaimError> {
         request.beat = self.trusted_beat().ok_or(ClaimError::NeedsHeartbeat)?;
         request.first_token = self.session.begin_claim(2 * BATCH_MAX as u64);
 
         let sent_at = monotonic();
-        let reply = self
-            .store_handle
-            .store
-            .claim_for_runner(request, held)
-            .await;
+        let reply = self.store_handle.store.claim(request).await;
         let claimed = reply.map_err(ClaimError::Store)?;
 
         let round_trip = monotonic().duration_since(sent_at);

@@ -252,11 +252,12 @@ impl JobClaimer {
             first_token: 0,
             beat: 0,
             lanes,
+            held,
         };
 
         // Payloads can take long over a slow link.
         let blocked = self.monitored.blocked_on_os();
-        let reply = self.client.claim(&mut request, &held).await;
+        let reply = self.client.claim(&mut request).await;
         drop(blocked);
 
         let (claimed, sent_at) = match reply {
@@ -575,7 +576,7 @@ impl JobClaimer {
     fn on_claim_error(&mut self, error: &StoreError) -> ClaimerWait {
         let had_no_effect = matches!(
             error,
-            StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_)
+            StoreError::Invalid(_) | StoreError::NotReady { .. } | StoreError::Full(_)
         );
         if !had_no_effect {
             // Record the loss before ending the claim, or a shutdown might see neither a pending

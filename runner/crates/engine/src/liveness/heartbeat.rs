@@ -124,20 +124,19 @@ impl HeartbeatSender {
         let store = &self.store_handle.store;
         let session = &self.session.id;
         let exchanged = store
-            .exchange_reports(session, (&info, Some(&*report)), watermark.beat, &lanes)
+            .heartbeat(session, &info, Some(&*report), watermark.beat, &lanes)
             .await;
-        let (mut reply, reports) = exchanged.inspect_err(|_| self.publish_store_failure())?;
+        let mut reply = exchanged.inspect_err(|_| self.publish_store_failure())?;
 
         let round_trip = monotonic().duration_since(sent_at);
         self.store_handle.metrics.record_heartbeat(round_trip);
         self.store_handle.sync_clock(reply.now_us, sent_at);
 
-        let peers = peer_reports::parse(&reports);
+        let peers = peer_reports::parse(&reply.reports);
         self.publish_reply(&AnsweredHeartbeat {
             session,
             info: &info,
             reply: &reply,
-            reports: &reports,
             fleet: &with_runnable_kinds(&reply.sessions, &peers),
             now_ms: reply.now_us / 1_000,
             lane_watcher: &self.lane_watcher,
@@ -172,7 +171,8 @@ impl HeartbeatSender {
 
         let sessions = heartbeat.reply.sessions.iter();
         let live_sessions = sessions.filter(|peer| is_live(peer, now_ms));
-        self.older_peers.note(live_sessions, heartbeat.reports);
+        self.older_peers
+            .note(live_sessions, &heartbeat.reply.reports);
 
         let signals = self.store_handle.store.clone();
         self.lane_watcher

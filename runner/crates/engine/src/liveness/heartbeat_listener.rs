@@ -6,8 +6,7 @@ use async_trait::async_trait;
 use hourhand_fleet::peer_reports::PeerReports;
 use hourhand_fleet::report::RunnerReport;
 use hourhand_store::{
-    ClaimedJob, HeartbeatReply, ReportsBySession, RunnerInfo, SessionId, SessionSnapshot,
-    StoreError,
+    ClaimedJob, HeartbeatReply, RunnerInfo, SessionId, SessionSnapshot, StoreError,
 };
 
 use super::loss_recovery::JobRestoreMode;
@@ -65,7 +64,6 @@ pub(crate) struct AnsweredHeartbeat<'a> {
     /// What this runner has sent.
     pub(crate) info: &'a RunnerInfo,
     pub(crate) reply: &'a HeartbeatReply,
-    pub(crate) reports: &'a ReportsBySession,
     /// All sessions, each with only the kinds that it can run now.
     pub(crate) fleet: &'a [SessionSnapshot],
     /// On the store's clock, in milliseconds since 1970.

@@ -257,7 +257,7 @@ impl JobRestorer<'_> {
         }
         let mut release = self.retention.release(job);
         release.lease.record = record;
-        match self.store.write_settlements(&[release]).await {
+        match self.store.settle(&[release]).await {
             Err(error) if error.is_passing() => Err(error),
             // The job's own outcome meets the same refusal, and reports it.
             _ => Ok(()),

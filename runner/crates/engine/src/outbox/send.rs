@@ -239,7 +239,7 @@ fn refusal_reason(error: StoreError) -> Result<String, StoreError> {
         || error.is_caused_by(StoreErrorCause::Permission);
     match &error {
         StoreError::Invalid(_) => Ok(error.text().trim_start_matches("job 0: ").to_owned()),
-        StoreError::Refused(_) if !is_general => Ok(error.to_string()),
+        StoreError::Refused { .. } if !is_general => Ok(error.to_string()),
         _ => Err(error),
     }
 }

@@ -226,7 +226,7 @@ impl ReleaseSynchronizer {
 
         match self.restore(check).await {
             Ok(()) => self.pending_check = None,
-            Err(error @ (StoreError::Unreachable(_) | StoreError::NotReady(_))) => {
+            Err(error @ (StoreError::Unreachable(_) | StoreError::NotReady { .. })) => {
                 tracing::debug!(%error, "cannot compare the releases yet");
             }
             Err(error) => {

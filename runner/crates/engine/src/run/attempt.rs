@@ -202,10 +202,12 @@ impl<'a> JobAttempt<'a> {
             self.started_at,
             self.started_boot_time,
         );
-        details.note = match report.outcome {
-            SandboxOutcome::Completed(_) => completion_note(job, &report.outcome, retry),
-            _ => self.wait_reason,
-        };
+        match report.outcome {
+            SandboxOutcome::Completed(_) => {
+                details.completion = completion_note(job, &report.outcome, retry)
+            }
+            _ => details.note = self.wait_reason,
+        }
 
         EndedAttempt {
             job,
@@ -237,6 +239,8 @@ pub(crate) fn build_attempt_details(
         runner: executor.session.runner_name.clone(),
         handler: handler.hash.clone(),
         note: None,
+        completion: CompletionNote::default(),
+        steps_summary: None,
     }
 }
 
@@ -245,13 +249,12 @@ fn completion_note(
     job: &ActiveJob,
     end: &SandboxOutcome,
     attempt: AttemptRetrySettings,
-) -> Option<String> {
-    let unkept = dropped_result_note(end, attempt).or_else(|| job.log.result_drop_reason());
-    let note = CompletionNote {
-        dropped_result_reason: unkept.as_deref(),
+) -> CompletionNote {
+    CompletionNote {
+        dropped_result_reason: dropped_result_note(end, attempt)
+            .or_else(|| job.log.result_drop_reason()),
         warnings: job.log.warning_count(),
-    };
-    note.encode()
+    }
 }
 
 /// Adds to a timeout's message whether the job's or the handler's limit applied.

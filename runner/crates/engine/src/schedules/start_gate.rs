@@ -245,7 +245,7 @@ impl CronJobStartGate {
             }
         }
 
-        Err(StoreError::NotReady(format!(
+        Err(StoreError::not_ready(format!(
             "schedule {name} keeps changing"
         )))
     }

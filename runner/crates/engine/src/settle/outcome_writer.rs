@@ -266,14 +266,14 @@ impl OutcomeWriter {
                         .remove_settled(lease_tokens(&settlements));
                     return Vec::new();
                 }
-                Err(error @ StoreError::Refused(_)) if settlements.len() == 1 => {
+                Err(error @ StoreError::Refused { .. }) if settlements.len() == 1 => {
                     // Only an operator can repair this. Other outcomes must not wait for it.
                     self.store_handle
                         .health
                         .record_failure("settle_alone", &error);
                     return settlements;
                 }
-                Err(StoreError::Invalid(_) | StoreError::Refused(_)) => {
+                Err(StoreError::Invalid(_) | StoreError::Refused { .. }) => {
                     // One of them may be at fault: write each alone.
                     let mut refused = Vec::new();
                     for settlement in settlements {
@@ -302,7 +302,7 @@ impl OutcomeWriter {
 
         self.executor.in_flight.update_records(settlements);
         let blocked = self.monitored.blocked_on_os();
-        let answers = self.store_handle.store.write_settlements(settlements).await;
+        let answers = self.store_handle.store.settle(settlements).await;
         drop(blocked);
         let answers = answers?;
 

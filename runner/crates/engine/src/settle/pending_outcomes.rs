@@ -161,11 +161,10 @@ fn settlement_size(settlement: &Settlement) -> SettlementSize {
         return total;
     };
 
-    // The note of a run's completion has the summary of its steps.
     if let Some(run) = &settlement.run
-        && let Some(note) = &run.note
+        && let Some(summary) = &run.steps_summary
     {
-        total.bytes += note.len();
+        total.bytes += summary.len();
     }
 
     total.writes += effects.children.len();

@@ -310,6 +310,7 @@ pub(crate) async fn report_attempt_counts(
 
 #[cfg(test)]
 mod tests {
+    use hourhand_core::job::notes::CompletionNote;
     use hourhand_store::{AttemptDetails, IdRetention, Lane, Lease, Retention};
 
     use super::*;
@@ -323,6 +324,8 @@ mod tests {
             runner: String::new(),
             handler: handler.to_owned(),
             note: None,
+            completion: CompletionNote::default(),
+            steps_summary: None,
         };
         Settlement {
             lease: Lease {

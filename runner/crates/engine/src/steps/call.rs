@@ -236,7 +236,7 @@ async fn is_unfinished(store: &dyn Store, queue: &Name, id: &JobId) -> Result<bo
     Ok(views.iter().any(|view| !view.state.is_finished()))
 }
 
-/// The answer of a child whose result has not come. The result may be under way, and a runner of version 0.3 sends none.
+/// The answer of a child whose result has not come. The result may be under way, or lost.
 async fn look_up_child_outcome(
     store: &dyn Store,
     queue: &Name,
@@ -252,15 +252,9 @@ async fn look_up_child_outcome(
 
     let reason = match child {
         None => "deleted, or ended without a record".to_owned(),
-        Some(JobView {
-            state: JobState::Completed,
-            job,
-            history,
-            result,
-            ..
-        }) => match history.last().and_then(|event| job.unkept_result(event)) {
+        Some(child) if child.state == JobState::Completed => match child.dropped_result_reason() {
             Some(reason) => format!("completed, but {reason}"),
-            None => return Ok(ChildOutcome::of_result(&result.unwrap_or_default())),
+            None => return Ok(ChildOutcome::of_result(&child.result.unwrap_or_default())),
         },
         Some(JobView { state, .. }) if !state.is_finished() => {
             format!("timed out: the job is {state}, and may still complete")

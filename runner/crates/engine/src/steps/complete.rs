@@ -2,8 +2,7 @@
 
 use hourhand_core::job::NewJob;
 use hourhand_core::job::facts::{META_INBOX, set};
-use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::steps::stored::note_with_summary;
+use hourhand_core::steps::stored::summarize_steps;
 use hourhand_store::Settlement;
 use hourhand_store::run::StoredWorkflowRun;
 
@@ -33,13 +32,9 @@ pub(super) fn complete_run(job: &ActiveJob, run: StoredWorkflowRun, settlement: 
     }
 
     if let Some(details) = &mut settlement.run {
-        let note = CompletionNote {
-            warnings: job.log.warning_count(),
-            ..CompletionNote::decode(details.note.as_deref().unwrap_or_default())
-        };
-        details.note = note.encode();
+        details.completion.warnings = job.log.warning_count();
         if !run.steps.is_empty() {
-            details.note = Some(note_with_summary(&run.steps, details.note.as_deref()));
+            details.steps_summary = Some(summarize_steps(&run.steps));
         }
     }
 

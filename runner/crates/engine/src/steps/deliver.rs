@@ -148,7 +148,7 @@ impl WorkflowStepDriver {
         }
 
         let views = read_job_views(&self.executor, &self.job).await;
-        let views = views.map_err(StoreError::NotReady)?;
+        let views = views.map_err(StoreError::not_ready)?;
         let is_leased = views.iter().any(|view| view.state == JobState::Running);
 
         // A restore leases the job for a moment, and stops it before that.

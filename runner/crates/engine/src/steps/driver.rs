@@ -152,7 +152,7 @@ impl WorkflowStepDriver {
 
     async fn read_history(&self) -> Result<Vec<HistoryEvent>, StoreError> {
         let views = read_job_views(&self.executor, &self.job).await;
-        let views = views.map_err(StoreError::NotReady)?;
+        let views = views.map_err(StoreError::not_ready)?;
 
         Ok(views.into_iter().flat_map(|view| view.history).collect())
     }
@@ -414,6 +414,6 @@ impl WorkflowStepDriver {
         calls: impl Future<Output = Result<T, StoreError>> + Send + 'static,
     ) -> Result<T, StoreError> {
         let joined = self.executor.store_handle.io.spawn(calls).await;
-        joined.map_err(|error| StoreError::NotReady(error.to_string()))?
+        joined.map_err(|error| StoreError::not_ready(error.to_string()))?
     }
 }

@@ -36,7 +36,6 @@ impl FleetWorkflowSupportMonitor {
     pub(crate) fn on_heartbeat_reply(&self, heartbeat: &AnsweredHeartbeat<'_>) {
         let AnsweredHeartbeat {
             reply,
-            reports,
             now_ms,
             lane_watcher,
             ..
@@ -64,7 +63,7 @@ impl FleetWorkflowSupportMonitor {
             .collect();
 
         let mut without_steps = Vec::new();
-        for runner in live_runners(&unchecked, reports, now_ms) {
+        for runner in live_runners(&unchecked, &reply.reports, now_ms) {
             if runner.steps().is_some() {
                 with_steps.insert(runner.session);
             } else {

@@ -2,7 +2,7 @@
 //!
 //! A test names a call by its method, such as `"claim"`.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -18,7 +18,9 @@ use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::maintain::copy::{
     CopyBookkeepingStore, CopySourceInfo, ExportedJob, ImportWrite,
 };
+use hourhand_store::operate::counts::DueJobsByMinute;
 use hourhand_store::operate::keys::KeyBacklogPage;
+use hourhand_store::work::outbox_rows::{OutboxRowBatch, OutboxRowReply};
 use hourhand_store::*;
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
@@ -164,6 +166,10 @@ impl Store for FailingStore {
         self.inner().address()
     }
 
+    fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
+        self.inner().alive_until(silence)
+    }
+
     async fn identity(&self) -> Result<String, StoreError> {
         self.call("identity", self.inner().identity())
     }
@@ -173,11 +179,19 @@ impl WakeSignalSource for FailingStore {
     fn wakes(&self) -> mpsc::Receiver<WakeSignal> {
         self.inner().wakes()
     }
+
+    fn tell_heads(&self, is_enabled: bool) {
+        self.inner().tell_heads(is_enabled);
+    }
+
+    fn tells_heads_of(&self, lane: &Lane) -> bool {
+        self.inner().tells_heads_of(lane)
+    }
 }
 
 /// Implements each method through [`FailingStore::call`].
 macro_rules! pass_to_inner_store {
-    ($($role:ident { $(fn $method:ident($($argument:ident: $type:ty),*) -> $reply:ty;)* })*) => {
+    ($($role:ident { $(fn $method:ident($($argument:ident: $type:ty),*) -> $reply:ty;)* $({ $($more:tt)* })? })*) => {
         $(
             #[async_trait]
             impl $role for FailingStore {
@@ -186,6 +200,7 @@ macro_rules! pass_to_inner_store {
                         self.call(stringify!($method), self.inner().$method($($argument),*))
                     }
                 )*
+                $($($more)*)?
             }
         )*
     };
@@ -201,22 +216,20 @@ pass_to_inner_store! {
         fn give_keys(jobs: &[JobKeyAssignment]) -> u64;
     }
     SettleJobs {
-        fn settle(settlements: &[compat::Settlement]) -> Vec<SettleReply>;
-        fn write_settlements(settlements: &[Settlement]) -> Vec<SettleReply>;
+        fn settle(settlements: &[Settlement]) -> Vec<SettleReply>;
     }
     JobLogStore {
         fn write_logs(logs: &[LogWrite]) -> Vec<SettleReply>;
         fn marked_logs(job: &JobRef) -> Vec<AttemptLog>;
     }
     RunnerSessionStore {
-        fn exchange_reports(session: &SessionId, info_and_report: (&RunnerInfo, Option<&RawValue>), known_beat: u64, lanes: &[Lane]) -> (HeartbeatReply, ReportsBySession);
+        fn heartbeat(session: &SessionId, info: &RunnerInfo, report: Option<&RawValue>, known_beat: u64, lanes: &[Lane]) -> HeartbeatReply;
         fn end_session(session: &SessionId) -> ();
-        fn sessions() -> Vec<SessionSnapshot>;
         fn registered() -> RegisteredSessions;
     }
     ReclaimJobs {
         fn leases(cursor: Option<String>) -> Page<ListedLease>;
-        fn reclaim_silent(leases: &[ListedLease], beat: Option<u64>, dead_retention: Retention) -> ReclaimCounts;
+        fn reclaim(leases: &[ListedLease], beat: Option<u64>, dead_retention: Retention, kinds_with_receipts: &BTreeSet<Name>) -> ReclaimCounts;
     }
     RestoreJobs {
         fn offer(jobs: &[ClaimedJob]) -> Vec<JobRestoreOutcome>;
@@ -228,6 +241,7 @@ pass_to_inner_store! {
         fn find(queue: Option<&Name>, id: &JobId) -> Vec<JobView>;
         fn list(query: &JobListQuery) -> Page<JobView>;
         fn life(job: &JobRef) -> Option<JobRanOrRequeuedFlags>;
+        fn awaited_batch(job: &JobRef) -> Option<String>;
     }
     JobIdReservationStore {
         fn kept_ids(queue: Option<&Name>, id: &JobId) -> Vec<ReservedJobId>;
@@ -250,7 +264,8 @@ pass_to_inner_store! {
         fn delete_batch(name: &str) -> DeleteBatchOutcome;
     }
     CountJobs {
-        fn counts_by_lane(queues: QueueSelection<'_>) -> (NamespaceCounts, BacklogsByLane);
+        fn count_lanes(queues: QueueSelection<'_>) -> QueueAndLaneCounts;
+        fn count_due_by_minute(after_ms: u64) -> DueJobsByMinute;
         fn takes_jobs() -> ();
     }
     InspectJobKeys {
@@ -267,6 +282,14 @@ pass_to_inner_store! {
         fn change_state(effects: &StateEffects) -> bool;
         fn delete_state(bucket: &Name, key: &str) -> bool;
         fn empty_bucket(bucket: &Name) -> (u64, bool);
+        {
+            fn expect_state(&self, kind: &Name) {
+                self.inner().expect_state(kind);
+            }
+        }
+    }
+    ApplyOutboxRows {
+        fn apply_rows(batch: &OutboxRowBatch) -> Vec<OutboxRowReply>;
     }
     ApiTokenStore {
         fn tokens() -> Vec<StoredApiToken>;
@@ -289,8 +312,8 @@ pass_to_inner_store! {
         fn journal(job: &JobRef, attempt: Option<u32>) -> Option<StoredJournal>;
     }
     MinuteCountStore {
-        fn count_runs(session: &SessionId, number: u64, minutes: &[compat::KindMinuteCounts]) -> ();
-        fn runs_since(minute: u64) -> Vec<compat::KindMinuteCounts>;
+        fn add_minute_counts(session: &SessionId, number: u64, minutes: &[KindMinuteCounts]) -> ();
+        fn minute_counts_since(minute: u64) -> Vec<KindMinuteCounts>;
     }
     ExamineStore {
         fn quick_findings() -> Vec<DoctorFinding>;

@@ -46,7 +46,7 @@ pub(crate) async fn release_orphaned<'a>(
             "releasing jobs whose claim reply was lost"
         );
         on_progress();
-        store.write_settlements(batch).await?;
+        store.settle(batch).await?;
     }
     Ok(())
 }
@@ -76,7 +76,7 @@ pub(crate) async fn reclaim_session(
         // Other runners' jobs may have died in the same lanes a moment ago.
         let since_ms = store.counts_of(QueueSelection::None).await?.now_ms;
         let counts = store
-            .reclaim_with_receipts(batch, beat, dead_retention, &kinds_with_receipts)
+            .reclaim(batch, beat, dead_retention, &kinds_with_receipts)
             .await?;
         metrics.record_reclaimed(&counts);
 

@@ -111,6 +111,7 @@ impl WebhookFailureHistory {
 #[cfg(test)]
 mod tests {
     use WebhookAttemptVerdict::{Counts, MayHaveRun, MayHaveRunAgain, Release, Snooze};
+    use hourhand_core::job::notes::CompletionNote;
 
     use super::*;
 
@@ -141,6 +142,8 @@ mod tests {
             handler: None,
             reason: None,
             message: message.map(str::to_owned),
+            cpu: None,
+            completion: CompletionNote::default(),
         };
         let free = ("snoozed", Some("may have run: POST"));
         let counted = ("retry", Some("may have run: POST"));

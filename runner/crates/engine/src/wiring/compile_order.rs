@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_store::{BacklogsByLane, QueueCounts, QueueSelection, Store};
+use hourhand_store::{BacklogsByLane, QueueAndLaneCounts, QueueCounts, QueueSelection, Store};
 
 use crate::shared::served::ServedHandlers;
 
@@ -22,7 +22,10 @@ pub(super) async fn compile_overdue_kinds_first(
         served.registry.wait_for_compile_backlog().await;
 
         // After a failure the order stays as it is. Other loops report an unavailable store.
-        if let Ok((counts, backlogs)) = store.counts_by_lane(QueueSelection::Busy).await {
+        if let Ok(QueueAndLaneCounts {
+            counts, backlogs, ..
+        }) = store.count_lanes(QueueSelection::Busy).await
+        {
             let mut kinds = overdue_kinds(&counts.queues, &backlogs, &only_queues);
             kinds.retain(|kind| served.allows_kind(kind));
             served.registry.compile_first(kinds);

@@ -67,7 +67,7 @@ impl CanariesRecord {
 
         let mut all: Self = serde_json::from_str(record).map_err(|error| {
             let error = hourhand_util::problems::truncate_middle(error.to_string());
-            StoreError::Refused(format!(
+            StoreError::refused(format!(
                 "the canaries cannot be read by this version: {error}"
             ))
         })?;

@@ -242,7 +242,7 @@ pub async fn read_sets(
     let mut sets = HandlerSetsById::new();
     for id in ids {
         if let Some(index) = read_index(store, id).await? {
-            let refused = |error| StoreError::Refused(format!("set {}: {error}", id.short()));
+            let refused = |error| StoreError::refused(format!("set {}: {error}", id.short()));
             sets.insert(id.clone(), HandlerSetIndex::parse(&index).map_err(refused)?);
         }
     }

@@ -172,7 +172,7 @@ impl ScheduleRecord {
 
         let record = serde_json::from_str(text).map_err(|error| truncate_middle(error.to_string()));
         record.and_then(Self::check_ranges).map_err(|error| {
-            StoreError::Refused(format!(
+            StoreError::refused(format!(
                 "schedule {} cannot be read by this version: {error}",
                 stored.name
             ))
@@ -257,7 +257,7 @@ impl ScheduleRecord {
         let times = self
             .schedule
             .times()
-            .map_err(|error| StoreError::Refused(format!("schedule {name}: {error}")))?;
+            .map_err(|error| StoreError::refused(format!("schedule {name}: {error}")))?;
         self.spend_slot_shifted_by_zone_data(&times);
         let plan = plan_slots(&self, name, &times, now_ms, downtime);
 

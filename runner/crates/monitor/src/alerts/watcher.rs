@@ -159,7 +159,7 @@ impl AlertWatcher {
             && since >= self.alert_after.max(READY_FOR)
         {
             let problem = match error {
-                Some(error @ (StoreError::Unreachable(_) | StoreError::NotReady(_))) => {
+                Some(error @ (StoreError::Unreachable(_) | StoreError::NotReady { .. })) => {
                     verdict::unavailable_store_problem(error)
                 }
                 _ => verdict::runners::failing_claims_problem(),
@@ -333,7 +333,7 @@ impl AlertWatcher {
 /// already.
 async fn read_store_name(store: &dyn Store) -> Result<String, StoreError> {
     match store.identity().await {
-        Err(error @ StoreError::NotReady(_)) => {
+        Err(error @ StoreError::NotReady { .. }) => {
             let source = store.export_source().await.ok();
             source.and_then(|source| source.name).ok_or(error)
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hourhand_core::cpu_usage::CpuUsage;
+use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_fleet::samples::{NOW, counts, name, session};
@@ -54,6 +55,7 @@ fn verdict_for(queues: Vec<QueueCounts>) -> FleetHealthVerdict {
     let counts = hourhand_store::NamespaceCounts { queues, ..counts() };
     let sessions = vec![session(&["close"], 0)];
     let reading = StoreStatsSnapshot {
+        waiting: Default::default(),
         counts,
         backlogs,
         sessions,
@@ -97,6 +99,8 @@ fn run_details(lateness_us: u64) -> AttemptDetails {
         runner: "r".to_owned(),
         handler: "0".to_owned(),
         note: None,
+        completion: CompletionNote::default(),
+        steps_summary: None,
     }
 }
 

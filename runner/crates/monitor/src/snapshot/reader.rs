@@ -1,5 +1,6 @@
 //! Reads snapshots from a store. It reads the costly parts less often.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_admin::operate::schedules;
@@ -10,7 +11,7 @@ use hourhand_fleet::events;
 use hourhand_fleet::liveness::is_lane_served;
 use hourhand_fleet::report::live_runners;
 use hourhand_fleet::schedules::skipping::ScheduleBlockedByOverlap;
-use hourhand_store::store_view::{StoreStatsCache, StoreStatsWithLanes};
+use hourhand_store::store_view::{StoreStatsCache, StoreStatsSnapshot};
 use hourhand_store::{DoctorFinding, Lane, Store, StoreError};
 
 use super::dead_letters::DeadLetterErrorReader;
@@ -40,12 +41,11 @@ impl FleetSnapshotReader {
     pub(crate) async fn read(
         &mut self,
         stats_cache: &StoreStatsCache,
-        reading: &StoreStatsWithLanes,
+        reading: &Arc<StoreStatsSnapshot>,
         own_claim_error: Option<StoreError>,
     ) -> Result<FleetSnapshot, StoreError> {
         let store = &**stats_cache.store();
-        let snapshot = &reading.snapshot;
-        let counts = &snapshot.counts;
+        let counts = &reading.counts;
 
         let held_keys = async {
             let may_have_held_keys = counts
@@ -72,7 +72,7 @@ impl FleetSnapshotReader {
         );
 
         let enqueue_error = match takes_jobs {
-            Err(error @ (StoreError::Full(_) | StoreError::NotReady(_))) => Some(error),
+            Err(error @ (StoreError::Full(_) | StoreError::NotReady { .. })) => Some(error),
             Err(error @ StoreError::Unreachable(_)) => return Err(error),
             // Other errors are about the rights of this user.
             _ => None,
@@ -96,15 +96,11 @@ impl FleetSnapshotReader {
         );
         let retries = self.retry_scanner.read(store, counts, &last_hour).await;
         let snoozes = self.snooze_scanner.read(store, &last_hour).await;
-        let dead_letter_errors = self
-            .dead_letter_reader
-            .read(store, &snapshot.backlogs)
-            .await;
+        let dead_letter_errors = self.dead_letter_reader.read(store, &reading.backlogs).await;
 
         Ok(FleetSnapshot {
-            reading: snapshot.clone(),
-            waiting: reading.waiting.clone(),
-            runners: live_runners(&snapshot.sessions, &snapshot.reports, counts.now_ms),
+            reading: Arc::clone(reading),
+            runners: live_runners(&reading.sessions, &reading.reports, counts.now_ms),
             last_hour,
             held_keys: or_note_unreadable(held_keys, "keys", &[HeldKey], &mut unreadable),
             events,
@@ -125,7 +121,7 @@ impl FleetSnapshotReader {
     async fn refresh_findings_and_schedules(
         &mut self,
         store: &dyn Store,
-        StoreStatsWithLanes { snapshot, waiting }: &StoreStatsWithLanes,
+        snapshot: &StoreStatsSnapshot,
     ) {
         let began = monotonic();
         let now_ms = snapshot.counts.now_ms;
@@ -133,7 +129,8 @@ impl FleetSnapshotReader {
 
         // The next job of a schedule is in its lane already.
         self.schedules.clear();
-        let are_all_lanes_served = waiting
+        let are_all_lanes_served = snapshot
+            .waiting
             .0
             .keys()
             .all(|lane| is_lane_served(&lane.kind, &lane.queue, &snapshot.sessions, now_ms));

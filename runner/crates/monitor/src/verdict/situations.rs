@@ -295,11 +295,11 @@ fn the_faults_that_runners_report_are_problems() {
 fn the_faults_of_the_store_come_first() {
     let refusing = |error| due(5).with(|it| it.enqueue_error = Some(error));
     check("it is full", refusing(StoreError::Full("OOM".to_owned())), "failing refusing_store 1!, late too_slow 5!");
-    check("it is a replica", refusing(StoreError::NotReady("READONLY".to_owned())), "failing refusing_store 1!, late failing_claims 5!")
+    check("it is a replica", refusing(StoreError::not_ready("READONLY".to_owned())), "failing refusing_store 1!, late failing_claims 5!")
         .with("no job starts");
     check("it has lost data", due(5).event(FleetEventRecord::new(FleetEventType::DataLost, "store", ""), 9_000), "failing data_lost 1!, late too_slow 5!");
 
-    let refused = StoreError::Refused("NOPERM".to_owned());
+    let refused = StoreError::refused("NOPERM".to_owned());
     check("a part is unreadable", fleet().with(|it| it.unreadable.push(UnreadableSnapshotPart { name: "keys", error: refused, causes: &[] })), "unknown unavailable_store 1!");
 
     let warning = |check| fleet().with(|it| it.findings = vec![DoctorFinding::around(check, FindingSeverity::Warning, "", "", ""); 2]);
@@ -347,7 +347,7 @@ fn the_first_problem_explains_those_with_the_same_cause() {
     };
 
     let replica = due(5).edit_report(|it| it.obstacles.claims = Some("READONLY".to_owned()))
-        .with(|it| it.enqueue_error = Some(StoreError::NotReady("READONLY".to_owned())));
+        .with(|it| it.enqueue_error = Some(StoreError::not_ready("READONLY".to_owned())));
     assert_eq!(explained(replica), [true, true]);
     assert_eq!(explained(down(down(due(5), "reports", "other"), "shop", "k")), [false, true]);
     assert_eq!(explained(due(3).application_down().dead(1)), [true, false]);

@@ -46,7 +46,13 @@ pub(super) fn problems(
     }
 
     let mut by_queue: BTreeMap<&Name, Vec<&Lane>> = BTreeMap::new();
-    for lane in snapshot.waiting.0.keys().filter(|lane| !is_served(lane)) {
+    for lane in snapshot
+        .reading
+        .waiting
+        .0
+        .keys()
+        .filter(|lane| !is_served(lane))
+    {
         let backlog = reading.backlogs.0.get(lane);
         let is_late = backlog.is_some_and(|backlog| backlog.overdue.jobs > 0);
         let has_schedule = snapshot
@@ -59,7 +65,10 @@ pub(super) fn problems(
     }
 
     for (queue, lanes) in by_queue {
-        let size = lanes.iter().map(|lane| snapshot.waiting.0[lane]).sum();
+        let size = lanes
+            .iter()
+            .map(|lane| snapshot.reading.waiting.0[lane])
+            .sum();
         let kinds = lanes.iter().map(|lane| &lane.kind);
         let summary = format!("{queue}: {} without a handler", job_count(size));
         let problem =

@@ -41,7 +41,7 @@ impl LostReplyStatus {
     fn adjust_error(self, error: StoreError) -> StoreError {
         let implies_no_effect = matches!(
             error,
-            StoreError::NotReady(_) | StoreError::Full(_) | StoreError::Refused(_)
+            StoreError::NotReady { .. } | StoreError::Full(_) | StoreError::Refused { .. }
         );
 
         if self == Self::ReplyLost && implies_no_effect {
@@ -343,9 +343,9 @@ impl SendCommandError {
     fn into_store_error(self) -> StoreError {
         match self {
             Self::Store(error) | Self::WrongType(error) => error,
-            Self::NoScript => {
-                StoreError::NotReady("the store forgets scripts as fast as it gets them".to_owned())
-            }
+            Self::NoScript => StoreError::not_ready(
+                "the store forgets scripts as fast as it gets them".to_owned(),
+            ),
         }
     }
 }

@@ -127,7 +127,7 @@ pub(crate) async fn connect_to_primary(
         && let Some(replication) = permitted_info(replication_reply, label)?
         && info_field(replication, "role:").is_some_and(|role| role != "master")
     {
-        return Err(StoreError::NotReady(format!("{label} is a replica")));
+        return Err(StoreError::not_ready(format!("{label} is a replica")));
     }
 
     // A primary that is cut off from its cluster may still answer reads after a replica has
@@ -135,7 +135,7 @@ pub(crate) async fn connect_to_primary(
     if let Some(Ok(cluster_info)) = logged_in.replies.get(PROBE_COUNT + 1)
         && cluster_info.contains("cluster_state:fail")
     {
-        return Err(StoreError::NotReady(format!(
+        return Err(StoreError::not_ready(format!(
             "{label} has no contact to most of its cluster"
         )));
     }
@@ -210,14 +210,14 @@ fn check_layout(
     match reply {
         Ok(version) => match version.parse::<u64>() {
             Ok(layout) if layout > layout::max_supported(keys) => {
-                Err(StoreError::Refused(layout::too_new_message(label, version)))
+                Err(StoreError::refused(layout::too_new_message(label, version)))
             }
             _ => Ok(()),
         },
         Err(reason) => match error_from_line(reason, label) {
             // A missing permission, or another program's data in our key. Later calls will report
             // it.
-            StoreError::Refused(_) => Ok(()),
+            StoreError::Refused { .. } => Ok(()),
             error => Err(error),
         },
     }
@@ -225,7 +225,7 @@ fn check_layout(
 
 /// Checks the server's product, version and mode in its reply to INFO.
 fn check_server(info: &str, label: &str, mode: ServerMode) -> Result<(), StoreError> {
-    let refused = |reason: String| Err(StoreError::Refused(format!("{label} {reason}")));
+    let refused = |reason: String| Err(StoreError::refused(format!("{label} {reason}")));
 
     for (name, server) in INCOMPATIBLE_SERVERS {
         if let Some(version) = info_field(info, name) {
@@ -303,7 +303,7 @@ mod tests {
             let result = check_server(info, "redis://h:6379/0", ServerMode::Standalone);
             match (result, expected) {
                 (Ok(()), None) => {}
-                (Err(StoreError::Refused(message)), Some(part)) => {
+                (Err(StoreError::Refused { message, .. }), Some(part)) => {
                     assert!(
                         message.starts_with("redis://h:6379/0 ") && message.contains(part),
                         "{message}"

@@ -38,8 +38,6 @@ impl ConnectError {
     /// The error for the caller. `label` is host, port and database, never the password.
     /// `is_announced` is true if the address came from a sentinel or a cluster node.
     pub(crate) fn to_store_error(&self, label: &str, is_announced: bool) -> StoreError {
-        use StoreError::{NotReady, Refused};
-
         let advice = if is_announced {
             "wait for the failover; if the server is up, correct the address that it announces"
         } else {
@@ -52,32 +50,30 @@ impl ConnectError {
                 let reason = error
                     .strip_prefix("failed to lookup address information: ")
                     .unwrap_or(&error);
-                NotReady(format!(
+                StoreError::not_ready(format!(
                     "{label}: the host name has no address here ({reason}): look at this machine's DNS, or {advice}"
                 ))
             }
             Self::Refused(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                NotReady(format!(
+                StoreError::not_ready(format!(
                     "{label}: no server listens there (connection refused): start it, or {advice}"
                 ))
             }
-            Self::Refused(error) => NotReady(format!(
+            Self::Refused(error) => StoreError::not_ready(format!(
                 "{label}: no way to the server ({error}): look at the network and firewalls, or {advice}"
             )),
             Self::Tls(error) => tls_store_error(error, label),
-            Self::Unverifiable(reason) => StoreError::caused_by(
-                StoreErrorCause::Login,
-                Refused,
-                &tls_failure_message(label, reason),
-            ),
-            Self::Closed(error) => NotReady(format!(
+            Self::Unverifiable(reason) => {
+                StoreError::caused_by(StoreErrorCause::Login, tls_failure_message(label, reason))
+            }
+            Self::Closed(error) => StoreError::not_ready(format!(
                 "{label} accepted the connection and closed it without an answer ({error}): look at the server's log; a \
                  proxy without a server behind it does so too"
             )),
             Self::ClosedWithError(reason) => error_from_line(reason, label),
-            Self::TlsRequired => Refused(format!("{label}: {USE_TLS_ADVICE}")),
+            Self::TlsRequired => StoreError::refused(format!("{label}: {USE_TLS_ADVICE}")),
             // Not a permanent error: the peer may be a proxy whose server is restarting.
-            Self::NotRedis(bytes) => NotReady(format!(
+            Self::NotRedis(bytes) => StoreError::not_ready(format!(
                 "{label} is no Redis server: {}; {advice}",
                 describe_other_server(bytes)
             )),
@@ -113,13 +109,9 @@ fn tls_failure_message(label: &str, reason: &str) -> String {
 fn tls_store_error(error: &io::Error, label: &str) -> StoreError {
     use rustls::{AlertDescription, Error};
 
-    let refused = |reason: String| StoreError::Refused(tls_failure_message(label, &reason));
+    let refused = |reason: String| StoreError::refused(tls_failure_message(label, &reason));
     let locked_out = |reason: String| {
-        StoreError::caused_by(
-            StoreErrorCause::Login,
-            StoreError::Refused,
-            &tls_failure_message(label, &reason),
-        )
+        StoreError::caused_by(StoreErrorCause::Login, tls_failure_message(label, &reason))
     };
 
     match rustls_error(error) {
@@ -136,7 +128,7 @@ fn tls_store_error(error: &io::Error, label: &str) -> StoreError {
         }
         Some(cause) => refused(cause.to_string()),
         // A server that has reached `maxclients` closes the connection before the TLS handshake.
-        None if is_closed_by_peer(error) => StoreError::NotReady(format!(
+        None if is_closed_by_peer(error) => StoreError::not_ready(format!(
             "{label} closed the connection instead of beginning with TLS: it has as many clients as it accepts \
              (maxclients), or speaks no TLS"
         )),

@@ -63,7 +63,7 @@ pub(super) async fn check(
             .replies
         {
             [Ok(_), Ok(_), Ok(value), _] if value == "same" => {
-                return Err(StoreError::Refused(format!(
+                return Err(StoreError::refused(format!(
                     "{label}: this server has the same keys under every database number, and the namespace {} belongs to \
                      database {other}. For separate jobs, set another `namespace`. For the same jobs, end the URL with \
                      /{other}, or release them from that number with `redis-cli HDEL '{}' {DATABASE_FIELD}`",

@@ -135,7 +135,7 @@ pub(crate) fn error_from_line(line: &str, label: &str) -> StoreError {
 
 /// Translates an error code of Redis or of our scripts into an error with advice for the operator.
 fn error_from_code(code: &str, detail: &str, label: &str) -> StoreError {
-    use StoreError::{Full, Invalid, NotReady, Refused};
+    use StoreError::{Full, Invalid};
 
     // Cut off the command's arguments, which Redis appends and which may contain a password.
     let detail = strip_script_location(detail)
@@ -145,10 +145,12 @@ fn error_from_code(code: &str, detail: &str, label: &str) -> StoreError {
 
     match code {
         "HOURHAND_INVALID" => Invalid(invalid_job_message(detail)),
-        "HOURHAND_WRONGTYPE" => Refused(format!("{label}: key {detail}; {FOREIGN_DATA_ADVICE}")),
+        "HOURHAND_WRONGTYPE" => {
+            StoreError::refused(format!("{label}: key {detail}; {FOREIGN_DATA_ADVICE}"))
+        }
         "HOURHAND_ELSEWHERE" => shard_changed_error(label),
-        NEWER_LAYOUT_CODE => Refused(layout::too_new_message(label, detail)),
-        "WRONGTYPE" => Refused(format!(
+        NEWER_LAYOUT_CODE => StoreError::refused(layout::too_new_message(label, detail)),
+        "WRONGTYPE" => StoreError::refused(format!(
             "{label}: a key of ours holds foreign data: {detail}; `hourhand doctor` finds it"
         )),
         "OOM" => Full(format!(
@@ -162,54 +164,54 @@ fn error_from_code(code: &str, detail: &str, label: &str) -> StoreError {
                 "write :PASSWORD@ before the host in the store's URL"
             };
             let message = format!("{label} wants a password: {fix}");
-            StoreError::caused_by(StoreErrorCause::Login, Refused, &message)
+            StoreError::caused_by(StoreErrorCause::Login, message)
         }
         "WRONGPASS" => login_error(label, &format!(" in the store's URL ({detail})")),
         "NOPERM" | "ERR" if code == "NOPERM" || is_denied_in_script(detail) => {
             let message = format!(
                 "{label}: the user lacks a permission ({code} {detail}): `hourhand doctor` names the rule that grants it"
             );
-            StoreError::caused_by(StoreErrorCause::Permission, Refused, &message)
+            StoreError::caused_by(StoreErrorCause::Permission, message)
         }
-        "DENIED" => Refused(format!(
+        "DENIED" => StoreError::refused(format!(
             "{label} is in protected mode: without a password it accepts clients of its own machine alone. Set `requirepass` \
              there, and write the password into the URL: redis://:PASSWORD@host:port"
         )),
-        "ERR" if detail.starts_with("max number of clients") => NotReady(format!(
+        "ERR" if detail.starts_with("max number of clients") => StoreError::not_ready(format!(
             "{label} has as many clients as it accepts (maxclients): raise the number, or end clients that nobody needs \
              (`redis-cli CLIENT LIST`)"
         )),
         "ERR" if is_too_large(detail) => Invalid(format!(
             "{label} accepts no call of this size ({detail}): use smaller payloads, or enqueue fewer jobs at once"
         )),
-        "ERR" if detail.contains("compiling script") => Refused(format!(
+        "ERR" if detail.contains("compiling script") => StoreError::refused(format!(
             "{label} cannot run Hourhand's scripts ({detail}): {SUPPORTED_SERVERS}"
         )),
-        "ERR" if is_unknown_command(detail) => Refused(format!(
+        "ERR" if is_unknown_command(detail) => StoreError::refused(format!(
             "{label} has a command disabled or renamed that Hourhand needs ({detail}): remove its `rename-command` line from \
              redis.conf, or ask your provider to allow it"
         )),
-        "READONLY" => NotReady(format!(
+        "READONLY" => StoreError::not_ready(format!(
             "{label} is a replica, which takes no writes: expected the primary, or its sentinels \
              (redis+sentinel://host:port/master-name)"
         )),
-        "LOADING" => NotReady(format!(
+        "LOADING" => StoreError::not_ready(format!(
             "{label} is still loading its data (LOADING): wait until it has"
         )),
-        "BUSY" => NotReady(format!(
+        "BUSY" => StoreError::not_ready(format!(
             "{label} is busy with a long script (BUSY): wait, or end the script (`redis-cli SCRIPT KILL`)"
         )),
-        "MISCONF" => NotReady(format!(
+        "MISCONF" => StoreError::not_ready(format!(
             "{label} cannot save its data, and takes no writes until it can: look at its log and its disk (MISCONF)"
         )),
-        "NOREPLICAS" => NotReady(format!(
+        "NOREPLICAS" => StoreError::not_ready(format!(
             "{label} takes no writes without enough replicas (NOREPLICAS): bring them back, or lower \
              `min-replicas-to-write`"
         )),
-        "MASTERDOWN" => NotReady(format!(
+        "MASTERDOWN" => StoreError::not_ready(format!(
             "{label} is a replica that has lost its primary (MASTERDOWN): expected the primary, or its sentinels"
         )),
-        "CLUSTERDOWN" => NotReady(format!(
+        "CLUSTERDOWN" => StoreError::not_ready(format!(
             "{label}: CLUSTERDOWN {detail}; another node may have failed: `redis-cli CLUSTER NODES` lists all"
         )),
         code if REDIRECT_CODES.contains(&code) => {
@@ -217,12 +219,12 @@ fn error_from_code(code: &str, detail: &str, label: &str) -> StoreError {
                 "{label}: the slot of Hourhand's keys is moving to another node ({code}). If this lasts, the move was \
                  interrupted: `redis-cli --cluster check HOST:PORT` shows that, and `redis-cli --cluster fix HOST:PORT` ends it"
             );
-            StoreError::caused_by(StoreErrorCause::SlotMoving, NotReady, &message)
+            StoreError::caused_by(StoreErrorCause::SlotMoving, message)
         }
         code if RECONNECT_CODES.contains(&code) || BUSY_CODES.contains(&code) => {
-            NotReady(format!("{label}: {code} {detail}"))
+            StoreError::not_ready(format!("{label}: {code} {detail}"))
         }
-        code => Refused(format!("{label}: {code} {detail}")),
+        code => StoreError::refused(format!("{label}: {code} {detail}")),
     }
 }
 
@@ -236,17 +238,13 @@ fn is_unknown_command(detail: &str) -> bool {
 /// The error for a rejected login. `rest` ends the sentence.
 pub(crate) fn login_error(label: &str, rest: &str) -> StoreError {
     let message = format!("{label} does not accept the user name or password{rest}");
-    StoreError::caused_by(StoreErrorCause::Login, StoreError::Refused, &message)
+    StoreError::caused_by(StoreErrorCause::Login, message)
 }
 
 /// The error for a call that lua/includes/guard.lua rejected.
 pub(crate) fn shard_changed_error(label: &str) -> StoreError {
     let message = format!("{label}: the shard of these jobs has just changed");
-    StoreError::caused_by(
-        StoreErrorCause::ShardChanged,
-        StoreError::NotReady,
-        &message,
-    )
+    StoreError::caused_by(StoreErrorCause::ShardChanged, message)
 }
 
 /// Strips the source location from a script's error: ` script: <sha>, on @user_script:<line>.`
@@ -300,7 +298,7 @@ mod tests {
             assert_eq!(recovery_for(&error), ErrorRecovery::Reconnect, "{text}");
             let translated = store_error(&error, "redis://h:6379/0");
             assert!(
-                matches!(&translated, StoreError::NotReady(message) if message.contains("redis://h:6379/0")),
+                matches!(&translated, StoreError::NotReady { message, .. } if message.contains("redis://h:6379/0")),
                 "{translated:?}"
             );
         }
@@ -380,7 +378,7 @@ mod tests {
         ] {
             let translated = store_error(&error_reply(text), "redis://h:6379/0");
             assert!(
-                matches!(translated, StoreError::Refused(_)) && !translated.is_locked_out(),
+                matches!(translated, StoreError::Refused { .. }) && !translated.is_locked_out(),
                 "{translated:?}"
             );
         }

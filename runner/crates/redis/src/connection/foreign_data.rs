@@ -45,7 +45,7 @@ impl SharedConnection {
         for ((key, expected), actual) in expected_types.iter().zip(&actual_types) {
             if actual != "none" && actual != expected {
                 let key = String::from_utf8_lossy(key);
-                return StoreError::Refused(format!(
+                return StoreError::refused(format!(
                     "{}: key {key} is not ours: it holds a {actual}, expected a {expected}; {FOREIGN_DATA_ADVICE}",
                     self.label
                 ));

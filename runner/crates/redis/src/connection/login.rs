@@ -142,11 +142,11 @@ impl LoggedInStream {
     pub(crate) fn check_database(&self, label: &str) -> Result<(), StoreError> {
         match &self.select_error {
             None => Ok(()),
-            Some(reason) if reason.starts_with("ERR ") => Err(StoreError::Refused(format!(
+            Some(reason) if reason.starts_with("ERR ") => Err(StoreError::refused(format!(
                 "{label}: the server does not have this database ({reason}): end the URL with a lower number or without \
                  one, and keep deployments apart with `namespace`"
             ))),
-            Some(reason) if reason.starts_with("NOPERM ") => Err(StoreError::Refused(format!(
+            Some(reason) if reason.starts_with("NOPERM ") => Err(StoreError::refused(format!(
                 "{label}: this user may not choose a database: `redis-cli ACL SETUSER <user> +select`, or end the URL \
                  without a number"
             ))),

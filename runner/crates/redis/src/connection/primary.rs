@@ -289,13 +289,13 @@ impl PrimaryFinder {
     ) -> Result<(String, u16), StoreError> {
         let label = &node.label;
         let slots = reply.map_err(|error| match error.code() {
-            Some("NOPERM") => StoreError::Refused(format!(
+            Some("NOPERM") => StoreError::refused(format!(
                 "{label}: this user may not ask where the jobs are: on every node, `redis-cli ACL SETUSER <user> \
                  '+cluster|slots'`"
             )),
             Some("ERR") => {
                 let scheme = if self.tls { "rediss" } else { "redis" };
-                StoreError::Refused(format!(
+                StoreError::refused(format!(
                     "{label} is no node of a cluster: begin the store's URL with {scheme} instead of {scheme}+cluster"
                 ))
             }
@@ -308,12 +308,12 @@ impl PrimaryFinder {
         self.update_nodes(&topology);
 
         match topology.primary {
-            Some((_, 0)) => Err(StoreError::Refused(format!(
+            Some((_, 0)) => Err(StoreError::refused(format!(
                 "{label} names nodes without a port for this kind of connection: for TLS, start them with `tls-cluster yes`; \
                  otherwise begin the store's URL with rediss+cluster"
             ))),
             Some(primary) => Ok(primary),
-            None => Err(StoreError::NotReady(format!(
+            None => Err(StoreError::not_ready(format!(
                 "{label}: no node serves the slot of Hourhand's keys yet: `redis-cli --cluster check` shows what is missing"
             ))),
         }
@@ -401,10 +401,10 @@ fn primary_from_sentinel_reply(
         reply.and_then(|address| Ok(redis::from_redis_value::<Option<(String, u16)>>(address)?));
     match address {
         Ok(Some(address)) => Ok(address),
-        Ok(None) => Err(StoreError::Refused(format!(
+        Ok(None) => Err(StoreError::refused(format!(
             "{label} knows no master named {master}"
         ))),
-        Err(error) if error.code() == Some("ERR") => Err(StoreError::Refused(format!(
+        Err(error) if error.code() == Some("ERR") => Err(StoreError::refused(format!(
             "{label} is not a sentinel (the usual port is 26379)"
         ))),
         Err(error) => Err(store_error(&error, label)),
@@ -438,7 +438,7 @@ pub(crate) fn with_keepalive(info: ConnectionInfo) -> ConnectionInfo {
 }
 
 fn no_answer_error(label: &str) -> StoreError {
-    StoreError::NotReady(format!("no answer from {label} in time"))
+    StoreError::not_ready(format!("no answer from {label} in time"))
 }
 
 /// Combines the errors of all nodes and servers. The result is temporary if any of them is.
@@ -447,22 +447,24 @@ fn no_primary_error(label: &str, errors: &[StoreError]) -> StoreError {
     let text = format!("{label}: no primary found: {}", messages.join("; "));
 
     let is_temporary = errors.iter().any(StoreError::is_passing);
-    let (variant, causes): (fn(String) -> StoreError, &[StoreErrorCause]) = if is_temporary {
-        (StoreError::NotReady, &[StoreErrorCause::SlotMoving])
+    let causes: &[StoreErrorCause] = if is_temporary {
+        &[StoreErrorCause::SlotMoving]
     } else {
-        (
-            StoreError::Refused,
-            &[StoreErrorCause::Login, StoreErrorCause::Permission],
-        )
+        &[StoreErrorCause::Login, StoreErrorCause::Permission]
     };
 
     // Callers act on the cause of any one error.
     for &cause in causes {
         if errors.iter().any(|error| error.is_caused_by(cause)) {
-            return StoreError::caused_by(cause, variant, &text);
+            return StoreError::caused_by(cause, text);
         }
     }
-    variant(text)
+
+    if is_temporary {
+        StoreError::not_ready(text)
+    } else {
+        StoreError::refused(text)
+    }
 }
 
 #[cfg(test)]
@@ -489,7 +491,7 @@ mod tests {
     #[test]
     fn rejected_login_locks_out_unless_another_node_may_answer_later() {
         let login = crate::connection::errors::login_error("a", "");
-        let other = StoreError::Refused("b is not a sentinel".to_owned());
+        let other = StoreError::refused("b is not a sentinel".to_owned());
         assert!(no_primary_error("p", &[other.clone(), login.clone()]).is_locked_out());
         assert!(!no_primary_error("p", &[other]).is_locked_out());
         assert!(!no_primary_error("p", &[no_answer_error("b"), login]).is_locked_out());

@@ -278,7 +278,7 @@ impl ReplicaWaiter {
                     "only {confirmed} of {required} replicas have it after {WAIT_TIMEOUT_MS} ms"
                 )
             }
-            Err(error @ StoreError::Refused(_)) => {
+            Err(error @ StoreError::Refused { .. }) => {
                 return Err(self.wait_refused_error(error.text()));
             }
             Err(error) => format!(
@@ -302,6 +302,6 @@ impl ReplicaWaiter {
             self.connection.label(),
             self.required
         );
-        StoreError::caused_by(StoreErrorCause::AfterWrite, StoreError::Refused, &message)
+        StoreError::caused_by(StoreErrorCause::AfterWrite, message)
     }
 }

@@ -11,7 +11,7 @@ pub(crate) struct ArrayReplyReader(std::vec::IntoIter<Value>);
 
 /// The error for a reply that the script never returns.
 pub(crate) fn unexpected_data(what: &str) -> StoreError {
-    StoreError::Refused(format!("unexpected data in the store: {what}"))
+    StoreError::refused(format!("unexpected data in the store: {what}"))
 }
 
 impl ArrayReplyReader {

@@ -79,7 +79,8 @@ impl ExamineStore for RedisStore {
                 diagnostics.findings.extend(latency_findings);
             }
             // The findings already include the missing permission.
-            Err(StoreError::Refused(_)) if diagnostics.findings.iter().any(is_access_error) => {}
+            Err(StoreError::Refused { .. }) if diagnostics.findings.iter().any(is_access_error) => {
+            }
             Err(error) => diagnostics.explain(error, "claims are refused", label)?,
         }
         Ok(diagnostics)
@@ -168,7 +169,7 @@ impl RedisStore {
             Err(error) if error.is_caused_by(StoreErrorCause::Permission) => {
                 Ok(RestrictedCommandReply::Denied)
             }
-            Err(StoreError::Refused(_)) => Ok(RestrictedCommandReply::Unsupported),
+            Err(StoreError::Refused { .. }) => Ok(RestrictedCommandReply::Unsupported),
             Err(error) => Err(error),
         }
     }

@@ -1,5 +1,6 @@
 //! Copies a namespace to another store: the Rust side of lua/maintain/export.lua.
 
+use hourhand_store::{BatchStore, CountJobs, HandlerStateStore};
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;

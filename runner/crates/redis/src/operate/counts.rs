@@ -30,14 +30,6 @@ struct LanesToCount {
 
 #[async_trait]
 impl CountJobs for RedisStore {
-    async fn counts_by_lane(
-        &self,
-        selection: QueueSelection<'_>,
-    ) -> Result<(NamespaceCounts, BacklogsByLane), StoreError> {
-        let lanes = self.count_lanes(selection).await?;
-        Ok((lanes.counts, lanes.backlogs))
-    }
-
     async fn count_lanes(
         &self,
         selection: QueueSelection<'_>,
@@ -45,10 +37,7 @@ impl CountJobs for RedisStore {
         self.count_lanes_with_busy(selection, &[]).await
     }
 
-    async fn count_due_by_minute(
-        &self,
-        after_ms: u64,
-    ) -> Result<Option<DueJobsByMinute>, StoreError> {
+    async fn count_due_by_minute(&self, after_ms: u64) -> Result<DueJobsByMinute, StoreError> {
         let args = [after_ms.to_string(), DUE_MINUTES.to_string()];
         let mut due = [0; DUE_MINUTES];
 
@@ -69,7 +58,7 @@ impl CountJobs for RedisStore {
                 *jobs += items.next_number::<u64>()?;
             }
         }
-        Ok(Some(due))
+        Ok(due)
     }
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {

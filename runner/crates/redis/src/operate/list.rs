@@ -6,11 +6,9 @@ use std::collections::HashMap;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_core::cpu_usage::CpuUsageByStart;
 use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{lasting_name, named_record};
-use hourhand_store::history::{netstring, read_cpu_usage};
 use hourhand_store::operate::listing::{
     ListingPhase, PAGE_BYTES, begin, cursor_behind, entries_of, lane_wanted, skips_untried, wanted,
 };
@@ -22,8 +20,7 @@ use crate::RedisStore;
 use crate::connection::ResendPolicy;
 use crate::format::lanes::NumberedLanes;
 use crate::format::record::{
-    RECORD_ID_DIGITS, has_batch_ended_flag, parse_history, parse_lease, parse_record,
-    record_id_text,
+    RECORD_ID_DIGITS, has_batch_ended_flag, parse_lease, parse_record, record_id_text,
 };
 use crate::format::reply::{ArrayReplyReader, into_bytes};
 use crate::format::scan::SCAN_START;
@@ -148,21 +145,6 @@ impl FindJobs for RedisStore {
 
     async fn list(&self, query: &JobListQuery) -> Result<Page<JobView>, StoreError> {
         list_across_shards(&[(0, self)], query).await
-    }
-
-    async fn cpu_usage(&self, job: &JobRef) -> Result<CpuUsageByStart, StoreError> {
-        let Some(location) = self.locate_one(job).await? else {
-            return Ok(CpuUsageByStart::new());
-        };
-
-        let stored = self.read_entry("past", location.record).await?;
-        let Some(past) = parse_history(&stored) else {
-            return Ok(CpuUsageByStart::new());
-        };
-
-        let mut rest = past.history;
-        let events = std::iter::from_fn(|| netstring(&mut rest));
-        Ok(read_cpu_usage(events))
     }
 
     async fn awaited_batch(&self, job: &JobRef) -> Result<Option<String>, StoreError> {

@@ -213,7 +213,7 @@ impl RedisStore {
             position = match reply {
                 Ok(reply) => into_number(reply)?,
                 // This Redis user has no permission for journals, so it has written none.
-                Err(StoreError::Refused(_)) => 0,
+                Err(StoreError::Refused { .. }) => 0,
                 Err(error) => return Err(error),
             };
 

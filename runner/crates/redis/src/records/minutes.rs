@@ -81,22 +81,6 @@ impl MinuteCountStore for RedisStore {
             }
         }
     }
-
-    async fn count_runs(
-        &self,
-        session: &SessionId,
-        number: u64,
-        minutes: &[hourhand_store::compat::KindMinuteCounts],
-    ) -> Result<(), StoreError> {
-        hourhand_store::compat::wrappers::count_runs(self, session, number, minutes).await
-    }
-
-    async fn runs_since(
-        &self,
-        minute: u64,
-    ) -> Result<Vec<hourhand_store::compat::KindMinuteCounts>, StoreError> {
-        hourhand_store::compat::wrappers::runs_since(self, minute).await
-    }
 }
 
 impl RedisStore {

@@ -60,6 +60,10 @@ pub(crate) fn parse_bucket_size(text: &str) -> Option<(u64, u64)> {
 
 #[async_trait]
 impl HandlerStateStore for RedisStore {
+    fn expect_state(&self, _kind: &Name) {
+        // Without shards, each job is where the state is.
+    }
+
     async fn read_state(
         &self,
         bucket: &Name,

@@ -9,8 +9,8 @@ use hourhand_core::clock::{StoreClock, monotonic};
 use hourhand_core::job::Priority;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
-    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimReply, ClaimRequest, ClaimedJob, HeldSlots,
-    JobKeyAssignment, Lane, LaneClaimRequest, LaneNextDue, StoreError,
+    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimReply, ClaimRequest, ClaimedJob, JobKeyAssignment,
+    Lane, LaneClaimRequest, LaneNextDue, StoreError,
 };
 
 use super::map::{ShardMap, stable_hash};
@@ -141,14 +141,6 @@ impl ClaimJobs for ClusterStore {
     }
 
     async fn claim(&self, request: &ClaimRequest) -> Result<ClaimReply, StoreError> {
-        self.claim_for_runner(request, &HeldSlots::default()).await
-    }
-
-    async fn claim_for_runner(
-        &self,
-        request: &ClaimRequest,
-        held: &HeldSlots,
-    ) -> Result<ClaimReply, StoreError> {
         check_claim(request)?;
         // Heartbeats refresh the map, and signals show which shards have due jobs. A caller without
         // a beat gets neither.
@@ -159,7 +151,7 @@ impl ClaimJobs for ClusterStore {
 
         let map = self.cached_map();
         if map.uses_only_home() {
-            let reply = self.home_shard().claim_for_runner(request, held).await?;
+            let reply = self.home_shard().claim(request).await?;
             self.record_claim_beat(request, HOME_SHARD, reply.beat);
             return Ok(reply);
         }
@@ -198,10 +190,7 @@ impl ClaimJobs for ClusterStore {
                 Some(&(_, highest_of_next)) if !is_backlog_free => highest_of_next,
                 _ => Priority::Low,
             };
-            match self
-                .claim_in_shard(shard, lowest, held, &mut claiming)
-                .await?
-            {
+            match self.claim_in_shard(shard, lowest, &mut claiming).await? {
                 ShardBacklogAfterClaim::Nothing => {}
                 ShardBacklogAfterClaim::LowerPriority(highest) => turns.push((shard, highest)),
                 ShardBacklogAfterClaim::Unknown => {
@@ -319,7 +308,6 @@ impl ClusterStore {
         &self,
         shard: usize,
         lowest: Priority,
-        held: &HeldSlots,
         claiming: &mut MultiShardClaim,
     ) -> Result<ShardBacklogAfterClaim, StoreError> {
         let Some(beat) = self.beat_for_claim(&claiming.remaining, shard) else {
@@ -332,6 +320,7 @@ impl ClusterStore {
             .map(|index| claiming.remaining.lanes[*index].clone())
             .collect();
         let request = ClaimRequest {
+            held: claiming.remaining.held.clone(),
             lanes,
             beat,
             session: claiming.remaining.session.clone(),
@@ -340,10 +329,7 @@ impl ClusterStore {
 
         let cache = self.next_due_cache(shard);
         let cache_generation = cache.lock().generation;
-        let reply = self
-            .shard(shard)
-            .claim_down_to(&request, held, lowest)
-            .await?;
+        let reply = self.shard(shard).claim_down_to(&request, lowest).await?;
 
         // Keep the slowest clock. The first shard with jobs replaces those without.
         let received_at = monotonic();

@@ -45,7 +45,7 @@ impl ClusterStore {
         if self.read_map().await?.uses_only_home() {
             return Ok(self.home_shard());
         }
-        Err(StoreError::Refused(format!(
+        Err(StoreError::refused(format!(
             "{} has had jobs in several shards: copy into another store, and set its shards afterwards",
             self.describe()
         )))
@@ -126,8 +126,6 @@ forward! {
     MinuteCountStore for store => store.home_shard();
     fn add_minute_counts(session: &SessionId, number: u64, minutes: &[KindMinuteCounts]) -> ();
     fn minute_counts_since(minute: u64) -> Vec<KindMinuteCounts>;
-    fn count_runs(session: &SessionId, number: u64, minutes: &[hourhand_store::compat::KindMinuteCounts]) -> ();
-    fn runs_since(minute: u64) -> Vec<hourhand_store::compat::KindMinuteCounts>;
 }
 
 forward! {

@@ -1,7 +1,6 @@
 //! Finds and changes single jobs, with their logs and journals, in whichever shard they are.
 
 use async_trait::async_trait;
-use hourhand_core::cpu_usage::CpuUsageByStart;
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{check_logs, lasting_record};
@@ -104,10 +103,6 @@ impl FindJobs for ClusterStore {
             .map(|shard| (shard, self.shard(shard)))
             .collect();
         list_across_shards(&shards, query).await
-    }
-
-    async fn cpu_usage(&self, job: &JobRef) -> Result<CpuUsageByStart, StoreError> {
-        self.shard_holding(job).await?.cpu_usage(job).await
     }
 
     async fn awaited_batch(&self, job: &JobRef) -> Result<Option<String>, StoreError> {

@@ -1,5 +1,6 @@
 //! Reads and changes the shard map in the store: the Rust side of lua/shards/shard_map.lua.
 
+use hourhand_store::CountJobs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

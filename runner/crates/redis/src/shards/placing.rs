@@ -398,7 +398,7 @@ impl ClusterStore {
 pub(super) fn as_nothing_written(error: StoreError) -> StoreError {
     match error {
         StoreError::Unreachable(reason) | StoreError::Unreplicated(reason) => {
-            StoreError::NotReady(reason)
+            StoreError::not_ready(reason)
         }
         error => error,
     }

@@ -14,14 +14,6 @@ use super::{ClusterStore, HOME_SHARD, run_concurrently};
 
 #[async_trait]
 impl CountJobs for ClusterStore {
-    async fn counts_by_lane(
-        &self,
-        selection: QueueSelection<'_>,
-    ) -> Result<(NamespaceCounts, BacklogsByLane), StoreError> {
-        let lanes = self.count_lanes(selection).await?;
-        Ok((lanes.counts, lanes.backlogs))
-    }
-
     async fn count_lanes(
         &self,
         selection: QueueSelection<'_>,
@@ -81,21 +73,18 @@ impl CountJobs for ClusterStore {
         })
     }
 
-    async fn count_due_by_minute(
-        &self,
-        after_ms: u64,
-    ) -> Result<Option<DueJobsByMinute>, StoreError> {
+    async fn count_due_by_minute(&self, after_ms: u64) -> Result<DueJobsByMinute, StoreError> {
         let shards = self
             .call_used_shards(|shard| shard.count_due_by_minute(after_ms))
             .await?;
 
         let mut due = [0; DUE_MINUTES];
-        for shard in shards.into_iter().flatten() {
+        for shard in shards {
             for (sum, jobs) in due.iter_mut().zip(shard) {
                 *sum += jobs;
             }
         }
-        Ok(Some(due))
+        Ok(due)
     }
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {

@@ -224,9 +224,9 @@ impl RedisStore {
             let keys = RedisKeyNames::new(&self.namespace, ServerMode::Standalone, Some(shard));
             match query_number(redis::Cmd::hexists(keys.global("meta"), "shards")).await {
                 // A user may have access to shard 0 alone.
-                Ok(0) | Err(StoreError::Refused(_)) => {}
+                Ok(0) | Err(StoreError::Refused { .. }) => {}
                 Ok(_) => {
-                    return Err(StoreError::Refused(format!(
+                    return Err(StoreError::refused(format!(
                         "{label} holds shard {shard} of a namespace, but not shard 0: expected all shards. Open the backups of \
                          all its nodes as a cluster, and use the URL of that (redis+cluster://)"
                     )));

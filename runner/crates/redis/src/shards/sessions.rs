@@ -6,6 +6,7 @@
 //! runner's beat includes the current number of breaks, claims return no jobs, and each heartbeat
 //! reports the break as if it had occurred in shard 0.
 
+use hourhand_store::Store;
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
@@ -15,8 +16,8 @@ use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::work::continuity::{DataLossVerdict, StoreDataLossDetector};
 use hourhand_store::{
     BATCH_MAX, ClaimRequest, ClaimedJob, HeartbeatReply, JobRestoreOutcome, Lane, ListedLease,
-    Page, ReclaimCounts, ReclaimJobs, RegisteredSessions, ReportsBySession, RestoreJobs, Retention,
-    RunnerInfo, RunnerSessionStore, SessionId, SessionSnapshot, StoreError,
+    Page, ReclaimCounts, ReclaimJobs, RegisteredSessions, RestoreJobs, Retention, RunnerInfo,
+    RunnerSessionStore, SessionId, SessionSnapshot, StoreError,
 };
 use serde_json::value::RawValue;
 
@@ -87,7 +88,7 @@ impl ClusterStore {
         report: Option<&RawValue>,
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<(HeartbeatReply, ReportsBySession), StoreError> {
+    ) -> Result<HeartbeatReply, StoreError> {
         let store = self.shard(shard);
         let watermark = {
             let mut sessions = self.0.sessions.lock();
@@ -102,8 +103,8 @@ impl ClusterStore {
 
         // Reports are read from shard 0 only.
         let report = if shard == HOME_SHARD { report } else { None };
-        let (mut reply, reports) = store
-            .exchange_reports(session, (info, report), known_beat, lanes)
+        let mut reply = store
+            .heartbeat(session, info, report, known_beat, lanes)
             .await?;
         if shard != HOME_SHARD && reply.identity.is_empty() {
             self.restore_pauses(shard).await?;
@@ -125,7 +126,7 @@ impl ClusterStore {
                 tracker.shards_with_loss.insert(shard);
             }
         }
-        Ok((reply, reports))
+        Ok(reply)
     }
 
     async fn read_session_beat(
@@ -203,13 +204,14 @@ fn merge_shard_reply(reply: &mut HeartbeatReply, shard: usize, other: HeartbeatR
 
 #[async_trait]
 impl RunnerSessionStore for ClusterStore {
-    async fn exchange_reports(
+    async fn heartbeat(
         &self,
         session: &SessionId,
-        (info, report): (&RunnerInfo, Option<&RawValue>),
+        info: &RunnerInfo,
+        report: Option<&RawValue>,
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<(HeartbeatReply, ReportsBySession), StoreError> {
+    ) -> Result<HeartbeatReply, StoreError> {
         check_heartbeat(session, lanes)?;
         if known_beat == 0 {
             self.0.sessions.lock().remove(session);
@@ -226,9 +228,9 @@ impl RunnerSessionStore for ClusterStore {
 
         // Shard 0 comes last: other runners watch its beat, and must reclaim the jobs of a runner
         // that can't reach all shards.
-        let (mut reply, reports) = beat_in(HOME_SHARD).await?;
+        let mut reply = beat_in(HOME_SHARD).await?;
         self.recheck_overfull_shards(reply.now_us / 1_000);
-        for (shard, (other, _)) in others.into_iter().zip(replies) {
+        for (shard, other) in others.into_iter().zip(replies) {
             merge_shard_reply(&mut reply, shard, other);
         }
 
@@ -260,7 +262,7 @@ impl RunnerSessionStore for ClusterStore {
                 .beat_before
                 .map(|beat| breaks * BEATS_PER_BREAK + beat)
         };
-        Ok((reply, reports))
+        Ok(reply)
     }
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
@@ -268,10 +270,6 @@ impl RunnerSessionStore for ClusterStore {
         run_concurrently(others, |shard| self.shard(shard).end_session(session)).await?;
 
         self.home_shard().end_session(session).await
-    }
-
-    async fn sessions(&self) -> Result<Vec<SessionSnapshot>, StoreError> {
-        self.home_shard().sessions().await
     }
 
     async fn registered(&self) -> Result<RegisteredSessions, StoreError> {
@@ -312,16 +310,7 @@ impl ReclaimJobs for ClusterStore {
         Ok(page)
     }
 
-    async fn reclaim_silent(
-        &self,
-        leases: &[ListedLease],
-        beat: Option<u64>,
-        dead_retention: Retention,
-    ) -> Result<ReclaimCounts, StoreError> {
-        hourhand_store::compat::wrappers::reclaim_silent(self, leases, beat, dead_retention).await
-    }
-
-    async fn reclaim_with_receipts(
+    async fn reclaim(
         &self,
         leases: &[ListedLease],
         beat: Option<u64>,
@@ -348,7 +337,7 @@ impl ReclaimJobs for ClusterStore {
 
             let reclaimed = self
                 .shard(shard)
-                .reclaim_with_receipts(&group, shard_beat, dead_retention, kinds_with_receipts)
+                .reclaim(&group, shard_beat, dead_retention, kinds_with_receipts)
                 .await?;
             total.ready += reclaimed.ready;
             total.dead += reclaimed.dead;

@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::check_settlements;
-use hourhand_store::{SettleJobs, SettleReply, Settlement, StoreError};
+use hourhand_store::{HandlerStateStore, SettleJobs, SettleReply, Settlement, StoreError};
 
 use super::placing::{JobShardRoutingFields, PLACEMENT_TRIES, ShardWritePreconditions};
 use super::{ClusterStore, HOME_SHARD, call_per_shard, localize_leases};
@@ -12,10 +12,7 @@ use crate::work::settle::commit_batch_len;
 
 #[async_trait]
 impl SettleJobs for ClusterStore {
-    async fn write_settlements(
-        &self,
-        settlements: &[Settlement],
-    ) -> Result<Vec<SettleReply>, StoreError> {
+    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<SettleReply>, StoreError> {
         check_settlements(settlements)?;
 
         let settlements = localize_leases(settlements, |settlement| &mut settlement.lease);
@@ -23,13 +20,6 @@ impl SettleJobs for ClusterStore {
             self.settle_in_shard(shard, group)
         })
         .await
-    }
-
-    async fn settle(
-        &self,
-        settlements: &[hourhand_store::compat::Settlement],
-    ) -> Result<Vec<SettleReply>, StoreError> {
-        hourhand_store::compat::wrappers::settle(self, settlements).await
     }
 }
 
@@ -55,9 +45,7 @@ impl ClusterStore {
                 .count();
 
             let answers = if plain_count > 0 {
-                self.shard(shard)
-                    .write_settlements(&rest[..plain_count])
-                    .await?
+                self.shard(shard).settle(&rest[..plain_count]).await?
             } else {
                 let with_effects = &rest[..commit_batch_len(rest)];
                 self.commit_in_shard(shard, with_effects, &mut has_used_outbox)

@@ -147,7 +147,7 @@ impl ClusterStore {
         match self.search_map(OnMissingShardMap::WriteNothing).await {
             Ok(_) => {}
             // The findings of shard 0 already explain a rejection.
-            Err(StoreError::Refused(_)) => return Ok(None),
+            Err(StoreError::Refused { .. }) => return Ok(None),
             Err(error) => return Err(error),
         }
 

@@ -10,8 +10,7 @@ use hourhand_core::names::Name;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
     BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimReply, ClaimRequest, ClaimedJob, FleetLimits,
-    HeldSlots, JobKeyAssignment, Lane, LaneClaimRequest, LaneNextDue, Lease, StoreError,
-    ThroughputLimits,
+    JobKeyAssignment, Lane, LaneClaimRequest, LaneNextDue, Lease, StoreError, ThroughputLimits,
 };
 use redis::Value;
 
@@ -45,15 +44,7 @@ impl ClaimJobs for RedisStore {
     }
 
     async fn claim(&self, request: &ClaimRequest) -> Result<ClaimReply, StoreError> {
-        self.claim_for_runner(request, &HeldSlots::default()).await
-    }
-
-    async fn claim_for_runner(
-        &self,
-        request: &ClaimRequest,
-        held: &HeldSlots,
-    ) -> Result<ClaimReply, StoreError> {
-        self.claim_down_to(request, held, Priority::Low).await
+        self.claim_down_to(request, Priority::Low).await
     }
 
     async fn give_keys(&self, jobs: &[JobKeyAssignment]) -> Result<u64, StoreError> {
@@ -111,7 +102,6 @@ impl RedisStore {
     pub(crate) async fn claim_down_to(
         &self,
         request: &ClaimRequest,
-        held: &HeldSlots,
         lowest: Priority,
     ) -> Result<ClaimReply, StoreError> {
         check_claim(request)?;
@@ -140,7 +130,7 @@ impl RedisStore {
         };
         if reply == Ok(Value::Nil) {
             reply = self
-                .claim_with_general_script(request, held, &with_keyed_lane, lowest)
+                .claim_with_general_script(request, &with_keyed_lane, lowest)
                 .await;
         }
 
@@ -184,7 +174,6 @@ impl RedisStore {
     async fn claim_with_general_script(
         &self,
         request: &ClaimRequest,
-        held: &HeldSlots,
         with_keyed_lane: &[usize],
         lowest: Priority,
     ) -> Result<Value, StoreError> {
@@ -210,8 +199,8 @@ impl RedisStore {
             args.push(lane.queue.as_str());
             args.push(lane.kind.as_str());
             args.push(lane_settings_text(claim));
-            args.push_number(held.of_kind(&lane.served_kind()));
-            args.push_number(held.of_lane(&lane));
+            args.push_number(request.held.of_kind(&lane.served_kind()));
+            args.push_number(request.held.of_lane(&lane));
         }
 
         let keys = self.keys.globals().iter().chain(&indexes);

@@ -7,8 +7,8 @@ use hourhand_store::checks::check_heartbeat;
 use hourhand_store::records::schedules::AWAY_MS;
 use hourhand_store::work::session::said;
 use hourhand_store::{
-    FleetDowntime, HeartbeatReply, Lane, LeaseRecall, RecallAction, RegisteredSessions,
-    ReportsBySession, RunnerInfo, RunnerSessionStore, SessionId, SessionSnapshot, StoreError,
+    FleetDowntime, HeartbeatReply, Lane, LeaseRecall, RecallAction, RegisteredSessions, RunnerInfo,
+    RunnerSessionStore, SessionId, SessionSnapshot, StoreError,
 };
 use serde_json::value::RawValue;
 
@@ -23,13 +23,14 @@ const GATE_PLACES_PER_CHECK: &str = "1000";
 
 #[async_trait]
 impl RunnerSessionStore for RedisStore {
-    async fn exchange_reports(
+    async fn heartbeat(
         &self,
         session: &SessionId,
-        (info, report): (&RunnerInfo, Option<&RawValue>),
+        info: &RunnerInfo,
+        report: Option<&RawValue>,
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<(HeartbeatReply, ReportsBySession), StoreError> {
+    ) -> Result<HeartbeatReply, StoreError> {
         check_heartbeat(session, lanes)?;
 
         let json = said(info, report, self.lease_duration)?;
@@ -86,13 +87,14 @@ impl RunnerSessionStore for RedisStore {
                 .await?;
         }
 
-        let reply = HeartbeatReply {
+        Ok(HeartbeatReply {
             now_us,
             beat,
             beat_before,
             mark,
             identity,
             sessions,
+            reports,
             recalls,
             next_due_ms,
             leased,
@@ -100,8 +102,7 @@ impl RunnerSessionStore for RedisStore {
             schedules_ms,
             away,
             canaries,
-        };
-        Ok((reply, reports))
+        })
     }
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
@@ -112,10 +113,6 @@ impl RunnerSessionStore for RedisStore {
             .run_command(&cmd, ResendPolicy::Once)
             .await
             .map(drop)
-    }
-
-    async fn sessions(&self) -> Result<Vec<SessionSnapshot>, StoreError> {
-        Ok(self.registered().await?.sessions)
     }
 
     async fn registered(&self) -> Result<RegisteredSessions, StoreError> {

@@ -38,16 +38,7 @@ impl ReclaimJobs for RedisStore {
         Ok(Page { items, cursor })
     }
 
-    async fn reclaim_silent(
-        &self,
-        leases: &[ListedLease],
-        beat: Option<u64>,
-        dead_retention: Retention,
-    ) -> Result<ReclaimCounts, StoreError> {
-        hourhand_store::compat::wrappers::reclaim_silent(self, leases, beat, dead_retention).await
-    }
-
-    async fn reclaim_with_receipts(
+    async fn reclaim(
         &self,
         leases: &[ListedLease],
         beat: Option<u64>,

@@ -34,10 +34,7 @@ const LUA_EXACT_MAX: u64 = 1 << 52;
 
 #[async_trait]
 impl SettleJobs for RedisStore {
-    async fn write_settlements(
-        &self,
-        settlements: &[Settlement],
-    ) -> Result<Vec<SettleReply>, StoreError> {
+    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<SettleReply>, StoreError> {
         check_settlements(settlements)?;
 
         let mut settled = Vec::with_capacity(settlements.len());
@@ -56,13 +53,6 @@ impl SettleJobs for RedisStore {
             settled.extend(self.settle_without_effects(&rest[..step]).await?);
         }
         Ok(settled)
-    }
-
-    async fn settle(
-        &self,
-        settlements: &[hourhand_store::compat::Settlement],
-    ) -> Result<Vec<SettleReply>, StoreError> {
-        hourhand_store::compat::wrappers::settle(self, settlements).await
     }
 }
 

@@ -10,8 +10,7 @@
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
@@ -199,7 +198,7 @@ impl StoreDatabase {
             .name("sqlite".to_owned())
             .spawn(move || WriterThread::new(pool).serve(&receiver))
             .map_err(|error| {
-                StoreError::NotReady(format!("cannot start the store's writer: {error}"))
+                StoreError::not_ready(format!("cannot start the store's writer: {error}"))
             })?;
 
         let sent = sender.send(call);
@@ -247,7 +246,7 @@ impl Drop for PooledConnection {
 /// Runs a call, and turns a panic into an error of that call alone.
 fn catch_panic<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
-        Err(StoreError::Refused(
+        Err(StoreError::refused(
             "an internal error of the store; please report the message in the log".to_owned(),
         ))
     })
@@ -295,7 +294,7 @@ impl ConnectionPool {
         // Whatever made the open fail, the call has not begun. So report `NotReady`: nothing was done.
         let connection =
             open::open(&self.path, self.busy_timeout()).map_err(|error| match error {
-                StoreError::Unreachable(reason) => StoreError::NotReady(reason),
+                StoreError::Unreachable(reason) => StoreError::not_ready(reason),
                 error => error,
             })?;
 
@@ -332,7 +331,7 @@ impl ConnectionPool {
         let has_old_wal = old.files.wal.is_some() && on_disk.wal == old.files.wal;
         if is_replaced && file_size(&self.path) > 0 && has_old_wal && file_size(&old.paths.wal) > 0
         {
-            return Err(StoreError::Refused(format!(
+            return Err(StoreError::refused(format!(
                 "{path} was replaced, and the log of the old file is still beside it, which would damage the new one: \
                  end all programs that use it, and move {path}-wal and {path}-shm away"
             )));
@@ -390,7 +389,7 @@ impl ConnectionPool {
 
             if monotonic() > deadline {
                 *self.idle_writer.lock() = last_connection;
-                return Err(StoreError::NotReady(format!(
+                return Err(StoreError::not_ready(format!(
                     "{path}, or a file that SQLite keeps beside it, was replaced or deleted, \
                      and something still works on the old one; try again"
                 )));

@@ -17,9 +17,11 @@ pub(crate) fn store_error(error: &rusqlite::Error, path: &Path) -> StoreError {
     let extended = error.sqlite_extended_error_code().unwrap_or_default();
 
     match code {
-        Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => StoreError::NotReady(format!(
-            "{shown_path}: another program has locked the file for too long: end that program, or try again"
-        )),
+        Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => {
+            StoreError::not_ready(format!(
+                "{shown_path}: another program has locked the file for too long: end that program, or try again"
+            ))
+        }
         Some(ErrorCode::DiskFull) => disk_full_error(path),
         Some(ErrorCode::OutOfMemory) => StoreError::Full(format!("{shown_path}: no memory left")),
         Some(ErrorCode::CannotOpen) => StoreError::Unreachable(cannot_open_message(path)),
@@ -28,12 +30,12 @@ pub(crate) fn store_error(error: &rusqlite::Error, path: &Path) -> StoreError {
                 "{shown_path} was moved or deleted while it was open"
             ))
         }
-        Some(ErrorCode::PermissionDenied | ErrorCode::ReadOnly) => StoreError::Refused(format!(
+        Some(ErrorCode::PermissionDenied | ErrorCode::ReadOnly) => StoreError::refused(format!(
             "{shown_path} cannot be written: {}",
             permission_advice(path)
         )),
         Some(ErrorCode::NotADatabase) => not_a_database_error(path),
-        Some(ErrorCode::DatabaseCorrupt) => StoreError::Refused(format!(
+        Some(ErrorCode::DatabaseCorrupt) => StoreError::refused(format!(
             "{shown_path} is damaged ({error}): keep a copy, and run `hourhand doctor`"
         )),
         // The `-shm` file could not grow, which also means a full disk.
@@ -45,18 +47,21 @@ pub(crate) fn store_error(error: &rusqlite::Error, path: &Path) -> StoreError {
                 "{shown_path}: its disk fails ({error}): look at the system's log, and at the disk's health and quota"
             ))
         }
-        _ => StoreError::Refused(format!("{shown_path}: {error}")),
+        _ => StoreError::refused(format!("{shown_path}: {error}")),
     }
 }
 
 /// Whether the connection must not be used again.
 pub(crate) fn breaks_connection(error: &StoreError) -> bool {
-    matches!(error, StoreError::Unreachable(_) | StoreError::Refused(_))
+    matches!(
+        error,
+        StoreError::Unreachable(_) | StoreError::Refused { .. }
+    )
 }
 
 /// The error for a file that is not an SQLite database.
 pub(crate) fn not_a_database_error(path: &Path) -> StoreError {
-    StoreError::Refused(format!(
+    StoreError::refused(format!(
         "{} is not an SQLite database: name another file, or move it away",
         path.display()
     ))

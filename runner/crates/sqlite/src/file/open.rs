@@ -54,7 +54,7 @@ pub(crate) fn open(path: &Path, timeout: Duration) -> Result<Connection, StoreEr
     loop {
         match try_open(path, deadline) {
             // Another program is creating the file. SQLite fails at once where waiting could deadlock, so retry here.
-            Err(StoreError::NotReady(_)) if monotonic() < deadline => {
+            Err(StoreError::NotReady { .. }) if monotonic() < deadline => {
                 std::thread::sleep(LONG_RETRY_DELAY)
             }
             Ok(mut connection) => {
@@ -83,7 +83,7 @@ fn try_open(path: &Path, deadline: Monotonic) -> Result<Connection, StoreError> 
     if !file.exists()
         && let Some(reason) = trailing_whitespace_conflict(&file)
     {
-        return Err(StoreError::Refused(reason));
+        return Err(StoreError::refused(reason));
     }
 
     create_empty_file(&file);
@@ -158,7 +158,7 @@ fn read_error(error: &rusqlite::Error, path: &Path) -> StoreError {
 
 fn deleted_wal_error(path: &Path) -> StoreError {
     let shown_path = path.display();
-    StoreError::NotReady(format!(
+    StoreError::not_ready(format!(
         "{shown_path}-wal or {shown_path}-shm was deleted while other programs use the store, and only they still have its last jobs. \
          Each one saves them with its next call. If one makes no calls, end it: its last jobs may be lost"
     ))
@@ -239,7 +239,7 @@ fn configure_and_migrate(
         .pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0))
         .map_err(fail)?;
     if mode != "wal" {
-        return Err(StoreError::Refused(format!(
+        return Err(StoreError::refused(format!(
             "{}: its file system cannot share a write-ahead log ({mode}): put the file on a local disk",
             path.display()
         )));
@@ -294,7 +294,7 @@ pub(crate) fn schema_version(
             .map_err(|error| read_error(&error, path))?;
         let is_empty = stored_id == 0 && version == 0 && tables == 0;
         if !is_empty {
-            return Err(StoreError::Refused(format!(
+            return Err(StoreError::refused(format!(
                 "{shown_path} is a database of another program: name another file"
             )));
         }
@@ -303,7 +303,7 @@ pub(crate) fn schema_version(
 
     match usize::try_from(version) {
         Ok(version) if version <= max_version => Ok(version),
-        _ => Err(StoreError::Refused(format!(
+        _ => Err(StoreError::refused(format!(
             "{shown_path} is of version {version}, and this Hourhand knows versions up to {max_version}: use a newer Hourhand"
         ))),
     }

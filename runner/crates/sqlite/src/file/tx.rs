@@ -293,7 +293,7 @@ impl<'a> Tx<'a> {
         )?;
 
         self.find_lane(lane)?
-            .ok_or_else(|| StoreError::Refused("a lane that was made is not there".to_owned()))
+            .ok_or_else(|| StoreError::refused("a lane that was made is not there".to_owned()))
     }
 
     /// The row of a queue. Creates it if there is none.
@@ -303,7 +303,7 @@ impl<'a> Tx<'a> {
             (self.ns, queue.as_str()),
         )?;
         self.find_queue(queue)?
-            .ok_or_else(|| StoreError::Refused("a queue that was made is not there".to_owned()))
+            .ok_or_else(|| StoreError::refused("a queue that was made is not there".to_owned()))
     }
 
     /// The row of a queue, if it exists.

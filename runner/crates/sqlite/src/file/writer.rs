@@ -8,8 +8,7 @@
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
@@ -414,7 +413,8 @@ fn run_calls(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+    use std::sync::atomic::AtomicBool;
+    use std::sync::atomic::Ordering::Relaxed;
 
     use rusqlite::Connection;
     use tempfile::TempDir;
@@ -482,10 +482,13 @@ mod tests {
         );
 
         assert_eq!((before, after), (Ok(1), Ok(1)));
-        assert!(matches!(&failed, Err(StoreError::Refused(_))), "{failed:?}");
+        assert!(
+            matches!(&failed, Err(StoreError::Refused { .. })),
+            "{failed:?}"
+        );
 
         let read = database.read::<()>(|_| panic!("on purpose")).await;
-        assert!(matches!(&read, Err(StoreError::Refused(_))), "{read:?}");
+        assert!(matches!(&read, Err(StoreError::Refused { .. })), "{read:?}");
         assert_eq!(queue_names(&database).await, ["a", "b", "c"]);
     }
 

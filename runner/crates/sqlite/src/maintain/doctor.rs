@@ -245,7 +245,7 @@ impl DoctorStepFindings {
     ) -> Result<(), StoreError> {
         let repaired = self.repair.then(|| repair_text.to_owned());
         let finding = DoctorFinding::new(check, place.into(), message.into(), repaired)
-            .ok_or_else(|| StoreError::Refused(format!("unknown finding {check}")))?;
+            .ok_or_else(|| StoreError::refused(format!("unknown finding {check}")))?;
 
         self.findings.push(finding);
         Ok(())

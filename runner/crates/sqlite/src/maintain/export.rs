@@ -9,7 +9,7 @@ use hourhand_store::maintain::copy::{
     ExportedJobIdReservation, JobEnd, marks_of,
 };
 use hourhand_store::operate::listing::invalid_cursor;
-use hourhand_store::{ExportJobs, ExportedItem, JobRef, Page, StoreError};
+use hourhand_store::{CountJobs, ExportJobs, ExportedItem, JobRef, Page, StoreError};
 
 use crate::SqliteStore;
 use crate::file::tx::Tx;

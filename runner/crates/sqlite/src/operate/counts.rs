@@ -20,14 +20,6 @@ use crate::tables::rows::{LANE_PARTS, QuarantineReason};
 
 #[async_trait]
 impl CountJobs for SqliteStore {
-    async fn counts_by_lane(
-        &self,
-        which: QueueSelection<'_>,
-    ) -> Result<(NamespaceCounts, BacklogsByLane), StoreError> {
-        let lanes = self.count_lanes(which).await?;
-        Ok((lanes.counts, lanes.backlogs))
-    }
-
     async fn count_lanes(
         &self,
         which: QueueSelection<'_>,
@@ -43,14 +35,10 @@ impl CountJobs for SqliteStore {
             .await
     }
 
-    async fn count_due_by_minute(
-        &self,
-        after_ms: u64,
-    ) -> Result<Option<DueJobsByMinute>, StoreError> {
-        let due = self
-            .database
-            .read(move |tx| count_due_by_minute(tx, after_ms));
-        due.await.map(Some)
+    async fn count_due_by_minute(&self, after_ms: u64) -> Result<DueJobsByMinute, StoreError> {
+        self.database
+            .read(move |tx| count_due_by_minute(tx, after_ms))
+            .await
     }
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {

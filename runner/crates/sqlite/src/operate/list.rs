@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use async_trait::async_trait;
-use hourhand_core::cpu_usage::CpuUsageByStart;
 use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::history::{letter_of, read_cpu_usage};
+use hourhand_store::history::letter_of;
 use hourhand_store::operate::listing::{
     ListingPhase, PAGE_BYTES, begin, cursor_behind, entries_of, exact_number, lane_wanted,
     skips_untried, wanted,
@@ -78,21 +77,6 @@ impl FindJobs for SqliteStore {
         let query = query.clone();
         self.database
             .read(move |tx| job_page(tx, &query, phase, after))
-            .await
-    }
-
-    async fn cpu_usage(&self, job: &JobRef) -> Result<CpuUsageByStart, StoreError> {
-        let job = job.clone();
-        self.database
-            .read(move |tx| {
-                let Some(record) = find_record(tx, &job)? else {
-                    return Ok(CpuUsageByStart::new());
-                };
-                let Some(past) = JobHistoryRow::load(tx, record)? else {
-                    return Ok(CpuUsageByStart::new());
-                };
-                Ok(read_cpu_usage(past.raw_events()))
-            })
             .await
     }
 

@@ -36,22 +36,6 @@ impl MinuteCountStore for SqliteStore {
     async fn minute_counts_since(&self, minute: u64) -> Result<Vec<KindMinuteCounts>, StoreError> {
         self.database.read(move |tx| counts_since(tx, minute)).await
     }
-
-    async fn count_runs(
-        &self,
-        session: &SessionId,
-        number: u64,
-        minutes: &[hourhand_store::compat::KindMinuteCounts],
-    ) -> Result<(), StoreError> {
-        hourhand_store::compat::wrappers::count_runs(self, session, number, minutes).await
-    }
-
-    async fn runs_since(
-        &self,
-        minute: u64,
-    ) -> Result<Vec<hourhand_store::compat::KindMinuteCounts>, StoreError> {
-        hourhand_store::compat::wrappers::runs_since(self, minute).await
-    }
 }
 
 /// The current minute, since 1970.

@@ -24,6 +24,10 @@ const DELETIONS_MAX: u64 = 500;
 
 #[async_trait]
 impl HandlerStateStore for SqliteStore {
+    fn expect_state(&self, _kind: &Name) {
+        // The file has all jobs and all state.
+    }
+
     async fn read_state(
         &self,
         bucket: &Name,

@@ -46,11 +46,11 @@ impl From<StoreError> for SpoolError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Full(text) => Self::Full(text),
-            StoreError::NotReady(text) => Self::Busy(text),
+            StoreError::NotReady { message: text, .. } => Self::Busy(text),
             StoreError::Invalid(text)
             | StoreError::Unreachable(text)
             | StoreError::Unreplicated(text)
-            | StoreError::Refused(text) => Self::Unusable(text),
+            | StoreError::Refused { message: text, .. } => Self::Unusable(text),
         }
     }
 }

@@ -41,21 +41,12 @@ impl ClaimJobs for SqliteStore {
     }
 
     async fn claim(&self, request: &ClaimRequest) -> Result<ClaimReply, StoreError> {
-        self.claim_for_runner(request, &HeldSlots::default()).await
-    }
-
-    async fn claim_for_runner(
-        &self,
-        request: &ClaimRequest,
-        held: &HeldSlots,
-    ) -> Result<ClaimReply, StoreError> {
         check_claim(request)?;
         let request = request.clone();
-        let held = held.clone();
         // No need to wait for the disk: if a power failure loses the lease, the job is still in its lane.
         let claimed = self
             .database
-            .write(NeedsFsync::No, move |tx| claim(tx, &request, &held))
+            .write(NeedsFsync::No, move |tx| claim(tx, &request))
             .await?;
         Ok(ClaimReply {
             answered_us: self.database.pool.clock.latest_us(),
@@ -173,14 +164,14 @@ impl KindClaimQuota {
     }
 }
 
-fn claim(tx: &Tx<'_>, request: &ClaimRequest, held: &HeldSlots) -> Result<ClaimReply, StoreError> {
+fn claim(tx: &Tx<'_>, request: &ClaimRequest) -> Result<ClaimReply, StoreError> {
     let mut beat = session_beat(tx, &request.session)?;
     let has_lost_writes = beat < request.beat;
     if has_lost_writes || tx.is_correcting_clock {
         return Ok(empty_claim(tx, request, beat));
     }
 
-    let (mut lanes, mut kinds) = claimable_lanes(tx, request, held)?;
+    let (mut lanes, mut kinds) = claimable_lanes(tx, request)?;
     let candidates = select_candidates(tx, request, &lanes, &mut kinds)?;
     let (jobs, damaged) = lease_candidates(tx, request, &lanes, &kinds, &candidates)?;
 
@@ -337,7 +328,6 @@ pub(crate) fn is_paused(tx: &Tx<'_>, queue: i64) -> Result<bool, StoreError> {
 fn claimable_lanes(
     tx: &Tx<'_>,
     request: &ClaimRequest,
-    held: &HeldSlots,
 ) -> Result<(Vec<ClaimableLane>, Vec<KindClaimQuota>), StoreError> {
     let mut lanes = Vec::<ClaimableLane>::with_capacity(request.lanes.len());
     let mut kinds = Vec::<KindClaimQuota>::new();
@@ -374,7 +364,7 @@ fn claimable_lanes(
                     wanted,
                     &kind_name,
                     request_index,
-                    held,
+                    &request.held,
                 )?);
                 kinds.len() - 1
             }
@@ -409,7 +399,7 @@ fn claimable_lanes(
             name,
             max_attempts: wanted.max_attempts,
             attempts_cap: wanted.attempts_cap,
-            held_slots: held.of_lane(&wanted.lane) as usize,
+            held_slots: request.held.of_lane(&wanted.lane) as usize,
             kind_index,
             heads,
             keyed_lane_index: None,

@@ -420,7 +420,7 @@ impl<'a> JobEnqueuer<'a> {
                 let id = format!("{record}-{}", self.id_suffix);
                 if self.is_generated_id_free(lane, &id)? {
                     break JobId::new(&id)
-                        .map_err(|error| StoreError::Refused(error.to_string()))?;
+                        .map_err(|error| StoreError::refused(error.to_string()))?;
                 }
                 record = self.next_sequence_number();
             },

@@ -8,7 +8,7 @@ use hourhand_store::records::schedules::away_after;
 use hourhand_store::work::session::said;
 use hourhand_store::{
     FleetDowntime, HeartbeatReply, LISTED_MAX, Lane, LeaseRecall, RecallAction, RegisteredSessions,
-    ReportsBySession, RunnerInfo, RunnerSessionStore, SessionId, SessionSnapshot, StoreError,
+    RunnerInfo, RunnerSessionStore, SessionId, SessionSnapshot, StoreError,
 };
 use serde_json::value::RawValue;
 
@@ -28,13 +28,14 @@ const RECALLS_MAX: u64 = 5_000;
 
 #[async_trait]
 impl RunnerSessionStore for SqliteStore {
-    async fn exchange_reports(
+    async fn heartbeat(
         &self,
         session: &SessionId,
-        (info, report): (&RunnerInfo, Option<&RawValue>),
+        info: &RunnerInfo,
+        report: Option<&RawValue>,
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<(HeartbeatReply, ReportsBySession), StoreError> {
+    ) -> Result<HeartbeatReply, StoreError> {
         check_heartbeat(session, lanes)?;
         let heartbeat = HeartbeatRequest {
             info_json: said(info, report, self.database.pool.options.lease)?,
@@ -44,14 +45,14 @@ impl RunnerSessionStore for SqliteStore {
             lanes: lanes.to_vec(),
         };
 
-        let (mut reply, reports) = self
+        let mut reply = self
             .database
             .write(NeedsFsync::No, move |tx| record_heartbeat(tx, &heartbeat))
             .await?;
 
         // Runners set their clock by this answer, so it is read as late as possible.
         reply.now_us = self.database.pool.clock.latest_us();
-        Ok((reply, reports))
+        Ok(reply)
     }
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
@@ -65,10 +66,6 @@ impl RunnerSessionStore for SqliteStore {
                 .map(drop)
             })
             .await
-    }
-
-    async fn sessions(&self) -> Result<Vec<SessionSnapshot>, StoreError> {
-        Ok(self.registered().await?.sessions)
     }
 
     async fn registered(&self) -> Result<RegisteredSessions, StoreError> {
@@ -90,7 +87,7 @@ struct HeartbeatRequest {
 fn record_heartbeat(
     tx: &Tx<'_>,
     heartbeat: &HeartbeatRequest,
-) -> Result<(HeartbeatReply, ReportsBySession), StoreError> {
+) -> Result<HeartbeatReply, StoreError> {
     let session = &*heartbeat.session.0;
     let beat_before = tx.row(
         "SELECT beat FROM sessions WHERE ns = ?1 AND session = ?2",
@@ -114,13 +111,14 @@ fn record_heartbeat(
     repair_gates(tx, GATE_REPAIRS_MAX)?;
 
     let RegisteredSessions { sessions, reports } = registered_or_leasing_sessions(tx)?;
-    let reply = HeartbeatReply {
+    Ok(HeartbeatReply {
         now_us: tx.now_us,
         beat,
         beat_before,
         mark: tx.next_sequence_number()?,
         identity: tx.store_identity()?.unwrap_or_default(),
         sessions,
+        reports,
         recalls: pending_recalls(tx, &heartbeat.session)?,
         next_due_ms: earliest_due_ms(tx, &heartbeat.lanes)?,
         leased: tx.exists("SELECT 1 FROM leases WHERE ns = ?1 LIMIT 1", [tx.ns])?,
@@ -131,8 +129,7 @@ fn record_heartbeat(
             "SELECT canaries_version FROM namespaces WHERE ns = ?1",
             [tx.ns],
         )?,
-    };
-    Ok((reply, reports))
+    })
 }
 
 fn next_schedule_wake_ms(tx: &Tx<'_>) -> Result<Option<u64>, StoreError> {

@@ -39,16 +39,7 @@ impl ReclaimJobs for SqliteStore {
         self.database.read(move |tx| lease_page(tx, after)).await
     }
 
-    async fn reclaim_silent(
-        &self,
-        leases: &[ListedLease],
-        beat: Option<u64>,
-        dead_retention: Retention,
-    ) -> Result<ReclaimCounts, StoreError> {
-        hourhand_store::compat::wrappers::reclaim_silent(self, leases, beat, dead_retention).await
-    }
-
-    async fn reclaim_with_receipts(
+    async fn reclaim(
         &self,
         leases: &[ListedLease],
         beat: Option<u64>,

@@ -28,10 +28,7 @@ use crate::tables::rows::{JobHistoryRow, JobRow, LeaseRow};
 
 #[async_trait]
 impl SettleJobs for SqliteStore {
-    async fn write_settlements(
-        &self,
-        settlements: &[Settlement],
-    ) -> Result<Vec<SettleReply>, StoreError> {
+    async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<SettleReply>, StoreError> {
         if settlements.is_empty() {
             return Ok(Vec::new());
         }
@@ -41,13 +38,6 @@ impl SettleJobs for SqliteStore {
         self.database
             .write(NeedsFsync::Yes, move |tx| settle_all(tx, &settlements))
             .await
-    }
-
-    async fn settle(
-        &self,
-        settlements: &[hourhand_store::compat::Settlement],
-    ) -> Result<Vec<SettleReply>, StoreError> {
-        hourhand_store::compat::wrappers::settle(self, settlements).await
     }
 }
 

@@ -15,7 +15,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_store::{SessionId, StoreError, WakeSignal, WakeSignalSource};
+use hourhand_store::{Lane, SessionId, StoreError, WakeSignal, WakeSignalSource};
 use inotify::{EventMask, Inotify, WatchDescriptor, WatchMask, Watches};
 use rusqlite::Connection;
 use tokio::sync::mpsc;
@@ -40,6 +40,14 @@ const SIGNALS_KEPT: u64 = 4_096;
 const REOPEN_DELAY: Duration = Duration::from_millis(500);
 
 impl WakeSignalSource for SqliteStore {
+    fn tell_heads(&self, _is_enabled: bool) {
+        // The few runners of one machine can poll for the same job.
+    }
+
+    fn tells_heads_of(&self, _lane: &Lane) -> bool {
+        false
+    }
+
     fn wakes(&self) -> mpsc::Receiver<WakeSignal> {
         let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         let pool = Arc::clone(&self.database.pool);

@@ -1,47 +1,21 @@
 //! The CPU usage in the stored event of an attempt.
 //!
-//! Released versions accept no further field, so the usage is stored where they ignore it: in the
-//! reason of a completion, and otherwise as leading zeros. lua/README.md has both forms.
+//! An event has no field for it. It is stored in the reason of a completion, and otherwise as
+//! leading zeros. lua/README.md has both forms.
 
 use std::fmt;
 
-use hourhand_core::cpu_usage::{CpuUsage, CpuUsageByStart};
-use hourhand_core::steps::stored::split_summary;
-
-use super::SEPARATOR;
+use hourhand_core::cpu_usage::CpuUsage;
 
 const CPU_MARKER: &str = "+cpu=";
 const MANTISSA_MAX: u64 = 99;
 const EXPONENT_MAX: usize = 9;
 
-/// The CPU usage of each attempt among these stored events that has one.
-pub fn read_cpu_usage<'a>(events: impl Iterator<Item = &'a [u8]>) -> CpuUsageByStart {
-    events.filter_map(start_and_usage).collect()
-}
-
-fn start_and_usage(event: &[u8]) -> Option<(u64, CpuUsage)> {
-    let text = String::from_utf8_lossy(event);
-    let fields: Vec<&str> = text.strip_prefix('R')?.splitn(9, SEPARATOR).collect();
-    let [_, started, duration, lateness, _, _, _, reason, _] = fields[..] else {
-        return None;
-    };
-
-    let zeros = CpuAsZeros {
-        started: LeadingZeros::of(started),
-        duration: LeadingZeros::of(duration),
-        lateness: LeadingZeros::of(lateness),
-    };
-    let usage = CpuInReason::decode(reason).or_else(|| zeros.decode())?;
-
-    Some((started.parse().ok()?, usage))
-}
-
 /// The exact form. It displays as the start of a reason.
 pub(super) struct CpuInReason(pub(super) Option<CpuUsage>);
 
 impl CpuInReason {
-    fn decode(reason: &str) -> Option<CpuUsage> {
-        let (_, reason) = split_summary(reason);
+    pub(super) fn decode(reason: &str) -> Option<CpuUsage> {
         let mut numbers = reason.strip_prefix(CPU_MARKER)?.split([',', '+']);
 
         Some(CpuUsage {
@@ -80,7 +54,16 @@ impl CpuAsZeros {
         }
     }
 
-    fn decode(&self) -> Option<CpuUsage> {
+    /// Counts the zeros before these numbers of a stored event.
+    pub(super) fn read(started: &str, duration: &str, lateness: &str) -> Self {
+        Self {
+            started: LeadingZeros::of(started),
+            duration: LeadingZeros::of(duration),
+            lateness: LeadingZeros::of(lateness),
+        }
+    }
+
+    pub(super) fn decode(&self) -> Option<CpuUsage> {
         let exponents = self.started.0.checked_sub(1)?;
 
         Some(CpuUsage {
@@ -131,6 +114,7 @@ impl fmt::Display for LeadingZeros {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::{StoredHistoryEvent, read_event};
 
     #[test]
     fn zeros_keep_two_digits_of_each_time() {
@@ -170,9 +154,12 @@ mod tests {
             (overflowing.as_str(), None),
         ] {
             let stored = event.replace('|', "\u{1f}");
-            let by_start = read_cpu_usage(std::iter::once(stored.as_bytes()));
+            let cpu = match read_event(stored.as_bytes()) {
+                Some(StoredHistoryEvent::Run { cpu, .. }) => cpu,
+                _ => None,
+            };
 
-            let found = by_start.get(&7).map(|it| (it.cpu_us, it.core_wait_us));
+            let found = cpu.map(|it| (it.cpu_us, it.core_wait_us));
             assert_eq!(found, expected, "{event}");
         }
     }

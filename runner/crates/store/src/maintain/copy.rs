@@ -108,7 +108,7 @@ pub async fn begin(
         Ok(()) if target_marks.contains(&mark) => return Ok(None),
         Ok(()) => {}
         // The source is read-only. The next copy will find the same marks.
-        Err(StoreError::Refused(_) | StoreError::Full(_) | StoreError::NotReady(_)) => {
+        Err(StoreError::Refused { .. } | StoreError::Full(_) | StoreError::NotReady { .. }) => {
             mark = earlier_marks.first().cloned().unwrap_or(mark);
         }
         Err(error) => return Err(error),

@@ -10,8 +10,8 @@ use serde::{Serialize, Serializer};
 
 use crate::checks::{UNIQUE_TEXT_CHARS, random_text};
 use crate::{
-    ClaimJobs, ClaimRequest, DoctorFinding, FindingSeverity, Lane, LaneClaimRequest, SessionId,
-    StoreError,
+    ClaimJobs, ClaimRequest, DoctorFinding, FindingSeverity, HeldSlots, Lane, LaneClaimRequest,
+    SessionId, StoreError,
 };
 
 /// A larger difference between the store's clock and this machine's is a finding, in milliseconds.
@@ -63,7 +63,7 @@ impl StoreDiagnostics {
     ) -> Result<(), StoreError> {
         let is_explained = match &error {
             StoreError::Unreachable(_) => false,
-            StoreError::Refused(_) => true,
+            StoreError::Refused { .. } => true,
             _ => self.findings.iter().any(DoctorFinding::is_open_error),
         };
         if !is_explained {
@@ -71,7 +71,7 @@ impl StoreDiagnostics {
         }
 
         let text = match &error {
-            StoreError::Refused(_) | StoreError::NotReady(_) | StoreError::Full(_) => {
+            StoreError::Refused { .. } | StoreError::NotReady { .. } | StoreError::Full(_) => {
                 error.text().to_owned()
             }
             error => error.to_string(),
@@ -269,6 +269,7 @@ pub async fn time_claims(store: &dyn ClaimJobs) -> Result<LatencySummary, StoreE
         suspect: true,
         first_token: 1,
         beat: 0,
+        held: HeldSlots::default(),
     };
 
     // The first claim may have to load the script.

@@ -33,7 +33,7 @@ pub fn check_token(token: &StoredApiToken) -> Result<(), StoreError> {
 
 /// The error for exceeding [`TOKENS_MAX`].
 pub fn too_many_tokens() -> StoreError {
-    StoreError::Refused(format!(
+    StoreError::refused(format!(
         "there are {TOKENS_MAX} tokens, which is the most: revoke those that are not in use"
     ))
 }

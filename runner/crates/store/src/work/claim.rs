@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hourhand_core::job::Job;
 
-use crate::{Lane, SessionId};
+use crate::{HeldSlots, Lane, SessionId};
 
 /// Most lanes that one claim looks at.
 pub const CLAIM_LANES_MAX: usize = 64;
@@ -122,6 +122,8 @@ pub struct ClaimRequest {
     /// uses its own limits. The jobs of the first lane are then claimed only for
     /// [`give_keys`](crate::ClaimJobs::give_keys). Like prefetched jobs, they have not started.
     pub lanes: Vec<LaneClaimRequest>,
+    /// The slots that the runner's jobs hold. They count as turns that a kind or a lane has had.
+    pub held: HeldSlots,
     /// Most jobs that are due, up to [`BATCH_MAX`](crate::BATCH_MAX). They come in the order in
     /// which they should start.
     pub due_max: usize,

@@ -102,6 +102,7 @@ mod tests {
 
     fn heartbeat_reply(beat_before: Option<u64>, mark: u64, identity: &str) -> HeartbeatReply {
         HeartbeatReply {
+            reports: Default::default(),
             now_us: 0,
             beat: beat_before.map_or(1_000, |beat| beat + 1),
             beat_before,

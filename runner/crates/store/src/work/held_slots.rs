@@ -7,10 +7,10 @@ use hourhand_core::names::Name;
 use crate::Lane;
 
 /// Numbers of jobs, by kind and by queue.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct HeldSlots(HashMap<Name, SlotsOfKind>);
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq)]
 struct SlotsOfKind {
     total: u32,
     by_queue: HashMap<Name, u32>,

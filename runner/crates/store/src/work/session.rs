@@ -134,7 +134,7 @@ pub struct RegisteredSessions {
 }
 
 /// The answer to a heartbeat.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct HeartbeatReply {
     /// The store's clock, in microseconds since 1970.
     pub now_us: u64,
@@ -151,6 +151,8 @@ pub struct HeartbeatReply {
     /// All sessions that are registered or have a lease. A session that is known by its leases
     /// alone has `info: None` and beat 0.
     pub sessions: Vec<SessionSnapshot>,
+    /// The reports of those sessions.
+    pub reports: ReportsBySession,
     /// Leases of this session that an operator recalls.
     pub recalls: Vec<LeaseRecall>,
     /// The earliest due time in the requested lanes, suspects included, in milliseconds since 1970.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::effects::HandlerEffects;
 use hourhand_core::job::DELAY_MS_MAX;
-use hourhand_core::job::notes::MAY_HAVE_RUN_NOTE;
+use hourhand_core::job::notes::{CompletionNote, MAY_HAVE_RUN_NOTE};
 use hourhand_core::outcome::Outcome;
 use hourhand_core::steps::Step;
 
@@ -106,14 +106,14 @@ pub struct AttemptDetails {
     pub runner: String,
     /// First 12 hex digits of the sha256 of the module. Empty for the completion of an event.
     pub handler: String,
-    /// An optional human-readable note for the history event of a completion. With a completion
-    /// that has no result, a note means that the handler's result was not kept, and explains why.
-    /// See [`CompletionNote`](hourhand_core::job::notes::CompletionNote).
-    ///
     /// With a snooze or a release, a note names what the job waits for, and means that the run was
     /// no start, unless it begins with [`MAY_HAVE_RUN_NOTE`]. The job still holds its ordering key.
     /// The note of a step is its name.
     pub note: Option<String>,
+    /// What the history notes, if the outcome is a completion.
+    pub completion: CompletionNote,
+    /// If the outcome completes a workflow: the summary of its steps, as JSON.
+    pub steps_summary: Option<String>,
 }
 
 impl AttemptDetails {

@@ -245,7 +245,7 @@ mod tests {
     fn a_failed_claim_ends_readiness_only_once_the_last_success_is_old() {
         let health = ClaimHealth::default();
         health.record_success(monotonic());
-        let error = StoreError::Refused("NOPERM".to_owned());
+        let error = StoreError::refused("NOPERM".to_owned());
         health.record_failure(&error);
         assert_eq!(
             (health.check_ready(), health.error()),
@@ -265,7 +265,7 @@ mod tests {
         health.record_slots_full(4);
         assert!(seconds_in(&health, "no claim for N s: all 4 slots are busy") >= 3_600);
 
-        health.record_failure(&StoreError::Refused("NOPERM".to_owned()));
+        health.record_failure(&StoreError::refused("NOPERM".to_owned()));
         let seconds = seconds_in(
             &health,
             "no claim has succeeded for N s: store refused: NOPERM",

@@ -5,10 +5,9 @@ use hourhand_core::job::facts::{META_DEADLINE, META_EXPIRES};
 use hourhand_core::job::{
     ConcurrencyKey, DueTime, IdReservation, NewJob, OnConflict, Priority, id_until,
 };
-use hourhand_store::compat::Settlement;
 use hourhand_store::{
-    ClaimRequest, FleetLimits, JobKeyAssignment, JobRef, LaneClaimRequest, PayloadEdit, Retention,
-    ScheduleChange, ScheduleContent, StartRateLimit, ThroughputLimits,
+    ClaimRequest, FleetLimits, JobAmendment, JobKeyAssignment, JobRef, LaneClaimRequest, Retention,
+    ScheduleChange, ScheduleContent, Settlement, StartRateLimit, ThroughputLimits,
 };
 
 use super::{
@@ -517,10 +516,10 @@ fn random_edit(
     let job = holder.unwrap_or_else(|| random_job_ref(random, model, actors));
     let key = model.jobs.get(&key_of(&job)).and_then(|job| job.job.key());
 
-    let payload_edit = PayloadEdit {
-        payload: Bytes::from(random.pick(&["", "mended", "mended again"])),
+    let payload_edit = JobAmendment {
+        payload: Some(Bytes::from(random.pick(&["", "mended", "mended again"]))),
         requeue: random.once_in(2),
-        ..PayloadEdit::default()
+        ..JobAmendment::default()
     };
     let op = StoreOp::Edit(job, payload_edit);
 

@@ -1,13 +1,12 @@
 //! Random steps that bring several jobs of one id together, and change jobs that hold a key or belong to a batch.
 
-use hourhand_core::compat::outcome::Outcome;
 use hourhand_core::effects::HandlerEffects;
 use hourhand_core::job::facts::META_EXPIRES;
 use hourhand_core::job::{
     ConcurrencyKey, DueTime, IdReservation, NewJob, OnConflict, Priority, id_until,
 };
-use hourhand_store::AttemptDetails;
-use hourhand_store::compat::Settlement;
+use hourhand_core::outcome::Outcome;
+use hourhand_store::{AttemptDetails, Settlement};
 
 use super::features::{BATCHES, pick_job, with_deadline};
 use super::{FAR_MS, KINDS, chosen_id, holds_chosen_id, random_due, random_retention};

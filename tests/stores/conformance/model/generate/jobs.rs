@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use hourhand_core::compat::outcome::{FailureReason, Outcome};
+use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{AGE_MS_MAX, NewJob, OnConflict, Priority};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::compat::Settlement;
-use hourhand_store::{AttemptDetails, IdRetention, Lane, ListedLease};
+use hourhand_core::outcome::{FailureReason, Outcome};
+use hourhand_store::{AttemptDetails, IdRetention, Lane, ListedLease, Settlement};
 
 use super::{
     FAR_MS, KINDS, chosen_id, features, queue_for_kind, random_due, random_lease, random_retention,
@@ -163,6 +163,18 @@ pub(super) fn random_settle(
     }
 
     remove_ambiguous_children(&mut settlements, actors);
+    for settlement in &mut settlements {
+        // Most snoozes with effects become steps. The others must drop their effects.
+        if let Outcome::Snoozed { delay_ms } = settlement.outcome
+            && settlement
+                .effects
+                .as_ref()
+                .is_some_and(|effects| !effects.is_empty())
+            && !random.once_in(8)
+        {
+            settlement.outcome = Outcome::Step { delay_ms };
+        }
+    }
     if random.once_in(10) {
         settlements.extend(settlements.first().cloned());
     }
@@ -292,6 +304,7 @@ pub(super) fn random_settlement(
         lane: listed.lane,
         outcome,
         run,
+        cpu: None,
         retention: random_retention(random),
         id_memory,
         effects,
@@ -327,5 +340,7 @@ fn random_attempt(
         runner: crate::fixture::info(&listed.lease.session).name,
         handler: format!("{:012x}", random.below(1 << 20)),
         note: None,
+        completion: CompletionNote::default(),
+        steps_summary: None,
     })
 }

@@ -66,7 +66,7 @@ impl ValidAndBrokenSchedules {
 
         let runners = match runners::read_live(store).await {
             // This user may have the permission for schedules only.
-            Err(StoreError::Refused(_)) => Vec::new(),
+            Err(StoreError::Refused { .. }) => Vec::new(),
             runners => runners?,
         };
         for runner in runners {

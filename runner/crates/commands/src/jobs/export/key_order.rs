@@ -57,6 +57,7 @@ fn may_hold_key(view: &JobView) -> bool {
 mod tests {
     use hourhand_core::job::BlockedByKey;
     use hourhand_core::job::facts::{META_EVENT, META_TO};
+    use hourhand_core::job::notes::CompletionNote;
     use hourhand_core::outcome::HistoryEvent;
     use hourhand_fleet::samples::dead_job;
 
@@ -99,6 +100,8 @@ mod tests {
             handler: None,
             reason: None,
             message: None,
+            cpu: None,
+            completion: CompletionNote::default(),
         }
     }
 

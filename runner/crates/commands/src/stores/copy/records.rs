@@ -25,7 +25,7 @@ pub(super) async fn read(
             _ => read_schedules(store, inventory).await,
         };
         match result {
-            Err(StoreError::Refused(_)) => inventory.unread.push(record_type),
+            Err(StoreError::Refused { .. }) => inventory.unread.push(record_type),
             other => other?,
         }
     }
@@ -142,7 +142,7 @@ pub(super) async fn write(
         match is_done {
             Ok(true) => step.is_done = true,
             Ok(false) => step.leave_out(CHANGED),
-            Err(StoreError::Refused(_)) => {
+            Err(StoreError::Refused { .. }) => {
                 step.leave_out("the target refuses it: see `hourhand doctor`")
             }
             Err(error) => return Err(error),

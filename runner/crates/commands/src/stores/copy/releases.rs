@@ -73,7 +73,9 @@ pub(super) async fn write(
     match written.await {
         Ok(ReleaseListWriteOutcome::Done) => step.is_done = step.takes,
         Ok(ReleaseListWriteOutcome::LeftOut { reason }) => step.leave_out(reason),
-        Err(StoreError::Refused(_)) => step.leave_out("a store refuses it: see `hourhand doctor`"),
+        Err(StoreError::Refused { .. }) => {
+            step.leave_out("a store refuses it: see `hourhand doctor`")
+        }
         Err(error) => return Err(error),
     }
 

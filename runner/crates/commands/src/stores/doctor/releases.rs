@@ -19,13 +19,13 @@ pub(super) async fn check_all(
     let (record, bytes) = match tokio::try_join!(store.canaries(), files::bytes_used(store)) {
         Ok((stored, bytes)) => (stored.record, bytes),
         // The checks of permissions and of damage have the cause.
-        Err(StoreError::Refused(_)) => return Ok(Vec::new()),
+        Err(StoreError::Refused { .. }) => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
     facts.add_known("releases_bytes", (bytes > 0).then_some(bytes));
 
     match find_damaged_releases(store, &record).await {
-        Err(error @ StoreError::Refused(_)) => {
+        Err(error @ StoreError::Refused { .. }) => {
             let message = format!("they cannot be checked: {error}");
             let fix = "use the newest version of Hourhand that has written to this store";
             Ok(vec![release_finding(

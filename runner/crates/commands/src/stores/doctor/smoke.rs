@@ -230,7 +230,7 @@ async fn clean_up_failed_enqueue(
 ) -> ActionError {
     let is_surely_not_stored = matches!(
         error,
-        StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_)
+        StoreError::Invalid(_) | StoreError::NotReady { .. } | StoreError::Full(_)
     );
     let mut action_error = ActionError::from(error);
     if !is_surely_not_stored && let Some(left) = cancel_and_delete(store, job_ref, timeout).await {
@@ -436,6 +436,7 @@ mod tests {
     use hourhand_core::names::JobId;
     use hourhand_redis::{RedisOptions, RedisStore};
     use hourhand_sqlite::{SqliteOptions, SqliteStore};
+    use hourhand_store::EnqueueJobs;
 
     use super::*;
 

@@ -130,25 +130,19 @@ impl Job {
         self.completed_us(history, claimed_ms)
             .max(maybe_completed_us.unwrap_or(0))
     }
-
-    /// The runner's explanation, if an event in the job's view is a completion whose result was not
-    /// kept.
-    pub fn unkept_result<'a>(&self, event: &'a HistoryEvent) -> Option<&'a str> {
-        let is_unkept = event.event == JobState::Completed.as_str()
-            && self.facts().is_result_dropped(event.at_us);
-        if !is_unkept {
-            return None;
-        }
-
-        // The store may have appended a note of its own.
-        event.message.as_deref()?.split("; ").next()
-    }
 }
 
 impl JobView {
     /// How many warnings the log of its completed attempt has.
     pub fn warnings(&self) -> u64 {
-        self.job.facts().warning_count().unwrap_or(0)
+        let last_event = self.history.last();
+        last_event.map_or(0, |event| event.completion.warnings)
+    }
+
+    /// Why the result of its completed attempt was not kept.
+    pub fn dropped_result_reason(&self) -> Option<&str> {
+        let last_event = self.history.last()?;
+        last_event.completion.dropped_result_reason.as_deref()
     }
 
     /// Whether it is dead or cancelled after an attempt whose end is unknown.
@@ -169,6 +163,7 @@ mod tests {
     use super::*;
     use crate::job::META_BYTES_MAX;
     use crate::job::facts::META_COMPLETED;
+    use crate::job::notes::CompletionNote;
 
     fn new_job() -> NewJob {
         NewJob::new(Name::new("k").unwrap())
@@ -265,6 +260,8 @@ mod tests {
             handler: None,
             reason: None,
             message: None,
+            cpu: None,
+            completion: CompletionNote::default(),
         });
 
         assert_eq!(

@@ -76,17 +76,11 @@ pub const META_FOLLOWS: &str = "hourhand.follows";
 pub const META_OUTBOX_AFTER: &str = "hourhand.outbox_after";
 /// The prefix of the ids that the job's parent generated, if the job has one of them.
 pub const META_MADE_ID: &str = "hourhand.made_id";
-/// The time of a completion whose result was not kept, once for each.
-pub const META_UNKEPT: &str = "hourhand.unkept_us";
 /// When a run stored its first step, in microseconds since 1970. The stores write it with a step,
 /// unless it is later than [`META_COMPLETED`] already.
 pub const META_STEPPED: &str = "hourhand.stepped_us";
 /// The key of the inbox with a run's events from before its start. It preserves those events across
 /// a `replace` and a hand-over.
 pub const META_INBOX: &str = "hourhand.inbox";
-/// The steps of a completed run.
-pub const META_SUMMARY: &str = "hourhand.steps";
 /// For the child of a call, and for that call's events: the calling run, as JSON.
 pub const META_CALLER: &str = "hourhand.caller";
-/// How many warnings the log of a completed attempt has.
-pub const META_WARNINGS: &str = "hourhand.warnings";

@@ -9,7 +9,6 @@ use super::value;
 use crate::job::{DueTime, IdReservation, Job, NewJob, deadline};
 use crate::names::Name;
 use crate::outbox::OutboxRowId;
-use crate::steps::Step;
 
 /// A view of a job's metadata that parses the reserved keys.
 #[derive(Debug, Clone, Copy)]
@@ -124,11 +123,6 @@ impl<'a> ReservedMetadata<'a> {
         self.parse_first(META_STEPPED)
     }
 
-    /// The number of warnings in the log of the completed attempt: [`META_WARNINGS`].
-    pub fn warning_count(self) -> Option<u64> {
-        self.parse_first(META_WARNINGS)
-    }
-
     /// Its deadline. A delay counts from the enqueue.
     pub fn deadline(self) -> Option<DueTime> {
         deadline::parse(value(self.0, META_DEADLINE)?)
@@ -166,12 +160,6 @@ impl<'a> ReservedMetadata<'a> {
         records.split(' ').filter_map(|record| record.parse().ok())
     }
 
-    /// Whether the result of the completion at this time was not kept.
-    pub fn is_result_dropped(self, completed_us: u64) -> bool {
-        self.parse_all(META_UNKEPT)
-            .any(|us: u64| us == completed_us)
-    }
-
     /// The run that has called this job: [`META_CALLER`]. The runner defines `T`.
     pub fn caller<T: DeserializeOwned>(self) -> Option<T> {
         serde_json::from_str(value(self.0, META_CALLER)?).ok()
@@ -180,11 +168,6 @@ impl<'a> ReservedMetadata<'a> {
     /// Whether a run waits for it.
     pub fn has_caller(self) -> bool {
         value(self.0, META_CALLER).is_some()
-    }
-
-    /// The summary of a completed run's steps: [`META_SUMMARY`].
-    pub fn completed_steps(self) -> Option<Vec<Step>> {
-        serde_json::from_str(value(self.0, META_SUMMARY)?).ok()
     }
 
     fn parse_all<T: FromStr>(self, key: &'static str) -> impl Iterator<Item = T> {

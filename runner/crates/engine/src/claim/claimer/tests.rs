@@ -41,7 +41,7 @@ async fn a_delayed_job_is_claimed_at_its_due_time_and_not_long_before() {
 async fn no_claim_is_sent_before_a_heartbeat_has_succeeded() {
     let runner = TestRunner::with_slots(1).await;
     runner.enqueue(&["a"], 0).await;
-    runner.store.keep_failing("exchange_reports", unavailable());
+    runner.store.keep_failing("heartbeat", unavailable());
     runner.spawn_claimer();
 
     pass_ms(10_000).await;

@@ -99,10 +99,7 @@ async fn no_heartbeat_is_sent_before_the_outbox_tables_are_known() {
     assert_eq!(runner.store.take_calls(), ["state_page"]);
 
     heartbeat.send(None).await.expect("a reply");
-    assert_eq!(
-        runner.store.take_calls(),
-        ["state_page", "exchange_reports"]
-    );
+    assert_eq!(runner.store.take_calls(), ["state_page", "heartbeat"]);
 }
 
 #[tokio::test]
@@ -116,7 +113,7 @@ async fn the_claimer_wakes_only_after_the_listeners_have_the_reply() {
         ["reply", "confirmed", "claimer woken"]
     );
 
-    runner.store.fail_next("exchange_reports", 1, unavailable());
+    runner.store.fail_next("heartbeat", 1, unavailable());
     assert_eq!(heartbeat.send(None).await.err(), Some(unavailable()));
     assert_eq!(listener.take_calls(), ["failure"]);
 }
@@ -168,9 +165,9 @@ async fn an_idle_runner_sends_a_heartbeat_each_second_and_one_on_request() {
     runner.store.take_calls();
 
     pass_ms(3_000).await;
-    assert_eq!(runner.store.take_calls(), ["exchange_reports"; 3]);
+    assert_eq!(runner.store.take_calls(), ["heartbeat"; 3]);
 
     runner.parts.heartbeat.request();
     pass_ms(1).await;
-    assert_eq!(runner.store.take_calls(), ["exchange_reports"]);
+    assert_eq!(runner.store.take_calls(), ["heartbeat"]);
 }

@@ -1,7 +1,8 @@
 //! The store as a drainer sees it in the model: jobs start between its calls, and it can crash after each call.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 
 use async_trait::async_trait;
 use hourhand_core::effects::{StateBucketSummary, StateEffects, StateEntry, StateSnapshot};
@@ -96,6 +97,10 @@ impl FindJobs for CrashingStore<'_> {
     async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError> {
         self.call_or_crash(self.store.life(job)).await
     }
+
+    async fn awaited_batch(&self, job: &JobRef) -> Result<Option<String>, StoreError> {
+        self.call_or_crash(self.store.awaited_batch(job)).await
+    }
 }
 
 #[async_trait]
@@ -107,6 +112,10 @@ impl HandlerStateStore for CrashingStore<'_> {
     ) -> Result<StateSnapshot, StoreError> {
         self.call_or_crash(self.store.read_state(bucket, keys))
             .await
+    }
+
+    fn expect_state(&self, kind: &Name) {
+        self.store.expect_state(kind);
     }
 
     async fn buckets(

@@ -3,13 +3,14 @@
 use std::collections::HashSet;
 
 use hourhand_core::clock::wall_ms;
+use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{Job, facts};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_harness::random::SeededRng;
 use hourhand_sql::receipts::ReceiptKey;
 use hourhand_store::{
-    AttemptDetails, ClaimRequest, ClaimedJob, IdRetention, LaneClaimRequest, Retention, SessionId,
-    Settlement, Store,
+    AttemptDetails, ClaimRequest, ClaimedJob, HeldSlots, IdRetention, LaneClaimRequest, Retention,
+    SessionId, Settlement, Store,
 };
 
 use super::site::name;
@@ -133,6 +134,7 @@ impl SimulatedRunner {
             suspect: true,
             first_token: self.next_token,
             beat: 0,
+            held: HeldSlots::default(),
         };
         self.next_token += DUE_MAX as u64;
         store.claim(&request).await.expect("a claim").jobs
@@ -172,6 +174,8 @@ async fn settle(store: &dyn Store, job: &ClaimedJob, outcome: Outcome) {
         runner: "model".to_owned(),
         handler: "0123456789ab".to_owned(),
         note: None,
+        completion: CompletionNote::default(),
+        steps_summary: None,
     };
     let settlement = Settlement {
         lease: job.lease.clone(),
@@ -184,8 +188,5 @@ async fn settle(store: &dyn Store, job: &ClaimedJob, outcome: Outcome) {
         effects: None,
         receipt: job.receipt.clone(),
     };
-    store
-        .write_settlements(&[settlement])
-        .await
-        .expect("a settle");
+    store.settle(&[settlement]).await.expect("a settle");
 }

@@ -1,10 +1,10 @@
 use super::*;
 use crate::tests::{TestRunner, pass_ms, unavailable};
 
-const SETTLE: &str = "write_settlements";
+const SETTLE: &str = "settle";
 
 fn refused() -> StoreError {
-    StoreError::Refused("foreign data".to_owned())
+    StoreError::refused("foreign data".to_owned())
 }
 
 /// A runner whose outcome writer finds the completions of these jobs at the test's next `await`.

@@ -52,7 +52,7 @@ impl DoctorRun<'_> {
             match self.check_keys(&to_byte_keys(&group)).await {
                 // This user may lack the permission for the group, which jobs without keys don't
                 // need.
-                Ok(()) | Err(StoreError::Refused(_)) => {}
+                Ok(()) | Err(StoreError::Refused { .. }) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -18,7 +18,7 @@ impl DoctorRun<'_> {
     pub(super) async fn check_schedules(&mut self) -> Result<(), StoreError> {
         match self.report_schedule_faults().await {
             // This user may lack the permission for schedules, which other jobs don't need.
-            Err(StoreError::Refused(_)) => Ok(()),
+            Err(StoreError::Refused { .. }) => Ok(()),
             result => result,
         }
     }

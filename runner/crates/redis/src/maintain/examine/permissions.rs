@@ -122,7 +122,7 @@ impl RedisStore {
                 }
                 refused = KEY_COMMANDS.map(str::to_owned).to_vec();
             }
-            Err(StoreError::Refused(_)) => return Ok(Vec::new()),
+            Err(StoreError::Refused { .. }) => return Ok(Vec::new()),
             Err(error) => return Err(error),
         }
 

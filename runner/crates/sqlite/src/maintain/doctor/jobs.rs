@@ -48,7 +48,7 @@ fn load_undamaged_job(tx: &Tx<'_>, record: i64) -> Result<Option<JobRow>, StoreE
     };
     match JobRow::load(tx, record) {
         // A column has a value that no version writes.
-        Err(StoreError::Refused(_)) => Ok(None),
+        Err(StoreError::Refused { .. }) => Ok(None),
         other => Ok(other?.filter(|job| PRIORITY_PARTS.contains(&job.priority))),
     }
 }

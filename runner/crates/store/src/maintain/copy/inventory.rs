@@ -161,7 +161,7 @@ impl StoreInventory {
 
         loop {
             let page = match store.batches(&query).await {
-                Err(StoreError::Refused(_)) => {
+                Err(StoreError::Refused { .. }) => {
                     self.unread.push("batch");
                     return Ok(());
                 }

@@ -124,7 +124,7 @@ impl<'a> CopyLedger<'a> {
 
     pub(super) async fn read_entries(mut self) -> Result<HashMap<u64, u64>, StoreError> {
         let damaged = |_| {
-            StoreError::Refused(
+            StoreError::refused(
                 "the record of the last copy is damaged: copy into an empty store".to_owned(),
             )
         };

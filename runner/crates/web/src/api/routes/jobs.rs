@@ -38,7 +38,6 @@ async fn answer_with_job(
 ) -> Result<BufferedHttpResponse, ApiError> {
     let caller = call.caller()?;
     let steps = redacted_steps(store, &view, caller).await?;
-    let cpu = find::read_cpu_usage(store, &view).await?;
     redact_job(&mut view, caller);
 
     let (mut waits, _) = read_wait_reasons(store, &view).await?;
@@ -46,8 +45,7 @@ async fn answer_with_job(
 
     let out = job_json(&view, caller)
         .with_wait_reasons(&waits)
-        .with_steps(&steps)
-        .with_cpu_usage(&view, &cpu);
+        .with_steps(&steps);
     BufferedHttpResponse::json(StatusCode::OK, &out)
 }
 

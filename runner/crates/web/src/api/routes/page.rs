@@ -9,7 +9,7 @@ use hourhand_admin::operate::find::no_such_job;
 use hourhand_admin::operate::search::{JobSearchFilter, JobSearchPage, search_jobs, search_queues};
 use hourhand_admin::operate::steps::read_steps;
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::{ConcurrencyKey, Job, JobView, TokenBatchNameSuffix, notes};
+use hourhand_core::job::{ConcurrencyKey, Job, JobView, TokenBatchNameSuffix};
 use hourhand_core::names::Name;
 use hourhand_core::steps::Step;
 use hourhand_core::steps::history::event_word;
@@ -152,9 +152,7 @@ fn redact_other_queues(view: &mut JobView, queues: &BTreeSet<Name>) {
     // The store's part of a completion's message may name jobs that were not enqueued.
     for event in &mut view.history {
         if event.event == "completed" {
-            let safe_notes = [view.job.unkept_result(event), notes::warnings_note(event)];
-            let safe_notes: Vec<&str> = safe_notes.into_iter().flatten().collect();
-            event.message = (!safe_notes.is_empty()).then(|| safe_notes.join("; "));
+            event.message = event.completion.message();
         }
     }
 }

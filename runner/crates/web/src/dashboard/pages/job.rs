@@ -68,7 +68,6 @@ async fn render_job_page(
     redact_job(&mut view, request.caller());
     let (mut waits, now_ms) = read_wait_reasons(&*backend.store, &view).await?;
     redact_waits(&mut waits, request.caller());
-    let cpu = find::read_cpu_usage(&*backend.store, &view).await?;
     let logs = if request.caller().may_read_payloads {
         backend.store.marked_logs(&job_ref).await?
     } else {
@@ -127,7 +126,7 @@ async fn render_job_page(
             (steps::render(&steps, &logs, now_ms))
         }
         div.pair {
-            div { (attempts::render(&view, &cpu, shows_attempt_logs.then_some(&logs))) }
+            div { (attempts::render(&view, shows_attempt_logs.then_some(&logs))) }
             div {
                 @if request.caller().may_read_payloads {
                     (content::render(request, &job_ref, "payload", &view.job.payload))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_core::cpu_usage::{CpuUsage, CpuUsageByStart};
+use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::job::{JobState, JobView};
 use hourhand_core::outcome::FailureReason;
 use hourhand_core::steps::history::event_word;
@@ -30,6 +30,7 @@ pub(crate) struct JobAttempt<'a> {
     message: Option<&'a str>,
     runner: Option<&'a str>,
     handler: Option<&'a str>,
+    cpu: Option<CpuUsage>,
     /// Whether the job was not retried by hand since.
     pub(crate) is_current: bool,
 }
@@ -78,6 +79,7 @@ pub(crate) fn from_history(view: &JobView) -> Vec<JobAttempt<'_>> {
                     message: event.message.as_deref(),
                     runner: event.runner.as_deref(),
                     handler: start.and_then(|start| start.handler.as_deref()),
+                    cpu: start.and_then(|start| start.cpu),
                     is_current: true,
                 });
             }
@@ -95,6 +97,7 @@ pub(crate) fn from_history(view: &JobView) -> Vec<JobAttempt<'_>> {
             message: None,
             runner: view.runner.as_deref(),
             handler: None,
+            cpu: None,
             is_current: true,
         });
     }
@@ -103,7 +106,7 @@ pub(crate) fn from_history(view: &JobView) -> Vec<JobAttempt<'_>> {
 
 /// The list, newest first. `logs` are those of
 /// [`marked_logs`](hourhand_store::JobLogStore::marked_logs), or `None` if the list shows no logs.
-pub(crate) fn render(view: &JobView, cpu: &CpuUsageByStart, logs: Option<&[AttemptLog]>) -> Markup {
+pub(crate) fn render(view: &JobView, logs: Option<&[AttemptLog]>) -> Markup {
     let shows_logs = logs.is_some();
     let logs = logs.unwrap_or_default();
     let attempts = from_history(view);
@@ -118,11 +121,10 @@ pub(crate) fn render(view: &JobView, cpu: &CpuUsageByStart, logs: Option<&[Attem
             .find(|log| log.life == current_life && log.attempt == attempt.number);
         let own_log = own_log.filter(|_| attempt.is_current);
         shown_logs.extend(own_log.map(|log| log.attempt));
-        let usage = attempt.started_us.and_then(|us| cpu.get(&us));
         let key = attempt.ended_us.or(attempt.started_us).unwrap_or_default();
         rows.push(html! {
             li id=(format!("attempt-{}-{key}", attempt.number)) {
-                (attempt_summary(attempt, usage, view.lateness_us.filter(|_| is_last)))
+                (attempt_summary(attempt, view.lateness_us.filter(|_| is_last)))
                 (log_details(own_log, attempt.number, is_last, shows_logs))
             }
         });
@@ -166,11 +168,7 @@ pub(crate) fn render(view: &JobView, cpu: &CpuUsageByStart, logs: Option<&[Attem
     }
 }
 
-fn attempt_summary(
-    attempt: &JobAttempt<'_>,
-    usage: Option<&CpuUsage>,
-    start_delay_us: Option<u64>,
-) -> Markup {
+fn attempt_summary(attempt: &JobAttempt<'_>, start_delay_us: Option<u64>) -> Markup {
     let (class, word) = attempt.class_and_label();
     let ran_us = attempt
         .ended_us
@@ -179,8 +177,12 @@ fn attempt_summary(
     let facts = [
         start_delay_us.map(|us| format!("started {} late", format_micros(us))),
         ran_us.map(|us| format!("ran {}", format_micros(us))),
-        usage.map(|usage| format!("CPU {}", format_micros(usage.cpu_us))),
-        usage.map(|usage| format!("waited {} for a core", format_micros(usage.core_wait_us))),
+        attempt
+            .cpu
+            .map(|usage| format!("CPU {}", format_micros(usage.cpu_us))),
+        attempt
+            .cpu
+            .map(|usage| format!("waited {} for a core", format_micros(usage.core_wait_us))),
         attempt.handler.map(|handler| format!("handler {handler}")),
     ];
 
@@ -240,6 +242,7 @@ pub(super) fn log_tail(text: &str) -> Markup {
 
 #[cfg(test)]
 mod tests {
+    use hourhand_core::job::notes::CompletionNote;
     use hourhand_core::outcome::HistoryEvent;
     use hourhand_fleet::samples::dead_job;
 
@@ -254,6 +257,8 @@ mod tests {
             handler: None,
             reason: None,
             message: None,
+            cpu: None,
+            completion: CompletionNote::default(),
         }
     }
 
