@@ -188,11 +188,7 @@ fn of_several_entries_of_the_second_release_the_most_careful_counts() {
             begin(&mut all, "v2 v3+m", CanaryState::Running);
             let written: Value = serde_json::from_str(&all.to_json()).unwrap();
             assert_eq!(written["kinds"].as_object().unwrap().len(), 1);
-            assert_eq!(
-                written["tried"]["b"],
-                json!(["v0", "v3"]),
-                "0.2 begins no second ramp"
-            );
+            assert!(all.has_tried(&both, &trial("v2 v0")));
             assert_says(&all, &[("v1 v2", PromotionStatus::InEffect)]);
         }
     }

@@ -192,7 +192,7 @@ impl CanaryController {
     }
 
     /// Starts the manifest's ramp for each candidate that has not been tried yet. Adds the kinds that a canary lacks, because
-    /// Hourhand 0.2 has written it or a shared manifest has changed.
+    /// its module or a shared manifest has changed.
     async fn start_declared_ramps(&self) -> Result<(), StoreError> {
         let snapshot = self.served.registry.snapshot();
         if snapshot.candidates().next().is_none() {

@@ -40,9 +40,6 @@ pub(super) struct CanaryRampCounts {
     /// The sums of the earlier steps.
     #[serde(default)]
     earlier: CanaryTalliesByKind,
-    /// Hourhand 0.2 keeps counts of this step in these two, and can't read a record without them.
-    sides: StableAndCandidateTallies,
-    before: StableAndCandidateTallies,
 }
 
 impl CanaryRampCounts {
@@ -56,6 +53,12 @@ impl CanaryRampCounts {
 
     pub(super) fn number(&self) -> u64 {
         self.number
+    }
+
+    /// Adds to the recorded counts of a kind in this step.
+    pub(super) fn add_to_step(&mut self, kind: Name, more: &StableAndCandidateTallies) {
+        let recorded = self.step.remove(&kind).unwrap_or_default();
+        self.step.insert(kind, recorded.plus(more));
     }
 
     /// The counts of a kind in this step and all earlier ones.
@@ -117,28 +120,17 @@ impl Canary {
         }
 
         // Copy the final counts into the record, before the store drops them.
-        let step = self.step_tallies_before(first_open_minute, minutes);
-        let earlier = std::mem::take(&mut self.count.earlier);
-        self.count = CanaryRampCounts {
-            number: self.count.number,
-            minute: first_open_minute,
-            step,
-            earlier,
-            ..CanaryRampCounts::default()
-        };
+        self.count.step = self.step_tallies_before(first_open_minute, minutes);
+        self.count.minute = first_open_minute;
         CanaryChangeAfterJudging::CountsUpdated
     }
 
     /// The counts of each kind in this step, before the minute `end`.
     fn step_tallies_before(&self, end: u64, minutes: &[KindMinuteCounts]) -> CanaryTalliesByKind {
         let counts = &self.count;
-        // The counts of Hourhand 0.2 have no kind, so the first kind gets them.
-        let mut legacy = counts.sides.clone().plus(&counts.before);
-
         let mut by_kind = CanaryTalliesByKind::new();
         for kind in &self.kinds {
-            let recorded = counts.step.get(kind).cloned().unwrap_or_default();
-            let mut tallies = recorded.plus(&std::mem::take(&mut legacy));
+            let mut tallies = counts.step.get(kind).cloned().unwrap_or_default();
 
             let unrecorded = minutes.iter().filter(|entry| {
                 (counts.minute..end).contains(&entry.minute) && entry.kind == kind.as_str()

@@ -71,7 +71,7 @@ impl CanariesRecord {
             .chain(current.iter().map(|canary| &canary.versions))
             .collect();
 
-        // Hourhand 0.2 drops the manifests when it rewrites the record.
+        // A record that Hourhand 0.2 has rewritten has lost its manifests.
         all.retain(|promoted| {
             !promoted.differs_only_in_manifest() || promoted.stable_manifest.is_some()
         });

@@ -1,7 +1,6 @@
 //! The store's record of all canaries: the latest one of each module, and what was decided before.
 //!
-//! A module is found by its kinds, and its canary is stored under one of them. Hourhand 0.2 has an entry for each kind, and reads
-//! this record too.
+//! A module is found by its kinds, and its canary is stored under one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +8,12 @@ use hourhand_core::names::Name;
 use hourhand_store::StoreError;
 use serde::{Deserialize, Serialize};
 
+use self::from_0_2::FieldsOf02;
 use super::promotions::follows;
 use super::{Canary, CanaryState, CanaryVersions};
 use crate::release::ReleaseHistory;
+
+mod from_0_2;
 
 /// How many earlier candidates of a module are remembered.
 const PAST_KEPT: usize = 20;
@@ -21,9 +23,6 @@ const PAST_KEPT: usize = 20;
 pub struct CanariesRecord {
     /// The latest canary of each module that has had any, under one of its kinds.
     pub kinds: BTreeMap<Name, Canary>,
-    /// The modules of earlier candidates, oldest first, under each kind. Hourhand 0.2 starts no ramp for them.
-    #[serde(default)]
-    tried: BTreeMap<Name, Vec<String>>,
     /// Earlier candidates with their manifests, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     earlier: BTreeMap<Name, Vec<PastCanaryCandidate>>,
@@ -65,16 +64,16 @@ impl CanariesRecord {
             return Ok(Self::default());
         }
 
-        let mut all: Self = serde_json::from_str(record).map_err(|error| {
+        let unreadable = |error: serde_json::Error| {
             let error = hourhand_util::problems::truncate_middle(error.to_string());
             StoreError::refused(format!(
                 "the canaries cannot be read by this version: {error}"
             ))
-        })?;
+        };
+        let mut all: Self = serde_json::from_str(record).map_err(unreadable)?;
+        let fields_of_0_2: FieldsOf02 = serde_json::from_str(record).map_err(unreadable)?;
 
-        for (kind, canary) in &mut all.kinds {
-            canary.add_kinds(std::slice::from_ref(kind));
-        }
+        fields_of_0_2.convert_into(&mut all);
         Ok(all)
     }
 
@@ -98,7 +97,6 @@ impl CanariesRecord {
         }
 
         copy_entry(&mut self.kinds, kind, &other.kinds);
-        copy_entry(&mut self.tried, kind, &other.tried);
         copy_entry(&mut self.earlier, kind, &other.earlier);
         copy_entry(&mut self.promoted, kind, &other.promoted);
     }
@@ -112,24 +110,22 @@ impl CanariesRecord {
 
     /// The canary of the module with these kinds, if these are its versions.
     pub fn find(&self, kinds: &[Name], versions: &CanaryVersions) -> Option<&Canary> {
-        self.entry_with_smallest_share(kinds, versions)
-            .map(|(_, canary)| canary)
+        self.kinds
+            .values()
+            .find(|canary| canary.has_any_kind(kinds) && canary.versions.matches(versions))
     }
 
     /// The mutable form of [`find`](Self::find).
     pub fn find_mut(&mut self, kinds: &[Name], versions: &CanaryVersions) -> Option<&mut Canary> {
-        let (key, _) = self.entry_with_smallest_share(kinds, versions)?;
-        let key = key.clone();
-        self.kinds.get_mut(&key)
+        self.kinds
+            .values_mut()
+            .find(|canary| canary.has_any_kind(kinds) && canary.versions.matches(versions))
     }
 
     /// The latest canary of the module with these kinds, and the kind under which it is stored.
     pub fn latest(&self, kinds: &[Name]) -> Option<(&Name, &Canary)> {
-        let (key, canary) = self
-            .entries(kinds)
-            .max_by_key(|(_, canary)| canary.since_ms)?;
-        self.entry_with_smallest_share(kinds, &canary.versions)
-            .or(Some((key, canary)))
+        self.entries(kinds)
+            .max_by_key(|(_, canary)| canary.since_ms)
     }
 
     /// Whether this candidate has or had a canary, beside any stable version. Then its ramp does not begin by itself.
@@ -149,12 +145,6 @@ impl CanariesRecord {
             if previous.versions.matches(&canary.versions) {
                 canary.shadow = previous.shadow;
             }
-        }
-        for kind in kinds {
-            push_to_history(
-                self.tried.entry(kind.clone()).or_default(),
-                canary.versions.candidate.clone(),
-            );
         }
 
         canary.add_kinds(kinds);
@@ -191,12 +181,6 @@ impl CanariesRecord {
             return;
         };
 
-        for kind in kinds {
-            if let Some(tried) = self.tried.get_mut(kind) {
-                tried.retain(|module| *module != versions.candidate);
-            }
-        }
-
         let forgotten = PastCanaryCandidate {
             versions: versions.clone(),
             is_open: true,
@@ -223,31 +207,20 @@ impl CanariesRecord {
         let current = self
             .entries(kinds)
             .map(|(_, canary)| (&canary.versions, canary.is_gone));
-        let mentions: Vec<_> = earlier
+        let latest = earlier
             .map(|past| (&past.versions, past.is_open))
             .chain(current)
-            .filter(|(recorded, _)| recorded.candidate == versions.candidate)
-            .collect();
+            .filter(|(recorded, _)| recorded.has_same_candidate(versions))
+            .last();
 
-        // Hourhand 0.2 records earlier candidates only in `tried`, without their manifests.
-        if mentions.is_empty() && !versions.differs_only_in_manifest() {
-            let mut tried = keys.iter().filter_map(|key| self.tried.get(key));
-            if tried.any(|modules| modules.contains(&versions.candidate)) {
-                return CanaryRestartEligibility::Tried;
-            }
-        }
-
-        let latest = mentions
-            .iter()
-            .rfind(|(recorded, _)| recorded.has_same_candidate(versions));
         match latest {
-            Some((_, may_restart)) if *may_restart => CanaryRestartEligibility::MayRestart,
-            Some(_) => CanaryRestartEligibility::Tried,
+            Some((_, true)) => CanaryRestartEligibility::MayRestart,
+            Some((_, false)) => CanaryRestartEligibility::Tried,
             None => CanaryRestartEligibility::Unseen,
         }
     }
 
-    /// The entries of the module with these kinds. Only Hourhand 0.2 writes more than one.
+    /// The entries of the module with these kinds. There are several if its kinds were in different modules before.
     pub(super) fn entries(&self, kinds: &[Name]) -> impl Iterator<Item = (&Name, &Canary)> {
         self.kinds
             .iter()
@@ -261,24 +234,6 @@ impl CanariesRecord {
             .chain(self.entries(kinds).map(|(key, _)| key))
             .cloned()
             .collect()
-    }
-
-    /// Of the entries with these versions, the one that gives the candidate the fewest jobs.
-    fn entry_with_smallest_share(
-        &self,
-        kinds: &[Name],
-        versions: &CanaryVersions,
-    ) -> Option<(&Name, &Canary)> {
-        let found = self
-            .entries(kinds)
-            .filter(|(_, canary)| canary.versions.matches(versions));
-        found.min_by_key(|(_, canary)| {
-            (
-                canary.percent(),
-                canary.state != CanaryState::Aborted,
-                canary.state == CanaryState::Promoted,
-            )
-        })
     }
 
     /// Moves the module's canary into its history, and withdraws any promotion of `versions`.

@@ -25,7 +25,7 @@ pub struct CanaryAttemptTally {
     /// Runs that don't count: later snoozes, conflicts and cancels.
     #[serde(default)]
     taken_back: u64,
-    /// Runs that began, however they ended. Runners of Hourhand 0.2 don't count them.
+    /// Runs that began, however they ended.
     #[serde(default)]
     begun: u64,
     /// The durations of the completed runs, by fine bucket. The last zeros are left out.

@@ -192,7 +192,7 @@ fn counts_older_than_the_store_keeps_stay_in_the_record() {
 }
 
 #[test]
-fn counts_of_version_0_2_are_read_and_its_keys_are_written() {
+fn counts_of_version_0_2_are_read() {
     let sides = r#"{"stable":{"runs":9,"failed":2},"candidate":{"runs":1,"failed":0}}"#;
     let record = format!(
         r#"{{"kinds":{{"mail":{{"stable":"0","candidate":"1","state":"running","ramp":{{"steps":[10],"dwell_ms":null}},"step":0,
@@ -215,13 +215,5 @@ fn counts_of_version_0_2_are_read_and_its_keys_are_written() {
             .bad_and_total_runs(CanaryCriterion::Failed)
             .map(|runs| (runs.bad, runs.total)),
         [(4, 18), (0, 2)]
-    );
-    let count = serde_json::to_value(&canary.count).unwrap();
-    assert_eq!(
-        [
-            &count["sides"]["stable"]["runs"],
-            &count["before"]["candidate"]["failed"]
-        ],
-        [0, 0]
     );
 }
