@@ -12,10 +12,10 @@ end
 
 -- A name that always leads to this job. The id is cut if both together would be too long. As in a lease, the number begins
 -- with that of the shard, which is the start of the keys' hash tag.
-local function lasting_name(job, shard)
+local function lasting_name(job)
   local ID_BYTES_MAX = 200
 
-  local id, tail = id_of(job), '~' .. number_of((shard or string.match(KEY.ids, '{(%d+)')) .. job.rid)
+  local id, tail = id_of(job), '~' .. number_of(string.match(KEY.ids, '{(%d+)') .. job.rid)
   local cut = math.min(#id, ID_BYTES_MAX - #tail)
   while string.find(string.sub(id, cut + 1, cut + 1), '[\128-\191]') do
     cut = cut - 1
@@ -23,9 +23,9 @@ local function lasting_name(job, shard)
   return string.sub(id, 1, cut) .. tail
 end
 
--- Whether a name with a job's record belongs to this job. Version 0.3 printed every name as in shard 0.
+-- Whether a name with a job's record belongs to this job.
 local function is_called(job, name)
-  return name == lasting_name(job) or name == lasting_name(job, '0') or (job.suffix and name == id_of(job)) or false
+  return name == lasting_name(job) or (job.suffix and name == id_of(job)) or false
 end
 
 -- The record id of the job with a name in a queue; nil for none. `named_rid` is the record id in the name, or ''.

@@ -196,23 +196,19 @@ pub use sql::SqlError;
 pub use state::State;
 pub use steps::{Event, StepFailed};
 
-/// Items for the code that `#[handler]` generates. They are not part of the API, but released
-/// versions of the macro use these short names.
+/// Items for the code that `#[handler]` generates. They are not part of the API.
 #[doc(hidden)]
 pub mod __private {
     pub use hourhand_jobs::__private::empty_as_json;
     pub use hourhand_jobs::Job;
 
     #[cfg(target_family = "wasm")]
-    pub use crate::handler::HandlerListNode as Entry;
-    pub use crate::payload::{
-        PayloadDecoderSelector as Slot, SelectTypedPayloadDecoder as AnySlot,
-    };
+    pub use crate::handler::HandlerListNode;
+    pub use crate::payload::{PayloadDecoderSelector, SelectTypedPayloadDecoder};
     pub use crate::result::{
-        ErrorConverterSelector as Problem, ResultEncoderSelector as Value,
-        ReturnTypeClassifier as Returned, SelectDisplayErrorConverter as AnyProblem,
-        SelectInfallibleReturn as AnyReturned, SelectStdErrorConverter as ErrorProblem,
-        SelectTypedResultEncoder as AnyValue,
+        ErrorConverterSelector, ResultEncoderSelector, ReturnTypeClassifier,
+        SelectDisplayErrorConverter, SelectInfallibleReturn, SelectStdErrorConverter,
+        SelectTypedResultEncoder,
     };
 }
 

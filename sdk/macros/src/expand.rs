@@ -98,8 +98,8 @@ fn generate_handler(
             #[cfg(target_family = "wasm")]
             #[unsafe(export_name = #symbol)]
             extern "C" fn __hourhand_register() {
-                static __HOURHAND_ENTRY: ::hourhand_sdk::__private::Entry =
-                    ::hourhand_sdk::__private::Entry::new::<#name>();
+                static __HOURHAND_ENTRY: ::hourhand_sdk::__private::HandlerListNode =
+                    ::hourhand_sdk::__private::HandlerListNode::new::<#name>();
                 __HOURHAND_ENTRY.register();
             }
 
@@ -181,7 +181,7 @@ fn generate_run_body(signature: &HandlerSignature, ctx: &Ident, payload: &Ident)
             let span = ty.span().resolved_at(Span::call_site());
             let slot = hygienic_variable("slot", span);
             let decode_payload = quote_spanned! {span=>
-                let #slot = ::hourhand_sdk::__private::Slot::<#ty>::new();
+                let #slot = ::hourhand_sdk::__private::PayloadDecoderSelector::<#ty>::new();
                 let #payload = #slot.how().take(&mut #payload)?;
             };
             (decode_payload, Some(payload))
@@ -194,12 +194,12 @@ fn generate_run_body(signature: &HandlerSignature, ctx: &Ident, payload: &Ident)
     }
 
     let convert_return_value = quote_spanned! {span=>
-        match ::hourhand_sdk::__private::Returned(&#returned).how().split(#returned) {
+        match ::hourhand_sdk::__private::ReturnTypeClassifier(&#returned).how().split(#returned) {
             ::std::result::Result::Ok(#value) => {
-                ::hourhand_sdk::__private::Value(&#value).how().encode(#value)
+                ::hourhand_sdk::__private::ResultEncoderSelector(&#value).how().encode(#value)
             }
             ::std::result::Result::Err(#error) => ::std::result::Result::Err(
-                (&::hourhand_sdk::__private::Problem(&#error)).how().failure(#error)
+                (&::hourhand_sdk::__private::ErrorConverterSelector(&#error)).how().failure(#error)
             ),
         }
     };
@@ -207,7 +207,11 @@ fn generate_run_body(signature: &HandlerSignature, ctx: &Ident, payload: &Ident)
     quote! {
         #[allow(unused_imports)]
         use ::hourhand_sdk::__private::{
-            AnyProblem as _, AnyReturned as _, AnySlot as _, AnyValue as _, ErrorProblem as _,
+            SelectDisplayErrorConverter as _,
+            SelectInfallibleReturn as _,
+            SelectTypedPayloadDecoder as _,
+            SelectTypedResultEncoder as _,
+            SelectStdErrorConverter as _,
         };
         // The function may use neither, which must cause no warning.
         _ = (#ctx, &mut #payload);

@@ -7,7 +7,7 @@ use syn::ext::IdentExt;
 use syn::parse::{Parse, ParseStream};
 use syn::{Error, LitBool, LitInt, LitStr, Result, Token};
 
-/// The keys of each declaration that describe the SDK, and not a setting. Older runners ignore them.
+/// The keys of each declaration that describe the SDK, and not a setting.
 const SDK_FEATURES: &str = concat!(
     ",\"checks_local_times\":true,\"sdk_version\":\"",
     env!("CARGO_PKG_VERSION"),

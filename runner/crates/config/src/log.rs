@@ -71,37 +71,6 @@ impl FromStr for LogFormat {
 /// Levels that stand alone.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
-/// The modules that the directives of 0.3 name, and their names in 0.4.
-const MOVED_IN_0_4: [(&str, &str); 10] = [
-    ("hourhand::cli::handlers::local", "hourhand_commands::local"),
-    ("hourhand::cli::handlers", "hourhand_tools"),
-    ("hourhand::cli::measure", "hourhand_tools"),
-    ("hourhand::client", "hourhand_client"),
-    ("hourhand::cli", "hourhand_commands"),
-    ("hourhand::observe", "hourhand_admin::observe"),
-    ("hourhand::operate", "hourhand_admin::operate"),
-    ("hourhand::setup", "hourhand_admin::setup"),
-    ("hourhand::runner", "hourhand_engine"),
-    ("hourhand::web", "hourhand_web"),
-];
-
-/// The modules with log lines that have left the crate `admin` of 0.4, and their names in today's log.
-const MOVED_IN_0_5: [(&str, &str); 4] = [
-    (
-        "hourhand_admin::observe::alerts",
-        "hourhand_monitor::alerts",
-    ),
-    ("hourhand_admin::observe::events", "hourhand_fleet::events"),
-    (
-        "hourhand_admin::observe::telemetry",
-        "hourhand_telemetry::logging",
-    ),
-    (
-        "hourhand_admin::observe::traces",
-        "hourhand_telemetry::traces",
-    ),
-];
-
 /// `text` if it is a level or directives as `tracing` has them (`hourhand=debug,redis=warn`).
 ///
 /// # Errors
@@ -127,32 +96,8 @@ pub fn filter_directives(filter: &str) -> String {
     match filter {
         "off" | "error" | "warn" => filter.to_owned(),
         level if LEVELS.contains(&level) => format!("warn,hourhand={level}"),
-        directives => {
-            let all: Vec<String> = directives.split(',').flat_map(with_moved_modules).collect();
-            all.join(",")
-        }
+        directives => directives.to_owned(),
     }
-}
-
-/// A directive, and one more for each module that it covered in a released version and that has moved since.
-fn with_moved_modules(directive: &str) -> Vec<String> {
-    let mut directive = directive.to_owned();
-    for (old_path, new_path) in MOVED_IN_0_4 {
-        directive = directive.replace(old_path, new_path);
-    }
-    let Some((target, level)) = directive.split_once('=') else {
-        return vec![directive];
-    };
-
-    let mut expanded = vec![directive.clone()];
-    for (old_path, new_path) in MOVED_IN_0_5 {
-        if let Some(submodule) = target.strip_prefix(old_path) {
-            expanded.push(format!("{new_path}{submodule}={level}"));
-        } else if old_path.starts_with(target) && !new_path.starts_with(target) {
-            expanded.push(format!("{new_path}={level}"));
-        }
-    }
-    expanded
 }
 
 #[cfg(test)]
@@ -166,7 +111,7 @@ mod tests {
             "off",
             "hourhand=debug",
             "warn,hourhand=trace",
-            "hourhand::runner=debug",
+            "hourhand_engine::claim=debug",
         ] {
             assert_eq!(validate_filter(good).as_deref(), Ok(good));
         }
@@ -188,28 +133,5 @@ mod tests {
         assert_eq!(filter_directives("debug"), "warn,hourhand=debug");
         assert_eq!(filter_directives("error"), "error");
         assert_eq!(filter_directives("redis=debug"), "redis=debug");
-    }
-
-    #[test]
-    fn a_directive_for_admin_reaches_the_alerts() {
-        for target in [
-            "hourhand_admin",
-            "hourhand_admin::observe::alerts",
-            "hourhand::observe",
-        ] {
-            let all = filter_directives(&format!("{target}=off"));
-            assert!(all.contains("hourhand_monitor::alerts=off"), "{all}");
-        }
-        assert_eq!(filter_directives("hourhand=debug"), "hourhand=debug");
-    }
-
-    #[test]
-    fn a_directive_reaches_a_module_that_has_moved() {
-        assert_eq!(
-            filter_directives(
-                "hourhand::runner::claim=debug,hourhand::client=off,hourhand::cli::jobs=info"
-            ),
-            "hourhand_engine::claim=debug,hourhand_client=off,hourhand_commands::jobs=info"
-        );
     }
 }

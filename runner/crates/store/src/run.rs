@@ -290,7 +290,7 @@ impl StoredWorkflowRun {
         let text = if self.steps.is_empty() {
             Bytes::new()
         } else {
-            self.head.encode_steps(&self.steps)
+            self.head.encode_json(&self.steps)
         };
         let mut new_pages = text.chunks(STATE_VALUE_BYTES_MAX);
 

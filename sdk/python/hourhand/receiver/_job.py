@@ -25,7 +25,7 @@ class ReceivedJob:
     max_attempts: int = 5
     enqueued_at: datetime = field(default_factory=lambda: datetime.now(timezone.utc))
     deadline: datetime | None = None
-    """When the runner stops waiting. The function goes on. Runners of version 0.3 send none."""
+    """When the runner stops waiting. The function goes on."""
     meta: dict[str, str] = field(default_factory=dict[str, str])
     traceparent: str | None = None
 

@@ -62,10 +62,11 @@ async fn jobs_with_one_id_and_equal_records_in_two_shards_have_two_names() {
             .await,
         Ok(vec![JobChangeOutcome::Done])
     );
-    // Version 0.3 printed this name for the second job too.
-    assert_eq!(view(&store, &first).await.job.id, second);
+    assert_eq!(store.find(None, &first).await, Ok(Vec::new()));
     assert_eq!(
-        store.change(&short, JobChange::Requeue, "").await,
+        store
+            .change(&[job_ref("a", second.as_str())], JobChange::Requeue, "")
+            .await,
         Ok(vec![JobChangeOutcome::Done])
     );
 

@@ -28,9 +28,9 @@ const PAGES_MAX: usize = RUN_BYTES_MAX / STATE_VALUE_BYTES_MAX + 1;
 /// The room for steps in all pages, in bytes.
 pub const STEPS_ROOM_BYTES: usize = PAGES_MAX * STATE_VALUE_BYTES_MAX - HEADER_BYTES_MAX;
 const HEADER_BYTES_MAX: usize = 1 << 10;
-const FORMAT: u32 = 1;
-/// The format of steps that version 0.4 would misread. It makes a dead letter of such a run.
-const EXTENDED_FORMAT: u32 = 2;
+const FORMAT: u32 = 2;
+/// Entries of format 1 only lack some optional fields of steps.
+const FORMATS_READ: [u32; 2] = [1, FORMAT];
 /// Longest error of a step in the summary, in bytes.
 const SUMMARY_ERROR_BYTES_MAX: usize = 100;
 /// How many bytes of the job's hash form a [`WorkflowRunKey`].
@@ -145,29 +145,13 @@ impl WorkflowStateEntryHeader {
         header.with(payload)
     }
 
-    /// The text of a run's pages, in the oldest format that has these steps.
-    pub fn encode_steps(&self, steps: &[Step]) -> Bytes {
-        let is_extended = |step: &Step| {
-            step.reopened
-                || step.received.is_some()
-                || !step.other_names.is_empty()
-                || !step.markers.is_empty()
-        };
-
-        let mut header = self.clone();
-        if steps.iter().any(is_extended) {
-            header.format = EXTENDED_FORMAT;
-        }
-        header.encode_json(&steps)
-    }
-
     /// Splits what [`Self::with`] has joined. `None` if it is damaged, or of a newer version.
     pub fn split(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let newline = bytes.iter().position(|byte| *byte == b'\n')?;
         let header: Self = serde_json::from_slice(&bytes[..newline]).ok()?;
         let body = &bytes[newline + 1..];
 
-        let is_supported = [FORMAT, EXTENDED_FORMAT].contains(&header.format);
+        let is_supported = FORMATS_READ.contains(&header.format);
         is_supported.then_some((header, body))
     }
 }

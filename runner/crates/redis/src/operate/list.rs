@@ -333,18 +333,9 @@ impl RedisStore {
         found.retain(|(_, view)| queue.is_none_or(|queue| *queue == view.job.queue));
 
         let shard = self.keys.shard().unwrap_or(0);
-        if let Some((record, JobView { job, .. })) = found.first()
-            && job.id != *id
-            && lasting_name(&job.id, global_record_id(shard, *record)) != *id
-        {
-            // The id may be the name that version 0.3 printed.
-            let job = JobRef {
-                queue: job.queue.clone(),
-                id: id.clone(),
-            };
-            let located_record = self.locate_one(&job).await?.map(|location| location.record);
-            found.retain(|(record, _)| located_record == Some(*record));
-        }
+        found.retain(|(record, JobView { job, .. })| {
+            job.id == *id || lasting_name(&job.id, global_record_id(shard, *record)) == *id
+        });
         Ok(found)
     }
 

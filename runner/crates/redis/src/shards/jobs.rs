@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::checks::{check_logs, lasting_record};
+use hourhand_store::checks::check_logs;
 use hourhand_store::records::journals::check_journals;
 use hourhand_store::{
     AttemptLog, ChangeJobs, FindJobs, JobAmendment, JobChange, JobChangeOutcome,
@@ -11,27 +11,16 @@ use hourhand_store::{
     JournalWrite, LogWrite, Page, ReservedJobId, SettleReply, StoreError, StoredJournal,
 };
 
-use super::map::ShardMap;
 use super::{ClusterStore, HOME_SHARD, call_per_shard, localize_leases};
 use crate::RedisStore;
 use crate::operate::list::list_across_shards;
-
-/// The shards to search before shard 0, where a moving job ends up. Version 0.3 printed lasting
-/// names without the shard. Such a name is first that of a job in shard 0.
-pub(super) fn shards_to_search_first(map: &ShardMap, jobs: &[JobRef]) -> Vec<usize> {
-    if jobs.iter().any(|job| lasting_record(&job.id).is_some()) {
-        map.used_shards()
-    } else {
-        map.other_used_shards()
-    }
-}
 
 impl ClusterStore {
     /// The shard that holds this job; shard 0 if there is no such job.
     async fn shard_holding(&self, job: &JobRef) -> Result<&RedisStore, StoreError> {
         let map = self.read_map().await?;
 
-        for shard in shards_to_search_first(&map, std::slice::from_ref(job)) {
+        for shard in map.other_used_shards() {
             if self.shard(shard).locate_one(job).await?.is_some() {
                 return Ok(self.shard(shard));
             }
@@ -87,12 +76,9 @@ impl FindJobs for ClusterStore {
                 .concat();
         }
 
-        // A job that is moving between shards may be found in both. For a lasting name, the first
-        // shard counts.
+        // A job that is moving between shards may be found in both.
         found.sort_by(|a, b| a.job.queue.cmp(&b.job.queue));
-        found.dedup_by(|a, b| {
-            a.job == b.job || (a.job.queue == b.job.queue && lasting_record(id).is_some())
-        });
+        found.dedup_by(|a, b| a.job == b.job);
         Ok(found)
     }
 
@@ -135,7 +121,7 @@ impl ChangeJobs for ClusterStore {
         }
 
         let change_result: Result<(), StoreError> = async {
-            for shard in shards_to_search_first(&self.cached_map(), jobs) {
+            for shard in self.cached_map().other_used_shards() {
                 self.change_in_shard(shard, jobs, change, by, &mut outcomes)
                     .await?;
             }

@@ -9,7 +9,6 @@ use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_store::work::outbox_rows::{OutboxRowAction, OutboxRowBatch, OutboxRowReply};
 use hourhand_store::{ApplyOutboxRows, JobRef, StoreError};
 
-use super::jobs::shards_to_search_first;
 use super::placing::{
     JobShardRoutingFields, PLACEMENT_TRIES, ShardChoiceForNewJob, ShardWritePreconditions,
 };
@@ -189,10 +188,7 @@ impl ClusterStore {
 
         self.relay_all_outboxes().await?;
         // If several shards have a job with this name, the first shard counts.
-        for shard in shards_to_search_first(&self.cached_map(), &jobs)
-            .into_iter()
-            .rev()
-        {
+        for shard in self.cached_map().other_used_shards().into_iter().rev() {
             let found = self.shard(shard).locate(&jobs).await?;
             for (placement, found) in placements.iter_mut().zip(found) {
                 if found.is_some() {

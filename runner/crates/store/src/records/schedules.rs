@@ -14,10 +14,6 @@ pub const SCHEDULE_BYTES_MAX: usize = 128 << 10;
 /// If no runner sends a heartbeat for longer than this, the slots in that gap count as missed. In
 /// milliseconds.
 pub const AWAY_MS: u64 = 5_000;
-/// Version 0.3 merges gaps that are less than this far apart, in milliseconds. This version merges
-/// none.
-pub const BACK_MS: u64 = 60_000;
-
 /// A schedule as a store keeps it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredSchedule {
