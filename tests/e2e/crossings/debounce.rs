@@ -164,7 +164,6 @@ fn runner_info() -> RunnerInfo {
         stopping: false,
         queues: Vec::new(),
         broken: Vec::new(),
-        candidates: Vec::new(),
         reports: None,
         share: None,
         loading: false,

@@ -51,15 +51,14 @@ fn findings(here: &Hourhand) -> Vec<Value> {
         .collect()
 }
 
-/// Sends a heartbeat as a runner of 0.2 does.
 fn beat_without_report(store: &TestStore) {
-    let info = json!({"name": "old", "host": "h", "pid": 1, "version": "0.2.0", "started_ms": 1, "concurrency": 1,
+    let info = json!({"name": "silent", "host": "h", "pid": 1, "version": "0.6.0", "started_ms": 1, "concurrency": 1,
         "running": 0, "held": 0, "kinds": ["charge"], "stopping": false});
     let info: RunnerInfo = serde_json::from_value(info).expect("a runner");
     let beat = async {
         store
             .open()
-            .heartbeat(&SessionId("old".into()), &info, None, 0, &[])
+            .heartbeat(&SessionId("silent".into()), &info, None, 0, &[])
             .await
     };
     tokio::runtime::Runtime::new()
@@ -216,13 +215,16 @@ fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
         version(list, 0) == old && sorts(list) == ["versions"]
     });
 
-    eventually("a runner of 0.2 is not taken for the same", || {
-        beat_without_report(&store);
-        let list = a.json(&["runner", "list"]);
-        assert_eq!(
-            (&list["items"][3]["runner"], &list["items"][3]["versions"]),
-            (&json!("old"), &Value::Null)
-        );
-        (sorts(&list) == ["versions", "unknown"]).then_some(())
-    });
+    eventually(
+        "a runner without a report is not taken for the same",
+        || {
+            beat_without_report(&store);
+            let list = a.json(&["runner", "list"]);
+            assert_eq!(
+                (&list["items"][3]["runner"], &list["items"][3]["versions"]),
+                (&json!("silent"), &Value::Null)
+            );
+            (sorts(&list) == ["versions", "unknown"]).then_some(())
+        },
+    );
 }

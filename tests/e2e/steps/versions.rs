@@ -1,9 +1,7 @@
-//! Open runs meet new versions of their handler, and runners that don't support steps.
+//! Open runs meet new versions of their handler.
 
 use std::fs;
 
-use hourhand_store::{RunnerInfo, SessionId};
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
@@ -14,7 +12,6 @@ use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_deploy_reaches_parked_runs_unless_it_has_no_steps
-    no_run_starts_beside_an_old_runner
 }
 
 on_one_store! {
@@ -181,38 +178,6 @@ fn a_run_waits_for_a_version_with_steps(store: StoreKind) {
     assert_eq!(sagas.result("a"), json!([1, 2]));
     eventually("the problem ends", || {
         problem(&sagas, "no_steps").is_none().then_some(())
-    });
-}
-
-fn no_run_starts_beside_an_old_runner(store: StoreKind) {
-    let (sagas, io) = (Sagas::new(store), tokio::runtime::Runtime::new().unwrap());
-    let _runner = sagas.here.runner(&[]);
-    park(&sagas, "early");
-    let (queue, serves) = tokio::sync::watch::channel("saga");
-    let store = sagas.store.open();
-    // The heartbeats of 0.3.
-    io.spawn(async move {
-        let report = RawValue::from_string(r#"{"versions":"","follows":0}"#.to_owned()).unwrap();
-        loop {
-            let info = json!({"name": "old", "host": "h", "pid": 1, "version": "0.3.0", "started_ms": 1, "concurrency": 1,
-                "running": 0, "held": 0, "kinds": [], "stopping": false, "queues": [*serves.borrow()]});
-            let info: RunnerInfo = serde_json::from_value(info).unwrap();
-            drop(store.heartbeat(&SessionId("old".into()), &info, Some(&report), 0, &[]).await);
-            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-        }
-    });
-    eventually("the problem begins", || problem(&sagas, "old_runner"));
-    sagas.enqueue(&[saga("late", json!([{"step": "one", "value": 1}]))]);
-    let job = eventually("the job waits", || {
-        waits_for(&sagas, "late", "the upgrade of runner old")
-    });
-    assert_eq!(job["attempt"], 0);
-    finish(&sagas, "early");
-    assert_eq!(sagas.steps("late"), []);
-    queue.send_replace("other");
-    assert_eq!(sagas.result("late"), json!([1]));
-    eventually("the problem ends", || {
-        problem(&sagas, "old_runner").is_none().then_some(())
     });
 }
 

@@ -409,7 +409,6 @@ pub fn info(session: &SessionId) -> RunnerInfo {
         stopping: false,
         queues: Vec::new(),
         broken: Vec::new(),
-        candidates: Vec::new(),
         reports: None,
         share: None,
         loading: false,

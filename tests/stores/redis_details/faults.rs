@@ -482,7 +482,6 @@ pub(crate) fn runner() -> hourhand_store::RunnerInfo {
         stopping: false,
         queues: Vec::new(),
         broken: Vec::new(),
-        candidates: Vec::new(),
         reports: None,
         share: None,
         loading: false,

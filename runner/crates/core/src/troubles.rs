@@ -34,7 +34,6 @@ spelled! {
         DamagedFile = "damaged_file",
         HandlersDir = "handlers_dir",
         NoSteps = "no_steps",
-        OldRunner = "old_runner",
         Receipts = "receipts",
         Resources = "resources",
         Restart = "restart",

@@ -125,9 +125,7 @@ async fn end_job(
         return executor.retention.release(job);
     };
     let handler = if job.job.has_stepped() {
-        // An old runner only holds back new runs.
-        let queue_has_old_runner = false;
-        match route_workflow_job(executor, job, &chosen, queue_has_old_runner).await {
+        match route_workflow_job(executor, job, &chosen).await {
             Some(Ok(route)) => route.handler,
             Some(Err(_)) => return cause.settlement(executor, job),
             None => return executor.retention.release(job),

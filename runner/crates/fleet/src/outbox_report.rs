@@ -42,11 +42,6 @@ impl OutboxTableHealthReport {
         Duration::from_millis(self.waited_ms)
     }
 
-    /// By how many milliseconds the store is behind the table, if the runner can read that.
-    pub fn behind_ms(&self) -> Option<u64> {
-        self.is_readable.then_some(self.waited_ms)
-    }
-
     /// Why its rows wait, if they do.
     pub fn delay_cause(&self) -> ProblemCause {
         match self.obstacle {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use hourhand_core::names::Name;
 use hourhand_store::{ReportsBySession, SessionId, SessionSnapshot};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use crate::database_wait::KindsWaitingForDatabase;
 use crate::outbox_report::{ClaimPauseForOutboxLag, OutboxTableHealthReport};
@@ -13,6 +14,8 @@ use crate::outbox_report::{ClaimPauseForOutboxLag, OutboxTableHealthReport};
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct PeerReport {
+    /// One entry for each candidate. Only their number is of interest.
+    pub trials: Vec<IgnoredAny>,
     pub databases: Vec<KindsWaitingForDatabase>,
     pub outboxes: BTreeMap<Name, OutboxTableHealthReport>,
     pub holds: BTreeMap<Name, ClaimPauseForOutboxLag>,

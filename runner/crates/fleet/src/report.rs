@@ -73,11 +73,11 @@ pub struct RunnerReport {
     /// The outbox tables that it drains or waits for, by database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holds: BTreeMap<Name, ClaimPauseForOutboxLag>,
-    /// Its recent attempts and its slots. Runners of 0.3 report none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub work: Option<RunnerWorkload>,
-    /// The kinds that have steps in its stable versions or candidates. `None` for a runner that doesn't support steps.
-    pub steps: Option<Vec<Name>>,
+    /// Its recent attempts and its slots.
+    pub work: RunnerWorkload,
+    /// The kinds that have steps in its stable versions or candidates.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<Name>,
 }
 
 /// What keeps a runner with free slots from starting due jobs.
@@ -215,35 +215,18 @@ pub struct LiveRunner {
     pub session: SessionId,
     /// Its last heartbeat.
     pub info: RunnerInfo,
-    /// `None` for a runner of 0.1 or 0.2, whose versions are unknown.
+    /// `None` if its report can't be read. Then its versions are unknown.
     pub report: Option<RunnerReport>,
 }
 
 impl LiveRunner {
-    /// Its candidate for the module with these kinds. A runner of 0.2 reports neither manifests nor the module's name.
+    /// Its candidate for the module with these kinds.
     pub fn trial(&self, kinds: &[Name]) -> Option<ModuleOnCanaryTrial> {
-        if let Some(report) = &self.report {
-            return report
-                .trials
-                .iter()
-                .find(|trial| trial.kinds.iter().any(|kind| kinds.contains(kind)))
-                .cloned();
-        }
-
-        let reported = self
-            .info
-            .candidates
+        let trials = &self.report.as_ref()?.trials;
+        trials
             .iter()
-            .find(|reported| kinds.contains(&reported.kind))?
-            .clone();
-        let versions = CanaryVersions::from_modules(reported.stable, reported.candidate);
-        Some(ModuleOnCanaryTrial {
-            module: String::new(),
-            kinds: kinds.to_vec(),
-            versions,
-            changes_sql: false,
-            drops_steps: Vec::new(),
-        })
+            .find(|trial| trial.kinds.iter().any(|kind| kinds.contains(kind)))
+            .cloned()
     }
 
     /// Its stable version of the module with these kinds, if it reports one.
@@ -276,19 +259,7 @@ impl LiveRunner {
 
     /// Its recent attempts and its slots.
     pub fn work(&self) -> Option<&RunnerWorkload> {
-        self.report.as_ref()?.work.as_ref()
-    }
-
-    /// See [`RunnerReport::steps`].
-    pub fn steps(&self) -> Option<&[Name]> {
-        self.report.as_ref()?.steps.as_deref()
-    }
-
-    /// Whether it takes jobs of this queue, and would start a parked run from the top.
-    pub fn endangers_runs(&self, queue: &Name) -> bool {
-        let takes_queue = self.info.queues.is_empty() || self.info.queues.contains(queue);
-        let supports_steps = self.steps().is_some();
-        takes_queue && !supports_steps
+        Some(&self.report.as_ref()?.work)
     }
 
     /// The databases that its kinds wait for.
@@ -343,22 +314,17 @@ pub fn merged_outbox_reports(runners: &[LiveRunner]) -> BTreeMap<Name, OutboxTab
     by_database
 }
 
-/// The number of the format of [`CompactRunnerReport`]. The reports of 0.3 have none.
-const FORMAT_VERSION: u32 = 2;
 const RECEIPTS: char = 'r';
 
 /// A report in a heartbeat.
 #[derive(Serialize, Deserialize)]
 struct CompactRunnerReport {
-    #[serde(default)]
-    format: u32,
     /// The versions of the kinds, separated by commas. An empty one repeats the one before.
     versions: String,
     /// The kinds whose source is not the [usual](RunnerReport::usual_source) one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     sources: BTreeMap<Name, ServingVersionSource>,
     /// One character for each kind: [`NO_RECEIPTS`] or [`RECEIPTS`].
-    #[serde(default)]
     receipts: String,
     #[serde(flatten)]
     rest: RunnerReport,
@@ -388,7 +354,6 @@ impl RunnerReport {
         }
 
         let compact = CompactRunnerReport {
-            format: FORMAT_VERSION,
             versions: version_list.join(","),
             sources: unusual_sources,
             receipts,
@@ -435,64 +400,10 @@ impl RunnerReport {
 #[cfg(test)]
 mod tests {
     use hourhand_store::RegisteredSessions;
-    use hourhand_store::work::heartbeats_of_0_3::LegacyHeartbeatAdapter;
-    use hourhand_store::work::session::said;
 
     use super::*;
     use crate::database_wait::DependencyDownOrBusy;
-    use crate::outbox_report::OutboxDrainFailureSource;
     use crate::samples::{database_wait, name, session};
-
-    #[test]
-    fn databases_and_outboxes_survive_a_heartbeat_of_0_3() {
-        let obstacle = Some((OutboxDrainFailureSource::Store, "full".to_owned()));
-        let outbox = OutboxTableHealthReport {
-            is_readable: true,
-            waited_ms: 9,
-            refused: Some(2),
-            obstacle,
-        };
-        let databases = vec![
-            database_wait("shop", DependencyDownOrBusy::Unavailable, &["a"]),
-            database_wait("logs", DependencyDownOrBusy::Busy, &["b"]),
-        ];
-        let report = RunnerReport {
-            databases,
-            outboxes: [(name("shop"), outbox)].into(),
-            ..RunnerReport::default()
-        };
-
-        let snapshot = session(&[], 0);
-        let peers = LegacyHeartbeatAdapter::default();
-        let (_, json) = report.clone().into_heartbeat();
-        let adapted = || {
-            let mut info = snapshot.info.clone().expect("info");
-            peers.adapt(&mut info, &json);
-            info
-        };
-        let legacy_json =
-            RawValue::from_string(r#"{"versions":"","follows":0}"#.to_owned()).expect("JSON");
-
-        let mut registered = RegisteredSessions::default();
-        registered.add(
-            snapshot.clone(),
-            &said(&adapted(), Some(&*legacy_json), None).expect("text"),
-        );
-        assert_eq!(
-            RunnerReport::from_heartbeat(&snapshot, &registered.reports),
-            Some(report)
-        );
-
-        peers.note(
-            registered.sessions.iter(),
-            &[(snapshot.session.clone(), json.clone())].into(),
-        );
-        assert_eq!(
-            Some(adapted()),
-            snapshot.info,
-            "its own report is not one of 0.3"
-        );
-    }
 
     #[test]
     fn a_report_is_read_as_it_was_written() {

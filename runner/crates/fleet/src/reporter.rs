@@ -4,6 +4,7 @@ use hourhand_store::{RunnerInfo, SessionId, SessionSnapshot};
 use parking_lot::Mutex;
 
 use crate::liveness::is_live;
+use crate::peer_reports::PeerReports;
 
 /// This runner's candidacy, which its heartbeats carry, and the result of the latest election.
 #[derive(Debug, Default)]
@@ -54,10 +55,10 @@ impl<'a> ElectionRank<'a> {
         })
     }
 
-    /// `None` for a runner without a candidate, which may not support canaries.
-    fn for_canary_judge(snapshot: &'a SessionSnapshot) -> Option<Self> {
+    /// `None` for a runner without a candidate.
+    fn for_canary_judge(snapshot: &'a SessionSnapshot, peers: &PeerReports) -> Option<Self> {
         let info = snapshot.info.as_ref()?;
-        if info.candidates.is_empty() {
+        if peers.get(&snapshot.session)?.trials.is_empty() {
             return None;
         }
         Some(Self::new(&snapshot.session, info))
@@ -87,10 +88,18 @@ impl RunnerRoleElection {
 
     /// Chooses among the live runners: one with a webhook if there is any, then the oldest, so that a new runner takes
     /// nothing over. All runners come to the same result.
-    pub fn elect(&self, own_session: &SessionId, sessions: &[SessionSnapshot], now_ms: u64) {
+    pub fn elect(
+        &self,
+        own_session: &SessionId,
+        sessions: &[SessionSnapshot],
+        peers: &PeerReports,
+        now_ms: u64,
+    ) {
         let live = || sessions.iter().filter(|session| is_live(session, now_ms));
         let reporter = live().filter_map(ElectionRank::for_reporter).min();
-        let judge = live().filter_map(ElectionRank::for_canary_judge).min();
+        let judge = live()
+            .filter_map(|session| ElectionRank::for_canary_judge(session, peers))
+            .min();
 
         let mut roles = self.0.lock();
         roles.is_reporter = reporter.is_some_and(|winner| winner.session == own_session);
@@ -117,7 +126,7 @@ mod tests {
         let chosen = |sessions: &[SessionSnapshot]| {
             let is_chosen = |runner: &&SessionSnapshot| {
                 let reporter = RunnerRoleElection::default();
-                reporter.elect(&runner.session, sessions, NOW);
+                reporter.elect(&runner.session, sessions, &PeerReports::new(), NOW);
                 reporter.is_reporter()
             };
             let chosen = sessions.iter().filter(is_chosen);
@@ -127,7 +136,7 @@ mod tests {
                 .join(" ")
         };
 
-        let of_old_version = runner("a", 1, None, 0);
+        let not_watching = runner("a", 1, None, 0);
         let gone = runner("b", 2, Some(true), LIVENESS_TIMEOUT_MS);
         let without_webhook = runner("c", 3, Some(false), 0);
         let older = runner("e", 4, Some(true), 0);
@@ -136,7 +145,7 @@ mod tests {
 
         assert_eq!(
             chosen(&[
-                of_old_version.clone(),
+                not_watching.clone(),
                 gone,
                 without_webhook.clone(),
                 newer,
@@ -146,10 +155,10 @@ mod tests {
             "e"
         );
         assert_eq!(
-            chosen(&[of_old_version.clone(), without_webhook]),
+            chosen(&[not_watching.clone(), without_webhook]),
             "c",
             "it has a log"
         );
-        assert_eq!(chosen(&[of_old_version]), "");
+        assert_eq!(chosen(&[not_watching]), "");
     }
 }

@@ -37,7 +37,6 @@ pub fn session(kinds: &[&str], age_ms: u64) -> SessionSnapshot {
             stopping: false,
             queues: Vec::new(),
             broken: Vec::new(),
-            candidates: Vec::new(),
             reports: None,
             share: None,
             loading: false,

@@ -49,43 +49,32 @@ pub struct CanaryCounterKey {
     pub since_ms: u64,
 }
 
-/// Why no version may run a job now. Both would start a run again from its top.
+/// The job is an open run, and no version has steps. Any version would start it again from its top.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RoutingWaitReason {
-    /// The job would become a run, which a runner without support for steps could claim later.
-    OldRunner,
-    /// The job is an open run, and no version has steps.
-    NoVersionWithSteps,
-}
+pub struct NoVersionWithSteps;
 
-/// Checks the `chosen` version against the job's role in a run, and replaces it if the run needs
-/// steps. `queue_has_old_runner` is whether a live runner without support for steps takes jobs of the job's queue.
+/// Replaces the `chosen` version if the job is an open run, and that version has no steps.
 ///
 /// # Errors
-/// The reason why the job must wait.
+/// When the job must wait.
 pub fn route_by_steps(
     versions: &KindHandlerVersions,
     chosen: HandlerVersionRoute,
     role: JobWorkflowRole,
-    queue_has_old_runner: bool,
-) -> Result<HandlerVersionRoute, RoutingWaitReason> {
-    let has_steps = chosen.handler.has_steps;
-
-    match role {
-        JobWorkflowRole::New if has_steps && queue_has_old_runner => {
-            Err(RoutingWaitReason::OldRunner)
-        }
-        JobWorkflowRole::OpenRun if !has_steps => {
-            let with_steps = if versions.stable.has_steps {
-                Some(&versions.stable)
-            } else {
-                versions.last_with_steps.as_ref()
-            };
-            let with_steps = with_steps.ok_or(RoutingWaitReason::NoVersionWithSteps)?;
-            Ok(HandlerVersionRoute::direct_to(with_steps, versions))
-        }
-        JobWorkflowRole::New | JobWorkflowRole::OpenRun | JobWorkflowRole::Event => Ok(chosen),
+) -> Result<HandlerVersionRoute, NoVersionWithSteps> {
+    if role != JobWorkflowRole::OpenRun || chosen.handler.has_steps {
+        return Ok(chosen);
     }
+
+    let with_steps = if versions.stable.has_steps {
+        &versions.stable
+    } else {
+        versions
+            .last_with_steps
+            .as_ref()
+            .ok_or(NoVersionWithSteps)?
+    };
+    Ok(HandlerVersionRoute::direct_to(with_steps, versions))
 }
 
 /// Chooses between the stable version and the candidate, for a job and its attempt, from 1.

@@ -189,7 +189,7 @@ impl TestSnapshotBuilder {
         )];
         self.edit_queue(|queue| queue.running += jobs)
             .edit_info(|info| info.running = jobs as u32)
-            .edit_report(|report| report.work.get_or_insert_default().slots = slots.into())
+            .edit_report(|report| report.work.slots = slots.into())
     }
 
     pub(crate) fn reporting_runs(self, completed: u64, failed: u64) -> Self {
@@ -198,9 +198,7 @@ impl TestSnapshotBuilder {
             failed,
             all: completed + failed,
         };
-        self.edit_report(|report| {
-            report.work.get_or_insert_default().failing = [(name("k"), runs)].into()
-        })
+        self.edit_report(|report| report.work.failing = [(name("k"), runs)].into())
     }
 
     pub(crate) fn using_limit(self, used: ReportedFleetLimitUsage) -> Self {

@@ -59,8 +59,7 @@ pub use self::work::recovery::{JobRestoreOutcome, ListedLease, ReclaimCounts};
 pub use self::work::retention::{IdRetention, PruneProgress, ReservedJobId, Retention};
 pub use self::work::session::{
     BrokenModule, HeartbeatReply, LEASE_DEFAULT, LEASE_MIN, LeaseRecall, RecallAction,
-    RegisteredSessions, ReportedCandidate, ReportsBySession, RunnerInfo, SessionId,
-    SessionSnapshot,
+    RegisteredSessions, ReportsBySession, RunnerInfo, SessionId, SessionSnapshot,
 };
 pub use self::work::settlement::{AttemptDetails, SettleReply, Settlement};
 pub use self::work::wake::WakeSignal;

@@ -300,7 +300,7 @@ fn runner_out(
         share: info.and_then(|info| info.share),
         release: report.release.and_then(|release| release.serves),
         refused: report.refused,
-        work: report.work,
+        work: has_report.then_some(report.work),
         versions: has_report.then_some(report.versions),
     }
 }
@@ -331,7 +331,7 @@ mod tests {
             r#""concurrency":128,"running":2,"held":1,"kinds":["order_notify"],"stopping":false,"lease_ms":5000,"queues":[],"broken":[],"database_waits":[],"origin_waits":[],"share":null,"#,
             r#""versions":null,"refused":[],"release":null,"work":null}],"differences":[{"what":"unknown","kinds":[],"#,
             r#""runners":{"unknown":["host:7"]},"reason":null,"#,
-            r#""message":"the versions on runner host:7 are unknown: earlier releases of Hourhand report none"}]}"#,
+            r#""message":"the versions on runner host:7 are unknown: no report can be read"}]}"#,
         );
         assert_eq!(json, expected);
     }

@@ -62,7 +62,7 @@ pub fn wait_reasons(
     if let Some(text) = describe_key_wait(view, predecessor) {
         add(ProblemCause::Key, text);
     }
-    if let Some(message) = describe_missing_step_support(view, live) {
+    if let Some(message) = describe_missing_steps(view, live) {
         add(ProblemCause::Versions, message);
     }
     if is_queue_paused {
@@ -114,37 +114,18 @@ fn describe_key_wait(view: &JobView, predecessor: Option<&JobView>) -> Option<St
     })
 }
 
-/// The text after "waits for", if a run needs a runner or a handler version that supports steps.
-fn describe_missing_step_support(
-    JobView { job, .. }: &JobView,
-    live: &[LiveRunner],
-) -> Option<String> {
-    let is_served_with_steps = live
-        .iter()
-        .filter_map(LiveRunner::steps)
-        .any(|kinds| kinds.contains(&job.kind));
+/// The text after "waits for", if a run needs a handler version that has steps.
+fn describe_missing_steps(JobView { job, .. }: &JobView, live: &[LiveRunner]) -> Option<String> {
+    let reports = || live.iter().flat_map(|runner| &runner.report);
+    let is_served_with_steps = reports().any(|report| report.steps.contains(&job.kind));
+    let has_stranded_runs = reports().any(|report| {
+        report
+            .troubles
+            .contains_key(RunnerProblemKind::NoSteps.as_str())
+    });
 
-    if job.has_stepped() {
-        let mut troubles = live
-            .iter()
-            .flat_map(|runner| &runner.report)
-            .flat_map(|report| report.troubles.keys());
-        let needs_version = !is_served_with_steps
-            && troubles.any(|word| word == RunnerProblemKind::NoSteps.as_str());
-        return needs_version
-            .then(|| format!("a version of {} that has steps: deploy one", job.kind));
-    }
-
-    if !is_served_with_steps || job.event().is_some() {
-        return None;
-    }
-    let old_runner = live
-        .iter()
-        .find(|runner| runner.endangers_runs(&job.queue))?;
-    Some(format!(
-        "the upgrade of runner {}, which serves its queue and can't run steps",
-        old_runner.info.name
-    ))
+    let needs_version = job.has_stepped() && has_stranded_runs && !is_served_with_steps;
+    needs_version.then(|| format!("a version of {} that has steps: deploy one", job.kind))
 }
 
 /// The text after "goes first": the state of the job that blocks another, and the remedy.

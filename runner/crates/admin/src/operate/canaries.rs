@@ -261,13 +261,8 @@ impl<'a> ModuleCanaryAndCandidates<'a> {
         };
         let mut trials: Vec<ModuleOnCanaryTrial> = live.iter().filter_map(open_trial).collect();
 
-        // Runners of 0.2 come last, and match the runner before them.
         trials.sort_by(|a, b| b.versions.cmp(&a.versions));
-        trials.dedup_by(|next, kept| {
-            next.versions == kept.versions
-                || next.versions.candidate_manifest.is_none()
-                    && kept.versions.matches(&next.versions)
-        });
+        trials.dedup_by(|next, kept| next.versions == kept.versions);
 
         let canary = canaries.latest(&kinds).map(|(_, canary)| canary.clone());
         Self {

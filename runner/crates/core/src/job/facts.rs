@@ -1,7 +1,7 @@
 //! Reserved metadata: the *facts* that Hourhand keeps with a job, each under a key `hourhand.*`.
 //!
-//! Metadata stays with a job in both stores, the spool, shards and copies, and earlier versions
-//! keep it too. [`RESERVED_KEYS`] lists all facts, and [`ReservedMetadata`] reads them. `make reference` writes
+//! Metadata stays with a job in both stores, the spool, shards and copies.
+//! [`RESERVED_KEYS`] lists all facts, and [`ReservedMetadata`] reads them. `make reference` writes
 //! lua/includes/facts.lua from the list.
 
 mod check;

@@ -3,8 +3,8 @@
 use super::Step;
 use crate::outcome::{FailureReason, HISTORY_LAST, HistoryEvent, MESSAGE_BYTES_MAX, capped};
 
-/// Marks the error of an attempt whose code didn't match the stored steps. The message is the only
-/// field of a failure that can store this fact, because programs match on all reasons.
+/// Marks the error of an attempt whose code didn't match the stored steps. A stored failure
+/// has no field for this fact.
 const MISMATCH_MARK: &str = " (the code doesn't match the stored steps)";
 /// The events with which an attempt can end, unless it stores a step.
 const ATTEMPT_ENDS: [&str; 7] = [

@@ -8,15 +8,13 @@ use hourhand_core::outcome::SandboxOutcome;
 use hourhand_handlers::KindHandlerVersions;
 use hourhand_handlers::route::{HandlerVersionRoute, route_by_canary};
 use hourhand_sandbox::Sandbox;
-use hourhand_store::{ReportedCandidate, SettleReply, Settlement};
+use hourhand_store::{SettleReply, Settlement};
 use tokio::sync::watch;
 
 use super::attempt_counter::{CanaryAttemptCounter, count_canary_start, record_canary_end};
 use super::record_cache::CanariesRecordCache;
 use super::shadows::{ShadowComparisonVersions, ShadowRun, ShadowRunQueue};
-use crate::liveness::heartbeat_listener::{
-    AnsweredHeartbeat, HeartbeatListener, OutgoingHeartbeat,
-};
+use crate::liveness::heartbeat_listener::{AnsweredHeartbeat, HeartbeatListener};
 use crate::liveness::store_handle::StoreHandle;
 use crate::run::attempt_listener::AttemptListener;
 use crate::run::ended_attempt::{EndedAttempt, ReportSource};
@@ -25,9 +23,6 @@ use crate::run::start_check::StartCheck;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::guest_job::effective_limits;
 use crate::shared::send_if_changed;
-
-/// Most candidates in a heartbeat.
-const CANDIDATES_MAX: usize = 50;
 
 pub(crate) struct CanaryHooks {
     store_handle: Arc<StoreHandle>,
@@ -127,17 +122,6 @@ impl AttemptListener for CanaryHooks {
 }
 
 impl HeartbeatListener for CanaryHooks {
-    fn add_to_report(&self, heartbeat: &mut OutgoingHeartbeat<'_>) {
-        let snapshot = heartbeat.served.registry.snapshot();
-        for (kind, candidate) in snapshot.candidates().take(CANDIDATES_MAX) {
-            heartbeat.info.candidates.push(ReportedCandidate {
-                kind: kind.clone(),
-                stable: candidate.trial.versions.stable.clone(),
-                candidate: candidate.trial.versions.candidate.clone(),
-            });
-        }
-    }
-
     fn on_reply(&self, heartbeat: &AnsweredHeartbeat<'_>) {
         send_if_changed(&self.stored_version, heartbeat.reply.canaries);
     }

@@ -16,7 +16,7 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// The outcome of a step has its own format, so that version 0.3 doesn't complete the job from it.
+/// The outcome of a step has its own format, because it doesn't complete the job.
 fn format_version(steps: &[Step]) -> u32 {
     if steps.is_empty() { 1 } else { 2 }
 }

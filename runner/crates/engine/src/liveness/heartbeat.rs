@@ -7,11 +7,9 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use hourhand_config::RunnerSettings;
 use hourhand_core::clock::monotonic;
-use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::peer_reports::{self, with_runnable_kinds};
 use hourhand_fleet::report::RunnerReport;
 use hourhand_store::work::continuity::StoreWatermark;
-use hourhand_store::work::heartbeats_of_0_3::LegacyHeartbeatAdapter;
 use hourhand_store::{ClaimedJob, HeartbeatReply, RunnerInfo, SessionId, StoreError};
 use hourhand_util::loop_monitor::LoopProgressReporter;
 use serde_json::value::RawValue;
@@ -43,7 +41,6 @@ pub(crate) struct HeartbeatSender {
     listeners: Vec<Arc<dyn HeartbeatListener>>,
     pub(crate) loss_recovery: DataLossRecovery,
     pub(crate) loss_recorder: Arc<DataLossRecorder>,
-    older_peers: LegacyHeartbeatAdapter,
     /// Allows one heartbeat at a time, because a reply is compared with the state from before its call.
     sending: tokio::sync::Mutex<()>,
     requests: Notify,
@@ -71,7 +68,6 @@ impl HeartbeatSender {
             stopping: false,
             queues: settings.queues.iter().flatten().cloned().collect(),
             broken: Vec::new(),
-            candidates: Vec::new(),
             reports: None,
             share: (settings.share < 100).then_some(settings.share),
             loading: true,
@@ -87,7 +83,6 @@ impl HeartbeatSender {
             listeners,
             loss_recovery: DataLossRecovery::new(RetentionPolicy::new(settings)),
             loss_recorder: Arc::default(),
-            older_peers: LegacyHeartbeatAdapter::default(),
             sending: tokio::sync::Mutex::default(),
             requests: Notify::new(),
             replies: watch::Sender::default(),
@@ -118,8 +113,7 @@ impl HeartbeatSender {
         let watermark = self.loss_recovery.watermark();
         let lanes = self.lane_watcher.lanes().next_lanes_for_heartbeat();
         let sent_at = monotonic();
-        let (mut info, report) = self.build_report();
-        self.older_peers.adapt(&mut info, &report);
+        let (info, report) = self.build_report();
 
         let store = &self.store_handle.store;
         let session = &self.session.id;
@@ -137,6 +131,7 @@ impl HeartbeatSender {
             session,
             info: &info,
             reply: &reply,
+            peers: &peers,
             fleet: &with_runnable_kinds(&reply.sessions, &peers),
             now_ms: reply.now_us / 1_000,
             lane_watcher: &self.lane_watcher,
@@ -168,11 +163,6 @@ impl HeartbeatSender {
 
         // Only the first reply sets the start time.
         let _ = self.started_ms.compare_exchange(0, now_ms, SeqCst, SeqCst);
-
-        let sessions = heartbeat.reply.sessions.iter();
-        let live_sessions = sessions.filter(|peer| is_live(peer, now_ms));
-        self.older_peers
-            .note(live_sessions, &heartbeat.reply.reports);
 
         let signals = self.store_handle.store.clone();
         self.lane_watcher
@@ -312,7 +302,7 @@ impl HeartbeatSender {
             report: RunnerReport {
                 databases: served.database_waits(),
                 troubles: hourhand_core::troubles::current(),
-                work: Some(work),
+                work,
                 ..handlers.report.clone()
             },
             store_handle: &self.store_handle,

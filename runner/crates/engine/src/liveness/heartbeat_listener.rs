@@ -64,6 +64,7 @@ pub(crate) struct AnsweredHeartbeat<'a> {
     /// What this runner has sent.
     pub(crate) info: &'a RunnerInfo,
     pub(crate) reply: &'a HeartbeatReply,
+    pub(crate) peers: &'a PeerReports,
     /// All sessions, each with only the kinds that it can run now.
     pub(crate) fleet: &'a [SessionSnapshot],
     /// On the store's clock, in milliseconds since 1970.

@@ -73,14 +73,9 @@ impl OutboxLagGateState {
                 continue;
             };
 
-            for (name, report) in &peer.outboxes {
+            for name in peer.outboxes.keys() {
                 let peer_hold = peer.holds.get(name);
-                let peer_drained_ms = match (peer_hold, report.behind_ms()) {
-                    (Some(peer_hold), _) => peer_hold.drained_ms,
-                    // Version 0.3 reports only the age of the oldest row.
-                    (None, Some(age_ms)) => session.beat_ms.saturating_sub(age_ms),
-                    (None, None) => 0,
-                };
+                let peer_drained_ms = peer_hold.map_or(0, |peer_hold| peer_hold.drained_ms);
 
                 let hold = self.tables.entry(name.clone()).or_default();
                 hold.drained_ms = hold.drained_ms.max(peer_drained_ms);

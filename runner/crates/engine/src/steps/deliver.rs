@@ -260,8 +260,7 @@ impl WorkflowStepDriver {
     /// In a canary, the run may get another version than its event.
     fn kind_has_steps(&self) -> bool {
         let served = self.executor.served.handler_report();
-        let mut with_steps = served.report.steps.iter().flatten();
-        self.handler.has_steps || with_steps.any(|kind| *kind == self.job.job.kind)
+        self.handler.has_steps || served.report.steps.contains(&self.job.job.kind)
     }
 
     /// Delivers the result of a child, or the end of all children. It stores the event first, and

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use hourhand_core::outcome::SandboxOutcome;
 use hourhand_core::steps::history::mark_as_mismatch;
-use hourhand_handlers::route::{HandlerVersionRoute, JobWorkflowRole};
+use hourhand_handlers::route::{HandlerVersionRoute, JobWorkflowRole, NoVersionWithSteps};
 use hourhand_store::{ClaimedJob, Settlement};
 
 use super::call::send_result;
@@ -92,8 +92,7 @@ impl WorkflowHooks {
         job: &Arc<ActiveJob>,
         chosen: &HandlerVersionRoute,
     ) -> Settlement {
-        let queue_has_old_runner = self.fleet_support.has_old_runner_for(&job.job.queue);
-        let routed = route_workflow_job(executor, job, chosen, queue_has_old_runner).await;
+        let routed = route_workflow_job(executor, job, chosen).await;
 
         // Loading an earlier version may have taken long.
         if !may_still_start(executor, job) {
@@ -101,8 +100,8 @@ impl WorkflowHooks {
         }
         let route = match routed {
             Some(Ok(route)) => route,
-            Some(Err(wait)) => {
-                let outcome = self.fleet_support.postpone(job, wait);
+            Some(Err(NoVersionWithSteps)) => {
+                let outcome = self.fleet_support.postpone(job);
                 return executor.settlement_without_run(job, outcome);
             }
             None => return executor.retention.release(job),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hourhand_handlers::route::{
-    HandlerVersionRoute, JobWorkflowRole, RoutingWaitReason, route_by_steps,
+    HandlerVersionRoute, JobWorkflowRole, NoVersionWithSteps, route_by_steps,
 };
 use hourhand_store::ClaimedJob;
 
@@ -15,21 +15,15 @@ pub(crate) async fn route_workflow_job(
     executor: &JobExecutor,
     job: &ClaimedJob,
     chosen: &HandlerVersionRoute,
-    queue_has_old_runner: bool,
-) -> Option<Result<HandlerVersionRoute, RoutingWaitReason>> {
+) -> Option<Result<HandlerVersionRoute, NoVersionWithSteps>> {
     let route_among_loaded = || {
         let snapshot = executor.served.registry.snapshot();
         let versions = snapshot.kinds.get(&job.job.kind)?;
-        Some(route_by_steps(
-            versions,
-            chosen.clone(),
-            workflow_role(job),
-            queue_has_old_runner,
-        ))
+        Some(route_by_steps(versions, chosen.clone(), workflow_role(job)))
     };
 
     let routed = route_among_loaded()?;
-    if !matches!(routed, Err(RoutingWaitReason::NoVersionWithSteps)) {
+    if routed.is_ok() {
         return Some(routed);
     }
 

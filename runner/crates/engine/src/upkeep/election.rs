@@ -15,6 +15,7 @@ impl HeartbeatListener for RunnerRoleElection {
         self.elect(
             heartbeat.session,
             &heartbeat.reply.sessions,
+            heartbeat.peers,
             heartbeat.now_ms,
         );
     }

@@ -37,7 +37,7 @@ pub struct Release {
     pub by: String,
     /// How it was made.
     pub what: ReleaseAction,
-    /// The message of its deploy, such as a commit. Hourhand 0.3 drops it when it rewrites the record.
+    /// The message of its deploy, such as a commit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// The set of the last full deploy. It has the schedules, and the modules that are neither promoted nor pinned.

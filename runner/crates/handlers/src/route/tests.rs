@@ -68,13 +68,6 @@ const TABLE: &str = "
     directory | shadow   | 1 | earlier          | open       | earlier
     release   | promoted | 1 | stable           | open       | stable
     release   | promoted | 1 | candidate        | open       | candidate
-
-    directory | -        | 1 |                  | new, old   | stable
-    directory | -        | 1 | stable           | new, old   | OldRunner
-    directory | -        | 1 | stable           | open, old  | stable
-    directory | -        | 1 | stable           | event, old | stable
-    release   | in       | 1 | candidate        | new, old   | OldRunner
-    release   | in       | 2 | candidate        | new, old   | stable, counts for the candidate
 ";
 
 #[test]
@@ -88,15 +81,14 @@ fn source_canary_attempt_and_steps_decide_the_version() {
         };
         let versions = versions(source, state != "-", with_steps);
         let canaries = canaries(state);
-        let role = match stage.trim_end_matches(", old") {
+        let role = match stage {
             "new" => JobWorkflowRole::New,
             "open" => JobWorkflowRole::OpenRun,
             _ => JobWorkflowRole::Event,
         };
-        let queue_has_old_runner = stage.ends_with("old");
 
         let chosen = route_by_canary(&versions, &canaries, &id, attempt.parse().unwrap());
-        let routed = match route_by_steps(&versions, chosen, role, queue_has_old_runner) {
+        let routed = match route_by_steps(&versions, chosen, role) {
             Ok(route) => describe_route(&route, &canaries),
             Err(wait) => format!("{wait:?}"),
         };

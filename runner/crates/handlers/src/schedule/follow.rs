@@ -97,7 +97,7 @@ impl ScheduleRecord {
                     deadline_ms,
                 } => {
                     let scheduled_ms = self.schedule.due_ms(name, slot);
-                    // Version 0.3 makes no job due in the past.
+                    // A job that version 0.3 has stored is not due before its enqueue.
                     if due_ms != scheduled_ms && due_ms != scheduled_ms.max(enqueued_ms) {
                         self.rescheduled.jobs.push(RescheduledSlotJob {
                             slot,

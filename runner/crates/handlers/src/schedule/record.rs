@@ -18,7 +18,7 @@ use super::{
 
 /// A clock that is set back by less than this changes nothing, in milliseconds.
 pub const CLOCK_TOLERANCE_MS: u64 = 60_000;
-/// The start of a record with settings of jobs. Earlier versions can't read it, so they can't drop the settings.
+/// The start of a record with settings of jobs.
 const JOB_SETTINGS_WRAPPER: &str = r#"{"with_job_settings":"#;
 
 /// A schedule's definition and its current state.

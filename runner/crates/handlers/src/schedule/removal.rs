@@ -4,7 +4,7 @@ use hourhand_store::{ScheduleChange, StoredSchedule};
 
 use super::{Schedule, ScheduleOrigin, ScheduleRecord, ScheduledJobSettings};
 
-/// The end of a removed schedule. Earlier versions keep it too, and fire nothing after it.
+/// The end of a removed schedule, after which nothing fires.
 const REMOVED_UNTIL_MS: Option<u64> = Some(0);
 /// How long a record stays for a job whose end is never reported, in milliseconds.
 const UNFINISHED_RETENTION_MS: u64 = 30 * 86_400_000;

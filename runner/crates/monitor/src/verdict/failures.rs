@@ -188,7 +188,7 @@ impl FleetProblem {
     }
 }
 
-/// `None` if no reason is recorded, as by runners of 0.4.
+/// `None` if no reason is recorded.
 fn commonest_reason(counts: &KindMinuteCounts) -> Option<FailureReason> {
     let reason = FailureReason::ALL
         .into_iter()

@@ -152,11 +152,7 @@ impl FleetProblem {
             | ProblemCause::DataLost => true,
             // Clients repeat requests that exceed the rate limit.
             ProblemCause::RefusedEnqueues => self.name.as_deref() != Some("429"),
-            _ if self.is_runner_problem(RunnerProblemKind::NoSteps)
-                || self.is_runner_problem(RunnerProblemKind::OldRunner) =>
-            {
-                true
-            }
+            _ if self.is_runner_problem(RunnerProblemKind::NoSteps) => true,
             _ => self.state <= FleetProblemCategory::Late,
         }
     }

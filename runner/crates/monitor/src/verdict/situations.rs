@@ -224,7 +224,7 @@ fn failures_have_their_recorded_cause() {
         .with(|it| it.dead_letter_errors = [(name("k"), ["no total", "other", "no total"].map(error_sample).into())].into());
     check("all failures are dead letters", permanent, "failing failing 9, failing dead_letters 9")
         .with("no total").without("other").without("commonest_error: None").without("--retrying");
-    check("a runner of 0.4 records no reason", fleet().ran(0, 0, 9), "failing failing 9").without("reason");
+    check("no reason is recorded", fleet().ran(0, 0, 9), "failing failing 9").without("reason");
     check("one of two runners fails", fleet().ran(0, 7, 3).with_runner("r2").reporting_runs(0, 3), "failing failing 3")
         .with("100 % fail on r2");
     check("new dead letters among many successes", fleet().ran(0, 8, 3).dead(3), "failing dead_letters 3");

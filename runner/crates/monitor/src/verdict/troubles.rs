@@ -51,10 +51,6 @@ fn summary_and_next_step(kind: RunnerProblemKind) -> (&'static str, &'static str
             "open workflows wait for a version with steps",
             "deploy such a version, or cancel the workflows",
         ),
-        OldRunner => (
-            "an old runner would repeat the steps of workflows",
-            "stop or upgrade that runner",
-        ),
         Receipts => (
             "old receipts can’t be deleted",
             "check the runner's rights on `hourhand_receipts`",

@@ -6,7 +6,7 @@
 //!
 //! The list of releases is a field of the record that [`CanaryStore`](crate::CanaryStore) replaces by
 //! compare-and-set. So a promotion and its release are one write, which a full store accepts and
-//! each heartbeat announces. Runners of 0.3 look for it there too.
+//! each heartbeat announces.
 
 use bytes::Bytes;
 use hourhand_core::effects::STATE_VALUE_BYTES_MAX;

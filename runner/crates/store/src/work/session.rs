@@ -9,7 +9,6 @@ use hourhand_core::names::Name;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::heartbeats_of_0_3;
 use crate::{FleetDowntime, ListedLease, StoreError};
 
 /// The default lease: how long a runner may miss heartbeats before other runners reclaim its jobs.
@@ -17,11 +16,6 @@ pub const LEASE_DEFAULT: Duration = Duration::from_secs(5);
 
 /// The shortest lease that can be set.
 pub const LEASE_MIN: Duration = Duration::from_secs(1);
-
-/// The lease assumed for a runner that sends none, as the first versions did. Most of those use the
-/// default, but some use a longer lease to survive network outages. Too long a lease delays a dead
-/// runner's jobs once, by one minute. Too short a lease would run jobs twice.
-const LEASE_FALLBACK: Duration = Duration::from_secs(60);
 
 /// One run of a runner, from start to end. Leases belong to it. Random, never reused.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -57,38 +51,22 @@ pub struct RunnerInfo {
     pub kinds: Vec<Name>,
     /// Whether it has stopped claiming.
     pub stopping: bool,
-    /// The only queues that it takes jobs from; all when empty. The first versions do not send it.
+    /// The only queues that it takes jobs from; all when empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<Name>,
-    /// Modules that do not load, and whose kinds it does not serve: the first few. The first
-    /// versions do not send them.
+    /// Modules that do not load, and whose kinds it does not serve: the first few.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub broken: Vec<BrokenModule>,
-    /// The candidates that it has loaded. Earlier versions do not send them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub candidates: Vec<ReportedCandidate>,
     /// Whether it can send alerts about the store to a webhook; `None` if it does not monitor the
-    /// store. Earlier versions do not send it.
+    /// store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reports: Option<bool>,
     /// The share of the fleet's work that it takes at most, in percent; `None` without a limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share: Option<u8>,
-    /// Whether it is still loading modules at start-up. Earlier versions do not send it.
+    /// Whether it is still loading modules at start-up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub loading: bool,
-}
-
-/// A candidate that a runner has loaded. Versions are named by the first 12 hex digits of their
-/// hashes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReportedCandidate {
-    /// The kind.
-    pub kind: Name,
-    /// The stable version of the kind on this runner.
-    pub stable: String,
-    /// The candidate.
-    pub candidate: String,
 }
 
 /// A module that a runner cannot load.
@@ -113,7 +91,7 @@ pub struct SessionSnapshot {
     /// What the runner reports about itself; `None` if that cannot be parsed.
     pub info: Option<RunnerInfo>,
     /// How long it may miss heartbeats before other runners reclaim its jobs, in milliseconds. 0 if
-    /// the runner sends no value.
+    /// its heartbeat has no such value, or cannot be parsed.
     pub lease_ms: u64,
 }
 
@@ -121,7 +99,7 @@ pub struct SessionSnapshot {
 /// marks a kind whose jobs write no receipts.
 pub const NO_RECEIPTS: char = '-';
 
-/// The report in each session's heartbeat. Runners of 0.1 and 0.2 send none.
+/// The report in each session's heartbeat.
 pub type ReportsBySession = BTreeMap<SessionId, Box<RawValue>>;
 
 /// The registered sessions, with the reports of their last heartbeats.
@@ -231,12 +209,9 @@ impl RegisteredSessions {
         #[derive(Deserialize)]
         struct HeartbeatReportFields {
             report: Box<RawValue>,
-            #[serde(default)]
-            broken: Vec<BrokenModule>,
         }
 
-        if let Ok(HeartbeatReportFields { report, broken }) = serde_json::from_str(heartbeat_json) {
-            let report = heartbeats_of_0_3::upgrade_report(&report, &broken).unwrap_or(report);
+        if let Ok(HeartbeatReportFields { report }) = serde_json::from_str(heartbeat_json) {
             self.reports.insert(snapshot.session.clone(), report);
         }
         self.sessions.push(snapshot);
@@ -285,8 +260,7 @@ impl SessionSnapshot {
     pub fn heard(session: SessionId, beat: u64, beat_ms: u64, heartbeat_json: &str) -> Self {
         let mut info = None;
         let mut lease_ms = 0;
-        if let Ok(mut heartbeat) = serde_json::from_str::<ParsedHeartbeat>(heartbeat_json) {
-            heartbeats_of_0_3::remove_database_entries(&mut heartbeat.info);
+        if let Ok(heartbeat) = serde_json::from_str::<ParsedHeartbeat>(heartbeat_json) {
             info = Some(heartbeat.info);
             lease_ms = heartbeat.lease_ms;
         }
@@ -305,7 +279,7 @@ impl SessionSnapshot {
     pub fn lease(&self) -> Option<Duration> {
         match self.lease_ms {
             0 if self.beat == 0 => None,
-            0 => Some(LEASE_FALLBACK),
+            0 => Some(LEASE_DEFAULT),
             ms => Some(Duration::from_millis(ms).max(LEASE_MIN)),
         }
     }
@@ -316,10 +290,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_heartbeat_carries_its_lease_and_a_missing_lease_gets_the_fallback() {
-        let first_version = r#"{"name": "host:7", "host": "host", "pid": 7, "version": "0.1.0", "started_ms": 1,
+    fn a_heartbeat_carries_its_lease_and_a_missing_lease_gets_the_default() {
+        let without_lease = r#"{"name": "host:7", "host": "host", "pid": 7, "version": "0.1.0", "started_ms": 1,
             "concurrency": 128, "running": 2, "held": 1, "kinds": ["a"], "stopping": false}"#;
-        let info: RunnerInfo = serde_json::from_str(first_version).expect("info");
+        let info: RunnerInfo = serde_json::from_str(without_lease).expect("info");
         let parse = |text: &str| SessionSnapshot::heard(SessionId("s".into()), 1, 0, text);
 
         let snapshot = parse(&said(&info, None, Some(Duration::from_secs(7))).expect("text"));
@@ -328,14 +302,14 @@ mod tests {
             (Some(Duration::from_secs(7)), Some(&info))
         );
 
-        let snapshot = parse(first_version);
+        let snapshot = parse(without_lease);
         assert_eq!(
             (snapshot.lease(), snapshot.info),
-            (Some(LEASE_FALLBACK), Some(info))
+            (Some(LEASE_DEFAULT), Some(info))
         );
         assert_eq!(
             parse("{").lease(),
-            Some(LEASE_FALLBACK),
+            Some(LEASE_DEFAULT),
             "who beats has a lease"
         );
         assert_eq!(

@@ -305,8 +305,7 @@ impl CanaryOut {
                 .stable_version(kinds)
                 .is_some_and(|serving| versions.is_candidate(&serving.version));
             match canary.state {
-                // A runner of 0.2 serves a promoted version as its candidate.
-                CanaryState::Promoted if runner.report.is_some() => serves_candidate,
+                CanaryState::Promoted => serves_candidate,
                 _ => runner.has_trial(kinds, versions),
             }
         };

@@ -196,7 +196,7 @@ impl ServedHandlers {
             .handlers_and_candidates()
             .filter(|(kind, handler)| handler.has_steps && self.allows_kind(kind))
             .map(|(kind, _)| kind.clone());
-        report.steps = Some(kinds_with_steps.collect());
+        report.steps = kinds_with_steps.collect();
 
         report.without_receipts = report.versions.keys().cloned().collect();
         for (kind, handler) in snapshot.handlers_and_candidates() {

@@ -266,11 +266,10 @@ mod tests {
 
     #[test]
     fn a_session_that_does_not_report_its_lease_has_the_longer_one() {
+        let (at_ms, _) = LostSessionSimulation::new(1_000).until_lost(&[("unreadable", 7, 0)], &[]);
+        assert!(at_ms >= 5_000, "{at_ms}");
         let (at_ms, _) =
-            LostSessionSimulation::new(1_000).until_lost(&[("of an old version", 7, 0)], &[]);
-        assert!(at_ms >= 60_000, "{at_ms}");
-        let (at_ms, _) =
-            LostSessionSimulation::new(600_000).until_lost(&[("of an old version", 7, 0)], &[]);
+            LostSessionSimulation::new(600_000).until_lost(&[("unreadable", 7, 0)], &[]);
         assert!(at_ms >= 600_000, "as long as this one's: {at_ms}");
     }
 

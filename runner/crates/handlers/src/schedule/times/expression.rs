@@ -1,6 +1,6 @@
 //! Translates what people write for cron, Kubernetes, Spring, Quartz, AWS and pg_cron into the form that is stored.
 //!
-//! Plain cron, with or without seconds, is stored as it is. Other forms become plain cron, which earlier versions read too.
+//! Plain cron, with or without seconds, is stored as it is. Other forms become plain cron.
 //! Only a year and `L-3` have no such form. Translating a stored form changes nothing.
 
 use hourhand_util::units::parse_duration_ms;

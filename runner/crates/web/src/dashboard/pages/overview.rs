@@ -458,7 +458,7 @@ fn runner_row(
                 (info.running) " of " (info.concurrency)
             }
             @if !is_bound {
-                @let work = RunnerReport::from_heartbeat(session, reports).and_then(|report| report.work);
+                @let work = RunnerReport::from_heartbeat(session, reports).map(|report| report.work);
                 td.when data-label="failed" {
                     @if let Some(work) = work { (failed_attempts_label(work.runs)) }
                 }

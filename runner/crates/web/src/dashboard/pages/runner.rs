@@ -88,7 +88,7 @@ fn session_facts(session: &SessionSnapshot, snapshot: &StoreStatsSnapshot) -> Ma
             dt { "Slots in use" }
             dd {
                 (info.running) " of " (info.concurrency)
-                @for (kind, used) in report.work.iter().flat_map(|work| &work.slots) {
+                @for (kind, used) in &report.work.slots {
                     p {
                         b { (kind) }
                         ": " (used.jobs) ", the oldest for "
@@ -96,13 +96,11 @@ fn session_facts(session: &SessionSnapshot, snapshot: &StoreStatsSnapshot) -> Ma
                     }
                 }
             }
-            @if let Some(work) = &report.work {
-                dt { "Failed in " (RECENT_MINUTES) " min" }
-                dd {
-                    (failed_attempts_label(work.runs)) " attempts"
-                    @for (kind, attempts) in &work.failing {
-                        p { b { (kind) } ": " (failed_attempts_label(*attempts)) }
-                    }
+            dt { "Failed in " (RECENT_MINUTES) " min" }
+            dd {
+                (failed_attempts_label(report.work.runs)) " attempts"
+                @for (kind, attempts) in &report.work.failing {
+                    p { b { (kind) } ": " (failed_attempts_label(*attempts)) }
                 }
             }
             @for (trouble, error) in &report.troubles {

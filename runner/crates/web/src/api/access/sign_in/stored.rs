@@ -21,7 +21,7 @@ use super::{LINK_LIFETIME, LINKS_MAX};
 use crate::api::ApiError;
 use crate::api::access::tokens::random_secret;
 
-/// Begins each code. A runner of 0.3 reads it as another runner's mark, and sends the browser on.
+/// Begins each code that is kept in the store.
 pub(super) const PREFIX: &str = "store-";
 /// How long a request waits for the store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
