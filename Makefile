@@ -143,7 +143,7 @@ crates: setup ## try each crate of the table on the page about Rust, and hourhan
 newest-servers: setup ## the suite of the stores on the newest Redis and the newest Valkey of conda-forge; needs micromamba
 	@scripts/test/newest-servers.sh
 
-live-upgrade: setup ## a fleet of the last release, upgraded runner by runner under load: BEFORE=its binary, beside its directory guests (two minutes after the builds)
+live-upgrade: setup ## a fleet of the last release, stopped and upgraded under load: BEFORE=its binary, beside its directory guests (two minutes after the builds)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@before=$$(scripts/bench/earlier.sh "$(or $(BEFORE),release)") && scripts/test/live_upgrade.py "$$before" "$(or $(HOURHAND_BIN),target/release/hourhand)"
 
@@ -188,9 +188,6 @@ full-keys: setup guests ## order, limits and rates with four runners that are ki
 
 full-month: setup guests ## a simulated month of mixed use: both stores stop growing, at the size that `hourhand plan` gives (some minutes)
 	$(E2E) --test-threads=1 stores::month::
-
-full-old-projects: setup ## projects of each release in Rust, and of the second in JavaScript and Python, still build (some minutes)
-	cargo test -q --test e2e -- --ignored projects::packages:: projects::upgrade::
 
 full-outbox: setup guests ## the outbox table on each database with each store: 20,000 rows while runners are killed and the store loses 10 s; random rows and outages against a model
 	HOURHAND_TEST_SEED="$(SEED)" $(E2E) --test-threads=2 outbox::
@@ -281,10 +278,3 @@ bench-stages: setup guests build ## where the time of a job goes, by thread and 
 
 full-% bench-%:
 	@echo "error: there is no area or part '$*': make lists them" >&2; exit 2
-
-# Released names of areas and parts.
-AREA_NAMES = canaries copies crossings databases keys month old-projects outbox planning scale schedules
-PART_NAMES = api-load cost many-runners
-.PHONY: $(AREA_NAMES) $(PART_NAMES)
-$(AREA_NAMES): %: full-%
-$(PART_NAMES): %: bench-%

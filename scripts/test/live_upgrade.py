@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Upgrades three runners on Redis under load, as docs/operate/upgrade.md describes. Each job must write once.
 
-Every job and step inserts a row into a table of PostgreSQL that has no unique key. The row names the version of its
-runner. The handlers, the tables, the receiver and the enqueuing command stay those of the old release.
+All old runners stop before the first new one starts. Every job and step inserts a row into a table of PostgreSQL that
+has no unique key, and the row names the version of its runner. The handlers, the tables and the receiver stay those of
+the old release.
 A failed test keeps its directory, with the logs.
 """
 
@@ -19,9 +20,8 @@ from collections.abc import Callable, Collection, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
-from itertools import permutations
 from pathlib import Path
-from threading import Event
+from threading import Event, Lock
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "bench/peers"))
@@ -30,7 +30,7 @@ from postgres import Postgres
 from processes import Failure, Process, Redis, free_port, run
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASE = "1847ae33"
+RELEASE = "5c2e8c03"
 FIXTURES = ROOT / "tests/released" / RELEASE
 RUNNERS = ["a", "b", "c"]
 # The column `job` of a write begins with its sort of work.
@@ -54,7 +54,12 @@ outbox = { kinds = ["credit", "saga"] }
 
 # The sleep keeps transactions open while a runner stops.
 SQL_HANDLER = "insert into writes (job, step) select :hourhand.job_id, 'sql' from pg_sleep(0.1);"
+WEBHOOK_MANIFEST = """
+kinds = ["app.*"]
+webhook = { url = { env = "HOURHAND_WEBHOOK_URL" }, secret = "webhook", require_outcome = true, parallel = 64 }
+"""
 HANDLER_FILES = {
+    "app.toml": WEBHOOK_MANIFEST,
     "credit.sql": SQL_HANDLER,
     "credit.toml": 'allow.sql.shop = "write"',
     # No receipt hides a second attempt of this kind.
@@ -87,6 +92,9 @@ class Fleet:
         self.receiver_ports = {version: free_port() for version in binaries}
         self.api_ports: dict[str, int] = {}
         self.runners: dict[str, Process] = {}
+        # The installed version, for runners and commands. It doesn't change while a command runs.
+        self.version = "old"
+        self.version_lock = Lock()
 
     def install(self) -> None:
         self.shop.renew((FIXTURES / "tables/postgres.sql").read_text(), TABLES)
@@ -94,7 +102,6 @@ class Fleet:
 
         handlers = self.directory / "handlers"
         handlers.mkdir()
-        shutil.copy(FIXTURES / "handlers/app.toml", handlers)
         shutil.copy(self.binaries["old"].parent / "guests/saga.wasm", handlers)
         for name, text in HANDLER_FILES.items():
             (handlers / name).write_text(text)
@@ -123,7 +130,8 @@ class Fleet:
             receiver = self.stack.enter_context(Process(command, log, ROOT / "scripts/test", env))
             receiver.wait_for(f"127.0.0.1:{port}", PATIENCE_S)
 
-    def start_runner(self, name: str, version: str) -> None:
+    def start_runner(self, name: str) -> None:
+        version = self.version
         port = free_port()
         # A lease that expires on a busy machine would rightly repeat a job without a receipt.
         flags = ["--name", f"{name}-{version}", "--http", f"127.0.0.1:{port}", "--lease", "1m"]
@@ -141,15 +149,20 @@ class Fleet:
         runner.end(PATIENCE_S)
         expect_equal(f"exit code of runner {name}", runner.child.returncode, 0)
 
-    def live_runners(self) -> set[str]:
-        return {runner["runner"] for runner in self.command("old", "runner", "list")["items"] if runner["live"]}
+    def install_new_version(self) -> None:
+        with self.version_lock:
+            self.version = "new"
 
-    def command(self, version: str, *arguments: str) -> Json:
-        command = [str(self.binaries[version]), *arguments, "--json"]
-        return json.loads(run(command, self.directory, self.environment(version, "operator")))
+    def live_runners(self) -> set[str]:
+        return {runner["runner"] for runner in self.command("runner", "list")["items"] if runner["live"]}
+
+    def command(self, *arguments: str) -> Json:
+        with self.version_lock:
+            command = [str(self.binaries[self.version]), *arguments, "--json"]
+            return json.loads(run(command, self.directory, self.environment(self.version, "operator")))
 
     def job_ids(self, states: str) -> list[str]:
-        return [job["id"] for job in self.command("new", "job", "list", "--state", states)["items"]]
+        return [job["id"] for job in self.command("job", "list", "--state", states)["items"]]
 
     def rows(self, query: str) -> list[str]:
         return self.shop.ask(query).splitlines()
@@ -171,7 +184,7 @@ class Load:
 
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet
-        self.token = fleet.command("old", "token", "add", "load", "--role", "enqueue")["token"]
+        self.token = fleet.command("token", "add", "load", "--role", "enqueue")["token"]
         self.rounds = 0
         self.parked_rounds: set[int] = set()
         self.expected_writes: list[str] = []
@@ -226,7 +239,7 @@ class Load:
             self.step(run_id, "ended"),
         ]
         self.send_by_api({"kind": "saga", "id": run_id, "payload": steps})
-        # One version may store this event, and the other read it.
+        # The old version may store this event, and the new one read it.
         self.send_by_api(event(number, "early"))
 
         self.send_by_outbox(
@@ -257,20 +270,23 @@ class Load:
 
     def send_by_cli(self, *jobs: Json) -> None:
         (self.fleet.directory / "jobs.json").write_text(json.dumps(jobs))
-        self.fleet.command("old", "enqueue", "--ndjson", "jobs.json")
+        self.fleet.command("enqueue", "--ndjson", "jobs.json")
 
     def send_by_api(self, job: Json) -> None:
-        """Posts the job to every runner, so each version gets repeats of ids that the other has stored."""
-        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
-        statuses: list[int] = []
-        for port in list(self.fleet.api_ports.values()):
-            # One runner may be stopping.
-            with suppress(OSError, HTTPException), closing(HTTPConnection("127.0.0.1", port, PATIENCE_S)) as api:
-                api.request("POST", "/v1/jobs", json.dumps(job), headers)
-                statuses.append(api.getresponse().status)
+        """Repeats the request until a runner accepts it, because no runner is up during the upgrade."""
+        give_up = time.monotonic() + PATIENCE_S
+        while not any(self.is_accepted(job, port) for port in list(self.fleet.api_ports.values())):
+            if time.monotonic() > give_up:
+                raise Failure(f"no runner accepted {job}")
+            time.sleep(ROUND_PAUSE_S)
 
-        if 200 not in statuses and 201 not in statuses:
-            raise Failure(f"no runner accepted {job}: {statuses}")
+    def is_accepted(self, job: Json, port: int) -> bool:
+        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
+        # The runner may be stopping.
+        with suppress(OSError, HTTPException), closing(HTTPConnection("127.0.0.1", port, PATIENCE_S)) as api:
+            api.request("POST", "/v1/jobs", json.dumps(job), headers)
+            return api.getresponse().status in (200, 201)
+        return False
 
     def send_by_outbox(self, *rows: tuple[str, Json]) -> None:
         values = ", ".join(f"('{action}', '{json.dumps(job)}')" for action, job in rows)
@@ -286,36 +302,30 @@ def expect_equal(subject: str, actual: object, expected: object) -> None:
         raise Failure(f"{subject}: expected {expected}, got {actual}")
 
 
-def wait_for_work(fleet: Fleet, load: Load, versions: list[str]) -> None:
-    """Waits until each version has done each sort of work from now on, and has woken a run of the other version."""
-    last_seq = fleet.shop.ask("select coalesce(max(seq), 0) from writes")
-    work_query = f"""
-        select version, split_part(job, '-', 1) from writes where seq > {last_seq}
-        union
-        select woken.version, 'run of ' || parked.version from writes parked join writes woken using (job)
-        where parked.step = 'parked' and woken.step = 'woken' and woken.seq > {last_seq}
-    """
-    expected = {f"{version}|{sort}" for version in versions for sort in SORTS}
-    expected |= {f"{waker}|run of {parker}" for waker, parker in permutations(versions, 2)}
+def wait_for_work(fleet: Fleet, load: Load) -> None:
+    """Waits until the runners of the installed version have done each sort of work."""
+    work_query = f"select distinct split_part(job, '-', 1) from writes where version = '{fleet.version}'"
 
     def missing_work() -> set[str]:
         # Raises the error that has stopped the load.
         if load.sender.done():
             load.sender.result()
-        return expected.difference(fleet.rows(work_query))
+        return set(SORTS).difference(fleet.rows(work_query))
 
-    fleet.wait_until(f"{' and '.join(versions)} runners have done each sort of work", missing_work)
+    fleet.wait_until(f"{fleet.version} runners have done each sort of work", missing_work)
 
 
 def upgrade(fleet: Fleet, load: Load) -> None:
-    wait_for_work(fleet, load, ["old"])
-    run(["redis-cli", "-u", fleet.redis.url, "--rdb", "backup.rdb"], fleet.directory)
-
+    wait_for_work(fleet, load)
     for name in RUNNERS:
         fleet.stop_runner(name)
-        fleet.start_runner(name, "new")
-        fleet.command("new", "doctor", "--smoke")
-        wait_for_work(fleet, load, ["new"] if name == RUNNERS[-1] else ["old", "new"])
+    run(["redis-cli", "-u", fleet.redis.url, "--rdb", "backup.rdb"], fleet.directory)
+
+    fleet.install_new_version()
+    for name in RUNNERS:
+        fleet.start_runner(name)
+    fleet.command("doctor", "--smoke")
+    wait_for_work(fleet, load)
 
 
 def finish_jobs(fleet: Fleet, load: Load) -> None:
@@ -335,10 +345,13 @@ def check_results(fleet: Fleet, load: Load) -> None:
 
     ordered = fleet.rows("select job from writes where job like 'ordered-%' order by seq")
     expect_equal("jobs of the ordering key", ordered, [f"ordered-{number}" for number in range(load.rounds)])
+    # This run stays parked until the upgrade is over.
+    first_run = fleet.rows("select step, version from writes where job = 'run-0' order by seq")
+    expect_equal("steps of the first run", first_run, ["parked|old", "woken|new", "ended|new"])
     expect_equal("dead letters", fleet.job_ids("dead"), [])
     expect_equal("refused outbox rows", fleet.rows("select job, error from hourhand_outbox where state <> 1"), [])
     expect_equal("versions that drained the outbox", set(fleet.rows("select version from drains")), {"old", "new"})
-    expect_equal("the doctor's problems", fleet.command("new", "doctor", "--smoke")["problems"], [])
+    expect_equal("the doctor's problems", fleet.command("doctor", "--smoke")["problems"], [])
 
 
 def main() -> None:
@@ -355,7 +368,7 @@ def main() -> None:
             fleet.install()
             fleet.start_receivers()
             for name in RUNNERS:
-                fleet.start_runner(name, "old")
+                fleet.start_runner(name)
 
             load = Load(fleet)
             with load.running():

@@ -158,11 +158,12 @@ def purge(machine: Machine) -> None:
 def upgrade_under_a_job(machine: Machine) -> None:
     store = "--store sqlite:///var/lib/hourhand/hourhand.db"
     machine.run(f"apt install ./before/hourhand.deb; cp before/*.wasm {HANDLERS}/")
-    expect(machine.attempt("hourhand --service stats").returncode == 2, "expected the released binary")
+    released_checksum = machine.run("sha256sum /usr/bin/hourhand")
     machine.run(f"hourhand enqueue echo 1 --id later --delay 1h {store}")
     start_long_job(machine, "upgrade")
 
     follow(machine, UPGRADE, "Upgrade one machine", block=0)
+    expect(machine.run("sha256sum /usr/bin/hourhand") != released_checksum, "expected the new binary")
     expect_one_start(machine, "upgrade")
     expect("live" in follow(machine, UPGRADE, "Upgrade one machine", block=2), "expected a live runner")
     machine.run("hourhand --service job retry later")

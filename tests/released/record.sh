@@ -16,20 +16,16 @@ sleep 1
 # Another server may have that port: only ours answers with its process id.
 [ "$(redis-cli -p "$port" info server | tr -d '\r' | sed -n 's/^process_id://p')" = "$server" ]
 
-# Every command with its flags.
+# A line with the flags of this command, and one for each command below it.
 flags() {
-    "$binary" "$@" --help | grep -o -- ' --[a-z][a-z-]*' | sort -u | while read -r flag; do echo "$* $flag"; done
+    help=$("$binary" "$@" --help)
+    names=$(echo "$help" | grep -oE '^ {2,6}(-[a-zA-Z], )?--[a-z-]+' | tr -d , | tr ' ' '\n' | LC_ALL=C sort -u | xargs)
+    echo "hourhand${*:+ $*}: $names"
+    for command in $(echo "$help" | sed -nE '/COMMAND/,/^(Options|Flags of every command):/s/^  ([a-z][a-z-]*)  .*/\1/p'); do
+        [ "$command" = help ] || flags "$@" "$command"
+    done
 }
-commands="run dev enqueue stats doctor bench completions
-job:list job:show job:logs job:cancel job:reschedule job:retry job:delete job:wait
-queue:list queue:show queue:pause queue:resume queue:purge dead:list dead:retry dead:delete
-state:list state:get state:set state:delete spool:list spool:drain spool:delete runner:list store:copy
-handler:list handler:check handler:new handler:run handler:test handler:versions handler:rollback handler:pin handler:unpin"
-for command in $commands; do
-    words=$(echo "$command" | tr : ' ')
-    # shellcheck disable=SC2086
-    "$binary" $words --help >/dev/null 2>&1 && flags $words
-done >"$here/flags.txt"
+flags >"$here/flags.txt"
 
 record() {
     name=$1

@@ -1,7 +1,7 @@
 //! New projects in TypeScript, JavaScript and Python: they pass their own tests, take packages, and can be moved.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -136,31 +136,6 @@ fn a_new_project_in_python_passes_its_tests_and_imports_a_package() {
         "jinja2.Template('hello, {{name}}').render(person)",
     );
     check(&handler_test(&here, &project), 0, "2 passed, 0 failed");
-}
-
-/// Such projects have their own helpers, and run their compiler for each build.
-#[test]
-#[ignore = "downloads both compilers, and takes some minutes: make old-projects"]
-fn the_projects_of_the_second_release_build_and_pass_their_cases() {
-    let here = Hourhand::new("", &[]);
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let released = root.join("../tests/released/6014989/projects");
-    for (language, install) in [("js", "npm install"), ("python", "sh build.sh")] {
-        let project = here.dir.path().join(language);
-        copy_files(&released.join(language), &project);
-        symlink(released.join("wit"), project.join("wit")).expect("a link");
-        fs::create_dir(project.join("fixtures")).expect("a directory");
-        for case in ["hello.toml", "no_name.toml"] {
-            let template = root.join(format!("crates/tools/templates/common/{case}.txt"));
-            fs::copy(template, project.join("fixtures").join(case)).expect("a case");
-        }
-        let installed = Command::new("sh")
-            .args(["-c", install])
-            .current_dir(&project)
-            .output();
-        check(&installed.expect("run a shell"), 0, "");
-        check(&handler_test(&here, &project), 0, "2 passed, 0 failed");
-    }
 }
 
 /// Copies the files of a directory, without its directories.

@@ -11,9 +11,7 @@ use super::pages::anchor;
 use hourhand_harness::output::text;
 use hourhand_harness::paths::repository;
 
-/// Pages that messages of 0.1 and 0.2 name. They only link to today's pages.
-const FORWARDING_PAGES: [&str; 4] = ["backup.md", "deploy.md", "handlers.md", "handlers-wasi.md"];
-/// Pages that messages and the systemd unit name since 0.3.
+/// Pages that messages and the systemd unit name.
 const PRINTED_PAGES: [&str; 3] = ["handlers/wasi.md", "operate/backup.md", "operate/deploy.md"];
 
 /// Every page for users, by its path.
@@ -102,7 +100,6 @@ fn the_contents_list_every_page() {
     for page in pages()
         .keys()
         .filter_map(|path| path.strip_prefix(&docs).ok()?.to_str())
-        .filter(|page| !FORWARDING_PAGES.contains(page))
     {
         assert!(
             page == "SUMMARY.md" || contents.contains(&format!("]({page})")),
@@ -112,8 +109,8 @@ fn the_contents_list_every_page() {
 }
 
 #[test]
-fn the_pages_that_released_binaries_name_exist() {
-    for page in FORWARDING_PAGES.iter().chain(&PRINTED_PAGES) {
+fn the_pages_that_messages_name_exist() {
+    for page in PRINTED_PAGES {
         assert!(
             repository().join("docs").join(page).is_file(),
             "docs/{page}"

@@ -52,6 +52,7 @@ pub const FOURTH_JOURNALS: ReleaseFixture = ReleaseFixture("b9a36f1f/journals");
 pub const FIFTH: ReleaseFixture = ReleaseFixture("1847ae33");
 /// The handlers and the kept versions of [`FIFTH`] after a rollback.
 pub const FIFTH_ROLLBACK: ReleaseFixture = ReleaseFixture("1847ae33/rollback");
+pub const SIXTH: ReleaseFixture = ReleaseFixture("5c2e8c03");
 
 /// A copy of a store that a release has written.
 pub struct RestoredStore {
@@ -74,7 +75,7 @@ pub fn name_of(on: StoreKind) -> &'static str {
 }
 
 impl ReleaseFixture {
-    fn path(self, name: &str) -> PathBuf {
+    pub fn path(self, name: &str) -> PathBuf {
         directory().join(self.0).join(name)
     }
 
@@ -200,9 +201,9 @@ impl ReleaseFixture {
         }
     }
 
-    /// Waits until `/metrics` has each line of metrics.txt.
-    pub fn assert_metrics(self, api: &ApiClient) {
-        let before = self.text("metrics.txt");
+    /// Waits until `/metrics` has each line of this file.
+    pub fn assert_metrics(self, api: &ApiClient, name: &str) {
+        let before = self.text(name);
         let mut missing = Vec::new();
         poll(PATIENCE, || {
             let now = metrics_of(&api.get("/metrics").text);

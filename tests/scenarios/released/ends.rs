@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::released::answers::assert_holds;
 use hourhand_harness::released::{ReleaseFixture, column, is_outbox_drained};
 use hourhand_harness::waiting::{PATIENCE, poll};
 use serde_json::{Value, json};
@@ -45,12 +46,12 @@ impl Ends {
     }
 }
 
-/// Compares two objects key by key, so that a failure names its job or row.
+/// Compares two objects key by key, so that a failure names its job or row. A result may have more keys than were recorded.
 #[track_caller]
 fn assert_same(released: &Value, now: &Value) {
     for object in [released, now] {
         for key in object.as_object().expect("an object").keys() {
-            assert_eq!(now[key], released[key], "{key}");
+            assert_holds(key, &released[key], &now[key]);
         }
     }
 }

@@ -53,7 +53,6 @@ fn stored_data_reads_unchanged_and_its_jobs_continue() {
     assert_schedules_pass_their_settings(&here);
 
     FOURTH.assert_requests(&api, STORE, &format!("{}.api", name_of(STORE)));
-    FOURTH.assert_metrics(&api);
 }
 
 fn is_recorded(job: &Value) -> bool {

@@ -11,7 +11,7 @@ use crate::STORE;
 /// Both kinds have the same module and the same runs. Only `flow` writes receipts.
 pub(super) const RUN_KINDS: [&str; 2] = ["flow", "plain"];
 
-const WEBHOOK_SECRET: &str = "whsec_dGhlIG5ldyBtYWRlLXVwIGtleSBvZiB0aGUgdGVzdHM=";
+pub(super) const WEBHOOK_SECRET: &str = "whsec_dGhlIG5ldyBtYWRlLXVwIGtleSBvZiB0aGUgdGVzdHM=";
 
 /// The deployment that wrote the stores. Its lease is long, because a step of `plain` writes again if its runner counts as lost.
 pub(super) fn deployment(release: ReleaseFixture, store: &str) -> Hourhand {

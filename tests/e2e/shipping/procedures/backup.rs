@@ -19,7 +19,7 @@ pub(super) fn serve_file(machine: &Machine) -> Hourhand {
 
 /// Fails unless the embedded store belongs to the service, and its group may enqueue.
 #[track_caller]
-pub(super) fn assert_file_is_shared(machine: &Machine) {
+fn assert_file_is_shared(machine: &Machine) {
     let [directory, file] = ["", "hourhand.db"].map(|name| {
         machine
             .path("/var/lib/hourhand")

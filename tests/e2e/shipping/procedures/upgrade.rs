@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::backup::{assert_file_is_shared, serve_file};
+use super::backup::{finish_restore_of_redis, serve_file};
 use super::jobs::{assert_each_runs_once, contents, enqueue, fill, runs};
 use super::machine::{EARLIER, INSTALLED, Machine, NEWER};
 use super::manual::Manual;
@@ -69,29 +69,46 @@ pub(super) fn a_package_and_a_binary_are_replaced_while_a_job_runs(manual: &Manu
     }
 }
 
-pub(super) fn runners_on_one_redis_are_upgraded_and_go_back_in_turn(manual: &Manual) {
+fn stop_all_runners(machines: &[&Machine]) {
+    for machine in machines {
+        machine.types("systemctl stop hourhand");
+    }
+}
+
+pub(super) fn runners_on_one_redis_stop_for_an_upgrade_and_go_back_with_the_backup(
+    manual: &Manual,
+) {
     let machines = [&Machine::new(manual), &Machine::new(manual)];
-    let store = Hourhand::new(&machines[0].starts_redis(""), &[]);
+    let redis_machine = machines[0];
+    let store = Hourhand::new(&redis_machine.starts_redis(""), &[]);
     for machine in machines {
         machine.starts_runner_on(&store.store);
     }
-    fill(&store);
-    let mut ids = Vec::new();
-    for (section, version) in [(UPGRADE, NEWER), (GO_BACK, EARLIER)] {
-        for machine in machines {
-            let id = format!("running-{}", ids.len());
-            start_job(&store, &machines, &id);
-            machine.follows_block(section, 0);
-            machine.assert_runs_package(version);
-            store.job_in(&id, "completed");
-            ids.push(id);
-        }
+    let before = fill(&store);
+
+    redis_machine.follows("Back up Redis");
+    start_job(&store, &machines, "running");
+    stop_all_runners(&machines);
+    assert_eq!(store.job("running")["state"], "completed");
+
+    enqueue(&store, "during-the-upgrade", &[]);
+    for machine in machines {
+        machine.follows_block(UPGRADE, PACKAGE);
+        machine.assert_runs_package(NEWER);
     }
-    assert_each_runs_once(
-        &store,
-        &machines,
-        &Vec::from_iter(ids.iter().map(String::as_str)),
-    );
+    store.job_in("during-the-upgrade", "completed");
+
+    stop_all_runners(&machines);
+    redis_machine.follows_block("Restore Redis", 0);
+    redis_machine.follows_block("Restore Redis", 1);
+    finish_restore_of_redis(redis_machine);
+    for machine in machines {
+        machine.follows(GO_BACK);
+        machine.assert_runs_package(EARLIER);
+    }
+
+    assert_eq!(contents(&store), before);
+    assert_each_runs_once(&store, &machines, &["running", "during-the-upgrade"]);
 }
 
 pub(super) fn the_stores_of_the_releases_are_upgraded_and_go_back_with_the_backup(manual: &Manual) {
@@ -124,6 +141,7 @@ pub(super) fn the_stores_of_the_releases_are_upgraded_and_go_back_with_the_backu
         assert_later_runs();
         enqueue(&store, "after", &["--delay", "1h"]);
 
+        stop_all_runners(&[&machine]);
         machine.follows(GO_BACK);
         machine.follows("Restore");
         machine.assert_runs_package(EARLIER);
@@ -135,25 +153,6 @@ pub(super) fn the_stores_of_the_releases_are_upgraded_and_go_back_with_the_backu
         check(&store.run(&["job", "show", "after"]), 3, "no job after");
         assert_later_runs();
     }
-}
-
-pub(super) fn jobs_go_back_through_redis(manual: &Manual) {
-    let machine = Machine::new(manual);
-    let store = serve_file(&machine);
-    machine.starts_redis("");
-    let before = fill(&store);
-    for (command, _) in manual.take("Through Redis", 0) {
-        // The copies of the releases bring the jobs of a key in any order, and a runner would start them so.
-        assert!(
-            !command.contains("store copy") || !machine.path("/run/hourhand.pid").exists(),
-            "a runner works"
-        );
-        machine.types(command);
-    }
-    machine.assert_runs_package(EARLIER);
-    assert_file_is_shared(&machine);
-    assert_eq!(contents(&store), before);
-    assert_each_runs_once(&store, &[&machine], &[]);
 }
 
 pub(super) fn the_package_replaces_a_manual_installation(manual: &Manual) {

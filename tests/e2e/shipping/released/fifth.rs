@@ -36,7 +36,7 @@ fn a_rolled_back_version_serves_only_after_unpin() {
     here.ok(&["enqueue", "great", "--delay", "1h"]);
     let (_runner, api) = runner_with_api(&here, &[]);
     assert_eq!(serving_version(&here), "good");
-    FIFTH_ROLLBACK.assert_metrics(&api);
+    FIFTH_ROLLBACK.assert_metrics(&api, "metrics.txt");
 
     here.ok(&["handler", "unpin", "greet"]);
     eventually("the directory's version serves", || {
@@ -99,7 +99,7 @@ fn the_stored_counts_of_a_minute_show_the_same_problems(on: StoreKind) {
 }
 
 fn current_minute() -> u64 {
-    hourhand::clock::wall_ms() / 60_000
+    hourhand_core::clock::wall_ms() / 60_000
 }
 
 /// Writes the counts where the release would, before today's binary opens the store.

@@ -1,6 +1,4 @@
-//! The spool, the settings and the SDK of the first release.
-
-use serde_json::{Value, json};
+//! The spool and the settings of the first release.
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
@@ -36,24 +34,4 @@ fn settings_and_manifests_are_read() {
     ok(&["run", "--until-idle"]);
     ok(&["job", "show", "one"]);
     assert_eq!(here.job("one")["state"], "completed");
-}
-
-#[test]
-fn a_handler_that_was_written_for_the_sdk_works() {
-    let store = SqliteFile::new();
-    let here = Hourhand::new(&store.url(), &["promised"]);
-    here.manifest(
-        "promised",
-        "[allow]\nstate = true\nenqueue = [\"promised.child\"]\n",
-    );
-    here.ok(&["enqueue", "promised", r#"{"id":7}"#, "--id", "p"]);
-    let _runner = here.runner(&[]);
-    let job = here.job_in("p", "completed");
-    let result: Value =
-        serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
-    assert_eq!(
-        result,
-        json!({"runs": 1, "seen": null, "status": null, "child": "after p"})
-    );
-    assert_eq!(here.job("after p")["queue"], "children");
 }

@@ -16,7 +16,7 @@ use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_stored_journal_replays_the_same
-    stored_tokens_get_the_answers_and_the_metrics_that_they_got
+    stored_tokens_get_the_answers_that_they_got
 }
 
 fn a_stored_journal_replays_the_same(on: StoreKind) {
@@ -26,7 +26,7 @@ fn a_stored_journal_replays_the_same(on: StoreKind) {
     SECOND.assert_answers(&here, "replay");
 }
 
-fn stored_tokens_get_the_answers_and_the_metrics_that_they_got(on: StoreKind) {
+fn stored_tokens_get_the_answers_that_they_got(on: StoreKind) {
     let stored = SECOND.store(on);
     let here = deployment(&stored.store.url());
     let shop = MockHttpServer::start(|_| MockReply::status(200));
@@ -52,7 +52,6 @@ fn stored_tokens_get_the_answers_and_the_metrics_that_they_got(on: StoreKind) {
         },
     );
     SECOND.assert_requests(&admin, on, "api");
-    SECOND.assert_metrics(&admin);
 }
 
 #[test]

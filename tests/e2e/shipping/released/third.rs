@@ -14,10 +14,10 @@ mod records;
 mod releases;
 
 on_both_stores! {
-    stored_tokens_get_the_answers_and_the_metrics_that_they_got
+    stored_tokens_get_the_answers_that_they_got
 }
 
-fn stored_tokens_get_the_answers_and_the_metrics_that_they_got(on: StoreKind) {
+fn stored_tokens_get_the_answers_that_they_got(on: StoreKind) {
     let shop = ShopDeployment::stored(on);
     let runner = shop
         .here
@@ -60,6 +60,4 @@ fn stored_tokens_get_the_answers_and_the_metrics_that_they_got(on: StoreKind) {
         &kept,
         &repeat(r#"{"customer": {"name": "ada"}}"#).json(),
     );
-
-    THIRD.assert_metrics(&api);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hourhand::queue::records::own::{self, LegacyOpenAlertsKey, OpenAlertsKey};
+use hourhand_store::records::own::{self, LegacyOpenAlertsKey, OpenAlertsKey};
 use redis::Commands;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -25,7 +25,7 @@ const STEPS: u64 = 7 * 24 * 6;
 /// Charts last for a week, and open alerts belong to one URL. So this moves the stored step into the last day, and the alerts to
 /// `url`, before today's binary opens the store. Keys and values keep the release's form, and their length.
 fn bring_up_to_date(store: &TestStore, url: &str) {
-    let now = hourhand::clock::wall_ms() / 600_000;
+    let now = hourhand_core::clock::wall_ms() / 600_000;
     let moved = |key: &str, value: &str| {
         if key.starts_with("alerts/") {
             let receiver = *Sha256::digest(format!("hourhand {url} "))
