@@ -1,7 +1,7 @@
 -- What is attached to a job: the logs and the journals of its attempts.
 --
 -- KEY.logs and KEY.journals have the same form. The first line under a record id lists numbers, and each entry is under `record
--- id:number`. Programs of earlier versions list no journals: prune_journals.lua removes those.
+-- id:number`.
 local hashes_in_use = nil
 
 -- Calls `visit(hash, record id, fields of its entries)` for each list of up to 1,000 jobs. Jobs without any cost one

@@ -24,7 +24,7 @@ local function new_batches(key_lines, pending, change, refresh)
     change('b/' .. batch)
   end
 
-  -- Takes a job out of its batch if it has ended without that.
+  -- The doctor's repair of a member whose job has ended or is gone.
   function batches.mend_member(rid)
     batches.leave(rid, redis.call('HGET', KEY.members, rid) or '')
     refresh()

@@ -6,8 +6,8 @@
 --- @include attached
 
 local DONE = { c = 5, x = 6, d = 7 }
--- Names in `sizes` after that of a finished index: how long its jobs are kept, and up to which end free ids are marked.
-local AGES, FREE = ':age', ':free'
+-- The name in `sizes`, after that of a finished index, of how long its jobs are kept.
+local AGES = ':age'
 
 local function done_member(past, rid, id)
   local member = rid .. ':' .. past.bytes .. ':' .. past.expire
@@ -83,13 +83,10 @@ local function may_hold_keys(lane, state)
   return state == 'd' and string.sub(lane.kind, -2) == KEYED
 end
 
--- Whether retention spares a job: it is a dead letter that holds its ordering key, and jobs wait behind it. A user who may
--- not use gates leaves that to others.
+-- Whether retention spares a job: it is a dead letter that holds its ordering key, and jobs wait behind it.
 local function is_spared(lane, state, rid)
   if not rid or not may_hold_keys(lane, state) then
     return false
-  elseif not KEY.open then
-    return true
   end
   local gate = string.match('\30' .. (redis.call('HGET', KEY.holds, rid) or ''), '\30!([^\30]+)')
   return gate and redis.call('ZLEXCOUNT', KEY.lines, '[' .. gate .. '\31', '(' .. gate .. ' ') > 0

@@ -1,14 +1,13 @@
 -- Gates: how many jobs of a key, or of a kind, may run at once over all runners, and how fast they may start.
 --
--- A job with a key waits in a lane of its own, whose kind ends with `.-`. Runners that do not know keys serve no such
--- kind. The due indexes of this lane list all its waiting jobs, as those of other lanes do. Claims take only what KEY.open
--- has: of each key the one job that may start next. So a million jobs behind one key delay no other.
+-- A job with a key waits in a lane of its own, whose kind ends with `.-`. The due indexes of this lane list all its
+-- waiting jobs, as those of other lanes do. Claims take only what KEY.open has: of each key the one job that may start next.
+-- So a million jobs behind one key delay no other.
 --
 -- lua/README.md has the names of gates, and their keys and records.
 --
 -- All but limits, rates and the records of batches follow from the jobs. `flush` brings them up to date with everything that a script
--- writes. Programs of earlier versions do not know them, and may end a lease or move a job. So mend_gates.lua looks at
--- every place again and again.
+-- writes. The doctor repairs them after damage.
 --- @include clock
 --- @include stage
 --- @include member
@@ -152,22 +151,17 @@ local function gates()
       'LIMIT', digits(skip), digits(count))) do
       local at = tonumber(string.sub(entry, #start + 1, #start + 16))
       local member, gate, due = string.match(entry, '^([%d%.]+)\31(.*)\31(%d+)$', #start + 17)
-      local is_waiting = redis.call('ZSCORE', lane[part], member)
-      if is_waiting and string.sub(gate, 1, 2) == 'b/' and key_lines.taken(gate) > 0 then
-        -- An earlier version has added a member, and knows only the first of several last jobs.
-        change(gate)
-      elseif is_waiting then
+      if redis.call('ZSCORE', lane[part], member) then
         found[member] = { gate = gate, at = at }
         list[#list + 1], list[#list + 2] = member, at > NOW_MS and digits(at) or due
       else
         suspects[#suspects + 1] = { entry = entry, gate = gate, lane = lane.name, part = LETTERS[part], member = member, due = tonumber(due) }
       end
     end
-    -- A program that does not know gates has moved or removed these.
+    -- Damage: these jobs are not in their due index. Their entries must not block the jobs behind them.
     for _, job in ipairs(suspects) do
       redis.call('ZREM', KEY.lines, key_lines.line_of(job.gate, job, true), key_lines.line_of(job.gate, job, false))
       redis.call('ZREM', KEY.open, job.entry)
-      redis.call('HSETNX', KEY.holds, member_parse(job.member), '')
       change(job.gate)
     end
     refresh()
@@ -191,7 +185,7 @@ local function gates()
     end
     expect('hash', KEY.gates)
     expect('hash', KEY.holds)
-    for _, command in ipairs({ 'ZSCORE', 'ZRANGEBYLEX', 'ZLEXCOUNT', 'HSETNX' }) do
+    for _, command in ipairs({ 'ZSCORE', 'ZRANGEBYLEX', 'ZLEXCOUNT' }) do
       if not redis.acl_check_cmd(command, KEY.lines, unpack(command == 'ZSCORE' and { '0' } or { '0', '0' })) then
         error({ err = 'NOPERM in scripts this user may not run ' .. command })
       end
@@ -282,16 +276,9 @@ local function gates()
     end
   end
 
-  -- Looks at one job again, which a program that does not know gates may have changed. `job` is what job_load returns.
-  -- Returns whether something was wrong.
+  -- Repairs the gates of a job without a lease: gives back its places, and lines it up if it waits. `job` is what job_load returns.
   function made.mend(rid, job)
     local held = redis.call('HGET', KEY.holds, rid) or ''
-    if job and job.leased then
-      if held == '' then
-        redis.call('HDEL', KEY.holds, rid)
-      end
-      return false
-    end
     local waits = job and job.letter == 'w' and string.sub(job.kind, -2) == KEYED
     if waits then
       local place = { lane = job.queue .. ':' .. job.kind, part = LETTERS[job.part], member = job.member, due = job.due }
@@ -299,7 +286,6 @@ local function gates()
     end
     leave(rid, held, waits)
     refresh()
-    return redis.call('HEXISTS', KEY.holds, rid) == 0
   end
 
   -- Whether a waiting job may start now as far as its key goes; and the job that goes before it, if there is one.
@@ -346,9 +332,6 @@ end
 -- Called by `flush` before its writes. Returns what is to be called after them, if any gate may change. Jobs without a
 -- key cost no more than a look at the names of the indexes, and whether any job has a place.
 local function watch_gates()
-  if not KEY.open then
-    return nil
-  end
   local concerned = next(pending.taking)
   for _, s in ipairs(stages) do
     concerned = concerned or (s.type == 'zset' and string.sub(s.key, -4, -2) == '.-:')

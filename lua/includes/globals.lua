@@ -12,10 +12,7 @@ local KEY = {
 }
 local GLOBALS = 29
 
--- For a user who may not use gates or journals, the key of the sequence stands in their places.
-if KEY.open == KEY.seq then
-  KEY.open = nil
-end
+-- For a user who may not use journals, the key of the sequence stands in their places.
 if KEY.journals == KEY.seq then
   KEY.journals = nil
 end

@@ -187,7 +187,7 @@ local function new_key_lines()
         note_batch(gate, not lines[1] and (state == 'g' or (shown and state ~= 'e')) and 'g' or 'o')
       end
     end
-    -- Earlier versions know one entry for a gate. The others are in the field `m<gate>`.
+    -- The gate's own field has the first entry. The others are in the field `m<gate>`.
     local wanted, more = lines[1] and (entries[1] or '') or false, entries[2] and table.concat(entries, '\30', 2) or false
     local shown_more = of_batch and redis.call('HGET', KEY.gates, 'm' .. gate)
     if wanted == shown and more == shown_more then

@@ -61,7 +61,7 @@ local function requeue(job, lane, message)
     zrem(listed[DONE[job.letter]], member)
     hincr(KEY.sizes, listed.done .. ':' .. job.letter, -past.bytes)
   end
-  rejoining[#rejoining + 1] = KEY.open and DONE[job.letter] and meta_value(meta_in(job.options), 'hourhand.batch') and job or nil
+  rejoining[#rejoining + 1] = DONE[job.letter] and meta_value(meta_in(job.options), 'hourhand.batch') and job or nil
   completions[job.rid] = completion_of(job)
   sequence = (sequence or sequence_read()) + 1
   past.state, past.attempt, past.crashes, past.result = 'w', 0, 0, ''

@@ -106,8 +106,6 @@ local function apply_rounds(rounds, results, lanes_by_name, policy)
     local job = job_named(row.queue, row.job_id, row.named_rid)
     if not job or not string.find(' ' .. row.kinds .. ' ', ' ' .. served_kind(job) .. ' ', 1, true) then
       return 'not_found'
-    elseif job.kind ~= served_kind(job) and not KEY.open then
-      fail('NOPERM', 'this user has no permissions to access the keys of jobs with a key')
     end
 
     local lane = lanes_by_name[job.queue .. ':' .. job.kind]

@@ -9,8 +9,7 @@
 --       count of jobs to enqueue, and for each: lane, priority (1 to 3), id, due_ms, the record up to the id, the record
 --       from after the times on (see lua/README.md)
 -- Returns for each change done, stale (another version, or too late) or held (a runner has prefetched one of its jobs, and
---       is asked to release it); or full, when there would be too many schedules; or keyed, when a job to delete has
---       moved to a lane for keys that is not among the lanes. Then nothing is written.
+--       is asked to release it); or full, when there would be too many schedules. Then nothing is written.
 --
 -- lua/README.md describes the keys of schedules.
 --- @include globals
@@ -102,9 +101,6 @@ while arguments.remain() do
       answer = 'held'
     elseif job then
       local lane = by_name[job.queue .. ':' .. job.kind]
-      if not lane then
-        return { 'keyed' }
-      end
       doomed[#doomed + 1], gone[job.rid] = { job, lane }, true
     end
   end

@@ -1,14 +1,15 @@
 #!lua flags=allow-oom
--- check_references: checks what belongs to jobs (pasts, logs, recalls and ids), and repairs it.
+-- check_references: checks what belongs to jobs (pasts, logs, recalls, ids, and places in gates and batches), and repairs it.
 --
 -- KEYS  the globals, then the quarantine
--- ARGV  1 to repair else 0, what (`past`, `logs`, `recalls` or `ids`), then fields of that hash
+-- ARGV  1 to repair else 0, what (`past`, `logs`, `recalls`, `ids`, `holds` or `members`), then fields of that hash
 -- Returns for each finding: check, place, message, what was done or ''
 --- @include globals
 --- @include arguments
 --- @include clock
 --- @include flush
 --- @include record
+--- @include job
 --- @include finish
 --- @include finding
 
@@ -17,6 +18,10 @@ local mends = arguments.text() == '1'
 
 local function has_record(rid)
   return redis.call('HEXISTS', KEY.jobs, rid) == 1
+end
+
+local function has_lease(rid)
+  return redis.call('HEXISTS', KEY.running, rid) == 1
 end
 
 local function sift_past(rid, text)
@@ -43,7 +48,7 @@ local function sift_log(field, text)
 end
 
 local function sift_recall(rid, text)
-  if redis.call('HEXISTS', KEY.running, rid) == 0 then
+  if not has_lease(rid) then
     set_aside(KEY.recalls, 'recalls', rid, text)
     found('orphan-recall', 'recall of ' .. rid, 'no runner has its job', 'quarantined')
   end
@@ -60,10 +65,6 @@ local function sift_id(field, value)
       remember(field, state, due, forget)
       found('unlisted-id', place, 'it would be remembered for ever', 'it will be forgotten')
     end
-  elseif rid and rid ~= value and not job then
-    -- A program that does not know entries of free ids has removed the record.
-    hdel(KEY.ids, field)
-    return
   elseif not (job and job.id ~= '' and job.queue .. '/' .. job.id == field) then
     set_aside(KEY.ids, 'ids', field, value)
     found('wrong-id', place, job and 'it leads to another job' or 'it leads to no job', 'quarantined')
@@ -76,7 +77,37 @@ local function sift_id(field, value)
   end
 end
 
-local SIFT = { past = { KEY.past, sift_past }, logs = { KEY.logs, sift_log }, recalls = { KEY.recalls, sift_recall }, ids = { KEY.ids, sift_id } }
+-- Gates are written at once and not staged, so their repairs wait until after `flush`.
+local abandoned_places, ended_members = {}, {}
+
+local function state_letter(rid)
+  return string.sub(redis.call('HGET', KEY.past, rid) or '', 1, 1)
+end
+
+local function sift_places(rid, held)
+  local is_kept_by_dead_letter = state_letter(rid) == 'd' and string.find(held, '^![^\30]*$')
+  if not has_lease(rid) and not is_kept_by_dead_letter then
+    abandoned_places[#abandoned_places + 1] = rid
+    found('wrong-entry', 'places of ' .. rid, 'no runner has its job, and other jobs may wait for them', 'given back')
+  end
+end
+
+local function sift_member(rid)
+  local has_ended = string.find(state_letter(rid), '[cdx]') and not has_lease(rid)
+  if has_ended or not has_record(rid) then
+    ended_members[#ended_members + 1] = rid
+    found('wrong-entry', 'batch member ' .. rid, 'its job has ended or is gone, and the batch waits for it', 'counted as ended')
+  end
+end
+
+local SIFT = {
+  past = { KEY.past, sift_past },
+  logs = { KEY.logs, sift_log },
+  recalls = { KEY.recalls, sift_recall },
+  ids = { KEY.ids, sift_id },
+  holds = { KEY.holds, sift_places },
+  members = { KEY.members, sift_member },
+}
 local key, sift = unpack(SIFT[arguments.text()])
 while arguments.remain() do
   local field = arguments.text()
@@ -88,5 +119,11 @@ end
 if mends then
   expect('hash', KEY.quarantine)
   flush()
+  for _, rid in ipairs(abandoned_places) do
+    gates().mend(rid, job_load(rid))
+  end
+  for _, rid in ipairs(ended_members) do
+    gates().batches.mend_member(rid)
+  end
 end
 return findings_reply(mends)

@@ -131,7 +131,7 @@ local function examine_entry(lane, part, member)
     local message = label(job) .. ' is due at ' .. digits(due) .. ' and waits for ' .. score
     wait_in(key, lane.name, digits(due), member)
     return found('wrong-entry', place, message, 'it waits for ' .. digits(due))
-  elseif due and KEY.open and string.sub(lane.kind, -2) == KEYED and not gates().is_lined_up(rid, lane.name, part, member, due) then
+  elseif due and string.sub(lane.kind, -2) == KEYED and not gates().is_lined_up(rid, lane.name, part, member, due) then
     astray[#astray + 1] = job
     return found('lost-job', label(job), 'it is not in the line of its key', 'put into the line')
   end

@@ -70,7 +70,7 @@ while arguments.remain() do
   local job = record_parse(rid, reply[n + 1])
   reply[n + 8] = job and other_name(job) or ''
   reply[n + 9] = logs
-  reply[n + 10] = job and KEY.open and places_of(job) or ''
+  reply[n + 10] = job and places_of(job) or ''
   bytes = bytes + #reply[n + 1] + #reply[n + 2]
   for _, part in ipairs(logs) do
     bytes = bytes + #part

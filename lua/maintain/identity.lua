@@ -1,7 +1,7 @@
 #!lua flags=allow-oom
 -- identity: the store's name, made at its first use.
 --
--- KEYS  the globals
+-- KEYS  the globals, without those of gates and journals
 -- ARGV  the name, if it has none yet
 -- Returns the name
 --- @include globals

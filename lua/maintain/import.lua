@@ -105,7 +105,6 @@ function put.j(lane, rid, record, past_of_job, ended_ms, progress, marks, id_fro
   hincr(KEY.sizes, name, past.bytes)
   -- The ages in this index come from the source's settings, so there is no single age any more.
   hset(KEY.sizes, name .. AGES, 'm')
-  hset(KEY.sizes, name .. FREE, '0')
   return true
 end
 

@@ -44,7 +44,7 @@ local function read_open(entry)
 end
 for _, lane in ipairs(lanes) do
   local waiting, ready, overdue, blocked, head, first = 0, 0, 0, 0, nil, nil
-  local keyed = KEY.open and string.sub(lane.kind, -2) == KEYED
+  local keyed = string.sub(lane.kind, -2) == KEYED
   for part = 1, 4 do
     local jobs = redis.call('ZCARD', lane[part])
     if jobs > 0 then

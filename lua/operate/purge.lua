@@ -61,7 +61,7 @@ end
 
 local has_lines, batches = false, {}
 for _, lane in ipairs(lanes) do
-  if KEY.open and not has_lines and string.sub(lane.kind, -2) == '.-' then
+  if not has_lines and string.sub(lane.kind, -2) == '.-' then
     has_lines = true
     purge(remove_lined, KEY.lines, '(o' .. lane.queue .. '0', '[o' .. lane.queue .. '/')
   end

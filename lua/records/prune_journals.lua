@@ -1,6 +1,6 @@
 #!lua flags=allow-oom
--- prune_journals: removes journals that are too old, or whose jobs are gone. A job leaves its journals behind if a program
--- of an earlier version writes them or removes the job, or a user who may not use journals removes it.
+-- prune_journals: removes journals that are too old, or whose jobs are gone. A job leaves its journals behind if a user
+-- who may not use journals removes it.
 --
 -- KEYS  the journals, their index, the records
 -- ARGV  how long a journal is kept in ms, how many to look at, the place of the first, counted from 1

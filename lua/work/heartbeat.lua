@@ -1,5 +1,5 @@
 #!lua flags=allow-oom
--- heartbeat: shows that a session is alive, and reports what has changed.
+-- heartbeat: shows that a session is alive, and reports what has changed. It also forgets rates and batches that are over.
 --
 -- KEYS  the globals, then for each lane its due indexes: high, normal, low, suspects
 -- ARGV  session, the text about its runner (`name \31 JSON`), the highest beat that the session knows (0 for
@@ -8,8 +8,8 @@
 -- Returns { now_us, beat, beat before this call or '', a number of the sequence, the store's name or '', {
 --       session, `beat beat_ms \31 info` or '', ... }, { record id, `token action`, ... }, the earliest due_ms in these
 --       lanes or '', how many leases there are, how many lanes are listed, when a schedule wants to be looked after or
---       '', the last time without any runner as `from_ms to_ms` or '', above 0 if mend_gates.lua has work,
---       the version of the canaries }. The first list has every session that is registered or has a lease, the second
+--       '', the last time without any runner as `from_ms to_ms` or '', the version of the canaries }.
+--       The first list has every session that is registered or has a lease, the second
 --       this session's recalls. Paused queues and indexes with foreign data are skipped, as in a claim.
 -- Error HOURHAND_LAYOUT with the number of the data's layout, when that is higher. Then nothing is written. Data
 --       without a number gets 1.
@@ -23,7 +23,7 @@
 --- @include flush
 --- @include session
 
-local ARGS, RECALLS_STEP = 5, 5000
+local ARGS, RECALLS_STEP, RESTS_STEP = 5, 5000, 200
 local session, info, told, layout = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
 local meta = redis.call('HMGET', KEY.meta, 'store_id', 'layout', 'schedules_ms', 'lived_ms', 'away', 'canaries_version')
 local laid_out = tonumber(meta[2] or '') or 0
@@ -91,10 +91,10 @@ for i = 1, #ARGV - ARGS do
     end
   end
 end
-local held = KEY.open and redis.pcall('HLEN', KEY.holds)
-held = held == 0 and redis.pcall('HLEN', KEY.members) or held
-held = held == 0 and redis.pcall('ZCOUNT', KEY.rests, '-inf', NOW_US) or held
+local rates_over = redis.pcall('ZCOUNT', KEY.rests, '-inf', NOW_US)
+if type(rates_over) == 'number' and rates_over > 0 then
+  gates().rates.sweep(RESTS_STEP)
+end
 return { NOW_US, digits(beat), before and digits(before) or '', digits(number), meta[1] or '',
   sessions, recalls, next_due and digits(math.max(next_due, 0)) or '', redis.call('HLEN', KEY.running),
-  type(listed) == 'number' and listed or 0, meta[3] or '', away, type(held) == 'number' and held or 0,
-  meta[6] or 0 }
+  type(listed) == 'number' and listed or 0, meta[3] or '', away, meta[6] or 0 }

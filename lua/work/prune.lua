@@ -54,60 +54,6 @@ local function sweep(lane, state)
   hset(KEY.sizes, field, #members < SWEEP and '0' or digits(at + #members - gone))
 end
 
--- The next entries of a finished index that ended after `from`, and the end of the last one. There must be one.
--- Redis formats scores slowly, so this reads few of them.
-local function ended_after(key, from)
-  local members = redis.call('ZRANGEBYSCORE', key, '(' .. from, '+inf', 'LIMIT', '0', digits(SWEEP))
-  local to = redis.call('ZSCORE', key, members[#members])
-  if #members < SWEEP then
-    return members, to
-  end
-
-  -- More jobs may have ended in the last millisecond: all of them belong to one call.
-  local earlier = redis.call('ZRANGEBYSCORE', key, '(' .. from, '(' .. to)
-  if #earlier == 0 then
-    return redis.call('ZRANGEBYSCORE', key, to, to), to
-  end
-  return earlier, redis.call('ZSCORE', key, earlier[#earlier])
-end
-
--- The parsed entry, if its job has a chosen id. Most have none, and recognising that is faster than parsing.
-local function entry_with_id(member)
-  local entry = not string.find(member, '^%d+:%d+:%d+$') and done_parse(member)
-  return entry and entry.id ~= '' and entry
-end
-
-local function holds_id(entry)
-  return entry and tonumber(entry.forget) > NOW_MS
-end
-
--- Marks ids that have become free (see includes/ids.lua), as many in a call as jobs are removed. `sizes` has the end of
--- the last job that was looked at.
-local marks = 0
-local function mark_free_ids(lane, state)
-  local key, field = lane[DONE[state]], lane.done .. ':' .. state .. FREE
-  local from = redis.call('HGET', KEY.sizes, field) or '0'
-  local next = redis.call('ZRANGEBYSCORE', key, '(' .. from, '+inf', 'LIMIT', '0', '1')[1]
-  if not next or holds_id(entry_with_id(next)) then
-    return
-  end
-
-  local members, to = ended_after(key, from)
-  marks = marks + #members
-  for _, member in ipairs(members) do
-    local entry = entry_with_id(member)
-    if holds_id(entry) then
-      to = digits(redis.call('ZSCORE', key, member) - 1)
-      break
-    end
-    local id = entry and entry.expire > NOW_MS and lane.queue .. '/' .. entry.id
-    if id and redis.call('HGET', KEY.ids, id) == entry.rid then
-      hset(KEY.ids, id, '0' .. entry.rid)
-    end
-  end
-  hset(KEY.sizes, field, to)
-end
-
 -- Iterates over the oldest `count` entries of an index. In most lanes few have expired, so it reads them in growing pages.
 local function oldest_entries(key, count)
   local page = {}
@@ -147,9 +93,6 @@ local function prune(lane, state, count)
     end
   end
   has_more = has_more or (spared > 0 and jobs > before and gone + spared == most)
-  if state ~= 'd' and count > 0 and marks < limit then
-    mark_free_ids(lane, state)
-  end
 end
 
 local STATES = { 'c', 'x', 'd' }
@@ -184,7 +127,7 @@ for _, memory in ipairs(MEMORIES) do
   first = math.min(first, tonumber(redis.call('ZRANGE', memory.key, 0, 0, 'WITHSCORES')[2]) or NEVER)
 end
 next_end = math.min(next_end, first)
-local more = has_more or jobs >= limit or ids >= limit or marks >= limit or (first < NEVER and memory_over(memory_bytes) > 0)
+local more = has_more or jobs >= limit or ids >= limit or (first < NEVER and memory_over(memory_bytes) > 0)
 if more then
   next_end = NOW_MS
 end
@@ -221,14 +164,6 @@ if redis.call('SCARD', KEY.lanes) > LISTED_MAX then
   end
 end
 local unlisted = redis.call('HEXISTS', KEY.meta, 'unlisted')
-if unlisted == 1 then
-  -- The first programs of this layout requeue jobs without listing their lane.
-  for _, lane in ipairs(lanes) do
-    if not are_empty(lane, { 1, 2, 3, 4 }) then
-      redis.call('SADD', KEY.lanes, lane.name)
-    end
-  end
-end
 local reply = { jobs, ids, more and 1 or 0, again, unlisted, rested }
 for _, lane in ipairs(lanes) do
   reply[#reply + 1] = redis.call('HGET', KEY.totals, lane.queue .. ':dropped') or '0'

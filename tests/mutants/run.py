@@ -33,7 +33,7 @@ FAULT_VARIABLES = {"redis": "HOURHAND_MUTANT", "sqlite": "HOURHAND_SQL_MUTANT"}
 SUITES = {
     "redis": {
         "stores_on_redis": ["rules"],
-        "redis_details": ["corruption", "enqueue_ways", "heads", "internals", "mixed_versions", "short_ways"],
+        "redis_details": ["corruption", "enqueue_ways", "heads", "internals", "short_ways", "stored_forms"],
     },
     "sqlite": {"stores_on_sqlite": ["rules", "corruption"]},
 }

@@ -53,7 +53,7 @@ local function new_claim_limits(keyed_lanes)
   -- Call this before entries are selected. It stores the limits of keys, and restricts the groups by those of their kinds.
   function limits.restrict(request, groups)
     -- Also in a paused queue. A claim that only looks need not know the limits.
-    if KEY.open and request.due_max + request.ahead_max > 0 then
+    if request.due_max + request.ahead_max > 0 then
       for _, lane in ipairs(request.lanes) do
         if lane.is_keyed then
           note_limits(lane)

@@ -12,9 +12,6 @@
 local key_lines = new_key_lines()
 
 local reply, from = { '', 1 }, ARGV[3]
-if not KEY.open then
-  return reply
-end
 local function before(text)
   return redis.call('ZLEXCOUNT', KEY.lines, '-', '(' .. text)
 end

@@ -14,7 +14,7 @@ local function next_entry(key, after)
 end
 
 -- KEY.places and KEY.lines take turns, and each skips the keys that only the other has.
-for _ = 1, KEY.open and tonumber(ARGV[3]) or 0 do
+for _ = 1, tonumber(ARGV[3]) do
   local gate, rid = next_entry(KEY.places, from)
   local waiting, rank = next_entry(KEY.lines, gate or '\255')
   if not waiting then
@@ -25,5 +25,5 @@ for _ = 1, KEY.open and tonumber(ARGV[3]) or 0 do
   end
   from = waiting == gate and gate .. ' ' or waiting
 end
-reply[1] = KEY.open and from or ''
+reply[1] = from
 return reply

@@ -51,6 +51,6 @@ end
 
 local reply = {}
 while ARGV[#reply + 2] and bytes < tonumber(ARGV[1]) do
-  reply[#reply + 1] = KEY.open and seen(ARGV[#reply + 2]) or {}
+  reply[#reply + 1] = seen(ARGV[#reply + 2])
 end
 return reply

@@ -173,8 +173,13 @@ fn missing_permissions_are_reported_with_their_acl_rule() {
     );
     assert_eq!(code, Some(1));
     let (fixes, code) = ask(&["resetkeys", "~hourhand:{0}:*"]);
+    assert!(
+        fixes.starts_with("error redis-cli ACL SETUSER <user> '~hourhand:keyed:{0}:*'"),
+        "{fixes}"
+    );
+    assert_eq!(code, Some(1));
+    let (fixes, code) = ask(&["resetkeys", "~hourhand:{0}:*", "~hourhand:keyed:{0}:*"]);
     let beside = [
-        "keyed:{0}:*",
         "tokens",
         "schedules:{0}:*",
         "minutes:{0}:*",

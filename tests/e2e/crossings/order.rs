@@ -106,7 +106,7 @@ fn the_doctor_repairs_a_job_that_is_not_in_the_line_of_its_key() {
 }
 
 #[test]
-fn a_user_without_permission_for_keys_works_on_other_jobs_only() {
+fn a_user_without_permission_for_keys_only_enqueues() {
     let redis = RedisServer::start();
     let here = site(&redis.url(), "");
     command(
@@ -133,13 +133,14 @@ fn a_user_without_permission_for_keys_works_on_other_jobs_only() {
             "",
         );
     }
-    check(&plain(&["job", "cancel", "p"]), 0, "");
-    check(&plain(&["job", "retry", "p"]), 0, "");
-    let refused = plain(&["job", "retry", "keyed"]);
-    assert!(
-        String::from_utf8_lossy(&refused.stderr).contains("lacks a permission"),
-        "{refused:?}"
-    );
+    for change in [["job", "cancel", "p"], ["job", "retry", "keyed"]] {
+        let refused = plain(&change);
+        assert!(
+            String::from_utf8_lossy(&refused.stderr).contains("lacks a permission"),
+            "{refused:?}"
+        );
+    }
+    assert_eq!(here.job("p")["state"], "ready");
     assert_eq!(here.job("keyed")["state"], "cancelled");
 }
 

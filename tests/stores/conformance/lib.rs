@@ -270,8 +270,7 @@ macro_rules! conformance {
                 the_history_names_who_cancels_a_running_job;
             records::tokens:
                 a_token_is_kept_until_it_is_revoked
-                a_thousand_tokens_are_the_most
-                a_copy_brings_tokens_and_a_later_one_no_revoked_ones;
+                a_thousand_tokens_are_the_most;
             records::canaries:
                 the_record_of_canaries_changes_once_from_each_version
                 a_heartbeat_tells_the_version_of_the_canaries
@@ -413,7 +412,7 @@ macro_rules! conformance {
                 an_id_that_exists_is_left_alone
                 copy_reclaims_jobs_of_a_lost_runner
                 copy_overwrites_only_items_unchanged_since_it_read_them
-                an_import_against_the_rules_is_refused;
+                an_export_refuses_an_invalid_cursor;
             maintain::copy_again:
                 repeated_copy_applies_changes_from_the_source
                 copying_back_applies_changes_from_the_target

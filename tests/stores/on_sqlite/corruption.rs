@@ -7,7 +7,9 @@ use rusqlite::Connection;
 use conformance::fixture::*;
 use conformance::fixtures::sqlite::SqliteFixture;
 use conformance::fixtures::sqlite_audit::audit_ignoring_quarantine;
-use conformance::maintain::doctor::{findings, populate, remember};
+use conformance::maintain::doctor::{
+    findings, keys_and_batches_of_lost_jobs_are_freed, populate, remember,
+};
 
 /// A check, and statements that cause the damage; `$name` stands for the record of the job `name`.
 type Wound = (&'static str, &'static str);
@@ -438,4 +440,16 @@ async fn damaged_file_is_reported_and_not_repaired() {
         found.len() == 1 && found[0].check == "integrity",
         "{found:#?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_and_batches_that_wait_for_lost_jobs_are_found_and_repaired() {
+    let fixture = SqliteFixture::start().await;
+    keys_and_batches_of_lost_jobs_are_freed(&fixture, || {
+        fixture
+            .client()
+            .execute("DELETE FROM leases", [])
+            .expect("deleted");
+    })
+    .await;
 }

@@ -137,46 +137,6 @@ async fn a_user_without_permission_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_permission_for_keys_only_jobs_with_keys_wait() {
-    let server = RedisServer::start();
-    let _: () = redis::cmd("ACL")
-        .arg(&[
-            "SETUSER",
-            "before",
-            "reset",
-            "on",
-            ">pw",
-            "~faults:{0}:*",
-            "&*",
-            "+@all",
-        ])
-        .query(&mut server.client())
-        .expect("a user");
-    let keyed = job("a").with_key(ConcurrencyKey::Ordering("7"));
-    connect(&server.url())
-        .enqueue(&[keyed, job("a")])
-        .await
-        .expect("enqueued");
-    let store = connect(&format!("redis://before:pw@127.0.0.1:{}", server.port()));
-    assert_eq!(store.lanes().await.expect("lanes").len(), 1);
-    let claimed = store
-        .claim(&claim_of("a", "s", 1, 10))
-        .await
-        .expect("claims go on")
-        .jobs;
-    assert_eq!(claimed.len(), 1);
-    store
-        .settle(&[completed(&claimed[0])])
-        .await
-        .expect("settled");
-    store
-        .heartbeat(&SessionId("s".into()), &runner(), None, 0, &[])
-        .await
-        .expect("heartbeats go on");
-    store.counts().await.expect("counting goes on");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_who_may_not_write_all_of_a_job_writes_nothing() {
     let server = RedisServer::start();
     for rule in ["-set", "-sadd", "-hset", "-hincrby", "-zadd"] {
@@ -294,7 +254,7 @@ async fn without_a_permission_all_enqueues_into_a_known_queue_have_the_same_answ
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_permissions_of_earlier_versions_are_enough_to_enqueue() {
+async fn a_user_without_permission_for_gates_enqueues() {
     let server = RedisServer::start();
     let _: () = redis::cmd("ACL")
         .arg(&[
@@ -333,6 +293,7 @@ async fn a_user_who_may_only_use_jobs_has_no_access_to_tokens_and_counts_of_runs
             "on",
             ">pw",
             "~faults:{0}:*",
+            "~faults:keyed:{0}:*",
             "&*",
             "+@all",
         ])
@@ -372,7 +333,6 @@ async fn a_user_who_may_only_use_jobs_has_no_access_to_tokens_and_counts_of_runs
     assert_eq!(
         fixes,
         [
-            "redis-cli ACL SETUSER <user> '~faults:keyed:{0}:*'",
             "redis-cli ACL SETUSER <user> '~faults:tokens'",
             "redis-cli ACL SETUSER <user> '~faults:schedules:{0}:*'",
             "redis-cli ACL SETUSER <user> '~faults:minutes:{0}:*'",
@@ -391,6 +351,7 @@ async fn a_user_without_journals_ends_and_removes_jobs_that_have_some() {
             "on",
             ">pw",
             "~faults:{0}:*",
+            "~faults:keyed:{0}:*",
             "&*",
             "+@all",
         ])
@@ -442,7 +403,7 @@ async fn a_user_without_journals_ends_and_removes_jobs_that_have_some() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_user_who_may_only_read_journals_and_gates_works_with_jobs_and_reads_journals() {
+async fn a_user_who_may_only_read_journals_works_with_jobs_and_reads_journals() {
     let server = RedisServer::start();
     let _: () = redis::cmd("ACL")
         .arg(&[
@@ -451,6 +412,7 @@ async fn a_user_who_may_only_read_journals_and_gates_works_with_jobs_and_reads_j
             "on",
             ">pw",
             "~faults:{0}:*",
+            "~faults:keyed:{0}:*",
             "%R~faults:*",
             "&*",
             "+@all",

@@ -9,7 +9,9 @@ use redis::{Commands, Connection};
 use conformance::fixture::*;
 use conformance::fixtures::redis::{RedisFixture, key};
 use conformance::fixtures::redis_audit::audit_ignoring_quarantine;
-use conformance::maintain::doctor::{findings, populate, remember};
+use conformance::maintain::doctor::{
+    findings, keys_and_batches_of_lost_jobs_are_freed, populate, remember,
+};
 
 /// A check, and commands that cause the damage; `$name` stands for the record id of the job `name`, `@name` for its
 /// record.
@@ -482,4 +484,13 @@ async fn job_with_an_unreadable_history_is_not_run() {
         2,
         "{aside:#?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_and_batches_that_wait_for_lost_jobs_are_found_and_repaired() {
+    let fixture = RedisFixture::start().await;
+    keys_and_batches_of_lost_jobs_are_freed(&fixture, || {
+        let () = fixture.client().del(key("running")).expect("deleted");
+    })
+    .await;
 }

@@ -240,7 +240,7 @@ impl Store for RedisStore {
 
     async fn identity(&self) -> Result<String, StoreError> {
         let args = [random_text(RANDOM_TOKEN_LEN)?];
-        let keys = self.keys.globals();
+        let keys = self.keys.job_keys();
         let reply = self
             .connection
             .run_script(&self.scripts.identity, keys, &args, ResendPolicy::Once)

@@ -11,8 +11,8 @@ use self::copy::{
     prepend_to_list_note,
 };
 use crate::{
-    CopySource, CountJobs, DoctorFinding, ExportedItem, ImportOutcome, JobRef, Page,
-    QuarantinedEntry, StoreDiagnostics, StoreError,
+    CopySource, CountJobs, DoctorFinding, ExportedItem, JobRef, Page, QuarantinedEntry,
+    StoreDiagnostics, StoreError,
 };
 
 /// The role of a store for the doctor and for copies.
@@ -120,15 +120,6 @@ pub trait ImportJobs: CopyBookkeepingStore {
     /// Applies conditional writes in one step, and returns for each whether its condition held.
     /// The caller must send at most [`copy::IMPORT_BYTES_MAX`] bytes and 150 jobs.
     async fn put(&self, items: &[ImportWrite]) -> Result<Vec<bool>, StoreError>;
-
-    /// Takes up to [`BATCH_MAX`](crate::BATCH_MAX) items of at most [`copy::IMPORT_BYTES_MAX`]
-    /// bytes from another store, and answers for each in order. Safe to repeat. Every store does
-    /// this with [`copy::import`].
-    async fn import(
-        &self,
-        source: &CopySource,
-        items: &[ExportedItem],
-    ) -> Result<Vec<ImportOutcome>, StoreError>;
 
     /// Records that the source was copied completely, so that a later copy does not restore items
     /// that were removed here since.

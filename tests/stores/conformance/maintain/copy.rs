@@ -5,12 +5,13 @@ use std::collections::HashMap;
 use hourhand_core::job::{DueTime, JobState, JobView, NewJob, Priority};
 use hourhand_core::outcome::FailureReason;
 use hourhand_store::maintain::copy::{
-    ExportedJob, ExportedJobIdReservation, IMPORT_BYTES_MAX, ImportWrite,
+    CopyBaseline, CopyOptions, CopyPlan, CopyWriter, ExportedJob, ImportWrite, StoreInventory,
+    begin,
 };
 use hourhand_store::{
-    AttemptLog, ChangeJobs, CopySource, CountJobs, EnqueueDisposition, EnqueueJobs, ExportJobs,
-    ExportedItem, FindJobs, HandlerStateStore, ImportJobs, ImportOutcome, JobChange, JobListQuery,
-    JobRef, ManageQueues, ReclaimJobs, RepairStore, Store, StoreError,
+    AttemptLog, ChangeJobs, CountJobs, EnqueueDisposition, EnqueueJobs, ExportJobs, ExportedItem,
+    FindJobs, HandlerStateStore, ImportJobs, ImportOutcome, JobChange, JobListQuery, JobRef,
+    ManageQueues, ReclaimJobs, RepairStore, Store, StoreError,
 };
 
 use crate::fixture::*;
@@ -30,47 +31,61 @@ pub async fn export_all(store: &dyn Store) -> Vec<ExportedItem> {
     }
 }
 
-/// Imports items in batches that a call takes, and counts the answers.
-pub async fn import_all(
-    store: &dyn Store,
-    source: &CopySource,
-    items: &[ExportedItem],
-) -> HashMap<ImportOutcome, usize> {
-    let mut counts = HashMap::new();
-    let mut batches: Vec<Vec<ExportedItem>> = vec![Vec::new()];
-    for item in items {
-        let last = batches.last_mut().expect("there is one");
-        let bytes: usize = last.iter().map(ExportedItem::bytes).sum();
-        if last.len() < hourhand_store::BATCH_MAX && bytes + item.bytes() <= IMPORT_BYTES_MAX {
-            last.push(item.clone());
-        } else {
-            batches.push(vec![item.clone()]);
-        }
-    }
-    for batch in batches {
-        for answer in store.import(source, &batch).await.expect("items are taken") {
-            *counts.entry(answer).or_default() += 1;
-        }
-    }
-    counts
-}
-
-/// Begins a copy.
-pub async fn begin(from: &dyn Store, to: &dyn Store) -> CopySource {
-    hourhand_store::maintain::copy::begin(from, to)
-        .await
-        .expect("it begins")
-        .expect("two stores")
-        .0
-}
-
-/// Copies one store into another, completely.
+/// Copies one store into another as `hourhand store copy` does, and counts the outcomes of the source's items.
 pub async fn copy(from: &dyn Store, to: &dyn Store) -> HashMap<ImportOutcome, usize> {
-    let source = begin(from, to).await;
-    let items = export_all(from).await;
-    let counts = import_all(to, &source, &items).await;
-    to.import_done(&source).await.expect("it ends");
+    copy_with(from, to, CopyOptions::default(), None).await
+}
+
+/// Like [`copy`]. With `stops_after`, the copy is interrupted when it has dealt with so many items.
+pub async fn copy_with(
+    from: &dyn Store,
+    to: &dyn Store,
+    options: CopyOptions,
+    stops_after: Option<usize>,
+) -> HashMap<ImportOutcome, usize> {
+    let now_ms = to.counts().await.expect("counts").now_ms;
+    let in_source = inventory(from, now_ms).await;
+    let in_target = inventory(to, now_ms).await;
+    let baseline = CopyBaseline::read(&[from], to, &in_source)
+        .await
+        .expect("the last copy");
+    let options = CopyOptions { now_ms, ..options };
+    let mut plan = CopyPlan::new(in_source, in_target, &baseline, options);
+
+    let begun = begin(from, to).await.expect("it begins");
+    let (source, mut series) = begun.expect("two stores");
+    series.reach(to, source.last).await.expect("numbers");
+    let ledger = baseline.go_on(&plan, true, to, &series.name).await;
+    let mut ledger = Some(ledger.expect("a ledger"));
+
+    if let Some(count) = stops_after {
+        plan.steps = plan.steps.into_iter().take(count).collect();
+    }
+    let writer = CopyWriter {
+        parts: &[from],
+        lines: &[series],
+        to,
+    };
+    writer
+        .write(&mut plan, &mut ledger, &mut |_| {})
+        .await
+        .expect("written");
+    if stops_after.is_none() {
+        to.import_done(&source).await.expect("it ends");
+    }
+
+    let mut counts = HashMap::new();
+    for step in plan.steps.values().filter(|step| step.source.is_some()) {
+        *counts.entry(step.answer()).or_default() += 1;
+    }
     counts
+}
+
+async fn inventory(store: &dyn Store, now_ms: u64) -> StoreInventory {
+    let mut inventory = StoreInventory::default();
+    inventory.read(store, 0, now_ms).await.expect("read");
+    inventory.read_batches(store).await.expect("batches");
+    inventory
 }
 
 async fn all(store: &dyn Store) -> Vec<JobView> {
@@ -180,19 +195,18 @@ pub async fn copy_equals_its_source<B: Fixture>(fixture: B) {
         .await
         .expect("reclaimed");
     let to = fixture.open("target").await;
-    let source = begin(from, &to).await;
     let before = fixture.contents().await;
     let items = export_all(from).await;
     assert!(
         fixture.contents().await == before,
         "an export changes nothing"
     );
-    let counts = import_all(&to, &source, &items).await;
+    let is_queue = |item: &&ExportedItem| matches!(item, ExportedItem::Queue(_));
+    let expected = items.len() - items.iter().filter(is_queue).count();
     assert_eq!(
-        counts,
-        HashMap::from([(ImportOutcome::Copied, items.len())])
+        copy(from, &to).await,
+        HashMap::from([(ImportOutcome::Copied, expected)])
     );
-    to.import_done(&source).await.expect("it ends");
     assert_eq!(seen(&to).await, seen(from).await);
     for copied in all(&to).await {
         let found = to.find(None, &copied.job.id).await.expect("found");
@@ -236,19 +250,17 @@ pub async fn repeated_copy_imports_only_missing_items<B: Fixture>(fixture: B) {
     let from = fixture.store();
     populate_and_stop(from).await;
     let to = fixture.open("target").await;
-    let source = begin(from, &to).await;
-    let items = export_all(from).await;
-    let (some, _) = items.split_at(items.len() / 2);
-    import_all(&to, &source, some).await;
-    let counts = import_all(&to, &source, &items).await;
-    assert_eq!(counts[&ImportOutcome::There], some.len());
-    assert_eq!(counts[&ImportOutcome::Copied], items.len() - some.len());
+    let some = copy_with(from, &to, CopyOptions::default(), Some(4)).await;
+    assert_eq!(some, HashMap::from([(ImportOutcome::Copied, 4)]));
+    let rest = copy(from, &to).await;
+    assert_eq!(rest[&ImportOutcome::There], 4);
+    let all = 4 + rest[&ImportOutcome::Copied];
     let once = seen(&to).await;
-    let counts = import_all(&to, &source, &items).await;
-    assert_eq!(counts, HashMap::from([(ImportOutcome::There, items.len())]));
+    let counts = copy(from, &to).await;
+    assert_eq!(counts, HashMap::from([(ImportOutcome::There, all)]));
     assert_eq!(seen(&to).await, once, "totals are added once");
     to.resume(&name("b")).await.expect("resumed");
-    import_all(&to, &source, &items).await;
+    copy(from, &to).await;
     let counts = to.counts().await.expect("counts");
     let paused = counts.queues.iter().filter(|queue| queue.paused).count();
     assert_eq!(paused, 0, "an operator's later word stays");
@@ -296,20 +308,6 @@ pub async fn jobs_removed_after_a_complete_copy_are_not_imported_again<B: Fixtur
         queues[0].enqueued_total, 4,
         "of totals, only what came since is added"
     );
-    // Another source does not count.
-    let other = CopySource {
-        name: "another".to_owned(),
-        last: 100,
-        backup: false,
-        back: None,
-    };
-    let items = export_all(from).await;
-    let counts = import_all(&to, &other, &items).await;
-    assert_eq!(
-        counts[&ImportOutcome::Copied],
-        2,
-        "the job, and its queue's totals: {counts:?}"
-    );
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
@@ -329,10 +327,7 @@ pub async fn copied_jobs_keep_their_order_behind_existing_jobs<B: Fixture>(fixtu
         .await
         .expect("rescheduled");
     enqueue_all(&to, &[at("old1"), at("old2")]).await;
-    let source = begin(from, &to).await;
-    let mut items = export_all(from).await;
-    items.reverse();
-    import_all(&to, &source, &items).await;
+    copy(from, &to).await;
     enqueue_all(from, &[at("a5")]).await;
     enqueue_all(&to, &[at("new1")]).await;
     copy(from, &to).await;
@@ -572,52 +567,7 @@ pub async fn across(from: &dyn Store, to: &dyn Store, back: &dyn Store) {
     }
 }
 
-pub async fn an_import_against_the_rules_is_refused<B: Fixture>(fixture: B) {
-    let store = fixture.store();
-    enqueue_one(store, &job("a")).await;
-    let source = CopySource {
-        name: "s".to_owned(),
-        last: 5,
-        backup: false,
-        back: None,
-    };
-    let remembered = ExportedJobIdReservation {
-        queue: name("a"),
-        id: id("x"),
-        state: JobState::Completed,
-        due_ms: 1,
-        forget_ms: 4_000_000_000_000,
-    };
-    let many = vec![ExportedItem::Id(remembered.clone()); hourhand_store::BATCH_MAX + 1];
-    let before = fixture.contents().await;
-    assert!(matches!(
-        store.import(&source, &many).await,
-        Err(StoreError::Invalid(_))
-    ));
-    let large = NewJob {
-        payload: vec![b'x'; 700_000].into(),
-        ..job("large")
-    };
-    let other = fixture.open("other").await;
-    enqueue_one(&other, &large).await;
-    enqueue_one(&other, &large).await;
-    let items = export_all(&other).await;
-    assert!(matches!(
-        store.import(&source, &items).await,
-        Err(StoreError::Invalid(_))
-    ));
-    let _ = before;
-    assert!(matches!(
-        store.export(Some("nonsense".to_owned())).await,
-        Err(StoreError::Invalid(_))
-    ));
-    assert_eq!(store.import(&source, &[]).await, Ok(vec![]));
-    let twice = [
-        ExportedItem::Id(remembered.clone()),
-        ExportedItem::Id(remembered),
-    ];
-    assert_eq!(
-        store.import(&source, &twice).await,
-        Ok(vec![ImportOutcome::Copied, ImportOutcome::There])
-    );
+pub async fn an_export_refuses_an_invalid_cursor<B: Fixture>(fixture: B) {
+    let page = fixture.store().export(Some("nonsense".to_owned())).await;
+    assert!(matches!(page, Err(StoreError::Invalid(_))), "{page:?}");
 }

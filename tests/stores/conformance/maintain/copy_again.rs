@@ -3,14 +3,14 @@
 
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
+use hourhand_store::maintain::copy::CopyOptions;
 use hourhand_store::{
-    ChangeJobs, CopySource, CountJobs, ExportedItem, FindJobs, HandlerStateStore, IdRetention,
-    ImportJobs, ImportOutcome, JobChange, JobListQuery, JobRef, ManageQueues, RepairStore,
-    Settlement,
+    ChangeJobs, CountJobs, HandlerStateStore, IdRetention, ImportOutcome, JobChange, JobListQuery,
+    JobRef, ManageQueues, RepairStore, Settlement,
 };
 
 use crate::fixture::*;
-use crate::maintain::copy::{begin, copy, export_all, import_all};
+use crate::maintain::copy::{copy, copy_with};
 
 pub async fn repeated_copy_applies_changes_from_the_source<B: Fixture>(fixture: B) {
     let from = fixture.store();
@@ -193,25 +193,16 @@ pub async fn replaced_source_is_detected_by_its_jobs<B: Fixture>(fixture: B) {
         ..job("a")
     };
     enqueue_all(from, &vec![later(); 3]).await;
-    let source = begin(from, &to).await;
-    let items = export_all(from).await;
-    import_all(&to, &source, &items).await;
-    to.import_done(&source).await.expect("it ends");
+    copy(from, &to).await;
     // A clone of it, with the same job numbers.
     let clone = fixture.open("clone").await;
     enqueue_all(&clone, &vec![later(); 3]).await;
     let counts = copy(&clone, &to).await;
-    assert_eq!(
-        counts[&ImportOutcome::Copied],
-        4,
-        "three jobs and a queue: {counts:?}"
-    );
+    assert_eq!(counts[&ImportOutcome::Copied], 3, "{counts:?}");
     // A store with the same jobs that knows nothing of the first copy.
-    let other = CopySource {
-        name: "another".to_owned(),
-        ..source
-    };
-    let counts = import_all(&to, &other, &items).await;
+    let other = fixture.open("other").await;
+    copy(from, &other).await;
+    let counts = copy(&other, &to).await;
     assert_eq!(counts.get(&ImportOutcome::There), Some(&3), "{counts:?}");
     assert_eq!(
         list_all(
@@ -314,36 +305,19 @@ pub async fn backup_jobs_that_may_have_run_are_not_run_again<B: Fixture>(fixture
         ],
     )
     .await;
-    let source = CopySource {
+    let from_backup = CopyOptions {
         backup: true,
-        ..begin(backup, &live).await
+        ..CopyOptions::default()
     };
-    let items = export_all(backup).await;
-    let counts = import_all(&live, &source, &items).await;
+    let counts = copy_with(backup, &live, from_backup, None).await;
     assert_eq!(
         (
             counts[&ImportOutcome::Doubtful],
             counts[&ImportOutcome::Copied]
         ),
-        (1, 2),
+        (1, 1),
         "{counts:?}"
     );
-    assert_eq!(live.find(None, &id("was due")).await, Ok(vec![]));
-    let doubtful = items.into_iter().find_map(|item| match item {
-        ExportedItem::Job(job) if job.job.id == id("was due") => Some(job),
-        _ => None,
-    });
-    let mut job = doubtful.expect("it was exported");
-    job.doubt(live.counts().await.expect("counts").now_ms * 1_000);
-    import_all(
-        &live,
-        &CopySource {
-            backup: false,
-            ..source
-        },
-        &[ExportedItem::Job(job)],
-    )
-    .await;
     assert_eq!(state(&live, &id("was due")).await, JobState::Dead);
     assert_eq!(state(&live, &id("to come")).await, JobState::Scheduled);
     live.change(&[job_ref("a", "was due")], JobChange::Requeue, "")

@@ -15,6 +15,7 @@ use hourhand_store::{
 use crate::concurrency;
 use crate::fixture::*;
 use crate::random::XorshiftRng;
+use crate::work::keys::{ids, ordered};
 
 /// Puts a job in every state into queue `a`. Their ids name the states.
 pub async fn populate(store: &dyn Store) -> ManualRunner<'_> {
@@ -333,4 +334,40 @@ pub async fn operator_actions_cause_no_findings<B: Fixture>(fixture: B) {
     store.prune().await.expect("pruned");
     assert_eq!(findings(store).await, []);
     assert_eq!(fixture.audit().await, [""; 0]);
+}
+
+/// The doctor frees the key and the batch of jobs that are gone. `lose_leases` deletes all leases behind the store's back.
+pub async fn keys_and_batches_of_lost_jobs_are_freed(
+    fixture: &impl Fixture,
+    lose_leases: impl FnOnce(),
+) {
+    let store = fixture.store();
+    let jobs = [
+        ordered("a", "one", "7"),
+        ordered("a", "two", "7"),
+        job_with_id("b", "member").in_batch("n"),
+        job_with_id("then", "last").with_key(ConcurrencyKey::AfterBatch("n")),
+    ];
+    enqueue_all(store, &jobs).await;
+    let mut hand = ManualRunner::new(store, "s");
+    assert_eq!(ids(&hand.claim(&["a", "then"], 10).await), ["one"]);
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+
+    for lost in ["one", "member"] {
+        fixture.lose_record(&view(store, &id(lost)).await).await;
+    }
+    lose_leases();
+    let found = store.doctor(false).await.expect("checked");
+    for place in ["places of ", "batch member "] {
+        assert!(
+            found.iter().any(|finding| finding.place.starts_with(place)),
+            "{place}: {found:?}"
+        );
+    }
+    assert_eq!(hand.claim(&["a", "then"], 10).await, []);
+
+    store.doctor(true).await.expect("repaired");
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+    assert_eq!(ids(&hand.claim(&["a"], 10).await), ["two"]);
+    assert_eq!(ids(&hand.claim(&["then"], 10).await), ["last"]);
 }

@@ -11,7 +11,8 @@ use hourhand_store::{
 
 use super::edit::scoped;
 use crate::fixture::*;
-use crate::maintain::copy::{begin, copy, export_all, import_all};
+use crate::maintain::copy::{copy, export_all};
+use hourhand_store::maintain::copy::ImportWrite;
 
 async fn requeue(store: &dyn Store) {
     assert_eq!(
@@ -143,15 +144,18 @@ pub async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_b
         hand.settle(&job, dead()).await;
 
         // The same job as version 0.3 stores it.
-        let source = begin(old, store).await;
-        let mut items = export_all(old).await;
-        for item in &mut items {
-            if let ExportedItem::Job(exported) = item {
-                exported.job.meta.clear();
+        for item in export_all(old).await {
+            if let ExportedItem::Job(mut job) = item {
+                job.job.meta.clear();
+                store.reserve_numbers(job.place).await.expect("reserved");
+                let write = ImportWrite::Job {
+                    job,
+                    over: None,
+                    id_from: 0,
+                };
+                assert_eq!(store.put(&[write]).await, Ok(vec![true]));
             }
         }
-        import_all(store, &source, &items).await;
-        store.import_done(&source).await.expect("it ends");
 
         let mut hand = ManualRunner::new(store, "t");
         requeue(store).await;

@@ -3,8 +3,9 @@
 use hourhand_store::{HandlerStateStore, ImportOutcome, RepairStore, StoreError};
 
 use crate::fixture::*;
-use crate::maintain::copy::{copy, export_all, import_all};
+use crate::maintain::copy::{copy, copy_with};
 use crate::records::state_commit::{entry, sound};
+use hourhand_store::maintain::copy::CopyOptions;
 
 pub async fn operators_see_and_change_state<B: Fixture>(fixture: B) {
     let store = fixture.store();
@@ -132,10 +133,7 @@ pub async fn copy_imports_state_and_a_repeat_only_new_entries<B: Fixture>(fixtur
     to.set_state(&name("b1"), "k:1", b"the target's")
         .await
         .expect("set");
-    let source = crate::maintain::copy::begin(from, &to).await;
-    let items = export_all(from).await;
-    assert_eq!(items.len(), 121);
-    let some = import_all(&to, &source, &items[..50]).await;
+    let some = copy_with(from, &to, CopyOptions::default(), Some(50)).await;
     assert_eq!(some.values().sum::<usize>(), 50);
     let counts = copy(from, &to).await;
     let left = counts.get(&ImportOutcome::Copied).copied().unwrap_or(0);

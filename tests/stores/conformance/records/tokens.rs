@@ -1,11 +1,6 @@
 //! Tokens of the HTTP API.
 
-use hourhand_core::names::Name;
-use hourhand_store::maintain::copy::{self, CopySeries};
-use hourhand_store::{
-    ApiTokenStore, CopySource, ImportJobs, RepairStore, Store, StoreError, StoredApiToken,
-    TOKENS_MAX,
-};
+use hourhand_store::{ApiTokenStore, RepairStore, Store, StoreError, StoredApiToken, TOKENS_MAX};
 
 use crate::fixture::*;
 
@@ -93,48 +88,4 @@ pub async fn a_thousand_tokens_are_the_most<B: Fixture>(fixture: B) {
     assert_eq!(store.revoke_token(&name("t7")).await, Ok(true));
     assert_eq!(store.add_token(&token("more", "{}")).await, Ok(true));
     assert_eq!(store.tokens().await.expect("tokens").len(), TOKENS_MAX);
-}
-
-/// Begins a copy and copies the tokens.
-async fn copy_tokens(from: &dyn Store, to: &dyn Store) -> (CopySource, (u64, Vec<Name>)) {
-    let (source, line): (CopySource, CopySeries) = copy::begin(from, to)
-        .await
-        .expect("it begins")
-        .expect("two stores");
-    let copied = copy::tokens(from, to, &source, &line)
-        .await
-        .expect("copied");
-    (source, copied)
-}
-
-pub async fn a_copy_brings_tokens_and_a_later_one_no_revoked_ones<B: Fixture>(fixture: B) {
-    let from = fixture.store();
-    let to = fixture.open("target").await;
-    enqueue_one(from, &job("a")).await;
-    for text in ["both", "shop", "web"] {
-        from.add_token(&token(text, "{}")).await.expect("added");
-    }
-    to.add_token(&token("both", "[]")).await.expect("added");
-    assert_eq!(copy_tokens(from, &to).await.1, (2, vec![name("both")]));
-    let (source, again) = copy_tokens(from, &to).await;
-    assert_eq!(
-        again,
-        (0, vec![name("both")]),
-        "the first copy was cut short"
-    );
-    to.import_done(&source).await.expect("it ends");
-
-    to.revoke_token(&name("web")).await.expect("revoked");
-    assert_eq!(
-        copy_tokens(from, &to).await.1,
-        (0, vec![name("both"), name("web")])
-    );
-    assert_eq!(names_of(&to).await, ["both", "shop"]);
-    // Nor does the way back.
-    from.revoke_token(&name("shop")).await.expect("revoked");
-    assert_eq!(
-        copy_tokens(&to, from).await.1,
-        (0, vec![name("both"), name("shop")])
-    );
-    assert_eq!(names_of(from).await, ["both", "web"]);
 }

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use hourhand_core::job::{JobState, JobView, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ChangeJobs, ClaimRequest, ExportJobs, ImportJobs, JobChange, JobChangeOutcome, JobListQuery,
-    JobRef, Lane, LaneClaimRequest, PruneJobs, ReclaimJobs, RepairStore, Retention, Settlement,
-    Store,
+    ChangeJobs, ClaimRequest, JobChange, JobChangeOutcome, JobListQuery, JobRef, Lane,
+    LaneClaimRequest, PruneJobs, ReclaimJobs, RepairStore, Retention, Settlement, Store,
 };
 
 use crate::fixture::*;
@@ -274,17 +273,8 @@ pub async fn dead_letters_that_a_limit_takes_are_counted_for_ever_and_no_others<
 
     // A copy adds the total once, however often it is repeated.
     let target = fixture.open("target").await;
-    let source = crate::maintain::copy::begin(store, &target).await;
     for _ in 0..2 {
-        let mut cursor = None;
-        loop {
-            let page = store.export(cursor).await.expect("exported");
-            target.import(&source, &page.items).await.expect("imported");
-            match page.cursor {
-                Some(next) => cursor = Some(next),
-                None => break,
-            }
-        }
+        crate::maintain::copy::copy(store, &target).await;
     }
     assert_eq!(dead_and_dropped(&target).await["many"], (3, 8));
     assert_eq!(fixture.audit().await, Vec::<String>::new());

@@ -228,10 +228,7 @@ async fn plan_copy(
         now_ms,
     };
 
-    // A store user without access to the keys of batches has made no batch.
-    let mut unread = source.unread.clone();
-    unread.retain(|what| *what != "batch");
-
+    let unread = source.unread.clone();
     Ok(PlannedStoreCopy {
         plan: CopyPlan::new(source, target, &baseline, options),
         baseline,

@@ -331,7 +331,6 @@ pass_to_inner_store! {
     ImportJobs {
         fn reserve_numbers(count: u64) -> u64;
         fn put(items: &[ImportWrite]) -> Vec<bool>;
-        fn import(source: &CopySource, items: &[ExportedItem]) -> Vec<ImportOutcome>;
     }
     CopyBookkeepingStore {
         fn copy_note(series: &str, topic: &str) -> Option<String>;

@@ -125,13 +125,11 @@ impl SharedConnection {
         deadline: Monotonic,
         mut lost_reply: LostReplyStatus,
     ) -> Result<ReplyWithConnection, StoreError> {
-        // Only a connection shows whether the user may use gates.
-        if !self.keys.may_use_gates() {
-            self.ensure_connected(deadline)
-                .await
-                .map_err(|error| lost_reply.adjust_error(error))?;
-        }
-        self.keys.mask_forbidden_keys(&mut keys);
+        // Only a connection shows whether the user may use journals.
+        self.ensure_connected(deadline)
+            .await
+            .map_err(|error| lost_reply.adjust_error(error))?;
+        self.keys.mask_forbidden_journals(&mut keys);
         let keys = &keys;
 
         let has_too_many_words = WORDS_BEFORE_KEYS + keys.len() + args.len() > WORDS_MAX;

@@ -5,7 +5,6 @@
 //! Names have no `:` or `{`, so two namespaces never share a key (rule 10). Only the key of the
 //! tokens has no hash tag, unless the server is in a cluster.
 
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use hourhand_core::names::Name;
@@ -45,8 +44,7 @@ const GLOBALS: [(&str, &str); 20] = [
 
 /// The keys of gates, with their types. Scripts get them after the keys above
 /// (lua/includes/gates.lua). They have a prefix of their own, `<namespace>:keyed:{<shard>}:<name>`,
-/// for two reasons. The doctors of earlier versions would quarantine unknown keys under the usual
-/// prefix. And a Redis user who only enqueues jobs without keys needs no permission for gates.
+/// because a Redis user who only enqueues jobs without keys needs no permission for gates.
 const GATES: [(&str, &str); 7] = [
     ("lines", "zset"),
     ("open", "zset"),
@@ -76,24 +74,20 @@ pub(crate) const REPLY_KEY_INDEX: usize = ENQUEUE_KEYS.len();
 const QUARANTINE: &str = "quarantine";
 
 /// A hash of the tokens of the HTTP API: name -> record. Its key is `<namespace>:tokens`. A Redis
-/// user who may only enqueue (`~<namespace>:{0}:*`) can't add a token there, and the doctors of
-/// earlier versions don't quarantine it.
+/// user who may only enqueue (`~<namespace>:{0}:*`) can't add a token there.
 const TOKENS: &str = "tokens";
 
 /// Run counts: one expiring string for each minute. Their keys are
-/// `<namespace>:minutes:{<shard>}:<minute>`, with the hash tag after the name. The doctors of
-/// earlier versions scan `<namespace>:{<shard>}:*`, and would quarantine them there.
+/// `<namespace>:minutes:{<shard>}:<minute>`, with the hash tag after the name.
 const MINUTES: &str = "minutes";
 
 /// Schedules: a hash of all, and an index by next wake-up time. Their keys are
-/// `<namespace>:schedules:{<shard>}:all` and `:due`, which the doctors of earlier versions don't
-/// scan.
+/// `<namespace>:schedules:{<shard>}:all` and `:due`.
 const SCHEDULES: &str = "schedules";
 
 /// Journals of attempts: a hash of all, and their index by age. Scripts get them after the keys of
-/// gates. Their keys are `<namespace>:journals:{<shard>}:all` and `:age`. The doctors of earlier
-/// versions don't scan this prefix, and it needs its own permission, because journals may contain
-/// credentials.
+/// gates. Their keys are `<namespace>:journals:{<shard>}:all` and `:age`. This prefix needs its
+/// own permission, because journals may contain credentials.
 const JOURNALS: &str = "journals";
 /// The position of their keys among the globals of a script.
 const JOURNALS_START: usize = GLOBALS.len() + GATES.len();
@@ -130,8 +124,8 @@ pub(crate) struct RedisKeyNames {
     prefix: String,
     /// The keys of `GLOBALS`, followed by the keys of `GATES` and of journals.
     globals: Vec<String>,
-    /// Whether the Redis user may use gates. Each new connection finds that out. Jobs without keys
-    /// need no such permission.
+    /// Whether the Redis user may use gates. Each new connection finds that out. Only enqueues of
+    /// jobs without keys work without that permission.
     may_use_gates: AtomicBool,
     /// The same for journals. Without that permission, a removed job leaves its journals to the
     /// next prune of another user.
@@ -190,7 +184,8 @@ impl RedisKeyNames {
 
     /// A key that every shard has, by name.
     pub(crate) fn global(&self, name: &str) -> &str {
-        let index = GLOBALS.iter().position(|(known, _)| *known == name);
+        let mut keys = GLOBALS.iter().chain(&GATES);
+        let index = keys.position(|(known, _)| *known == name);
         debug_assert!(index.is_some(), "no key is called {name}");
         index.map_or("", |i| &self.globals[i])
     }
@@ -215,7 +210,7 @@ impl RedisKeyNames {
         redis::cmd("EVAL")
             .arg(PERMISSION_PROBE)
             .arg(1)
-            .arg(self.gate_key("lines"))
+            .arg(self.global("lines"))
             .arg("ZLEXCOUNT")
             .clone()
     }
@@ -246,24 +241,15 @@ impl RedisKeyNames {
             .then(|| self.globals[JOURNALS_START].as_str())
     }
 
-    /// Replaces the keys of gates and of journals among the globals of a script with the key `seq`,
-    /// if the user may not use them.
-    pub(crate) fn mask_forbidden_keys(&self, keys: &mut [&[u8]]) {
-        if !self.may_use_gates() {
-            self.mask_globals(keys, GLOBALS.len()..JOURNALS_START);
-        }
-        if self.permitted_journals().is_none() {
-            self.mask_globals(keys, JOURNALS_START..self.globals.len());
-        }
-    }
+    /// Replaces the keys of journals among the globals of a script with the key `seq`, if the user
+    /// may not use them.
+    pub(crate) fn mask_forbidden_journals(&self, keys: &mut [&[u8]]) {
+        let first_key = self.globals[JOURNALS_START].as_bytes();
+        let takes_journals = keys.get(JOURNALS_START) == Some(&first_key);
 
-    /// Replaces this range of the globals with the key `seq`, if the script takes that range.
-    fn mask_globals(&self, keys: &mut [&[u8]], range: Range<usize>) {
-        let first_of_range = self.globals[range.start].as_bytes();
-
-        if keys.get(range.start) == Some(&first_of_range) {
+        if takes_journals && self.permitted_journals().is_none() {
             let seq = keys[0];
-            keys[range].fill(seq);
+            keys[JOURNALS_START..self.globals.len()].fill(seq);
         }
     }
 
@@ -280,13 +266,6 @@ impl RedisKeyNames {
     /// A pattern for all keys of gates.
     pub(crate) fn gates_pattern(&self) -> String {
         format!("{}:keyed:{}:*", self.namespace, self.tag)
-    }
-
-    fn gate_key(&self, name: &str) -> &str {
-        GATES
-            .iter()
-            .position(|(known, _)| *known == name)
-            .map_or("", |index| &self.gate_keys()[index])
     }
 
     /// The keys for lua/enqueue.lua, with an empty slot at [`REPLY_KEY_INDEX`] for the key of the stored

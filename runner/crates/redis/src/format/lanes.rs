@@ -35,36 +35,17 @@ impl RedisStore {
         self.keyed_lanes.remember(lanes);
     }
 
-    /// The indexes of the given lanes that also have a keyed lane. Empty if the user may not use
-    /// gates.
+    /// The indexes of the given lanes that also have a keyed lane.
     pub(crate) fn indexes_with_keyed_lane<'a>(
         &self,
         lanes: impl Iterator<Item = &'a Lane>,
     ) -> Vec<usize> {
-        if self.keys.may_use_gates() {
-            self.keyed_lanes.indexes_with_keyed_lane(lanes)
-        } else {
-            Vec::new()
-        }
+        self.keyed_lanes.indexes_with_keyed_lane(lanes)
     }
 
     /// Whether this lane also has a keyed lane.
     pub(crate) fn has_keyed_lane(&self, lane: &Lane) -> bool {
         !self.indexes_with_keyed_lane([lane].into_iter()).is_empty()
-    }
-
-    /// Checks that the Redis user may use gates, before a step that can't do without them.
-    ///
-    /// # Errors
-    /// When the user still lacks the permission.
-    pub(crate) async fn require_gates(&self) -> Result<(), StoreError> {
-        if !self.keys.may_use_gates() {
-            self.connection
-                .run_command(&self.keys.gates_permission_probe(), ResendPolicy::Once)
-                .await?;
-            self.keys.set_gates_permitted(true);
-        }
-        Ok(())
     }
 
     /// The lanes that may have waiting, running or dead jobs.

@@ -93,7 +93,7 @@ macro_rules! lua {
 
 lua! {
     "work/": enqueue enqueue_plain claim claim_lane give_keys settle complete commit logs heartbeat reclaim offer
-        prune trim mend_gates apply_rows apply_changes;
+        prune trim apply_rows apply_changes;
     "operate/": blocked cancel counts delete due_by_minute edit free_ids kept_ids life list locate pause purge recall
         release requeue reschedule resume view;
     "operate/batches/": batch batches delete_batch;

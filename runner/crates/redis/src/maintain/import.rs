@@ -4,8 +4,8 @@
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::history::letter_of;
-use hourhand_store::maintain::copy::{self, CopyBookkeepingStore, ExportedJob, ImportWrite, MARK};
-use hourhand_store::{CopySource, ExportedItem, ImportJobs, ImportOutcome, Lane, StoreError};
+use hourhand_store::maintain::copy::{CopyBookkeepingStore, ExportedJob, ImportWrite, MARK};
+use hourhand_store::{ImportJobs, Lane, StoreError};
 
 use super::export::NEVER_MS;
 use crate::RedisStore;
@@ -76,22 +76,19 @@ impl ImportJobs for RedisStore {
     async fn put(&self, items: &[ImportWrite]) -> Result<Vec<bool>, StoreError> {
         let mut lanes = Vec::new();
         let mut buckets: Vec<&Name> = Vec::new();
-        let mut has_gates = false;
         for item in items {
             match item {
                 ImportWrite::Job { job, .. } => {
-                    has_gates |= job.job.key().is_some() || job.job.batch().is_some();
                     lanes.extend(plain_and_keyed_lanes(&job.job.queue, &job.job.kind));
                 }
                 ImportWrite::State { bucket, .. } if !buckets.contains(&bucket) => {
                     buckets.push(bucket)
                 }
-                ImportWrite::Batch(..) => has_gates = true,
-                ImportWrite::State { .. } | ImportWrite::Id(_) | ImportWrite::Queue(_) => {}
+                ImportWrite::Batch(..)
+                | ImportWrite::State { .. }
+                | ImportWrite::Id(_)
+                | ImportWrite::Queue(_) => {}
             }
-        }
-        if has_gates {
-            self.require_gates().await?;
         }
 
         let lanes = NumberedLanes::new(lanes).with_queue_named_lanes();
@@ -122,14 +119,6 @@ impl ImportJobs for RedisStore {
             .iter()
             .map(|_| Ok(reply.next_number::<u64>()? == 1))
             .collect()
-    }
-
-    async fn import(
-        &self,
-        source: &CopySource,
-        items: &[ExportedItem],
-    ) -> Result<Vec<ImportOutcome>, StoreError> {
-        copy::import(self, source, items).await
     }
 }
 

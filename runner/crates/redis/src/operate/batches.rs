@@ -73,8 +73,6 @@ impl RedisStore {
         args: &[&str],
         resend: ResendPolicy,
     ) -> Result<ArrayReplyReader, StoreError> {
-        self.require_gates().await?;
-
         let shown = LAST_JOBS_SHOWN.to_string();
         let args = [args, &[shown.as_str()]].concat();
         let reply = self

@@ -145,13 +145,6 @@ impl RedisStore {
         jobs: &[JobRef],
         located: &[(usize, JobRecordIdAndLane)],
     ) -> Result<Vec<JobChangeOutcome>, StoreError> {
-        if located
-            .iter()
-            .any(|(_, location)| location.lane.is_for_keys())
-        {
-            self.require_gates().await?;
-        }
-
         let is_cancel = script.name == "cancel";
         let mut outcomes = Vec::with_capacity(located.len());
         while outcomes.len() < located.len() {

@@ -167,7 +167,7 @@ impl RedisStore {
             .iter_mut()
             .filter(|(_, view)| view.state == JobState::Ready && view.job.key().is_some())
             .collect();
-        if due.is_empty() || !self.keys.may_use_gates() {
+        if due.is_empty() {
             return Ok(());
         }
 

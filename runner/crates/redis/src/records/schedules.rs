@@ -20,14 +20,6 @@ use crate::work::commit::{due_index_number, encode_record_header};
 /// Schedules of a page.
 const PAGE_SCHEDULES: usize = 1_000;
 
-/// The lanes in which a change of schedules searches for the jobs to withdraw.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ScheduleJobRemovalScope {
-    Plain,
-    /// Needs the permission for gates.
-    PlainAndKeyed,
-}
-
 #[async_trait]
 impl ScheduleStore for RedisStore {
     async fn schedules(&self, cursor: Option<String>) -> Result<Page<StoredSchedule>, StoreError> {
@@ -103,24 +95,9 @@ impl ScheduleStore for RedisStore {
             return Ok(Vec::new());
         }
 
-        let mut new_jobs = changes.iter().flat_map(|change| &change.jobs);
-        if new_jobs.any(|job| job.key().is_some()) {
-            self.require_gates().await?;
-        }
-
-        let answers = self
-            .send_changes(changes, ScheduleJobRemovalScope::Plain)
-            .await?;
-        if let Some(answers) = answers {
-            self.connection.store_database_number().await;
-            return Ok(answers);
-        }
-
-        // Keyed lanes come second, so that a user who may not use gates can change other schedules.
-        self.require_gates().await?;
-        self.send_changes(changes, ScheduleJobRemovalScope::PlainAndKeyed)
-            .await?
-            .ok_or_else(|| unexpected_data("a job in an unknown lane"))
+        let answers = self.send_changes(changes).await?;
+        self.connection.store_database_number().await;
+        Ok(answers)
     }
 }
 
@@ -128,18 +105,13 @@ impl RedisStore {
     /// Recomputes the earliest wake-up time of all schedules, which heartbeats read. A script call
     /// without changes does that.
     pub(crate) async fn recompute_next_schedule_wake(&self) -> Result<(), StoreError> {
-        self.send_changes(&[], ScheduleJobRemovalScope::Plain)
-            .await
-            .map(drop)
+        self.send_changes(&[]).await.map(drop)
     }
 
-    /// Returns `None`, and writes nothing, if a job to withdraw is in a keyed lane that
-    /// `withdraw_from` excludes.
     async fn send_changes(
         &self,
         changes: &[ScheduleChange],
-        withdraw_from: ScheduleJobRemovalScope,
-    ) -> Result<Option<Vec<ScheduleChangeOutcome>>, StoreError> {
+    ) -> Result<Vec<ScheduleChangeOutcome>, StoreError> {
         let jobs = changes
             .iter()
             .flat_map(|change| &change.jobs)
@@ -149,10 +121,9 @@ impl RedisStore {
             .flat_map(|change| &change.withdrawn)
             .map(|(lane, _)| lane.clone());
         let mut lanes = NumberedLanes::new(jobs.chain(withdrawn.clone()));
-        if withdraw_from == ScheduleJobRemovalScope::PlainAndKeyed {
-            for lane in withdrawn {
-                lanes.insert(&lane.for_keys());
-            }
+        // A runner may have given a key to a job that is to be withdrawn.
+        for lane in withdrawn {
+            lanes.insert(&lane.for_keys());
         }
 
         let mut keys = self.lane_keys(&lanes);
@@ -184,12 +155,11 @@ impl RedisStore {
                 "done" => ScheduleChangeOutcome::Done,
                 "stale" => ScheduleChangeOutcome::Stale,
                 "held" => ScheduleChangeOutcome::Held,
-                "keyed" => return Ok(None),
                 "full" => return Err(too_many_schedules()),
                 _ => return Err(unexpected_data("an unknown answer to a schedule")),
             });
         }
-        Ok(Some(answers))
+        Ok(answers)
     }
 }
 

@@ -8,15 +8,15 @@ use hourhand_core::effects::{StateBucketSummary, StateEffects, StateEntry, State
 use hourhand_core::job::JobView;
 use hourhand_core::names::Name;
 use hourhand_store::maintain::copy::{
-    self, CopyBookkeepingStore, CopySourceInfo, ExportedJob, ImportWrite,
+    CopyBookkeepingStore, CopySourceInfo, ExportedJob, ImportWrite,
 };
 use hourhand_store::operate::keys::KeyBacklogPage;
 use hourhand_store::{
     ApiTokenStore, BatchQuery, BatchSnapshot, BatchStore, CanaryStore, ConcurrencyKeyRef,
-    ConcurrencyKeyStatus, CopySource, DeleteBatchOutcome, ExportJobs, ExportedItem,
-    HandlerStateStore, ImportJobs, ImportOutcome, InspectJobKeys, JobRef, KindMinuteCounts,
-    MinuteCountStore, Page, ScheduleChange, ScheduleChangeOutcome, ScheduleStore, SessionId, Store,
-    StoreError, StoredApiToken, StoredCanaries, StoredSchedule,
+    ConcurrencyKeyStatus, DeleteBatchOutcome, ExportJobs, ExportedItem, HandlerStateStore,
+    ImportJobs, InspectJobKeys, JobRef, KindMinuteCounts, MinuteCountStore, Page, ScheduleChange,
+    ScheduleChangeOutcome, ScheduleStore, SessionId, Store, StoreError, StoredApiToken,
+    StoredCanaries, StoredSchedule,
 };
 
 use super::ClusterStore;
@@ -146,12 +146,5 @@ forward! {
     fn reserve_numbers(count: u64) -> u64;
     fn put(items: &[ImportWrite]) -> Vec<bool>;
     {
-        async fn import(
-            &self,
-            source: &CopySource,
-            items: &[ExportedItem],
-        ) -> Result<Vec<ImportOutcome>, StoreError> {
-            copy::import(self, source, items).await
-        }
     }
 }

@@ -264,10 +264,6 @@ impl ClusterStore {
         entries: &[&ShardOutboxEntry],
     ) -> Result<Option<usize>, StoreError> {
         let store = self.shard(to);
-        if entries.iter().any(|entry| entry.has_gate()) {
-            store.require_gates().await?;
-        }
-
         let lanes = NumberedLanes::new(entries.iter().map(|entry| entry.lane.clone()));
         let [_, outbox, _] = store.keys.sharding_keys();
         let keys = [store.lane_keys(&lanes), vec![outbox, String::new()]].concat();

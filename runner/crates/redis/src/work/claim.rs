@@ -33,11 +33,6 @@ const TYPICAL_ARGUMENTS: usize = 13;
 impl ClaimJobs for RedisStore {
     async fn lanes(&self) -> Result<Vec<Lane>, StoreError> {
         let lanes = self.listed_lanes().await?;
-        if lanes.iter().any(Lane::is_for_keys) {
-            // The user may have got the permission meanwhile. Without it, jobs with keys wait.
-            self.require_gates().await.ok();
-        }
-
         self.remember_keyed_lanes(&lanes);
         let served: BTreeSet<Lane> = lanes.into_iter().map(Lane::served).collect();
         Ok(served.into_iter().collect())
@@ -48,8 +43,6 @@ impl ClaimJobs for RedisStore {
     }
 
     async fn give_keys(&self, jobs: &[JobKeyAssignment]) -> Result<u64, StoreError> {
-        self.require_gates().await?;
-
         let lanes = NumberedLanes::new(jobs.iter().flat_map(|assignment| {
             [
                 assignment.job.lane.clone(),
@@ -105,11 +98,6 @@ impl RedisStore {
         lowest: Priority,
     ) -> Result<ClaimReply, StoreError> {
         check_claim(request)?;
-        let uses_gates =
-            |claim: &LaneClaimRequest| claim.fleet.is_some() || claim.lane.is_for_keys();
-        if request.lanes.iter().any(uses_gates) {
-            self.require_gates().await?;
-        }
 
         // Keyed lanes (lanes for jobs with keys), if there are any, follow the requested lanes,
         // unless they are among them.

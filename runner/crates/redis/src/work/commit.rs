@@ -17,7 +17,7 @@ use super::enqueue::due_text;
 use super::settle::{DistinctRetentionPolicies, REPLY_TTL_SECONDS, read_settle_replies};
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
-use crate::format::lanes::{NumberedLanes, needs_gates, push_lanes};
+use crate::format::lanes::{NumberedLanes, push_lanes};
 use crate::format::record::{JobRecordHeader, meta_text, record_id_text};
 use crate::format::reply::into_text;
 use crate::records::state::push_reads_and_changes;
@@ -70,9 +70,6 @@ impl RedisStore {
         let buckets = distinct_buckets(settlements);
 
         self.remember_keyed_lanes(&child_lanes.list);
-        if follow_up_jobs(settlements).any(needs_gates) {
-            self.require_gates().await?;
-        }
 
         let mut keys = self.lane_keys(&lanes);
         for lane in &child_lanes.list {

@@ -17,10 +17,6 @@ use crate::connection::ResendPolicy;
 use crate::format::layout;
 use crate::format::reply::ArrayReplyReader;
 
-/// Most occupied places in gates that one heartbeat checks for a missing lease
-/// (lua/work/mend_gates.lua).
-const GATE_PLACES_PER_CHECK: &str = "1000";
-
 #[async_trait]
 impl RunnerSessionStore for RedisStore {
     async fn heartbeat(
@@ -72,20 +68,7 @@ impl RunnerSessionStore for RedisStore {
         let lanes = items.next_number()?;
         let schedules_ms = items.next_optional_number()?;
         let away = parse_downtime(&items.next_text()?);
-        let gates_need_check = items.next_number::<u64>()? > 0;
         let canaries = items.next_number()?;
-
-        if gates_need_check {
-            let script = &self.scripts.mend_gates;
-            self.heartbeat_connection
-                .run_script(
-                    script,
-                    self.keys.globals(),
-                    &[GATE_PLACES_PER_CHECK],
-                    ResendPolicy::Once,
-                )
-                .await?;
-        }
 
         Ok(HeartbeatReply {
             now_us,

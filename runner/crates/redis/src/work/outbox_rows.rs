@@ -17,7 +17,7 @@ use crate::RedisStore;
 use crate::connection::IdempotentScriptCall;
 use crate::connection::replicas::SingleOrBulkEnqueue;
 use crate::format::arguments::ScriptArguments;
-use crate::format::lanes::{NumberedLanes, needs_gates, push_lanes};
+use crate::format::lanes::{NumberedLanes, push_lanes};
 use crate::format::record::record_id_text;
 use crate::format::reply::{ArrayReplyReader, unexpected_data};
 
@@ -25,9 +25,6 @@ use crate::format::reply::{ArrayReplyReader, unexpected_data};
 impl ApplyOutboxRows for RedisStore {
     async fn apply_rows(&self, batch: &OutboxRowBatch) -> Result<Vec<OutboxRowReply>, StoreError> {
         batch.check()?;
-        if batch.jobs().any(needs_gates) {
-            self.require_gates().await?;
-        }
 
         let lanes = NumberedLanes::new(batch.rows.iter().flat_map(possible_lanes)).with_twins();
         let args = self.row_arguments(batch, &lanes)?;

@@ -26,6 +26,7 @@ use crate::tables::rows::QuarantineReason;
 
 mod counters;
 mod file;
+mod gates;
 mod jobs;
 mod other_tables;
 
@@ -97,6 +98,9 @@ impl SqliteStore {
             .await?;
         self.scan_table(mode, findings, jobs::check_leases).await?;
         self.scan_table(mode, findings, jobs::check_records).await?;
+        self.scan_table(mode, findings, gates::check_places).await?;
+        self.scan_table(mode, findings, gates::check_members)
+            .await?;
 
         self.scan_table(mode, findings, other_tables::check_histories)
             .await?;

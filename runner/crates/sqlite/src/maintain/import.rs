@@ -3,9 +3,9 @@
 use async_trait::async_trait;
 use hourhand_store::history::{JobProgressWithLease, LeaseSessionAndToken, letter_of};
 use hourhand_store::maintain::copy::{
-    self, CopyBookkeepingStore, ExportedJob, ExportedJobIdReservation, ExportedQueue, ImportWrite,
+    CopyBookkeepingStore, ExportedJob, ExportedJobIdReservation, ExportedQueue, ImportWrite,
 };
-use hourhand_store::{CopySource, ExportedItem, ImportJobs, ImportOutcome, Lane, StoreError};
+use hourhand_store::{ImportJobs, Lane, StoreError};
 
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
@@ -88,14 +88,6 @@ impl ImportJobs for SqliteStore {
                 Ok(written)
             })
             .await
-    }
-
-    async fn import(
-        &self,
-        source: &CopySource,
-        items: &[ExportedItem],
-    ) -> Result<Vec<ImportOutcome>, StoreError> {
-        copy::import(self, source, items).await
     }
 }
 

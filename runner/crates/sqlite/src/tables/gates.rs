@@ -155,59 +155,10 @@ fn change_key(tx: &Tx<'_>, record: u64, lane: i64, meta: &str) -> Result<(), Sto
     .map(drop)
 }
 
-/// Repairs gates after a version without gates has ended a lease or a job, or the doctor has moved
-/// one. Each heartbeat checks up to `limit` places, batch members, idle batches and full buckets.
-pub(crate) fn repair_gates(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
+/// Deletes up to `limit` idle batches, and as many full buckets of rates.
+pub(crate) fn forget_idle_gates(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
     batches::delete_idle_batches(tx, limit)?;
-    delete_full_buckets(tx, limit)?;
-    if !tx.uses_gates()? {
-        return Ok(());
-    }
-
-    free_abandoned_places(tx, limit)?;
-    end_finished_members(tx, limit)
-}
-
-/// Frees places in gates whose jobs have no lease. Dead letters may keep their places.
-fn free_abandoned_places(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
-    let abandoned = tx.rows(
-        "SELECT places.record FROM places LEFT JOIN leases USING (record) LEFT JOIN past USING (record) \
-         WHERE leases.record IS NULL AND ifnull(past.state, 'w') = 'w' LIMIT ?1",
-        [limit],
-        |row| row.get::<_, i64>(0),
-    )?;
-
-    for record in abandoned {
-        let sql = "INSERT INTO waiting_jobs SELECT record, lane, part, due_ms, place FROM waiting \
-                    WHERE lane = (SELECT lane FROM jobs WHERE record = ?1) AND record = ?1";
-        let is_back_in_line = tx.exec(sql, [record])? > 0;
-        if !is_back_in_line {
-            tx.exec("INSERT INTO leaving_jobs VALUES (?1)", [record])?;
-            tx.exec("DELETE FROM places WHERE record = ?1", [record])?;
-        }
-        tx.mark_gates_changed();
-    }
-    Ok(())
-}
-
-/// Takes finished jobs out of their batches. Checks `limit` members from a random one on.
-fn end_finished_members(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
-    let ended = tx.rows(
-        "SELECT record FROM (SELECT record FROM members \
-           WHERE record >= (SELECT abs(random()) % (max(record) + 1) FROM members) ORDER BY record LIMIT ?1) \
-         JOIN past USING (record) WHERE past.lane IS NOT NULL",
-        [limit],
-        |row| row.get::<_, i64>(0),
-    )?;
-
-    for record in ended {
-        tx.mark_gates_changed();
-        tx.exec(
-            "INSERT INTO ended_members SELECT record, state FROM past WHERE record = ?1",
-            [record],
-        )?;
-    }
-    Ok(())
+    delete_full_buckets(tx, limit)
 }
 
 /// Adds to an exported job its membership in a batch, and its hold on a key.

@@ -16,13 +16,13 @@ use super::claim::is_paused;
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
 use crate::file::tx::Tx;
-use crate::tables::gates::repair_gates;
+use crate::tables::gates::forget_idle_gates;
 use crate::tables::lane_heads::{earlier_of, first_start_ms};
 use crate::tables::lanes::has_many_lanes;
 use crate::tables::rows::LANE_PARTS;
 
-/// How many rows of each table of the gates one heartbeat checks.
-const GATE_REPAIRS_MAX: u64 = 200;
+/// How many idle batches, and how many full buckets, one heartbeat deletes.
+const IDLE_GATES_MAX: u64 = 200;
 /// Most recalls in one heartbeat.
 const RECALLS_MAX: u64 = 5_000;
 
@@ -108,7 +108,7 @@ fn record_heartbeat(
     )?;
 
     let downtime = record_runner_presence(tx)?;
-    repair_gates(tx, GATE_REPAIRS_MAX)?;
+    forget_idle_gates(tx, IDLE_GATES_MAX)?;
 
     let RegisteredSessions { sessions, reports } = registered_or_leasing_sessions(tx)?;
     Ok(HeartbeatReply {

@@ -19,7 +19,6 @@ pub use self::items::{
 };
 pub use self::ledger::CopyLedger;
 pub use self::merge::{CopyItemVersion, MergeDecision, digest, merge};
-pub use self::pages::{import, tokens};
 pub use self::plan::{CopyOptions, CopyPlan, CopyPlanStep};
 pub(crate) use self::series::prepend_to_list_note;
 pub use self::series::{CopySeries, MARK, SequenceNumberMap, marks_of};
@@ -32,14 +31,13 @@ mod inventory;
 mod items;
 mod ledger;
 mod merge;
-mod pages;
 mod plan;
 mod runs;
 mod series;
 mod stage;
 mod writer;
 
-/// Most bytes in one call of [`import`](crate::ImportJobs::import) with more than one item. A
+/// Most bytes in one call of [`put`](crate::ImportJobs::put) with more than one item. A
 /// larger item gets a call of its own.
 pub const IMPORT_BYTES_MAX: usize = 1 << 20;
 
@@ -52,8 +50,6 @@ pub struct CopySource {
     pub last: u64,
     /// Whether it is a backup of the target. Then jobs that are due by now may have run since.
     pub backup: bool,
-    /// The series of an earlier copy in the other direction, if there was one.
-    pub back: Option<CopySeries>,
 }
 
 /// What a store reports about itself as the source of a copy.
@@ -119,7 +115,6 @@ pub async fn begin(
         name: series.name.clone(),
         last: last_number,
         backup: is_backup,
-        back: from.import_line(&target_marks).await?,
     };
     Ok(Some((source, series)))
 }

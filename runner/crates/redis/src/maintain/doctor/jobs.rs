@@ -122,13 +122,15 @@ impl DoctorRun<'_> {
         Ok(())
     }
 
-    /// Checks the entries of the hashes `past`, `logs`, `recalls` and `ids`.
+    /// Checks the entries of the hashes `past`, `logs`, `recalls`, `ids`, `holds` and `members`.
     pub(super) async fn check_job_references(&mut self) -> Result<(), StoreError> {
         for (name, step_size) in [
             ("past", LARGE_VALUES_PER_STEP),
             ("logs", LARGE_VALUES_PER_STEP),
             ("recalls", STEP_ITEMS),
             ("ids", STEP_ITEMS),
+            ("holds", STEP_ITEMS),
+            ("members", STEP_ITEMS),
         ] {
             let mut cursor = Some(SCAN_START.to_owned());
             while let Some(from) = cursor {

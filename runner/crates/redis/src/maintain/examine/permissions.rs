@@ -14,7 +14,7 @@ use crate::connection::ResendPolicy;
 use crate::format::reply::ArrayReplyReader;
 
 /// The commands on keys in scripts and calls.
-const KEY_COMMANDS: [&str; 36] = [
+const KEY_COMMANDS: [&str; 38] = [
     "GET",
     "SET",
     "TYPE",
@@ -44,7 +44,9 @@ const KEY_COMMANDS: [&str; 36] = [
     "ZADD",
     "ZCARD",
     "ZCOUNT",
+    "ZLEXCOUNT",
     "ZRANGE",
+    "ZRANGEBYLEX",
     "ZRANGEBYSCORE",
     "ZREM",
     "ZREMRANGEBYRANK",
@@ -52,8 +54,6 @@ const KEY_COMMANDS: [&str; 36] = [
     "ZSCAN",
     "ZSCORE",
 ];
-/// More commands for jobs with keys, and for limits over all runners.
-const GATE_COMMANDS: [&str; 3] = ["HRANDFIELD", "ZLEXCOUNT", "ZRANGEBYLEX"];
 /// More commands to read journals.
 const JOURNAL_COMMANDS: [&str; 1] = ["ZMSCORE"];
 /// More commands for enqueues that wait for replicas, one with a key and one without.
@@ -129,7 +129,7 @@ impl RedisStore {
         let mut findings =
             findings_for_refused(&refused, self.keys.namespace().as_str(), place, server);
         if findings.is_empty() {
-            findings.extend(self.optional_key_findings(server).await?);
+            findings.extend(self.other_key_findings(server).await?);
         }
 
         // With no replica to wait for, WAIT returns at once.
@@ -152,29 +152,34 @@ impl RedisStore {
 
     /// Checks access to the keys of gates, API tokens, schedules, journals and run counts. These
     /// keys have other prefixes than the keys of jobs, and a user's ACL may cover only the jobs.
-    async fn optional_key_findings(
+    async fn other_key_findings(
         &self,
         server: &RedisServerInfo,
     ) -> Result<Vec<DoctorFinding>, StoreError> {
         let tokens = (
             self.keys.tokens(),
+            FindingSeverity::Warning,
             "the HTTP API of its runners accepts no token",
         );
         let schedules = (
             self.keys.schedules_pattern(),
+            FindingSeverity::Warning,
             "its runners fire no schedules",
         );
         let minutes = (
             self.keys.minutes_pattern(),
+            FindingSeverity::Warning,
             "charts don't show what its runners did",
         );
         let journals = (
             self.keys.journals_pattern(),
+            FindingSeverity::Warning,
             "its runners record no attempts for replays",
         );
         let gates = (
             self.keys.gates_pattern(),
-            "jobs can't have keys, and kinds no limits over all runners",
+            FindingSeverity::Error,
+            "it can only enqueue jobs without a key",
         );
 
         let try_probe = async |probe: redis::Cmd| {
@@ -196,12 +201,12 @@ impl RedisStore {
         ];
 
         let mut findings = Vec::new();
-        for ((keys, consequence), result) in probes {
+        for ((keys, severity, consequence), result) in probes {
             match result {
                 Err(error) if error.is_caused_by(StoreErrorCause::Permission) => {
                     findings.push(DoctorFinding::around(
                         "access",
-                        FindingSeverity::Warning,
+                        severity,
                         self.connection.label(),
                         format!("this user may not use the key {keys}: {consequence}"),
                         server.advice_to_grant(&format!("'~{keys}'")),
@@ -221,7 +226,6 @@ fn commands_to_check(channel: &str, waits_for_replicas: bool) -> Vec<&str> {
     let mut args = vec![channel];
 
     args.extend(KEY_COMMANDS);
-    args.extend(GATE_COMMANDS);
     args.extend(JOURNAL_COMMANDS);
     args.extend(waits_for_replicas.then_some(expire));
     args.push("");
@@ -239,7 +243,6 @@ fn commands_to_check(channel: &str, waits_for_replicas: bool) -> Vec<&str> {
 enum FeatureNeedingRedisCommand {
     Jobs,
     Replicas,
-    Gates,
     Replays,
     Doctor,
     WakeUps,
@@ -249,8 +252,6 @@ impl FeatureNeedingRedisCommand {
     fn for_command(command: &str) -> Self {
         if REPLICA_COMMANDS.contains(&command) {
             Self::Replicas
-        } else if GATE_COMMANDS.contains(&command) {
-            Self::Gates
         } else if JOURNAL_COMMANDS.contains(&command) {
             Self::Replays
         } else if DOCTOR_COMMANDS.contains(&command) {
@@ -265,7 +266,7 @@ impl FeatureNeedingRedisCommand {
     fn severity_if_refused(self) -> FindingSeverity {
         match self {
             Self::Jobs | Self::Replicas => FindingSeverity::Error,
-            Self::Gates | Self::Replays | Self::Doctor | Self::WakeUps => FindingSeverity::Warning,
+            Self::Replays | Self::Doctor | Self::WakeUps => FindingSeverity::Warning,
         }
     }
 
@@ -274,7 +275,6 @@ impl FeatureNeedingRedisCommand {
         match self {
             Self::Jobs => "do what jobs need",
             Self::Replicas => "wait for replicas, as wait_replicas asks",
-            Self::Gates => "give jobs keys, or limit kinds over all runners",
             Self::Replays => "read recordings for replays",
             Self::Doctor => "do what the doctor needs",
             Self::WakeUps => "signal that jobs have come, so they may start up to a second late",

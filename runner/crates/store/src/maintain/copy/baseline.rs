@@ -1,8 +1,7 @@
 //! The record of the last copy between two stores, which is the base of the three-way merge.
 //!
-//! A copy in either direction compares with the newer of the two stores' [`CopyLedger`]s. Versions up
-//! to 0.2 and the library's [`import`](crate::ImportJobs::import) keep no ledger. Then the base is
-//! inferred from the sequence numbers of the [`CopySeries`].
+//! A copy in either direction compares with the newer of the two stores' [`CopyLedger`]s. Copies by
+//! versions up to 0.2 left no ledger. Then the base is inferred from the sequence numbers of the [`CopySeries`].
 
 use std::collections::HashMap;
 
@@ -52,14 +51,6 @@ pub struct CopyBaseline {
 }
 
 impl CopyBaseline {
-    pub(super) fn from_series(series: CopySeries, back: Option<CopySeries>) -> Self {
-        Self {
-            series_by_shard: vec![Some(series)],
-            reverse_series: back,
-            ..Self::default()
-        }
-    }
-
     /// Reads the record of the last copy from the source's shards and the target. Changes nothing.
     pub async fn read(
         shards: &[&dyn MaintenanceStore],
@@ -117,9 +108,9 @@ impl CopyBaseline {
         Ok(baseline)
     }
 
-    /// Loads the notes that a copy without a ledger leaves for each queue. A note has the totals
+    /// Loads the notes that a copy without a ledger has left for each queue. A note has the totals
     /// that were imported, then ` paused` if the queue was paused.
-    pub(super) async fn read_queue_notes(
+    async fn read_queue_notes(
         &mut self,
         store: &dyn CopyBookkeepingStore,
         series: &str,
@@ -146,7 +137,7 @@ impl CopyBaseline {
         Ok(())
     }
 
-    pub(super) fn has_entry(&self, key: u64) -> bool {
+    fn has_entry(&self, key: u64) -> bool {
         self.ledger.contains_key(&key)
     }
 

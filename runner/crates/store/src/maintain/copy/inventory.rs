@@ -30,8 +30,6 @@ pub struct StoreInventory {
     pub(super) queues: BTreeMap<Name, ExportedQueue>,
     /// How many jobs were read.
     pub jobs: u64,
-    /// The highest sequence number that was read.
-    pub last_number: u64,
     /// The sorts of items, as in [`CopyItem::name`], of which some could not be read.
     pub unread: Vec<&'static str>,
     /// Whether the doctor has quarantined jobs.
@@ -102,8 +100,6 @@ pub struct CopyJobSummary {
     pub(super) is_awaited_by_batch: bool,
     pub(super) stage: CopyWriteStage,
     pub(super) last_event: Vec<u8>,
-    /// The complete job, if the source can't be read again.
-    pub(super) full_job: Option<Box<ExportedJob>>,
 }
 
 impl CopyJobSummary {
@@ -152,7 +148,7 @@ impl StoreInventory {
         }
     }
 
-    /// Adds the batches, or marks them as unreadable: a Redis user may lack access to gates.
+    /// Adds the batches.
     pub async fn read_batches(&mut self, store: &dyn BatchStore) -> Result<(), StoreError> {
         let mut query = BatchQuery {
             limit: BATCH_MAX,
@@ -160,13 +156,7 @@ impl StoreInventory {
         };
 
         loop {
-            let page = match store.batches(&query).await {
-                Err(StoreError::Refused { .. }) => {
-                    self.unread.push("batch");
-                    return Ok(());
-                }
-                page => page?,
-            };
+            let page = store.batches(&query).await?;
             for batch in page.items {
                 self.add_batch(batch);
             }
@@ -178,7 +168,7 @@ impl StoreInventory {
         }
     }
 
-    pub(super) fn add_batch(&mut self, batch: BatchSnapshot) {
+    fn add_batch(&mut self, batch: BatchSnapshot) {
         let is_over = batch.state == BatchState::Ended;
         // A batch without an ended member needs no write: copying its jobs recreates it.
         let decided = match [batch.completed, batch.dead, batch.cancelled] {
@@ -195,22 +185,13 @@ impl StoreInventory {
         self.add(CopyItem::Batch(Box::new(batch)), version);
     }
 
-    /// Adds an item that its name identifies. Returns its key.
-    pub fn add(&mut self, thing: CopyItem, version: CopyItemVersion) -> u64 {
+    /// Adds an item that its name identifies.
+    pub fn add(&mut self, thing: CopyItem, version: CopyItemVersion) {
         let key = item_key(&thing);
         self.items.insert(key, VersionedCopyItem { thing, version });
-        key
     }
 
-    /// Adds an item, and returns its key.
-    pub(super) fn add_item(&mut self, item: &ExportedItem, shard: usize) -> u64 {
-        let sequence_number = match item {
-            ExportedItem::Job(job) => job.record.max(job.place),
-            ExportedItem::State(state) => state.entry.found.version,
-            _ => 0,
-        };
-        self.last_number = self.last_number.max(sequence_number);
-
+    fn add_item(&mut self, item: &ExportedItem, shard: usize) {
         match item {
             ExportedItem::Job(job) => self.add_job(job, shard),
             ExportedItem::Id(id) => {
@@ -219,18 +200,18 @@ impl StoreInventory {
                     is_over: true,
                     ..content_version(&[&id.forget_ms.to_be_bytes()])
                 };
-                self.add(CopyItem::Id(id.clone()), version)
+                self.add(CopyItem::Id(id.clone()), version);
             }
             ExportedItem::State(state) => {
                 let version = content_version(&[&state.entry.found.value]);
-                self.add(CopyItem::State(state.clone()), version)
+                self.add(CopyItem::State(state.clone()), version);
             }
             ExportedItem::Queue(queue) => self.add_queue(queue),
         }
     }
 
-    /// Sums a queue's kinds and totals over the shards. Returns the item key of the queue's pause.
-    fn add_queue(&mut self, queue: &ExportedQueue) -> u64 {
+    /// Sums a queue's kinds and totals over the shards.
+    fn add_queue(&mut self, queue: &ExportedQueue) {
         let empty = || ExportedQueue {
             kinds: Vec::new(),
             totals: [0; 4],
@@ -240,17 +221,13 @@ impl StoreInventory {
         sum.kinds.extend_from_slice(&queue.kinds);
         sum.totals = std::array::from_fn(|i| sum.totals[i] + queue.totals[i]);
 
-        let pause = CopyItem::Pause(queue.queue.clone());
         if queue.paused {
-            self.add(pause, content_version(&[]))
-        } else {
-            item_key(&pause)
+            self.add(CopyItem::Pause(queue.queue.clone()), content_version(&[]));
         }
     }
 
-    /// Adds a job, unless an earlier page of the export had it. Returns the last key that it
-    /// probed.
-    fn add_job(&mut self, exported: &ExportedJob, shard: usize) -> u64 {
+    /// Adds a job, unless an earlier page of the export had it.
+    fn add_job(&mut self, exported: &ExportedJob, shard: usize) {
         let (mut key, mut item) = summarize_job(exported, shard);
         let is_same_job =
             |job: &CopyJobSummary| job.shard == shard && job.record == exported.record;
@@ -261,7 +238,7 @@ impl StoreInventory {
         // key, and the older one moves to the next.
         while let Some(occupant) = self.items.get_mut(&key) {
             if occupant.job().is_some_and(is_same_job) {
-                return key;
+                return;
             }
             if recency(occupant) < recency(&item) {
                 std::mem::swap(occupant, &mut item);
@@ -271,7 +248,6 @@ impl StoreInventory {
 
         self.jobs += 1;
         self.items.insert(key, item);
-        key
     }
 }
 
@@ -345,7 +321,6 @@ pub(super) fn summarize_job(exported: &ExportedJob, shard: usize) -> (u64, Versi
         is_awaited_by_batch: exported.is_member,
         stage: CopyWriteStage::for_job(exported),
         last_event: exported.last_event(),
-        full_job: None,
     };
 
     let thing = CopyItem::Job(Box::new(summary));

@@ -268,7 +268,7 @@ pub enum ImportOutcome {
     /// The target had the item from an earlier copy, and has its newer state now.
     Renewed,
     /// The source is a backup of the target, which no longer has the job. The job is due, and may
-    /// have run since the backup was made: nothing changed.
+    /// have run since the backup was made, so it becomes a dead letter.
     Doubtful,
 }
 

@@ -311,8 +311,7 @@ impl CopyWriter<'_> {
         &self,
         steps: &[&mut CopyPlanStep],
     ) -> Result<Vec<Option<ExportedJob>>, StoreError> {
-        let kept_job = |step: &CopyPlanStep| step.source_job()?.full_job.as_deref().cloned();
-        let mut jobs = Vec::from_iter(steps.iter().map(|step| kept_job(step)));
+        let mut jobs = vec![None; steps.len()];
 
         for shard in 0..self.parts.len() {
             let mut indexes = Vec::new();
@@ -421,10 +420,7 @@ impl CopyWriter<'_> {
     }
 
     /// Sends writes to the target in calls of limited size. Returns for each whether it applied.
-    pub(super) async fn put_in_chunks(
-        &self,
-        writes: Vec<ImportWrite>,
-    ) -> Result<Vec<bool>, StoreError> {
+    async fn put_in_chunks(&self, writes: Vec<ImportWrite>) -> Result<Vec<bool>, StoreError> {
         let mut done = Vec::new();
         let mut unsent = writes.as_slice();
 
