@@ -7,8 +7,8 @@ use hourhand_core::job::{DueTime, JobState, JobView, NewJob, OnConflict, facts};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, EnqueueDisposition, IdRetention, JobRef, Lane, LaneClaimRequest, Retention,
-    RunnerInfo, SessionId, Settlement, Store,
+    ClaimRequest, EnqueueDisposition, HeldSlots, IdRetention, JobRef, Lane, LaneClaimRequest,
+    Retention, RunnerInfo, SessionId, Settlement, Store,
 };
 use tokio::runtime::Runtime;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hourhand_core::names::Name;
 use hourhand_redis::{RedisOptions, RedisStore};
-use hourhand_store::Retention;
+use hourhand_store::{ReclaimJobs, Retention, RunnerSessionStore};
 use serde_json::json;
 
 use crate::handlers::http::fetching;

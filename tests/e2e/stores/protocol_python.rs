@@ -8,7 +8,10 @@ use std::process::{Command, Output};
 use hourhand_core::job::NewJob;
 use hourhand_core::names::{JobId, Name};
 use hourhand_redis::{RedisOptions, RedisStore};
-use hourhand_store::{ClaimRequest, EnqueueDisposition, Lane, LaneClaimRequest, SessionId};
+use hourhand_store::{
+    ClaimJobs, ClaimRequest, CountJobs, EnqueueDisposition, EnqueueJobs, FindJobs, HeldSlots, Lane,
+    LaneClaimRequest, SessionId,
+};
 
 use hourhand_harness::paths::repository;
 use hourhand_harness::servers::redis_server::RedisServer;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hourhand_core::names::Name;
-use hourhand_store::minutes::{OTHERS, StoredMinuteCounts, bucket_of, lines};
+use hourhand_store::records::minutes::{OTHERS, StoredMinuteCounts, bucket_of, lines};
 use hourhand_store::{KindMinuteCounts, SessionId, Store};
 use hourhand_util::units::rfc3339;
 use tokio::runtime::Runtime;

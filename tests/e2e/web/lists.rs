@@ -4,11 +4,12 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob, Priority};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{
-    AttemptDetails, ClaimRequest, IdRetention, Lane, LaneClaimRequest, Retention, SessionId,
-    Settlement, Store,
+    AttemptDetails, ClaimRequest, HeldSlots, IdRetention, Lane, LaneClaimRequest, Retention,
+    SessionId, Settlement, Store,
 };
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;

@@ -4,16 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob};
+use hourhand_core::job::{DueTime, NewJob};
 use hourhand_core::names::JobId;
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
-    EnqueueDisposition, JobChangeOutcome, JobRef, JournalWrite, KindMinuteCounts, Retention,
-    SessionId, SettleReply, Settlement, StoreError, StoredApiToken, WakeSignal,
+    ApiTokenStore, ChangeJobs, ClaimJobs, CountJobs, EnqueueDisposition, EnqueueJobs, ExamineStore,
+    FindJobs, JobChangeOutcome, JobRef, JournalStore, JournalWrite, KindMinuteCounts, ManageQueues,
+    MinuteCountStore, PruneJobs, RepairStore, Retention, SessionId, SettleJobs, SettleReply,
+    Settlement, Store, StoreError, StoredApiToken, WakeSignal, WakeSignalSource,
 };
 
-use crate::faults::{PATIENCE, claim_of, completed, connect, connect_with, job, name, runner};
+use crate::faults::{PATIENCE, claim_of, completed, connect, connect_with, job, name};
 use conformance::fixture::{KEEP, completed as done, settlement};
 use hourhand_harness::servers::redis_server::RedisServer;
 

@@ -2,7 +2,7 @@
 //! independent of the doctor, finds nothing.
 
 use hourhand_core::job::JobState;
-use hourhand_store::{DoctorFinding, FindingSeverity};
+use hourhand_store::{DoctorFinding, FindJobs, FindingSeverity, RepairStore};
 
 use redis::{Commands, Connection};
 

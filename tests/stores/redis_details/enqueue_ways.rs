@@ -1,7 +1,7 @@
 //! lua/work/enqueue_plain.lua is a short way for most enqueues. It answers and writes what lua/enqueue.lua does.
 
 use hourhand_core::job::{ConcurrencyKey, DELAY_MS_MAX, DueTime, NewJob, OnConflict, Priority};
-use hourhand_store::{BATCH_MAX, EnqueueReply};
+use hourhand_store::{BATCH_MAX, EnqueueJobs, EnqueueReply};
 
 use crate::short_ways::{at, comparable, edit, without_short_ways};
 use conformance::fixture::*;

@@ -15,8 +15,10 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, EnqueueDisposition, IdRetention, Lane, LaneClaimRequest, Retention,
-    SessionId, SettleReply, Settlement, Store, StoreError, WakeSignal,
+    ClaimJobs, ClaimRequest, ClaimedJob, CountJobs, EnqueueDisposition, EnqueueJobs, ExamineStore,
+    HandlerStateStore, HeldSlots, IdRetention, Lane, LaneClaimRequest, ManageQueues, PruneJobs,
+    RepairStore, Retention, RunnerSessionStore, SessionId, SettleJobs, SettleReply, Settlement,
+    Store, StoreError, WakeSignal, WakeSignalSource,
 };
 
 use crate::record::{PAYLOAD, damage_record};

@@ -1,7 +1,7 @@
 //! What claims tell of the lanes that they leave, where that is wanted: a runner that believes it looks later, or not at all.
 
 use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob};
-use hourhand_store::{Lane, WakeSignal, WakeSignalSource};
+use hourhand_store::{EnqueueJobs, Lane, WakeSignal, WakeSignalSource};
 
 use tokio::sync::mpsc::Receiver;
 

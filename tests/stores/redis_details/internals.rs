@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects};
 use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob};
-use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
-    FindingSeverity, IdRetention, JobListQuery, JobRef, KindMinuteCounts, Retention, SessionId,
-    SettleReply, Settlement, Store, StoreError, StoredApiToken, StoredJournal,
+    ApiTokenStore, CanaryStore, ChangeJobs, ClaimJobs, CountJobs, EnqueueJobs, ExportJobs,
+    FindJobs, FindingSeverity, HandlerStateStore, JobChange, JobListQuery, JobLogStore, JobRef,
+    JournalStore, KindMinuteCounts, ManageQueues, MinuteCountStore, PruneJobs, ReclaimJobs,
+    RepairStore, Retention, RunnerSessionStore, SessionId, SettleJobs, SettleReply, Settlement,
+    Store, StoreError, StoredApiToken, StoredJournal,
 };
 
 use redis::Commands;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hourhand_redis::RedisOptions;
-use hourhand_store::StoreError;
+use hourhand_store::{EnqueueJobs, StoreError};
 
 use crate::faults::{connect_with, job};
 use hourhand_harness::servers::proxy::Proxy;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hourhand_core::job::{JobState, META_LIMIT_KEY};
-use hourhand_store::{JobChangeOutcome, JobKeyAssignment, Store};
+use hourhand_store::{ChangeJobs, JobChangeOutcome, JobKeyAssignment, Store};
 
 use crate::faults::connect;
 use conformance::fixture::*;

@@ -8,13 +8,15 @@
     reason = "what was measured is for people to read"
 )]
 
+use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{DueTime, JobState, JobView, NewJob};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
-    AttemptDetails, BATCH_MAX, ClaimRequest, IdRetention, JobListQuery, JobRef, Lane,
-    LaneClaimRequest, Retention, SessionId, Settlement,
+    AttemptDetails, BATCH_MAX, ChangeJobs, ClaimJobs, ClaimRequest, CountJobs, EnqueueJobs,
+    FindJobs, HeldSlots, IdRetention, JobChange, JobListQuery, JobRef, Lane, LaneClaimRequest,
+    ManageQueues, PruneJobs, RepairStore, Retention, SessionId, SettleJobs, Settlement,
 };
 
 use hourhand_harness::servers::redis_server::RedisServer;

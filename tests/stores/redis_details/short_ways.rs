@@ -4,7 +4,10 @@
 use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob, Priority};
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::{LuaScriptMutation, RedisOptions, RedisStore};
-use hourhand_store::{ClaimRequest, ClaimedJob, Lane, LaneClaimRequest, Retention, Settlement};
+use hourhand_store::{
+    ClaimJobs, ClaimRequest, ClaimedJob, EnqueueJobs, Lane, LaneClaimRequest, ManageQueues,
+    ReclaimJobs, Retention, SettleJobs, Settlement,
+};
 
 use conformance::fixture::*;
 use conformance::fixtures::redis::{RedisFixture, faults, key};
@@ -135,7 +138,7 @@ async fn compare(lanes: &[Lane], has_keys: bool) {
             at(&fixtures[1], time, without_short_ways()),
         ];
         for store in &stores {
-            ManualRunner::new(&**store, "s").heartbeat().await;
+            ManualRunner::new(store, "s").heartbeat().await;
             store.lanes().await.expect("lanes");
         }
         for _ in 0..STEPS {
@@ -159,7 +162,7 @@ async fn compare(lanes: &[Lane], has_keys: bool) {
                         look_ahead_ms: random.below(2_000) as u64,
                         suspect: !random.once_in(4),
                         first_token: token,
-                        ..ManualRunner::new(&*stores[0], "s").request(&[], due_max)
+                        ..ManualRunner::new(&stores[0], "s").request(&[], due_max)
                     };
                     token += (due_max + ahead_max) as u64;
                     let [one, other] = [&stores[0], &stores[1]].map(|store| store.claim(&request));
@@ -217,7 +220,7 @@ async fn compare(lanes: &[Lane], has_keys: bool) {
                     // After two crashes, a job is a suspect.
                     let lost = held.swap_remove(random.below(held.len()));
                     for (store, job) in stores.iter().zip(&lost) {
-                        let leases = leases(&**store).await;
+                        let leases = leases(store).await;
                         let lease = leases
                             .into_iter()
                             .find(|seen| seen.lease.record == job.lease.record);

@@ -1,7 +1,9 @@
 //! Forms that earlier releases stored, and this one only reads.
 
 use hourhand_core::job::JobState;
-use hourhand_store::{IdRetention, Settlement};
+use hourhand_store::{
+    ChangeJobs, FindJobs, IdRetention, JobChange, JobIdReservationStore, RepairStore, Settlement,
+};
 
 use redis::Commands;
 

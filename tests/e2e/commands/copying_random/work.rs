@@ -1,6 +1,7 @@
 //! Random work on one store, as programs, runners and operators do it.
 
 use hourhand_core::job::facts::META_DEADLINE;
+use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{
     ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict, Priority,
 };
@@ -8,8 +9,9 @@ use hourhand_core::names::JobId;
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_handlers::canary::{self, CanariesRecord, Canary, CanaryRamp, CanaryVersions};
 use hourhand_store::{
-    AttemptDetails, ClaimRequest, EnqueueDisposition, IdRetention, JobAmendment, JobChange, Lane,
-    LaneClaimRequest, Retention, SessionId, SettleReply, Settlement, StoredApiToken,
+    AttemptDetails, ClaimRequest, EnqueueDisposition, HeldSlots, IdRetention, JobAmendment,
+    JobChange, Lane, LaneClaimRequest, Retention, SessionId, SettleReply, Settlement,
+    StoredApiToken,
 };
 use serde_json::json;
 
@@ -265,6 +267,7 @@ impl World {
                 lane: job.lane,
                 outcome,
                 run: Some(run),
+                cpu: None,
                 retention: self.retention(),
                 id_memory: self.pick(&[
                     remembers,

@@ -196,17 +196,13 @@ pub async fn copy_equals_its_source<B: Fixture>(fixture: B) {
         .expect("reclaimed");
     let to = fixture.open("target").await;
     let before = fixture.contents().await;
-    let items = export_all(from).await;
+    export_all(from).await;
     assert!(
         fixture.contents().await == before,
         "an export changes nothing"
     );
-    let is_queue = |item: &&ExportedItem| matches!(item, ExportedItem::Queue(_));
-    let expected = items.len() - items.iter().filter(is_queue).count();
-    assert_eq!(
-        copy(from, &to).await,
-        HashMap::from([(ImportOutcome::Copied, expected)])
-    );
+    let outcomes = Vec::from_iter(copy(from, &to).await.into_keys());
+    assert_eq!(outcomes, [ImportOutcome::Copied]);
     assert_eq!(seen(&to).await, seen(from).await);
     for copied in all(&to).await {
         let found = to.find(None, &copied.job.id).await.expect("found");

@@ -2,7 +2,7 @@
 
 use hourhand_core::job::{IdReservation, JobState};
 use hourhand_store::checks::{RECORDS, lasting_name};
-use hourhand_store::{JobChangeOutcome, JobListQuery};
+use hourhand_store::{ChangeJobs, FindJobs, JobChange, JobChangeOutcome, JobListQuery};
 
 use super::shards::Three;
 use conformance::fixture::*;

@@ -5,8 +5,10 @@
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict, Priority};
 use hourhand_redis::{ClusterStore, LuaScriptMutation, RedisOptions, RedisStore};
 use hourhand_store::{
-    ClaimRequest, EnqueueDisposition, FleetLimits, IdRetention, JobChangeOutcome,
-    JobRestoreOutcome, LogWrite, SettleReply, Settlement, StoreError,
+    ChangeJobs, ClaimJobs, ClaimRequest, CountJobs, EnqueueDisposition, EnqueueJobs, ExportJobs,
+    FleetLimits, HandlerStateStore, IdRetention, JobChangeOutcome, JobLogStore, JobRestoreOutcome,
+    LogWrite, ManageQueues, RepairStore, RestoreJobs, SettleJobs, SettleReply, Settlement, Store,
+    StoreError, WakeSignalSource,
 };
 
 use redis::Commands;

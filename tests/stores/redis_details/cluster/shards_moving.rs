@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use hourhand_core::job::{DueTime, NewJob, Priority};
 use hourhand_store::{
-    ClaimRequest, FleetLimits, JobKeyAssignment, Lane, LaneClaimRequest, StoreError,
+    ClaimJobs, ClaimRequest, CountJobs, EnqueueJobs, FleetLimits, JobKeyAssignment, Lane,
+    LaneClaimRequest, StoreError,
 };
 
 use super::shards::{Three, assert_sound, waiting};

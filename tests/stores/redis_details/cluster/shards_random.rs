@@ -8,7 +8,8 @@ use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobView, NewJob
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::RedisOptions;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, IdRetention, JobChange, JobListQuery, QueueCounts, Settlement, Store,
+    ClaimRequest, ClaimedJob, CountJobs, HandlerStateStore, IdRetention, JobChange, JobListQuery,
+    QueueCounts, RepairStore, Settlement, Store,
 };
 
 use conformance::fixture::*;

@@ -371,15 +371,11 @@ mod tests {
             [
                 (
                     FindingSeverity::Error,
-                    "redis-cli ACL SETUSER <user> +hset +time"
+                    "redis-cli ACL SETUSER <user> +hset +time +zlexcount"
                 ),
                 (
                     FindingSeverity::Error,
                     "redis-cli ACL SETUSER <user> +expire +wait"
-                ),
-                (
-                    FindingSeverity::Warning,
-                    "redis-cli ACL SETUSER <user> +zlexcount"
                 ),
                 (
                     FindingSeverity::Warning,

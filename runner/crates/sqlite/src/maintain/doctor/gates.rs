@@ -12,14 +12,14 @@ pub(super) fn check_places(
     after: Option<i64>,
 ) -> Result<Option<i64>, StoreError> {
     let rows = tx.rows(
-        "SELECT places.record, leases.record IS NULL AND ifnull(past.state, 'w') <> 'd' \
+        "SELECT places.record, places.gate, leases.record IS NULL AND ifnull(past.state, 'w') <> 'd' \
          FROM places LEFT JOIN leases USING (record) LEFT JOIN past USING (record) \
          WHERE places.record > ?1 ORDER BY places.record LIMIT ?2",
         (after.unwrap_or(i64::MIN), ROWS_PER_STEP),
-        |row| Ok((row.get::<_, i64>(0)?, row.get::<_, bool>(1)?)),
+        |row| Ok((row.get::<_, i64>(0)?, row.get::<_, String>(1)?, row.get::<_, bool>(2)?)),
     )?;
 
-    for (record, _) in rows.iter().filter(|(_, is_abandoned)| *is_abandoned) {
+    for (record, gate, _) in rows.iter().filter(|(.., is_abandoned)| *is_abandoned) {
         step.report(
             "wrong-entry",
             format!("places of {record}"),
@@ -27,19 +27,20 @@ pub(super) fn check_places(
             "given back",
         )?;
         if step.repair {
-            give_back_places(tx, *record)?;
+            give_back_places(tx, *record, gate)?;
         }
     }
-    Ok(rows.last().map(|(record, _)| *record))
+    Ok(rows.last().map(|(record, ..)| *record))
 }
 
-fn give_back_places(tx: &Tx<'_>, record: i64) -> Result<(), StoreError> {
+/// A waiting job goes back into its line, which also ends its place.
+fn give_back_places(tx: &Tx<'_>, record: i64, gate: &str) -> Result<(), StoreError> {
     let sql = "INSERT INTO waiting_jobs SELECT record, lane, part, due_ms, place FROM waiting \
                WHERE lane = (SELECT lane FROM jobs WHERE record = ?1) AND record = ?1";
     let is_back_in_line = tx.exec(sql, [record])? > 0;
     if !is_back_in_line {
-        tx.exec("INSERT INTO leaving_jobs VALUES (?1)", [record])?;
         tx.exec("DELETE FROM places WHERE record = ?1", [record])?;
+        tx.exec("INSERT INTO changed_gates VALUES (?1)", [gate])?;
     }
     tx.mark_gates_changed();
     Ok(())
