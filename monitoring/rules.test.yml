@@ -230,21 +230,6 @@ tests:
               summary: 'No runner answers'
               description: 'Jobs wait until one starts. Nothing is lost.'
 
-  - name: late jobs on runners of 0.2, one alert for all runners
-    interval: 1m
-    input_series:
-      - { series: 'hourhand_oldest_due_age_seconds{job="hourhand", instance="a", queue="orders"}', values: '0 31' }
-      - { series: 'hourhand_oldest_due_age_seconds{job="hourhand", instance="b", queue="orders"}', values: '0 30' }
-    alert_rule_test:
-      - { eval_time: 0m, alertname: HourhandJobsLate }
-      - eval_time: 1m
-        alertname: HourhandJobsLate
-        exp_alerts:
-          - exp_labels: { severity: critical, job: hourhand, queue: orders }
-            exp_annotations:
-              summary: 'Jobs in queue orders are late by 31s'
-              description: '`hourhand stats` names the cause, and the next step.'
-
   - name: a queue without a handler
     interval: 1m
     input_series:

@@ -4,13 +4,10 @@ groups:
   - name: hourhand
     rules:
       - alert: HourhandJobsLate
-        # Jobs that wait for a rate, a key or the end of a pause are not late. Runners of 0.2 have no list of problems.
+        # Jobs that wait for a rate, a key or the end of a pause are not late.
         # A backlog that has just kept to a limit is old on purpose, so it must also have been late 30 s ago.
         expr: >-
-          max by (job, queue) (
-            hourhand_problem_age_seconds{state="late", queue!=""}
-            or (hourhand_oldest_due_age_seconds unless on (job) hourhand_problems)
-          ) > 30
+          max by (job, queue) (hourhand_problem_age_seconds{state="late", queue!=""}) > 30
           unless on (job, queue) (
             max_over_time(hourhand_problem_age_seconds{cause=~"rate|fleet_limit"}[2m])
             unless on (job, queue) hourhand_problem_age_seconds{state="late"} offset 30s

@@ -72,7 +72,7 @@ local function has_expired(job)
     and (job.due <= expires or meta_value(meta_in(job.options), 'hourhand.follows'))
 end
 
--- Any crash counts, because runners before 0.6 don't record whether the lost attempt may have committed.
+-- Any crash counts, because histories stored before 0.6 don't show whether the lost attempt may have committed.
 local function may_have_written(job)
   local crashes = tonumber(string.match(job.past or '', '^%a %d+ %d+ (%d+)') or 0)
   return crashes > 0 or unconfirmed.may_have_committed(unconfirmed.history_in(job.past))

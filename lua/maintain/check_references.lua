@@ -88,7 +88,7 @@ local function sift_places(rid, held)
   local is_kept_by_dead_letter = state_letter(rid) == 'd' and string.find(held, '^![^\30]*$')
   if not has_lease(rid) and not is_kept_by_dead_letter then
     abandoned_places[#abandoned_places + 1] = rid
-    found('wrong-entry', 'places of ' .. rid, 'no runner has its job, and other jobs may wait for them', 'given back')
+    found('wrong-entry', 'places of ' .. rid, 'its job has no lease, and other jobs may be waiting for these places', 'freed')
   end
 end
 

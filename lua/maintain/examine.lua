@@ -163,7 +163,7 @@ local function examine_lease(lane, rid, seen)
 end
 
 -- Whether a newer job may have this job's id (includes/ids.lua). It may if the job has ended, even if it came back since, and
--- after its expiry or the start of a batch's last job. Earlier versions write no marks, and a full history may have lost the event.
+-- after its expiry or the start of a batch's last job. Earlier versions wrote no marks, and a full history may have lost the event.
 -- A resent outbox row can take an id too, and an event can take one with `@`.
 local function may_have_lost_id(job)
   local meta = meta_in(job.options)

@@ -1,6 +1,6 @@
 //! The stores that a [`Client`](crate::client::Client) can enqueue to, and their answers.
 
-pub use hourhand_store::{EnqueueDisposition, EnqueueReply, IdRetention, StoreError};
+pub use hourhand_store::{EnqueueDisposition, EnqueueReply, StoreError};
 
 /// Redis: one server, the primary of some sentinels, or a cluster.
 pub mod redis {

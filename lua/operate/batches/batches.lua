@@ -1,6 +1,6 @@
 #!lua flags=no-writes,allow-oom
 -- batches: a page of batches. It walks KEY.gates, and then KEY.places for batches that have no field in KEY.gates. Only
--- earlier versions write those. A list by suffix leaves them out, because its cursor must show no other name.
+-- earlier versions wrote those. A list by suffix leaves them out, because its cursor must show no other name.
 --
 -- KEYS  the globals
 -- ARGV  cursor ('g0' at first), about how many batches, prefix, suffix, how many last jobs to name

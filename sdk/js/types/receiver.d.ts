@@ -47,7 +47,7 @@ type Stored = "id" | "kind" | "queue" | "attempt" | "maxAttempts" | "isLastAttem
 export interface ReceivedJob extends Pick<Job, Stored> {
   /** The same for every attempt. Unlike `id`, no later job has it. */
   readonly webhookId: string;
-  /** When the runner stops waiting. Runners of version 0.3 send none. */
+  /** When the runner stops waiting. It is missing if the request has no deadline, as in a test. */
   readonly deadline: Date | undefined;
   /** Aborts at the deadline. */
   readonly signal: AbortSignal;

@@ -159,6 +159,7 @@ impl Client {
     }
 
     /// The spool that the client uses, if any.
+    #[doc(hidden)]
     pub fn spool(&self) -> Option<Spool> {
         self.spool.read().clone()
     }
@@ -179,6 +180,7 @@ impl Client {
 
     /// Like [`enqueue`](Self::enqueue), for jobs whose metadata was checked before Hourhand added
     /// its own.
+    #[doc(hidden)]
     pub async fn enqueue_checked(&self, jobs: &[NewJob]) -> Result<Vec<AcceptedJob>, EnqueueError> {
         let Some(spool) = self.spool() else {
             let replies = self.store.enqueue(jobs).await?;
@@ -324,6 +326,7 @@ impl Client {
     /// # Errors
     /// When another process is draining, the store is unavailable or refuses some jobs for now, or the spool cannot be
     /// used. Jobs that were not sent are still in the spool.
+    #[doc(hidden)]
     pub async fn drain(
         &self,
         until: Option<Monotonic>,
@@ -337,6 +340,7 @@ impl Client {
 
     /// Like [`drain`](Self::drain), but a temporary refusal of some jobs is no error. It is
     /// returned with the counts.
+    #[doc(hidden)]
     pub async fn drain_with_refusal(
         &self,
         until: Option<Monotonic>,

@@ -227,7 +227,7 @@ pub struct HistoryEvent {
     pub message: Option<String>,
     /// Of a `started` event: the CPU usage of that attempt, if its runner has measured it.
     pub cpu: Option<CpuUsage>,
-    /// Of a `completed` event: what the runner has noted. The message says the same.
+    /// For a `completed` event, the runner's note, which `message` also has as text.
     pub completion: CompletionNote,
 }
 

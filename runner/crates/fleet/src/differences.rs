@@ -186,7 +186,7 @@ pub fn find_version_differences(live: &[LiveRunner]) -> Vec<VersionDifference> {
 
 fn unknown_versions_difference(runner_names: Vec<String>) -> VersionDifference {
     let text = format!(
-        "the versions on {} are unknown: no report can be read",
+        "the versions on {} are unknown, because the report can't be read",
         list_runners(&runner_names)
     );
     let by_version = RunnerNamesByVersion::from([(UNKNOWN_VERSION.into(), runner_names)]);

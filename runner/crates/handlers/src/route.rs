@@ -49,7 +49,7 @@ pub struct CanaryCounterKey {
     pub since_ms: u64,
 }
 
-/// The job is an open run, and no version has steps. Any version would start it again from its top.
+/// The job is an open run, and no version has steps. Any version would restart it from the beginning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoVersionWithSteps;
 

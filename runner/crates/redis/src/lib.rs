@@ -56,9 +56,11 @@ pub struct RedisOptions {
     pub wait_replicas: u32,
     /// How long the jobs that this program finishes keep their ids, and the total size limit of
     /// remembered ids, in bytes.
+    #[doc(hidden)]
     pub id_memory: IdRetention,
     /// How long a runner may miss heartbeats before other runners reclaim its jobs. It is sent with
     /// each heartbeat. With `None`, they wait for a minute.
+    #[doc(hidden)]
     pub lease: Option<Duration>,
     /// Whether this program has another store for the same jobs. That store logs failovers, so this
     /// one doesn't.

@@ -84,9 +84,11 @@ pub struct SqliteOptions {
     /// What an acknowledged call survives.
     pub durability: Durability,
     /// How long the ids of jobs that this program ends stay reserved, and the size limit of all remembered ids.
+    #[doc(hidden)]
     pub id_memory: IdRetention,
     /// How long a runner on this store may miss heartbeats before other runners reclaim its jobs. It is sent with each
     /// heartbeat. With `None`, other runners wait for a minute.
+    #[doc(hidden)]
     pub lease: Option<Duration>,
     /// The machine's clocks.
     #[doc(hidden)]

@@ -152,6 +152,7 @@ impl Spool {
 
     /// Appends jobs with ids, all or none. `unsure` means that the store may already have them. `failed` counts a
     /// failed call to the store. Returns how many jobs now wait for this store.
+    #[doc(hidden)]
     pub fn append(
         &self,
         store: &str,
@@ -191,6 +192,7 @@ impl Spool {
     }
 
     /// Whether jobs wait for a store, and the state of its circuit breaker.
+    #[doc(hidden)]
     pub fn outlook(&self, store: &str) -> Result<SpoolStoreStatus, SpoolError> {
         let found = self.read(|tx| {
             let waiting = tx
@@ -212,6 +214,7 @@ impl Spool {
     }
 
     /// Resets a store's failure count after it has answered.
+    #[doc(hidden)]
     pub fn answered(&self, store: &str) -> Result<(), SpoolError> {
         let forget = |tx: &Transaction<'_>| {
             tx.execute("DELETE FROM failures WHERE store = ?1", [store])
@@ -232,11 +235,13 @@ impl Spool {
     }
 
     /// The right to send the jobs for a store; `None` while another process has it.
+    #[doc(hidden)]
     pub fn drainer(&self, store: &str) -> Result<Option<SpoolDrainLock>, SpoolError> {
         self.lock_stores(vec![store.to_owned()])
     }
 
     /// Like `drainer`, for this store and all others with waiting jobs; `None` while another process drains one of them.
+    #[doc(hidden)]
     pub fn drainer_of_all(&self, store: &str) -> Result<Option<SpoolDrainLock>, SpoolError> {
         let others = self.rest(store)?.others;
         let mut stores: BTreeSet<String> = others.into_iter().map(|(other, _)| other).collect();
@@ -282,6 +287,7 @@ impl Spool {
     }
 
     /// The next jobs after a position, in order: up to `limit`, and no more than fit into one call.
+    #[doc(hidden)]
     pub fn next(
         &self,
         lock: &SpoolDrainLock,
@@ -296,6 +302,7 @@ impl Spool {
     }
 
     /// Sets or clears these jobs' `unsure` flag: whether the store may already have them.
+    #[doc(hidden)]
     pub fn unsure(
         &self,
         _: &SpoolDrainLock,
@@ -315,6 +322,7 @@ impl Spool {
     }
 
     /// Removes jobs that the store has answered for. Quarantines those that it has refused, with the reason.
+    #[doc(hidden)]
     pub fn settle(
         &self,
         lock: &SpoolDrainLock,

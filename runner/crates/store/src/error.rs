@@ -54,6 +54,7 @@ pub enum StoreError {
 
 impl StoreError {
     /// [`NotReady`](Self::NotReady), without a cause.
+    #[doc(hidden)]
     pub fn not_ready(message: String) -> Self {
         Self::NotReady {
             message,
@@ -62,6 +63,7 @@ impl StoreError {
     }
 
     /// [`Refused`](Self::Refused), without a cause.
+    #[doc(hidden)]
     pub fn refused(message: String) -> Self {
         Self::Refused {
             message,
@@ -70,6 +72,7 @@ impl StoreError {
     }
 
     /// An error with a cause, which decides the variant.
+    #[doc(hidden)]
     pub fn caused_by(cause: StoreErrorCause, message: String) -> Self {
         match cause {
             StoreErrorCause::Login | StoreErrorCause::Permission | StoreErrorCause::AfterWrite => {
@@ -87,6 +90,7 @@ impl StoreError {
 
     /// Converts the error of a retry after a lost reply to `Unreachable`: the first call may or may
     /// not have taken effect.
+    #[doc(hidden)]
     pub fn after_lost_reply(&self) -> Self {
         let reason = match self {
             // The new error has the same prefix, "store unavailable".
@@ -97,6 +101,7 @@ impl StoreError {
     }
 
     /// Whether the error was made with this cause.
+    #[doc(hidden)]
     pub fn is_caused_by(&self, wanted: StoreErrorCause) -> bool {
         match self {
             Self::NotReady { cause, .. } | Self::Refused { cause, .. } => *cause == Some(wanted),

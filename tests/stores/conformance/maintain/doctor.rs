@@ -345,6 +345,8 @@ pub async fn keys_and_batches_of_lost_jobs_are_freed(
     let jobs = [
         ordered("a", "one", "7"),
         ordered("a", "two", "7"),
+        ordered("c", "waits", "8"),
+        ordered("c", "behind", "8"),
         job_with_id("b", "member").in_batch("n"),
         job_with_id("then", "last").with_key(ConcurrencyKey::AfterBatch("n")),
     ];
@@ -353,7 +355,7 @@ pub async fn keys_and_batches_of_lost_jobs_are_freed(
     assert_eq!(ids(&hand.claim(&["a", "then"], 10).await), ["one"]);
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 
-    for lost in ["one", "member"] {
+    for lost in ["one", "waits", "member"] {
         fixture.lose_record(&view(store, &id(lost)).await).await;
     }
     lose_leases();
@@ -369,5 +371,6 @@ pub async fn keys_and_batches_of_lost_jobs_are_freed(
     store.doctor(true).await.expect("repaired");
     assert_eq!(store.doctor(false).await, Ok(vec![]));
     assert_eq!(ids(&hand.claim(&["a"], 10).await), ["two"]);
+    assert_eq!(ids(&hand.claim(&["c"], 10).await), ["behind"]);
     assert_eq!(ids(&hand.claim(&["then"], 10).await), ["last"]);
 }

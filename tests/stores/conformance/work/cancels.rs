@@ -216,7 +216,7 @@ pub async fn a_cancel_during_the_search_for_a_receipt_is_deferred<B: Fixture>(fi
     hand.settle(&searching, Outcome::Released { message: None })
         .await;
 
-    // A runner of an earlier version starts the job despite the cancel.
+    // A runner starts the job despite the cancel.
     let started = hand.claim_one(WRITING).await;
     hand.settle(&started, retry(0)).await;
     assert_eq!(state(store, &id("7")).await, JobState::Cancelled);

@@ -135,14 +135,14 @@ pub struct RunnerOut<'a> {
     pub origin_waits: Vec<KindsWaitingForWebhookServer>,
     /// Its maximum percentage of the jobs that other runners also serve; `null` without a limit.
     pub share: Option<u8>,
-    /// The version of each kind; `null` for a runner of an earlier Hourhand.
+    /// The version of each kind; `null` if its report can't be read.
     #[schemars(with = "Option<BTreeMap<String, ReportedKindVersion>>")]
     pub versions: Option<BTreeMap<Name, ReportedKindVersion>>,
     /// The first 10 files that it can't load, although another version serves.
     pub refused: Vec<RejectedHandlerFile>,
     /// The number of the release that it serves.
     pub release: Option<u64>,
-    /// Its attempts in the current and the previous minute, and its slots by kind; `null` for a runner of an earlier Hourhand.
+    /// Its attempts in the current and the previous minute, and its slots by kind; `null` if its report can't be read.
     pub work: Option<RunnerWorkload>,
 }
 
@@ -331,7 +331,7 @@ mod tests {
             r#""concurrency":128,"running":2,"held":1,"kinds":["order_notify"],"stopping":false,"lease_ms":5000,"queues":[],"broken":[],"database_waits":[],"origin_waits":[],"share":null,"#,
             r#""versions":null,"refused":[],"release":null,"work":null}],"differences":[{"what":"unknown","kinds":[],"#,
             r#""runners":{"unknown":["host:7"]},"reason":null,"#,
-            r#""message":"the versions on runner host:7 are unknown: no report can be read"}]}"#,
+            r#""message":"the versions on runner host:7 are unknown, because the report can't be read"}]}"#,
         );
         assert_eq!(json, expected);
     }

@@ -29,7 +29,7 @@ const PAGES_MAX: usize = RUN_BYTES_MAX / STATE_VALUE_BYTES_MAX + 1;
 pub const STEPS_ROOM_BYTES: usize = PAGES_MAX * STATE_VALUE_BYTES_MAX - HEADER_BYTES_MAX;
 const HEADER_BYTES_MAX: usize = 1 << 10;
 const FORMAT: u32 = 2;
-/// Entries of format 1 only lack some optional fields of steps.
+/// Format 1 differs only in that its steps don't have some optional fields.
 const FORMATS_READ: [u32; 2] = [1, FORMAT];
 /// Longest error of a step in the summary, in bytes.
 const SUMMARY_ERROR_BYTES_MAX: usize = 100;

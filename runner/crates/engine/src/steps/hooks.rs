@@ -10,8 +10,9 @@ use hourhand_store::{ClaimedJob, Settlement};
 
 use super::call::send_result;
 use super::driver::{AttemptSettlement, WorkflowStepDriver, released};
-use super::fleet_support::FleetWorkflowSupportMonitor;
 use super::routing::{route_workflow_job, workflow_role};
+use super::stranded_runs::StrandedRuns;
+use super::sweep::is_elected_sweeper;
 use crate::liveness::heartbeat_listener::{AnsweredHeartbeat, HeartbeatListener};
 use crate::liveness::loss_recovery::JobRestoreMode;
 use crate::run::attempt::JobAttempt;
@@ -25,7 +26,9 @@ use crate::shared::guest_job::build_guest_job;
 
 #[derive(Default)]
 pub(crate) struct WorkflowHooks {
-    pub(super) fleet_support: FleetWorkflowSupportMonitor,
+    stranded_runs: StrandedRuns,
+    /// Whether this runner deletes the steps of ended runs for the whole fleet.
+    pub(super) is_sweeper: tokio::sync::watch::Sender<bool>,
 }
 
 impl StartCheck for WorkflowHooks {
@@ -66,7 +69,8 @@ impl AttemptListener for WorkflowHooks {
 
 impl HeartbeatListener for WorkflowHooks {
     fn on_reply(&self, heartbeat: &AnsweredHeartbeat<'_>) {
-        self.fleet_support.on_heartbeat_reply(heartbeat);
+        self.is_sweeper.send_replace(is_elected_sweeper(heartbeat));
+        self.stranded_runs.on_heartbeat_reply(heartbeat);
     }
 
     /// The job of an event doesn't continue. The store may have lost the earlier events of its
@@ -101,7 +105,7 @@ impl WorkflowHooks {
         let route = match routed {
             Some(Ok(route)) => route,
             Some(Err(NoVersionWithSteps)) => {
-                let outcome = self.fleet_support.postpone(job);
+                let outcome = self.stranded_runs.postpone(job);
                 return executor.settlement_without_run(job, outcome);
             }
             None => return executor.retention.release(job),

@@ -13,11 +13,13 @@ use hourhand_core::job::{Job, JobState, JobView};
 use hourhand_core::names::JobId;
 use hourhand_core::steps::stored::{WorkflowRunKey, WorkflowStateEntryHeader, bucket};
 use hourhand_core::troubles::RunnerProblemKind;
+use hourhand_fleet::liveness::is_live;
 use hourhand_store::checks::is_lasting_name_of;
 use hourhand_store::run::find_job;
 use hourhand_store::{JobListQuery, Store, StoreError};
 
 use super::hooks::WorkflowHooks;
+use crate::liveness::heartbeat_listener::AnsweredHeartbeat;
 use crate::liveness::store_handle::StoreHandle;
 
 /// The pause between two passes, and the age from which a mark counts, in milliseconds.
@@ -46,13 +48,26 @@ struct WorkflowStateDeletionMark {
 /// By the key of the mark.
 type WorkflowStateDeletionMarks = HashMap<String, WorkflowStateDeletionMark>;
 
+/// The sweeper is the live runner with the lowest session id that isn't stopping.
+pub(super) fn is_elected_sweeper(heartbeat: &AnsweredHeartbeat<'_>) -> bool {
+    let sweeper = heartbeat
+        .reply
+        .sessions
+        .iter()
+        .filter(|peer| is_live(peer, heartbeat.now_ms))
+        .filter(|peer| peer.info.as_ref().is_some_and(|info| !info.stopping))
+        .map(|peer| &peer.session)
+        .min();
+    sweeper == Some(heartbeat.session)
+}
+
 /// Makes a pass when this runner becomes the sweeper, and then hourly. Without runs, a pass is one
 /// read.
 pub(crate) async fn sweep_orphaned_runs(
     store_handle: Arc<StoreHandle>,
     workflows: Arc<WorkflowHooks>,
 ) {
-    let mut is_sweeper = workflows.fleet_support.is_sweeper.subscribe();
+    let mut is_sweeper = workflows.is_sweeper.subscribe();
     while is_sweeper.wait_for(|is_sweeper| *is_sweeper).await.is_ok() {
         let pause_ms = match sweep_once(&store_handle).await {
             Ok(()) => SWEEP_INTERVAL_MS,

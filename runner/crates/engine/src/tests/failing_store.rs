@@ -14,6 +14,7 @@ use hourhand_core::clock::{HostClock, Monotonic, monotonic};
 use hourhand_core::effects::{StateBucketSummary, StateEffects, StateEntry, StateSnapshot};
 use hourhand_core::job::{JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::maintain::copy::{
     CopyBookkeepingStore, CopySourceInfo, ExportedJob, ImportWrite,
@@ -290,6 +291,8 @@ pass_to_inner_store! {
     }
     ApplyOutboxRows {
         fn apply_rows(batch: &OutboxRowBatch) -> Vec<OutboxRowReply>;
+        fn row_results(database: &Name, rows: &[OutboxRowId]) -> HashMap<OutboxRowId, OutboxRowResult>;
+        fn forget_row_results(database: &Name, first_kept: OutboxRowId) -> ();
     }
     ApiTokenStore {
         fn tokens() -> Vec<StoredApiToken>;

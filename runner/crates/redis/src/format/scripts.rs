@@ -98,7 +98,7 @@ lua! {
         release requeue reschedule resume view;
     "operate/batches/": batch batches delete_batch;
     "operate/keys/": backlog_step held_step key_jobs keys;
-    "records/": add_token change_canaries change_schedules copy_journal count_runs prune_journals runs_since scan
+    "records/": add_token change_canaries change_schedules copy_journal add_minute_counts prune_journals minute_counts_since scan
         state_change state_delete state_read state_set withdraw_schedules write_journals;
     "maintain/": check_permissions check_references check_sequence copy_note count_jobs examine export
         identity import key_types quarantine_key;

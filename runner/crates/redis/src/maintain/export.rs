@@ -1,6 +1,5 @@
 //! Copies a namespace to another store: the Rust side of lua/maintain/export.lua.
 
-use hourhand_store::{BatchStore, CountJobs, HandlerStateStore};
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
@@ -15,8 +14,8 @@ use hourhand_store::maintain::copy::{
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::work::recovery::LeaseOfLostRunner;
 use hourhand_store::{
-    AttemptLog, ExportJobs, ExportedItem, IdRetention, JobRef, Page, RegisteredSessions,
-    RunnerSessionStore, StoreError,
+    AttemptLog, BatchStore, CountJobs, ExportJobs, ExportedItem, HandlerStateStore, IdRetention,
+    JobRef, Page, RegisteredSessions, RunnerSessionStore, StoreError,
 };
 
 use crate::RedisStore;

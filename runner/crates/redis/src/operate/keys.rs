@@ -120,7 +120,6 @@ impl InspectJobKeys for RedisStore {
 }
 
 impl RedisStore {
-    /// For a user who may not use gates, the scripts find no keys.
     async fn run_keys_script(
         &self,
         script: &LuaScript,

@@ -51,7 +51,12 @@ impl MinuteCountStore for RedisStore {
 
         // Safe to retry: the script recognises a duplicate report by its number.
         self.connection
-            .run_script(&self.scripts.count_runs, &keys, &args, ResendPolicy::Once)
+            .run_script(
+                &self.scripts.add_minute_counts,
+                &keys,
+                &args,
+                ResendPolicy::Once,
+            )
             .await
             .map(drop)
     }
@@ -92,7 +97,7 @@ impl RedisStore {
         let reply = self
             .connection
             .run_script(
-                &self.scripts.runs_since,
+                &self.scripts.minute_counts_since,
                 &keys,
                 NO_ARGUMENTS,
                 ResendPolicy::Once,

@@ -1,12 +1,11 @@
 //! Reads and changes the shard map in the store: the Rust side of lua/shards/shard_map.lua.
 
-use hourhand_store::CountJobs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use hourhand_core::names::Name;
-use hourhand_store::{QueueCounts, StoreError};
+use hourhand_store::{CountJobs, QueueCounts, StoreError};
 use serde::Serialize;
 
 use super::map::{ShardMap, VersionedShardMapFacts};

@@ -6,7 +6,6 @@
 //! runner's beat includes the current number of breaks, claims return no jobs, and each heartbeat
 //! reports the break as if it had occurred in shard 0.
 
-use hourhand_store::Store;
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
@@ -17,7 +16,7 @@ use hourhand_store::work::continuity::{DataLossVerdict, StoreDataLossDetector};
 use hourhand_store::{
     BATCH_MAX, ClaimRequest, ClaimedJob, HeartbeatReply, JobRestoreOutcome, Lane, ListedLease,
     Page, ReclaimCounts, ReclaimJobs, RegisteredSessions, RestoreJobs, Retention, RunnerInfo,
-    RunnerSessionStore, SessionId, SessionSnapshot, StoreError,
+    RunnerSessionStore, SessionId, SessionSnapshot, Store, StoreError,
 };
 use serde_json::value::RawValue;
 

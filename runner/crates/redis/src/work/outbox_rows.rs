@@ -1,13 +1,15 @@
 //! The rows of an outbox table: the Rust side of lua/includes/rows.lua.
 
+use std::collections::HashMap;
+
 use async_trait::async_trait;
 use hourhand_core::names::Name;
-use hourhand_core::outbox::OutboxRowResult;
+use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_store::checks::named_record;
 use hourhand_store::records::own::InternalStateBucket;
 use hourhand_store::work::outbox_rows::{
     IdCollisionRule, OutboxRowAction, OutboxRowBatch, OutboxRowLeaseWait, OutboxRowReply,
-    OutboxRowToApply, OutboxTargetJob,
+    OutboxRowToApply, OutboxTargetJob, delete_result_pages, read_result_pages,
 };
 use hourhand_store::{ApplyOutboxRows, Lane, StoreError};
 
@@ -59,6 +61,22 @@ impl ApplyOutboxRows for RedisStore {
             answers.push(answer.ok_or_else(|| unexpected_data("an unknown answer to a row"))?);
         }
         Ok(answers)
+    }
+
+    async fn row_results(
+        &self,
+        database: &Name,
+        rows: &[OutboxRowId],
+    ) -> Result<HashMap<OutboxRowId, OutboxRowResult>, StoreError> {
+        read_result_pages(self, database, rows).await
+    }
+
+    async fn forget_row_results(
+        &self,
+        database: &Name,
+        first_kept: OutboxRowId,
+    ) -> Result<(), StoreError> {
+        delete_result_pages(self, database, first_kept).await
     }
 }
 

@@ -98,6 +98,8 @@ impl SqliteStore {
             .await?;
         self.scan_table(mode, findings, jobs::check_leases).await?;
         self.scan_table(mode, findings, jobs::check_records).await?;
+        self.scan_table(mode, findings, gates::check_keyed_jobs)
+            .await?;
         self.scan_table(mode, findings, gates::check_places).await?;
         self.scan_table(mode, findings, gates::check_members)
             .await?;

@@ -57,6 +57,7 @@ impl Spool {
     ///
     /// # Errors
     /// When the file cannot be read.
+    #[doc(hidden)]
     pub fn list(&self, after: u64, limit: u64) -> Result<Vec<SpoolEntry>, SpoolError> {
         let found = self.read(|tx| {
             let mut statement = tx
@@ -89,6 +90,7 @@ impl Spool {
     ///
     /// # Errors
     /// When the file cannot be read.
+    #[doc(hidden)]
     pub fn rest(&self, store: &str) -> Result<SpoolCounts, SpoolError> {
         let counts = self.read(|tx| count_jobs(tx, store).map_err(sql_error(self)))?;
         Ok(counts.unwrap_or_default())
@@ -98,6 +100,7 @@ impl Spool {
     ///
     /// # Errors
     /// When the file cannot be changed.
+    #[doc(hidden)]
     pub fn delete(
         &self,
         queue: Option<&str>,

@@ -75,7 +75,7 @@ impl JobWithoutPayload {
         }
     }
 
-    /// Any crash counts, because runners before 0.6 don't record whether the lost attempt may have committed.
+    /// Any crash counts, because histories stored before 0.6 don't show whether the lost attempt may have committed.
     fn may_have_written(&self) -> bool {
         let is_in_doubt = |past: &JobHistoryRow| past.crashes > 0 || past.may_have_committed();
         self.job.is_run() || self.row.past.as_ref().is_some_and(is_in_doubt)

@@ -10,7 +10,8 @@ use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_store::records::own::InternalStateBucket;
 use hourhand_store::work::outbox_rows::{
     IdCollisionRule, OutboxRowAction, OutboxRowBatch, OutboxRowLeaseWait, OutboxRowReply,
-    OutboxRowToApply, OutboxTargetJob, format_result_line, parse_result_page,
+    OutboxRowToApply, OutboxTargetJob, delete_result_pages, format_result_line, parse_result_page,
+    read_result_pages,
 };
 use hourhand_store::{
     ApplyOutboxRows, EnqueueDisposition, JobChange, JobChangeOutcome, JobRef, RecallAction,
@@ -35,6 +36,22 @@ impl ApplyOutboxRows for SqliteStore {
         self.database
             .write(NeedsFsync::Yes, move |tx| apply(tx, &call))
             .await
+    }
+
+    async fn row_results(
+        &self,
+        database: &Name,
+        rows: &[OutboxRowId],
+    ) -> Result<HashMap<OutboxRowId, OutboxRowResult>, StoreError> {
+        read_result_pages(self, database, rows).await
+    }
+
+    async fn forget_row_results(
+        &self,
+        database: &Name,
+        first_kept: OutboxRowId,
+    ) -> Result<(), StoreError> {
+        delete_result_pages(self, database, first_kept).await
     }
 }
 

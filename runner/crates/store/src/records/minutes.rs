@@ -389,7 +389,7 @@ pub fn is_kept(minute: u64, current_minute: u64) -> bool {
 
 /// The counts of one minute, as text. The first line has `session number` for the last report of
 /// each session. Then follows a line for each kind and handler: see [`lines`].
-/// lua/records/count_runs.lua adds reports to the same text.
+/// lua/records/add_minute_counts.lua adds reports to the same text.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct StoredMinuteCounts {
     last_report_numbers: Vec<(String, u64)>,

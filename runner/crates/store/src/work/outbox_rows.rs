@@ -36,50 +36,63 @@ pub trait ApplyOutboxRows: FindJobs + HandlerStateStore {
         &self,
         database: &Name,
         rows: &[OutboxRowId],
-    ) -> Result<HashMap<OutboxRowId, OutboxRowResult>, StoreError> {
-        let numbers: BTreeSet<i64> = rows.iter().map(|row| page_number(*row)).collect();
-        let keys: Vec<String> = numbers
-            .into_iter()
-            .map(|number| OutboxResultsKey(database, number).text())
-            .collect();
-
-        let mut results = HashMap::new();
-        for keys in keys.chunks(STATE_ENTRIES_MAX) {
-            let found = self
-                .read_state(&InternalStateBucket::OutboxResults.name(), keys)
-                .await?;
-            for page in found.values.iter().flatten() {
-                results.extend(parse_result_page(&page.value));
-            }
-        }
-        Ok(results)
-    }
+    ) -> Result<HashMap<OutboxRowId, OutboxRowResult>, StoreError>;
 
     /// Deletes the results of rows that are before `first_kept` both in number and in time.
     async fn forget_row_results(
         &self,
         database: &Name,
         first_kept: OutboxRowId,
-    ) -> Result<(), StoreError> {
-        let bucket = InternalStateBucket::OutboxResults.name();
-        let mut cursor = None;
-        loop {
-            let entries = self.state_page(&bucket, cursor).await?;
-            for entry in entries.items {
-                let is_of_table =
-                    own::database_in_results_key(&entry.key) == Some(database.as_str());
-                let is_old = parse_result_page(&entry.found.value)
-                    .keys()
-                    .all(|row| row.seq < first_kept.seq && row.created_ms < first_kept.created_ms);
-                if is_of_table && is_old {
-                    self.delete_state(&bucket, &entry.key).await?;
-                }
-            }
+    ) -> Result<(), StoreError>;
+}
 
-            cursor = entries.cursor;
-            if cursor.is_none() {
-                return Ok(());
+/// [`ApplyOutboxRows::row_results`] for one shard, or a store without shards.
+pub async fn read_result_pages(
+    store: &dyn HandlerStateStore,
+    database: &Name,
+    rows: &[OutboxRowId],
+) -> Result<HashMap<OutboxRowId, OutboxRowResult>, StoreError> {
+    let numbers: BTreeSet<i64> = rows.iter().map(|row| page_number(*row)).collect();
+    let keys: Vec<String> = numbers
+        .into_iter()
+        .map(|number| OutboxResultsKey(database, number).text())
+        .collect();
+
+    let mut results = HashMap::new();
+    for keys in keys.chunks(STATE_ENTRIES_MAX) {
+        let found = store
+            .read_state(&InternalStateBucket::OutboxResults.name(), keys)
+            .await?;
+        for page in found.values.iter().flatten() {
+            results.extend(parse_result_page(&page.value));
+        }
+    }
+    Ok(results)
+}
+
+/// [`ApplyOutboxRows::forget_row_results`] for one shard, or a store without shards.
+pub async fn delete_result_pages(
+    store: &dyn HandlerStateStore,
+    database: &Name,
+    first_kept: OutboxRowId,
+) -> Result<(), StoreError> {
+    let bucket = InternalStateBucket::OutboxResults.name();
+    let mut cursor = None;
+    loop {
+        let entries = store.state_page(&bucket, cursor).await?;
+        for entry in entries.items {
+            let is_of_table = own::database_in_results_key(&entry.key) == Some(database.as_str());
+            let is_old = parse_result_page(&entry.found.value)
+                .keys()
+                .all(|row| row.seq < first_kept.seq && row.created_ms < first_kept.created_ms);
+            if is_of_table && is_old {
+                store.delete_state(&bucket, &entry.key).await?;
             }
+        }
+
+        cursor = entries.cursor;
+        if cursor.is_none() {
+            return Ok(());
         }
     }
 }

@@ -158,7 +158,7 @@ fn error_from_response(url: &str, response: &Response<Bytes>) -> ActionError {
     let message = match problem["detail"].as_str() {
         _ if status == StatusCode::NOT_FOUND && problem["result"].is_null() => {
             format!(
-                "{url} has no such route: check the URL, and upgrade a runner of an earlier version"
+                "{url} has no such route: check the URL, and that the runner has the same version as this command"
             )
         }
         Some(detail) if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {

@@ -72,7 +72,7 @@ pub const META_UNSURE: &str = "hourhand.unsure_us";
 pub const META_FOLLOWS: &str = "hourhand.follows";
 /// For the job of an outbox row that committed late: the later row that took the id first, as
 /// `SEQ/CREATED`.
-/// Only version 0.4 writes and reads it.
+/// Only jobs that version 0.4 stored have it. Nothing reads it.
 pub const META_OUTBOX_AFTER: &str = "hourhand.outbox_after";
 /// The prefix of the ids that the job's parent generated, if the job has one of them.
 pub const META_MADE_ID: &str = "hourhand.made_id";

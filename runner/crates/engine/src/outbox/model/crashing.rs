@@ -82,6 +82,15 @@ impl ApplyOutboxRows for CrashingStore<'_> {
         self.call_then_run_jobs(self.store.row_results(database, rows))
             .await
     }
+
+    async fn forget_row_results(
+        &self,
+        database: &Name,
+        first_kept: OutboxRowId,
+    ) -> Result<(), StoreError> {
+        self.call_or_crash(self.store.forget_row_results(database, first_kept))
+            .await
+    }
 }
 
 #[async_trait]

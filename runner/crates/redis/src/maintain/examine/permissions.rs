@@ -179,7 +179,7 @@ impl RedisStore {
         let gates = (
             self.keys.gates_pattern(),
             FindingSeverity::Error,
-            "it can only enqueue jobs without a key",
+            "it can only enqueue jobs without a key or a batch",
         );
 
         let try_probe = async |probe: redis::Cmd| {

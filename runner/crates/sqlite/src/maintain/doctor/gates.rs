@@ -5,6 +5,34 @@ use hourhand_store::StoreError;
 use super::{DoctorStepFindings, ROWS_PER_STEP};
 use crate::file::tx::Tx;
 
+/// Checks that the next rows of `keyed` belong to jobs. A job that is gone may still be first in the line of its key.
+pub(super) fn check_keyed_jobs(
+    tx: &Tx<'_>,
+    step: &mut DoctorStepFindings,
+    after: Option<i64>,
+) -> Result<Option<i64>, StoreError> {
+    let rows = tx.rows(
+        "SELECT keyed.record, jobs.record IS NULL FROM keyed LEFT JOIN jobs USING (record) \
+         WHERE keyed.record > ?1 ORDER BY keyed.record LIMIT ?2",
+        (after.unwrap_or(i64::MIN), ROWS_PER_STEP),
+        |row| Ok((row.get::<_, i64>(0)?, row.get::<_, bool>(1)?)),
+    )?;
+
+    for (record, _) in rows.iter().filter(|(_, is_gone)| *is_gone) {
+        step.report(
+            "wrong-entry",
+            format!("key of {record}"),
+            "its job has no record, and other jobs may be waiting for it",
+            "freed",
+        )?;
+        if step.repair {
+            tx.exec("INSERT INTO gone_jobs VALUES (?1)", [record])?;
+            tx.mark_gates_changed();
+        }
+    }
+    Ok(rows.last().map(|(record, _)| *record))
+}
+
 /// Checks that the next jobs with places in gates have a lease. Dead letters may keep their places.
 pub(super) fn check_places(
     tx: &Tx<'_>,
@@ -23,8 +51,8 @@ pub(super) fn check_places(
         step.report(
             "wrong-entry",
             format!("places of {record}"),
-            "no runner has its job, and other jobs may wait for them",
-            "given back",
+            "its job has no lease, and other jobs may be waiting for these places",
+            "freed",
         )?;
         if step.repair {
             give_back_places(tx, *record, gate)?;

@@ -463,7 +463,7 @@ fn quarantine_job(
 }
 
 /// Whether a newer job may have taken over this job's id (see `ids`). That is possible once the job has ended, even if
-/// it was requeued since. Earlier versions write no marks, and a full history may have dropped the event.
+/// it was requeued since. Earlier versions wrote no marks, and a full history may have dropped the event.
 fn may_have_lost_id(job: &JobRow) -> bool {
     let Some(past) = &job.past else { return false };
     !past.is_unfinished() || past.requeued || past.is_history_full()

@@ -83,7 +83,7 @@ fn a_minute_round_trips_and_ignores_a_repeated_report() {
             "s1 1\nmail 0123456789ab 0:3 6:1\n(other) - 42:{}\n",
             u64::MAX
         ),
-        "lua/records/count_runs.lua knows this form"
+        "lua/records/add_minute_counts.lua knows this form"
     );
     assert_eq!(StoredMinuteCounts::read(7, &minute.text()), minute);
     assert!(!minute.add((&session, 1), [&mail].into_iter()), "a repeat");

@@ -1,5 +1,5 @@
 #!lua
--- count_runs: adds a runner's report to the counts of runs.
+-- add_minute_counts: adds a runner's report to the counts of runs.
 --
 -- KEYS  those of the minutes in the report
 -- ARGV  session, the number of its report, how many minutes are kept, the most kinds and the most sessions in a

@@ -1,9 +1,8 @@
-//! Reports the runs that have no version with steps, and elects the sweeper.
+//! Reports the runs that have no version with steps.
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_core::troubles::RunnerProblemKind;
-use hourhand_fleet::liveness::is_live;
 use parking_lot::Mutex;
 
 use crate::liveness::heartbeat_listener::AnsweredHeartbeat;
@@ -14,28 +13,15 @@ const WAIT_MS_MIN: u64 = 1_000;
 const WAIT_MS_MAX: u64 = 30_000;
 
 #[derive(Default)]
-pub(crate) struct FleetWorkflowSupportMonitor {
+pub(crate) struct StrandedRuns {
     /// The kind of the last run that found no version with steps, and the store's time then.
     stranded: Mutex<Option<(Name, u64)>>,
-    /// Whether this runner deletes the steps of ended runs for the whole fleet.
-    pub(super) is_sweeper: tokio::sync::watch::Sender<bool>,
 }
 
-impl FleetWorkflowSupportMonitor {
-    /// Elects the sweeper, and sets or clears the problem that runs have no version with steps.
+impl StrandedRuns {
+    /// Sets or clears the problem that runs have no version with steps.
     pub(crate) fn on_heartbeat_reply(&self, heartbeat: &AnsweredHeartbeat<'_>) {
         let now_ms = heartbeat.now_ms;
-        let sweeper = heartbeat
-            .reply
-            .sessions
-            .iter()
-            .filter(|peer| is_live(peer, now_ms))
-            .filter(|peer| peer.info.as_ref().is_some_and(|info| !info.stopping))
-            .map(|peer| &peer.session)
-            .min();
-        self.is_sweeper
-            .send_replace(sweeper == Some(heartbeat.session));
-
         let handlers = heartbeat.lane_watcher.served.handler_report();
         let mut stranded = self.stranded.lock();
         stranded.take_if(|(kind, at_ms)| {

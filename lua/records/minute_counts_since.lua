@@ -1,5 +1,5 @@
 #!lua flags=no-writes,allow-oom
--- runs_since: reads the counts of runs.
+-- minute_counts_since: reads the counts of runs.
 --
 -- KEYS  those of some minutes in a row
 -- Returns the store's current minute, then the text of each minute, or ''. It may end early: after 256 KiB.
