@@ -273,13 +273,14 @@ const COUNTERS: [&str; 8] = [
     "seq", "totals", "sizes", "meta", "holders", "lanes", "holdings", "buckets",
 ];
 
-/// Everything but counters, with the quarantine: nothing is ever deleted.
+/// Everything but counters and gates, which follow from the jobs, with the quarantine: nothing is ever deleted.
 fn values(client: &mut Connection) -> usize {
     let keys: Vec<String> = client.keys("*").expect("keys of a small test");
     let mut all = 0;
     for key in keys
         .iter()
         .filter(|name| !COUNTERS.iter().any(|counter| **name == key(counter)))
+        .filter(|name| !name.contains(":keyed:"))
     {
         let kind: String = redis::cmd("TYPE").arg(key).query(client).expect("a type");
         let size = match kind.as_str() {

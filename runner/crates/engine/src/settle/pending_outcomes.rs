@@ -7,7 +7,7 @@ use hourhand_core::clock::Monotonic;
 use hourhand_core::effects::StateChange;
 use hourhand_core::job::NewJob;
 use hourhand_core::outcome::Outcome;
-use hourhand_store::batch::StoreCallSize;
+use hourhand_store::{AttemptDetails, batch::StoreCallSize};
 use hourhand_store::{Lane, Settlement};
 
 use crate::liveness::store_health::RetryDelay;
@@ -161,11 +161,10 @@ fn settlement_size(settlement: &Settlement) -> SettlementSize {
         return total;
     };
 
-    if let Some(run) = &settlement.run
-        && let Some(summary) = &run.steps_summary
-    {
-        total.bytes += summary.len();
-    }
+    total.bytes += settlement
+        .run
+        .as_ref()
+        .map_or(0, AttemptDetails::summary_bytes);
 
     total.writes += effects.children.len();
     total.bytes += effects.children.iter().map(child_bytes).sum::<usize>();

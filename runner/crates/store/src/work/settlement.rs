@@ -117,6 +117,15 @@ pub struct AttemptDetails {
 }
 
 impl AttemptDetails {
+    /// The size of `steps_summary`, in bytes.
+    pub fn summary_bytes(&self) -> usize {
+        self.steps_summary
+            .as_ref()
+            .map_or(0, |summary| summary.len())
+    }
+}
+
+impl AttemptDetails {
     /// When it ended, in milliseconds since 1970.
     pub fn ended_ms(&self) -> u64 {
         self.started_us.saturating_add(self.duration_us) / 1_000
