@@ -19,7 +19,7 @@ spec:
         app.kubernetes.io/name: hourhand
     spec:
       # The pause before the stop, the setting grace, and 15 s.
-      terminationGracePeriodSeconds: 45
+      terminationGracePeriodSeconds: 55
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:

@@ -6,7 +6,7 @@ metadata:
 data:
   hourhand.toml: |
     handlers_from = "store"
-    grace = "25s"
+    grace = "35s"
 
     # Kubernetes opens a volume to the pod's group or to all users, but only this pod can reach it.
     private_volumes = "on"

@@ -10,8 +10,8 @@
 --       jobs share: lane, priority (1 to 3), due time (`+ms` or `@ms`), the record up to the id, the record from after
 --       the times to the payload (see lua/README.md), 1 when their ids contain a record (see includes/name.lua), the
 --       shard to which they go through the outbox or '';
---       then for each completion: lane, record id, session, token, policy, its event and that of a conflict (as in settle.lua),
---       result, the due time after a step or '', bucket or 0; count of reads, and key and version of each; count of changes, and key,
+--       then for each completion: lane, record id, session, token, policy, its event (as in settle.lua), that of a conflict
+--       or '' to keep the lease then, result, the due time after a step or '', bucket or 0; count of reads, and key and version of each; count of changes, and key,
 --       letter (s set, d delete, a add) and value of each; count of new jobs, and class, id and payload of each
 -- Returns a string with one letter for each completion: D done, S stale, C conflict. A line follows for each
 --       completion with skipped new jobs: its place, and which jobs were skipped.
@@ -22,6 +22,7 @@
 -- Each completion is decided and written before the next. After a conflict no effect is written, the job is back in its
 -- place, and the attempt does not count. Its past keeps the conflict for a repeat of the call. From the second conflict
 -- in a row the job has to wait, longer each time. Otherwise many jobs on one key would redo each other's work forever.
+-- A conflict without an event writes nothing, and the runner runs the job again.
 --
 -- A new job is skipped if another job has its id (includes/ids.lua). The history of the completed job names it. A chain
 -- of jobs may reuse the id of the completed job, or of the one that enqueued that.
@@ -197,12 +198,17 @@ local function commit_all()
   local answers, notes, told, volatile, stale = {}, {}, {}, false, 0
   for n, item in ipairs(call.completions) do
     local lease, owner = lease_of(item), item.rid .. ' ' .. item.session .. ' ' .. item.token
+    local values, why
+    if lease then
+      values, why = judge_state(item)
+    end
     if not lease then
       answers[n] = told[owner] or known(item)
       stale = stale + (answers[n] == 'S' and 1 or 0)
+    elseif why and item.conflict == '' then
+      answers[n] = 'C'
     else
       read_job_of(item, lease)
-      local values, why = judge_state(item)
       local note = ''
       if values and item.step_due then
         mark_stepped(lease)

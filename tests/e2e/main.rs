@@ -17,6 +17,7 @@ mod languages;
 mod neighbours;
 mod outbox;
 mod projects;
+mod repeats;
 mod runners;
 mod shipping;
 mod steps;

@@ -147,7 +147,7 @@ async fn versions_that_differ_in_their_data_are_compiled_once_and_share_nothing_
             (true, None)
         );
         assert_eq!(
-            (two.compilation().memories, two.memory_needed()),
+            (two.compilation().memories, two.initial_memory_bytes()),
             (1, 9 << 16)
         );
         for _ in 0..3 {
@@ -242,7 +242,10 @@ async fn engine_caches_the_prepared_program_and_reports_preparation_errors() {
             "the engine was compiled for the snapshot"
         );
         assert_eq!(
-            (module.declared()[0].kind.as_str(), module.memory_needed()),
+            (
+                module.declared()[0].kind.as_str(),
+                module.initial_memory_bytes()
+            ),
             (kind, 5 << 16)
         );
         assert_eq!(result(&sandbox, &module).await, program + "1");

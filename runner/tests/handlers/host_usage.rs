@@ -220,23 +220,18 @@ fn host_allocations_of_all_jobs_stay_within_the_runner_memory_limit() {
                     most = most.max(resident_bytes().saturating_sub(before));
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
-                let mut no_room = 0;
+                let mut completed = 0;
                 for job in jobs {
                     match job.await.unwrap() {
-                        SandboxOutcome::Completed(_) => {}
-                        SandboxOutcome::NoRoom(_) => no_room += 1,
+                        SandboxOutcome::Completed(_) => completed += 1,
+                        // Each may need more than the reserve, which is half of the total.
+                        SandboxOutcome::NoRoom(_) => {}
                         other => panic!("{other:?}"),
                     }
                 }
-                assert!(no_room >= 1);
+                assert!(completed >= 1);
                 // Stacks, and what each may have uncounted.
                 assert!(most < TOTAL + (32 << 20), "{} MiB", most >> 20);
-
-                // Jobs that grow in step may all be refused. A runner then starts them a few at a time.
-                let alone = sandbox
-                    .run(&hoarder, job(""), &minute, StopSignal::new(), log())
-                    .await;
-                assert_eq!(alone.outcome, SandboxOutcome::Completed("".into()));
             });
             assert_eq!(sandbox.memory_in_use(), 0);
         },

@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use hourhand_core::clock;
 use hourhand_core::outcome::{FailureReason, SandboxOutcome};
-use hourhand_sandbox::{AttemptStopReason, JobLimits, JobLog, Sandbox, SandboxConfig, StopSignal};
+use hourhand_sandbox::{
+    AttemptStopReason, GuestJob, JobLimits, JobLog, Sandbox, SandboxConfig, StopSignal,
+};
 use wasm_encoder::{Instruction as I, MemoryType, ValType};
 
 use hourhand_test_guests::*;
@@ -324,7 +326,7 @@ fn a_denied_growth_explains_a_failure_but_is_none_by_itself() {
 }
 
 #[test]
-fn the_runner_s_memory_cap_ends_the_job_that_comes_too_late_as_no_room() {
+fn the_runner_s_memory_cap_lets_the_job_that_comes_too_late_wait_beyond_its_timeout() {
     in_a_guest_runtime(async {
         let config = SandboxConfig {
             concurrency: 4,
@@ -356,37 +358,36 @@ fn the_runner_s_memory_cap_ends_the_job_that_comes_too_late_as_no_room() {
         while sandbox.memory_in_use() < 80 << 20 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        assert!(greedy.memory_needed() < 1 << 20, "it starts small");
-        let late = sandbox
-            .run(
-                &greedy,
-                job(""),
-                &limits(60_000),
-                StopSignal::new(),
-                Arc::new(JobLog::new(10)),
-            )
-            .await;
-        assert!(
-            matches!(&late.outcome, SandboxOutcome::NoRoom(text) if text.contains("memory")),
-            "{late:?}"
-        );
-        assert!(
-            greedy.memory_needed() > 39 << 20,
-            "what it wanted is expected the next time"
-        );
+        let waiting = tokio::spawn({
+            let sandbox = Arc::clone(&sandbox);
+            let late = GuestJob {
+                kind: "late".to_owned(),
+                ..job("")
+            };
+            async move {
+                sandbox
+                    .run(
+                        &greedy,
+                        late,
+                        &limits(500),
+                        StopSignal::new(),
+                        Arc::new(JobLog::new(10)),
+                    )
+                    .await
+            }
+        });
+        while !sandbox.is_waiting_for_memory("late") {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        tokio::time::sleep(Duration::from_millis(600)).await;
+
         stop.stop(AttemptStopReason::Cancel);
         assert_eq!(holding.await.unwrap().outcome, SandboxOutcome::Cancelled);
+        assert_eq!(
+            waiting.await.unwrap().outcome,
+            SandboxOutcome::Completed(Bytes::new())
+        );
         assert_eq!(sandbox.memory_in_use(), 0);
-        let alone = sandbox
-            .run(
-                &greedy,
-                job(""),
-                &limits(60_000),
-                StopSignal::new(),
-                Arc::new(JobLog::new(10)),
-            )
-            .await;
-        assert_eq!(alone.outcome, SandboxOutcome::Completed(Bytes::new()));
     });
 }
 

@@ -96,7 +96,7 @@ fn large_answers_fail_and_take_no_memory(shop: &Shop, runner: &Runner) {
         ),
         job(
             "write",
-            "most-statements",
+            "many-statements",
             &[statements(1_000), statements(1)],
         ),
     ]);
@@ -104,13 +104,7 @@ fn large_answers_fail_and_take_no_memory(shop: &Shop, runner: &Runner) {
     let more = result(&jobs["more-rows"]);
     assert_eq!(more["steps"][0]["error"]["kind"], "limit", "{more}");
     assert_eq!(more["steps"][1]["rows"], json!([[7]]));
-    assert!(
-        jobs["most-statements"]
-            .to_string()
-            .contains("1000 statements"),
-        "{:#}",
-        jobs["most-statements"]
-    );
+    assert_eq!(jobs["many-statements"]["state"], "completed");
 
     // At full size, each answer would have 200 MB or more.
     let before = runner.memory_mib("VmHWM:");

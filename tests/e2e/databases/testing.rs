@@ -117,10 +117,6 @@ fn cases_answer_statements_by_the_rules_of_an_attempt() {
             ],
         ),
         ("commit", vec![sql("/* now */ commit", json!([]))]),
-        (
-            "many",
-            vec![json!({"do": "sql", "text": "rollback to s", "times": 1_001})],
-        ),
     ] {
         case(&here, name, &steps, ANSWERS);
     }
@@ -167,7 +163,6 @@ fn cases_answer_statements_by_the_rules_of_an_attempt() {
     assert_fails(&runs["spoiled"], "an earlier statement has failed");
     assert_eq!(answers(&runs["savepoint"])[2]["changed"], 2);
     assert_fails(&runs["commit"], "got COMMIT");
-    assert_fails(&runs["many"], "at most 1000 statements");
 
     here.ok(&["handler", "test", MODULE, "--bless"]);
     here.ok(&["handler", "test", MODULE]);

@@ -1,7 +1,5 @@
 //! A limit doesn't multiply requests in silence. The server's count of requests is the judge.
 
-use std::fs;
-
 use serde_json::{Value, json};
 
 use crate::databases::shop::{sql, with};
@@ -14,11 +12,10 @@ use hourhand_harness::waiting::eventually;
 
 struct Mailing {
     job: Value,
-    log: String,
     mails: usize,
 }
 
-/// Runs a job with three attempts that sends five mails. `keys` go to the top of its manifest.
+/// Runs a job with three attempts that sends 150 mails. `keys` go to the top of its manifest.
 fn send_mails(keys: &str, skips_errors: bool) -> Mailing {
     let server = MockHttpServer::start(|_| MockReply::text("sent"));
     let store = StoreKind::Sqlite.start();
@@ -31,7 +28,7 @@ fn send_mails(keys: &str, skips_errors: bool) -> Mailing {
     here.manifest("mailing", &manifest);
     let _runner = here.runner(&[]);
 
-    let payload = json!({"url": server.url("/"), "recipients": 5, "skips_errors": skips_errors});
+    let payload = json!({"url": server.url("/"), "recipients": 150, "skips_errors": skips_errors});
     here.ok(&["enqueue", "mailing", &payload.to_string(), "--id", "j"]);
     let job = eventually("the job ends", || {
         Some(here.job("j")).filter(|job| !job["finished_at"].is_null())
@@ -39,27 +36,30 @@ fn send_mails(keys: &str, skips_errors: bool) -> Mailing {
 
     Mailing {
         job,
-        log: here.ok(&["job", "logs", "j"]),
         mails: server.requests().len(),
     }
 }
 
 #[test]
-fn by_default_the_job_is_retried_and_its_log_warns_of_the_repeats() {
-    let Mailing { job, log, mails } = send_mails("allow.http_limits.requests = 3", false);
-
-    assert_eq!((&job["state"], mails), (&json!("dead"), 9));
-    assert!(
-        log.contains("each retry repeats its requests (3 in this attempt)"),
-        "{log}"
-    );
+fn by_default_a_loop_sends_all_its_requests_once() {
+    let Mailing { job, mails } = send_mails("", false);
+    assert_eq!((&job["state"], mails), (&json!("completed"), 150));
 }
 
 #[test]
-fn with_the_key_the_first_failure_is_permanent_and_names_its_limit() {
+fn with_on_limit_retry_each_attempt_goes_up_to_the_limit() {
+    for skips_errors in [false, true] {
+        let keys = "on_limit = 'retry'\nallow.http_limits.requests = 3";
+        let Mailing { job, mails } = send_mails(keys, skips_errors);
+        assert_eq!((&job["state"], mails), (&json!("dead"), 9));
+    }
+}
+
+#[test]
+fn the_first_failure_is_permanent_and_names_its_limit() {
     for (key, limit) in [("requests", "3"), ("sent", "'3B'"), ("received", "'3B'")] {
-        let keys = format!("on_limit = 'permanent'\nallow.http_limits.{key} = {limit}");
-        let Mailing { job, mails, .. } = send_mails(&keys, false);
+        let keys = format!("allow.http_limits.{key} = {limit}");
+        let Mailing { job, mails } = send_mails(&keys, false);
 
         assert_eq!(
             (&job["state"], &job["attempt"]),
@@ -80,22 +80,18 @@ fn with_the_key_the_first_failure_is_permanent_and_names_its_limit() {
 }
 
 #[test]
-fn a_job_that_swallows_the_error_completes_with_a_warning() {
-    for (requests, warnings) in [(3, 1), (5, 0)] {
-        let keys = format!("on_limit = 'permanent'\nallow.http_limits.requests = {requests}");
-        let Mailing { job, mails, .. } = send_mails(&keys, true);
+fn a_job_that_swallows_the_error_fails_permanently() {
+    let Mailing { job, mails } = send_mails("allow.http_limits.requests = 3", true);
 
-        assert_eq!(
-            (&job["state"], &job["warnings"], mails),
-            (&json!("completed"), &json!(warnings), requests)
-        );
-    }
+    assert_eq!((&job["state"], mails), (&json!("dead"), 3));
+    let message = job["error"]["message"].as_str().unwrap();
+    assert!(message.contains("ignored an exceeded limit"), "{message}");
 }
 
 #[test]
-fn the_key_covers_follow_up_jobs_and_a_swallowed_limit_that_prevents_the_commit() {
+fn the_rule_covers_follow_up_jobs_and_a_swallowed_limit_that_prevents_the_commit() {
     let site = Site::new(DatabaseKind::Sqlite);
-    let manifest = "on_limit = 'permanent'\ntimeout = '10m'\nretry = { attempts = 2, base = '10ms' }\n\
+    let manifest = "timeout = '10m'\nretry = { attempts = 2, base = '10ms' }\n\
         allow = { sql.shop = 'write', enqueue = { kinds = ['mail'], jobs = 1 } }";
     site.here.manifest("sql_steps", manifest);
     site.here.install("sql_steps", "sql_steps");
@@ -120,26 +116,4 @@ fn the_key_covers_follow_up_jobs_and_a_swallowed_limit_that_prevents_the_commit(
             "{job:#}"
         );
     }
-}
-
-#[test]
-fn a_new_project_sets_the_key_and_needs_no_ceiling_until_it_has_a_target() {
-    let store = StoreKind::Sqlite.start();
-    let here = Hourhand::patient(&store.url(), &["mailing"]);
-    here.ok(&["handler", "new", "mailing"]);
-    let template = fs::read_to_string(here.dir.path().join("mailing/mailing.toml")).unwrap();
-
-    here.settings("[ceiling.allow]\nhttp = ['https://*']\nhttp_limits.requests = 500");
-    let check = |manifest: &str| {
-        here.manifest("mailing", manifest);
-        here.json(&["handler", "check", "handlers/mailing.wasm"])
-            .to_string()
-    };
-
-    let report = check(&template);
-    assert!(report.contains(r#""on_limit":"permanent""#), "{report}");
-    assert!(!report.contains("1000 is more"), "{report}");
-
-    let report = check(&template.replace("# [allow]\n# http", "[allow]\nhttp"));
-    assert!(report.contains("requests: 1000 is more"), "{report}");
 }

@@ -281,7 +281,7 @@ fn systemd_unit_uses_valid_settings_and_allows_a_graceful_stop() {
         Duration::from_millis(parse_duration_ms(text).unwrap_or_else(|e| panic!("{key}: {e}")))
     };
     // The default grace, the last words of guests and outcomes, and one call to the store.
-    assert!(time_of("TimeoutStopSec") >= Duration::from_secs(25 + 2 + 2 + 10));
+    assert!(time_of("TimeoutStopSec") >= Duration::from_secs(35 + 2 + 2 + 10));
     // A step of a loop ends within a call to the store and a second, and three looks of four may be missed.
     assert!(time_of("WatchdogSec") >= Duration::from_secs(30));
     assert_eq!(unit["Type"], ["notify"]);

@@ -86,7 +86,7 @@ pub static SECTIONS: [SettingsHelpSection; 8] = [
                 "Jobs that run at once, 1 to 4096"),
             row("lease", "DURATION", "5s", RUN,
                 "Time without a heartbeat after which other runners take over the jobs, 1s to 1h"),
-            row("grace", "DURATION", "25s", RUN,
+            row("grace", "DURATION", "35s", RUN,
                 "Time that running jobs have to finish after SIGTERM, up to 1d"),
             row("kinds", LIST, "all that have a handler", RUN,
                 "Run only jobs of these kinds"),

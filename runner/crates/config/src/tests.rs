@@ -58,7 +58,7 @@ fn without_any_setting_everything_has_its_default() {
     assert_eq!(settings.name, "host:7");
     assert_eq!(settings.concurrency, 128);
     assert_eq!(settings.lease, Duration::from_secs(5));
-    assert_eq!(settings.grace, Duration::from_secs(25));
+    assert_eq!(settings.grace, Duration::from_secs(35));
     assert_eq!(settings.kinds, None);
     assert_eq!(settings.retention, RetentionSettings::default());
     assert_eq!(

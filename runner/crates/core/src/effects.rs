@@ -68,6 +68,9 @@ pub struct StateEffects {
     pub reads: Vec<(String, u64)>,
     /// The changes, by key.
     pub changes: Vec<(String, StateChange)>,
+    /// Whether a conflict changes nothing at all, so that the runner can run the job again under its lease.
+    /// Otherwise the job goes back to waiting.
+    pub keeps_lease_on_conflict: bool,
 }
 
 impl StateEffects {
@@ -79,6 +82,7 @@ impl StateEffects {
             bytes_max: u64::MAX,
             reads: Vec::new(),
             changes: Vec::new(),
+            keeps_lease_on_conflict: false,
         }
     }
 

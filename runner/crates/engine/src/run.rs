@@ -11,6 +11,7 @@ pub(crate) mod observer;
 pub(crate) mod prefetch_timer;
 pub(crate) mod retry_policy;
 pub(crate) mod run_job;
+pub(crate) mod sent_requests;
 pub(crate) mod start_check;
 pub(crate) mod stored_job;
 mod traces;

@@ -26,7 +26,6 @@ use crate::run::executor_pool::ExecutorPool;
 use crate::settle::outcome_writer::{OutcomeReceiver, OutcomeSender};
 use crate::shared::in_flight::InFlightJobs;
 use crate::shared::lane_watcher::DueLaneWatcher;
-use crate::shared::memory_pressure::MemoryPressure;
 use crate::shared::retention_policy::RetentionPolicy;
 use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::served::ServedHandlers;
@@ -106,7 +105,7 @@ impl RunnerComponents {
             listeners: features.attempt_listeners(schedule_gate, listeners),
             outcomes,
             retention: RetentionPolicy::new(settings),
-            memory_pressure: MemoryPressure::default(),
+            shortage_log: Default::default(),
             sql_retries: SqlRetryCounter::default(),
             pool: Arc::new(pool),
             timer: Mutex::new(None),

@@ -99,11 +99,6 @@ impl AttemptCapabilityData {
         &self.gateway.grants
     }
 
-    /// Traps if the attempt has lost its transaction to waits for a core.
-    pub(crate) fn check_starved_transaction(&self) -> wasmtime::Result<()> {
-        Ok(self.gateway.check_starved_transaction()?)
-    }
-
     /// Whether a grant lets the attempt use much host memory. Objects of `wasi:http` need no grant.
     pub(crate) fn may_use_much_host_memory(&self) -> bool {
         let grants = self.grants();

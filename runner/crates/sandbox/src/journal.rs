@@ -28,7 +28,7 @@ pub(super) use clocks::{RecordedMonotonicClock, RecordedWallClock};
 pub use outputs::RecordedOutputs;
 pub(crate) use outputs::first_mismatch;
 pub(crate) use recorded_bytes::RecordedBytes;
-pub use recorder::JournalRecorder;
+pub use recorder::{JournalRecorder, RecordingScope};
 pub(super) use seeded_rng::SeededRng;
 pub(crate) use steps::RecordedStep;
 

@@ -28,6 +28,7 @@ use self::capabilities::http;
 use self::limits::core_scheduler::CoreScheduler;
 use self::limits::engine::WasmInstancePoolingMode;
 use self::limits::limiter::SharedResourceBudget;
+use self::limits::memory_budget::MemoryBudget;
 use self::limits::ticker::EpochTicker;
 use self::limits::{engine, kernel};
 use self::module::cache::CodeCache;
@@ -51,7 +52,7 @@ pub use capabilities::http::{
 };
 pub use capabilities::jobs::{AttemptId, EnqueueRefusedError, recheck_enqueued_jobs};
 pub use capabilities::steps::{AttemptedWorkflowStep, WorkflowRunHistory};
-pub use journal::{Journal, JournalError, JournalRecorder, RecordedOutputs};
+pub use journal::{Journal, JournalError, JournalRecorder, RecordedOutputs, RecordingScope};
 pub use limits::guest_threads::{build_guest_runtime, guest_threads};
 pub use limits::kernel::has_pagemap_scan;
 pub use module::check::INTERFACE_VERSION;
@@ -119,7 +120,7 @@ pub struct JobLimits {
     /// stdout, stderr and log lines together, in bytes. More is cut from the middle.
     pub log_bytes: usize,
     /// What follows a failure at a limit on counts or bytes. `None` is a retry with a warning.
-    pub on_limit: Option<ExceededLimitPolicy>,
+    pub on_limit: ExceededLimitPolicy,
 }
 
 impl Default for JobLimits {
@@ -129,7 +130,7 @@ impl Default for JobLimits {
             memory_bytes: MEMORY_BYTES_DEFAULT,
             output_bytes: 1 << 20,
             log_bytes: 64 << 10,
-            on_limit: None,
+            on_limit: ExceededLimitPolicy::Permanent,
         }
     }
 }
@@ -199,12 +200,12 @@ impl Sandbox {
         Ok(Arc::new(Self {
             shared: SharedSandboxResources {
                 engine,
-                memory_budget: Arc::new(SharedResourceBudget::new(config.memory_bytes_total)),
+                memory_budget: Arc::new(MemoryBudget::new(config.memory_bytes_total)),
                 file_thread_pools: FileThreadPools::default(),
                 file_budget: Arc::new(SharedResourceBudget::new(kernel::job_files_max())),
                 cores: CoreScheduler::new(guest_threads()),
                 background_cores: CoreScheduler::new(1),
-                background_memory_budget: Arc::new(SharedResourceBudget::for_background_runs(
+                background_memory_budget: Arc::new(MemoryBudget::for_background_runs(
                     config.memory_bytes_total / BACKGROUND_MEMORY_DIVISOR,
                     config.memory_bytes_total,
                 )),
@@ -305,6 +306,11 @@ impl Sandbox {
     /// The memory limit of all running jobs together, in bytes.
     pub fn memory_cap(&self) -> u64 {
         self.shared.memory_budget.cap()
+    }
+
+    /// Whether a running job of this kind waits for memory.
+    pub fn is_waiting_for_memory(&self, kind: &str) -> bool {
+        self.shared.memory_budget.has_waiting_job(kind)
     }
 
     /// Files that running jobs may still open.

@@ -9,4 +9,5 @@ pub(crate) mod held_resources;
 pub(crate) mod host_usage;
 pub(crate) mod kernel;
 pub(crate) mod limiter;
+pub(crate) mod memory_budget;
 pub(crate) mod ticker;

@@ -1,5 +1,6 @@
 //! The connections and transactions of one attempt, and their commit or rollback.
 
+mod keep_alive;
 mod statements;
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -11,6 +12,7 @@ use hourhand_core::names::Name;
 use hourhand_util::attempt_clock::AttemptClock;
 use tokio::sync::Mutex;
 
+use self::keep_alive::KeepAliveTask;
 use crate::database::{Database, DatabaseRegistry, with_timeout};
 use crate::driver::AttemptConnectionOptions;
 use crate::pool::{ConnectionPoolSlot, PoolUsage};
@@ -41,6 +43,12 @@ pub trait JobWithReceipt: Send + Sync {
     /// Whether the attempt is a step of a run. The grant covers all steps, so a step takes no connection until it needs one.
     fn is_step(&self) -> bool;
 
+    /// Whether the job runs again after a conflict. It then waits for a connection however long that takes, because a
+    /// return to the store would cost it an attempt.
+    fn is_repeat(&self) -> bool {
+        false
+    }
+
     /// Whether this runner still holds the job's lease. Otherwise nothing is committed.
     fn is_leased(&self) -> bool;
 
@@ -62,7 +70,9 @@ pub struct DatabaseAttempt {
     /// Set when the handler starts.
     clock: OnceLock<AttemptClock>,
     has_committed: AtomicBool,
-    state: Mutex<DatabaseAttemptState>,
+    state: Arc<Mutex<DatabaseAttemptState>>,
+    /// Set when the first transaction opens.
+    keep_alive: OnceLock<KeepAliveTask>,
 }
 
 #[derive(Default)]
@@ -80,7 +90,7 @@ struct DatabaseAttemptState {
     counts_only_changed_rows: bool,
     /// The level that the handler has chosen for its transaction.
     isolation: IsolationLevel,
-    statement_count: u32,
+    statement_count: u64,
     verdict: Option<DatabaseAttemptVerdict>,
     /// The database of a statement that has no answer yet.
     unanswered: Option<(Arc<Database>, DatabaseAccess)>,
@@ -117,6 +127,7 @@ impl DatabaseAttempt {
         may_have_run: bool,
     ) -> Result<Self, DatabaseAttemptVerdict> {
         let is_step = job.is_step();
+        let is_repeat = job.is_repeat();
         let attempt = Self {
             job: Some(job),
             ..Self::rehearsal(Arc::clone(databases), notice_log)
@@ -140,7 +151,7 @@ impl DatabaseAttempt {
             }
             if !is_step || may_have_run {
                 let PoolUsage { waiting, max, .. } = database.usage();
-                let pool_timeout = (waiting >= max).then_some(START_WAIT_MAX);
+                let pool_timeout = (waiting >= max && !is_repeat).then_some(START_WAIT_MAX);
                 let mut transaction = attempt.receipt_transaction(database, pool_timeout).await?;
                 if may_have_run {
                     transaction.check_for_receipt().await?;
@@ -152,7 +163,7 @@ impl DatabaseAttempt {
         }
 
         Ok(Self {
-            state: Mutex::new(state),
+            state: Arc::new(Mutex::new(state)),
             ..attempt
         })
     }
@@ -166,7 +177,8 @@ impl DatabaseAttempt {
             notice_log,
             clock: OnceLock::new(),
             has_committed: AtomicBool::new(false),
-            state: Mutex::default(),
+            state: Arc::default(),
+            keep_alive: OnceLock::new(),
         }
     }
 
@@ -208,6 +220,8 @@ impl DatabaseAttempt {
             DatabaseAttemptVerdict::AlreadyCommitted(_) => None,
             DatabaseAttemptVerdict::Wait(reason)
             | DatabaseAttemptVerdict::Retry(reason)
+            | DatabaseAttemptVerdict::Conflict(reason)
+            | DatabaseAttemptVerdict::IdleTooLong(reason)
             | DatabaseAttemptVerdict::Failed(reason) => Some(reason),
         }
     }

@@ -111,6 +111,9 @@ pub trait DriverConnection: Send {
     /// connection is not usable. After [`SqlDriverError::Failed`], a rollback to a savepoint may follow.
     async fn run(&mut self, query: DriverQuery<'_>) -> Result<ResultSet, SqlDriverError>;
 
+    /// Restarts the timer that ends an idle transaction. Changes nothing, and also works after a failed statement.
+    async fn keep_alive(&mut self) -> Result<(), SqlDriverError>;
+
     /// Writes the outcome into the receipt, and commits. If the receipt is gone, it rolls back and fails. No transaction
     /// is open afterwards. Only after [`SqlDriverError::ConnectionLost`] is it unknown whether the transaction has committed.
     async fn commit(&mut self, outcome: Option<(Receipt<'_>, &[u8])>)

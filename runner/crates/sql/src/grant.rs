@@ -62,14 +62,6 @@ pub trait SqlExecutor: Send + Sync {
     /// Receives the clock of the handler's timeout, before the first statement.
     fn use_clock(&self, _: &AttemptClock) {}
 
-    /// Ends an attempt that has lost its transaction to waits for a core, so that it doesn't compute in vain.
-    ///
-    /// # Errors
-    /// [`SqlCallError::AttemptEnded`].
-    fn check_starved_transaction(&self) -> Result<(), SqlCallError> {
-        Ok(())
-    }
-
     /// Runs a statement. The future may be dropped at any point, which ends the statement.
     ///
     /// # Errors

@@ -139,6 +139,10 @@ impl MysqlConnection {
         Ok(self.conn()?.query_drop(text).await?)
     }
 
+    async fn ping(&mut self) -> Result<(), SqlDriverError> {
+        Ok(self.conn()?.ping().await?)
+    }
+
     fn begin_call(&mut self) -> Result<(), SqlDriverError> {
         if !self.is_usable() {
             return Err(closed_error());
@@ -481,6 +485,12 @@ impl DriverConnection for MysqlConnection {
             .await
             .ok();
         self.end_call(result, KeepOrResetSession::Keep).await
+    }
+
+    async fn keep_alive(&mut self) -> Result<(), SqlDriverError> {
+        self.begin_call_in_transaction()?;
+        let result = self.ping().await;
+        self.end_call(Some(result), KeepOrResetSession::Keep).await
     }
 
     async fn commit(

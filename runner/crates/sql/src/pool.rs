@@ -397,6 +397,10 @@ impl ConnectionPoolSlot {
         self.begin_call()?.run(query).await
     }
 
+    pub(crate) async fn keep_alive(&mut self) -> Result<(), SqlDriverError> {
+        self.begin_call()?.keep_alive().await
+    }
+
     pub(crate) async fn commit(
         &mut self,
         outcome: Option<(Receipt<'_>, &[u8])>,

@@ -672,6 +672,11 @@ impl DriverConnection for PostgresConnection {
         result
     }
 
+    async fn keep_alive(&mut self) -> Result<(), SqlDriverError> {
+        // Even a pipeline without steps has a Sync message.
+        self.session.run_pipeline(&[], None).await.map(drop)
+    }
+
     async fn check_commit(&mut self) -> Result<(), SqlDriverError> {
         let steps = [
             "savepoint hourhand",

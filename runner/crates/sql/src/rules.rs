@@ -1,15 +1,4 @@
-//! The limit and the refusals that real attempts share with tests on recorded answers.
-
-/// The most statements of one attempt.
-pub const STATEMENTS_MAX: u32 = 1_000;
-
-/// The message for a statement beyond [`STATEMENTS_MAX`].
-pub fn too_many_statements() -> String {
-    format!(
-        "an attempt may send at most {STATEMENTS_MAX} statements: let one statement change many rows, or enqueue a \
-         job for the rest"
-    )
-}
+//! The refusals that real attempts share with tests on recorded answers.
 
 /// The message for a statement in a transaction in which an earlier one has failed with `error`.
 pub fn statement_after_failure(error: &str) -> String {

@@ -231,6 +231,10 @@ impl DriverConnection for SqliteConnection {
         self.on_thread(|session| session.check_commit()).await
     }
 
+    async fn keep_alive(&mut self) -> Result<(), SqlDriverError> {
+        self.on_thread(|_| Ok(())).await
+    }
+
     async fn rollback(&mut self) -> Result<(), SqlDriverError> {
         self.on_thread(|session| {
             session.rollback();

@@ -14,8 +14,8 @@ use crate::pool::ConnectionPoolSlot;
 use crate::rules::commit_after_failure;
 use crate::verdict::StatementError;
 use crate::{
-    DatabaseAttemptVerdict, JobWithReceipt, ResultSet, SqlDriverError, SqlValue, StatementLimits,
-    receipts,
+    DatabaseAttemptVerdict, JobWithReceipt, ResultSet, SqlDialect, SqlDriverError, SqlValue,
+    StatementLimits, receipts,
 };
 
 /// How often beginning is tried. A connection of the pool may be stale, and a receipt may be deleted while it is read.
@@ -275,48 +275,42 @@ impl AttemptTransaction {
         self.check_idle()
     }
 
-    /// Fails if the transaction was idle for too long. The server has ended it then, or soon will.
+    /// Shows the database that the attempt lives. If that fails, the next call finds the connection lost.
+    pub(crate) async fn keep_alive(&mut self) {
+        if !self.is_open() {
+            return;
+        }
+        if self.check_idle().is_ok() {
+            drop(with_timeout(self.slot.keep_alive()).await);
+        } else {
+            // The transaction still counts as open, so that its next statement and its commit fail.
+            drop(with_timeout(self.slot.rollback()).await);
+        }
+    }
+
+    /// Fails if the handler has left a transaction of SQLite idle for too long. SQLite has one writer, so all others wait
+    /// meanwhile. The time in which the job waits for a core or a connection doesn't count.
     fn check_idle(&self) -> Result<(), DatabaseAttemptVerdict> {
-        let Some(idle_since) = self.idle_since else {
+        let (Some(idle_since), Ok(SqlDialect::Sqlite)) = (self.idle_since, self.database.dialect())
+        else {
             return Ok(());
         };
-        let idle = idle_since.elapsed();
+
+        let idle = idle_since
+            .elapsed()
+            .saturating_sub(self.time_paused_while_idle());
         let idle_timeout = self.database.settings().idle_timeout;
         if idle < idle_timeout {
             return Ok(());
         }
 
-        if idle.saturating_sub(self.time_paused_while_idle()) < idle_timeout {
-            return Err(self.retry_after_idling());
-        }
-
-        let reason = format!(
-            "nothing was written, because the transaction waited {} ms for the handler, and idle_timeout is {} ms: do \
-             slow work before the first statement",
+        Err(DatabaseAttemptVerdict::IdleTooLong(format!(
+            "database {}: nothing was written, because the transaction waited {} ms for the handler, and idle_timeout is \
+             {} ms: do slow work before the first statement",
+            self.database.name(),
             idle.as_millis(),
             idle_timeout.as_millis()
-        );
-        Err(DatabaseAttemptVerdict::failed(&self.database, reason))
-    }
-
-    /// Whether it has passed its `idle_timeout`, mostly because of other jobs. A short wait doesn't suffice, because an endless
-    /// loop would then be repeated instead of timing out.
-    pub(crate) fn has_starved(&self) -> bool {
-        let Some(idle_since) = self.idle_since else {
-            return false;
-        };
-        let idle = idle_since.elapsed();
-        let idle_timeout = self.database.settings().idle_timeout;
-        let own_time = idle.saturating_sub(self.time_paused_while_idle());
-
-        idle >= idle_timeout && own_time < idle_timeout / 2
-    }
-
-    pub(crate) fn retry_after_idling(&self) -> DatabaseAttemptVerdict {
-        DatabaseAttemptVerdict::Retry(format!(
-            "database {}: the transaction passed its idle_timeout while the job waited for a core or a connection",
-            self.database.name()
-        ))
+        )))
     }
 
     fn time_paused_while_idle(&self) -> Duration {

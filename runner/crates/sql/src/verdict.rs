@@ -13,8 +13,12 @@ pub enum DatabaseAttemptVerdict {
     AlreadyCommitted(Vec<u8>),
     /// The job is not at fault. It waits, and this doesn't count as an attempt.
     Wait(String),
-    /// A deadlock, a lost connection or a timeout. The job is at fault only if this repeats.
+    /// A lost connection or a timeout. The job is at fault only if this repeats.
     Retry(String),
+    /// A deadlock or a serialisation failure: another transaction has won, and nothing is written.
+    Conflict(String),
+    /// The job has kept SQLite's one writer waiting for longer than `idle_timeout`, and nothing is written.
+    IdleTooLong(String),
     /// The attempt has failed.
     Failed(String),
 }
@@ -39,7 +43,11 @@ impl DatabaseAttemptVerdict {
 
     /// The same verdict of a search for the receipt, after a commit without a reply.
     pub(crate) fn after_unanswered_commit(mut self) -> Self {
-        if let Self::Wait(reason) | Self::Retry(reason) | Self::Failed(reason) = &mut self {
+        if let Self::Wait(reason)
+        | Self::Retry(reason)
+        | Self::Conflict(reason)
+        | Self::Failed(reason) = &mut self
+        {
             reason.push_str(MAY_HAVE_COMMITTED_NOTE);
         }
         self
@@ -80,7 +88,7 @@ impl StatementError {
             }
             // The server's message is left out, because it may quote a parameter.
             SqlDriverError::Conflict(DbError { sqlstate, .. }) => {
-                DatabaseAttemptVerdict::Retry(format!(
+                DatabaseAttemptVerdict::Conflict(format!(
                     "database {name}: a deadlock or a conflict with another transaction (SQLSTATE {sqlstate})"
                 ))
             }

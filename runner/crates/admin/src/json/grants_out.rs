@@ -3,10 +3,10 @@
 use std::fmt;
 
 use hourhand_handlers::manifest::FleetLimitSettings;
+use hourhand_sandbox::JobLimits;
 use hourhand_sandbox::grants::{
     CertificateGrant, DirGrant, EnqueueGrant, Grants, HttpGrant, SecretGrant, StateGrant,
 };
-use hourhand_sandbox::{ExceededLimitPolicy, JobLimits};
 use hourhand_store::{FleetLimits, ThroughputLimits};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -79,7 +79,7 @@ impl HandlerLimitsOut {
             memory_bytes,
             output_bytes,
             log_bytes,
-            on_limit: on_limit.unwrap_or(ExceededLimitPolicy::Retry).as_str(),
+            on_limit: on_limit.as_str(),
             concurrency,
             weight,
             fleet,

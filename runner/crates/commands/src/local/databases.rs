@@ -10,9 +10,7 @@ use hourhand_admin::operate::exit::{ActionError, flag_error};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, SandboxOutcome, capped};
 use hourhand_sandbox::JobLog;
-use hourhand_sql::rules::{
-    STATEMENTS_MAX, commit_after_failure, statement_after_failure, too_many_statements,
-};
+use hourhand_sql::rules::{commit_after_failure, statement_after_failure};
 use hourhand_sql::{
     DatabaseAccess, DatabaseAttempt, DatabaseGrant, DatabaseRegistry, DatabaseSettings,
     DatabaseUrl, ResultSet, SavepointRollbackEffect, SqlCallError, SqlDialect, SqlExecutor,
@@ -31,6 +29,8 @@ const FLAG: &str = "--database";
 pub const DATABASES_VARIABLE: &str = "HOURHAND_TRIAL_DATABASES";
 /// Maximum number of bytes that are kept of a statement.
 const STATEMENT_BYTES_MAX: usize = 64 << 10;
+/// How many statements a trial lists.
+const STATEMENTS_KEPT_MAX: usize = 10_000;
 /// Maximum number of characters of a statement in an error.
 const STATEMENT_SHOWN_MAX: usize = 200;
 
@@ -176,7 +176,6 @@ struct TrialSqlState {
     /// `None` outside of a test case.
     mocks: Option<Vec<SqlMockRule>>,
     statements: Vec<String>,
-    statement_count: u32,
     /// The mocked error that has aborted the transaction, and its database.
     aborted_by: Option<(String, Name)>,
     was_ended_by_database: bool,
@@ -211,7 +210,6 @@ impl TrialSqlExecutor {
         let commit_error = self.rehearsal.check_commit().await;
 
         let state = &mut *self.state.lock();
-        state.statement_count = 0;
         let aborted_by = state.aborted_by.take();
         let was_ended = std::mem::take(&mut state.was_ended_by_database);
 
@@ -235,10 +233,6 @@ impl TrialSqlExecutor {
         statement: Statement<'_>,
         state: &mut TrialSqlState,
     ) -> Result<ResultSet, SqlCallError> {
-        if state.statement_count > STATEMENTS_MAX {
-            return Err(SqlCallError::Limit(too_many_statements()));
-        }
-
         // The dialects differ only in rare forms of comments.
         statement
             .check_lists(SqlDialect::Sqlite)
@@ -299,8 +293,7 @@ impl SqlExecutor for TrialSqlExecutor {
     ) -> Result<ResultSet, SqlCallError> {
         let settings = {
             let state = &mut *self.state.lock();
-            state.statement_count += 1;
-            if state.statement_count <= STATEMENTS_MAX {
+            if state.statements.len() < STATEMENTS_KEPT_MAX {
                 state
                     .statements
                     .push(capped(statement.text.to_owned(), STATEMENT_BYTES_MAX));

@@ -96,7 +96,11 @@ impl AttemptListener for CanaryHooks {
         attempt: &'a mut EndedAttempt<'_>,
     ) -> Option<BoxFuture<'a, ()>> {
         // After a commit, a further attempt on the stable version would write again.
-        if attempt.route.is_trial && !attempt.has_committed {
+        // After a request, only the job's own attempts remain.
+        let is_last_attempt = attempt.retry.number >= attempt.retry.max_attempts;
+        let may_fall_back =
+            !(attempt.has_committed || attempt.job.sent.has_sent() && is_last_attempt);
+        if attempt.route.is_trial && may_fall_back {
             make_retryable_on_stable(attempt);
         }
         self.queue_shadow_run(attempt);

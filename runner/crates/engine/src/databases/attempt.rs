@@ -27,6 +27,7 @@ use super::spans::{self, TracedSqlExecutor};
 use crate::run::ended_attempt::{FinalReport, ReportSource};
 use crate::run::executor::JobExecutor;
 use crate::run::retry_policy::result_to_keep;
+use crate::run::sent_requests::counted_message;
 use crate::run::stored_job::read_job_views;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::guest_job::{build_guest_job, inherit_batch_scope};
@@ -181,24 +182,43 @@ impl DatabaseBackedAttempt {
                 return FinalReport::new(report, ReportSource::FromReceipt);
             }
             Some(_) if report.outcome == SandboxOutcome::Cancelled => SandboxOutcome::Cancelled,
-            Some(DatabaseAttemptVerdict::Retry(reason)) if repeats >= REPEATS_MAX => {
+            Some(DatabaseAttemptVerdict::Conflict(reason)) if job.sent.has_sent() => {
+                job.sent.mark_database_conflict();
+                SandboxOutcome::Released(scrubbed(reason))
+            }
+            Some(DatabaseAttemptVerdict::Wait(reason) | DatabaseAttemptVerdict::Retry(reason))
+                if job.sent.has_sent() =>
+            {
+                failed(counted_message(&reason))
+            }
+            Some(
+                DatabaseAttemptVerdict::Retry(reason) | DatabaseAttemptVerdict::Conflict(reason),
+            ) if repeats >= REPEATS_MAX => {
                 failed(format!("{reason}, {REPEATS_MAX} times in a row"))
             }
             Some(DatabaseAttemptVerdict::Wait(reason)) if repeats >= WAITS_MAX => {
                 job.log.warn_uncounted(&reason);
                 return postponed(SandboxOutcome::Snoozed(SNOOZE_MS), reason, report);
             }
-            Some(DatabaseAttemptVerdict::Wait(reason) | DatabaseAttemptVerdict::Retry(reason)) => {
+            Some(
+                DatabaseAttemptVerdict::Wait(reason)
+                | DatabaseAttemptVerdict::Retry(reason)
+                | DatabaseAttemptVerdict::Conflict(reason),
+            ) => {
                 let end = SandboxOutcome::Released(scrubbed(reason.clone()));
                 return postponed(end, reason, report);
             }
-            Some(DatabaseAttemptVerdict::Failed(reason)) if report.is_failure_permanent => {
+            // A retry would send its request again, and be as slow.
+            Some(DatabaseAttemptVerdict::IdleTooLong(reason)) if job.sent.has_sent() => {
                 SandboxOutcome::Permanent {
                     reason: FailureReason::Error,
                     message: scrubbed(reason),
                 }
             }
-            Some(DatabaseAttemptVerdict::Failed(reason)) => failed(reason),
+            Some(
+                DatabaseAttemptVerdict::Failed(reason)
+                | DatabaseAttemptVerdict::IdleTooLong(reason),
+            ) => failed(reason),
         };
         FinalReport::ran(without_effects(report, end))
     }
@@ -222,7 +242,11 @@ impl DatabaseBackedAttempt {
 
         let reason = match (&verdict, end) {
             (
-                Some(DatabaseAttemptVerdict::Wait(reason) | DatabaseAttemptVerdict::Retry(reason)),
+                Some(
+                    DatabaseAttemptVerdict::Wait(reason)
+                    | DatabaseAttemptVerdict::Retry(reason)
+                    | DatabaseAttemptVerdict::Conflict(reason),
+                ),
                 _,
             ) => reason,
             (None, SandboxOutcome::Released(reason) | SandboxOutcome::NoRoom(reason))
@@ -474,6 +498,10 @@ impl hourhand_sql::JobWithReceipt for JobWithReceiptKey {
 
     fn is_step(&self) -> bool {
         self.job.steps.get().is_some()
+    }
+
+    fn is_repeat(&self) -> bool {
+        self.job.sent.is_repeat()
     }
 
     fn is_leased(&self) -> bool {

@@ -6,7 +6,7 @@ use std::mem::{Discriminant, discriminant};
 use hourhand_sql::DatabaseAttemptVerdict;
 use parking_lot::Mutex;
 
-/// After this many of [`DatabaseAttemptVerdict::Retry`] in a row, the job counts as their cause, and the last one
+/// After this many of [`DatabaseAttemptVerdict::Retry`] or conflicts in a row, the job counts as their cause, and the last one
 /// uses an attempt.
 pub(crate) const REPEATS_MAX: u32 = 10;
 /// The maximum number of jobs whose repeats are counted. Other runners may have ended them.
@@ -31,8 +31,11 @@ impl SqlRetryCounter {
     ) -> u32 {
         let mut streaks = self.0.lock();
         let old_streak = streaks.remove(&record);
-        let Some(verdict @ (DatabaseAttemptVerdict::Wait(_) | DatabaseAttemptVerdict::Retry(_))) =
-            verdict
+        let Some(
+            verdict @ (DatabaseAttemptVerdict::Wait(_)
+            | DatabaseAttemptVerdict::Retry(_)
+            | DatabaseAttemptVerdict::Conflict(_)),
+        ) = verdict
         else {
             return 0;
         };

@@ -32,10 +32,6 @@ impl SqlExecutor for TracedSqlExecutor {
         self.sql_executor.use_clock(clock);
     }
 
-    fn check_starved_transaction(&self) -> Result<(), SqlCallError> {
-        self.sql_executor.check_starved_transaction()
-    }
-
     async fn run(
         &self,
         grant: &DatabaseGrant,

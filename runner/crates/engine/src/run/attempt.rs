@@ -17,6 +17,7 @@ use super::deadline;
 use super::ended_attempt::{EndedAttempt, FinalReport, ReportSource};
 use super::executor::JobExecutor;
 use super::retry_policy::{AttemptRetrySettings, default_retry_settings, dropped_result_note};
+use super::sent_requests::start_recording;
 use crate::databases::attempt::DatabaseBackedAttempt;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::guest_job::{effective_limits, inherit_batch_scope};
@@ -66,15 +67,13 @@ impl<'a> JobAttempt<'a> {
         }
 
         // A claim can't know that its jobs will compute. Once the first ones occupy the cores, the rest return to the store.
-        if executor.sandbox.max_starts_by_cores(job.job.kind.as_str()) == Some(0) {
+        let are_cores_taken =
+            executor.sandbox.max_starts_by_cores(job.job.kind.as_str()) == Some(0);
+        if are_cores_taken && !job.sent.is_repeat() {
             return None;
         }
 
-        let recorder = if route.needs_journal() {
-            JournalRecorder::record(&handler.sha256, guest_job)
-        } else {
-            None
-        };
+        let recorder = start_recording(job, route, guest_job);
         for listener in &executor.listeners {
             listener.on_handler_start(job, route);
         }
@@ -134,11 +133,10 @@ impl<'a> JobAttempt<'a> {
 
     /// Records the handler's own report, before a transaction can change it.
     fn record_report(&mut self, report: &SandboxAttemptReport) {
-        let memory_pressure = &self.executor.memory_pressure;
-        memory_pressure.record_run_end(&self.job.job.kind, &report.outcome);
-
         // A replay commits nothing, and has the names of batches as the handler gave them.
-        if let Some(recorder) = self.recorder.take() {
+        if let Some(recorder) = &self.recorder
+            && self.route.needs_journal()
+        {
             let duration = boot_time().since(self.started_boot_time);
             self.journal = Some(recorder.journal(report, duration).map(Box::new));
         }
@@ -147,6 +145,14 @@ impl<'a> JobAttempt<'a> {
             .sql
             .as_ref()
             .is_some_and(DatabaseBackedAttempt::has_committed);
+
+        // Webhooks have their own rule, and statements that have committed would run again in a repeat.
+        let is_webhook = self.route.handler.grants.webhook.is_some();
+        if (report.has_sent || self.job.sent.has_sent()) && !is_webhook {
+            let recording = self.recorder.take().filter(|_| !self.has_committed);
+            self.job.sent.mark_sent(recording);
+        }
+
         if let SandboxOutcome::NoRoom(reason) = &report.outcome
             && !self.has_committed
         {
@@ -164,10 +170,14 @@ impl<'a> JobAttempt<'a> {
 
     /// Gathers the facts that decide the outcome, and passes them to the listeners.
     pub(crate) async fn end(self, final_report: FinalReport) -> EndedAttempt<'a> {
-        let listeners = &self.executor.listeners;
+        let executor = self.executor;
         let mut ended = self.into_ended(final_report);
 
-        for listener in listeners {
+        if let SandboxOutcome::NoRoom(reason) = &ended.report.outcome {
+            Box::pin(executor.pause_after_shortage(ended.job, reason)).await;
+        }
+
+        for listener in &executor.listeners {
             if let Some(listening) = listener.on_handler_end(&mut ended) {
                 listening.await;
             }

@@ -9,6 +9,7 @@ use hourhand_store::{AttemptDetails, Settlement};
 
 use super::executor::JobExecutor;
 use super::retry_policy::{AttemptRetrySettings, decide_outcome};
+use super::sent_requests::charge_attempt_if_sent;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::random_unit;
 
@@ -79,6 +80,9 @@ impl EndedAttempt<'_> {
             retention.settlement(self.job, Some(handler), outcome, Some(self.details));
         settlement.effects = self.report.effects;
         settlement.cpu = self.report.cpu;
+
+        // Here already, because a step may catch the failure of its last attempt.
+        charge_attempt_if_sent(executor, self.job, &mut settlement);
         settlement
     }
 }

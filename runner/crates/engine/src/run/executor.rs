@@ -3,10 +3,12 @@
 //! Guests have their own threads, so that a guest in an endless loop blocks no loop of the runner.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
+use hourhand_core::throttled::LogThrottle;
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{JobLimits, Sandbox};
 use hourhand_store::{ClaimedJob, Settlement};
@@ -24,10 +26,11 @@ use crate::liveness::store_handle::StoreHandle;
 use crate::settle::outcome_writer::OutcomeSender;
 use crate::shared::active_job::{ActiveJob, KeyValueStateReader};
 use crate::shared::in_flight::{DuePrefetchedJobAction, InFlightJobs};
-use crate::shared::memory_pressure::{MemoryHeadroom, MemoryPressure};
 use crate::shared::retention_policy::RetentionPolicy;
 use crate::shared::served::ServedHandlers;
 use crate::shared::served::databases::WritingJobCounts;
+
+const SHORTAGE_PAUSE: Duration = Duration::from_millis(500);
 
 /// A job that has a slot.
 pub(crate) struct JobWithExecutor {
@@ -45,7 +48,7 @@ pub(crate) struct JobExecutor {
     pub(crate) listeners: Vec<Arc<dyn AttemptListener>>,
     pub(crate) outcomes: OutcomeSender,
     pub(crate) retention: RetentionPolicy,
-    pub(crate) memory_pressure: MemoryPressure,
+    pub(crate) shortage_log: Mutex<LogThrottle>,
     pub(crate) sql_retries: SqlRetryCounter,
     pub(crate) pool: Arc<ExecutorPool<JobWithExecutor>>,
     /// Starts prefetched jobs. `None` before [`Self::start_timer`] and after [`Self::close`].
@@ -108,6 +111,11 @@ impl JobExecutor {
             self.release(job);
         }
         self.submit_to_pool(with_slot);
+    }
+
+    /// Runs a job again that has lost a conflict after it had sent a request.
+    pub(crate) fn repeat(self: &Arc<Self>, token: u64) {
+        self.submit_to_pool(Vec::from_iter(self.in_flight.begin_repeat(token)));
     }
 
     /// Keeps a job until it is due, and starts it then.
@@ -209,14 +217,15 @@ impl JobExecutor {
             return by_manifest;
         }
 
-        let has_jobs = |kind: &Name| self.in_flight.active_count(kind) > 0;
-        let by_memory = self
-            .memory_pressure
-            .max_starts(kind, has_jobs, || self.headroom_for(&handler));
+        if self.sandbox.is_waiting_for_memory(kind.as_str()) {
+            return Some(0);
+        }
+
+        let by_files = self.max_starts_by_files(&handler);
         let by_databases = self
             .served
             .database_capacity(&handler, &self.in_flight, writing_jobs);
-        [by_manifest, by_databases, by_memory]
+        [by_manifest, by_databases, by_files]
             .into_iter()
             .flatten()
             .min()
@@ -229,20 +238,31 @@ impl JobExecutor {
         Some(max_starts.saturating_sub(about_to_start) as u32)
     }
 
-    /// How many more jobs of a handler fit into the memory and the open files that are left.
-    fn headroom_for(&self, handler: &Handler) -> MemoryHeadroom {
-        let sandbox = &self.sandbox;
-        let module = &handler.module;
+    /// How many more jobs of a handler can open as many files as its jobs so far. `None` if those opened none.
+    fn max_starts_by_files(&self, handler: &Handler) -> Option<u32> {
+        let jobs = self
+            .sandbox
+            .files_left()
+            .checked_div(handler.module.files_needed())?;
+        // Without a running job, waiting would free nothing.
+        let is_idle = self.in_flight.counts().running == 0;
+        Some(
+            u32::try_from(jobs)
+                .unwrap_or(u32::MAX)
+                .max(u32::from(is_idle)),
+        )
+    }
 
-        let memory_left = sandbox.memory_cap().saturating_sub(sandbox.memory_in_use());
-        let memory_per_job = module.memory_needed().min(handler.limits.memory_bytes);
-        let files_per_job = module.files_needed();
+    /// Keeps the slot of a job that has found no room for a while, so that the next claim doesn't take it back at once.
+    pub(super) async fn pause_after_shortage(&self, job: &ActiveJob, reason: &str) {
+        let logged = self.shortage_log.lock().admit(monotonic());
+        if let Some(left_out) = logged {
+            tracing::warn!(kind = %job.job.kind, why = reason, left_out, "no room for a job: it goes back to the store");
+        }
 
-        let by_memory = memory_left / memory_per_job.max(1);
-        let by_files = sandbox.files_left() / files_per_job.max(1);
-        MemoryHeadroom {
-            jobs: by_memory.min(by_files),
-            is_runner_idle: self.in_flight.counts().running == 0,
+        tokio::select! {
+            () = tokio::time::sleep(SHORTAGE_PAUSE) => {}
+            _ = job.stop.stopped() => {}
         }
     }
 }

@@ -4,14 +4,15 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use hourhand_core::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::outcome::{FailureReason, Outcome, SandboxOutcome};
 use hourhand_handlers::route::HandlerVersionRoute;
-use hourhand_store::Settlement;
+use hourhand_store::{SettleReply, Settlement};
 
 use super::attempt::JobAttempt;
 use super::deadline;
 use super::executor::{JobExecutor, JobWithExecutor};
 use super::retry_policy::{decide_outcome, default_retry_settings};
+use super::sent_requests::{charge_attempt_if_sent, keep_lease_if_sent, prepare_repeat};
 use super::start_check::StartVerdict;
 use crate::settle::pending_outcomes::settlement_bytes;
 use crate::shared::active_job::ActiveJob;
@@ -27,9 +28,10 @@ pub(crate) async fn run_in_slot(JobWithExecutor { executor, job }: JobWithExecut
 
     // 1. Check that the job may start.
     if let StartVerdict::Settle(mut settlement) = check_start(&executor, &job).await {
+        charge_attempt_if_sent(&executor, &job, &mut settlement);
         deadline::cap_delay_at_expiry(&job, &mut settlement);
         free_slot(&executor, &job, &settlement);
-        let job_with_log = settlement.run.is_some().then_some(job);
+        let job_with_log = (settlement.run.is_some() || job.sent.is_repeat()).then_some(job);
         executor.outcomes.send(settlement, job_with_log);
         return;
     }
@@ -42,12 +44,26 @@ pub(crate) async fn run_in_slot(JobWithExecutor { executor, job }: JobWithExecut
     let mut settlement = run
         .await
         .unwrap_or_else(|_| settlement_after_panic(&executor, &job));
+    charge_attempt_if_sent(&executor, &job, &mut settlement);
+    keep_lease_if_sent(&job, &mut settlement);
     deadline::cap_delay_at_expiry(&job, &mut settlement);
 
     for listener in &executor.listeners {
         if let Some(listening) = listener.on_end(&job, &settlement) {
             listening.await;
         }
+    }
+
+    if job.sent.has_lost_database_conflict() {
+        for listener in &executor.listeners {
+            listener.on_settled(
+                &executor,
+                std::slice::from_ref(&settlement),
+                &[SettleReply::Conflict],
+            );
+        }
+        executor.repeat(job.token());
+        return;
     }
 
     // 6. Free the slot, and hand the outcome to the outcome writer.
@@ -89,6 +105,19 @@ async fn run_job(executor: &Arc<JobExecutor>, job: &Arc<ActiveJob>) -> Settlemen
 
 /// The verdict of the first check that doesn't let the job start.
 async fn check_start(executor: &Arc<JobExecutor>, job: &Arc<ActiveJob>) -> StartVerdict {
+    // A repeat has passed the checks in its first run.
+    if job.sent.is_repeat() {
+        return match Box::pin(prepare_repeat(job)).await {
+            Ok(()) => StartVerdict::Start,
+            Err(reason) => {
+                let outcome = Outcome::Released {
+                    message: Some(reason),
+                };
+                StartVerdict::Settle(executor.settlement_without_run(job, outcome))
+            }
+        };
+    }
+
     for check in &executor.start_checks {
         if let Some(checking) = check.check_job(executor, job)
             && let refusal @ StartVerdict::Settle(_) = checking.await

@@ -31,7 +31,7 @@ impl StateConflictLogger {
         let state = settlement
             .commits()
             .and_then(|effects| effects.state.as_ref());
-        if state.is_some_and(|state| state.bucket.as_str() == self.ignored_bucket) {
+        if state.is_none_or(|state| state.bucket.as_str() == self.ignored_bucket) {
             return;
         }
 

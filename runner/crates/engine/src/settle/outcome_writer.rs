@@ -20,6 +20,7 @@ use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::store_handle::StoreHandle;
 use crate::liveness::store_health::RetryDelay;
 use crate::run::executor::JobExecutor;
+use crate::run::sent_requests::charge_attempt_if_sent;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::batch_linger::{self, BatchLinger};
 use crate::shared::lane_watcher::DueLaneWatcher;
@@ -193,7 +194,10 @@ impl OutcomeWriter {
             let is_drained = self.shutdown.has_begun()
                 && !self.executor.session.is_claiming()
                 && counts.running + counts.prefetched == 0;
-            if is_drained && outcomes.is_empty() && pending.release_refused() {
+            let charge = |job: &ActiveJob, settlement: &mut Settlement| {
+                charge_attempt_if_sent(&self.executor, job, settlement)
+            };
+            if is_drained && outcomes.is_empty() && pending.release_refused(charge) {
                 continue;
             }
 
@@ -311,11 +315,17 @@ impl OutcomeWriter {
             listener.on_settled(&self.executor, settlements, &answers);
         }
 
-        let settled_tokens = settlements
-            .iter()
-            .zip(&answers)
-            .filter(|(_, answer)| **answer != SettleReply::Stale)
-            .map(|(settlement, _)| settlement.lease.token);
+        let mut settled_tokens = Vec::with_capacity(answers.len());
+        for (settlement, answer) in settlements.iter().zip(&answers) {
+            let token = settlement.lease.token;
+            match answer {
+                SettleReply::Conflict if settlement.keeps_lease_on_conflict() => {
+                    self.executor.repeat(token)
+                }
+                SettleReply::Done | SettleReply::Conflict => settled_tokens.push(token),
+                SettleReply::Stale => {}
+            }
+        }
         self.executor.in_flight.remove_settled(settled_tokens);
         Ok(answers)
     }

@@ -66,7 +66,10 @@ impl PendingOutcomeQueue {
 
     /// At shutdown, releases the jobs whose outcomes the store refuses, so that they don't count as
     /// crashed. Returns false if there are none, or if this was already tried.
-    pub(crate) fn release_refused(&mut self) -> bool {
+    pub(crate) fn release_refused(
+        &mut self,
+        mut charge_if_sent: impl FnMut(&ActiveJob, &mut Settlement),
+    ) -> bool {
         if !self.has_refused() || self.has_released_refused {
             return false;
         }
@@ -76,6 +79,9 @@ impl PendingOutcomeQueue {
             let message = Some("the store refused its outcome".to_owned());
             outcome.settlement.outcome = Outcome::Released { message };
             outcome.settlement.effects = None;
+            if let Some(job) = &outcome.job {
+                charge_if_sent(job, &mut outcome.settlement);
+            }
             self.fresh.push_back(outcome);
         }
         true
@@ -347,7 +353,7 @@ mod tests {
         );
 
         // At the end the rest is released, once.
-        assert!(waiting.release_refused() && !waiting.release_refused());
+        assert!(waiting.release_refused(|_, _| ()) && !waiting.release_refused(|_, _| ()));
         let batch = waiting.pop_batch(at).expect("released");
         assert!(matches!(
             batch.outcomes[0].settlement.outcome,

@@ -18,6 +18,8 @@ use hourhand_store::{ClaimedJob, HandlerStateStore, JournalWrite, Lease, LogWrit
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
+use super::sent_so_far::SentSoFar;
+
 pub(crate) struct ActiveJob {
     claimed: ClaimedJob,
     /// The current record number. It can change when the job is restored in a store that lost data.
@@ -43,6 +45,7 @@ pub(crate) struct ActiveJob {
     /// Set if a run resumes from a receipt: the [`WorkflowRunHistory::last_wait`] of the attempt that wrote
     /// the receipt.
     pub(crate) wait_from_receipt: OnceLock<Box<Step>>,
+    pub(crate) sent: SentSoFar,
 }
 
 /// Reads state for running jobs.
@@ -76,6 +79,28 @@ impl ActiveJob {
             trace: OnceLock::new(),
             steps: OnceLock::new(),
             wait_from_receipt: OnceLock::new(),
+            sent: SentSoFar::default(),
+        }
+    }
+
+    /// The same job under the same lease, for another run after a conflict. Its log and its progress continue.
+    pub(crate) fn for_repeat(&self) -> Self {
+        Self {
+            claimed: self.claimed.clone(),
+            record: AtomicU64::new(self.record.load(Ordering::SeqCst)),
+            outcome_bytes: AtomicUsize::new(0),
+            clock: self.clock,
+            taken_ms: self.taken_ms,
+            stop: self.stop.clone(),
+            log: Arc::clone(&self.log),
+            progress: Mutex::new(self.progress.lock().clone()),
+            progress_version: AtomicU64::new(self.progress_version.load(Ordering::Acquire)),
+            state_reader: self.state_reader.clone(),
+            journal: Mutex::default(),
+            trace: OnceLock::new(),
+            steps: OnceLock::new(),
+            wait_from_receipt: OnceLock::new(),
+            sent: self.sent.for_repeat(),
         }
     }
 

@@ -293,6 +293,15 @@ impl InFlightJobs {
         self.notify_threshold.store(1, SeqCst);
     }
 
+    /// Replaces a job with its repeat, and returns that. A repeat can't go back to the store, so it gets a slot even if none is free.
+    pub(crate) fn begin_repeat(&self, token: u64) -> Option<Arc<ActiveJob>> {
+        let mut table = self.table.lock();
+        let repeat = Arc::new(table.entries.get(&token)?.job.for_repeat());
+        table.remove(token);
+        table.add(&repeat, InFlightStage::Running);
+        Some(repeat)
+    }
+
     /// Removes jobs whose outcomes the store has answered.
     pub(crate) fn remove_settled(&self, tokens: impl IntoIterator<Item = u64>) {
         let mut table = self.table.lock();

@@ -305,7 +305,7 @@ impl GrantResolver<'_> {
             memory_bytes,
             output_bytes: output_bytes as usize,
             log_bytes: log_bytes as usize,
-            on_limit: manifest.on_limit,
+            on_limit: manifest.on_limit.unwrap_or(JobLimits::default().on_limit),
         }
     }
 }

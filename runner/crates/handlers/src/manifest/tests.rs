@@ -742,7 +742,7 @@ fn smallest_limit_of_module_manifest_and_operator_applies() {
         memory_bytes: 512 << 20,
         output_bytes: 2 << 20,
         log_bytes: 8 << 10,
-        on_limit: None,
+        on_limit: hourhand_sandbox::ExceededLimitPolicy::Permanent,
     };
     assert_eq!(capped.limits, expected);
     assert_eq!(

@@ -189,8 +189,13 @@ fn push_completion(
     let decimal = |number: usize| number.to_string().into_bytes();
     let lease = &settlement.lease;
     // The script adds the reason of the conflict.
-    let conflict = Outcome::Released {
+    let released = Outcome::Released {
         message: Some(String::new()),
+    };
+    let conflict_event = if settlement.keeps_lease_on_conflict() {
+        Vec::new()
+    } else {
+        event_text(settlement, &released).into()
     };
     args.extend([
         decimal(lanes.number(&settlement.lane)),
@@ -199,7 +204,7 @@ fn push_completion(
         lease.token.to_string().into(),
         decimal(policy_number),
         event_text(settlement, &settlement.outcome).into(),
-        event_text(settlement, &conflict).into(),
+        conflict_event,
         settlement.outcome.result().unwrap_or_default().to_vec(),
         due,
     ]);

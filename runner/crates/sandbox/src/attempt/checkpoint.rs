@@ -1,4 +1,4 @@
-//! The one place where a running guest is stopped, or gives its thread to other jobs.
+//! The one place where a running guest is stopped, waits for memory, or gives its thread to other jobs.
 //!
 //! wasmtime's call hook runs around every call from a guest to the host: each import of each linker, `memory.grow`, and
 //! the call that compiled code makes after a tick, at its next loop, function entry or bulk instruction. So no import
@@ -27,16 +27,17 @@ pub(super) fn install(store: &mut Store<GuestInstanceData>) {
     store.epoch_deadline_callback(|_| Ok(UpdateDeadline::Continue(1)));
 }
 
-/// After a tick, stops the guest or lets other jobs use the thread. Between two ticks it only reads a counter.
+/// Waits for memory that the job lacks. After a tick, stops the guest or lets other jobs use the thread. Between two ticks it only reads a counter.
 ///
 /// # Errors
-/// [`Trap::Interrupt`] when the attempt is stopped or past its deadline, and another error when its transaction has starved.
+/// [`Trap::Interrupt`] when the attempt is stopped or past its deadline, and another error when it can't get its memory.
 pub(crate) async fn stop_or_yield(state: &mut GuestInstanceData) -> Result<()> {
+    state.memory.wait_for_room().await?;
+
     if state.tick_guard.is_slice_over() {
         // This comes first, because it can move the deadline.
         state.activity.preempt().await;
         check_stop_and_deadline(state)?;
-        state.capabilities.check_starved_transaction()?;
         state.tick_guard.begin_slice();
     }
     Ok(())
@@ -83,12 +84,14 @@ impl CallHookHandler<GuestInstanceData> for GuestPreemptionHook {
         let checked = match event {
             CallHook::CallingHost => check_stop(state),
             CallHook::ReturningFromHost => host_usage::enforce_after_host_call(state),
+            // A new instance has its first memory by now.
+            CallHook::CallingWasm if state.memory.lacks_room() => Ok(()),
             CallHook::CallingWasm | CallHook::ReturningFromWasm => return ready_ok(),
         };
 
         match checked {
             Err(error) => Box::pin(ready(Err(error))),
-            Ok(()) if state.tick_guard.is_slice_over() => {
+            Ok(()) if state.tick_guard.is_slice_over() || state.memory.lacks_room() => {
                 Box::pin(async move { stop_or_yield(store.data_mut()).await })
             }
             Ok(()) => ready_ok(),

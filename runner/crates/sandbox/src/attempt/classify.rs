@@ -19,7 +19,8 @@ use super::output::OutputLimitError;
 use super::stack_overflow;
 use super::stop::AttemptStopReason;
 use crate::capabilities::TooManyHostCallsError;
-use crate::limits::limiter::{RunnerMemoryFullError, RunnerOpenFileLimitError};
+use crate::limits::limiter::RunnerOpenFileLimitError;
+use crate::limits::memory_budget::RunnerMemoryFullError;
 use crate::module::load::HandlerEntryPoint;
 use crate::{HandlerFileFormat, JobLimits};
 

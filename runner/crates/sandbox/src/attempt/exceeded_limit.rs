@@ -3,7 +3,7 @@
 //! A retry usually meets the same limit, after it has repeated all requests. But some handlers continue where they have stopped,
 //! so the manifest's `on_limit` decides. Libraries reword errors, or retry until the timeout, so any later failure counts.
 
-use hourhand_core::outcome::{FailureReason, SandboxOutcome};
+use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome};
 use hourhand_core::spelled;
 
 use super::log::JobLog;
@@ -19,131 +19,87 @@ spelled! {
     }
 }
 
-/// What an attempt has used.
-pub(super) struct AttemptLimitUse {
-    /// The message of the last call that a limit has refused.
-    pub(super) refusal: Option<String>,
-    pub(super) requests: u32,
-}
-
-impl AttemptLimitUse {
-    /// Returns the outcome that the policy asks for, and logs a warning where a limit would go unnoticed.
-    pub(super) fn apply_policy(
-        &self,
+impl ExceededLimitPolicy {
+    /// The outcome that the policy asks for. `refusal` is the message of the last call that a limit has refused.
+    pub(super) fn apply(
+        self,
         outcome: SandboxOutcome,
-        policy: Option<ExceededLimitPolicy>,
+        refusal: Option<String>,
         log: &JobLog,
     ) -> SandboxOutcome {
-        let has_failed_at_limit = match &outcome {
-            SandboxOutcome::Failed {
-                reason: FailureReason::Memory | FailureReason::Output,
-                ..
-            } => true,
-            SandboxOutcome::Failed { .. } => self.refusal.is_some(),
-            _ => false,
-        };
-        let has_ignored_limit = matches!(
-            outcome,
-            SandboxOutcome::Completed(_) | SandboxOutcome::Snoozed(_)
-        );
-
-        if has_ignored_limit && let Some(refusal) = &self.refusal {
-            log.warn(&format!(
-                "the handler has ignored an exceeded limit, so some of its work may be missing: {refusal}. Stay within the \
-                 limit, or let the error fail the job"
-            ));
-        }
-        if !has_failed_at_limit {
-            return outcome;
-        }
-
-        match (policy, outcome) {
-            (
-                Some(ExceededLimitPolicy::Permanent),
-                SandboxOutcome::Failed {
-                    reason, message, ..
-                },
-            ) => SandboxOutcome::Permanent { reason, message },
-            (None, outcome) if self.refusal.is_some() || self.requests > 0 => {
-                log.warn_uncounted(&self.retry_warning());
-                outcome
+        let outcome = match (outcome, &refusal) {
+            (SandboxOutcome::Completed(_), Some(refusal)) => ignored_limit(refusal, log),
+            // With `retry`, a handler may snooze at the limit, and continue later.
+            (SandboxOutcome::Snoozed(_), Some(refusal)) if self == Self::Permanent => {
+                ignored_limit(refusal, log)
             }
-            (_, outcome) => outcome,
-        }
-    }
-
-    pub(super) fn rules_out_retry(&self, policy: Option<ExceededLimitPolicy>) -> bool {
-        self.refusal.is_some() && policy == Some(ExceededLimitPolicy::Permanent)
-    }
-
-    fn retry_warning(&self) -> String {
-        let work = match self.requests {
-            0 => "work".to_owned(),
-            count => format!("requests ({count} in this attempt)"),
+            (outcome, _) => outcome,
         };
 
-        format!(
-            "this attempt has failed at a limit, and each retry repeats its {work}. To fail the job at once, set \
-             on_limit = \"permanent\" at the top of the manifest. If a retry continues where this attempt has stopped, set \
-             on_limit = \"retry\""
-        )
+        match outcome {
+            SandboxOutcome::Failed {
+                reason, message, ..
+            } if self == Self::Permanent
+                && (refusal.is_some()
+                    || matches!(reason, FailureReason::Memory | FailureReason::Output)) =>
+            {
+                SandboxOutcome::Permanent { reason, message }
+            }
+            outcome => outcome,
+        }
+    }
+}
+
+/// The failure of a handler that has gone on after a refusal.
+fn ignored_limit(refusal: &str, log: &JobLog) -> SandboxOutcome {
+    let message = format!(
+        "the handler has ignored an exceeded limit, so some of its work is missing: {refusal}"
+    );
+    SandboxOutcome::Failed {
+        reason: FailureReason::Error,
+        message: log
+            .scrubber()
+            .redact_and_truncate(message, MESSAGE_BYTES_MAX),
+        after_ms: None,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::ExceededLimitPolicy::{Permanent, Retry};
     use super::*;
 
-    /// Whether the failure is permanent, and whether the log has a warning.
-    fn fail(
-        reason: FailureReason,
-        refusal: Option<&str>,
-        policy: Option<ExceededLimitPolicy>,
-    ) -> (bool, bool) {
-        let used = AttemptLimitUse {
-            refusal: refusal.map(str::to_owned),
-            requests: 3,
-        };
-        let failure = SandboxOutcome::Failed {
+    fn failed(reason: FailureReason) -> SandboxOutcome {
+        SandboxOutcome::Failed {
             reason,
             message: String::new(),
             after_ms: None,
-        };
-        let log = JobLog::new(1_000);
-
-        let outcome = used.apply_policy(failure, policy, &log);
-        let is_permanent = matches!(outcome, SandboxOutcome::Permanent { .. });
-        (
-            is_permanent,
-            log.text()
-                .contains("each retry repeats its requests (3 in this attempt)"),
-        )
+        }
     }
 
     #[test]
-    fn the_policy_applies_only_to_a_failure_at_a_limit_on_counts_or_bytes() {
-        for (reason, refusal, is_at_limit) in [
-            (FailureReason::Error, Some("requests"), true),
-            (FailureReason::Panic, Some("requests"), true),
-            (FailureReason::Timeout, Some("requests"), true),
-            (FailureReason::Memory, None, true),
-            (FailureReason::Output, None, true),
-            (FailureReason::Timeout, None, false),
-            (FailureReason::Error, None, false),
+    fn the_policy_decides_only_about_attempts_that_have_met_a_limit() {
+        let completed = || SandboxOutcome::Completed("".into());
+        for (outcome, is_refused, by_permanent, by_retry) in [
+            (completed(), false, "completed", "completed"),
+            (completed(), true, "permanent", "failed"),
+            (SandboxOutcome::Snoozed(1), false, "snoozed", "snoozed"),
+            (SandboxOutcome::Snoozed(1), true, "permanent", "snoozed"),
+            (failed(FailureReason::Timeout), false, "failed", "failed"),
+            (failed(FailureReason::Timeout), true, "permanent", "failed"),
+            (failed(FailureReason::Memory), false, "permanent", "failed"),
+            (failed(FailureReason::Output), false, "permanent", "failed"),
+            (SandboxOutcome::Cancelled, true, "cancelled", "cancelled"),
         ] {
-            let with = |policy| fail(reason, refusal, policy);
-
-            assert_eq!(with(None), (false, is_at_limit), "{reason}");
-            assert_eq!(
-                with(Some(ExceededLimitPolicy::Permanent)),
-                (is_at_limit, false),
-                "{reason}"
-            );
-            assert_eq!(
-                with(Some(ExceededLimitPolicy::Retry)),
-                (false, false),
-                "{reason}"
-            );
+            for (policy, expected) in [(Permanent, by_permanent), (Retry, by_retry)] {
+                let refusal = is_refused.then(|| "too many".to_owned());
+                let decided = policy.apply(outcome.clone(), refusal, &JobLog::new(1_024));
+                let decided = format!("{decided:?}").to_lowercase();
+                assert!(
+                    decided.starts_with(expected),
+                    "{policy:?} made {decided} of {outcome:?}"
+                );
+            }
         }
     }
 }

@@ -93,6 +93,7 @@ async fn random_bytes(
     length: u64,
 ) -> Result<(Vec<u8>,)> {
     host_usage::reserve_reply_buffer(store.data_mut(), length)?;
+    store.data_mut().memory.wait_for_room().await?;
     let mut bytes = vec![0; usize::try_from(length)?];
     generator.fill(store.data_mut(), &mut bytes).await?;
     Ok((bytes,))

@@ -14,6 +14,7 @@ use hourhand_core::clock;
 use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::effects::HandlerEffects;
 use hourhand_core::outcome::{FailureReason, SandboxOutcome};
+use hourhand_sql::DatabaseAccess;
 use hourhand_util::attempt_clock::AttemptClock;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use wasmtime::{Engine, Store};
@@ -29,7 +30,6 @@ use super::bindings::hourhand::job::types::Job;
 use super::checkpoint::{self, CANCEL_GRACE};
 use super::classify::{self, GuestCallEnd};
 use super::command::WasiCommandIo;
-use super::exceeded_limit::AttemptLimitUse;
 use super::guest::{AttemptLimiters, GuestInstanceData};
 use super::log::JobLog;
 use super::stop::{AttemptStopReason, StopSignal};
@@ -45,6 +45,7 @@ use crate::capabilities::http::{GuestHttpState, HttpLeaseGate, PooledHttpClient}
 use crate::journal::RecordedStep;
 use crate::limits::host_usage::{self, HostResourceUsage};
 use crate::limits::limiter::{JobMemoryLimiter, SharedResourceBudget};
+use crate::limits::memory_budget::{MemoryBudget, MemoryHolder};
 use crate::limits::ticker::EpochTicker;
 use crate::module::load::{HandlerEntryPoint, HandlerModule};
 use crate::{
@@ -117,8 +118,8 @@ pub struct SandboxAttemptReport {
     pub step: Option<Box<AttemptedWorkflowStep>>,
     /// The attempt has failed permanently, because its code doesn't match the stored steps. No step has run.
     pub is_step_mismatch: bool,
-    /// Whether `on_limit` rules out a retry, should the commit fail after the handler has ignored a limit.
-    pub is_failure_permanent: bool,
+    /// Whether a request other than GET or HEAD may have reached a server.
+    pub has_sent: bool,
 }
 
 impl SandboxAttemptReport {
@@ -132,7 +133,7 @@ impl SandboxAttemptReport {
             delivery: None,
             step: None,
             is_step_mismatch: false,
-            is_failure_permanent: false,
+            has_sent: false,
         }
     }
 }
@@ -141,12 +142,12 @@ impl SandboxAttemptReport {
 pub(crate) struct SharedSandboxResources {
     pub(crate) engine: Engine,
     /// Memory and open files of all jobs.
-    pub(crate) memory_budget: Arc<SharedResourceBudget>,
+    pub(crate) memory_budget: Arc<MemoryBudget>,
     pub(crate) file_budget: Arc<SharedResourceBudget>,
     pub(crate) cores: Arc<CoreScheduler>,
     /// The one core and the separate memory budget of background runs (replays).
     pub(crate) background_cores: Arc<CoreScheduler>,
-    pub(crate) background_memory_budget: Arc<SharedResourceBudget>,
+    pub(crate) background_memory_budget: Arc<MemoryBudget>,
     pub(crate) ticker: EpochTicker,
     pub(crate) file_thread_pools: FileThreadPools,
     pub(crate) http_lease_gate: Arc<HttpLeaseGate>,
@@ -155,7 +156,7 @@ pub(crate) struct SharedSandboxResources {
 
 impl Sandbox {
     /// Runs one job in a fresh instance that reaches nothing outside. Never panics, and takes at most a moment longer
-    /// than its timeout and its waits for cores and connections. Call it on the guest runtime: a guest holds its thread for up to 10 ms.
+    /// than its timeout and its waits for cores, memory and connections. Call it on the guest runtime: a guest holds its thread for up to 10 ms.
     pub async fn run(
         &self,
         module: &HandlerModule,
@@ -216,7 +217,18 @@ impl Sandbox {
         } else {
             (&shared.cores, &shared.memory_budget)
         };
-        let memory = JobMemoryLimiter::new(Arc::clone(memory_budget), limits.memory_bytes);
+        let holds_connection = gateway
+            .grants
+            .sql
+            .iter()
+            .any(|grant| grant.access == DatabaseAccess::Write);
+        let holder = MemoryHolder::new(
+            &job.kind,
+            limits.memory_bytes,
+            holds_connection,
+            Arc::clone(&activity),
+        );
+        let memory = JobMemoryLimiter::new(Arc::clone(memory_budget), holder);
 
         let command = match module.entry_point() {
             HandlerEntryPoint::Component(_)
@@ -303,7 +315,7 @@ impl Sandbox {
 
         let state = store.data_mut();
         state.time_spent = slicer.finish();
-        module.record_peak_usage(state.memory.requested_peak(), state.usage.files_wanted());
+        module.record_files_wanted(state.usage.files_wanted());
         let report = build_report(ended, state, limits);
 
         if let Some(open_files) = state.open_files.take() {
@@ -333,6 +345,14 @@ fn build_report(
 
     let end = state.capabilities.end_step(ended);
     let mut outcome = classify::attempt_outcome(end.ended, state, limits);
+    // The handler may have caught the refusal, but its work is incomplete.
+    if let Some(message) = state.capabilities.http.changed_request() {
+        outcome = SandboxOutcome::Failed {
+            reason: FailureReason::Error,
+            message,
+            after_ms: None,
+        };
+    }
     if let SandboxOutcome::Completed(result) = &mut outcome
         && let Some(new_step) = &end.new_step
         && let Some(value) = &new_step.step.value
@@ -349,13 +369,10 @@ fn build_report(
         outcome = SandboxOutcome::Cancelled;
     }
 
-    let used = AttemptLimitUse {
-        refusal: state.capabilities.last_limit_refusal(),
-        requests: state.capabilities.http.request_count(),
-    };
     // A webhook has no handler that could ignore a limit, and its response decides about a retry.
     if state.capabilities.grants().webhook.is_none() {
-        outcome = used.apply_policy(outcome, limits.on_limit, &state.log);
+        let refusal = state.capabilities.last_limit_refusal();
+        outcome = limits.on_limit.apply(outcome, refusal, &state.log);
     }
 
     let effects = match outcome {
@@ -370,7 +387,7 @@ fn build_report(
         delivery,
         step: end.new_step,
         is_step_mismatch: end.is_mismatch,
-        is_failure_permanent: used.rules_out_retry(limits.on_limit),
+        has_sent: state.activity.has_sent(),
     }
 }
 

@@ -83,6 +83,11 @@ pub(super) trait ReplayableCall {
     /// Counts the call against the limits of the attempt, and checks it against the grant.
     fn admit(&mut self, request: &Self::Request) -> Result<(), Self::Error>;
 
+    /// Whether a repeat after a conflict must not make this call again.
+    fn is_kept_for_repeat(_request: &Self::Request) -> bool {
+        false
+    }
+
     /// Records the request. A replay records it too, so that both runs can be compared.
     fn record_request(
         &mut self,
@@ -182,7 +187,9 @@ impl RecordReplayGateway {
 
     pub(super) fn recorder(&self) -> Option<&JournalRecorder> {
         match &self.mode {
-            LiveOrReplayMode::Live(_, recorder) => recorder.as_deref(),
+            LiveOrReplayMode::Live(_, recorder) => recorder
+                .as_deref()
+                .filter(|recorder| recorder.records_everything()),
             LiveOrReplayMode::Replay(replay) => Some(&replay.recorder),
         }
     }
@@ -198,15 +205,6 @@ impl RecordReplayGateway {
         live.sql.as_ref()?.dialect(grant)
     }
 
-    pub(super) fn check_starved_transaction(&self) -> Result<(), hourhand_sql::SqlCallError> {
-        match &self.mode {
-            LiveOrReplayMode::Live(LiveServices { sql: Some(sql), .. }, _) => {
-                sql.check_starved_transaction()
-            }
-            _ => Ok(()),
-        }
-    }
-
     /// Counts and records a call, and makes it or replays it. `journal/scrub.rs` removes secrets from the record.
     pub(super) async fn call<C: ReplayableCall>(
         &self,
@@ -216,13 +214,15 @@ impl RecordReplayGateway {
         call.admit(&request)?;
 
         match &self.mode {
-            LiveOrReplayMode::Live(live, None) => call.call_live(request, live).await,
-            LiveOrReplayMode::Live(live, Some(recorder)) => {
+            LiveOrReplayMode::Live(live, Some(recorder))
+                if recorder.records_everything() || C::is_kept_for_repeat(&request) =>
+            {
                 call.record_request(&request, recorder)?;
                 let answer = call.call_live(request, live).await?;
                 call.record_answer(&answer, recorder);
                 Ok(answer)
             }
+            LiveOrReplayMode::Live(live, _) => call.call_live(request, live).await,
             LiveOrReplayMode::Replay(replay) => {
                 call.record_request(&request, &replay.recorder)?;
                 call.replay(request, replay).await

@@ -162,10 +162,9 @@ impl GuestHttpState {
         self.hooks.requests.as_ref()?.job.last_limit_refusal()
     }
 
-    /// The requests that the attempt has begun within its limit.
-    pub(crate) fn request_count(&self) -> u32 {
-        let requests = self.hooks.requests.as_ref();
-        requests.map_or(0, |requests| requests.job.request_count())
+    /// Why a repeat after a conflict has failed, if one of its requests differed from those of the earlier run.
+    pub(crate) fn changed_request(&self) -> Option<String> {
+        self.hooks.requests.as_ref()?.job.changed_request()
     }
 }
 

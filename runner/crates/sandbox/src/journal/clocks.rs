@@ -21,6 +21,8 @@ pub(super) struct RecordedClockReadings {
     replayed_count: Option<usize>,
     /// When the replay ran out of recorded readings. From then on, the clock advances in real time.
     exhausted_at: Option<Monotonic>,
+    /// Whether the run repeats an earlier one. After that one's readings, it catches up with the real clock, and records.
+    is_repeat: bool,
 }
 
 impl RecordedClockReadings {
@@ -30,6 +32,7 @@ impl RecordedClockReadings {
             last_ns: 0,
             replayed_count: None,
             exhausted_at: None,
+            is_repeat: false,
         }
     }
 
@@ -39,6 +42,15 @@ impl RecordedClockReadings {
             last_ns: 0,
             replayed_count: Some(0),
             exhausted_at: None,
+            is_repeat: false,
+        }
+    }
+
+    /// The clock of a run that repeats this one.
+    pub(super) fn repeat(&self) -> Self {
+        Self {
+            is_repeat: true,
+            ..Self::replay(self.deltas_ns.clone())
         }
     }
 
@@ -68,7 +80,19 @@ impl RecordedClockReadings {
         let elapsed_ns = clock::monotonic()
             .saturating_duration_since(exhausted_at)
             .as_nanos() as i64;
-        (self.last_ns + elapsed_ns).max(0) as u64
+        if !self.is_repeat {
+            return (self.last_ns + elapsed_ns).max(0) as u64;
+        }
+
+        // The monotonic clock of a repeat begins at zero again, so it may be behind the earlier readings.
+        let reading_ns = now_ns.max(self.last_ns + elapsed_ns);
+        if self.deltas_ns.len() < READINGS_MAX {
+            self.deltas_ns.push(reading_ns - self.last_ns);
+            *replayed_count += 1;
+        }
+        self.last_ns = reading_ns;
+        self.exhausted_at = Some(clock::monotonic());
+        reading_ns as u64
     }
 }
 

@@ -18,6 +18,15 @@ use crate::capabilities::sql::log::SqlStatementJournal;
 use crate::capabilities::state::RecordedStateEntry;
 use crate::{AttemptedWorkflowStep, GuestJob, SandboxAttemptReport, SecretScrubber};
 
+/// What a recorder keeps of a run, beside its seed and the readings of its clocks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordingScope {
+    /// All that a journal needs.
+    Everything,
+    /// What a repeat after a conflict needs: the requests other than GET and HEAD, with their responses.
+    SentRequests,
+}
+
 /// The recorder or replayer of one run's inputs.
 #[derive(Debug)]
 pub struct JournalRecorder {
@@ -36,6 +45,7 @@ pub struct JournalRecorder {
     bytes: AtomicUsize,
     /// The inputs that the replay needed but the journal lacked.
     missing_inputs: Mutex<Vec<String>>,
+    scope: RecordingScope,
     /// Whether this is a replay.
     is_replay: bool,
     /// In a replay, the scrubber that has redacted the journal. Otherwise that of the attempt, once it has begun.
@@ -45,11 +55,45 @@ pub struct JournalRecorder {
 impl JournalRecorder {
     /// Starts recording a run of this module; `None` if the system provides no random seed.
     pub fn record(module: &str, job: &GuestJob) -> Option<Arc<Self>> {
+        Self::record_only(RecordingScope::Everything, module, job)
+    }
+
+    /// Like [`Self::record`], for a part of the run.
+    pub fn record_only(scope: RecordingScope, module: &str, job: &GuestJob) -> Option<Arc<Self>> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).ok()?;
+        Some(Arc::new(Self::with_scope(scope, module, job, seed)))
+    }
 
-        let recorder = Self::new(module.to_owned(), RecordedJob::from_job(job), seed);
-        Some(Arc::new(recorder))
+    /// Starts recording a run that repeats this one after a conflict. It has the same seed and readings of the clocks, and
+    /// gets this run's responses to requests other than GET and HEAD. All else is live.
+    pub fn repeat(&self, scope: RecordingScope, module: &str, job: &GuestJob) -> Arc<Self> {
+        Arc::new(Self {
+            wall: Mutex::new(self.wall.lock().repeat()),
+            monotonic: Mutex::new(self.monotonic.lock().repeat()),
+            http: Mutex::new(self.http.lock().repeat()),
+            ..Self::with_scope(scope, module, job, self.seed)
+        })
+    }
+
+    /// Whether nothing was dropped for lack of room, which [`Self::repeat`] needs.
+    pub fn can_repeat(&self) -> bool {
+        self.bytes.load(Relaxed) < JOURNAL_BYTES_MAX
+    }
+
+    fn with_scope(scope: RecordingScope, module: &str, job: &GuestJob, seed: [u8; 32]) -> Self {
+        let job = match scope {
+            RecordingScope::Everything => RecordedJob::from_job(job),
+            RecordingScope::SentRequests => RecordedJob::default(),
+        };
+        Self {
+            scope,
+            ..Self::new(module.to_owned(), job, seed)
+        }
+    }
+
+    pub(crate) fn records_everything(&self) -> bool {
+        self.scope == RecordingScope::Everything
     }
 
     /// Prepares a replay of `journal`. `scrubber` has the rules by which its requests were redacted.
@@ -104,6 +148,7 @@ impl JournalRecorder {
             sql: Mutex::default(),
             bytes: AtomicUsize::new(0),
             missing_inputs: Mutex::default(),
+            scope: RecordingScope::Everything,
             is_replay: false,
             scrubber: OnceLock::new(),
         }

@@ -192,7 +192,7 @@ fn recount(state: &mut GuestInstanceData, files: usize) -> wasmtime::Result<()> 
 }
 
 fn set_host_memory(state: &mut GuestInstanceData, bytes: u64) -> wasmtime::Result<()> {
-    if state.memory.try_set_host_bytes(bytes)? {
+    if state.memory.try_set_host_bytes(bytes) {
         Ok(())
     } else {
         Err(HostMemoryLimitError.into())

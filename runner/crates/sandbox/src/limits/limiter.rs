@@ -1,8 +1,9 @@
-//! Limits the memory of each job, and of all jobs together.
+//! Limits the memory of each job, and charges it to the budget of all jobs.
 //!
 //! wasmtime asks before it creates or grows a memory or a table. Beyond the job's own limit, the growth is denied: the
-//! guest sees a failed allocation, and a trap after it counts as out of memory. Beyond the limit of all jobs, the job
-//! ends, and the attempt does not count. All memory is free again when the job's store is dropped.
+//! guest sees a failed allocation, and a trap after it counts as out of memory. Within that limit, the growth succeeds
+//! at once, because new pages cost nothing until they are used. If all jobs together have no room for it, the guest waits at the
+//! checkpoint that follows. All memory is free again when the job's store is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,18 +12,17 @@ use hourhand_util::units::exact_size;
 use wasmtime::ResourceLimiter;
 
 use super::engine::{CORE_INSTANCES_MAX, MEMORIES_MAX, TABLES_MAX};
+use super::memory_budget::{MemoryBudget, MemoryHolder, RunnerMemoryFullError};
 
 /// The host memory that a job may use without counting against its own limit. Ordinary jobs need no more.
 const UNCOUNTED_HOST_BYTES: u64 = 1 << 20;
 const TABLE_ELEMENT_BYTES: u64 = 8;
 
-/// Tracks the use of one resource (memory, or open files) by all running jobs, against a limit.
+/// Tracks the open files of all running jobs, against a limit.
 #[derive(Debug)]
 pub(crate) struct SharedResourceBudget {
     in_use: AtomicU64,
     cap: u64,
-    /// The amount that one job could use if it ran alone.
-    single_job_max: u64,
 }
 
 impl SharedResourceBudget {
@@ -30,15 +30,6 @@ impl SharedResourceBudget {
         Self {
             in_use: AtomicU64::new(0),
             cap,
-            single_job_max: cap,
-        }
-    }
-
-    /// A run that exceeds `cap` but not `single_job_max` is released, not failed.
-    pub(crate) fn for_background_runs(cap: u64, single_job_max: u64) -> Self {
-        Self {
-            single_job_max,
-            ..Self::new(cap)
         }
     }
 
@@ -66,11 +57,6 @@ impl SharedResourceBudget {
     }
 }
 
-/// All jobs together have reached their limit. The trap that ends the job carries this.
-#[derive(Debug, thiserror::Error)]
-#[error("the memory that all jobs of a runner may have is used up (--memory-total)")]
-pub(crate) struct RunnerMemoryFullError;
-
 /// All jobs together have reached the limit of open files.
 #[derive(Debug, thiserror::Error)]
 #[error("the files that all jobs of a runner may have open are used up (ulimit -n)")]
@@ -82,30 +68,28 @@ pub(crate) struct RunnerOpenFileLimitError;
 pub(crate) struct HostMemoryLimitError;
 
 /// The memory of one job: its memories and tables, and what the host holds for it.
-#[derive(Debug)]
 pub(crate) struct JobMemoryLimiter {
-    budget: Arc<SharedResourceBudget>,
-    limit: u64,
+    budget: Arc<MemoryBudget>,
+    holder: Arc<MemoryHolder>,
+    /// More than the holder has taken while the job must wait for room.
     in_use: u64,
     /// The part of `in_use` that is host memory.
     host_bytes: u64,
     peak: u64,
-    /// The highest use if all growth had been possible.
-    requested_peak: u64,
     /// The growth in progress. It is undone if it fails after all.
     pending_growth: u64,
     was_growth_denied: bool,
 }
 
 impl JobMemoryLimiter {
-    pub(crate) fn new(budget: Arc<SharedResourceBudget>, limit: u64) -> Self {
+    pub(crate) fn new(budget: Arc<MemoryBudget>, holder: Arc<MemoryHolder>) -> Self {
+        budget.join(&holder);
         Self {
             budget,
-            limit,
+            holder,
             in_use: 0,
             host_bytes: 0,
             peak: 0,
-            requested_peak: 0,
             pending_growth: 0,
             was_growth_denied: false,
         }
@@ -120,26 +104,24 @@ impl JobMemoryLimiter {
         self.host_bytes
     }
 
-    /// The peak use that the job requested within its limit, in bytes.
-    pub(crate) fn requested_peak(&self) -> u64 {
-        self.requested_peak
-    }
-
     /// The job's own limit, in bytes.
     pub(crate) fn limit_bytes(&self) -> u64 {
-        self.limit
+        self.holder.limit()
     }
 
     /// Formats the limit that the job can't exceed even when it runs alone: its own, or that of all jobs.
     pub(crate) fn describe_limit(&self) -> String {
-        let cap = self.budget.single_job_max;
-        if cap < self.limit {
+        let cap = self.budget.single_job_max();
+        if cap < self.holder.limit() {
             return format!(
                 "{} for all jobs of this runner (--memory-total)",
                 exact_size(cap)
             );
         }
-        format!("{} (`memory` in the manifest)", exact_size(self.limit))
+        format!(
+            "{} (`memory` in the manifest)",
+            exact_size(self.holder.limit())
+        )
     }
 
     /// Whether a growth was denied. Later failures then count as out of memory.
@@ -147,54 +129,78 @@ impl JobMemoryLimiter {
         self.was_growth_denied
     }
 
-    /// Charges `bytes` to the job. Returns false if the growth is denied, and fails if all jobs
-    /// together have no memory left. `beyond_maximum` refers to a memory's or table's own maximum.
-    fn try_grow(&mut self, bytes: u64, beyond_maximum: bool) -> wasmtime::Result<bool> {
+    /// Charges `bytes` to the job. Returns false if the growth is denied.
+    /// `beyond_maximum` refers to a memory's or table's own maximum.
+    fn try_grow(&mut self, bytes: u64, beyond_maximum: bool) -> bool {
         self.pending_growth = 0;
         let wanted = self.in_use.saturating_add(bytes);
         let uncounted = self.host_bytes.min(UNCOUNTED_HOST_BYTES);
-        // A job that wouldn't fit even alone counts as over its own limit. Releasing it would only
-        // start it again.
-        if beyond_maximum || wanted - uncounted > self.limit || wanted > self.budget.single_job_max
+        // A job that wouldn't fit even alone counts as over its own limit. It would wait forever.
+        if beyond_maximum
+            || wanted - uncounted > self.holder.limit()
+            || wanted > self.budget.single_job_max()
         {
             self.was_growth_denied = true;
-            return Ok(false);
-        }
-
-        self.requested_peak = self.requested_peak.max(wanted);
-        if !self.budget.try_take(bytes) {
-            return Err(RunnerMemoryFullError.into());
+            return false;
         }
 
         self.in_use = wanted;
         self.peak = self.peak.max(wanted);
         self.pending_growth = bytes;
-        Ok(true)
+        self.update_budget();
+        true
     }
 
     /// Updates the host memory used for the job to `bytes`. Returns false if that exceeds the job's limit.
-    pub(crate) fn try_set_host_bytes(&mut self, bytes: u64) -> wasmtime::Result<bool> {
+    pub(crate) fn try_set_host_bytes(&mut self, bytes: u64) -> bool {
         let before = std::mem::replace(&mut self.host_bytes, bytes);
-        let released = before.saturating_sub(bytes);
-        self.in_use -= released;
-        self.budget.release(released);
-
-        if bytes > before {
-            let grown = self.try_grow(bytes - before, false);
-            self.pending_growth = 0;
-            if !matches!(grown, Ok(true)) {
-                self.host_bytes = before;
-                return grown;
-            }
+        if bytes <= before {
+            self.in_use -= before - bytes;
+            self.update_budget();
+            return true;
         }
-        Ok(true)
+
+        let has_grown = self.try_grow(bytes - before, false);
+        self.pending_growth = 0;
+        if !has_grown {
+            self.host_bytes = before;
+        }
+        has_grown
+    }
+
+    /// Gives back what the job no longer uses, or takes what it lacks if there is room.
+    fn update_budget(&self) {
+        let taken = self.holder.taken();
+        if taken > self.in_use {
+            self.budget.give_back(&self.holder, taken - self.in_use);
+        } else if taken < self.in_use {
+            self.budget.try_take(&self.holder, self.in_use - taken);
+        }
+    }
+
+    /// Whether the guest may go on only after [`Self::wait_for_room`].
+    pub(crate) fn lacks_room(&self) -> bool {
+        self.in_use > self.holder.taken()
+    }
+
+    /// Waits until the budget covers all memory of the job.
+    ///
+    /// # Errors
+    /// When the job must end, so that another can finish.
+    pub(crate) async fn wait_for_room(&self) -> Result<(), RunnerMemoryFullError> {
+        if !self.lacks_room() {
+            return Ok(());
+        }
+        self.budget
+            .take(&self.holder, self.in_use - self.holder.taken())
+            .await
     }
 
     fn undo_growth(&mut self) {
         self.was_growth_denied = true;
         self.in_use -= self.pending_growth;
-        self.budget.release(self.pending_growth);
         self.pending_growth = 0;
+        self.update_budget();
     }
 }
 
@@ -207,7 +213,7 @@ impl ResourceLimiter for JobMemoryLimiter {
     ) -> wasmtime::Result<bool> {
         let bytes = desired.saturating_sub(current) as u64;
         let beyond_maximum = maximum.is_some_and(|max| desired > max);
-        self.try_grow(bytes, beyond_maximum)
+        Ok(self.try_grow(bytes, beyond_maximum))
     }
 
     fn memory_grow_failed(&mut self, _error: wasmtime::Error) -> wasmtime::Result<()> {
@@ -223,7 +229,7 @@ impl ResourceLimiter for JobMemoryLimiter {
     ) -> wasmtime::Result<bool> {
         let bytes = (desired.saturating_sub(current) as u64).saturating_mul(TABLE_ELEMENT_BYTES);
         let beyond_maximum = maximum.is_some_and(|max| desired > max);
-        self.try_grow(bytes, beyond_maximum)
+        Ok(self.try_grow(bytes, beyond_maximum))
     }
 
     fn table_grow_failed(&mut self, _error: wasmtime::Error) -> wasmtime::Result<()> {
@@ -246,18 +252,26 @@ impl ResourceLimiter for JobMemoryLimiter {
 
 impl Drop for JobMemoryLimiter {
     fn drop(&mut self) {
-        self.budget.release(self.in_use);
+        self.budget.leave(&self.holder);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use hourhand_core::clock::monotonic;
+
     use super::*;
+    use crate::attempt::activity::GuestActivity;
+
+    fn limiter(budget: &Arc<MemoryBudget>, limit: u64) -> JobMemoryLimiter {
+        let holder = MemoryHolder::new("a", limit, false, GuestActivity::until(monotonic()));
+        JobMemoryLimiter::new(Arc::clone(budget), holder)
+    }
 
     #[test]
     fn memories_and_tables_count_together_and_come_back_at_the_end() {
-        let budget = Arc::new(SharedResourceBudget::new(1_000));
-        let mut job = JobMemoryLimiter::new(Arc::clone(&budget), 500);
+        let budget = Arc::new(MemoryBudget::new(1_000));
+        let mut job = limiter(&budget, 500);
         assert!(job.memory_growing(0, 300, None).unwrap());
         assert!(job.table_growing(0, 20, None).unwrap());
         assert_eq!((budget.in_use(), job.peak()), (460, 460));
@@ -272,8 +286,8 @@ mod tests {
 
     #[test]
     fn a_growth_that_fails_after_it_was_allowed_is_given_back_once() {
-        let budget = Arc::new(SharedResourceBudget::new(1_000));
-        let mut job = JobMemoryLimiter::new(Arc::clone(&budget), 500);
+        let budget = Arc::new(MemoryBudget::new(1_000));
+        let mut job = limiter(&budget, 500);
         assert!(job.memory_growing(0, 100, None).unwrap());
         assert!(job.memory_growing(100, 400, None).unwrap());
         job.memory_grow_failed(wasmtime::Error::msg("no")).unwrap();
@@ -283,14 +297,14 @@ mod tests {
     }
 
     #[test]
-    fn the_runner_s_cap_ends_a_job_that_would_fit_alone_and_denies_one_that_never_could() {
-        let budget = Arc::new(SharedResourceBudget::new(1_000));
-        let mut first = JobMemoryLimiter::new(Arc::clone(&budget), 800);
-        assert!(first.memory_growing(0, 700, None).unwrap());
-        let mut second = JobMemoryLimiter::new(Arc::clone(&budget), 800);
-        let error = second.memory_growing(0, 400, None).unwrap_err();
-        assert!(error.is::<RunnerMemoryFullError>());
-        let mut huge = JobMemoryLimiter::new(Arc::clone(&budget), 5_000);
+    fn the_runner_s_cap_delays_a_job_that_would_fit_alone_and_denies_one_that_never_could() {
+        let budget = Arc::new(MemoryBudget::new(1_000));
+        let mut first = limiter(&budget, 800);
+        assert!(first.memory_growing(0, 400, None).unwrap());
+        let mut second = limiter(&budget, 800);
+        assert!(second.memory_growing(0, 700, None).unwrap());
+        assert!(second.lacks_room() && !first.lacks_room());
+        let mut huge = limiter(&budget, 5_000);
         assert!(!huge.memory_growing(0, 1_001, None).unwrap());
         assert!(huge.was_growth_denied());
     }

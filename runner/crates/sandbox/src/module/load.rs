@@ -102,7 +102,7 @@ struct LoadedModuleData {
     warnings: Vec<&'static str>,
     sha256: String,
     compilation: CompilationInfo,
-    memory_needed: AtomicU64,
+    initial_memory_bytes: u64,
     files_needed: AtomicU64,
     imports_http: bool,
 }
@@ -150,7 +150,7 @@ impl HandlerModule {
                 compile_ms: Some(0),
                 ..CompilationInfo::default()
             },
-            memory_needed: AtomicU64::new(0),
+            initial_memory_bytes: 0,
             files_needed: AtomicU64::new(0),
             imports_http: false,
         }))
@@ -199,9 +199,9 @@ impl HandlerModule {
         &self.0.compilation
     }
 
-    /// The expected memory use of a job, in bytes: the module's initial size, or the peak of its jobs so far.
-    pub fn memory_needed(&self) -> u64 {
-        self.0.memory_needed.load(Relaxed)
+    /// The memory with which each job starts.
+    pub fn initial_memory_bytes(&self) -> u64 {
+        self.0.initial_memory_bytes
     }
 
     /// The expected number of open files of a job: the peak of the module's jobs so far.
@@ -214,9 +214,8 @@ impl HandlerModule {
         self.0.imports_http
     }
 
-    /// Updates the peaks with the memory and files that one job needed.
-    pub(crate) fn record_peak_usage(&self, memory_bytes: u64, files: u64) {
-        self.0.memory_needed.fetch_max(memory_bytes, Relaxed);
+    /// Updates the peak with the files that one job needed.
+    pub(crate) fn record_files_wanted(&self, files: u64) {
         if files > 0 {
             self.0.files_needed.fetch_max(files, Relaxed);
         }
@@ -302,7 +301,7 @@ impl ModuleLoader {
             warnings: info.traces.warnings(),
             sha256,
             compilation: linkable.compilation,
-            memory_needed: info.memory_bytes_initial.into(),
+            initial_memory_bytes: info.memory_bytes_initial,
             files_needed: AtomicU64::new(0),
             imports_http,
         })))

@@ -10,11 +10,12 @@ use async_trait::async_trait;
 use hourhand_core::clock::monotonic;
 use hourhand_util::attempt_clock::AttemptClock;
 
+use super::keep_alive::KeepAliveTask;
 use super::{DatabaseAttempt, DatabaseAttemptState};
 use crate::database::Database;
 use crate::driver::DriverQuery;
 use crate::mask::mask_parameters;
-use crate::rules::{STATEMENTS_MAX, statement_after_failure, too_many_statements};
+use crate::rules::statement_after_failure;
 use crate::statement::{BoundStatement, SavepointRollbackEffect};
 use crate::transaction::AttemptTransaction;
 use crate::verdict::StatementError;
@@ -110,11 +111,6 @@ impl DatabaseAttempt {
             .map_err(|outage| DatabaseAttemptVerdict::report_outage(database, &outage))?;
 
         state.statement_count += 1;
-        if state.statement_count > STATEMENTS_MAX {
-            return Err(StatementError::ForHandler(SqlDriverError::Limit(
-                too_many_statements(),
-            )));
-        }
 
         let (effect, bound) =
             check_and_bind(statement, dialect, access, state).map_err(StatementError::invalid)?;
@@ -459,20 +455,6 @@ impl SqlExecutor for DatabaseAttempt {
         self.clock.get_or_init(|| clock.clone());
     }
 
-    fn check_starved_transaction(&self) -> Result<(), SqlCallError> {
-        // Only a running statement holds the lock.
-        let Ok(mut state) = self.state.try_lock() else {
-            return Ok(());
-        };
-        let Some(starved) = state.transactions.iter().find(|open| open.has_starved()) else {
-            return Ok(());
-        };
-
-        let verdict = starved.retry_after_idling();
-        state.verdict.get_or_insert(verdict);
-        Err(SqlCallError::AttemptEnded)
-    }
-
     async fn run(
         &self,
         grant: &DatabaseGrant,
@@ -494,12 +476,20 @@ impl SqlExecutor for DatabaseAttempt {
             .await;
         state.unanswered = None;
 
+        if state.transactions.iter().any(AttemptTransaction::is_open) {
+            self.keep_alive.get_or_init(|| {
+                KeepAliveTask::start(Arc::clone(&self.state), settings.idle_timeout)
+            });
+        }
+
         let error = match answer {
             Ok(rows) => return Ok(rows),
             // The server has ended the statement at the job's deadline. The job's timeout follows.
             Err(
                 StatementError::ForHandler(_)
-                | StatementError::EndsAttempt(DatabaseAttemptVerdict::Retry(_)),
+                | StatementError::EndsAttempt(
+                    DatabaseAttemptVerdict::Retry(_) | DatabaseAttemptVerdict::Conflict(_),
+                ),
             ) if monotonic() >= self.current_limits(limits).deadline => {
                 std::future::pending().await
             }

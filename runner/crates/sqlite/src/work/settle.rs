@@ -197,6 +197,9 @@ impl SettlementWriter<'_> {
         let mut children = EnqueuedChildren::default();
         if let Some(effects) = settlement.commits() {
             match commit_effects(tx, settlement, effects)? {
+                EffectsCommitOutcome::Conflict(_) if settlement.keeps_lease_on_conflict() => {
+                    return Ok(SettleReply::Conflict);
+                }
                 EffectsCommitOutcome::Conflict(reason) => conflict = Some(reason),
                 EffectsCommitOutcome::Done(enqueued) => children = enqueued,
             }

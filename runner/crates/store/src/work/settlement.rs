@@ -61,6 +61,12 @@ impl Settlement {
         Step::named_in(text)
     }
 
+    /// Whether the runner still holds the job after the answer [`SettleReply::Conflict`].
+    pub fn keeps_lease_on_conflict(&self) -> bool {
+        let state = self.commits().and_then(|effects| effects.state.as_ref());
+        state.is_some_and(|state| state.keeps_lease_on_conflict)
+    }
+
     /// Whether the job counts as started from now on: see [`AttemptDetails::note`].
     pub fn is_start(&self) -> bool {
         let is_postponed = matches!(

@@ -1,4 +1,4 @@
-//! Responds to requests without the network: from a journal, or from an `HttpMock` implementation.
+//! Responds to requests without the network: from a journal, from the run before a conflict, or from an `HttpMock` implementation.
 
 use bytes::Bytes;
 use http::{Request, Response, Uri};
@@ -36,7 +36,28 @@ pub(super) async fn replay_response(
     let body = read_whole_body(request.into_body(), job).await?;
     exchange.record_sent(&body);
 
-    match exchange.replay_response() {
+    buffered(exchange.replay_response()).await
+}
+
+/// In a repeat, reads the whole request and returns the response that an earlier run got. A request that differs is refused.
+pub(super) async fn earlier_response(
+    exchange: &HttpExchangeRecorder,
+    job: &AttemptHttpTracker,
+    target: &RequestTarget,
+    request: Request<GuestRequestBody>,
+) -> Result<BufferedResponse, HttpRequestError> {
+    let (head, body) = request.into_parts();
+    let body = read_whole_body(body, job).await?;
+    exchange.record_sent(&body);
+
+    match exchange.earlier_response(&body) {
+        Some(response) => buffered(response).await,
+        None => Err(job.refuse_changed_request(&head.method, target)),
+    }
+}
+
+async fn buffered(response: ReplayedResponse) -> Result<BufferedResponse, HttpRequestError> {
+    match response {
         ReplayedResponse::Response(response, end) => {
             let end = match end {
                 ResponseBodyEnding::Complete => ResponseBodyEnding::Complete,

@@ -49,17 +49,18 @@ pub struct HttpGrant {
     pub keep_alive_ms: u64,
 }
 
+/// The job's timeout and its memory bound an attempt anyway, and a budget that cuts it short leaves its work half done.
 impl Default for HttpGrant {
     fn default() -> Self {
         Self {
             allow: Vec::new(),
             public_only: Vec::new(),
             private: Vec::new(),
-            requests_max: 100,
+            requests_max: REQUESTS_MAX,
             connections_max: 4,
-            sent_bytes_max: 16 << 20,
-            received_bytes_max: 16 << 20,
-            timeout_ms: 30_000,
+            sent_bytes_max: BODY_BYTES_MAX,
+            received_bytes_max: BODY_BYTES_MAX,
+            timeout_ms: WAIT_MS_MAX,
             keep_alive_ms: 60_000,
         }
     }
@@ -178,7 +179,7 @@ impl HttpAllowSettings {
             }
         }
 
-        // New projects set this limit. Without a target it has no effect, so it isn't checked against the ceiling.
+        // Without a target this limit has no effect, so it isn't checked against the ceiling.
         let requests = self.requests.filter(|_| !allow.is_empty());
 
         let default = HttpGrant::default();

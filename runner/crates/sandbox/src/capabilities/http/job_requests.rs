@@ -1,7 +1,7 @@
 //! Tracks the HTTP requests of one job: limits, usage and denials.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hourhand_core::clock;
@@ -50,6 +50,8 @@ pub(crate) struct AttemptHttpTracker {
     connections: Arc<Semaphore>,
     last_denial: Mutex<Option<String>>,
     last_limit_refusal: Mutex<Option<String>>,
+    /// In a repeat: the message about the first request that differed from those of the earlier run.
+    changed_request: OnceLock<String>,
 }
 
 /// The timeouts of a request.
@@ -88,6 +90,7 @@ impl AttemptHttpTracker {
             connections,
             last_denial: Mutex::new(None),
             last_limit_refusal: Mutex::new(None),
+            changed_request: OnceLock::new(),
         }
     }
 
@@ -107,8 +110,31 @@ impl AttemptHttpTracker {
         self.last_limit_refusal.lock().clone()
     }
 
-    pub(super) fn request_count(&self) -> u32 {
-        self.requests.load(Relaxed)
+    pub(super) fn changed_request(&self) -> Option<String> {
+        self.changed_request.get().cloned()
+    }
+
+    /// Refuses a request of a repeat that differs from those of the earlier run. That fails the attempt.
+    pub(super) fn refuse_changed_request(
+        &self,
+        method: &Method,
+        target: &RequestTarget,
+    ) -> HttpRequestError {
+        let reason = self.changed_request.get_or_init(|| {
+            format!(
+                "the job ran again after a conflict, and its {method} to {} differed from the first one, so it wasn't sent",
+                target.origin()
+            )
+        });
+        HttpRequestError::new(Error::HttpRequestDenied, reason)
+    }
+
+    /// After a changed request, a repeat sends nothing more.
+    pub(super) fn check_no_request_has_changed(&self) -> Result<(), HttpRequestError> {
+        match self.changed_request.get() {
+            Some(reason) => Err(HttpRequestError::new(Error::HttpRequestDenied, reason)),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn record_if_limit(&self, error: &HttpRequestError) {

@@ -12,6 +12,11 @@ use crate::journal::{JournalRecorder, RecordedBytes};
 /// The maximum number of HTTP requests in a journal.
 const REQUESTS_MAX: usize = 1_000;
 
+/// Whether a request counts as sent, so that a job must not repeat it for free: all but GET and HEAD.
+pub(super) fn has_effect(method: &Method) -> bool {
+    !matches!(*method, Method::GET | Method::HEAD)
+}
+
 /// An HTTP request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedRequest {
@@ -34,6 +39,16 @@ impl RecordedRequest {
             .header("content-length")
             .and_then(|length| length.parse::<usize>().ok());
         length.is_some_and(|length| self.body.bytes().len() < length)
+    }
+
+    fn has_effect(&self) -> bool {
+        Method::from_bytes(self.method.as_bytes()).is_ok_and(|method| has_effect(&method))
+    }
+
+    /// Without the header that names the run's span, which differs in each run.
+    fn without_trace(mut self) -> Self {
+        self.headers.retain(|(name, _)| name != "traceparent");
+        self
     }
 
     fn header(&self, name: &str) -> Option<&str> {
@@ -141,7 +156,7 @@ pub(crate) struct HttpExchangeJournal {
     requests: Vec<RecordedRequest>,
     responses: Vec<RecordedResponse>,
     bodies: Vec<ExchangeBodies>,
-    /// The journal's requests and responses. Each is taken out when it is replayed.
+    /// The requests and responses of the journal, or of the runs before a repeat. Each is taken out when it is replayed.
     recorded: Vec<Option<(RecordedRequest, RecordedResponse)>>,
 }
 
@@ -150,6 +165,23 @@ impl HttpExchangeJournal {
     pub(crate) fn replay(requests: &[RecordedRequest], responses: Vec<RecordedResponse>) -> Self {
         Self {
             recorded: requests.iter().cloned().zip(responses).map(Some).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// The log of a repeat. It has the requests with an effect of this run, and those of earlier runs that this one left out.
+    pub(crate) fn repeat(&self) -> Self {
+        let (requests, responses) = self.with_bodies();
+        let left_out = self.recorded.iter().flatten().cloned();
+        let sent = requests
+            .into_iter()
+            .zip(responses)
+            .chain(left_out)
+            .filter(|(request, _)| request.has_effect())
+            .map(|(request, response)| Some((request.without_trace(), response)));
+
+        Self {
+            recorded: sent.collect(),
             ..Self::default()
         }
     }
@@ -282,6 +314,28 @@ impl HttpExchangeRecorder {
             "HttpResponseIncomplete".to_owned(),
             reason.to_owned(),
         )));
+    }
+
+    /// In a repeat: whether an earlier run has sent a request that this run has not made yet.
+    pub(super) fn has_earlier_requests_left(&self) -> bool {
+        self.recorder.http.lock().find_unused(|_| true).is_some()
+    }
+
+    /// In a repeat: the response of an earlier run to the same request, whose complete body is `body`.
+    pub(super) fn earlier_response(&self, body: &[u8]) -> Option<ReplayedResponse> {
+        let mut http = self.recorder.http.lock();
+        let request = RecordedRequest {
+            body: RecordedBytes::from_bytes(body),
+            ..http.requests[self.index].clone().without_trace()
+        };
+
+        let index = http.find_unused(|earlier| earlier.difference(&request).is_none())?;
+        let (_, response) = http.recorded[index].take()?;
+        let received = response.body.bytes();
+        self.recorder.count_bytes(received.len());
+        http.bodies[self.index].received = received.to_vec();
+        http.responses[self.index] = response.clone();
+        Some(response.into_replayed())
     }
 
     /// The recorded response to this request, whose body must be complete. Another version may send other requests, or

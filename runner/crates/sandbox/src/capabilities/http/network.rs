@@ -34,7 +34,7 @@ use super::connect::proxy::HttpProxy;
 use super::connect::resolve::DnsResolver;
 use super::connect::{HttpConnector, PooledConnectionRouteKey};
 use super::job_requests::{AttemptHttpTracker, RequestTimeouts};
-use super::log::HttpExchangeRecorder;
+use super::log::{HttpExchangeRecorder, has_effect};
 use super::request_error::HttpRequestError;
 use super::target::RequestTarget;
 use super::webhook::WebhookSignature;
@@ -245,6 +245,10 @@ async fn send_on_connection(
     upload: &NetworkRequestBody,
     timeouts: RequestTimeouts,
 ) -> Result<Response<Incoming>, HttpRequestError> {
+    if has_effect(&head.method) {
+        job.activity.mark_sent();
+    }
+
     let timeout = timeouts.first_byte.min(job.time_left());
     if let Some(signature) = head.extensions.remove::<WebhookSignature>() {
         signature.add_to(&mut head.headers, timeout);

@@ -12,7 +12,7 @@ use wasmtime_wasi_http::{Error, RequestOptions};
 
 use super::body::GuestRequestBody;
 use super::job_requests::AttemptHttpTracker;
-use super::log::{HttpExchangeRecorder, ResponseBodyEnding};
+use super::log::{HttpExchangeRecorder, ResponseBodyEnding, has_effect};
 use super::network::NetworkResponseBody;
 use super::request_error::HttpRequestError;
 use super::target::RequestTarget;
@@ -242,6 +242,10 @@ impl ReplayableCall for HttpRequestCall<'_> {
         check_framing(request)
     }
 
+    fn is_kept_for_repeat(request: &Self::Request) -> bool {
+        has_effect(request.method())
+    }
+
     fn record_request(
         &mut self,
         request: &Self::Request,
@@ -264,6 +268,17 @@ impl ReplayableCall for HttpRequestCall<'_> {
             options,
             ..
         } = *self;
+        if has_effect(request.method()) {
+            job.check_no_request_has_changed()?;
+            if let Some(exchange) = &self.exchange
+                && exchange.has_earlier_requests_left()
+            {
+                let answering = answers::earlier_response(exchange, job, target, *request);
+                let (response, end) = Box::pin(answering).await?;
+                return Ok(response.map(|body| ResponseBodySource::Memory(body, end)));
+            }
+        }
+
         if let Some(trace) = live.services.as_ref().and_then(|services| services.trace()) {
             *self.span = span::begin(trace, job, target, &mut request);
         }

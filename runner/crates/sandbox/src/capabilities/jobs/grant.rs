@@ -8,8 +8,7 @@ use serde::Serialize;
 
 use crate::grants::narrowing::GrantNarrower;
 
-/// The jobs of one attempt, and the longest chain of jobs, unless the manifest sets others.
-const JOBS_DEFAULT: u32 = 1_000;
+/// The longest chain of jobs, unless the manifest sets another. Nothing else would end jobs that enqueue each other.
 const DEPTH_DEFAULT: u32 = 10;
 /// The longest chain that a manifest or the operator may set.
 const DEPTH_MAX: u32 = 10_000;
@@ -108,10 +107,15 @@ impl EnqueueAllowSettings {
             return None;
         }
 
-        let jobs = narrower.limit_u32("allow.enqueue.jobs", self.jobs, JOBS_DEFAULT, ceiling.jobs);
+        let jobs = narrower.limit_u32(
+            "allow.enqueue.jobs",
+            self.jobs,
+            CHILDREN_MAX as u32,
+            ceiling.jobs,
+        );
         Some(EnqueueGrant {
             kinds,
-            jobs_max: jobs.min(CHILDREN_MAX as u32),
+            jobs_max: jobs,
             depth_max: narrower.limit_u32(
                 "allow.enqueue.depth",
                 self.depth,

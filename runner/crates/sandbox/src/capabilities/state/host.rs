@@ -246,6 +246,7 @@ impl HandlerStateBuffer {
             bytes_max: self.grant.bytes_max,
             reads,
             changes,
+            keeps_lease_on_conflict: false,
         }
     }
 

@@ -1,0 +1,56 @@
+//! What the runs of one claim of a job have sent. `run/sent_requests.rs` has the rules.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use hourhand_sandbox::JournalRecorder;
+use parking_lot::Mutex;
+
+#[derive(Default)]
+pub(crate) struct SentSoFar {
+    /// 0 in the first run.
+    pub(crate) repeat_number: u32,
+    has_sent: AtomicBool,
+    /// The recording of the last run, if a repeat may use it.
+    recording: Mutex<Option<Arc<JournalRecorder>>>,
+    has_lost_database_conflict: AtomicBool,
+}
+
+impl SentSoFar {
+    /// The record of the run that repeats this one.
+    pub(crate) fn for_repeat(&self) -> Self {
+        Self {
+            repeat_number: self.repeat_number + 1,
+            has_sent: AtomicBool::new(true),
+            recording: Mutex::new(self.recording()),
+            has_lost_database_conflict: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn is_repeat(&self) -> bool {
+        self.repeat_number > 0
+    }
+
+    /// Whether a request other than GET or HEAD may have reached a server.
+    pub(crate) fn has_sent(&self) -> bool {
+        self.has_sent.load(Relaxed)
+    }
+
+    pub(crate) fn mark_sent(&self, recording: Option<Arc<JournalRecorder>>) {
+        self.has_sent.store(true, Relaxed);
+        *self.recording.lock() = recording;
+    }
+
+    pub(crate) fn recording(&self) -> Option<Arc<JournalRecorder>> {
+        self.recording.lock().clone()
+    }
+
+    /// Whether this run's transaction has lost a deadlock or a serialisation conflict, so that a repeat follows.
+    pub(crate) fn has_lost_database_conflict(&self) -> bool {
+        self.has_lost_database_conflict.load(Relaxed)
+    }
+
+    pub(crate) fn mark_database_conflict(&self) {
+        self.has_lost_database_conflict.store(true, Relaxed);
+    }
+}

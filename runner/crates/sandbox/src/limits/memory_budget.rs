@@ -1,0 +1,385 @@
+//! Shares `memory_total` between the running jobs. A job that finds no room waits.
+//!
+//! If all jobs grew until nothing was left, none could finish. So room for one job's whole limit is kept in *reserve*, and
+//! lent to one waiting job at a time, the *borrower*. A job is ended only if waits form a circle.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use hourhand_core::clock::monotonic;
+use hourhand_core::throttled::LogThrottle;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::attempt::activity::GuestActivity;
+
+/// A borrower that is in one statement for so long may be waiting for the lock or the connection of a waiting job.
+const BLOCKED_AFTER: Duration = Duration::from_secs(2);
+/// How often a waiting job that holds a connection checks for that.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The job can't get its memory. The trap that ends it carries this.
+#[derive(Debug, thiserror::Error)]
+#[error("the memory that all jobs of a runner may have is used up (--memory-total)")]
+pub(crate) struct RunnerMemoryFullError;
+
+pub(crate) struct MemoryBudget {
+    cap: u64,
+    /// The amount that one job could use if it ran alone.
+    single_job_max: u64,
+    may_wait: bool,
+    /// Lets claims skip the lock while no job waits.
+    has_waiters: AtomicBool,
+    state: Mutex<BudgetState>,
+}
+
+/// One job's part of the budget.
+pub(crate) struct MemoryHolder {
+    kind: String,
+    limit: u64,
+    /// Whether the job keeps a connection to a database until its end.
+    holds_connection: bool,
+    activity: Arc<GuestActivity>,
+    /// Changes only under the budget's lock.
+    taken: AtomicU64,
+}
+
+#[derive(Default)]
+struct BudgetState {
+    in_use: u64,
+    /// How many running jobs have each limit.
+    limits: BTreeMap<u64, usize>,
+    borrower: Option<Arc<MemoryHolder>>,
+    /// In the order of their arrival.
+    waiters: Vec<Waiter>,
+    log_throttle: LogThrottle,
+}
+
+struct Waiter {
+    holder: Arc<MemoryHolder>,
+    bytes: u64,
+    answer: oneshot::Sender<Result<(), RunnerMemoryFullError>>,
+}
+
+impl MemoryHolder {
+    pub(crate) fn new(
+        kind: &str,
+        limit: u64,
+        holds_connection: bool,
+        activity: Arc<GuestActivity>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            kind: kind.to_owned(),
+            limit,
+            holds_connection,
+            activity,
+            taken: AtomicU64::new(0),
+        })
+    }
+
+    pub(crate) fn limit(&self) -> u64 {
+        self.limit
+    }
+
+    pub(crate) fn taken(&self) -> u64 {
+        self.taken.load(Relaxed)
+    }
+}
+
+impl MemoryBudget {
+    pub(crate) fn new(cap: u64) -> Self {
+        Self {
+            cap,
+            single_job_max: cap,
+            may_wait: true,
+            has_waiters: AtomicBool::new(false),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Nobody waits for such a run, so it ends at once if it finds no room.
+    pub(crate) fn for_background_runs(cap: u64, single_job_max: u64) -> Self {
+        Self {
+            single_job_max,
+            may_wait: false,
+            ..Self::new(cap)
+        }
+    }
+
+    pub(crate) fn in_use(&self) -> u64 {
+        self.state.lock().in_use
+    }
+
+    pub(crate) fn cap(&self) -> u64 {
+        self.cap
+    }
+
+    pub(crate) fn single_job_max(&self) -> u64 {
+        self.single_job_max
+    }
+
+    pub(crate) fn has_waiting_job(&self, kind: &str) -> bool {
+        self.has_waiters.load(Relaxed)
+            && self
+                .state
+                .lock()
+                .waiters
+                .iter()
+                .any(|waiter| waiter.holder.kind == kind)
+    }
+
+    /// Counts a job that starts. [`Self::leave`] must follow.
+    pub(crate) fn join(&self, holder: &MemoryHolder) {
+        *self.state.lock().limits.entry(holder.limit).or_default() += 1;
+    }
+
+    /// Frees all that a job has taken.
+    pub(crate) fn leave(&self, holder: &Arc<MemoryHolder>) {
+        let state = &mut *self.state.lock();
+        state.in_use -= holder.taken.swap(0, Relaxed);
+        state
+            .waiters
+            .retain(|waiter| !Arc::ptr_eq(&waiter.holder, holder));
+        state
+            .borrower
+            .take_if(|borrower| Arc::ptr_eq(borrower, holder));
+
+        if let Some(count) = state.limits.get_mut(&holder.limit) {
+            *count -= 1;
+        }
+        state.limits.retain(|_, count| *count > 0);
+        self.distribute(state);
+    }
+
+    pub(crate) fn give_back(&self, holder: &MemoryHolder, bytes: u64) {
+        let state = &mut *self.state.lock();
+        holder.taken.fetch_sub(bytes, Relaxed);
+        state.in_use -= bytes;
+        self.distribute(state);
+    }
+
+    /// Takes `bytes` if there is room now.
+    pub(crate) fn try_take(&self, holder: &Arc<MemoryHolder>, bytes: u64) -> bool {
+        let state = &mut *self.state.lock();
+        let has_room = self.has_room(state, holder, bytes);
+        if has_room {
+            state.take(holder, bytes);
+        }
+        has_room
+    }
+
+    /// Waits for `bytes`. That time doesn't count against the job's timeout.
+    ///
+    /// # Errors
+    /// When the job must end, so that another can finish.
+    pub(crate) async fn take(
+        &self,
+        holder: &Arc<MemoryHolder>,
+        bytes: u64,
+    ) -> Result<(), RunnerMemoryFullError> {
+        if !self.may_wait {
+            return self
+                .try_take(holder, bytes)
+                .then_some(())
+                .ok_or(RunnerMemoryFullError);
+        }
+
+        let _pause = holder.activity.clock.pause();
+        let mut answer = self.line_up(holder, bytes);
+        loop {
+            tokio::select! {
+                answered = &mut answer => return answered.unwrap_or(Err(RunnerMemoryFullError)),
+                () = tokio::time::sleep(CHECK_INTERVAL), if holder.holds_connection => {
+                    self.distribute(&mut self.state.lock());
+                }
+            }
+        }
+    }
+
+    fn line_up(
+        &self,
+        holder: &Arc<MemoryHolder>,
+        bytes: u64,
+    ) -> oneshot::Receiver<Result<(), RunnerMemoryFullError>> {
+        let (answer, answered) = oneshot::channel();
+        let state = &mut *self.state.lock();
+        state.waiters.push(Waiter {
+            holder: Arc::clone(holder),
+            bytes,
+            answer,
+        });
+        self.distribute(state);
+
+        if !state.waiters.is_empty()
+            && let Some(left_out) = state.log_throttle.admit(monotonic())
+        {
+            tracing::warn!(kind = %holder.kind, left_out, "jobs wait for memory, because memory_total is used up");
+        }
+        answered
+    }
+
+    /// What the jobs other than the borrower may have together. The reserve is at most half, so that a few small jobs
+    /// with a high limit still run side by side.
+    fn shared_cap(&self, state: &BudgetState) -> u64 {
+        let largest_limit = state.limits.last_key_value().map_or(0, |(limit, _)| *limit);
+        let reserve = if self.may_wait {
+            largest_limit.min(self.cap / 2)
+        } else {
+            0
+        };
+        self.cap - reserve
+    }
+
+    fn has_room(&self, state: &BudgetState, holder: &Arc<MemoryHolder>, bytes: u64) -> bool {
+        if state.in_use + bytes > self.cap {
+            return false;
+        }
+        if state.is_borrower(holder) {
+            return true;
+        }
+
+        // A borrower that needs more than the reserve waits for running jobs to end, so no new one may take their room.
+        let is_new = holder.taken() == 0;
+        if is_new && state.is_borrower_waiting() {
+            return false;
+        }
+        let lent = state
+            .borrower
+            .as_ref()
+            .map_or(0, |borrower| borrower.taken());
+        state.in_use - lent + bytes <= self.shared_cap(state)
+    }
+
+    /// Answers each waiting job that can be answered.
+    fn distribute(&self, state: &mut BudgetState) {
+        if state.in_use <= self.shared_cap(state) && !state.is_borrower_waiting() {
+            state.borrower = None;
+        }
+
+        self.serve_all_with_room(state);
+        if state.borrower.is_none() {
+            state.borrower = state.next_borrower();
+            self.serve_all_with_room(state);
+        }
+
+        self.help_blocked_borrower(state);
+        if let Some(index) = state.job_to_end_for_the_borrower() {
+            state.refuse(index);
+        }
+        self.has_waiters.store(!state.waiters.is_empty(), Relaxed);
+    }
+
+    /// Small jobs go first. Large ones don't starve, because they borrow in their order.
+    fn serve_all_with_room(&self, state: &mut BudgetState) {
+        loop {
+            let smallest = state
+                .waiters
+                .iter()
+                .enumerate()
+                .filter(|(_, waiter)| self.has_room(state, &waiter.holder, waiter.bytes))
+                .min_by_key(|(_, waiter)| waiter.holder.taken() + waiter.bytes);
+            let Some((index, _)) = smallest else {
+                return;
+            };
+            state.serve(index);
+        }
+    }
+
+    /// If the borrower seems to wait for a job that waits for it, that job may use the reserve too, or else ends.
+    fn help_blocked_borrower(&self, state: &mut BudgetState) {
+        let borrower = state.borrower.as_ref();
+        let statement_time = borrower.and_then(|borrower| borrower.activity.time_in_statement());
+        if statement_time.is_none_or(|time| time < BLOCKED_AFTER) {
+            return;
+        }
+
+        let with_transaction = state.position(|holder| holder.activity.has_transaction());
+        let Some(index) =
+            with_transaction.or_else(|| state.position(|holder| holder.holds_connection))
+        else {
+            return;
+        };
+        if state.in_use + state.waiters[index].bytes <= self.cap {
+            state.serve(index);
+        } else {
+            state.refuse(index);
+        }
+    }
+}
+
+impl BudgetState {
+    fn take(&mut self, holder: &MemoryHolder, bytes: u64) {
+        holder.taken.fetch_add(bytes, Relaxed);
+        self.in_use += bytes;
+    }
+
+    fn serve(&mut self, index: usize) {
+        let waiter = self.waiters.remove(index);
+        self.take(&waiter.holder, waiter.bytes);
+        // A job that was stopped meanwhile frees this when it leaves.
+        let _ = waiter.answer.send(Ok(()));
+    }
+
+    fn refuse(&mut self, index: usize) {
+        let _ = self
+            .waiters
+            .remove(index)
+            .answer
+            .send(Err(RunnerMemoryFullError));
+    }
+
+    /// The index of the first waiting job that matches.
+    fn position(&self, matches: impl Fn(&Arc<MemoryHolder>) -> bool) -> Option<usize> {
+        self.waiters
+            .iter()
+            .position(|waiter| matches(&waiter.holder))
+    }
+
+    fn is_borrower(&self, holder: &Arc<MemoryHolder>) -> bool {
+        self.borrower
+            .as_ref()
+            .is_some_and(|borrower| Arc::ptr_eq(borrower, holder))
+    }
+
+    fn is_borrower_waiting(&self) -> bool {
+        self.position(|holder| self.is_borrower(holder)).is_some()
+    }
+
+    /// Others may be waiting for the locks of a transaction, so its job goes first.
+    fn next_borrower(&self) -> Option<Arc<MemoryHolder>> {
+        let index = self
+            .position(|holder| holder.activity.has_transaction())
+            .unwrap_or(0);
+        self.waiters
+            .get(index)
+            .map(|waiter| Arc::clone(&waiter.holder))
+    }
+
+    /// If even the borrower waits, and only waiting jobs have memory, one of them must end. That costs an attempt only if
+    /// it has sent a request.
+    fn job_to_end_for_the_borrower(&self) -> Option<usize> {
+        let of_waiters: u64 = self
+            .waiters
+            .iter()
+            .map(|waiter| waiter.holder.taken())
+            .sum();
+        if of_waiters < self.in_use || !self.is_borrower_waiting() {
+            return None;
+        }
+
+        let (index, _) = self
+            .waiters
+            .iter()
+            .enumerate()
+            .filter(|(_, waiter)| waiter.holder.taken() > 0 && !self.is_borrower(&waiter.holder))
+            .max_by_key(|(_, waiter)| {
+                (!waiter.holder.activity.has_sent(), waiter.holder.taken())
+            })?;
+        Some(index)
+    }
+}
+
+#[cfg(test)]
+mod tests;

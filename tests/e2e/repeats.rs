@@ -1,0 +1,310 @@
+//! A job's requests go out no more often than it has attempts: each cause of a repeat, in each language.
+//!
+//! The judge is the count of POSTs at a real server.
+
+mod scene;
+
+use std::fs;
+use std::path::Path;
+
+use hourhand_harness::guests::guest;
+use hourhand_harness::inputs::languages::build;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::test_store::StoreKind;
+use serde_json::{Value, json};
+
+use self::scene::{Scene, Stage};
+
+type Cause = fn(&Stage);
+
+const CAUSES: [(&str, Cause); 11] = [
+    ("a stop", stop),
+    ("a lost connection", lost_connection),
+    ("a conflict in state", conflict),
+    ("a request that changes after a conflict", changed_request),
+    ("a deadlock", deadlock),
+    ("a slow server", slow_server),
+    ("memory", memory),
+    ("memory against row locks", memory_against_locks),
+    ("memory against connections", memory_against_connections),
+    ("a budget", budgets),
+    ("a canary", canary),
+];
+
+#[test]
+fn in_rust() {
+    try_all_causes(&guest("acts"));
+}
+
+#[test]
+fn in_typescript() {
+    build_and_try("acts.ts", include_str!("repeats/acts.ts"));
+}
+
+#[test]
+fn in_python() {
+    build_and_try("acts.py", include_str!("repeats/acts.py"));
+}
+
+#[test]
+fn conflicts_on_redis() {
+    let stage = Stage::new(&guest("acts"), StoreKind::Redis, DatabaseKind::Sqlite);
+    conflict(&stage);
+    changed_request(&stage);
+}
+
+#[test]
+fn a_transaction_outlives_its_idle_timeout_on_other_servers() {
+    for database in [DatabaseKind::MariaDb, DatabaseKind::PgBouncer] {
+        slow_server(&Stage::new(&guest("acts"), StoreKind::Sqlite, database));
+    }
+}
+
+#[test]
+fn a_job_that_keeps_the_writer_of_sqlite_waiting_is_retried_only_if_it_has_sent_nothing() {
+    let stage = Stage::new(&guest("acts"), StoreKind::Sqlite, DatabaseKind::Sqlite);
+    let scene = Scene::new(&stage, 2, WRITES, SHORT_IDLE_TIMEOUT);
+    let _runner = scene.here.runner(&[]);
+
+    for (act, attempts) in [("post", 1), ("get", 2)] {
+        let jobs = scene.run([json!([["update", "7"], [act, scene.url("/slow")]])]);
+        assert_eq!(ends(&jobs), [("dead", attempts)], "{jobs:#?}");
+    }
+    assert_eq!(scene.posts(), 1);
+}
+
+fn build_and_try(name: &str, source: &str) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join(name);
+    fs::write(&path, source).expect("a file");
+    try_all_causes(&build(&path).unwrap_or_else(|error| panic!("{error}")));
+}
+
+fn try_all_causes(module: &Path) {
+    let stage = Stage::new(module, StoreKind::Sqlite, DatabaseKind::Postgres);
+    for (name, cause) in CAUSES {
+        println!("{name}");
+        cause(&stage);
+    }
+}
+
+/// The state and the attempts of each job, sorted.
+fn ends(jobs: &[Value]) -> Vec<(&str, u64)> {
+    let mut ends = Vec::new();
+    for job in jobs {
+        let state = job["state"].as_str().expect("a state");
+        ends.push((state, job["attempt"].as_u64().expect("a number")));
+    }
+    ends.sort_unstable();
+    ends
+}
+
+const WRITES: &str = "allow.sql.shop = 'write'";
+const HAS_STATE: &str = "allow.state = true";
+const SHORT_IDLE_TIMEOUT: &str = "idle_timeout = '2s'";
+/// Two jobs at their limit of 128 MiB.
+const LITTLE_MEMORY: [&str; 2] = ["--memory-total", "256MiB"];
+
+fn stop(stage: &Stage) {
+    let scene = Scene::new(stage, 1, "", "");
+    let mut runner = scene.here.runner(&["--grace", "0s"]);
+    let hang = json!(["get", scene.url("/meet/never/3")]);
+    let ids = scene.enqueue([json!([["post", scene.url("/")], hang]), json!([hang])]);
+
+    scene.server.wait_for_requests(3);
+    runner.stop();
+    let jobs = ids.iter().map(|id| scene.here.job(id)).collect::<Vec<_>>();
+    assert_eq!(ends(&jobs), [("dead", 1), ("ready", 0)], "{jobs:#?}");
+    assert_eq!(scene.posts(), 1);
+}
+
+fn lost_connection(stage: &Stage) {
+    let scene = Scene::new(stage, 2, WRITES, "");
+    let _runner = scene.here.runner(&[]);
+
+    let jobs = scene.run([json!([
+        ["update", "7"],
+        ["post", scene.url("/")],
+        ["disconnect", ""]
+    ])]);
+    assert_eq!(
+        (ends(&jobs), scene.posts()),
+        (vec![("dead", 2)], 2),
+        "{jobs:#?}"
+    );
+}
+
+fn conflict(stage: &Stage) {
+    let scene = Scene::new(stage, 1, HAS_STATE, "");
+    let _runner = scene.here.runner(&[]);
+    let acts = json!([
+        ["read_count", ""],
+        ["post", scene.url("/meet/all/20")],
+        ["write_count", ""]
+    ]);
+
+    let jobs = scene.run(vec![acts; 20]);
+    assert_eq!(
+        (ends(&jobs), scene.posts()),
+        (vec![("completed", 1); 20], 20),
+        "{jobs:#?}"
+    );
+    assert_eq!(
+        scene.here.ok(&["state", "get", "acts", "count"]).trim(),
+        "20"
+    );
+}
+
+/// The loser would send another count. That is left to its second attempt.
+fn changed_request(stage: &Stage) {
+    let scene = Scene::new(stage, 2, HAS_STATE, "");
+    let _runner = scene.here.runner(&[]);
+    let acts = json!([
+        ["read_count", ""],
+        ["post_count", scene.url("/meet/both/2")],
+        ["write_count", ""]
+    ]);
+
+    let jobs = scene.run(vec![acts; 2]);
+    assert_eq!(
+        ends(&jobs),
+        [("completed", 1), ("completed", 2)],
+        "{jobs:#?}"
+    );
+    assert_eq!(scene.posts(), 3);
+}
+
+fn deadlock(stage: &Stage) {
+    let scene = Scene::new(stage, 1, WRITES, "");
+    let _runner = scene.here.runner(&[]);
+    let total_before = stage.total();
+    let both = scene.url("/meet/both/2");
+
+    let jobs = scene.run(
+        [("7", "8"), ("8", "7")]
+            .map(|(first, second)| json!([["update", first], ["post", both], ["update", second]])),
+    );
+    assert_eq!(
+        (ends(&jobs), scene.posts()),
+        (vec![("completed", 1); 2], 2),
+        "{jobs:#?}"
+    );
+    assert_eq!(stage.total(), total_before + 4);
+}
+
+fn slow_server(stage: &Stage) {
+    let scene = Scene::new(stage, 1, WRITES, SHORT_IDLE_TIMEOUT);
+    let _runner = scene.here.runner(&[]);
+    let total_before = stage.total();
+
+    let jobs = scene.run([json!([
+        ["update", "7"],
+        ["post", scene.url("/slow")],
+        ["update", "8"]
+    ])]);
+    assert_eq!(
+        (ends(&jobs), scene.posts()),
+        (vec![("completed", 1)], 1),
+        "{jobs:#?}"
+    );
+    assert_eq!(stage.total(), total_before + 2);
+}
+
+/// The three jobs need more than the runner has, and grow only when all have sent.
+fn memory(stage: &Stage) {
+    let scene = Scene::new(stage, 1, "", "");
+    let runner = scene.here.runner(&LITTLE_MEMORY);
+    let acts = json!([
+        ["post", scene.url("/meet/all/3")],
+        ["grow", "88"],
+        ["get", scene.url("/brief")]
+    ]);
+
+    let jobs = scene.run(vec![acts; 3]);
+    assert_eq!(
+        (ends(&jobs), scene.posts()),
+        (vec![("completed", 1); 3], 3),
+        "{jobs:#?}"
+    );
+    runner.logs("jobs wait for memory");
+}
+
+/// The first job borrows memory, and then needs the row of the second, which waits for memory.
+fn memory_against_locks(stage: &Stage) {
+    let scene = Scene::new(stage, 1, WRITES, "");
+    let _runner = scene.here.runner(&LITTLE_MEMORY);
+    let started = json!(["post", scene.url("/meet/started/3")]);
+    let first_has_grown = json!(["get", scene.url("/meet/grown/3")]);
+    let all_have_grown = json!(["get", scene.url("/meet/done/2")]);
+
+    let jobs = scene.run([
+        json!([
+            started,
+            ["grow", "70"],
+            first_has_grown,
+            ["update", "7"],
+            all_have_grown
+        ]),
+        json!([["update", "7"], started, first_has_grown, ["grow", "70"]]),
+        json!([started, first_has_grown, all_have_grown]),
+    ]);
+    assert_eq!(
+        (ends(&jobs), scene.posts()),
+        (vec![("completed", 1); 3], 3),
+        "{jobs:#?}"
+    );
+}
+
+/// More jobs than connections, and more than fit into the memory.
+fn memory_against_connections(stage: &Stage) {
+    let scene = Scene::new(stage, 1, WRITES, "connections = 3");
+    let _runner = scene.here.runner(&LITTLE_MEMORY);
+    let acts = json!([["post", scene.url("/")], ["grow", "88"], ["update", "7"]]);
+
+    let jobs = scene.run(vec![acts; 6]);
+    assert_eq!(
+        (ends(&jobs), scene.posts()),
+        (vec![("completed", 1); 6], 6),
+        "{jobs:#?}"
+    );
+}
+
+fn budgets(stage: &Stage) {
+    for budget in [
+        "allow.http_limits.requests = 1",
+        "allow.http_limits.received = '1B'",
+        "memory = '64MiB'",
+    ] {
+        let scene = Scene::new(stage, 3, budget, "");
+        let _runner = scene.here.runner(&[]);
+
+        let jobs = scene.run([json!([
+            ["post", scene.url("/")],
+            ["get", scene.url("/")],
+            ["grow", "88"]
+        ])]);
+        assert_eq!(
+            (ends(&jobs), scene.posts()),
+            (vec![("dead", 1)], 1),
+            "{budget}: {jobs:#?}"
+        );
+    }
+}
+
+/// The stable version gets a further attempt only for the job that has sent nothing.
+fn canary(stage: &Stage) {
+    let scene = Scene::new(stage, 1, "", "");
+    scene.add_candidate();
+    let _runner = scene.here.runner(&[]);
+    scene.start_canary();
+
+    let jobs = scene.run([
+        json!([["post", scene.url("/")], ["fail", ""]]),
+        json!([["fail", ""]]),
+    ]);
+    assert_eq!(
+        (ends(&jobs), scene.posts()),
+        (vec![("dead", 1), ("dead", 2)], 1),
+        "{jobs:#?}"
+    );
+}

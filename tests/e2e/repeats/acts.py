@@ -1,0 +1,33 @@
+"""Does what its payload lists, like guest-examples/fixtures/acts."""
+
+import random
+import time
+import uuid
+
+from hourhand import Job, handler
+
+
+@handler
+def acts(acts: list[list[str]], job: Job) -> None:
+    count = 0
+    ballast = []
+
+    for act, argument in acts:
+        if act == "get":
+            job.http.get(argument)
+        elif act == "post":
+            job.http.post(argument, json=f"{job.id} {uuid.uuid4()} {random.random()} {time.time()}")
+        elif act == "post_count":
+            job.http.post(argument, json=count)
+        elif act == "read_count":
+            count = job.state.get("count") or 0
+        elif act == "write_count":
+            job.state.set("count", count + 1)
+        elif act == "update":
+            job.sql("shop").execute("update orders set total = total + 1 where id = $1", [int(argument)])
+        elif act == "disconnect":
+            job.sql("shop").execute("select pg_terminate_backend(pg_backend_pid())")
+        elif act == "grow":
+            ballast.append(bytearray(int(argument) << 20))
+        else:
+            raise ValueError(act)

@@ -1,0 +1,30 @@
+// Does what its payload lists, like guest-examples/fixtures/acts.
+import { handler } from "hourhand";
+
+handler("acts", async (acts: [string, string][], job) => {
+  let count = 0;
+  const ballast: ArrayBuffer[] = [];
+
+  for (const [act, argument] of acts) {
+    if (act === "get") {
+      await (await fetch(argument)).text();
+    } else if (act === "post") {
+      const body = `${job.id} ${crypto.randomUUID()} ${Math.random()} ${Date.now()}`;
+      await (await fetch(argument, { method: "POST", body })).text();
+    } else if (act === "post_count") {
+      await fetch(argument, { method: "POST", body: String(count) });
+    } else if (act === "read_count") {
+      count = (await job.state.get<number>("count")) ?? 0;
+    } else if (act === "write_count") {
+      job.state.set("count", count + 1);
+    } else if (act === "update") {
+      await job.sql("shop").execute`update orders set total = total + 1 where id = ${Number(argument)}`;
+    } else if (act === "disconnect") {
+      await job.sql("shop").execute`select pg_terminate_backend(pg_backend_pid())`;
+    } else if (act === "grow") {
+      ballast.push(new ArrayBuffer(Number(argument) << 20));
+    } else {
+      throw new Error(act);
+    }
+  }
+});
