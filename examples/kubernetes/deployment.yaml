@@ -40,6 +40,11 @@ spec:
             # A file, so that its password can rotate.
             - name: HOURHAND_STORE
               value: "@/run/secrets/hourhand/store"
+            # Without a CPU limit, the runner would count on all cores of the node.
+            - name: HOURHAND_CORES
+              valueFrom:
+                resourceFieldRef:
+                  resource: requests.cpu
           ports:
             - name: http
               containerPort: 7676

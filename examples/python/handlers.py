@@ -36,7 +36,7 @@ def order_charge(charge: Charge, job: Job) -> dict[str, str]:
                 "off_session": True,
             },
             # The id is the same for every attempt, so a retry doesn't charge again.
-            {"idempotency_key": job.id},
+            {"idempotency_key": job.idempotency_key},
         )
     except stripe.CardError as error:
         raise Permanent(error.user_message or "the card was declined") from error

@@ -32,7 +32,7 @@ export const orderCharge = handler("order_charge", { payload: Charge, timeout: "
     const payment = await stripe.paymentIntents.create(
       { amount: order.cents, currency: "eur", payment_method: charge.card, confirm: true, off_session: true },
       // The id is the same for every attempt, so a retry doesn't charge again.
-      { idempotencyKey: job.id },
+      { idempotencyKey: job.idempotencyKey },
     );
     return { payment: payment.id, receipt };
   } catch (error) {

@@ -3,11 +3,12 @@
 --
 -- KEYS  the globals, then seven for each lane (see includes/lanes.lua)
 -- ARGV  lanes; retention of dead letters, then of cancelled jobs, five arguments each; the last known beat of the
---       sessions (0 for none), or ''; then for each lease: lane, record id, session, token, 1 if its kind has receipts
+--       sessions (0 for none), or ''; then for each lease: lane, record id, session, token, 1 if its kind has receipts,
+--       what the loss costs it: crash (and an attempt), attempt or nothing
 -- Returns { ready, dead, cancelled, stale }, counts. A lease is also stale if its session has another beat by
 --       now.
 --
--- A job that ran gets a crash on its record. It goes back to its place, or to the dead letters after the third crash or
+-- A job that ran gets a crash on its record, unless its runner was stopping. It goes back to its place, or to the dead letters after the third crash or
 -- the last attempt. A job that has not started goes back unchanged. A job that an operator has cancelled
 -- is cancelled, unless it may have a receipt (includes/deferred_cancel.lua). runner/crates/store/src/work/recovery.rs has
 -- the same rule.
@@ -36,8 +37,8 @@ local beat_told = arguments.text()
 local items, rids = {}, {}
 while arguments.remain() do
   local lane = lanes[arguments.number()]
-  local rid, session, token, receipts = arguments.texts(4)
-  items[#items + 1] = { lane = lane, session = session, token = token, has_receipts = receipts == '1' }
+  local rid, session, token, receipts, cost = arguments.texts(5)
+  items[#items + 1] = { lane = lane, session = session, token = token, has_receipts = receipts == '1', cost = cost }
   rids[#rids + 1] = rid
 end
 local leases, pasts, recalls = hmget(KEY.running, rids), hmget(KEY.past, rids), hmget(KEY.recalls, rids)
@@ -70,7 +71,7 @@ local function drop_progress_of_others(lease)
   end
 end
 
-local function reclaim(lease, lane, past, recall, has_receipts)
+local function reclaim(lease, lane, past, recall, has_receipts, cost)
   hdel(KEY.running, lease.rid)
   hdel(KEY.recalls, lease.rid)
   hincr(KEY.totals, lease.queue .. ':running', -1)
@@ -80,9 +81,19 @@ local function reclaim(lease, lane, past, recall, has_receipts)
   past.session, past.token, past.max, past.due, past.crashes = '-', '0', lease.max, lease.due, lease.crashes
   local is_cancelled = deferred_cancel.is_requested(lease, recall, past)
   local started = not is_held(lease)
+  local cause = cost == 'crash' and 'its runner went away' or 'its runner was killed during its grace period'
+  local uses_attempt = started and cost ~= 'nothing'
   if started then
-    past.attempt, past.crashes = lease.attempt, lease.crashes + 1
-    past_note(past, 'reclaimed', runner_of(lease.session), 'lost', 'its runner went away' .. (has_receipts and unconfirmed.NOTE or ''))
+    past.attempt = uses_attempt and lease.attempt or lease.attempt - 1
+    if cost == 'crash' then
+      past.crashes = lease.crashes + 1
+    elseif has_receipts then
+      -- A first crash also marks that the job may have a receipt.
+      past.crashes = math.max(lease.crashes, 1)
+    end
+    past_note(past, 'reclaimed', runner_of(lease.session), 'lost', cause .. (has_receipts and unconfirmed.NOTE or ''))
+  end
+  if uses_attempt then
     hincr(KEY.totals, lease.queue .. ':failed', 1)
   end
   local is_deferred = is_cancelled and past.crashes < CRASHES_MAX and deferred_cancel.is_needed(past)
@@ -95,9 +106,9 @@ local function reclaim(lease, lane, past, recall, has_receipts)
     past_note(past, 'cancelled')
     kept = finish(lane, lease, past, 'x', policy_for(lease.rid, cancelled_policy))
     cancelled = cancelled + 1
-  elseif not is_deferred and started and (past.crashes >= CRASHES_MAX or past.attempt >= lease.max) then
+  elseif not is_deferred and uses_attempt and (past.crashes >= CRASHES_MAX or past.attempt >= lease.max) then
     local why = past.crashes >= CRASHES_MAX and past.crashes .. ' runners went away while they had it'
-      or 'its runner went away in its last attempt'
+      or cause .. ' in its last attempt'
     past_note(past, 'dead', '', 'lost', why)
     kept = finish(lane, lease, past, 'd', policy_for(lease.rid, dead_policy))
     dead = dead + 1
@@ -119,7 +130,7 @@ for n, rid in ipairs(rids) do
   if lease and not seen[rid] and lease.session == item.session and lease.token == item.token
     and lease.queue == lane.queue and lease.kind == lane.kind and is_silent(lease.session) then
     seen[rid] = true
-    reclaim(lease, lane, pasts[n] and past_parse(pasts[n]), recalls[n], item.has_receipts)
+    reclaim(lease, lane, pasts[n] and past_parse(pasts[n]), recalls[n], item.has_receipts, item.cost)
   else
     stale = stale + 1
   end

@@ -29,10 +29,15 @@ pub struct Context {
 }
 
 impl Context {
-    /// The job's id. It is the same for every attempt, so it makes a good idempotency key.
-    /// If later jobs reuse the id, combine it with [`enqueued_at`](Self::enqueued_at).
+    /// The job's id. A later job can have the same one.
     pub fn id(&self) -> &str {
         &self.id
+    }
+
+    /// A key by which a server can recognise a repeated request. It is the same in each attempt, and differs between
+    /// two jobs with the same id. In tests and trials, it is the id.
+    pub fn idempotency_key(&self) -> &str {
+        self.fact("idempotency_key").unwrap_or(&self.id)
     }
 
     /// The job's kind.

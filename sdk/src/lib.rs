@@ -56,7 +56,7 @@
 //! | keep a value between jobs | [`Context::state`] | `state = true` |
 //!
 //! A job can run again after a crash. Its database writes, new jobs and state still take effect only once.
-//! Requests can repeat, so send [`Context::id`] as an idempotency key.
+//! Requests can repeat, so send [`Context::idempotency_key`] with them.
 //!
 //! # Errors
 //!
@@ -83,7 +83,7 @@
 //!     let cents = parse_cents(&amount).map_err(Permanent::new)?;
 //!
 //!     let request = ctx.http().post("https://api.example.com/refunds").json(&cents);
-//!     request.header("idempotency-key", ctx.id()).send()?.error_unless_success()?;
+//!     request.header("idempotency-key", ctx.idempotency_key()).send()?.error_unless_success()?;
 //!     Ok(cents)
 //! }
 //!

@@ -11,13 +11,15 @@ use hourhand_harness::guests::guest;
 use hourhand_harness::inputs::languages::build;
 use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::test_store::StoreKind;
-use serde_json::{Value, json};
+use hourhand_harness::waiting::eventually;
+use serde_json::json;
 
 use self::scene::{Scene, Stage};
 
 type Cause = fn(&Stage);
 
-const CAUSES: [(&str, Cause); 11] = [
+const CAUSES: [(&str, Cause); 12] = [
+    ("a retry", retry),
     ("a stop", stop),
     ("a lost connection", lost_connection),
     ("a conflict in state", conflict),
@@ -68,9 +70,35 @@ fn a_job_that_keeps_the_writer_of_sqlite_waiting_is_retried_only_if_it_has_sent_
 
     for (act, attempts) in [("post", 1), ("get", 2)] {
         let jobs = scene.run([json!([["update", "7"], [act, scene.url("/slow")]])]);
-        assert_eq!(ends(&jobs), [("dead", attempts)], "{jobs:#?}");
+        scene.assert_ends(&jobs, &[("dead", attempts)], 1);
     }
-    assert_eq!(scene.posts(), 1);
+}
+
+#[test]
+fn a_kill_during_a_stop_uses_an_attempt_only_if_the_handler_can_send() {
+    let stage = Stage::new(&guest("acts"), StoreKind::Redis, DatabaseKind::Sqlite);
+    for (can_send, end) in [(true, ("dead", 1)), (false, ("ready", 0))] {
+        let scene = Scene::new(&stage, 1, "", "");
+        if !can_send {
+            scene
+                .here
+                .install_backdated("acts.toml", "timeout = '1h'\nretry.attempts = 1");
+        }
+        let mut runner = scene.here.runner(&["--grace", "1h"]);
+        let id = scene.enqueue([json!([["sleep", "600"]])]).remove(0);
+        scene.here.job_in(&id, "running");
+
+        runner.signal(libc::SIGTERM);
+        eventually("the heartbeat shows the stop", || {
+            (scene.here.json(&["runner", "list"])["items"][0]["stopping"] == true).then_some(())
+        });
+        runner.kill();
+
+        let _reclaimer = scene.here.runner(&["--queues", "other"]);
+        let job = scene.here.job_in(&id, end.0);
+        assert_eq!(job["crashes"], 0);
+        scene.assert_ends(&[job], &[end], 0);
+    }
 }
 
 fn build_and_try(name: &str, source: &str) {
@@ -88,34 +116,60 @@ fn try_all_causes(module: &Path) {
     }
 }
 
-/// The state and the attempts of each job, sorted.
-fn ends(jobs: &[Value]) -> Vec<(&str, u64)> {
-    let mut ends = Vec::new();
-    for job in jobs {
-        let state = job["state"].as_str().expect("a state");
-        ends.push((state, job["attempt"].as_u64().expect("a number")));
-    }
-    ends.sort_unstable();
-    ends
-}
-
 const WRITES: &str = "allow.sql.shop = 'write'";
 const HAS_STATE: &str = "allow.state = true";
 const SHORT_IDLE_TIMEOUT: &str = "idle_timeout = '2s'";
 /// Two jobs at their limit of 128 MiB.
 const LITTLE_MEMORY: [&str; 2] = ["--memory-total", "256MiB"];
 
+/// A retry sends again, with a key by which the server can tell it from a later job with the same id.
+fn retry(stage: &Stage) {
+    let scene = Scene::new(stage, 2, "", "");
+    let _runner = scene.here.runner(&[]);
+    let acts = json!([["post_key", scene.url("/")], ["fail", ""]]).to_string();
+
+    for _ in 0..2 {
+        scene.here.ok(&[
+            "enqueue",
+            "acts",
+            &acts,
+            "--id",
+            "7",
+            "--on-conflict",
+            "replace",
+        ]);
+        scene.here.job_in("acts/7", "dead");
+    }
+    scene.here.ok(&["job", "retry", "acts/7"]);
+
+    scene.server.wait_for_requests(6);
+    let keys = Vec::from_iter(
+        scene
+            .server
+            .requests()
+            .into_iter()
+            .map(|request| request.body),
+    );
+    let (first, second) = (&keys[0], &keys[2]);
+    assert_eq!(
+        keys,
+        [first, first, second, second, second, second].map(Clone::clone)
+    );
+    assert_ne!(first, second);
+    assert_eq!(first.len(), 32);
+}
+
 fn stop(stage: &Stage) {
     let scene = Scene::new(stage, 1, "", "");
     let mut runner = scene.here.runner(&["--grace", "0s"]);
+    let both = scene.url("/meet/both/2");
     let hang = json!(["get", scene.url("/meet/never/3")]);
-    let ids = scene.enqueue([json!([["post", scene.url("/")], hang]), json!([hang])]);
+    let ids = scene.enqueue(["post", "get"].map(|act| json!([[act, both], hang])));
 
-    scene.server.wait_for_requests(3);
+    scene.server.wait_for_requests(2);
     runner.stop();
     let jobs = ids.iter().map(|id| scene.here.job(id)).collect::<Vec<_>>();
-    assert_eq!(ends(&jobs), [("dead", 1), ("ready", 0)], "{jobs:#?}");
-    assert_eq!(scene.posts(), 1);
+    scene.assert_ends(&jobs, &[("dead", 1), ("ready", 0)], 1);
 }
 
 fn lost_connection(stage: &Stage) {
@@ -127,11 +181,7 @@ fn lost_connection(stage: &Stage) {
         ["post", scene.url("/")],
         ["disconnect", ""]
     ])]);
-    assert_eq!(
-        (ends(&jobs), scene.posts()),
-        (vec![("dead", 2)], 2),
-        "{jobs:#?}"
-    );
+    scene.assert_ends(&jobs, &[("dead", 2)], 2);
 }
 
 fn conflict(stage: &Stage) {
@@ -144,11 +194,7 @@ fn conflict(stage: &Stage) {
     ]);
 
     let jobs = scene.run(vec![acts; 20]);
-    assert_eq!(
-        (ends(&jobs), scene.posts()),
-        (vec![("completed", 1); 20], 20),
-        "{jobs:#?}"
-    );
+    scene.assert_ends(&jobs, &[("completed", 1); 20], 20);
     assert_eq!(
         scene.here.ok(&["state", "get", "acts", "count"]).trim(),
         "20"
@@ -166,12 +212,7 @@ fn changed_request(stage: &Stage) {
     ]);
 
     let jobs = scene.run(vec![acts; 2]);
-    assert_eq!(
-        ends(&jobs),
-        [("completed", 1), ("completed", 2)],
-        "{jobs:#?}"
-    );
-    assert_eq!(scene.posts(), 3);
+    scene.assert_ends(&jobs, &[("completed", 1), ("completed", 2)], 3);
 }
 
 fn deadlock(stage: &Stage) {
@@ -184,11 +225,7 @@ fn deadlock(stage: &Stage) {
         [("7", "8"), ("8", "7")]
             .map(|(first, second)| json!([["update", first], ["post", both], ["update", second]])),
     );
-    assert_eq!(
-        (ends(&jobs), scene.posts()),
-        (vec![("completed", 1); 2], 2),
-        "{jobs:#?}"
-    );
+    scene.assert_ends(&jobs, &[("completed", 1); 2], 2);
     assert_eq!(stage.total(), total_before + 4);
 }
 
@@ -202,11 +239,7 @@ fn slow_server(stage: &Stage) {
         ["post", scene.url("/slow")],
         ["update", "8"]
     ])]);
-    assert_eq!(
-        (ends(&jobs), scene.posts()),
-        (vec![("completed", 1)], 1),
-        "{jobs:#?}"
-    );
+    scene.assert_ends(&jobs, &[("completed", 1)], 1);
     assert_eq!(stage.total(), total_before + 2);
 }
 
@@ -221,11 +254,7 @@ fn memory(stage: &Stage) {
     ]);
 
     let jobs = scene.run(vec![acts; 3]);
-    assert_eq!(
-        (ends(&jobs), scene.posts()),
-        (vec![("completed", 1); 3], 3),
-        "{jobs:#?}"
-    );
+    scene.assert_ends(&jobs, &[("completed", 1); 3], 3);
     runner.logs("jobs wait for memory");
 }
 
@@ -248,11 +277,7 @@ fn memory_against_locks(stage: &Stage) {
         json!([["update", "7"], started, first_has_grown, ["grow", "70"]]),
         json!([started, first_has_grown, all_have_grown]),
     ]);
-    assert_eq!(
-        (ends(&jobs), scene.posts()),
-        (vec![("completed", 1); 3], 3),
-        "{jobs:#?}"
-    );
+    scene.assert_ends(&jobs, &[("completed", 1); 3], 3);
 }
 
 /// More jobs than connections, and more than fit into the memory.
@@ -262,11 +287,7 @@ fn memory_against_connections(stage: &Stage) {
     let acts = json!([["post", scene.url("/")], ["grow", "88"], ["update", "7"]]);
 
     let jobs = scene.run(vec![acts; 6]);
-    assert_eq!(
-        (ends(&jobs), scene.posts()),
-        (vec![("completed", 1); 6], 6),
-        "{jobs:#?}"
-    );
+    scene.assert_ends(&jobs, &[("completed", 1); 6], 6);
 }
 
 fn budgets(stage: &Stage) {
@@ -283,11 +304,7 @@ fn budgets(stage: &Stage) {
             ["get", scene.url("/")],
             ["grow", "88"]
         ])]);
-        assert_eq!(
-            (ends(&jobs), scene.posts()),
-            (vec![("dead", 1)], 1),
-            "{budget}: {jobs:#?}"
-        );
+        scene.assert_ends(&jobs, &[("dead", 1)], 1);
     }
 }
 
@@ -302,9 +319,5 @@ fn canary(stage: &Stage) {
         json!([["post", scene.url("/")], ["fail", ""]]),
         json!([["fail", ""]]),
     ]);
-    assert_eq!(
-        (ends(&jobs), scene.posts()),
-        (vec![("dead", 1), ("dead", 2)], 1),
-        "{jobs:#?}"
-    );
+    scene.assert_ends(&jobs, &[("dead", 1), ("dead", 2)], 1);
 }

@@ -27,7 +27,7 @@ fn a_failed_request_is_retried_with_the_same_webhook_id() {
     here.manifest(
         "close",
         &format!(
-            "timeout = '10m'\nretry.base = '10ms'\nwebhook = {{ url = '{url}', secret = 'shop' }}\n"
+            "timeout = '10m'\nretry.base = '10ms'\nwebhook = {{ url = '{url}', secret = 'shop', require_outcome = false }}\n"
         ),
     );
     let _runner = here.runner_with(&[], &[("SHOP_SECRET", SECRET)]);

@@ -63,7 +63,10 @@ async fn newsletter(ctx: &Context, letter: Newsletter) -> anyhow::Result<usize> 
 /// Returns false for an invalid address, which must not hold up the other mails.
 async fn deliver(ctx: &Context, api: &str, index: usize, mail: Mail<'_>) -> anyhow::Result<bool> {
     let request = ctx.http().post(format!("{api}/emails")).json(&mail);
-    let request = request.header("idempotency-key", format!("{}/{index}", ctx.id()));
+    let request = request.header(
+        "idempotency-key",
+        format!("{}/{index}", ctx.idempotency_key()),
+    );
 
     loop {
         let response = request.clone().await?;

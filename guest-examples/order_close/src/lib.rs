@@ -6,7 +6,7 @@
 //! {"order": "https://shop.example.com/orders/17"}
 //! ```
 //!
-//! It reads the order there, and asks the service to close it under the job's id as idempotency key: however often the job runs, and
+//! It reads the order there, and asks the service to close it under the job's idempotency key: however often the job runs, and
 //! wherever it was cut off, the order is closed once. Then it enqueues an `order_notify`, which comes into being together with the
 //! job's completion.
 //!
@@ -94,7 +94,7 @@ fn close_in_service(ctx: &Context, url: &str) -> Result<Decision, Failure> {
     if decision.decision == Verdict::Close {
         (state, closed_by) = service::close(ctx, url)?;
     }
-    if state == State::Closed && closed_by.as_deref() == Some(ctx.id()) {
+    if state == State::Closed && closed_by.as_deref() == Some(ctx.idempotency_key()) {
         ctx.enqueue("order_notify", &Notify { order_id: order.id })
             .delay(seconds(1))
             .send()?;

@@ -29,7 +29,7 @@ pub(crate) fn close(ctx: &Context, url: &str) -> Result<(State, Option<String>),
     let request = ctx
         .http()
         .post(format!("{url}/close"))
-        .header("idempotency-key", ctx.id());
+        .header("idempotency-key", ctx.idempotency_key());
     let response = request.timeout(seconds(3)).send()?;
     // 409 is an answer too: it is not unpaid any more.
     let response = if response.status() == 409 {

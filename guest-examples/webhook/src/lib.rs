@@ -33,7 +33,10 @@ struct Delivered {
 #[handler(timeout = "30s", max_attempts = 12, backoff = "exp(15s, 4h)")]
 fn webhook(ctx: &Context, delivery: Delivery) -> Result<Delivered, Failure> {
     let key = signing::key(&ctx.secret("webhook_key")?)?;
-    let (id, body) = (signing::message_id(ctx.id()), delivery.event.get());
+    let (id, body) = (
+        signing::message_id(ctx.idempotency_key()),
+        delivery.event.get(),
+    );
     let timestamp = ctx
         .now()
         .duration_since(SystemTime::UNIX_EPOCH)?

@@ -116,6 +116,7 @@ pub(crate) const SETTINGS: Target = Target {
             pid: 1,
             user,
             memory_bytes: 1 << 30,
+            cores: 2,
             cache_dir,
             state_dir,
         };

@@ -74,7 +74,7 @@ def measure(binary: Path, app: Application, stack: ExitStack) -> str:
     env = os.environ | {"BENCH_JOB_S": str(app.job_s), "HOME": str(folder)}
     stack.enter_context(Process(command, folder / "server.log", folder, env)).wait_for("Listening")
     customer_wait_s(port)
-    manifest = f'[webhook]\nurl = "http://127.0.0.1:{port}/jobs"\nsecret = "webhook"\n'
+    manifest = f'[webhook]\nrequire_outcome = false\nurl = "http://127.0.0.1:{port}/jobs"\nsecret = "webhook"\n'
     (folder / "work.toml").write_text(manifest)
     secret = {"BENCH_SECRET": "whsec_" + base64.b64encode(os.urandom(32)).decode()}
     job = Job("work", PAYLOAD, manifest, secret, 'secrets.webhook = { env = "BENCH_SECRET" }\n')

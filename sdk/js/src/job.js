@@ -71,6 +71,10 @@ export class Job {
     return Object.fromEntries(this.#job.facts);
   }
 
+  get idempotencyKey() {
+    return this.facts.idempotency_key ?? this.id;
+  }
+
   get traceparent() {
     return this.facts.traceparent;
   }

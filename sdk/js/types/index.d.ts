@@ -91,8 +91,10 @@ export interface Settings<P extends Parser | undefined = Parser | undefined> {
 
 /** The running job. Only steps return a promise: await each before the next. */
 export interface Job {
-  /** The same for every attempt, so it is a good idempotency key. */
+  /** A later job can have the same id. */
   readonly id: string;
+  /** The same in each attempt, and different for two jobs with the same id. In tests and trials, it is the id. */
+  readonly idempotencyKey: string;
   readonly kind: string;
   readonly queue: string;
   /** Counts from 1. */

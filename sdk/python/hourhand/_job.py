@@ -47,8 +47,13 @@ class Job:
 
     @property
     def id(self) -> str:
-        """The same for every attempt, so it makes a good idempotency key."""
+        """A later job can have the same id."""
         return self._job.id
+
+    @property
+    def idempotency_key(self) -> str:
+        """The same in each attempt, and different for two jobs with the same id. In tests and trials, it is the id."""
+        return self.facts.get("idempotency_key", self.id)
 
     @property
     def kind(self) -> str:

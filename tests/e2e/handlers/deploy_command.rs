@@ -219,7 +219,7 @@ fn deploy_without_a_runner_validates_locally_and_prints_the_changes() {
     here.settings("");
     let (manifest, hook) = (
         b"[allow]\nsql = { shop = 'read' }",
-        b"[webhook]\nurl = 'http://127.0.0.1:1/'\nsecret = 'key'",
+        b"[webhook]\nrequire_outcome = false\nurl = 'http://127.0.0.1:1/'\nsecret = 'key'",
     );
     let schedule =
         |name: &str| format!("[{name}]\ncron = '{}'\nkind = 'close'\n", yearly()).into_bytes();

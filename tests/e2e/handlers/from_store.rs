@@ -363,7 +363,7 @@ fn signatures_and_operator_limits_apply_to_direct_store_writes(on: StoreKind) {
         guarded.dir.path().display()
     );
     let hook = format!(
-        "[retry]\nattempts = 1\n[webhook]\nurl = '{}'\nsecret = 'key'\n",
+        "[retry]\nattempts = 1\n[webhook]\nrequire_outcome = false\nurl = '{}'\nsecret = 'key'\n",
         web.url("/hook")
     );
     // The address of a name is known only at each request.

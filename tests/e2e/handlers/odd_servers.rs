@@ -232,7 +232,12 @@ fn a_new_webhook_serves_when_it_is_whole_and_its_dead_letters_are_grouped_by_sta
     );
     let ids = ["gone", "wrong"].map(|id| here.ok(&["enqueue", "hook", "--id", id]));
     let mut file = File::create(here.handlers().join("hook.toml")).unwrap();
-    writeln!(file, "[webhook]\nurl = '{}'\nsecret = 'key'", web.url("/")).unwrap();
+    writeln!(
+        file,
+        "[webhook]\nrequire_outcome = false\nurl = '{}'\nsecret = 'key'",
+        web.url("/")
+    )
+    .unwrap();
     runner.logs("it is still being written");
     writeln!(
         file,

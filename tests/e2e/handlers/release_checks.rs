@@ -309,7 +309,7 @@ async fn no_pattern_gets_the_kinds_of_a_manifest_that_is_lost() {
     let store = StoreKind::Sqlite.start();
     let here = machine(&store, "");
     let [all, own] = ["shop.*", "shop.pay"].map(|kind| {
-        format!("kinds = ['{kind}']\nwebhook.url = 'https://example.com/'\nwebhook.secret = 'key'")
+        format!("kinds = ['{kind}']\nwebhook.url = 'https://example.com/'\nwebhook.secret = 'key'\nwebhook.require_outcome = true")
     });
     write_set(
         &here,

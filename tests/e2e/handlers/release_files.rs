@@ -29,7 +29,9 @@ on_both_stores! {
 /// A version of 150 kB: three pieces.
 fn text(version: u32) -> String {
     let padding = format!("# {version:0>97}\n").repeat(1_500);
-    format!("{padding}[webhook]\nurl = 'https://example.com/'\nsecret = 'hook'\n")
+    format!(
+        "{padding}[webhook]\nrequire_outcome = false\nurl = 'https://example.com/'\nsecret = 'hook'\n"
+    )
 }
 
 fn hash(version: u32) -> FileHash {

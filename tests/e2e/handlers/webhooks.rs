@@ -58,7 +58,11 @@ fn put(here: &Hourhand, name: &str, bytes: impl AsRef<[u8]>) -> String {
 }
 
 fn table(url: &str) -> String {
-    format!("[webhook]\nurl = '{url}'\nsecret = 'key'\n")
+    format!("[webhook]\nurl = '{url}'\nsecret = 'key'\nrequire_outcome = false\n")
+}
+
+fn table_requiring_outcome(url: &str) -> String {
+    format!("[webhook]\nurl = '{url}'\nsecret = 'key'\nrequire_outcome = true\n")
 }
 
 fn job_of(seen: &ReceivedRequest) -> Value {
@@ -78,7 +82,7 @@ fn the_request_is_signed_and_the_response_decides() {
         )
     };
     // More requests than guest threads must wait at once, or none gets its response.
-    let slow = (hourhand_sandbox::guest_threads() + 1).min(64);
+    let slow = (hourhand_sandbox::SandboxConfig::default().cores + 1).min(64);
     let together = Barrier::new(slow);
     let web = MockHttpServer::start(move |seen| match job_of(seen)["id"].as_str().unwrap() {
         id if id.starts_with("slow") => {
@@ -112,7 +116,7 @@ fn the_request_is_signed_and_the_response_decides() {
     settings(&here, "");
     let manifest = format!(
         "output = '1KiB'\nrecord = 'all'\nrecord_without = ['/pin']\nretry = {{ base = '10m', jitter = 0 }}\n\
-         [webhook]\nurl = '{}'\nsecret = ['old', 'key']\nparallel = 128\nheaders = {{ X-Tenant = 'shop' }}\n\
+         [webhook]\nrequire_outcome = false\nurl = '{}'\nsecret = ['old', 'key']\nparallel = 128\nheaders = {{ X-Tenant = 'shop' }}\n\
          [allow.secrets]\ntoken = {{ to = '{}', header = 'authorization', format = 'Bearer {{}}' }}\n",
         web.url("/jobs?v=2&code=hush-hush-hush-hush"),
         web.url("")
@@ -571,7 +575,7 @@ fn check_reports_invalid_webhooks_and_operator_limits_apply() {
         ),
         (
             "",
-            "[webhook]\nurl = { env = 'APP' }\nsecret = 'key'".to_owned(),
+            "[webhook]\nrequire_outcome = false\nurl = { env = 'APP' }\nsecret = 'key'".to_owned(),
             "[ceiling] env in hourhand.toml lists, got APP",
         ),
         ("", with_secret("[]"), "expected 1 to 4 secrets"),

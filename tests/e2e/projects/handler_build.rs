@@ -40,7 +40,7 @@ fn only_changed_files_are_replaced_and_a_failure_changes_nothing() {
 
     here.manifest(
         "app",
-        "[webhook]\nurl = 'https://shop.example'\nsecret = 'webhook'",
+        "[webhook]\nrequire_outcome = false\nurl = 'https://shop.example'\nsecret = 'webhook'",
     );
     let before = installed(&here);
     check(&here.run(&build), 0, "nothing has changed");

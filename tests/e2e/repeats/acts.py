@@ -19,12 +19,14 @@ def acts(acts: list[list[str]], job: Job) -> None:
             job.http.post(argument, json=f"{job.id} {uuid.uuid4()} {random.random()} {time.time()}")
         elif act == "post_count":
             job.http.post(argument, json=count)
+        elif act == "post_key":
+            job.http.post(argument, body=job.idempotency_key)
         elif act == "read_count":
             count = job.state.get("count") or 0
         elif act == "write_count":
             job.state.set("count", count + 1)
         elif act == "update":
-            job.sql("shop").execute("update orders set total = total + 1 where id = $1", [int(argument)])
+            job.sql("shop").execute("update orders set total = total + 1 where id = $1", int(argument))
         elif act == "disconnect":
             job.sql("shop").execute("select pg_terminate_backend(pg_backend_pid())")
         elif act == "grow":

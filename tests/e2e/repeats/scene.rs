@@ -96,12 +96,23 @@ impl<'a> Scene<'a> {
         self.server.url(path)
     }
 
-    pub(super) fn posts(&self) -> usize {
+    /// Checks the state and the attempts of each job, in sorted order, and how many POSTs the server has answered.
+    #[track_caller]
+    pub(super) fn assert_ends(&self, jobs: &[Value], ends: &[(&str, u64)], posts: usize) {
+        let mut found = Vec::new();
+        for job in jobs {
+            let state = job["state"].as_str().expect("a state");
+            found.push((state, job["attempt"].as_u64().expect("a number")));
+        }
+        found.sort_unstable();
+
         let requests = self.server.requests();
-        requests
-            .iter()
-            .filter(|request| request.method == "POST")
-            .count()
+        let sent = requests.iter().filter(|request| request.method == "POST");
+        let errors = Vec::from_iter(
+            jobs.iter()
+                .filter_map(|job| job["error"]["message"].as_str()),
+        );
+        assert_eq!((&found[..], sent.count()), (ends, posts), "{errors:?}");
     }
 
     pub(super) fn enqueue(&self, payloads: impl IntoIterator<Item = Value>) -> Vec<String> {

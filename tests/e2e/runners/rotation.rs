@@ -112,7 +112,7 @@ fn secrets_rotate(store: StoreKind, handlers_from: &str) {
     let grant = format!("allow.secrets.token = {{ to = '{url}', header = 'x-token' }}");
     here.manifest(
         "hook",
-        &format!("{grant}\n[webhook]\nurl = '{url}'\nsecret = 'key'"),
+        &format!("{grant}\n[webhook]\nrequire_outcome = false\nurl = '{url}'\nsecret = 'key'"),
     );
     mount(dir, KEYS[0], "first-token");
     configure(&["key"]);

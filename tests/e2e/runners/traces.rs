@@ -43,7 +43,9 @@ fn webhook(here: &Hourhand, url: &str, more_secrets: &str) -> String {
         fs::read_to_string(&file).unwrap_or_default() + &secrets,
     )
     .unwrap();
-    let manifest = format!("record = 'all'\n[webhook]\nurl = '{url}'\nsecret = 'key'\n");
+    let manifest = format!(
+        "record = 'all'\n[webhook]\nrequire_outcome = false\nurl = '{url}'\nsecret = 'key'\n"
+    );
     here.manifest("hook", &manifest);
     manifest
 }

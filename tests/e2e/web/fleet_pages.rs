@@ -44,7 +44,7 @@ fn retries_are_counted_and_lead_to_their_runner(on: StoreKind) {
     let url = application.url("/jobs");
     here.manifest(
         "pay",
-        &format!("timeout = '1h'\nretry.base = '1h'\n[webhook]\nurl = '{url}'\nsecret = 'app'"),
+        &format!("timeout = '1h'\nretry.base = '1h'\n[webhook]\nrequire_outcome = false\nurl = '{url}'\nsecret = 'app'"),
     );
     let (_runner, local) = runner_with_api(&here, &["--name", "r1"]);
     // Unless most jobs complete, a long retry soon becomes a problem.

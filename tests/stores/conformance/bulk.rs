@@ -69,7 +69,7 @@ pub async fn thousands_of_jobs_of_a_lost_runner_are_reclaimed_in_order<B: Fixtur
     for batch in seen.chunks(BATCH_MAX) {
         assert_eq!(
             store
-                .reclaim(batch, None, KEEP, NO_RECEIPTS)
+                .reclaim(batch, None, KEEP, CRASHED)
                 .await
                 .map(|r| r.ready),
             Ok(BATCH_MAX as u64)

@@ -144,7 +144,7 @@ async fn operate(random: &mut XorshiftRng, store: &dyn Store) {
             let mut some = leases(store).await;
             some.truncate(random.below(4));
             store
-                .reclaim(&some, None, retention(random), NO_RECEIPTS)
+                .reclaim(&some, None, retention(random), CRASHED)
                 .await
                 .expect("reclaim");
         }

@@ -14,8 +14,8 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{
     AttemptDetails, BATCH_MAX, ClaimReply, ClaimRequest, ClaimedJob, HeartbeatReply, HeldSlots,
-    IdRetention, JobListQuery, JobRef, Lane, LaneClaimRequest, Lease, ListedLease, Retention,
-    RunnerInfo, SessionId, SettleReply, Settlement, Store,
+    IdRetention, JobListQuery, JobRef, Lane, LaneClaimRequest, Lease, ListedLease, LostRunner,
+    Retention, RunnerInfo, SessionId, SettleReply, Settlement, Store,
 };
 
 /// The namespace of a fixture's first store.
@@ -93,8 +93,12 @@ pub const KEEP: Retention = Retention {
     bytes: None,
 };
 
-/// For a reclaim of jobs whose kinds have no receipts.
-pub const NO_RECEIPTS: &BTreeSet<Name> = &BTreeSet::new();
+/// A runner that has crashed with jobs whose kinds have no receipts.
+pub const CRASHED: &LostRunner = &LostRunner {
+    kinds_with_receipts: BTreeSet::new(),
+    was_stopping: false,
+    harmless_tokens: BTreeSet::new(),
+};
 
 /// How far [`ManualRunner::prefetch`] looks ahead. A job that is due in an hour is out of reach.
 pub const LOOK_AHEAD_MS: u64 = 1_800_000;
@@ -407,6 +411,7 @@ pub fn info(session: &SessionId) -> RunnerInfo {
         held: 0,
         kinds: vec![name("a")],
         stopping: false,
+        harmless_tokens: Vec::new(),
         queues: Vec::new(),
         broken: Vec::new(),
         reports: None,

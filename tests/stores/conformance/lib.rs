@@ -126,6 +126,7 @@ macro_rules! conformance {
             work::steps:
                 a_step_commits_once_and_resets_the_attempts
                 a_step_in_conflict_does_not_park
+                a_conflict_that_keeps_the_lease_changes_nothing
                 a_step_keeps_the_id_and_is_stored_despite_a_cancel
                 a_parked_run_keeps_its_key_and_its_batch
                 a_step_and_the_end_of_a_wait_wake_runners
@@ -167,6 +168,7 @@ macro_rules! conformance {
                 every_lease_is_listed
                 leases_and_lanes_of_another_namespace_are_not_listed
                 a_crash_uses_an_attempt_and_keeps_the_place
+                a_kill_during_a_stop_is_no_crash
                 late_settle_counts_if_the_job_was_not_reclaimed
                 a_session_that_is_back_keeps_its_jobs
                 a_reclaim_of_an_old_lease_changes_nothing

@@ -112,7 +112,7 @@ impl Run<'_> {
                     self.held
                         .retain(|job| job.lease.record != lost.lease.record);
                     store
-                        .reclaim(&[lost], None, KEEP, NO_RECEIPTS)
+                        .reclaim(&[lost], None, KEEP, CRASHED)
                         .await
                         .expect("taken back");
                 }

@@ -10,7 +10,7 @@ use hourhand_store::{EnqueueJobs, ReclaimJobs, Retention, SettleJobs, Settlement
 
 use crate::child::{Child, run, say};
 use crate::support::{assert_whole, beside, bytes_of, store, stranger, tell};
-use conformance::fixture::{ManualRunner, NO_RECEIPTS, job, settlement};
+use conformance::fixture::{CRASHED, ManualRunner, job, settlement};
 
 const KILLS: usize = 20;
 
@@ -112,7 +112,7 @@ async fn twenty_kills_in_the_middle_of_the_work_lose_and_repeat_nothing_that_was
             .expect("leases are listed")
             .items;
         survivor
-            .reclaim(&leases, None, Retention::DEAD, NO_RECEIPTS)
+            .reclaim(&leases, None, Retention::DEAD, CRASHED)
             .await
             .expect("and taken back");
     }

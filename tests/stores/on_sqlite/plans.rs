@@ -13,7 +13,7 @@ use hourhand_store::{
 use crate::support::{quick_store, stranger, tell};
 use crate::traces::{Cost, costs, total, trace};
 use conformance::fixture::{
-    KEEP, ManualRunner, NO_RECEIPTS, SOON_MS, dead, job, job_with_id, name, retry, settlement,
+    CRASHED, KEEP, ManualRunner, SOON_MS, dead, job, job_with_id, name, retry, settlement,
 };
 use hourhand_harness::size::small_or_full;
 
@@ -103,7 +103,7 @@ async fn every_verb(store: &dyn Store) {
     }
     let leases = store.leases(None).await.expect("listed").items;
     store
-        .reclaim(&leases, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases, None, KEEP, CRASHED)
         .await
         .expect("taken back");
     while store.prune().await.expect("pruned").more {}

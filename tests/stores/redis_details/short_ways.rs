@@ -225,7 +225,7 @@ async fn compare(lanes: &[Lane], has_keys: bool) {
                             .into_iter()
                             .find(|seen| seen.lease.record == job.lease.record);
                         store
-                            .reclaim(&[lease.expect("a lease")], None, KEEP, NO_RECEIPTS)
+                            .reclaim(&[lease.expect("a lease")], None, KEEP, CRASHED)
                             .await
                             .expect("taken back");
                     }

@@ -41,8 +41,8 @@ use reader::SettingsReader;
 pub use spool::SpoolSettings;
 pub use store::{StoreSettings, StoreUrl, StoreUrlError};
 use values::{
-    parse_concurrency, parse_dir, parse_dir_or_off, parse_duration_within, parse_memory_total,
-    parse_names, parse_percent, parse_runner_name, parse_switch,
+    parse_concurrency, parse_cores, parse_dir, parse_dir_or_off, parse_duration_within,
+    parse_memory_total, parse_names, parse_percent, parse_runner_name, parse_switch,
 };
 
 /// The default namespace.
@@ -101,6 +101,8 @@ pub struct RunnerSettings {
     pub until_idle: bool,
     /// How long finished jobs are kept.
     pub retention: RetentionSettings,
+    /// How many jobs compute at once.
+    pub cores: usize,
     /// Memory of all running jobs together, in bytes.
     pub memory_bytes_total: u64,
     /// Directory of compiled handlers; `None` to keep none.
@@ -162,6 +164,7 @@ impl RunnerSettings {
             share: reader.get_or_default("share", parse_percent),
             until_idle: false,
             retention: read_retention(&mut reader),
+            cores: reader.get("cores", parse_cores).unwrap_or(machine.cores),
             memory_bytes_total: reader
                 .get("memory_total", parse_memory_total)
                 .unwrap_or(machine.memory_bytes / 2),

@@ -15,6 +15,8 @@ pub struct MachineInfo {
     pub user: String,
     /// Memory of the machine, or the limit of the cgroup if that is lower, in bytes.
     pub memory_bytes: u64,
+    /// Cores of the machine, or the limit of the cgroup if that is lower.
+    pub cores: usize,
     /// Default directory of compiled handlers.
     pub cache_dir: PathBuf,
     /// Default directory of runner locks.
@@ -34,6 +36,7 @@ impl MachineInfo {
                 .or_else(|| variable("LOGNAME"))
                 .unwrap_or_else(|| format!("uid{uid}")),
             memory_bytes: hourhand_util::memory::total_bytes(),
+            cores: std::thread::available_parallelism().map_or(2, usize::from),
             cache_dir: user_dir(variable("XDG_CACHE_HOME"), variable("HOME"), ".cache", uid),
             state_dir: user_dir(
                 variable("XDG_STATE_HOME"),

@@ -97,6 +97,8 @@ pub static SECTIONS: [SettingsHelpSection; 8] = [
                  100"),
             row("name", "NAME", "host:pid", RUN,
                 "Name of this runner in records, lists and alerts, up to 128 bytes"),
+            row("cores", "N", "those of the machine, or the cgroup's limit", RUN,
+                "Cores that this runner can count on, 1 to 1024"),
             row("memory_total", "SIZE", "half of the machine's or cgroup's memory", RUN,
                 "Memory of all running jobs together, including what the runner holds for them; at least \
                  16MiB"),

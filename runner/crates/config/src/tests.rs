@@ -14,6 +14,7 @@ fn machine() -> MachineInfo {
         pid: 7,
         user: "user".to_owned(),
         memory_bytes: 8 << 30,
+        cores: 64,
         cache_dir: "/cache/hourhand".into(),
         state_dir: "/state/hourhand".into(),
     }
@@ -66,6 +67,7 @@ fn without_any_setting_everything_has_its_default() {
         hourhand_store::IdRetention::default()
     );
     assert_eq!(settings.memory_bytes_total, 4 << 30);
+    assert_eq!(settings.cores, 64);
     assert_eq!(settings.cache_dir, Some("/cache/hourhand".into()));
     assert_eq!(settings.state_dir, PathBuf::from("/state/hourhand"));
 }
@@ -190,7 +192,7 @@ fn keywords_are_case_insensitive() {
 #[test]
 fn the_file_sets_what_flags_set() {
     let file = "store = 'redis://h'\nconcurrency = 4\nkinds = ['b', 'a']\nlease = \"2s\"\ncompleted_age = 'none'\n\
-                completed_count = 5\ndead_bytes = '1MiB'\nid_memory_age = '0'\ncache_dir = 'off'\nmemory_total = '1GiB'\n";
+                completed_count = 5\ndead_bytes = '1MiB'\nid_memory_age = '0'\ncache_dir = 'off'\nmemory_total = '1GiB'\ncores = 3\n";
     let settings = resolve_runner(&[], &[], file).expect("valid");
     assert_eq!(settings.concurrency, 4);
     assert_eq!(
@@ -215,6 +217,7 @@ fn the_file_sets_what_flags_set() {
     assert_eq!(settings.store.id_memory.age_ms, 0);
     assert_eq!(settings.cache_dir, None);
     assert_eq!(settings.memory_bytes_total, 1 << 30);
+    assert_eq!(settings.cores, 3);
 }
 
 #[test]

@@ -34,6 +34,11 @@ pub(super) fn parse_concurrency(text: &str) -> Result<u32, String> {
     })
 }
 
+pub(super) fn parse_cores(text: &str) -> Result<usize, String> {
+    parse_number_within(text, 1..=1_024)
+        .ok_or_else(|| format!("expected a whole number of cores from 1 to 1024, got {text:?}"))
+}
+
 /// A share, in percent.
 pub(super) fn parse_percent(text: &str) -> Result<u8, String> {
     let digits = text.strip_suffix('%').unwrap_or(text).trim_end();

@@ -148,9 +148,9 @@ impl Runner {
             tracing::warn!(%error, "cannot raise the number of files that may be open");
         }
 
-        let cores = std::thread::available_parallelism().map_or(2, usize::from);
+        let cores = self.settings.cores;
         let io_runtime = build_io_runtime(cores.clamp(1, IO_THREADS_MAX))?;
-        let guest_runtime = hourhand_sandbox::build_guest_runtime()
+        let guest_runtime = hourhand_sandbox::build_guest_runtime(cores)
             .context("cannot start the threads for handlers")?;
         let exit =
             io_runtime.block_on(self.serve(guest_runtime.handle().clone(), services_sender, stop));

@@ -242,7 +242,7 @@ async fn finish_expired_run(
         grants: handler.grants.clone(),
         ..AttemptGrantsAndServices::default()
     };
-    let guest = build_guest_job(job, handler);
+    let guest = build_guest_job(&executor.served.namespace, job, handler);
     let limits = effective_limits(job, handler);
     let run = executor.sandbox.run_with(
         &handler.module,

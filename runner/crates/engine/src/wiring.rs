@@ -93,7 +93,7 @@ impl RunnerComponents {
             Arc::new(features.schedule_gate(&shared.store_handle, heartbeat.clone()));
 
         let (outcomes, outcome_receiver) = OutcomeSender::new();
-        let pool = ExecutorPool::new(guest_runtime, hourhand_sandbox::guest_threads());
+        let pool = ExecutorPool::new(guest_runtime, settings.cores);
 
         let executor = JobExecutor {
             store_handle: shared.store_handle.clone(),

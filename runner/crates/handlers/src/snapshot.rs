@@ -9,6 +9,7 @@ use hourhand_core::names::Name;
 use hourhand_core::spelled;
 use hourhand_sandbox::grants::Grants;
 use hourhand_sandbox::{CompilationInfo, HandlerModule, JobLimits};
+use hourhand_sql::DatabaseAccess;
 use serde::{Deserialize, Serialize};
 
 use crate::SHORT_HASH_LEN;
@@ -75,6 +76,18 @@ pub struct Handler {
 }
 
 impl Handler {
+    /// Whether its jobs can lose a conflict with other jobs, in state or in a database.
+    pub fn may_conflict(&self) -> bool {
+        self.has_steps || self.grants.state.is_some() || !self.grants.sql.is_empty()
+    }
+
+    /// Whether its jobs can send requests or commit statements, which no rollback undoes.
+    pub fn may_repeat_effects(&self) -> bool {
+        let mut databases = self.grants.sql.iter();
+        !self.grants.http.allow.is_empty()
+            || databases.any(|grant| grant.access == DatabaseAccess::Autocommit)
+    }
+
     /// The handler of `kind` in the module file `path`.
     pub(crate) fn new(
         kind: &Name,

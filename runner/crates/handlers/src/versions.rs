@@ -4,6 +4,7 @@ pub mod candidate;
 pub mod history;
 pub(crate) mod history_file;
 pub(crate) mod kept_versions;
+pub(crate) mod new_version;
 pub(crate) mod pinned_version;
 pub mod pins;
 pub(crate) mod promoted_version;

@@ -53,7 +53,7 @@ pub use capabilities::http::{
 pub use capabilities::jobs::{AttemptId, EnqueueRefusedError, recheck_enqueued_jobs};
 pub use capabilities::steps::{AttemptedWorkflowStep, WorkflowRunHistory};
 pub use journal::{Journal, JournalError, JournalRecorder, RecordedOutputs, RecordingScope};
-pub use limits::guest_threads::{build_guest_runtime, guest_threads};
+pub use limits::guest_threads::build_guest_runtime;
 pub use limits::kernel::has_pagemap_scan;
 pub use module::check::INTERFACE_VERSION;
 pub use module::compile::set_compiler_binary;
@@ -62,7 +62,8 @@ pub use module::format::HandlerFileFormat;
 pub use module::handler_metadata::{BuildTimeEnvRead, HandlerMetadata, RequestedGrants};
 pub use module::hash::sha256_of;
 pub use module::inspect::{
-    ModuleInspection, check_sections, inspect, read_handler_metadata, read_module_warnings,
+    ModuleInspection, check_sections, inspect, is_module_stripped, read_handler_metadata,
+    read_module_warnings,
 };
 pub use module::load::{CompilationInfo, HandlerModule, ModuleLoadError};
 pub use module::module_info::{ModuleEntryPoint, WasmEncoding};
@@ -88,6 +89,8 @@ const MEMORY_BYTES_DEFAULT: u64 = 128 << 20;
 pub struct SandboxConfig {
     /// Jobs that run at once. The pool of instances is made for as many.
     pub concurrency: u32,
+    /// How many guests compute at once.
+    pub cores: usize,
     /// The largest memory that any handler may have, in bytes.
     pub memory_bytes_max: u64,
     /// Memory of all jobs together, in bytes.
@@ -119,7 +122,7 @@ pub struct JobLimits {
     pub output_bytes: usize,
     /// stdout, stderr and log lines together, in bytes. More is cut from the middle.
     pub log_bytes: usize,
-    /// What follows a failure at a limit on counts or bytes. `None` is a retry with a warning.
+    /// What follows a failure at a limit on counts or bytes.
     pub on_limit: ExceededLimitPolicy,
 }
 
@@ -139,6 +142,7 @@ impl Default for SandboxConfig {
     fn default() -> Self {
         Self {
             concurrency: 128,
+            cores: std::thread::available_parallelism().map_or(2, usize::from),
             memory_bytes_max: MEMORY_BYTES_DEFAULT,
             memory_bytes_total: 4 << 30,
             cache_dir: None,
@@ -203,7 +207,7 @@ impl Sandbox {
                 memory_budget: Arc::new(MemoryBudget::new(config.memory_bytes_total)),
                 file_thread_pools: FileThreadPools::default(),
                 file_budget: Arc::new(SharedResourceBudget::new(kernel::job_files_max())),
-                cores: CoreScheduler::new(guest_threads()),
+                cores: CoreScheduler::new(config.cores),
                 background_cores: CoreScheduler::new(1),
                 background_memory_budget: Arc::new(MemoryBudget::for_background_runs(
                     config.memory_bytes_total / BACKGROUND_MEMORY_DIVISOR,

@@ -673,8 +673,13 @@ impl DriverConnection for PostgresConnection {
     }
 
     async fn keep_alive(&mut self) -> Result<(), SqlDriverError> {
-        // Even a pipeline without steps has a Sync message.
-        self.session.run_pipeline(&[], None).await.map(drop)
+        // An aborted transaction rejects even an empty statement, which restarts the timer all the same.
+        let steps = [SqlPipelineStep::unnamed(
+            SqlPipelineStepRole::Internal,
+            "",
+            &[],
+        )];
+        self.session.run_pipeline(&steps, None).await.map(drop)
     }
 
     async fn check_commit(&mut self) -> Result<(), SqlDriverError> {

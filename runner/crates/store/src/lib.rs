@@ -55,7 +55,7 @@ pub use self::work::enqueue_reply::{EnqueueDisposition, EnqueueReply};
 pub use self::work::held_slots::HeldSlots;
 pub use self::work::logs::{AttemptLog, LogWrite};
 pub use self::work::outbox_rows::ApplyOutboxRows;
-pub use self::work::recovery::{JobRestoreOutcome, ListedLease, ReclaimCounts};
+pub use self::work::recovery::{JobRestoreOutcome, ListedLease, LostRunner, ReclaimCounts};
 pub use self::work::retention::{IdRetention, PruneProgress, ReservedJobId, Retention};
 pub use self::work::session::{
     BrokenModule, HeartbeatReply, LEASE_DEFAULT, LEASE_MIN, LeaseRecall, RecallAction,

@@ -14,19 +14,16 @@ pub mod skipped_children;
 pub mod unconfirmed;
 pub(crate) mod wake;
 
-use std::collections::BTreeSet;
-
 use async_trait::async_trait;
 use hourhand_core::job::NewJob;
-use hourhand_core::names::Name;
 use serde_json::value::RawValue;
 use tokio::sync::mpsc;
 
 use crate::{
     AttemptLog, ClaimReply, ClaimRequest, ClaimedJob, CountJobs, EnqueueReply, HeartbeatReply,
-    JobKeyAssignment, JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, Page, PruneProgress,
-    ReclaimCounts, RegisteredSessions, Retention, RunnerInfo, SessionId, SessionSnapshot,
-    SettleReply, Settlement, StoreError, WakeSignal,
+    JobKeyAssignment, JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, LostRunner, Page,
+    PruneProgress, ReclaimCounts, RegisteredSessions, Retention, RunnerInfo, SessionId,
+    SessionSnapshot, SettleReply, Settlement, StoreError, WakeSignal,
 };
 
 /// The role of a store for runners and for programs that enqueue.
@@ -158,21 +155,19 @@ pub trait ReclaimJobs: Send + Sync {
     /// at least once.
     async fn leases(&self, cursor: Option<String>) -> Result<Page<ListedLease>, StoreError>;
 
-    /// Reclaims up to [`BATCH_MAX`](crate::BATCH_MAX) leases of a lost session. Records a crash for
-    /// each job, and returns the job to its position in its lane or makes it a dead letter. The
+    /// Reclaims up to [`BATCH_MAX`](crate::BATCH_MAX) leases of a lost session. Records the
+    /// [cost](LostRunner::cost) for each job, and returns the job to its position in its lane or makes it a dead letter. The
     /// caller must have verified that the session is lost.
     ///
     /// With a `beat`, the session must still have that beat (0 when it is not registered). A
     /// different beat means that its runner is alive: the store then reclaims no lease, and counts
     /// all as stale.
-    ///
-    /// Records that the started jobs of the given kinds [may have committed](unconfirmed).
     async fn reclaim(
         &self,
         leases: &[ListedLease],
         beat: Option<u64>,
         dead_retention: Retention,
-        kinds_with_receipts: &BTreeSet<Name>,
+        lost: &LostRunner,
     ) -> Result<ReclaimCounts, StoreError>;
 }
 

@@ -433,7 +433,8 @@ fn a_candidate_without_a_manifest_keeps_that_of_the_stable_version() {
 
 #[test]
 fn directory_yields_its_loadable_files_or_an_error_with_a_fix() {
-    const WEBHOOK: &str = "[webhook]\nurl = 'https://example.com/'\nsecret = 's'\n";
+    const WEBHOOK: &str =
+        "[webhook]\nrequire_outcome = false\nurl = 'https://example.com/'\nsecret = 's'\n";
     let dir_with = |files: &[(&str, &str)]| {
         let dir = tempfile::tempdir().expect("a directory");
         files

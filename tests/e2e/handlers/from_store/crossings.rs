@@ -16,7 +16,8 @@ use hourhand_harness::waiting::eventually;
 
 const CEILING: &str = "[ceiling]\nprivate = ['127.0.0.0/8']\n";
 /// No job calls it.
-const WEBHOOK: &[u8] = b"[webhook]\nurl = 'http://127.0.0.1:9/'\nsecret = 'key'\n";
+const WEBHOOK: &[u8] =
+    b"[webhook]\nrequire_outcome = false\nurl = 'http://127.0.0.1:9/'\nsecret = 'key'\n";
 
 on_both_stores! {
     a_rollback_removes_a_schedule_while_a_runner_drains

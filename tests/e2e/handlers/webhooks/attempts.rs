@@ -201,10 +201,10 @@ fn start_runner(here: &Hourhand, application: &Application<'_>) -> Runner {
         ("slow", "'slow'", "1h", "/impatient"),
         ("hangs", "'hangs'", "1s", "/"),
     ] {
-        let webhook = table(&application.url(path));
+        let webhook = table_requiring_outcome(&application.url(path));
         let manifest = format!(
             "kinds = [{kinds}]\ntimeout = '{timeout}'\nretry = {{ attempts = 1, base = '10ms' }}\n\
-             {webhook}require_outcome = true\nparallel = 64"
+             {webhook}parallel = 64"
         );
         put(here, &format!("{name}.toml"), manifest);
     }
@@ -245,12 +245,8 @@ fn a_rate_limit_that_the_probe_uses_up_neither_stalls_nor_kills_the_job() {
     let mut application = Application::start(&here, Language::Python);
     application.start_nginx();
     settings(&here, "");
-    let webhook = table(&application.url("/limited"));
-    put(
-        &here,
-        "succeeds.toml",
-        format!("{webhook}require_outcome = true"),
-    );
+    let webhook = table_requiring_outcome(&application.url("/limited"));
+    put(&here, "succeeds.toml", webhook);
     let _runner = here.runner(&[]);
 
     application.stop();

@@ -226,8 +226,8 @@ fn an_answer_without_the_mark_is_free_until_a_probe_is_good() {
         &here,
         "hook.toml",
         format!(
-            "{retry}\n{}require_outcome = true",
-            table(&web.url("/hushword"))
+            "{retry}\n{}",
+            table_requiring_outcome(&web.url("/hushword"))
         ),
     );
     put(&here, "plain.toml", table(&web.url("/")));
@@ -297,8 +297,8 @@ fn a_job_that_may_have_run_has_started_and_another_runner_counts_its_next_failur
         id => page(id.parse().unwrap()),
     });
     settings(&here, "");
-    let webhook = table(&web.url("/"));
-    let manifest = format!("retry.attempts = 1\n{webhook}require_outcome = true");
+    let webhook = table_requiring_outcome(&web.url("/"));
+    let manifest = format!("retry.attempts = 1\n{webhook}");
     put(&here, "hook.toml", manifest);
 
     let enqueue = |id| here.json(&["enqueue", "hook", "--id", id, "--id-until=started"]);

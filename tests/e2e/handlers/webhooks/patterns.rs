@@ -26,7 +26,7 @@ fn a_pattern_serves_new_kinds_at_the_url_of_a_variable(on: StoreKind) {
     put(
         &here,
         "shop.toml",
-        "kinds = ['shop.*']\n[webhook]\nurl = { env = 'SHOP_URL' }\nsecret = 'key'",
+        "kinds = ['shop.*']\n[webhook]\nrequire_outcome = false\nurl = { env = 'SHOP_URL' }\nsecret = 'key'",
     );
     put(&here, "mail.toml", manifest("shop.mail.*", "/mail"));
     put(&here, "exact.toml", manifest("shop.mail.bill", "/exact"));

@@ -96,7 +96,7 @@ impl Scene {
     fn handler(&self, on: &Hourhand, kind: &str, more: &str) {
         let url = self.application.url("/jobs");
         let manifest = format!(
-            "timeout = '1h'\n{more}\n[webhook]\nurl = '{url}'\nsecret = 'app'\nparallel = 128\n"
+            "timeout = '1h'\n{more}\n[webhook]\nrequire_outcome = false\nurl = '{url}'\nsecret = 'app'\nparallel = 128\n"
         );
         deploy(on, &format!("{kind}.toml"), &manifest);
     }

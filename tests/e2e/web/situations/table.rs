@@ -159,7 +159,7 @@ fn own() -> Vec<Situation> {
             &[File("report.toml", "allow.sql.gone = 'read'"), File("report.sql", "select 1;"), Jobs(2, r#"{"kind":"report"}"#)],
             [problem("late unavailable_database report", 2, Urgent("overdue")), problem("failing unavailable_database gone", 1, Calm("failing"))]),
         row(Busy, "an application that is down",
-            &[File("invite.toml", "[webhook]\nurl = 'http://127.0.0.1:1'\nsecret = 'app'"), Jobs(3, r#"{"kind":"invite"}"#)],
+            &[File("invite.toml", "[webhook]\nrequire_outcome = false\nurl = 'http://127.0.0.1:1'\nsecret = 'app'"), Jobs(3, r#"{"kind":"invite"}"#)],
             // One job probes now and then.
             [Wanted { sizes: vec![2, 3], ..problem("late unavailable_origin invite", 3, Urgent("overdue")) },
              problem("failing unavailable_origin http://127.0.0.1:1", 1, Calm("failing"))]),
@@ -234,7 +234,7 @@ fn own() -> Vec<Situation> {
             &[File("purge.toml", "allow.sql.shop = 'write'"), File("purge.sql", "delete from hourhand_outbox;")],
             [problem("broken not_granted purge", 1, Calm("broken")).saying("[ceiling.allow] sql")]),
         row(Released, "a release calls a private host by its name, which the ceiling doesn't allow",
-            &[File("call.toml", "[webhook]\nurl = 'http://localhost:1'\nsecret = 'app'"), Command("deploy handlers")],
+            &[File("call.toml", "[webhook]\nrequire_outcome = false\nurl = 'http://localhost:1'\nsecret = 'app'"), Command("deploy handlers")],
             [problem("broken not_granted call", 1, Calm("broken")).saying("[ceiling] private")]),
 
         // Known from events.

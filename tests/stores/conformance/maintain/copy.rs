@@ -191,7 +191,7 @@ pub async fn copy_equals_its_source<B: Fixture>(fixture: B) {
     populate_and_stop(from).await;
     // First reclaims the leases of the lost runner: how a copy does that is another test.
     let held = leases(from).await;
-    from.reclaim(&held, None, KEEP, NO_RECEIPTS)
+    from.reclaim(&held, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     let to = fixture.open("target").await;
@@ -225,7 +225,7 @@ pub async fn round_trip_copy_equals_its_source<B: Fixture>(fixture: B) {
     let from = fixture.store();
     populate_and_stop(from).await;
     let held = leases(from).await;
-    from.reclaim(&held, None, KEEP, NO_RECEIPTS)
+    from.reclaim(&held, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     let (there, back) = (fixture.open("there").await, fixture.open("back").await);
@@ -410,7 +410,7 @@ pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
     hand.heartbeat().await;
     for _ in 0..2 {
         hand.claim_one("pill").await;
-        from.reclaim(&leases(from).await, None, KEEP, NO_RECEIPTS)
+        from.reclaim(&leases(from).await, None, KEEP, CRASHED)
             .await
             .expect("reclaimed");
     }
@@ -543,7 +543,7 @@ pub async fn copy_overwrites_only_items_unchanged_since_it_read_them<B: Fixture>
 /// Copies a populated store into one of another kind, and that into a third, and compares.
 pub async fn across(from: &dyn Store, to: &dyn Store, back: &dyn Store) {
     populate_and_stop(from).await;
-    from.reclaim(&leases(from).await, None, KEEP, NO_RECEIPTS)
+    from.reclaim(&leases(from).await, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     enqueue_one(to, &job("noise")).await;

@@ -80,7 +80,7 @@ pub async fn populate(store: &dyn Store) -> ManualRunner<'_> {
         .into_iter()
         .find(|seen| seen.lease == of("crashed").lease);
     store
-        .reclaim(&[crashed.expect("it is listed")], None, KEEP, NO_RECEIPTS)
+        .reclaim(&[crashed.expect("it is listed")], None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     store

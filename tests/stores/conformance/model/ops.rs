@@ -1,6 +1,6 @@
 //! The operations of a run, and the store's replies.
 
-use crate::fixture::NO_RECEIPTS;
+use crate::fixture::CRASHED;
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
@@ -177,7 +177,7 @@ async fn call_store(store: &dyn Store, op: &StoreOp) -> Result<StoreReply, Store
             StoreReply::Nothing
         }
         StoreOp::Reclaim(leases, dead) => {
-            StoreReply::Reclaimed(store.reclaim(leases, None, *dead, NO_RECEIPTS).await?)
+            StoreReply::Reclaimed(store.reclaim(leases, None, *dead, CRASHED).await?)
         }
         StoreOp::Offer(jobs) => {
             let offered = store.offer(jobs).await?;

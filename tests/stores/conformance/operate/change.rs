@@ -147,7 +147,7 @@ pub async fn a_requeued_poison_pill_starts_clean<B: Fixture>(fixture: B) {
     for _ in 0..3 {
         hand.claim_one("a").await;
         store
-            .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+            .reclaim(&leases(store).await, None, KEEP, CRASHED)
             .await
             .expect("reclaimed");
     }
@@ -548,7 +548,7 @@ pub async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixture: B)
             Some(outcome) => drop(hand.settle(&claimed, outcome).await),
             None => drop(
                 store
-                    .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+                    .reclaim(&leases(store).await, None, KEEP, CRASHED)
                     .await
                     .expect("reclaimed"),
             ),
@@ -585,7 +585,7 @@ pub async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixture: B)
         Ok(vec![JobChangeOutcome::Asked])
     );
     store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     let view = view(store, &id("held")).await;

@@ -86,7 +86,7 @@ pub async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) {
     assert_eq!(enqueue(&lost).await, EnqueueDisposition::Created);
     hand.claim_one("f").await;
     store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await
         .expect("taken back");
     assert_eq!(

@@ -424,7 +424,7 @@ pub async fn the_memory_of_ids_is_that_of_the_store<B: Fixture>(fixture: B) {
         ManualRunner::new(store, "s").claim_one("a").await;
         assert_eq!(
             store
-                .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+                .reclaim(&leases(store).await, None, KEEP, CRASHED)
                 .await
                 .expect("reclaimed")
                 .dead,

@@ -307,7 +307,7 @@ pub async fn conflicts_in_a_row_wait_longer_each_time<B: Fixture>(fixture: B) {
     assert_eq!(due_ms, claimed.due_ms, "a run that failed is between");
     hand.claim_when_due("parent").await;
     store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     claimed = hand.claim_when_due("parent").await;

@@ -12,7 +12,7 @@ use hourhand_store::maintain::copy::{
 use hourhand_store::operate::change::{CANCELLED_AT_HAND_OVER, CANCELLING};
 use hourhand_store::{
     ChangeJobs, ClaimedJob, EnqueueDisposition, EnqueueJobs, FindJobs, JobChange, JobChangeOutcome,
-    JobRestoreOutcome, ReclaimCounts, RepairStore, RestoreJobs, Retention, Store,
+    JobRestoreOutcome, LostRunner, ReclaimCounts, RepairStore, RestoreJobs, Retention, Store,
 };
 
 use super::commit::{children, committing};
@@ -24,7 +24,10 @@ pub const WRITING: &str = "a";
 
 /// Reclaims all leases.
 pub async fn lose_runner(store: &dyn Store) -> ReclaimCounts {
-    let with_receipts = BTreeSet::from([name(WRITING)]);
+    let with_receipts = LostRunner {
+        kinds_with_receipts: BTreeSet::from([name(WRITING)]),
+        ..LostRunner::default()
+    };
     let all = leases(store).await;
     let counts = store.reclaim(&all, None, KEEP, &with_receipts);
     counts.await.expect("a reclaim")

@@ -192,7 +192,7 @@ pub async fn a_stale_lease_commits_nothing<B: Fixture>(fixture: B) {
     assert_eq!(hand.settle_all(&[late]).await, [SettleReply::Stale]);
     assert_eq!(view(store, &id("p")).await, before);
     store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     assert_eq!(

@@ -300,7 +300,7 @@ pub async fn a_crash_keeps_the_key_and_frees_the_place<B: Fixture>(fixture: B) {
         assert_eq!(claim_with(&mut hand, kind, limits).await, []);
     }
     store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     for kind in ["a", "b"] {

@@ -40,7 +40,7 @@ pub async fn a_job_that_is_claimed_for_its_key_has_not_started<B: Fixture>(fixtu
         (EnqueueDisposition::Conflict, JobState::Scheduled)
     );
     let reclaimed = store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     assert_eq!((reclaimed.ready, reclaimed.dead), (1, 0));

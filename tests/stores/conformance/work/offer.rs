@@ -239,7 +239,7 @@ pub async fn a_job_whose_lease_is_lost_is_leased_again<B: Fixture>(fixture: B) {
     for _ in 0..2 {
         ManualRunner::new(store, "lost").claim_one("pill").await;
         store
-            .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+            .reclaim(&leases(store).await, None, KEEP, CRASHED)
             .await
             .expect("reclaimed");
     }
@@ -487,7 +487,7 @@ pub async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B)
         ManualRunner::new(store, session).claim(&["a"], 1).await;
         assert_eq!(
             store
-                .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+                .reclaim(&leases(store).await, None, KEEP, CRASHED)
                 .await,
             Ok(ReclaimCounts {
                 ready: 1,
@@ -526,7 +526,7 @@ pub async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B)
     hand.heartbeat().await;
     restored(store, &jobs).await;
     let reclaimed = store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await;
     assert_eq!(
         reclaimed,
@@ -562,7 +562,7 @@ pub async fn crashes_that_were_forgiven_do_not_come_back_with_old_data<B: Fixtur
     .await;
     ManualRunner::new(store, "lost").claim_one("a").await;
     store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     let backup = fixture.backup().await;
@@ -622,7 +622,7 @@ pub async fn offer_leaves_jobs_taken_over_by_others_unchanged<B: Fixture>(fixtur
                     .into_iter()
                     .find(|seen| seen.lease == job.lease);
                 store
-                    .reclaim(&[lease.expect("listed")], None, KEEP, NO_RECEIPTS)
+                    .reclaim(&[lease.expect("listed")], None, KEEP, CRASHED)
                     .await
                     .expect("reclaimed");
             }
@@ -738,7 +738,7 @@ pub async fn restored_jobs_settle_like_other_jobs<B: Fixture>(fixture: B) {
         .find(|seen| seen.lease == of("crashed").lease);
     let crashed = [crashed.expect("it is listed")];
     assert_eq!(
-        store.reclaim(&crashed, None, KEEP, NO_RECEIPTS).await,
+        store.reclaim(&crashed, None, KEEP, CRASHED).await,
         Ok(ReclaimCounts {
             ready: 1,
             ..ReclaimCounts::default()

@@ -137,7 +137,7 @@ pub async fn progress_of_an_older_attempt_is_not_shown<B: Fixture>(fixture: B) {
     let claimed = hand.claim_one("a").await;
     tell(store, &claimed, 30, "three").await;
     store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     assert_eq!(shown(store).await, Some((30, "three".to_owned(), 3)));
@@ -171,7 +171,7 @@ pub async fn progress_of_an_older_attempt_is_not_shown<B: Fixture>(fixture: B) {
     let claimed = hand.claim_one("a").await;
     tell(store, &claimed, 60, "before").await;
     store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     assert_eq!(shown(store).await, Some((60, "before".to_owned(), 1)));
@@ -185,7 +185,7 @@ pub async fn progress_of_an_older_attempt_is_not_shown<B: Fixture>(fixture: B) {
         .expect("requeued");
     hand.claim_one("a").await;
     store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     assert_eq!(shown(store).await, None, "of a life before");
@@ -209,7 +209,7 @@ pub async fn progress_of_an_earlier_run_of_the_attempt_is_not_shown<B: Fixture>(
         .await;
     assert_eq!(hand.claim_one("a").await.attempt, 1);
     store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     assert_eq!(

@@ -5,15 +5,15 @@ use hourhand_core::job::{DueTime, JobState, NewJob};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{
     ChangeJobs, ClaimJobs, CountJobs, FindJobs, HandlerStateStore, JobChangeOutcome, ListedLease,
-    RecallAction, ReclaimCounts, ReclaimJobs, Retention, RunnerSessionStore, SettleReply,
-    Settlement, Store,
+    LostRunner, RecallAction, ReclaimCounts, ReclaimJobs, Retention, RunnerSessionStore,
+    SettleReply, Settlement, Store,
 };
 
 use crate::fixture::*;
 
 pub async fn reclaim_all(store: &dyn Store) -> ReclaimCounts {
     store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await
         .expect("reclaim answers")
 }
@@ -34,6 +34,62 @@ pub async fn every_lease_is_listed<B: Fixture>(fixture: B) {
     expected.sort_unstable_by_key(|lease| lease.record);
     assert_eq!(seen, expected);
     assert_eq!(leases(store).await[0].lane, lane("a"));
+}
+
+pub async fn a_kill_during_a_stop_is_no_crash<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let with_attempts = |kind, max_attempts| NewJob {
+        max_attempts: Some(max_attempts),
+        ..job(kind)
+    };
+    let jobs = [
+        with_attempts("harmless", 1),
+        with_attempts("writes", 1),
+        with_attempts("sends", 4),
+    ];
+    let ids = enqueue_all(store, &jobs).await;
+
+    for kills in 1..=4 {
+        let mut runner = ManualRunner::new(store, &format!("killed{kills}"));
+        let harmless = runner.claim(&["harmless", "writes"], 2).await;
+        runner.claim_one("sends").await;
+        let lost = LostRunner {
+            kinds_with_receipts: [name("writes")].into(),
+            was_stopping: true,
+            harmless_tokens: harmless.iter().map(|job| job.lease.token).collect(),
+        };
+        let all = leases(store).await;
+        store
+            .reclaim(&all, None, KEEP, &lost)
+            .await
+            .expect("a reclaim");
+
+        let mut found = Vec::new();
+        for id in &ids {
+            let view = view(store, id).await;
+            found.push((view.state, view.attempt, view.crashes));
+        }
+        let state_of_sender = if kills < 4 {
+            JobState::Ready
+        } else {
+            JobState::Dead
+        };
+        assert_eq!(
+            found,
+            [
+                (JobState::Ready, 0, 0),
+                (JobState::Ready, 0, 1),
+                (state_of_sender, kills, 0)
+            ]
+        );
+    }
+
+    let history = view(store, &ids[2]).await.history;
+    assert_eq!(
+        history.last().expect("an event").message.as_deref(),
+        Some("its runner was killed during its grace period in its last attempt")
+    );
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
 pub async fn a_crash_uses_an_attempt_and_keeps_the_place<B: Fixture>(fixture: B) {
@@ -106,19 +162,19 @@ pub async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
         ..ReclaimCounts::default()
     });
     assert_eq!(
-        store.reclaim(&held, Some(beat), KEEP, NO_RECEIPTS).await,
+        store.reclaim(&held, Some(beat), KEEP, CRASHED).await,
         stale,
         "a claim that takes jobs is a sign of life"
     );
     let beat = hand.heartbeat().await.beat;
     hand.heartbeat().await;
     assert_eq!(
-        store.reclaim(&held, Some(beat), KEEP, NO_RECEIPTS).await,
+        store.reclaim(&held, Some(beat), KEEP, CRASHED).await,
         stale,
         "it came back after somebody had looked"
     );
     assert_eq!(
-        store.reclaim(&held, Some(0), KEEP, NO_RECEIPTS).await,
+        store.reclaim(&held, Some(0), KEEP, CRASHED).await,
         stale,
         "it was not registered when somebody looked"
     );
@@ -127,15 +183,12 @@ pub async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
         ready: 1,
         ..ReclaimCounts::default()
     });
-    assert_eq!(
-        store.reclaim(&held, Some(beat), KEEP, NO_RECEIPTS).await,
-        taken
-    );
+    assert_eq!(store.reclaim(&held, Some(beat), KEEP, CRASHED).await, taken);
     hand.claim(&["a"], 1).await;
     fixture.lose_session(&hand.session).await;
     assert_eq!(
         store
-            .reclaim(&leases(store).await, Some(0), KEEP, NO_RECEIPTS)
+            .reclaim(&leases(store).await, Some(0), KEEP, CRASHED)
             .await,
         taken,
         "it is not registered"
@@ -150,7 +203,7 @@ pub async fn a_reclaim_of_an_old_lease_changes_nothing<B: Fixture>(fixture: B) {
     let old: Vec<ListedLease> = leases(store).await;
     hand.settle(&first, retry(0)).await;
     assert_eq!(
-        store.reclaim(&old, None, KEEP, NO_RECEIPTS).await,
+        store.reclaim(&old, None, KEEP, CRASHED).await,
         Ok(ReclaimCounts {
             stale: 1,
             ..ReclaimCounts::default()
@@ -158,7 +211,7 @@ pub async fn a_reclaim_of_an_old_lease_changes_nothing<B: Fixture>(fixture: B) {
     );
     let second = hand.claim_one("a").await;
     assert_eq!(
-        store.reclaim(&old, None, KEEP, NO_RECEIPTS).await,
+        store.reclaim(&old, None, KEEP, CRASHED).await,
         Ok(ReclaimCounts {
             stale: 1,
             ..ReclaimCounts::default()
@@ -521,7 +574,7 @@ pub async fn a_dead_letter_of_a_lost_runner_follows_retention<B: Fixture>(fixtur
     };
     assert_eq!(
         store
-            .reclaim(&leases(store).await, None, nothing, NO_RECEIPTS)
+            .reclaim(&leases(store).await, None, nothing, CRASHED)
             .await
             .map(|r| r.dead),
         Ok(1)

@@ -266,7 +266,7 @@ pub async fn dead_letters_that_a_limit_takes_are_counted_for_ever_and_no_others<
     .await;
     assert_eq!(hand.claim(&["many"], 1).await.len(), 1);
     store
-        .reclaim(&leases(store).await, None, three, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, three, CRASHED)
         .await
         .expect("reclaimed");
     assert_eq!(dead_and_dropped(store).await["many"], (3, 8));

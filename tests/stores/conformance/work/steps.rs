@@ -98,7 +98,7 @@ pub async fn a_step_commits_once_and_resets_the_attempts<B: Fixture>(fixture: B)
         hand.settle(&job, retry(0)).await;
         hand.claim_one("a").await;
         store
-            .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+            .reclaim(&leases(store).await, None, KEEP, CRASHED)
             .await
             .expect("reclaimed");
         let job = hand.claim_one("a").await;
@@ -157,6 +157,40 @@ pub async fn a_step_in_conflict_does_not_park<B: Fixture>(fixture: B) {
         (2, false, None)
     );
     assert!(count_by_state(store, "child").await.is_empty());
+}
+
+pub async fn a_conflict_that_keeps_the_lease_changes_nothing<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = begin(store, |job| job).await;
+    let job = hand.claim_one("a").await;
+    let mut step = [counting(&job, SOON_MS, job_with_id("child", "c"))];
+    let effects = step[0].effects.as_mut().expect("effects");
+    effects
+        .state
+        .as_mut()
+        .expect("state")
+        .keeps_lease_on_conflict = true;
+
+    store.set_state(&bucket(), "event", b"").await.expect("set");
+    let before = view(store, &id("1")).await;
+    for _ in 0..2 {
+        assert_eq!(hand.settle_all(&step).await, [SettleReply::Conflict]);
+    }
+    assert_eq!(view(store, &id("1")).await, before);
+    assert_eq!(
+        (before.state, count(store).await),
+        (JobState::Running, None)
+    );
+    assert!(count_by_state(store, "child").await.is_empty());
+
+    // What the step has read is true again.
+    store
+        .delete_state(&bucket(), "event")
+        .await
+        .expect("deleted");
+    assert_eq!(hand.settle_all(&step).await, [SettleReply::Done]);
+    assert_eq!(count(store).await, Some(1));
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
 pub async fn a_step_keeps_the_id_and_is_stored_despite_a_cancel<B: Fixture>(fixture: B) {

@@ -94,7 +94,7 @@ pub async fn making_a_job_claimable_earlier_sends_a_wake_signal<B: Fixture>(fixt
     next_due(&mut wakes, "a").await;
     hand.claim_one("a").await;
     store
-        .reclaim(&leases(store).await, None, KEEP, NO_RECEIPTS)
+        .reclaim(&leases(store).await, None, KEEP, CRASHED)
         .await
         .expect("reclaimed");
     next_due(&mut wakes, "a").await;

@@ -157,10 +157,8 @@ async fn reclaim_records(store: &dyn Store, records: &HashSet<u64>) -> Result<()
     for listed in all_leases(store).await? {
         if records.contains(&listed.lease.record) {
             let leases = [listed];
-            let kinds = sessions.kinds_with_receipts(&leases);
-            store
-                .reclaim(&leases, None, Retention::DEAD, &kinds)
-                .await?;
+            let lost = sessions.lost_runner(&leases[0].lease.session, &leases);
+            store.reclaim(&leases, None, Retention::DEAD, &lost).await?;
         }
     }
     Ok(())

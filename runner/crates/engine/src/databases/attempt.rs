@@ -386,7 +386,11 @@ impl DatabaseBackedAttempt {
         }
 
         let children = std::mem::take(&mut written.children);
-        match recheck_enqueued_jobs(&build_guest_job(job, handler), &handler.grants, children) {
+        match recheck_enqueued_jobs(
+            &build_guest_job(&self.context.executor.served.namespace, job, handler),
+            &handler.grants,
+            children,
+        ) {
             Ok(children) => written.children = children,
             Err(error) => {
                 let message =

@@ -10,7 +10,7 @@ use hourhand_core::job::{DueTime, Job, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::Step;
 use hourhand_handlers::schedule::ScheduleSlot;
-use hourhand_sandbox::WorkflowRunHistory;
+use hourhand_sandbox::{WorkflowRunHistory, sha256_of};
 use hourhand_sql::receipts::ReceiptKey;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,13 @@ fn format_version(steps: &[Step]) -> u32 {
 /// job. The payload is part of it, because a replaced job may keep its enqueue time.
 pub(crate) fn job_receipt_key(namespace: &Name, job: &Job) -> ReceiptKey {
     hash_job(namespace, job, &job.payload)
+}
+
+/// The key by which a server recognises the attempts of one job, in hex digits. `life_us` is the time of the job's last
+/// completion, or 0, so that an operator's retry of a completed job isn't dropped as a duplicate.
+pub(crate) fn idempotency_key(namespace: &Name, job: &Job, life_us: u64) -> String {
+    let key = job_receipt_key(namespace, job);
+    sha256_of(&[&key[..], &life_us.to_le_bytes()].concat())
 }
 
 /// The key of a run. It omits the payload, because an edit keeps the run, and a `replace` gives a

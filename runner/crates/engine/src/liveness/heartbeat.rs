@@ -66,6 +66,7 @@ impl HeartbeatSender {
             held: 0,
             kinds: Vec::new(),
             stopping: false,
+            harmless_tokens: Vec::new(),
             queues: settings.queues.iter().flatten().cloned().collect(),
             broken: Vec::new(),
             reports: None,
@@ -289,13 +290,22 @@ impl HeartbeatSender {
             .run_counts
             .recent_work(now_ms / 60_000, slots);
 
+        let is_stopping = self.shutdown.has_begun();
+        let mut harmless_tokens = Vec::new();
+        if is_stopping {
+            let running = self.in_flight.running_jobs();
+            let harmless = running.iter().filter(|job| job.sent.is_harmless());
+            harmless_tokens.extend(harmless.map(|job| job.token()));
+        }
+
         let mut heartbeat = OutgoingHeartbeat {
             info: RunnerInfo {
                 started_ms: self.started_ms.load(SeqCst),
                 running: counts.running as u32,
                 held: counts.prefetched as u32,
                 loading,
-                stopping: self.shutdown.has_begun(),
+                stopping: is_stopping,
+                harmless_tokens,
                 broken: handlers.broken.clone(),
                 ..self.static_info.clone()
             },

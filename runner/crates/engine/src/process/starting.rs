@@ -77,6 +77,7 @@ fn sandbox_config(settings: &RunnerSettings, loops: &LoopMonitor) -> SandboxConf
         concurrency: settings.concurrency,
         memory_bytes_max: setup::memory_bytes_max(&settings.operator),
         memory_bytes_total: settings.memory_bytes_total,
+        cores: settings.cores,
         cache_dir: settings.cache_dir.clone(),
         compile_memory_bytes_max: settings
             .memory_bytes_total

@@ -73,6 +73,10 @@ impl<'a> JobAttempt<'a> {
             return None;
         }
 
+        if !handler.may_repeat_effects() && !job.sent.has_sent() {
+            job.sent.mark_harmless();
+        }
+
         let recorder = start_recording(job, route, guest_job);
         for listener in &executor.listeners {
             listener.on_handler_start(job, route);
@@ -146,9 +150,8 @@ impl<'a> JobAttempt<'a> {
             .as_ref()
             .is_some_and(DatabaseBackedAttempt::has_committed);
 
-        // Webhooks have their own rule, and statements that have committed would run again in a repeat.
-        let is_webhook = self.route.handler.grants.webhook.is_some();
-        if (report.has_sent || self.job.sent.has_sent()) && !is_webhook {
+        if report.has_sent || self.job.sent.has_sent() {
+            // Statements that have committed would run again in a repeat.
             let recording = self.recorder.take().filter(|_| !self.has_committed);
             self.job.sent.mark_sent(recording);
         }

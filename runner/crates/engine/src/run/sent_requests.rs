@@ -41,8 +41,7 @@ pub(super) fn start_recording(
         return Some(earlier.repeat(scope, &handler.sha256, guest_job));
     }
 
-    let may_conflict = handler.has_steps || grants.state.is_some() || !grants.sql.is_empty();
-    let may_need_repeat = may_conflict && !grants.http.allow.is_empty();
+    let may_need_repeat = handler.may_conflict() && !grants.http.allow.is_empty();
     if route.needs_journal() || may_need_repeat {
         JournalRecorder::record_only(scope, &handler.sha256, guest_job)
     } else {

@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use hourhand_core::job::TokenBatchNameSuffix;
+use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_core::steps::EVENT_BYTES_MAX;
 use hourhand_handlers::Handler;
@@ -11,10 +12,18 @@ use hourhand_store::ClaimedJob;
 
 use super::active_job::ActiveJob;
 use super::retention_policy::run_id;
+use crate::databases::receipt::idempotency_key;
 use crate::run::retry_policy::backoff_fact;
 
+/// Payment providers accept keys of this length, with room for a suffix.
+const IDEMPOTENCY_KEY_DIGITS: usize = 32;
+
 /// What the guest sees of its job.
-pub(crate) fn build_guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
+pub(crate) fn build_guest_job(
+    namespace: &Name,
+    claimed: &ActiveJob,
+    handler: &Handler,
+) -> GuestJob {
     let job = &claimed.job;
 
     // Follow-up jobs inherit the trace context, and the journal keeps it for replays.
@@ -28,7 +37,11 @@ pub(crate) fn build_guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJo
     let id_hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(job.id.as_str());
     let jitter = id_hash as f64 / u64::MAX as f64;
     let backoff = backoff_fact(&handler.backoff, claimed.attempt, jitter);
-    let facts = trace_fact.into_iter().chain([backoff]).collect();
+
+    let mut key = idempotency_key(namespace, job, job.facts().completed_us().unwrap_or(0));
+    key.truncate(IDEMPOTENCY_KEY_DIGITS);
+    let key_fact = (GuestJob::IDEMPOTENCY_KEY_FACT.to_owned(), key);
+    let facts = trace_fact.into_iter().chain([backoff, key_fact]).collect();
 
     let mut meta: Vec<_> = job.shown_meta().cloned().collect();
     let mut payload = job.payload.clone();

@@ -11,6 +11,7 @@ pub(crate) struct SentSoFar {
     /// 0 in the first run.
     pub(crate) repeat_number: u32,
     has_sent: AtomicBool,
+    is_harmless: AtomicBool,
     /// The recording of the last run, if a repeat may use it.
     recording: Mutex<Option<Arc<JournalRecorder>>>,
     has_lost_database_conflict: AtomicBool,
@@ -22,6 +23,7 @@ impl SentSoFar {
         Self {
             repeat_number: self.repeat_number + 1,
             has_sent: AtomicBool::new(true),
+            is_harmless: AtomicBool::new(false),
             recording: Mutex::new(self.recording()),
             has_lost_database_conflict: AtomicBool::new(false),
         }
@@ -39,6 +41,15 @@ impl SentSoFar {
     pub(crate) fn mark_sent(&self, recording: Option<Arc<JournalRecorder>>) {
         self.has_sent.store(true, Relaxed);
         *self.recording.lock() = recording;
+    }
+
+    /// Whether its handler has started, and has no grant with which it could do anything twice.
+    pub(crate) fn is_harmless(&self) -> bool {
+        self.is_harmless.load(Relaxed)
+    }
+
+    pub(crate) fn mark_harmless(&self) {
+        self.is_harmless.store(true, Relaxed);
     }
 
     pub(crate) fn recording(&self) -> Option<Arc<JournalRecorder>> {

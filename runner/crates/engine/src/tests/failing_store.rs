@@ -2,7 +2,7 @@
 //!
 //! A test names a call by its method, such as `"claim"`.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -230,7 +230,7 @@ pass_to_inner_store! {
     }
     ReclaimJobs {
         fn leases(cursor: Option<String>) -> Page<ListedLease>;
-        fn reclaim(leases: &[ListedLease], beat: Option<u64>, dead_retention: Retention, kinds_with_receipts: &BTreeSet<Name>) -> ReclaimCounts;
+        fn reclaim(leases: &[ListedLease], beat: Option<u64>, dead_retention: Retention, lost: &LostRunner) -> ReclaimCounts;
     }
     RestoreJobs {
         fn offer(jobs: &[ClaimedJob]) -> Vec<JobRestoreOutcome>;

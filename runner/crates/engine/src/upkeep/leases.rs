@@ -72,12 +72,10 @@ pub(crate) async fn reclaim_session(
         .collect();
 
     for batch in lost_leases.chunks(BATCH_MAX) {
-        let kinds_with_receipts = store.registered().await?.kinds_with_receipts(batch);
+        let lost = store.registered().await?.lost_runner(session, batch);
         // Other runners' jobs may have died in the same lanes a moment ago.
         let since_ms = store.counts_of(QueueSelection::None).await?.now_ms;
-        let counts = store
-            .reclaim(batch, beat, dead_retention, &kinds_with_receipts)
-            .await?;
+        let counts = store.reclaim(batch, beat, dead_retention, &lost).await?;
         metrics.record_reclaimed(&counts);
 
         let is_session_alive = beat.is_some() && counts.stale == batch.len() as u64;

@@ -9,7 +9,7 @@ use hourhand_sandbox::GuestJob;
 use hourhand_store::Settlement;
 
 use super::attempt::WebhookAttempt;
-use super::key::{idempotency_key, read_history};
+use super::key::{read_history, webhook_key};
 use super::origins::WebhookServerStatesByOrigin;
 use crate::liveness::heartbeat_listener::{HeartbeatListener, OutgoingHeartbeat};
 use crate::run::attempt::JobAttempt;
@@ -57,8 +57,8 @@ async fn send_job(
     route: &HandlerVersionRoute,
 ) -> Option<Settlement> {
     let history = read_history(executor, job).await?;
-    let key = idempotency_key(executor, job, &history).await?;
-    let mut guest_job = build_guest_job(job, &route.handler);
+    let key = webhook_key(executor, job, &history).await?;
+    let mut guest_job = build_guest_job(&executor.served.namespace, job, &route.handler);
     guest_job.facts.push((GuestJob::KEY_FACT.to_owned(), key));
 
     // `None` for a candidate whose stable version is no webhook.

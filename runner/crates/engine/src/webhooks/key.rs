@@ -3,9 +3,8 @@
 use hourhand_core::job::JobState;
 use hourhand_core::job::facts::has_life;
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, HistoryEvent};
-use hourhand_sandbox::sha256_of;
 
-use crate::databases::receipt::job_receipt_key;
+use crate::databases::receipt::idempotency_key;
 use crate::run::executor::JobExecutor;
 use crate::run::stored_job::{read_job_views, read_lifecycle_flags};
 use crate::shared::active_job::ActiveJob;
@@ -34,14 +33,17 @@ pub(super) async fn read_history(
 /// application would drop the job as a duplicate.
 ///
 /// `None` if the store fails.
-pub(super) async fn idempotency_key(
+pub(super) async fn webhook_key(
     executor: &JobExecutor,
     job: &ActiveJob,
     history: &[HistoryEvent],
 ) -> Option<String> {
     let generation = key_generation(executor, job, history).await?;
-    let key = job_receipt_key(&executor.served.namespace, &job.job);
-    Some(sha256_of(&[&key[..], &generation.to_le_bytes()].concat()))
+    Some(idempotency_key(
+        &executor.served.namespace,
+        &job.job,
+        generation,
+    ))
 }
 
 /// A number that changes with each completion of the job: the time of the last one, or 0.

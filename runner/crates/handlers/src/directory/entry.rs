@@ -19,6 +19,7 @@ use crate::files::loader::{ModuleLoadOutcome, ModuleLoadRequest};
 use crate::files::module_path;
 use crate::files::scan::ScannedFilesOfOneModule;
 use crate::versions::candidate::{is_candidate, served_stem};
+use crate::versions::new_version::check_new_version;
 use crate::versions::pinned_version::PinnedVersionLoadState;
 use crate::versions::promoted_version::PromotedVersionLoadState;
 use crate::versions::restore::{
@@ -204,9 +205,14 @@ impl HandlerFilesTracker {
             pairing_timeout
         };
         let module = self.module.state(now);
+        let check_and_build = |version: &mut LoadedHandlerVersion| {
+            let manifest = version.manifest.as_ref().map(|parsed| &parsed.manifest);
+            check_new_version(version.module.is_stripped(), manifest)?;
+            build_handlers(version)
+        };
         let has_new_problem =
             self.pairing
-                .update(module, manifest, timeout, now, wall_ms, build_handlers);
+                .update(module, manifest, timeout, now, wall_ms, check_and_build);
 
         // A problem without a module hash is the manifest's, and is logged with the next snapshot.
         if has_new_problem

@@ -6,7 +6,7 @@ use std::path::Path;
 use hourhand_core::names::Name;
 use hourhand_sandbox::{
     HandlerFileFormat, HandlerMetadata, ModuleInspection, SCRIPT_BYTES_MAX, SqlScript,
-    check_script, inspect, read_handler_metadata,
+    check_script, inspect, is_module_stripped, read_handler_metadata,
 };
 use hourhand_util::problems::ValidationErrors;
 
@@ -15,6 +15,7 @@ use crate::MODULE_BYTES_MAX;
 use crate::files::module_path;
 use crate::manifest::{self, EffectiveHandlerSettings, Manifest, RuntimeOperatorSettings};
 use crate::versions::candidate::{is_candidate, served_stem, stable_stem};
+use crate::versions::new_version::check_new_version;
 
 const NO_WEBHOOK_MESSAGE: &str =
     "it has no table [webhook], so it is no handler by itself: name its .wasm or .sql file";
@@ -85,6 +86,8 @@ pub fn check_inspected_file(
     let declared = &report.inspection.declared;
     let served = manifest_beside(path).and_then(|manifest| {
         report.kinds = manifest::served_kinds(served_stem(&stem), declared, manifest.as_ref())?;
+        check_new_version(is_module_stripped(bytes), manifest.as_ref())
+            .map_err(ValidationErrors::one)?;
         checked_effective_settings(
             format,
             &stem,

@@ -39,7 +39,8 @@ pub struct WebhookSettings {
     url: WebhookUrlSource,
     pub(super) secrets: Vec<RequestedSecret>,
     headers: Vec<(String, String)>,
-    requires_outcome: bool,
+    /// `None` is valid only in a version that is already kept or released, where it means `false`.
+    pub(crate) requires_outcome: Option<bool>,
     parallel: Option<u32>,
 }
 
@@ -68,9 +69,7 @@ pub(super) fn read(item: LocatedTomlValue<'_>) -> Option<WebhookSettings> {
     let url = keys.take("url", read_url);
     let secrets = keys.take("secret", read_secrets);
     let headers = keys.take("headers", read_headers).unwrap_or_default();
-    let requires_outcome = keys
-        .take("require_outcome", |item| item.boolean())
-        .unwrap_or(false);
+    let requires_outcome = keys.take("require_outcome", |item| item.boolean());
     let parallel = keys.take("parallel", |item| item.whole_u32(1..=CONCURRENCY_MAX));
     let missing = missing_keys(&keys, &["url", "secret"]);
     keys.report_unknown_keys();
@@ -276,7 +275,7 @@ impl GrantResolver<'_> {
             url: url.clone(),
             headers: webhook.headers.clone(),
             secrets: signing_secrets,
-            requires_outcome: webhook.requires_outcome,
+            requires_outcome: webhook.requires_outcome.unwrap_or(false),
             parallel: webhook.parallel,
         };
         grants.webhook = Some(grant.into());

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hourhand_core::clock;
 use hourhand_core::names::Name;
-use hourhand_sandbox::{HandlerFileFormat, HandlerModule, ModuleLoadError, Sandbox};
+use hourhand_sandbox::{
+    HandlerFileFormat, HandlerModule, ModuleLoadError, Sandbox, is_module_stripped,
+};
 
 use super::InvalidReleaseError;
 use crate::directory::{file_check, manifest_file};
@@ -17,6 +19,7 @@ use crate::publish::{HandlersSnapshotInput, ModuleVersionToServe, build_handlers
 use crate::schedules_file::{self, ParsedSchedulesFile};
 use crate::snapshot::one_line;
 use crate::versions::candidate::{candidate_stem, is_candidate, served_stem};
+use crate::versions::new_version::check_new_version;
 use crate::versions::version::{LoadedHandlerVersion, ParsedManifest};
 use crate::which_serves::{
     AvailableModuleVersions, KindToModuleAssignment, ServingVersionSource, VersionAvailability,
@@ -114,6 +117,8 @@ impl ReleaseModuleFiles {
         let parsed = self.parse_manifest().map_err(InvalidReleaseError)?;
         let manifest = parsed.as_ref().map(|it| &it.manifest);
         if self.is_new {
+            check_new_version(is_module_stripped(&self.bytes), manifest)
+                .map_err(InvalidReleaseError)?;
             file_check::check_early_reads(&self.bytes, manifest).map_err(InvalidReleaseError)?;
         }
         file_check::module_kinds(self.format, &self.name, &self.bytes, manifest)

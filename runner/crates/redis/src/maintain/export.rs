@@ -12,7 +12,7 @@ use hourhand_store::maintain::copy::{
     marks_of,
 };
 use hourhand_store::operate::listing::invalid_cursor;
-use hourhand_store::work::recovery::LeaseOfLostRunner;
+use hourhand_store::work::recovery::{LeaseOfLostRunner, LossCost};
 use hourhand_store::{
     AttemptLog, BatchStore, CountJobs, ExportJobs, ExportedItem, HandlerStateStore, IdRetention,
     JobRef, Page, RegisteredSessions, RunnerSessionStore, StoreError,
@@ -308,6 +308,7 @@ fn read_exported_job(
             cancel: recall == format!("{} {} c", lease.session, lease.token),
             has_receipts: sessions.may_have_receipts(&lease.session, &exported.job.kind),
             may_have_committed_before: false,
+            cost: LossCost::AttemptAndCrash,
         };
         exported.take_back(&lost, id_retention, now_us);
         owner = Some(LeaseSessionAndToken {

@@ -9,14 +9,13 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use hourhand_core::names::Name;
 use hourhand_store::checks::{check_heartbeat, check_offer, too_many};
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::work::continuity::{DataLossVerdict, StoreDataLossDetector};
 use hourhand_store::{
     BATCH_MAX, ClaimRequest, ClaimedJob, HeartbeatReply, JobRestoreOutcome, Lane, ListedLease,
-    Page, ReclaimCounts, ReclaimJobs, RegisteredSessions, RestoreJobs, Retention, RunnerInfo,
-    RunnerSessionStore, SessionId, SessionSnapshot, Store, StoreError,
+    LostRunner, Page, ReclaimCounts, ReclaimJobs, RegisteredSessions, RestoreJobs, Retention,
+    RunnerInfo, RunnerSessionStore, SessionId, SessionSnapshot, Store, StoreError,
 };
 use serde_json::value::RawValue;
 
@@ -314,7 +313,7 @@ impl ReclaimJobs for ClusterStore {
         leases: &[ListedLease],
         beat: Option<u64>,
         dead_retention: Retention,
-        kinds_with_receipts: &BTreeSet<Name>,
+        lost: &LostRunner,
     ) -> Result<ReclaimCounts, StoreError> {
         if leases.len() > BATCH_MAX {
             return Err(too_many(leases.len()));
@@ -336,7 +335,7 @@ impl ReclaimJobs for ClusterStore {
 
             let reclaimed = self
                 .shard(shard)
-                .reclaim(&group, shard_beat, dead_retention, kinds_with_receipts)
+                .reclaim(&group, shard_beat, dead_retention, lost)
                 .await?;
             total.ready += reclaimed.ready;
             total.dead += reclaimed.dead;

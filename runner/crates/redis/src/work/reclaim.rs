@@ -3,15 +3,13 @@
 //! All leases are in one hash. There are only as many as all runners have slots, so it is cheap to
 //! list.
 
-use std::collections::BTreeSet;
-
 use async_trait::async_trait;
-use hourhand_core::names::Name;
 use hourhand_store::checks::too_many;
 use hourhand_store::operate::listing::invalid_cursor;
+use hourhand_store::work::recovery::LossCost;
 use hourhand_store::{
-    BATCH_MAX, Lane, Lease, ListedLease, Page, ReclaimCounts, ReclaimJobs, Retention, SessionId,
-    StoreError,
+    BATCH_MAX, Lane, Lease, ListedLease, LostRunner, Page, ReclaimCounts, ReclaimJobs, Retention,
+    SessionId, StoreError,
 };
 
 use super::settle::push_retention_policy;
@@ -43,7 +41,7 @@ impl ReclaimJobs for RedisStore {
         leases: &[ListedLease],
         beat: Option<u64>,
         dead_retention: Retention,
-        kinds_with_receipts: &BTreeSet<Name>,
+        lost: &LostRunner,
     ) -> Result<ReclaimCounts, StoreError> {
         if leases.is_empty() {
             return Ok(ReclaimCounts::default());
@@ -67,8 +65,13 @@ impl ReclaimJobs for RedisStore {
             args.push(listed.lease.session.0.as_bytes().to_vec());
             args.push(listed.lease.token.to_string().into());
 
-            let has_receipts = kinds_with_receipts.contains(&listed.lane.served_kind());
-            args.push(if has_receipts { "1" } else { "" }.into());
+            args.push(if lost.has_receipts(listed) { "1" } else { "" }.into());
+            let cost = match lost.cost(listed) {
+                LossCost::AttemptAndCrash => "crash",
+                LossCost::Attempt => "attempt",
+                LossCost::Nothing => "nothing",
+            };
+            args.push(cost.into());
         }
 
         // Safe to retry: a second run finds the leases gone. The first run's counts may be lost,

@@ -96,8 +96,9 @@ pub struct GuestJob {
 impl GuestJob {
     /// The key in `facts` of the backoff after this attempt, in milliseconds.
     pub const BACKOFF_FACT: &str = "backoff_ms";
-    /// The key in `facts` of the hex digits that identify the job over all its attempts. Only
-    /// webhook handlers get it.
+    /// The key in `facts` of the hex digits that identify the job over all its attempts. A trial has none.
+    pub const IDEMPOTENCY_KEY_FACT: &str = "idempotency_key";
+    /// The key in `facts` of the hex digits from which a webhook makes its `Webhook-Id`.
     pub const KEY_FACT: &str = "key";
 }
 
@@ -118,7 +119,7 @@ pub struct SandboxAttemptReport {
     pub step: Option<Box<AttemptedWorkflowStep>>,
     /// The attempt has failed permanently, because its code doesn't match the stored steps. No step has run.
     pub is_step_mismatch: bool,
-    /// Whether a request other than GET or HEAD may have reached a server.
+    /// Whether a request other than GET or HEAD may have reached a server. A webhook has `delivery` instead.
     pub has_sent: bool,
 }
 
@@ -370,7 +371,8 @@ fn build_report(
     }
 
     // A webhook has no handler that could ignore a limit, and its response decides about a retry.
-    if state.capabilities.grants().webhook.is_none() {
+    let is_webhook = state.capabilities.grants().webhook.is_some();
+    if !is_webhook {
         let refusal = state.capabilities.last_limit_refusal();
         outcome = limits.on_limit.apply(outcome, refusal, &state.log);
     }
@@ -387,7 +389,7 @@ fn build_report(
         delivery,
         step: end.new_step,
         is_step_mismatch: end.is_mismatch,
-        has_sent: state.activity.has_sent(),
+        has_sent: state.activity.has_sent() && !is_webhook,
     }
 }
 

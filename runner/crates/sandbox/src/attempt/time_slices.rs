@@ -133,6 +133,7 @@ impl<'a> TimeSlicer<'a> {
 
     fn count(&mut self, time: &MeasuredTime) {
         self.spent.cpu += time.cpu;
+        self.spent.on_thread += time.cpu + time.core_wait;
         self.cpu_since_call += time.cpu;
         if let Some(turn) = &self.turn {
             turn.charge(time.cpu);
@@ -155,7 +156,7 @@ impl<'a> TimeSlicer<'a> {
         self.wait = Some(OpenWait::ForCore { since: monotonic() });
 
         let rank = self.rank();
-        self.demand.mark_preempted(rank, self.spent.cpu);
+        self.demand.mark_preempted(rank, self.spent.on_thread);
 
         // The guest joins the queue before it gives up its core, because the next turn may be its own.
         let request = self

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hourhand_core::cpu_usage::CpuUsage;
 
-/// Less CPU time than this doesn't count as computing. It is half a time slice.
+/// Less time on a thread than this doesn't count as computing. It is half a time slice.
 const COMPUTING_MIN: Duration = Duration::from_millis(5);
 
 /// What a guest waits for in a host call.
@@ -19,6 +19,9 @@ pub(super) enum WaitCause {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct TimeSpent {
     pub(super) cpu: Duration,
+    /// The CPU time, and the time that the kernel has given to other threads meanwhile. On a shared core, CPU time alone
+    /// grows too slowly to show that a job computes before the next ones start.
+    pub(super) on_thread: Duration,
     pub(super) core_wait: Duration,
     server_wait: Duration,
     database_wait: Duration,
@@ -37,7 +40,7 @@ impl TimeSpent {
     /// Whether the cores decide how long the attempt takes, and not its calls.
     pub(super) fn is_cpu_bound(&self) -> bool {
         let in_calls = self.server_wait + self.database_wait + self.other_wait;
-        self.cpu >= COMPUTING_MIN && self.cpu + self.core_wait > in_calls
+        self.on_thread >= COMPUTING_MIN && self.cpu + self.core_wait > in_calls
     }
 
     /// What has used most of the timeout.
@@ -67,6 +70,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn on_a_shared_core_one_full_slice_makes_a_job_cpu_bound() {
+        let spent = TimeSpent {
+            cpu: Duration::from_millis(2),
+            on_thread: Duration::from_millis(10),
+            core_wait: Duration::from_millis(8),
+            ..TimeSpent::default()
+        };
+        assert!(spent.is_cpu_bound());
+    }
+
+    #[test]
     fn the_wait_for_a_core_makes_a_job_cpu_bound_but_explains_no_timeout() {
         for (cpu_ms, core_wait_ms, cause, wait_ms, expected) in [
             (4, 900, WaitCause::Other, 0, (false, "computing")),
@@ -89,6 +103,7 @@ mod tests {
         ] {
             let mut spent = TimeSpent {
                 cpu: Duration::from_millis(cpu_ms),
+                on_thread: Duration::from_millis(cpu_ms),
                 core_wait: Duration::from_millis(core_wait_ms),
                 ..TimeSpent::default()
             };

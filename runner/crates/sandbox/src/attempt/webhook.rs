@@ -6,7 +6,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hourhand_core::clock;
 use hourhand_util::units::rfc3339;
-use http::header::{CONTENT_TYPE, DATE, RETRY_AFTER, SERVER};
+use http::header::{DATE, RETRY_AFTER, SERVER};
 use http::response::Parts;
 use http::{HeaderMap, HeaderName, StatusCode};
 use serde::de::IgnoredAny;
@@ -64,11 +64,6 @@ pub(super) async fn run(
         classify_delivery(&head, webhook.requires_outcome, sent_at.elapsed());
 
     if outcome == WebhookOutcomeHeader::Completed {
-        if header.is_none() && is_html_page(&head.headers, &received.bytes) {
-            guest.log.warn(
-                "the response is an HTML page, which may report a crash: set webhook.require_outcome to tell them apart",
-            );
-        }
         // The application has done the work, so a bad body must not repeat the job.
         let Some(reason) = received.truncation_reason else {
             return Ok(Ok(received.bytes));
@@ -182,14 +177,6 @@ fn classify_delivery(
             (None, _) => WebhookDeliveryStatus::Unknown,
         },
     )
-}
-
-/// Whether a body is a page for people. Many frameworks also call a plain "ok" HTML.
-fn is_html_page(headers: &HeaderMap, body: &[u8]) -> bool {
-    let is_html = headers
-        .get(CONTENT_TYPE)
-        .is_some_and(|value| value.as_bytes().starts_with(b"text/html"));
-    is_html && body.windows(2).any(|pair| pair == b"</")
 }
 
 /// Whether the application rejects this job itself, so that no retry can help.

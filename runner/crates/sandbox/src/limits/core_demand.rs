@@ -18,8 +18,8 @@ const DEMAND_PER_CORE_MAX: usize = 2;
 /// The demand of a guest in a transaction. The next job would open its own, and then wait for the whole of this one.
 const TRANSACTION_DEMAND: usize = DEMAND_PER_CORE_MAX;
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
-/// A job with this much CPU time can make its kind short of cores. Shorter jobs are claimed in batches.
-const LONG_JOB_CPU_TIME: Duration = Duration::from_millis(15);
+/// A job that has had a thread for this long can make its kind short of cores. Shorter jobs are claimed in batches.
+const LONG_JOB_TIME: Duration = Duration::from_millis(15);
 /// How long a shortage lasts after it was last seen. It bridges the moment in which some jobs have ended, and the next
 /// ones have not computed yet.
 const SHORTAGE_DURATION: Duration = Duration::from_millis(250);
@@ -137,14 +137,14 @@ impl CoreDemand {
 }
 
 impl GuestDemand<'_> {
-    /// Records that the guest needs another turn, after it has used `cpu_time` in all.
-    pub(crate) fn mark_preempted(&mut self, rank: TurnRank, cpu_time: Duration) {
+    /// Records that the guest needs another turn, after it has had a thread for `time_on_thread` in all.
+    pub(crate) fn mark_preempted(&mut self, rank: TurnRank, time_on_thread: Duration) {
         let demand = match rank {
             TurnRank::Light => return self.mark_idle(),
             TurnRank::Computing => 1,
             TurnRank::InTransaction { .. } => TRANSACTION_DEMAND,
         };
-        self.set_demand(demand, cpu_time >= LONG_JOB_CPU_TIME);
+        self.set_demand(demand, time_on_thread >= LONG_JOB_TIME);
         self.has_computed = true;
     }
 
@@ -246,7 +246,7 @@ mod tests {
      {
         let demand = CoreDemand::new(2);
         let mut neighbour = demand.for_guest("other");
-        neighbour.mark_preempted(TurnRank::Computing, LONG_JOB_CPU_TIME);
+        neighbour.mark_preempted(TurnRank::Computing, LONG_JOB_TIME);
 
         let mut short_jobs = guests(&demand, 3, TurnRank::Computing, 10);
         assert_eq!(demand.max_starts("k"), None);
@@ -286,7 +286,7 @@ mod tests {
             let half_of_backoff = Duration::from_secs(seconds) / 2;
             for expected in [0, 1] {
                 tokio::time::advance(half_of_backoff).await;
-                loops[0].mark_preempted(TurnRank::Computing, LONG_JOB_CPU_TIME);
+                loops[0].mark_preempted(TurnRank::Computing, LONG_JOB_TIME);
                 drop(guests(&demand, 1, TurnRank::Light, 1));
 
                 assert_eq!(demand.max_starts("k"), Some(expected));

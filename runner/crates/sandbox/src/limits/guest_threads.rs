@@ -22,18 +22,13 @@ struct ThreadLoad {
     all_busy_since: Option<Monotonic>,
 }
 
-/// The number of guest threads: one per core.
-pub fn guest_threads() -> usize {
-    std::thread::available_parallelism().map_or(2, usize::from)
-}
-
-/// Starts the guest threads of a runner.
+/// Starts the guest threads of a runner: one for each of its cores.
 ///
 /// # Errors
 /// When the threads cannot be made.
-pub fn build_guest_runtime() -> std::io::Result<Runtime> {
+pub fn build_guest_runtime(cores: usize) -> std::io::Result<Runtime> {
     Builder::new_multi_thread()
-        .worker_threads(guest_threads())
+        .worker_threads(cores)
         .thread_name("guest")
         .on_thread_park(record_idle_thread)
         .on_thread_unpark(record_busy_thread)

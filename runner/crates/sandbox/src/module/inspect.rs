@@ -59,6 +59,11 @@ pub fn read_module_warnings(bytes: &[u8]) -> Vec<&'static str> {
     info.map(|info| info.traces.warnings()).unwrap_or_default()
 }
 
+/// Whether a module [is stripped](HandlerModule::is_stripped), without compiling it. A file of another format isn't.
+pub fn is_module_stripped(bytes: &[u8]) -> bool {
+    module_info::read(bytes).is_ok_and(|info| info.traces.is_stripped())
+}
+
 /// Runs the checks that come before the compiler, and rewrites the module. For the fuzzer.
 ///
 /// # Errors

@@ -100,6 +100,7 @@ struct LoadedModuleData {
     name: String,
     declared: Vec<HandlerMetadata>,
     warnings: Vec<&'static str>,
+    is_stripped: bool,
     sha256: String,
     compilation: CompilationInfo,
     initial_memory_bytes: u64,
@@ -145,6 +146,7 @@ impl HandlerModule {
             name: name.to_owned(),
             declared: Vec::new(),
             warnings: Vec::new(),
+            is_stripped: false,
             sha256: sha256_of(bytes),
             compilation: CompilationInfo {
                 compile_ms: Some(0),
@@ -182,6 +184,11 @@ impl HandlerModule {
     /// Why it may not work as its author meant, each with the remedy.
     pub fn warnings(&self) -> &[&'static str] {
         &self.0.warnings
+    }
+
+    /// Whether it was built with the Rust SDK, and has lost the section with its handlers' settings.
+    pub fn is_stripped(&self) -> bool {
+        self.0.is_stripped
     }
 
     /// The hash of the file's bytes: 64 hex digits.
@@ -299,6 +306,7 @@ impl ModuleLoader {
             name: name.to_owned(),
             declared,
             warnings: info.traces.warnings(),
+            is_stripped: info.traces.is_stripped(),
             sha256,
             compilation: linkable.compilation,
             initial_memory_bytes: info.memory_bytes_initial,

@@ -1,12 +1,9 @@
-//! Warnings about a module that loads, but may not work as its author meant.
+//! Signs that a module which loads may not work as its author meant.
 
 /// The Rust SDK exports a function whose name is this prefix followed by the kind.
 pub(crate) const SDK_EXPORT_PREFIX: &str = "the handler of the kind ";
 const WASM_BINDGEN_PREFIX: &str = "__wbindgen_";
 
-const STRIPPED: &str = "its section hourhand.handlers was stripped, so it has lost its kinds and all settings of #[handler], such \
-    as max_attempts, timeout, cron and steps. Deploy the module as Cargo builds it (strip = true in the profile is safe), or keep \
-    the sections hourhand.handlers and component-type";
 const WASM_BINDGEN: &str = "it contains wasm-bindgen, which panics when it is called, because the sandbox has no JavaScript. \
     `cargo tree --target wasm32-wasip1 --invert wasm-bindgen` names the crate: replace reqwest with ctx.http(), and turn off \
     features such as js or wasmbind";
@@ -25,13 +22,14 @@ impl ToolchainTraces {
         self.has_wasm_bindgen |= name.starts_with(WASM_BINDGEN_PREFIX);
     }
 
-    /// Neither is a refusal: a stripped module may have had only default settings, and a crate may never call wasm-bindgen.
+    /// Whether a module of the Rust SDK has lost the section with its handlers' settings.
+    pub(super) fn is_stripped(&self) -> bool {
+        self.has_rust_handler && !self.has_handlers_section
+    }
+
+    /// This is no refusal, because a crate may never call wasm-bindgen.
     pub(super) fn warnings(&self) -> Vec<&'static str> {
         let mut warnings = Vec::new();
-
-        if self.has_rust_handler && !self.has_handlers_section {
-            warnings.push(STRIPPED);
-        }
         if self.has_wasm_bindgen {
             warnings.push(WASM_BINDGEN);
         }

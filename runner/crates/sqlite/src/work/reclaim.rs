@@ -1,18 +1,16 @@
 //! Leases, and reclaiming those of lost runners.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use hourhand_core::job::JobState;
-use hourhand_core::names::Name;
 use hourhand_store::checks::too_many;
 use hourhand_store::operate::listing::invalid_cursor;
-use hourhand_store::work::recovery::{LeaseOfLostRunner, ReclaimDecision};
+use hourhand_store::work::recovery::{LeaseOfLostRunner, LossCost, ReclaimDecision};
 use hourhand_store::work::unconfirmed::STILL_UNCONFIRMED;
 use hourhand_store::{
-    BATCH_MAX, Lease, ListedLease, Page, ReclaimCounts, ReclaimJobs, Retention, SessionId,
-    StoreError,
+    BATCH_MAX, Lease, ListedLease, LostRunner, Page, ReclaimCounts, ReclaimJobs, Retention,
+    SessionId, StoreError,
 };
 
 use super::claim::session_beat;
@@ -44,14 +42,14 @@ impl ReclaimJobs for SqliteStore {
         leases: &[ListedLease],
         beat: Option<u64>,
         dead_retention: Retention,
-        kinds_with_receipts: &BTreeSet<Name>,
+        lost: &LostRunner,
     ) -> Result<ReclaimCounts, StoreError> {
         if leases.len() > BATCH_MAX {
             return Err(too_many(leases.len()));
         }
 
         let leases = leases.to_vec();
-        let kinds_with_receipts = kinds_with_receipts.clone();
+        let lost = lost.clone();
         self.database
             .write(NeedsFsync::Yes, move |tx| {
                 let mut reclaimer = LeaseReclaimer::new(tx, dead_retention);
@@ -63,8 +61,7 @@ impl ReclaimJobs for SqliteStore {
                     if has_new_heartbeat {
                         reclaimer.counts.stale += 1;
                     } else {
-                        let has_receipts = kinds_with_receipts.contains(&listed.lane.served_kind());
-                        reclaimer.reclaim_lease(listed, has_receipts)?;
+                        reclaimer.reclaim_lease(listed, &lost)?;
                     }
                 }
                 reclaimer.end()
@@ -127,11 +124,7 @@ impl<'a> LeaseReclaimer<'a> {
         }
     }
 
-    fn reclaim_lease(
-        &mut self,
-        listed: &ListedLease,
-        has_receipts: bool,
-    ) -> Result<(), StoreError> {
+    fn reclaim_lease(&mut self, listed: &ListedLease, lost: &LostRunner) -> Result<(), StoreError> {
         let tx = self.tx;
         let lease = LeaseRow::load_matching(tx, &listed.lease)?;
         let lane = tx.find_lane(&listed.lane)?;
@@ -149,7 +142,7 @@ impl<'a> LeaseReclaimer<'a> {
             self.counts.stale += 1;
             return Ok(());
         };
-        self.requeue_or_end_job(&lease, &job, has_receipts)
+        self.requeue_or_end_job(&lease, &job, lost.has_receipts(listed), lost.cost(listed))
     }
 
     fn requeue_or_end_job(
@@ -157,6 +150,7 @@ impl<'a> LeaseReclaimer<'a> {
         lease: &LeaseRow,
         job: &JobRow,
         has_receipts: bool,
+        cost: LossCost,
     ) -> Result<(), StoreError> {
         let tx = self.tx;
         let mut past = job.past_or_from_lease(lease);
@@ -168,6 +162,7 @@ impl<'a> LeaseReclaimer<'a> {
         let lost = LeaseOfLostRunner {
             cancel: job.is_cancel_requested(lease),
             may_have_committed_before: past.may_have_committed(),
+            cost,
             ..lease.to_lost_lease(&runner, has_receipts)
         };
         let ReclaimDecision {
@@ -180,10 +175,12 @@ impl<'a> LeaseReclaimer<'a> {
         past.crashes = crashes;
         if let Some(attempt) = attempt {
             past.attempt = attempt;
-            tx.exec(
-                "UPDATE queues SET failed = failed + 1 WHERE queue = ?1",
-                [job.queue],
-            )?;
+            if cost != LossCost::Nothing {
+                tx.exec(
+                    "UPDATE queues SET failed = failed + 1 WHERE queue = ?1",
+                    [job.queue],
+                )?;
+            }
             delete_progress_of_other_leases(tx, job.record, &lease.session, lease.token)?;
         }
         for (event_name, runner, reason, message) in events {

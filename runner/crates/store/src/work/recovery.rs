@@ -9,9 +9,15 @@
 //! Jobs with two crashes (suspects) run one at a time. So of the jobs that crashed twice together
 //! with a poison pill, only the pill crashes a third time. After one crash, jobs still run
 //! concurrently: otherwise all jobs of a killed runner would recover one after the other.
+//!
+//! A runner that is killed while it stops has not crashed. Its jobs use an attempt only if they may have sent a request.
+
+use std::collections::BTreeSet;
 
 use hourhand_core::job::notes::MAY_HAVE_COMMITTED_NOTE;
 use hourhand_core::job::{CRASHES_MAX, JobState};
+
+use hourhand_core::names::Name;
 
 use crate::{Lane, Lease};
 
@@ -24,6 +30,47 @@ pub struct ListedLease {
     pub lane: Lane,
     /// When it was claimed, in milliseconds since 1970.
     pub claimed_ms: u64,
+}
+
+/// What the last heartbeat of a lost runner shows of its jobs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LostRunner {
+    /// The kinds whose started jobs [may have committed](super::unconfirmed).
+    pub kinds_with_receipts: BTreeSet<Name>,
+    /// Whether it had begun to stop.
+    pub was_stopping: bool,
+    /// See [`RunnerInfo::harmless_tokens`](crate::RunnerInfo::harmless_tokens).
+    pub harmless_tokens: BTreeSet<u64>,
+}
+
+/// What the loss of its runner costs a job that has started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LossCost {
+    /// The runner has crashed.
+    AttemptAndCrash,
+    /// The runner was stopping, and the job may have sent a request.
+    Attempt,
+    /// The runner was stopping.
+    Nothing,
+}
+
+impl LostRunner {
+    /// Whether the job of this lease may have a receipt.
+    pub fn has_receipts(&self, listed: &ListedLease) -> bool {
+        self.kinds_with_receipts
+            .contains(&listed.lane.served_kind())
+    }
+
+    /// What the loss costs the job of this lease.
+    pub fn cost(&self, listed: &ListedLease) -> LossCost {
+        if !self.was_stopping {
+            LossCost::AttemptAndCrash
+        } else if self.harmless_tokens.contains(&listed.lease.token) {
+            LossCost::Nothing
+        } else {
+            LossCost::Attempt
+        }
+    }
 }
 
 /// What a reclaim did with its leases.
@@ -76,6 +123,7 @@ pub struct LeaseOfLostRunner<'a> {
     pub has_receipts: bool,
     /// Whether an earlier attempt [may have committed](super::unconfirmed).
     pub may_have_committed_before: bool,
+    pub cost: LossCost,
 }
 
 /// What a reclaim does with the job of a lost runner.
@@ -100,17 +148,29 @@ impl<'a> LeaseOfLostRunner<'a> {
     /// finds jobs by them.
     pub fn fate(&self, now_ms: u64) -> ReclaimDecision<'a> {
         let has_started = self.due_ms <= now_ms && !self.for_key;
-        let crashes = self.crashes + u32::from(has_started);
+        let crashes = match self.cost {
+            _ if !has_started => self.crashes,
+            LossCost::AttemptAndCrash => self.crashes + 1,
+            // A first crash also marks that the job may have a receipt.
+            LossCost::Attempt | LossCost::Nothing => self.crashes.max(u32::from(self.has_receipts)),
+        };
+        let is_free = self.cost == LossCost::Nothing;
         let is_poison_pill = crashes >= CRASHES_MAX;
-        let was_last_attempt = self.attempt >= self.max_attempts;
+        let was_last_attempt = !is_free && self.attempt >= self.max_attempts;
 
         let may_have_committed =
             self.may_have_committed_before || (has_started && self.has_receipts);
         let defers_cancel = self.cancel && crashes > 0 && may_have_committed && !is_poison_pill;
 
+        let cause = match self.cost {
+            LossCost::AttemptAndCrash => "its runner went away",
+            LossCost::Attempt | LossCost::Nothing => {
+                "its runner was killed during its grace period"
+            }
+        };
         let mut events = Vec::new();
         if has_started {
-            let mut message = "its runner went away".to_owned();
+            let mut message = cause.to_owned();
             if self.has_receipts {
                 message += MAY_HAVE_COMMITTED_NOTE;
             }
@@ -125,14 +185,14 @@ impl<'a> LeaseOfLostRunner<'a> {
             let message = if is_poison_pill {
                 format!("{crashes} runners went away while they had it")
             } else {
-                "its runner went away in its last attempt".to_owned()
+                format!("{cause} in its last attempt")
             };
             events.push(("dead", "", "lost", message));
             end = Some(JobState::Dead);
         }
 
         ReclaimDecision {
-            attempt: has_started.then_some(self.attempt),
+            attempt: has_started.then_some(self.attempt.saturating_sub(u32::from(is_free))),
             crashes,
             events,
             end,
@@ -157,6 +217,7 @@ mod tests {
             for_key: false,
             has_receipts: false,
             may_have_committed_before: false,
+            cost: LossCost::AttemptAndCrash,
         };
         let decide = |lease: LeaseOfLostRunner<'_>, now_ms| {
             let ReclaimDecision {

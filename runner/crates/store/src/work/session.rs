@@ -1,6 +1,6 @@
 //! Sessions of runners: what a heartbeat sends and returns, and how long a lease lasts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use hourhand_core::names::Name;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::{FleetDowntime, ListedLease, StoreError};
+use crate::{FleetDowntime, ListedLease, LostRunner, StoreError};
 
 /// The default lease: how long a runner may miss heartbeats before other runners reclaim its jobs.
 pub const LEASE_DEFAULT: Duration = Duration::from_secs(5);
@@ -51,6 +51,10 @@ pub struct RunnerInfo {
     pub kinds: Vec<Name>,
     /// Whether it has stopped claiming.
     pub stopping: bool,
+    /// While it is stopping, the lease tokens of the running jobs that can repeat nothing, because their handlers have no
+    /// grant for HTTP or `autocommit`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub harmless_tokens: Vec<u64>,
     /// The only queues that it takes jobs from; all when empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<Name>,
@@ -241,16 +245,22 @@ impl RegisteredSessions {
         reported.receipts.chars().nth(index)
     }
 
-    /// The kinds of those leases that [may have receipts](Self::may_have_receipts).
-    pub fn kinds_with_receipts(&self, leases: &[ListedLease]) -> BTreeSet<Name> {
-        let mut kinds = BTreeSet::new();
+    /// What is known of a lost session with these leases.
+    pub fn lost_runner(&self, session: &SessionId, leases: &[ListedLease]) -> LostRunner {
+        let mut lost = LostRunner::default();
         for listed in leases {
             let kind = listed.lane.served_kind();
-            if self.may_have_receipts(&listed.lease.session.0, &kind) {
-                kinds.insert(kind.into_owned());
+            if self.may_have_receipts(&session.0, &kind) {
+                lost.kinds_with_receipts.insert(kind.into_owned());
             }
         }
-        kinds
+
+        let snapshot = self.sessions.iter().find(|other| other.session == *session);
+        if let Some(info) = snapshot.and_then(|snapshot| snapshot.info.as_ref()) {
+            lost.was_stopping = info.stopping;
+            lost.harmless_tokens.extend(&info.harmless_tokens);
+        }
+        lost
     }
 }
 

@@ -30,7 +30,7 @@ TRUSTED = ("/python/", "<frozen", "<hourhand>", "/world/", *(f"{PACKAGES}/{name}
 
 
 def _hourhand(_: object, payload: Any, job: Any) -> object:
-    job.http.post(URL, headers={"idempotency-key": job.id}, json=payload).raise_for_status().json()
+    job.http.post(URL, headers={"idempotency-key": job.idempotency_key}, json=payload).raise_for_status().json()
     job.sql("a").one("a", 1, "a")
     job.sql("a").execute("a")
     return payload
@@ -86,7 +86,7 @@ def _stripe(requestors: Any, payload: Any, job: Any) -> None:
     telemetry: dict[str, object] = getattr(sys.modules.get("stripe._telemetry_id"), "__dict__", {})
     before = dict(telemetry)
     try:
-        str(requestor.request("post", "/v1/a", payload, {"idempotency_key": job.id}, base_address="api").id)
+        str(requestor.request("post", "/v1/a", payload, {"idempotency_key": job.idempotency_key}, base_address="api").id)
     finally:
         telemetry.update(before)
 

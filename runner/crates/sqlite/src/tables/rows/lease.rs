@@ -1,6 +1,6 @@
 //! Reads, recalls and deletes the lease of a job.
 
-use hourhand_store::work::recovery::LeaseOfLostRunner;
+use hourhand_store::work::recovery::{LeaseOfLostRunner, LossCost};
 use hourhand_store::{Lease, RecallAction, StoreError};
 
 use crate::file::tx::Tx;
@@ -122,6 +122,7 @@ impl LeaseRow {
             for_key: self.for_key,
             has_receipts,
             may_have_committed_before: false,
+            cost: LossCost::AttemptAndCrash,
         }
     }
 }

@@ -1,0 +1,31 @@
+//! The rules that only a new version must meet. A version that is already kept or released goes on serving without them.
+
+use crate::manifest::Manifest;
+
+const STRIPPED: &str = "its section hourhand.handlers was stripped, so it has lost its kinds and all settings of #[handler], such \
+    as max_attempts, timeout, cron and steps. Deploy the module as Cargo builds it (strip = true in the profile is safe), or keep \
+    the sections hourhand.handlers and component-type";
+const NO_REQUIRE_OUTCOME: &str = "webhook: expected require_outcome, got none. Set it to true if your application answers with the \
+    header Hourhand-Outcome, as Hourhand's receivers do: then only that header completes a job. Set it to false if the server \
+    can't send the header: then any 2xx status completes a job, even that of a maintenance page";
+
+/// Checks a version that has never served.
+///
+/// # Errors
+/// Why it would lose or repeat work in silence.
+pub(crate) fn check_new_version(
+    is_stripped: bool,
+    manifest: Option<&Manifest>,
+) -> Result<(), String> {
+    if is_stripped {
+        return Err(STRIPPED.to_owned());
+    }
+
+    if let Some(manifest) = manifest
+        && let Some(webhook) = &manifest.webhook
+        && webhook.requires_outcome.is_none()
+    {
+        return Err(format!("{}: {NO_REQUIRE_OUTCOME}", manifest.file));
+    }
+    Ok(())
+}
