@@ -14,7 +14,9 @@ async fn ship_order(ctx: &Context, job: ShipOrder) -> anyhow::Result<String> {
 
     // A retry repeats this request, and the key keeps the carrier from selling a second label.
     let request = ctx.http().post(carrier_url("labels")?).json(&service);
-    let response = request.header("idempotency-key", ctx.idempotency_key()).await?;
+    let response = request
+        .header("idempotency-key", ctx.idempotency_key())
+        .await?;
     let label: String = response.error_unless_success()?.json()?;
 
     // The statement comes last, so that no transaction is open during the requests.
