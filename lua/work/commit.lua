@@ -11,8 +11,9 @@
 --       the times to the payload (see lua/README.md), 1 when their ids contain a record (see includes/name.lua), the
 --       shard to which they go through the outbox or '';
 --       then for each completion: lane, record id, session, token, policy, its event (as in settle.lua), that of a conflict
---       or '' to keep the lease then, result, the due time after a step or '', bucket or 0; count of reads, and key and version of each; count of changes, and key,
---       letter (s set, d delete, a add) and value of each; count of new jobs, and class, id and payload of each
+--       or '' to keep the lease then, result, the due time after a step or '', bucket or 0; count of reads, and key and
+--       version of each; count of changes, and key, letter (s set, d delete, a add) and value of each; count of new jobs,
+--       and class, id and payload of each
 -- Returns a string with one letter for each completion: D done, S stale, C conflict. A line follows for each
 --       completion with skipped new jobs: its place, and which jobs were skipped.
 -- Errors HOURHAND_INVALID: another lane than the job has, a new job due more than 100 years ahead, or foreign

@@ -75,6 +75,58 @@ fn a_job_that_keeps_the_writer_of_sqlite_waiting_is_retried_only_if_it_has_sent_
 }
 
 #[test]
+fn a_repeat_stays_within_the_concurrency_of_its_kind() {
+    let stage = Stage::new(&guest("acts"), StoreKind::Sqlite, DatabaseKind::Sqlite);
+    let scene = Scene::new(&stage, 1, &format!("concurrency = 1\n{HAS_STATE}"), "");
+    let _runner = scene.here.runner(&[]);
+    let both = scene.url("/meet/both/2");
+    let ids = scene.enqueue([
+        json!([
+            ["read_count", ""],
+            ["post", scene.url("/")],
+            ["get", both],
+            ["get", scene.url("/brief")],
+            ["write_count", ""]
+        ]),
+        json!([["get", scene.url("/next")]]),
+    ]);
+
+    scene.server.wait_for_requests(1);
+    scene.here.ok(&["state", "set", "acts", "count", "5"]);
+    scene.meet("/meet/both/2");
+
+    scene.here.job_in(&ids[1], "completed");
+    let targets = Vec::from_iter(
+        scene
+            .server
+            .requests()
+            .into_iter()
+            .map(|request| request.target),
+    );
+    assert_eq!(
+        targets.iter().filter(|target| *target == "/brief").count(),
+        2
+    );
+    assert_eq!(targets.last().expect("a request"), "/next");
+}
+
+#[test]
+fn a_stop_uses_an_attempt_after_a_statement_has_committed() {
+    let stage = Stage::new(&guest("acts"), StoreKind::Sqlite, DatabaseKind::Postgres);
+    let scene = Scene::new(&stage, 1, "allow.sql.shop = 'autocommit'", "");
+    let mut runner = scene.here.runner(&["--grace", "0s"]);
+    let id = scene
+        .enqueue([json!([["update", "7"], ["sleep", "600"]])])
+        .remove(0);
+
+    eventually("the statement commits", || {
+        (stage.total() == 1).then_some(())
+    });
+    runner.stop();
+    scene.assert_ends(&[scene.here.job(&id)], &[("dead", 1)], 0);
+}
+
+#[test]
 fn a_kill_during_a_stop_uses_an_attempt_only_if_the_handler_can_send() {
     let stage = Stage::new(&guest("acts"), StoreKind::Redis, DatabaseKind::Sqlite);
     for (can_send, end) in [(true, ("dead", 1)), (false, ("ready", 0))] {
@@ -138,9 +190,9 @@ fn retry(stage: &Stage) {
             "--on-conflict",
             "replace",
         ]);
-        scene.here.job_in("acts/7", "dead");
+        scene.here.job_in("7", "dead");
     }
-    scene.here.ok(&["job", "retry", "acts/7"]);
+    scene.here.ok(&["job", "retry", "7"]);
 
     scene.server.wait_for_requests(6);
     let keys = Vec::from_iter(

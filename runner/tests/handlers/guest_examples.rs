@@ -339,7 +339,7 @@ fn memory_ends_where_the_limit_is() {
         assert!(
             matches!(
                 end,
-                SandboxOutcome::Failed {
+                SandboxOutcome::Permanent {
                     reason: FailureReason::Memory,
                     ..
                 }
@@ -356,7 +356,7 @@ fn memory_ends_where_the_limit_is() {
     assert!(
         matches!(
             end,
-            SandboxOutcome::Failed {
+            SandboxOutcome::Permanent {
                 reason: FailureReason::Output,
                 ..
             }

@@ -408,7 +408,7 @@ fn a_job_that_the_runner_s_memory_cannot_hold_says_whose_limit_that_is() {
             .outcome;
         let said = "memory limit 16 MiB for all jobs of this runner (--memory-total)";
         assert!(
-            matches!(&end, SandboxOutcome::Failed { reason: FailureReason::Memory, message, .. } if message == said),
+            matches!(&end, SandboxOutcome::Permanent { reason: FailureReason::Memory, message } if message == said),
             "{end:?}"
         );
     });

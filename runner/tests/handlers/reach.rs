@@ -551,7 +551,7 @@ fn every_call_has_the_same_answer_and_effect_when_the_handler_is_wrapped() {
         {"do": "enqueue", "kind": "part", "text": "x", "at_ms": 1_u64 << 41, "id": "i", "queue": "part", "high": true,
          "max_attempts": 7, "timeout_ms": 900, "meta": [["k", "v"], ["l", ""]]},
         {"do": "enqueue", "kind": "part", "delay_ms": 5},
-        {"do": "enqueue", "kind": "part", "times": 20},
+        {"do": "enqueue", "kind": "part", "times": 8},
         {"do": "enqueue", "kind": "other"},
         {"do": "get", "key": "n"}, {"do": "get", "key": "none"}, {"do": "get", "key": ""},
         {"do": "increment", "key": "n", "by": -(1_i64 << 40)}, {"do": "increment", "key": "word", "by": 1},

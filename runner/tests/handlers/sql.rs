@@ -193,17 +193,15 @@ impl Run {
 
     #[track_caller]
     fn answers(&self) -> Json {
-        let SandboxOutcome::Completed(result) = &self.end else {
-            panic!("{:?}", self.end)
-        };
-        serde_json::from_slice::<Json>(result).unwrap()["steps"].take()
+        hourhand_test_guests::returned_json(&self.end, &self.log)["steps"].take()
     }
 
     #[track_caller]
     fn failure(&self) -> (FailureReason, &str) {
-        let SandboxOutcome::Failed {
+        let (SandboxOutcome::Failed {
             reason, message, ..
-        } = &self.end
+        }
+        | SandboxOutcome::Permanent { reason, message }) = &self.end
         else {
             panic!("{:?}", self.end)
         };
@@ -226,8 +224,7 @@ fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
             null, true, i64::MIN, 0.1, 1e300, {"real": "NaN"}, {"real": "-inf"}, "", "\u{1f600}\u{0}", {"bytes": [0, 255]},
             {"json": "{\"b\": 1,  \"a\": 2}"}, {"texts": ["a", null]}, {"texts": []}
         ]);
-        let steps =
-            ["echo", "fails", "limit", "invalid", "bounds"].map(|text| sql(text, values.clone()));
+        let steps = ["echo", "fails", "invalid", "bounds"].map(|text| sql(text, values.clone()));
         let answers = run(&steps, &limits(60_000)).answers();
         assert_eq!(answers[0]["rows"], json!([values]));
         assert_eq!(
@@ -238,11 +235,11 @@ fn values_errors_and_limits_are_the_same_both_ways_and_in_a_replay() {
         let failed = json!({"kind": "failed", "message": message, "sqlstate": "23505", "code": 1062, "constraint": "one"});
         assert_eq!(answers[1]["error"], failed);
         assert_eq!(
-            answers[2]["error"],
+            run(&[sql("limit", json!([]))], &limits(60_000)).answers()[0]["error"],
             json!({"kind": "limit", "message": "too many"})
         );
         assert_eq!(
-            answers[3]["error"],
+            answers[2]["error"],
             json!({"kind": "invalid", "message": "not so"})
         );
 

@@ -162,7 +162,7 @@ fn runner_info() -> RunnerInfo {
         held: 1,
         kinds: Vec::new(),
         stopping: false,
-        harmless_tokens: Vec::new(),
+        restartable_tokens: Vec::new(),
         queues: Vec::new(),
         broken: Vec::new(),
         reports: None,

@@ -101,9 +101,9 @@ fn large_answers_fail_and_take_no_memory(shop: &Shop, runner: &Runner) {
         ),
     ]);
     assert_eq!(result(&jobs["most-rows"])["steps"][0]["rows"], 10_000);
-    let more = result(&jobs["more-rows"]);
-    assert_eq!(more["steps"][0]["error"]["kind"], "limit", "{more}");
-    assert_eq!(more["steps"][1]["rows"], json!([[7]]));
+    let more = shop.answers_past_a_limit(&jobs["more-rows"]);
+    assert_eq!(more[0]["error"]["kind"], "limit", "{more}");
+    assert_eq!(more[1]["rows"], json!([[7]]));
     assert_eq!(jobs["many-statements"]["state"], "completed");
 
     // At full size, each answer would have 200 MB or more.
@@ -125,7 +125,7 @@ fn large_answers_fail_and_take_no_memory(shop: &Shop, runner: &Runner) {
     ]);
     for id in ["million", "wide"] {
         assert_eq!(
-            result(&jobs[id])["steps"][0]["error"]["kind"],
+            shop.answers_past_a_limit(&jobs[id])[0]["error"]["kind"],
             "limit",
             "{:#}",
             jobs[id]

@@ -225,10 +225,11 @@ fn statements_are_refused_with_a_reason(shop: &Shop) {
         job("read", "anyway", &[sql("call writes_anyway()")]),
         job("write", "large-receipt", &[shop.write(), large]),
     ]);
-    for ((_, expected), answer) in cases
-        .iter()
-        .zip(result(&jobs["refused"])["steps"].as_array().unwrap())
-    {
+    for ((_, expected), answer) in cases.iter().zip(
+        shop.answers_past_a_limit(&jobs["refused"])
+            .as_array()
+            .unwrap(),
+    ) {
         assert!(
             answer.to_string().contains(expected),
             "expected {expected}, got {answer}"

@@ -191,7 +191,8 @@ fn odd_statements_get_clear_errors_and_take_no_memory(shop: &Shop, runner: &Runn
         .collect();
     let before = runner.memory_mib("VmHWM:");
     let jobs = shop.run_in_order(vec![job("autocommit", "odd", &steps)]);
-    for (answer, (_, expected)) in result(&jobs["odd"])["steps"]
+    for (answer, (_, expected)) in shop
+        .answers_past_a_limit(&jobs["odd"])
         .as_array()
         .unwrap()
         .iter()

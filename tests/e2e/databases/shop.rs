@@ -336,6 +336,20 @@ pub fn result(job: &Value) -> Value {
     serde_json::from_str(job["result"].as_str().unwrap()).unwrap()
 }
 
+impl Shop {
+    /// The answers to the steps of a job that has gone on after a limit, and so has failed.
+    #[track_caller]
+    pub fn answers_past_a_limit(&self, job: &Value) -> Value {
+        assert!(
+            failure(job).contains("ignored an exceeded limit"),
+            "{job:#}"
+        );
+        let log = self.here.ok(&["job", "logs", job["id"].as_str().unwrap()]);
+        let (_, returned) = log.rsplit_once("the handler has returned: ").unwrap();
+        serde_json::from_str::<Value>(returned).unwrap()["steps"].take()
+    }
+}
+
 /// The message of a job that must be a dead letter.
 #[track_caller]
 pub fn failure(job: &Value) -> &str {

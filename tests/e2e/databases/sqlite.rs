@@ -120,10 +120,11 @@ fn statements_are_refused_with_a_reason(shop: &Shop) {
         job("autocommit", "refused", &steps),
         job("write", "raised", &[&raising[..], &going_on].concat()),
     ]);
-    for ((_, expected), answer) in cases
-        .iter()
-        .zip(result(&jobs["refused"])["steps"].as_array().unwrap())
-    {
+    for ((_, expected), answer) in cases.iter().zip(
+        shop.answers_past_a_limit(&jobs["refused"])
+            .as_array()
+            .unwrap(),
+    ) {
         assert!(
             answer.to_string().contains(expected),
             "expected {expected}, got {answer}"

@@ -81,8 +81,9 @@ fn each_valid_recipient_gets_one_escaped_mail_despite_a_retry() {
 
     let mails = &api.lock().unwrap().mails_by_key;
     assert_eq!(mails.len(), RECIPIENTS - 1);
+    let (_, seventieth) = mails.iter().find(|(key, _)| key.ends_with("/70")).unwrap();
     assert_eq!(
-        mails["spring/70"],
+        *seventieth,
         json!({"to": "70@example.com", "subject": "Spring", "html": "<p>Hello &lt;70&gt;,</p>\n<p>Tea &amp; cake</p>"})
     );
 }

@@ -27,6 +27,7 @@ on_both_stores! {
 /// A receiver that takes each event once, and makes trouble first: a different kind for each.
 #[derive(Default)]
 struct Receiver {
+    ids: Mutex<std::collections::HashMap<u64, String>>,
     /// How often each key came, and how often it was taken.
     asked: Mutex<BTreeMap<String, (u32, u32)>>,
     recovered: AtomicBool,
@@ -34,7 +35,17 @@ struct Receiver {
 
 impl Receiver {
     fn answer(&self, seen: &ReceivedRequest, elsewhere: &str) -> MockReply {
-        let key = seen.header("webhook-id").expect("a key").to_owned();
+        let event: Value = serde_json::from_slice(&seen.body).expect("JSON");
+        let n = event["n"].as_u64().expect("a number");
+        let id = seen.header("webhook-id").expect("an id");
+        let mut ids = self.ids.lock().expect("no thread has panicked");
+        assert_eq!(
+            ids.entry(n).or_insert_with(|| id.to_owned()),
+            id,
+            "the same in each attempt"
+        );
+
+        let key = format!("event-{n}");
         let mut asked = self.asked.lock().expect("no thread has panicked");
         let (times, taken) = asked.entry(key.clone()).or_default();
         *times += 1;
@@ -43,11 +54,6 @@ impl Receiver {
             *taken += 1;
             return MockReply::status(200);
         }
-        let n: usize = key
-            .rsplit('-')
-            .next()
-            .and_then(|n| n.parse().ok())
-            .expect("a number");
         if !self.recovered.load(SeqCst) || *times == 1 {
             return match n % 6 {
                 0 => MockReply::status(500),

@@ -34,7 +34,11 @@ fn limits_of_a_manifest_hold_and_a_ceiling_holds_them(on: StoreKind) {
     here.settings("[ceiling]\nmemory = '48MiB'\nattempts = 2\n");
     let once = "[retry]\nattempts = 1\nbase = '1h'\nmax = '1h'\n";
     write_manifest(&here, "nap", &format!("timeout = '300ms'\n{once}"));
-    write_manifest(&here, "grow", &format!("memory = '1GiB'\n{once}"));
+    write_manifest(
+        &here,
+        "grow",
+        &format!("memory = '1GiB'\non_limit = 'retry'\n{once}"),
+    );
     write_manifest(&here, "echo", &format!("output = '10B'\n{once}"));
     write_manifest(&here, "shout", "logs = '2KiB'\n");
     let runner = here.runner(&[]);

@@ -26,7 +26,7 @@ fn each_way_to_fail_has_its_reason_and_its_text(on: StoreKind) {
         "handlers=/",
         "concurrency=128",
         "memory_bytes=",
-        "grace_ms=25000",
+        "grace_ms=35000",
     ] {
         assert!(start.contains(part), "{start}");
     }

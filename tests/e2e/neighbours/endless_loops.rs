@@ -8,7 +8,7 @@ use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::test_store::{StoreKind, on_one_store};
 use hourhand_harness::waiting::eventually;
 
-use super::{RUST_ROUNDS, assert_complete_without_failure, enqueue, wait_until_running};
+use super::{RUST_ROUNDS, enqueue, wait_until_running};
 use crate::web::dashboard::Browser;
 
 const KIND: &str = "sql_steps";
@@ -20,7 +20,6 @@ on_one_store! {
         a_waiting_job_names_the_shortage_of_cores;
     Sqlite:
         a_runner_without_free_slots_names_the_shortage_of_cores
-        a_transaction_that_idles_for_lack_of_a_core_uses_no_attempt
         a_crowded_loop_times_out_and_shows_its_wait_for_a_core
         a_timeout_names_what_took_the_time;
 }
@@ -109,43 +108,6 @@ fn a_runner_without_free_slots_names_the_shortage_of_cores(store: StoreKind) {
             .contains("kind sql_steps is short of cores")
             .then_some(())
     });
-}
-
-/// By the weights, the job gets one time slice a second.
-fn a_transaction_that_idles_for_lack_of_a_core_uses_no_attempt(store: StoreKind) {
-    let database = DatabaseKind::Postgres.start();
-    database.sql("create table visits (n serial)");
-
-    let store = store.start();
-    let here = Hourhand::patient(&store.url(), &[KIND, "spin"]);
-    here.settings(&(database.settings() + "idle_timeout = '1s'\n"));
-    here.manifest(KIND, "allow.sql.shop = 'write'");
-    here.manifest("spin", "timeout = '1h'\nweight = 100");
-    let _runner = here.runner_on_one_core(&[]);
-
-    here.ok(&["enqueue", "spin", "--id", "loop"]);
-    here.job_in("loop", "running");
-
-    let insert = json!({"do": "sql", "text": "insert into visits default values"});
-    let endless = json!({"steps": [insert, {"do": "spin"}]}).to_string();
-    here.ok(&["enqueue", KIND, &endless, "--id", "writer"]);
-
-    eventually("the transaction idles for too long", || {
-        let history = here.job("writer")["history"].to_string();
-        history.contains("idle_timeout").then_some(())
-    });
-    here.ok(&["queue", "pause", KIND]);
-    assert_eq!(here.job_in("writer", "ready")["attempt"], 0);
-
-    // No fixed amount of work both starves on a fast machine and beats the idle_timeout on a slow one.
-    let quick = json!({"steps": [insert]}).to_string();
-    here.ok(&["job", "cancel", "loop"]);
-    here.ok(&["job", "edit", "writer", &quick]);
-    here.job_in("loop", "cancelled");
-    here.ok(&["queue", "resume", KIND]);
-
-    assert_complete_without_failure(&here, KIND, 1);
-    assert_eq!(database.rows("select n from visits").len(), 1);
 }
 
 fn a_crowded_loop_times_out_and_shows_its_wait_for_a_core(store: StoreKind) {

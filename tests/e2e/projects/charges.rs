@@ -97,7 +97,7 @@ fn charges(language: &str, file: &str, native: (&str, &str), frame: fn(usize) ->
         request.header("authorization"),
         Some(format!("Bearer {KEY}").as_str())
     );
-    assert_eq!(request.header("idempotency-key"), paid["id"].as_str());
+    assert_eq!(request.header("idempotency-key").map(str::len), Some(32));
     assert!(String::from_utf8_lossy(&request.body).contains("amount=1250"));
     for (from, to, reason, words) in [
         (

@@ -119,7 +119,7 @@ fn each_outcome_is_printed_with_its_exit_code() {
         ("exit7", "", "retry", "exit"),
         ("unreachable", "", "retry", "trap"),
         ("panic_text", "", "retry", "panic"),
-        ("output", "{\"bytes\":1048577}", "retry", "output"),
+        ("output", "{\"bytes\":1048577}", "dead", "output"),
     ] {
         let tried = ends(kind, payload, &[]);
         assert_eq!(reason(&tried), (json!(outcome), json!(why)), "{tried:#}");
@@ -137,7 +137,7 @@ fn each_outcome_is_printed_with_its_exit_code() {
         "{spin:#}"
     );
     let grow = bench.tried("grow", &["--payload", "{\"mib\":4096}"], 1);
-    assert_eq!(reason(&grow), (json!("retry"), json!("memory")), "{grow:#}");
+    assert_eq!(reason(&grow), (json!("dead"), json!("memory")), "{grow:#}");
     assert!(
         grow["memory_bytes_peak"].as_u64().expect("bytes") > 64 << 20,
         "{grow:#}"

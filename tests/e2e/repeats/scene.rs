@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
@@ -90,6 +92,14 @@ impl<'a> Scene<'a> {
             let job = self.run([json!([["fail", ""]])]).remove(0);
             (job["attempt"] == 2).then_some(())
         });
+    }
+
+    /// Sends a request to the server, as a job would.
+    pub(super) fn meet(&self, path: &str) {
+        let address = self.url("").replace("http://", "");
+        let mut stream = TcpStream::connect(address).expect("a connection");
+        write!(stream, "GET {path} HTTP/1.1\r\nhost: test\r\n\r\n").expect("a request");
+        stream.read_exact(&mut [0]).expect("a response");
     }
 
     pub(super) fn url(&self, path: &str) -> String {

@@ -295,7 +295,9 @@ fn every_variable_exists() {
         {
             let variable = format!("HOURHAND_{name}");
             let setting = variable.replace("HOURHAND_DEFAULT_", "HOURHAND_");
-            let is_example = variable == "HOURHAND_META_NAME";
+            // A WASI program gets each key of its metadata and each fact as a variable.
+            let is_example =
+                ["HOURHAND_META_NAME", "HOURHAND_IDEMPOTENCY_KEY"].contains(&variable.as_str());
             let exists = name.is_empty()
                 || is_example
                 || known.contains(&setting)

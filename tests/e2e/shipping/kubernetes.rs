@@ -188,7 +188,12 @@ impl<'a> Pod<'a> {
             .env("TMPDIR", self.root.join("tmp"))
             .env("HOURHAND_HTTP", address);
         for variable in list(&self.container()["env"]) {
-            let value = self.moved(text(&variable["value"]));
+            let value = match variable["valueFrom"]["resourceFieldRef"]["resource"].as_str() {
+                Some("requests.cpu") => {
+                    text(&self.container()["resources"]["requests"]["cpu"]).to_owned()
+                }
+                _ => self.moved(text(&variable["value"])),
+            };
             command.env(text(&variable["name"]), value);
         }
         if let Some(user) = self.user {

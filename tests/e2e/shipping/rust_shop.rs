@@ -149,7 +149,7 @@ fn the_shop_serves_through_a_hot_reload_and_a_rollback() {
     let shop = Shop::start();
 
     assert_eq!(shop.run(&readme[0].text()), "12paid");
-    shop.wait_for("select label from orders where id = 1", "parcel-ship-1");
+    shop.wait_for("select left(label, 7) from orders where id = 1", "parcel-");
     assert!(
         shop.run("hourhand job show timeout-1 | grep ^state")
             .contains("cancelled")

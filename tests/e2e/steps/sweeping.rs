@@ -100,7 +100,7 @@ fn the_sweep_deletes_only_the_entries_of_ended_runs(store: StoreKind) {
         sagas.ended(id);
         sagas.ended(&format!("{id}@go"));
 
-        // A runner of 0.4 leaves the unread events of a completed run.
+        // Stores of 0.4 have the unread events of completed runs.
         for (key, value) in before_end
             .iter()
             .filter(|(key, _)| key.ends_with("@unused"))

@@ -92,16 +92,31 @@ pub async fn run(guest: &Guest, limits: &JobLimits) -> SandboxAttemptReport {
 
 #[track_caller]
 pub fn assert_failed(report: &SandboxAttemptReport, wanted: FailureReason, words: &str) {
+    let is_at_limit = matches!(wanted, FailureReason::Memory | FailureReason::Output);
     match &report.outcome {
         SandboxOutcome::Failed {
             reason,
             message,
             after_ms: None,
-        } if *reason == wanted => {
+        } if *reason == wanted && !is_at_limit => {
+            assert!(message.contains(words), "{message}");
+        }
+        SandboxOutcome::Permanent { reason, message } if *reason == wanted && is_at_limit => {
             assert!(message.contains(words), "{message}");
         }
         other => panic!("wanted {wanted} with {words:?}, got {other:?}"),
     }
+}
+
+/// What the handler has returned, even if its attempt has then failed for ignoring a limit.
+#[track_caller]
+pub fn returned_json(outcome: &SandboxOutcome, log: &str) -> serde_json::Value {
+    let result = match (outcome, log.rsplit_once("INFO the handler has returned: ")) {
+        (SandboxOutcome::Completed(result), _) => result,
+        (SandboxOutcome::Permanent { .. }, Some((_, result))) => result.as_bytes(),
+        _ => panic!("{outcome:?}, log:\n{log}"),
+    };
+    serde_json::from_slice(result).expect("JSON")
 }
 
 pub fn in_a_guest_runtime<F: Future>(body: F) -> F::Output {

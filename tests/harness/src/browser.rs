@@ -299,7 +299,10 @@ impl HeadlessBrowser {
     #[track_caller]
     pub fn download(&self, name: &str) -> Vec<u8> {
         let path = self.dir.path().join("Downloads").join(name);
-        let bytes = eventually(&format!("{name} is saved"), || fs::read(&path).ok());
+        // The browser reserves the name with an empty file.
+        let bytes = eventually(&format!("{name} is saved"), || {
+            fs::read(&path).ok().filter(|bytes| !bytes.is_empty())
+        });
         fs::remove_file(path).expect("remove the file");
         bytes
     }

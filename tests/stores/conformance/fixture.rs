@@ -97,7 +97,7 @@ pub const KEEP: Retention = Retention {
 pub const CRASHED: &LostRunner = &LostRunner {
     kinds_with_receipts: BTreeSet::new(),
     was_stopping: false,
-    harmless_tokens: BTreeSet::new(),
+    restartable_tokens: BTreeSet::new(),
 };
 
 /// How far [`ManualRunner::prefetch`] looks ahead. A job that is due in an hour is out of reach.
@@ -411,7 +411,7 @@ pub fn info(session: &SessionId) -> RunnerInfo {
         held: 0,
         kinds: vec![name("a")],
         stopping: false,
-        harmless_tokens: Vec::new(),
+        restartable_tokens: Vec::new(),
         queues: Vec::new(),
         broken: Vec::new(),
         reports: None,

@@ -482,7 +482,7 @@ pub(crate) fn runner() -> hourhand_store::RunnerInfo {
         held: 0,
         kinds: vec![],
         stopping: false,
-        harmless_tokens: Vec::new(),
+        restartable_tokens: Vec::new(),
         queues: Vec::new(),
         broken: Vec::new(),
         reports: None,

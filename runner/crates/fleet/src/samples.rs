@@ -35,7 +35,7 @@ pub fn session(kinds: &[&str], age_ms: u64) -> SessionSnapshot {
             held: 1,
             kinds: kinds.iter().map(|kind| name(kind)).collect(),
             stopping: false,
-            harmless_tokens: Vec::new(),
+            restartable_tokens: Vec::new(),
             queues: Vec::new(),
             broken: Vec::new(),
             reports: None,

@@ -82,7 +82,7 @@ impl Handler {
     }
 
     /// Whether its jobs can send requests or commit statements, which no rollback undoes.
-    pub fn may_repeat_effects(&self) -> bool {
+    pub fn has_irreversible_grants(&self) -> bool {
         let mut databases = self.grants.sql.iter();
         !self.grants.http.allow.is_empty()
             || databases.any(|grant| grant.access == DatabaseAccess::Autocommit)

@@ -27,7 +27,7 @@ use self::capabilities::files::thread_pools::FileThreadPools;
 use self::capabilities::http;
 use self::limits::core_scheduler::CoreScheduler;
 use self::limits::engine::WasmInstancePoolingMode;
-use self::limits::limiter::SharedResourceBudget;
+use self::limits::limiter::OpenFileBudget;
 use self::limits::memory_budget::MemoryBudget;
 use self::limits::ticker::EpochTicker;
 use self::limits::{engine, kernel};
@@ -206,7 +206,7 @@ impl Sandbox {
                 engine,
                 memory_budget: Arc::new(MemoryBudget::new(config.memory_bytes_total)),
                 file_thread_pools: FileThreadPools::default(),
-                file_budget: Arc::new(SharedResourceBudget::new(kernel::job_files_max())),
+                file_budget: Arc::new(OpenFileBudget::new(kernel::job_files_max())),
                 cores: CoreScheduler::new(config.cores),
                 background_cores: CoreScheduler::new(1),
                 background_memory_budget: Arc::new(MemoryBudget::for_background_runs(

@@ -43,13 +43,12 @@ async fn requests_over_the_limit_are_rejected_with_bounded_logging() {
         );
     }
 
-    // 16 refusals, and the warning that the handler has ignored them.
     assert_eq!(
         (
-            ran.log.matches("2 requests").count(),
+            ran.log.matches("WARN http: GET").count(),
             server.requests().len()
         ),
-        (16 + 1, 2),
+        (16, 2),
         "{}",
         ran.log
     );

@@ -165,8 +165,10 @@ async fn both_kinds_of_modules_get_the_same_answers_and_errors() {
         {"url": "http://other.test/"},
     ]);
     let [now, released] = both();
-    let mut now = run(&now, &server.grants(), &asks).await.got();
-    let mut released = run(&released, &server.grants(), &asks).await.got();
+    let mut grants = server.grants();
+    grants.http.sent_bytes_max = 16 << 20;
+    let mut now = run(&now, &grants, &asks).await.got();
+    let mut released = run(&released, &grants, &asks).await.got();
     assert_eq!(now[0]["status"], 201);
 
     // `wasi:http` has only a code for the large body, so its error can't name the limit.

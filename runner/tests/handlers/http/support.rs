@@ -134,10 +134,7 @@ impl Ran {
     /// The results of its requests.
     #[track_caller]
     pub(crate) fn got(&self) -> Value {
-        match &self.end {
-            SandboxOutcome::Completed(result) => serde_json::from_slice(result).expect("JSON"),
-            other => panic!("{other:?}, log:\n{}", self.log),
-        }
+        hourhand_test_guests::returned_json(&self.end, &self.log)
     }
 
     /// The kind of error of its only request.

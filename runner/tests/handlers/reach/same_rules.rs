@@ -1,11 +1,15 @@
 //! The SDK's `TestHost` refuses the same jobs and state as a runner: one handler runs each case as a module in the
 //! sandbox, and natively.
 
+use std::sync::Arc;
+
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::{DELAY_MS_MAX, facts};
 use hourhand_core::names::Name;
+use hourhand_sandbox::JobLog;
 use hourhand_sandbox::grants::{EnqueueGrant, Grants, StateGrant};
 use hourhand_sdk::testing::TestHost;
+use hourhand_test_guests::returned_json;
 use serde_json::{Value, json};
 
 #[allow(dead_code, reason = "a module has more than its handler")]
@@ -68,7 +72,10 @@ fn both_say_the_same(cases: Vec<Case>) {
     });
     for (steps, refusal) in cases {
         let script = json!({"steps": steps});
-        let in_sandbox = super::completed(fixture.run(&script)).0;
+        fixture.log = Arc::new(JobLog::new(1 << 20));
+        let outcome = fixture.run(&script).outcome;
+        let in_sandbox: Vec<Value> =
+            serde_json::from_value(returned_json(&outcome, &fixture.log.text())).unwrap();
         let natively: Vec<Value> = found.run::<native::reach>(script.to_string()).result();
         let case: String = script.to_string().chars().take(300).collect();
         for answers in [&in_sandbox, &natively] {

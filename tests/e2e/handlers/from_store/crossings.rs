@@ -146,7 +146,7 @@ fn a_runner_needs_neither_the_modules_of_other_kinds_nor_candidates(on: StoreKin
     set(&with_secret, &[("nap.toml", WEBHOOK)]);
     with_secret.ok(&["deploy", "set", "--candidate"]);
     let late = runner(&without, &["--kinds", "nap", "--http", "127.0.0.1:0"]);
-    logs(&late, "candidate nap.toml:3: webhook.secret", 1);
+    logs(&late, "candidate nap.toml:4: webhook.secret", 1);
     let api = api_of(&late, &without);
     eventually("the runner is ready", || {
         (api.get("/readyz").status == 200).then_some(())

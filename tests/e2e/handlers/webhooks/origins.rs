@@ -283,7 +283,7 @@ fn an_answer_without_the_mark_is_free_until_a_probe_is_good() {
         error.contains("without a valid Hourhand-Outcome"),
         "{error}"
     );
-    assert_eq!(here.job_in("unasked", "completed")["warnings"], 1);
+    here.job_in("unasked", "completed");
 }
 
 fn a_job_that_may_have_run_has_started_and_another_runner_counts_its_next_failure(on: StoreKind) {

@@ -371,6 +371,9 @@ pub async fn keys_and_batches_of_lost_jobs_are_freed(
     store.doctor(true).await.expect("repaired");
     assert_eq!(store.doctor(false).await, Ok(vec![]));
     assert_eq!(ids(&hand.claim(&["a"], 10).await), ["two"]);
-    assert_eq!(ids(&hand.claim(&["c"], 10).await), ["behind"]);
+    // On Redis, the claim that meets a lost job takes it out of its line.
+    let mut behind = hand.claim(&["c"], 10).await;
+    behind.extend(hand.claim(&["c"], 10).await);
+    assert_eq!(ids(&behind), ["behind"]);
     assert_eq!(ids(&hand.claim(&["then"], 10).await), ["last"]);
 }

@@ -56,7 +56,7 @@ pub async fn a_kill_during_a_stop_is_no_crash<B: Fixture>(fixture: B) {
         let lost = LostRunner {
             kinds_with_receipts: [name("writes")].into(),
             was_stopping: true,
-            harmless_tokens: harmless.iter().map(|job| job.lease.token).collect(),
+            restartable_tokens: harmless.iter().map(|job| job.lease.token).collect(),
         };
         let all = leases(store).await;
         store

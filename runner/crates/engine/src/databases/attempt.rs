@@ -10,8 +10,8 @@ use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{
-    AttemptStopReason, AttemptedWorkflowStep, HandlerFileFormat, SandboxAttemptReport,
-    WorkflowRunHistory, recheck_enqueued_jobs,
+    AttemptStopReason, AttemptedWorkflowStep, SandboxAttemptReport, WorkflowRunHistory,
+    recheck_enqueued_jobs,
 };
 use hourhand_sql::receipts::{Receipt, ReceiptKey, first_key};
 use hourhand_sql::{
@@ -22,12 +22,12 @@ use hourhand_sql::{
 use super::receipt::{
     OutcomeStoredInReceipt, batch_job_alias, job_receipt_key, receipt_label, step_receipt_key,
 };
-use super::retries::REPEATS_MAX;
+use super::retries::FREE_RELEASES_MAX;
 use super::spans::{self, TracedSqlExecutor};
 use crate::run::ended_attempt::{FinalReport, ReportSource};
 use crate::run::executor::JobExecutor;
 use crate::run::retry_policy::result_to_keep;
-use crate::run::sent_requests::counted_message;
+use crate::run::sent_requests::{check_repeat, counted_message};
 use crate::run::stored_job::read_job_views;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::guest_job::{build_guest_job, inherit_batch_scope};
@@ -151,7 +151,6 @@ impl DatabaseBackedAttempt {
             Ok(attempt) => self.end_transaction(attempt, report).await,
             Err(verdict) => (report, Some(verdict.clone())),
         };
-        let verdict = self.charge_attempt_if_committed(verdict, &report.outcome);
         let repeats = executor
             .sql_retries
             .count_verdict(job.lease.record, verdict.as_ref());
@@ -183,8 +182,14 @@ impl DatabaseBackedAttempt {
             }
             Some(_) if report.outcome == SandboxOutcome::Cancelled => SandboxOutcome::Cancelled,
             Some(DatabaseAttemptVerdict::Conflict(reason)) if job.sent.has_sent() => {
-                job.sent.mark_database_conflict();
-                SandboxOutcome::Released(scrubbed(reason))
+                // Decided here already, because a step may catch the failure.
+                match check_repeat(job, job.sent.repeat_number + 1) {
+                    Ok(()) => {
+                        job.sent.mark_database_conflict();
+                        SandboxOutcome::Released(scrubbed(reason))
+                    }
+                    Err(refusal) => failed(counted_message(&format!("{reason}: {refusal}"))),
+                }
             }
             Some(DatabaseAttemptVerdict::Wait(reason) | DatabaseAttemptVerdict::Retry(reason))
                 if job.sent.has_sent() =>
@@ -193,8 +198,8 @@ impl DatabaseBackedAttempt {
             }
             Some(
                 DatabaseAttemptVerdict::Retry(reason) | DatabaseAttemptVerdict::Conflict(reason),
-            ) if repeats >= REPEATS_MAX => {
-                failed(format!("{reason}, {REPEATS_MAX} times in a row"))
+            ) if repeats >= FREE_RELEASES_MAX => {
+                failed(format!("{reason}, {FREE_RELEASES_MAX} times in a row"))
             }
             Some(DatabaseAttemptVerdict::Wait(reason)) if repeats >= WAITS_MAX => {
                 job.log.warn_uncounted(&reason);
@@ -227,38 +232,6 @@ impl DatabaseBackedAttempt {
         self.attempt
             .as_ref()
             .is_ok_and(|attempt| attempt.has_committed())
-    }
-
-    /// Once a statement has committed, a repetition counts as an attempt. The exception is a module
-    /// that is released at a shutdown, which is expected to resume where it was.
-    fn charge_attempt_if_committed(
-        &self,
-        verdict: Option<DatabaseAttemptVerdict>,
-        end: &SandboxOutcome,
-    ) -> Option<DatabaseAttemptVerdict> {
-        if !self.has_committed() {
-            return verdict;
-        }
-
-        let reason = match (&verdict, end) {
-            (
-                Some(
-                    DatabaseAttemptVerdict::Wait(reason)
-                    | DatabaseAttemptVerdict::Retry(reason)
-                    | DatabaseAttemptVerdict::Conflict(reason),
-                ),
-                _,
-            ) => reason,
-            (None, SandboxOutcome::Released(reason) | SandboxOutcome::NoRoom(reason))
-                if self.handler.module.format() == HandlerFileFormat::Sql =>
-            {
-                reason
-            }
-            _ => return verdict,
-        };
-        Some(DatabaseAttemptVerdict::Failed(format!(
-            "{reason}; a statement may have committed, so this counts as an attempt"
-        )))
     }
 
     /// Commits with a receipt if the handler has completed, and rolls back otherwise. Returns a

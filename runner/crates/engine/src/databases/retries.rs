@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 /// After this many of [`DatabaseAttemptVerdict::Retry`] or conflicts in a row, the job counts as their cause, and the last one
 /// uses an attempt.
-pub(crate) const REPEATS_MAX: u32 = 10;
+pub(crate) const FREE_RELEASES_MAX: u32 = 10;
 /// The maximum number of jobs whose repeats are counted. Other runners may have ended them.
 const COUNTED_JOBS_MAX: usize = 10_000;
 
@@ -23,7 +23,7 @@ struct ConsecutiveSqlRetries {
 
 impl SqlRetryCounter {
     /// Records the verdict of a run. Returns how often in a row the job was released with such a
-    /// verdict, up to [`REPEATS_MAX`].
+    /// verdict, up to [`FREE_RELEASES_MAX`].
     pub(crate) fn count_verdict(
         &self,
         record: u64,
@@ -51,7 +51,7 @@ impl SqlRetryCounter {
         }
         let streak = ConsecutiveSqlRetries {
             variant,
-            count: count % REPEATS_MAX,
+            count: count % FREE_RELEASES_MAX,
         };
         streaks.insert(record, streak);
         count

@@ -66,7 +66,7 @@ impl HeartbeatSender {
             held: 0,
             kinds: Vec::new(),
             stopping: false,
-            harmless_tokens: Vec::new(),
+            restartable_tokens: Vec::new(),
             queues: settings.queues.iter().flatten().cloned().collect(),
             broken: Vec::new(),
             reports: None,
@@ -291,11 +291,11 @@ impl HeartbeatSender {
             .recent_work(now_ms / 60_000, slots);
 
         let is_stopping = self.shutdown.has_begun();
-        let mut harmless_tokens = Vec::new();
+        let mut restartable_tokens = Vec::new();
         if is_stopping {
             let running = self.in_flight.running_jobs();
-            let harmless = running.iter().filter(|job| job.sent.is_harmless());
-            harmless_tokens.extend(harmless.map(|job| job.token()));
+            let restartable = running.iter().filter(|job| job.sent.is_safe_to_restart());
+            restartable_tokens.extend(restartable.map(|job| job.token()));
         }
 
         let mut heartbeat = OutgoingHeartbeat {
@@ -305,7 +305,7 @@ impl HeartbeatSender {
                 held: counts.prefetched as u32,
                 loading,
                 stopping: is_stopping,
-                harmless_tokens,
+                restartable_tokens,
                 broken: handlers.broken.clone(),
                 ..self.static_info.clone()
             },

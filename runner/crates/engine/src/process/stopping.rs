@@ -128,7 +128,7 @@ impl GracefulShutdown {
         }
     }
 
-    /// Asks every guest to end now. The attempt doesn't count.
+    /// Asks every guest to end now. The attempt counts only if it has sent a request.
     fn release_running(&self) {
         self.executor.in_flight.stop_all(AttemptStopReason::Release);
     }

@@ -62,7 +62,7 @@ impl<'a> JobAttempt<'a> {
         }
 
         // The wait for a connection may have been long. The next claim ends the job.
-        if deadline::passed_deadline_ms(job).is_some() {
+        if deadline::passed_deadline_ms(job).is_some() && !job.sent.is_repeat() {
             return None;
         }
 
@@ -73,8 +73,8 @@ impl<'a> JobAttempt<'a> {
             return None;
         }
 
-        if !handler.may_repeat_effects() && !job.sent.has_sent() {
-            job.sent.mark_harmless();
+        if !handler.has_irreversible_grants() && !job.sent.has_sent() {
+            job.sent.mark_safe_to_restart();
         }
 
         let recorder = start_recording(job, route, guest_job);
@@ -150,7 +150,7 @@ impl<'a> JobAttempt<'a> {
             .as_ref()
             .is_some_and(DatabaseBackedAttempt::has_committed);
 
-        if report.has_sent || self.job.sent.has_sent() {
+        if report.has_sent || self.has_committed || self.job.sent.has_sent() {
             // Statements that have committed would run again in a repeat.
             let recording = self.recorder.take().filter(|_| !self.has_committed);
             self.job.sent.mark_sent(recording);
@@ -208,13 +208,12 @@ impl<'a> JobAttempt<'a> {
             keep_results: handler.keep_results,
             ..default_retry_settings(job)
         };
-        let mut details = build_attempt_details(
-            self.executor,
-            job,
-            handler,
-            self.started_at,
-            self.started_boot_time,
-        );
+        let (started_at, started_boot_time) = *job
+            .sent
+            .first_start
+            .get_or_init(|| (self.started_at, self.started_boot_time));
+        let mut details =
+            build_attempt_details(self.executor, job, handler, started_at, started_boot_time);
         match report.outcome {
             SandboxOutcome::Completed(_) => {
                 details.completion = completion_note(job, &report.outcome, retry)
@@ -251,9 +250,7 @@ pub(crate) fn build_attempt_details(
         lateness_us: started_us.saturating_sub(job.ready_ms().saturating_mul(1_000)),
         runner: executor.session.runner_name.clone(),
         handler: handler.hash.clone(),
-        note: None,
-        completion: CompletionNote::default(),
-        steps_summary: None,
+        ..AttemptDetails::default()
     }
 }
 

@@ -66,8 +66,10 @@ pub(crate) async fn run_in_slot(JobWithExecutor { executor, job }: JobWithExecut
         return;
     }
 
-    // 6. Free the slot, and hand the outcome to the outcome writer.
-    free_slot(&executor, &job, &settlement);
+    // 6. Free the slot unless a repeat may need it, and hand the outcome to the outcome writer.
+    if !settlement.keeps_lease_on_conflict() {
+        free_slot(&executor, &job, &settlement);
+    }
     executor.outcomes.send(settlement, Some(job));
 }
 

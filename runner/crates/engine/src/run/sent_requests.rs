@@ -1,6 +1,6 @@
 //! Keeps a job from sending its requests more often than `max_attempts` allows.
 //!
-//! Once a run has sent more than GET or HEAD, whatever returns the job to the store uses an attempt. After a conflict, the job
+//! Once a run has sent more than GET or HEAD, or committed a statement, whatever returns the job to the store uses an attempt. After a conflict, the job
 //! stays here instead, and a *repeat* gets the responses of the run before it.
 
 use std::sync::Arc;
@@ -49,26 +49,32 @@ pub(super) fn start_recording(
     }
 }
 
-/// Waits before a repeat.
+/// Checks that the repeat with this number is possible.
 ///
 /// # Errors
 /// Why the job can't be repeated without sending its requests again.
-pub(super) async fn prepare_repeat(job: &ActiveJob) -> Result<(), String> {
-    let repeats = job.sent.repeat_number;
-    if repeats > REPEATS_MAX {
+pub(crate) fn check_repeat(job: &ActiveJob, number: u32) -> Result<(), String> {
+    if number > REPEATS_MAX {
         return Err(format!(
             "it has lost {REPEATS_MAX} conflicts in a row with other jobs"
         ));
     }
-    if !job
-        .sent
-        .recording()
-        .is_some_and(|recording| recording.can_repeat())
-    {
+    let recording = job.sent.recording();
+    if !recording.is_some_and(|recording| recording.can_repeat()) {
         return Err(
             "it has lost a conflict with another job, and has done too much to repeat".to_owned(),
         );
     }
+    Ok(())
+}
+
+/// Waits before a repeat.
+///
+/// # Errors
+/// Those of [`check_repeat`].
+pub(super) async fn prepare_repeat(job: &ActiveJob) -> Result<(), String> {
+    let repeats = job.sent.repeat_number;
+    check_repeat(job, repeats)?;
 
     job.log.add_line(
         "INFO",
@@ -105,7 +111,9 @@ pub(crate) fn charge_attempt_if_sent(
         return;
     }
 
-    let reason = message.as_deref().unwrap_or("its run was interrupted");
+    let reason = message
+        .as_deref()
+        .unwrap_or("its runner has lost the store or the handler");
     let failure = SandboxOutcome::Failed {
         reason: FailureReason::Error,
         message: counted_message(reason),
@@ -132,5 +140,7 @@ pub(crate) fn charge_attempt_if_sent(
 
 /// The error of an attempt that would have been free, had it sent nothing.
 pub(crate) fn counted_message(reason: &str) -> String {
-    format!("{reason}; the job has sent a request, so this counts as an attempt")
+    format!(
+        "{reason}; a request or a statement may have had an effect, so this counts as an attempt"
+    )
 }

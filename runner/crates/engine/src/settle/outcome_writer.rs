@@ -15,7 +15,9 @@ use hourhand_util::loop_monitor::LoopProgressReporter;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::pending_outcomes::{OutcomeBatch, PendingOutcome, PendingOutcomeQueue};
+use super::pending_outcomes::{
+    OutcomeBatch, PendingOutcome, PendingOutcomeQueue, settlement_bytes,
+};
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::store_handle::StoreHandle;
 use crate::liveness::store_health::RetryDelay;
@@ -144,6 +146,11 @@ impl OutcomeWriter {
 
     /// Queues a refused outcome for a retry, and blocks its lane if that has many.
     fn queue_refused(&self, pending: &mut PendingOutcomeQueue, settlement: Settlement) {
+        // The job may have kept its slot for a repeat, which now gets one even if none is free.
+        self.executor
+            .in_flight
+            .free_slot(settlement.lease.token, settlement_bytes(&settlement));
+
         let lane = settlement.lane.clone();
         pending.push_refused(settlement, monotonic());
 
@@ -194,8 +201,10 @@ impl OutcomeWriter {
             let is_drained = self.shutdown.has_begun()
                 && !self.executor.session.is_claiming()
                 && counts.running + counts.prefetched == 0;
-            let charge = |job: &ActiveJob, settlement: &mut Settlement| {
-                charge_attempt_if_sent(&self.executor, job, settlement)
+            let charge = |settlement: &mut Settlement| {
+                if let Some(job) = self.executor.in_flight.get(settlement.lease.token) {
+                    charge_attempt_if_sent(&self.executor, &job, settlement);
+                }
             };
             if is_drained && outcomes.is_empty() && pending.release_refused(charge) {
                 continue;
@@ -323,7 +332,7 @@ impl OutcomeWriter {
                     self.executor.repeat(token)
                 }
                 SettleReply::Done | SettleReply::Conflict => settled_tokens.push(token),
-                SettleReply::Stale => {}
+                SettleReply::Stale => self.executor.in_flight.free_slot(token, 0),
             }
         }
         self.executor.in_flight.remove_settled(settled_tokens);

@@ -7,8 +7,8 @@ use hourhand_core::clock::Monotonic;
 use hourhand_core::effects::StateChange;
 use hourhand_core::job::NewJob;
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{AttemptDetails, batch::StoreCallSize};
-use hourhand_store::{Lane, Settlement};
+use hourhand_store::batch::StoreCallSize;
+use hourhand_store::{AttemptDetails, Lane, Settlement};
 
 use crate::liveness::store_health::RetryDelay;
 use crate::shared::active_job::ActiveJob;
@@ -66,10 +66,7 @@ impl PendingOutcomeQueue {
 
     /// At shutdown, releases the jobs whose outcomes the store refuses, so that they don't count as
     /// crashed. Returns false if there are none, or if this was already tried.
-    pub(crate) fn release_refused(
-        &mut self,
-        mut charge_if_sent: impl FnMut(&ActiveJob, &mut Settlement),
-    ) -> bool {
+    pub(crate) fn release_refused(&mut self, charge_if_sent: impl Fn(&mut Settlement)) -> bool {
         if !self.has_refused() || self.has_released_refused {
             return false;
         }
@@ -79,9 +76,7 @@ impl PendingOutcomeQueue {
             let message = Some("the store refused its outcome".to_owned());
             outcome.settlement.outcome = Outcome::Released { message };
             outcome.settlement.effects = None;
-            if let Some(job) = &outcome.job {
-                charge_if_sent(job, &mut outcome.settlement);
-            }
+            charge_if_sent(&mut outcome.settlement);
             self.fresh.push_back(outcome);
         }
         true
@@ -353,7 +348,7 @@ mod tests {
         );
 
         // At the end the rest is released, once.
-        assert!(waiting.release_refused(|_, _| ()) && !waiting.release_refused(|_, _| ()));
+        assert!(waiting.release_refused(|_| ()) && !waiting.release_refused(|_| ()));
         let batch = waiting.pop_batch(at).expect("released");
         assert!(matches!(
             batch.outcomes[0].settlement.outcome,

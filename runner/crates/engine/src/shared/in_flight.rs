@@ -293,7 +293,7 @@ impl InFlightJobs {
         self.notify_threshold.store(1, SeqCst);
     }
 
-    /// Replaces a job with its repeat, and returns that. A repeat can't go back to the store, so it gets a slot even if none is free.
+    /// Replaces a job with its repeat, which takes over its slot.
     pub(crate) fn begin_repeat(&self, token: u64) -> Option<Arc<ActiveJob>> {
         let mut table = self.table.lock();
         let repeat = Arc::new(table.entries.get(&token)?.job.for_repeat());

@@ -1,8 +1,9 @@
 //! What the runs of one claim of a job have sent. `run/sent_requests.rs` has the rules.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
+use hourhand_core::clock::{BootTime, Monotonic};
 use hourhand_sandbox::JournalRecorder;
 use parking_lot::Mutex;
 
@@ -10,8 +11,10 @@ use parking_lot::Mutex;
 pub(crate) struct SentSoFar {
     /// 0 in the first run.
     pub(crate) repeat_number: u32,
+    /// When the first run began. The job's history shows all runs as one attempt.
+    pub(crate) first_start: OnceLock<(Monotonic, BootTime)>,
     has_sent: AtomicBool,
-    is_harmless: AtomicBool,
+    is_safe_to_restart: AtomicBool,
     /// The recording of the last run, if a repeat may use it.
     recording: Mutex<Option<Arc<JournalRecorder>>>,
     has_lost_database_conflict: AtomicBool,
@@ -22,8 +25,9 @@ impl SentSoFar {
     pub(crate) fn for_repeat(&self) -> Self {
         Self {
             repeat_number: self.repeat_number + 1,
+            first_start: self.first_start.clone(),
             has_sent: AtomicBool::new(true),
-            is_harmless: AtomicBool::new(false),
+            is_safe_to_restart: AtomicBool::new(false),
             recording: Mutex::new(self.recording()),
             has_lost_database_conflict: AtomicBool::new(false),
         }
@@ -33,7 +37,7 @@ impl SentSoFar {
         self.repeat_number > 0
     }
 
-    /// Whether a request other than GET or HEAD may have reached a server.
+    /// Whether a request other than GET or HEAD may have reached a server, or a statement may have committed by itself.
     pub(crate) fn has_sent(&self) -> bool {
         self.has_sent.load(Relaxed)
     }
@@ -44,12 +48,12 @@ impl SentSoFar {
     }
 
     /// Whether its handler has started, and has no grant with which it could do anything twice.
-    pub(crate) fn is_harmless(&self) -> bool {
-        self.is_harmless.load(Relaxed)
+    pub(crate) fn is_safe_to_restart(&self) -> bool {
+        self.is_safe_to_restart.load(Relaxed)
     }
 
-    pub(crate) fn mark_harmless(&self) {
-        self.is_harmless.store(true, Relaxed);
+    pub(crate) fn mark_safe_to_restart(&self) {
+        self.is_safe_to_restart.store(true, Relaxed);
     }
 
     pub(crate) fn recording(&self) -> Option<Arc<JournalRecorder>> {

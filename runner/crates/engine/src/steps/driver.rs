@@ -264,7 +264,8 @@ impl WorkflowStepDriver {
         match &mut settlement.outcome {
             Outcome::Completed { .. } => {}
             Outcome::Dead { reason, message } if new_step.catches_failure => {
-                let is_only_attempt = !run.repeats_step() && !self.has_run_step_before().await?;
+                let is_only_attempt =
+                    !run.repeats_step() && matches!(self.has_run_step_before().await, Ok(false));
                 new_step
                     .step
                     .end_with_caught_failure(*reason, message.clone(), is_only_attempt);
@@ -369,6 +370,11 @@ impl WorkflowStepDriver {
                     message: error.to_string(),
                 };
                 self.settlement(outcome, self.attempt_details())
+            }
+            // Unlike a snooze, a release uses an attempt then.
+            _ if self.job.sent.has_sent() => {
+                let message = Some(error.to_string());
+                self.settlement(Outcome::Released { message }, self.attempt_details())
             }
             _ => self.snoozed_settlement(RECHECK_DELAY_MS, error.to_string()),
         }

@@ -59,7 +59,9 @@ async fn send_job(
     let history = read_history(executor, job).await?;
     let key = webhook_key(executor, job, &history).await?;
     let mut guest_job = build_guest_job(&executor.served.namespace, job, &route.handler);
-    guest_job.facts.push((GuestJob::KEY_FACT.to_owned(), key));
+    guest_job
+        .facts
+        .push((GuestJob::WEBHOOK_KEY_FACT.to_owned(), key));
 
     // `None` for a candidate whose stable version is no webhook.
     let request = tokio::select! {

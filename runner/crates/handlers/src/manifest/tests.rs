@@ -1110,7 +1110,7 @@ fn state_and_enqueue_are_narrowed_by_each_layer() {
     let open = enqueue("").unwrap();
     assert_eq!(
         (open.kinds.len(), open.jobs_max, open.depth_max),
-        (2, 1_000, 10)
+        (2, 2_000, 10)
     );
     let capped =
         enqueue("[ceiling.allow.enqueue]\nkinds = ['a_b*', 'd']\njobs = 7\ndepth = 1").unwrap();

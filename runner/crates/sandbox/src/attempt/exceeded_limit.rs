@@ -28,7 +28,12 @@ impl ExceededLimitPolicy {
         log: &JobLog,
     ) -> SandboxOutcome {
         let outcome = match (outcome, &refusal) {
-            (SandboxOutcome::Completed(_), Some(refusal)) => ignored_limit(refusal, log),
+            (SandboxOutcome::Completed(result), Some(refusal)) => {
+                // It may show how far the handler has come.
+                let result = String::from_utf8_lossy(&result);
+                log.add_line("INFO", &format!("the handler has returned: {result}"));
+                ignored_limit(refusal, log)
+            }
             // With `retry`, a handler may snooze at the limit, and continue later.
             (SandboxOutcome::Snoozed(_), Some(refusal)) if self == Self::Permanent => {
                 ignored_limit(refusal, log)

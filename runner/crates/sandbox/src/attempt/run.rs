@@ -44,7 +44,7 @@ use crate::capabilities::http::webhook::{CONNECT_TIMEOUT, WebhookDeliveryStatus}
 use crate::capabilities::http::{GuestHttpState, HttpLeaseGate, PooledHttpClient};
 use crate::journal::RecordedStep;
 use crate::limits::host_usage::{self, HostResourceUsage};
-use crate::limits::limiter::{JobMemoryLimiter, SharedResourceBudget};
+use crate::limits::limiter::{JobMemoryLimiter, OpenFileBudget};
 use crate::limits::memory_budget::{MemoryBudget, MemoryHolder};
 use crate::limits::ticker::EpochTicker;
 use crate::module::load::{HandlerEntryPoint, HandlerModule};
@@ -99,7 +99,7 @@ impl GuestJob {
     /// The key in `facts` of the hex digits that identify the job over all its attempts. A trial has none.
     pub const IDEMPOTENCY_KEY_FACT: &str = "idempotency_key";
     /// The key in `facts` of the hex digits from which a webhook makes its `Webhook-Id`.
-    pub const KEY_FACT: &str = "key";
+    pub const WEBHOOK_KEY_FACT: &str = "key";
 }
 
 /// The result of an attempt.
@@ -144,7 +144,7 @@ pub(crate) struct SharedSandboxResources {
     pub(crate) engine: Engine,
     /// Memory and open files of all jobs.
     pub(crate) memory_budget: Arc<MemoryBudget>,
-    pub(crate) file_budget: Arc<SharedResourceBudget>,
+    pub(crate) file_budget: Arc<OpenFileBudget>,
     pub(crate) cores: Arc<CoreScheduler>,
     /// The one core and the separate memory budget of background runs (replays).
     pub(crate) background_cores: Arc<CoreScheduler>,

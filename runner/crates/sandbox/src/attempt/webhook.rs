@@ -128,7 +128,7 @@ fn find_fact<'a>(job: &'a GuestJob, name: &str) -> Option<&'a str> {
 
 /// The id of the webhook message, which is the same in all attempts of a job.
 fn message_id(job: &GuestJob) -> String {
-    let key = match find_fact(job, GuestJob::KEY_FACT) {
+    let key = match find_fact(job, GuestJob::WEBHOOK_KEY_FACT) {
         Some(key) => key.to_owned(),
         // A trial has no store, and so no key.
         None => sha256_of(format!("{}/{}/{}", job.queue, job.enqueued_ms, job.id).as_bytes()),

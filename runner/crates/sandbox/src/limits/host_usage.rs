@@ -30,7 +30,7 @@ use wasmtime_wasi_http::p2::types::{
 };
 use wasmtime_wasi_http::{FieldMap, RequestOptions};
 
-use super::limiter::{HostMemoryLimitError, RunnerOpenFileLimitError, SharedResourceBudget};
+use super::limiter::{HostMemoryLimitError, OpenFileBudget, RunnerOpenFileLimitError};
 use crate::attempt::guest::GuestInstanceData;
 use crate::attempt::preview1::DirectoryListing;
 use crate::capabilities::AttemptCapabilityData;
@@ -58,12 +58,12 @@ pub(crate) struct HostResourceUsage {
     connections: usize,
     files: u64,
     files_wanted: u64,
-    file_budget: Arc<SharedResourceBudget>,
+    file_budget: Arc<OpenFileBudget>,
 }
 
 impl HostResourceUsage {
     /// `file_budget` counts the open files of all jobs. `is_counted` comes from [`needs_accounting`].
-    pub(crate) fn new(file_budget: Arc<SharedResourceBudget>, is_counted: bool) -> Self {
+    pub(crate) fn new(file_budget: Arc<OpenFileBudget>, is_counted: bool) -> Self {
         Self {
             is_counted,
             reply_bytes: 0,

@@ -20,12 +20,12 @@ const TABLE_ELEMENT_BYTES: u64 = 8;
 
 /// Tracks the open files of all running jobs, against a limit.
 #[derive(Debug)]
-pub(crate) struct SharedResourceBudget {
+pub(crate) struct OpenFileBudget {
     in_use: AtomicU64,
     cap: u64,
 }
 
-impl SharedResourceBudget {
+impl OpenFileBudget {
     pub(crate) fn new(cap: u64) -> Self {
         Self {
             in_use: AtomicU64::new(0),

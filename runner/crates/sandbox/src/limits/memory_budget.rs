@@ -3,12 +3,13 @@
 //! If all jobs grew until nothing was left, none could finish. So room for one job's whole limit is kept in *reserve*, and
 //! lent to one waiting job at a time, the *borrower*. A job is ended only if waits form a circle.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use hourhand_core::clock::monotonic;
+use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::throttled::LogThrottle;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -17,7 +18,10 @@ use crate::attempt::activity::GuestActivity;
 
 /// A borrower that is in one statement for so long may be waiting for the lock or the connection of a waiting job.
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
-/// How often a waiting job that holds a connection checks for that.
+/// A slow statement looks the same. So a job that has sent a request is ended only after this time, or when half of the
+/// borrower's time is used up.
+const SURELY_BLOCKED_AFTER: Duration = Duration::from_secs(30);
+/// How often the waiting jobs are checked, also for room that was promised to a job which has not grown.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The job can't get its memory. The trap that ends it carries this.
@@ -52,8 +56,9 @@ struct BudgetState {
     /// How many running jobs have each limit.
     limits: BTreeMap<u64, usize>,
     borrower: Option<Arc<MemoryHolder>>,
-    /// In the order of their arrival.
+    /// The largest first, and else in the order of their arrival.
     waiters: Vec<Waiter>,
+    checked_at: Option<Monotonic>,
     log_throttle: LogThrottle,
 }
 
@@ -85,6 +90,10 @@ impl MemoryHolder {
 
     pub(crate) fn taken(&self) -> u64 {
         self.taken.load(Relaxed)
+    }
+
+    fn growth_max(&self) -> u64 {
+        self.limit.saturating_sub(self.taken())
     }
 }
 
@@ -191,10 +200,21 @@ impl MemoryBudget {
         loop {
             tokio::select! {
                 answered = &mut answer => return answered.unwrap_or(Err(RunnerMemoryFullError)),
-                () = tokio::time::sleep(CHECK_INTERVAL), if holder.holds_connection => {
-                    self.distribute(&mut self.state.lock());
-                }
+                () = tokio::time::sleep(CHECK_INTERVAL) => self.check_waiters(),
             }
+        }
+    }
+
+    /// Each waiting job has a timer, and one check serves them all.
+    fn check_waiters(&self) {
+        let now = monotonic();
+        let state = &mut *self.state.lock();
+        if state
+            .checked_at
+            .is_none_or(|checked_at| now >= checked_at + CHECK_INTERVAL)
+        {
+            state.checked_at = Some(now);
+            self.distribute(state);
         }
     }
 
@@ -259,8 +279,10 @@ impl MemoryBudget {
         }
 
         self.serve_all_with_room(state);
-        if state.borrower.is_none() {
-            state.borrower = state.next_borrower();
+        if let Some(next) = state.next_borrower()
+            && self.may_take_over(state, &next)
+        {
+            state.borrower = Some(next);
             self.serve_all_with_room(state);
         }
 
@@ -271,29 +293,66 @@ impl MemoryBudget {
         self.has_waiters.store(!state.waiters.is_empty(), Relaxed);
     }
 
-    /// Small jobs go first. Large ones don't starve, because they borrow in their order.
+    /// A borrower that uses little, perhaps for hours, hands the reserve to a larger job that can finish with what is free.
+    fn may_take_over(&self, state: &BudgetState, next: &MemoryHolder) -> bool {
+        let Some(borrower) = &state.borrower else {
+            return true;
+        };
+        next.taken() > borrower.taken()
+            && state.in_use + next.growth_max() <= self.cap
+            && !borrower.activity.has_transaction()
+    }
+
+    /// Within a kind, the job that has come furthest goes first, and the next only if there is room for both to finish.
+    /// Otherwise all jobs of a backlog would grow in step, and only the borrower would end.
     fn serve_all_with_room(&self, state: &mut BudgetState) {
-        loop {
-            let smallest = state
-                .waiters
-                .iter()
-                .enumerate()
-                .filter(|(_, waiter)| self.has_room(state, &waiter.holder, waiter.bytes))
-                .min_by_key(|(_, waiter)| waiter.holder.taken() + waiter.bytes);
-            let Some((index, _)) = smallest else {
-                return;
-            };
+        state
+            .waiters
+            .sort_by_key(|waiter| Reverse(waiter.holder.taken()));
+
+        let mut promised_by_kind = HashMap::<String, u64>::new();
+        let mut index = 0;
+        while let Some(Waiter { holder, bytes, .. }) = state.waiters.get(index) {
+            let promised = promised_by_kind.get(&holder.kind).copied().unwrap_or(0);
+            let is_borrower = state.is_borrower(holder);
+            if !self.has_room(
+                state,
+                holder,
+                if is_borrower {
+                    *bytes
+                } else {
+                    bytes + promised
+                },
+            ) {
+                index += 1;
+                continue;
+            }
+
+            let holder = Arc::clone(holder);
+            // A job that only starts may well stay small.
+            let is_growing = holder.taken() > 0;
             state.serve(index);
+            if is_growing && !is_borrower {
+                *promised_by_kind.entry(holder.kind.clone()).or_default() += holder.growth_max();
+            }
         }
     }
 
     /// If the borrower seems to wait for a job that waits for it, that job may use the reserve too, or else ends.
     fn help_blocked_borrower(&self, state: &mut BudgetState) {
-        let borrower = state.borrower.as_ref();
-        let statement_time = borrower.and_then(|borrower| borrower.activity.time_in_statement());
-        if statement_time.is_none_or(|time| time < BLOCKED_AFTER) {
+        let Some(borrower) = &state.borrower else {
+            return;
+        };
+        let statement_time = borrower.activity.time_in_statement().unwrap_or_default();
+        if statement_time < BLOCKED_AFTER {
             return;
         }
+        let time_left = borrower
+            .activity
+            .clock
+            .deadline()
+            .saturating_duration_since(monotonic());
+        let is_surely_blocked = statement_time >= time_left.min(SURELY_BLOCKED_AFTER);
 
         let with_transaction = state.position(|holder| holder.activity.has_transaction());
         let Some(index) =
@@ -303,7 +362,7 @@ impl MemoryBudget {
         };
         if state.in_use + state.waiters[index].bytes <= self.cap {
             state.serve(index);
-        } else {
+        } else if is_surely_blocked || !state.waiters[index].holder.activity.has_sent() {
             state.refuse(index);
         }
     }

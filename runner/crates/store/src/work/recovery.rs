@@ -39,8 +39,8 @@ pub struct LostRunner {
     pub kinds_with_receipts: BTreeSet<Name>,
     /// Whether it had begun to stop.
     pub was_stopping: bool,
-    /// See [`RunnerInfo::harmless_tokens`](crate::RunnerInfo::harmless_tokens).
-    pub harmless_tokens: BTreeSet<u64>,
+    /// See [`RunnerInfo::restartable_tokens`](crate::RunnerInfo::restartable_tokens).
+    pub restartable_tokens: BTreeSet<u64>,
 }
 
 /// What the loss of its runner costs a job that has started.
@@ -65,7 +65,7 @@ impl LostRunner {
     pub fn cost(&self, listed: &ListedLease) -> LossCost {
         if !self.was_stopping {
             LossCost::AttemptAndCrash
-        } else if self.harmless_tokens.contains(&listed.lease.token) {
+        } else if self.restartable_tokens.contains(&listed.lease.token) {
             LossCost::Nothing
         } else {
             LossCost::Attempt
@@ -76,7 +76,7 @@ impl LostRunner {
 /// What a reclaim did with its leases.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReclaimCounts {
-    /// Jobs that are back in their lanes, with a crash on their record.
+    /// Jobs that are back in their lanes.
     pub ready: u64,
     /// Jobs that are dead letters now (`lost`): after three crashes, or without an attempt left.
     pub dead: u64,

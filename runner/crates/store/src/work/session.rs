@@ -54,7 +54,7 @@ pub struct RunnerInfo {
     /// While it is stopping, the lease tokens of the running jobs that can repeat nothing, because their handlers have no
     /// grant for HTTP or `autocommit`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub harmless_tokens: Vec<u64>,
+    pub restartable_tokens: Vec<u64>,
     /// The only queues that it takes jobs from; all when empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<Name>,
@@ -258,7 +258,7 @@ impl RegisteredSessions {
         let snapshot = self.sessions.iter().find(|other| other.session == *session);
         if let Some(info) = snapshot.and_then(|snapshot| snapshot.info.as_ref()) {
             lost.was_stopping = info.stopping;
-            lost.harmless_tokens.extend(&info.harmless_tokens);
+            lost.restartable_tokens.extend(&info.restartable_tokens);
         }
         lost
     }

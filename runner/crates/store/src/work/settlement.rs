@@ -100,7 +100,7 @@ impl Settlement {
 }
 
 /// The details of one run. Times are by the store's clock.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AttemptDetails {
     /// When it started, in microseconds since 1970.
     pub started_us: u64,
@@ -129,9 +129,7 @@ impl AttemptDetails {
             .as_ref()
             .map_or(0, |summary| summary.len())
     }
-}
 
-impl AttemptDetails {
     /// When it ended, in milliseconds since 1970.
     pub fn ended_ms(&self) -> u64 {
         self.started_us.saturating_add(self.duration_us) / 1_000

@@ -86,7 +86,8 @@ def _stripe(requestors: Any, payload: Any, job: Any) -> None:
     telemetry: dict[str, object] = getattr(sys.modules.get("stripe._telemetry_id"), "__dict__", {})
     before = dict(telemetry)
     try:
-        str(requestor.request("post", "/v1/a", payload, {"idempotency_key": job.idempotency_key}, base_address="api").id)
+        options = {"idempotency_key": job.idempotency_key}
+        str(requestor.request("post", "/v1/a", payload, options, base_address="api").id)
     finally:
         telemetry.update(before)
 

@@ -7,9 +7,10 @@ type Answer = Receiver<Result<(), RunnerMemoryFullError>>;
 
 /// A running job that has taken `bytes`.
 fn job(budget: &MemoryBudget, kind: &str, limit: u64, bytes: u64) -> Arc<MemoryHolder> {
-    let holder = MemoryHolder::new(kind, limit, true, GuestActivity::until(monotonic()));
+    let deadline = monotonic() + Duration::from_secs(3_600);
+    let holder = MemoryHolder::new(kind, limit, true, GuestActivity::until(deadline));
     budget.join(&holder);
-    assert!(budget.try_take(&holder, bytes));
+    assert!(bytes == 0 || budget.try_take(&holder, bytes));
     holder
 }
 
@@ -107,6 +108,48 @@ async fn a_job_that_may_block_the_borrower_shares_the_reserve_or_ends() {
         assert!(monotonic() - began_at >= BLOCKED_AFTER);
         assert!(blocker.activity.clock.time_paused() >= BLOCKED_AFTER);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_statement_ends_no_job_that_has_sent_a_request() {
+    let budget = MemoryBudget::new(256);
+    let [borrower, waiter, _other] = [(); 3].map(|()| job(&budget, "a", 128, 40));
+    waiter.activity.mark_sent();
+    budget.take(&borrower, 70).await.expect("the reserve");
+
+    borrower.activity.begin_statement(true);
+    let finishing = async {
+        tokio::time::sleep(SURELY_BLOCKED_AFTER / 2).await;
+        budget.leave(&borrower);
+    };
+    let (taken, ()) = tokio::join!(budget.take(&waiter, 70), finishing);
+    assert!(taken.is_ok());
+}
+
+#[test]
+fn a_small_job_does_not_keep_the_reserve_from_a_large_one() {
+    let budget = MemoryBudget::new(128);
+    let large = [(); 2].map(|()| job(&budget, "large", 64, 32));
+    let small = job(&budget, "small", 64, 0);
+
+    assert_eq!(state_of(&mut budget.line_up(&small, 1)), "served");
+    assert_eq!(state_of(&mut budget.line_up(&large[0], 32)), "served");
+}
+
+#[test]
+fn freed_memory_goes_to_as_many_jobs_of_a_kind_as_can_finish() {
+    let budget = MemoryBudget::new(400);
+    let ending = job(&budget, "other", 100, 120);
+    let jobs = [60, 50, 40, 30].map(|bytes| job(&budget, "a", 100, bytes));
+    let borrower = job(&budget, "other", 100, 0);
+    assert_eq!(state_of(&mut budget.line_up(&borrower, 100)), "served");
+    let mut answers = jobs.each_ref().map(|job| budget.line_up(job, 1));
+
+    budget.give_back(&ending, 60);
+    assert_eq!(
+        answers.each_mut().map(state_of),
+        ["served", "served", "waits", "waits"]
+    );
 }
 
 #[tokio::test]
