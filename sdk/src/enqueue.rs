@@ -7,7 +7,8 @@ use hourhand_jobs::__private::{JobFields, to_json_or_empty, to_payload};
 use hourhand_jobs::Job;
 use serde::Serialize;
 
-use crate::{Context, Due, Priority, Raw, Refused, host, log};
+use crate::steps::refuse_value;
+use crate::{Context, Due, Priority, Raw, Refused, host};
 
 const META_EVENT: &str = "hourhand.event";
 
@@ -279,8 +280,8 @@ impl Enqueue {
 
         // A workflow reads its events as JSON, so it gets the same bytes back.
         if self.has_bytes_as_json && !job.meta.iter().any(|(key, _)| key == META_EVENT) {
-            log::warn_once(&format!(
-                "the bytes for a job of {:?} were enqueued as a JSON list of numbers, and a handler that takes Vec<u8> gets \
+            refuse_value(format!(
+                "the bytes for a job of {:?} would be enqueued as a JSON list of numbers, and a handler that takes Vec<u8> would get \
                  the text of that list: use enqueue_bytes or Raw(bytes). To keep the list, pass sql::Json(bytes)",
                 job.kind
             ));

@@ -1,6 +1,5 @@
 //! The module's side of `wit/job.wit`: runs the handler of a job, and returns the outcome.
 
-use std::cell::RefCell;
 use std::io::Write;
 use std::panic::PanicHookInfo;
 use std::time::{Duration, SystemTime};
@@ -58,21 +57,6 @@ pub(crate) fn log(level: Level, message: &str) {
         Level::Trace => host::Level::Trace,
     };
     host::log(level, message);
-}
-
-/// Returns false if the attempt has had this warning before.
-pub(crate) fn record_warning(message: &str) -> bool {
-    thread_local! {
-        static WARNINGS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
-    }
-
-    WARNINGS.with_borrow_mut(|warnings| {
-        let is_new = !warnings.iter().any(|earlier| earlier == message);
-        if is_new {
-            warnings.push(message.to_owned());
-        }
-        is_new
-    })
 }
 
 pub(crate) fn progress(percent: u8, message: &str) {

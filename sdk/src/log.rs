@@ -68,10 +68,3 @@ pub fn debug(message: impl Display) {
 pub fn trace(message: impl Display) {
     log(Level::Trace, message);
 }
-
-/// Adds a warning of the SDK itself. An attempt gets each one once, even from a loop.
-pub(crate) fn warn_once(message: &str) {
-    if host::record_warning(message) {
-        host::log(Level::Warn, message);
-    }
-}

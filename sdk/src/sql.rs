@@ -36,12 +36,14 @@
 //! | `Vec<u8>`, `&[u8]`, `[u8; N]` | bytes |
 //! | other lists of these | the elements of `in ($1)`. Elsewhere an array, or JSON |
 //! | structs, maps, nested lists, and anything in [`Json`] | JSON |
-//! | `serde_json::Value` | as the Rust value that it holds, so its `null` is `NULL`. For a JSON column, wrap it in [`Json`] |
+//! | `serde_json::Value` | refused if it holds null, a boolean or a string such as `"123"`. For a JSON column, wrap it in [`Json`] |
 //!
 //! # Rows
 //! A row is read as a struct or a map by the names of its columns, or as a tuple by their order. To read a single value,
 //! use [`Sql::scalar`], or a tuple such as `(T,)` for each row. The other calls also read a row of one column as that column's
 //! value, except into a map or a `serde_json::Value`: those get the whole row, with the column's name as the key.
+//!
+//! Each field of a struct needs a column, even an `Option`. A read that would change a value fails the job permanently.
 //!
 //! | Rust | read from |
 //! |---|---|
@@ -54,7 +56,7 @@
 //! | `Vec<u8>` | bytes |
 //! | enums | the name of a variant, or JSON |
 //! | lists, structs, maps | an array, JSON, or text that holds JSON |
-//! | `serde_json::Value` | anything. Text stays a string, unless it is read as [`Json`] |
+//! | `serde_json::Value` | anything. Text that holds JSON must be read as [`Json`] or as `String` |
 
 mod cell;
 mod cell_checks;
@@ -63,14 +65,15 @@ mod error;
 pub(crate) mod exchange;
 pub(crate) mod parameters;
 mod row;
-mod row_warnings;
+mod row_checks;
 mod times;
 mod value;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{Context, host, log};
+use crate::steps::refuse_value;
+use crate::{Context, host};
 
 pub use error::SqlError;
 pub use value::{Column, Json, Rows, Value};
@@ -173,8 +176,8 @@ impl Sql {
     pub fn run(&self, statement: &str, parameters: impl Serialize) -> Result<Rows, SqlError> {
         let parameters = parameters::serialize(&parameters)?;
         if let Some(index) = parameters.ambiguous_json_index {
-            log::warn_once(&format!(
-                "parameter {} is a serde_json::Value that is sent as plain text, a boolean or NULL, so a JSON column can get \
+            refuse_value(format!(
+                "parameter {} is a serde_json::Value that would be sent as plain text, a boolean or NULL, so a JSON column could get \
                  another value: pass sql::Json(value) for a JSON column, and value.as_str(), as_bool() or as_i64() for any other",
                 index + 1
             ));

@@ -277,6 +277,11 @@ fn decode_event<T: DeserializeOwned>(name: &str, json: &str) -> Result<T, Failur
     decode(name, json)
 }
 
+/// Fails the job permanently, because a value would be changed or lost. The handler can't ignore this, and no retry helps.
+pub(crate) fn refuse_value(message: impl Into<String>) -> ! {
+    fail(Failure::permanent(message.into()))
+}
+
 fn fail(failure: Failure) -> ! {
     #[cfg(target_family = "wasm")]
     let failure = &crate::guest::to_wit_failure(failure);

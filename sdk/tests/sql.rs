@@ -193,7 +193,6 @@ fn columns_are_read_where_that_is_exact() {
     struct Row {
         c: Item,
         a: u8,
-        absent: Option<u8>,
     }
     let values = [
         Value::Integer(1),
@@ -202,14 +201,7 @@ fn columns_are_read_where_that_is_exact() {
         texts(&[None]),
         Value::Bytes(vec![0]),
     ];
-    assert_eq!(
-        read("t", &values),
-        Ok(Row {
-            c: tea(),
-            a: 1,
-            absent: None
-        })
-    );
+    assert_eq!(read("t", &values), Ok(Row { c: tea(), a: 1 }));
     let all = json!({"a": 1, "b": "1.10", "c": {"name": "tea", "count": 2}, "d": [null], "e": [0]});
     assert_eq!(read("numeric", &values), Ok(all));
 }

@@ -30,3 +30,4 @@ mod tls;
 mod two_users;
 mod values;
 pub(crate) mod waiting;
+mod wrong_values;

@@ -129,8 +129,7 @@ export class Steps {
     const value = (await body()) ?? null;
     try {
       const json = new TextDecoder().decode(toResult(storable("", value)));
-      // A call for each value is slow, so look for traces of a lost value first.
-      if (["{}", '{"0":', '"bodyUsed"'].some((trace) => json.includes(trace))) checkContents(value);
+      if (json.includes("{")) checkContents(value);
       this.value = json;
     } catch (error) {
       if (!catches) throw error;
@@ -162,27 +161,33 @@ function describeLostData(value) {
 }
 
 /**
- * Throws for lost data at any depth. An instance without public fields only gets a warning: it may really be empty,
- * or be a library's return value that no code reads.
+ * Throws for lost data at any depth.
  * @param {unknown} value
  */
 function checkContents(value) {
-  let warning;
   JSON.stringify(value, (key, inner) => {
-    if (isInstanceWithoutFields(inner)) {
-      warning ??= `${placeOf(key)} is stored as {}, because ${inner.constructor?.name} has no public fields`;
+    if (typeof inner === "bigint") return 0;
+    storable(key, inner);
+    if (hasHiddenFields(inner)) {
+      const what = `an instance of ${inner.constructor?.name}, whose private fields would be lost`;
+      throw new Permanent(`${placeOf(key)}: expected JSON, got ${what}: return plain data, or add toJSON`);
     }
-    return typeof inner === "bigint" ? 0 : storable(key, inner);
+    return inner;
   });
-
-  if (warning) console.warn(`${warning}: return plain data, or add toJSON`);
 }
 
-/** @type {(value: unknown) => boolean} */
-function isInstanceWithoutFields(value) {
+/**
+ * Whether it is an instance that has no public field, or whose class has private fields.
+ * @type {(value: unknown) => boolean}
+ */
+function hasHiddenFields(value) {
   if (typeof value !== "object" || value === null || Array.isArray(value)) return false;
 
-  const prototype = Object.getPrototypeOf(value);
-  const isPlain = prototype === null || Object.getPrototypeOf(prototype) === null;
-  return !isPlain && Object.keys(value).length === 0;
+  let prototype = Object.getPrototypeOf(value);
+  // The last one is `Object.prototype`, of any realm.
+  for (; prototype && Object.getPrototypeOf(prototype); prototype = Object.getPrototypeOf(prototype)) {
+    const hasPrivateFields = /this\.#\w+\b(?!\()/.test(String(prototype.constructor));
+    if (hasPrivateFields || Object.keys(value).length === 0) return true;
+  }
+  return false;
 }

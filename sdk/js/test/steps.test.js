@@ -128,22 +128,26 @@ test("a run hands over only if it completes", async () => {
   assert.deepEqual([failed.outcome, failed.enqueued], ["retry", []]);
 });
 
-test("a step warns once of instances that are stored as empty objects", async (context) => {
+test("a step refuses an instance whose fields would be lost", async () => {
   class Money {
+    currency = "EUR";
     #cents = 990;
     get cents() {
       return this.#cents;
     }
   }
-  const warn = context.mock.method(console, "warn", () => {});
+  class Order {
+    id = 7;
+  }
 
-  await live((job) => job.step("a", () => [{}, [], Object.create(null), new Date(0), new URL(url)]));
-  assert.equal(warn.mock.callCount(), 0);
+  const whole = [{}, [], Object.create(null), new Date(0), new URL(url), new Order()];
+  assert.equal((await live((job) => job.step("a", () => whole))).outcome, "completed");
 
-  const run = await live((job) => job.step("a", () => ({ net: new Money(), tax: new Money() })));
-  assert.deepEqual(run.result, { net: {}, tax: {} });
-  assert.equal(warn.mock.callCount(), 1);
-  assert.match(warn.mock.calls[0].arguments[0], /"net" in the value of a step .* Money has no public fields/);
+  for (const lossy of [new Money(), new Error("no")]) {
+    const run = await live((job) => job.step("a", () => ({ net: lossy })));
+    assert.equal(run.outcome, "permanent");
+    assert.match(run.message, /"net" in the value of a step: expected JSON, got an instance of (Money|Error)/);
+  }
 });
 
 test("each use of a name has its own key", async () => {

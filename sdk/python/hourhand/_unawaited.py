@@ -4,6 +4,7 @@ import threading
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
+from ._failures import Permanent
 from ._log import log
 
 if TYPE_CHECKING:
@@ -56,13 +57,13 @@ def errors(has_returned: bool) -> list[BaseException]:
     found = [error for loop in loops for error in loop.unretrieved()]
     if has_returned:
         for task in sorted({task for loop in loops for task in loop.unfinished + loop.waiting_tasks()}):
-            log.warning(f"a task was stopped unfinished: {task}. Await it, or cancel it")
+            found.append(Permanent(f"a task was stopped unfinished: {task}. Await it, or cancel it"))
         for text in dict.fromkeys(coroutines):
             # In correct code too, a cancelled task drops the coroutines that it was to await.
             if any(loop.has_cancelled for loop in loops):
                 log.warning(text)
             else:
-                found.append(RuntimeError(text))
+                found.append(Permanent(text))
     loops.clear()
     coroutines.clear()
     return found

@@ -135,13 +135,11 @@ fn redact_json_error(error: serde_json::Error) -> ColumnDecodeError {
 }
 
 impl CellDeserializer<'_> {
-    fn check_zone(&self, target: Option<RustDateTimeType>) -> Result<(), ColumnDecodeError> {
-        match (&self.value, target) {
-            (Value::Text(text), Some(target)) if self.is_outside_utc => {
-                cell_checks::check_time_outside_utc(self.column, text, target)
-                    .map_err(ColumnDecodeError::new)
-            }
-            _ => Ok(()),
+    fn check_zone(&self, target: Option<RustDateTimeType>) {
+        if let (Value::Text(text), Some(target)) = (&self.value, target)
+            && self.is_outside_utc
+        {
+            cell_checks::check_time_outside_utc(self.column, text, target);
         }
     }
 
@@ -239,13 +237,13 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ColumnDecodeError> {
         let time_type = RustDateTimeType::detect::<V::Value>();
-        self.check_zone(time_type)?;
+        self.check_zone(time_type);
         if let Some(numbers) = self.time_numbers(time_type) {
             return numbers.deserialize_any(visitor);
         }
 
         if !self.is_in_collection && !self.is_element {
-            cell_checks::warn_of_changed_json::<V::Value>(self.column, &self.value);
+            cell_checks::check_json::<V::Value>(self.column, &self.value);
         }
 
         match self.value {
@@ -286,7 +284,7 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         visitor: V,
     ) -> Result<V::Value, ColumnDecodeError> {
         let time_type = RustDateTimeType::detect::<V::Value>();
-        self.check_zone(time_type)?;
+        self.check_zone(time_type);
 
         match self.value {
             Value::Integer(number) => visitor.visit_string(number.to_string()),
@@ -318,7 +316,7 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
             return visitor.visit_some(self);
         }
 
-        cell_checks::warn_of_changed_json::<V::Value>(self.column, &self.value);
+        cell_checks::check_json::<V::Value>(self.column, &self.value);
         visitor.visit_none()
     }
 
@@ -327,7 +325,7 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         name: &'static str,
         visitor: V,
     ) -> Result<V::Value, ColumnDecodeError> {
-        cell_checks::warn_of_changed_json::<V::Value>(self.column, &self.value);
+        cell_checks::check_json::<V::Value>(self.column, &self.value);
 
         match &self.value {
             Value::Text(text) | Value::Json(text) if is_json_wrapper(name) => {
@@ -354,7 +352,7 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ColumnDecodeError> {
         let time_type = RustDateTimeType::detect::<V::Value>();
-        self.check_zone(time_type)?;
+        self.check_zone(time_type);
         if let Some(numbers) = self.time_numbers(time_type) {
             return numbers.deserialize_any(visitor);
         }
@@ -372,7 +370,7 @@ impl<'de> Deserializer<'de> for CellDeserializer<'_> {
         visitor: V,
     ) -> Result<V::Value, ColumnDecodeError> {
         let time_type = (name == "SystemTime").then_some(RustDateTimeType::System);
-        self.check_zone(time_type)?;
+        self.check_zone(time_type);
         match self.time_numbers(time_type) {
             Some(numbers) => numbers.deserialize_any(visitor),
             None => self.deserialize_map(visitor),

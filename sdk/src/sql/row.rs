@@ -7,16 +7,15 @@ use std::vec;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, Visitor};
 
 use super::cell::{CellDeserializer, ColumnDecodeError, is_json_wrapper, is_null};
-use super::row_warnings::SuspectRowRead;
+use super::row_checks;
 use super::times::RustDateTimeType;
 use super::{Column, Rows, SqlError, Value};
-use crate::log;
 
 impl Rows {
     /// Reads each row as a `T`.
     ///
     /// # Errors
-    /// [`SqlError::Decode`].
+    /// [`SqlError::Decode`]. A field without a column, or a value that would change, fails the job permanently.
     pub fn read<T: DeserializeOwned>(self) -> Result<Vec<T>, SqlError> {
         if self.columns.is_empty() {
             return Ok(Vec::new());
@@ -27,7 +26,7 @@ impl Rows {
         let mut values = self.values.into_iter();
 
         let mut rows = Vec::new();
-        let mut suspect = None;
+        let mut unmatched = None;
         for index in 0..row_count {
             let deserializer = RowDeserializer {
                 columns: &columns,
@@ -35,7 +34,7 @@ impl Rows {
                 next_column: 0,
                 is_collection: false,
                 is_outside_utc: self.is_outside_utc,
-                suspect: (index == 0).then_some(&mut suspect),
+                unmatched: (index == 0).then_some(&mut unmatched),
             };
             match T::deserialize(deserializer) {
                 Ok(row) => rows.push(row),
@@ -43,14 +42,20 @@ impl Rows {
             }
         }
 
-        let is_alias = |row: &[Value], field: &str| is_alias_in_row::<T>(&columns, row, field);
-        if let Some(suspect) = suspect
-            && let Some(warning) = suspect.warning(type_name::<T>(), is_alias)
-        {
-            log::warn_once(&warning);
+        if let Some(UnmatchedNames { mut names, row }) = unmatched {
+            names.retain(|name| !is_alias_in_row::<T>(&columns, &row, name));
+            if !names.is_empty() {
+                row_checks::refuse_missing_columns(type_name::<T>(), &names, &columns);
+            }
         }
         Ok(rows)
     }
+}
+
+/// The fields and aliases of a struct that have no column, with a row that was read as that struct.
+struct UnmatchedNames {
+    names: Vec<&'static str>,
+    row: Vec<Value>,
 }
 
 /// Whether `row` fills the field of this name under another name. Serde lists aliases like fields, so only a read with
@@ -66,7 +71,7 @@ fn is_alias_in_row<T: DeserializeOwned>(columns: &[Column], row: &[Value], field
         next_column: 0,
         is_collection: false,
         is_outside_utc: false,
-        suspect: None,
+        unmatched: None,
     };
 
     T::deserialize(deserializer).is_err_and(|error| error.is_duplicate_field)
@@ -103,8 +108,8 @@ struct RowDeserializer<'a> {
     /// Whether the row is read as a map or a list, whose values all have one type.
     is_collection: bool,
     is_outside_utc: bool,
-    /// Gets a read that deserves a warning. Only the first row has it.
-    suspect: Option<&'a mut Option<SuspectRowRead>>,
+    /// Only the first row has it, because all rows have the same columns.
+    unmatched: Option<&'a mut Option<UnmatchedNames>>,
 }
 
 /// Skips the unread columns, so that the next row begins at its first column.
@@ -127,13 +132,6 @@ impl<'a> RowDeserializer<'a> {
             is_in_collection: self.is_collection,
             is_element: false,
         })
-    }
-
-    /// Records what `find` sees in the columns and values of the first row. Call it before the first cell is read.
-    fn record_suspect(&mut self, find: impl FnOnce(&[Column], &[Value]) -> Option<SuspectRowRead>) {
-        if let Some(suspect) = self.suspect.take() {
-            *suspect = find(self.columns, &self.values.as_slice()[..self.columns.len()]);
-        }
     }
 
     /// The cell of a row that is read as a single value. Fails unless the row has one column.
@@ -222,7 +220,7 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
             }
         }
 
-        self.record_suspect(SuspectRowRead::of_map);
+        row_checks::check_is_not_nested::<V::Value>(self.columns, self.values.as_slice());
         self.is_collection = true;
         visitor.visit_map(self)
     }
@@ -233,7 +231,13 @@ impl<'de> Deserializer<'de> for RowDeserializer<'_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, ColumnDecodeError> {
-        self.record_suspect(|columns, row| SuspectRowRead::of_struct(columns, row, fields));
+        if let Some(unmatched) = self.unmatched.take() {
+            let names = row_checks::names_without_column(self.columns, fields);
+            if !names.is_empty() {
+                let row = self.values.as_slice()[..self.columns.len()].to_vec();
+                *unmatched = Some(UnmatchedNames { names, row });
+            }
+        }
 
         match self.columns {
             // A single column that matches no field holds the whole struct, for example as JSON.

@@ -5,7 +5,7 @@
 //! other calls fail.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
@@ -32,8 +32,6 @@ pub(super) struct RecordingHost {
     cancellation_polls: Cell<u32>,
     http: HttpMock,
     sql: sql::SqlMock,
-    /// The SDK's own warnings so far.
-    warnings: RefCell<BTreeSet<String>>,
     pub(super) logs: RefCell<Vec<LogLine>>,
     pub(super) progress: RefCell<Vec<Progress>>,
     pub(super) jobs: RefCell<FollowUpJobs>,
@@ -60,7 +58,6 @@ impl RecordingHost {
             cancellation_polls: Cell::new(0),
             http,
             sql,
-            warnings: RefCell::default(),
             logs: RefCell::default(),
             progress: RefCell::default(),
             jobs: RefCell::new(FollowUpJobs::new(job, 0)),
@@ -140,10 +137,6 @@ pub(crate) fn log(level: Level, message: &str) {
             message: message.to_owned(),
         });
     }
-}
-
-pub(crate) fn record_warning(message: &str) -> bool {
-    current_host().is_some_and(|host| host.warnings.borrow_mut().insert(message.to_owned()))
 }
 
 pub(crate) fn progress(percent: u8, message: &str) {

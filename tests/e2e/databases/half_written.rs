@@ -58,7 +58,7 @@ fn scenario(is_of_another_user: bool) {
             "{deploy:?}"
         );
     }
-    file.write_all(b" where id = 7").unwrap();
+    file.write_all(b" where id = 7;").unwrap();
     drop(file);
     eventually("the whole file runs", || {
         (result(&site.job("close", "")) == json!({"changed": 1})).then_some(())

@@ -27,14 +27,12 @@ const WAIT_FOR_GATE: &str = "delimiter //
     end //";
 
 #[test]
-fn a_copy_on_mariadb_gets_a_warning_whose_line_keeps_other_writers_out() {
+fn a_copy_on_mariadb_keeps_other_writers_out_as_in_its_client() {
     let site = Site::new(MariaDb);
     site.db.sql(&format!(
         "create table archive (id bigint);\n{WAIT_FOR_GATE}"
     ));
-    let advised_line = "set transaction isolation level repeatable read;";
-    site.put_with("unlocked", "write", ARCHIVE);
-    site.put_with("locked", "write", &format!("{advised_line}\n{ARCHIVE}"));
+    site.put_with("locked", "write", ARCHIVE);
     let _runner = site.here.runner(&[]);
 
     let id = site.here.ok(&["enqueue", "locked"]);
@@ -58,18 +56,6 @@ fn a_copy_on_mariadb_gets_a_warning_whose_line_keeps_other_writers_out() {
             .sql("select id from archive union all select id from orders"),
         "8\n7"
     );
-
-    let unlocked = site.job("unlocked", "");
-    let log = site
-        .here
-        .ok(&["job", "logs", unlocked["id"].as_str().unwrap()]);
-    let deploy = format!("{:?}", site.here.run(&["deploy", "handlers", "--dry-run"]));
-    for printed in [site.said("check", "unlocked"), deploy, log] {
-        assert!(
-            printed.contains("line 3") && printed.contains(advised_line),
-            "{printed}"
-        );
-    }
 }
 
 #[test]

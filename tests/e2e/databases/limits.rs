@@ -29,7 +29,11 @@ fn a_job_is_stopped_at_its_limits() {
         large_answers_fail_and_take_no_memory(&shop, &runner);
         a_timeout_and_a_cancel_free_the_locks(&shop);
         drop(runner);
-        an_idle_transaction_ends(&shop);
+        if kind == Sqlite {
+            an_idle_transaction_ends(&shop);
+        } else {
+            a_frozen_runner_loses_its_locks(&shop);
+        }
     });
 }
 
@@ -201,6 +205,20 @@ fn a_timeout_and_a_cancel_free_the_locks(shop: &Shop) {
     assert_eq!(counter(shop), before);
     println!("the row is free {:?} after the cancel", cancelled.elapsed());
     shop.here.job_in("endless", "cancelled");
+}
+
+fn a_frozen_runner_loses_its_locks(shop: &Shop) {
+    let before = counter(shop);
+    shop.configure("idle_timeout = '1s'");
+    let mut runner = shop.runner();
+    shop.enqueue(&[job("write", "frozen", &[add(1), shop.gates.step("frozen")])]);
+    eventually("the job has its lock", || {
+        (shop.gates.arrivals("frozen") > 0).then_some(())
+    });
+
+    runner.signal(libc::SIGSTOP);
+    assert_eq!(counter(shop), before);
+    runner.kill();
 }
 
 fn an_idle_transaction_ends(shop: &Shop) {

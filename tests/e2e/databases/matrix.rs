@@ -14,7 +14,7 @@ use hourhand_sql::SqlDialect;
 use serde_json::{Value, json};
 
 use self::cases::{Class, PLACES, Place, ROW, Values, all_values};
-use super::shop::{PATIENCE, result};
+use super::shop::{PATIENCE, failure, result};
 use super::site::Site;
 use hourhand_harness::guests::guest;
 use hourhand_harness::inputs::languages::build;
@@ -228,6 +228,7 @@ fn verdict(dialect: SqlDialect, case: &Case, client: &Outcome, job: &Outcome) ->
         }
         (Err(_), Err(_)) => "both fail",
         (Ok(_), Err(error)) if asks_for_cast(error) => "refused",
+        (Ok(_), Err(error)) if error.contains("a value that doesn't fit") => "refused",
         _ if is_converted => "converted",
         _ => "wrong",
     }
@@ -309,6 +310,18 @@ fn in_module(site: &Site, handler: Handler, cases: &[&Case]) -> BTreeMap<usize, 
     for part in cases.chunks(CASES_PER_JOB) {
         let payload: Vec<Value> = part.iter().map(|case| case.for_module()).collect();
         let job = site.job(&handler.module_kind(), &json!(payload).to_string());
+        // A wrong value ends the whole job. Its statements can run again.
+        if job["state"] == "dead" {
+            if let [case] = part {
+                errors.insert(case.id, failure(&job).to_owned());
+            } else {
+                let (first, second) = part.split_at(part.len() / 2);
+                errors.extend(in_module(site, handler, first));
+                errors.extend(in_module(site, handler, second));
+            }
+            continue;
+        }
+
         let answers: Vec<Option<String>> = serde_json::from_value(result(&job)).unwrap();
         assert_eq!(answers.len(), part.len());
 

@@ -44,6 +44,7 @@ fn statements_troubles_and_logins_of_mariadb() {
     db.start();
     db.create_receipts();
     let shop = Shop::new(StoreKind::Sqlite, db);
+    shop.configure("time_zone = 'UTC'");
     let runner = shop.runner();
     values_and_counts(&shop);
     a_time_is_converted_or_refused(&shop);
@@ -84,7 +85,7 @@ fn values_and_counts(shop: &Shop) {
     let (ts, dt) = ("2025-12-31T19:04:05.12Z", "1969-12-31 23:00:00");
     let row = json!([1, ts, dt, note, "-100:01:02.5", big, 257, 1, 0.1, {"json": "[\"a\"]"}, "1"]);
     assert_eq!(steps[2]["rows"], json!([row]));
-    assert_eq!(steps[3]["rows"], json!([["READ-COMMITTED", 600]]));
+    assert_eq!(steps[3]["rows"], json!([["REPEATABLE-READ", 600]]));
     assert_eq!(
         shop.db.sql("select ts from typed"),
         "2026-01-01 00:04:05.120000"

@@ -239,10 +239,8 @@ fn a_view_that_writes_commits_once_and_only_within_the_limit(shop: &Shop) {
 
     let jobs = shop.run_in_order(vec![job("autocommit", "views", &steps)]);
 
-    assert_eq!(
-        rows(&jobs["views"]),
-        [Value::Null, json!([{"texts": ["v"]}])]
-    );
+    let answers = shop.answers_past_a_limit(&jobs["views"]);
+    assert_eq!(answers[1]["rows"], json!([[{"texts": ["v"]}]]));
     assert_eq!((shop.writes("large"), shop.writes("small")), (0, 1));
 }
 

@@ -37,7 +37,7 @@ fn a_replay_needs_no_database_and_reaches_none() {
             &manifest("record = \"all\"\nrecord_without = [\"/card\"]"),
         );
     }
-    let close = "update orders set closed = closed + 1 where id = :id";
+    let close = "update orders set closed = closed + 1 where id = :id;";
     fs::write(here.handlers().join("close.sql"), close).unwrap();
     let copies = "select card, card as copy, 7 as CARD, 'x' as card, json_object('z', 1, 'card', 'ab') as doc \
                   from (select hex(id) as card from orders)";
@@ -122,7 +122,7 @@ fn a_replay_needs_no_database_and_reaches_none() {
     fs::write(&settings, db.settings()).unwrap();
     fs::write(
         here.dir.path().join("close.sql"),
-        "delete from orders where id = :id",
+        "delete from orders where id = :id;",
     )
     .unwrap();
     fs::write(here.dir.path().join("close.toml"), manifest("")).unwrap();
@@ -135,7 +135,7 @@ fn a_replay_needs_no_database_and_reaches_none() {
         "close.sql",
     ]);
     let answer: Value = serde_json::from_slice(&out.stdout).unwrap();
-    let delete = "shop: delete from orders where id = :id";
+    let delete = "shop: delete from orders where id = :id;";
     assert_eq!(
         answer["difference"],
         format!("statement 1: shop: {close}, then {delete}")
@@ -173,7 +173,7 @@ fn a_shadow_compares_statements_and_writes_nothing() {
     let file = |name: &str, bytes: &[u8]| fs::write(here.handlers().join(name), bytes).unwrap();
     file("sql_steps.next.wasm", &marked("sql_steps", "next", 0));
     file("close.sql", add.replace('?', ":id").as_bytes());
-    file("close.next.sql", b"delete from orders where id = :id");
+    file("close.next.sql", b"delete from orders where id = :id;");
     for name in ["sql_steps", "close"] {
         here.manifest(name, &manifest(""));
     }
@@ -200,7 +200,7 @@ fn a_shadow_compares_statements_and_writes_nothing() {
     assert_eq!(same["different"], 0, "{same}");
     let other = shadow("close", json!({"id": 804_173_926}));
     let difference = format!(
-        "statement 1: shop: {}, then shop: delete from orders where id = :id",
+        "statement 1: shop: {}, then shop: delete from orders where id = :id;",
         add.replace('?', ":id")
     );
     assert_eq!(other["examples"][0]["difference"], difference, "{other}");

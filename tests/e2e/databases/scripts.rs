@@ -43,7 +43,7 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
     );
     site.put(
         "add",
-        "update orders set total = total + cast(:more as decimal(37, 2)) where id = :id",
+        "update orders set total = total + cast(:more as decimal(37, 2)) where id = :id;",
     );
     site.put(
         "any",
@@ -77,7 +77,7 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
             "create view seen as select :a",
             "parameters are not allowed",
         ),
-        SqlDialect::Mysql => ("update orders set total = :a", "'(:a)'"),
+        SqlDialect::Mysql => ("update orders set total = :a;", "'(:a)'"),
     };
     site.put("misnamed", misnamed);
     site.put("listed", "select id from orders where id in (:ids)");
@@ -269,7 +269,7 @@ fn versions_are_replaced_kept_and_rolled_back_also_across_formats() {
 
     site.put(
         "tick",
-        "update orders set note = :hourhand.scheduled_for where id = 8",
+        "update orders set note = :hourhand.scheduled_for where id = 8;",
     );
     site.file("schedules.toml", "[tick]\ncron = '@every 1s'\n");
     eventually("a schedule's job writes", || {
@@ -326,7 +326,7 @@ fn new_project_passes_its_case_and_check_reports_script_errors() {
         (&json!("sql"), &json!(["order.close"]))
     );
 
-    site.put("large", "delete from orders returning *");
+    site.put("large", "delete from orders returning *;");
     site.file("large.toml", format!("output = '64B'\n{MANIFEST}"));
     let large = here.run(&["handler", "run", "handlers/large.sql", "--database", "shop"]);
     let said = String::from_utf8_lossy(&large.stdout);

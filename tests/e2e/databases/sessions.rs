@@ -127,10 +127,7 @@ fn on_postgres() {
     result(&site.job("deferred", ""));
     assert_eq!(site.db.sql("select path from tenant.seen"), "tenant");
 
-    assert!(
-        site.log_of(&site.job("string", r#"{"a": "123"}"#))
-            .contains("to_jsonb")
-    );
+    assert!(failure(&site.job("string", r#"{"a": "123"}"#)).contains("to_jsonb"));
     assert_eq!(site.job("string", r#"{"a": 1.5}"#)["warnings"], 0);
     assert!(failure(&site.job("string", r#"{"a": "hello"}"#)).contains("to_jsonb(:name::text)"));
     assert_eq!(
@@ -252,7 +249,7 @@ fn a_reset_returns_to_the_schema_of_the_url_and_the_zone_of_the_settings() {
 }
 
 #[test]
-fn a_module_is_warned_of_a_lost_setting_and_a_candidate_that_has_committed_is_not_repeated() {
+fn a_module_fails_at_a_lost_setting_and_a_candidate_that_has_committed_is_not_repeated() {
     let site = Site::new(Sqlite);
     site.here
         .manifest("module", "[allow]\nsql = { shop = 'autocommit' }");
@@ -265,13 +262,7 @@ fn a_module_is_warned_of_a_lost_setting_and_a_candidate_that_has_committed_is_no
     let _runner = site.here.runner(&[]);
     let steps = json!({"steps": [sql("pragma foreign_keys = off"), sql("select 1")]});
     let job = site.job("module", &steps.to_string());
-    assert!(
-        job["warnings"] == 1
-            && site
-                .log_of(&job)
-                .contains("PRAGMA reaches no other statement"),
-        "{job:#}"
-    );
+    assert!(failure(&job).contains("PRAGMA reaches no other statement"));
 
     let start = || {
         site.here

@@ -54,13 +54,13 @@ impl Site {
         sha256_of(text.as_ref())
     }
 
-    /// The same with another grant, and more time.
+    /// The same with another grant, more time, and a last semicolon.
     pub fn put_with(&self, stem: &str, grant: &str, text: &str) {
         let manifest = format!(
             "timeout = '10m'\nretry = {{ attempts = 1 }}\nretention = {{ results = true }}\n[allow]\nsql = {{ shop = '{grant}' }}\n"
         );
         self.file(&format!("{stem}.toml"), manifest);
-        self.file(&format!("{stem}.sql"), text);
+        self.file(&format!("{stem}.sql"), format!("{text}\n;"));
     }
 
     /// Runs a job to its end.

@@ -65,22 +65,12 @@ fn only_the_earlier_row_is_before_the_slot(site: &Site, columns: &[(&str, &str, 
     assert!(failure(&site.job("day", "")).contains("needs a job of a schedule"));
 }
 
-fn the_released_parameter_warns(site: &Site, trap: &str) {
-    site.put_with(
-        "old",
-        "read",
-        "select count(*) from t0 where at < :hourhand.scheduled_for",
-    );
+/// `operand` is compared with the scheduled time in RFC 3339.
+fn a_time_with_an_offset_is_refused(site: &Site, operand: &str, reason: &str) {
+    let text = format!("select count(*) from t1 where {operand} < :hourhand.scheduled_for");
+    site.put_with("offset", "read", &text);
     let _runner = site.here.runner(&[]);
-    let job = scheduled(site, "old");
-    let log = site.here.ok(&["job", "logs", job["id"].as_str().unwrap()]);
-    for said in [site.said("check", "old"), site.said("run", "old"), log] {
-        assert!(
-            said.contains(trap) && said.contains("use :hourhand.scheduled_utc"),
-            "{said}"
-        );
-    }
-    assert_eq!(job["warnings"], 1);
+    assert!(failure(&scheduled(site, "offset")).contains(reason));
 }
 
 #[test]
@@ -92,7 +82,7 @@ fn on_postgres() {
         ("timestamp(0)", "'T'", "utc"),
     ];
     only_the_earlier_row_is_before_the_slot(&site, &columns);
-    the_released_parameter_warns(&site, "drops its offset");
+    a_time_with_an_offset_is_refused(&site, "at", "has an offset");
     site.put_with(
         "zone",
         "read",
@@ -120,7 +110,11 @@ fn on_sqlite() {
         ("datetime", "unixepoch('T') * 1000", "ms"),
     ];
     only_the_earlier_row_is_before_the_slot(&site, &columns);
-    the_released_parameter_warns(&site, "compares it as text");
+    a_time_with_an_offset_is_refused(&site, "coalesce(at, 0)", "compares it as text");
+    assert!(
+        site.said("check", "offset")
+            .contains("use :hourhand.scheduled_utc")
+    );
     let wrong = [
         "t1.at <= T",
         "T > at",
@@ -168,43 +162,14 @@ fn on_mariadb() {
         "read",
         "select timestampdiff(hour, utc_timestamp(), now()) as hours",
     );
-    let runner = site.here.runner(&[]);
+    let _runner = site.here.runner(&[]);
     let rows = result(&site.job("stamps", r#"{"at": "2026-03-02T02:00:00+08:00"}"#))["rows"].take();
     assert_eq!(
         rows,
         json!([{"at": "2026-03-01T18:00:00Z", "local": "2026-03-01 13:00:00"}])
     );
-    let all_that_is_said = || {
-        let said = |args: &[&str]| format!("{:?}", site.here.run(args));
-        [
-            said(&["doctor"]),
-            said(&["database", "schema", "shop"]),
-            site.said("run", "zone"),
-        ]
-    };
-    let consequence = "can change the wrong rows";
-    assert!(
-        all_that_is_said()
-            .iter()
-            .all(|said| !said.contains(consequence))
-    );
     assert_eq!(
         result(&site.job("zone", ""))["rows"],
         json!([{"hours": -5}])
     );
-    drop(runner);
-
-    fs::write(
-        site.here.dir.path().join("hourhand.toml"),
-        site.db.settings(),
-    )
-    .unwrap();
-    site.here.runner(&[]).logs(consequence);
-    let said = all_that_is_said();
-    assert!(
-        said.iter()
-            .all(|said| said.contains(consequence) && said.contains("-05:00")),
-        "{said:#?}"
-    );
-    assert!(said[2].contains(r#"{"hours":0}"#), "{said:#?}");
 }

@@ -54,7 +54,11 @@ fn machine(store: &TestStore, settings: &str) -> Hourhand {
 fn scripts(here: &Hourhand, texts: &[&str]) {
     write_set(here, "handlers", &[]);
     for (index, text) in texts.iter().enumerate() {
-        fs::write(here.handlers().join(format!("h{index}.sql")), text).unwrap();
+        fs::write(
+            here.handlers().join(format!("h{index}.sql")),
+            format!("{text}\n;"),
+        )
+        .unwrap();
         here.manifest(
             &format!("h{index}"),
             "timeout = '10m'\nallow.sql = { shop = 'autocommit' }",

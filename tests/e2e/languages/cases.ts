@@ -87,9 +87,8 @@ export const environment = handler("environment", () => {
   return { mode: process.env.MODE, path: process.env.PATH };
 });
 
-// Randomness is in use before the snapshot, and a package may keep the function.
+// A package may keep the function.
 const { random } = Math;
-random();
 let jobs = 0;
 
 export const fresh = handler("fresh", { timeout: "10m" }, (_, job) => ({

@@ -63,7 +63,6 @@ fn the_build_names_early_reads_and_fails_on_an_unhandled_rejection() {
         "a.ts:5 reads the variable OWN",
         "a.ts:5 reads the time",
         "a.ts:6 reads the time",
-        "a.ts:9 draws random numbers",
     ];
     assert_eq!(warnings.collect::<Vec<_>>(), expected, "{said}");
     assert!(

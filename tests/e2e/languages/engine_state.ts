@@ -1,4 +1,4 @@
-import "at-import";
+import { read } from "at-import";
 import { Client } from "client";
 import { handler } from "hourhand";
 
@@ -6,7 +6,7 @@ const early = [process.env.OWN, Date.now()];
 const built = new Date();
 const client = new Client();
 const { random } = Math;
-const drawn = random();
+const drawn = read[2];
 // None of these is a read.
 const [env, KeptDate, epoch] = [process.env, Date, new Date(0), performance.now()];
 env.ASSIGNED = "by code";

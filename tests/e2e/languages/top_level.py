@@ -10,11 +10,9 @@ import json
 import logging
 import os
 import random
-import secrets
 import sys
 import time
 import urllib.request
-import uuid
 import weakref
 from datetime import date, datetime, timezone
 from time import localtime
@@ -41,10 +39,6 @@ SETTINGS = Settings()  # (through pydantic) reads the variable SHOP_URL
 STARTED = time.time()  # reads the time
 NOW = datetime.now(timezone.utc)  # reads the time
 TODAY = date.today()  # reads the time
-ID = uuid.uuid4()  # draws random numbers
-KEY = secrets.token_hex()  # draws random numbers
-DICE = random.randint(1, 6)  # draws random numbers
-SHARE = random.random()  # draws random numbers
 
 
 def swallow_refusal() -> None:

@@ -8,12 +8,37 @@ use serde_json::{Value, json};
 
 use super::copies;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::inputs::languages::{build_warnings, python};
+use hourhand_harness::inputs::languages::{build, build_warnings, python};
 use hourhand_harness::output::{check, text};
 use hourhand_harness::test_store::StoreKind;
 
 const SOURCE: &str = include_str!("top_level.py");
 const MODULE: &str = "handlers/top_level.wasm";
+
+#[test]
+fn random_numbers_at_the_top_level_fail_the_build() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let python = |draw| {
+        format!(
+            "import random, uuid, hourhand\nKEY = {draw}\n@hourhand.handler\ndef a() -> None: ...\n"
+        )
+    };
+    let javascript =
+        "import { handler } from 'hourhand';\nconst key = Math.random();\nhandler('a', () => key);";
+
+    for (name, source) in [
+        ("uuids.py", python("uuid.uuid4()")),
+        ("dice.py", python("random.randint(1, 6)")),
+        ("dice.js", javascript.to_owned()),
+    ] {
+        fs::write(dir.path().join(name), source).expect("a file");
+        let error = build(&dir.path().join(name)).expect_err("a refusal");
+        assert!(
+            error.contains(&format!("{name}:2 draws random numbers")),
+            "{error}"
+        );
+    }
+}
 
 #[test]
 fn no_job_in_python_gets_a_value_of_the_build_in_silence() {

@@ -137,6 +137,16 @@ const CASES: Record<string, (job: Job, get: () => Promise<number>) => unknown> =
   used: (job, get) => Object(job.step("a", get)).order.id,
   response: (job) => job.step("a", () => new Response()),
   blob: (job) => job.step("a", () => [new Blob(["a"])]),
+  hidden: (job) => {
+    class Money {
+      currency = "EUR";
+      #cents = 990;
+      get cents() {
+        return this.#cents;
+      }
+    }
+    return job.step("a", () => new Money());
+  },
   random: () => [crypto.randomUUID(), crypto.randomUUID()],
   stuck: (job) => job.step("a", () => new Promise(() => {})),
   async whole(job, get) {

@@ -7,10 +7,9 @@ use serde_json::json;
 use super::{MODULE, Sagas, acceptance, event, saga};
 use hourhand_harness::inputs::languages::build;
 use hourhand_harness::test_store::StoreKind;
-use hourhand_harness::waiting::eventually;
 
 /// The case in `saga.ts`, and a part of its failure.
-const MISTAKES: [(&str, &str); 10] = [
+const MISTAKES: [(&str, &str); 12] = [
     ("outside", "an HTTP request outside a step"),
     ("nested", "inside another step"),
     (
@@ -24,6 +23,8 @@ const MISTAKES: [(&str, &str); 10] = [
     ("used", "is not awaited"),
     ("blob", "got a Blob"),
     ("response", "got a Response"),
+    ("hidden", "got an instance of Money"),
+    ("random", "crypto.randomUUID outside a step"),
 ];
 
 #[test]
@@ -56,12 +57,7 @@ fn mistakes_are_named_and_a_whole_life_completes(store: StoreKind) {
     }
     assert_eq!(sagas.gates.arrivals("body"), 0);
 
-    sagas.enqueue(&[run("stuck"), run("whole"), run("random")]);
-    eventually("the log has the warning", || {
-        let log = sagas.here.ok(&["job", "logs", "random"]);
-        log.contains("crypto.randomUUID outside a step")
-            .then_some(())
-    });
+    sagas.enqueue(&[run("stuck"), run("whole")]);
     assert!(sagas.failure("stuck").contains("never settles"));
     sagas.parked("whole", 2);
     sagas.enqueue(&[event("whole", "paid", json!({"cents": 990}))]);

@@ -23,7 +23,6 @@ use self::gateway::RecordReplayGateway;
 use self::http::{GuestHttpState, HttpOutsideStepCheck};
 use self::jobs::ChildJobBuffer;
 use self::linkers::HostFunctionName;
-use self::sql::local_times::LocalTimeUse;
 use self::state::HandlerStateBuffer;
 use crate::GuestJob;
 use crate::grants::Grants;
@@ -58,7 +57,6 @@ pub(crate) struct AttemptCapabilityData {
     last_denial: Option<String>,
     /// The last refusal for a limit.
     last_limit_refusal: Option<String>,
-    local_times: LocalTimeUse,
     pub(crate) http: GuestHttpState,
     /// `None` without a grant.
     jobs: Option<Box<ChildJobBuffer>>,
@@ -87,7 +85,6 @@ impl AttemptCapabilityData {
             host_calls: 0,
             last_denial: None,
             last_limit_refusal: None,
-            local_times: LocalTimeUse::default(),
             http,
             jobs,
             state: None,

@@ -86,10 +86,11 @@ struct DatabaseAttemptState {
     /// The keyword, such as `SET`, with which a module's last statement has changed its session.
     session_keyword: Option<String>,
     is_one_statement: bool,
+    has_passed_parameters: bool,
     /// See [`AttemptConnectionOptions::counts_only_changed_rows`].
     counts_only_changed_rows: bool,
     /// The level that the handler has chosen for its transaction.
-    isolation: IsolationLevel,
+    isolation: Option<IsolationLevel>,
     statement_count: u64,
     verdict: Option<DatabaseAttemptVerdict>,
     /// The database of a statement that has no answer yet.
@@ -206,7 +207,7 @@ impl DatabaseAttempt {
     }
 
     /// Why a rehearsal could not commit now, if so. Its transactions stay open until [`Self::stop`].
-    pub async fn check_commit(&self) -> Option<String> {
+    pub async fn check_commit(&self) -> Option<DatabaseAttemptVerdict> {
         let state = &mut *self.state.lock().await;
         state.end_session().await;
 
@@ -216,14 +217,7 @@ impl DatabaseAttempt {
             state.verdict = earlier_verdict.or(commit_verdict);
         }
 
-        match state.verdict.take()? {
-            DatabaseAttemptVerdict::AlreadyCommitted(_) => None,
-            DatabaseAttemptVerdict::Wait(reason)
-            | DatabaseAttemptVerdict::Retry(reason)
-            | DatabaseAttemptVerdict::Conflict(reason)
-            | DatabaseAttemptVerdict::IdleTooLong(reason)
-            | DatabaseAttemptVerdict::Failed(reason) => Some(reason),
-        }
+        state.verdict.take()
     }
 
     /// Commits after the handler has succeeded. `outcome` goes into the receipt.
@@ -248,6 +242,9 @@ impl DatabaseAttempt {
                 result = self.commit_transaction(transaction, outcome).await;
             }
             transaction.roll_back().await;
+            if let Some(verdict) = transaction.incomplete_rollback() {
+                result = Err(verdict);
+            }
         }
         result
     }
@@ -274,10 +271,13 @@ impl DatabaseAttempt {
 
     /// Rolls back after the run was stopped from outside.
     pub async fn stop(&self) -> Option<DatabaseAttemptVerdict> {
-        let mut state = self.state.lock().await;
+        let state = &mut *self.state.lock().await;
         state.end_session().await;
         for transaction in &mut state.transactions {
             transaction.roll_back().await;
+            if let Some(verdict) = transaction.incomplete_rollback() {
+                state.verdict = Some(verdict);
+            }
         }
         state.verdict.take()
     }
@@ -380,6 +380,7 @@ impl DatabaseAttempt {
                 notice_log: self.notice_log.clone(),
                 counts_only_changed_rows: state.counts_only_changed_rows,
                 isolation: IsolationLevel::default(),
+                keeps_server_isolation: true,
                 is_one_statement: state.is_one_statement,
                 is_trial: self.job.is_none(),
             };

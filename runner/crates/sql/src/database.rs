@@ -8,7 +8,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use parking_lot::Mutex;
 
-use crate::driver::{self, CONNECT_TIMEOUT, DriverConnection, DriverQuery};
+use crate::driver::{self, CONNECT_TIMEOUT, DriverConnection, DriverQuery, ValueChecks};
 use crate::pool::{ConnectionPool, ConnectionPoolSlot, PoolUsage};
 use crate::{
     DatabaseAccess, DatabaseAttemptVerdict, DatabaseOutage, DatabaseSettings, DatabaseUrl,
@@ -92,8 +92,7 @@ pub struct Database {
 
 #[derive(Default)]
 struct DatabaseHealth {
-    /// `caveat` and `is_pooled` come from the newest connection.
-    caveat: Option<String>,
+    /// From the newest connection.
     is_pooled: Option<bool>,
     /// The highest access that a handler needs. An outage of a higher access is ignored.
     required_access: Option<DatabaseAccess>,
@@ -174,11 +173,6 @@ impl Database {
     /// When that cannot be read.
     pub fn url(&self) -> Result<Arc<DatabaseUrl>, DatabaseOutage> {
         self.url.clone()
-    }
-
-    /// What an operator must know about the server, and what to do. `None` before the first connection.
-    pub fn caveat(&self) -> Option<String> {
-        self.health.lock().caveat.clone()
     }
 
     /// Whether its connections go through a pooler. `None` before the first one.
@@ -306,9 +300,7 @@ impl Database {
 
         let connection = self.new_connection().await?;
 
-        let mut health = self.health.lock();
-        health.caveat = connection.caveat();
-        health.is_pooled = Some(connection.is_pooled());
+        self.health.lock().is_pooled = Some(connection.is_pooled());
         slot.set_connection(connection);
         Ok(true)
     }
@@ -482,6 +474,7 @@ pub(crate) fn internal_query<'a>(text: &'a str, parameters: &'a [SqlValue]) -> D
     DriverQuery {
         text,
         parameters,
+        checks: ValueChecks::default(),
         limits: internal_limits(),
     }
 }

@@ -21,8 +21,21 @@ pub struct DriverQuery<'a> {
     pub text: &'a str,
     /// The values for its placeholders.
     pub parameters: &'a [SqlValue],
+    /// What the driver must check for a handler.
+    pub checks: ValueChecks,
     /// Its limits.
     pub limits: StatementLimits,
+}
+
+/// The facts by which a driver refuses a wrong value. The runner's own statements have none.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ValueChecks {
+    /// Whether the handler has passed parameters. Some are written into the text, such as booleans for MySQL.
+    pub has_parameters: bool,
+    /// Whether the next statement calls MySQL's `ROW_COUNT()`, which each statement of the driver resets.
+    pub is_row_count_read_next: bool,
+    /// Whether SQLite compares a column with the text of a decimal.
+    pub compares_decimal_as_text: bool,
 }
 
 /// The options of the attempt that is using a connection.
@@ -34,6 +47,9 @@ pub struct AttemptConnectionOptions {
     pub counts_only_changed_rows: bool,
     /// The level of the transaction that [`DriverConnection::begin`] begins.
     pub isolation: IsolationLevel,
+    /// Whether MySQL uses its own level instead, as it does for its client. The runner's own statements don't, because their
+    /// gap locks would block the application.
+    pub keeps_server_isolation: bool,
     /// Whether its session has only one statement.
     pub is_one_statement: bool,
     /// Whether its transactions are never committed.
@@ -56,9 +72,9 @@ pub trait DriverConnection: Send {
         false
     }
 
-    /// What an operator must know about the server, although it works.
-    fn caveat(&self) -> Option<String> {
-        None
+    /// Whether a rollback has left writes to a table without transactions. The next transaction resets it.
+    fn has_incomplete_rollback(&self) -> bool {
+        false
     }
 
     /// False if the last statement has surely not reached the server.

@@ -68,6 +68,9 @@ pub enum SqlDriverError {
     /// The driver does not send this statement or parameter.
     #[error("{0}")]
     Invalid(String),
+    /// The statement would change a value or choose other rows than its author means. The message has what to write instead.
+    #[error("{0}")]
+    WrongValue(String),
     /// The connection is lost. After a commit was sent, its result is unknown.
     #[error("{0}")]
     ConnectionLost(String),

@@ -38,10 +38,7 @@ pub use grant::{DatabaseAccess, DatabaseGrant, SqlExecutor, TransactionAccessMod
 pub use notice_log::{NoticeLevel, ServerNoticeLog};
 pub use pool::PoolUsage;
 pub use settings::{DatabaseSettings, SessionTimeZone, UrlSource};
-pub use statement::{
-    InsertSelectRaceWarning, IsolationLevel, SavepointRollbackEffect, SqlToken, Statement,
-    find_unlocked_copy, tokens,
-};
+pub use statement::{IsolationLevel, SavepointRollbackEffect, SqlToken, Statement, tokens};
 pub use statement_checker::StatementPrepareChecker;
 pub use value::{
     ANSWER_BYTES_MAX, OversizeResultPolicy, ROWS_MAX, ResultSet, SqlValue, StatementLimits,

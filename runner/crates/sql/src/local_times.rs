@@ -1,6 +1,6 @@
 //! Marks the time columns of a session outside UTC, where a time without a zone is not the same time in UTC.
 //!
-//! The mark is a prefix of the column's type, so journals keep it. `sdk/src/sql/exchange.rs` reads it.
+//! The mark is a prefix of the column's type, so journals keep it. The SDKs for Rust and JavaScript read it.
 
 use crate::ResultSet;
 
@@ -24,7 +24,11 @@ pub(crate) fn mark(rows: &mut ResultSet) {
     }
 }
 
-/// The type of a marked column; `None` for any other column.
-pub fn without_mark(type_name: &str) -> Option<&str> {
-    type_name.strip_prefix(MARK)
+/// Removes the marks, for a module that can't read them.
+pub fn unmark(rows: &mut ResultSet) {
+    for (_, type_name) in &mut rows.columns {
+        if let Some(plain) = type_name.strip_prefix(MARK) {
+            *type_name = plain.to_owned();
+        }
+    }
 }

@@ -32,14 +32,13 @@ use self::setup::{AutocommitMode, MysqlServerInfo};
 use self::state::{
     ConnectionHealth, KeepOrResetSession, MysqlSessionState, MysqlTransactionMode, RowCountMode,
 };
-pub(crate) use self::statement_kind::fits_in_transaction;
+pub(crate) use self::statement_kind::{calls_function, fits_in_transaction};
 pub(crate) use self::values::rfc3339_to_utc;
 use crate::address::ServerConnectOptions;
 use crate::driver::{AttemptConnectionOptions, CONNECT_TIMEOUT, DriverConnection, DriverQuery};
 use crate::receipts::{self, Receipt, ReceiptKey};
 use crate::{
-    ANSWER_BYTES_MAX, DatabaseOutage, DatabaseSettings, IsolationLevel, NoticeLevel, ResultSet,
-    SqlDriverError,
+    ANSWER_BYTES_MAX, DatabaseOutage, DatabaseSettings, IsolationLevel, ResultSet, SqlDriverError,
 };
 
 /// The largest statement, and the largest row that is read into memory.
@@ -68,6 +67,8 @@ struct MysqlConnection {
     is_in_call: bool,
     /// See [`DriverConnection::has_sent`].
     has_sent: bool,
+    /// See [`DriverConnection::has_incomplete_rollback`].
+    has_incomplete_rollback: bool,
 }
 
 pub(crate) async fn connect(
@@ -79,10 +80,18 @@ pub(crate) async fn connect(
         |error| DatabaseOutage::total(format!("cannot connect to {server}: {error}"));
     let id = conn.id();
 
+    let server_info = match MysqlServerInfo::read(&mut conn, settings).await {
+        Ok(server_info) => server_info,
+        Err(SqlDriverError::Unavailable(outage)) => {
+            // Otherwise the server logs an aborted connection.
+            let _ = conn.disconnect().await;
+            return Err(outage);
+        }
+        Err(error) => return Err(connect_error(error)),
+    };
+
     Ok(Box::new(MysqlConnection {
-        server_info: MysqlServerInfo::read(&mut conn, settings)
-            .await
-            .map_err(connect_error)?,
+        server_info,
         fingerprint: session_fingerprint(&mut conn, id).await,
         conn: Some(conn),
         server: server.clone(),
@@ -93,6 +102,7 @@ pub(crate) async fn connect(
         health: ConnectionHealth::Usable,
         is_in_call: false,
         has_sent: false,
+        has_incomplete_rollback: false,
     }))
 }
 
@@ -240,6 +250,7 @@ impl MysqlConnection {
         receipt: Option<Receipt<'_>>,
         deadline: Monotonic,
     ) -> Result<(), SqlDriverError> {
+        self.has_incomplete_rollback = false;
         let isolation = match self.options.isolation {
             IsolationLevel::ReadCommitted => String::new(),
             chosen => format!(
@@ -379,8 +390,8 @@ impl DriverConnection for MysqlConnection {
         self.options.clone_from(options);
     }
 
-    fn caveat(&self) -> Option<String> {
-        self.server_info.caveat.clone()
+    fn has_incomplete_rollback(&self) -> bool {
+        self.has_incomplete_rollback
     }
 
     fn has_sent(&self) -> bool {
@@ -420,7 +431,7 @@ impl DriverConnection for MysqlConnection {
             self.set_up_session(query.limits.deadline, AutocommitMode::Explicit, "")
                 .await?;
             let rows = self.run_statement(query).await?;
-            self.log_warnings("").await?;
+            self.read_warnings("").await?;
             Ok(rows)
         };
 
@@ -493,6 +504,12 @@ impl DriverConnection for MysqlConnection {
         self.end_call(Some(result), KeepOrResetSession::Keep).await
     }
 
+    async fn check_commit(&mut self) -> Result<(), SqlDriverError> {
+        self.begin_call_in_transaction()?;
+        let result = self.read_warnings("").await;
+        self.end_call(Some(result), KeepOrResetSession::Keep).await
+    }
+
     async fn commit(
         &mut self,
         outcome: Option<(Receipt<'_>, &[u8])>,
@@ -500,7 +517,7 @@ impl DriverConnection for MysqlConnection {
         self.begin_call_in_transaction()?;
 
         let work = async {
-            self.log_warnings("").await?;
+            self.read_warnings("").await?;
             if let Some((receipt, outcome)) = outcome {
                 self.write_outcome(receipt.key, outcome).await?;
             }
@@ -519,20 +536,16 @@ impl DriverConnection for MysqlConnection {
         self.begin_call()?;
 
         let work = async {
-            self.log_warnings("").await?;
+            // A wrong value no longer matters.
+            drop(self.read_warnings("").await);
 
-            // Only the warning of a rollback shows a write to a table without transactions. The
-            // rollback fails if a procedure has ended the savepoint.
-            if self.session.transaction_mode == MysqlTransactionMode::Transaction
+            // Only the warning of a rollback shows a write to a table without transactions. A temporary
+            // table causes the same one. The rollback fails if a procedure has ended the savepoint.
+            self.has_incomplete_rollback = self.session.transaction_mode
+                == MysqlTransactionMode::Transaction
+                && !self.session.has_temporary_table
                 && self.send("rollback to hourhand").await.is_ok()
-                && self.conn()?.get_warnings() > 0
-            {
-                self.options.notice_log.log(
-                    NoticeLevel::Warning,
-                    "writes to a table without transactions were not rolled back, unless that was a temporary one",
-                    &[],
-                );
-            }
+                && self.conn()?.get_warnings() > 0;
             Ok(())
         };
 

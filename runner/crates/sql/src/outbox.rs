@@ -17,10 +17,11 @@ pub use self::drain::LockedOutboxTable;
 pub use self::statements::schema;
 use self::statements::{OutboxSqlBuilder, READ_ONLY};
 use crate::database::{Database, internal_limits, internal_query, read_internal, with_timeout};
-use crate::driver::DriverQuery;
+use crate::driver::{DriverQuery, ValueChecks};
 use crate::pool::ConnectionPoolSlot;
 use crate::{
-    DatabaseOutage, DatabaseSettings, ResultSet, SqlDriverError, SqlValue, StatementLimits,
+    DatabaseOutage, DatabaseSettings, ResultSet, SessionTimeZone, SqlDriverError, SqlValue,
+    StatementLimits,
 };
 
 /// The most bytes of the column `job` that are read with its row.
@@ -118,7 +119,7 @@ impl OutboxTable {
     pub fn new(settings: Arc<DatabaseSettings>) -> Self {
         // In a zone with summer time, MySQL's conversions of times are ambiguous for an hour.
         let settings = DatabaseSettings {
-            time_zone: None,
+            time_zone: Some(SessionTimeZone::utc()),
             ..Arc::unwrap_or_clone(settings)
         };
         Self {
@@ -326,6 +327,7 @@ impl OutboxTableConnection {
         let query = DriverQuery {
             text,
             parameters,
+            checks: ValueChecks::default(),
             limits: StatementLimits {
                 bytes_max: i32::MAX as usize,
                 ..internal_limits()

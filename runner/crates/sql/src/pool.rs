@@ -333,6 +333,13 @@ impl ConnectionPoolSlot {
             .is_some_and(|connection| connection.is_usable())
     }
 
+    /// See [`DriverConnection::has_incomplete_rollback`].
+    pub(crate) fn has_incomplete_rollback(&self) -> bool {
+        self.connection
+            .as_ref()
+            .is_some_and(|connection| connection.has_incomplete_rollback())
+    }
+
     /// Marks the slot as dirty, and returns its connection with the slot's options applied.
     fn begin_call(&mut self) -> Result<&mut Box<dyn DriverConnection>, SqlDriverError> {
         self.is_clean = false;

@@ -7,6 +7,7 @@
 mod errors;
 mod literals;
 mod login;
+mod misread;
 mod own_statements;
 mod pipeline;
 mod prepared;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand_core::clock::monotonic;
+use postgres_protocol::Oid;
 use postgres_protocol::message::frontend;
 
 use self::literals::{ParameterTypeCache, is_type_error};
@@ -239,14 +241,7 @@ impl PostgresConnection {
             .with_types(types));
         }
 
-        let described = SqlPipelineStep::unnamed(
-            SqlPipelineStepRole::DescribeOnly,
-            query.text,
-            query.parameters,
-        )
-        .with_types(types.clone());
-        let reply = self.session.run_pipeline(&[described], None).await?;
-        let resolved = self.check_statement_reply(reply, query)?.parameter_types;
+        let resolved = self.resolve_types(query, types.clone()).await?;
         let adapted = self
             .type_catalog
             .adapt_lists(&mut self.session, query.parameters, &resolved, query.limits)
@@ -259,7 +254,35 @@ impl PostgresConnection {
         )
     }
 
-    /// Like [`Self::check_reply`]. If a migration has outdated the known types of the statement, a repetition finds new ones.
+    /// Asks the server for the types of a statement's placeholders, and checks the parameters against them.
+    async fn resolve_types(
+        &mut self,
+        query: DriverQuery<'_>,
+        declared: Vec<Oid>,
+    ) -> Result<Vec<Oid>, SqlDriverError> {
+        let described = SqlPipelineStep::unnamed(
+            SqlPipelineStepRole::DescribeOnly,
+            query.text,
+            query.parameters,
+        )
+        .with_types(declared);
+        let reply = self.session.run_pipeline(&[described], None).await?;
+        Ok(self.check_statement_reply(reply, query)?.parameter_types)
+    }
+
+    /// Like [`Self::statement_step`], for a statement that commits before its reply shows a misread parameter.
+    async fn committing_statement_step<'a>(
+        &mut self,
+        query: DriverQuery<'a>,
+    ) -> Result<SqlPipelineStep<'a>, SqlDriverError> {
+        if misread::is_possible(query.parameters, self.is_outside_utc) {
+            let types = self.parameter_types(query).await?;
+            self.resolve_types(query, types).await?;
+        }
+        self.statement_step(query).await
+    }
+
+    /// Like [`Self::check_reply`], and checks that no parameter is misread. If a migration has outdated the known types of the statement, a repetition finds new ones.
     fn check_statement_reply(
         &mut self,
         mut reply: PipelineReply,
@@ -268,10 +291,17 @@ impl PostgresConnection {
         let is_outdated =
             |failure: &mut _| is_type_error(failure) && self.parameter_type_cache.forget(query);
 
-        match reply.failure.take_if(is_outdated) {
-            Some(failure) => Err(SqlDriverError::Conflict(failure.error)),
-            None => self.check_reply(reply),
+        if let Some(failure) = reply.failure.take_if(is_outdated) {
+            return Err(SqlDriverError::Conflict(failure.error));
         }
+
+        let reply = self.check_reply(reply)?;
+        misread::check(
+            query.parameters,
+            &reply.parameter_types,
+            self.is_outside_utc,
+        )?;
+        Ok(reply)
     }
 
     /// Begins a transaction without a statement of a handler.
@@ -303,7 +333,9 @@ impl PostgresConnection {
 
         check_sendable(query.text, query.parameters)?;
         let commits = commit_timing == PipelineCommitTiming::AsSoonAsPossible
-            && (mode == TransactionAccessMode::ReadOnly || returns_nothing(query.text));
+            && (mode == TransactionAccessMode::ReadOnly
+                || returns_nothing(query.text)
+                    && !misread::is_possible(query.parameters, self.is_outside_utc));
 
         let mut reply = loop {
             let mut steps = self.begin_steps(
@@ -402,7 +434,7 @@ impl PostgresConnection {
             self.open_transaction(TransactionAccessMode::ReadWrite, None, query.limits)
                 .await?;
         }
-        let statement = self.statement_step(query).await?;
+        let statement = self.committing_statement_step(query).await?;
         self.rollback().await?;
 
         let mut steps = self.begin_steps(
@@ -503,7 +535,7 @@ impl DriverConnection for PostgresConnection {
             self.open_session(mode, query.limits).await?;
         }
 
-        let mut steps = vec![self.statement_step(query).await?];
+        let mut steps = vec![self.committing_statement_step(query).await?];
         if is_read_only {
             steps.insert(
                 0,

@@ -1,5 +1,8 @@
 //! The refusals that real attempts share with tests on recorded answers.
 
+pub(crate) const INCOMPLETE_ROLLBACK: &str = "its writes to a table without transactions, such as MyISAM, were not rolled back: \
+    convert the table to InnoDB, and check its rows before you retry the job";
+
 /// The message for a statement in a transaction in which an earlier one has failed with `error`.
 pub fn statement_after_failure(error: &str) -> String {
     format!(

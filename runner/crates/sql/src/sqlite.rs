@@ -1,5 +1,6 @@
 //! The driver for SQLite files. Each connection has a thread, which blocks in place of the runner.
 
+mod decimals;
 mod errors;
 mod functions;
 mod hooks;
@@ -139,12 +140,13 @@ impl SqliteConnection {
     ) -> Result<T, SqlDriverError> {
         let text = query.text.to_owned();
         let parameters = query.parameters.to_vec();
-        let limits = query.limits;
+        let DriverQuery { checks, limits, .. } = query;
 
         self.on_thread(move |session| {
             let query = DriverQuery {
                 text: &text,
                 parameters: &parameters,
+                checks,
                 limits,
             };
             work(session, query)

@@ -13,7 +13,7 @@ mod tokens;
 use std::ops::Range;
 
 pub(crate) use self::bind::BoundStatement;
-pub use self::isolation::{InsertSelectRaceWarning, IsolationLevel, find_unlocked_copy};
+pub use self::isolation::IsolationLevel;
 pub(crate) use self::tokenized::{SurroundingTokens, TokenizedStatement};
 pub use self::tokens::{SqlToken, tokens};
 use crate::{DatabaseAccess, RefusedStatementError, SqlDialect, SqlValue};

@@ -46,6 +46,15 @@ impl<'a> TimestampText<'a> {
         })
     }
 
+    pub(crate) fn has_zone(&self) -> bool {
+        !self.zone.is_empty()
+    }
+
+    /// Whether its offset is zero, if it has one.
+    pub(crate) fn is_in_utc(&self) -> bool {
+        !self.zone.contains(|c| matches!(c, '1'..='9'))
+    }
+
     /// A time without a zone is in UTC, as in SQLite's functions.
     pub(crate) fn timestamp(&self) -> Option<Timestamp> {
         // Prisma writes a space before the offset, and Go also writes words after it.

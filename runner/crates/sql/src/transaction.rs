@@ -9,9 +9,9 @@ use hourhand_util::attempt_clock::AttemptClock;
 use crate::database::{
     Database, internal_query, read_internal, with_timeout, with_timeout_after, write_internal,
 };
-use crate::driver::DriverQuery;
+use crate::driver::{DriverQuery, ValueChecks};
 use crate::pool::ConnectionPoolSlot;
-use crate::rules::commit_after_failure;
+use crate::rules::{INCOMPLETE_ROLLBACK, commit_after_failure};
 use crate::verdict::StatementError;
 use crate::{
     DatabaseAttemptVerdict, JobWithReceipt, ResultSet, SqlDialect, SqlDriverError, SqlValue,
@@ -38,6 +38,7 @@ pub(crate) struct AttemptTransaction {
     pub(crate) statement_error: Option<String>,
     /// In a rehearsal: a savepoint has the writes of earlier steps.
     has_step_savepoint: bool,
+    has_incomplete_rollback: bool,
 }
 
 impl AttemptTransaction {
@@ -57,6 +58,7 @@ impl AttemptTransaction {
             clock: None,
             statement_error: None,
             has_step_savepoint: false,
+            has_incomplete_rollback: false,
         }
     }
 
@@ -92,6 +94,7 @@ impl AttemptTransaction {
         let query = DriverQuery {
             text,
             parameters: &[],
+            checks: ValueChecks::default(),
             limits,
         };
         match self.run(query).await {
@@ -238,11 +241,14 @@ impl AttemptTransaction {
         }
 
         let answer = with_timeout_after(self.deadline, self.slot.check_commit()).await;
-        answer.map_err(|error| {
-            DatabaseAttemptVerdict::failed(
+        answer.map_err(|error| match error {
+            SqlDriverError::WrongValue(reason) => {
+                DatabaseAttemptVerdict::permanent(&self.database, &reason)
+            }
+            error => DatabaseAttemptVerdict::failed(
                 &self.database,
                 format!("the commit would fail: {error}"),
-            )
+            ),
         })
     }
 
@@ -326,7 +332,14 @@ impl AttemptTransaction {
     pub(crate) async fn roll_back(&mut self) {
         if self.idle_since.take().is_some() {
             drop(with_timeout(self.slot.rollback()).await);
+            self.has_incomplete_rollback |= self.slot.has_incomplete_rollback();
         }
         self.slot.disconnect_if_dirty().await;
+    }
+
+    /// The verdict if a rollback has left some writes, which a retry would repeat.
+    pub(crate) fn incomplete_rollback(&self) -> Option<DatabaseAttemptVerdict> {
+        self.has_incomplete_rollback
+            .then(|| DatabaseAttemptVerdict::permanent(&self.database, INCOMPLETE_ROLLBACK))
     }
 }

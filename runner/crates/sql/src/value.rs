@@ -67,7 +67,7 @@ impl SqlValue {
     }
 
     /// Whether it is a time with an offset, as the SDKs send an instant.
-    pub fn is_instant(&self) -> bool {
+    pub(crate) fn is_instant(&self) -> bool {
         matches!(self, Self::Text(text) if rfc3339_to_utc(text).is_some())
     }
 

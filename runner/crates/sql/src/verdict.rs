@@ -21,6 +21,8 @@ pub enum DatabaseAttemptVerdict {
     IdleTooLong(String),
     /// The attempt has failed.
     Failed(String),
+    /// The attempt has failed, and a retry would fail too, or write again.
+    Permanent(String),
 }
 
 impl DatabaseAttemptVerdict {
@@ -39,6 +41,10 @@ impl DatabaseAttemptVerdict {
 
     pub(crate) fn failed(database: &Database, reason: String) -> Self {
         Self::Failed(format!("database {}: {reason}", database.name()))
+    }
+
+    pub(crate) fn permanent(database: &Database, reason: &str) -> Self {
+        Self::Permanent(format!("database {}: {reason}", database.name()))
     }
 
     /// The same verdict of a search for the receipt, after a commit without a reply.
@@ -94,6 +100,9 @@ impl StatementError {
             }
             SqlDriverError::ConnectionLost(_) | SqlDriverError::HasReceipt => {
                 DatabaseAttemptVerdict::Retry(format!("database {name}: {error}"))
+            }
+            SqlDriverError::WrongValue(reason) => {
+                DatabaseAttemptVerdict::permanent(database, &reason)
             }
             SqlDriverError::Failed(_) | SqlDriverError::Limit(_) | SqlDriverError::Invalid(_) => {
                 return Self::ForHandler(error);

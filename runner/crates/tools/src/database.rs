@@ -1,13 +1,10 @@
 //! `database`: prints what the application's databases need.
 
-use std::time::Duration;
-
 use clap::{Subcommand, ValueEnum};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::CommandContext;
-use hourhand_commands::print::output::print_note;
 use hourhand_core::names::Name;
-use hourhand_sql::{DatabaseAccess, DatabaseRegistry, SqlDialect, outbox, receipts};
+use hourhand_sql::{SqlDialect, outbox, receipts};
 use serde_json::json;
 
 const DIALECTS: [(&str, SqlDialect); 5] = [
@@ -17,10 +14,6 @@ const DIALECTS: [(&str, SqlDialect); 5] = [
     ("mariadb", SqlDialect::Mysql),
     ("sqlite", SqlDialect::Sqlite),
 ];
-/// How long the command waits for a server's time zone. The tables don't depend on it.
-const TIME_ZONE_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-const UNKNOWN_ZONE_WARNING: &str = "jobs use UTC. If the server has another time zone, now() in a job is hours away from DATETIME \
-                            values that the application wrote with now(): then set time_zone = \"server\" for the database";
 /// The same in all dialects. Only the application's receivers use this table.
 const RECEIVED_TABLE_SCHEMA: &str =
     "create table hourhand_received (id varchar(64) not null primary key, received_ms bigint not null);
@@ -66,26 +59,6 @@ pub async fn run(
         .databases
         .values()
         .find(|settings| settings.name.as_str() == name);
-
-    let lacks_time_zone = settings.is_none_or(|settings| settings.time_zone.is_none());
-    if dialect == SqlDialect::Mysql && lacks_time_zone {
-        let databases = DatabaseRegistry::default();
-        let mut caveat = Some(UNKNOWN_ZONE_WARNING.to_owned());
-        if let Some(database) = settings.map(|settings| databases.get(settings))
-            && let Ok(Ok(())) = tokio::time::timeout(
-                TIME_ZONE_QUERY_TIMEOUT,
-                database.check(DatabaseAccess::Read),
-            )
-            .await
-        {
-            caveat = database.caveat();
-        }
-        databases.close_unused();
-
-        if let Some(caveat) = caveat {
-            print_note(&format!("warning: database {name}: {caveat}"));
-        }
-    }
 
     let has_outbox = settings.is_some_and(|settings| settings.outbox.is_some());
     let sql = match table {

@@ -17,6 +17,8 @@ const SHARED = "during the build, so all jobs get the same value.";
 const variables = new Map();
 /** @type {Set<string>} */
 const warnings = new Set();
+/** Fails the build at its end, because code may catch an error. @type {string | undefined} */
+let refusal;
 
 /** @param {string} name `*` for all variables. */
 export function noteVariable(name) {
@@ -36,14 +38,15 @@ function warn(text) {
   warnings.add(text);
 }
 
-/** @type {(text: string, ofImport?: string) => ProxyHandler<any>} */
-function watcher(text, ofImport) {
+/** @typedef {NonNullable<ReturnType<typeof caller>>} Caller */
+
+/** @type {(report: (who: Caller) => void) => ProxyHandler<any>} */
+function watcher(report) {
   let calls = 0;
   const note = () => {
     if (current.job || calls++ >= TRACED_CALLS_MAX) return;
     const who = caller();
-    const warning = who?.isImport ? ofImport : text;
-    if (who && warning) warn(`${who.place} ${warning}`);
+    if (who) report(who);
   };
   return {
     apply(target) {
@@ -57,9 +60,14 @@ function watcher(text, ofImport) {
   };
 }
 
-const time = watcher(`reads the time ${SHARED} Read it inside a handler`);
-const draws = `draws random numbers ${SHARED}`;
-const random = watcher(`${draws} Draw them inside a handler`, `${draws} Don't rely on it for unique ids or keys`);
+const time = watcher(({ place, isImport }) => {
+  if (!isImport) warn(`${place} reads the time ${SHARED} Read it inside a handler`);
+});
+const random = watcher(({ place, isOwn, isImport }) => {
+  const draws = `${place} draws random numbers ${SHARED}`;
+  if (isOwn) refusal ??= `${draws} Draw them inside a handler`;
+  else warn(isImport ? `${draws} Don't rely on it for unique ids or keys` : `${draws} Draw them inside a handler`);
+});
 Math.random = new Proxy(Math.random, random);
 Date.now = new Proxy(Date.now, time);
 globalThis.Date = Date.prototype.constructor = new Proxy(Date, time);
@@ -75,12 +83,29 @@ for (const name of /** @type {const} */ (["getRandomValues", "randomUUID"])) {
 }
 
 /**
+ * From now on, `check` sees each value from which code makes a `Date`.
+ * @param {(value: unknown) => void} check
+ */
+export function watchNewDates(check) {
+  time.construct = (target, values, subclass) => {
+    check(values[0]);
+    return Reflect.construct(target, values, subclass);
+  };
+  const { parse } = Date;
+  Date.parse = (text) => {
+    check(text);
+    return parse(text);
+  };
+}
+
+/**
  * Ends the watch, and adds the SDK's version and the variables that were read to the first declaration.
  * @param {string} declarations
  */
 export function withEarlyReads(declarations) {
+  if (refusal) throw new Error(refusal);
   // The proxies stay, because code may have kept `Date` to compare it.
   for (const traps of [time, random]) traps.apply = traps.construct = undefined;
   const reads = JSON.stringify([...FIXED, ...variables.values()]);
-  return `{"sdk_version":"${SDK_VERSION}","early_env":${reads},${declarations.slice(1)}`;
+  return `{"sdk_version":"${SDK_VERSION}","checks_local_times":true,"early_env":${reads},${declarations.slice(1)}`;
 }

@@ -10,8 +10,10 @@ import { Steps } from "../../src/steps.js";
 import { idle, NEXT_TURN, TURNS_MAX } from "./idle.js";
 import { hasMicrotasks, hasTasks, tracePromises } from "./internals.js";
 import { current, imports } from "./job.js";
+import { noteLocalTimes } from "./local-times.js";
 import { unhandled } from "./rejections.js";
 import { open, startNext, waiting } from "./requests.js";
+import { caller } from "./stack.js";
 import { now, Timeout, timers } from "./timers.js";
 
 /** How long open requests go on after the attempt has failed. */
@@ -28,18 +30,28 @@ let lastWasTimer = false;
 /** Ends the time of the requests that outlive the handler. @type {Timeout | undefined} */
 let cutoff;
 let hasWarnedOfInterval = false;
+let hasWarnedOfRandom = false;
 const steps = new Steps(imports.steps, (thrown) => current.fail(thrown));
 /** @param {Timeout} timer */
 const holdsJob = (timer) => timer.hasRef() && !timer.repeats;
 
-// Only the first draw of an attempt needs a check, because no code outside a step runs after a step has opened.
 current.beforeRandom = (name) => {
-  current.beforeRandom = () => {};
-
   const handler = handlers.find(({ kind }) => kind === current.job?.kind);
-  if (handler?.declaration.steps && steps.key === undefined) {
-    imports.host.log("warn", `crypto.${name} outside a step gives a new value after each step: call it inside a step`);
+  if (!handler?.declaration.steps || steps.key !== undefined) {
+    // No code outside a step runs after a step has opened.
+    current.beforeRandom = () => {};
+    return;
   }
+
+  const message = `crypto.${name} outside a step gives a new value after each step: call it inside a step`;
+  if (caller()?.isOwn) {
+    const error = new Permanent(message);
+    current.fail(error);
+    throw error;
+  }
+  // A package may only need an id for its client.
+  if (!hasWarnedOfRandom) imports.host.log("warn", message);
+  hasWarnedOfRandom = true;
 };
 
 /** @param {WitJob} job */
@@ -191,6 +203,8 @@ function watchEffects() {
 }
 // The namespace of a module can't be changed.
 Object.assign(imports, { jobs: { ...imports.jobs }, sql: { ...imports.sql }, state: { ...imports.state } });
+const runStatement = imports.sql.run;
+imports.sql.run = (database, text, parameters) => noteLocalTimes(runStatement(database, text, parameters));
 
 /** A request may report the failure. The code that waits for it doesn't run any more. */
 function finishOpenRequests() {

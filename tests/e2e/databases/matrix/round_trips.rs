@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::databases::shop::{result, sql, with};
+use crate::databases::shop::{failure, result, sql, with};
 use crate::databases::site::Site;
 use hourhand_harness::servers::database::DatabaseKind::{self, MariaDb, Postgres, Sqlite};
 
@@ -120,17 +120,8 @@ fn all_columns(own: &[Column], json_type: &'static str) -> Vec<Column> {
         .collect()
 }
 
-fn log_of(site: &Site, job: &Value) -> String {
-    site.here.ok(&["job", "logs", job["id"].as_str().unwrap()])
-}
-
-struct TripReport {
-    /// Describes each trip that has failed or changed its value.
-    faults: Vec<String>,
-    log: String,
-}
-
-fn run_trips(site: &Site, selected: &str, columns: &[Column]) -> TripReport {
+/// Describes each trip that has failed or changed its value, or returns the error of the job.
+fn run_trips(site: &Site, selected: &str, columns: &[Column]) -> Result<Vec<String>, String> {
     let mut trips = Vec::new();
     let mut setup = String::new();
     let mut dump = String::new();
@@ -149,6 +140,12 @@ fn run_trips(site: &Site, selected: &str, columns: &[Column]) -> TripReport {
     site.db.sql(&setup);
 
     let job = site.job("round_trip", &json!(trips).to_string());
+    if job["state"] == "dead" {
+        assert_eq!(job["attempt"], 1, "no retry can help");
+        return Err(failure(&job).to_owned());
+    }
+    assert_eq!(job["warnings"], 0);
+
     let errors: Vec<Option<String>> = serde_json::from_value(result(&job)).unwrap();
     let rows = site.db.rows(&dump);
     assert_eq!((rows.len(), errors.len()), (trips.len(), trips.len()));
@@ -159,24 +156,30 @@ fn run_trips(site: &Site, selected: &str, columns: &[Column]) -> TripReport {
             faults.push(format!("{trip}: {row:?} {error:?}"));
         }
     }
-    TripReport {
-        faults,
-        log: log_of(site, &job),
-    }
+    Ok(faults)
 }
 
 #[track_caller]
 fn assert_unchanged(site: &Site, selected: &str, columns: &[Column]) {
-    let TripReport { faults, log } = run_trips(site, selected, columns);
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
-    assert_eq!(log, "");
+    assert_eq!(run_trips(site, selected, columns), Ok(Vec::new()));
 }
 
-fn assert_types_without_a_zone_warn(site: &Site, zoned_column: &'static str) {
-    for plain_type in ["chrono::NaiveDateTime", "time::PrimitiveDateTime"] {
-        let log = run_trips(site, "original", &[(zoned_column, TIME, plain_type)]).log;
-        assert!(log.contains("read it as a type with a zone"), "{log}");
+/// Each of the column's types fails its job.
+#[track_caller]
+fn assert_refused(site: &Site, (column, literal, rust_types): Column, remedy: &str) {
+    for rust_type in rust_types.split(' ') {
+        let refusal = run_trips(site, "original", &[(column, literal, rust_type)]).unwrap_err();
+        assert!(refusal.contains(remedy), "{rust_type}: {refusal}");
     }
+}
+
+fn assert_types_without_a_zone_are_refused(site: &Site, zoned_column: &'static str) {
+    let column = (
+        zoned_column,
+        TIME,
+        "chrono::NaiveDateTime time::PrimitiveDateTime",
+    );
+    assert_refused(site, column, "read it as a type with a zone");
 }
 
 #[test]
@@ -190,24 +193,28 @@ fn on_postgres_in_utc() {
         "original",
         &[TIMESTAMP_AS_INSTANT, ("timestamptz", TIME, PLAIN_TIMES)],
     );
+    assert_refused(&site, ("jsonb", r#"'"123"'"#, "Value"), "sql::Json");
+    assert_refused(&site, ("jsonb", "'true'", "Value"), "sql::Json");
+    assert_refused(
+        &site,
+        ("jsonb", "'null'", "Option<Json<Value>>"),
+        "without Option",
+    );
+    assert_refused(
+        &site,
+        ("jsonb", "null", "Value Json<Value>"),
+        "as an Option",
+    );
 }
 
 #[test]
-fn on_postgres_outside_utc_a_read_that_adds_or_drops_a_zone_warns() {
+fn on_postgres_outside_utc_a_read_that_adds_or_drops_a_zone_is_refused() {
     let site = site(Postgres, "timezone=Asia/Shanghai");
     let _runner = site.here.runner(&[]);
     assert_unchanged(&site, "original", &all_columns(OF_POSTGRES, "jsonb"));
 
-    let TripReport { faults, log } = run_trips(&site, "original", &[TIMESTAMP_AS_INSTANT]);
-    assert!(faults.is_empty(), "{faults:#?}");
-    assert!(log.contains("COLUMN at time zone 'UTC'"), "{log}");
-    assert_unchanged(
-        &site,
-        "original at time zone 'UTC'",
-        &[TIMESTAMP_AS_INSTANT],
-    );
-
-    assert_types_without_a_zone_warn(&site, "timestamptz");
+    assert_refused(&site, TIMESTAMP_AS_INSTANT, "COLUMN::timestamptz");
+    assert_types_without_a_zone_are_refused(&site, "timestamptz");
 
     // A module without the SDK gets the types as they were released.
     let steps = json!({"steps": [sql("select now()")]});
@@ -242,19 +249,10 @@ fn on_mariadb_outside_utc_a_datetime_is_no_instant_until_it_is_converted() {
     let _runner = site.here.runner(&[]);
     assert_unchanged(&site, "original", OF_MYSQL);
 
-    assert_types_without_a_zone_warn(&site, "timestamp(6) null");
+    assert_types_without_a_zone_are_refused(&site, "timestamp(6) null");
 
-    let TripReport {
-        faults: refusals,
-        log,
-    } = run_trips(&site, "original", &[DATETIME_AS_INSTANT]);
-    assert_eq!(log, "");
     let remedy = "cast(convert_tz(COLUMN, @@time_zone, '+00:00') as char)";
-    assert_eq!(refusals.len(), INSTANTS.split(' ').count());
-    assert!(
-        refusals.iter().all(|refusal| refusal.contains(remedy)),
-        "{refusals:#?}"
-    );
+    assert_refused(&site, DATETIME_AS_INSTANT, remedy);
     assert_unchanged(
         &site,
         &remedy.replace("COLUMN", "original"),
@@ -262,9 +260,8 @@ fn on_mariadb_outside_utc_a_datetime_is_no_instant_until_it_is_converted() {
     );
 }
 
-/// `sql_steps` has no SDK, so it stands for modules of 0.5, and for those in other languages.
 #[test]
-fn on_mariadb_other_modules_are_warned_of_local_times_and_of_the_repeated_hour() {
+fn on_mariadb_a_time_that_the_repeated_hour_would_move_is_refused() {
     let site = site(MariaDb, "default-time-zone=+08:00");
     site.db
         .sql("create table visits (at datetime); insert into visits values (now())");
@@ -277,26 +274,17 @@ fn on_mariadb_other_modules_are_warned_of_local_times_and_of_the_repeated_hour()
     let _runner = site.here.runner(&[]);
     let run = |steps: &[&Value]| site.job("sql_steps", &json!({"steps": steps}).to_string());
     let write = |time: &str| with(sql("update visits set at = ?"), "params", json!([time]));
-    let read = sql("select at from visits");
-
-    let only_read = run(&[&read]);
-    assert_eq!(only_read["warnings"], 0);
-    assert!(result(&only_read).to_string().contains(r#""datetime""#));
-
-    let both = run(&[&write("2026-03-01T12:00:00Z"), &read, &read]);
-    assert_eq!(both["warnings"], 1);
-    assert!(log_of(&site, &both).contains("has read a DATETIME"));
 
     let berlin = sql("set time_zone = 'Berlin'");
-    let utc = sql("set time_zone = '+00:00'");
-    assert_eq!(
-        run(&[&utc, &write("2026-03-01T12:00:00Z"), &read])["warnings"],
-        0
-    );
-    assert_eq!(
-        run(&[&berlin, &write("2026-10-25T00:30:00Z")])["warnings"],
-        0
-    );
-    let repeated = run(&[&berlin, &write("2026-10-25T01:30:00Z")]);
-    assert!(log_of(&site, &repeated).contains("the end of summer time"));
+    result(&run(&[&berlin, &write("2026-10-25T00:30:00Z")]));
+
+    let repeated = with(write("2026-10-25T01:30:00Z"), "swallow", true);
+    let id = site.here.ok(&[
+        "enqueue",
+        "sql_steps",
+        &json!({"steps": [berlin, repeated]}).to_string(),
+        "--max-attempts",
+        "1",
+    ]);
+    assert!(failure(&site.ended(&id)).contains("the end of summer time"));
 }

@@ -12,9 +12,9 @@ use hourhand_core::outcome::{FailureReason, SandboxOutcome, capped};
 use hourhand_sandbox::JobLog;
 use hourhand_sql::rules::{commit_after_failure, statement_after_failure};
 use hourhand_sql::{
-    DatabaseAccess, DatabaseAttempt, DatabaseGrant, DatabaseRegistry, DatabaseSettings,
-    DatabaseUrl, ResultSet, SavepointRollbackEffect, SqlCallError, SqlDialect, SqlExecutor,
-    Statement, StatementLimits, UrlSource,
+    DatabaseAccess, DatabaseAttempt, DatabaseAttemptVerdict, DatabaseGrant, DatabaseRegistry,
+    DatabaseSettings, DatabaseUrl, ResultSet, SavepointRollbackEffect, SqlCallError, SqlDialect,
+    SqlExecutor, Statement, StatementLimits, UrlSource,
 };
 use parking_lot::Mutex;
 
@@ -155,9 +155,6 @@ impl RealDatabases {
                     .read_url()
                     .map_err(|error| unavailable(error.to_string()))?
             ));
-            if let Some(caveat) = self.pools.get(settings).caveat() {
-                print_note(&format!("warning: database {name}: {caveat}"));
-            }
         }
         Ok(())
     }
@@ -200,29 +197,48 @@ impl TrialSqlExecutor {
 
     /// Rolls back, and returns the statements.
     pub(super) async fn roll_back(&self) -> Vec<String> {
-        self.rehearsal.stop().await;
+        if let Some(DatabaseAttemptVerdict::Permanent(reason)) = self.rehearsal.stop().await {
+            self.log.warn(&reason);
+        }
         std::mem::take(&mut self.state.lock().statements)
     }
 
     /// Resets the state of the attempt. Returns `end`, or a failure if the attempt could not have
     /// committed.
     pub(super) async fn finish_attempt(&self, end: SandboxOutcome) -> SandboxOutcome {
-        let commit_error = self.rehearsal.check_commit().await;
+        let verdict = self.rehearsal.check_commit().await;
 
         let state = &mut *self.state.lock();
         let aborted_by = state.aborted_by.take();
         let was_ended = std::mem::take(&mut state.was_ended_by_database);
 
-        let mock_error = aborted_by
-            .map(|(error, name)| format!("database {name}: {}", commit_after_failure(&error)));
-        let error_decides = was_ended || matches!(end, SandboxOutcome::Completed(_));
-        match commit_error.or(mock_error) {
-            Some(error) if error_decides => SandboxOutcome::Failed {
-                reason: FailureReason::Error,
-                message: self.log.scrubber().redacted(&error),
+        let mock_verdict = aborted_by.map(|(error, name)| {
+            DatabaseAttemptVerdict::Failed(format!(
+                "database {name}: {}",
+                commit_after_failure(&error)
+            ))
+        });
+        let verdict_decides = was_ended || matches!(end, SandboxOutcome::Completed(_));
+        let reason = FailureReason::Error;
+        let scrubbed = |message: String| self.log.scrubber().redacted(&message);
+
+        match verdict.or(mock_verdict).filter(|_| verdict_decides) {
+            None | Some(DatabaseAttemptVerdict::AlreadyCommitted(_)) => end,
+            Some(DatabaseAttemptVerdict::Permanent(message)) => SandboxOutcome::Permanent {
+                reason,
+                message: scrubbed(message),
+            },
+            Some(
+                DatabaseAttemptVerdict::Wait(message)
+                | DatabaseAttemptVerdict::Retry(message)
+                | DatabaseAttemptVerdict::Conflict(message)
+                | DatabaseAttemptVerdict::IdleTooLong(message)
+                | DatabaseAttemptVerdict::Failed(message),
+            ) => SandboxOutcome::Failed {
+                reason,
+                message: scrubbed(message),
                 after_ms: None,
             },
-            _ => end,
         }
     }
 
@@ -271,7 +287,7 @@ impl TrialSqlExecutor {
         let text = truncate_line(&scrubbed, STATEMENT_SHOWN_MAX);
         let message = format!("nothing answers the statement \"{text}\": {reason}");
 
-        self.log.warn_uncounted(&message);
+        self.log.warn(&message);
         SqlCallError::Invalid(message)
     }
 }

@@ -238,7 +238,7 @@ pub async fn run(
 
     let statements = sql_executor.roll_back().await;
     for unused in job.step_inputs.unused_warnings() {
-        log.warn_uncounted(&format!("mock: {unused}"));
+        log.warn(&format!("mock: {unused}"));
     }
 
     let changed_state = effects

@@ -202,7 +202,7 @@ impl DatabaseBackedAttempt {
                 failed(format!("{reason}, {FREE_RELEASES_MAX} times in a row"))
             }
             Some(DatabaseAttemptVerdict::Wait(reason)) if repeats >= WAITS_MAX => {
-                job.log.warn_uncounted(&reason);
+                job.log.warn(&reason);
                 return postponed(SandboxOutcome::Snoozed(SNOOZE_MS), reason, report);
             }
             Some(
@@ -213,6 +213,10 @@ impl DatabaseBackedAttempt {
                 let end = SandboxOutcome::Released(scrubbed(reason.clone()));
                 return postponed(end, reason, report);
             }
+            Some(DatabaseAttemptVerdict::Permanent(reason)) => SandboxOutcome::Permanent {
+                reason: FailureReason::Error,
+                message: scrubbed(reason),
+            },
             // A retry would send its request again, and be as slow.
             Some(DatabaseAttemptVerdict::IdleTooLong(reason)) if job.sent.has_sent() => {
                 SandboxOutcome::Permanent {
@@ -373,7 +377,7 @@ impl DatabaseBackedAttempt {
         }
 
         let part = if report.step.is_some() { "step" } else { "job" };
-        job.log.warn_uncounted(&format!(
+        job.log.warn(&format!(
             "an earlier attempt has written to the database: the {part} completes from its receipt"
         ));
         let report = SandboxAttemptReport {

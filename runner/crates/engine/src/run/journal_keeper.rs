@@ -28,7 +28,7 @@ impl AttemptListener for JournalKeeper {
             keep_journal(job, &attempt.route.handler, journal.as_deref(), has_failed)
         {
             job.log
-                .warn_uncounted(&format!("no journal of this attempt is kept: {reason}"));
+                .warn(&format!("no journal of this attempt is kept: {reason}"));
         }
         None
     }

@@ -124,9 +124,9 @@ impl WorkflowStepDriver {
         self.check_not_handed_over(&run).await?;
 
         if job.has_stepped() && run.steps.is_empty() {
-            self.job.log.warn_uncounted(
-                "the store has no earlier steps of this run, so it starts from the top",
-            );
+            self.job
+                .log
+                .warn("the store has no earlier steps of this run, so it starts from the top");
         }
 
         run.head.record = self.job.current_lease().record;

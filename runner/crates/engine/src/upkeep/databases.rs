@@ -40,7 +40,6 @@ pub(crate) async fn maintain_databases(runner: SharedRunnerState, monitored: Loo
     // Checks and sweeps wait for databases, and must not delay each other.
     let mut tasks = JoinSet::new();
     let mut sweeps: HashMap<Name, (Monotonic, AbortHandle)> = HashMap::new();
-    let mut logged_warnings = HashMap::new();
 
     while !shutdown.is_finished() {
         monitored.step();
@@ -55,8 +54,6 @@ pub(crate) async fn maintain_databases(runner: SharedRunnerState, monitored: Loo
                 .get(&name)
                 .is_none_or(|(began, task)| began.elapsed() >= interval && task.is_finished());
             let writes_receipts = access == DatabaseAccess::Write && settings.receipts;
-
-            warn_about_time_zone(&database, &mut logged_warnings);
 
             let needs_check = database.require_access(access);
             if needs_check {
@@ -76,23 +73,6 @@ pub(crate) async fn maintain_databases(runner: SharedRunnerState, monitored: Loo
         let _idle = monitored.idle();
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Logs a database's time zone warning, if it differs from the last one.
-fn warn_about_time_zone(database: &Database, logged: &mut HashMap<Name, Option<String>>) {
-    let name = database.name();
-    let warning = database.caveat();
-    if let Some(why) = &warning
-        && logged.get(name) != Some(&warning)
-    {
-        tracing::warn!(
-            database = name.as_str(),
-            why,
-            "database not in UTC, and time_zone is not set"
-        );
-    }
-
-    logged.insert(name.clone(), warning);
 }
 
 /// Retries while the database is in use and available, so that a failure is reported as long as it lasts.

@@ -194,7 +194,7 @@ impl<'a> WebhookAttempt<'a> {
         mut report: SandboxAttemptReport,
         note: String,
     ) -> FinalReport {
-        job.log.warn_uncounted(&note);
+        job.log.warn(&note);
 
         // Jitter spreads the jobs that have failed together.
         let jitter = 1.0 - crate::shared::random_unit() / 2.0;

@@ -207,7 +207,11 @@ impl HandlerFilesTracker {
         let module = self.module.state(now);
         let check_and_build = |version: &mut LoadedHandlerVersion| {
             let manifest = version.manifest.as_ref().map(|parsed| &parsed.manifest);
-            check_new_version(version.module.is_stripped(), manifest)?;
+            check_new_version(
+                version.module.is_stripped(),
+                version.module.script(),
+                manifest,
+            )?;
             build_handlers(version)
         };
         let has_new_problem =

@@ -83,11 +83,16 @@ pub fn check_inspected_file(
         return report;
     }
 
+    let script = parse_if_script(format, bytes);
     let declared = &report.inspection.declared;
     let served = manifest_beside(path).and_then(|manifest| {
         report.kinds = manifest::served_kinds(served_stem(&stem), declared, manifest.as_ref())?;
-        check_new_version(is_module_stripped(bytes), manifest.as_ref())
-            .map_err(ValidationErrors::one)?;
+        check_new_version(
+            is_module_stripped(bytes),
+            script.as_ref(),
+            manifest.as_ref(),
+        )
+        .map_err(ValidationErrors::one)?;
         checked_effective_settings(
             format,
             &stem,
@@ -102,7 +107,6 @@ pub fn check_inspected_file(
         Err(problems) => report.refusal = report.refusal.or(Some(problems.to_string())),
     }
 
-    let script = parse_if_script(format, bytes);
     match review_script(script.as_ref(), &report.effective) {
         Ok(warnings) => report.warnings.extend(warnings),
         Err(reason) => {
@@ -174,24 +178,6 @@ pub(crate) fn review_script(
         (Some(script), Some(grant)) => script.review(grant).map_err(|error| error.to_string()),
         _ => Ok(Vec::new()),
     }
-}
-
-/// The notes on a handler of the file `name`: those on its limits and grants, and the warning for a script that can lose rows.
-pub(crate) fn take_notes(
-    name: &str,
-    script: Option<&SqlScript>,
-    effective: &mut EffectiveHandlerSettings,
-) -> Vec<String> {
-    let mut notes = std::mem::take(&mut effective.notes);
-
-    if let Some(script) = script
-        && let Some(grant) = effective.grants.sql.first()
-        && let Some(warning) = script.copy_warning(grant)
-    {
-        notes.push(format!("{name}: {warning}"));
-    }
-
-    notes
 }
 
 /// The kinds that a module file would serve with the manifest beside it.

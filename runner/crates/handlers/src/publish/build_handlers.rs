@@ -45,8 +45,7 @@ pub(crate) fn build_handlers(
 
     let mut handlers = Vec::new();
     for (kind, mut settings) in effective {
-        let notes =
-            file_check::take_notes(&name.to_string(), version.module.script(), &mut settings);
+        let notes = std::mem::take(&mut settings.notes);
         settings.limits.memory_bytes = settings.limits.memory_bytes.min(sandbox.memory_bytes_max());
         handlers.push((Handler::new(&kind, path, version, settings), notes));
     }

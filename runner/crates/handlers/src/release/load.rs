@@ -117,7 +117,8 @@ impl ReleaseModuleFiles {
         let parsed = self.parse_manifest().map_err(InvalidReleaseError)?;
         let manifest = parsed.as_ref().map(|it| &it.manifest);
         if self.is_new {
-            check_new_version(is_module_stripped(&self.bytes), manifest)
+            let script = file_check::parse_if_script(self.format, &self.bytes);
+            check_new_version(is_module_stripped(&self.bytes), script.as_ref(), manifest)
                 .map_err(InvalidReleaseError)?;
             file_check::check_early_reads(&self.bytes, manifest).map_err(InvalidReleaseError)?;
         }

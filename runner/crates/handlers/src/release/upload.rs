@@ -100,8 +100,7 @@ impl HandlerSetUpload {
         warnings
     }
 
-    /// Warnings about requests that this operator doesn't grant, and about scripts that can lose
-    /// rows. Nothing is compiled.
+    /// Warnings about requests that this operator doesn't grant. Nothing is compiled.
     pub fn notes(&self, operator: &RuntimeOperatorSettings) -> BTreeSet<String> {
         self.contents()
             .modules
@@ -120,7 +119,6 @@ fn module_notes(
     let manifest_name = format!("{}.toml", module.name);
     let manifest = manifest::parse(&manifest_name, module.manifest.as_ref()?).ok()?;
     let declared = read_handler_metadata(&module.bytes).unwrap_or_default();
-    let script = file_check::parse_if_script(module.format, &module.bytes);
     let kinds = module.kinds().ok()?;
 
     let settings_by_kind =
@@ -129,15 +127,10 @@ fn module_notes(
             Err(ValidationErrors(messages)) => return Some(messages),
         };
 
-    let mut notes = Vec::new();
-    for (_, mut settings) in settings_by_kind {
-        notes.extend(file_check::take_notes(
-            &module.file_name(),
-            script.as_ref(),
-            &mut settings,
-        ));
-    }
-    Some(notes)
+    let notes = settings_by_kind
+        .into_iter()
+        .flat_map(|(_, settings)| settings.notes);
+    Some(notes.collect())
 }
 
 #[derive(Default)]

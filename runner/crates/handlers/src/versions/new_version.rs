@@ -1,5 +1,7 @@
 //! The rules that only a new version must meet. A version that is already kept or released goes on serving without them.
 
+use hourhand_sandbox::SqlScript;
+
 use crate::manifest::Manifest;
 
 const STRIPPED: &str = "its section hourhand.handlers was stripped, so it has lost its kinds and all settings of #[handler], such \
@@ -15,10 +17,18 @@ const NO_REQUIRE_OUTCOME: &str = "webhook: expected require_outcome, got none. S
 /// Why it would lose or repeat work in silence.
 pub(crate) fn check_new_version(
     is_stripped: bool,
+    script: Option<&SqlScript>,
     manifest: Option<&Manifest>,
 ) -> Result<(), String> {
     if is_stripped {
         return Err(STRIPPED.to_owned());
+    }
+
+    if let Some(line) = script.and_then(SqlScript::unterminated_line) {
+        return Err(format!(
+            "line {line}: expected a semicolon after the last UPDATE or DELETE, because a file that is cut short would \
+             change all rows: add it, or copy the file again"
+        ));
     }
 
     if let Some(manifest) = manifest

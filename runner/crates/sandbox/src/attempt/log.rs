@@ -164,25 +164,19 @@ impl JobLog {
         }
     }
 
-    /// Adds a `WARN` line of the runner, which the job's record does not count.
-    pub fn warn_uncounted(&self, message: &str) {
+    /// Adds a `WARN` line, which the job's record counts.
+    pub fn warn(&self, message: &str) {
         self.add_line("WARN", message);
     }
 
-    /// Adds a warning about the job's work, which the job's record counts.
-    pub fn warn(&self, message: &str) {
-        self.warn_uncounted(message);
-        self.buffer.lock().warnings += 1;
-    }
-
-    /// How often [`Self::warn`] was called.
+    /// How many `WARN` lines were added.
     pub fn warning_count(&self) -> u64 {
         self.buffer.lock().warnings
     }
 
     /// Explains why the attempt completes without its result, here and in the job's record.
     pub(crate) fn record_dropped_result(&self, reason: String) {
-        self.warn_uncounted(&reason);
+        self.warn(&reason);
         self.buffer.lock().result_drop_reason = Some(
             self.scrubber()
                 .redact_and_truncate(reason, MESSAGE_BYTES_MAX),
@@ -208,6 +202,7 @@ impl JobLog {
     /// Adds a separate line: `LEVEL message`.
     pub fn add_line(&self, level: &str, message: &str) {
         let mut buffer = self.buffer.lock();
+        buffer.warnings += u64::from(level == "WARN");
         if !buffer.at_line_start {
             buffer.push(b"\n", self.bytes_max);
         }

@@ -5,7 +5,6 @@ mod binding;
 use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use hourhand_core::job::facts::ReservedMetadata;
 use hourhand_sql::{
     DatabaseAccess, OversizeResultPolicy, ResultSet, SqlDialect, SqlDriverError, SqlValue,
     Statement, StatementPrepareChecker,
@@ -56,11 +55,13 @@ pub(super) async fn run(
         Err(message) => return Ok(Err(Failure::Decode(format!("{}: {message}", file(guest))))),
     };
 
-    let is_in_utc = ReservedMetadata::new(&job.meta)
-        .scheduled_for()
-        .is_some_and(|time| time.ends_with("+00:00") || time.ends_with('Z'));
-    for warning in script::warnings(parsed_statements, known_dialect, &grant, !is_in_utc) {
-        guest.log.warn(&format!("{}: {warning}", file(guest)));
+    if let Some(message) =
+        known_dialect.and_then(|dialect| script::miscompared_time(parsed_statements, dialect))
+    {
+        return Ok(Err(Failure::Permanent(format!(
+            "{}: {message}",
+            file(guest)
+        ))));
     }
 
     let statements: Vec<_> = parsed_statements

@@ -93,9 +93,7 @@ pub(super) async fn run(
     );
     if lacks_required_header {
         // Alerts show this message, and an error page may quote the payload.
-        guest
-            .log
-            .warn_uncounted(&format!("the response begins: {text}"));
+        guest.log.warn(&format!("the response begins: {text}"));
         return retry(message);
     }
     for (index, word) in text.split_whitespace().enumerate() {

@@ -4,7 +4,6 @@
 
 pub(crate) mod grant;
 mod host;
-pub(super) mod local_times;
 pub(crate) mod log;
 
 pub(crate) use host::{StatementError, dialect, link, run_statement};

@@ -315,15 +315,12 @@ impl MemoryBudget {
         while let Some(Waiter { holder, bytes, .. }) = state.waiters.get(index) {
             let promised = promised_by_kind.get(&holder.kind).copied().unwrap_or(0);
             let is_borrower = state.is_borrower(holder);
-            if !self.has_room(
-                state,
-                holder,
-                if is_borrower {
-                    *bytes
-                } else {
-                    bytes + promised
-                },
-            ) {
+            let needed = if is_borrower {
+                *bytes
+            } else {
+                bytes + promised
+            };
+            if !self.has_room(state, holder, needed) {
                 index += 1;
                 continue;
             }

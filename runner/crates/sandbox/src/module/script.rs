@@ -8,8 +8,7 @@ use std::ops::Range;
 use std::sync::OnceLock;
 
 use hourhand_sql::{
-    DatabaseAccess, DatabaseGrant, IsolationLevel, SessionTimeZone, SqlDialect, SqlToken,
-    Statement, find_unlocked_copy,
+    DatabaseAccess, DatabaseGrant, IsolationLevel, SqlDialect, SqlToken, Statement,
 };
 use hourhand_util::text;
 
@@ -94,10 +93,10 @@ pub(crate) struct SqlScriptStatement {
     pub(crate) name_ranges: Vec<Range<usize>>,
     /// What each name stands for.
     pub(crate) sources: Vec<SqlParameterSource>,
-    /// The times in RFC 3339 that it uses without a conversion.
-    raw_times: Vec<JobTimestampKind>,
-    /// The warning if it changes rows that an earlier statement has copied.
-    copy_warning: Option<String>,
+    /// A time in RFC 3339 that it compares with an expression.
+    time_beside_expression: Option<JobTimestampKind>,
+    /// Whether it changes rows, and has no semicolon to show that its `WHERE` is complete.
+    may_be_cut_short: bool,
     /// Whether it has `RETURNING`.
     pub(crate) returns_changes: bool,
     /// For each access, why the statement cannot run with it. Cached, because each job needs it.
@@ -259,12 +258,18 @@ impl SqlScript {
         Err(message.unwrap_or_default())
     }
 
-    /// The warning for a deploy, if it can lose rows in the database of this grant. Blocking, like [`Self::review`].
-    pub fn copy_warning(&self, grant: &DatabaseGrant) -> Option<String> {
-        let dialect = configured_dialect(grant);
-        let (_, statements) = self.statements_for(dialect, grant.access).ok()?;
-
-        copy_warning(statements, dialect, grant.access)
+    /// The line of a last statement that would change more rows if the file were cut short.
+    pub fn unterminated_line(&self) -> Option<usize> {
+        let mut parsed = self
+            .0
+            .iter()
+            .filter_map(|candidate| candidate.parsed.as_ref().ok());
+        let last = parsed.next()?.last()?;
+        // One dialect's `DELIMITER` or comment is part of a statement for the others.
+        let is_cut = |statements: &Vec<SqlScriptStatement>| {
+            statements.last().is_some_and(|last| last.may_be_cut_short)
+        };
+        (last.may_be_cut_short && parsed.all(is_cut)).then_some(last.line)
     }
 
     /// Checks it for the database of this grant, and returns its warnings. Blocking: it may read the file with the URL.
@@ -277,9 +282,9 @@ impl SqlScript {
             .statements_for(dialect, grant.access)
             .map_err(SqlScriptCheckError)?;
 
-        // The schedule is unknown here, so it may have an offset from UTC.
-        let has_offset = true;
-        Ok(warnings(statements, dialect, grant, has_offset))
+        Ok(Vec::from_iter(
+            dialect.and_then(|dialect| miscompared_time(statements, dialect)),
+        ))
     }
 }
 
@@ -310,8 +315,7 @@ fn check_access(
     let statement = parsed.statement();
     statement.check(dialect, access)?;
 
-    let isolation =
-        IsolationLevel::chosen_by(&borrow_statements(file), dialect).unwrap_or_default();
+    let isolation = IsolationLevel::chosen_by(&borrow_statements(file), dialect);
     Ok(statement.check_isolation(dialect, access, isolation)?)
 }
 
@@ -327,85 +331,28 @@ pub(crate) fn configured_dialect(grant: &DatabaseGrant) -> Option<SqlDialect> {
     Some(grant.settings.as_ref()?.read_url().ok()?.dialect())
 }
 
-/// The warnings of a file, each with its line. `has_offset` is false if the schedule is in UTC.
-pub(crate) fn warnings(
+/// Why a time in RFC 3339 would choose the wrong rows. The driver helps only where SQLite compares it with a plain column.
+pub(crate) fn miscompared_time(
     statements: &[SqlScriptStatement],
-    dialect: Option<SqlDialect>,
-    grant: &DatabaseGrant,
-    has_offset: bool,
-) -> Vec<String> {
-    let mut warnings = time_warnings(statements, dialect, grant, has_offset);
-    warnings.extend(copy_warning(statements, dialect, grant.access));
-    warnings
-}
-
-fn copy_warning(
-    statements: &[SqlScriptStatement],
-    dialect: Option<SqlDialect>,
-    access: DatabaseAccess,
+    dialect: SqlDialect,
 ) -> Option<String> {
-    let may_be_mysql = dialect.is_none_or(|dialect| dialect == SqlDialect::Mysql);
-    // Without a transaction, the client's copy keeps no locks either.
-    if !may_be_mysql || access != DatabaseAccess::Write {
+    if dialect != SqlDialect::Sqlite {
         return None;
     }
-
-    statements.iter().find_map(|parsed| {
-        let warning = parsed.copy_warning.as_ref()?;
-        Some(format!("line {}: {warning}", parsed.line))
-    })
-}
-
-/// A warning for each time in RFC 3339 that may select the wrong rows.
-fn time_warnings(
-    statements: &[SqlScriptStatement],
-    dialect: Option<SqlDialect>,
-    grant: &DatabaseGrant,
-    has_offset: bool,
-) -> Vec<String> {
-    let zone = grant
-        .settings
-        .as_ref()
-        .and_then(|settings| settings.time_zone.as_ref());
-
-    let warning = |(line, timestamp_kind): (usize, JobTimestampKind)| {
-        let pitfall = match dialect {
-            Some(SqlDialect::Sqlite) => {
-                "in an expression SQLite compares it as text, so that it is later than every time of the same day"
-            }
-            Some(SqlDialect::Postgres)
-                if timestamp_kind == JobTimestampKind::Scheduled && has_offset =>
-            {
-                "a timestamp without a zone drops its offset"
-            }
-            Some(SqlDialect::Mysql) if zone.is_some_and(|zone| *zone != SessionTimeZone::utc()) => {
-                "it is converted to the session's zone, while frameworks store UTC"
-            }
-            None => "it selects the wrong rows in SQLite, and with PostgreSQL's timestamp",
-            Some(_) => return None,
-        };
-
-        let [raw, utc, ms] = [
-            TimestampFormat::Rfc3339,
-            TimestampFormat::Utc,
-            TimestampFormat::Milliseconds,
-        ]
-        .map(|time_format| SqlJobFieldParameter::Time(timestamp_kind, time_format).name());
-        Some(format!(
-            "line {line}: {raw} is text in RFC 3339, and {pitfall}: use {utc}, or {ms} for milliseconds"
-        ))
-    };
-
-    statements
+    let (line, timestamp_kind) = statements
         .iter()
-        .flat_map(|parsed| {
-            parsed
-                .raw_times
-                .iter()
-                .map(|timestamp_kind| (parsed.line, *timestamp_kind))
-        })
-        .filter_map(warning)
-        .collect()
+        .find_map(|parsed| Some((parsed.line, parsed.time_beside_expression?)))?;
+
+    let [raw, utc, ms] = [
+        TimestampFormat::Rfc3339,
+        TimestampFormat::Utc,
+        TimestampFormat::Milliseconds,
+    ]
+    .map(|time_format| SqlJobFieldParameter::Time(timestamp_kind, time_format).name());
+    Some(format!(
+        "line {line}: {raw} is text in RFC 3339, and in an expression SQLite compares it as text, so that it is later than \
+         every time of the same day: use {utc}, or {ms} for milliseconds"
+    ))
 }
 
 /// The text of the file, with `\n` as the end of each line.
@@ -469,11 +416,10 @@ fn parse_statements(
         if dialect == SqlDialect::Postgres {
             check_parameter_positions(&tokens)?;
         }
-        statements.push(parse_statement(
-            line_number(text, first.offset),
-            sql,
-            &tokens,
-        )?);
+        let mut statement = parse_statement(line_number(text, first.offset), sql, &tokens)?;
+        statement.may_be_cut_short =
+            splitter.lacks_last_delimiter() && changes_chosen_rows(&tokens);
+        statements.push(statement);
     }
 
     if statements.is_empty() {
@@ -484,9 +430,6 @@ fn parse_statements(
         });
     }
 
-    if let Some(warning) = find_unlocked_copy(&borrow_statements(&statements)) {
-        statements[warning.statement_index].copy_warning = Some(warning.message);
-    }
     Ok(statements)
 }
 
@@ -561,8 +504,8 @@ fn parse_statement(
         text: text.to_owned(),
         name_ranges: Vec::new(),
         sources: Vec::new(),
-        raw_times: Vec::new(),
-        copy_warning: None,
+        time_beside_expression: None,
+        may_be_cut_short: false,
         returns_changes: tokens.iter().any(|token| token.is_any_of("returning")),
         refusals: Default::default(),
     };
@@ -577,10 +520,9 @@ fn parse_statement(
             timestamp_kind,
             TimestampFormat::Rfc3339,
         )) = source
-            && !is_converted_time(tokens, index)
-            && !statement.raw_times.contains(&timestamp_kind)
+            && is_compared_with_expression(tokens, index)
         {
-            statement.raw_times.push(timestamp_kind);
+            statement.time_beside_expression = Some(timestamp_kind);
         }
 
         let start = name.offset - tokens[0].offset;
@@ -590,18 +532,29 @@ fn parse_statement(
     Ok(statement)
 }
 
-/// Whether the `:name` at `index` has a cast, or is the argument of a date function of SQLite.
-fn is_converted_time(tokens: &[SqlToken<'_>], index: usize) -> bool {
-    let is_at = |index: usize, words| {
-        tokens
-            .get(index)
-            .is_some_and(|token| token.is_any_of(words))
-    };
+/// Whether the `:name` at `index` is compared with a call or another expression in parentheses.
+fn is_compared_with_expression(tokens: &[SqlToken<'_>], index: usize) -> bool {
+    let is_operator = |token: &&SqlToken<'_>| token.is_any_of("< > = ! between");
 
-    let has_cast = is_at(index + 1, "::") && is_at(index + 2, "timestamptz text");
-    let is_argument =
-        index >= 2 && is_at(index - 2, "datetime julianday unixepoch") && is_at(index - 1, "(");
-    has_cast || is_argument
+    let before = &tokens[..index];
+    let operators_before = before.iter().rev().take_while(is_operator).count();
+    let left = before.iter().rev().nth(operators_before);
+    let follows_expression = operators_before > 0 && left.is_some_and(|token| token.text == ")");
+
+    let after = &tokens[index + 1..];
+    let operators_after = after.iter().take_while(is_operator).count();
+    let mut right = after.iter().skip(operators_after).take(2);
+    let precedes_expression = operators_after > 0 && right.any(|token| token.text == "(");
+
+    follows_expression || precedes_expression
+}
+
+/// Whether it is an `UPDATE`, a `DELETE` or a `MERGE`, perhaps after a `WITH`.
+fn changes_chosen_rows(tokens: &[SqlToken<'_>]) -> bool {
+    let is_change = |token: &SqlToken<'_>| token.is_any_of("update delete merge");
+    let begins_change =
+        |pair: &[SqlToken<'_>]| is_change(&pair[1]) && !pair[0].is_any_of("for key do");
+    is_change(&tokens[0]) || tokens[0].is_any_of("with") && tokens.windows(2).any(begins_change)
 }
 
 fn parameter_source(name: &SqlToken<'_>) -> Result<SqlParameterSource, SqlSyntaxError> {

@@ -1,7 +1,7 @@
 //! Routes a statement into the attempt's transaction, its session, or a transaction of its own.
 //!
 //! A `.sql` file is one session. A module shares connections between its statements, so that it holds none during an HTTP
-//! request. A statement of a module that seems to need a session gets a warning.
+//! request. A statement of a module that needs a session fails the job.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,16 +13,17 @@ use hourhand_util::attempt_clock::AttemptClock;
 use super::keep_alive::KeepAliveTask;
 use super::{DatabaseAttempt, DatabaseAttemptState};
 use crate::database::Database;
-use crate::driver::DriverQuery;
+use crate::driver::{DriverQuery, ValueChecks};
 use crate::mask::mask_parameters;
+use crate::mysql::calls_function;
 use crate::rules::statement_after_failure;
 use crate::statement::{BoundStatement, SavepointRollbackEffect};
 use crate::transaction::AttemptTransaction;
 use crate::verdict::StatementError;
 use crate::{
-    DatabaseAccess, DatabaseAttemptVerdict, DatabaseGrant, DbError, IsolationLevel, NoticeLevel,
-    ResultSet, SqlCallError, SqlDialect, SqlDriverError, SqlExecutor, SqlValue, Statement,
-    StatementLimits,
+    DatabaseAccess, DatabaseAttemptVerdict, DatabaseGrant, DbError, IsolationLevel, ResultSet,
+    SqlCallError, SqlDialect, SqlDriverError, SqlExecutor, SqlToken, SqlValue, Statement,
+    StatementLimits, tokens,
 };
 
 /// How often a statement with a transaction of its own is tried, if it has surely changed nothing.
@@ -30,8 +31,6 @@ const TRIES_MAX: usize = 5;
 /// The SQLSTATEs of a statement that needs to commit: in PostgreSQL, and in an XA transaction of MySQL.
 const NEEDS_COMMIT: [&str; 4] = ["25001", "2D000", "55P04", "XAE07"];
 const NO_TRIAL_ADVICE: &str = "a trial cannot run this as the job would, and then roll it back: use `hourhand dev` with a copy of the database";
-const DECIMAL_AS_TEXT_WARNING: &str = "a decimal such as 2.50 was compared as text, which no computed column of a view equals: \
-    add + 0.0 to the parameter for a column of numbers, or cast it to text for a column of text";
 
 /// A checked statement of a handler, with its database and the query that is sent for it.
 #[derive(Clone, Copy)]
@@ -59,7 +58,7 @@ fn check_and_bind<'a>(
             [] => std::slice::from_ref(&statement),
             file => file,
         };
-        state.isolation = IsolationLevel::chosen_by(known_statements, dialect).unwrap_or_default();
+        state.isolation = IsolationLevel::chosen_by(known_statements, dialect);
     }
     statement.check_isolation(dialect, access, state.isolation)?;
 
@@ -96,6 +95,79 @@ fn check_fit_for_trial(
     )))
 }
 
+/// Whether a statement of MySQL may read a variable, which may hold the parameter of an earlier statement.
+fn uses_variable(statement: Statement<'_>) -> bool {
+    let is_variable =
+        |token: SqlToken<'_>| token.text.starts_with('@') && !token.text.starts_with("@@");
+    statement.starts_with(SqlDialect::Mysql, "execute")
+        || tokens(SqlDialect::Mysql, statement.text).any(is_variable)
+}
+
+fn calls_row_count(statement: Statement<'_>) -> bool {
+    calls_function(statement.text, "row_count")
+}
+
+/// On MySQL, a statement that commits by itself needs a transaction to convert a time, or to undo a wrong choice of rows. Its
+/// commit resets `ROW_COUNT()`.
+fn check_row_count_survives(
+    database: &Database,
+    file: &[Statement<'_>],
+) -> Result<(), DatabaseAttemptVerdict> {
+    let dialect = SqlDialect::Mysql;
+    let is_of_payload =
+        |value: &SqlValue| !matches!(value, SqlValue::Time(_) | SqlValue::Milliseconds(_));
+
+    let mut has_passed_payload = false;
+    for pair in file.windows(2) {
+        let parameters = pair[0].parameters;
+        let has_payload =
+            parameters.iter().any(is_of_payload) || has_passed_payload && uses_variable(pair[0]);
+        has_passed_payload |= has_payload;
+        if !calls_row_count(pair[1]) {
+            continue;
+        }
+
+        let reason = if parameters.iter().any(SqlValue::is_instant) {
+            "ROW_COUNT() is not known after a time in RFC 3339: pass it as 2026-01-02 03:04:05"
+        } else if has_payload && pair[0].starts_with(dialect, "update delete with execute") {
+            "with \"autocommit\", ROW_COUNT() is not known after an UPDATE or a DELETE with parameters: grant \"write\""
+        } else {
+            continue;
+        };
+        return Err(DatabaseAttemptVerdict::permanent(database, reason));
+    }
+    Ok(())
+}
+
+/// Fails the job if a module's statement, or the one before it, expects a shared session.
+fn check_needs_no_session(
+    outgoing: OutgoingStatement<'_>,
+    state: &mut DatabaseAttemptState,
+) -> Result<(), DatabaseAttemptVerdict> {
+    let OutgoingStatement {
+        database,
+        dialect,
+        statement,
+        ..
+    } = outgoing;
+    let previous_write = state.session_keyword.take();
+    state.session_keyword = statement
+        .session_write_keyword(dialect)
+        .map(str::to_uppercase);
+    let current_read = statement
+        .session_read_function(dialect)
+        .filter(|_| state.statement_count > 1)
+        .map(str::to_uppercase);
+
+    let Some(word) = previous_write.or(current_read) else {
+        return Ok(());
+    };
+    let reason = format!(
+        "{word} reaches no other statement, because each has its own session: grant \"write\" for one session"
+    );
+    Err(DatabaseAttemptVerdict::permanent(database, &reason))
+}
+
 impl DatabaseAttempt {
     /// Checks a handler's statement, and runs it in the way that its access requires.
     async fn route_statement(
@@ -114,13 +186,21 @@ impl DatabaseAttempt {
 
         let (effect, bound) =
             check_and_bind(statement, dialect, access, state).map_err(StatementError::invalid)?;
-        if bound.compares_decimal_as_text {
-            self.notice_log
-                .log(NoticeLevel::Warning, DECIMAL_AS_TEXT_WARNING, &[]);
-        }
+        let may_use_earlier_parameter =
+            dialect == SqlDialect::Mysql && state.has_passed_parameters && uses_variable(statement);
+        state.has_passed_parameters |= !statement.parameters.is_empty();
+
+        let next_statement = statement.file.get(state.statement_count as usize);
+        let checks = ValueChecks {
+            has_parameters: !statement.parameters.is_empty() || may_use_earlier_parameter,
+            is_row_count_read_next: next_statement
+                .is_some_and(|next| dialect == SqlDialect::Mysql && calls_row_count(*next)),
+            compares_decimal_as_text: bound.compares_decimal_as_text,
+        };
         let query = DriverQuery {
             text: &bound.text,
             parameters: &bound.parameters,
+            checks,
             limits,
         };
         let outgoing = OutgoingStatement {
@@ -134,7 +214,7 @@ impl DatabaseAttempt {
         let is_first = state.statement_count == 1;
         let is_file = !statement.file.is_empty();
         if !is_file && access != DatabaseAccess::Write {
-            self.warn_if_session_is_needed(statement, dialect, state);
+            check_needs_no_session(outgoing, state)?;
         } else if is_first {
             self.begin_file(outgoing, state).await?;
         }
@@ -181,18 +261,8 @@ impl DatabaseAttempt {
                 .any(|statement| statement.has_word(dialect, "row_count call execute"));
         state.is_one_statement = file.len() == 1;
 
-        let loses_count = |pair: &[Statement<'_>]| {
-            pair[0].parameters.iter().any(SqlValue::is_instant)
-                && pair[1].has_word(dialect, "row_count")
-        };
-        if state.counts_only_changed_rows
-            && access == DatabaseAccess::Autocommit
-            && file.windows(2).any(loses_count)
-        {
-            return Err(StatementError::invalid(
-                "ROW_COUNT() is not known after a time in RFC 3339: pass it as 2026-01-02 03:04:05"
-                    .to_owned(),
-            ));
+        if dialect == SqlDialect::Mysql && access == DatabaseAccess::Autocommit {
+            check_row_count_survives(database, file)?;
         }
 
         let keeps_one_session = access == DatabaseAccess::Write
@@ -225,30 +295,6 @@ impl DatabaseAttempt {
             )));
         }
         Ok(())
-    }
-
-    /// Warns if a module's statement, or the one before it, seems to expect a shared session.
-    fn warn_if_session_is_needed(
-        &self,
-        statement: Statement<'_>,
-        dialect: SqlDialect,
-        state: &mut DatabaseAttemptState,
-    ) {
-        let previous_write = state.session_keyword.take();
-        state.session_keyword = statement
-            .session_write_keyword(dialect)
-            .map(str::to_uppercase);
-        let current_read = statement
-            .session_read_function(dialect)
-            .filter(|_| state.statement_count > 1)
-            .map(str::to_uppercase);
-
-        if let Some(word) = previous_write.or(current_read) {
-            let warning = format!(
-                "{word} reaches no other statement, because each has its own session: grant \"write\" for one session"
-            );
-            self.notice_log.log(NoticeLevel::Warning, &warning, &[]);
-        }
     }
 
     /// Runs a statement that commits by itself. Retries after a conflict or a lost connection, if the
@@ -348,7 +394,8 @@ impl DatabaseAttempt {
         let index = existing_index.unwrap_or(state.transactions.len() - 1);
         let options = &mut state.transactions[index].slot.options;
         options.counts_only_changed_rows = state.counts_only_changed_rows;
-        options.isolation = state.isolation;
+        options.isolation = state.isolation.unwrap_or_default();
+        options.keeps_server_isolation = state.isolation.is_none();
         Ok(&mut state.transactions[index])
     }
 
@@ -396,6 +443,7 @@ impl DatabaseAttempt {
         }
 
         let answer = match transaction.run(query).await {
+            Ok(rows) if query.checks.is_row_count_read_next => Ok(rows),
             Ok(rows) => transaction.slot.check_commit().await.map(|()| rows),
             Err(StatementError::ForHandler(error)) => Err(error),
             Err(error @ StatementError::EndsAttempt(_)) => return Err(error),
@@ -406,7 +454,10 @@ impl DatabaseAttempt {
                 .run_ignoring_rejection("rollback to savepoint hourhand_trial", query.limits)
                 .await?;
         }
-        answer.map_err(StatementError::ForHandler)
+        answer.map_err(|error| match error {
+            SqlDriverError::WrongValue(_) => StatementError::classify(outgoing.database, error),
+            error => StatementError::ForHandler(error),
+        })
     }
 
     /// A statement's limits after its wait for a connection, which has moved the deadline.

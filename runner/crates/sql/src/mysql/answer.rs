@@ -11,9 +11,10 @@ use super::setup::AutocommitMode;
 use super::state::{ConnectionHealth, MysqlTransactionMode, RowCountMode};
 use super::statement_kind::{self, MysqlStatementKind, calls_function};
 use super::values;
-use super::warnings::{MAINTENANCE_COLUMNS, parse_level};
+use super::warnings::{MAINTENANCE_COLUMNS, classify_coercion, parse_level};
 use super::{MysqlConnection, PACKET_OVERHEAD_BYTES};
 use crate::driver::DriverQuery;
+use crate::rules::INCOMPLETE_ROLLBACK;
 use crate::{
     DatabaseOutage, DbError, OversizeResultPolicy, ResultSet, ServerNoticeLog, SqlDialect,
     SqlDriverError, SqlValue, Statement, StatementLimits, local_times,
@@ -34,11 +35,13 @@ impl MysqlConnection {
         query: DriverQuery<'_>,
     ) -> Result<ResultSet, SqlDriverError> {
         let kind = statement_kind::classify(query.text);
-        self.log_warnings(query.text).await?;
+        self.read_warnings(query.text).await?;
 
         self.session.survives_reset |=
             matches!(kind, MysqlStatementKind::Other | MysqlStatementKind::Use);
         let statement = Statement::new(query.text);
+        self.session.has_temporary_table |= statement.starts_with(SqlDialect::Mysql, "create")
+            && statement.has_word(SqlDialect::Mysql, "temporary");
         let may_change_zone =
             statement.has_word(SqlDialect::Mysql, "time_zone @@time_zone execute");
         if may_change_zone {
@@ -49,6 +52,9 @@ impl MysqlConnection {
         let result = match self.prepare_and_execute(query, kind).await {
             Err(SqlDriverError::Unavailable(outage)) => {
                 return Err(self.reclassify_full_table(outage).await);
+            }
+            Err(SqlDriverError::Conflict(_)) if self.has_deadlock_left_writes().await => {
+                return Err(SqlDriverError::WrongValue(INCOMPLETE_ROLLBACK.to_owned()));
             }
             result => result,
         };
@@ -66,7 +72,7 @@ impl MysqlConnection {
             }
         }
 
-        let (mut rows, columns) = result?;
+        let (mut rows, columns) = result.map_err(|error| classify_coercion(error, query))?;
         if self.session.is_read_only && rows.changed > 0 {
             return Err(SqlDriverError::Invalid(
                 "cannot write with the grant \"read\"".into(),
@@ -82,7 +88,8 @@ impl MysqlConnection {
             ));
         }
 
-        self.remember_warnings(query.parameters);
+        self.remember_warnings(query);
+        self.check_coercion(statement).await?;
         if may_change_zone && statement.starts_with(SqlDialect::Mysql, "set") {
             self.record_chosen_zone().await?;
         }
@@ -135,7 +142,7 @@ impl MysqlConnection {
             && calls_function(query.text, function)
         {
             return Err(SqlDriverError::Invalid(format!(
-                "{}() is not known after a statement whose times the runner has converted: use that statement's answer",
+                "{}() is not known after a statement whose times or warnings the runner had to look at: use that statement's answer",
                 function.to_uppercase()
             )));
         }
@@ -150,7 +157,7 @@ impl MysqlConnection {
         let text = query
             .text
             .trim_end_matches(|c: char| c == ';' || c.is_whitespace());
-        if parameters.is_empty() && is_sent_as_text(text, kind) {
+        if !query.checks.has_parameters && parameters.is_empty() && is_sent_as_text(text, kind) {
             return self.execute_text(text, query, kind).await;
         }
         let statement = match self
@@ -341,7 +348,7 @@ impl MysqlConnection {
     }
 
     async fn has_json_constraint(&mut self, column: &Column) -> Result<bool, SqlDriverError> {
-        self.log_warnings("").await?;
+        self.read_warnings("").await?;
 
         // Unlike a select, this leaves FOUND_ROWS() as it is.
         let escape = |name: &str| name.replace('`', "``");

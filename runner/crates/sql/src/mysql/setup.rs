@@ -38,7 +38,6 @@ pub(super) struct MysqlServerInfo {
     zone: String,
     /// See [`init_connect::assignments`].
     initial_settings: String,
-    pub(super) caveat: Option<String>,
     /// Whether the server has refused a read-only session, as TiDB does.
     pub(super) lacks_read_only: bool,
 }
@@ -59,17 +58,18 @@ impl MysqlServerInfo {
         ] = [(); 6].map(|()| values.next().unwrap_or_default());
         let is_in_utc = offset_now == "0" && offset_later == "0";
 
-        let zone_name = if zone == "SYSTEM" {
-            &system_zone
-        } else {
-            &zone
-        };
-        let caveat = format!(
-            "its time zone is {}, and jobs use UTC: now() in a job is hours away from DATETIME values that the application \
-             wrote with now(), so jobs can change the wrong rows. In [databases.{}], set time_zone = \"server\"; if the \
-             application writes UTC, set time_zone = \"UTC\"",
-            zone_name, settings.name
-        );
+        if settings.time_zone.is_none() && !is_in_utc {
+            let zone_name = if zone == "SYSTEM" {
+                &system_zone
+            } else {
+                &zone
+            };
+            return Err(SqlDriverError::Unavailable(DatabaseOutage::total(format!(
+                "its time zone is {zone_name}, so the runner can't know the zone of DATETIME values. In [databases.{}], set \
+                 time_zone = \"server\" if the application writes local times or uses now(), or time_zone = \"UTC\" if it writes UTC",
+                settings.name
+            ))));
+        }
 
         Ok(Self {
             is_mariadb: version.contains("MariaDB"),
@@ -77,7 +77,6 @@ impl MysqlServerInfo {
                 .parse()
                 .unwrap_or(usize::MAX)
                 .min(PACKET_BYTES_MAX),
-            caveat: (settings.time_zone.is_none() && !is_in_utc).then_some(caveat),
             zone: match &settings.time_zone {
                 Some(SessionTimeZone::Server) if !is_in_utc => zone.replace(['\'', '\\'], ""),
                 Some(SessionTimeZone::Offset(zone) | SessionTimeZone::Named(zone)) => zone.clone(),
@@ -135,6 +134,19 @@ impl MysqlConnection {
             String::new()
         };
 
+        let isolation = if self.options.keeps_server_isolation {
+            String::new()
+        } else {
+            format!(", {prefix}_isolation = 'READ-COMMITTED'")
+        };
+
+        // Otherwise a mere note, as of a rounded decimal, would have to be read, and that resets ROW_COUNT().
+        let notes = if self.options.counts_only_changed_rows {
+            ", sql_notes = 0"
+        } else {
+            ""
+        };
+
         let zone = &self.server_info.zone;
         self.session.is_in_utc = zone == "+00:00";
         self.session.is_outside_utc = !names_utc(zone);
@@ -142,8 +154,8 @@ impl MysqlConnection {
         // This is a single statement, because ProxySQL tracks the settings of no further one.
         let text = format!(
             "set names utf8mb4, {initial}autocommit = {autocommit}, time_zone = '{zone}', wait_timeout = {wait_seconds}, \
-             net_write_timeout = {idle_seconds}, innodb_lock_wait_timeout = {seconds_left}, lock_wait_timeout = {seconds_left}, {time_limit}, \
-             {prefix}_isolation = 'READ-COMMITTED'{read_only}{suffix}"
+             net_write_timeout = {idle_seconds}, innodb_lock_wait_timeout = {seconds_left}, lock_wait_timeout = {seconds_left}, {time_limit}\
+             {isolation}{notes}{read_only}{suffix}"
         );
 
         match self.send(&text).await {

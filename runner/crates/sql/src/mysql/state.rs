@@ -13,6 +13,7 @@ pub(super) struct MysqlSessionState {
     pub(super) is_outside_utc: bool,
     /// Whether the session may have state that a reset keeps: another default database, or a role.
     pub(super) survives_reset: bool,
+    pub(super) has_temporary_table: bool,
     pub(super) unread_warnings: Option<UnreadWarnings>,
     /// The function, such as `row_count`, whose value a statement of the driver has overwritten
     /// since the handler's last statement.
@@ -38,6 +39,8 @@ pub(super) struct UnreadWarnings {
     pub(super) count: u16,
     /// The statement's parameters, which are masked in the log.
     pub(super) parameters: Vec<SqlValue>,
+    /// See [`ValueChecks::has_parameters`](crate::driver::ValueChecks::has_parameters).
+    pub(super) has_parameters: bool,
 }
 
 /// Whether a connection can be used after the current call, from best to worst.

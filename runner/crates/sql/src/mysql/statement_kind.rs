@@ -93,7 +93,7 @@ fn sets_global(text: &str) -> bool {
 }
 
 /// Whether the statement may call the function with this name in lower case.
-pub(super) fn calls_function(text: &str, name: &str) -> bool {
+pub(crate) fn calls_function(text: &str, name: &str) -> bool {
     text.to_ascii_lowercase()
         .split(name)
         .skip(1)

@@ -10,7 +10,7 @@ use super::statement_kind::{MysqlStatementKind, calls_function};
 use super::{MysqlConnection, query_strings, values};
 use crate::driver::DriverQuery;
 use crate::local_times::names_utc;
-use crate::{NoticeLevel, ResultSet, SqlDriverError, SqlValue};
+use crate::{ResultSet, SqlDialect, SqlDriverError, SqlValue};
 
 /// The most such parameters in a statement that is repeated. It is repeated at most twice for each.
 const TIMES_MAX: usize = 10;
@@ -24,8 +24,8 @@ const CODES_QUOTING_VALUE: [&str; 3] = ["1292", "1411", "1525"];
 const CODES_OF_ALTERED_VALUE: [&str; 2] = ["1264", "1265"];
 /// Functions that answer differently in a repetition.
 const UNREPEATABLE_FUNCTIONS: [&str; 3] = ["row_count", "found_rows", "str_to_date"];
-const REPEATED_HOUR_WARNING: &str = "a time lies in the hour that the session's zone repeats at the end of summer time, and \
-    the server takes it for the other one: to keep them apart, use TIMESTAMP columns with time_zone = \"UTC\"";
+const REPEATED_HOUR: &str = "a time lies in the hour that the session's zone repeats at the end of summer time, and \
+    the server would take it for the other one: write now() in the statement, or use TIMESTAMP columns with time_zone = \"UTC\"";
 
 /// A parameter that may be used as a time.
 struct TimestampParameter<'a> {
@@ -66,6 +66,17 @@ fn timestamp_parameter(index: usize, value: &SqlValue) -> Option<TimestampParame
     values::rfc3339_to_utc(text).map(|utc| TimestampParameter { index, text, utc })
 }
 
+/// Whether it may be a single write. The statements of a procedure or a block must keep committing one by one.
+fn is_one_write(text: &str, kind: MysqlStatementKind) -> bool {
+    let statement = crate::Statement::new(text);
+    let has_own_settings = statement.starts_with(SqlDialect::Mysql, "set")
+        && statement.has_word(SqlDialect::Mysql, "statement");
+
+    matches!(kind, MysqlStatementKind::Change | MysqlStatementKind::With)
+        || has_own_settings
+        || statement.starts_with(SqlDialect::Mysql, "execute")
+}
+
 fn dropped_offset_error(reason: &str) -> SqlDriverError {
     SqlDriverError::Invalid(format!(
         "the server may have dropped the offset of a time, and {reason}: pass times in the session's zone, as \"2026-01-02 03:04:05\""
@@ -103,10 +114,17 @@ impl MysqlConnection {
             parameters[time.index] = format!("{}+00:00", time.utc).into();
         }
 
-        if times.is_empty() {
+        // A statement that commits by itself gets a transaction, in which its warnings can still undo it. The commit would reset ROW_COUNT().
+        let commits_by_itself = self.session.transaction_mode == MysqlTransactionMode::Autocommit;
+        let may_write_wrong_rows = commits_by_itself
+            && query.checks.has_parameters
+            && is_one_write(query.text, kind)
+            && !self.session.is_read_only
+            && !query.checks.is_row_count_read_next;
+        if times.is_empty() && !may_write_wrong_rows {
             return self.execute(statement, parameters, query, kind).await;
         }
-        if self.session.transaction_mode != MysqlTransactionMode::Autocommit {
+        if !commits_by_itself {
             return self
                 .retry_until_timestamps_fit(statement, parameters, query, kind, times)
                 .await;
@@ -114,12 +132,12 @@ impl MysqlConnection {
 
         // Undoing needs a transaction. Unlike START TRANSACTION, this keeps the locks of LOCK TABLES.
         self.send("set autocommit = 0").await?;
-        let result = self
+        let mut result = self
             .retry_until_timestamps_fit(statement, parameters, query, kind, times)
             .await;
         if result.is_ok() {
-            self.remember_warnings(query.parameters);
-            self.log_warnings("").await?;
+            self.remember_warnings(query);
+            result = self.read_warnings("").await.and(result);
         }
 
         if self.health != ConnectionHealth::MustKill {
@@ -164,7 +182,7 @@ impl MysqlConnection {
         Ok(results)
     }
 
-    /// Converts a parameter to the session's zone. Warns if the server takes the result for another instant.
+    /// Converts a parameter to the session's zone. Fails if the server takes the result for another instant.
     async fn parameter_in_session_zone(&mut self, utc: String) -> Result<String, SqlDriverError> {
         if self.session.is_in_utc {
             return Ok(utc);
@@ -183,9 +201,7 @@ impl MysqlConnection {
             .await?
             .pop();
         if read_back.is_some_and(|time| time.get(..SECONDS_END) != utc.get(..SECONDS_END)) {
-            self.options
-                .notice_log
-                .log(NoticeLevel::Warning, REPEATED_HOUR_WARNING, &[]);
+            return Err(SqlDriverError::WrongValue(REPEATED_HOUR.to_owned()));
         }
         Ok(local)
     }
@@ -193,7 +209,7 @@ impl MysqlConnection {
     /// Call it after a handler's statement that has set the time zone.
     pub(super) async fn record_chosen_zone(&mut self) -> Result<(), SqlDriverError> {
         let select = "select if(@@time_zone = 'SYSTEM', @@system_time_zone, @@time_zone)";
-        self.log_warnings("").await?;
+        self.read_warnings("").await?;
         let zone = query_strings(self.conn()?, select).await?.pop();
 
         self.session.is_outside_utc = zone.is_some_and(|zone| !names_utc(&zone));
@@ -224,7 +240,7 @@ impl MysqlConnection {
             return Ok(());
         }
 
-        self.log_warnings("").await?;
+        self.read_warnings("").await?;
         let local_times: Vec<_> = texts.iter().map(|text| &text[..SECONDS_END]).collect();
         let utc_times = self
             .convert_zone(&local_times, UtcConversionDirection::ToUtc)

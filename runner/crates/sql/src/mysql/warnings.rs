@@ -1,26 +1,97 @@
-//! Reads the warnings of a handler's statement. Asking for them changes `ROW_COUNT()`, so it waits for the next statement.
+//! Reads the warnings of a handler's statement. Asking for them changes `ROW_COUNT()`, so it normally waits for the next statement.
+//!
+//! A warning that the server has changed a value fails a statement with parameters. Its author has never seen those values.
 
 use super::state::UnreadWarnings;
 use super::statement_kind::calls_function;
 use super::{MysqlConnection, query_strings};
-use crate::{NoticeLevel, SqlDriverError, SqlValue};
+use crate::driver::DriverQuery;
+use crate::{NoticeLevel, SqlDialect, SqlDriverError, Statement};
 
 /// The columns in which statements such as `OPTIMIZE TABLE` report their results and errors.
 pub(super) const MAINTENANCE_COLUMNS: [&str; 4] = ["Table", "Op", "Msg_type", "Msg_text"];
 
+/// The error for a warning with this code. The server's own message would quote a row.
+fn wrong_value_message(code: &str) -> Option<String> {
+    let message = match code {
+        "1292" => {
+            "the server has converted a value that doesn't fit, as when it compares text with a number, where 0 and false \
+            equal almost any text: pass each parameter in the type of its column, or cast it, as in cast(PARAMETER as char). If the statement \
+            itself converts a column, leave out the rows that don't fit"
+        }
+        "1264" | "1265" | "1366" => {
+            "the server has cut or changed a value that doesn't fit its column: pass one that fits, or widen the column"
+        }
+        _ => return None,
+    };
+    Some(format!("{message} (code {code})"))
+}
+
+/// In strict mode, the server raises the warning of a comparison as an error if the statement writes.
+pub(super) fn classify_coercion(error: SqlDriverError, query: DriverQuery<'_>) -> SqlDriverError {
+    if let SqlDriverError::Failed(failure) = &error
+        && query.checks.has_parameters
+        && failure.message.starts_with("Truncated incorrect")
+        && let Some(message) = wrong_value_message(&failure.code.to_string())
+    {
+        return SqlDriverError::WrongValue(message);
+    }
+    error
+}
+
 impl MysqlConnection {
-    /// Remembers for [`Self::log_warnings`] that a successful statement had warnings.
-    pub(super) fn remember_warnings(&mut self, parameters: &[SqlValue]) {
+    /// Reads the warnings at once if a parameter may have chosen the wrong rows, so that the handler doesn't act on them.
+    /// Those of an insert can wait until the commit, which keeps `ROW_COUNT()` after `INSERT IGNORE`.
+    pub(super) async fn check_coercion(
+        &mut self,
+        statement: Statement<'_>,
+    ) -> Result<(), SqlDriverError> {
+        let unread = self.session.unread_warnings.as_ref();
+        let has_parameters = unread.is_some_and(|unread| unread.has_parameters);
+        if has_parameters && !statement.starts_with(SqlDialect::Mysql, "insert replace") {
+            self.read_warnings("").await?;
+            self.session.clobbered_function = Some("row_count");
+        }
+        Ok(())
+    }
+
+    /// Whether the server's own rollback after a deadlock has left writes to a table without transactions.
+    pub(super) async fn has_deadlock_left_writes(&mut self) -> bool {
+        const ROLLBACK_IS_INCOMPLETE: &str = "1196";
+        let Ok(conn) = self.conn() else {
+            return false;
+        };
+
+        let shown = query_strings(conn, "show warnings")
+            .await
+            .unwrap_or_default();
+        let (shown, _) = shown.as_chunks();
+        shown
+            .iter()
+            .any(|[_, code, _]| code == ROLLBACK_IS_INCOMPLETE)
+    }
+
+    /// Remembers for [`Self::read_warnings`] that a successful statement had warnings.
+    pub(super) fn remember_warnings(&mut self, query: DriverQuery<'_>) {
         let count = self.conn.as_ref().map_or(0, |conn| conn.get_warnings());
         self.session.unread_warnings = (count > 0).then(|| UnreadWarnings {
             count,
-            parameters: parameters.to_vec(),
+            parameters: query.parameters.to_vec(),
+            has_parameters: query.checks.has_parameters,
         });
     }
 
     /// Logs the warnings that were noted. `next` is the handler's next statement, or empty.
-    pub(super) async fn log_warnings(&mut self, next: &str) -> Result<(), SqlDriverError> {
-        let Some(UnreadWarnings { count, parameters }) = self.session.unread_warnings.take() else {
+    ///
+    /// # Errors
+    /// If one shows a wrong value.
+    pub(super) async fn read_warnings(&mut self, next: &str) -> Result<(), SqlDriverError> {
+        let Some(UnreadWarnings {
+            count,
+            parameters,
+            has_parameters,
+        }) = self.session.unread_warnings.take()
+        else {
             return Ok(());
         };
 
@@ -34,6 +105,13 @@ impl MysqlConnection {
         let (shown, _) = shown.as_chunks();
 
         for [level, code, message] in shown {
+            if has_parameters
+                && parse_level(level) == NoticeLevel::Warning
+                && let Some(message) = wrong_value_message(code)
+            {
+                return Err(SqlDriverError::WrongValue(message));
+            }
+
             // The duplicate entry is a row's value, which must not be logged.
             let message = match message.rsplit_once(" for key ") {
                 Some((_, key)) if code == "1062" => format!("Duplicate entry for key {key}"),

@@ -19,9 +19,7 @@ use super::wire::{
     KEPT_BYTES_MAX, PostgresMessageReader, PostgresMessageStream, TRANSACTION_TIMEOUT,
     protocol_error, tags,
 };
-use crate::{
-    DbError, NoticeLevel, ResultSet, ServerNoticeLog, SqlDriverError, SqlValue, StatementLimits,
-};
+use crate::{DbError, ResultSet, ServerNoticeLog, SqlDriverError, SqlValue, StatementLimits};
 
 /// The longest text of a number or a time. Their values take less memory.
 const SHORT_TEXT_BYTES: usize = 32;
@@ -409,13 +407,10 @@ impl PostgresPipelineClient {
                 resolved: types.clone(),
             });
         }
-        if step.role == SqlPipelineStepRole::Statement
-            && values::has_misread_string(&step.parameters, &types)
-        {
-            self.notice_log
-                .log(NoticeLevel::Warning, values::MISREAD_STRING, &[]);
-        }
-        if step.role == SqlPipelineStepRole::DescribeOnly {
+        if matches!(
+            step.role,
+            SqlPipelineStepRole::Statement | SqlPipelineStepRole::DescribeOnly
+        ) {
             reply.parameter_types = types;
         }
         Ok(())

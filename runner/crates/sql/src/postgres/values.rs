@@ -21,7 +21,7 @@ pub(super) const NUMERIC: Oid = 1700;
 /// `text`, `varchar` and `uuid`.
 pub(super) const TEXTS: [Oid; 3] = [25, 1043, 2950];
 const FLOATS: [Oid; 2] = [700, 701];
-const JSONS: [Oid; 2] = [114, 3802];
+pub(super) const JSONS: [Oid; 2] = [114, 3802];
 const TIMESTAMPTZ: Oid = 1184;
 
 const SECONDS_PER_DAY: i32 = 86_400;
@@ -75,18 +75,6 @@ pub(super) fn encode(value: &SqlValue) -> Option<Cow<'_, [u8]>> {
         }
     };
     Some(text.into_bytes().into())
-}
-
-pub(super) const MISREAD_STRING: &str = "a string was read as JSON, and became a number, a boolean or null: to keep it a string, cast it to text and pass it to to_jsonb()";
-
-/// Whether text for a placeholder of JSON changes its type.
-pub(super) fn has_misread_string(parameters: &[SqlValue], types: &[Oid]) -> bool {
-    let is_scalar =
-        |text: &str| text.parse::<f64>().is_ok() || ["true", "false", "null"].contains(&text);
-    let is_misread = |(value, oid): (&SqlValue, _)| {
-        JSONS.contains(oid) && matches!(value, SqlValue::Text(text) if is_scalar(text))
-    };
-    parameters.iter().zip(types).any(is_misread)
 }
 
 pub(super) fn has_zero_byte(value: &SqlValue) -> bool {

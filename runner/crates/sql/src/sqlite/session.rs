@@ -602,6 +602,7 @@ impl BlockingSqliteConnection {
         let access = statement_access(is_read_only);
         let classify = |error| classify_error(error, &self.path, access);
 
+        super::decimals::check(&self.connection, query)?;
         let text = times::add_time_collations(&self.connection, query)?;
         let rewritten = DriverQuery {
             text: &text,

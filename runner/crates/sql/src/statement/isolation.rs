@@ -82,7 +82,7 @@ impl Statement<'_> {
     }
 
     /// Checks that an isolation level that the statement sets takes effect. With the grant `write`,
-    /// the transaction has the level `actual`.
+    /// the transaction has the level `actual`, if the handler has chosen one.
     ///
     /// # Errors
     /// Why the choice would be ignored, and what to write instead.
@@ -90,11 +90,15 @@ impl Statement<'_> {
         &self,
         dialect: SqlDialect,
         access: DatabaseAccess,
-        actual: IsolationLevel,
+        actual: Option<IsolationLevel>,
     ) -> Result<(), RefusedStatementError> {
+        // Only the server knows the default of MySQL.
+        let default = (dialect == SqlDialect::Postgres).then_some(IsolationLevel::ReadCommitted);
+        let actual = actual.or(default);
+
         let is_late_lock = dialect == SqlDialect::Postgres
             && access == DatabaseAccess::Write
-            && actual >= IsolationLevel::RepeatableRead
+            && actual >= Some(IsolationLevel::RepeatableRead)
             && self.starts_with(dialect, "lock");
         if is_late_lock {
             return Err(RefusedStatementError(
@@ -119,7 +123,7 @@ impl Statement<'_> {
                             .to_owned(),
                     ))
                 }
-                Some(level) if level == actual => Ok(()),
+                Some(_) if chosen == actual => Ok(()),
                 Some(_) => Err(RefusedStatementError(
                     "choose the isolation level once, in the first statement".to_owned(),
                 )),
@@ -158,70 +162,6 @@ impl Statement<'_> {
         let (start, rest) = self.text.split_at(transaction.offset);
         Some(format!("{start}session {rest}"))
     }
-}
-
-/// The warning that a statement changes a table whose rows were copied without a lock.
-pub struct InsertSelectRaceWarning {
-    pub statement_index: usize,
-    pub message: String,
-}
-
-/// For a file on MySQL that chooses no level: the index of the first statement that changes a table from which an earlier
-/// one has copied rows, and the warning. At the server's default level, the copy would have locked those rows.
-pub fn find_unlocked_copy(file: &[Statement<'_>]) -> Option<InsertSelectRaceWarning> {
-    let dialect = SqlDialect::Mysql;
-    if IsolationLevel::chosen_by(file, dialect).is_some() {
-        return None;
-    }
-
-    let mut sources = Vec::new();
-    for (index, statement) in file.iter().enumerate() {
-        let all: Vec<SqlToken<'_>> = tokens(dialect, statement.text).collect();
-
-        if statement.starts_with(dialect, "update delete with") {
-            let before_values = all.iter().take_while(|token| !token.is_any_of("set where"));
-            let changed = before_values
-                .map(bare_name)
-                .find(|name| sources.contains(name));
-            if let Some(table) = changed {
-                let message = format!(
-                    "on MySQL, begin the file with `{EXAMPLE}` or rows can get lost: others can change {table} between \
-                     the copy from it and this statement"
-                );
-                return Some(InsertSelectRaceWarning {
-                    statement_index: index,
-                    message,
-                });
-            }
-        }
-
-        if statement.starts_with(dialect, "insert replace create update") {
-            sources.extend(tables_read(&all));
-        }
-    }
-    None
-}
-
-/// The names after `FROM`, `JOIN` and `TABLE`, without their databases.
-fn tables_read(all: &[SqlToken<'_>]) -> Vec<String> {
-    let mut tables = Vec::new();
-
-    for (index, word) in all.iter().enumerate().skip(1) {
-        let is_source = word.is_any_of("from join")
-            || word.is_any_of("table") && !all[index - 1].is_any_of("create temporary");
-        let name = match &all[index + 1..] {
-            _ if !is_source => continue,
-            [_database, dot, name, ..] if dot.is_any_of(".") => name,
-            [name, ..] if !name.is_any_of("( :") => name,
-            _ => continue,
-        };
-        tables.push(bare_name(name));
-    }
-    tables
-}
-
-fn bare_name(token: &SqlToken<'_>) -> String {
-    token.text.trim_matches('`').to_lowercase()
 }
 
 #[cfg(test)]
@@ -311,7 +251,7 @@ mod tests {
             ),
         ] {
             let all = statements(file);
-            let actual = IsolationLevel::chosen_by(&all, dialect).unwrap_or_default();
+            let actual = IsolationLevel::chosen_by(&all, dialect);
             let refusal = all
                 .iter()
                 .find_map(|it| it.check_isolation(dialect, access, actual).err());
@@ -320,32 +260,6 @@ mod tests {
                 refusal.is_some_and(|why| why.to_string().contains(expected)),
                 "{file}"
             );
-        }
-    }
-
-    #[test]
-    fn only_a_change_of_copied_rows_without_a_choice_gets_the_warning() {
-        let copy = "insert into archive select * from shop.`Orders` where state = 1";
-
-        for (file, expected) in [
-            (
-                format!("{copy}; do 1; delete from orders where state = 1"),
-                Some(2),
-            ),
-            (format!("{copy}; update orders set state = 2"), Some(1)),
-            (
-                format!("{copy}; delete from carts where id in (select id from orders)"),
-                None,
-            ),
-            (format!("delete from orders; {copy}"), None),
-            (format!("{EXAMPLE} {copy}; delete from orders"), None),
-            (
-                "create temporary table a select 1 from b; delete from a".to_owned(),
-                None,
-            ),
-        ] {
-            let warning = find_unlocked_copy(&statements(&file));
-            assert_eq!(warning.map(|it| it.statement_index), expected, "{file}");
         }
     }
 }

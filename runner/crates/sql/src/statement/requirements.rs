@@ -124,7 +124,7 @@ impl<'a> Statement<'a> {
                 index == 0 && token.is_any_of("reset prepare declare listen load")
                     || state_lifetime(&all, index) == Some(SessionStateLifetime::Session)
             }
-            _ if token.is_any_of("temp temporary") => index == 1,
+            _ if token.is_any_of("temp temporary") => index == 1 && at(0).is_any_of("create"),
             SqlDialect::Mysql => {
                 let assigns_variable =
                     token.text.starts_with('@') && at(index.wrapping_sub(1)).is_any_of("into");

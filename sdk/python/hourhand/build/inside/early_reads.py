@@ -57,6 +57,7 @@ class EarlyReads:
         self.assigned: set[str] = set()  # As in CPython, these variables override those of the job.
         self.variables: dict[tuple[str, bool], object] = {}
         self.warnings: dict[str, str | None] = {}  # With the package that makes it needless by handling forks.
+        self.refusal: str | None = None  # Fails the build at its end, because code may catch an exception.
         self.fork_safe: set[str | None] = {"openai", "opentelemetry"}  # Their random keys stay in the process.
         self.watch(type(os.environ), "__getitem__", self.one_variable)
         self.watch(type(os.environ), "__iter__", self.all_variables)
@@ -136,7 +137,9 @@ class EarlyReads:
     def chance(self, reader: Reader, *_: object) -> None:
         self.leave_to_jobs(reader)
         text = f"{reader.place} draws random numbers {SHARED}"
-        if reader.is_own:
+        if reader.is_own and not reader.package:
+            self.refusal = self.refusal or f"{text}. Draw them inside a handler"
+        elif reader.is_own:
             self.warnings[f"{text}. Draw them inside a handler"] = None
         elif reader.package:
             self.warnings[f"{text}. Don't rely on it for unique ids or keys"] = reader.package

@@ -86,6 +86,8 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
         reads.finish()
         for warning in refusal_log.warnings.values():
             print(f"warning: {warning}", file=sys.__stderr__)
+    if reads.refusal:
+        raise engine.Err(reads.refusal)
     patches.restore()
 
     def handle(job: Any) -> bytes:

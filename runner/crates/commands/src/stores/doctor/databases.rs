@@ -7,7 +7,9 @@ use std::sync::Arc;
 use hourhand_config::{DeploySettings, HandlerDirs, setup};
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, RuntimeOperatorSettings};
-use hourhand_sql::{DatabaseAccess, DatabaseRegistry, DatabaseSettings, DatabaseUrl, UrlSource};
+use hourhand_sql::{
+    DatabaseAccess, DatabaseRegistry, DatabaseSettings, DatabaseUrl, SessionTimeZone, UrlSource,
+};
 use hourhand_store::{DoctorFinding, FindingSeverity};
 use hourhand_util::phrases::abbreviated_list;
 use hourhand_util::{file, text};
@@ -17,10 +19,7 @@ use super::{database_finding, outboxes};
 use crate::context::CommandContext;
 use crate::local::released;
 
-/// The names of these checks.
-const CHECKS: [&str; 2] = ["database", "database-time-zone"];
-const CONNECTION_CHECK: &str = CHECKS[0];
-const TIME_ZONE_CHECK: &str = CHECKS[1];
+const CONNECTION_CHECK: &str = "database";
 
 /// A database of the settings.
 #[derive(Debug, Serialize)]
@@ -64,24 +63,18 @@ async fn check_database(
     settings: Arc<DatabaseSettings>,
     granted: Option<DatabaseAccess>,
 ) -> (DatabaseCheckOut, Vec<DoctorFinding>) {
+    // An outbox table is always read in UTC, so only handlers need `time_zone`.
+    let mut used_settings = Arc::clone(&settings);
+    if granted.is_none() && settings.outbox.is_some() {
+        Arc::make_mut(&mut used_settings)
+            .time_zone
+            .get_or_insert_with(SessionTimeZone::utc);
+    }
+
     let databases = DatabaseRegistry::default();
-    let (out, access_finding) = check_access(&databases, &settings, granted).await;
+    let (out, access_finding) = check_access(&databases, &used_settings, granted).await;
     let mut findings = Vec::from_iter(access_finding);
     findings.extend(check_sqlite_file_sharing(&settings));
-
-    // The outbox table doesn't depend on the zone.
-    let is_used_by_handlers = granted.is_some() || settings.outbox.is_none();
-    if let Some(caveat) = databases.get(&settings).caveat()
-        && is_used_by_handlers
-    {
-        findings.push(database_finding(
-            TIME_ZONE_CHECK,
-            FindingSeverity::Warning,
-            &settings.name,
-            caveat,
-            Some("set time_zone, and restart the runners"),
-        ));
-    }
 
     // Closes the session cleanly, so that the server logs no error.
     databases.close_unused();

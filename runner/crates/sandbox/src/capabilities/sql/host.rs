@@ -5,7 +5,7 @@ use std::sync::Arc;
 use hourhand_core::outcome::capped;
 use hourhand_sql::{
     ANSWER_BYTES_MAX, DatabaseAccess, DatabaseGrant, DbError, OversizeResultPolicy, ResultSet,
-    SqlCallError, SqlDialect, SqlValue, Statement, StatementLimits,
+    SqlCallError, SqlDialect, SqlValue, Statement, StatementLimits, local_times,
 };
 
 use super::log::{self, StatementResult};
@@ -92,8 +92,7 @@ async fn run_for_guest(
         Ok(mut rows) => {
             let mut handlers = guest.module.declared().iter();
             if !handlers.any(|handler| handler.checks_local_times) {
-                let local_times = &mut guest.capabilities.local_times;
-                local_times.unmark_and_warn(&parameters, &mut rows, &guest.log);
+                local_times::unmark(&mut rows);
             }
             return Ok(Ok(guest_rows(rows)));
         }

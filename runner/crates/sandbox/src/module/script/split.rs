@@ -48,6 +48,7 @@ pub(super) struct SqlStatementSplitter<'a> {
     text: &'a str,
     offset: usize,
     delimiter: &'a str,
+    lacks_last_delimiter: bool,
 }
 
 impl<'a> SqlStatementSplitter<'a> {
@@ -57,7 +58,13 @@ impl<'a> SqlStatementSplitter<'a> {
             text,
             offset: 0,
             delimiter: ";",
+            lacks_last_delimiter: false,
         }
+    }
+
+    /// Whether the statement that was read last ends with the file, and not with a delimiter.
+    pub(super) fn lacks_last_delimiter(&self) -> bool {
+        self.lacks_last_delimiter
     }
 
     /// The text and the tokens of the next statement. A `:name` is one token.
@@ -113,6 +120,7 @@ impl<'a> SqlStatementSplitter<'a> {
         if last.is_any_of(UNFINISHED) {
             return truncated(last, &format!("it ends with {:?}", last.text));
         }
+        self.lacks_last_delimiter = true;
         Ok(Some((self.text[first.offset..].trim_end(), statement)))
     }
 

@@ -29,6 +29,7 @@ fn sent_text(
     let query = DriverQuery {
         text,
         parameters: std::slice::from_ref(value),
+        checks: crate::driver::ValueChecks::default(),
         limits: internal_limits(),
     };
     add_time_collations(connection, query).map(Cow::into_owned)

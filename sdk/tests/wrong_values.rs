@@ -1,10 +1,11 @@
-//! Where a released meaning is a trap, the SDK keeps it and warns once. Its successor, and ordinary code, get no warning.
+//! A value that would be changed or lost fails the job permanently. Its remedy, and ordinary code, complete.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use hourhand_sdk::prelude::*;
 use hourhand_sdk::sql::Json;
+use hourhand_sdk::testing::Outcome;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -13,13 +14,12 @@ thread_local! {
 }
 
 #[handler]
-fn work_twice(ctx: &Context) {
-    WORK.get()(ctx);
+fn do_work(ctx: &Context) {
     WORK.get()(ctx);
 }
 
-/// The only warning of some work; empty without one. A statement is the list of the columns that it selects.
-fn warning(work: fn(&Context)) -> String {
+/// The permanent failure of some work; empty if it completes. A statement is the list of the columns that it selects.
+fn refusal(work: fn(&Context)) -> String {
     let host = TestHost::new().sql(|statement| {
         let columns = Vec::from_iter(statement.text.split(", "));
         let row = Vec::from_iter(columns.iter().map(|column| value_of(column)));
@@ -27,10 +27,11 @@ fn warning(work: fn(&Context)) -> String {
     });
     WORK.set(work);
 
-    let mut run = host.run::<work_twice>("");
-    assert_eq!(run.result_text(), "");
-    assert!(run.logs.len() <= 1, "{:?}", run.logs);
-    run.logs.pop().map(|line| line.message).unwrap_or_default()
+    match host.run::<do_work>("").outcome {
+        Outcome::Completed(_) => String::new(),
+        Outcome::Failed(Failure::Permanent(message)) => message,
+        other => panic!("{other:?}"),
+    }
 }
 
 fn value_of(column: &str) -> hourhand_sdk::sql::Value {
@@ -63,7 +64,7 @@ struct Invoice {
 }
 
 #[test]
-fn a_json_column_that_is_read_as_a_row_stays_nested_with_a_warning() {
+fn a_json_column_that_is_read_as_a_row_is_refused() {
     let traps: [fn(&Context); 4] = [
         |ctx| assert_eq!(one::<Value>(ctx, "prefs"), json!({"prefs": {"lang": "de"}})),
         |ctx| drop(one::<Option<Value>>(ctx, "prefs")),
@@ -71,10 +72,10 @@ fn a_json_column_that_is_read_as_a_row_stays_nested_with_a_warning() {
         |ctx| drop(one::<Value>(ctx, "prefs_text")),
     ];
     for trap in traps {
-        assert!(warning(trap).contains("use scalar"));
+        assert!(refusal(trap).contains("use scalar"));
     }
 
-    let ordinary = warning(|ctx| {
+    let ordinary = refusal(|ctx| {
         assert_eq!(
             ctx.sql("shop").scalar("prefs", ()),
             Ok(json!({"lang": "de"}))
@@ -89,16 +90,16 @@ fn a_json_column_that_is_read_as_a_row_stays_nested_with_a_warning() {
 }
 
 #[test]
-fn json_in_text_that_is_read_as_one_string_gets_a_warning() {
+fn json_in_text_that_is_read_as_one_string_is_refused() {
     let traps: [fn(&Context); 2] = [
         |ctx| assert!(one::<(Value,)>(ctx, "prefs_text").0.is_string()),
         |ctx| drop(one::<(i64, Option<Value>)>(ctx, "id, prefs_text")),
     ];
     for trap in traps {
-        assert!(warning(trap).contains("has read as one string"));
+        assert!(refusal(trap).contains("would read as one string"));
     }
 
-    let ordinary = warning(|ctx| {
+    let ordinary = refusal(|ctx| {
         assert_eq!(one::<Json<Value>>(ctx, "prefs_text").0["lang"], "de");
         one::<(String, Value, Value)>(ctx, "prefs_text, note, sql_null");
         one::<Value>(ctx, "id, prefs_text");
@@ -109,7 +110,7 @@ fn json_in_text_that_is_read_as_one_string_gets_a_warning() {
 
 #[test]
 fn scalar_refuses_a_second_column() {
-    warning(|ctx| {
+    refusal(|ctx| {
         let error = ctx
             .sql("shop")
             .scalar::<Value>("id, prefs", ())
@@ -122,38 +123,63 @@ fn scalar_refuses_a_second_column() {
 }
 
 #[test]
-fn a_field_without_a_column_is_named_if_a_column_has_no_field() {
-    let unpaid = warning(|ctx| assert_eq!(one::<Invoice>(ctx, "id, paid_at").paid_at, None));
+fn a_field_without_a_column_is_refused() {
+    let unpaid = refusal(|ctx| assert_eq!(one::<Invoice>(ctx, "id, paid_at").paid_at, None));
     assert!(
-        unpaid.contains(r#""paidAt""#) && unpaid.contains(r#"["paid_at"]"#),
+        unpaid.contains(r#""paidAt""#) && unpaid.contains(r#""paid_at"]"#),
         "{unpaid}"
     );
-    assert!(warning(|ctx| drop(one::<Invoice>(ctx, "user_prefs"))).contains("userPrefs"));
+    assert!(refusal(|ctx| drop(one::<Invoice>(ctx, "user_prefs"))).contains("userPrefs"));
 
+    assert!(refusal(|ctx| drop(one::<Invoice>(ctx, "id, paidAt"))).contains(r#"["userPrefs"]"#));
+    assert!(refusal(|ctx| drop(one::<Option<Invoice>>(ctx, "id"))).contains("paidAt"));
+    assert!(refusal(|ctx| drop(one::<WithAlias>(ctx, "id, note"))).contains("paidAt"));
+}
+
+#[derive(Deserialize)]
+struct WithAlias {
+    #[serde(rename = "paidAt", alias = "paid_at", alias = "paid")]
+    paid_at: Option<String>,
+    #[serde(skip)]
+    _cached: Option<String>,
+}
+
+#[test]
+fn ordinary_models_are_read() {
     #[derive(Deserialize)]
-    struct WithAlias {
-        #[serde(rename = "paidAt", alias = "paid_at")]
-        paid_at: Option<String>,
+    struct Flattened {
+        #[serde(flatten)]
+        settings: Settings,
     }
-    let ordinary = warning(|ctx| {
-        one::<Invoice>(ctx, "id, paidAt");
+    #[derive(Deserialize)]
+    struct Settings {
+        prefs: Value,
+    }
+
+    let ordinary = refusal(|ctx| {
         one::<Invoice>(ctx, "id, paidAt, userPrefs, note");
-        assert!(one::<WithAlias>(ctx, "id, paid_at").paid_at.is_some());
+        for columns in ["id, paid_at", "paidAt", "paid, note"] {
+            assert!(one::<WithAlias>(ctx, columns).paid_at.is_some());
+        }
+        assert_eq!(one::<Flattened>(ctx, "prefs").settings.prefs["lang"], "de");
     });
     assert_eq!(ordinary, "");
 }
 
 #[test]
-fn one_null_that_would_be_written_back_as_the_other_gets_a_warning() {
+fn one_null_that_would_be_written_back_as_the_other_is_refused() {
+    #[derive(Deserialize)]
+    struct Schema(#[expect(dead_code, reason = "it is only read")] Value);
+    assert!(refusal(|ctx| _ = one::<Option<Schema>>(ctx, "json_null")).contains("without Option"));
     assert!(
-        warning(|ctx| drop(one::<Option<Json<Value>>>(ctx, "json_null")))
-            .contains("was read as None")
+        refusal(|ctx| drop(one::<Option<Json<Value>>>(ctx, "json_null")))
+            .contains("would be read as None")
     );
     assert!(
-        warning(|ctx| drop(one::<Json<Value>>(ctx, "sql_null"))).contains("read it as an Option")
+        refusal(|ctx| drop(one::<Json<Value>>(ctx, "sql_null"))).contains("read it as an Option")
     );
 
-    let ordinary = warning(|ctx| {
+    let ordinary = refusal(|ctx| {
         one::<(Option<Json<Value>>, Json<Value>)>(ctx, "sql_null, json_null");
         one::<Option<String>>(ctx, "json_null");
     });
@@ -161,17 +187,17 @@ fn one_null_that_would_be_written_back_as_the_other_gets_a_warning() {
 }
 
 #[test]
-fn a_bare_json_parameter_gets_a_warning_if_a_json_column_would_change_it() {
+fn a_bare_json_parameter_is_refused_if_a_json_column_would_change_it() {
     let traps: [fn(&Context); 3] = [
         |ctx| send(ctx, (7, json!("123"))),
         |ctx| send(ctx, (7, &Value::Null)),
         |ctx| send(ctx, (7, Some(json!(true)))),
     ];
     for trap in traps {
-        assert!(warning(trap).starts_with("parameter 2 is a serde_json::Value"));
+        assert!(refusal(trap).starts_with("parameter 2 is a serde_json::Value"));
     }
 
-    let ordinary = warning(|ctx| {
+    let ordinary = refusal(|ctx| {
         send(
             ctx,
             (Json(json!("123")), Json(Value::Null), None::<Value>, "123"),
@@ -190,17 +216,17 @@ fn a_bare_json_parameter_gets_a_warning_if_a_json_column_would_change_it() {
 }
 
 #[test]
-fn bytes_that_are_enqueued_as_json_get_a_warning() {
+fn bytes_that_are_enqueued_as_json_are_refused() {
     let traps: [fn(&Context); 3] = [
         |ctx| drop(ctx.enqueue("k", vec![1_u8, 2, 3]).send()),
         |ctx| drop(ctx.enqueue("k", "abc".as_bytes()).send()),
         |ctx| drop(ctx.enqueue("k", b"abc").send()),
     ];
     for trap in traps {
-        assert!(warning(trap).contains("use enqueue_bytes"));
+        assert!(refusal(trap).contains("use enqueue_bytes"));
     }
 
-    let ordinary = warning(|ctx| {
+    let ordinary = refusal(|ctx| {
         ctx.enqueue_bytes("k", vec![1, 2, 3]).send().unwrap();
         ctx.enqueue("k", Json(b"abc")).send().unwrap();
         ctx.enqueue("k", vec![1_u32]).send().unwrap();
