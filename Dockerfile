@@ -1,7 +1,7 @@
 # A runner with its store and its handlers in one volume: docs/operate/kubernetes.md has the line that starts it.
 
 # The engines for JavaScript and Python, as WebAssembly.
-FROM node:24-bookworm-slim AS engines
+FROM node:26-bookworm-slim AS engines
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3 python3-venv
 WORKDIR /src
 COPY wit wit
@@ -10,7 +10,7 @@ COPY runner/crates/tools/templates/js runner/crates/tools/templates/js
 COPY scripts/build/engines.sh scripts/build/
 RUN scripts/build/engines.sh /engines
 
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 # Python collects the notices of third parties.
 RUN apt-get update && apt-get install -y --no-install-recommends python3
 WORKDIR /src

@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     # Tests wait for orphans to end, which needs an init process. Those of a full disk mount one, and another boots systemd.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --shm-size 2g --privileged
     timeout-minutes: 360
     steps:
@@ -31,7 +31,7 @@ jobs:
       # Debian 12 has Node.js 18.
       - uses: actions/setup-node@v6
         with:
-          node-version: 24
+          node-version: 26
       # For the newest Redis and Valkey.
       - uses: mamba-org/setup-micromamba@v3
         with:

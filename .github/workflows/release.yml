@@ -22,7 +22,7 @@ jobs:
     needs: [test, advisories]
     runs-on: ubuntu-24.04
     # Binaries that are built on Debian 12 also run on Ubuntu 22.04.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 240
     permissions:
       contents: read
@@ -39,7 +39,7 @@ jobs:
       # Debian 12 has Node.js 18, which is too old for the JavaScript SDK.
       - uses: actions/setup-node@v6
         with:
-          node-version: 24
+          node-version: 26
       - run: make package try-package ARCH=amd64
       - run: make package try-package ARCH=arm64
       - uses: actions/upload-artifact@v6

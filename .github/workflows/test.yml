@@ -15,7 +15,7 @@ jobs:
   cargo:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-slim-bookworm
+      image: rust:1.100-slim-bookworm
       options: --init
     timeout-minutes: 60
     steps:
@@ -28,7 +28,7 @@ jobs:
     runs-on: ubuntu-24.04
     # Debian, because Ubuntu has no Chromium that the tests can use. Tests wait for orphans to end, which needs an init process.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --shm-size 2g
     timeout-minutes: 120
     steps:
@@ -37,10 +37,10 @@ jobs:
           persist-credentials: false
       # The checkout belongs to another user than the container's.
       - run: git config --global --add safe.directory "$PWD"
-      # The oldest that the SDK supports. The weekly tests and the packages use a current one.
+      # Debian 12 has Node.js 18.
       - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 26
       # Without it, the end-to-end tests run in one process, and take longer.
       - run: cargo install --locked cargo-nextest
       - run: .ci/run

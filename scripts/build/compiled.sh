@@ -12,27 +12,26 @@ locks="Cargo.lock guest-examples/Cargo.lock guest-examples/ecosystem/Cargo.lock 
 toolchain=$(rustc --version --verbose | cksum | cut -d' ' -f1)
 kept=$cache/compiled-$toolchain
 
-# Copies the compiled dependencies of one tree into another, which must not exist. Libraries are linked: the compiler replaces them and never
-# writes into them. All else is copied, because cargo does.
-copy() { # from, to
-    mkdir -p "$2"
-    (cd "$1" && find . -name .fingerprint -type d -prune) | while read -r found; do
-        profile=$(dirname "$found")
-        mkdir -p "$2/$profile/deps"
-        cp -a "$1/$profile/.fingerprint" "$2/$profile/"
-        [ ! -d "$1/$profile/build" ] || cp -a "$1/$profile/build" "$2/$profile/"
-        find "$1/$profile/deps" -maxdepth 1 -type f \( -name '*.rlib' -o -name '*.rmeta' -o -name '*.so' -o -name '*.d' \) -print0 |
-            xargs -0 -r cp -al -t "$2/$profile/deps" 2>/dev/null ||
-            find "$1/$profile/deps" -maxdepth 1 -type f \( -name '*.rlib' -o -name '*.rmeta' -o -name '*.so' -o -name '*.d' \) -print0 |
-            xargs -0 -r cp -a -t "$2/$profile/deps"
-    done
+# The packages of these locks that come from no registry: the project's own.
+# shellcheck disable=SC2086 # a list of files
+own=$(awk 'BEGIN { RS = "" } /^\[\[package\]\]/ && !/\nsource = / { split($0, part, "\""); print part[2] }' $locks | sort -u)
+
+# Cargo keeps each build of a package in PROFILE/build/PACKAGE/HASH.
+builds_of_dependencies() {
+    find . -path '*/build/*/*/fingerprint' -type d -prune -printf '%h\n' | grep -vF "$(echo "$own" | sed 's|.*|/build/&/|')"
 }
 
-# The packages of these locks that come from no registry: the project's own.
-own() {
-    # shellcheck disable=SC2086 # a list of files
-    awk 'BEGIN { RS = "" } /^\[\[package\]\]/ && !/\nsource = / { split($0, part, "\""); print part[2] }' $locks | sort -u
-}
+# Copies the compiled dependencies of one tree into another, which must not exist. Libraries are linked: the compiler replaces them and never
+# writes into them. All else is copied, because cargo does.
+copy() ( # from, to
+    mkdir -p "$2" && cd "$1" || exit
+    # This format keeps the fractions of the files' times, which cargo compares.
+    builds_of_dependencies | tar --create --format=posix --exclude='*.rlib' --exclude='*.rmeta' --exclude='*.so' --files-from=- |
+        tar --extract --directory="$2" || exit
+    # shellcheck disable=SC2046 # a list of directories
+    libraries=$(find $(builds_of_dependencies) -type f \( -name '*.rlib' -o -name '*.rmeta' -o -name '*.so' \)) || exit
+    echo "$libraries" | xargs cp -al --parents -t "$2" 2>/dev/null || echo "$libraries" | xargs cp -a --parents -t "$2"
+)
 
 case ${1:-} in
 take)
@@ -53,10 +52,6 @@ keep)
     mkdir -p "$cache"
     staged=$(mktemp -d "$cache/.staged.XXXXXX")
     copy "$PWD/target" "$staged/target"
-    for package in $(own); do
-        find "$staged/target" -path "*/.fingerprint/$package-*" -prune -exec rm -rf {} +
-        find "$staged/target" -path "*/deps/*" \( -name "lib$(echo "$package" | tr - _)-*" -o -name "$(echo "$package" | tr - _)-*" \) -delete
-    done
     echo "$wanted" >"$staged/locks"
     rm -rf "$kept"
     # Another clone may have been quicker.

@@ -20,9 +20,9 @@ engine=$(PYTHONPATH=$root/sdk/python venv/bin/python -c "from hourhand.build imp
 cp "$engine" "$out/python.wasm"
 
 # Debian 12 has Node.js 18. A package works without this engine, and try-package.sh fails for it.
-if ! node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)'; then
+if ! node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)'; then
     echo "engines: warning: the JavaScript engine is left out, so its first load is slow." \
-        "It needs Node.js 20 or newer, got $(node --version || echo none)" >&2
+        "It needs Node.js 26 or newer, got $(node --version || echo none)" >&2
     exit 0
 fi
 

@@ -14,7 +14,7 @@ tools=${HOURHAND_BUILD_CACHE:-${XDG_CACHE_HOME:-${HOME:?}/.cache}/hourhand-build
 mkdir -p "$out" "$tools"
 # Python packages for tests and checks, besides those of the examples.
 PIP_TOOLS="anthropic==2.25.0 openai==3.76.1 httpx2==2.18.4 jiter==0.21.0 pyjwt==2.15.1 alembic==1.20.1 django==5.2.20 django-tasks==0.12.0 dnspython==2.9.2 peewee==4.5.5 pymongo==4.20.3 pymysql==1.2.4 tzdata==2026.6 sqlalchemy==2.1.10 flit_core<4 httpx==0.29.0 ruff==0.17.8"
-NPM_TOOLS="@date-fns/tz@1.5.0 axios@1.23.0 date-fns@4.4.0 dayjs@1.11.23 luxon@3.7.2 slugify@1.6.9 drizzle-orm@0.45.4 jose@6.3.1 kysely@0.28.21"
+NPM_TOOLS="@date-fns/tz@1.5.0 axios@1.23.0 date-fns@4.4.0 dayjs@1.11.23 luxon@3.7.2 slugify@1.6.9 drizzle-orm@0.45.4 jose@6.3.3 kysely@0.29.10"
 
 # One at a time: tests are processes of their own, and each may ask. It ends the lock taken before.
 lock() { # name

@@ -4,7 +4,7 @@ set -eu
 cd "$(dirname "$0")/../.."
 npm=$(scripts/build/languages.sh --tools npm) pip=$(scripts/build/languages.sh --tools pip)
 pyright=$(scripts/build/npm-package.sh pyright 1.1.414)
-biome=$(scripts/build/npm-package.sh @biomejs/biome 2.6.11)
+biome=$(scripts/build/npm-package.sh @biomejs/biome 2.6.13)
 tsc() {
     "$npm/node_modules/.bin/tsc" --noEmit --checkJs --strict "$@"
 }

@@ -1,6 +1,6 @@
 // Uses the installed package against a runner that has the handler `echo`, and drains the outbox table in OUTBOX_DB.
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
+import { DatabaseSync } from "node:sqlite";
 import { Client, JobFailed, Outbox, RequestError, ResultTimeout } from "hourhand/client";
 import { FakeClient } from "hourhand/testing";
 
@@ -28,11 +28,8 @@ await jobs.enqueue("echo", 1, { id: "js-many-1", queue: "js-other", delay: "1h" 
 await assert.rejects(jobs.cancel("js-many-1"), { status: 409, maybeDone: false });
 await assert.rejects(new Client({ url: `${process.env.HOURHAND_URL}/wrong` }).cancel("js-none"), RequestError);
 
-// Node.js 20 has no driver for SQLite.
-const outbox = new Outbox((strings, ...values) => {
-  const text = String.raw(strings, ...values.map((value) => `'${value.replaceAll("'", "''")}'`));
-  return execFileSync("sqlite3", ["-bail", "-cmd", ".timeout 60000", process.env.OUTBOX_DB, text]);
-});
+const database = new DatabaseSync(process.env.OUTBOX_DB, { timeout: 60_000 });
+const outbox = new Outbox((strings, ...values) => database.prepare(strings.join("?")).run(...values));
 const bytes = new Uint8Array([255, 0]);
 outbox.enqueue("echo", 1, { id: "js-cancelled", delay: "1h" });
 outbox.cancel("js-cancelled");

@@ -1,6 +1,6 @@
 //! Secrets, ids and signatures of Standard Webhooks.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use hourhand_sdk::prelude::*;
 use sha2::Sha256;
 

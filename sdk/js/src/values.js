@@ -92,10 +92,8 @@ export function toJson(value) {
   try {
     text = JSON.stringify(value);
   } catch {
-    // Only now, because a function for each value is slower. Node.js 20 has no JSON.rawJSON.
-    const mark = `bigint${Math.random().toString(36).slice(2)}:`;
-    text = JSON.stringify(value, (_, inner) => (typeof inner === "bigint" ? mark + inner : inner));
-    text = text.replace(new RegExp(`"${mark}(-?\\d+)"`, "g"), "$1");
+    // Only now, because a function for each value is slower.
+    text = JSON.stringify(value, (_, inner) => (typeof inner === "bigint" ? JSON.rawJSON(String(inner)) : inner));
   }
   if (text === undefined) throw wrong("JSON", "a value that it can hold", value);
   return text;
@@ -149,11 +147,13 @@ function checkWhole(holder, check) {
  * @type {(text: string) => unknown}
  */
 export function fromJson(text) {
-  const rounded = JSON.parse(text);
-  if (!mayHaveLongInteger(text)) return rounded;
-  // Node.js 20 doesn't give a reviver the source of a number. So parse again, with long integers in quotes.
-  const quote = (/** @type {string} */ token) => (/^-?\d{16,}$/.test(token) ? `"${token}"` : token);
-  return withDigits(rounded, JSON.parse(text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[-+.\deE]{16,}/g, quote)));
+  return mayHaveLongInteger(text) ? JSON.parse(text, keepDigits) : JSON.parse(text);
+}
+
+/** @type {(key: string, value: unknown, context?: { source?: string }) => unknown} */
+function keepDigits(_key, value, { source = "" } = {}) {
+  const isRounded = typeof value === "number" && !Number.isSafeInteger(value) && /^-?\d+$/.test(source);
+  return isRounded ? BigInt(source) : value;
 }
 
 /**
@@ -174,15 +174,6 @@ function mayHaveLongInteger(json) {
 
 /** @type {(code: number) => boolean} */
 const isDigit = (code) => code >= 48 && code <= 57;
-
-/** @type {(rounded: any, quoted: any) => unknown} */
-function withDigits(rounded, quoted) {
-  if (typeof rounded === "number" && typeof quoted === "string") return exact(BigInt(quoted));
-  if (typeof rounded === "object" && rounded !== null) {
-    for (const key of Object.keys(rounded)) rounded[key] = withDigits(rounded[key], quoted[key]);
-  }
-  return rounded;
-}
 
 /** @type {(integer: bigint) => number | bigint} */
 export function exact(integer) {

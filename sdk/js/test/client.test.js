@@ -153,6 +153,6 @@ test("the settings come from the environment, and errors don't show them", async
   }
 });
 
-test("CommonJS can require the client", { skip: !process.features.require_module }, () => {
+test("CommonJS can require the client", () => {
   assert.equal(createRequire(import.meta.url)("hourhand/client").Client, Client);
 });

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { TestHost } from "hourhand/testing";
 import { loadEsbuild } from "../build/tools.js";
 
-// Node.js 20 reads no TypeScript, and the example has no node_modules.
+// The example has no node_modules.
 const source = readFileSync(new URL("../../../examples/workflows/subscription.ts", import.meta.url), "utf8");
 const linked = source.replace('"hourhand"', JSON.stringify(import.meta.resolve("hourhand")));
 const { code } = await loadEsbuild(import.meta.url).transform(linked, { loader: "ts" });

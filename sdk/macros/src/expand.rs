@@ -198,6 +198,8 @@ fn generate_run_body(signature: &HandlerSignature, ctx: &Ident, payload: &Ident)
             ::std::result::Result::Ok(#value) => {
                 ::hourhand_sdk::__private::ResultEncoderSelector(&#value).how().encode(#value)
             }
+            // The error of a function that returns no `Result` has no values.
+            #[allow(unreachable_code)]
             ::std::result::Result::Err(#error) => ::std::result::Result::Err(
                 (&::hourhand_sdk::__private::ErrorConverterSelector(&#error)).how().failure(#error)
             ),

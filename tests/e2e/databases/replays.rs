@@ -135,7 +135,7 @@ fn a_replay_needs_no_database_and_reaches_none() {
         "close.sql",
     ]);
     let answer: Value = serde_json::from_slice(&out.stdout).unwrap();
-    let delete = "shop: delete from orders where id = :id;";
+    let delete = "shop: delete from orders where id = :id";
     assert_eq!(
         answer["difference"],
         format!("statement 1: shop: {close}, then {delete}")
@@ -172,7 +172,7 @@ fn a_shadow_compares_statements_and_writes_nothing() {
     let add = "update orders set closed = closed + 1 where id = ?";
     let file = |name: &str, bytes: &[u8]| fs::write(here.handlers().join(name), bytes).unwrap();
     file("sql_steps.next.wasm", &marked("sql_steps", "next", 0));
-    file("close.sql", add.replace('?', ":id").as_bytes());
+    file("close.sql", add.replace('?', ":id;").as_bytes());
     file("close.next.sql", b"delete from orders where id = :id;");
     for name in ["sql_steps", "close"] {
         here.manifest(name, &manifest(""));
@@ -200,7 +200,7 @@ fn a_shadow_compares_statements_and_writes_nothing() {
     assert_eq!(same["different"], 0, "{same}");
     let other = shadow("close", json!({"id": 804_173_926}));
     let difference = format!(
-        "statement 1: shop: {}, then shop: delete from orders where id = :id;",
+        "statement 1: shop: {}, then shop: delete from orders where id = :id",
         add.replace('?', ":id")
     );
     assert_eq!(other["examples"][0]["difference"], difference, "{other}");

@@ -135,7 +135,10 @@ fn jobs_wait_for_the_time_zone_of_a_mariadb_outside_utc() {
 
     let remedy = "set time_zone = \"server\"";
     let mut runner = site.here.runner(&[]);
-    check(&site.here.run(&["doctor"]), 1, remedy);
+    let doctor = site.here.run(&["doctor"]);
+    check(&doctor, 1, "");
+    let findings = String::from_utf8_lossy(&doctor.stdout);
+    assert!(findings.contains(remedy), "{findings}");
     let id = site.here.ok(&["enqueue", "age"]);
     runner.logs("its time zone is -05:00");
     runner.stop();

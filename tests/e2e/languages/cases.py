@@ -119,9 +119,8 @@ def environment() -> object:
     return {"mode": os.environ.get("MODE"), "path": os.getenv("PATH")}
 
 
-# Randomness is in use before the snapshot, and a package may keep the function or a generator of its own.
+# A package may keep the function or a generator of its own.
 chance, generator = random.random, random.Random()
-before = chance(), generator.random(), uuid.uuid4()
 jobs = count(1)
 
 

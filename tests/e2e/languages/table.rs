@@ -39,13 +39,7 @@ fn cases() -> Map<String, Value> {
 
 /// Runs all cases with `handler test`.
 pub(super) fn check_module(here: &Hourhand, module: &str) {
-    let mut cases = cases();
-    for case in cases.values_mut() {
-        if let Some(log) = case.as_object_mut().expect("a case").remove("runner_log") {
-            case["expect"]["log"] = log;
-        }
-    }
-
+    let cases = cases();
     let fixtures = here.dir.path().join("fixtures");
     fs::create_dir(&fixtures).expect("a directory");
     for (name, case) in &cases {

@@ -154,24 +154,23 @@ fn packages(directory: &Path) -> BTreeSet<String> {
 }
 
 /// The files that the compiler has read for the newest build of a library, by its dep-info file.
-fn read_by_compiler(library: &str) -> Vec<String> {
-    let deps = Path::new(env!("CARGO_BIN_EXE_hourhand")).with_file_name("deps");
-    let builds = fs::read_dir(&deps)
+fn read_by_compiler(package: &str, library: &str) -> Vec<String> {
+    let all_builds = Path::new(env!("CARGO_BIN_EXE_hourhand")).with_file_name("build");
+    let builds = fs::read_dir(all_builds.join(package))
         .expect("a directory")
         .filter_map(|entry| {
             let entry = entry.expect("an entry");
-            let name = entry.file_name().into_string().ok()?;
-            let hash = name
-                .strip_prefix(&format!("lib{library}-"))?
-                .strip_suffix(".rlib")?;
+            let hash = entry.file_name().into_string().ok()?;
+            let out = entry.path().join("out");
+            let compiled = out.join(format!("lib{library}-{hash}.rlib"));
             Some((
-                entry.metadata().ok()?.modified().ok()?,
-                deps.join(format!("{library}-{hash}.d")),
+                compiled.metadata().ok()?.modified().ok()?,
+                out.join(format!("{library}-{hash}.d")),
             ))
         });
     let (_, file) = builds
         .max()
-        .unwrap_or_else(|| panic!("{} has no build of {library}", deps.display()));
+        .unwrap_or_else(|| panic!("{} has no build of {library}", all_builds.display()));
     let rules =
         fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
     // Each file has a rule of its own, without prerequisites. Only the lints read clippy.toml.
@@ -184,7 +183,7 @@ fn read_by_compiler(library: &str) -> Vec<String> {
         .map(|file| file.replace("\\ ", " "));
     // Build scripts write these during the build.
     files
-        .filter(|file| !Path::new(file).starts_with(deps.with_file_name("build")))
+        .filter(|file| !Path::new(file).starts_with(&all_builds))
         .collect()
 }
 
@@ -216,7 +215,10 @@ fn needed() -> BTreeSet<PathBuf> {
         }
         for target in member["targets"].as_array().expect("targets") {
             match &*text(&target["kind"][0]) {
-                "lib" => files.extend(read_by_compiler(&text(&target["name"]))),
+                "lib" => files.extend(read_by_compiler(
+                    &text(&member["name"]),
+                    &text(&target["name"]),
+                )),
                 "test" | "bench" | "example" => {}
                 _ => files.push(text(&target["src_path"])),
             }

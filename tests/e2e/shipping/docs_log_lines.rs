@@ -76,11 +76,11 @@ impl Source {
     /// The string literals in a part of the code, without the values of fields.
     fn literals_in(&self, part: &str) -> Vec<&str> {
         let pieces: Vec<&str> = part.split('"').collect();
-        let pairs = pieces
-            .chunks_exact(2)
-            .filter(|pair| !pair[0].trim_end().ends_with('='));
+        let (pairs, _) = pieces.as_chunks();
         pairs
-            .map(|pair| &*self.literals[pair[1].parse::<usize>().expect("a number")])
+            .iter()
+            .filter(|[before, _]| !before.trim_end().ends_with('='))
+            .map(|[_, number]| &*self.literals[number.parse::<usize>().expect("a number")])
             .collect()
     }
 

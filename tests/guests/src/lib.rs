@@ -4,6 +4,8 @@
 //! Each is a core module with a bump allocator for the payload; `build` adds the WIT world, as the SDK
 //! does. The offsets are those of `wit/job.wit` in memory, by the canonical ABI.
 
+// Only for its features, as the manifest explains.
+use hourhand_fleet as _;
 use wasi_preview1_component_adapter_provider::WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER;
 use wasm_encoder::{
     CodeSection, ConstExpr, CustomSection, DataSection, EntityType, ExportKind, ExportSection,

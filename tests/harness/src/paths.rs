@@ -22,9 +22,11 @@ pub fn scratch() -> PathBuf {
     profile_directory().with_file_name("tmp")
 }
 
-/// Such as `target/debug`. Its subdirectory `deps` has the test programs.
+/// Such as `target/debug`. The test programs are in its subdirectories `build/PACKAGE/HASH/out`.
 fn profile_directory() -> PathBuf {
     let test_program = env::current_exe().expect("the path of this program");
-    let directory = test_program.ancestors().nth(2);
-    directory.expect("a program in `deps`").to_owned()
+    let directory = test_program.ancestors().nth(5);
+    directory
+        .expect("a program that cargo has built")
+        .to_owned()
 }

@@ -217,8 +217,8 @@ impl ReleaseFixture {
 
 /// The name that a release gives to the record of an address or a path.
 pub fn short_hash(text: &str) -> String {
-    let hash = format!("{:x}", Sha256::digest(text));
-    hash[..16].to_owned()
+    let hash = Sha256::digest(text);
+    hash[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Copies a runner's record of its last start on this store into the state directory.

@@ -19,7 +19,7 @@ pub(crate) fn worker(file: &Path) {
     run(async {
         let store = store(file);
         let mut hand = ManualRunner::new(&store, &format!("session-{}", std::process::id()));
-        for round in 0_usize.. {
+        for round in 0..usize::MAX {
             let payload = Bytes::from(vec![b'x'; round * 977 % 30_000]);
             let jobs = vec![
                 NewJob {

@@ -1,6 +1,6 @@
 //! The hashes for S3's signatures. object_store's own providers need a C compiler for WebAssembly.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use object_store::client::{
     CryptoProvider, DigestAlgorithm, DigestContext, HmacContext, Signer, SigningAlgorithm,
 };

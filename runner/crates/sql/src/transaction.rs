@@ -339,7 +339,14 @@ impl AttemptTransaction {
 
     /// The verdict if a rollback has left some writes, which a retry would repeat.
     pub(crate) fn incomplete_rollback(&self) -> Option<DatabaseAttemptVerdict> {
-        self.has_incomplete_rollback
-            .then(|| DatabaseAttemptVerdict::permanent(&self.database, INCOMPLETE_ROLLBACK))
+        if !self.has_incomplete_rollback {
+            return None;
+        }
+
+        let reason = match &self.statement_error {
+            Some(error) => format!("{INCOMPLETE_ROLLBACK}. A statement had failed: {error}"),
+            None => INCOMPLETE_ROLLBACK.to_owned(),
+        };
+        Some(DatabaseAttemptVerdict::permanent(&self.database, &reason))
     }
 }

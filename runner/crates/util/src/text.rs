@@ -89,11 +89,8 @@ impl<R: Read> Utf8TranscodingReader<R> {
         self.consumed = 0;
 
         while self.decoded.is_empty() {
-            let mut units: Vec<u16> = self
-                .undecoded
-                .chunks_exact(2)
-                .map(|pair| unit_from_bytes([pair[0], pair[1]]))
-                .collect();
+            let (pairs, _) = self.undecoded.as_chunks();
+            let mut units: Vec<u16> = pairs.iter().copied().map(unit_from_bytes).collect();
             let ends_within_character = units
                 .last()
                 .is_some_and(|last| HIGH_SURROGATES.contains(last));

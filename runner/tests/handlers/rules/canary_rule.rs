@@ -183,7 +183,7 @@ impl Trial {
             } else {
                 [self.stable, candidate]
             };
-            let retry = Some(versions[0]).filter(|_| !self.late_retries || job > self.outage);
+            let retry = (!self.late_retries || job > self.outage).then_some(versions[0]);
             versions[side].run(
                 retry,
                 rng,

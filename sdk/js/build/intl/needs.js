@@ -16,9 +16,9 @@ const MENTIONS = {
 };
 /** By part, as in a new project. The build relies on their insides, so another major version won't do. */
 const PACKAGES = {
-  ListFormat: { name: "@formatjs/intl-listformat", version: "9.1.2" },
-  NumberFormat: { name: "@formatjs/intl-numberformat", version: "10.1.2" },
-  PluralRules: { name: "@formatjs/intl-pluralrules", version: "7.1.2" },
+  ListFormat: { name: "@formatjs/intl-listformat", version: "9.1.3" },
+  NumberFormat: { name: "@formatjs/intl-numberformat", version: "10.2.1" },
+  PluralRules: { name: "@formatjs/intl-pluralrules", version: "7.2.1" },
   RelativeTimeFormat: { name: "@formatjs/intl-relativetimeformat", version: "13.0.5" },
   normalize: { name: "unorm", version: "1.6.0" },
 };

@@ -1,4 +1,4 @@
-// Loads this package's ES modules where `require` can't, as in Jest. Node.js 20.19 and bundlers don't come here.
+// Loads this package's ES modules where `require` can't, as in Jest. Node.js and bundlers don't come here.
 // It knows only the forms of `import` and `export` that the package uses. Line numbers stay the same.
 const { readFileSync } = require("node:fs");
 const { dirname, resolve } = require("node:path");

@@ -85,7 +85,8 @@ fn metadata_value(list: &Value, name: &str) -> Option<String> {
         return None;
     };
 
-    list.chunks_exact(2).find_map(|pair| match pair {
+    let (pairs, _) = list.as_chunks();
+    pairs.iter().find_map(|pair| match pair {
         [Value::BulkString(key), Value::BulkString(value)] if key == name.as_bytes() => {
             String::from_utf8(value.clone()).ok()
         }

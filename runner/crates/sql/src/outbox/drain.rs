@@ -240,10 +240,10 @@ impl LockedOutboxTable {
         // A cancel or a reschedule is held while it may apply to an earlier, unsent row.
         let mut to_hold = Vec::new();
         let mut to_delete = Vec::new();
-        for row in self.session.read_integers(&select).await?.chunks_exact(2) {
-            let seq = row[0];
-            let changes_a_job = row[1] == 1;
-            if changes_a_job && seq > first_unsent {
+        let integers = self.session.read_integers(&select).await?;
+        let (rows, _) = integers.as_chunks();
+        for &[seq, changes_a_job] in rows {
+            if changes_a_job == 1 && seq > first_unsent {
                 to_hold.push(seq);
             } else {
                 to_delete.push(seq);

@@ -49,10 +49,10 @@ pub(super) fn classify_error(
 ) -> SqlDriverError {
     let (code, message) = match error {
         rusqlite::Error::SqliteFailure(error, message) => (
-            error.extended_code,
+            error.extended_code.get(),
             message.unwrap_or_else(|| error.to_string()),
         ),
-        rusqlite::Error::SqlInputError { error, msg, .. } => (error.extended_code, msg),
+        rusqlite::Error::SqlInputError { error, msg, .. } => (error.extended_code.get(), msg),
         other => return SqlDriverError::Invalid(other.to_string()),
     };
     let outage = |min_access, advice| {

@@ -2,7 +2,7 @@
 
 use http::header::{CONNECTION, LOCATION};
 use http::{HeaderValue, StatusCode, Uri};
-use maud::Markup;
+use maud::Html;
 use url::form_urlencoded;
 
 use super::parts::text::link;
@@ -70,8 +70,8 @@ pub(super) fn relative_root(path: &str) -> String {
 }
 
 /// Adjusts the relative links of a page to this path. [`link`] assumes a path of one segment.
-pub(super) fn rebase_links(path: &str, page: &Markup) -> String {
+pub(super) fn rebase_links(path: &str, page: Html) -> String {
     // Text has its quotes escaped, so this finds only attributes.
-    page.0
+    page.into_string()
         .replace("=\"./", &format!("=\"{}", relative_root(path)))
 }

@@ -3,7 +3,7 @@
 use std::hash::{Hash, Hasher};
 
 use hourhand_core::job::JobView;
-use maud::{Markup, html};
+use maud::{Html, html};
 use url::form_urlencoded;
 
 use crate::api::ApiError;
@@ -91,7 +91,7 @@ impl ShownItemFingerprint {
         Self::new(&(Self::for_list_row(view).0, &view.job.payload))
     }
 
-    pub(super) fn hidden_input(&self) -> Markup {
+    pub(super) fn hidden_input(&self) -> Html {
         html! { input type="hidden" name="seen" value=(self.0); }
     }
 }

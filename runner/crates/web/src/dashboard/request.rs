@@ -5,7 +5,7 @@ use std::sync::Arc;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::JobRef;
 use http::Uri;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::DashboardState;
 use super::address::redirect_to_another_runner;
@@ -29,7 +29,7 @@ pub(super) struct DashboardRequest {
 
 impl DashboardRequest {
     /// The hidden input with the CSRF token, for every form that changes something.
-    pub(super) fn csrf_input(&self) -> Markup {
+    pub(super) fn csrf_input(&self) -> Html {
         html! { input type="hidden" name="form" value=(self.session.csrf_token); }
     }
 

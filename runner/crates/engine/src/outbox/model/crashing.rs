@@ -36,7 +36,7 @@ impl CrashingStore<'_> {
         let crashed = || StoreError::Unreachable("the drainer has crashed".to_owned());
         let left = self
             .calls_left
-            .fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1))
+            .try_update(SeqCst, SeqCst, |left| left.checked_sub(1))
             .map_err(|_| crashed())?;
 
         let answer = call.await.expect("the store answers");

@@ -313,7 +313,7 @@ impl CopyWriter<'_> {
     ) -> Result<Vec<Option<ExportedJob>>, StoreError> {
         let mut jobs = vec![None; steps.len()];
 
-        for shard in 0..self.parts.len() {
+        for (shard, part) in self.parts.iter().enumerate() {
             let mut indexes = Vec::new();
             let mut names = Vec::new();
             for (index, step) in steps.iter().enumerate() {
@@ -325,7 +325,7 @@ impl CopyWriter<'_> {
                 }
             }
 
-            let exported = self.parts[shard].export_jobs(&names).await?;
+            let exported = part.export_jobs(&names).await?;
             for (index, job) in indexes.into_iter().zip(exported) {
                 let is_unchanged = |job: &ExportedJob| {
                     let (_, current) = summarize_job(job, shard);

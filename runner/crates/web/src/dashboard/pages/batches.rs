@@ -5,7 +5,7 @@ use std::time::Duration;
 use hourhand_admin::operate::batches::{ScopedBatchStore, sort_and_dedup};
 use hourhand_admin::operate::search::{JobSearchFilter, JobSearchPage, SEARCH_TIME_BUDGET};
 use hourhand_store::{BatchSnapshot, BatchState, JobListQuery, LAST_JOBS_SHOWN, Page};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::jobs::search_progress_note;
 use super::jobs::table::plain_job_table;
@@ -130,7 +130,7 @@ pub(crate) async fn show_list(request: DashboardRequest) -> Result<BufferedHttpR
     Ok(PageLayout::new("Batches", "/batches").render(&request, &content))
 }
 
-fn batch_row(batch: &BatchSnapshot, now_ms: u64) -> Markup {
+fn batch_row(batch: &BatchSnapshot, now_ms: u64) -> Html {
     let name = &batch.name;
     html! {
         tr {
@@ -170,11 +170,11 @@ fn percent_ended(batch: &BatchSnapshot) -> u64 {
     (ended * 100).checked_div(total).unwrap_or(100)
 }
 
-fn progress_bar(batch: &BatchSnapshot) -> Markup {
+fn progress_bar(batch: &BatchSnapshot) -> Html {
     html! { progress value=(percent_ended(batch)) max="100" aria-label="Members that have ended" {} }
 }
 
-fn state_badge(batch: &BatchSnapshot) -> Markup {
+fn state_badge(batch: &BatchSnapshot) -> Html {
     match batch.state {
         BatchState::Open => html! { span.state.ready { "open" } },
         BatchState::GivenUp => html! { span.state.cancelled { "given up" } },
@@ -182,7 +182,7 @@ fn state_badge(batch: &BatchSnapshot) -> Markup {
     }
 }
 
-fn last_job_links(batch: &BatchSnapshot, max: usize) -> Markup {
+fn last_job_links(batch: &BatchSnapshot, max: usize) -> Html {
     html! {
         @for (index, job) in batch.last_jobs.iter().take(max).enumerate() {
             @if index > 0 { ", " }
@@ -274,7 +274,7 @@ pub(crate) async fn show_batch(
     Ok(layout.render(&request, &content))
 }
 
-fn progress_summary(batch: &BatchSnapshot, has_last_job: bool) -> Markup {
+fn progress_summary(batch: &BatchSnapshot, has_last_job: bool) -> Html {
     html! {
         p #state {
             (state_badge(batch)) ": "

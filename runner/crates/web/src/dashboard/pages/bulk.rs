@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hourhand_core::clock::wall_ms;
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::api::ApiError;
 use crate::api::bulks::{BulkOperation, BulkRequest};
@@ -92,7 +92,7 @@ pub(super) fn progress_sections(
     request: &DashboardRequest,
     bulks: &[Arc<BulkOperation>],
     action: &str,
-) -> Markup {
+) -> Html {
     html! {
         div #bulks {
             @for bulk in bulks { (progress_section(request, bulk, action)) }
@@ -103,7 +103,7 @@ pub(super) fn progress_sections(
     }
 }
 
-fn progress_section(request: &DashboardRequest, bulk: &BulkOperation, action: &str) -> Markup {
+fn progress_section(request: &DashboardRequest, bulk: &BulkOperation, action: &str) -> Html {
     let outcome = bulk.outcome();
     let counts = bulk.counts();
     let verb = bulk.change.done();

@@ -13,7 +13,7 @@ use hourhand_store::records::minutes::OTHERS;
 use hourhand_store::store_view::StoreStatsSnapshot;
 use hourhand_store::{QueueSelection, Store, quantile_us};
 use hourhand_util::units::{parse_timestamp_ms, rfc3339};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::sync::Mutex;
 
 use self::sums::{AMONG_OTHERS, AttemptTotalsByBarAndKind, ChartTimeWindow, NO_DATA};
@@ -222,7 +222,7 @@ impl<'a> ChartsPageParams<'a> {
         mut sums: AttemptTotalsByBarAndKind,
         snapshot: &StoreStatsSnapshot,
         markers: &ChartEventMarkers<'_>,
-    ) -> Markup {
+    ) -> Html {
         let ChartTimeWindow {
             from_minute: from,
             until_minute: until,
@@ -286,7 +286,7 @@ impl<'a> ChartsPageParams<'a> {
         }
     }
 
-    fn filter_form(&self, kinds: &BTreeSet<String>, snapshot: &StoreStatsSnapshot) -> Markup {
+    fn filter_form(&self, kinds: &BTreeSet<String>, snapshot: &StoreStatsSnapshot) -> Html {
         let choice = |name: &str, label: &str, chosen: &str, mut names: BTreeSet<String>| {
             names.extend([chosen.to_owned(), String::new()]);
             html! {
@@ -324,7 +324,7 @@ impl<'a> ChartsPageParams<'a> {
         &self,
         sums: &AttemptTotalsByBarAndKind,
         snapshot: &StoreStatsSnapshot,
-    ) -> Markup {
+    ) -> Html {
         let others = snapshot
             .counts
             .queues
@@ -352,7 +352,7 @@ impl<'a> ChartsPageParams<'a> {
         }
     }
 
-    fn kinds_table(&self, sums: &AttemptTotalsByBarAndKind) -> Markup {
+    fn kinds_table(&self, sums: &AttemptTotalsByBarAndKind) -> Html {
         const TIMES: [&str; 4] = [
             "Median duration",
             "p99 duration",

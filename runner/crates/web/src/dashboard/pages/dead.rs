@@ -14,7 +14,7 @@ use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::Name;
 use hourhand_store::{ConcurrencyKeyStatus, JobChange, JobListQuery, JobRef};
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::bulk;
 use super::jobs::names::{KindAndQueueSuggestions, trim_params};
@@ -289,7 +289,7 @@ fn group_row(
     group: &DeadLetterGroupRow,
     all: &DeadLetterGroups,
     now_ms: u64,
-) -> Markup {
+) -> Html {
     let DeadLetterGroupRow { stats, example } = group;
     let queue = request.query.text("queue").unwrap_or_default();
     let count = format_count(stats.count);

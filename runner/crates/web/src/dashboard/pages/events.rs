@@ -7,7 +7,7 @@ use hourhand_fleet::liveness::serving_runners;
 use hourhand_monitor::alerts::open_alerts;
 use hourhand_monitor::verdict::FleetHealthVerdict;
 use hourhand_store::store_view::StoreStatsSnapshot;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::api::ApiError;
 use crate::api::call::BufferedHttpResponse;
@@ -81,7 +81,7 @@ fn sort_label(sort: FleetEventType) -> String {
     sort.as_str().replace('_', " ")
 }
 
-fn alerts_section(verdict: &FleetHealthVerdict, snapshot: &StoreStatsSnapshot) -> Markup {
+fn alerts_section(verdict: &FleetHealthVerdict, snapshot: &StoreStatsSnapshot) -> Html {
     let now_ms = snapshot.counts.now_ms;
     let webhook_problem = verdict
         .problems
@@ -118,7 +118,7 @@ fn alerts_section(verdict: &FleetHealthVerdict, snapshot: &StoreStatsSnapshot) -
     }
 }
 
-fn event_row(request: &DashboardRequest, event: &FleetEventRecord, now_ms: u64) -> Markup {
+fn event_row(request: &DashboardRequest, event: &FleetEventRecord, now_ms: u64) -> Html {
     let can_be_acknowledged = matches!(
         event.sort,
         FleetEventType::DataLost | FleetEventType::RunnerLost

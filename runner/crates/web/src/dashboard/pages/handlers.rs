@@ -14,7 +14,7 @@ use hourhand_handlers::which_serves::ServingVersionSource;
 use hourhand_handlers::{HandlerFileStatus, HandlerStatus, HandlersSnapshot, ModuleOnCanaryTrial};
 use hourhand_store::store_view::{LastHourCounts, StoreStatsSnapshot};
 use hourhand_util::phrases::human_duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::api::ApiError;
 use crate::api::call::BufferedHttpResponse;
@@ -141,7 +141,7 @@ fn broken_modules_section(
     snapshot: &StoreStatsSnapshot,
     live: &[LiveRunner],
     local: Option<&HandlersSnapshot>,
-) -> Markup {
+) -> Html {
     let broken = broken_modules(snapshot);
     let serves = |runner: &str, kind: &str| {
         live.iter().any(|other| {
@@ -182,7 +182,7 @@ fn served_kinds_section(
     hour: &LastHourCounts,
     releases: &[ReleaseOut],
     now_ms: u64,
-) -> Markup {
+) -> Html {
     let kinds = runners_by_kind(live);
     let attempts = attempt_counts_by_kind(hour);
     let more = kinds.len().saturating_sub(KINDS_MAX);
@@ -303,7 +303,7 @@ fn kind_row(
     live: &[LiveRunner],
     releases: &[ReleaseOut],
     now_ms: u64,
-) -> Markup {
+) -> Html {
     let mut runners: Vec<&String> = runners_by_version.values().flatten().collect();
     runners.sort();
     let local = file.and_then(|file| Some((file.version.as_ref()?.full_name(), file.since_ms)));

@@ -13,7 +13,7 @@ use hourhand_store::store_view::StoreStatsSnapshot;
 use hourhand_store::{JobAmendment, JobChange, JobRef};
 use http::HeaderValue;
 use http::header::CONTENT_DISPOSITION;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::jobs::job_state_badge;
 use crate::api::call::BufferedHttpResponse;
@@ -163,7 +163,7 @@ fn is_runner_live(snapshot: &StoreStatsSnapshot, name: Option<&String>) -> bool 
 }
 
 /// The timing and the attempts of a job, as a phrase that follows its state.
-fn state_details(view: &JobView, now_ms: u64) -> Markup {
+fn state_details(view: &JobView, now_ms: u64) -> Html {
     if let Some(ended_us) = finished_us(view) {
         let attempts = if view.attempt == 1 {
             "1 attempt".to_owned()
@@ -192,7 +192,7 @@ fn state_details(view: &JobView, now_ms: u64) -> Markup {
     }
 }
 
-fn action_buttons(request: &DashboardRequest, job_ref: &JobRef, view: &JobView) -> Markup {
+fn action_buttons(request: &DashboardRequest, job_ref: &JobRef, view: &JobView) -> Html {
     let (retry_label, edit) = match view.state {
         JobState::Dead => ("Retry", "Edit and retry…"),
         JobState::Completed | JobState::Cancelled => ("Run again", "Edit and run again…"),
@@ -271,7 +271,7 @@ fn due_form(
     job_ref: &JobRef,
     view: &JobView,
     fields: &FormFieldRenderer<'_>,
-) -> Markup {
+) -> Html {
     let is_open = fields.has_error();
     html! {
         form method="post" action=(job_url("/job", job_ref)) {
@@ -297,7 +297,7 @@ fn due_form(
     }
 }
 
-fn facts_section(view: &JobView, now_ms: u64) -> Markup {
+fn facts_section(view: &JobView, now_ms: u64) -> Html {
     let job = &view.job;
     let manual_events = view.history.iter().filter(|event| {
         matches!(

@@ -9,7 +9,7 @@ use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::QueueSelection;
 use hourhand_store::operate::listing::ListingPhase;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::bulk;
 use crate::api::ApiError;
@@ -102,7 +102,7 @@ const TEXT_SEARCH_SECTIONS: &[JobListSectionSpec] = &[
 ];
 
 /// The state of a job, in its colour.
-pub(crate) fn job_state_badge(view: &JobView) -> Markup {
+pub(crate) fn job_state_badge(view: &JobView) -> Html {
     if view.blocked.is_some() {
         return html! { span.state.ready { (view.state_word()) } };
     }
@@ -110,7 +110,7 @@ pub(crate) fn job_state_badge(view: &JobView) -> Markup {
 }
 
 /// How far a search came.
-pub(crate) fn search_progress_note(found: &JobSearchPage, now_ms: u64) -> Markup {
+pub(crate) fn search_progress_note(found: &JobSearchPage, now_ms: u64) -> Html {
     html! {
         span {
             @match found.reached {
@@ -341,7 +341,7 @@ impl JobListPageRequest {
         Ok(layout.render(request, &content))
     }
 
-    fn empty_notice(&self) -> Markup {
+    fn empty_notice(&self) -> Html {
         html! {
             section.none {
                 @if self.is_retries_page() {
@@ -459,7 +459,7 @@ impl JobListPageRequest {
     }
 
     /// The link to a section's next page, with how far its search came.
-    fn section_footer(&self, section: &JobListSection, now_ms: u64) -> Option<Markup> {
+    fn section_footer(&self, section: &JobListSection, now_ms: u64) -> Option<Html> {
         let found = &section.found;
         let Some(cursor) = &found.cursor else {
             return found.items.is_empty().then(|| html! { p.dim { "None." } });

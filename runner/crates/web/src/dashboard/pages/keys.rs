@@ -9,7 +9,7 @@ use hourhand_store::{
     ConcurrencyKeyRef, ConcurrencyKeyStatus, HELD_KEYS_MAX, KeyWaitReason, NamespaceCounts,
 };
 use hourhand_util::phrases::human_duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::jobs::names::{KindAndQueueSuggestions, trim_params};
 use super::jobs::table::plain_job_table;
@@ -115,7 +115,7 @@ async fn search_results(
     counts: &NamespaceCounts,
     queue: Option<&Name>,
     key: &str,
-) -> Result<Markup, ApiError> {
+) -> Result<Html, ApiError> {
     let queues = counts
         .queues
         .iter()
@@ -205,7 +205,7 @@ async fn backlog_sections(
     backend: &StoreWithCaches,
     queue: Option<&Name>,
     now_ms: u64,
-) -> Result<Markup, ApiError> {
+) -> Result<Html, ApiError> {
     let queues: Vec<Option<&Name>> = match (&caller.queues, queue) {
         (Some(own), None) => own.iter().map(Some).collect(),
         _ => vec![queue],
@@ -272,7 +272,7 @@ async fn backlog_sections(
     })
 }
 
-fn keys_table(caller: &ApiCaller, keys: &[ConcurrencyKeyStatus], now_ms: u64) -> Markup {
+fn keys_table(caller: &ApiCaller, keys: &[ConcurrencyKeyStatus], now_ms: u64) -> Html {
     html! {
         table.cards.jobs {
             thead {
@@ -363,20 +363,20 @@ fn advice(wait: KeyWaitReason) -> &'static str {
 fn first_job(
     caller: &ApiCaller,
     key: &ConcurrencyKeyStatus,
-    render: fn(&Name, &JobId) -> Markup,
-) -> Markup {
+    render: fn(&Name, &JobId) -> Html,
+) -> Html {
     if caller.check_kind(&key.first.kind).is_err() {
         return html! { "A job of another kind" };
     }
     render(&key.name.queue, &key.first.id)
 }
 
-fn truncated_job_link(queue: &Name, id: &JobId) -> Markup {
+fn truncated_job_link(queue: &Name, id: &JobId) -> Html {
     let url = link("/job", &[("queue", queue.as_str()), ("id", id.as_str())]);
     truncated_link(&url, id.as_str())
 }
 
-fn unused_key_notice(queue: Option<&Name>, key: &str) -> Markup {
+fn unused_key_notice(queue: Option<&Name>, key: &str) -> Html {
     html! {
         section {
             h2 { "No job waits or runs with this key" }

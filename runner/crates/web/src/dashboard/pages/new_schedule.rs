@@ -10,7 +10,7 @@ use hourhand_handlers::schedule::{
     Schedule, ScheduleOrigin, ScheduleRecord, SpentSchedulePeriods, UnparsedSchedule,
 };
 use hourhand_store::Store;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::schedule::{next_times_list, render_warnings};
 use super::schedules::{describe_times, schedule_fingerprint};
@@ -34,7 +34,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
 async fn render_form(
     request: &DashboardRequest,
     form_error: Option<FormError>,
-    preview: Option<Markup>,
+    preview: Option<Html>,
 ) -> BufferedHttpResponse {
     let fields = FormFieldRenderer::new(request, form_error);
     let kind = fields.kind_input("Empty: the name of the schedule.").await;

@@ -12,7 +12,7 @@ use hourhand_monitor::verdict::{FleetHealthVerdict, FleetProblemCategory};
 use hourhand_store::{ReportsBySession, SessionSnapshot};
 use hourhand_util::phrases::human_duration;
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::api::ApiError;
 use crate::api::access::sign_in::BrowserSession;
@@ -89,7 +89,7 @@ pub(crate) fn live_fragments(
     verdict: &FleetHealthVerdict,
     overview: Option<&OverviewSnapshot>,
     viewer: &BrowserSession,
-) -> Markup {
+) -> Html {
     let caller = &viewer.caller;
     let problems = VisibleFleetProblems::new(verdict, caller);
     let renderer = overview.map(|overview| OverviewTableRenderer {
@@ -110,7 +110,7 @@ pub(crate) fn live_fragments(
     }
 }
 
-fn snapshot_time(verdict: &FleetHealthVerdict) -> Markup {
+fn snapshot_time(verdict: &FleetHealthVerdict) -> Html {
     let now_ms = match &verdict.reading {
         Some(snapshot) => snapshot.counts.now_ms,
         None => wall_ms(),
@@ -124,7 +124,7 @@ fn charts_section(
     verdict: &FleetHealthVerdict,
     overview: Option<&OverviewSnapshot>,
     caller: &ApiCaller,
-) -> Markup {
+) -> Html {
     let at_limits = verdict
         .worst_problems()
         .iter()
@@ -158,7 +158,7 @@ fn charts_section(
 }
 
 /// The tables of queues and runners, or placeholders while the store is unavailable.
-fn tables(renderer: Option<&OverviewTableRenderer<'_>>) -> Markup {
+fn tables(renderer: Option<&OverviewTableRenderer<'_>>) -> Html {
     match renderer {
         Some(renderer) => html! { (renderer.queues_table()) (renderer.runners_table()) },
         None => html! { section #queues {} section #runners {} },
@@ -218,7 +218,7 @@ impl OverviewTableRenderer<'_> {
         }
     }
 
-    fn queues_table(&self) -> Markup {
+    fn queues_table(&self) -> Html {
         let counts = &self.overview.snapshot.counts;
         let mut indexes = self.overview.queue_order.clone();
         indexes.retain(|index| self.caller().may_use_queue(&counts.queues[*index].queue));
@@ -260,7 +260,7 @@ impl OverviewTableRenderer<'_> {
         }
     }
 
-    fn queue_row(&self, index: usize) -> Markup {
+    fn queue_row(&self, index: usize) -> Html {
         let counts = &self.overview.snapshot.counts.queues[index];
         let queue = &counts.queue;
         let name = queue.as_str();
@@ -345,7 +345,7 @@ impl OverviewTableRenderer<'_> {
         }
     }
 
-    fn runners_table(&self) -> Markup {
+    fn runners_table(&self) -> Html {
         let snapshot = &self.overview.snapshot;
         let now_ms = self.now_ms();
 
@@ -399,7 +399,7 @@ impl OverviewTableRenderer<'_> {
     }
 }
 
-fn count_cell(label: &str, count: u64) -> Markup {
+fn count_cell(label: &str, count: u64) -> Html {
     let class = if count == 0 { "n zero" } else { "n" };
     html! { td class=(class) data-label=(label) { (format_count(count)) } }
 }
@@ -418,7 +418,7 @@ pub(super) fn heartbeat_status(session: &SessionSnapshot, now_ms: u64) -> (&'sta
     }
 }
 
-pub(super) fn failed_attempts_label(attempts: AttemptCounts) -> Markup {
+pub(super) fn failed_attempts_label(attempts: AttemptCounts) -> Html {
     html! { span.bad[attempts.failed > 0] { (format_count(attempts.failed)) " of " (format_count(attempts.all)) } }
 }
 
@@ -427,7 +427,7 @@ fn runner_row(
     reports: &ReportsBySession,
     now_ms: u64,
     is_bound: bool,
-) -> Markup {
+) -> Html {
     let Some(info) = &session.info else {
         return html! {};
     };
@@ -472,7 +472,7 @@ fn runner_row(
 }
 
 /// The instructions for an empty store. `store_flags` make the commands use that store.
-fn first_steps(store_flags: &str) -> Markup {
+fn first_steps(store_flags: &str) -> Html {
     let steps = [
         (
             "Create a handler, the code that runs a job:",

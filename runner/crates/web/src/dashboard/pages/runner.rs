@@ -8,7 +8,7 @@ use hourhand_fleet::work::RECENT_MINUTES;
 use hourhand_store::SessionSnapshot;
 use hourhand_store::store_view::StoreStatsSnapshot;
 use hourhand_util::phrases::human_duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::jobs::{FINISHED_STATES, search_progress_note, table};
 use super::overview::{failed_attempts_label, heartbeat_status};
@@ -65,7 +65,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
     Ok(PageLayout::without_nav_entry(&title).render(&request, &content))
 }
 
-fn session_facts(session: &SessionSnapshot, snapshot: &StoreStatsSnapshot) -> Markup {
+fn session_facts(session: &SessionSnapshot, snapshot: &StoreStatsSnapshot) -> Html {
     let Some(info) = &session.info else {
         return html! {};
     };
@@ -116,7 +116,7 @@ async fn job_list_preview(
     path: &str,
     filter: &[(&str, &str)],
     now_ms: u64,
-) -> Result<Markup, ApiError> {
+) -> Result<Html, ApiError> {
     let retrying = if path == "/retries" { "true" } else { "" };
     let params = request.query.with(filter).with(&[("retrying", retrying)]);
     let JobFilter {

@@ -14,7 +14,7 @@ use hourhand_handlers::schedule::{
 };
 use hourhand_store::JobRef;
 use hourhand_util::document::format_duration_ms;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::jobs::job_state_badge;
 use super::schedules::{
@@ -55,7 +55,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
     let times = schedule.times().ok();
     let runs = match &times {
         Some(times) => last_runs_section(&request, &name, record, times, now_ms).await?,
-        None => Markup::default(),
+        None => Html::default(),
     };
     let warnings = render_warnings(&request, schedule, now_ms).await;
     let coming = ScheduleDetailsOut::new(&name, record, now_ms).next;
@@ -101,7 +101,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
 }
 
 /// Times as clocks show them in the zone of their schedule.
-pub(super) fn next_times_list(slots: &[ScheduleFireTimeOut]) -> Markup {
+pub(super) fn next_times_list(slots: &[ScheduleFireTimeOut]) -> Html {
     html! { ol { @for slot in slots { li { (slot.local) } } } }
 }
 
@@ -110,7 +110,7 @@ pub(super) async fn render_warnings(
     request: &DashboardRequest,
     schedule: &Schedule,
     now_ms: u64,
-) -> Markup {
+) -> Html {
     let mut warnings = schedule.warnings(now_ms);
     warnings.extend(reasons_jobs_would_wait(request, &schedule.kind, &schedule.queue).await);
     html! { @for warning in warnings { p.late { "Warning: " (warning) "." } } }
@@ -148,7 +148,7 @@ pub(super) async fn reasons_jobs_would_wait(
     warnings
 }
 
-fn settings_section(record: &ScheduleRecord, times: Option<&ScheduleTimes>) -> Markup {
+fn settings_section(record: &ScheduleRecord, times: Option<&ScheduleTimes>) -> Html {
     let schedule = &record.schedule;
     let missed = match schedule.missed {
         MissedSlotPolicy::Skip => "none of them runs",
@@ -213,7 +213,7 @@ async fn last_runs_section(
     record: &ScheduleRecord,
     times: &ScheduleTimes,
     now_ms: u64,
-) -> Result<Markup, ApiError> {
+) -> Result<Html, ApiError> {
     let backend = request.store()?;
     let Schedule { queue, kind, .. } = &record.schedule;
     let ids: Vec<_> = past_slots(record, times, now_ms)
@@ -268,7 +268,7 @@ async fn last_runs_section(
     })
 }
 
-fn run_row(request: &DashboardRequest, time: &str, view: &JobView) -> Markup {
+fn run_row(request: &DashboardRequest, time: &str, view: &JobView) -> Html {
     let job_ref = JobRef {
         queue: view.job.queue.clone(),
         id: view.job.id.clone(),

@@ -11,7 +11,7 @@ use hourhand_handlers::schedule::{
     Schedule, ScheduleOrigin, ScheduleRecord, ScheduleTimes, slot_id,
 };
 use hourhand_store::JobRef;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::api::ApiError;
 use crate::api::call::BufferedHttpResponse;
@@ -106,7 +106,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
 }
 
 /// The broken schedules, each with its error.
-pub(super) fn broken_list(broken: &[BrokenSchedule]) -> Markup {
+pub(super) fn broken_list(broken: &[BrokenSchedule]) -> Html {
     html! {
         @if !broken.is_empty() {
             ul.broken #broken {
@@ -129,7 +129,7 @@ fn schedule_row(
     name: &Name,
     record: &ScheduleRecord,
     now_ms: u64,
-) -> Markup {
+) -> Html {
     let schedule = &record.schedule;
     let times = schedule.times().ok();
     html! {
@@ -176,7 +176,7 @@ pub(super) fn describe_times(times: &ScheduleTimes) -> String {
 }
 
 /// A time in the zone of a schedule, if that is known.
-fn local_time(times: Option<&ScheduleTimes>, at_ms: u64) -> Markup {
+fn local_time(times: Option<&ScheduleTimes>, at_ms: u64) -> Html {
     match times {
         Some(times) => html! { span.whole-words { (times.format_local(at_ms)) } },
         None => full_time(at_ms),
@@ -188,7 +188,7 @@ pub(super) fn next_run_label(
     record: &ScheduleRecord,
     times: Option<&ScheduleTimes>,
     now_ms: u64,
-) -> Markup {
+) -> Html {
     html! {
         @match times.and_then(|times| record.next_run_ms(times, now_ms)) {
             Some(next) => { (local_time(times, next)) }
@@ -205,7 +205,7 @@ pub(super) fn last_run_label(
     record: &ScheduleRecord,
     times: Option<&ScheduleTimes>,
     now_ms: u64,
-) -> Markup {
+) -> Html {
     let left_out = times
         .and_then(|times| describe_skipped_slots(record.count_skipped_slots(name, times, now_ms)));
     let job = |slot_ms, word: &str| {
@@ -245,7 +245,7 @@ pub(super) fn action_form(
     address: &str,
     name: &Name,
     record: &ScheduleRecord,
-) -> Markup {
+) -> Html {
     let id = format!("remove-{name}");
     let is_added = matches!(record.origin, ScheduleOrigin::Added { .. });
 

@@ -233,7 +233,7 @@ fn meta_refresh_page(from: &str, to: &str) -> Response<Body> {
         }
     };
 
-    let mut response = Response::new(Body::from(rebase_links(from, &page)));
+    let mut response = Response::new(Body::from(rebase_links(from, page)));
     response.headers_mut().insert(
         CONTENT_TYPE,
         HeaderValue::from_static("text/html; charset=utf-8"),

@@ -7,7 +7,7 @@ use hourhand_core::job::{JobState, JobView};
 use hourhand_core::outcome::FailureReason;
 use hourhand_core::steps::history::event_word;
 use hourhand_store::AttemptLog;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::content::escape_keeping_cr;
 use super::text::{exact_time, format_failure, format_micros, runner_link};
@@ -106,7 +106,7 @@ pub(crate) fn from_history(view: &JobView) -> Vec<JobAttempt<'_>> {
 
 /// The list, newest first. `logs` are those of
 /// [`marked_logs`](hourhand_store::JobLogStore::marked_logs), or `None` if the list shows no logs.
-pub(crate) fn render(view: &JobView, logs: Option<&[AttemptLog]>) -> Markup {
+pub(crate) fn render(view: &JobView, logs: Option<&[AttemptLog]>) -> Html {
     let shows_logs = logs.is_some();
     let logs = logs.unwrap_or_default();
     let attempts = from_history(view);
@@ -168,7 +168,7 @@ pub(crate) fn render(view: &JobView, logs: Option<&[AttemptLog]>) -> Markup {
     }
 }
 
-fn attempt_summary(attempt: &JobAttempt<'_>, start_delay_us: Option<u64>) -> Markup {
+fn attempt_summary(attempt: &JobAttempt<'_>, start_delay_us: Option<u64>) -> Html {
     let (class, word) = attempt.class_and_label();
     let ran_us = attempt
         .ended_us
@@ -213,7 +213,7 @@ fn attempt_summary(attempt: &JobAttempt<'_>, start_delay_us: Option<u64>) -> Mar
     }
 }
 
-fn log_details(log: Option<&AttemptLog>, number: u32, open: bool, shows_logs: bool) -> Markup {
+fn log_details(log: Option<&AttemptLog>, number: u32, open: bool, shows_logs: bool) -> Html {
     let Some(log) = log.filter(|log| !log.text.is_empty()) else {
         return html! { @if shows_logs && open { p.dim { "No log." } } };
     };
@@ -229,7 +229,7 @@ fn log_details(log: Option<&AttemptLog>, number: u32, open: bool, shows_logs: bo
 }
 
 /// The end of a log.
-pub(super) fn log_tail(text: &str) -> Markup {
+pub(super) fn log_tail(text: &str) -> Html {
     let mut from = text.len().saturating_sub(LOG_BYTES_SHOWN);
     while !text.is_char_boundary(from) {
         from += 1;

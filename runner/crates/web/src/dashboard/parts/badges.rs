@@ -3,7 +3,7 @@
 use hourhand_monitor::snapshot::retries::RetryingJobCount;
 use hourhand_monitor::verdict::FleetHealthVerdict;
 use hourhand_store::NamespaceCounts;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::text::{format_count, format_retrying};
 use crate::api::access::tokens::ApiCaller;
@@ -25,13 +25,13 @@ impl NavigationBadges {
         Self { retrying, dead }
     }
 
-    pub(crate) fn retries(self) -> Markup {
+    pub(crate) fn retries(self) -> Html {
         html! {
             span.badge.late #retry-count { @if self.retrying.jobs > 0 { (format_retrying(self.retrying)) } }
         }
     }
 
-    pub(crate) fn dead(self) -> Markup {
+    pub(crate) fn dead(self) -> Html {
         html! { span.badge.bad #dead-count { @if self.dead > 0 { (format_count(self.dead)) } } }
     }
 }

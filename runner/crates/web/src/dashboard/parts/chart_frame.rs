@@ -1,6 +1,6 @@
 //! What all charts share: the caption, the grid and the axes around their shapes.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::text::format_count;
 
@@ -15,19 +15,19 @@ pub(super) type GridLine = (String, f64);
 pub(super) struct ChartFrame<'a> {
     pub(super) id: &'a str,
     pub(super) title: &'a str,
-    pub(super) caption: &'a Markup,
+    pub(super) caption: &'a Html,
     /// For screen readers.
     pub(super) role: &'a str,
     pub(super) description: &'a str,
     pub(super) grid: &'a [GridLine],
-    pub(super) event_markers: &'a Markup,
+    pub(super) event_markers: &'a Html,
     pub(super) bar_count: usize,
-    pub(super) time_axis: &'a Markup,
+    pub(super) time_axis: &'a Html,
 }
 
 impl ChartFrame<'_> {
     /// The shapes have [`BAR_WIDTH`] units for each bar, and a height of 100.
-    pub(super) fn around(&self, shapes: &Markup) -> Markup {
+    pub(super) fn around(&self, shapes: &Html) -> Html {
         html! {
             figure.chart id=(self.id) {
                 figcaption { h2 { (self.title) } p { (self.caption) } }

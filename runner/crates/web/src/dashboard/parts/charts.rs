@@ -4,7 +4,7 @@ use hourhand_store::records::minutes::BUCKETS;
 use hourhand_store::store_view::LastHourCounts;
 use hourhand_store::{KindMinuteCounts, quantile_us};
 use hourhand_util::units::rfc3339;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::chart_frame::{BAR_WIDTH, ChartFrame, GridLine, bar_grid, round_axis_max};
 use super::marks::ChartEventMarkers;
@@ -48,7 +48,7 @@ pub(crate) struct ChartData {
     ticks: usize,
     /// The powers of ten on the logarithmic axis of a line chart.
     decades: f64,
-    event_markers: Markup,
+    event_markers: Html,
     /// The caption of a line chart without any run.
     no_runs_text: &'static str,
 }
@@ -92,7 +92,7 @@ const ALL_OUTCOMES: [StackedBarLayer; 5] = [COMPLETED, STEPS, EVENTS, SNOOZED, F
 struct ChartTitleAndCaption<'a> {
     id: &'a str,
     title: &'a str,
-    caption: &'a Markup,
+    caption: &'a Html,
     /// For screen readers.
     description: &'a str,
 }
@@ -107,7 +107,7 @@ pub(crate) fn overview_charts(
     hour: &LastHourCounts,
     throttled_kinds: &[&str],
     markers: &ChartEventMarkers<'_>,
-) -> Markup {
+) -> Html {
     let data = ChartData::for_last_hour(hour, &[], markers);
     let unthrottled = ChartData::for_last_hour(hour, throttled_kinds, markers);
 
@@ -144,7 +144,7 @@ pub(crate) fn range_charts(
     ticks: usize,
     per: &str,
     markers: &ChartEventMarkers<'_>,
-) -> Markup {
+) -> Html {
     let mut sum = KindMinuteCounts::default();
     for bar in &bars {
         sum.add(&bar.counts);
@@ -171,7 +171,7 @@ pub(crate) fn range_charts(
     }
 }
 
-fn outcomes_caption(when: &str, counts: &KindMinuteCounts) -> Markup {
+fn outcomes_caption(when: &str, counts: &KindMinuteCounts) -> Html {
     let layers = labelled_counts(&[COMPLETED, STEPS, EVENTS, SNOOZED], counts);
     html! {
         (when)
@@ -237,13 +237,7 @@ impl ChartData {
         self.ticks == 0
     }
 
-    fn bar_chart(
-        &self,
-        id: &str,
-        title: &str,
-        caption: &Markup,
-        layers: &[StackedBarLayer],
-    ) -> Markup {
+    fn bar_chart(&self, id: &str, title: &str, caption: &Html, layers: &[StackedBarLayer]) -> Html {
         let sum = |bar: &ChartBar| {
             layers
                 .iter()
@@ -302,7 +296,7 @@ impl ChartData {
         histogram: HistogramGetterFn,
         summary: &KindMinuteCounts,
         late_us: u64,
-    ) -> Markup {
+    ) -> Html {
         let quantiles = |counts: &KindMinuteCounts| {
             [0.5, 0.99].map(|share| quantile_us(histogram(counts), share))
         };
@@ -370,9 +364,9 @@ impl ChartData {
         &self,
         labels: ChartTitleAndCaption<'_>,
         grid: &[GridLine],
-        shapes: &Markup,
+        shapes: &Html,
         tooltip: impl Fn(&KindMinuteCounts) -> String,
-    ) -> Markup {
+    ) -> Html {
         let ChartTitleAndCaption {
             id,
             title,
@@ -428,7 +422,7 @@ impl ChartData {
         frame.around(&shapes)
     }
 
-    fn time_axis(&self) -> Markup {
+    fn time_axis(&self) -> Html {
         html! {
             div.ends.ticks[!self.has_relative_times()] aria-hidden="true" {
                 @match self.bars.len().checked_div(self.ticks) {
@@ -485,7 +479,7 @@ impl ChartData {
 
 /// A minute since 1970 by weekday and clock. The script shows it in the viewer's zone; with a
 /// title, it keeps this short form.
-fn short_time(minute: u64) -> Markup {
+fn short_time(minute: u64) -> Html {
     let text = day_and_clock(minute);
     html! { time datetime=(rfc3339(minute * 60_000)) title=(text) data-short { (text) } }
 }
@@ -522,7 +516,7 @@ mod tests {
         );
         let path = data.svg_path(|counts| quantile_us(DELAY(counts), 0.99));
         assert_eq!(path, "M0 76.7H5H10M590 76.7H595H600");
-        let page = overview_charts(&hour, &[], &ChartEventMarkers::new(&[], 0..1)).0;
+        let page = overview_charts(&hour, &[], &ChartEventMarkers::new(&[], 0..1)).into_string();
         assert!(page.contains("14 in all, most with 7 59 min ago"), "{page}");
     }
 

@@ -1,15 +1,15 @@
 //! The dialog that confirms an action that cannot be undone.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The dialog that a button with `popovertarget=(id)` opens. `action` is its confirming button.
 pub(crate) fn confirmation_dialog(
     id: &str,
     title: &str,
-    text: Markup,
-    action: Markup,
+    text: Html,
+    action: Html,
     close_label: &str,
-) -> Markup {
+) -> Html {
     // A prefix, because `id` can end with a user's name, and any suffix could make it that of
     // another dialog.
     let title_id = format!("title-{id}");

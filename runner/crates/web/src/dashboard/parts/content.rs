@@ -2,7 +2,7 @@
 
 use hourhand_core::spelled;
 use hourhand_store::JobRef;
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 
 use super::json_tree;
 use super::text::{format_size, job_url};
@@ -47,7 +47,7 @@ spelled! {
 }
 
 /// Shows the payload or the result of a job. `part` is `payload` or `result`.
-pub(crate) fn render(request: &DashboardRequest, job: &JobRef, part: &str, bytes: &[u8]) -> Markup {
+pub(crate) fn render(request: &DashboardRequest, job: &JobRef, part: &str, bytes: &[u8]) -> Html {
     let title = if part == "payload" {
         "Payload"
     } else {
@@ -91,7 +91,7 @@ fn format_tabs(
     page_url: &str,
     download_url: &str,
     chosen: Option<&str>,
-) -> Markup {
+) -> Html {
     let text = plain_text(bytes);
     let shown = text.map(truncate_text);
     let tree = shown
@@ -147,7 +147,7 @@ fn format_tabs(
     }
 }
 
-fn truncation_note(shown: usize, bytes: &[u8]) -> Markup {
+fn truncation_note(shown: usize, bytes: &[u8]) -> Html {
     html! {
         @if shown < bytes.len() {
             p.dim { "These are the first " (format_size(shown as u64)) ". The download has all." }
@@ -156,8 +156,8 @@ fn truncation_note(shown: usize, bytes: &[u8]) -> Markup {
 }
 
 /// Escapes a text for HTML, including CR, which a browser would turn into LF.
-pub(crate) fn escape_keeping_cr(text: &str) -> PreEscaped<String> {
-    PreEscaped(html! { (text) }.into_string().replace('\r', "&#13;"))
+pub(crate) fn escape_keeping_cr(text: &str) -> Html {
+    Html::from_already_escaped(html! { (text) }.into_string().replace('\r', "&#13;"))
 }
 
 /// The beginning of a text that a page shows.
@@ -228,7 +228,7 @@ mod tests {
                 "/job/payload?id=1",
                 None,
             )
-            .0;
+            .into_string();
             assert!(
                 !page.contains("<script") && !page.contains("<img") && !page.contains("<i>"),
                 "{page}"

@@ -1,7 +1,7 @@
 //! The chart of the jobs that fall due in the next hour.
 
 use hourhand_store::operate::counts::{DUE_MINUTES, DueJobsByMinute};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::chart_frame::{BAR_WIDTH, ChartFrame, bar_grid, round_axis_max};
 use super::text::{format_count, format_jobs};
@@ -9,7 +9,7 @@ use super::text::{format_count, format_jobs};
 const TITLE: &str = "Due in the next hour";
 
 /// `due` is `None` if the store hasn't counted the jobs.
-pub(crate) fn due_chart(due: Option<&DueJobsByMinute>) -> Markup {
+pub(crate) fn due_chart(due: Option<&DueJobsByMinute>) -> Html {
     let bars = due.map_or(&[][..], |due| due);
     let total: u64 = bars.iter().sum();
     let highest = bars.iter().copied().max().unwrap_or_default();
@@ -76,7 +76,7 @@ mod tests {
             for (minute, jobs) in bars {
                 due[*minute] = *jobs;
             }
-            due_chart(Some(&due)).0
+            due_chart(Some(&due)).into_string()
         };
 
         for (page, caption) in [
@@ -86,7 +86,7 @@ mod tests {
                 chart(&[(0, 7), (59, 30)]),
                 "<b>37 jobs</b>, up to 30 per minute",
             ),
-            (due_chart(None).0, "<b>Not counted</b>"),
+            (due_chart(None).into_string(), "<b>Not counted</b>"),
         ] {
             assert!(page.contains(caption), "{page}");
         }

@@ -8,7 +8,7 @@ use hourhand_core::names::Name;
 use hourhand_fleet::liveness::serving_runners;
 use hourhand_input::job_in::parse_time_or_delay;
 use hourhand_util::units;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::api::ApiError;
 use crate::api::call::BufferedHttpResponse;
@@ -84,15 +84,15 @@ impl<'a> FormFieldRenderer<'a> {
     }
 
     /// The error of the whole form.
-    pub(crate) fn form_error(&self) -> Markup {
+    pub(crate) fn form_error(&self) -> Html {
         html! { @if let Some(error) = self.error_for(None) { p.bad.whole role="alert" { (error) } } }
     }
 
-    pub(crate) fn input(&self, name: &'static str, label: &str, hint: &str) -> Markup {
+    pub(crate) fn input(&self, name: &'static str, label: &str, hint: &str) -> Html {
         self.text_input(name, label, hint, Autofocus::OnError)
     }
 
-    fn text_input(&self, name: &'static str, label: &str, hint: &str, focus: Autofocus) -> Markup {
+    fn text_input(&self, name: &'static str, label: &str, hint: &str, focus: Autofocus) -> Html {
         let is_invalid = self.error_for(Some(name)).is_some();
         let has_focus = is_invalid || focus == Autofocus::Always;
 
@@ -114,7 +114,7 @@ impl<'a> FormFieldRenderer<'a> {
         label: &str,
         options: &[&str],
         hint: &str,
-    ) -> Markup {
+    ) -> Html {
         let select = html! {
             select id=(name) name=(name) aria-describedby=(format!("{name}-hint")) {
                 @for option in options { option selected[self.value(name) == *option] { (option) } }
@@ -125,7 +125,7 @@ impl<'a> FormFieldRenderer<'a> {
 
     /// The field `kind`. It suggests the kinds that runners serve, as far as the viewer may use
     /// them.
-    pub(crate) async fn kind_input(&self, hint: &str) -> Markup {
+    pub(crate) async fn kind_input(&self, hint: &str) -> Html {
         let caller = self.request.caller();
         let mut kinds = BTreeSet::<Name>::new();
         if let Ok(backend) = self.request.store()
@@ -155,7 +155,7 @@ impl<'a> FormFieldRenderer<'a> {
     }
 
     /// The text area for the field `payload`.
-    pub(crate) fn payload_input(&self) -> Markup {
+    pub(crate) fn payload_input(&self) -> Html {
         let is_invalid = self.error_for(Some("payload")).is_some();
         let area = html! {
             // The browser drops the first line end.
@@ -177,7 +177,7 @@ impl<'a> FormFieldRenderer<'a> {
     }
 
     /// The input for the field `due`, with tomorrow's date as an example.
-    pub(crate) fn due_input(&self, hint_suffix: &str, focus: Autofocus) -> Markup {
+    pub(crate) fn due_input(&self, hint_suffix: &str, focus: Autofocus) -> Html {
         let tomorrow = units::rfc3339(clock::wall_ms() + DAY_MS);
         let day = tomorrow.get(..10).unwrap_or_default();
         let hint = format!(
@@ -186,7 +186,7 @@ impl<'a> FormFieldRenderer<'a> {
         html! { div.whole { (self.text_input("due", "Due", &hint, focus)) } }
     }
 
-    fn labelled(&self, name: &'static str, label: &str, control: &Markup, hint: &str) -> Markup {
+    fn labelled(&self, name: &'static str, label: &str, control: &Html, hint: &str) -> Html {
         html! {
             div {
                 label for=(name) { (label) }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
@@ -51,7 +51,7 @@ impl<'de> Deserialize<'de> for RawJsonContainer<'de> {
 }
 
 /// The tree of an object or an array; `None` for other texts, and for large ones.
-pub(crate) fn render(text: &str) -> Option<Markup> {
+pub(crate) fn render(text: &str) -> Option<Html> {
     let entries = serde_json::from_str::<RawJsonContainer<'_>>(text).ok()?;
     let mut entries_left = ENTRIES_MAX;
     let rows = render_entries(&entries, DEPTH_MAX, &mut entries_left)?;
@@ -63,7 +63,7 @@ fn render_entries(
     entries: &RawJsonContainer<'_>,
     depth_left: usize,
     entries_left: &mut usize,
-) -> Option<Markup> {
+) -> Option<Html> {
     let mut rows = Vec::new();
     let mut add = |key: &str, value: &RawValue| {
         *entries_left = entries_left.checked_sub(1)?;
@@ -91,7 +91,7 @@ fn render_entry(
     value: &RawValue,
     depth_left: usize,
     entries_left: &mut usize,
-) -> Option<Markup> {
+) -> Option<Html> {
     let text = value.get();
     let inner = if depth_left > 0 {
         serde_json::from_str::<RawJsonContainer<'_>>(text).ok()
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn numbers_keys_and_their_order_stay_as_they_were_written() {
         let text = r#"{"z":12345678901234567890123,"a":1.10,"z":[1e400,{"x":"A\u00e9"}],"e":{}}"#;
-        let page = render(text).expect("a tree").0;
+        let page = render(text).expect("a tree").into_string();
         let offsets: Vec<usize> = ["12345678901234567890123", "1.10", "1e400", r"A\u00e9", "{}"]
             .iter()
             .map(|part| page.find(part).unwrap_or_else(|| panic!("{part}: {page}")))
@@ -149,6 +149,6 @@ mod tests {
     #[test]
     fn deeply_nested_json_is_shown_as_written() {
         let deep = format!("{}{}", "[".repeat(100), "]".repeat(100));
-        assert!(render(&deep).is_some_and(|tree| tree.0.contains("[[[")));
+        assert!(render(&deep).is_some_and(|tree| tree.into_string().contains("[[[")));
     }
 }

@@ -6,7 +6,7 @@ use axum::body::Body;
 use hourhand_core::names::Name;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::badges::NavigationBadges;
 use super::text::link;
@@ -81,11 +81,7 @@ impl<'a> PageLayout<'a> {
     }
 
     /// The whole page with this content.
-    pub(crate) fn render(
-        self,
-        request: &DashboardRequest,
-        content: &Markup,
-    ) -> BufferedHttpResponse {
+    pub(crate) fn render(self, request: &DashboardRequest, content: &Html) -> BufferedHttpResponse {
         let store = match request.store() {
             Ok(backend) if !request.caller().is_bound() => Some(backend.store.describe()),
             _ => None,
@@ -104,8 +100,8 @@ impl<'a> PageLayout<'a> {
 fn html_document(
     layout: &PageLayout<'_>,
     context: &HeaderAndFooterData<'_>,
-    content: &Markup,
-) -> Markup {
+    content: &Html,
+) -> Html {
     let is_streamed = layout.updates == PageUpdateMode::Streamed;
     let reloads = layout.updates == PageUpdateMode::Reloaded;
 
@@ -144,7 +140,7 @@ fn navigation(
     layout: &PageLayout<'_>,
     context: &HeaderAndFooterData<'_>,
     caller: &ApiCaller,
-) -> Markup {
+) -> Html {
     let role = if caller.has_role(TokenRole::Admin) {
         "admin"
     } else {
@@ -155,7 +151,7 @@ fn navigation(
     } else {
         role.to_owned()
     };
-    let nav_link = |path: &str, content: Markup| {
+    let nav_link = |path: &str, content: Html| {
         html! {
             a href=(link(path, &[])) aria-current=[(layout.nav_path == path).then_some("page")] {
                 (content)
@@ -206,7 +202,7 @@ fn navigation(
     }
 }
 
-pub(crate) fn title_element(text: &str) -> Markup {
+pub(crate) fn title_element(text: &str) -> Html {
     html! { title #title { (text) " · Hourhand" } }
 }
 
@@ -219,7 +215,7 @@ pub(crate) fn notice_page(
     PageLayout::without_nav_entry(title).render(request, &message_section(title, text))
 }
 
-fn message_section(title: &str, text: &str) -> Markup {
+fn message_section(title: &str, text: &str) -> Html {
     html! {
         section.plain {
             h1 { (title) }
@@ -302,7 +298,7 @@ fn standalone_page(
     status: StatusCode,
     title: &str,
     caller: Option<&ApiCaller>,
-    content: &Markup,
+    content: &Html,
 ) -> Response<Body> {
     let context = HeaderAndFooterData {
         caller,
@@ -313,7 +309,7 @@ fn standalone_page(
     let layout = PageLayout::without_nav_entry(title);
     let page = html_document(&layout, &context, content);
 
-    let mut response = Response::new(Body::from(rebase_links(path, &page)));
+    let mut response = Response::new(Body::from(rebase_links(path, page)));
     *response.status_mut() = status;
     response
         .headers_mut()

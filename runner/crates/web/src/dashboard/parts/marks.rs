@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use hourhand_fleet::events::{FleetEventRecord, FleetEventType};
 use hourhand_util::phrases::abbreviated_list;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::text::{link, time};
 
@@ -44,7 +44,7 @@ impl<'a> ChartEventMarkers<'a> {
     }
 
     /// The markers, for an SVG whose width spans the time range.
-    pub(crate) fn to_svg(&self) -> Markup {
+    pub(crate) fn to_svg(&self) -> Html {
         let Range { start, end } = self.range_ms;
         html! {
             @for (at_ms, event) in self.events.iter().rev() {
@@ -58,7 +58,7 @@ impl<'a> ChartEventMarkers<'a> {
     }
 
     /// The first marks in words, because a phone shows no tooltips.
-    pub(crate) fn legend(&self, now_ms: u64) -> Markup {
+    pub(crate) fn legend(&self, now_ms: u64) -> Html {
         let mut seen_ids = BTreeSet::new();
         let distinct = self
             .events
@@ -103,9 +103,9 @@ mod tests {
         }];
         let markers = ChartEventMarkers::new(&events, 0..1);
 
-        let legend = markers.legend(60_000).0;
+        let legend = markers.legend(60_000).into_string();
         assert_eq!(legend.matches("Hot reload of pay").count(), 1, "{legend}");
         assert!(!legend.contains("3f1c"), "{legend}");
-        assert_eq!(markers.to_svg().0.matches("<circle").count(), 1);
+        assert_eq!(markers.to_svg().into_string().matches("<circle").count(), 1);
     }
 }

@@ -12,7 +12,7 @@ use hourhand_core::job::{ConcurrencyKey, Job, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_fleet::delay::ProblemCause;
 use hourhand_store::{ConcurrencyKeyRef, ConcurrencyKeyStatus, OperatorStore};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::text::{format_count_with_noun, format_jobs, link};
 
@@ -61,7 +61,7 @@ pub(crate) fn holds_key(view: &JobView, key: &ConcurrencyKeyStatus) -> bool {
 }
 
 /// What follows the word "holds": the first of these keys, and how many jobs wait for all of them.
-pub(crate) fn describe_held_keys(keys: &[ConcurrencyKeyStatus]) -> Markup {
+pub(crate) fn describe_held_keys(keys: &[ConcurrencyKeyStatus]) -> Html {
     let waiting = keys.iter().map(|key| key.waiting).sum();
     html! {
         @if let [ConcurrencyKeyStatus { name, .. }, others @ ..] = keys {
@@ -73,7 +73,7 @@ pub(crate) fn describe_held_keys(keys: &[ConcurrencyKeyStatus]) -> Markup {
 }
 
 /// A job's id as a link to its page.
-pub(crate) fn linked_job(queue: &Name, id: &JobId) -> Markup {
+pub(crate) fn linked_job(queue: &Name, id: &JobId) -> Html {
     html! { a href=(link("/job", &[("queue", queue.as_str()), ("id", id.as_str())])) { (id) } }
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn metadata_url(job: &Job, name: &str, value: &str) -> String {
 }
 
 /// What a job waits for, with links to the key or batch, and to the job that it names.
-pub(crate) fn linked_wait(view: &JobView, wait: &WaitReasonOut) -> Markup {
+pub(crate) fn linked_wait(view: &JobView, wait: &WaitReasonOut) -> Html {
     let job = &view.job;
     let text = wait.message.as_str();
     let Some(key) = job.key().filter(|_| wait.reason == ProblemCause::Key) else {
@@ -145,7 +145,7 @@ struct InlineLink<'a> {
 }
 
 /// Inserts links into a text, in the given order. Skips a link whose words the text lacks.
-fn with_links(text: &str, links: &[InlineLink<'_>]) -> Markup {
+fn with_links(text: &str, links: &[InlineLink<'_>]) -> Html {
     let Some((InlineLink { prefix, label, url }, others)) = links.split_first() else {
         return html! { (text) };
     };

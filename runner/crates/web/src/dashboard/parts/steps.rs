@@ -4,7 +4,7 @@ use hourhand_admin::json::step_out::{WorkflowStepOut, split_step_log};
 use hourhand_admin::operate::steps::retry_or_reschedule_advice;
 use hourhand_core::outcome::capped;
 use hourhand_store::AttemptLog;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::attempts::log_tail;
 use super::related::linked_job;
@@ -13,7 +13,7 @@ use super::text::{format_count_with_noun, format_micros, time};
 /// Bytes of a value or an error that a row shows.
 const TEXT_SHOWN: usize = 400;
 
-pub(crate) fn render(steps: &[WorkflowStepOut], logs: &[AttemptLog], now_ms: u64) -> Markup {
+pub(crate) fn render(steps: &[WorkflowStepOut], logs: &[AttemptLog], now_ms: u64) -> Html {
     html! {
         section #steps {
             h2 { "Steps" }
@@ -38,7 +38,7 @@ fn step_row(
     steps: &[WorkflowStepOut],
     logs: &[AttemptLog],
     now_ms: u64,
-) -> Markup {
+) -> Html {
     html! {
         tr {
             th scope="row" { span.name { span.dim { (step.number) } " " (step.title()) } }
@@ -71,7 +71,7 @@ fn step_row(
 }
 
 /// The logs of the step with this number. `None` selects those of the code after the last step.
-fn step_logs(steps: &[WorkflowStepOut], logs: &[AttemptLog], number: Option<usize>) -> Markup {
+fn step_logs(steps: &[WorkflowStepOut], logs: &[AttemptLog], number: Option<usize>) -> Html {
     html! {
         @for log in logs.iter().filter(|log| !log.text.is_empty()) {
             @let step_log = split_step_log(steps, &log.text);

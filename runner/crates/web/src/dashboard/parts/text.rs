@@ -10,7 +10,7 @@ use hourhand_monitor::snapshot::retries::RetryingJobCount;
 use hourhand_store::JobRef;
 use hourhand_util::phrases::human_duration;
 use hourhand_util::units::rfc3339;
-use maud::{Markup, html};
+use maud::{Html, html};
 use url::form_urlencoded;
 
 use crate::api::access::tokens::ApiCaller;
@@ -62,7 +62,7 @@ pub(crate) fn format_retrying(retrying: RetryingJobCount) -> String {
 
 /// An id or a key as a link on one line. A long one is cut before its end, where similar ones
 /// differ.
-pub(crate) fn truncated_link(address: &str, name: &str) -> Markup {
+pub(crate) fn truncated_link(address: &str, name: &str) -> Html {
     let end = name
         .char_indices()
         .nth_back(END_KEPT - 1)
@@ -153,7 +153,7 @@ pub(crate) fn from_now(at_ms: u64, now_ms: u64) -> String {
 }
 
 /// A time of today by the clock, any other with its date. The script shows it in the viewer's zone.
-pub(crate) fn time(at_ms: u64, now_ms: u64) -> Markup {
+pub(crate) fn time(at_ms: u64, now_ms: u64) -> Html {
     let at = rfc3339(at_ms);
     if at_ms.abs_diff(now_ms) > DATELESS_WITHIN_MS {
         return html! { time datetime=(at) { (date_and_clock(&at)) } };
@@ -162,25 +162,25 @@ pub(crate) fn time(at_ms: u64, now_ms: u64) -> Markup {
 }
 
 /// A time by the clock, and UTC beside it.
-pub(crate) fn clock_time(at_ms: u64) -> Markup {
+pub(crate) fn clock_time(at_ms: u64) -> Html {
     let at = rfc3339(at_ms);
     html! { time datetime=(at) data-utc { (at.get(CLOCK).unwrap_or(&at)) " UTC" } }
 }
 
 /// A time with its date, and UTC beside it.
-pub(crate) fn full_time(at_ms: u64) -> Markup {
+pub(crate) fn full_time(at_ms: u64) -> Html {
     let at = rfc3339(at_ms);
     html! { time datetime=(at) data-utc { (date_and_clock(&at)) } }
 }
 
 /// A time to the millisecond, and UTC beside it.
-pub(crate) fn exact_time(at_us: u64) -> Markup {
+pub(crate) fn exact_time(at_us: u64) -> Html {
     let at = rfc3339(at_us / 1_000);
     html! { time datetime=(at) data-utc { (at.get(CLOCK_WITH_MS).unwrap_or(&at)) " UTC" } }
 }
 
 /// The time of a page that reloads itself, with the button that pauses the reloads.
-pub(crate) fn live_timestamp(now_ms: u64) -> Markup {
+pub(crate) fn live_timestamp(now_ms: u64) -> Html {
     html! {
         p.as-of {
             span { span #live-word { "As of" } " " span #as-of { (exact_time(now_ms * 1_000)) } }
@@ -217,7 +217,7 @@ pub(crate) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
 }
 
 /// The name of a runner as a link to its page, unless the name is hidden.
-pub(crate) fn runner_link(name: &str) -> Markup {
+pub(crate) fn runner_link(name: &str) -> Html {
     html! {
         @if name == REDACTED_RUNNER {
             (name)
@@ -278,17 +278,17 @@ mod tests {
         let now_ms = 1_796_115_600_000;
         assert!(
             time(now_ms - 1_000, now_ms)
-                .0
+                .into_string()
                 .ends_with(">08:59:59 UTC</time>")
         );
         assert!(
             time(now_ms - 86_400_000, now_ms)
-                .0
+                .into_string()
                 .ends_with(">2026-11-30 09:00:00 UTC</time>")
         );
         assert!(
             exact_time(now_ms * 1_000 + 7_900)
-                .0
+                .into_string()
                 .ends_with(">09:00:00.007 UTC</time>")
         );
     }

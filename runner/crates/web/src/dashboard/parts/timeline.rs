@@ -1,7 +1,7 @@
 //! The timeline of a job's attempts, drawn to scale from when the job was due.
 
 use hourhand_core::job::JobView;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::attempts::{self, JobAttempt};
 use super::text::format_micros;
@@ -34,7 +34,7 @@ struct TimelineAttemptBar {
 }
 
 /// The timeline as an SVG. It is empty for a job without attempts.
-pub(crate) fn render(view: &JobView, now_ms: u64) -> Markup {
+pub(crate) fn render(view: &JobView, now_ms: u64) -> Html {
     let bars = attempt_bars(view, now_ms * 1_000);
     let enqueued_us = view.job.enqueued_ms * 1_000;
     let Some(first) = bars.first() else {

@@ -3,11 +3,11 @@
 use hourhand_admin::operate::releases::list::{ReleaseModuleOut, ReleaseOut};
 use hourhand_core::names::Name;
 use hourhand_util::units::parse_timestamp_ms;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::dashboard::parts::text::time;
 
-pub(super) fn table(releases: &[ReleaseOut], now_ms: u64) -> Markup {
+pub(super) fn table(releases: &[ReleaseOut], now_ms: u64) -> Html {
     html! {
         section #releases {
             h2 { "Releases" }
@@ -38,18 +38,18 @@ pub(super) fn table(releases: &[ReleaseOut], now_ms: u64) -> Markup {
 }
 
 /// The time of the switch to a release.
-pub(super) fn switch_time(release: &ReleaseOut, now_ms: u64) -> Markup {
+pub(super) fn switch_time(release: &ReleaseOut, now_ms: u64) -> Html {
     time(parse_timestamp_ms(&release.at).unwrap_or_default(), now_ms)
 }
 
 /// How a release was made, with its message.
-pub(super) fn release_description(release: &ReleaseOut) -> Markup {
+pub(super) fn release_description(release: &ReleaseOut) -> Html {
     html! { (release.what) @if let Some(message) = &release.message { " “" (message) "”" } }
 }
 
 /// A version of a kind by the oldest release that has it, or else by its hashes. `hashes` may lack
 /// the manifest's.
-pub(super) fn version_label(releases: &[ReleaseOut], kind: &Name, hashes: &str) -> Markup {
+pub(super) fn version_label(releases: &[ReleaseOut], kind: &Name, hashes: &str) -> Html {
     let has_version = |module: &ReleaseModuleOut| {
         let mut versions = module.candidate.iter().chain([&module.version]);
         module.kinds.contains(kind) && versions.any(|version| version.starts_with(hashes))

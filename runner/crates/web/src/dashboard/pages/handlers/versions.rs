@@ -5,7 +5,7 @@ use hourhand_admin::operate::releases::list::{ReleaseListOut, ReleaseOut};
 use hourhand_admin::operate::releases::roll_back;
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::CanaryState;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::releases::{release_description, switch_time, version_label};
 use crate::api::ApiError;
@@ -91,7 +91,7 @@ pub(super) fn current_release_summary(
     request: &DashboardRequest,
     listing: &ReleaseListOut,
     now_ms: u64,
-) -> Markup {
+) -> Html {
     let Some(current) = listing.releases.first() else {
         return html! {};
     };
@@ -141,7 +141,7 @@ pub(super) fn canary_item(
     canary: &CanaryOut,
     releases: &[ReleaseOut],
     now_ms: u64,
-) -> Markup {
+) -> Html {
     let CanaryOut {
         versions,
         state,
@@ -195,7 +195,7 @@ pub(super) fn canary_item(
 }
 
 /// The first attempts of both versions in this step.
-fn comparison_table(canary: &CanaryOut) -> Markup {
+fn comparison_table(canary: &CanaryOut) -> Html {
     let columns = ["Failed", "Slow", "Much memory", "Snoozed", "Unfinished"];
     html! {
         table.cards {
@@ -243,7 +243,7 @@ struct CanaryDecisionButton {
 }
 
 /// The possible decisions: as buttons, or as commands if the token may not make them.
-fn decision_buttons(request: &DashboardRequest, canary: &CanaryOut) -> Markup {
+fn decision_buttons(request: &DashboardRequest, canary: &CanaryOut) -> Html {
     let CanaryOut {
         kind,
         mark,
@@ -324,7 +324,7 @@ fn button_with_confirmation(
     label: &str,
     subject: &str,
     consequence: &str,
-) -> Markup {
+) -> Html {
     html! {
         button type="button" popovertarget=(id) { (label) "…" }
         @let action = html! { button.main name="action" value=(action) { (label) } };

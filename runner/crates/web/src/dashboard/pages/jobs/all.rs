@@ -9,7 +9,7 @@ use hourhand_core::clock::monotonic;
 use hourhand_core::job::JobState;
 use hourhand_store::{JobListQuery, QueueSelection};
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{JobListPageRequest, bulk, filters};
 use crate::api::ApiError;
@@ -32,7 +32,7 @@ struct MatchingJobCount {
     is_exact: bool,
 }
 
-pub(super) fn action_links(list: &JobListPageRequest, filter: &JobFilter) -> Markup {
+pub(super) fn action_links(list: &JobListPageRequest, filter: &JobFilter) -> Html {
     let applicable = BulkAction::ALL
         .into_iter()
         .filter(|action| !action.applicable_states(&filter.query.states).is_empty());

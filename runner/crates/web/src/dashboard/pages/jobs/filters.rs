@@ -4,7 +4,7 @@ use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_core::job::JobState;
 use hourhand_core::names::Name;
 use hourhand_store::{JobListQuery, NamespaceCounts, QueueCounts};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::JobListPageRequest;
 use crate::api::access::tokens::ApiCaller;
@@ -30,7 +30,7 @@ const STATE_TABS: [&str; 7] = [
     "cancelled",
 ];
 
-pub(super) fn form(list: &JobListPageRequest) -> Markup {
+pub(super) fn form(list: &JobListPageRequest) -> Html {
     let since = list.param("since");
     html! {
         form.filters action=(link(list.path, &[])) aria-label="Filter" {
@@ -91,7 +91,7 @@ pub(super) fn state_tabs(
     list: &JobListPageRequest,
     filter: Option<&JobFilter>,
     counts: &NamespaceCounts,
-) -> Markup {
+) -> Html {
     let count = |state: &str| {
         let filter = filter?;
         let mut query = filter.query.clone();
@@ -99,7 +99,7 @@ pub(super) fn state_tabs(
         let query = query.in_states([state]).ok()?;
         count_from_counters(list.request.caller(), &query, &filter.search, counts)
     };
-    let tab = |state: &str, content: Markup| {
+    let tab = |state: &str, content: Html| {
         let is_current = (list.param("state") == state).then_some("true");
         html! { a href=(list.url_with(&[("state", state)])) aria-current=[is_current] { (content) } }
     };

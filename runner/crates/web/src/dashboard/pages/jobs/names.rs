@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use hourhand_core::names::Name;
 use hourhand_store::NamespaceCounts;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::api::access::tokens::ApiCaller;
 use crate::api::query::QueryParams;
@@ -119,7 +119,7 @@ impl<'a> KindAndQueueSuggestions<'a> {
     }
 
     /// The lists `kind-names` and `queue-names`, for the inputs.
-    pub(crate) fn datalists(&self) -> Markup {
+    pub(crate) fn datalists(&self) -> Html {
         html! {
             @for field in &self.fields {
                 datalist id={ (field.parameter) "-names" } {
@@ -130,7 +130,7 @@ impl<'a> KindAndQueueSuggestions<'a> {
     }
 
     /// Links to the page with this path, for each name of which a part was typed.
-    pub(crate) fn did_you_mean_links(&self, path: &str) -> Markup {
+    pub(crate) fn did_you_mean_links(&self, path: &str) -> Html {
         let with_offers = self.fields.iter().filter(|field| !field.offered.is_empty());
 
         html! {

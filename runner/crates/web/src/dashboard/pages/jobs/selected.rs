@@ -9,7 +9,7 @@ use hourhand_admin::operate::bulk::{
 };
 use hourhand_core::job::JobState;
 use hourhand_store::{JobChange, JobChangeOutcome, JobRef};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::JobListPageRequest;
 use crate::api::{ApiError, StoreWithCaches};
@@ -18,7 +18,7 @@ use crate::dashboard::parts::confirmation::confirmation_dialog;
 use crate::dashboard::request::DashboardRequest;
 
 /// The buttons for the selected jobs, beside the links for all jobs of the filter.
-pub(super) fn buttons(list: &JobListPageRequest, for_all: &Markup) -> Markup {
+pub(super) fn buttons(list: &JobListPageRequest, for_all: &Html) -> Html {
     html! {
         button name="action" value="none" hidden { "Nothing" }
         div.actions {

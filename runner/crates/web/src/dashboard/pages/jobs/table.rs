@@ -4,7 +4,7 @@ use hourhand_admin::json::job_out::finished_us;
 use hourhand_admin::operate::search::PAYLOAD_PREVIEW_BYTES;
 use hourhand_core::job::{ConcurrencyKey, JobState, JobView, Priority};
 use hourhand_store::JobRef;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{JobListPageRequest, JobListSection, job_state_badge};
 use crate::api::access::tokens::ApiCaller;
@@ -21,10 +21,10 @@ pub(super) fn sectioned_table(
     list: &JobListPageRequest,
     sections: &[JobListSection],
     now_ms: u64,
-) -> Markup {
+) -> Html {
     let may_change = list.request.may_change();
     let columns = COLUMNS + u8::from(may_change);
-    let across = |content: Markup| html! { tr.across { td colspan=(columns) { (content) } } };
+    let across = |content: Html| html! { tr.across { td colspan=(columns) { (content) } } };
     let time_heading = if list.is_retries_page() {
         "Next attempt"
     } else {
@@ -48,7 +48,7 @@ pub(super) fn sectioned_table(
 }
 
 /// A table without check boxes, for other pages.
-pub(crate) fn plain_job_table(caller: &ApiCaller, jobs: &[JobView], now_ms: u64) -> Markup {
+pub(crate) fn plain_job_table(caller: &ApiCaller, jobs: &[JobView], now_ms: u64) -> Html {
     let may_change = false;
     html! {
         table.cards.jobs {
@@ -58,7 +58,7 @@ pub(crate) fn plain_job_table(caller: &ApiCaller, jobs: &[JobView], now_ms: u64)
     }
 }
 
-fn table_head(caller: &ApiCaller, may_change: bool, time_heading: &str) -> Markup {
+fn table_head(caller: &ApiCaller, may_change: bool, time_heading: &str) -> Html {
     html! {
         thead {
             tr {
@@ -74,7 +74,7 @@ fn table_head(caller: &ApiCaller, may_change: bool, time_heading: &str) -> Marku
     }
 }
 
-fn job_row(caller: &ApiCaller, view: &JobView, may_change: bool, now_ms: u64) -> Markup {
+fn job_row(caller: &ApiCaller, view: &JobView, may_change: bool, now_ms: u64) -> Html {
     let job = &view.job;
     let id = job.id.as_str();
     let job_ref = JobRef {

@@ -5,7 +5,7 @@ use hourhand_fleet::events::FleetEventType;
 use hourhand_monitor::snapshot::retries::{RetryingJobCount, RetryingJobs};
 use hourhand_monitor::verdict::{FleetHealthVerdict, FleetProblem, FleetProblemCategory};
 use hourhand_store::{NamespaceCounts, QueueCounts};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::api::access::tokens::ApiCaller;
 use crate::dashboard::parts::text::{format_count, link};
@@ -81,7 +81,7 @@ impl<'a> VisibleFleetProblems<'a> {
     }
 
     /// The headline, with the other problems below.
-    pub(crate) fn render(&self) -> Markup {
+    pub(crate) fn render(&self) -> Html {
         let first = self.headline_problem();
         let others = self
             .all
@@ -133,7 +133,7 @@ impl<'a> VisibleFleetProblems<'a> {
         }
     }
 
-    fn render_list(&self, label: &str, problems: &[&FleetProblem]) -> Markup {
+    fn render_list(&self, label: &str, problems: &[&FleetProblem]) -> Html {
         let mut expanded = Vec::new();
         let mut collapsed = Vec::new();
         let mut are_all_repeats = true;
@@ -177,7 +177,7 @@ impl<'a> VisibleFleetProblems<'a> {
         }
     }
 
-    fn render_item(&self, problem: &FleetProblem) -> Markup {
+    fn render_item(&self, problem: &FleetProblem) -> Html {
         html! {
             li data-state=(problem.state.as_str()) data-cause=(problem.cause.as_str()) {
                 span.(css_class(problem)) { (with_bold_name(&sentence(problem), problem)) }
@@ -202,7 +202,7 @@ impl<'a> VisibleFleetProblems<'a> {
 
     /// Age, detail and next step. The detail names runners, servers and jobs, so a bound token gets
     /// none.
-    fn explanation(&self, problem: &FleetProblem) -> Markup {
+    fn explanation(&self, problem: &FleetProblem) -> Html {
         let is_bound = self.caller.is_bound();
         let age = problem
             .age_text()
@@ -464,7 +464,7 @@ fn as_sentences(next_step: &str) -> String {
 }
 
 /// Shows the parts between backticks as code.
-fn with_code(text: &str) -> Markup {
+fn with_code(text: &str) -> Html {
     html! {
         @for (index, part) in text.split('`').enumerate() {
             @if index % 2 == 1 { code { (part) } } @else { (part) }
@@ -472,7 +472,7 @@ fn with_code(text: &str) -> Markup {
     }
 }
 
-fn with_bold_name(text: &str, problem: &FleetProblem) -> Markup {
+fn with_bold_name(text: &str, problem: &FleetProblem) -> Html {
     let name = subject_name(problem);
 
     if let Some(rest) = text.strip_prefix(&format!("{name}:")) {
@@ -510,7 +510,7 @@ mod tests {
             ("hourhand queue resume q", "hourhand queue resume q."),
             ("app-1 is <down>", "app-1 is &lt;down&gt;."),
         ] {
-            assert_eq!(with_code(&as_sentences(next_step)).0, html);
+            assert_eq!(with_code(&as_sentences(next_step)).into_string(), html);
         }
     }
 }
