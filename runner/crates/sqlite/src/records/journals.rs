@@ -118,8 +118,8 @@ fn insert_journal(tx: &Tx<'_>, record: u64, stored: &StoredJournal) -> Result<()
 /// Removes journals that are too old, up to a bound.
 pub(crate) fn delete_old_journals(tx: &Tx<'_>) -> Result<(), StoreError> {
     tx.exec(
-        "DELETE FROM journals WHERE (record, attempt) IN \
-         (SELECT record, attempt FROM journals WHERE at_ms <= ?1 ORDER BY at_ms LIMIT ?2)",
+        "DELETE FROM journals WHERE rowid IN \
+         (SELECT rowid FROM journals WHERE at_ms <= ?1 ORDER BY at_ms LIMIT ?2)",
         (tx.now_ms.saturating_sub(JOURNAL_MS_MAX), DELETIONS_MAX),
     )
     .map(drop)
