@@ -1,4 +1,5 @@
 // Conversions between the values of JavaScript and those of the runner: texts, bytes, JSON and durations.
+/// <reference lib="es2026.json" />
 /** @import { Bytes } from "../types/index.js" */
 
 const encoder = new TextEncoder();
@@ -150,8 +151,8 @@ export function fromJson(text) {
   return mayHaveLongInteger(text) ? JSON.parse(text, keepDigits) : JSON.parse(text);
 }
 
-/** @type {(key: string, value: unknown, context?: { source?: string }) => unknown} */
-function keepDigits(_key, value, { source = "" } = {}) {
+/** @type {(key: string, value: unknown, context: { source?: string }) => unknown} */
+function keepDigits(_key, value, { source = "" }) {
   const isRounded = typeof value === "number" && !Number.isSafeInteger(value) && /^-?\d+$/.test(source);
   return isRounded ? BigInt(source) : value;
 }

@@ -312,7 +312,8 @@ fn a_missing_right_at_the_commit_uses_no_attempt(shop: &Shop) {
             "mysql://narrow:{PASSWORD}@127.0.0.1:{}{path}",
             shop.db.port()
         );
-        let settings = shop.db.settings_with("shop", &url) + "[ceiling]\nprivate = ['127.0.0.0/8']";
+        let settings = shop.db.settings_with("shop", &url)
+            + "time_zone = 'UTC'\n[ceiling]\nprivate = ['127.0.0.0/8']";
         fs::write(shop.here.dir.path().join("hourhand.toml"), settings).unwrap();
         shop.runner()
     };

@@ -138,7 +138,10 @@ fn a_replay_needs_no_database_and_reaches_none() {
     let delete = "shop: delete from orders where id = :id";
     assert_eq!(
         answer["difference"],
-        format!("statement 1: shop: {close}, then {delete}")
+        format!(
+            "statement 1: shop: {}, then {delete}",
+            close.trim_end_matches(';')
+        )
     );
     assert_eq!(
         answer["missing"],

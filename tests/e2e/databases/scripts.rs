@@ -51,7 +51,7 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
     );
     site.put(
         "others",
-        "update orders set state = 'x'; delete from orders where id not in (0, :ids)",
+        "update orders set state = 'x'; delete from orders where id not in (0, :ids);",
     );
     let as_text = if kind == DatabaseKind::MariaDb {
         "concat(:state)"

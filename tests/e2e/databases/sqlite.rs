@@ -71,7 +71,9 @@ fn statements_are_refused_with_a_reason(shop: &Shop) {
     );
     let other = shop.db.dir().join("other.db");
     let growing = "with recursive s (i) as (select 1 union all select i + 1 from s) \
-                   select json_group_array(hex(zeroblob(100000))) from s";
+                   select group_concat(a), group_concat(a, '1'), group_concat(a, '2'), group_concat(a, '3'), \
+                   group_concat(a, '4'), group_concat(a, '5'), group_concat(a, '6'), group_concat(a, '7') \
+                   from (select hex(zeroblob(100000)) as a from s)";
     let cases = [
         (
             swallowed(&format!("attach '{}' as other", other.display())),

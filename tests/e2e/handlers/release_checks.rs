@@ -93,7 +93,7 @@ fn valid(dialect: SqlDialect) -> (&'static str, Vec<&'static str>) {
             &[
                 "select nextval(s) limit :id; call p(:id); do nextval(s); show warnings",
                 "prepare q from 'delete from orders'; execute q; lock tables orders write; unlock tables",
-                "DELIMITER //\nbegin not atomic l:loop delete from orders; leave l; end loop; end //",
+                "DELIMITER //\nbegin not atomic l:loop delete from orders; leave l; end loop; end //\nDELIMITER ;\nselect 1",
                 "set sql_mode = 'ANSI_QUOTES'; delete from \"orders\"",
             ],
         ),

@@ -35,11 +35,16 @@ fn on_sqlite() {
 fn rules_hold(mut db: Database, store: StoreKind) {
     db.start();
     db.create_receipts();
+    let zone = if db.kind == MariaDb {
+        "time_zone = 'server'"
+    } else {
+        ""
+    };
     let shop = Shop::with_outbox(store, db);
     shop.here.install("echo", "echo");
-    shop.configure(
-        "outbox = { kinds = ['autocommit', 'echo', 'order_*'], queues = ['autocommit', 'echo', 'order*'] }",
-    );
+    shop.configure(&format!(
+        "{zone}\noutbox = {{ kinds = ['autocommit', 'echo', 'order_*'], queues = ['autocommit', 'echo', 'order*'] }}",
+    ));
     let runner = shop.here.runner_with(&["--lease", "5m"], &[("TZ", "EST5")]);
     rows_of_one_id_apply_in_order(&shop);
     times_count_from_the_insert(&shop);

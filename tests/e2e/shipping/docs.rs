@@ -237,7 +237,7 @@ fn every_command_line_is_one_that_the_program_takes() {
             !value.is_empty()
                 && value
                     .chars()
-                    .all(|c| c.is_ascii_uppercase() || "_-~/.:".contains(c))
+                    .all(|c| c.is_ascii_uppercase() || "$_-~/.:".contains(c))
         };
         if !answer.status.success() && !is_placeholder {
             let error = error.lines().next().unwrap_or_default();

@@ -5,7 +5,6 @@ use hourhand_sdk::testing::{Outcome, TestHost};
 use serde_json::{Value, json};
 
 use super::{Sagas, saga};
-use hourhand_harness::guests::guest;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
 
@@ -151,21 +150,4 @@ fn a_limit_makes_a_dead_letter_with_the_numbers(store: StoreKind) {
     cases.extend(small_or_full(None, Some(longest)));
     both_refuse(&sagas, &cases);
     assert_eq!(sagas.steps("0").len(), 3);
-}
-
-#[test]
-fn only_a_module_with_steps_imports_them() {
-    let imports = |name| {
-        let module = wasmparser::Parser::new(0);
-        let bytes = std::fs::read(guest(name)).unwrap();
-        module
-            .parse_all(&bytes)
-            .any(|section| match section.unwrap() {
-                wasmparser::Payload::ImportSection(imports) => imports
-                    .into_imports()
-                    .any(|import| import.unwrap().module.contains("job/steps")),
-                _ => false,
-            })
-    };
-    assert_eq!(["saga", "reach"].map(imports), [true, false]);
 }

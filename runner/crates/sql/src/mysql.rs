@@ -4,6 +4,7 @@
 //! back. Statements without parameters may be sent as text. The driver's own have their values as hexadecimal literals.
 
 mod answer;
+mod deferred_commit;
 mod errors;
 mod init_connect;
 mod login;

@@ -5,6 +5,7 @@ import { TransactionRollbackError } from "drizzle-orm";
 import { MySqlRemoteDatabase, drizzle as mysql } from "drizzle-orm/mysql-proxy";
 import { drizzle as postgres } from "drizzle-orm/pg-proxy";
 import { drizzle as sqlite } from "drizzle-orm/sqlite-proxy";
+import { Json } from "../sql.js";
 import { checkKeys } from "../values.js";
 import { Connection, checkSettings } from "./connection.js";
 
@@ -38,10 +39,19 @@ function rollback() {
   throw new TransactionRollbackError();
 }
 
+/**
+ * Drizzle writes the value of a JSON column as text. The runner refuses `5` or `true` there, which could mean a string.
+ * @type {(written: unknown) => unknown}
+ */
+function withJsonScalar(written) {
+  return typeof written === "string" && !'"[{'.includes(written[0]) ? new Json(JSON.parse(written)) : written;
+}
+
 export const drizzlePostgres = /* @__PURE__ */ adapter("postgres", (connection, config) => {
   /** @type {any} */
-  const db = postgres(async (text, parameters, method) => {
-    const { rows, changed } = await connection.run(text, parameters, method === "all");
+  const db = postgres(async (text, parameters, method, types = []) => {
+    const typed = parameters.map((value, index) => (types[index] === "json" ? withJsonScalar(value) : value));
+    const { rows, changed } = await connection.run(text, typed, method === "all");
     return { rows: method === "all" ? rows : /** @type {any} */ ({ rows, rowCount: changed || rows.length }) };
   }, config);
   db.session.count = async (/** @type {unknown} */ query) => Number((await db.execute(query)).rows[0].count);

@@ -55,29 +55,33 @@ async function send({ answer, requests, admit }, sent, signal) {
   throw wrong("the option http of TestHost", "it to return a Response", response);
 }
 
+/** A relayed response is complete at once, so there is nothing to control. */
+const IDLE_CONTROLLER = { abort() {}, pause() {}, resume() {} };
+
 // A client may have taken the real `fetch` before this module was imported. That one sends through undici's dispatcher,
 // which exists once a class of `fetch` has been used.
 new Headers();
-const dispatcher = Reflect.get(globalThis, Symbol.for("undici.globalDispatcher.1"));
+const dispatcher = Reflect.get(globalThis, Symbol.for("undici.globalDispatcher.2"));
 if (dispatcher) {
   const dispatch = dispatcher.dispatch.bind(dispatcher);
   dispatcher.dispatch = (/** @type {any} */ options, /** @type {any} */ receiver) => {
     const network = current.getStore();
     if (!network) return dispatch(options, receiver);
-    relay(network, options, receiver).catch((error) => receiver.onError(error));
+    relay(network, options, receiver).catch((error) => receiver.onResponseError(IDLE_CONTROLLER, error));
     return true;
   };
 }
 
 /** @type {(network: Network, options: any, receiver: any) => Promise<void>} */
 async function relay(network, { origin, path, method, headers, body }, receiver) {
-  receiver.onConnect(() => {});
+  receiver.onRequestStart(IDLE_CONTROLLER);
   const sent = { method, url: new URL(origin + path), headers: [...new Headers(headers)], body: await bytesOf(body) };
   const response = await send(network, sent);
-  const fields = [...response.headers].flat().map((text) => Buffer.from(text, "latin1"));
-  receiver.onHeaders(response.status, fields, () => {}, response.statusText);
-  receiver.onData(Buffer.from(await response.arrayBuffer()));
-  receiver.onComplete([]);
+  const rawHeaders = [...response.headers].flat().map((text) => Buffer.from(text, "latin1"));
+  const controller = { ...IDLE_CONTROLLER, rawHeaders };
+  receiver.onResponseStart(controller, response.status, Object.fromEntries(response.headers), response.statusText);
+  if (response.body) receiver.onResponseData(controller, Buffer.from(await response.arrayBuffer()));
+  receiver.onResponseEnd(controller, {});
 }
 
 // A runner has no sockets, and a test must not reach a real server by accident.

@@ -169,7 +169,13 @@ impl MysqlConnection {
             Err(SqlDriverError::Failed(error))
                 if error.code == NOT_PREPARABLE && parameters.is_empty() =>
             {
-                return self.execute_text(text, query, kind).await;
+                if !self.may_commit_wrong_rows(query, kind) {
+                    return self.execute_text(text, query, kind).await;
+                }
+
+                self.defer_commit().await?;
+                let result = self.execute_text(text, query, kind).await;
+                return self.commit_unless_wrong(query, result).await;
             }
             result => result?,
         };

@@ -5,12 +5,12 @@
 use mysql_async::{Column, Statement, Value as MysqlValue};
 
 use super::answer::RowsWithMysqlColumns;
-use super::state::{ConnectionHealth, MysqlTransactionMode};
+use super::state::MysqlTransactionMode;
 use super::statement_kind::{MysqlStatementKind, calls_function};
 use super::{MysqlConnection, query_strings, values};
 use crate::driver::DriverQuery;
 use crate::local_times::names_utc;
-use crate::{ResultSet, SqlDialect, SqlDriverError, SqlValue};
+use crate::{ResultSet, SqlDriverError, SqlValue};
 
 /// The most such parameters in a statement that is repeated. It is repeated at most twice for each.
 const TIMES_MAX: usize = 10;
@@ -66,17 +66,6 @@ fn timestamp_parameter(index: usize, value: &SqlValue) -> Option<TimestampParame
     values::rfc3339_to_utc(text).map(|utc| TimestampParameter { index, text, utc })
 }
 
-/// Whether it may be a single write. The statements of a procedure or a block must keep committing one by one.
-fn is_one_write(text: &str, kind: MysqlStatementKind) -> bool {
-    let statement = crate::Statement::new(text);
-    let has_own_settings = statement.starts_with(SqlDialect::Mysql, "set")
-        && statement.has_word(SqlDialect::Mysql, "statement");
-
-    matches!(kind, MysqlStatementKind::Change | MysqlStatementKind::With)
-        || has_own_settings
-        || statement.starts_with(SqlDialect::Mysql, "execute")
-}
-
 fn dropped_offset_error(reason: &str) -> SqlDriverError {
     SqlDriverError::Invalid(format!(
         "the server may have dropped the offset of a time, and {reason}: pass times in the session's zone, as \"2026-01-02 03:04:05\""
@@ -114,41 +103,20 @@ impl MysqlConnection {
             parameters[time.index] = format!("{}+00:00", time.utc).into();
         }
 
-        // A statement that commits by itself gets a transaction, in which its warnings can still undo it. The commit would reset ROW_COUNT().
-        let commits_by_itself = self.session.transaction_mode == MysqlTransactionMode::Autocommit;
-        let may_write_wrong_rows = commits_by_itself
-            && query.checks.has_parameters
-            && is_one_write(query.text, kind)
-            && !self.session.is_read_only
-            && !query.checks.is_row_count_read_next;
-        if times.is_empty() && !may_write_wrong_rows {
+        if times.is_empty() && !self.may_commit_wrong_rows(query, kind) {
             return self.execute(statement, parameters, query, kind).await;
         }
-        if !commits_by_itself {
+        if self.session.transaction_mode != MysqlTransactionMode::Autocommit {
             return self
                 .retry_until_timestamps_fit(statement, parameters, query, kind, times)
                 .await;
         }
 
-        // Undoing needs a transaction. Unlike START TRANSACTION, this keeps the locks of LOCK TABLES.
-        self.send("set autocommit = 0").await?;
-        let mut result = self
+        self.defer_commit().await?;
+        let result = self
             .retry_until_timestamps_fit(statement, parameters, query, kind, times)
             .await;
-        if result.is_ok() {
-            self.remember_warnings(query);
-            result = self.read_warnings("").await.and(result);
-        }
-
-        if self.health != ConnectionHealth::MustKill {
-            let end_transaction = match result {
-                Ok(_) => "set autocommit = 1",
-                Err(_) => "rollback; set autocommit = 1",
-            };
-            self.send(end_transaction).await?;
-        }
-        self.session.clobbered_function = Some("row_count");
-        result
+        self.commit_unless_wrong(query, result).await
     }
 
     /// Converts times such as `2026-01-02 03:04:05` between UTC and the session's zone, which only the server knows.

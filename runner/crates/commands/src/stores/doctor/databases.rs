@@ -19,7 +19,8 @@ use super::{database_finding, outboxes};
 use crate::context::CommandContext;
 use crate::local::released;
 
-const CONNECTION_CHECK: &str = "database";
+const CHECKS: [&str; 1] = ["database"];
+const CONNECTION_CHECK: &str = CHECKS[0];
 
 /// A database of the settings.
 #[derive(Debug, Serialize)]
