@@ -34,7 +34,7 @@ COPY --from=build /out/bin/hourhand /usr/local/bin/hourhand
 COPY --from=build /out/lib /usr/local/lib
 COPY --from=build /out/doc /usr/share/doc/hourhand
 
-# Defaults: the settings file, other variables and REDIS_URL come first.
+# Defaults: the settings file and other variables come first.
 ENV HOURHAND_DEFAULT_STORE=sqlite:///var/lib/hourhand/hourhand.db \
     HOURHAND_DEFAULT_HANDLERS=/var/lib/hourhand/handlers \
     HOURHAND_DEFAULT_STATE_DIR=/var/lib/hourhand \

@@ -9,7 +9,7 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser};
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::binary::compile_in_child_processes;
-use hourhand_commands::context::{CommandContext, print_store_origin};
+use hourhand_commands::context::CommandContext;
 use hourhand_commands::jobs::job::JobCommand;
 use hourhand_commands::print::output::{print_clap_message, print_error};
 use hourhand_commands::service::{self, AdoptedService, RootFileAccess};
@@ -38,8 +38,8 @@ pub use allocator::SwitchingAllocator;
     arg_required_else_help = true
 )]
 #[command(
-    after_help = "A setting comes from the first of these that has it: the flag, HOURHAND_<NAME>, hourhand.toml, REDIS_URL \
-                        (for the store), the default.\nExit codes: 0 done, 1 failed, 2 wrong use, 3 not found, 4 conflict or \
+    after_help = "A setting comes from the first of these that has it: the flag, HOURHAND_<NAME>, hourhand.toml, the \
+                        default.\nExit codes: 0 done, 1 failed, 2 wrong use, 3 not found, 4 conflict or \
                         ambiguous, 5 store unavailable."
 )]
 struct CliArgs {
@@ -101,7 +101,10 @@ pub fn main() -> std::process::ExitCode {
         allocator::switch_to_mimalloc();
     }
 
-    match run_with_logging(&cli) {
+    let result = run_with_logging(&cli);
+    hourhand_sqlite::close_all_stores();
+
+    match result {
         Ok(code) => code.into(),
         Err(error) => {
             print_error(&error);
@@ -140,14 +143,6 @@ fn run_with_logging(cli: &CliArgs) -> Result<ExitCode, ActionError> {
     let result = run_and_record_events(cli, &mut context);
     logging::flush();
     let written = context.out.finish();
-
-    // A copy names both of its stores.
-    let is_unavailable = result
-        .as_ref()
-        .is_err_and(|error| error.code == ExitCode::Unavailable);
-    if is_unavailable && !matches!(cli.command, CliCommand::Store { .. }) {
-        print_store_origin(&context.layers);
-    }
 
     let code = result?;
     written?;

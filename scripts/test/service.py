@@ -76,8 +76,8 @@ def install_and_look(machine: Machine) -> None:
     expect("All on time" in printed and "/sign-in?code=" in printed, printed)
     expect(job(machine, "try-0")["state"] == "scheduled", "expected the manual's job in the service's store")
 
-    printed = machine.run("hourhand enqueue greet; rm hourhand.db*")
-    expect("the service doesn't run the jobs" in printed, f"expected a warning of a second store, got {printed}")
+    printed = machine.run("! hourhand enqueue greet")
+    expect("`hourhand --service` reaches" in printed, f"expected the refusal of a second store, got {printed}")
 
 
 def try_other_users(machine: Machine) -> None:

@@ -1,5 +1,6 @@
 //! Runners and commands on each kind of store, also while it is unavailable.
 
+mod careless;
 pub(crate) mod cluster;
 pub(crate) mod contention;
 pub(crate) mod data_lost;

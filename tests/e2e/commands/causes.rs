@@ -36,27 +36,6 @@ fn a_flushed_database_is_named_among_the_causes_of_lost_data() {
 }
 
 #[test]
-fn a_store_that_redis_url_has_chosen_names_the_variable() {
-    let mut server = RedisServer::start();
-    let url = server.url();
-    let here = Hourhand::new(&url, &[]);
-    let mut command = here.command(&["enqueue", "k"]);
-
-    let overridden = command.env("REDIS_URL", &url).output().unwrap();
-    assert!(!text(&overridden.stderr).contains("REDIS_URL"));
-
-    command.env_remove("HOURHAND_STORE");
-    check(&command.output().unwrap(), 0, "the variable REDIS_URL");
-
-    let mut run = here.command(&["run", "--until-idle"]);
-    run.env("REDIS_URL", &url).env_remove("HOURHAND_STORE");
-    check(&run.output().unwrap(), 0, "the variable REDIS_URL");
-
-    server.kill();
-    check(&command.output().unwrap(), 5, "the variable REDIS_URL");
-}
-
-#[test]
 fn the_doctor_finds_no_fault_in_a_schedule_that_a_scan_returns_twice() {
     fn repeat_schedules(words: RedisCommand) -> RedisCommand {
         const TWICE: &str = "local all = redis.call('HGETALL', KEYS[1]) return { '0', { all[1], all[2], all[1], all[2] } }";

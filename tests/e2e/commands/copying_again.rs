@@ -41,9 +41,11 @@ pub(crate) fn stores(on: StoreKind) -> [TestStore; 2] {
     [on.start(), other.start()]
 }
 
+/// Copies as in a rehearsal, after which runners may use both stores.
 #[track_caller]
 pub(crate) fn copy(from: &Hourhand, to: &Hourhand) {
     from.ok(&["store", "copy", "--from", &from.store, "--to", &to.store]);
+    from.ok(&["store", "reopen"]);
 }
 
 pub(super) fn work_off(here: &Hourhand, flags: &[&str]) {

@@ -401,6 +401,7 @@ fn tls_has_the_meanings_of_libpq(shop: &Shop) {
             shop.db.port()
         );
         settings += &shop.db.settings_with(&name(number), &url);
+        settings += "time_zone = 'UTC'\n";
     }
     fs::write(
         shop.here.dir.path().join("hourhand.toml"),

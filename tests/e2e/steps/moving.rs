@@ -11,12 +11,14 @@ use hourhand_harness::test_store::{StoreKind, TestStore, on_both_stores};
 on_both_stores!(parked_dead_and_calling_runs_go_on_after_a_copy_and_come_back);
 
 /// The exit code of a copy.
+/// Copies as in a rehearsal, after which runners may use both stores.
 fn copy(from: &TestStore, to: &Sagas, more: &[&str]) -> Option<i32> {
     let (from, url) = (from.url(), to.store.url());
-    to.here
-        .run(&[&["store", "copy", "--from", &from, "--to", &url], more].concat())
-        .status
-        .code()
+    let copied = to
+        .here
+        .run(&[&["store", "copy", "--from", &from, "--to", &url], more].concat());
+    to.here.ok(&["store", "reopen", "--store", &from]);
+    copied.status.code()
 }
 
 /// A step that returns its key, and leaves a job in the queue `tally` each time that it is stored.

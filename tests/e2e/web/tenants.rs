@@ -151,13 +151,11 @@ fn a_token_with_kinds_runs_sees_and_changes_no_other_kind(on: StoreKind) {
 }
 
 #[test]
-fn token_add_warns_of_bounds_that_hold_little() {
+fn token_add_warns_of_a_shared_queue() {
     let store = StoreKind::Sqlite.start();
     store.initialize();
     let here = Hourhand::new(&store.url(), &[]);
     for (rights, warning) in [
-        ("a --role enqueue --queues a", "can run every handler"),
-        ("b --role read,cancel --queues b", ""),
         ("c --role enqueue", ""),
         ("d --role enqueue --kinds mail --queues shared", ""),
         ("e --role read --kinds mail --queues shared", ""),

@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use serde_json::Value;
 
 use super::hourhand::{Hourhand, Runner};
+use super::test_store::open_store;
 use super::waiting::{PATIENCE, eventually};
 
 /// A runner's API, called with one token.
@@ -92,12 +93,40 @@ pub fn api_of_unready(runner: &Runner, here: &Hourhand) -> ApiClient {
     }
 }
 
+fn remove_kinds_of_token(here: &Hourhand, name: &str) {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    runtime.block_on(async {
+        let store = open_store(&here.store);
+        let mut tokens = store.tokens().await.expect("the tokens").into_iter();
+        let mut token = tokens
+            .find(|token| token.name.as_str() == name)
+            .expect("the token");
+
+        let mut record: Value = serde_json::from_str(&token.record).expect("JSON");
+        record["with_kinds"]["kinds"] = Value::Array(Vec::new());
+        token.record = record["with_kinds"].to_string();
+
+        assert_eq!(store.revoke_token(&token.name).await, Ok(true));
+        assert_eq!(store.add_token(&token).await, Ok(true));
+    });
+}
+
 impl ApiClient {
-    /// Creates a token with these rights, and returns a client that uses it.
+    /// Creates a token with these rights, and returns a client that uses it. With queues and no kinds,
+    /// the token is one that version 0.6 has stored, because no new one can be made.
     pub fn with_token(&self, here: &Hourhand, name: &str, rights: &[&str]) -> Self {
-        let args = [&["token", "add", name], rights].concat();
+        let has_only_queues = rights.contains(&"--queues") && !rights.contains(&"--kinds");
+        let mut args = [&["token", "add", name], rights].concat();
+        if has_only_queues {
+            args.extend(["--kinds", "any"]);
+        }
+
+        let token = here.ok(&args).trim().to_owned();
+        if has_only_queues {
+            remove_kinds_of_token(here, name);
+        }
         Self {
-            token: Some(here.ok(&args).trim().to_owned()),
+            token: Some(token),
             ..self.clone()
         }
     }

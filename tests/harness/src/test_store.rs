@@ -139,17 +139,7 @@ impl TestStore {
 
     /// Opens the store through the library.
     pub fn open(&self) -> Arc<dyn Store> {
-        let namespace = Name::new("hourhand").expect("a name");
-        match self {
-            Self::Redis(server) => Arc::new(
-                RedisStore::connect(&server.url(), &namespace, RedisOptions::default())
-                    .expect("a URL"),
-            ),
-            Self::Sqlite(file) => Arc::new(
-                SqliteStore::open(&file.path(), &namespace, SqliteOptions::default())
-                    .expect("a path"),
-            ),
-        }
+        open_store(&self.url())
     }
 
     /// Enqueues through the library, so the jobs may have reserved metadata.
@@ -397,5 +387,18 @@ impl WriteLock {
 impl Drop for WriteLock {
     fn drop(&mut self) {
         let _ = self.0.execute_batch("ROLLBACK");
+    }
+}
+
+/// Opens the store at this URL through the library.
+pub fn open_store(url: &str) -> Arc<dyn Store> {
+    let namespace = Name::new("hourhand").expect("a name");
+    match hourhand_sqlite::path_of(url) {
+        Ok(path) => Arc::new(
+            SqliteStore::open(&path, &namespace, SqliteOptions::default()).expect("a path"),
+        ),
+        Err(_) => {
+            Arc::new(RedisStore::connect(url, &namespace, RedisOptions::default()).expect("a URL"))
+        }
     }
 }

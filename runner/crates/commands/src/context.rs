@@ -8,6 +8,7 @@ use hourhand_admin::operate::exit::ActionError;
 use hourhand_client::Client;
 use hourhand_config::layers::FILE_DEFAULT;
 use hourhand_config::machine::MachineInfo;
+use hourhand_config::settings::HANDLERS_DEFAULT;
 use hourhand_config::{NAMESPACE_DEFAULT, SettingLayers, SpoolSettings, StoreSettings, setup};
 use hourhand_store::{Store, StoreError};
 
@@ -81,7 +82,7 @@ impl CommandContext {
             let advice = if is_default && service::runs_with_other_settings() {
                 USE_SERVICE_FLAG
             } else {
-                "--store names another store, and `hourhand run` or the first job creates this one"
+                "--store names another store, and `hourhand run` creates this one"
             };
             let message = format!("{}: no such file: {advice}", file.display());
             return Err(StoreError::Unreachable(message).into());
@@ -93,8 +94,12 @@ impl CommandContext {
     /// Opens the store, or creates it, for a command that may write the first entry.
     ///
     /// # Errors
-    /// When the settings are wrong, or the store cannot be opened.
+    /// When the settings are wrong, the store cannot be opened, or no runner would find a new one.
     pub fn open_or_create_store(&self) -> Result<Arc<dyn Store>, ActionError> {
+        if !self.would_runner_find_store() {
+            return self.open_store();
+        }
+
         let settings = StoreSettings::resolve(&self.layers)?;
         let warning = second_store_warning(&settings);
 
@@ -103,6 +108,11 @@ impl CommandContext {
             print_note(&format!("warning: {warning}"));
         }
         Ok(store)
+    }
+
+    /// Whether the store is named, or lies where `hourhand run` can start with its defaults.
+    fn would_runner_find_store(&self) -> bool {
+        self.layers.find("store").is_some() || Path::new(HANDLERS_DEFAULT).is_dir()
     }
 }
 
@@ -124,19 +134,6 @@ pub(super) fn open_or_create(settings: &StoreSettings) -> Result<Arc<dyn Store>,
         print_note(&format!("creating the store {}", file.display()));
     }
     Ok(store)
-}
-
-/// Names `REDIS_URL` if it has chosen the store. Applications set it for their own use, so the choice can be a surprise.
-pub(crate) fn store_origin_note(layers: &SettingLayers) -> Option<&'static str> {
-    let note = "the store comes from the variable REDIS_URL: --store, HOURHAND_STORE or `store` in hourhand.toml overrides it";
-    (layers.find("store")?.origin == "REDIS_URL").then_some(note)
-}
-
-/// Prints a note if `REDIS_URL` has chosen the store.
-pub fn print_store_origin(layers: &SettingLayers) {
-    if let Some(note) = store_origin_note(layers) {
-        print_note(note);
-    }
 }
 
 /// The flags with which other commands use the same store, from any working directory. A password is never shown.

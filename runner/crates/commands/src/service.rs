@@ -46,11 +46,12 @@ pub unsafe fn adopt(
 ) -> Result<AdoptedService, ActionError> {
     let caller = MachineInfo::read().user;
     let unit = ServiceUnit::read()?;
-    if unit.has_flags {
-        return Err(ActionError::usage(
-            "--service: the unit's ExecStart has flags, which may name another store: move them into hourhand.toml, \
-             or use --store in place of --service",
-        ));
+    if let Some(property) = &unit.unclear_property {
+        return Err(ActionError::usage(format!(
+            "--service: cannot tell which store the service uses, because of the unit's {property}: expected a plain \
+             `hourhand run`, with its settings in hourhand.toml or /etc/hourhand/env. Move them there, or use --store in \
+             place of --service"
+        )));
     }
     let user = UserAccount::find(&unit.user).ok_or_else(|| {
         ActionError::usage(format!(
@@ -129,14 +130,14 @@ fn read_variables(unit: &ServiceUnit) -> Result<BTreeMap<String, String>, Action
     let mut variables = unit.variables.clone();
 
     for file in &unit.env_files {
-        match std::fs::read(file) {
+        match std::fs::read(&file.path) {
             Ok(bytes) => variables.extend(env_file::parse(&String::from_utf8_lossy(&bytes))),
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) if error.kind() == ErrorKind::NotFound && file.is_optional => {}
             Err(error) => {
                 return Err(ActionError::usage(format!(
                     "--service: cannot read {}, which may name the store: {error}. Run this command with sudo, or \
                      with --store in place of --service",
-                    file.display()
+                    file.path.display()
                 )));
             }
         }

@@ -1,5 +1,5 @@
-//! Finds a setting in the first layer that has it: flag, variable, `hourhand.toml`, `REDIS_URL` for the store, and the
-//! default of the package (`HOURHAND_DEFAULT_<NAME>`).
+//! Finds a setting in the first layer that has it: flag, variable, `hourhand.toml`, and the default of the
+//! package (`HOURHAND_DEFAULT_<NAME>`).
 //!
 //! An unknown key in the file is an error. An empty variable counts as unset. White space at either end of a value is not
 //! part of it: files with variables and secrets often have a line end too many.
@@ -186,8 +186,19 @@ impl SettingLayers {
 
     /// The setting, from the first layer that has it.
     pub fn find(&self, key: &'static str) -> Option<SettingValue> {
-        let setting = settings::find(key)
-            .unwrap_or_else(|| panic!("{key} is not declared in config/settings.rs"));
+        self.find_chosen(key)
+            .or_else(|| self.find_package_default(key))
+    }
+
+    /// The setting, if the user has chosen it.
+    pub(super) fn find_chosen(&self, key: &'static str) -> Option<SettingValue> {
+        self.find_outside_file(key)
+            .or_else(|| self.file.get(key).cloned())
+    }
+
+    /// The setting, from its flag or its variable.
+    pub(super) fn find_outside_file(&self, key: &'static str) -> Option<SettingValue> {
+        let setting = declaration(key);
         if let Some(text) = self.flags.get(key) {
             return Some(SettingValue {
                 text: text.trim().to_owned(),
@@ -195,23 +206,17 @@ impl SettingLayers {
             });
         }
 
-        let variable = setting.variable();
-        if let Some(found) = self.find_variable(&variable) {
-            return Some(found);
-        }
+        self.find_variable(&setting.variable())
+    }
 
-        if let Some(found) = self.file.get(key) {
-            return Some(found.clone());
-        }
+    pub(super) fn find_package_default(&self, key: &'static str) -> Option<SettingValue> {
+        let variable = declaration(key).variable();
+        self.find_variable(&variable.replacen("HOURHAND_", "HOURHAND_DEFAULT_", 1))
+    }
 
-        if key == "store"
-            && let Some(found) = self.find_variable("REDIS_URL")
-        {
-            return Some(found);
-        }
-
-        let package_default = variable.replacen("HOURHAND_", "HOURHAND_DEFAULT_", 1);
-        self.find_variable(&package_default)
+    /// The names of the variables of Hourhand that are set, and `REDIS_URL` if it is.
+    pub(super) fn variable_names(&self) -> impl Iterator<Item = &str> {
+        self.variables.keys().map(String::as_str)
     }
 
     fn find_variable(&self, name: &str) -> Option<SettingValue> {
@@ -220,6 +225,10 @@ impl SettingLayers {
             origin: name.to_owned(),
         })
     }
+}
+
+fn declaration(key: &str) -> &'static SettingDeclaration {
+    settings::find(key).unwrap_or_else(|| panic!("{key} is not declared in config/settings.rs"))
 }
 
 fn read_settings_file(path: &Path) -> Result<String, String> {

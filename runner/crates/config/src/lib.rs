@@ -21,6 +21,7 @@ pub mod http;
 pub mod layers;
 pub mod log;
 pub mod machine;
+mod meant_store;
 pub mod proxy;
 mod reader;
 pub mod settings;

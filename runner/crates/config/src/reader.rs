@@ -7,7 +7,7 @@ use hourhand_util::problems::truncate_middle;
 use crate::{SettingLayers, ValidationErrors, settings};
 
 pub(super) struct SettingsReader<'a> {
-    layers: &'a SettingLayers,
+    pub(super) layers: &'a SettingLayers,
     pub(super) problems: ValidationErrors,
 }
 

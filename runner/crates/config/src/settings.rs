@@ -67,6 +67,9 @@ const HANDLERS: &[&str] = &[
     "handler unpin",
 ];
 
+/// The default directory of the handlers, in the working directory.
+pub const HANDLERS_DEFAULT: &str = "handlers";
+
 /// The placeholder for a list of names.
 const LIST: &str = "A,B";
 
@@ -76,7 +79,7 @@ pub static SECTIONS: [SettingsHelpSection; 8] = [
     SettingsHelpSection {
         heading: None,
         settings: &[
-            row("handlers", "DIR", "handlers", HANDLERS,
+            row("handlers", "DIR", HANDLERS_DEFAULT, HANDLERS,
                 "Directory of the handlers"),
             row("handlers_scan", "DURATION", "2s", RUN,
                 "Time between two scans of the handlers directory, 1s to 1h"),

@@ -14,7 +14,7 @@ use hourhand_util::units;
 use {hourhand_redis as redis, hourhand_sqlite as sqlite};
 
 use crate::reader::SettingsReader;
-use crate::{SettingLayers, ValidationErrors};
+use crate::{SettingLayers, ValidationErrors, meant_store};
 
 /// The default store: a file in the working directory.
 pub const STORE_DEFAULT: &str = "sqlite://hourhand.db";
@@ -342,6 +342,9 @@ impl StoreSettings {
 pub(super) fn read(reader: &mut SettingsReader<'_>) -> StoreSettings {
     let problems_before = reader.problems.0.len();
     let url = reader.get_or_default("store", StoreUrl::from_setting);
+    if let Some(doubt) = meant_store::doubt(reader.layers) {
+        reader.problems.push(doubt);
+    }
     let is_url_valid = reader.problems.0.len() == problems_before;
 
     let settings = StoreSettings {
@@ -353,7 +356,7 @@ pub(super) fn read(reader: &mut SettingsReader<'_>) -> StoreSettings {
         lease: None,
     };
 
-    // After an invalid URL, `settings` has the default store, which the user didn't ask for.
+    // After such a problem, `settings` has the default store, which the user didn't ask for.
     if is_url_valid && let Some(problem) = unsupported_setting_problem(reader, &settings) {
         reader.problems.push(problem);
     }

@@ -73,7 +73,7 @@ fn without_any_setting_everything_has_its_default() {
 }
 
 #[test]
-fn a_flag_beats_a_variable_beats_the_file_beats_redis_url() {
+fn a_flag_beats_a_variable_beats_the_file() {
     let url = |flags, variables, file| {
         resolve_runner(flags, variables, file)
             .expect("valid")
@@ -93,12 +93,62 @@ fn a_flag_beats_a_variable_beats_the_file_beats_redis_url() {
     );
     assert_eq!(url(&[], &both, file), "redis://variable");
     assert_eq!(url(&[], &both[1..], file), "redis://file");
-    assert_eq!(url(&[], &both[1..], ""), "redis://shared");
     assert_eq!(
-        url(&[], &[("HOURHAND_STORE", ""), both[1]], ""),
-        "redis://shared",
+        url(&[], &[("HOURHAND_STORE", "")], file),
+        "redis://file",
         "empty is unset"
     );
+}
+
+#[test]
+fn redis_url_is_refused_until_the_user_names_a_store() {
+    let cache = ("REDIS_URL", "redis://:S3cr3t@cache");
+    let packaged = ("HOURHAND_DEFAULT_STORE", "sqlite:///lib/h.db");
+
+    for (variables, advice) in [
+        (&[cache][..], "HOURHAND_STORE=sqlite://hourhand.db"),
+        (&[cache, packaged], "HOURHAND_STORE=sqlite:///lib/h.db"),
+    ] {
+        let problems = resolve_runner(&[], variables, "").expect_err("unclear");
+        let text = problems.to_string();
+        assert!(text.starts_with("REDIS_URL is set"), "{text}");
+        assert!(text.ends_with(advice) && !text.contains("S3cr3t"), "{text}");
+    }
+}
+
+#[test]
+fn a_misspelled_variable_for_the_store_is_refused() {
+    let file = "store = 'redis://development'";
+    for (ending, meant) in [
+        ("STORE_URL", "STORE"),
+        ("STROE", "STORE"),
+        ("store", "STORE"),
+        ("STORAGE", "STORE"),
+        ("REDIS_URL", "STORE"),
+        ("NAME_SPACE", "NAMESPACE"),
+    ] {
+        let name = format!("HOURHAND_{ending}");
+        let misspelled = (name.as_str(), "redis://production");
+        let problems = resolve_runner(&[], &[misspelled], file).expect_err(ending);
+        let expected = format!("{name} is no setting: expected HOURHAND_{meant}.");
+        assert!(problems.to_string().starts_with(&expected), "{problems}");
+
+        let right = [("HOURHAND_STORE", "redis://h"), ("HOURHAND_NAMESPACE", "n")];
+        assert!(resolve_runner(&[], &[misspelled, right[0], right[1]], file).is_ok());
+    }
+
+    // Users' own variables, and those that Kubernetes derives from the names of services.
+    for ending in [
+        "DATABASE_URL",
+        "STAGE",
+        "APP_STORE_KEY",
+        "REDIS_PORT",
+        "DEV_STORE",
+        "URL",
+    ] {
+        let name = format!("HOURHAND_{ending}");
+        assert!(resolve_runner(&[], &[(&name, "x")], file).is_ok(), "{name}");
+    }
 }
 
 #[test]
@@ -123,16 +173,6 @@ fn the_defaults_of_a_package_come_last() {
     assert_eq!(
         (settings.handlers, settings.state_dir, settings.cache_dir),
         ("/h".into(), "/s".into(), None)
-    );
-
-    let shared = [packaged[0], ("REDIS_URL", "redis://shared")];
-    assert_eq!(
-        resolve_runner(&[], &shared, "")
-            .expect("valid")
-            .store
-            .url
-            .to_string(),
-        "redis://shared"
     );
 }
 
@@ -238,7 +278,7 @@ fn every_setting_takes_effect_from_a_variable_and_from_the_file() {
         "http://h",
     ];
     // Only Redis has replicas, and only a webhook is signed.
-    let redis = [("REDIS_URL", "redis://h")];
+    let redis = [("HOURHAND_STORE", "redis://h")];
     let webhook = [("HOURHAND_ALERT_WEBHOOK", "http://h")];
     // These work only together. The tests in http.rs cover them.
     let interdependent = ["http_cert", "http_key", "http_plain"];
@@ -617,7 +657,7 @@ fn a_durability_that_the_store_cannot_keep_is_refused() {
 
     let text = resolve_runner(
         &[],
-        &[("REDIS_URL", "redis://:S3cr3t@h")],
+        &[("HOURHAND_STORE", "redis://:S3cr3t@h")],
         "durability = 'full'\n",
     )
     .expect_err("Redis");
@@ -627,14 +667,14 @@ fn a_durability_that_the_store_cannot_keep_is_refused() {
         "{text}"
     );
     assert!(
-        text.contains("the store is redis://***@h (by REDIS_URL)"),
+        text.contains("the store is redis://***@h (by HOURHAND_STORE)"),
         "{text}"
     );
 }
 
 #[test]
 fn wait_replicas_needs_redis_and_a_number_up_to_100() {
-    let redis = ("REDIS_URL", "redis://h");
+    let redis = ("HOURHAND_STORE", "redis://h");
     let settings = resolve_runner(&[], &[redis], "wait_replicas = 2\n").expect("valid");
     assert_eq!(settings.store.wait_replicas, 2);
 

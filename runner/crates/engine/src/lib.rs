@@ -20,9 +20,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
 use self::canaries::record_sync;
-use self::process::starting;
 use self::process::stopping::StopSignalListener;
 use self::process::systemd::SystemdNotifier;
+use self::process::{moved_store, starting};
 use self::wiring::RunnerComponents;
 use self::wiring::features::OptionalListeners;
 use self::wiring::loops::{LoopInputs, SpawnedLoops};
@@ -261,11 +261,16 @@ impl Runner {
         } = components.start_loops(&settings, inputs);
         let _ = services_sender.send(services);
 
+        let mut moved = None;
         let failed_loop = tokio::select! {
             () = signals.wait_for_first() => None,
             () = &mut stop => None,
             () = idle_detector.wait_until_idle(), if settings.until_idle => None,
             name = loops.wait_for_panic() => Some(name),
+            error = moved_store::wait_until_moved(&*shared.store_handle.store) => {
+                moved = Some(error);
+                None
+            }
             Some(_) = serving.join_next() => Some("serving"),
             _ = &mut outcome_writer => Some("settle"),
         };
@@ -286,6 +291,9 @@ impl Runner {
         }
         systemd.flush();
 
+        if let Some(error) = moved {
+            return Err(error.into());
+        }
         match failed_loop {
             None => Ok(exit),
             Some(name) => Err(anyhow::anyhow!(

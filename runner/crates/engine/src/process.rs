@@ -2,6 +2,7 @@
 
 pub(crate) mod handle;
 pub(crate) mod idle_detector;
+pub(crate) mod moved_store;
 pub(crate) mod readiness;
 pub(crate) mod reload;
 pub(crate) mod rotation;

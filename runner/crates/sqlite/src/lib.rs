@@ -31,6 +31,7 @@ use hourhand_core::{spelled, words};
 use hourhand_store::checks::random_text;
 use hourhand_store::{IdRetention, Store, StoreError};
 
+pub use self::file::closing::close_all_stores;
 use self::file::database::{NeedsFsync, StoreDatabase};
 pub use self::file::open::copy_if_older;
 use self::file::tx::IDENTITY_LENGTH;

@@ -68,7 +68,7 @@ fn the_administrator_rolls_back_and_unpins_whoever_owns_the_handlers_directory()
 }
 
 #[test]
-fn the_store_of_the_service_is_found_in_its_variables_and_a_second_one_gets_a_warning() {
+fn the_store_of_the_service_is_found_in_its_variables_and_a_second_one_is_refused() {
     let manual = Manual::read();
     let machine = Machine::new(&manual);
     let warnings = |command| text(&machine.tries(command).stderr);
@@ -82,7 +82,13 @@ fn the_store_of_the_service_is_found_in_its_variables_and_a_second_one_gets_a_wa
             .contains("live")
     );
     assert!(warnings("hourhand stats").contains("`hourhand --service` reaches"));
-    assert!(warnings("hourhand enqueue greet").contains("the service doesn't run the jobs"));
+    assert!(warnings("hourhand enqueue greet").contains("`hourhand --service` reaches"));
+    assert!(!machine.path("/root/hourhand.db").exists());
+    let named = warnings("hourhand enqueue greet --store sqlite://other.db");
+    assert!(
+        named.contains("the service doesn't run the jobs"),
+        "{named}"
+    );
 
     let overridden = warnings("HOURHAND_NAMESPACE=other hourhand --service stats");
     assert!(

@@ -402,12 +402,7 @@ async fn add_schedule(context: &mut CommandContext, args: &CronAddArgs) -> Resul
             context.out.line(&format!("  {}", slot.local));
         }
     }
-    super::enqueue::warn_unserved(
-        &context.layers,
-        &*store,
-        [(&schedule.kind, Some(&schedule.queue))],
-    )
-    .await;
+    super::enqueue::warn_unserved(&*store, [(&schedule.kind, Some(&schedule.queue))]).await;
     Ok(())
 }
 

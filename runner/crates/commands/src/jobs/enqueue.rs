@@ -257,7 +257,7 @@ pub(super) async fn enqueue_and_print(
         print_note(&text);
     }
     if !answer.state.is_finished() {
-        warn_unserved(&context.layers, &*store, [(&job.kind, Some(&job.queue))]).await;
+        warn_unserved(&*store, [(&job.kind, Some(&job.queue))]).await;
     }
 
     if is_awaited {

@@ -194,12 +194,11 @@ async fn drain_spool(
     all: bool,
 ) -> Result<ExitCode, ActionError> {
     let settings = StoreSettings::resolve(&context.layers)?;
-    let missing = settings.missing_file();
-    let store = setup::open_store(&settings)?;
+    let mut store = setup::open_store(&settings)?;
     let before = spool.rest(&store.address())?;
     let has_jobs_to_send = before.waiting > 0 || (all && !before.others.is_empty());
-    if has_jobs_to_send && let Some(file) = missing {
-        print_note(&format!("creating the store {}", file.display()));
+    if has_jobs_to_send && settings.missing_file().is_some() {
+        store = context.open_or_create_store()?;
     }
 
     let client = Client::new(Arc::clone(&store));

@@ -18,7 +18,7 @@ use hourhand_web::dashboard;
 
 use super::background_thread::BackgroundThread;
 use super::dashboard::announce_sign_in_link;
-use crate::context::{CommandContext, second_store_warning, store_flags, store_origin_note};
+use crate::context::{CommandContext, second_store_warning, store_flags};
 
 /// Runs a runner until it ends.
 pub fn run(context: &mut CommandContext, until_idle: bool) -> Result<ExitCode, ActionError> {
@@ -34,9 +34,6 @@ pub fn run(context: &mut CommandContext, until_idle: bool) -> Result<ExitCode, A
         .transpose()
         .map_err(ActionError::usage)?;
 
-    if let Some(note) = store_origin_note(&context.layers) {
-        tracing::info!("{note}");
-    }
     // A runner whose store is named may be the service itself.
     if context.layers.find("store").is_none()
         && let Some(warning) = second_store_warning(&settings.store)

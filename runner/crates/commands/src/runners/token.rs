@@ -30,7 +30,7 @@ pub enum TokenCommand {
         /// Kinds that the token may enqueue, change and see [default: all]
         #[arg(long, value_delimiter = ',', value_name = "A,B")]
         kinds: Vec<Name>,
-        /// Queues that the token may use and see [default: those with the names of its kinds, or all]
+        /// Queues that the token may use and see; needs --kinds [default: those with the names of its kinds, or all]
         #[arg(long, value_delimiter = ',', value_name = "A,B")]
         queues: Vec<Name>,
         /// Let the token read payloads, results and logs
@@ -89,6 +89,13 @@ pub async fn run(
                 ));
             }
 
+            if kinds.is_empty() && !queues.is_empty() {
+                return Err(ActionError::usage(
+                    "expected --kinds with --queues: a job of any kind can go into a queue, so the token could reach every \
+                     handler. Add the kinds that it may use",
+                ));
+            }
+
             let rights = TokenRights {
                 roles: role.clone(),
                 queues,
@@ -130,7 +137,7 @@ async fn add_token(
         token: &token.text,
     };
     context.out.json_or_text(&answer, &token.text);
-    if let Some(warning) = weak_bounds_warning(rights, &others) {
+    if let Some(warning) = shared_queue_warning(rights, &others) {
         print_note(&format!("warning: {warning}"));
     }
     Ok(())
@@ -152,17 +159,8 @@ async fn revoke_token(context: &mut CommandContext, name: &Name) -> Result<(), A
     Ok(())
 }
 
-/// A warning if `--kinds` and `--queues` restrict a new token less than they seem to.
-fn weak_bounds_warning(new: &TokenRights, others: &[StoredApiToken]) -> Option<String> {
-    let starts_jobs = new
-        .roles
-        .iter()
-        .any(|role| matches!(role, TokenRole::Enqueue | TokenRole::Admin));
-    if new.kinds.is_empty() {
-        let any_kind = "this token can run every handler, because a job of any kind can go into its queues: limit that with --kinds";
-        return (starts_jobs && !new.queues.is_empty()).then(|| any_kind.to_owned());
-    }
-
+/// A warning if a new token shares a queue with one for other kinds.
+fn shared_queue_warning(new: &TokenRights, others: &[StoredApiToken]) -> Option<String> {
     for token in others {
         let Some(TokenRecord { rights: other, .. }) = TokenRecord::parse(token) else {
             continue;

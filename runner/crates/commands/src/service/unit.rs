@@ -1,24 +1,31 @@
 //! The unit of the installed service with its drop-ins, as `systemctl show` prints it.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use hourhand_admin::operate::exit::ActionError;
 
-const PROPERTIES: &str =
-    "--property=LoadState,ActiveState,ExecStart,User,WorkingDirectory,Environment,EnvironmentFiles";
+const PROPERTIES: &str = "--property=LoadState,ActiveState,ExecStart,User,WorkingDirectory,Environment,EnvironmentFiles,\
+     PassEnvironment,UnsetEnvironment,RootDirectory,RootImage";
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ServiceUnit {
     is_installed: bool,
     pub(super) is_active: bool,
-    /// Whether its command line has flags.
-    pub(super) has_flags: bool,
+    /// The first property that can change the service's settings in a way that this command can't follow.
+    pub(super) unclear_property: Option<String>,
     pub(super) user: String,
     pub(super) working_dir: PathBuf,
     pub(super) variables: BTreeMap<String, String>,
-    pub(super) env_files: Vec<PathBuf>,
+    pub(super) env_files: Vec<EnvironmentFile>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct EnvironmentFile {
+    pub(super) path: PathBuf,
+    /// Whether the service starts without it.
+    pub(super) is_optional: bool,
 }
 
 impl ServiceUnit {
@@ -59,24 +66,52 @@ impl ServiceUnit {
                 continue;
             };
 
+            if unit.unclear_property.is_none() && is_unclear(property, value) {
+                unit.unclear_property = Some(property.to_owned());
+            }
+
             match property {
                 _ if value.is_empty() => {}
                 "LoadState" => unit.is_installed = value == "loaded",
                 "ActiveState" => unit.is_active = ["active", "activating"].contains(&value),
-                "ExecStart" => unit.has_flags = value.contains(" --"),
                 "User" => value.clone_into(&mut unit.user),
                 // The mark means that the directory may be missing.
                 "WorkingDirectory" => unit.working_dir = value.trim_start_matches('!').into(),
                 "Environment" => unit.variables = parse_assignments(value),
                 "EnvironmentFiles" => {
-                    let (path, _) = value.rsplit_once(" (ignore_errors=").unwrap_or((value, ""));
-                    unit.env_files.push(path.into());
+                    let (path, ignores_errors) =
+                        value.rsplit_once(" (ignore_errors=").unwrap_or((value, ""));
+                    unit.env_files.push(EnvironmentFile {
+                        path: path.into(),
+                        is_optional: ignores_errors == "yes)",
+                    });
                 }
                 _ => {}
             }
         }
         unit
     }
+}
+
+fn is_unclear(property: &str, value: &str) -> bool {
+    match property {
+        _ if value.is_empty() => false,
+        // Flags, variables that expand to flags, and wrapper scripts can all name a store.
+        "ExecStart" => !is_plain_run(value),
+        "EnvironmentFiles" => value.contains(['*', '?', '[']),
+        "PassEnvironment" | "UnsetEnvironment" => value.contains("HOURHAND_"),
+        "RootDirectory" | "RootImage" => true,
+        _ => false,
+    }
+}
+
+/// Whether the command line in an `ExecStart` property is just `hourhand run`.
+fn is_plain_run(exec_start: &str) -> bool {
+    let mut fields = exec_start.split(" ; ");
+    let command_line = fields.find_map(|field| field.strip_prefix("argv[]="));
+    let program = command_line.and_then(|line| line.strip_suffix(" run"));
+
+    program.is_some_and(|path| !path.contains(' ') && Path::new(path).ends_with("hourhand"))
 }
 
 /// Parses words of the form `NAME=value`, which are quoted as for a shell.
@@ -106,6 +141,10 @@ User=hourhand
 LoadState=loaded
 ActiveState=inactive
 ";
+        let file = |path: &str, is_optional| EnvironmentFile {
+            path: path.into(),
+            is_optional,
+        };
         let variables = [
             ("HOURHAND_DEFAULT_STATE_DIR", "/var/lib/hourhand"),
             ("HOURHAND_NAME", "shop one"),
@@ -116,16 +155,35 @@ ActiveState=inactive
             ServiceUnit {
                 is_installed: true,
                 is_active: false,
-                has_flags: false,
+                unclear_property: None,
                 user: "hourhand".to_owned(),
                 working_dir: "/etc/hourhand".into(),
                 variables: variables
                     .map(|(name, value)| (name.into(), value.into()))
                     .into(),
-                env_files: vec!["/etc/hourhand/env".into(), "/etc/shop (old)/env".into()],
+                env_files: vec![
+                    file("/etc/hourhand/env", true),
+                    file("/etc/shop (old)/env", false)
+                ],
             }
         );
-        assert!(ServiceUnit::parse(&properties.replace(" run ", " run --lease 9s ")).has_flags);
+    }
+
+    #[test]
+    fn what_can_name_another_store_unseen_is_unclear() {
+        for line in [
+            "ExecStart={ path=/usr/bin/hourhand ; argv[]=/usr/bin/hourhand run --lease 9s ; pid=7 }",
+            "ExecStart={ path=/usr/bin/hourhand ; argv[]=/usr/bin/hourhand run $OPTIONS ; pid=7 }",
+            "ExecStart={ path=/usr/bin/vault ; argv[]=/usr/bin/vault exec /usr/bin/hourhand run ; pid=7 }",
+            "ExecStart={ path=/opt/start.sh ; argv[]=/opt/start.sh run ; pid=7 }",
+            "EnvironmentFiles=/etc/hourhand/env.d/*.conf (ignore_errors=yes)",
+            "PassEnvironment=LANG HOURHAND_STORE",
+            "RootDirectory=/srv/jail",
+        ] {
+            let (property, _) = line.split_once('=').expect("a property");
+            let unclear = ServiceUnit::parse(line).unclear_property;
+            assert_eq!(unclear.as_deref(), Some(property), "{line}");
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `store copy`: copies a namespace from one store into another.
 //!
-//! The only write to the source is a mark of the copy. If a runner works on the source, the copy is refused: a job could
-//! run in both stores. Jobs of lost runners are copied as if they had been reclaimed. docs/reference/store-copy.md has the rules.
+//! A job must not run in both stores. So the copy is refused if a runner works on the source, and it marks the source as
+//! moved. Jobs of lost runners are copied as if they had been reclaimed. docs/reference/store-copy.md has the rules.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -23,6 +23,7 @@ use self::runner_watch::{LiveRunnerDetector, all_leases, has_live_runner};
 use crate::context::{CommandContext, open_or_create};
 use crate::print::output::{escape_line, print_note};
 
+mod moving;
 mod records;
 mod releases;
 mod report;
@@ -34,11 +35,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Commands of `store`.
 #[derive(Debug, Subcommand)]
 pub enum StoreCommand {
-    /// Copy a namespace into another store. Stop the runners of the source first
+    /// Copy a namespace into another store. Stop the runners of the source first: afterwards, they refuse it
     ///
     /// The exit code is 1 if the command left something out, which it then lists. It is 4 if a runner works on the source,
     /// or if the stores have conflicts.
     Copy(StoreCopyArgs),
+    /// Let runners use a store again after a copy of it that was only a rehearsal or a backup
+    Reopen,
 }
 
 /// Flags of `store copy`.
@@ -76,7 +79,16 @@ pub async fn run(
     context: &mut CommandContext,
     command: &StoreCommand,
 ) -> Result<ExitCode, ActionError> {
-    let StoreCommand::Copy(args) = command;
+    match command {
+        StoreCommand::Copy(args) => copy_store(context, args).await,
+        StoreCommand::Reopen => moving::reopen(context).await,
+    }
+}
+
+async fn copy_store(
+    context: &mut CommandContext,
+    args: &StoreCopyArgs,
+) -> Result<ExitCode, ActionError> {
     let stores = open_stores(context, args).await?;
     let from = &*stores.from;
     let to = &*stores.to;
@@ -281,6 +293,12 @@ async fn execute_plan(
         sources.push(source);
         all_series.push(series);
     }
+    // Before the first write, because an interrupted copy leaves jobs in both stores too.
+    let is_move = !sources[0].backup;
+    if is_move {
+        moving::close_source(&*stores.from, to).await?;
+    }
+
     let writer = CopyWriter {
         parts: &source_shards,
         lines: &all_series,
@@ -335,6 +353,9 @@ async fn execute_plan(
         if has_read_all && !source.backup {
             to.import_done(source).await?;
         }
+    }
+    if is_move {
+        moving::reopen_if_moved_back(&*stores.from, to).await?;
     }
     Ok(journals)
 }

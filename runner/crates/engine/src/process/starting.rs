@@ -17,6 +17,7 @@ use hourhand_telemetry::metrics::RunnerMetrics;
 use hourhand_telemetry::status::{ClaimHealth, RunnerStatus};
 use hourhand_util::loop_monitor::LoopMonitor;
 
+use super::moved_store;
 use super::systemd::SystemdNotifier;
 use crate::liveness::store_health::{RetryDelay, StoreHealth};
 use crate::upkeep::leases;
@@ -112,7 +113,7 @@ fn registry_config(
     }
 }
 
-/// Waits until the store answers, and returns its identity.
+/// Waits until the store answers, and returns its identity. Fails if its jobs have moved.
 async fn wait_for_store(
     store: &dyn Store,
     systemd: &SystemdNotifier,
@@ -122,7 +123,11 @@ async fn wait_for_store(
     let mut delay = RetryDelay::default();
 
     loop {
-        match store.identity().await {
+        let identity = async {
+            moved_store::check(store).await?;
+            store.identity().await
+        };
+        match identity.await {
             Ok(identity) => {
                 health.record_success("identity");
                 health.log_pending();

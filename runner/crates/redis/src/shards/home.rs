@@ -129,7 +129,7 @@ forward! {
 }
 
 forward! {
-    CopyBookkeepingStore for store => store.only_shard().await?;
+    CopyBookkeepingStore for store => store.home_shard();
     fn copy_note(series: &str, topic: &str) -> Option<String>;
     fn set_copy_note(series: &str, topic: &str, text: Option<&str>) -> ();
 }

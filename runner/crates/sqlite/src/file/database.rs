@@ -10,6 +10,8 @@
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -24,11 +26,11 @@ use tokio::time::timeout;
 
 use super::errors::{breaks_connection, store_error};
 use super::files::{DatabaseFileIds, DatabasePaths, file_size};
-use super::open;
 use super::open::set_busy_timeout;
 use super::time::{AccessMode, AnchoredClock, StoreClockReading};
 use super::tx::{RowIdCache, Tx};
 use super::writer::{QueuedWriteCall, WriteCallOutcome, WriterThread};
+use super::{closing, open};
 use crate::SqliteOptions;
 
 /// Most idle connections for reads.
@@ -64,6 +66,7 @@ pub(crate) struct ConnectionPool {
     files_in_use: Mutex<Option<OpenDatabaseFiles>>,
     /// Channels to the subscribers. A message means that there may be new signals.
     listeners: Mutex<Vec<mpsc::SyncSender<()>>>,
+    is_closed: AtomicBool,
 }
 
 /// The handle through which all reads and writes reach the file.
@@ -103,10 +106,13 @@ impl StoreDatabase {
             idle_writer: Mutex::default(),
             files_in_use: Mutex::default(),
             listeners: Mutex::default(),
+            is_closed: AtomicBool::new(false),
         };
+        let pool = Arc::new(pool);
+        closing::register(&pool);
 
         Self {
-            pool: Arc::new(pool),
+            pool,
             call_sender: Mutex::new(None),
         }
     }
@@ -207,6 +213,12 @@ impl StoreDatabase {
     }
 }
 
+impl Drop for StoreDatabase {
+    fn drop(&mut self) {
+        self.pool.close();
+    }
+}
+
 impl PooledConnection {
     /// Whether one of its files was replaced or deleted. Other connections may then not see its writes.
     pub(crate) fn is_outdated(&self) -> bool {
@@ -285,6 +297,9 @@ impl ConnectionPool {
     /// Opens the file. The caller has no other connection to it.
     pub(crate) fn open(&self) -> Result<PooledConnection, StoreError> {
         let mut current = self.files_in_use.lock();
+        if self.is_closed() {
+            return Err(StoreError::not_ready("the store is closed".to_owned()));
+        }
         if let Some(old) = current.as_ref()
             && old.paths.current_ids() != old.files
         {
@@ -318,6 +333,23 @@ impl ConnectionPool {
             files,
             _connection_counter: connection_counter,
         })
+    }
+
+    /// Closes all connections, and opens no more. The last connection of all programs moves the log into the file.
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, SeqCst);
+        self.notify_listeners();
+
+        let files = self.files_in_use.lock().take();
+        if let Some(files) = files
+            && let Err(error) = self.close_all_connections(&files)
+        {
+            tracing::debug!("a connection to the store stays open: {error}");
+        }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(SeqCst)
     }
 
     /// Closes all connections after the file, its `-wal` or its `-shm` was replaced or deleted.

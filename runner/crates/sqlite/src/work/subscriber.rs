@@ -71,10 +71,14 @@ struct WakeSignalListener {
 }
 
 impl WakeSignalListener {
-    /// Runs until the receiver is dropped.
+    /// Whether the receiver is still there, and the store is open.
+    fn is_needed(&self) -> bool {
+        !self.sender.is_closed() && !self.pool.is_closed()
+    }
+
     fn listen(self) {
         let (notifier, notifications) = self.pool.add_listener();
-        while !self.sender.is_closed() {
+        while self.is_needed() {
             // If the file cannot be opened, the runner's own calls fail too, and report it.
             let _ = self.relay(&notifier, &notifications);
             if notifications.recv_timeout(REOPEN_DELAY) == Err(RecvTimeoutError::Disconnected) {
@@ -83,7 +87,7 @@ impl WakeSignalListener {
         }
     }
 
-    /// Passes signals on until the receiver is dropped or the file is replaced.
+    /// Passes signals on until nobody needs them or the file is replaced.
     fn relay(
         &self,
         notifier: &SyncSender<()>,
@@ -109,7 +113,7 @@ impl WakeSignalListener {
         }
 
         // Stop when the file is replaced or deleted: the old file gets no more writes.
-        while !self.sender.is_closed() && !opened.is_outdated() {
+        while self.is_needed() && !opened.is_outdated() {
             let current_version = data_version(connection).map_err(fail)?;
             if seen_version != Some(current_version) {
                 seen_version = Some(current_version);

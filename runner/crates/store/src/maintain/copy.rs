@@ -31,6 +31,7 @@ mod inventory;
 mod items;
 mod ledger;
 mod merge;
+pub mod moved;
 mod plan;
 mod runs;
 mod series;

@@ -16,6 +16,8 @@ use super::{ApiError, ApiState};
 
 /// Largest body, in bytes: a payload of 1 MiB fits in base64, with all other keys.
 const BODY_BYTES_MAX: usize = 4 << 20;
+/// Longest body that can count as empty, with its white space.
+const EMPTY_BODY_BYTES_MAX: usize = 64;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many bytes of a refused request are still read, and for how long.
 const DISCARD_BYTES_MAX: usize = 32 << 20;
@@ -62,6 +64,26 @@ pub(super) async fn read_json(
         _ => return Ok((bytes, memory)),
     };
     Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail))
+}
+
+/// Checks that a request to a route without a body has none. It could hold a filter, without which
+/// the request would change more than its sender means to.
+///
+/// # Errors
+/// When the body has more than the `{}` or `null` that some clients always send.
+pub(super) async fn expect_no_body(headers: &HeaderMap, body: &mut Body) -> Result<(), ApiError> {
+    let is_empty = |bytes: &[u8]| {
+        let content = bytes.iter().filter(|byte| !byte.is_ascii_whitespace());
+        matches!(&Vec::from_iter(content.copied())[..], b"" | b"{}" | b"null")
+    };
+
+    match collect_body(headers, body, EMPTY_BODY_BYTES_MAX, |_| Ok(())).await {
+        Ok(bytes) if is_empty(&bytes) => Ok(()),
+        Err(error) if error.status != StatusCode::PAYLOAD_TOO_LARGE => Err(error),
+        _ => Err(ApiError::bad_request(
+            "expected no body, got one: this route takes its parameters in the URL, such as ?queue=mail. Nothing was done",
+        )),
+    }
 }
 
 /// Reads a body of this content type. Returns it with the permit for its memory.

@@ -16,7 +16,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use super::access::tokens::{ApiCaller, TokenRole};
-use super::body::{discard_body, read_json};
+use super::body::{discard_body, expect_no_body, read_json};
 use super::client_stream::ClientDisconnectSignal;
 use super::query::QueryParams;
 use super::routes::{AccessRequirement, ApiRoute};
@@ -257,6 +257,7 @@ async fn check_and_run_route(
             let (bytes, memory) = read_json(&api, &parts.headers, &mut body).await?;
             (bytes, Some(memory))
         } else {
+            expect_no_body(&parts.headers, &mut body).await?;
             (Bytes::new(), None)
         };
 
@@ -275,7 +276,6 @@ async fn check_and_run_route(
         })
     };
     let call = read.await;
-    // Also the `{}` that some clients send to a route without a body.
     discard_body(body).await;
     let call = call?;
 

@@ -50,6 +50,18 @@ impl SubmittedForm {
             .map(|(_, value)| value.as_str())
     }
 
+    /// # Errors
+    /// When the form has another field than these.
+    pub(super) fn check_fields(&self, known: &[&str]) -> Result<(), ApiError> {
+        match self.0.iter().find(|(name, _)| !known.contains(&&**name)) {
+            None => Ok(()),
+            Some((name, _)) => Err(ApiError::bad_request(format!(
+                "unknown field {name:?}: expected one of {}",
+                known.join(", ")
+            ))),
+        }
+    }
+
     /// Whether this form's page showed the job or schedule as it is now.
     pub(super) fn has_fingerprint(&self, fingerprint: &ShownItemFingerprint) -> bool {
         self.values("seen").any(|seen| seen == fingerprint.0)

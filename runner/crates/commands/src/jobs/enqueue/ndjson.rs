@@ -133,12 +133,7 @@ pub(super) async fn run(
     print_counts(context, &counts, then.as_ref());
     // If jobs were spooled, the store has just failed: do not ask it for runners.
     if counts.spooled == 0 {
-        warn_unserved(
-            &context.layers,
-            &*store,
-            counts.kinds.iter().map(|kind| (kind, None)),
-        )
-        .await;
+        warn_unserved(&*store, counts.kinds.iter().map(|kind| (kind, None))).await;
     }
 
     match result {

@@ -2,7 +2,6 @@
 
 use hourhand_admin::json::job_out::EnqueuedOut;
 use hourhand_client::AcceptedJob;
-use hourhand_config::SettingLayers;
 use hourhand_core::job::{JobState, NewJob};
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness;
@@ -12,7 +11,6 @@ use hourhand_store::{
 };
 use hourhand_util::units::rfc3339;
 
-use crate::context::print_store_origin;
 use crate::print::output::{escape_line, print_note};
 
 /// Explains why a finished job with the same id kept a job from being enqueued, and how to run it again.
@@ -76,7 +74,6 @@ pub(super) fn other_batch_warning(job: &NewJob, name: &str) -> Option<String> {
 
 /// Warns of kinds, and queues where they are given, that no live runner serves. Errors of the store are ignored.
 pub(crate) async fn warn_unserved(
-    layers: &SettingLayers,
     store: &dyn Store,
     lanes: impl IntoIterator<Item = (&Name, Option<&Name>)>,
 ) {
@@ -90,7 +87,6 @@ pub(crate) async fn warn_unserved(
              one with --store",
             escape_line(&store.address())
         ));
-        print_store_origin(layers);
         return;
     }
 

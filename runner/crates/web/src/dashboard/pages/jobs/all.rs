@@ -180,5 +180,9 @@ pub(super) async fn start(
     let too_old = || ApiError::new(StatusCode::CONFLICT, "this page is too old: load it again");
 
     let request = bulk_request(list, action, until_ms.ok_or_else(too_old)?).await?;
+    // The filter is in the URL. One in the form must not be taken for none.
+    let known = ["form", "action", "until", "count"];
+    list.request.form.check_fields(&known)?;
+
     bulk::start(&list.request, request, list.path, &list.params)
 }
