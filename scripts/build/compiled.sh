@@ -24,12 +24,12 @@ builds_of_dependencies() {
 # Copies the compiled dependencies of one tree into another, which must not exist. Libraries are linked: the compiler replaces them and never
 # writes into them. All else is copied, because cargo does.
 copy() ( # from, to
-    mkdir -p "$2" && cd "$1" || exit
+    mkdir -p "$2" && cd "$1" && builds=$(builds_of_dependencies) || exit
     # This format keeps the fractions of the files' times, which cargo compares.
-    builds_of_dependencies | tar --create --format=posix --exclude='*.rlib' --exclude='*.rmeta' --exclude='*.so' --files-from=- |
+    echo "$builds" | tar --create --format=posix --exclude='*.rlib' --exclude='*.rmeta' --exclude='*.so' --files-from=- |
         tar --extract --directory="$2" || exit
-    # shellcheck disable=SC2046 # a list of directories
-    libraries=$(find $(builds_of_dependencies) -type f \( -name '*.rlib' -o -name '*.rmeta' -o -name '*.so' \)) || exit
+    # shellcheck disable=SC2086 # a list of directories
+    libraries=$(find $builds -type f \( -name '*.rlib' -o -name '*.rmeta' -o -name '*.so' \)) || exit
     echo "$libraries" | xargs cp -al --parents -t "$2" 2>/dev/null || echo "$libraries" | xargs cp -a --parents -t "$2"
 )
 

@@ -111,7 +111,11 @@ class Fleet:
         (home / "handlers/shop.toml").write_text(f"""
             kinds = {list(QUEUES)}
             retry = {{ base = "100ms" }}
-            webhook = {{ url = "http://127.0.0.1:{port + 2}/jobs", secret = "shop", require_outcome = false, parallel = 4 }}
+            [webhook]
+            url = "http://127.0.0.1:{port + 2}/jobs"
+            secret = "shop"
+            require_outcome = false
+            parallel = 4
         """)
         (home / "hourhand.toml").write_text(f"""
             store = "redis://127.0.0.1:{port + 1}"

@@ -1,6 +1,6 @@
 // node --import hourhand/register --test handler.test.ts
 // Bundles the file that Node.js runs, as the build bundles a handler.
-import { realpathSync } from "node:fs";
+import { existsSync, realpathSync } from "node:fs";
 import { builtinModules, registerHooks } from "node:module";
 import { pathToFileURL } from "node:url";
 // Before the bundle, because a client library may keep the `fetch` that it finds when it is imported.
@@ -31,5 +31,5 @@ async function loadBundled(file) {
 }
 
 process.setSourceMapsEnabled(true);
-// `node --eval` has no file.
-if (process.argv[1]) await loadBundled(realpathSync(process.argv[1]));
+// After `node --eval`, the first argument is no file.
+if (existsSync(process.argv[1] ?? "")) await loadBundled(realpathSync(process.argv[1]));

@@ -129,7 +129,7 @@ function checkPayloadObject(object, key) {
 /** @type {(holder: any, check?: Check) => void} It makes no call for a plain value, because calls are slow in the engine. */
 function checkWhole(holder, check) {
   const keys = Object.keys(holder);
-  for (let index = keys.length; index--; ) {
+  for (let index = keys.length; index--;) {
     let value = holder[keys[index]];
     if (check && typeof value === "object" && value && !Array.isArray(value)) check(value, keys[index]);
     if (typeof value === "object" && typeof value?.toJSON === "function") value = value.toJSON(keys[index]);
@@ -162,7 +162,7 @@ function keepDigits(_key, value, { source = "" }) {
  * @type {(json: string) => boolean}
  */
 function mayHaveLongInteger(json) {
-  for (let end = 15; end < json.length; ) {
+  for (let end = 15; end < json.length;) {
     let before = end;
     // isDigit, without the cost of a call.
     while ((json.charCodeAt(before) ^ 48) < 10) before--;

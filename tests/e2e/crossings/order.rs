@@ -294,6 +294,7 @@ fn a_past_due_time_survives_copies_and_is_no_start_delay() {
         ]);
     }
     for here in &sites[1..] {
+        here.ok(&["store", "reopen"]);
         here.ok(&["job", "reschedule", "past", "--delay", "0s"]);
         assert_eq!(here.job("now")["state"], "blocked");
         let _runner = here.runner(&[]);

@@ -191,6 +191,7 @@ fn jobs_whose_end_the_store_has_lost_write_again_only_if_they_are_new(store: Sto
     assert_eq!(shop.all_writes().into_values().collect::<Vec<_>>(), [1; 11]);
 
     let here = &shop.here;
+    here.ok(&["store", "reopen"]);
     here.ok(&["job", "cancel", "cancelled"]);
     here.ok(&["job", "retry", "cancelled"]);
     here.ok(&["job", "reschedule", "rescheduled", "--delay", "10ms"]);

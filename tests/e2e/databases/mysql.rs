@@ -394,7 +394,7 @@ fn tls_has_the_meanings_of_libpq(shop: &Shop) {
         ),
     ];
     let name = |number: usize| format!("url_{number:02}");
-    let mut settings = shop.db.settings();
+    let mut settings = shop.db.settings() + "time_zone = 'UTC'\n";
     for (number, (user, host, mode, _)) in cases.iter().enumerate() {
         let url = format!(
             "mysql://{user}:{PASSWORD}@{host}:{}/shop?sslmode={mode}",

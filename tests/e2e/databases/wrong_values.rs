@@ -58,6 +58,11 @@ fn a_number_that_mariadb_compares_with_text_deletes_nothing() {
         &format!("{DELETE}; select row_count()"),
     );
     site.put_with(
+        "counted_with_settings",
+        "autocommit",
+        &format!("set statement max_statement_time = 100 for {DELETE}; select row_count()"),
+    );
+    site.put_with(
         "variable",
         "autocommit",
         "set @a = :a; delete from orders where state = @a",
@@ -86,7 +91,7 @@ fn a_number_that_mariadb_compares_with_text_deletes_nothing() {
         }
     }
     let zero = r#"{"a": 0}"#;
-    for kind in ["counted", "counted_variable"] {
+    for kind in ["counted", "counted_with_settings", "counted_variable"] {
         assert!(failure(&site.job(kind, zero)).contains("grant \"write\""));
     }
     for kind in ["variable", "prepared", "updates"] {

@@ -262,6 +262,7 @@ fn a_change_moves_the_job_that_waits(on: StoreKind) {
     let to = format!("sqlite://{}", copy.display());
     let copied = here.json(&["store", "copy", "--from", &here.store, "--to", &to]);
     assert_eq!(copied["schedules"], 1, "{copied:#}");
+    here.ok(&["store", "reopen"]);
     assert_eq!(
         here.json(&["cron", "list", "--store", &to])["items"],
         here.json(&["cron", "list"])["items"]

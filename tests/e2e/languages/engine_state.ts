@@ -72,7 +72,7 @@ handler("arguments", small, (_, job) => {
   return "freed";
 });
 handler("full", small, () => {
-  for (const rows = []; ; ) rows.push(row(rows.length));
+  for (const rows = []; ;) rows.push(row(rows.length));
 });
 handler("large_result", small, () => Array(100).fill("x".repeat(1 << 20)));
 

@@ -39,7 +39,7 @@ fn no_store_is_created_where_no_runner_would_find_it() {
         &["queue", "pause", "k"],
         &["state", "set", "bucket", "key", "1"],
     ] {
-        check(&here.run(args), 5, "--store names another store");
+        check(&here.run(args), 5, "choose a store with --store");
     }
     assert!(!here.dir.path().join("hourhand.db").exists());
 
@@ -100,8 +100,11 @@ fn the_file_of_a_closed_store_has_every_job() {
     let (mut runner, api) = runner_with_api(&here, &[]);
     let enqueued = api.post("/v1/jobs", r#"{"kind": "echo", "delay": "1h"}"#);
     assert_eq!(enqueued.status, 201, "{enqueued:?}");
-    assert!(runner.stop().success());
-    assert_eq!(jobs_in_a_copy("after-a-runner.db"), 2);
+
+    let mut other = here.runner(&[]);
+    runner.signal(libc::SIGTERM);
+    assert!(other.stop().success() && runner.wait().success());
+    assert_eq!(jobs_in_a_copy("after-runners.db"), 2);
 }
 
 fn runners_refuse_the_source_of_a_copy_until_it_is_reopened(on: StoreKind) {
@@ -122,6 +125,14 @@ fn runners_refuse_the_source_of_a_copy_until_it_is_reopened(on: StoreKind) {
     old.ok(&["enqueue", "echo", "--id", "refund"]);
     copy(&old, &new, &[]);
     check(&run(&old), 2, "would run twice");
+    for args in [
+        &["stats"][..],
+        &["doctor"],
+        &["enqueue", "echo", "--id", "late"],
+        &["job", "cancel", "late"],
+    ] {
+        check(&old.run(args), 0, "warning: runners refuse");
+    }
     check(&run(&new), 0, "");
     assert_eq!(old.job("refund")["state"], "ready");
     assert_eq!(new.job("refund")["state"], "completed");

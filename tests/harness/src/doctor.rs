@@ -31,5 +31,10 @@ pub fn assert_healthy(mut doctor: Command) {
 
     assert_eq!(problems, Some(vec![]), "{}: {stderr}", output.status);
     assert!(output.status.success(), "{}: {stderr}", output.status);
-    assert_eq!(stderr, "", "nothing was set aside");
+
+    // The source of a copy is healthy too.
+    let mut notes = stderr
+        .lines()
+        .filter(|line| !line.starts_with("warning: runners refuse "));
+    assert_eq!(notes.next(), None, "nothing was set aside");
 }

@@ -82,7 +82,7 @@ impl CommandContext {
             let advice = if is_default && service::runs_with_other_settings() {
                 USE_SERVICE_FLAG
             } else {
-                "--store names another store, and `hourhand run` creates this one"
+                "choose a store with --store, or start `hourhand run` to create this one"
             };
             let message = format!("{}: no such file: {advice}", file.display());
             return Err(StoreError::Unreachable(message).into());
@@ -110,9 +110,12 @@ impl CommandContext {
         Ok(store)
     }
 
-    /// Whether the store is named, or lies where `hourhand run` can start with its defaults.
+    /// Whether the store is named, or lies where `hourhand run` can start with its defaults, and no service runs instead.
     fn would_runner_find_store(&self) -> bool {
-        self.layers.find("store").is_some() || Path::new(HANDLERS_DEFAULT).is_dir()
+        if self.layers.find("store").is_some() {
+            return true;
+        }
+        Path::new(HANDLERS_DEFAULT).is_dir() && !service::runs_with_other_settings()
     }
 }
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_config::machine::MachineInfo;
-use hourhand_config::{SettingLayers, settings};
+use hourhand_config::{SettingLayers, StoreSettings, settings};
 use hourhand_util::private_dir::{ROOT_UID, current_uid};
 pub use hourhand_util::process_user::RootFileAccess;
 use hourhand_util::process_user::UserAccount;
@@ -108,17 +108,26 @@ pub unsafe fn adopt(
 
 /// Fails if the service's store or handlers are at a relative path, which would lead elsewhere from this directory.
 pub(crate) fn check_absolute_paths(layers: &SettingLayers) -> Result<(), ActionError> {
-    for (key, prefix) in [("store", "sqlite://"), ("handlers", "")] {
-        let Some(setting) = layers.find(key) else {
-            continue;
+    // The command itself reports a wrong setting.
+    let store = StoreSettings::resolve(layers).ok();
+    let store_file = store.as_ref().and_then(|store| store.url.file());
+    let handlers = layers.find("handlers");
+    let handlers_dir = handlers.as_ref().map(|setting| Path::new(&setting.text));
+
+    for (key, path) in [("store", store_file), ("handlers", handlers_dir)] {
+        let origin = match layers.find(key) {
+            Some(setting) => setting.origin,
+            None => format!("the default {key}"),
         };
 
-        let is_flag = setting.origin.starts_with("--");
-        let path = setting.text.strip_prefix(prefix);
-        if !is_flag && path.is_some_and(|path| Path::new(path).is_relative()) {
+        let is_flag = origin.starts_with("--");
+        if !is_flag
+            && let Some(path) = path
+            && path.is_relative()
+        {
             return Err(ActionError::usage(format!(
-                "{}: expected an absolute path with --service, got {:?}",
-                setting.origin, setting.text
+                "{origin}: expected an absolute path with --service, got {:?}",
+                path.display().to_string()
             )));
         }
     }

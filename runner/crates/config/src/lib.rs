@@ -21,7 +21,6 @@ pub mod http;
 pub mod layers;
 pub mod log;
 pub mod machine;
-mod meant_store;
 pub mod proxy;
 mod reader;
 pub mod settings;
@@ -30,6 +29,7 @@ pub mod spool;
 pub mod store;
 #[cfg(test)]
 mod tests;
+mod unclear_store;
 mod values;
 
 pub use alerts::AlertSettings;

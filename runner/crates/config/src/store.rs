@@ -14,7 +14,7 @@ use hourhand_util::units;
 use {hourhand_redis as redis, hourhand_sqlite as sqlite};
 
 use crate::reader::SettingsReader;
-use crate::{SettingLayers, ValidationErrors, meant_store};
+use crate::{SettingLayers, ValidationErrors, unclear_store};
 
 /// The default store: a file in the working directory.
 pub const STORE_DEFAULT: &str = "sqlite://hourhand.db";
@@ -342,10 +342,10 @@ impl StoreSettings {
 pub(super) fn read(reader: &mut SettingsReader<'_>) -> StoreSettings {
     let problems_before = reader.problems.0.len();
     let url = reader.get_or_default("store", StoreUrl::from_setting);
-    if let Some(doubt) = meant_store::doubt(reader.layers) {
-        reader.problems.push(doubt);
+    if let Some(problem) = unclear_store::find_problem(reader.layers) {
+        reader.problems.push(problem);
     }
-    let is_url_valid = reader.problems.0.len() == problems_before;
+    let is_store_known = reader.problems.0.len() == problems_before;
 
     let settings = StoreSettings {
         url,
@@ -357,7 +357,7 @@ pub(super) fn read(reader: &mut SettingsReader<'_>) -> StoreSettings {
     };
 
     // After such a problem, `settings` has the default store, which the user didn't ask for.
-    if is_url_valid && let Some(problem) = unsupported_setting_problem(reader, &settings) {
+    if is_store_known && let Some(problem) = unsupported_setting_problem(reader, &settings) {
         reader.problems.push(problem);
     }
     settings

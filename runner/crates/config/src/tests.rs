@@ -106,13 +106,13 @@ fn redis_url_is_refused_until_the_user_names_a_store() {
     let packaged = ("HOURHAND_DEFAULT_STORE", "sqlite:///lib/h.db");
 
     for (variables, advice) in [
-        (&[cache][..], "HOURHAND_STORE=sqlite://hourhand.db"),
-        (&[cache, packaged], "HOURHAND_STORE=sqlite:///lib/h.db"),
+        (&[cache][..], "\"sqlite://hourhand.db\""),
+        (&[cache, packaged], "\"sqlite:///lib/h.db\""),
     ] {
         let problems = resolve_runner(&[], variables, "").expect_err("unclear");
         let text = problems.to_string();
         assert!(text.starts_with("REDIS_URL is set"), "{text}");
-        assert!(text.ends_with(advice) && !text.contains("S3cr3t"), "{text}");
+        assert!(text.contains(advice) && !text.contains("S3cr3t"), "{text}");
     }
 }
 
@@ -130,7 +130,7 @@ fn a_misspelled_variable_for_the_store_is_refused() {
         let name = format!("HOURHAND_{ending}");
         let misspelled = (name.as_str(), "redis://production");
         let problems = resolve_runner(&[], &[misspelled], file).expect_err(ending);
-        let expected = format!("{name} is no setting: expected HOURHAND_{meant}.");
+        let expected = format!("{name} is not a setting: expected HOURHAND_{meant}.");
         assert!(problems.to_string().starts_with(&expected), "{problems}");
 
         let right = [("HOURHAND_STORE", "redis://h"), ("HOURHAND_NAMESPACE", "n")];

@@ -261,14 +261,14 @@ impl Runner {
         } = components.start_loops(&settings, inputs);
         let _ = services_sender.send(services);
 
-        let mut moved = None;
+        let mut moved_error = None;
         let failed_loop = tokio::select! {
             () = signals.wait_for_first() => None,
             () = &mut stop => None,
             () = idle_detector.wait_until_idle(), if settings.until_idle => None,
             name = loops.wait_for_panic() => Some(name),
             error = moved_store::wait_until_moved(&*shared.store_handle.store) => {
-                moved = Some(error);
+                moved_error = Some(error);
                 None
             }
             Some(_) = serving.join_next() => Some("serving"),
@@ -291,7 +291,7 @@ impl Runner {
         }
         systemd.flush();
 
-        if let Some(error) = moved {
+        if let Some(error) = moved_error {
             return Err(error.into());
         }
         match failed_loop {

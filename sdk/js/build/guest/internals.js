@@ -32,7 +32,7 @@ function expect(holds, what) {
  */
 export function find(what, count, value, fits) {
   const found = [];
-  for (let at = TASKS; found.length < count; ) {
+  for (let at = TASKS; found.length < count;) {
     at = words.indexOf(value, at + 1);
     expect(at >= 0, what);
     if (fits(at)) found.push(at);

@@ -83,7 +83,7 @@ export class Timeout {
 /** @param {number} due */
 function placeAfter(due) {
   let low = 0;
-  for (let high = timers.length; low < high; ) {
+  for (let high = timers.length; low < high;) {
     const middle = (low + high) >> 1;
     if (timers[middle].due <= due) low = middle + 1;
     else high = middle;

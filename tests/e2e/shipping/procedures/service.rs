@@ -96,6 +96,15 @@ fn the_store_of_the_service_is_found_in_its_variables_and_a_second_one_is_refuse
         "{overridden}"
     );
 
+    machine.write("/etc/hourhand/store", "sqlite://relative.db");
+    let in_file = format!(
+        "HOURHAND_STORE=@{}",
+        machine.path("/etc/hourhand/store").display()
+    );
+    machine.write("/etc/hourhand/env", &in_file);
+    let refusal = warnings("hourhand --service enqueue greet");
+    assert!(refusal.contains("expected an absolute path"), "{refusal}");
+
     machine.write("/etc/hourhand/env", "HOURHAND_STORE=sqlite://relative.db");
     let refusal = warnings("hourhand --service enqueue greet");
     assert!(refusal.contains("expected an absolute path"), "{refusal}");

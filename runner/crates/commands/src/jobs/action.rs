@@ -11,6 +11,7 @@ use hourhand_store::{JobChange, Store};
 use super::listing;
 use crate::context::CommandContext;
 use crate::print::output::print_note;
+use crate::stores::copy::moving::warn_if_moved;
 
 /// What a change does to the ids that finished jobs still reserve.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,6 +31,7 @@ pub(crate) async fn change_jobs(
 ) -> Result<ExitCode, ActionError> {
     let store = context.open_store()?;
     check_not_spooled(context, &*store, ids, queue).await?;
+    warn_if_moved(&*store).await;
 
     let source = context.machine.job_source();
     let (mut answers, mut result) = change_jobs_by_id(&*store, change, &source, ids, queue).await;

@@ -11,6 +11,7 @@ use crate::context::CommandContext;
 use crate::print::output::print_note;
 use crate::print::problems::FleetProblemsOut;
 use crate::runners::runner::print_runner_table;
+use crate::stores::copy::moving::warn_if_moved;
 
 #[derive(Serialize)]
 struct StatsWithProblemsOut<'a> {
@@ -22,7 +23,10 @@ struct StatsWithProblemsOut<'a> {
 
 /// Runs `stats`.
 pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> {
-    let (verdict, snapshot) = HealthVerdictCache::read_once(context.open_store()?).await?;
+    let store = context.open_store()?;
+    let (verdict, snapshot) = HealthVerdictCache::read_once(store.clone()).await?;
+    warn_if_moved(&*store).await;
+
     let mut counts = snapshot.counts.clone();
     sort_queues_by_urgency(&mut counts, &snapshot.sessions);
     let stats = QueueAndRunnerStatsOut::new(&counts, &snapshot.sessions, &snapshot.reports);

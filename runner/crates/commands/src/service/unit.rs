@@ -1,7 +1,7 @@
 //! The unit of the installed service with its drop-ins, as `systemctl show` prints it.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use hourhand_admin::operate::exit::ActionError;
@@ -111,7 +111,13 @@ fn is_plain_run(exec_start: &str) -> bool {
     let command_line = fields.find_map(|field| field.strip_prefix("argv[]="));
     let program = command_line.and_then(|line| line.strip_suffix(" run"));
 
-    program.is_some_and(|path| !path.contains(' ') && Path::new(path).ends_with("hourhand"))
+    let Some(program) = program.filter(|program| !program.contains(' ')) else {
+        return false;
+    };
+
+    // The name may end in a version.
+    let name = program.rsplit('/').next().unwrap_or_default();
+    name.trim_end_matches(|c: char| c.is_ascii_digit() || "-_.".contains(c)) == "hourhand"
 }
 
 /// Parses words of the form `NAME=value`, which are quoted as for a shell.

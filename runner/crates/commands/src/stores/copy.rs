@@ -23,7 +23,7 @@ use self::runner_watch::{LiveRunnerDetector, all_leases, has_live_runner};
 use crate::context::{CommandContext, open_or_create};
 use crate::print::output::{escape_line, print_note};
 
-mod moving;
+pub(crate) mod moving;
 mod records;
 mod releases;
 mod report;
@@ -35,7 +35,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Commands of `store`.
 #[derive(Debug, Subcommand)]
 pub enum StoreCommand {
-    /// Copy a namespace into another store. Stop the runners of the source first: afterwards, they refuse it
+    /// Copy a namespace into another store. Stop the runners of the source first. They refuse it after the copy
     ///
     /// The exit code is 1 if the command left something out, which it then lists. It is 4 if a runner works on the source,
     /// or if the stores have conflicts.

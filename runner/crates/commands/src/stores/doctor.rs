@@ -23,6 +23,7 @@ use self::smoke::SmokeTestOut;
 use crate::context::CommandContext;
 use crate::print::output::{StdoutPrinter, escape_line, print_note};
 use crate::print::problems::FleetProblemsOut;
+use crate::stores::copy::moving::warn_if_moved;
 
 mod databases;
 mod directories;
@@ -136,6 +137,7 @@ pub async fn run(context: &mut CommandContext, args: &DoctorArgs) -> Result<Exit
         hourhand_handlers::schedule::zone_data_version(),
     );
     out.items.extend(server.findings);
+    warn_if_moved(&*store).await;
 
     let mut has_strict_problem = false;
     match tokio::try_join!(

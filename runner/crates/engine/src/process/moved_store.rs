@@ -8,24 +8,24 @@ use hourhand_store::{Store, StoreError};
 /// A copy refuses a source with a live runner. So these reads are only for one that was frozen or cut off meanwhile.
 const READ_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Fails with [`StoreError::Invalid`] if the jobs have moved.
+/// Fails if the jobs have moved.
 pub(crate) async fn check(store: &dyn Store) -> Result<(), StoreError> {
     match moved::moved_to(store).await? {
         None => Ok(()),
-        Some(target) => Err(StoreError::Invalid(format!(
-            "the jobs of {} were copied to {target}, and would run twice: name that store instead. If the copy was only a \
-             rehearsal or a backup, run `hourhand store reopen` on this store",
-            store.address()
-        ))),
+        Some(target) => Err(moved_error(store, &target)),
     }
 }
 
-/// Returns the error of [`check`] once the jobs have moved. Heartbeats report the store's other errors.
+/// Returns the error of [`check`] once the jobs have moved. Heartbeats report a store that fails.
 pub(crate) async fn wait_until_moved(store: &dyn Store) -> StoreError {
     loop {
         tokio::time::sleep(READ_INTERVAL).await;
-        if let Err(error @ StoreError::Invalid(_)) = check(store).await {
-            return error;
+        if let Ok(Some(target)) = moved::moved_to(store).await {
+            return moved_error(store, &target);
         }
     }
+}
+
+fn moved_error(store: &dyn Store, target: &str) -> StoreError {
+    StoreError::Invalid(moved::explanation(&store.address(), target))
 }

@@ -127,9 +127,14 @@ fn check_row_count_survives(
             continue;
         }
 
+        let has_own_settings =
+            pair[0].starts_with(dialect, "set") && pair[0].has_word(dialect, "statement");
+        let may_choose_rows =
+            has_own_settings || pair[0].starts_with(dialect, "update delete with execute");
+
         let reason = if parameters.iter().any(SqlValue::is_instant) {
             "ROW_COUNT() is not known after a time in RFC 3339: pass it as 2026-01-02 03:04:05"
-        } else if has_payload && pair[0].starts_with(dialect, "update delete with execute") {
+        } else if has_payload && may_choose_rows {
             "with \"autocommit\", ROW_COUNT() is not known after an UPDATE or a DELETE with parameters: grant \"write\""
         } else {
             continue;

@@ -340,10 +340,14 @@ impl ConnectionPool {
         self.is_closed.store(true, SeqCst);
         self.notify_listeners();
 
-        let files = self.files_in_use.lock().take();
-        if let Some(files) = files
-            && let Err(error) = self.close_all_connections(&files)
-        {
+        // A second caller must wait for the first, or it would end the process in the middle of the move.
+        let mut files_in_use = self.files_in_use.lock();
+        let Some(files) = files_in_use.take() else {
+            return;
+        };
+
+        let _turn = closing::wait_for_turn(&files.paths.wal);
+        if let Err(error) = self.close_all_connections(&files) {
             tracing::debug!("a connection to the store stays open: {error}");
         }
     }

@@ -65,7 +65,7 @@ export function legacyGroups(): unknown {
 export function tokenize(): unknown {
   const token = /\s*(\d+|[-+*()])/dy;
   const found = [];
-  for (let m; (m = token.exec("12 + (3*4)")); ) found.push([m[1], m.indices![1]]);
+  for (let m; (m = token.exec("12 + (3*4)"));) found.push([m[1], m.indices![1]]);
   return found;
 }
 

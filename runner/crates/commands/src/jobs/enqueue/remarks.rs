@@ -12,6 +12,7 @@ use hourhand_store::{
 use hourhand_util::units::rfc3339;
 
 use crate::print::output::{escape_line, print_note};
+use crate::stores::copy::moving::warn_if_moved;
 
 /// Explains why a finished job with the same id kept a job from being enqueued, and how to run it again.
 pub(super) async fn id_taken_text(
@@ -80,6 +81,9 @@ pub(crate) async fn warn_unserved(
     let Ok(sessions) = store.sessions().await else {
         return;
     };
+    if sessions.is_empty() && warn_if_moved(store).await {
+        return;
+    }
     if sessions.is_empty() {
         // Often the runner works in another directory, and so on another store.
         print_note(&format!(

@@ -26,7 +26,7 @@ pub(super) async fn close_source(from: &dyn Store, to: &dyn Store) -> Result<(),
             @ (StoreError::Refused { .. } | StoreError::Full(_) | StoreError::NotReady { .. }),
         ) => {
             print_note(&format!(
-                "warning: the source takes no writes, so nothing keeps runners off it. Don't start any there: {}",
+                "warning: the source rejects writes, so nothing keeps runners off it. Don't start any there: {}",
                 escape_line(&error.to_string())
             ));
         }
@@ -43,7 +43,20 @@ pub(super) async fn reopen_if_moved_back(
     if moved::moved_to(to).await? == Some(from.address()) {
         moved::unmark(to).await?;
     }
+    warn_if_moved(to).await;
     Ok(())
+}
+
+/// Warns that a command works on a store whose jobs have moved. Returns whether it is such a store.
+pub(crate) async fn warn_if_moved(store: &dyn Store) -> bool {
+    // The command's own calls report a store that fails.
+    let Ok(Some(target)) = moved::moved_to(store).await else {
+        return false;
+    };
+
+    let explanation = moved::explanation(&store.address(), &target);
+    print_note(&format!("warning: {}", escape_line(&explanation)));
+    true
 }
 
 /// Runs `store reopen`.
@@ -51,12 +64,13 @@ pub(super) async fn reopen(context: &mut CommandContext) -> Result<ExitCode, Act
     let store = context.open_store()?;
     let target = moved::moved_to(&*store).await?;
 
+    let address = store.address();
     let text = match &target {
-        None => "the store is open already".to_owned(),
+        None => format!("{address} is open already"),
         Some(target) => {
             moved::unmark(&*store).await?;
             format!(
-                "the store is open again. Start no runner on {}, which has the same jobs",
+                "{address} is open again. Start no runner on {}, which has the same jobs",
                 escape_line(target)
             )
         }

@@ -12,7 +12,7 @@ const SPELLINGS: [(&str, &[&str]); 2] = [
 const SUFFIXES: [&str; 5] = ["_URL", "_URI", "_DSN", "_PATH", "_FILE"];
 
 /// Why it is unclear which store is meant, if it is.
-pub(super) fn doubt(layers: &SettingLayers) -> Option<String> {
+pub(super) fn find_problem(layers: &SettingLayers) -> Option<String> {
     misspelled_variable(layers).or_else(|| unconfirmed_redis_url(layers))
 }
 
@@ -25,7 +25,7 @@ fn misspelled_variable(layers: &SettingLayers) -> Option<String> {
 
         if let Some(name) = layers.variable_names().find(|name| resembles(name, words)) {
             return Some(format!(
-                "{name} is no setting: expected HOURHAND_{}. Rename the variable, or unset it",
+                "{name} is not a setting: expected HOURHAND_{}. Rename the variable, or unset it",
                 key.to_uppercase()
             ));
         }
@@ -57,7 +57,7 @@ fn unconfirmed_redis_url(layers: &SettingLayers) -> Option<String> {
     let embedded = package_default.map_or(STORE_DEFAULT.to_owned(), |found| found.text);
     Some(format!(
         "REDIS_URL is set, but no store is named, so it is unclear where your jobs are. If they are in that Redis, set \
-         HOURHAND_STORE to the same URL. For the embedded store, set HOURHAND_STORE={}",
+         HOURHAND_STORE to the same URL. For the embedded store, write store = {:?} into hourhand.toml",
         crate::store::redact_url(&embedded)
     ))
 }
