@@ -73,6 +73,12 @@ fn a_number_that_mariadb_compares_with_text_deletes_nothing() {
         "set @a = :a; prepare s from 'delete from orders where state = @a'; execute s",
     );
     site.put_with(
+        "prepared_with_settings",
+        "autocommit",
+        "set @a = :a; prepare s from 'delete from orders where state = @a'; \
+         set statement max_statement_time = 100 for execute s",
+    );
+    site.put_with(
         "counted_variable",
         "autocommit",
         "set @a = :a; delete from orders where state = @a; select row_count()",
@@ -94,7 +100,7 @@ fn a_number_that_mariadb_compares_with_text_deletes_nothing() {
     for kind in ["counted", "counted_with_settings", "counted_variable"] {
         assert!(failure(&site.job(kind, zero)).contains("grant \"write\""));
     }
-    for kind in ["variable", "prepared", "updates"] {
+    for kind in ["variable", "prepared", "prepared_with_settings", "updates"] {
         assert!(failure(&site.job(kind, zero)).contains("cast(PARAMETER as char)"));
     }
     assert_eq!(

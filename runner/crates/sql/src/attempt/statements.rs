@@ -99,7 +99,7 @@ fn check_fit_for_trial(
 fn uses_variable(statement: Statement<'_>) -> bool {
     let is_variable =
         |token: SqlToken<'_>| token.text.starts_with('@') && !token.text.starts_with("@@");
-    statement.starts_with(SqlDialect::Mysql, "execute")
+    statement.has_word(SqlDialect::Mysql, "execute")
         || tokens(SqlDialect::Mysql, statement.text).any(is_variable)
 }
 
@@ -129,8 +129,11 @@ fn check_row_count_survives(
 
         let has_own_settings =
             pair[0].starts_with(dialect, "set") && pair[0].has_word(dialect, "statement");
-        let may_choose_rows =
-            has_own_settings || pair[0].starts_with(dialect, "update delete with execute");
+        let may_choose_rows = if has_own_settings {
+            pair[0].has_word(dialect, "update delete execute")
+        } else {
+            pair[0].starts_with(dialect, "update delete with execute")
+        };
 
         let reason = if parameters.iter().any(SqlValue::is_instant) {
             "ROW_COUNT() is not known after a time in RFC 3339: pass it as 2026-01-02 03:04:05"
