@@ -87,7 +87,8 @@ fn new_store_is_accessible_to_users_who_share_its_directory() {
         set_mode(dir.path(), directory).expect("a mode");
         // Only root may give a directory away.
         let _ = chown(dir.path(), Some(10_001), None);
-        let line = format!("umask {umask}; exec {BINARY} enqueue echo 1");
+        let line =
+            format!("umask {umask}; exec {BINARY} enqueue echo 1 --store sqlite://hourhand.db");
         let output = Command::new("sh")
             .args(["-c", &line])
             .current_dir(&dir)
