@@ -67,6 +67,8 @@ pub(super) const RESEND_WINDOW: Duration = Duration::from_secs(15);
 /// The pause before a call is sent again after a cluster node redirected it. The call's slot is
 /// migrating to another node, or has just migrated.
 const REDIRECT_DELAY: Duration = Duration::from_millis(20);
+/// The least time that must be left for that.
+const REDIRECT_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// Most words of one call, with the command's name: the limit of ElastiCache Serverless. A script's
 /// arguments are packed into one if there are more. Its keys can't be, so callers keep to
@@ -202,7 +204,7 @@ impl SharedConnection {
             match self.get_or_connect(deadline).await {
                 Err(error)
                     if error.is_caused_by(StoreErrorCause::SlotMoving)
-                        && time_until(deadline) > REDIRECT_DELAY =>
+                        && has_time_to_follow_slot(deadline) =>
                 {
                     sleep(REDIRECT_DELAY).await;
                 }
@@ -280,7 +282,7 @@ impl SharedConnection {
                     }
 
                     // The node did not run the call, so sending it again is safe.
-                    if time_until(deadline) <= REDIRECT_DELAY {
+                    if !has_time_to_follow_slot(deadline) {
                         return Err(SendCommandError::Store(store_error(&error, &self.label)));
                     }
                     sleep(REDIRECT_DELAY).await;
@@ -299,6 +301,11 @@ impl SharedConnection {
             }
         }
     }
+}
+
+/// A try with less time could end in a timeout, which would hide that the slot is moving.
+fn has_time_to_follow_slot(deadline: Monotonic) -> bool {
+    time_until(deadline) > REDIRECT_TIME_MIN
 }
 
 /// The command that runs a script.
